@@ -42,6 +42,7 @@ var kinds = []kind{
 		sources: []source{
 			{name: "mongod in PATH", start: startMongod},
 			{name: "a Docker engine that can run " + mongoImage, start: startMongoContainer, installs: true},
+			{name: "micromamba, mamba or conda, to install " + condaMongo + " from conda-forge", start: startCondaMongod, installs: true},
 			{name: "Python 3.11 or newer with venv, to install " + secantus + " from PyPI", start: startSecantus, installs: true},
 		},
 	},

@@ -45,9 +45,13 @@ func startMongod(ctx context.Context) (*server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("mongod: %w", errAbsent)
 	}
+	return startMongodAt(ctx, mongod)
+}
+
+func startMongodAt(ctx context.Context, mongod string) (*server, error) {
 	return retryPorts(func(port int) (*server, error) {
 		return startMongoProcess(ctx, port, replicaSet, func(data string) []string {
-			return append([]string{mongod, "--bind_ip", "127.0.0.1", "--dbpath", data}, mongodOptions(port)...)
+			return append([]string{mongod, "--bind_ip", "127.0.0.1", "--nounixsocket", "--dbpath", data}, mongodOptions(port)...)
 		})
 	})
 }
@@ -63,7 +67,8 @@ func startMongoProcess(ctx context.Context, port int, set string, command func(d
 	if err := os.Mkdir(data, 0o700); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(folder))
 	}
-	p := &process{folder: folder, stop: syscall.SIGTERM, command: command(data)}
+	// A clean shutdown of a replica set takes 15 seconds, and the data is deleted anyway.
+	p := &process{folder: folder, stop: syscall.SIGKILL, command: command(data)}
 	return startServer(ctx, mongoServer(p, port, set))
 }
 
