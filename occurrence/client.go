@@ -116,8 +116,9 @@ func RecordFollowUp(ctx context.Context, tx interface {
 }
 
 // registerForAny registers a trigger in the default event store, with a schema that accepts any payload.
+// If another process has registered it meanwhile, that schema stays.
 func registerForAny(ctx context.Context, s trigger.Store, triggerID string) error {
-	_, err := s.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: countersign.DefaultScope().EventStore, Triggers: []trigger.Trigger{{ID: triggerID, Schema: []byte("true")}}})
+	_, err := s.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: countersign.DefaultScope().EventStore, KeepExisting: true, Triggers: []trigger.Trigger{{ID: triggerID, Schema: []byte("true")}}})
 	return err
 }
 

@@ -79,16 +79,9 @@ func TestWorkingProcess(t *testing.T) {
 func TestKilledWorkersLoseNothing(t *testing.T) {
 	onEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		total, k := 10_000, processes.Kills{Processes: 8, Steps: 300, Most: 1000}
-		thorough := os.Getenv("COUNTERSIGN_TEST_THOROUGH") != ""
-		switch at.Kind {
-		case "postgres":
-			if !thorough {
-				total = 3000
-			}
-		case "mongo":
-			// What a transaction has locked stays locked for a minute after its process was killed.
-			if total, k = 2000, (processes.Kills{Processes: 4, Steps: 100, Most: 20}); !thorough {
-				total, k = 150, processes.Kills{Processes: 2, Steps: 20, Most: 3}
+		if at.Kind == "mongo" { // the locks of a killed process stay until the server ends its transaction
+			if total, k = 2000, (processes.Kills{Processes: 8, Steps: 100, Most: 20}); os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
+				total, k = 300, processes.Kills{Processes: 8, Steps: 20, Most: 3}
 			}
 		}
 		client := occurrence.NewClient(db, scope)
@@ -172,7 +165,8 @@ func TestPausedWorkerChangesNothing(t *testing.T) {
 		require.NoError(t, err)
 		before := read(t, db, 1)
 		require.NoError(t, cmd.Process.Signal(syscall.SIGCONT))
-		for n := 0; n < 4 && lines.Scan(); {
+		for n := 0; n < 4; {
+			require.True(t, lines.Scan(), "the process ended after %d of its calls", n)
 			if strings.HasPrefix(lines.Text(), "lost:") {
 				assert.Contains(t, lines.Text(), "lost: true")
 				n++

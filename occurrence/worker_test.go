@@ -311,3 +311,68 @@ func TestMistakesOfWorkers(t *testing.T) {
 	require.NoError(t, db.Close())
 	assert.ErrorIs(t, w.Run(t.Context()), countersign.ErrClosed)
 }
+
+// Middleware runs in its order, outside of any transaction. The outcome is stored at once: it does
+// not wait for other handlers to fill a batch.
+func TestMiddlewareAndPromptCompletion(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newQueue(t)
+		type path struct{}
+		through := func(name string) func(occurrence.Handler) occurrence.Handler {
+			return func(next occurrence.Handler) occurrence.Handler {
+				return func(ctx context.Context, o occurrence.Claimed) error {
+					before, _ := ctx.Value(path{}).(string)
+					return next(context.WithValue(ctx, path{}, before+name), o)
+				}
+			}
+		}
+		w := occurrence.NewWorker(db, scope, occurrence.WorkerOptions{Middleware: []func(occurrence.Handler) occurrence.Handler{through("a"), through("b")}})
+		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
+			assert.Equal(t, "ab", ctx.Value(path{}))
+			assert.NoError(t, db.InTx(ctx, func(context.Context, *memory.Tx) error { return nil }), "this store has one transaction at a time")
+			if o.IdempotencyID == "slow" {
+				time.Sleep(time.Second)
+			}
+			return nil
+		})
+		record(t, db, "slow", "quick")
+		_ = during(t, w, func() {
+			time.Sleep(50 * time.Millisecond)
+			assert.Equal(t, occurrence.Completed, read(t, db, "quick").State)
+			assert.Equal(t, occurrence.InProgress, read(t, db, "slow").State)
+		})
+	})
+}
+
+// A job can't be postponed for ever.
+func TestPostponementsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newQueue(t)
+		var calls atomic.Int64
+		w := occurrence.NewWorker(db, scope, occurrence.WorkerOptions{})
+		w.Handle("send", func(context.Context, occurrence.Claimed) error {
+			calls.Add(1)
+			return occurrence.NotYet(time.Second, nil)
+		})
+		record(t, db, 1)
+		_ = during(t, w, func() { time.Sleep(time.Hour) })
+		assert.EqualValues(t, occurrence.MaxPostponements+3, calls.Load())
+		assert.Equal(t, occurrence.Quarantined, read(t, db, 1).State)
+	})
+}
+
+// overtaken is a store in which another process registers a strict schema just before this one.
+type overtaken struct{ *memory.Store }
+
+func (s overtaken) RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error) {
+	strict := []trigger.Trigger{{ID: req.Triggers[0].ID, Schema: []byte(`{"type":"object"}`)}}
+	if res, err := s.Store.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: req.EventStore, Triggers: strict}); err != nil {
+		return res, err
+	}
+	return s.Store.RegisterTriggers(ctx, req)
+}
+
+func TestDefaultSchemaReplacesNoOther(t *testing.T) {
+	var invalid *occurrence.PayloadInvalidError
+	assert.ErrorAs(t, occurrence.RecordFollowUp(t.Context(), overtaken{memory.New()}, "send", "1", "no object"), &invalid)
+}

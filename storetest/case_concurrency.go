@@ -22,6 +22,8 @@ var concurrencyCases = []Case{
 	{Group: "concurrency", Name: "events_are_linearizable", Needs: []Need{NeedEvents, NeedReceipts, NeedObservers}, Run: func(t T, h Harness) { race(t, h, eventRivals) }},
 	{Group: "concurrency", Name: "claims_are_linearizable", Needs: []Need{NeedQueues}, Run: func(t T, h Harness) { race(t, h, claimRivals) }},
 	{Group: "concurrency", Name: "ends_of_attempts_are_linearizable", Needs: []Need{NeedQueues}, Run: func(t T, h Harness) { race(t, h, leaseRivals) }},
+	{Group: "concurrency", Name: "takeovers_are_linearizable", Needs: []Need{NeedQueues}, Run: func(t T, h Harness) { race(t, h, takeoverRivals) }},
+	{Group: "concurrency", Name: "registrations_are_linearizable", Needs: []Need{NeedQueues}, Run: func(t T, h Harness) { race(t, h, triggerRivals) }},
 	{Group: "concurrency", Name: "drop_leaves_no_receipt_without_its_events", Needs: []Need{NeedEvents, NeedReceipts}, Run: dropDuringAppends},
 	{Group: "concurrency", Name: "transactions_are_linearizable", Needs: []Need{NeedOwners, NeedEvents, NeedReceipts, NeedTransactions}, Run: func(t T, h Harness) { race(t, h, transactionRivals) }},
 }
@@ -108,6 +110,29 @@ func leaseRivals(suffix string) (before, all []any) {
 		occurrence.CancelOccurrence{Scope: scope, ID: lease.ID, Operator: "ann"}, occurrence.RetryQuarantined{Scope: scope, ID: lease.ID, Operator: "ann"},
 	}
 	return before, all
+}
+
+// takeoverRivals claim a job whose lease has ended, while its late worker reports.
+func takeoverRivals(suffix string) (before, all []any) {
+	scope := countersign.Namespace{EventStore: "shop" + suffix, Name: "eu"}.Scope()
+	late := occurrence.Lease{ID: occurrence.ID(scope, "a", "1"), Epoch: 1, Worker: "one"}
+	before, _ = leaseRivals(suffix)
+	return append(before, occurrence.ExpireWorker{Scope: scope, Worker: "one"}), []any{
+		occurrence.ClaimOccurrences{Scope: scope, Worker: "two"}, occurrence.ClaimOccurrences{Scope: scope, Worker: "three"},
+		occurrence.CompleteOccurrence{Scope: scope, Lease: late}, occurrence.RenewLease{Scope: scope, Lease: late},
+		occurrence.FailOccurrence{Scope: scope, Lease: late, Error: "no"},
+	}
+}
+
+// triggerRivals register the same trigger, with equal and different schemas.
+func triggerRivals(suffix string) (before, all []any) {
+	with := func(schema string, keep bool) trigger.RegisterTriggers {
+		return trigger.RegisterTriggers{EventStore: "shop" + suffix, KeepExisting: keep, Triggers: []trigger.Trigger{{ID: "a", Schema: []byte(schema)}}}
+	}
+	return nil, []any{
+		with(`{"type":"object"}`, false), with(`{"type":"object"}`, false), with(`{"type":"array"}`, false), with(`true`, true),
+		trigger.ReadTriggers{EventStore: "shop" + suffix, ID: "a"},
+	}
 }
 
 // dropDuringAppends drops a namespace while others append to new sequences in it. An append is deleted

@@ -96,6 +96,9 @@ func (s *session) writes(id string) []any {
 	if s.has.Receipts {
 		all = append(all, effect(id, notes(2)...))
 	}
+	if s.has.Queues {
+		all = append(all, workOf(work1, "a", id))
+	}
 	return all
 }
 
@@ -107,6 +110,9 @@ func (s *session) prepareWrites() {
 	}
 	if s.has.Events {
 		s.send(accepted, register(standardTypes...))
+	}
+	if s.has.Queues {
+		s.send(accepted, registerTriggers(anyPayload("a")))
 	}
 }
 

@@ -20,6 +20,8 @@ import (
 var queueCases = []Case{
 	{Group: "queues", Name: "pages_have_everything_once", Needs: []Need{NeedQueues}, Run: pageThroughWork},
 	{Group: "queues", Name: "much_delayed_work_keeps_its_order", Needs: []Need{NeedQueues}, Run: claimDelayed},
+	{Group: "queues", Name: "backlog_of_an_order_key_holds_up_no_others", Needs: []Need{NeedQueues}, Run: claimBehindOrderKey},
+	{Group: "queues", Name: "startup_and_shutdown_are_recorded_once", Needs: []Need{NeedQueues}, Run: recordLifecycle},
 	{Group: "queues", Name: "waiting_workers_are_woken", Needs: []Need{NeedQueues}, Run: waitForWork},
 	{Group: "queues", Name: "observers_see_each_change", Needs: []Need{NeedQueues}, Run: observeWork},
 	{Group: "queues", Name: "work_has_one_worker_at_a_time", Needs: []Need{NeedQueues}, Run: workAtOnce},
@@ -141,6 +143,41 @@ func claimDelayed(t T, h Harness) {
 	claimed, err := s.store.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w"})
 	if want := r.Records[total-1].IdempotencyID; err != nil || len(claimed) != 1 || claimed[0].IdempotencyID != want {
 		t.Errorf("want %q, got %+v, %v", want, claimed, err)
+	}
+}
+
+// claimBehindOrderKey claims a job that was recorded behind many with one order key. It comes
+// before the later jobs of another trigger, although these could fill the claim.
+func claimBehindOrderKey(t T, h Harness) {
+	s := newSession(t, h)
+	s.send(accepted, registerTriggers(anyPayload("a"), anyPayload("b")))
+	s.send(accepted, occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", LiveLeases: 5})
+	r := occurrence.RecordOccurrences{Scope: work1}
+	for i := range 130 {
+		r.Records = append(r.Records, occurrence.Record{Trigger: "a", IdempotencyID: fmt.Sprint(i), Payload: []byte("1"), OrderKey: "k"})
+	}
+	s.send(accepted, r)
+	s.send(accepted, workOf(work1, "a", "behind"))
+	s.send(accepted, workOf(work1, "b", "later"))
+	s.send(accepted, occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Max: 2})
+	s.compareAll()
+}
+
+// recordLifecycle records twice that a process starts and stops. Another process finds each once.
+func recordLifecycle(t T, h Harness) {
+	s := newSession(t, h)
+	s.send(accepted, registerTriggers(anyPayload("a")))
+	client := occurrence.NewClient(s.store, work1)
+	for _, again := range []bool{false, true} {
+		up, upErr := client.RecordStartup(t.Context(), "a", "process", nil)
+		down, downErr := client.RecordShutdown(t.Context(), "a", "process", nil)
+		if err := errors.Join(upErr, downErr); err != nil || up.AlreadyRecorded != again || down.AlreadyRecorded != again {
+			t.Fatalf("want AlreadyRecorded %t, got %+v, %+v, %v", again, up, down, err)
+		}
+	}
+	page, err := s.db.handle().ListOccurrences(t.Context(), occurrence.ListOccurrences{Scope: work1})
+	if all := page.Occurrences; err != nil || len(all) != 2 || all[0].Kind != occurrence.Startup || all[1].Kind != occurrence.Shutdown {
+		t.Errorf("want a startup and a shutdown, got %+v, %v", all, err)
 	}
 }
 

@@ -14,9 +14,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/storetest/netfault"
+	"github.com/countersign/countersign/trigger"
 )
 
 // The wire cases send requests through a proxy that loses messages, and then find out with
@@ -95,7 +97,24 @@ func (w *wireSession) wireRequests() []wireRequest {
 			return receipt.AppendWithReceipt{AppendEvents: appendNamed(s, name), Occurrence: name, Effect: "e", Response: []byte(`1`)}
 		})
 	}
+	if w.has.Queues {
+		all = append(all, func(s *session, name string) any {
+			return workOf(queueNamed(s, name), "a", "2")
+		}, func(s *session, name string) any {
+			return occurrence.ClaimOccurrences{Scope: queueNamed(s, name), Worker: "w"}
+		}, func(s *session, name string) any {
+			job := s.send(accepted, occurrence.ClaimOccurrences{Scope: queueNamed(s, name), Worker: "w"}).value.([]occurrence.Claimed)[0]
+			return occurrence.CompleteOccurrence{Scope: job.Scope, Lease: job.Lease}
+		})
+	}
 	return all
+}
+
+// queueNamed returns a queue with one job, in an event store of its own.
+func queueNamed(s *session, name string) countersign.Scope {
+	s.send(accepted, trigger.RegisterTriggers{EventStore: name, Triggers: []trigger.Trigger{anyPayload("a")}})
+	s.send(accepted, workOf(countersign.Application(name), "a", "1"))
+	return countersign.Application(name)
 }
 
 // appendNamed returns an append in an event store of its own.

@@ -44,6 +44,9 @@ func (m *model) registerTriggers(r trigger.RegisterTriggers) answer {
 		}
 		d := trigger.Definition{Trigger: t, Revision: 1, RegisteredAt: m.now()}
 		switch {
+		case newest >= 0 && r.KeepExisting:
+			result.Revisions = append(result.Revisions, all[newest].Revision)
+			continue
 		case newest >= 0 && jsonschema.Equal(all[newest].Schema, t.Schema):
 			result.Changed = result.Changed || all[newest].Name != t.Name
 			all[newest].Name = t.Name

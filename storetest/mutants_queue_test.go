@@ -43,6 +43,7 @@ var queueMutants = []mutant{
 			}
 		}
 	})},
+	{"a default schema replaces another one", inQueues + " concurrency/registrations_are_linearizable", sends(func(_ *broken, r *trigger.RegisterTriggers) { r.KeepExisting = false })},
 	{"forgets names of triggers", inQueues, sends(func(_ *broken, r *trigger.RegisterTriggers) {
 		for i := range r.Triggers {
 			r.Triggers[i].Name = ""
@@ -70,8 +71,8 @@ var queueMutants = []mutant{
 	})},
 	{"work is due at once", inQueues, eachRecord(func(r *occurrence.Record) { r.NotBefore = r.NotBefore.AddDate(-100, 0, 0) })},
 	{"ignores priorities", inQueues, eachRecord(func(r *occurrence.Record) { r.Priority = 0 })},
-	{"ignores order keys", inQueues + " fixtures/order", eachRecord(func(r *occurrence.Record) { r.OrderKey = "" })},
-	{"forgets the kind", inQueues, eachRecord(func(r *occurrence.Record) { r.Kind = "" })},
+	{"ignores order keys", inQueues + " fixtures/order queues/backlog_of_an_order_key_holds_up_no_others", eachRecord(func(r *occurrence.Record) { r.OrderKey = "" })},
+	{"forgets the kind", inQueues + " queues/startup_and_shutdown_are_recorded_once", eachRecord(func(r *occurrence.Record) { r.Kind = "" })},
 
 	// Claims and leases.
 	{"claims one too many", inQueues, sends(func(_ *broken, r *claiming) { r.Max = max(r.Max, 1) + 1 })},
@@ -83,7 +84,7 @@ var queueMutants = []mutant{
 		}
 	})},
 	{"a late worker renews the lease of another one", inQueues, sends(func(b *broken, r *occurrence.RenewLease) { r.Lease = currentLease(b, r.Scope, r.Lease) })},
-	{"a late worker completes the work of another one", inQueues + " fixtures/delivery", sends(func(b *broken, r *occurrence.CompleteOccurrence) { r.Lease = currentLease(b, r.Scope, r.Lease) })},
+	{"a late worker completes the work of another one", inQueues + " fixtures/delivery concurrency/takeovers_are_linearizable", sends(func(b *broken, r *occurrence.CompleteOccurrence) { r.Lease = currentLease(b, r.Scope, r.Lease) })},
 	{"a late worker fails the work of another one", inQueues, sends(func(b *broken, r *occurrence.FailOccurrence) { r.Lease = currentLease(b, r.Scope, r.Lease) })},
 	{"a late worker releases the work of another one", inQueues, sends(func(b *broken, r *occurrence.ReleaseOccurrence) { r.Lease = currentLease(b, r.Scope, r.Lease) })},
 	{"only the epoch counts", inQueues, sends(func(_ *broken, r *occurrence.CompleteOccurrence) { r.Lease.Worker = "" })},

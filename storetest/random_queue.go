@@ -43,8 +43,8 @@ func (g *generator) queueRequest(ns countersign.Namespace) any {
 	case "prune":
 		return occurrence.PruneOccurrences{Scope: scope, State: pick(g, occurrence.Completed, occurrence.Cancelled), Age: pick(g, 0, time.Second, time.Minute), Limit: pick(g, 0, 1)}
 	case "triggers":
-		return trigger.RegisterTriggers{EventStore: ns.EventStore, Triggers: []trigger.Trigger{
-			{ID: pick(g, "t1", "t3"), Name: pick(g, "", "First"), Schema: []byte(pick(g, `true`, ` true`, `{"type":["object","null"]}`, `{"type":1}`, `{"compliance":[]}`))},
+		return trigger.RegisterTriggers{EventStore: ns.EventStore, KeepExisting: g.oneIn(4), Triggers: []trigger.Trigger{
+			{ID: pick(g, "t1", "t3"), Name: pick(g, "", "First"), Schema: []byte(pick(g, `true`, ` true`, `{"type":["object","null"]}`, `{"type":1}`, `{"items":{"properties":{"a":{"compliance":[]}}}}`))},
 			{ID: "t2", Name: pick(g, "Second", "Second", "Zweiter"), Schema: []byte(`{"type": "object"}`)},
 		}}
 	case "effect":

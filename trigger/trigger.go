@@ -50,6 +50,8 @@ type Store interface {
 type RegisterTriggers struct {
 	EventStore string
 	Triggers   []Trigger
+	// KeepExisting registers only the triggers that are new. The others keep their schemas and names.
+	KeepExisting bool
 }
 
 // Registered is the result of a registration.

@@ -28,8 +28,8 @@ type Candidate struct {
 	Attempt  int
 }
 
-// compare orders candidates as they are claimed.
-func (c Candidate) compare(other Candidate) int {
+// Compare orders candidates as they are claimed.
+func (c Candidate) Compare(other Candidate) int {
 	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.Number, other.Number))
 }
 
@@ -55,12 +55,12 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 	var all []Pick
 	for _, l := range lanes {
 		for _, c := range l.Candidates {
-			if after == nil || c.compare(*after) > 0 {
+			if after == nil || c.Compare(*after) > 0 {
 				all = append(all, Pick{Candidate: c, Lane: l})
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b Pick) int { return a.compare(b.Candidate) })
+	slices.SortFunc(all, func(a, b Pick) int { return a.Compare(b.Candidate) })
 	for _, c := range all {
 		l := c.Lane
 		switch {

@@ -12,6 +12,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -86,6 +87,17 @@ func (r *Rows) Len() int {
 
 // Row returns a row. It shares memory with r.
 func (r *Rows) Row(i int) []any { return r.Values[i*r.Width : (i+1)*r.Width] }
+
+// Add appends a row without values, and returns it for the caller to fill in.
+func (r *Rows) Add() []any {
+	n := len(r.Values)
+	if cap(r.Values)-n < r.Width {
+		r.Values = slices.Grow(r.Values, max(n, r.Width)) // append would copy long lists more often
+	}
+	r.Values = r.Values[:n+r.Width]
+	clear(r.Values[n:])
+	return r.Values[n:]
+}
 
 // A Query says how to find rows: along one index. Queries are made once and never
 // change, so a driver can cache its SQL with the *Query as the key.

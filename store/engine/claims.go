@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -8,7 +9,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
@@ -32,6 +32,19 @@ type laneKey struct {
 	queue   int64
 	trigger string
 }
+
+func (k laneKey) compare(other laneKey) int {
+	return cmp.Or(cmp.Compare(k.queue, other.queue), cmp.Compare(k.trigger, other.trigger))
+}
+
+// An occurrenceKey is the primary key of an occurrence.
+type occurrenceKey struct {
+	queue  int64
+	number uint64
+}
+
+// unfinished are the phases from which occurrences are claimed.
+var unfinished = []phase{ready, delayed, leased}
 
 // A laneView is what a process knows of the triggers in some queues.
 type laneView struct {
@@ -83,11 +96,19 @@ func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(la
 
 func (r laneRow) key() laneKey { return laneKey{r.Queue, r.Trigger} }
 
+func (r *occurrenceRow) lane() laneKey { return laneKey{r.Queue, r.Trigger} }
+
+// in returns the look-up for the trigger's occurrences in a phase.
+func (r laneRow) in(p phase) occurrenceRow {
+	return occurrenceRow{Queue: r.Queue, Item: itemOf(r.Trigger), phase: p}
+}
+
 // idlePause is how often a worker without work looks for more, if nobody tells it that there is some. With
 // its looks at the schedules, it asks at most once a second.
 const idlePause = 1100 * time.Millisecond
 
-// busyPause is about how long a worker waits while another one claims from the same trigger.
+// busyPause is about how long a worker waits while another one claims from the same trigger. The
+// pauses grow if that takes long.
 const busyPause = 5 * time.Millisecond
 
 // ClaimOccurrences implements [occurrence.Queue].
@@ -96,10 +117,21 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 		return nil, err
 	}
 	req.Max = max(req.Max, 1)
+	var waited time.Duration // for other workers that claim
 	return untilFound(ctx, q.db, q.shared, queueNotice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
-		return q.claimInTurn(ctx, req)
+		claimed, next, err := q.claimInTurn(ctx, req)
+		if !errors.Is(err, errLaneLocked) {
+			waited = 0
+			return claimed, next, err
+		}
+		next = min(next, idlePause, max(waited/4, busyPause/2+time.Duration(q.roots.random())%busyPause))
+		waited += next
+		return nil, next, nil
 	})
 }
+
+// errLaneLocked says that a claim found nothing, and another worker is claiming from the same trigger.
+var errLaneLocked = errors.New("engine: the trigger is locked")
 
 // untilFound looks for work again and again, until there is some or the time is over. look also returns how
 // long it takes until there is more.
@@ -152,21 +184,27 @@ func (s *shared) pause(ctx context.Context, db driver.Driver, woken <-chan struc
 	return store.CheckContext(ctx)
 }
 
-// claim looks whether there is something to claim, and only then begins a transaction. next is how long
-// it takes until an occurrence is due, or a lease ends.
-func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (claimed []occurrence.Claimed, next time.Duration, err error) {
-	var heads *reading[occurrenceRow]
+// dueLanes returns the triggers that have something to claim, without a transaction. next is how
+// long it takes until another occurrence is due, or a lease ends.
+func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) (due []dueLane, next time.Duration, err error) {
+	var heads, leases *reading[occurrenceRow]
 	known, err := q.lanes(ctx, req.Scope, func(known laneView) []*driver.Read {
-		heads = agenda.find()
+		heads, leases = agenda.find(), latestLeases.find()
 		heads.Limit = 1
 		for _, lane := range known.lanes {
-			if len(req.Triggers) == 0 || slices.Contains(req.Triggers, lane.Trigger) {
-				for _, p := range []phase{ready, delayed, leased} {
-					heads.add(occurrenceRow{Queue: lane.Queue, Item: itemOf(lane.Trigger), phase: p})
-				}
+			if len(req.Triggers) > 0 && !slices.Contains(req.Triggers, lane.Trigger) {
+				continue
+			}
+			for _, p := range unfinished {
+				heads.add(lane.in(p))
+			}
+			// A worker that polls a trigger at its limit needs no transaction to learn that.
+			if limit := queuerules.WithDefaults(lane.Settings).LiveLeases; req.Wait > 0 && lane.Leases >= limit {
+				leases.Limit = max(leases.Limit, limit)
+				leases.add(lane.in(leased))
 			}
 		}
-		return []*driver.Read{&heads.Read}
+		return []*driver.Read{&heads.Read, &leases.Read}
 	})
 	if err != nil {
 		return nil, 0, err
@@ -176,305 +214,67 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (cl
 		return nil, 0, err
 	}
 	next = time.Hour
-	work := map[laneKey][]phase{}
-	paused := map[laneKey]bool{}
-	for _, lane := range known.lanes {
-		paused[lane.key()] = !lane.Paused.At.IsZero()
-	}
-	for _, row := range heads.rows() {
-		if paused[laneKey{row.Queue, row.Trigger}] {
-			continue
-		}
+	phases, live := map[laneKey][]phase{}, map[laneKey]int{}
+	for row := range heads.each {
 		if wait := time.UnixMicro(row.at).Sub(now); row.phase == ready || wait <= 0 {
-			key := laneKey{row.Queue, row.Trigger}
-			work[key] = append(work[key], row.phase)
+			phases[row.lane()] = append(phases[row.lane()], row.phase)
 		} else {
 			next = min(next, wait)
 		}
 	}
-	var lanes []laneRow
-	for _, lane := range known.lanes {
-		if work[lane.key()] != nil {
-			lanes = append(lanes, lane)
+	for row := range leases.each {
+		if row.at > now.UnixMicro() {
+			live[row.lane()]++
 		}
 	}
-	if len(lanes) == 0 {
-		return nil, next, nil
+	for _, lane := range known.lanes {
+		rule := queuerules.Lane{Settings: queuerules.WithDefaults(lane.Settings), Live: live[lane.key()]}
+		if phases[lane.key()] != nil && rule.HasRoom() {
+			due = append(due, dueLane{lane, known.scopes[lane.Queue], phases[lane.key()]})
+		}
+	}
+	return due, next, nil
+}
+
+// claim begins a transaction only if there is something to claim. next is that of dueLanes.
+func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (claimed []occurrence.Claimed, next time.Duration, err error) {
+	lanes, next, err := q.dueLanes(ctx, req)
+	if err != nil || len(lanes) == 0 {
+		return nil, next, err
 	}
 	most := len(lanes)
-	if len(known.scopes) > 1 { // triggers of many queues are taken in turns
+	if lanes[0].Queue != lanes[most-1].Queue { // triggers of many queues are taken in turns
 		first := int(q.roots.random() % uint32(len(lanes)))
 		lanes, most = slices.Concat(lanes[first:], lanes[:first]), 64
 	}
 	asked := time.Now()
-	skipped := false
+	var locked error
 	for some := range slices.Chunk(lanes, most) {
-		slices.SortFunc(some, func(a, b laneRow) int { return driver.Compare([]any{a.Queue, a.Trigger}, []any{b.Queue, b.Trigger}) })
-		err = q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-			c := &claim{request: req, scopes: known.scopes, lanes: some, phases: work}
-			err := c.carryOut(ctx, tx)
-			claimed, skipped = c.claimed, skipped || c.skipped
-			return err
+		slices.SortFunc(some, func(a, b dueLane) int { return a.key().compare(b.key()) })
+		var c *claim
+		err := q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
+			c = newClaim(req, some)
+			return c.carryOut(ctx, tx)
 		})
-		if err != nil || len(claimed) > 0 {
-			break
+		switch _, busy := errors.AsType[*store.BusyError](err); {
+		case busy && req.Wait > 0:
+			return nil, next, errLaneLocked
+		case err != nil:
+			return nil, 0, err
+		case len(c.claimed) > 0:
+			for i := range c.claimed {
+				c.claimed[i].AskedAt = asked
+			}
+			return c.claimed, next, nil
+		case c.skipped:
+			locked = errLaneLocked
 		}
 	}
-	if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {
-		claimed, skipped, err = nil, true, nil // what was claimed is rolled back
-	}
-	if skipped {
-		next = busyPause/2 + time.Duration(q.roots.random())%busyPause
-	}
-	if err != nil {
-		return nil, 0, err
-	}
-	for i := range claimed {
-		claimed[i].AskedAt = asked
-	}
-	return claimed, next, nil
+	return nil, next, locked
 }
 
 func itemOf(trigger string) queuerules.Item {
 	return queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: trigger}}
-}
-
-// A claim is a transaction that leases occurrences to a worker.
-type claim struct {
-	request occurrence.ClaimOccurrences
-	scopes  map[int64]countersign.Scope
-	lanes   []laneRow
-	phases  map[laneKey][]phase // in which there is something to claim
-	now     time.Time
-	claimed []occurrence.Claimed
-	skipped bool      // another worker is claiming from a trigger at this moment
-	crowded []laneRow // have more delayed work that is due than a claim looks at
-}
-
-const (
-	firstWindow    = 100     // how many occurrences of a trigger a claim looks at
-	greatestWindow = 100_000 // if it must pass over many of them
-	mostMoved      = 2_000   // how many delayed occurrences that are due a claim moves to the ready ones
-)
-
-func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
-	now, err := tx.Now(ctx)
-	if err != nil {
-		return err
-	}
-	c.now = eventrules.Microseconds(now)
-	window := max(firstWindow, c.request.Max)
-	var after *queuerules.Candidate
-	for len(c.claimed) < c.request.Max {
-		lanes, places, cut, err := c.look(ctx, tx, window)
-		if err == nil && len(c.crowded) > 0 {
-			if err = c.ripen(ctx, tx); err == nil {
-				lanes, places, cut, err = c.look(ctx, tx, window)
-			}
-		}
-		if err != nil {
-			return err
-		}
-		picks := queuerules.DecideClaim(lanes, c.request.Max-len(c.claimed), after)
-		exhausted, err := c.take(ctx, tx, picks, places)
-		switch {
-		case err != nil:
-			return err
-		case exhausted:
-			after = &picks[len(picks)-1].Candidate
-		case cut && window < greatestWindow && len(c.claimed) < c.request.Max && slices.ContainsFunc(lanes, (*queuerules.Lane).HasRoom):
-			window *= 8
-		default:
-			return nil
-		}
-	}
-	return nil
-}
-
-// ripen moves delayed work that is due to the ready work, because that is ordered by priority. As long as
-// there is little of it, a claim reads all of it, and needn't do so.
-func (c *claim) ripen(ctx context.Context, tx driver.Tx) error {
-	due, held, moved := agenda.find(), lockPlace.find(), occurrenceTable.write(movePlace)
-	due.Limit = mostMoved
-	for _, lane := range c.crowded {
-		due.add(occurrenceRow{Queue: lane.Queue, Item: itemOf(lane.Trigger), phase: delayed})
-		if !slices.Contains(c.phases[lane.key()], ready) {
-			c.phases[lane.key()] = append(c.phases[lane.key()], ready)
-		}
-	}
-	if err := tx.Read(ctx, &due.Read); err != nil {
-		return err
-	}
-	for _, row := range due.rows() {
-		held.add(row)
-	}
-	if err := tx.Read(ctx, &held.Read); err != nil {
-		return err
-	}
-	for _, row := range held.rows() {
-		if row.phase == delayed && row.at <= c.now.UnixMicro() {
-			row.phase, row.at = ready, -int64(row.Priority)
-			moved.add(row)
-		}
-	}
-	return tx.Write(ctx, moved.Write)
-}
-
-// look locks the triggers and reads the beginning of what can be claimed. cut says that there is more.
-func (c *claim) look(ctx context.Context, tx driver.Tx, window int) (lanes []*queuerules.Lane, places map[*queuerules.Lane]map[uint64]occurrenceRow, cut bool, err error) {
-	lock := lockLane
-	if c.request.Wait > 0 { // who can wait does not stand in a line of workers
-		lock = laneIfNotHeld
-	}
-	c.crowded = nil
-	locked, waiting := lock.find(c.lanes...), agenda.find()
-	waiting.Limit = window
-	for _, lane := range c.lanes {
-		for _, p := range c.phases[lane.key()] {
-			waiting.add(occurrenceRow{Queue: lane.Queue, Item: itemOf(lane.Trigger), phase: p})
-		}
-	}
-	if err := tx.Read(ctx, &locked.Read, &waiting.Read); err != nil {
-		return nil, nil, false, err
-	}
-	c.skipped = c.skipped || locked.Found.Len() < len(c.lanes)
-	c.lanes = locked.rows()
-	byKey := map[laneKey]*queuerules.Lane{}
-	places = map[*queuerules.Lane]map[uint64]occurrenceRow{}
-	for _, row := range c.lanes {
-		lane := &queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
-		lanes, byKey[row.key()], places[lane] = append(lanes, lane), lane, map[uint64]occurrenceRow{}
-	}
-	if err := c.countLive(ctx, tx, byKey); err != nil {
-		return nil, nil, false, err
-	}
-	ordered := firstOfOrder.find()
-	ordered.Limit = 1
-	seen := map[any]int{}
-	for _, row := range waiting.rows() {
-		lane := byKey[laneKey{row.Queue, row.Trigger}]
-		if lane == nil || row.phase != ready && row.at > c.now.UnixMicro() {
-			continue
-		}
-		list := [3]any{row.Queue, row.Trigger, row.phase}
-		if seen[list]++; seen[list] == window {
-			cut = true
-			if row.phase == delayed && window == max(firstWindow, c.request.Max) {
-				c.crowded = append(c.crowded, laneRow{Queue: row.Queue, Trigger: row.Trigger})
-			}
-		}
-		lane.Candidates = append(lane.Candidates, queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.Attempt})
-		places[lane][row.Number] = row
-		if key := [3]any{row.Queue, row.Trigger, row.OrderKey}; row.OrderKey != "" && seen[key] == 0 {
-			seen[key] = 1
-			for _, p := range []phase{ready, delayed, leased} {
-				row.phase = p
-				ordered.add(row)
-			}
-		}
-	}
-	if ordered.LookUps.Len() > 0 {
-		if err := tx.Read(ctx, &ordered.Read); err != nil {
-			return nil, nil, false, err
-		}
-		for _, row := range ordered.rows() {
-			lane := byKey[laneKey{row.Queue, row.Trigger}]
-			if first, ok := lane.FirstOf[row.OrderKey]; !ok || row.Number < first {
-				lane.FirstOf[row.OrderKey] = row.Number
-			}
-			if row.phase == leased && row.at > c.now.UnixMicro() {
-				lane.LiveKeys[row.OrderKey] = true
-			}
-		}
-	}
-	return lanes, places, cut, nil
-}
-
-// countLive counts the leases of the triggers that may be at their limits. Each trigger has a number that
-// is at least as great as its leases: it grows with every claim, and only a count makes it smaller. So
-// most claims needn't count.
-func (c *claim) countLive(ctx context.Context, tx driver.Tx, byKey map[laneKey]*queuerules.Lane) error {
-	live := latestLeases.find()
-	counted := map[laneKey]bool{}
-	for _, row := range c.lanes {
-		if lane := byKey[row.key()]; lane.Live+c.request.Max > lane.Settings.LiveLeases {
-			counted[row.key()] = true
-			live.Limit = max(live.Limit, lane.Settings.LiveLeases)
-			live.add(occurrenceRow{Queue: row.Queue, Item: itemOf(row.Trigger), phase: leased})
-			lane.Live = 0
-		}
-	}
-	if live.LookUps.Len() == 0 {
-		return nil
-	}
-	if err := tx.Read(ctx, &live.Read); err != nil {
-		return err
-	}
-	all := map[laneKey]int{}
-	for _, row := range live.rows() {
-		key := laneKey{row.Queue, row.Trigger}
-		if all[key]++; row.at > c.now.UnixMicro() {
-			byKey[key].Live++
-		}
-	}
-	for i, row := range c.lanes {
-		if counted[row.key()] {
-			c.lanes[i].Leases = all[row.key()] // those that have ended, too: they can be renewed
-		}
-	}
-	return nil
-}
-
-// take locks what was picked, and leases it to the worker. What somebody else has changed or locked since
-// is left out. exhausted says that something was quarantined.
-func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick, places map[*queuerules.Lane]map[uint64]occurrenceRow) (exhausted bool, err error) {
-	taken := takeIfNotHeld.find()
-	type key struct {
-		queue  int64
-		number uint64
-	}
-	order := map[key]int{}
-	for i, p := range picks {
-		row := places[p.Lane][p.Number]
-		order[key{row.Queue, row.Number}] = i
-		taken.add(row)
-	}
-	if len(picks) == 0 {
-		return false, nil
-	}
-	if err := tx.Read(ctx, &taken.Read); err != nil {
-		return false, err
-	}
-	rows := taken.rows()
-	place := func(r occurrenceRow) int { return order[key{r.Queue, r.Number}] }
-	slices.SortFunc(rows, func(a, b occurrenceRow) int { return place(a) - place(b) })
-	moved, counts := occurrenceTable.write(moveOccurrence), laneTable.write(countLeases)
-	added := map[laneKey]int{}
-	for _, row := range rows {
-		pick := picks[place(row)]
-		if seen := places[pick.Lane][pick.Number]; seen.phase != row.phase || seen.at != row.at || seen.Attempt != row.Attempt {
-			continue
-		}
-		i := row.item(c.scopes[row.Queue])
-		if pick.Quarantine {
-			i, exhausted = queuerules.Exhaust(i, c.now), true
-		} else {
-			i = queuerules.Claim(i, c.request, c.now)
-			added[laneKey{row.Queue, row.Trigger}]++
-			c.claimed = append(c.claimed, occurrence.Claimed{
-				Scope: i.Scope, Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number}, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
-				Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, Cause: i.Cause, Trace: i.Trace,
-			})
-		}
-		moved.add(newOccurrenceRow(row.Queue, i, c.now))
-	}
-	for _, lane := range c.lanes {
-		if n := added[lane.key()]; n > 0 {
-			lane.Leases += n
-			counts.add(lane)
-		}
-	}
-	return exhausted, tx.Write(ctx, moved.Write, counts.Write)
 }
 
 // change runs body in a transaction of its own.

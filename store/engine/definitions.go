@@ -170,17 +170,32 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 		count(&others, &scheduleTable.Table, q.Key)
 		count(&others, &idTable.Table, q.Key)
 		count(&dropped.Occurrences, &occurrenceTable.Table, q.Key)
-		// Others may be recording work, which would be lost without its queue and its trigger.
-		lanes, blank := lanesOf.find(laneRow{Queue: q.Key}), laneTable.put()
 		if err == nil {
-			err = tx.Read(ctx, &lanes.Read)
-		}
-		for _, lane := range lanes.rows() {
-			blank.add(laneRow{Queue: lane.Queue, Trigger: lane.Trigger, Leases: countAgain})
-		}
-		if err == nil {
-			err = tx.Write(ctx, blank.Write)
+			err = resetQueue(ctx, tx, q.Key)
 		}
 	}
 	return dropped, err
+}
+
+// resetQueue completes the drop of a queue whose ids and occurrences were deleted, in this order.
+// Recording locks nothing, so others can record at the same time. Their jobs need the rows of the
+// queue and its triggers, which stay. A job that came between the two deletions has left its id.
+func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
+	lanes, ids, jobs := lanesOf.find(laneRow{Queue: queue}), idsOf.find(idRow{Queue: queue}), lastOccurrence.find(rowAt(queue, 0))
+	if err := tx.Read(ctx, &lanes.Read, &ids.Read, &jobs.Read); err != nil {
+		return err
+	}
+	blank, orphans, kept := laneTable.put(), idTable.deletes(), map[uint64]bool{}
+	for lane := range lanes.each {
+		blank.add(laneRow{Queue: queue, Trigger: lane.Trigger, Leases: countAgain})
+	}
+	for job := range jobs.each {
+		kept[job.Number] = true
+	}
+	for id := range ids.each {
+		if !kept[id.Number] {
+			orphans.add(id)
+		}
+	}
+	return tx.Write(ctx, blank.Write, orphans.Write)
 }

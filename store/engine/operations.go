@@ -201,7 +201,7 @@ func (q *Queues) ObserveOccurrences(ctx context.Context, req occurrence.ObserveO
 				leave()
 				return
 			}
-			err = q.shared.pause(ctx, q.db, woken, min(next, cmp.Or(req.Period, time.Second)))
+			err = q.shared.pause(ctx, q.db, woken, min(next, cmp.Or(req.Period, time.Second), time.Second))
 			leave()
 			if err != nil {
 				yield(occurrence.Snapshot{}, err)

@@ -77,6 +77,7 @@ var (
 	laneByTrigger   = laneTable.query("queue_key trigger_id", "")
 	lockLane        = laneByTrigger.locked()
 	lanesOf         = laneTable.query("queue_key", "")
+	idsOf           = idTable.query("queue_key", "")
 	numberByID      = idTable.query("queue_key occurrence_id", "")
 	occurrenceNames = occurrenceAt.show("queue_key number trigger_id idempotency_id")
 	occurrenceAt    = occurrenceTable.query("queue_key number", "")

@@ -142,7 +142,12 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 		}
 		ticks, following, err := row.Ticks(through, now)
 		if err != nil { // as on a machine that does not know the time zone: others may
-			next = min(next, time.Minute)
+			if next = min(next, time.Minute); row.LastError != err.Error() {
+				row.LastError = err.Error()
+				if err := q.moveSchedule(ctx, row, row.Through); err != nil {
+					return 0, err
+				}
+			}
 			continue
 		}
 		if !following.IsZero() {

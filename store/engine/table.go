@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
@@ -18,6 +19,23 @@ type table[R any] struct {
 	fields                    func(*R) []any // pointers to the fields of a row, one for each column
 	inserts, puts, deletesAll driver.Change
 	scans                     *query[R] // all rows: see scan
+	buffers                   sync.Pool // of *rowBuffer[R]
+}
+
+// A rowBuffer is a row with the pointers to its fields. Rows are copied through it when they are
+// encoded or decoded, which saves two allocations for each.
+type rowBuffer[R any] struct {
+	row    R
+	fields []any
+}
+
+func (t *table[R]) buffer() *rowBuffer[R] {
+	b, ok := t.buffers.Get().(*rowBuffer[R])
+	if !ok {
+		b = &rowBuffer[R]{}
+		b.fields = t.fields(&b.row)
+	}
+	return b
 }
 
 // newTable describes a table. The columns are names in one text, with "|" behind the key, and
@@ -107,7 +125,7 @@ func valueOf(field any) any {
 		}
 		return *f
 	case *[32]byte:
-		return f[:]
+		return slices.Clone(f[:]) // the field is in a rowBuffer
 	case *[]string:
 		b, _ := json.Marshal(*f) // texts can always be encoded
 		return b
@@ -255,28 +273,44 @@ func (r *reading[R]) add(row R) { r.query.table.encode(&r.LookUps, r.query.given
 
 // rows returns what was found.
 func (r *reading[R]) rows() []R {
-	all := make([]R, r.Found.Len())
-	for i := range all {
-		fields := r.query.table.fields(&all[i])
-		for j, column := range r.Shown() {
-			value, field := r.Found.Row(i)[j], fields[column]
-			if value != nil {
-				setField(field, value)
-			} else if b, ok := field.(*[]byte); ok && !r.Table.Columns[column].Optional {
-				*b = []byte{} // some databases return nil for no bytes
-			}
-		}
+	all := make([]R, 0, r.Found.Len())
+	for row := range r.each {
+		all = append(all, row)
 	}
 	return all
 }
 
+// each iterates over what was found.
+func (r *reading[R]) each(yield func(R) bool) {
+	if len(r.Found.Values) == 0 {
+		return
+	}
+	b, shown := r.query.table.buffer(), r.Shown()
+	defer r.query.table.buffers.Put(b)
+	for values := range slices.Chunk(r.Found.Values, len(shown)) {
+		var zero R
+		b.row = zero
+		for i, column := range shown {
+			if values[i] != nil {
+				setField(b.fields[column], values[i])
+			} else if f, ok := b.fields[column].(*[]byte); ok && !r.Table.Columns[column].Optional {
+				*f = []byte{} // some databases return nil for no bytes
+			}
+		}
+		if !yield(b.row) {
+			return
+		}
+	}
+}
+
 func (t *table[R]) encode(to *driver.Rows, columns []int, row *R) {
-	fields := t.fields(row)
-	for _, c := range columns {
-		if t.Columns[c].Optional && isZero(fields[c]) {
-			to.Values = append(to.Values, nil)
-		} else {
-			to.Values = append(to.Values, valueOf(fields[c]))
+	b := t.buffer()
+	defer t.buffers.Put(b)
+	b.row = *row
+	values := to.Add()
+	for i, c := range columns {
+		if !t.Columns[c].Optional || !isZero(b.fields[c]) {
+			values[i] = valueOf(b.fields[c])
 		}
 	}
 }

@@ -114,11 +114,11 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 	missing := newestTrigger.find()
 	missing.Limit = 1
 	q.shared.mu.Lock()
-	for _, id := range ids {
+	for i, id := range ids {
 		known, ok := q.shared.triggers[triggerKey{eventStore, id}]
 		if ok {
 			all[id] = known
-		} else if !slices.Contains(ids[:slices.Index(ids, id)], id) && countersign.CheckIdentity("trigger", id) == nil {
+		} else if !slices.Contains(ids[:i], id) && countersign.CheckIdentity("trigger", id) == nil {
 			missing.add(triggerRow{EventStore: eventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: id}}})
 		}
 	}

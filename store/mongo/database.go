@@ -45,11 +45,12 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 	}
 	// The context may carry a session, whose transaction this is not a part of.
 	alone := mongo.NewSessionContext(ctx, nil)
+	sent := time.Now()
 	err := d.client.Database("admin").RunCommand(alone, bson.D{{Key: "hello", Value: 1}}, options.RunCmd().SetReadPreference(readpref.Primary())).Decode(&answer)
 	if err != nil {
 		return time.Time{}, wrap(ctx, err, 0)
 	}
-	return d.time.Learn(answer.LocalTime), nil
+	return d.time.Learn(answer.LocalTime, sent), nil
 }
 
 // Read implements [driver.Reader]. One query is a snapshot of its own. Several are a
@@ -261,7 +262,11 @@ func (t *transaction) Reserve(ctx context.Context, name string) error {
 }
 
 // Notify implements [driver.Tx].
-func (t *transaction) Notify(text string) { t.told = append(t.told, text) }
+func (t *transaction) Notify(text string) {
+	if !t.store.options.PollOnly {
+		t.told = append(t.told, text)
+	}
+}
 
 // flush sends what is to be written. Nothing but the locks is left to write if the transaction
 // is a caller's, who may rest something on what was locked.

@@ -46,6 +46,11 @@ type Options struct {
 	// for a server at all is the client's serverSelectionTimeoutMS.
 	BusyTimeout time.Duration
 
+	// PollOnly turns the change stream off, and the writes that wake other processes. Workers and
+	// relays then find the work of other processes within about a second. Set it in all
+	// processes, because this one wakes no others.
+	PollOnly bool
+
 	// Telemetry is told what the store and everything that uses it does, for metrics and traces. Nil tells nobody.
 	Telemetry countersign.Telemetry
 

@@ -36,6 +36,9 @@ func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration,
 		return 0, err
 	}
 	defer d.calls.Leave()
+	if d.options.PollOnly {
+		return lookAround, nil
+	}
 	d.watching.once.Do(func() {
 		if open := d.calls.EnterAgain(); open != nil {
 			go d.watch(open, heard)

@@ -115,3 +115,27 @@ func TestLostChangeStreamIsOpenedAgain(t *testing.T) {
 	require.NoError(t, err)
 	<-came
 }
+
+// With PollOnly, a store opens no change stream and writes no notices.
+func TestPollOnly(t *testing.T) {
+	var notifications atomic.Int64
+	opts := &mongo.Options{Database: made(t, nil, nil).Database().Name(), PollOnly: true}
+	client := callersClient(t, server(t), (&wire{send: func(command []byte) error {
+		if named(command, "$changeStream") || named(command, "notices") {
+			notifications.Add(1)
+		}
+		return nil
+	}}).dial)
+	reader, err := mongo.New(t.Context(), client, opts)
+	require.NoError(t, err)
+	writer, err := mongo.New(t.Context(), client, opts)
+	require.NoError(t, err)
+	came := waits(t, reader, 0)
+	registered(t, writer)
+	_, err = writer.AppendEvents(t.Context(), appendOf(placed("a")))
+	require.NoError(t, err)
+	<-came
+	require.NoError(t, writer.Close())
+	require.NoError(t, reader.Close())
+	assert.Zero(t, notifications.Load())
+}

@@ -117,11 +117,12 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 	if now, known := d.time.Now(); known {
 		return now, nil
 	}
+	sent := time.Now()
 	st, err := d.read(ctx, timeStatement)
 	if err != nil {
 		return time.Time{}, err
 	}
-	return d.time.Learn(time.UnixMicro(st.number())), nil
+	return d.time.Learn(time.UnixMicro(st.number()), sent), nil
 }
 
 // readError says what became of a statement that wrote nothing.
@@ -195,7 +196,7 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 
 // within carries out a transaction on the connection.
 func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, body func(context.Context, driver.Tx) error) error {
-	g := &guesser{transaction: t, conn: conn, begin: []*statement{{text: "BEGIN ISOLATION LEVEL READ COMMITTED"}, lockTimeout(wait)}}
+	g := &guesser{transaction: t, conn: conn, begin: []*statement{{text: "BEGIN ISOLATION LEVEL READ COMMITTED"}, lockTimeout(wait), idleTimeout()}}
 	err := body(ctx, g)
 	switch {
 	case g.done:
@@ -367,6 +368,12 @@ func lockMilliseconds(d time.Duration) int64 { return min(max(d.Milliseconds(), 
 // lockTimeout bounds the waits for locks in a transaction.
 func lockTimeout(d time.Duration) *statement {
 	return &statement{text: fmt.Sprintf("SET LOCAL lock_timeout = %d", lockMilliseconds(d))}
+}
+
+// idleTimeout makes the server end a transaction whose process is frozen or cut off. Otherwise its
+// locks would stay. It is for transactions that run no code of the user's.
+func idleTimeout() *statement {
+	return &statement{text: fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = %d", lockMilliseconds(answerTimeout))}
 }
 
 // patient is the context of what must not be cut off while it is under way.

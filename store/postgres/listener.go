@@ -68,6 +68,9 @@ func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration,
 		return 0, err
 	}
 	defer d.calls.Leave()
+	if d.options.PollOnly {
+		return lookPolling, nil
+	}
 	d.listener.start.Do(func() {
 		if open := d.calls.EnterAgain(); open != nil {
 			go d.listener.run(open, d.Store, heard)

@@ -38,6 +38,11 @@ type Options struct {
 	// Schema is where the tables are. "" is [DefaultSchema].
 	Schema string
 
+	// PollOnly turns LISTEN and NOTIFY off, and saves the connection that listens. Workers and
+	// relays then find the work of other processes within about a second. Set it in all
+	// processes, because this one wakes no others.
+	PollOnly bool
+
 	// Telemetry is told what the store and everything that uses it does, for metrics and traces. Nil tells nobody.
 	Telemetry countersign.Telemetry
 

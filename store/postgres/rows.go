@@ -48,11 +48,11 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.now.IsZero() {
 		var known bool
 		if t.now, known = t.store.time.Now(); !known {
-			ask := timeStatement()
+			ask, sent := timeStatement(), time.Now()
 			if err := t.run(ctx, ask); err != nil {
 				return time.Time{}, err
 			}
-			t.now = t.store.time.Learn(time.UnixMicro(ask.number()))
+			t.now = t.store.time.Learn(time.UnixMicro(ask.number()), sent)
 		}
 	}
 	return t.now, nil
@@ -86,7 +86,8 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		done[len(statements)-len(after)-1] = func(s *statement) { take(t.store.texts, s, r) }
 	}
 	if len(locks) > 0 && t.store.options.Clock == nil {
-		statements, done = append(statements, timeStatement()), append(done, func(s *statement) { t.now = t.store.time.Learn(time.UnixMicro(s.number())) })
+		sent := time.Now()
+		statements, done = append(statements, timeStatement()), append(done, func(s *statement) { t.now = t.store.time.Learn(time.UnixMicro(s.number()), sent) })
 	}
 	if len(rest) > 0 {
 		statements, done = append(statements, t.store.texts.find(rest...)), append(done, func(s *statement) { take(t.store.texts, s, rest...) })
@@ -214,7 +215,7 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 
 // Notify implements [driver.Tx].
 func (t *transaction) Notify(text string) {
-	if !slices.Contains(t.told, text) {
+	if !t.store.options.PollOnly && !slices.Contains(t.told, text) {
 		t.told = append(t.told, text)
 	}
 }

@@ -16,6 +16,7 @@ func DecideRegistration(newest map[string]trigger.Definition, req trigger.Regist
 	for _, t := range req.Triggers {
 		d, ok := newest[t.ID]
 		switch {
+		case ok && req.KeepExisting:
 		case !ok || !jsonschema.Equal(d.Schema, t.Schema):
 			d = trigger.Definition{Trigger: t, Revision: d.Revision + 1, RegisteredAt: now}
 			put = append(put, d)

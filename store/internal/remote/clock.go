@@ -14,12 +14,18 @@ type Clock struct {
 	here   time.Time
 }
 
-// Learn takes an answer of the server, and returns it.
-func (c *Clock) Learn(server time.Time) time.Time {
+// maxLag is how far a Clock can be behind the server. A clock that lags makes leases end early.
+const maxLag = 250 * time.Millisecond
+
+// Learn takes the server's answer to a request that was sent at the given time, and returns it. It
+// does not keep a slow answer, which can be as old as the request.
+func (c *Clock) Learn(server, sent time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.server, c.here = server.UTC(), time.Now()
-	return c.server
+	if here := time.Now(); here.Sub(sent) <= maxLag {
+		c.server, c.here = server.UTC(), here
+	}
+	return server.UTC()
 }
 
 // Now returns the server's time. If it is false, the server must be asked.

@@ -14,7 +14,7 @@ func TestClock(t *testing.T) {
 		_, known := c.Now()
 		assert.False(t, known)
 		server := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-		assert.Equal(t, server, c.Learn(server))
+		assert.Equal(t, server, c.Learn(server, time.Now()))
 		time.Sleep(time.Minute)
 		now, known := c.Now()
 		assert.True(t, known)
@@ -22,5 +22,8 @@ func TestClock(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		_, known = c.Now()
 		assert.False(t, known, "an old answer")
+		assert.Equal(t, server, c.Learn(server, time.Now().Add(-time.Second)))
+		_, known = c.Now()
+		assert.False(t, known, "a slow answer")
 	})
 }

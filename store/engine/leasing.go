@@ -1,0 +1,315 @@
+package engine
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+)
+
+const (
+	firstWindow    = 100     // how many occurrences of a trigger a claim reads at first
+	greatestWindow = 100_000 // and at most, if it must pass over many of them
+	mostMoved      = 2_000   // how many delayed occurrences that are due a claim moves to the ready ones
+)
+
+// A claim is a transaction that leases occurrences to a worker.
+type claim struct {
+	request occurrence.ClaimOccurrences
+	lanes   []*claimLane
+	now     time.Time
+	claimed []occurrence.Claimed
+	skipped bool // another worker is claiming from a trigger at this moment
+}
+
+// A dueLane is a trigger in a queue that has something to claim.
+type dueLane struct {
+	laneRow
+	scope  countersign.Scope
+	phases []phase // in which something is due
+}
+
+// A claimLane is what a claim knows about one trigger.
+type claimLane struct {
+	dueLane
+	rule   queuerules.Lane
+	window int                    // how many occurrences are read in each phase
+	seen   map[uint64]agendaEntry // the candidates, by number
+	passed map[uint64]bool        // candidates that another transaction has locked or changed
+
+	// cut has the last candidate of each phase that has filled the window.
+	cut map[phase]queuerules.Candidate
+}
+
+// An agendaEntry tells whether an occurrence has changed since a claim has read the agenda.
+type agendaEntry struct {
+	phase   phase
+	at      int64
+	attempt int
+}
+
+func (r *occurrenceRow) entry() agendaEntry { return agendaEntry{r.phase, r.at, r.Attempt} }
+
+func newClaim(req occurrence.ClaimOccurrences, lanes []dueLane) *claim {
+	c := &claim{request: req}
+	for _, due := range lanes {
+		c.lanes = append(c.lanes, &claimLane{dueLane: due, window: max(firstWindow, req.Max), passed: map[uint64]bool{}})
+	}
+	return c
+}
+
+// lane returns the trigger of an occurrence, or nil if this claim has not locked it.
+func (c *claim) lane(key laneKey) *claimLane {
+	if i, ok := slices.BinarySearchFunc(c.lanes, key, func(l *claimLane, key laneKey) int { return l.key().compare(key) }); ok {
+		return c.lanes[i]
+	}
+	return nil
+}
+
+func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	c.now = eventrules.Microseconds(now)
+	var after *queuerules.Candidate
+	for first := true; len(c.claimed) < c.request.Max; first = false {
+		if err := c.readCandidates(ctx, tx); err != nil {
+			return err
+		}
+		if first && slices.ContainsFunc(c.lanes, (*claimLane).hasManyDelayed) {
+			if err := c.moveDelayed(ctx, tx); err != nil {
+				return err
+			}
+			continue
+		}
+		var rules []*queuerules.Lane
+		for _, l := range c.lanes {
+			rules = append(rules, &l.rule)
+		}
+		picks := queuerules.DecideClaim(rules, c.request.Max-len(c.claimed), after)
+		if c.widen(picks) {
+			continue
+		}
+		before := len(c.claimed)
+		if err := c.take(ctx, tx, picks); err != nil || len(c.claimed)-before == len(picks) {
+			return err
+		}
+		if last := picks[len(picks)-1]; last.Quarantine && last.OrderKey != "" { // see DecideClaim
+			after = &last.Candidate
+		}
+	}
+	return nil
+}
+
+// widen widens the window of each trigger that has room, and whose unread occurrences could be
+// among the picks. It reports whether there was one.
+func (c *claim) widen(picks []queuerules.Pick) (widened bool) {
+	n := len(picks)
+	enough := n >= c.request.Max-len(c.claimed) || n > 0 && picks[n-1].Quarantine
+	for _, l := range c.lanes {
+		if len(l.cut) == 0 || !l.rule.HasRoom() || l.window >= greatestWindow {
+			continue
+		}
+		if last, cut := l.cut[ready]; !enough || cut && last.Compare(picks[n-1].Candidate) < 0 {
+			l.window, widened = min(8*l.window, greatestWindow), true
+		}
+	}
+	return widened
+}
+
+func (l *claimLane) hasManyDelayed() bool {
+	_, cut := l.cut[delayed]
+	return cut
+}
+
+// moveDelayed moves delayed work that is due to the ready work, which is ordered by priority. That
+// is needed only if there is more of it than a claim reads.
+func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
+	due, moved := agenda.find(), occurrenceTable.write(movePlace)
+	due.Limit = mostMoved
+	for _, l := range c.lanes {
+		if l.hasManyDelayed() {
+			due.add(l.in(delayed))
+			l.phases = unfinished
+		}
+	}
+	if err := tx.Read(ctx, &due.Read); err != nil {
+		return err
+	}
+	held := lockPlace.find(due.rows()...)
+	if err := tx.Read(ctx, &held.Read); err != nil {
+		return err
+	}
+	for row := range held.each {
+		if row.phase == delayed && row.at <= c.now.UnixMicro() {
+			row.phase, row.at = ready, -int64(row.Priority)
+			moved.add(row)
+		}
+	}
+	return tx.Write(ctx, moved.Write)
+}
+
+// readCandidates locks the triggers, and reads the beginning of what is due.
+func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
+	locked := lockLane.find()
+	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
+		locked = laneIfNotHeld.find()
+	}
+	reads, windows := []*driver.Read{&locked.Read}, map[int]*reading[occurrenceRow]{}
+	for _, l := range c.lanes {
+		locked.add(l.laneRow)
+		if windows[l.window] == nil {
+			read := agenda.find()
+			read.Limit, windows[l.window] = l.window, read
+			reads = append(reads, &read.Read)
+		}
+		for _, p := range l.phases {
+			windows[l.window].add(l.in(p))
+		}
+	}
+	if err := tx.Read(ctx, reads...); err != nil {
+		return err
+	}
+	var lanes []*claimLane
+	for row := range locked.each {
+		l := c.lane(row.key())
+		l.laneRow, l.seen, l.cut = row, map[uint64]agendaEntry{}, map[phase]queuerules.Candidate{}
+		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
+		lanes = append(lanes, l)
+	}
+	c.lanes, c.skipped = lanes, c.skipped || len(lanes) < len(c.lanes)
+	for _, read := range windows {
+		c.addCandidates(read)
+	}
+	return c.readLimits(ctx, tx)
+}
+
+func (c *claim) addCandidates(read *reading[occurrenceRow]) {
+	type lookUp struct {
+		lane  *claimLane
+		phase phase
+	}
+	found := map[lookUp]int{}
+	for row := range read.each {
+		l := c.lane(row.lane())
+		if l == nil || row.phase != ready && row.at > c.now.UnixMicro() {
+			continue
+		}
+		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.Attempt}
+		of := lookUp{l, row.phase}
+		if found[of]++; found[of] == l.window {
+			l.cut[row.phase] = candidate
+		}
+		if !l.passed[row.Number] {
+			l.rule.Candidates, l.seen[row.Number] = append(l.rule.Candidates, candidate), row.entry()
+		}
+	}
+}
+
+// readLimits reads what can keep a candidate from being claimed: the first occurrence of its order
+// key, and the live leases of its trigger. The row of a trigger has an upper bound of its leases,
+// which grows with every claim. Leases are counted only if that bound is near the limit.
+func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
+	leases, firsts := latestLeases.find(), firstOfOrder.find()
+	firsts.Limit = 1
+	for _, l := range c.lanes {
+		if limit := l.rule.Settings.LiveLeases; l.Leases+c.request.Max > limit {
+			leases.Limit, l.Leases, l.rule.Live = max(leases.Limit, limit), 0, 0
+			leases.add(l.in(leased))
+		}
+		asked := map[string]bool{"": true}
+		for _, candidate := range l.rule.Candidates {
+			if asked[candidate.OrderKey] {
+				continue
+			}
+			asked[candidate.OrderKey] = true
+			for _, p := range unfinished {
+				row := l.in(p)
+				row.OrderKey = candidate.OrderKey
+				firsts.add(row)
+			}
+		}
+	}
+	if err := tx.Read(ctx, &leases.Read, &firsts.Read); err != nil {
+		return err
+	}
+	for row := range leases.each {
+		l := c.lane(row.lane())
+		l.Leases++ // also a lease that has ended: it can be renewed
+		if end := time.UnixMicro(row.at); end.After(c.now) || l.passed[row.Number] && c.now.Sub(end) < renewalGrace {
+			l.rule.Live++
+		}
+	}
+	for row := range firsts.each {
+		rule := &c.lane(row.lane()).rule
+		if first, ok := rule.FirstOf[row.OrderKey]; !ok || row.Number < first {
+			rule.FirstOf[row.OrderKey] = row.Number
+		}
+		if row.phase == leased && row.at > c.now.UnixMicro() {
+			rule.LiveKeys[row.OrderKey] = true
+		}
+	}
+	return nil
+}
+
+// renewalGrace is how long a lease that has ended still counts against its trigger's limit, while
+// another transaction has locked it. That transaction may be renewing it.
+const renewalGrace = time.Second
+
+// take locks what was picked, and leases or quarantines it. It passes over what another transaction
+// has locked or changed.
+func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) error {
+	lanes := map[*queuerules.Lane]*claimLane{}
+	for _, l := range c.lanes {
+		lanes[&l.rule] = l
+	}
+	locked := takeIfNotHeld.find()
+	for _, p := range picks {
+		locked.add(rowAt(lanes[p.Lane].Queue, p.Number))
+	}
+	if err := tx.Read(ctx, &locked.Read); err != nil {
+		return err
+	}
+	rows, byKey := locked.rows(), make(map[occurrenceKey]*occurrenceRow, len(picks))
+	for i := range rows {
+		byKey[occurrenceKey{rows[i].Queue, rows[i].Number}] = &rows[i]
+	}
+	moved, counts := occurrenceTable.write(moveOccurrence), laneTable.write(countLeases)
+	added := map[*claimLane]int{}
+	c.claimed = slices.Grow(c.claimed, len(rows))
+	for _, p := range picks {
+		l := lanes[p.Lane]
+		switch row := byKey[occurrenceKey{l.Queue, p.Number}]; {
+		case row == nil || row.entry() != l.seen[p.Number]:
+			l.passed[p.Number] = true
+		case p.Quarantine:
+			moved.add(newOccurrenceRow(l.Queue, queuerules.Exhaust(row.item(l.scope), c.now), c.now))
+		default:
+			i := queuerules.Claim(row.item(l.scope), c.request, c.now)
+			moved.add(newOccurrenceRow(l.Queue, i, c.now))
+			c.claimed = append(c.claimed, claimedOf(i))
+			added[l]++
+		}
+	}
+	for _, l := range c.lanes {
+		if l.Leases += added[l]; added[l] > 0 {
+			counts.add(l.laneRow)
+		}
+	}
+	return tx.Write(ctx, moved.Write, counts.Write)
+}
+
+func claimedOf(i queuerules.Item) occurrence.Claimed {
+	return occurrence.Claimed{
+		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
+		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
+		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, Cause: i.Cause, Trace: i.Trace,
+		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil,
+	}
+}
