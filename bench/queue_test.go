@@ -79,7 +79,12 @@ func newRiver[T any](b *testing.B, driver riverdriver.Driver[T], schema string) 
 		work: func(ctx context.Context, handle func(id int), done func(n int)) error {
 			workers := river.NewWorkers()
 			river.AddWorker(workers, &jobWorker{handle: handle})
-			client, err := river.NewClient(driver, &river.Config{Schema: schema, Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: river.QueueNumWorkersMax}}, Workers: workers})
+			client, err := river.NewClient(driver, &river.Config{
+				Schema: schema, Workers: workers,
+				// The settings of the command "river bench". River's defaults are slower.
+				FetchCooldown: 2 * time.Millisecond, FetchPollInterval: 20 * time.Millisecond,
+				Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: 2_000}},
+			})
 			if err != nil {
 				return err
 			}

@@ -97,10 +97,10 @@ func (r *run) hold(o Claimed) *task {
 	held, lease := runner.Hold(r.ctx, o.AskedAt, runner.Terms{
 		Length: r.o.Lease,
 		Renew: func(ctx context.Context) error {
-			_, err := r.queue.RenewLease(ctx, RenewLease{Scope: o.Scope, Lease: o.Lease, Length: r.o.Lease})
+			_, err := r.queue.RenewLease(ctx, RenewLease{Scope: t.Scope, Lease: t.Lease, Length: r.o.Lease})
 			return err
 		},
-		Expired: func(err error) error { return &LeaseExpiredError{ID: o.ID, Err: err} },
+		Expired: func(err error) error { return &LeaseExpiredError{ID: t.ID, Err: err} },
 	})
 	t.held, t.lease = held, lease
 	t.ctx, t.stop = context.WithCancelCause(held)

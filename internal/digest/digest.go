@@ -10,12 +10,10 @@ import (
 // Of returns the SHA-256 of texts in hexadecimal digits. Each one is written with its length, so that no
 // two lists of texts are the same. The first one says what the id is for.
 func Of(texts ...string) string {
-	h := sha256.New()
+	b := make([]byte, 0, 256)
 	for _, text := range texts {
-		var length [4]byte
-		binary.BigEndian.PutUint32(length[:], uint32(len(text)))
-		h.Write(length[:])
-		h.Write([]byte(text))
+		b = append(binary.BigEndian.AppendUint32(b, uint32(len(text))), text...)
 	}
-	return hex.EncodeToString(h.Sum(nil))
+	sum := sha256.Sum256(b)
+	return string(hex.AppendEncode(b[:0], sum[:]))
 }

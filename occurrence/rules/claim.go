@@ -54,6 +54,7 @@ func WithDefaults(s occurrence.Settings) occurrence.Settings {
 func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 	var all []Pick
 	for _, l := range lanes {
+		all = slices.Grow(all, len(l.Candidates))
 		for _, c := range l.Candidates {
 			if after == nil || c.Compare(*after) > 0 {
 				all = append(all, Pick{Candidate: c, Lane: l})
@@ -61,6 +62,7 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 		}
 	}
 	slices.SortFunc(all, func(a, b Pick) int { return a.Compare(b.Candidate) })
+	picks = all[:0]
 	for _, c := range all {
 		l := c.Lane
 		switch {

@@ -167,6 +167,14 @@ type Read struct {
 	Brief bool
 }
 
+// Add appends a row to what was found, and returns it for the driver to fill in.
+func (r *Read) Add() []any {
+	if r.Found.Values == nil {
+		r.Found.Values = make([]any, 0, r.LookUps.Len()*r.Found.Width)
+	}
+	return r.Found.Add()
+}
+
 // Cut reports whether MaxBytes has ended the read, so that there can be more rows.
 func (r *Read) Cut() bool { return r.MaxBytes > 0 && BytesOf(r.Found.Values...) > r.MaxBytes }
 

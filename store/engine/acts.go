@@ -75,7 +75,7 @@ func (a *Acts) ListActs(ctx context.Context, req audit.ListActs) (audit.Page, er
 		return audit.Page{}, err
 	}
 	page := audit.Page{Acts: []audit.Act{}}
-	for _, row := range read.rows() {
+	for row := range read.each {
 		page.Acts = append(page.Acts, row.Act)
 		if len(page.Acts) == read.Limit {
 			page.Next = fmt.Sprintf("%d.%d", row.At.UnixMicro(), row.Key)

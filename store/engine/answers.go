@@ -41,7 +41,7 @@ func (a *AnswerReader) ReadAnswer(ctx context.Context, handler, id string) (*onc
 	if err := a.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range read.rows() {
+	for row := range read.each {
 		return &once.Answered{Record: row.Record, At: row.AnsweredAt}, nil
 	}
 	return nil, nil
@@ -64,7 +64,7 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 		if err := tx.Read(ctx, &read.Read); err != nil {
 			return err
 		}
-		for _, row := range read.rows() {
+		for row := range read.each {
 			if row.ID == "" {
 				pruned = row.PublishedAt
 			} else {

@@ -185,17 +185,17 @@ func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, &sequences.Read, &stores.Read, &receipts.Read, &bySource.Read, &byValue.Read); err != nil {
 		return err
 	}
-	for _, r := range receipts.rows() {
+	for r := range receipts.each {
 		b.found[r.Key] = r
 	}
-	for _, row := range stores.rows() {
+	for row := range stores.each {
 		known[row.Name] = row
 	}
 	for _, s := range b.order {
 		row := known[s.touch.Sequence.Namespace.EventStore]
 		s.slice.Revision, s.slice.Constraints, s.changed = row.Revision, row.Constraints, row.ChangedAt
 	}
-	for _, row := range sequences.rows() {
+	for row := range sequences.each {
 		s := b.sequences[row.Sequence]
 		s.key, s.slice.Exists, s.slice.Next, s.slice.Indexed = row.Key, true, row.Next, row.Indexed
 		s.claimed = guessed[row.Key] == s

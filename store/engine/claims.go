@@ -75,7 +75,7 @@ func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(la
 			return laneView{}, err
 		}
 		found := laneView{scopes: map[int64]countersign.Scope{}, lanes: lanes.rows()}
-		for _, row := range queues.rows() {
+		for row := range queues.each {
 			found.scopes[row.Key] = row.Scope
 		}
 		same := maps.Equal(found.scopes, known.scopes) && slices.EqualFunc(found.lanes, known.lanes, func(a, b laneRow) bool { return a.key() == b.key() })

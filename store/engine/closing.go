@@ -53,7 +53,7 @@ func (b *ownerBatch) readClosings(ctx context.Context, tx driver.Tx) error {
 		return nil
 	}
 	err := tx.Read(ctx, &read.Read)
-	for _, row := range read.rows() {
+	for row := range read.each {
 		b.slices[owners[row.Owner]].Closing = row.Closing
 	}
 	return err
@@ -92,7 +92,7 @@ func (o *Owners) end(ctx context.Context, op, id string, change func(ctx context
 			return err
 		}
 		closing = closingRow{Owner: owner.Key}
-		for _, row := range known.rows() {
+		for row := range known.each {
 			closing = row
 		}
 		now, err := tx.Now(ctx)
@@ -143,7 +143,7 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if err := o.db.Read(ctx, &owners.Read); err != nil {
 		return durable.Closing{}, err
 	}
-	for _, owner := range owners.rows() {
+	for owner := range owners.each {
 		if err := refusePending(ctx, o.db, owner); err != nil {
 			return durable.Closing{}, err // so that the owner is not closed
 		}
@@ -185,7 +185,7 @@ func refusePending(ctx context.Context, db driver.Reader, owner ownerRow) error 
 	if err := db.Read(ctx, &pending.Read); err != nil {
 		return err
 	}
-	for _, e := range pending.rows() {
+	for e := range pending.each {
 		return &durable.PendingEffectsError{Owner: owner.ID, EffectID: e.ID}
 	}
 	return nil
@@ -198,7 +198,7 @@ func retryProjections(ctx context.Context, tx driver.Tx, owner string, now time.
 	if err := tx.Read(ctx, &observers.Read); err != nil {
 		return err
 	}
-	for _, o := range observers.rows() {
+	for o := range observers.each {
 		failed.add(partitionRow{o.Key, eventlog.Partition{Source: owner}})
 		if _, err := tx.DeleteAll(ctx, &skipTable.Table, o.Key, owner); err != nil {
 			return err
@@ -207,7 +207,7 @@ func retryProjections(ctx context.Context, tx driver.Tx, owner string, now time.
 	if err := tx.Read(ctx, &failed.Read); err != nil {
 		return err
 	}
-	for _, p := range failed.rows() {
+	for p := range failed.each {
 		p.Quarantined, p.Attempts, p.RetryAt, p.LastError = false, 0, now, ""
 		again.add(p)
 	}

@@ -43,10 +43,10 @@ func readDefinitions(ctx context.Context, r driver.Reader, q *query[eventStoreRo
 	if err := r.Read(ctx, &row.Read, &all.Read); err != nil {
 		return d, changed, err
 	}
-	for _, found := range row.rows() {
+	for found := range row.each {
 		d.Revision, d.Constraints, changed = found.Revision, found.Constraints, found.ChangedAt
 	}
-	for _, found := range all.rows() {
+	for found := range all.each {
 		d.All = append(d.All, found.Definition)
 	}
 	return d, changed, nil
@@ -155,18 +155,18 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 		}
 	}
 	var others int64
-	for _, s := range sequences.rows() {
+	for s := range sequences.each {
 		count(&others, &tagTable.Table, s.Key)
 		count(&others, &claimTable.Table, s.Key)
 		count(&dropped.Events, &eventTable.Table, s.Key)
 		count(&dropped.Sequences, &sequenceTable.Table, s.Key)
 	}
-	for _, o := range watching.rows() {
+	for o := range watching.each {
 		count(&others, &partitionTable.Table, o.Key)
 		count(&others, &skipTable.Table, o.Key)
 		count(&dropped.Observers, &observerTable.Table, o.Key)
 	}
-	for _, q := range queue.rows() {
+	for q := range queue.each {
 		count(&others, &scheduleTable.Table, q.Key)
 		count(&others, &idTable.Table, q.Key)
 		count(&dropped.Occurrences, &occurrenceTable.Table, q.Key)

@@ -66,11 +66,11 @@ func (e *Events) list(ctx context.Context) error {
 				return err
 			}
 			row, write := sequenceRow{Key: e.roots.newKey(now), Sequence: feed}, sequenceTable.insert
-			for _, known := range sequence.rows() {
+			for known := range sequence.each {
 				row, write = known, sequenceTable.put
 			}
 			owners, whole := ownerTable.write(listOwner), ownerTable.put()
-			for _, owner := range listed.rows() {
+			for owner := range listed.each {
 				owner.Moved, owner.Number, owner.Listed = 0, int64(row.Next)+1, owner.Position //nolint:gosec // it is below 2^63
 				row.Next++
 				owners.add(owner)
@@ -115,7 +115,7 @@ func findMoves(ctx context.Context, r driver.Reader, f eventlog.Filter, from uin
 		return nil, err
 	}
 	var found []eventlog.Recorded
-	for _, owner := range owners.rows() {
+	for owner := range owners.each {
 		if number := uint64(owner.Number - 1); owner.Number > 0 && number >= from { //nolint:gosec // it is not negative
 			found = append(found, eventlog.Recorded{Number: number, Event: eventlog.Event{
 				Type: projection.Moved, Generation: 1, Source: owner.ID, Content: strconv.AppendUint(nil, owner.Listed, 10),

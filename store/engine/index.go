@@ -56,7 +56,7 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *sealer, s eventlog.Sequ
 	if err := tx.Read(ctx, &sequence.Read, &eventStore.Read); err != nil || sequence.Found.Len() == 0 {
 		return eventlog.IndexProgress{Complete: true}, false, err
 	}
-	for _, found := range eventStore.rows() {
+	for found := range eventStore.each {
 		if !found.ChangedAt.Equal(catalog.changed) {
 			return progress, true, nil
 		}

@@ -281,6 +281,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		byKey[occurrenceKey{rows[i].Queue, rows[i].Number}] = &rows[i]
 	}
 	moved, counts := occurrenceTable.write(moveOccurrence), laneTable.write(countLeases)
+	moved.grow(len(rows))
 	added := map[*claimLane]int{}
 	c.claimed = slices.Grow(c.claimed, len(rows))
 	for _, p := range picks {

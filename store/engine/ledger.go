@@ -225,7 +225,7 @@ func (c *recordCache) carryOut(ctx context.Context, tx driver.Tx, requests []*le
 	}
 	now = eventrules.Microseconds(now)
 	before := map[string]*ack.Record{}
-	for _, row := range known.rows() {
+	for row := range known.each {
 		record, err := c.record(row, now)
 		if err != nil {
 			return err
@@ -279,7 +279,7 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, n
 	if err := tx.Read(ctx, &known.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range known.rows() {
+	for row := range known.each {
 		rows[[2]string{row.Key, row.Delivery}] = &row
 	}
 	for _, r := range refused {
@@ -319,7 +319,7 @@ func (l *Ledger) read(ctx context.Context, found *reading[evidenceRow]) ([]ack.R
 		return nil, err
 	}
 	records := []ack.Record{}
-	for _, row := range found.rows() {
+	for row := range found.each {
 		record, err := row.record(eventrules.Microseconds(now))
 		if err != nil {
 			return nil, err
@@ -383,7 +383,7 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 		return ack.RefusedPage{}, err
 	}
 	page := ack.RefusedPage{Deliveries: []ack.RefusedDelivery{}}
-	for _, row := range found.rows() {
+	for row := range found.each {
 		page.Deliveries = append(page.Deliveries, row.RefusedDelivery)
 	}
 	if n := len(page.Deliveries); n == found.Limit {
@@ -411,7 +411,7 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 		return 0, err
 	}
 	var deliveries []refusedRow
-	for _, row := range refused.rows() {
+	for row := range refused.each {
 		if !row.ExpiresAt.After(now) {
 			deliveries = append(deliveries, row)
 		}
@@ -448,7 +448,7 @@ func (l *Ledger) prune(ctx context.Context, keys []evidenceRow, deliveries []ref
 			return err
 		}
 		gone := evidenceTable.deletes()
-		for _, row := range known.rows() {
+		for row := range known.each {
 			if slices.Contains(keys, row) {
 				gone.add(row)
 			}

@@ -60,7 +60,7 @@ func readObserver(ctx context.Context, r driver.Reader, q *query[observerRow], k
 	if err := r.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range read.rows() {
+	for row := range read.each {
 		now, err := r.Now(ctx)
 		row.State.Now = eventrules.Microseconds(now)
 		return &row, err
@@ -168,10 +168,10 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			if err := tx.Read(ctx, &partitions.Read, &sequence.Read); err != nil {
 				return err
 			}
-			for _, s := range sequence.rows() {
+			for s := range sequence.each {
 				slice.Tail = s.Next
 			}
-			for _, p := range partitions.rows() {
+			for p := range partitions.each {
 				slice.Partitions[p.Source] = p.Partition
 			}
 		}
@@ -249,13 +249,13 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 	if err := e.db.Read(ctx, &sequences.Read, &partitions.Read); err != nil {
 		return nil, err
 	}
-	for _, s := range sequences.rows() {
+	for s := range sequences.each {
 		next[s.Sequence] = s.Next
 	}
 	for i, o := range observers {
 		all[i].Lag = max(next[o.State.Key.Sequence], o.State.Next) - o.State.Next
 	}
-	for _, p := range partitions.rows() {
+	for p := range partitions.each {
 		if status := &all[places[p.Observer]]; p.Quarantined {
 			status.Quarantined++
 		} else if p.Attempts > 0 {

@@ -182,8 +182,7 @@ func (q *Queues) settle(ctx context.Context, op string, scope countersign.Scope,
 
 // settleFor settles an occurrence for an operator.
 func (q *Queues) settleFor(ctx context.Context, by occurrence.Act, op string, scope countersign.Scope, id string, number uint64, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
-	r := &queueRequest{scope: scope, op: op, number: number, settle: rule, act: by}
-	_, _ = hex.Decode(r.id[:], []byte(id)) // it was checked
+	r := &queueRequest{scope: scope, op: op, id: idOf(id), number: number, settle: rule, act: by}
 	if err := q.carryOut(ctx, r); err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -319,7 +318,11 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	last.Limit, revisions.Limit = 1, 1 // of each look-up
 	b.queues, b.revisions = map[countersign.Scope]*openQueue{}, map[triggerKey]uint32{}
 	scopes := map[int64]countersign.Scope{}
-	asked := map[any]bool{}
+	type idKey struct {
+		queue int64
+		id    [32]byte
+	}
+	asked := make(map[any]bool, len(b.requests))
 	first := func(key any) bool {
 		defer func() { asked[key] = true }()
 		return !asked[key]
@@ -333,9 +336,9 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 		}
 		switch {
 		case r.settle == nil || key == 0:
-		case r.number > 0 && first([2]any{key, r.number}):
+		case r.number > 0 && first(occurrenceKey{key, r.number}):
 			settled.add(rowAt(key, r.number))
-		case r.number == 0 && first([2]any{key, r.id}):
+		case r.number == 0 && first(idKey{key, r.id}):
 			ids.add(idRow{Queue: key, ID: r.id})
 		}
 	}
@@ -352,10 +355,10 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 			if key == 0 {
 				continue
 			}
-			if first([2]any{key, p.Trigger}) {
+			if first(laneKey{key, p.Trigger}) {
 				lanes.add(laneRow{Queue: key, Trigger: p.Trigger})
 			}
-			if first([2]any{key, id}) {
+			if first(idKey{key, id}) {
 				ids.add(idRow{Queue: key, ID: id})
 			}
 		}
@@ -365,7 +368,7 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	}
 	remember(b.roots, queues)
 	actual := map[countersign.Scope]int64{}
-	for _, row := range queues.rows() {
+	for row := range queues.each {
 		actual[row.Scope] = row.Key
 	}
 	ok = true
@@ -377,27 +380,26 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	if !ok {
 		return false, nil
 	}
-	for _, row := range last.rows() {
+	for row := range last.each {
 		b.queues[scopes[row.Queue]].last = row.Number
 	}
-	for _, row := range revisions.rows() {
+	for row := range revisions.each {
 		b.revisions[triggerKey{row.EventStore, row.ID}] = row.Revision
 	}
-	for _, row := range ids.rows() {
+	for row := range ids.each {
 		b.queues[scopes[row.Queue]].known[row.ID] = row
 	}
-	rows := settled.rows()
-	if settled = b.byID(); settled.LookUps.Len() > 0 {
-		if err := tx.Read(ctx, &settled.Read); err != nil {
-			return false, err
+	others := b.byID()
+	if err := tx.Read(ctx, &others.Read); err != nil {
+		return false, err
+	}
+	for _, read := range []*reading[occurrenceRow]{settled, others} {
+		for row := range read.each {
+			i := &openItem{Item: row.item(scopes[row.Queue]), exists: true}
+			b.queues[i.Scope].items[idOf(i.ID)] = i
 		}
-		rows = append(rows, settled.rows()...)
 	}
-	for _, row := range rows {
-		i := row.item(scopes[row.Queue])
-		b.queues[i.Scope].items[idOf(i.ID)] = &openItem{Item: i, exists: true}
-	}
-	for _, row := range lanes.rows() {
+	for row := range lanes.each {
 		b.queues[scopes[row.Queue]].lanes[row.Trigger] = &openLane{row, true}
 	}
 	return true, b.readSettings(ctx, tx)
@@ -445,7 +447,7 @@ func (b *queueBatch) readSettings(ctx context.Context, tx driver.Tx) error {
 		return nil
 	}
 	err := tx.Read(ctx, &lanes.Read)
-	for _, row := range lanes.rows() {
+	for row := range lanes.each {
 		b.queues[scopes[row.Queue]].lanes[row.Trigger] = &openLane{row, true}
 	}
 	return err
@@ -521,6 +523,11 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			queues.add(queueRow{queue.key, scope})
 		}
 		slices.SortFunc(dirty, func(a, b *openItem) int { return cmp.Compare(a.Number, b.Number) })
+		if dirty[0].exists {
+			moved.grow(len(dirty))
+		} else {
+			added.grow(len(dirty))
+		}
 		for _, i := range dirty {
 			if row := newOccurrenceRow(queue.key, i.Item, now); i.exists {
 				moved.add(row)

@@ -68,7 +68,7 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 		if err := q.db.Read(ctx, &read.Read); err != nil {
 			return occurrence.Page{}, err
 		}
-		for _, row := range read.rows() {
+		for row := range read.each {
 			page.Occurrences = append(page.Occurrences, row.item(req.Scope).Public())
 			after = row
 		}
@@ -92,7 +92,7 @@ func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, kn
 				return occurrence.Page{}, err
 			}
 			more = read.Found.Len() == limit || read.Cut()
-			for _, row := range read.rows() {
+			for row := range read.each {
 				if after = row.Number; req.Trigger != "" && req.Trigger != row.Trigger {
 					continue
 				}
@@ -120,19 +120,19 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 	if err := q.db.Read(ctx, &queue.Read); err != nil {
 		return occurrence.Occurrence{}, err
 	}
-	for _, row := range queue.rows() {
+	for row := range queue.each {
 		number := numberByID.find(idRow{Queue: row.Key, ID: idOf(req.ID)})
 		if err := q.db.Read(ctx, &number.Read); err != nil {
 			return occurrence.Occurrence{}, err
 		}
 		read := occurrenceAt.find()
-		for _, known := range number.rows() {
+		for known := range number.each {
 			read.add(rowAt(known.Queue, known.Number))
 		}
 		if err := q.db.Read(ctx, &read.Read); err != nil {
 			return occurrence.Occurrence{}, err
 		}
-		for _, row := range read.rows() {
+		for row := range read.each {
 			all := []occurrence.Occurrence{row.item(req.Scope).Public()}
 			if err := q.addReceipts(ctx, req.Scope, all); err != nil {
 				return occurrence.Occurrence{}, err
@@ -172,7 +172,7 @@ func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all [
 	if err := q.db.Read(ctx, &read.Read); err != nil {
 		return err
 	}
-	for _, r := range read.rows() {
+	for r := range read.each {
 		i := places[r.Key.Occurrence]
 		all[i].Receipts = append(all[i].Receipts, r)
 	}
@@ -260,7 +260,7 @@ func (q *Queues) waitingSince(ctx context.Context, lane laneRow, now time.Time) 
 		if err := q.db.Read(ctx, &first.Read); err != nil {
 			return since, err
 		}
-		for _, row := range first.rows() {
+		for row := range first.each {
 			if !row.DueAt.After(now) && (since.IsZero() || row.DueAt.Before(since)) {
 				since = row.DueAt
 			}
@@ -362,7 +362,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			return err
 		}
 		write := laneTable.insert
-		for _, row := range before.rows() {
+		for row := range before.each {
 			lane, write = row, laneTable.put
 		}
 		lane.AttemptLimit, lane.LiveLeases = cmp.Or(req.AttemptLimit, lane.AttemptLimit), cmp.Or(req.LiveLeases, lane.LiveLeases)
@@ -412,7 +412,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 		if err := tx.Read(ctx, &all.Read); err != nil {
 			return err
 		}
-		for _, row := range all.rows() {
+		for row := range all.each {
 			if row.Worker == req.Worker {
 				own.add(row)
 			}
@@ -426,7 +426,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 		}
 		now = eventrules.Microseconds(now)
 		moved := occurrenceTable.write(moveOccurrence)
-		for _, row := range own.rows() {
+		for row := range own.each {
 			if i := row.item(known.scopes[row.Queue]); i.State == occurrence.InProgress && i.Worker == req.Worker && i.LeaseUntil.After(now) {
 				i.LeaseUntil = now
 				moved.add(newOccurrenceRow(row.Queue, i, now))
@@ -475,7 +475,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 			return err
 		}
 		cut := occurrenceTable.write(pruneOccurrence)
-		for _, row := range held.rows() {
+		for row := range held.each {
 			if count++; row.phase < pruned { // else another process has just pruned it
 				row.phase, row.EndedAt = row.phase+pruned, time.UnixMicro(row.at)
 				cut.add(row)

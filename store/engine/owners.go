@@ -109,6 +109,7 @@ var (
 	pendingPage = pendingAfter.show("effect_id accepted_at kind not_before schema_version codec_version bytes").with(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes })
 
 	moveOwner     = ownerTable.setting("position fence moved")
+	advanceOwner  = ownerTable.setting("position fence") // writes to no index
 	receiveEffect = outboxTable.setting("phase accepted_at receipt_id")
 )
 
@@ -248,7 +249,7 @@ func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	learned := map[string]bool{}
-	for _, row := range owners.rows() {
+	for row := range owners.each {
 		head, err := row.head()
 		if err != nil {
 			return err
@@ -314,7 +315,7 @@ func (b *ownerBatch) take(records *ownerRecords) {
 			byKey[key] = s
 		}
 	}
-	for _, row := range records.inbox.rows() {
+	for row := range records.inbox.each {
 		if s := byKey[row.Owner]; s != nil { // else the owner has another key now
 			put(&s.Inbox, row.ID, row.InboxRecord)
 		}
@@ -326,7 +327,7 @@ func (b *ownerBatch) take(records *ownerRecords) {
 			}
 		}
 	}
-	for _, row := range records.receipts.rows() {
+	for row := range records.receipts.each {
 		if s := byKey[row.Owner]; s != nil {
 			put(&s.Receipts, row.ID, row.Receipt)
 		}
@@ -342,7 +343,7 @@ func put[V any](m *map[string]V, id string, v V) {
 
 // write writes the plans of all requests that were not refused.
 func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	created, moved := ownerTable.insert(), ownerTable.write(moveOwner)
+	created, moved, advanced := ownerTable.insert(), ownerTable.write(moveOwner), ownerTable.write(advanceOwner)
 	history, snapshots, inbox := historyTable.insert(), snapshotTable.put(), inboxTable.insert()
 	outbox, received, receipts := outboxTable.insert(), outboxTable.write(receiveEffect), receiptTable.insert()
 	marks, latest := markTable.put(), latestTable.put()
@@ -354,8 +355,10 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 		switch {
 		case row.created:
 			created.add(row.ownerRow)
-		case row.Position != before.Position || row.Fence != before.Fence: // else it is only locked
+		case row.Moved != before.Moved:
 			moved.add(row.ownerRow)
+		case row.Position != before.Position || row.Fence != before.Fence: // else it is only locked
+			advanced.add(row.ownerRow)
 		}
 		if row.Moved != before.Moved {
 			tx.Notify(feedNotice)
@@ -408,7 +411,7 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			}
 		}
 	}
-	return tx.Write(ctx, created.Write, moved.Write, history.Write, snapshots.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)
+	return tx.Write(ctx, created.Write, moved.Write, advanced.Write, history.Write, snapshots.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)
 }
 
 // newEffectRow returns the row of a new effect.
@@ -533,15 +536,15 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 		return durable.Image{}, err
 	}
 	img := durable.Image{Head: head, Partial: req.Parts != nil, History: records(history), Outbox: effects(outbox), Pending: effects(pending)}
-	for _, row := range snapshot.rows() {
+	for row := range snapshot.each {
 		if req.Parts == nil || row.Position > req.Parts.StateAfter {
 			img.Snapshot = &row.Record
 		}
 	}
-	for _, row := range inbox.rows() {
+	for row := range inbox.each {
 		img.Inbox = append(img.Inbox, row.InboxRecord)
 	}
-	for _, row := range receipts.rows() {
+	for row := range receipts.each {
 		img.Receipts = append(img.Receipts, row.Receipt)
 	}
 	return img, nil
@@ -549,7 +552,7 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 
 func records(r *reading[recordRow]) (all []durable.Record) {
 	all = slices.Grow(all, r.Found.Len())
-	for _, row := range r.rows() {
+	for row := range r.each {
 		all = append(all, row.Record)
 	}
 	return all
@@ -557,7 +560,7 @@ func records(r *reading[recordRow]) (all []durable.Record) {
 
 func effects(r *reading[effectRow]) (all []durable.Effect) {
 	all = slices.Grow(all, r.Found.Len())
-	for _, row := range r.rows() {
+	for row := range r.each {
 		all = append(all, row.Effect)
 	}
 	return all

@@ -30,7 +30,7 @@ func Plant(ctx context.Context, s Store, img durable.Image) error {
 			return err
 		}
 		key := o.roots.newKey(now)
-		for _, row := range owner.rows() {
+		for row := range owner.each {
 			key = row.Key
 		}
 		for _, t := range []*driver.Table{&historyTable.Table, &snapshotTable.Table, &inboxTable.Table, &outboxTable.Table, &receiptTable.Table} {

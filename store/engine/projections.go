@@ -68,7 +68,7 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 	}
 	head, err := owner.rows()[0].head()
 	progress := projection.Progress{Head: head}
-	for _, row := range saved.rows() {
+	for row := range saved.each {
 		progress.Checkpoint = proof.Checkpoint{Through: row.Through, ProjectionVersion: row.Version, Entries: decodeEntries(row.Entries)}
 	}
 	return progress, err
@@ -86,7 +86,7 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 			return err
 		}
 		current, write := uint64(0), checkpointTable.insert
-		for _, known := range saved.rows() {
+		for known := range saved.each {
 			current, write = known.Through, checkpointTable.put
 		}
 		if current != req.From {
@@ -136,7 +136,7 @@ func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest)
 		return nil, err
 	}
 	var all []durable.LatestValue
-	for _, row := range latest.rows() {
+	for row := range latest.each {
 		if row.LatestValue.Owner = req.Owner; row.Position > req.After {
 			all = append(all, row.LatestValue)
 		}

@@ -147,7 +147,7 @@ func readTags(ctx context.Context, r driver.Reader, q *query[tagRow], key int64,
 	}
 	err := r.Read(ctx, &read.Read)
 	var numbers []uint64
-	for _, row := range read.rows() {
+	for row := range read.each {
 		if len(numbers) == 0 || numbers[len(numbers)-1] != row.Number {
 			numbers = append(numbers, row.Number)
 		}
@@ -201,7 +201,7 @@ func highestTagged(ctx context.Context, r driver.Reader, key int64, f eventlog.F
 		if err := r.Read(ctx, &events.Read); err != nil {
 			return 0, false, err
 		}
-		for _, row := range events.rows() {
+		for row := range events.each {
 			if f.Matches(&row.Event) {
 				return row.Number, true, nil
 			}

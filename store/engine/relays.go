@@ -180,10 +180,10 @@ func (r *Relays) candidates(ctx context.Context, kinds []string, limit int) (fou
 		}
 		return true
 	}
-	for _, row := range leases.rows() {
+	for row := range leases.each {
 		due(row.Owner, row.At)
 	}
-	for _, row := range marks.rows() {
+	for row := range marks.each {
 		if due(row.Owner, time.UnixMicro(row.At)) {
 			s := &found[places[row.Owner]]
 			s.marks = append(s.marks, row)
@@ -271,14 +271,14 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 	}
 	now = eventrules.Microseconds(now)
 	names, leases := map[int64]string{}, map[int64]*relayLeaseRow{}
-	for _, row := range owners.rows() {
+	for row := range owners.each {
 		names[row.Key] = row.ID
 	}
-	for _, row := range known.rows() {
+	for row := range known.each {
 		leases[row.Owner] = &row
 	}
 	due, early := outboxTable.write(moveEffect), map[effectKey]bool{}
-	for _, row := range delayed.rows() {
+	for row := range delayed.each {
 		switch {
 		case names[row.Owner] == "" || row.phase != effectDelayed:
 		case row.NotBefore.After(now): // this clock is a little behind the one that has looked
@@ -342,7 +342,7 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 	}
 	lines := map[int64][]effectRow{}
 	last := int64(0) // the owner of whose effects only some were read
-	for _, row := range queued.rows() {
+	for row := range queued.each {
 		lines[row.Owner], last = append(lines[row.Owner], row), row.Owner
 	}
 	if queued.Cut() {
@@ -425,7 +425,7 @@ func (w *relayWrites) write(ctx context.Context, tx driver.Tx, others ...driver.
 			return err
 		}
 		for _, row := range w.parks {
-			for _, old := range before.rows() {
+			for old := range before.each {
 				if old.Owner == row.Owner && old.Effect == row.Effect {
 					row.Operator, row.Reason = old.Operator, old.Reason
 				}
@@ -559,7 +559,7 @@ func carryOutRelays(known *roots) func(context.Context, driver.Tx, []*relayReque
 			return err
 		}
 		d := &relayDecisions{ownerBatch: b, now: eventrules.Microseconds(now), leases: map[int64]*relayLeaseRow{}, touched: map[int64]bool{}, parked: parked.rows(), writes: newRelayWrites(), resolved: parkedTable.put()}
-		for _, row := range leases.rows() {
+		for row := range leases.each {
 			d.leases[row.Owner] = &row
 		}
 		for _, r := range requests {
@@ -689,7 +689,7 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 		return err
 	}
 	left := map[int64]effectRow{}
-	for _, row := range queued.rows() {
+	for row := range queued.each {
 		left[row.Owner] = row
 	}
 	leases := relayLeaseTable.put()
@@ -738,14 +738,14 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 		}
 	}
 	lastErrors := map[effectKey]string{}
-	for _, row := range leases.rows() {
+	for row := range leases.each {
 		add(row.Owner)
 		lastErrors[effectKey{row.Owner, row.EffectID}] = row.LastError
 	}
-	for _, row := range marks.rows() {
+	for row := range marks.each {
 		add(row.Owner)
 	}
-	for _, row := range parked.rows() {
+	for row := range parked.each {
 		set.add(effectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
 	}
 	if err := r.db.Read(ctx, &first.Read, &set.Read); err != nil {
@@ -760,7 +760,7 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 	}
 	failing := ownerByKey.find()
 	kindOf := map[int64]string{}
-	for _, row := range first.rows() {
+	for row := range first.each {
 		b := of(row.Kind)
 		if why := lastErrors[effectKey{row.Owner, row.ID}]; why != "" && b.Error == "" {
 			b.FailingEffect, b.Error, kindOf[row.Owner] = row.ID, why, row.Kind
@@ -770,7 +770,7 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 			b.Since = row.CommittedAt
 		}
 	}
-	for _, row := range set.rows() {
+	for row := range set.each {
 		if row.phase == effectParked { // else somebody has recorded a receipt for it
 			of(row.Kind).Parked++
 		}
@@ -778,7 +778,7 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 	if err := r.db.Read(ctx, &failing.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range failing.rows() {
+	for row := range failing.each {
 		of(kindOf[row.Key]).FailingOwner = row.ID
 	}
 	all := []relay.Backlog{}
@@ -819,11 +819,11 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 			return relay.Page{}, err
 		}
 		names := map[int64]string{}
-		for _, row := range owners.rows() {
+		for row := range owners.each {
 			names[row.Key] = row.ID
 		}
 		found := map[parkedRow]effectRow{}
-		for _, row := range effects.rows() {
+		for row := range effects.each {
 			found[parkedRow{Owner: row.Owner, Effect: row.ID}] = row
 		}
 		for _, row := range rows {
@@ -868,7 +868,7 @@ func (r *Relays) storeID(ctx context.Context) (string, error) {
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
 		}
-		for _, row := range known.rows() {
+		for row := range known.each {
 			id = row.Value
 			return nil
 		}

@@ -83,7 +83,7 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 		return retention.Pruned{}, err
 	}
 	before := ""
-	for _, row := range property.rows() {
+	for row := range property.each {
 		if before = row.Value; json.Unmarshal([]byte(before), &state) != nil || state.Part < 0 || state.Part >= len(parts) {
 			state = newPart(1, 0)
 		}
@@ -109,7 +109,7 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 		if err := tx.Read(ctx, &now.Read); err != nil {
 			return err
 		}
-		for _, row := range now.rows() {
+		for row := range now.each {
 			if row.Value != before { // another process has done the same step, or more
 				return nil
 			}
@@ -184,7 +184,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		gone, through, known := answerTable.deletes(), map[string]answerRow{}, lockAnswer.find()
-		for _, row := range found.rows() {
+		for row := range found.each {
 			if !isOld(row) { // it was deleted, and another message has its id
 				continue
 			}
@@ -198,7 +198,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		created, moved := answerTable.insert(), answerTable.put()
-		for _, row := range known.rows() {
+		for row := range known.each {
 			if row.PublishedAt.Before(cut) {
 				moved.add(through[row.Handler])
 			}
@@ -225,7 +225,7 @@ func lockOwners(ctx context.Context, tx driver.Tx, keys func(yield func(int64) b
 		return nil, err
 	}
 	owners := map[int64]ownerRow{}
-	for _, row := range read.rows() {
+	for row := range read.each {
 		owners[row.Key] = row
 	}
 	return owners, nil
@@ -256,7 +256,7 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		gone, moved, whole := inboxTable.deletes(), ownerTable.write(pruneOwner), ownerTable.put()
-		for _, row := range found.rows() {
+		for row := range found.each {
 			owner, locked := owners[row.Owner]
 			if !locked || !isOld(row) {
 				continue
@@ -305,7 +305,7 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		byReceipt := map[effectKey]effectRow{}
-		for _, row := range found.rows() {
+		for row := range found.each {
 			if _, locked := owners[row.Owner]; locked && isOld(row) {
 				byReceipt[effectKey{row.Owner, row.ReceiptID}] = row
 				receipts.add(receiptRow{Owner: row.Owner, Receipt: durable.Receipt{ID: row.ReceiptID}})
@@ -315,7 +315,7 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		gone, received, parked := outboxTable.deletes(), receiptTable.deletes(), parkedTable.deletes()
-		for _, row := range receipts.rows() {
+		for row := range receipts.each {
 			if !row.CommittedAt.After(cut) {
 				effect := byReceipt[effectKey{row.Owner, row.ID}]
 				gone.add(effect)

@@ -61,7 +61,7 @@ func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) er
 			return err
 		}
 		write := scheduleTable.insert
-		for _, old := range before.rows() {
+		for old := range before.each {
 			if write = scheduleTable.put; old.Cron == s.Cron && old.TimeZone == s.TimeZone {
 				row.Through = old.Through
 			}
@@ -81,7 +81,7 @@ func (q *Queues) RemoveSchedule(ctx context.Context, req occurrence.RemoveSchedu
 			return err
 		}
 		gone := scheduleTable.deletes()
-		for _, row := range queue.rows() {
+		for row := range queue.each {
 			gone.add(scheduleRow{row.Key, occurrence.ScheduleStatus{Schedule: occurrence.Schedule{ID: req.ID}}})
 		}
 		return tx.Write(ctx, gone.Write)
@@ -197,7 +197,7 @@ func (q *Queues) moveSchedule(ctx context.Context, row scheduleRow, now time.Tim
 			return err
 		}
 		moved := scheduleTable.put()
-		for _, found := range current.rows() {
+		for found := range current.each {
 			if found.Through.Equal(row.Through) && found.Cron == row.Cron && found.TimeZone == row.TimeZone {
 				found.Through, found.LastError = eventrules.Microseconds(now), row.LastError
 				moved.add(found)

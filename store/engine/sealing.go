@@ -233,7 +233,7 @@ func (k *Keys) SubjectKey(ctx context.Context, subject string, create bool) (key
 	if err := k.db.Read(ctx, &known.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range known.rows() {
+	for row := range known.each {
 		key = row.Key
 	}
 	if len(key) > 0 || !create {
@@ -278,7 +278,7 @@ func (k *Keys) change(ctx context.Context, subject string, f func(tx driver.Tx, 
 			return err
 		}
 		row := keyRow{Subject: subject}
-		for _, found := range known.rows() {
+		for found := range known.each {
 			row = found
 		}
 		return f(tx, row, eventrules.Microseconds(now))

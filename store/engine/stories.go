@@ -61,7 +61,7 @@ func (a *AnswerReader) FindAnswers(ctx context.Context, ids []string) ([]once.An
 		if err := a.db.Read(ctx, &known.Read); err != nil {
 			return found, err
 		}
-		for _, row := range known.rows() {
+		for row := range known.each {
 			found = append(found, once.Answered{Record: row.Record, At: row.AnsweredAt})
 		}
 	}
@@ -115,7 +115,7 @@ func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurre
 			known.add(idRow{Queue: key, ID: idOf(req.ID)})
 		}
 		err := q.db.Read(ctx, &known.Read)
-		for _, row := range known.rows() {
+		for row := range known.each {
 			found = append(found, occurrence.ReadOccurrence{Scope: scopes[row.Queue], ID: req.ID})
 		}
 		return found, err
@@ -150,7 +150,7 @@ func (q *Queues) findCaused(ctx context.Context, req occurrence.FindOccurrences,
 			return nil, err
 		}
 		counts, last := map[int64]int{}, map[int64]uint64{}
-		for _, row := range page.rows() {
+		for row := range page.each {
 			counts[row.Queue]++
 			if last[row.Queue] = row.Number; row.Cause == req.Cause && !row.RecordedAt.Before(req.From) && !row.RecordedAt.After(req.Until) {
 				found = append(found, row)
@@ -181,7 +181,7 @@ func (o *Owners) ListMessages(ctx context.Context, req durable.ListMessages) ([]
 		return nil, err
 	}
 	all := []durable.HandledMessage{}
-	for _, row := range page.rows() {
+	for row := range page.each {
 		all = append(all, durable.HandledMessage{InboxRecord: row.InboxRecord, At: row.CommittedAt})
 	}
 	return all, nil
@@ -224,16 +224,16 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 		places[row.ID] = i
 		all = append(all, relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace})
 	}
-	for _, l := range lease.rows() {
+	for l := range lease.each {
 		if i, ok := places[l.EffectID]; ok && rows[i].phase == effectQueued {
 			all[i].Attempts, all[i].Error, all[i].RetryAt = l.Attempts, l.LastError, l.At
 		}
 	}
-	for _, p := range parked.rows() {
+	for p := range parked.each {
 		s := &all[places[p.Effect]]
 		s.Error, s.ParkedAt = p.Error, p.ParkedAt
 	}
-	for _, row := range receipts.rows() {
+	for row := range receipts.each {
 		s := &all[places[row.EffectID]]
 		s.Receipt, s.ReceivedAt = &row.Receipt, row.CommittedAt
 	}

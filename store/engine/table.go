@@ -348,4 +348,7 @@ func (w *writing[R]) with(rows []R) *writing[R] {
 	return w
 }
 
+// grow makes room for n more rows.
+func (w *writing[R]) grow(n int) { w.Values = slices.Grow(w.Values, n*w.Width) }
+
 func (w *writing[R]) add(row R) { w.table.encode(&w.Rows, w.given, &row) }

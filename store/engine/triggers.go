@@ -47,7 +47,7 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 			return err
 		}
 		newest := map[string]trigger.Definition{}
-		for _, row := range read.rows() {
+		for row := range read.each {
 			newest[row.ID] = row.Definition
 		}
 		now, err := tx.Now(ctx)
@@ -89,7 +89,7 @@ func (q *Queues) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]
 		return nil, err
 	}
 	found := []trigger.Definition{}
-	for _, row := range all.rows() {
+	for row := range all.each {
 		if n := len(found); req.ID == "" && n > 0 && found[n-1].ID == row.ID {
 			found[n-1] = row.Definition // a newer revision
 		} else {
@@ -129,7 +129,7 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 	if err := q.db.Read(ctx, &missing.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range missing.rows() {
+	for row := range missing.each {
 		schema, err := jsonschema.Compile(row.Schema)
 		if err != nil {
 			return nil, &store.UnusableError{Reason: "the schema of a trigger can't be read", Err: err}

@@ -479,7 +479,7 @@ func (v *verifier) ids(ctx context.Context, scope countersign.Scope, some []idRo
 	if err := v.db.Read(ctx, &read.Read); err != nil {
 		return err
 	}
-	for _, o := range read.rows() {
+	for o := range read.each {
 		if idOf(o.item(scope).ID) != want[o.Number].ID {
 			v.wrong(o.Queue, "occurrence_id", fmt.Sprintf("occurrence %q of trigger %q", o.IdempotencyID, o.Trigger), "its id is not that of its names")
 		}
@@ -579,7 +579,7 @@ func (v *verifier) checkpoints(ctx context.Context, some []checkpointRow) error 
 		return err
 	}
 	positions := map[string]uint64{}
-	for _, o := range owners.rows() {
+	for o := range owners.each {
 		positions[o.ID] = o.Position
 	}
 	for _, c := range some {

@@ -56,13 +56,12 @@ func (s *Store) enterWriting(ctx context.Context) error {
 
 // read runs a statement on any connection. A connection that was lost while nobody used it
 // shows only now, so the statement is sent again on others.
-func (s *Store) read(ctx context.Context, makes func() *statement) (*statement, error) {
+func (s *Store) read(ctx context.Context, makes func() *statement) error {
 	if err := s.enter(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	defer s.calls.Leave()
-	var st *statement
-	err := s.repeat(ctx, func(started time.Time) error {
+	return s.repeat(ctx, func(started time.Time) error {
 		conn, err := s.acquire(ctx)
 		if err != nil {
 			return err
@@ -70,14 +69,13 @@ func (s *Store) read(ctx context.Context, makes func() *statement) (*statement, 
 		defer conn.Release()
 		run, cancel := s.bounded(ctx)
 		defer cancel()
-		st = makes()
+		st := makes()
 		stuck := s.unlessStuck(conn.Conn(), s.options.BusyTimeout, func() { err = pgxSession{conn}.run(run, st) })
 		if stuck && err != nil {
 			return &store.BusyError{Waited: time.Since(started), Err: err}
 		}
 		return s.readError(ctx, err, started)
 	})
-	return st, err
 }
 
 // Read implements [driver.Reader].
@@ -90,12 +88,7 @@ func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 		d.calls.Leave()
 		return nil
 	}
-	st, err := d.read(ctx, func() *statement { return d.texts.find(asked...) })
-	if err != nil {
-		return err
-	}
-	take(d.texts, st, asked...)
-	return nil
+	return d.read(ctx, func() *statement { return d.texts.find(asked...) })
 }
 
 // asked returns the reads that have look-ups. The others find nothing.
@@ -117,12 +110,9 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 	if now, known := d.time.Now(); known {
 		return now, nil
 	}
-	sent := time.Now()
-	st, err := d.read(ctx, timeStatement)
-	if err != nil {
-		return time.Time{}, err
-	}
-	return d.time.Learn(time.UnixMicro(st.number()), sent), nil
+	var now time.Time
+	err := d.read(ctx, func() *statement { return d.askTime(&now) })
+	return now, err
 }
 
 // readError says what became of a statement that wrote nothing.

@@ -35,9 +35,14 @@ func (t *transaction) run(ctx context.Context, statements ...*statement) error {
 	return t.failed
 }
 
-// timeStatement asks for the server's time, in microseconds.
-func timeStatement() *statement {
-	return &statement{text: "SELECT (pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) * 1000000)::bigint", types: []driver.Type{driver.Integer}}
+// askTime returns the statement that sets now to the server's time.
+func (s *Store) askTime(now *time.Time) *statement {
+	sent := time.Now()
+	return &statement{
+		text:  "SELECT (pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) * 1000000)::bigint",
+		types: []driver.Type{driver.Integer},
+		onRow: func(row []any) { *now = s.time.Learn(time.UnixMicro(row[0].(int64)), sent) },
+	}
 }
 
 // Now implements [driver.Reader]. It returns the time of the last lock.
@@ -48,11 +53,8 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.now.IsZero() {
 		var known bool
 		if t.now, known = t.store.time.Now(); !known {
-			ask, sent := timeStatement(), time.Now()
-			if err := t.run(ctx, ask); err != nil {
-				return time.Time{}, err
-			}
-			t.now = t.store.time.Learn(time.UnixMicro(ask.number()), sent)
+			err := t.run(ctx, t.store.askTime(&t.now))
+			return t.now, err
 		}
 	}
 	return t.now, nil
@@ -63,7 +65,6 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	var statements []*statement
 	var rest, locks []*driver.Read
-	var done []func(*statement)
 	for _, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
 		t.brief = t.brief || r.Brief
@@ -78,30 +79,19 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	for _, r := range locks {
 		sortLookUps(r)
 		before, after := t.body.enter(r)
-		lock := t.store.texts.find(r)
-		statements = append(append(append(statements, before...), lock), after...)
-		for len(done) < len(statements) {
-			done = append(done, nil)
-		}
-		done[len(statements)-len(after)-1] = func(s *statement) { take(t.store.texts, s, r) }
+		statements = append(append(append(statements, before...), t.store.texts.find(r)), after...)
 	}
 	if len(locks) > 0 && t.store.options.Clock == nil {
-		sent := time.Now()
-		statements, done = append(statements, timeStatement()), append(done, func(s *statement) { t.now = t.store.time.Learn(time.UnixMicro(s.number()), sent) })
+		statements = append(statements, t.store.askTime(&t.now))
 	}
 	if len(rest) > 0 {
-		statements, done = append(statements, t.store.texts.find(rest...)), append(done, func(s *statement) { take(t.store.texts, s, rest...) })
+		statements = append(statements, t.store.texts.find(rest...))
 	}
 	if len(statements) == 0 {
 		return nil
 	}
 	if err := t.run(ctx, statements...); err != nil {
 		return err
-	}
-	for i, f := range done {
-		if f != nil {
-			f(statements[i])
-		}
 	}
 	for _, r := range locks {
 		t.body.hold(r)
@@ -123,10 +113,11 @@ func sortLookUps(r *driver.Read) {
 	r.LookUps.Values = slices.Concat(rows...)
 }
 
-// find returns the statement for reads.
+// find returns the statement that fills in what the reads find.
 func (t *texts) find(reads ...*driver.Read) *statement {
 	shapes, args := make([]shape, len(reads)), make([]any, 0, 16)
 	for i, r := range reads {
+		r.Found = driver.Rows{Width: len(r.Shown())}
 		shapes[i] = shape{of: r.Query, one: r.LookUps.Len() == 1, top: r.Limit == 1}
 		args = lists(args, columnsOf(r.Table, r.Order()[:r.Equal+r.After]), r.LookUps, shapes[i].one)
 		if !r.Single() && !shapes[i].top {
@@ -138,22 +129,13 @@ func (t *texts) find(reads ...*driver.Read) *statement {
 		}
 	}
 	made := t.reads(shapes)
-	return &statement{text: made.sql, args: args, types: made.types}
-}
-
-// take gives the reads what their statement has found.
-func take(t *texts, s *statement, reads ...*driver.Read) {
-	shapes := make([]shape, len(reads))
-	for i, r := range reads {
-		shapes[i] = shape{of: r.Query, one: r.LookUps.Len() == 1, top: r.Limit == 1}
-	}
-	made := t.reads(shapes)
-	for row := range slices.Chunk(s.rows, len(made.types)) {
-		i := row[0].(int64)
-		for _, place := range made.places[i] {
-			reads[i].Found.Values = append(reads[i].Found.Values, row[place])
+	return &statement{text: made.sql, args: args, types: made.types, onRow: func(row []any) {
+		n := row[0].(int64)
+		found := reads[n].Add()
+		for i, place := range made.places[n] {
+			found[i] = row[place]
 		}
-	}
+	}}
 }
 
 // Write implements [driver.Tx].

@@ -22,7 +22,9 @@ type statement struct {
 	args  []any
 	types []driver.Type // of the columns that it returns; nil: it returns no rows
 
-	rows []any  // the values of the rows that it has returned, row after row
+	onRow func(row []any) // is called for each row, if it is not nil
+
+	row  []any  // the last row that it has returned
 	tag  string // the server's answer to one without rows
 	done bool   // it was carried out
 }
@@ -43,7 +45,7 @@ func (s *statement) keep() {
 
 // number returns the value of a statement that returns one number.
 func (s *statement) number() int64 {
-	n, _ := s.rows[0].(int64)
+	n, _ := s.row[0].(int64)
 	return n
 }
 
@@ -98,13 +100,15 @@ func (s pgxSession) run(ctx context.Context, statements ...*statement) (err erro
 func (s *statement) take(rows pgx.Rows) error {
 	defer rows.Close()
 	fields := rows.FieldDescriptions()
+	s.row = make([]any, len(s.types))
 	for rows.Next() {
 		for i, raw := range rows.RawValues() {
-			v, err := value(s.types[i], fields[i].Format, raw)
-			if err != nil {
+			if err := decode(&s.row[i], s.types[i], fields[i].Format, raw); err != nil {
 				return err
 			}
-			s.rows = append(s.rows, v)
+		}
+		if s.onRow != nil {
+			s.onRow(s.row)
 		}
 	}
 	s.done = rows.Err() == nil
@@ -114,24 +118,30 @@ func (s *statement) take(rows pgx.Rows) error {
 // errUnreadable says that a value is not written as its type.
 type errUnreadable struct{ error }
 
-func value(t driver.Type, format int16, raw []byte) (any, error) {
+// decode sets a column's value. It keeps the value of the row before if that is equal, as it often
+// is. That saves an allocation.
+func decode(v *any, t driver.Type, format int16, raw []byte) (err error) {
 	switch {
 	case raw == nil:
-		return nil, nil
+		*v = nil
 	case t == driver.Text:
-		return string(raw), nil
+		if before, ok := (*v).(string); !ok || before != string(raw) {
+			*v = string(raw)
+		}
 	case t == driver.Integer && format == pgx.BinaryFormatCode && len(raw) == 8:
-		return int64(binary.BigEndian.Uint64(raw)), nil //nolint:gosec // the same bits
+		if n := int64(binary.BigEndian.Uint64(raw)); *v != n { //nolint:gosec // the same bits
+			*v = n
+		}
 	case t == driver.Integer:
-		return strconv.ParseInt(string(raw), 10, 64)
+		*v, err = strconv.ParseInt(string(raw), 10, 64)
 	case format == pgx.BinaryFormatCode:
-		return append([]byte{}, raw...), nil
+		*v = append([]byte{}, raw...)
+	case len(raw) < 2 || raw[0] != '\\' || raw[1] != 'x':
+		err = errUnreadable{fmt.Errorf("postgres: %.20q is not bytea in hex", raw)}
+	default:
+		*v, err = hex.DecodeString(string(raw[2:]))
 	}
-	if len(raw) < 2 || raw[0] != '\\' || raw[1] != 'x' {
-		return nil, errUnreadable{fmt.Errorf("postgres: %.20q is not bytea in hex", raw)}
-	}
-	b, err := hex.DecodeString(string(raw[2:]))
-	return b, err
+	return err
 }
 
 // boundSession gives each run only so much time.
@@ -188,7 +198,9 @@ func (s sqlSession) query(ctx context.Context, st *statement) (err error) {
 		if err := rows.Scan(targets...); err != nil {
 			return err
 		}
-		st.rows = append(st.rows, values...)
+		if st.row = values; st.onRow != nil {
+			st.onRow(values)
+		}
 	}
 	return rows.Err()
 }

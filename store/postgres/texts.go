@@ -3,6 +3,7 @@ package postgres
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -358,36 +359,42 @@ func lists(args []any, columns []driver.Column, r driver.Rows, one bool) []any {
 		return append(args, r.Values...)
 	}
 	for i, c := range columns {
-		switch {
-		case c.Type == driver.Integer && c.Optional:
-			args = append(args, optionals[int64](r, i))
-		case c.Type == driver.Text && c.Optional:
-			args = append(args, optionals[string](r, i))
-		case c.Type == driver.Integer:
-			args = append(args, column[int64](r, i))
-		case c.Type == driver.Text:
-			args = append(args, column[string](r, i))
-		default: // no bytes are nil, which stands for NULL
-			args = append(args, column[[]byte](r, i))
+		if c.Type != driver.Bytes {
+			args = append(args, arrayOf(r, i))
+			continue
 		}
+		all := make([][]byte, r.Len())
+		for n := range all {
+			all[n], _ = r.Row(n)[i].([]byte) // nil stands for NULL
+		}
+		args = append(args, all)
 	}
 	return args
 }
 
-func column[V any](r driver.Rows, i int) []V {
-	all := make([]V, r.Len())
-	for n := range all {
-		all[n], _ = r.Row(n)[i].(V)
-	}
-	return all
-}
+var arrayEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
-func optionals[V any](r driver.Rows, i int) []*V {
-	all := make([]*V, r.Len())
-	for n := range all {
-		if v, ok := r.Row(n)[i].(V); ok {
-			all[n] = &v
+// arrayOf returns a column of integers or texts as an array in text format. pgx takes much longer
+// to encode a slice.
+func arrayOf(r driver.Rows, column int) string {
+	last := len(r.Values) - r.Width + column
+	for column > 0 && last > column && r.Values[last] == nil { // unnest fills up shorter arrays with NULL
+		last -= r.Width
+	}
+	b := append(make([]byte, 0, 512), '{')
+	for i := column; i <= last; i += r.Width {
+		switch v := r.Values[i].(type) {
+		case int64:
+			b = strconv.AppendInt(b, v, 10)
+		case string:
+			b = append(append(append(b, '"'), arrayEscapes.Replace(v)...), '"')
+		default:
+			b = append(b, "NULL"...)
+		}
+		if b = append(b, ','); i == column {
+			b = slices.Grow(b, min(len(b), 64)*(last/r.Width))
 		}
 	}
-	return all
+	b[len(b)-1] = '}' // there is at least one row
+	return string(b)
 }
