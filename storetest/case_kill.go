@@ -151,8 +151,10 @@ func (s *session) underLoad(more func(n int) bool, open func() *handle, before f
 		one := s.apart(s.store)
 		sessions[i] = one
 		one.model.stores = s.model.stores
+		one.create(fmt.Sprint("caller ", i), durable.EventHistory)
+	}
+	for i, one := range sessions { // faults begin with the first caller, so all owners must exist by now
 		owner := fmt.Sprint("caller ", i)
-		one.create(owner, durable.EventHistory)
 		wg.Go(func() {
 			hd := open()
 			for n := 0; hd != nil && more(n); n++ {

@@ -6,7 +6,7 @@ import (
 	"hash/fnv"
 	"io"
 	"math/rand/v2"
-	"reflect"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -135,14 +135,13 @@ func (n *network) Writable(ctx context.Context) error {
 }
 
 func (n *network) Read(ctx context.Context, reads ...*driver.Read) error {
-	queries := ""
+	queries := make([]byte, 0, 256)
 	for _, r := range reads {
-		queries += " " + r.Table.Name
-		if r.Index != nil {
-			queries += " " + r.Index.Name
+		if queries = append(queries, r.Table.Name...); r.Index != nil {
+			queries = append(queries, r.Index.Name...)
 		}
 	}
-	f, err := n.step(ctx, "read", queries)
+	f, err := n.step(ctx, "read", string(queries))
 	if err != nil {
 		return err
 	}
@@ -199,13 +198,18 @@ var errGuessFailed = errors.New("simulation: the guess was wrong")
 // attempt runs body in a transaction, and rolls it back in the end if it is lost.
 func (n *network) attempt(ctx context.Context, body func(context.Context, driver.Tx) error, lost bool) error {
 	for guesses := true; ; guesses = false {
+		t := &transaction{guesses: guesses, fault: n.world.fault}
 		err := n.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
-			err := body(ctx, &transaction{Tx: tx, guesses: guesses, fault: n.world.fault})
+			t.Tx = tx
+			err := body(ctx, t)
 			if err == nil && lost {
 				return errLost
 			}
 			return err
 		})
+		if err == nil && t.wroteJobs {
+			n.world.checkJobs()
+		}
 		if !errors.Is(err, errGuessFailed) {
 			return err
 		}
@@ -215,14 +219,28 @@ func (n *network) attempt(ctx context.Context, body func(context.Context, driver
 // A transaction can guess, as that of a server.
 type transaction struct {
 	driver.Tx
-	guesses bool
-	fault   fault
+	guesses   bool
+	fault     fault
+	wroteJobs bool
 }
+
+func (t *transaction) Now(ctx context.Context) (time.Time, error) {
+	if t.fault == usesOwnClock {
+		return time.Now(), nil
+	}
+	return t.Tx.Now(ctx)
+}
+
+// lostTables are the tables that a fault does not write.
+var lostTables = map[fault]string{losesEffects: "outbox", forgetsJobs: "occurrence_ids"}
 
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	err := t.Tx.Read(ctx, reads...)
 	for _, r := range reads {
 		if t.fault == forgetsRecords && !r.Lock && r.Table.Name == "inbox" || t.fault == forgetsReceipts && r.Table.Name == "effect_receipts" {
+			r.Found.Values = nil
+		}
+		if t.fault == losesLeaseCount && r.Table.Name == "occurrences" && r.Index != nil && r.Descending {
 			r.Found.Values = nil
 		}
 	}
@@ -234,7 +252,8 @@ func (t *transaction) Write(ctx context.Context, writes ...driver.Write) error {
 		if t.fault == overwrites && w.Kind == driver.Insert {
 			writes[i].Change = &driver.Change{Kind: driver.Put, Table: w.Table}
 		}
-		if t.fault == losesEffects && w.Table.Name == "outbox" || t.fault == losesMoves && w.Kind == driver.Update && w.Len() > 0 && w.Values[0].(int64)%2 == 0 {
+		t.wroteJobs = t.wroteJobs || w.Table.Name == "occurrences" && w.Len() > 0
+		if lostTables[t.fault] == w.Table.Name || t.fault == losesMoves && w.Kind == driver.Update && w.Len() > 0 && w.Values[0].(int64)%2 == 0 {
 			writes[i].Rows = driver.Rows{}
 		}
 	}
@@ -253,7 +272,7 @@ func (t *transaction) Guess(ctx context.Context, same []driver.Same, writes ...d
 		if err := t.Tx.Read(ctx, &read); err != nil {
 			return false, err
 		}
-		if t.fault != believesGuesses && !reflect.DeepEqual(read.Found.Values, s.Values) {
+		if t.fault != believesGuesses && !slices.Equal(read.Found.Values, s.Values) {
 			return false, nil
 		}
 	}

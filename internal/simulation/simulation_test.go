@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,6 +24,7 @@ import (
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
+	"github.com/stretchr/testify/require"
 )
 
 var (
@@ -30,7 +32,7 @@ var (
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its steps")
 )
 
-// A fault is planted in a database, to see that the simulation finds it.
+// A fault is planted in the engine or the database, to see that the simulation finds it.
 type fault string
 
 const (
@@ -44,10 +46,16 @@ const (
 	forgetsReceipts    fault = "effect receipts are not found"
 	losesEffects       fault = "effects are not written"
 	losesMoves         fault = "some updates are not written"
+	ignoresFence       fault = "a commit does not check the fence"
+	ignoresEpoch       fault = "a completion does not check the epoch"
+	usesOwnClock       fault = "transactions use the clock of their process"
+	losesLeaseCount    fault = "the leases of a trigger are not counted"
+	forgetsJobs        fault = "the ids of jobs are not written"
 )
 
 var faults = []fault{
 	unknownIsRetryable, unknownIsSuccess, repeatsUnknown, believesGuesses, overwrites, forgetsRecords, forgetsReceipts, losesEffects, losesMoves,
+	ignoresFence, ignoresEpoch, usesOwnClock, losesLeaseCount, forgetsJobs,
 }
 
 const (
@@ -113,7 +121,7 @@ func TestSeedIsReproduced(t *testing.T) {
 
 // Each planted fault is found in a few histories.
 func TestPlantedFaultsAreFound(t *testing.T) {
-	const most = 200
+	const most = 1000
 	for _, f := range faults {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
@@ -135,8 +143,8 @@ const mostSteps = 5_000
 type world struct {
 	seed   uint64
 	fault  fault
-	print  func(string) // nil, or prints each step
-	medium *memory.Medium
+	print  func(string)       // nil, or prints each step
+	db     *memory.Store      // without faults
 	queues [processes][]int   // what is to be delivered to each process
 	steps  atomic.Int64       // requests that have reached the database
 	calm   atomic.Bool        // nothing goes wrong any more
@@ -147,6 +155,9 @@ type world struct {
 	working  map[string]context.Context // of the handlers of occurrences
 	observes map[string]bool            // sources whose events are handled at this moment
 	answers  map[int]string             // what deliveries have learned, by message
+
+	jobs      map[string]occurrence.Occurrence // as they were committed last
+	takeovers map[string]durable.Head          // the last one of each owner
 
 	received  map[string]int    // publications, by their ids
 	published map[string]uint64 // the position of the last effect of each owner
@@ -159,7 +170,12 @@ type world struct {
 func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong string, steps int64) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		w := &world{seed: seed, fault: f, print: show, medium: memory.NewMedium(), giveUp: cancel, observed: map[string]int{}, observes: map[string]bool{}, working: map[string]context.Context{}, answers: map[int]string{}, received: map[string]int{}, published: map[string]uint64{}}
+		w := &world{
+			seed: seed, fault: f, print: show, giveUp: cancel,
+			observed: map[string]int{}, observes: map[string]bool{}, working: map[string]context.Context{}, answers: map[int]string{},
+			jobs: map[string]occurrence.Occurrence{}, takeovers: map[string]durable.Head{}, received: map[string]int{}, published: map[string]uint64{},
+		}
+		w.db = memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: w.clock()})
 		r := rand.New(rand.NewPCG(seed, 0))
 		for _, message := range r.Perm(messages) {
 			// Most messages come to the process that has their owner, some to another one, and
@@ -174,17 +190,7 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 				w.queues[to] = append(w.queues[to], message)
 			}
 		}
-		db := memory.Open(w.medium)
-		types := []eventlog.EventType{{ID: "handled", Schema: []byte("true")}, {ID: "noted", Schema: []byte("true")}}
-		if _, err := db.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "shop", Types: types}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := db.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: "shop", Triggers: []trigger.Trigger{{ID: "handle", Schema: []byte("true")}}}); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := db.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Scope: jobs, Trigger: "handle", LiveLeases: 3, AttemptLimit: 1000}); err != nil {
-			t.Fatal(err)
-		}
+		w.prepare(t)
 		var wg sync.WaitGroup
 		for n := range processes {
 			wg.Go(func() {
@@ -196,10 +202,29 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 		wg.Wait()
 		time.Sleep(2 * pause) // groups without their callers go on
 		if wrong, steps = w.wrong, w.steps.Load(); wrong == "" {
-			wrong = w.check(t.Context(), db)
+			wrong = w.check(t.Context(), w.db)
 		}
 	})
 	return wrong, steps
+}
+
+// prepare registers the event types and the triggers, and records the job that always fails.
+func (w *world) prepare(t *testing.T) {
+	ctx, anything := t.Context(), []byte("true")
+	types := []eventlog.EventType{{ID: "handled", Schema: anything}, {ID: "noted", Schema: anything}}
+	_, err := w.db.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "shop", Types: types})
+	require.NoError(t, err)
+	if !w.works() {
+		return
+	}
+	for id, s := range settings {
+		_, err = w.db.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: "shop", Triggers: []trigger.Trigger{{ID: id, Schema: anything}}})
+		require.NoError(t, err)
+		_, err = w.db.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Scope: jobs, Trigger: id, LiveLeases: s.LiveLeases, AttemptLimit: s.AttemptLimit})
+		require.NoError(t, err)
+	}
+	_, err = occurrence.NewClient(w.db, jobs).Record(ctx, occurrence.Record{Trigger: "poison", IdempotencyID: "poison", Payload: anything})
+	require.NoError(t, err)
 }
 
 // observers returns how many processes have an observer. Half of the histories have none, because
@@ -214,7 +239,7 @@ func (w *world) relays() bool { return w.seed%4 == 0 }
 
 // live is the life of one process: it handles messages until it is killed. Some observe events, too.
 func (w *world) live(ctx context.Context, queue *[]int, name string, observes bool) {
-	n := &network{Driver: engine.DriverOf(memory.Open(w.medium).Store), world: w}
+	n := &network{Driver: engine.DriverOf(w.db.Store), world: w}
 	db := engine.New(n, engine.Options{BusyTimeout: time.Minute, Remote: true})
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -230,8 +255,9 @@ func (w *world) live(ctx context.Context, queue *[]int, name string, observes bo
 		wg.Go(func() { _ = observer.Run(observing) })
 	}
 	if w.works() {
-		worker := occurrence.NewWorker(db, jobs, occurrence.WorkerOptions{ID: name, Concurrency: 2, Lease: lease, StopTimeout: time.Millisecond})
+		worker := occurrence.NewWorker(fencedStore{db, w}, jobs, occurrence.WorkerOptions{ID: name, Concurrency: 2, Lease: lease, StopTimeout: time.Millisecond})
 		worker.Handle("handle", func(ctx context.Context, o occurrence.Claimed) error { return w.work(ctx, db, o) })
+		worker.Handle("poison", func(context.Context, occurrence.Claimed) error { return errors.New("it always fails") })
 		working := w.named(ctx, name+" worker")
 		wg.Go(func() { _ = worker.Run(working) })
 	}
@@ -241,7 +267,7 @@ func (w *world) live(ctx context.Context, queue *[]int, name string, observes bo
 		wg.Go(func() { _ = publisher.Run(relaying) })
 	}
 	ctx = w.named(ctx, name+" host")
-	host := durable.NewHost(db, machine, nil)
+	host := durable.NewHost(fencedStore{db, w}, machine, nil)
 	grants := map[string]durable.Grant{}
 	for delivery := 0; ctx.Err() == nil && !n.isDead(); delivery++ {
 		if len(*queue) == 0 {
@@ -421,10 +447,10 @@ func (w *world) acknowledge(message int, safe bool, answer string) {
 // end ends all processes when late workers had their time, and observers have caught up.
 func (w *world) end() {
 	defer w.giveUp()
-	db, ctx, observer := memory.Open(w.medium), context.Background(), eventlog.ObserverKey{Sequence: log, Name: "mailer"}
+	db, ctx, observer := w.db, context.Background(), eventlog.ObserverKey{Sequence: log, Name: "mailer"}
 	for range 8 {
 		time.Sleep(pause)
-		if status, err := db.ReadQueue(ctx, jobs); err != nil || status[0].Counts[occurrence.Waiting]+status[0].Counts[occurrence.InProgress] > 0 {
+		if status, err := db.ReadQueue(ctx, jobs); err != nil || slices.ContainsFunc(status, hasWork) {
 			continue
 		}
 		if w.relays() && w.pending(ctx, db) > 0 {
@@ -440,6 +466,10 @@ func (w *world) end() {
 			return
 		}
 	}
+}
+
+func hasWork(s occurrence.TriggerStatus) bool {
+	return s.Counts[occurrence.Waiting]+s.Counts[occurrence.InProgress] > 0
 }
 
 // pending returns how many effects have no receipt.
@@ -532,7 +562,7 @@ func (w *world) check(ctx context.Context, db *memory.Store) string {
 		return err.Error()
 	}
 	for _, o := range work.Occurrences {
-		if o.State != occurrence.Completed || uint64(o.Attempt) > o.Epoch {
+		if o.State != map[string]occurrence.State{"handle": occurrence.Completed, "poison": occurrence.Quarantined}[o.Trigger] {
 			return fmt.Sprintf("occurrence %s is %s after attempt %d, in epoch %d", o.IdempotencyID, o.State, o.Attempt, o.Epoch)
 		}
 	}

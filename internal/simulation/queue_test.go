@@ -1,0 +1,83 @@
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign/occurrence"
+)
+
+// The settings of the triggers. The job of "poison" fails each time.
+var settings = map[string]occurrence.Settings{
+	"handle": {LiveLeases: 3, AttemptLimit: 1000},
+	"poison": {LiveLeases: 1, AttemptLimit: 2},
+}
+
+// A skewedClock is the database's clock. It differs from that of the processes.
+type skewedClock time.Duration
+
+func (c skewedClock) Now() time.Time { return time.Now().Add(time.Duration(c)) }
+
+// clock is ten minutes behind the processes, ten minutes ahead, or the same.
+func (w *world) clock() skewedClock {
+	return skewedClock(time.Duration(w.seed%3)-1) * skewedClock(10*time.Minute)
+}
+
+// checkJobs is called after each commit that writes jobs. It compares what has changed with the
+// state machine of the contract.
+func (w *world) checkJobs() {
+	page, err := w.db.ListOccurrences(context.Background(), occurrence.ListOccurrences{Scope: jobs})
+	if err != nil {
+		w.fail("%v", err)
+	}
+	now, live := w.clock().Now().Truncate(time.Microsecond), map[string]int{}
+	for _, job := range page.Occurrences {
+		if job.LeaseUntil.After(now) {
+			live[job.Trigger]++
+		}
+	}
+	for _, job := range page.Occurrences {
+		w.mu.Lock()
+		before, known := w.jobs[job.ID]
+		w.jobs[job.ID] = job
+		w.mu.Unlock()
+		if !known {
+			before.State = occurrence.Waiting
+		}
+		if wrong := checkStep(before, job, now, live[job.Trigger]); wrong != "" {
+			w.fail("job %s: %s: from %s to %s", job.IdempotencyID, wrong, describe(before), describe(job))
+		}
+	}
+}
+
+// checkStep returns what is wrong with one change of a job, or "".
+func checkStep(before, after occurrence.Occurrence, now time.Time, live int) string {
+	limits := settings[after.Trigger]
+	isClaimed := after.State == occurrence.InProgress && (before.State != after.State || before.Worker != after.Worker || before.Epoch != after.Epoch)
+	switch {
+	case !before.EndedAt.IsZero() && after.State != before.State:
+		return "it had ended"
+	case after.Attempt > limits.AttemptLimit, after.State == occurrence.Quarantined && after.Attempt < limits.AttemptLimit:
+		return "the attempt limit was not kept"
+	case after.State == occurrence.Completed && before.State == occurrence.Waiting:
+		return "it was completed without a lease"
+	case !isClaimed && (after.Epoch != before.Epoch || after.Attempt > before.Attempt):
+		return "only a claim begins an attempt"
+	case !isClaimed:
+		return ""
+	case after.Epoch != before.Epoch+1 || after.Attempt != before.Attempt+1:
+		return "a claim counts one epoch and one attempt"
+	case before.DueAt.After(now) || before.LeaseUntil.After(now):
+		return "it was claimed too early"
+	case !after.LeaseUntil.Equal(now.Add(lease)):
+		return "the lease does not follow the database's clock"
+	case live > limits.LiveLeases:
+		return "its trigger has too many leases"
+	}
+	return ""
+}
+
+func describe(o occurrence.Occurrence) string {
+	return fmt.Sprintf("%s (attempt %d, epoch %d)", o.State, o.Attempt, o.Epoch)
+}
