@@ -177,9 +177,9 @@ func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 			known[name] = eventStoreRow{Name: name}
 			stores.add(known[name])
 		}
-		if row, ok := recall(b.roots, lockSequence, sequenceRow{Sequence: s.touch.Sequence}); ok {
-			guessed[row.Key] = s
-			findClaims(row.Key, s.touch, bySource, byValue)
+		if key, ok := recallKey(b.roots, lockSequence, sequenceRow{Sequence: s.touch.Sequence}); ok {
+			guessed[key] = s
+			findClaims(key, s.touch, bySource, byValue)
 		}
 	}
 	if err := tx.Read(ctx, &sequences.Read, &stores.Read, &receipts.Read, &bySource.Read, &byValue.Read); err != nil {
@@ -275,6 +275,9 @@ func findClaims(key int64, t eventrules.Touch, bySource, byValue *reading[claimR
 }
 
 func claimWrites(key int64, deleted []eventrules.ClaimKey, inserted []eventrules.Claim) []driver.Write {
+	if len(deleted)+len(inserted) == 0 {
+		return nil
+	}
 	gone, new := claimTable.deletes(), claimTable.insert()
 	for _, k := range deleted {
 		gone.add(claimRow{key, eventrules.Claim{Index: k.Index, Source: k.Source}})
@@ -307,6 +310,7 @@ func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) er
 		} else {
 			moved.add(row)
 		}
+		events.grow(len(c.Events))
 		for _, e := range c.Events {
 			events.add(eventRow{row.Key, e})
 			for _, t := range e.Tags {

@@ -43,9 +43,9 @@ func (o *Owners) check(ctx context.Context, err error) error { return checkCall(
 // readClosings reads who has closed owners, for the errors of the requests that they refuse.
 func (b *ownerBatch) readClosings(ctx context.Context, tx driver.Tx) error {
 	read, owners := closingOf.find(), map[int64]string{}
-	for id, row := range b.rows {
+	for _, row := range b.order {
 		if row.Closed != 0 {
-			owners[row.Key] = id
+			owners[row.Key] = row.ID
 			read.add(closingRow{Owner: row.Key})
 		}
 	}
@@ -54,7 +54,7 @@ func (b *ownerBatch) readClosings(ctx context.Context, tx driver.Tx) error {
 	}
 	err := tx.Read(ctx, &read.Read)
 	for row := range read.each {
-		b.slices[owners[row.Owner]].Closing = row.Closing
+		b.owners[owners[row.Owner]].slice.Closing = row.Closing
 	}
 	return err
 }

@@ -50,7 +50,7 @@ func (e *Events) list(ctx context.Context) error {
 			}
 		}
 		var listed *reading[ownerRow]
-		after := map[place][]any{}
+		var after []root
 		err := e.change(ctx, "list owners", feed, func(ctx context.Context, tx driver.Tx) error {
 			listed = movedOwners.find(ownerRow{Moved: 1})
 			listed.Limit = listedAtOnce
@@ -76,15 +76,15 @@ func (e *Events) list(ctx context.Context) error {
 				owners.add(owner)
 				whole.add(owner)
 			}
-			clear(after)
+			after = nil
 			for i := range whole.Len() {
-				after[placeIn(&lockOwner.Query, whole.Row(i))] = whole.Row(i)
+				after = append(after, root{&lockOwner.Query, whole.Row(i)})
 			}
 			return tx.Write(ctx, owners.Write, write(row).Write)
 		})
 		unlock()
 		if err == nil {
-			e.roots.keep(after) // else the next commit of each would first try with the old row
+			e.roots.keep(after...) // else the next commit of each would first try with the old row
 		}
 		if err != nil || listed.Found.Len() < listedAtOnce { // the others are locked by commits, which tell us when they end
 			return err

@@ -132,7 +132,7 @@ func (l *line[R]) finish(ctx context.Context, batch []R, err error) {
 // transact carries out the requests that take returns, once the transaction has begun. If
 // others wait for it, it does not wait for locks itself.
 func (l *line[R]) transact(ctx context.Context, brief bool, take func() []R) error {
-	var roots map[place][]any
+	var roots []root
 	err := l.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 		batch := take()
 		if len(batch) == 0 {
@@ -142,40 +142,41 @@ func (l *line[R]) transact(ctx context.Context, brief bool, take func() []R) err
 			return l.carryOut(ctx, tx, batch)
 		}
 		if server, ok := tx.(driver.Guesser); ok && !l.reads {
-			guessed, err := l.guess(ctx, server, batch)
-			if roots = guessed; guessed != nil || err != nil {
+			guessed, done, err := l.guess(ctx, server, batch)
+			if roots = guessed; done || err != nil {
 				return err
 			}
 		}
-		n := note(tx)
-		n.brief, roots = brief, n.roots
-		return l.carryOut(ctx, n, batch)
+		n := &noted{Tx: tx, brief: brief}
+		err := l.carryOut(ctx, n, batch)
+		roots = n.roots
+		return err
 	})
 	if err == nil {
-		l.roots.keep(roots)
+		l.roots.keep(roots...)
 	}
 	return err
 }
 
 // guess carries the requests out in one round trip, without reading. It returns the roots
-// as they are then, or nil if nothing was written: then the requests must read.
-func (l *line[R]) guess(ctx context.Context, tx driver.Guesser, batch []R) (map[place][]any, error) {
-	g := &guess{Tx: tx, known: l.roots, roots: map[place][]any{}, absent: map[place]*driver.Query{}}
-	n := note(g)
+// as they are then. If it is not done, nothing was written, and the requests must read.
+func (l *line[R]) guess(ctx context.Context, tx driver.Guesser, batch []R) (_ []root, done bool, err error) {
+	g := &guess{Tx: tx, known: l.roots}
+	n := &noted{Tx: g}
 	if l.carryOut(ctx, n, batch) != nil || !g.checked() {
-		return nil, nil
+		return nil, false, nil
 	}
 	for _, r := range batch {
 		if !r.Writes() {
-			return nil, nil
+			return nil, false, nil
 		}
 	}
-	done, err := tx.Guess(ctx, g.same, g.writes...)
+	done, err = tx.Guess(ctx, g.same, g.writes...)
 	if done {
-		return n.roots, err
+		return n.roots, true, err
 	}
 	l.roots.failed(g.roots)
-	return nil, err
+	return nil, false, err
 }
 
 // settle gives requests their verdicts after a transaction.

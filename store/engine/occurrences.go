@@ -283,8 +283,8 @@ func carryOutQueues(known *roots) func(context.Context, driver.Tx, []*queueReque
 		b := &queueBatch{roots: known, requests: requests}
 		keys := map[countersign.Scope]int64{}
 		for _, r := range requests {
-			if row, ok := recall(known, queueByScope, queueRow{Scope: r.scope}); ok {
-				keys[r.scope] = row.Key
+			if keys[r.scope] == 0 {
+				keys[r.scope], _ = recallKey(known, queueByScope, queueRow{Scope: r.scope})
 			}
 		}
 		for known := false; !known; { // again if the keys were not known, or are those of a dropped namespace

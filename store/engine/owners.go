@@ -201,23 +201,21 @@ func (r *ownerRequest) head(err error) durable.Head {
 type ownerBatch struct {
 	roots    *roots
 	requests []*ownerRequest
-	slices   map[string]*ownerrules.Slice // by owner id
-	rows     map[string]ownerRow          // as they were read
-	keys     map[string]int64             // of the owners, by id
+	owners   map[string]*openOwner // by id
+	order    []*openOwner          // by their first requests
 }
 
-func newOwnerBatch(known *roots, requests ...*ownerRequest) *ownerBatch {
-	return &ownerBatch{roots: known, requests: requests, keys: map[string]int64{}, slices: map[string]*ownerrules.Slice{}, rows: map[string]ownerRow{}}
+// An openOwner is an owner that requests are about to change.
+type openOwner struct {
+	ownerRow // as it was read; before that, only the id and the key that this process remembers
+	slice    ownerrules.Slice
+	unread   bool            // the key is known, and the records under it were not read yet
+	snapshot *durable.Record // the last one that a request writes
 }
 
 func carryOutOwners(known *roots) func(context.Context, driver.Tx, []*ownerRequest) error {
 	return func(ctx context.Context, tx driver.Tx, requests []*ownerRequest) error {
-		b := newOwnerBatch(known, requests...)
-		for _, r := range requests {
-			if owner, ok := recall(known, lockOwner, ownerRow{ID: r.touch.Owner}); ok {
-				b.keys[owner.ID] = owner.Key
-			}
-		}
+		b := &ownerBatch{roots: known, requests: requests}
 		if err := b.read(ctx, tx); err != nil {
 			return err
 		}
@@ -226,7 +224,7 @@ func carryOutOwners(known *roots) func(context.Context, driver.Tx, []*ownerReque
 			return err
 		}
 		for _, r := range requests {
-			s := b.slices[r.touch.Owner]
+			s := &b.owners[r.touch.Owner].slice
 			s.Now = now
 			r.decide(s)
 		}
@@ -237,38 +235,36 @@ func carryOutOwners(known *roots) func(context.Context, driver.Tx, []*ownerReque
 // read locks the owners, and reads the records that the requests touch. It needs a second call
 // for those of owners whose key it did not know.
 func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
-	owners := lockOwner.find()
+	b.owners = make(map[string]*openOwner, len(b.requests))
+	locked := lockOwner.find()
 	for _, r := range b.requests {
-		if b.slices[r.touch.Owner] == nil {
-			b.slices[r.touch.Owner] = &ownerrules.Slice{}
-			owners.add(ownerRow{ID: r.touch.Owner})
+		if id := r.touch.Owner; b.owners[id] == nil {
+			o := &openOwner{ownerRow: ownerRow{ID: id}}
+			o.Key, o.unread = recallKey(b.roots, lockOwner, o.ownerRow)
+			b.owners[id], b.order = o, append(b.order, o)
+			locked.add(o.ownerRow)
 		}
 	}
-	records := b.touched(func(owner string) bool { _, known := b.keys[owner]; return known })
-	if err := tx.Read(ctx, append(records.reads(), &owners.Read)...); err != nil {
+	records := b.touched()
+	if err := tx.Read(ctx, records.reads(&locked.Read)...); err != nil {
 		return err
 	}
-	learned := map[string]bool{}
-	for row := range owners.each {
+	for row := range locked.each {
 		head, err := row.head()
 		if err != nil {
 			return err
 		}
-		b.slices[row.ID].Head, b.rows[row.ID] = &head, row
-		if b.keys[row.ID] != row.Key {
-			b.keys[row.ID], learned[row.ID] = row.Key, true
+		o := b.owners[row.ID]
+		o.slice.Head, o.ownerRow, o.unread = &head, row, o.Key != row.Key
+	}
+	b.take(records)
+	if records = b.touched(); records != nil {
+		if err := tx.Read(ctx, records.reads()...); err != nil {
+			return err
 		}
+		b.take(records)
 	}
-	b.take(records)
-	if err := b.readClosings(ctx, tx); err != nil || len(learned) == 0 {
-		return err
-	}
-	records = b.touched(func(owner string) bool { return learned[owner] })
-	if err := tx.Read(ctx, records.reads()...); err != nil {
-		return err
-	}
-	b.take(records)
-	return nil
+	return b.readClosings(ctx, tx)
 }
 
 // ownerRecords are the look-ups of records that requests touch.
@@ -278,18 +274,24 @@ type ownerRecords struct {
 	receipts          *reading[receiptRow]
 }
 
-func (r *ownerRecords) reads() []*driver.Read {
-	return []*driver.Read{&r.inbox.Read, &r.effects.Read, &r.received.Read, &r.receipts.Read}
+func (r *ownerRecords) reads(others ...*driver.Read) []*driver.Read {
+	if r == nil {
+		return others
+	}
+	return append(others, &r.inbox.Read, &r.effects.Read, &r.received.Read, &r.receipts.Read)
 }
 
-// touched returns the look-ups for some of the owners.
-func (b *ownerBatch) touched(of func(owner string) bool) *ownerRecords {
-	records := &ownerRecords{inboxByID.find(), effectByID.find(), effectToReceive.find(), receiptByID.find()}
+// touched returns the look-ups for the owners whose records are unread, or nil if there are none.
+func (b *ownerBatch) touched() (records *ownerRecords) {
 	for _, r := range b.requests {
-		if !of(r.touch.Owner) {
+		o := b.owners[r.touch.Owner]
+		if !o.unread {
 			continue
 		}
-		key := b.keys[r.touch.Owner]
+		if records == nil {
+			records = &ownerRecords{inboxByID.find(), effectByID.find(), effectToReceive.find(), receiptByID.find()}
+		}
+		key := o.Key
 		for _, id := range r.touch.Inbox {
 			records.inbox.add(inboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: id}})
 		}
@@ -304,16 +306,20 @@ func (b *ownerBatch) touched(of func(owner string) bool) *ownerRecords {
 			records.receipts.add(receiptRow{Owner: key, Receipt: durable.Receipt{ID: id}})
 		}
 	}
+	for _, o := range b.order {
+		o.unread = false
+	}
 	return records
 }
 
 // take puts what was found into the slices.
 func (b *ownerBatch) take(records *ownerRecords) {
+	if records == nil {
+		return
+	}
 	byKey := map[int64]*ownerrules.Slice{}
-	for owner, s := range b.slices {
-		if key, known := b.keys[owner]; known {
-			byKey[key] = s
-		}
+	for _, o := range b.order {
+		byKey[o.Key] = &o.slice
 	}
 	for row := range records.inbox.each {
 		if s := byKey[row.Owner]; s != nil { // else the owner has another key now
@@ -334,51 +340,31 @@ func (b *ownerBatch) take(records *ownerRecords) {
 	}
 }
 
-func put[V any](m *map[string]V, id string, v V) {
+func put[K comparable, V any](m *map[K]V, id K, v V) {
 	if *m == nil {
-		*m = map[string]V{}
+		*m = map[K]V{}
 	}
 	(*m)[id] = v
 }
 
 // write writes the plans of all requests that were not refused.
 func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	created, moved, advanced := ownerTable.insert(), ownerTable.write(moveOwner), ownerTable.write(advanceOwner)
-	history, snapshots, inbox := historyTable.insert(), snapshotTable.put(), inboxTable.insert()
+	writes := b.headWrites(tx, now)
+	history, inbox := historyTable.insert(), inboxTable.insert()
 	outbox, received, receipts := outboxTable.insert(), outboxTable.write(receiveEffect), receiptTable.insert()
 	marks, latest := markTable.put(), latestTable.put()
-
-	heads, order := b.heads(now)
-	for _, owner := range order {
-		row := heads[owner]
-		before := b.rows[owner]
-		switch {
-		case row.created:
-			created.add(row.ownerRow)
-		case row.Moved != before.Moved:
-			moved.add(row.ownerRow)
-		case row.Position != before.Position || row.Fence != before.Fence: // else it is only locked
-			advanced.add(row.ownerRow)
-		}
-		if row.Moved != before.Moved {
-			tx.Notify(feedNotice)
-		}
-		if row.snapshot != nil {
-			snapshots.add(recordRow{row.Key, *row.snapshot, now})
-		}
-	}
 
 	newReceipts := map[effectKey]string{} // ids of receipts, by effect
 	for _, r := range b.requests {
 		for _, receipt := range r.plan.Receipts {
-			newReceipts[effectKey{b.keys[r.touch.Owner], receipt.EffectID}] = receipt.ID
+			newReceipts[effectKey{b.owners[r.touch.Owner].Key, receipt.EffectID}] = receipt.ID
 		}
 	}
 	for _, r := range b.requests {
 		if !r.Writes() {
 			continue
 		}
-		key := b.keys[r.touch.Owner]
+		key := b.owners[r.touch.Owner].Key
 		for _, e := range r.plan.Events {
 			history.add(recordRow{key, e, now})
 		}
@@ -404,14 +390,14 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			receipts.add(receiptRow{key, rc, now})
 		}
 	}
-	for owner, key := range b.keys {
-		for id, e := range b.slices[owner].Effects { // those that were in the outbox before
-			if receipt := newReceipts[effectKey{key, id}]; receipt != "" {
-				received.add(effectRow{Owner: key, Effect: e, ReceiptID: receipt})
+	for _, o := range b.order {
+		for id, e := range o.slice.Effects { // those that were in the outbox before
+			if receipt := newReceipts[effectKey{o.Key, id}]; receipt != "" {
+				received.add(effectRow{Owner: o.Key, Effect: e, ReceiptID: receipt})
 			}
 		}
 	}
-	return tx.Write(ctx, created.Write, moved.Write, advanced.Write, history.Write, snapshots.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)
+	return tx.Write(ctx, append(writes, history.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)...)
 }
 
 // newEffectRow returns the row of a new effect.
@@ -426,43 +412,43 @@ func newEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 	return row
 }
 
-// A lastHead is where the requests of a batch leave an owner.
-type lastHead struct {
-	ownerRow
-	created  bool
-	snapshot *durable.Record
-}
-
-// heads returns where the requests leave the owners that they write, in the order of
-// their first request. New owners get their keys.
-func (b *ownerBatch) heads(now time.Time) (map[string]*lastHead, []string) {
-	heads := map[string]*lastHead{}
-	var order []string
+// headWrites returns the writes for where the requests leave the owners: their rows and their
+// snapshots. New owners get their keys.
+func (b *ownerBatch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 	for _, r := range b.requests {
-		if !r.Writes() {
-			continue
-		}
-		h := heads[r.touch.Owner]
-		if h == nil {
-			h = &lastHead{}
-			heads[r.touch.Owner] = h
-			order = append(order, r.touch.Owner)
-		}
-		if r.plan.Creates {
-			h.created, b.keys[r.touch.Owner] = true, b.roots.newKey(now)
-		}
-		if r.plan.Snapshot != nil {
-			h.snapshot = r.plan.Snapshot
-		}
-		head := r.plan.Head
-		before := b.rows[r.touch.Owner]
-		h.ownerRow = ownerRow{Key: b.keys[r.touch.Owner], ID: head.Owner, Mode: int64(slices.Index(modes, head.Mode)), Position: head.Position, Fence: head.Fence, Moved: before.Moved}
-		if head.Position != before.Position {
-			h.Moved = 1
-			r.moves = before.Moved == 0
+		if o := b.owners[r.touch.Owner]; r.Writes() {
+			o.snapshot = cmp.Or(r.plan.Snapshot, o.snapshot)
+			r.moves = o.Moved == 0 && r.plan.Head.Position != o.Position
 		}
 	}
-	return heads, order
+	created, snapshots := ownerTable.insert(), snapshotTable.put()
+	moved, advanced := ownerTable.write(moveOwner), ownerTable.write(advanceOwner)
+	for _, o := range b.order {
+		head := o.slice.Head
+		if head == nil {
+			continue
+		}
+		row := o.ownerRow
+		row.Mode, row.Position, row.Fence = int64(slices.Index(modes, head.Mode)), head.Position, head.Fence
+		if row.Position != o.Position && o.Moved == 0 {
+			row.Moved = 1
+			tx.Notify(feedNotice)
+		}
+		switch {
+		case o.Mode == 0: // there was no row
+			o.Key = b.roots.newKey(now)
+			row.Key = o.Key
+			created.add(row)
+		case row.Moved != o.Moved:
+			moved.add(row)
+		case row != o.ownerRow: // else it is only locked
+			advanced.add(row)
+		}
+		if o.snapshot != nil {
+			snapshots.add(recordRow{o.Key, *o.snapshot, now})
+		}
+	}
+	return []driver.Write{created.Write, moved.Write, advanced.Write, snapshots.Write}
 }
 
 // view reads an owner's row, and in the same state of the database what belongs to its key.
@@ -470,12 +456,12 @@ func (o *Owners) view(ctx context.Context, owner string, belonging func(key int6
 	if o == nil {
 		return durable.Head{}, store.ErrClosed
 	}
-	row, known := recall(o.roots, lockOwner, ownerRow{ID: owner})
+	key, known := recallKey(o.roots, lockOwner, ownerRow{ID: owner})
 	for {
 		root := ownerByID.find(ownerRow{ID: owner})
 		reads := []*driver.Read{&root.Read}
 		if known {
-			reads = append(reads, belonging(row.Key)...)
+			reads = append(reads, belonging(key)...)
 		}
 		if err := o.db.Read(ctx, reads...); err != nil {
 			return durable.Head{}, err
@@ -484,11 +470,11 @@ func (o *Owners) view(ctx context.Context, owner string, belonging func(key int6
 		if len(found) == 0 {
 			return durable.Head{}, &durable.UnknownOwnerError{Owner: owner}
 		}
-		if known && found[0].Key == row.Key {
+		if known && found[0].Key == key {
 			return found[0].head()
 		}
 		remember(o.roots, root)
-		row, known = found[0], true
+		key, known = found[0].Key, true
 	}
 }
 

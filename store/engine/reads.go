@@ -97,6 +97,9 @@ func findEvents(ctx context.Context, r driver.Reader, key int64, f eventlog.Filt
 		if err != nil {
 			return nil, 0, err
 		}
+		if rest.Empty() {
+			found = slices.Grow(found, len(page))
+		}
 		for _, row := range page {
 			if size += row.Size(); rest.Matches(&row.Event) {
 				found = append(found, row.Recorded)
@@ -301,12 +304,12 @@ func (e *Events) ReadTail(ctx context.Context, req eventlog.ReadTail) (eventlog.
 // view reads a sequence's row, and calls read with its key. The first read of that is of
 // the same state as the row. If there is no such sequence, the row is the zero value.
 func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r driver.Reader, key int64) error) (sequenceRow, error) {
-	row, known := recall(e.roots, lockSequence, sequenceRow{Sequence: name})
+	key, known := recallKey(e.roots, lockSequence, sequenceRow{Sequence: name})
 	for {
 		root := sequenceByName.find(sequenceRow{Sequence: name})
 		r := &readerWith{Reader: e.db, first: &root.Read}
 		if known {
-			if err := read(r, row.Key); err != nil {
+			if err := read(r, key); err != nil {
 				return sequenceRow{}, err
 			}
 		}
@@ -317,11 +320,11 @@ func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r d
 		if len(found) == 0 {
 			return sequenceRow{}, nil
 		}
-		if known && found[0].Key == row.Key {
+		if known && found[0].Key == key {
 			return found[0], nil
 		}
 		remember(e.roots, root)
-		row, known = found[0], true
+		key, known = found[0].Key, true
 	}
 }
 

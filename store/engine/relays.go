@@ -522,13 +522,10 @@ func (r *relayRequest) others() []string {
 // carryOutRelays records receipts with the rules of owners, and then decides which relay can claim the owner next.
 func carryOutRelays(known *roots) func(context.Context, driver.Tx, []*relayRequest) error {
 	return func(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
-		b := newOwnerBatch(known)
+		b := &ownerBatch{roots: known}
 		receipts := map[*relayRequest][]*ownerRequest{}
 		for _, r := range requests {
 			r.err, r.writes, r.more = nil, false, false
-			if owner, ok := recall(known, lockOwner, ownerRow{ID: r.owner}); ok {
-				b.keys[owner.ID] = owner.Key
-			}
 			// The owner is locked, also if there are no receipts. Those that exist are read, too.
 			b.requests = append(b.requests, &ownerRequest{touch: ownerrules.Touch{Owner: r.owner, Effects: r.others(), Receipts: r.others()}, rule: lockOnly})
 			for _, res := range r.results() {
@@ -541,14 +538,14 @@ func carryOutRelays(known *roots) func(context.Context, driver.Tx, []*relayReque
 			return err
 		}
 		leases, parked := relayLeaseOf.find(), parkedByID.find()
-		for owner, key := range b.keys {
-			if b.slices[owner] != nil && b.slices[owner].Head != nil {
-				leases.add(relayLeaseRow{Owner: key})
+		for _, o := range b.order {
+			if o.slice.Head != nil {
+				leases.add(relayLeaseRow{Owner: o.Key})
 			}
 		}
 		for _, r := range requests {
 			if r.resolve != nil {
-				parked.add(parkedRow{Owner: b.keys[r.owner], Effect: r.resolve.EffectID})
+				parked.add(parkedRow{Owner: b.owners[r.owner].Key, Effect: r.resolve.EffectID})
 			}
 		}
 		if err := tx.Read(ctx, &leases.Read, &parked.Read); err != nil {
@@ -603,7 +600,7 @@ type relayDecisions struct {
 // receive records the receipts of effects. If the receipt of one can't be recorded, because its id was used for
 // another effect, it is parked.
 func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
-	s, key := d.slices[r.owner], d.keys[r.owner]
+	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
 	for _, receipt := range receipts {
 		receipt.decide(s)
 		id := receipt.touch.Effects[0]
@@ -616,7 +613,7 @@ func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
 }
 
 func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
-	s, key := d.slices[r.owner], d.keys[r.owner]
+	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
 	if s.Head == nil {
 		r.err = &relay.LeaseLostError{Lease: r.settle.Lease}
 		return
@@ -639,7 +636,7 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
 }
 
 func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
-	s, key := d.slices[r.owner], d.keys[r.owner]
+	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
 	at := slices.IndexFunc(d.parked, func(p parkedRow) bool {
 		return p.Owner == key && p.Effect == r.resolve.EffectID && p.ResolvedAt.IsZero()
 	})
@@ -706,7 +703,7 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 		leases.add(*lease)
 	}
 	for _, r := range requests {
-		r.more = left[d.keys[r.owner]].ID != ""
+		r.more = left[d.owners[r.owner].Key].ID != ""
 	}
 	return tx.Write(ctx, leases.Write)
 }

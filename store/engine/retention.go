@@ -241,7 +241,7 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
 		return end, err
 	}
-	after := map[place][]any{}
+	var after []root
 	err = p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
 		owners, err := lockOwners(ctx, tx, func(yield func(int64) bool) {
 			for _, row := range old {
@@ -268,15 +268,15 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 				whole.add(owner)
 			}
 		}
-		clear(after)
+		after = nil
 		for i := range whole.Len() {
-			after[placeIn(&lockOwner.Query, whole.Row(i))] = whole.Row(i)
+			after = append(after, root{&lockOwner.Query, whole.Row(i)})
 		}
 		p.pruned.Inbox = gone.Len()
 		return tx.Write(ctx, gone.Write, moved.Write)
 	})
 	if err == nil {
-		p.roots.keep(after) // otherwise the next commit of each owner would first fail with the old row
+		p.roots.keep(after...) // otherwise the next commit of each owner would first fail with the old row
 	}
 	return end, err
 }

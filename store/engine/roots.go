@@ -12,7 +12,12 @@ import (
 )
 
 // A root is a row that requests begin with: of an owner, a sequence or an event store.
-// The process remembers roots as it has seen them last. They tell where to look for what
+type root struct {
+	query *driver.Query // that finds it
+	row   []any
+}
+
+// roots are those that the process has seen last. They tell where to look for what
 // belongs to them, and what a request can expect. They authorise nothing: every
 // transaction reads them again, or checks that they are unchanged.
 type roots struct {
@@ -52,15 +57,12 @@ func placeOf(q *driver.Query, values ...any) place {
 }
 
 // placeIn returns the place of a whole row.
-func placeIn(q *driver.Query, row []any) place { return placeOf(q, valuesOf(row, q.Order())...) }
-
-// valuesOf returns some columns of a row.
-func valuesOf(row []any, columns []int) []any {
-	values := make([]any, len(columns))
-	for i, c := range columns {
-		values[i] = row[c]
+func placeIn(q *driver.Query, row []any) place {
+	values := make([]any, 0, 8)
+	for _, c := range q.Order() {
+		values = append(values, row[c])
 	}
-	return values
+	return placeOf(q, values...)
 }
 
 func (r *roots) get(at place) []any {
@@ -74,48 +76,46 @@ func (r *roots) get(at place) []any {
 }
 
 // keep remembers rows that were committed.
-func (r *roots) keep(all map[place][]any) {
+func (r *roots) keep(all ...root) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.known == nil || len(r.known) > maxRoots {
 		r.known = map[place][]any{}
 	}
-	for at, row := range all {
+	for _, one := range all {
+		at := placeIn(one.query, one.row)
 		if before, known := r.known[at]; known && before == nil {
 			delete(r.known, at)
 		} else {
-			r.known[at] = row
+			r.known[at] = one.row
 		}
 	}
 }
 
 // failed says that a guess has failed: another process works on the same rows.
-func (r *roots) failed(same map[place][]any) {
+func (r *roots) failed(same []place) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for at := range same {
+	for _, at := range same {
 		r.known[at] = nil
 	}
 }
 
-// recall returns the row that a look-up has found last.
-func recall[R any](r *roots, q *query[R], lookUp R) (row R, ok bool) {
-	found := q.find(lookUp)
-	if values := r.get(placeOf(&q.Query, found.LookUps.Values...)); values != nil {
-		found.Found = driver.Rows{Width: len(values), Values: values}
-		return found.rows()[0], true
+// recallKey returns the key of the row that a look-up has found last.
+func recallKey[R any](r *roots, q *query[R], lookUp R) (key int64, ok bool) {
+	values := driver.Rows{Width: len(q.given)}
+	q.table.encode(&values, q.given, &lookUp)
+	if row := r.get(placeOf(&q.Query, values.Values...)); row != nil {
+		return row[0].(int64), true
 	}
-	return row, false
+	return 0, false
 }
 
 // remember keeps the rows that a query for roots has found.
 func remember[R any](r *roots, read *reading[R]) {
-	all := map[place][]any{}
-	for i := range read.Found.Len() {
-		row := read.Found.Row(i)
-		all[placeIn(read.Query, row)] = row
+	for row := range slices.Chunk(read.Found.Values, len(read.Table.Columns)) {
+		r.keep(root{read.Query, row})
 	}
-	r.keep(all)
 }
 
 // rootQueries are the queries for roots of transactions that write. They return whole
@@ -128,8 +128,8 @@ func isRoot(q *driver.Query) bool { return slices.Contains(rootQueries, q) }
 type noted struct {
 	driver.Tx
 	brief bool // see [driver.Read]
-	roots map[place][]any
-	byKey map[rootKey]place
+	roots []root
+	byKey map[rootKey]int // positions in roots
 }
 
 type rootKey struct {
@@ -137,13 +137,14 @@ type rootKey struct {
 	key   any
 }
 
-func note(tx driver.Tx) *noted {
-	return &noted{Tx: tx, roots: map[place][]any{}, byKey: map[rootKey]place{}}
-}
-
 func (n *noted) add(q *driver.Query, row []any) {
-	at := placeIn(q, row)
-	n.roots[at], n.byKey[rootKey{q.Table, row[0]}] = row, at
+	key := rootKey{q.Table, row[0]}
+	if i, ok := n.byKey[key]; ok {
+		n.roots[i].row = row
+		return
+	}
+	put(&n.byKey, key, len(n.roots))
+	n.roots = append(n.roots, root{q, row})
 }
 
 func (n *noted) Read(ctx context.Context, reads ...*driver.Read) error {
@@ -179,12 +180,12 @@ func (n *noted) written(q *driver.Query, w driver.Write) {
 			n.add(q, given) // a root is never deleted by its key
 			continue
 		}
-		if row := n.roots[n.byKey[rootKey{w.Table, given[0]}]]; row != nil {
-			row = slices.Clone(row)
+		if at, ok := n.byKey[rootKey{w.Table, given[0]}]; ok {
+			row := slices.Clone(n.roots[at].row)
 			for j, c := range w.Set {
 				row[c] = given[w.Table.Key+j]
 			}
-			n.add(q, row)
+			n.roots[at].row = row
 		}
 	}
 }
@@ -196,7 +197,7 @@ type guess struct {
 	driver.Tx // for the time and for notices
 	known     *roots
 	same      []driver.Same
-	roots     map[place][]any
+	roots     []place
 	absent    map[place]*driver.Query
 	writes    []driver.Write
 }
@@ -215,12 +216,12 @@ func (g *guess) Read(_ context.Context, reads ...*driver.Read) error {
 				if row == nil {
 					return errNoGuess
 				}
-				g.roots[at] = row
-				r.Found.Values = append(r.Found.Values, row...)
+				g.roots = append(g.roots, at)
+				copy(r.Add(), row)
 			case !r.Single() || len(g.writes) > 0:
 				return errNoGuess
 			default:
-				g.absent[at] = r.Query
+				put(&g.absent, at, r.Query)
 			}
 		}
 		if same.Values = r.Found.Values; same.Len() > 0 {
@@ -231,6 +232,7 @@ func (g *guess) Read(_ context.Context, reads ...*driver.Read) error {
 }
 
 func (g *guess) Write(_ context.Context, writes ...driver.Write) error {
+	g.writes = slices.Grow(g.writes, len(writes))
 	for _, w := range writes {
 		if w.Len() > 0 {
 			g.writes = append(g.writes, w)

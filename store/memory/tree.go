@@ -8,13 +8,27 @@ import (
 	"github.com/countersign/countersign/store/driver/kv"
 )
 
-// A tree is an ordered map that never changes: put and remove return a new one, which
-// shares most nodes with the old one. Nil is the empty map. It is a treap: a node's
+// A tree is an ordered map. It never changes after its transaction has ended: the next one copies
+// the nodes that it changes, and shares the others. Nil is the empty map. It is a treap: a node's
 // weight, a hash of its key, is not less than the weights below it.
 type tree struct {
 	key, value  []byte
 	weight      uint64
 	left, right *tree
+	version     version
+}
+
+// A version is the number of the transaction that has made a node.
+type version uint64
+
+// own returns a node that this transaction may change.
+func (v version) own(t *tree) *tree {
+	if t.version == v {
+		return t
+	}
+	copied := *t
+	copied.version = v
+	return &copied
 }
 
 var seed = maphash.MakeSeed()
@@ -33,11 +47,7 @@ func (t *tree) get(key []byte) []byte {
 	return nil
 }
 
-func (t *tree) put(key, value []byte) *tree {
-	return t.insert(&tree{key: key, value: value, weight: maphash.Bytes(seed, key)})
-}
-
-func (t *tree) insert(n *tree) *tree {
+func (v version) insert(t *tree, n *tree) *tree {
 	if t == nil {
 		return n
 	}
@@ -47,50 +57,50 @@ func (t *tree) insert(n *tree) *tree {
 		return n
 	}
 	if n.weight > t.weight {
-		n.left, n.right = t.split(n.key)
+		n.left, n.right = v.split(t, n.key)
 		return n
 	}
-	changed := *t
+	changed := v.own(t)
 	if c < 0 {
-		changed.left = t.left.insert(n)
+		changed.left = v.insert(t.left, n)
 	} else {
-		changed.right = t.right.insert(n)
+		changed.right = v.insert(t.right, n)
 	}
-	return &changed
+	return changed
 }
 
 // split returns the keys that are less than key, and the others.
-func (t *tree) split(key []byte) (less, rest *tree) {
+func (v version) split(t *tree, key []byte) (less, rest *tree) {
 	if t == nil {
 		return nil, nil
 	}
-	changed := *t
+	changed := v.own(t)
 	if bytes.Compare(t.key, key) < 0 {
-		changed.right, rest = t.right.split(key)
-		return &changed, rest
+		changed.right, rest = v.split(t.right, key)
+		return changed, rest
 	}
-	less, changed.left = t.left.split(key)
-	return less, &changed
+	less, changed.left = v.split(t.left, key)
+	return less, changed
 }
 
-func (t *tree) remove(key []byte) *tree {
+func (v version) remove(t *tree, key []byte) *tree {
 	if t == nil {
 		return nil
 	}
-	changed := *t
+	changed := v.own(t)
 	switch c := bytes.Compare(key, t.key); {
 	case c < 0:
-		changed.left = t.left.remove(key)
+		changed.left = v.remove(t.left, key)
 	case c > 0:
-		changed.right = t.right.remove(key)
+		changed.right = v.remove(t.right, key)
 	default:
-		return join(t.left, t.right)
+		return v.join(t.left, t.right)
 	}
-	return &changed
+	return changed
 }
 
 // join joins two trees. All keys of a are less than those of b.
-func join(a, b *tree) *tree {
+func (v version) join(a, b *tree) *tree {
 	if a == nil {
 		return b
 	}
@@ -98,13 +108,13 @@ func join(a, b *tree) *tree {
 		return a
 	}
 	if a.weight >= b.weight {
-		changed := *a
-		changed.right = join(a.right, b)
-		return &changed
+		changed := v.own(a)
+		changed.right = v.join(a.right, b)
+		return changed
 	}
-	changed := *b
-	changed.left = join(a, b.left)
-	return &changed
+	changed := v.own(b)
+	changed.left = v.join(a, b.left)
+	return changed
 }
 
 // scan calls f for the keys of a range, until it returns false.
@@ -123,12 +133,18 @@ func (t *tree) scan(from, to []byte, descending bool, f func(key, value []byte) 
 }
 
 // A state is a [kv.Store]: the tree as it was committed last.
-type state struct{ tree atomic.Pointer[tree] }
+type state struct {
+	tree    atomic.Pointer[tree]
+	version version // of the last transaction
+}
 
-func (s *state) View(read func(kv.Reader) error) error { return read(&transaction{s.tree.Load()}) }
+func (s *state) View(read func(kv.Reader) error) error {
+	return read(&transaction{tree: s.tree.Load()})
+}
 
 func (s *state) Update(write func(kv.Writer) error) error {
-	t := &transaction{s.tree.Load()}
+	s.version++
+	t := &transaction{s.tree.Load(), s.version}
 	if err := write(t); err != nil {
 		return err
 	}
@@ -136,7 +152,10 @@ func (s *state) Update(write func(kv.Writer) error) error {
 	return nil
 }
 
-type transaction struct{ tree *tree }
+type transaction struct {
+	tree    *tree
+	version version
+}
 
 func (t *transaction) Get(key []byte) ([]byte, error) { return t.tree.get(key), nil }
 
@@ -146,11 +165,11 @@ func (t *transaction) Scan(from, to []byte, descending bool, f func(key, value [
 }
 
 func (t *transaction) Put(key, value []byte) error {
-	t.tree = t.tree.put(key, value)
+	t.tree = t.version.insert(t.tree, &tree{key: key, value: value, weight: maphash.Bytes(seed, key), version: t.version})
 	return nil
 }
 
 func (t *transaction) Delete(key []byte) error {
-	t.tree = t.tree.remove(key)
+	t.tree = t.version.remove(t.tree, key)
 	return nil
 }

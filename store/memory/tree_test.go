@@ -7,25 +7,32 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/countersign/countersign/store/driver/kv"
 	"github.com/stretchr/testify/assert"
 )
 
 // A tree holds what a map holds, in order, and changes never reach an older tree.
 func TestTreeIsAnOrderedMap(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	all, now := map[string]string{}, (*tree)(nil)
-	for i := range 3000 {
-		before, wanted := now, maps.Clone(all)
-		key, value := fmt.Sprint(r.IntN(300)), fmt.Sprint(i)
-		if r.IntN(3) == 0 {
-			now = now.remove([]byte(key))
-			delete(all, key)
-		} else {
-			now = now.put([]byte(key), []byte(value))
-			all[key] = value
-		}
-		assert.Equal(t, all[key], string(now.get([]byte(key))))
-		if i%50 == 0 {
+	all, s := map[string]string{}, &state{}
+	for i := range 1000 {
+		before, wanted := s.tree.Load(), maps.Clone(all)
+		assert.NoError(t, s.Update(func(w kv.Writer) error {
+			for range r.IntN(10) {
+				key, value := fmt.Sprint(r.IntN(300)), fmt.Sprint(i)
+				if r.IntN(3) == 0 {
+					assert.NoError(t, w.Delete([]byte(key)))
+					delete(all, key)
+				} else {
+					assert.NoError(t, w.Put([]byte(key), []byte(value)))
+					all[key] = value
+				}
+				got, _ := w.Get([]byte(key))
+				assert.Equal(t, all[key], string(got))
+			}
+			return nil
+		}))
+		if now := s.tree.Load(); i%10 == 0 {
 			for _, descending := range []bool{false, true} {
 				from, to := fmt.Sprint(r.IntN(300)), fmt.Sprint(r.IntN(300))
 				assert.Equal(t, between(wanted, from, to, descending), scanned(before, from, to, descending))

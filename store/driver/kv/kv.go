@@ -35,7 +35,7 @@ type Store interface {
 }
 
 // A Reader reads one state of a [Store]. What it returns is not changed, and not kept after View
-// or Update has returned.
+// or Update has returned. It must not keep the keys that it gets.
 type Reader interface {
 	Get(key []byte) (value []byte, err error) // nil if there is no such key
 	// Scan calls f for the keys that are at least from and less than to, in order, or
@@ -43,7 +43,7 @@ type Reader interface {
 	Scan(from, to []byte, descending bool, f func(key, value []byte) bool) error
 }
 
-// A Writer is a transaction. Its reads see its own writes. The store can keep the slices that it
+// A Writer is a transaction. Its reads see its own writes. The store can keep the slices that Put or Delete
 // gets. No value is empty.
 type Writer interface {
 	Reader

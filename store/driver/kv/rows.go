@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -24,6 +25,10 @@ type transaction struct {
 	writer Writer
 	clock  countersign.Clock
 	failed error // of a write: half a request may be written
+
+	// Buffers that each look-up uses again.
+	from, to []byte
+	row      []any
 }
 
 // Now implements [driver.Reader].
@@ -38,95 +43,116 @@ func (t *transaction) Notify(string) {}
 // Read implements [driver.Reader].
 func (t *transaction) Read(_ context.Context, reads ...*driver.Read) error {
 	for _, r := range reads {
-		shown := r.Shown()
-		r.Found = driver.Rows{Width: len(shown)}
-		var found []foundRow
-		size := 0
-		for i := range r.LookUps.Len() {
-			if r.Merged {
-				size = 0 // the rows of the others may come first
-			}
-			some, err := t.lookUp(r, r.LookUps.Row(i), &size)
-			if err != nil {
+		if r.Found = (driver.Rows{Width: len(r.Shown())}); r.LookUps.Len() == 0 {
+			continue
+		}
+		s := search{transaction: t, read: r, merges: r.Merged && r.LookUps.Len() > 1}
+		for _, c := range r.Shown() {
+			s.columns |= 1 << c
+		}
+		for values := range slices.Chunk(r.LookUps.Values, r.LookUps.Width) {
+			if err := s.lookUp(values); err != nil {
 				return err
 			}
-			found = append(found, some...)
 		}
-		if r.Merged && r.LookUps.Len() > 1 {
-			slices.SortStableFunc(found, func(a, b foundRow) int {
-				if r.Descending {
-					a, b = b, a
-				}
-				return bytes.Compare(a.place, b.place)
-			})
-			if r.Limit > 0 && len(found) > r.Limit {
-				found = found[:r.Limit]
-			}
-		}
-		size = 0
-		for _, f := range found {
-			if r.MaxBytes > 0 && size > r.MaxBytes {
-				break
-			}
-			for _, c := range shown {
-				r.Found.Values = append(r.Found.Values, f.row[c])
-			}
-			size += bytesOf(f.row, shown)
+		if s.merges {
+			s.merge()
 		}
 	}
 	return nil
 }
 
-type foundRow struct {
-	place []byte // in the order behind the Equal columns
-	row   []any
+// A search carries out one read.
+type search struct {
+	*transaction
+	read    *driver.Read
+	columns uint64   // a bit for each column to return
+	merges  bool     // the rows of several look-ups must be put into one order
+	places  [][]byte // if so: the key of each row, without the Equal columns
+	prefix  int      // the length of the look-up's Equal columns in a key
+	rows    int      // that the look-up has found
+	size    int      // see [driver.Query].MaxBytes
+	err     error
 }
 
-// bytesOf is [driver.BytesOf] some columns.
-func bytesOf(row []any, columns []int) (n int) {
-	for _, c := range columns {
-		n += driver.BytesOf(row[c])
+func (s *search) isFull() bool {
+	return s.read.Limit > 0 && s.rows == s.read.Limit || s.read.MaxBytes > 0 && s.size > s.read.MaxBytes
+}
+
+func (s *search) lookUp(values []any) error {
+	r := s.read
+	if s.rows = 0; s.merges {
+		s.size = 0 // these rows may come first
 	}
-	return n
+	if s.isFull() {
+		return nil
+	}
+	s.from = appendKey(appendSpace(s.from[:0], r.Table, r.Index), values[:r.Equal]...)
+	s.prefix = len(s.from)
+	if r.Single() {
+		value, err := s.reader.Get(s.from)
+		if err == nil && value != nil {
+			s.add(s.from, value)
+		}
+		return cmp.Or(err, s.err)
+	}
+	s.to = following(append(s.to[:0], s.from...))
+	if r.After > 0 {
+		s.from = following(appendKey(s.from, values[r.Equal:]...))
+	}
+	err := s.reader.Scan(s.from, s.to, r.Descending, s.add)
+	return cmp.Or(err, s.err)
 }
 
-func (t *transaction) lookUp(r *driver.Read, values []any, size *int) (found []foundRow, err error) {
-	space := spaceOf(r.Table, r.Index)
-	from := appendKey(bytes.Clone(space), values[:r.Equal]...)
-	take := func(place, value []byte) bool {
-		if r.Index != nil {
-			if value, err = t.reader.Get(value); err != nil {
-				return false
-			}
-		}
-		var row []any
-		if row, err = decodeRow(r.Table, value); err != nil {
+// add adds a row, or the row of an index entry. It reports whether more are wanted.
+func (s *search) add(key, value []byte) bool {
+	r := s.read
+	if s.merges {
+		s.places = append(s.places, bytes.Clone(key[s.prefix:]))
+	}
+	if r.Index != nil {
+		if value, s.err = s.reader.Get(value); s.err != nil {
 			return false
 		}
-		found = append(found, foundRow{place, row})
-		*size += bytesOf(row, r.Shown())
-		return len(found) != r.Limit && (r.MaxBytes == 0 || *size <= r.MaxBytes)
 	}
-	if r.MaxBytes > 0 && *size > r.MaxBytes {
-		return nil, nil
+	if len(s.row) < len(r.Table.Columns) {
+		s.row = make([]any, len(r.Table.Columns))
 	}
-	if r.Single() {
-		value, getErr := t.reader.Get(from)
-		if getErr != nil || value == nil {
-			return nil, getErr
+	if _, s.err = decodeColumns(s.row, r.Table, value, s.columns); s.err != nil {
+		return false
+	}
+	found := r.Add()
+	for i, c := range r.Shown() {
+		found[i] = s.row[c]
+	}
+	return s.count(found)
+}
+
+func (s *search) count(row []any) (more bool) {
+	s.rows++
+	s.size += driver.BytesOf(row...)
+	return !s.isFull()
+}
+
+// merge puts the rows of all look-ups into one order, and applies the limits to all together.
+func (s *search) merge() {
+	order := make([]int, len(s.places))
+	for i := range order {
+		order[i] = i
+	}
+	slices.SortStableFunc(order, func(a, b int) int {
+		if s.read.Descending {
+			a, b = b, a
 		}
-		take(nil, value)
-		return found, err
+		return bytes.Compare(s.places[a], s.places[b])
+	})
+	all := s.read.Found
+	s.read.Found.Values, s.rows, s.size = nil, 0, 0
+	for _, i := range order {
+		if copy(s.read.Add(), all.Row(i)); !s.count(all.Row(i)) {
+			return
+		}
 	}
-	same, to := len(from), following(from)
-	if r.After > 0 {
-		from = following(appendKey(space, values...))
-	}
-	scanErr := t.reader.Scan(from, to, r.Descending, func(key, value []byte) bool { return take(bytes.Clone(key[same:]), value) })
-	if scanErr != nil {
-		return nil, scanErr
-	}
-	return found, err
 }
 
 // Write implements [driver.Tx].
@@ -143,7 +169,7 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 }
 
 func (t *transaction) write(c *driver.Change, given []any) error {
-	key := appendKey(spaceOf(c.Table, nil), given[:c.Table.Key]...)
+	key := appendKey(appendSpace(nil, c.Table, nil), given[:c.Table.Key]...)
 	before, err := t.reader.Get(key)
 	if err != nil {
 		return err
@@ -214,10 +240,10 @@ func (t *transaction) replace(table *driver.Table, key []byte, old, row []any, l
 
 // DeleteAll implements [driver.Tx].
 func (t *transaction) DeleteAll(_ context.Context, table *driver.Table, key ...any) (int, error) {
-	from := appendKey(spaceOf(table, nil), key...)
+	from := appendKey(appendSpace(nil, table, nil), key...)
 	type stored struct{ key, value []byte }
 	var all []stored
-	err := t.reader.Scan(from, following(from), false, func(key, value []byte) bool {
+	err := t.reader.Scan(from, following(bytes.Clone(from)), false, func(key, value []byte) bool {
 		all = append(all, stored{bytes.Clone(key), bytes.Clone(value)})
 		return true
 	})
@@ -237,13 +263,15 @@ func (t *transaction) DeleteAll(_ context.Context, table *driver.Table, key ...a
 	return len(all), nil
 }
 
-// spaceOf returns what all keys of a table, or of an index, begin with.
-func spaceOf(t *driver.Table, x *driver.Index) []byte {
-	space := append([]byte(t.Name), 0)
-	if x != nil {
-		space = append(append(append([]byte(t.Name), '/'), x.Name...), 0)
+// appendSpace appends what all keys of a table, or of an index, begin with.
+func appendSpace(key []byte, t *driver.Table, x *driver.Index) []byte {
+	if key == nil {
+		key = make([]byte, 0, 64)
 	}
-	return space
+	if key = append(key, t.Name...); x != nil {
+		key = append(append(key, '/'), x.Name...)
+	}
+	return append(key, 0)
 }
 
 // entryOf returns the key of a row's entry in an index, or nil if the row is not in it.
@@ -251,11 +279,11 @@ func entryOf(t *driver.Table, x *driver.Index, row []any) []byte {
 	if row == nil || x.Without != 0 && row[x.Without] != nil {
 		return nil
 	}
-	key := spaceOf(t, x)
+	if slices.ContainsFunc(x.Columns, func(c int) bool { return row[c] == nil }) {
+		return nil
+	}
+	key := appendSpace(nil, t, x)
 	for _, c := range x.Columns {
-		if row[c] == nil {
-			return nil
-		}
 		key = appendKey(key, row[c])
 	}
 	if !x.Unique {
@@ -289,9 +317,8 @@ func appendText[T string | []byte](key []byte, text T) []byte {
 	return append(key, 0, 1)
 }
 
-// following returns the first key that is greater than all keys with this prefix.
-func following(prefix []byte) []byte {
-	end := bytes.Clone(prefix)
+// following changes a prefix into the first key that is greater than all keys with this prefix.
+func following(end []byte) []byte {
 	for len(end) > 0 && end[len(end)-1] == 0xff {
 		end = end[:len(end)-1]
 	}
@@ -301,7 +328,7 @@ func following(prefix []byte) []byte {
 
 // encodeRow writes each value with its length: 0 is no value.
 func encodeRow(t *driver.Table, row []any) []byte {
-	var b []byte
+	b := make([]byte, 0, 16+4*len(row)+driver.BytesOf(row...))
 	for i := range t.Columns {
 		switch v := row[i].(type) {
 		case nil:
@@ -325,33 +352,47 @@ func decodeRow(t *driver.Table, b []byte) ([]any, error) {
 // splitRow also returns what is behind the columns of the table: those that a later release has written.
 func splitRow(t *driver.Table, b []byte) (row []any, later []byte, err error) {
 	row = make([]any, len(t.Columns))
+	later, err = decodeColumns(row, t, b, math.MaxUint64)
+	return row, later, err
+}
+
+// decodeColumns sets the columns of row whose bits are set. A number or text that is there already
+// stays, which saves an allocation.
+func decodeColumns(row []any, t *driver.Table, b []byte, columns uint64) (later []byte, err error) {
 	for i, c := range t.Columns {
 		if len(b) == 0 && c.Optional {
-			continue // the row is older than the column
+			row[i] = nil // the row is older than the column
+			continue
 		}
 		length, n := binary.Uvarint(b)
 		if n <= 0 || length > uint64(len(b)-n)+1 {
-			return nil, nil, errDamaged(t)
+			return nil, errDamaged(t)
 		}
 		b = b[n:]
-		switch {
+		switch wanted := columns&(1<<i) != 0; {
 		case length == 0:
+			row[i] = nil
 			continue
 		case c.Type == driver.Integer:
 			v, n := binary.Varint(b)
 			if n <= 0 {
-				return nil, nil, errDamaged(t)
+				return nil, errDamaged(t)
 			}
-			row[i], b = v, b[n:]
+			if b = b[n:]; wanted && row[i] != v {
+				row[i] = v
+			}
 			continue
-		case c.Type == driver.Text:
-			row[i] = string(b[:length-1])
-		default:
+		case !wanted:
+		case c.Type == driver.Bytes:
 			row[i] = append([]byte{}, b[:length-1]...)
+		default:
+			if before, ok := row[i].(string); !ok || before != string(b[:length-1]) {
+				row[i] = string(b[:length-1])
+			}
 		}
 		b = b[length-1:]
 	}
-	return row, b, nil
+	return b, nil
 }
 
 func errDamaged(t *driver.Table) error {

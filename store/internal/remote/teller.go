@@ -15,8 +15,8 @@ type Teller struct {
 	sending bool
 }
 
-// tellPause is the time between notices while there are many.
-const tellPause = 5 * time.Millisecond
+// While there are many notices, they take about a tenth of the time, with pauses in these limits.
+const shortestPause, longestPause = 5 * time.Millisecond, 50 * time.Millisecond
 
 // Tell returns at once. send is called in the background, also while the store is being closed.
 func (l *Teller) Tell(calls *Calls, told []string, send func(ctx context.Context, told []string)) {
@@ -50,10 +50,11 @@ func (l *Teller) run(open context.Context, calls *Calls, send func(ctx context.C
 			return
 		}
 		ctx, cancel := Patient(open, time.Second)
+		started := time.Now()
 		send(ctx, told)
 		cancel()
 		select {
-		case <-time.After(tellPause):
+		case <-time.After(min(max(10*time.Since(started), shortestPause), longestPause)):
 		case <-open.Done():
 		}
 	}
