@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,12 +13,14 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 )
 
 // BenchmarkWorkBehind claims and completes occurrences of a large queue, a hundred at a time, and compares it with
 // a queue that has 50,000.
 func BenchmarkWorkBehind(b *testing.B) {
-	for _, size := range []struct{ waiting, finished int }{{500_000, 0}, {50_000, 1_000_000}} {
+	for _, size := range []struct{ waiting, finished int }{{500_000, 0}, {50_000, 10_000_000}} {
 		b.Run(fmt.Sprintf("waiting=%d/finished=%d", size.waiting, size.finished), func(b *testing.B) {
 			large, small := newBacklog(b, size.waiting, size.finished), newBacklog(b, 50_000, 0)
 			var largeTime, smallTime time.Duration
@@ -74,6 +77,30 @@ func newBacklog(b *testing.B, waiting, finished int) func(int) error {
 		wg.Wait()
 		return errors.Join(errs...)
 	}
+}
+
+// BenchmarkWorkBesideOldSnapshot records, claims and completes one job after another, while an open
+// transaction keeps the server from removing old rows. It compares the 95th percentile of the first
+// and the last thousand claims.
+func BenchmarkWorkBesideOldSnapshot(b *testing.B) {
+	s, ctx := newOurs(b, 1).store, b.Context()
+	old, err := s.Pool().BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
+	require.NoError(b, err)
+	defer old.Rollback(ctx)
+	_, err = old.Exec(ctx, "SELECT 1")
+	require.NoError(b, err)
+	times := make([]time.Duration, b.N)
+	for i := range times {
+		require.NoError(b, occurrence.RecordFollowUp(ctx, s, "job", fmt.Sprint(i), i))
+		began := time.Now()
+		job := claimJobs(b, s, 1, 0)[0]
+		times[i] = time.Since(began)
+		require.NoError(b, job.Complete(ctx, s))
+	}
+	n := min(b.N, 1000)
+	p95 := func(some []time.Duration) float64 { return slices.Sorted(slices.Values(some))[n*95/100].Seconds() }
+	b.ReportMetric(1000*p95(times[b.N-n:]), "ms-p95")
+	b.ReportMetric(p95(times[:n])/p95(times[b.N-n:]), "x-first")
 }
 
 // BenchmarkManyWorkers compares 100 workers on one database with 8.

@@ -28,7 +28,7 @@ func recordJobs(t *testing.T, s *postgres.Store, n, liveLeases int) {
 	}
 }
 
-func claimJobs(t *testing.T, q occurrence.Queue, most int, wait time.Duration) []occurrence.Claimed {
+func claimJobs(t testing.TB, q occurrence.Queue, most int, wait time.Duration) []occurrence.Claimed {
 	t.Helper()
 	claimed, err := q.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: jobs, Worker: "w", Max: most, Wait: wait})
 	require.NoError(t, err)
