@@ -167,9 +167,11 @@ type Read struct {
 	Brief bool
 }
 
-// Add appends a row to what was found, and returns it for the driver to fill in.
+// Add appends a row to what was found, and returns it for the driver to fill in. A Read can be
+// used again, so empty Found before the first row.
 func (r *Read) Add() []any {
 	if r.Found.Values == nil {
+		r.Found.Width = len(r.Shown())
 		r.Found.Values = make([]any, 0, r.LookUps.Len()*r.Found.Width)
 	}
 	return r.Found.Add()

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
@@ -49,6 +50,10 @@ func (e *Events) BuildIndex(ctx context.Context, s eventlog.Sequence) (progress 
 	return progress, nil
 }
 
+// keysTime is how long one step asks the key store for keys. Servers end transactions that are idle
+// for long.
+const keysTime = 2 * time.Second
+
 // buildIndex carries out the next step. It is stale if the constraints have changed since the
 // catalog was compiled.
 func buildIndex(ctx context.Context, tx driver.Tx, keys *sealer, s eventlog.Sequence, catalog *catalog) (progress eventlog.IndexProgress, stale bool, err error) {
@@ -75,8 +80,12 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *sealer, s eventlog.Sequ
 		state = catalog.Cleared(state, old.Found.Len())
 	case !step.Done:
 		events, through, err := findEvents(ctx, tx, row.Key, step.Filter, state.Through, catalog.IndexPageSize())
-		if err == nil {
-			err = keys.openEvents(ctx, events) // an erased one has no values
+		for i, started := 0, time.Now(); err == nil && i < len(events); i++ {
+			if i > 0 && time.Since(started) > keysTime {
+				events, through = events[:i], events[i].Number
+				break
+			}
+			err = keys.openEvents(ctx, events[i:i+1]) // an erased one has no values
 		}
 		if err != nil {
 			return progress, false, err

@@ -14,17 +14,19 @@ import (
 
 const (
 	firstWindow    = 100     // how many occurrences of a trigger a claim reads at first
-	greatestWindow = 100_000 // and at most, if it must pass over many of them
+	fullWindow     = 1_000   // at most, if it has found enough in other triggers
+	greatestWindow = 100_000 // at most, otherwise
+	mostPasses     = 8       // how often a claim picks again because others have locked its picks
 	mostMoved      = 2_000   // how many delayed occurrences that are due a claim moves to the ready ones
 )
 
 // A claim is a transaction that leases occurrences to a worker.
 type claim struct {
 	request occurrence.ClaimOccurrences
-	lanes   []*claimLane
+	lanes   []*claimLane // in the order of their keys
 	now     time.Time
 	claimed []occurrence.Claimed
-	skipped bool // another worker is claiming from a trigger at this moment
+	skipped bool // other transactions have locked a trigger, or many of its occurrences
 }
 
 // A dueLane is a trigger in a queue that has something to claim.
@@ -78,7 +80,7 @@ func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
 	}
 	c.now = eventrules.Microseconds(now)
 	var after *queuerules.Candidate
-	for first := true; len(c.claimed) < c.request.Max; first = false {
+	for first, passes := true, 0; len(c.claimed) < c.request.Max; first = false {
 		if err := c.readCandidates(ctx, tx); err != nil {
 			return err
 		}
@@ -97,10 +99,17 @@ func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
 			continue
 		}
 		before := len(c.claimed)
-		if err := c.take(ctx, tx, picks); err != nil || len(c.claimed)-before == len(picks) {
+		passed, err := c.take(ctx, tx, picks)
+		if err != nil || len(c.claimed)-before == len(picks) {
 			return err
 		}
-		if last := picks[len(picks)-1]; last.Quarantine && last.OrderKey != "" { // see DecideClaim
+		switch last := picks[len(picks)-1]; {
+		case passed && passes == mostPasses:
+			c.skipped = true
+			return nil
+		case passed:
+			passes++
+		case last.Quarantine && last.OrderKey != "": // see DecideClaim
 			after = &last.Candidate
 		}
 	}
@@ -112,12 +121,16 @@ func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
 func (c *claim) widen(picks []queuerules.Pick) (widened bool) {
 	n := len(picks)
 	enough := n >= c.request.Max-len(c.claimed) || n > 0 && picks[n-1].Quarantine
+	most := greatestWindow
+	if enough {
+		most = fullWindow
+	}
 	for _, l := range c.lanes {
-		if len(l.cut) == 0 || !l.rule.HasRoom() || l.window >= greatestWindow {
+		if len(l.cut) == 0 || !l.rule.HasRoom() || l.window >= most {
 			continue
 		}
 		if last, cut := l.cut[ready]; !enough || cut && last.Compare(picks[n-1].Candidate) < 0 {
-			l.window, widened = min(8*l.window, greatestWindow), true
+			l.window, widened = min(8*l.window, most), true
 		}
 	}
 	return widened
@@ -176,14 +189,15 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
-	var lanes []*claimLane
+	held := map[*claimLane]bool{}
 	for row := range locked.each {
 		l := c.lane(row.key())
 		l.laneRow, l.seen, l.cut = row, map[uint64]agendaEntry{}, map[phase]queuerules.Candidate{}
 		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
-		lanes = append(lanes, l)
+		held[l] = true
 	}
-	c.lanes, c.skipped = lanes, c.skipped || len(lanes) < len(c.lanes)
+	c.skipped = c.skipped || len(held) < len(c.lanes)
+	c.lanes = slices.DeleteFunc(c.lanes, func(l *claimLane) bool { return !held[l] })
 	for _, read := range windows {
 		c.addCandidates(read)
 	}
@@ -264,7 +278,7 @@ const renewalGrace = time.Second
 
 // take locks what was picked, and leases or quarantines it. It passes over what another transaction
 // has locked or changed.
-func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) error {
+func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (passed bool, err error) {
 	lanes := map[*queuerules.Lane]*claimLane{}
 	for _, l := range c.lanes {
 		lanes[&l.rule] = l
@@ -274,7 +288,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		locked.add(rowAt(lanes[p.Lane].Queue, p.Number))
 	}
 	if err := tx.Read(ctx, &locked.Read); err != nil {
-		return err
+		return false, err
 	}
 	rows, byKey := locked.rows(), make(map[occurrenceKey]*occurrenceRow, len(picks))
 	for i := range rows {
@@ -288,7 +302,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		l := lanes[p.Lane]
 		switch row := byKey[occurrenceKey{l.Queue, p.Number}]; {
 		case row == nil || row.entry() != l.seen[p.Number]:
-			l.passed[p.Number] = true
+			l.passed[p.Number], passed = true, true
 		case p.Quarantine:
 			moved.add(newOccurrenceRow(l.Queue, queuerules.Exhaust(row.item(l.scope), c.now), c.now))
 		default:
@@ -303,7 +317,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			counts.add(l.laneRow)
 		}
 	}
-	return tx.Write(ctx, moved.Write, counts.Write)
+	return passed, tx.Write(ctx, moved.Write, counts.Write)
 }
 
 func claimedOf(i queuerules.Item) occurrence.Claimed {

@@ -95,13 +95,13 @@ func (l *line[R]) flush(ctx context.Context, r R) {
 		l.queue.Reject(r, err)
 		return
 	}
-	l.finish(context.WithoutCancel(ctx), batch, err)
+	l.finish(context.WithoutCancel(ctx), batch, started, err)
 }
 
 // finish gives requests their verdicts after a transaction. If it has failed, one of them may be to
 // blame. Halves of the batch find it. If it has met a lock of another process, those who need
 // the same owner or sequence stay together, so that the others learn soon that they need not wait.
-func (l *line[R]) finish(ctx context.Context, batch []R, err error) {
+func (l *line[R]) finish(ctx context.Context, batch []R, started time.Time, err error) {
 	_, unknown := errors.AsType[*driver.UnknownOutcomeError](err)
 	_, unavailable := errors.AsType[*store.UnavailableError](err)
 	_, busy := errors.AsType[*store.BusyError](err)
@@ -109,6 +109,8 @@ func (l *line[R]) finish(ctx context.Context, batch []R, err error) {
 	case err == nil, unknown, unavailable && l.remote, errors.Is(err, store.ErrClosed):
 		l.settle(batch, err)
 	case busy && !slices.ContainsFunc(batch, func(r R) bool { return r.place() != batch[0].place() }):
+		l.settle(batch, errAlone)
+	case busy && time.Since(started) > l.busy/2: // many rows are locked, and the next group waits
 		l.settle(batch, errAlone)
 	case len(batch) > 1:
 		cut := len(batch) / 2
@@ -122,7 +124,7 @@ func (l *line[R]) finish(ctx context.Context, batch []R, err error) {
 			}
 		}
 		for _, half := range [][]R{batch[:cut], batch[cut:]} {
-			l.finish(ctx, half, l.transact(ctx, true, func() []R { return half }))
+			l.finish(ctx, half, started, l.transact(ctx, true, func() []R { return half }))
 		}
 	default:
 		l.settle(batch, err)

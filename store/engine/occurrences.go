@@ -507,7 +507,8 @@ func (b *queueBatch) settle(r *queueRequest, now time.Time) {
 
 // write writes what has changed.
 func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	queues, lanes, added, moved, ids := queueTable.insert(), laneTable.insert(), occurrenceTable.insert(), occurrenceTable.write(moveOccurrence), idTable.insert()
+	queues, lanes, added, ids := queueTable.insert(), laneTable.insert(), occurrenceTable.insert(), idTable.insert()
+	moved, done := occurrenceTable.write(moveOccurrence), occurrenceTable.write(completeOccurrence)
 	for scope, queue := range b.queues {
 		var dirty []*openItem
 		for _, i := range queue.items {
@@ -523,18 +524,17 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			queues.add(queueRow{queue.key, scope})
 		}
 		slices.SortFunc(dirty, func(a, b *openItem) int { return cmp.Compare(a.Number, b.Number) })
-		if dirty[0].exists {
-			moved.grow(len(dirty))
-		} else {
-			added.grow(len(dirty))
-		}
-		for _, i := range dirty {
-			if row := newOccurrenceRow(queue.key, i.Item, now); i.exists {
-				moved.add(row)
-			} else {
-				added.add(row)
+		for n, i := range dirty {
+			write := moved
+			if i.State == occurrence.Completed {
+				write = done
+			}
+			if !i.exists {
+				write = added
 				ids.add(idRow{queue.key, idOf(i.ID), i.Number, i.Sum, string(i.Kind)})
 			}
+			write.grow(len(dirty) - n)
+			write.add(newOccurrenceRow(queue.key, i.Item, now))
 		}
 		for name, lane := range queue.lanes {
 			if !lane.exists {
@@ -545,7 +545,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			tx.Notify(queueNotice(scope.EventStore)) // there is something to claim, now or later
 		}
 	}
-	writes := []driver.Write{queues.Write, lanes.Write, added.Write, ids.Write, moved.Write}
+	writes := []driver.Write{queues.Write, lanes.Write, added.Write, ids.Write, moved.Write, done.Write}
 	for _, r := range b.requests {
 		if r.act.Operator != "" && r.writes {
 			writes = append(writes, b.roots.recordAct(now, r.act.Operator, r.act.Reason, r.op, countersign.NewSubject(countersign.JobSubject, hex.EncodeToString(r.id[:]))))

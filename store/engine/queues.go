@@ -72,18 +72,19 @@ var (
 		return []any{&r.Queue, &r.ID, &r.Number, &r.Sum, &r.Kind}
 	})
 
-	queueByScope    = queueTable.query("event_store application namespace", "")
-	queuesIn        = queueTable.query("event_store", "")
-	laneByTrigger   = laneTable.query("queue_key trigger_id", "")
-	lockLane        = laneByTrigger.locked()
-	lanesOf         = laneTable.query("queue_key", "")
-	idsOf           = idTable.query("queue_key", "")
-	numberByID      = idTable.query("queue_key occurrence_id", "")
-	occurrenceNames = occurrenceAt.show("queue_key number trigger_id idempotency_id")
-	occurrenceAt    = occurrenceTable.query("queue_key number", "")
-	lockOccurrence  = occurrenceAt.locked().show("queue_key number trigger_id phase at attempt priority order_key idempotency_id kind revision due_at epoch worker failed postponed last_error ended_at acts")
-	lastOccurrence  = occurrenceTable.query("queue_key", "").descending().show("queue_key number")
-	moveOccurrence  = occurrenceTable.setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts")
+	queueByScope       = queueTable.query("event_store application namespace", "")
+	queuesIn           = queueTable.query("event_store", "")
+	laneByTrigger      = laneTable.query("queue_key trigger_id", "")
+	lockLane           = laneByTrigger.locked()
+	lanesOf            = laneTable.query("queue_key", "")
+	idsOf              = idTable.query("queue_key", "")
+	numberByID         = idTable.query("queue_key occurrence_id", "")
+	occurrenceNames    = occurrenceAt.show("queue_key number trigger_id idempotency_id")
+	occurrenceAt       = occurrenceTable.query("queue_key number", "")
+	lockOccurrence     = occurrenceAt.locked().show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts")
+	lastOccurrence     = occurrenceTable.query("queue_key", "").descending().show("queue_key number")
+	moveOccurrence     = occurrenceTable.setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts")
+	completeOccurrence = occurrenceTable.setting("trigger_id phase at order_key ended_at") // a completion changes no other columns
 )
 
 // An acts has what operators have done with an occurrence. It is stored as JSON, because few have any.

@@ -142,7 +142,7 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 		}
 		ticks, following, err := row.Ticks(through, now)
 		if err != nil { // as on a machine that does not know the time zone: others may
-			if next = min(next, time.Minute); row.LastError != err.Error() {
+			if next = min(next, time.Minute); row.LastError == "" {
 				row.LastError = err.Error()
 				if err := q.moveSchedule(ctx, row, row.Through); err != nil {
 					return 0, err

@@ -27,12 +27,13 @@ type table[R any] struct {
 type rowBuffer[R any] struct {
 	row    R
 	fields []any
+	values []any // of the columns, as they were encoded last
 }
 
 func (t *table[R]) buffer() *rowBuffer[R] {
 	b, ok := t.buffers.Get().(*rowBuffer[R])
 	if !ok {
-		b = &rowBuffer[R]{}
+		b = &rowBuffer[R]{values: make([]any, len(t.Columns))}
 		b.fields = t.fields(&b.row)
 	}
 	return b
@@ -310,9 +311,27 @@ func (t *table[R]) encode(to *driver.Rows, columns []int, row *R) {
 	values := to.Add()
 	for i, c := range columns {
 		if !t.Columns[c].Optional || !isZero(b.fields[c]) {
-			values[i] = valueOf(b.fields[c])
+			values[i] = b.valueOf(c)
 		}
 	}
+}
+
+// valueOf returns what is stored of a column. Rows often have the same value as the one before,
+// and then share it.
+func (b *rowBuffer[R]) valueOf(column int) any {
+	same, last := false, &b.values[column]
+	switch f := b.fields[column].(type) {
+	case *string:
+		same = *last == *f
+	case *int64:
+		same = *last == *f
+	case *time.Time:
+		same = *last == f.UnixMicro()
+	}
+	if !same {
+		*last = valueOf(b.fields[column])
+	}
+	return *last
 }
 
 // A writing is a [driver.Write] with typed rows.

@@ -361,7 +361,7 @@ func lockTimeout(d time.Duration) *statement {
 }
 
 // idleTimeout makes the server end a transaction whose process is frozen or cut off. Otherwise its
-// locks would stay. It is for transactions that run no code of the user's.
+// locks would stay. The transactions of InTx have no such limit.
 func idleTimeout() *statement {
 	return &statement{text: fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = %d", lockMilliseconds(answerTimeout))}
 }

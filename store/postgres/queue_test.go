@@ -52,6 +52,20 @@ func TestLockedJobHoldsUpNobody(t *testing.T) {
 	assert.Equal(t, "1", next[0].IdempotencyID)
 }
 
+// While a transaction has locked all jobs, a claim does not try them one by one.
+func TestClaimGivesUpOnLockedBacklog(t *testing.T) {
+	s := wired(t, &wire{}, "cache_statement", nil)
+	recordJobs(t, s, 50, 1)
+	tx, err := s.Pool().Begin(t.Context())
+	require.NoError(t, err)
+	defer tx.Rollback(t.Context())
+	_, err = tx.Exec(t.Context(), "SELECT FROM countersign.occurrences FOR UPDATE")
+	require.NoError(t, err)
+	rounds := 0
+	assert.Empty(t, claimJobs(t, hooked(s, func() { rounds++ }), 1, 0))
+	assert.Less(t, rounds, 10)
+}
+
 // hookedDriver calls a function after each write and each DeleteAll of a transaction.
 type hookedDriver struct {
 	driver.Driver

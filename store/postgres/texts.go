@@ -359,42 +359,57 @@ func lists(args []any, columns []driver.Column, r driver.Rows, one bool) []any {
 		return append(args, r.Values...)
 	}
 	for i, c := range columns {
-		if c.Type != driver.Bytes {
-			args = append(args, arrayOf(r, i))
-			continue
+		switch c.Type {
+		case driver.Integer:
+			args = append(args, arrayOf(r, i, func(b []byte, v int64) []byte { return strconv.AppendInt(b, v, 10) }))
+		case driver.Text:
+			args = append(args, arrayOf(r, i, appendQuoted))
+		default:
+			all := make([][]byte, r.Len())
+			for n := range all {
+				all[n], _ = r.Row(n)[i].([]byte) // nil stands for NULL
+			}
+			args = append(args, all)
 		}
-		all := make([][]byte, r.Len())
-		for n := range all {
-			all[n], _ = r.Row(n)[i].([]byte) // nil stands for NULL
-		}
-		args = append(args, all)
 	}
 	return args
 }
 
 var arrayEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
-// arrayOf returns a column of integers or texts as an array in text format. pgx takes much longer
-// to encode a slice.
-func arrayOf(r driver.Rows, column int) string {
-	last := len(r.Values) - r.Width + column
-	for column > 0 && last > column && r.Values[last] == nil { // unnest fills up shorter arrays with NULL
-		last -= r.Width
+func appendQuoted(b []byte, s string) []byte {
+	return append(append(append(b, '"'), arrayEscapes.Replace(s)...), '"')
+}
+
+// arrayOf returns a column as an array in text format, because pgx takes much longer to encode a
+// slice. The text never has a NULL, whose meaning depends on the setting array_nulls.
+func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byte) any {
+	n := r.Len()
+	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // unnest fills up shorter arrays with NULL
+		n--
 	}
-	b := append(make([]byte, 0, 512), '{')
-	for i := column; i <= last; i += r.Width {
-		switch v := r.Values[i].(type) {
-		case int64:
-			b = strconv.AppendInt(b, v, 10)
-		case string:
-			b = append(append(append(b, '"'), arrayEscapes.Replace(v)...), '"')
-		default:
-			b = append(b, "NULL"...)
+	b := []byte{'{'}
+	for i := range n {
+		v, ok := r.Row(i)[column].(V)
+		if !ok {
+			return optionals[V](r, column)
 		}
-		if b = append(b, ','); i == column {
-			b = slices.Grow(b, min(len(b), 64)*(last/r.Width))
+		if i == 0 {
+			b = appendValue(b, v)
+			b = slices.Grow(b, min(len(b), 64)*n)
+		} else {
+			b = appendValue(append(b, ','), v)
 		}
 	}
-	b[len(b)-1] = '}' // there is at least one row
-	return string(b)
+	return string(append(b, '}'))
+}
+
+func optionals[V any](r driver.Rows, i int) []*V {
+	all := make([]*V, r.Len())
+	for n := range all {
+		if v, ok := r.Row(n)[i].(V); ok {
+			all[n] = &v
+		}
+	}
+	return all
 }
