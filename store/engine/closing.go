@@ -70,7 +70,7 @@ func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing
 		return []*driver.Read{&read.Read}
 	})
 	if err == nil && read.Found.Len() > 0 {
-		return read.rows()[0].Closing, nil
+		return read.row(0).Closing, nil
 	}
 	return durable.Closing{}, err
 }
@@ -86,7 +86,7 @@ func (o *Owners) end(ctx context.Context, op, id string, change func(ctx context
 		if owners.Found.Len() == 0 {
 			return &durable.UnknownOwnerError{Owner: id}
 		}
-		owner := owners.rows()[0]
+		owner := owners.row(0)
 		known := closingOf.find(closingRow{Owner: owner.Key})
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
@@ -229,7 +229,7 @@ func eraseRecords(ctx context.Context, tx driver.Tx, owner ownerRow) error {
 		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
 			return err
 		}
-		after = next.rows()[0].Projection
+		after = next.row(0).Projection
 		if err := tx.Write(ctx, checkpointTable.deletes(checkpointRow{Projection: after, Owner: owner.ID}).Write); err != nil {
 			return err
 		}

@@ -66,7 +66,7 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *sealer, s eventlog.Sequ
 			return progress, true, nil
 		}
 	}
-	row := sequence.rows()[0]
+	row := sequence.row(0)
 	step := catalog.NextReindexStep(row.IndexState)
 	state, claims := step.State, []driver.Write(nil)
 	switch {

@@ -4,7 +4,10 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -13,13 +16,13 @@ import (
 )
 
 func named(name string) eventlog.Event {
-	return eventlog.Event{Type: "named", Source: "of " + name, Content: fmt.Appendf(nil, "{%q:%q}", "name", name)}
+	return eventlog.Event{Type: "named", Source: "of " + name, Subject: name, Content: fmt.Appendf(nil, "{%q:%q}", "name", name)}
 }
 
 // withNames returns a store with n events, and a constraint that was registered after them.
-func withNames(t *testing.T, n int) (db *memory.Store, log eventlog.Sequence) {
+func withNames(t *testing.T, n int, keys countersign.KeyStore) (db *memory.Store, log eventlog.Sequence) {
 	t.Helper()
-	db, log = memory.New(), eventlog.Log(shop)
+	db, log = memory.OpenWith(memory.NewMedium(), &memory.Options{Keys: keys}), eventlog.Log(shop)
 	types := []eventlog.EventType{{ID: "named", Schema: []byte("true")}, {ID: "other", Schema: []byte("true")}}
 	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: types})
 	require.NoError(t, err)
@@ -38,7 +41,7 @@ func withNames(t *testing.T, n int) (db *memory.Store, log eventlog.Sequence) {
 
 // The index can be built in steps, before an append needs it.
 func TestIndexIsBuiltInSteps(t *testing.T) {
-	db, log := withNames(t, 1000)
+	db, log := withNames(t, 1000, nil)
 	through := uint64(0)
 	for steps := 1; ; steps++ {
 		p, err := db.BuildIndex(t.Context(), log)
@@ -66,7 +69,7 @@ func TestIndexIsBuiltInSteps(t *testing.T) {
 
 // An append in a transaction of the caller's completes the index there.
 func TestIndexIsCompletedInATransaction(t *testing.T) {
-	db, log := withNames(t, 1000)
+	db, log := withNames(t, 1000, nil)
 	err := db.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
 		_, err := tx.AppendEvents(ctx, eventlog.AppendEvents{Sequence: log, Events: []eventlog.Event{named("new")}})
 		return err
@@ -75,4 +78,30 @@ func TestIndexIsCompletedInATransaction(t *testing.T) {
 	p, err := db.BuildIndex(t.Context(), log)
 	require.NoError(t, err)
 	assert.Equal(t, eventlog.IndexProgress{Through: 1001, Next: 1001, Complete: true}, p)
+}
+
+type slowKeys struct{ countersign.KeyStore }
+
+func (k slowKeys) SubjectKey(ctx context.Context, subject string, create bool) ([]byte, error) {
+	time.Sleep(time.Second)
+	return k.KeyStore.SubjectKey(ctx, subject, create)
+}
+
+// A slow key store makes the steps smaller, so that no server ends their transactions.
+func TestIndexIsBuiltWithSlowKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db, log := withNames(t, 20, slowKeys{memory.New()})
+		time.Sleep(time.Hour) // the process forgets the keys
+		began := time.Now()
+		_, err := db.BuildIndex(t.Context(), log)
+		require.NoError(t, err)
+		assert.Less(t, time.Since(began), 5*time.Second)
+		for i := range 20 {
+			taken := named(fmt.Sprint(i))
+			taken.Source = "another"
+			_, err := db.AppendEvents(t.Context(), eventlog.AppendEvents{Sequence: log, Events: []eventlog.Event{taken}})
+			var violations *eventlog.ViolationsError
+			require.ErrorAs(t, err, &violations, i)
+		}
+	})
 }

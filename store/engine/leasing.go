@@ -290,18 +290,23 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return false, err
 	}
-	rows, byKey := locked.rows(), make(map[occurrenceKey]*occurrenceRow, len(picks))
-	for i := range rows {
-		byKey[occurrenceKey{rows[i].Queue, rows[i].Number}] = &rows[i]
+	found := make(map[occurrenceKey]int, len(picks))
+	for i := range locked.Found.Len() {
+		row := locked.row(i)
+		found[occurrenceKey{row.Queue, row.Number}] = i
 	}
 	moved, counts := occurrenceTable.write(moveOccurrence), laneTable.write(countLeases)
-	moved.grow(len(rows))
+	moved.grow(len(found))
 	added := map[*claimLane]int{}
-	c.claimed = slices.Grow(c.claimed, len(rows))
+	c.claimed = slices.Grow(c.claimed, len(found))
 	for _, p := range picks {
 		l := lanes[p.Lane]
-		switch row := byKey[occurrenceKey{l.Queue, p.Number}]; {
-		case row == nil || row.entry() != l.seen[p.Number]:
+		var row occurrenceRow
+		if i, ok := found[occurrenceKey{l.Queue, p.Number}]; ok {
+			row = locked.row(i)
+		}
+		switch {
+		case row.entry() != l.seen[p.Number]:
 			l.passed[p.Number], passed = true, true
 		case p.Quarantine:
 			moved.add(newOccurrenceRow(l.Queue, queuerules.Exhaust(row.item(l.scope), c.now), c.now))

@@ -158,7 +158,7 @@ func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all [
 			if next.Found.Len() == 0 {
 				break
 			}
-			namespaces = append(namespaces, next.rows()[0].Key.Namespace.Name)
+			namespaces = append(namespaces, next.row(0).Key.Namespace.Name)
 		}
 	}
 	read := effectReceiptsOf.find()

@@ -66,7 +66,7 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 	if owner.Found.Len() == 0 {
 		return projection.Progress{}, &durable.UnknownOwnerError{Owner: req.Owner}
 	}
-	head, err := owner.rows()[0].head()
+	head, err := owner.row(0).head()
 	progress := projection.Progress{Head: head}
 	for row := range saved.each {
 		progress.Checkpoint = proof.Checkpoint{Through: row.Through, ProjectionVersion: row.Version, Entries: decodeEntries(row.Entries)}

@@ -341,7 +341,7 @@ func (p *pruning) jobs(ctx context.Context) (end bool, err error) {
 	if next.Found.Len() == 0 {
 		return true, nil
 	}
-	queue, full := next.rows()[0], false
+	queue, full := next.row(0), false
 	for _, state := range []occurrence.State{occurrence.Completed, occurrence.Cancelled} {
 		n, err := p.queues.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: queue.Scope, State: state, Age: p.policy.Jobs, Limit: prunedAtOnce})
 		if err != nil {

@@ -53,7 +53,7 @@ func (a *AnswerReader) FindAnswers(ctx context.Context, ids []string) ([]once.An
 		if err := a.db.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
 			return found, err
 		}
-		handler = next.rows()[0]
+		handler = next.row(0)
 		known := answerByID.find()
 		for _, id := range ids {
 			known.add(answerRow{Record: once.Record{Key: once.Key{Handler: handler.Handler, ID: id}}})
@@ -80,7 +80,7 @@ func (l *Ledger) FindEvidence(ctx context.Context, keys []string) ([]ack.Record,
 		if err := l.db.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
 			return found, err
 		}
-		after = next.rows()[0].Key
+		after = next.row(0).Key
 		scope, _, ofGate := strings.Cut(after, ":")
 		if !ofGate {
 			continue
@@ -197,7 +197,7 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 {
 		return all, err
 	}
-	key := owners.rows()[0].Key
+	key := owners.row(0).Key
 	page := effectsAfter.find(effectRow{Owner: key, Effect: durable.Effect{ID: req.After}})
 	if req.ID != "" {
 		page = effectByID.find(effectRow{Owner: key, Effect: durable.Effect{ID: req.ID}})

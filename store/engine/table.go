@@ -283,25 +283,26 @@ func (r *reading[R]) rows() []R {
 
 // each iterates over what was found.
 func (r *reading[R]) each(yield func(R) bool) {
-	if len(r.Found.Values) == 0 {
-		return
-	}
-	b, shown := r.query.table.buffer(), r.Shown()
-	defer r.query.table.buffers.Put(b)
-	for values := range slices.Chunk(r.Found.Values, len(shown)) {
-		var zero R
-		b.row = zero
-		for i, column := range shown {
-			if values[i] != nil {
-				setField(b.fields[column], values[i])
-			} else if f, ok := b.fields[column].(*[]byte); ok && !r.Table.Columns[column].Optional {
-				*f = []byte{} // some databases return nil for no bytes
-			}
-		}
-		if !yield(b.row) {
+	for i := range r.Found.Len() {
+		if !yield(r.row(i)) {
 			return
 		}
 	}
+}
+
+// row returns one of the rows that were found.
+func (r *reading[R]) row(n int) (row R) {
+	b, values := r.query.table.buffer(), r.Found.Row(n)
+	defer r.query.table.buffers.Put(b)
+	b.row = row
+	for i, column := range r.Shown() {
+		if values[i] != nil {
+			setField(b.fields[column], values[i])
+		} else if f, ok := b.fields[column].(*[]byte); ok && !r.Table.Columns[column].Optional {
+			*f = []byte{} // some databases return nil for no bytes
+		}
+	}
+	return b.row
 }
 
 func (t *table[R]) encode(to *driver.Rows, columns []int, row *R) {

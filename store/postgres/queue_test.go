@@ -178,3 +178,26 @@ func TestPollOnly(t *testing.T) {
 	require.NoError(t, s.Close())
 	assert.Zero(t, notifications.Load())
 }
+
+// A large update sends equal values once. Texts keep what has a meaning in the text of an array.
+func TestLargeUpdatesKeepTheirValues(t *testing.T) {
+	for _, mode := range modes {
+		s := wired(t, &wire{}, mode, nil)
+		recordJobs(t, s, 0, 100)
+		records := make([]occurrence.Record, 100)
+		for i := range records {
+			records[i] = occurrence.Record{Trigger: "send", IdempotencyID: fmt.Sprintf(`{"%d', \}`, i), Payload: []byte("1")}
+		}
+		records[0].IdempotencyID, records[0].OrderKey, records[50].OrderKey = "NULL", "NULL", `"`
+		_, err := occurrence.NewClient(s, jobs).RecordAll(t.Context(), records...)
+		require.NoError(t, err)
+		claimed := claimJobs(t, s, 100, 0)
+		page, err := s.ListOccurrences(t.Context(), occurrence.ListOccurrences{Scope: jobs, State: occurrence.InProgress, Limit: 100})
+		require.NoError(t, err)
+		require.Len(t, page.Occurrences, 100, mode)
+		for i, o := range page.Occurrences {
+			assert.Equal(t, []any{records[i].IdempotencyID, records[i].OrderKey, "w", claimed[i].LeaseUntil},
+				[]any{o.IdempotencyID, o.OrderKey, o.Worker, o.LeaseUntil}, mode)
+		}
+	}
+}

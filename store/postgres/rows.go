@@ -118,8 +118,9 @@ func (t *texts) find(reads ...*driver.Read) *statement {
 	shapes, args := make([]shape, len(reads)), make([]any, 0, 16)
 	for i, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
-		shapes[i] = shape{of: r.Query, one: r.LookUps.Len() == 1, top: r.Limit == 1}
-		args = lists(args, columnsOf(r.Table, r.Order()[:r.Equal+r.After]), r.LookUps, shapes[i].one)
+		shapes[i] = shapeOf(r.Query, r.LookUps)
+		shapes[i].top = r.Limit == 1
+		args = lists(args, columnsOf(r.Table, r.Order()[:r.Equal+r.After]), r.LookUps, shapes[i].scalars)
 		if !r.Single() && !shapes[i].top {
 			if r.Limit > 0 {
 				args = append(args, int64(r.Limit))
@@ -164,12 +165,12 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 func (t *texts) write(same []driver.Same, writes []driver.Write) *statement {
 	shapes, args := make([]shape, 0, maxShapes), make([]any, 0, 32)
 	for _, s := range same {
-		shapes = append(shapes, shape{of: t.same(s), one: s.Len() == 1})
-		args = lists(args, s.Table.Columns, s.Rows, s.Len() == 1)
+		shapes = append(shapes, shapeOf(t.same(s), s.Rows))
+		args = lists(args, s.Table.Columns, s.Rows, shapes[len(shapes)-1].scalars)
 	}
 	for _, w := range writes {
-		shapes = append(shapes, shape{of: w.Change, one: w.Len() == 1})
-		args = lists(args, columnsOf(w.Table, w.Given()), w.Rows, w.Len() == 1)
+		shapes = append(shapes, shapeOf(w.Change, w.Rows))
+		args = lists(args, columnsOf(w.Table, w.Given()), w.Rows, shapes[len(shapes)-1].scalars)
 	}
 	made := t.writes(shapes)
 	return &statement{text: made.sql, args: args, types: made.types}

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"fmt"
+	"math/bits"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,9 +36,39 @@ type text struct {
 
 // A shape is what the text for a query or a change depends on.
 type shape struct {
-	of  any  // a *driver.Query, *driver.Change or *driver.Table
-	one bool // for one row, whose values are parameters; else each column is a list
-	top bool // only the first row is wanted
+	of      any       // a *driver.Query, *driver.Change or *driver.Table
+	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
+	top     bool      // only the first row is wanted
+}
+
+// A columnSet has a bit for each column.
+type columnSet uint64
+
+// oneRow are the scalars of a single row.
+const oneRow = ^columnSet(0)
+
+func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
+
+// manyRows is the size from which an update sends a value only once if all rows have it. Each set
+// of such columns needs a statement of its own.
+const manyRows = 64
+
+func shapeOf(of any, r driver.Rows) shape {
+	s := shape{of: of}
+	if r.Len() == 1 {
+		s.scalars = oneRow
+	} else if c, ok := of.(*driver.Change); ok && c.Kind == driver.Update && r.Len() >= manyRows {
+		for column, first := range r.Row(0) {
+			_, varies := first.([]byte) // can't be compared with !=
+			for i := column; i < len(r.Values) && !varies; i += r.Width {
+				varies = r.Values[i] != first
+			}
+			if !varies {
+				s.scalars |= 1 << column
+			}
+		}
+	}
+	return s
 }
 
 const maxShapes = 16
@@ -77,14 +108,14 @@ func (b *builder) parameter(t string) string {
 }
 
 // list returns the query for the rows that are given, with the columns c0, c1 and so on.
-func (b *builder) list(columns []driver.Column, one bool) string {
+func (b *builder) list(columns []driver.Column, scalars columnSet) string {
 	all := make([]string, len(columns))
 	for i, c := range columns {
 		name := typeNames[c.Type]
 		switch {
-		case one:
+		case scalars.has(i):
 			all[i] = b.parameter(name)
-		case i == 0:
+		case i == bits.TrailingZeros64(uint64(^scalars)): // the first array
 			all[i] = "pg_catalog.unnest((SELECT " + b.parameter(name+"[]") + "))"
 		default:
 			all[i] = "pg_catalog.unnest(" + b.parameter(name+"[]") + ")"
@@ -98,7 +129,7 @@ func (b *builder) list(columns []driver.Column, one bool) string {
 func (b *builder) find(s shape) string {
 	q := s.of.(*driver.Query)
 	t, by := q.Table, q.Order()
-	list := b.list(columnsOf(t, by[:q.Equal+q.After]), s.one)
+	list := b.list(columnsOf(t, by[:q.Equal+q.After]), s.scalars)
 	where := []string{"true"}
 	order := by
 	switch {
@@ -143,7 +174,7 @@ func (b *builder) find(s shape) string {
 	}
 	text := fmt.Sprintf("(%s) w CROSS JOIN LATERAL (SELECT %s FROM %s%s x WHERE %s%s) o",
 		list, names(t, q.Shown(), "x."), b.schema, t.Name, strings.Join(where, " AND "), end)
-	if q.Merged && !s.one {
+	if q.Merged && s.scalars != oneRow {
 		text = fmt.Sprintf("(SELECT o.* FROM %s ORDER BY %s%s) o", text, sorted(t, by[q.Equal:], "o.", q.Descending), limit)
 	}
 	if q.MaxBytes > 0 {
@@ -225,7 +256,7 @@ func (t *texts) writes(shapes []shape) *text {
 			all := table.All()
 			first := b.n + 1
 			where := equals(table.Table, all[:table.Key], 0)
-			list := b.list(table.Columns, s.one)
+			list := b.list(table.Columns, s.scalars)
 			for j := table.Key; j < len(all); j++ {
 				where = append(where, fmt.Sprintf("x.%s IS NOT DISTINCT FROM w.c%d", table.Columns[j].Name, j))
 			}
@@ -233,7 +264,7 @@ func (t *texts) writes(shapes []shape) *text {
 			if table.lock { // somebody else's lock is not waited for
 				lock = " FOR UPDATE SKIP LOCKED"
 			}
-			if !s.one {
+			if s.scalars != oneRow {
 				count = fmt.Sprintf("pg_catalog.cardinality($%d::%s[])", first, typeNames[table.Columns[0].Type])
 			}
 			parts = append(parts, fmt.Sprintf("s%d AS (SELECT 1 FROM (%s) w CROSS JOIN LATERAL (SELECT 1 FROM %s%s x WHERE %s LIMIT 1%s) o)",
@@ -247,7 +278,7 @@ func (t *texts) writes(shapes []shape) *text {
 		}
 		for i, s := range shapes {
 			if c, ok := s.of.(*driver.Change); ok {
-				parts = append(parts, fmt.Sprintf("p%d AS (%s)", i, b.change(c, s.one, condition)))
+				parts = append(parts, fmt.Sprintf("p%d AS (%s)", i, b.change(c, s.scalars, condition)))
 			}
 		}
 		return &text{sql: "WITH " + strings.Join(parts, ",\n") + "\n" + end, types: []driver.Type{driver.Integer}}
@@ -260,9 +291,9 @@ type sameTable struct {
 	lock bool
 }
 
-func (b *builder) change(c *driver.Change, one bool, condition string) string {
+func (b *builder) change(c *driver.Change, scalars columnSet, condition string) string {
 	t, table := c.Table, b.schema+c.Table.Name
-	list, where := b.list(columnsOf(t, c.Given()), one), ""
+	list, where := b.list(columnsOf(t, c.Given()), scalars), ""
 	if condition != "" {
 		where = " WHERE " + condition
 	}
@@ -305,7 +336,7 @@ func onConflict(t *driver.Table, set []int) string {
 func (t *texts) deleteAll(table *driver.Table, n int) *text {
 	return t.text(fmt.Sprint("delete ", n), []shape{{of: table}}, func(b *builder) *text {
 		key := table.PrimaryKey()[:n]
-		list := b.list(columnsOf(table, key), true)
+		list := b.list(columnsOf(table, key), oneRow)
 		return &text{types: []driver.Type{driver.Integer}, sql: fmt.Sprintf("WITH d AS (DELETE FROM %s%s x USING (%s) w WHERE %s RETURNING 1) SELECT pg_catalog.count(*) FROM d",
 			b.schema, table.Name, list, strings.Join(equals(table, key, 0), " AND "))}
 	})
@@ -353,16 +384,15 @@ func listed(from, n int) string {
 	return strings.Join(all, ", ")
 }
 
-// lists appends the parameters for rows: the values of one row, or a list for each column.
-func lists(args []any, columns []driver.Column, r driver.Rows, one bool) []any {
-	if one {
-		return append(args, r.Values...)
-	}
+// lists appends the parameters for rows: a value or an array for each column.
+func lists(args []any, columns []driver.Column, r driver.Rows, scalars columnSet) []any {
 	for i, c := range columns {
-		switch c.Type {
-		case driver.Integer:
+		switch {
+		case scalars.has(i):
+			args = append(args, r.Values[i])
+		case c.Type == driver.Integer:
 			args = append(args, arrayOf(r, i, func(b []byte, v int64) []byte { return strconv.AppendInt(b, v, 10) }))
-		case driver.Text:
+		case c.Type == driver.Text:
 			args = append(args, arrayOf(r, i, appendQuoted))
 		default:
 			all := make([][]byte, r.Len())
