@@ -24,8 +24,7 @@ test: ## run the tests with servers, and again under the race detector if there 
 	@$(SERVERS) $(MAKE) --no-print-directory -j2 test-mongo test-others
 
 # test-mongo and test-others use the servers that the environment variables name.
-# They run at the same time, because the MongoDB that make test starts is slow and
-# uses one processor only.
+# They run at the same time, because the tests of MongoDB often wait for its server.
 .PHONY: test-mongo
 test-mongo:
 	@$(GO) test -timeout 45m ./store/mongo
@@ -105,6 +104,7 @@ bench-here:
 	@$(GO) test -run '^$$' -bench 'Handle|Prepare|Validate' -benchmem ./durable ./eventlog/rules ./internal/jsonschema
 	@$(GO) test -run '^$$' -bench WorkBehind -benchtime 200x -timeout 60m ./store/postgres
 	@$(GO) test -run '^$$' -bench ManyWorkers -benchtime 10000x -timeout 60m ./store/postgres
+	@$(GO) test -run '^$$' -bench OldSnapshot -benchtime 20000x -timeout 60m ./store/postgres
 	@cd bench && $(GO) test -run '^$$' -bench 'Record$$|Work|Relay$$|Gate' -benchtime 20000x -timeout 60m . && $(GO) test -run '^$$' -bench 'RecordMany|Start' -benchtime 100x -timeout 60m .
 	@cd bench && $(GO) test -run '^$$' -bench RelayDrain -benchtime 40000x -timeout 60m .
 	@cd bench && $(GO) test -run '^$$' -bench SingleAppend -benchtime 20000x -timeout 60m . && $(GO) test -run '^$$' -bench Observer -benchtime 2x -timeout 60m .
@@ -118,13 +118,13 @@ tidy: ## tidy go.mod and go.sum
 	@for module in $(MODULES); do (cd $$module && $(GO) mod tidy) || exit 1; done
 
 .PHONY: lint
-lint: $(BIN)/golangci-lint-$(GOLANGCI) ## check format, go vet, golangci-lint and go.mod
+lint: $(BIN)/golangci-lint-$(GOLANGCI) ## check format and go.mod, and run golangci-lint, which includes go vet
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
 	@for module in $(MODULES); do \
 		echo "lint $$module"; \
-		(cd $$module && $(GO) vet ./... && $(BIN)/golangci-lint-$(GOLANGCI) run --config $(CURDIR)/.golangci.yml ./... && $(GO) mod tidy -diff) || exit 1; \
+		(cd $$module && $(BIN)/golangci-lint-$(GOLANGCI) run --config $(CURDIR)/.golangci.yml ./... && $(GO) mod tidy -diff) || exit 1; \
 	done
 
 $(BIN)/golangci-lint-$(GOLANGCI):
-	GOBIN=$(BIN) $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI)
+	GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI)
 	mv $(BIN)/golangci-lint $@

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -105,7 +106,15 @@ func (g *gateSession) deliver(m ack.Message, handle ack.Handler, want string) {
 		g.Fatalf("new gate: %v", err)
 	}
 	d := &testDelivery{g: g, m: m}
-	if err := gate.Run(g.Context(), d, handle); !errors.Is(err, countersign.ErrClosed) || d.told != want {
+	var calls atomic.Int64
+	bounded := func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		if calls.Add(1) == 100 {
+			g.Errorf("one delivery is handled again and again: the ledger accepts its evidence, and does not keep it")
+			<-g.Context().Done() // the gate gives up a handler that does not return
+		}
+		return handle(ctx, a)
+	}
+	if err := gate.Run(g.Context(), d, bounded); !errors.Is(err, countersign.ErrClosed) || d.told != want {
 		g.Errorf("the broker was told %q, want %q; %v", d.told, want, err)
 	}
 }

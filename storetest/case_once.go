@@ -187,7 +187,11 @@ func deliverAtOnce(t T, h Harness) {
 		wg.Go(func() {
 			for n := range messages {
 				answer, err := retryUntilDone(t.Context(), func() (string, error) {
-					return deliver(t.Context(), handles(caller), "till", once.Message{Handler: "sell", ID: fmt.Sprint(n)}, fmt.Sprint("of caller ", caller), nil)
+					answer, err := deliver(t.Context(), handles(caller), "till", once.Message{Handler: "sell", ID: fmt.Sprint(n)}, fmt.Sprint("of caller ", caller), nil)
+					if _, broken := errors.AsType[*store.UnusableError](err); broken { // another try would not help
+						err = countersign.WithoutKind(err)
+					}
+					return answer, err
 				})
 				if answers[n][caller] = answer; err != nil {
 					t.Errorf("message %d: %v", n, err)

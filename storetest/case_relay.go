@@ -415,7 +415,7 @@ func publishAtOnce(t T, h Harness) {
 	var mu sync.Mutex
 	published := map[string][]string{}
 	left := owners * each
-	done := func() bool { mu.Lock(); defer mu.Unlock(); return left == 0 }
+	done := func() bool { mu.Lock(); defer mu.Unlock(); return left <= 0 }
 	var wg sync.WaitGroup
 	for n := range relays {
 		wg.Go(func() {

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
 
@@ -224,6 +225,9 @@ func waitForOthers(t T, h Harness) {
 	n := len(s.writes("count"))
 	for i := range n {
 		req := s.writes("waiting")[i]
+		if _, job := req.(occurrence.RecordOccurrences); job {
+			continue // jobs with different ids need not wait for each other
+		}
 		held := transaction{Requests: s.writes("held"), RollBack: true}
 		locked, leave, left := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 		go func() {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -19,7 +20,7 @@ import (
 // while it works.
 type Ladder struct {
 	// New creates a fresh, empty database and returns its location: a directory, a file
-	// name or a connection string. The database must exist until the test ends. If New
+	// name or a connection string. The database must exist until t cleans up. If New
 	// is nil, the location is a temporary directory of the test.
 	New func(t T) (location string)
 
@@ -114,7 +115,9 @@ func (l Ladder) killAtStep(t T, n int64) (unharmed bool, err error) {
 	if l.New != nil {
 		newLocation = l.New
 	}
-	location := newLocation(t)
+	step := &stepT{T: t}
+	defer step.clean() // a server need not keep hundreds of databases
+	location := newLocation(step)
 	done, unharmed, err := runScriptChild(t, location, n)
 	if err != nil {
 		return false, err
@@ -128,6 +131,20 @@ func (l Ladder) killAtStep(t T, n int64) (unharmed bool, err error) {
 		return unharmed, fmt.Errorf("after %d requests: %w", done, err)
 	}
 	return unharmed, nil
+}
+
+// A stepT is a T that cleans up after one step of the ladder.
+type stepT struct {
+	T
+	cleanups []func()
+}
+
+func (t *stepT) Cleanup(f func()) { t.cleanups = append(t.cleanups, f) }
+
+func (t *stepT) clean() {
+	for _, f := range slices.Backward(t.cleanups) {
+		f()
+	}
 }
 
 // runScriptChild runs a child. It returns the number of operations that the child

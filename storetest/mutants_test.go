@@ -65,6 +65,8 @@ func TestMutantsAreKilled(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				if !finds(ctx, caseNamed(t, name), m.fault.harness()) {
 					t.Errorf("%s does not find the fault", name)
+				} else if ctx.Err() != nil {
+					t.Logf("%s hangs instead of failing", name)
 				}
 				cancel()
 			}

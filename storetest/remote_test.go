@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 )
@@ -183,6 +184,9 @@ func (c *client) call(ctx context.Context, b *broken, req any, next next) (any, 
 	if err != nil {
 		return nil, err
 	}
+	if one, ok := a.value.(occurrence.Recorded); ok { // see recordedAnswer
+		return []occurrence.Recorded{one}, nil
+	}
 	return a.value, nil
 }
 
@@ -283,6 +287,9 @@ func (c *client) lostCommit(ctx context.Context, req any) error {
 		elsewhere = " elsewhere"
 	}
 	lost := errors.New("its reply was lost")
+	if op := queueOps[reflect.TypeOf(req)]; op != "" {
+		return &occurrence.UnknownOutcomeError{Op: op + elsewhere, Err: lost}
+	}
 	switch r := req.(type) {
 	case durable.CreateOwner:
 		return &durable.UnknownOutcomeError{Op: durable.OpCreateOwner, Owner: r.Owner + elsewhere, Err: lost}

@@ -103,7 +103,7 @@ func (r postgresRow) read(ctx context.Context) error {
 type mongoRow struct{ uri string }
 
 func (r mongoRow) do(ctx context.Context, body func(*mongo.Collection) error) error {
-	c, err := mongo.Connect(options.Client().ApplyURI(r.uri))
+	c, err := mongo.Connect(options.Client().ApplyURI(r.uri).SetServerSelectionTimeout(5 * time.Second))
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func ladder(t *testing.T) storetest.Ladder {
 	}
 	return storetest.Ladder{
 		Effects: effects,
-		New: func(t storetest.T) string {
+		New: func(storetest.T) string { // a drop ends all sessions, so it waits for the end of the whole test
 			name := freshDatabase(t, uri)
 			t.Cleanup(func() { _ = os.Remove(sessionsOf(name)) })
 			return name

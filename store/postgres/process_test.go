@@ -20,7 +20,7 @@ func TestCrashAppends(t *testing.T) { storetest.CrashAppends(t, ladder(t)) }
 func ladder(t *testing.T) storetest.Ladder {
 	server := serverDSN(t)
 	return storetest.Ladder{
-		New: func(t storetest.T) string { return migratedDatabase(t, server) },
+		New: func(t storetest.T) string { return suiteDatabase(t, server) },
 		Open: func(ctx context.Context, location string, step func()) (storetest.Backend, error) {
 			if err := alone(ctx, location); err != nil {
 				return nil, err
