@@ -96,11 +96,11 @@ bench: ## run the benchmarks with servers, and print a table of ratios
 .PHONY: bench-here
 bench-here:
 	@$(GO) test -run '^$$' -bench 'Commit|Once|AppendWithReceipt|AppendToMany' -benchtime $(BENCHTIME) -timeout 60m ./store/sqlite ./store/postgres
-	@$(GO) test -run '^$$' -bench 'AppendBatch|ReadEvents' -benchtime 300x -timeout 60m ./store/sqlite ./store/postgres
+	@$(GO) test -run '^$$' -bench AppendBatch -benchtime 300x -timeout 60m ./store/sqlite ./store/postgres
 	@$(GO) test -run '^$$' -bench 'Behind(Log|Events)' -benchtime 4000x -timeout 60m ./store/sqlite ./store/postgres
 	@$(GO) test -run '^$$' -bench 'Commit|AppendWithReceipt' -benchtime 2000x -timeout 60m ./store/mongo
 	@$(GO) test -run '^$$' -bench 'AppendBatch|BehindEvents' -benchtime 50x -timeout 60m ./store/mongo
-	@$(GO) test -run '^$$' -bench ReadHistory -benchtime 10x ./store/sqlite
+	@$(GO) test -run '^$$' -bench 'ReadHistory|ReadEvents' -benchtime 10x ./store/sqlite
 	@$(GO) test -run '^$$' -bench 'Handle|Prepare|Validate' -benchmem ./durable ./eventlog/rules ./internal/jsonschema
 	@$(GO) test -run '^$$' -bench WorkBehind -benchtime 200x -timeout 60m ./store/postgres
 	@$(GO) test -run '^$$' -bench ManyWorkers -benchtime 10000x -timeout 60m ./store/postgres

@@ -121,9 +121,6 @@ func (a *appendRequest) Verdict() error { return a.err }
 // Fail makes err the verdict.
 func (a *appendRequest) Fail(err error) { a.plan, a.err = receiptrules.Plan{}, err }
 
-// Unknown makes an unknown outcome the verdict.
-func (a *appendRequest) Unknown(err error) { a.Fail(a.UnknownOutcome(err)) }
-
 // UnknownOutcome returns the error for an unknown outcome: a
 // [*receipt.UnknownOutcomeError], or an [*eventlog.UnknownOutcomeError] if there is no
 // receipt.

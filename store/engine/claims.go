@@ -119,7 +119,8 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 	req.Max = max(req.Max, 1)
 	var waited time.Duration // for other workers that claim
 	return untilFound(ctx, q.db, q.shared, queueNotice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
-		claimed, next, err := q.claimInTurn(ctx, req)
+		claimed, next, err := inTurn(ctx, q.shared, req.Scope.EventStore+"\x00"+req.Scope.Namespace, req.Wait, q.settlement != nil,
+			func() ([]occurrence.Claimed, time.Duration, error) { return q.claim(ctx, req) })
 		if !errors.Is(err, errLaneLocked) {
 			waited = 0
 			return claimed, next, err
@@ -153,11 +154,11 @@ func untilFound[T any](ctx context.Context, db driver.Driver, s *shared, notice 
 	}
 }
 
-// claimInTurn lets the workers of this process that can wait look one after another. Otherwise many of them would
-// look for the same work, and find each other's locks.
-func (q *Queues) claimInTurn(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, time.Duration, error) {
-	if req.Wait > 0 && q.settlement == nil {
-		unlock, err := q.shared.claims.Lock(ctx, req.Scope.EventStore+"\x00"+req.Scope.Namespace, req.Wait)
+// inTurn lets the workers or relays of this process that can wait look one after another. Otherwise
+// many of them would look for the same work, and find each other's locks.
+func inTurn[T any](ctx context.Context, s *shared, name string, wait time.Duration, joined bool, look func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
+	if wait > 0 && !joined {
+		unlock, err := s.claims.Lock(ctx, name, wait)
 		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 			return nil, 0, nil
 		} else if err != nil {
@@ -165,7 +166,7 @@ func (q *Queues) claimInTurn(ctx context.Context, req occurrence.ClaimOccurrence
 		}
 		defer unlock()
 	}
-	return q.claim(ctx, req)
+	return look()
 }
 
 // pause waits until it is woken, or must look again.

@@ -11,7 +11,7 @@
 //   - events.go: the methods of the event log and of the effect receipts, and how an append is
 //     prepared; appends.go: their tables, and how appends are carried out; reads.go;
 //     definitions.go; index.go: the constraint index; observers.go
-//   - triggers.go, occurrences.go, claims.go, operations.go, schedules.go: the methods of the work queue; queues.go:
+//   - triggers.go, occurrences.go, claims.go, leasing.go, operations.go, schedules.go: the methods of the work queue; queues.go:
 //     its tables
 //   - relays.go: [github.com/countersign/countersign/relay.Store], which publishes the effects of owners
 //   - feed.go, projections.go: [github.com/countersign/countersign/projection.Store], and the feed of all owners

@@ -132,7 +132,6 @@ func (r *ledgerRequest) place() string { return r.key }
 func (r *ledgerRequest) Bytes() int { return 0 }
 
 // Unknown ends the request with an [ack.UnknownOutcomeError].
-func (r *ledgerRequest) Unknown(err error) { r.Fail(r.UnknownOutcome(err)) }
 
 // UnknownOutcome implements [group.Member].
 func (r *ledgerRequest) UnknownOutcome(err error) error {

@@ -192,7 +192,7 @@ func (l *line[R]) settle(batch []R, err error) {
 		case !ok:
 			r.Fail(err)
 		case r.Writes():
-			r.Unknown(unknown.Err)
+			r.Fail(r.UnknownOutcome(unknown.Err))
 		default: // it writes nothing, but may rest on what a neighbour writes
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})
 		}

@@ -78,9 +78,6 @@ func (r *queueRequest) Bytes() (n int) {
 	return n
 }
 
-// Unknown makes an unknown outcome the verdict.
-func (r *queueRequest) Unknown(err error) { r.Fail(r.UnknownOutcome(err)) }
-
 // UnknownOutcome implements [group.Member].
 func (r *queueRequest) UnknownOutcome(err error) error {
 	return &occurrence.UnknownOutcomeError{Op: r.op, Err: err}

@@ -181,9 +181,6 @@ func (r *ownerRequest) Writes() bool { return r.err == nil && r.plan.Writes }
 // Fail makes err the verdict.
 func (r *ownerRequest) Fail(err error) { r.plan, r.err = ownerrules.Plan{}, err }
 
-// Unknown makes an unknown outcome the verdict.
-func (r *ownerRequest) Unknown(err error) { r.Fail(r.UnknownOutcome(err)) }
-
 // UnknownOutcome implements [group.Member].
 func (r *ownerRequest) UnknownOutcome(err error) error {
 	return &durable.UnknownOutcomeError{Op: r.op, Owner: r.touch.Owner, Err: err}

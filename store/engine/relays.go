@@ -129,16 +129,8 @@ func (r *Relays) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]re
 	}
 	req.Owners = max(req.Owners, 1)
 	return untilFound(ctx, r.db, r.shared, effectsNotice, req.Wait, func() ([]relay.Claimed, time.Duration, error) {
-		if req.Wait > 0 && r.settlement == nil { // the relays of this process look one after another
-			unlock, err := r.shared.claims.Lock(ctx, effectsNotice, req.Wait)
-			if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-				return nil, 0, nil
-			} else if err != nil {
-				return nil, 0, err
-			}
-			defer unlock()
-		}
-		return r.claim(ctx, req)
+		return inTurn(ctx, r.shared, effectsNotice, req.Wait, r.settlement != nil,
+			func() ([]relay.Claimed, time.Duration, error) { return r.claim(ctx, req) })
 	})
 }
 
@@ -453,9 +445,6 @@ func (r *relayRequest) place() string { return r.owner }
 
 // Bytes implements [group.Member].
 func (r *relayRequest) Bytes() int { return 0 }
-
-// Unknown makes an unknown outcome the verdict.
-func (r *relayRequest) Unknown(err error) { r.Fail(r.UnknownOutcome(err)) }
 
 // UnknownOutcome implements [group.Member].
 func (r *relayRequest) UnknownOutcome(err error) error {

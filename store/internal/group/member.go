@@ -14,6 +14,5 @@ type Member interface {
 	Bytes() int                     // about
 	Verdict() error                 // what the caller learns
 	Fail(err error)                 // makes err the verdict
-	Unknown(err error)              // makes an unknown outcome the verdict
 	UnknownOutcome(err error) error // is what the caller learns of an unknown outcome
 }

@@ -26,10 +26,9 @@ type member struct {
 	written bool
 }
 
-func (m *member) Bytes() int        { return m.size }
-func (m *member) Verdict() error    { return m.err }
-func (m *member) Fail(err error)    { m.err = err }
-func (m *member) Unknown(err error) { m.Fail(m.UnknownOutcome(err)) }
+func (m *member) Bytes() int     { return m.size }
+func (m *member) Verdict() error { return m.err }
+func (m *member) Fail(err error) { m.err = err }
 
 func (m *member) UnknownOutcome(err error) error { return &durable.UnknownOutcomeError{Err: err} }
 
