@@ -118,7 +118,7 @@ tidy: ## tidy go.mod and go.sum
 	@for module in $(MODULES); do (cd $$module && $(GO) mod tidy) || exit 1; done
 
 .PHONY: lint
-lint: $(BIN)/golangci-lint-$(GOLANGCI) ## check format and go.mod, and run golangci-lint, which includes go vet
+lint: $(BIN)/golangci-lint-$(GOLANGCI) ## check format and go.mod, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
 	@for module in $(MODULES); do \
 		echo "lint $$module"; \

@@ -2,9 +2,8 @@
 // a replica set, of which one node is enough: a standalone server has no transactions and is
 // refused.
 //
-// This backend is experimental. Its tests run on SecantusDB 0.7.0b3, a server that speaks
-// MongoDB's protocol as a replica set of one node. They have not run on mongod, on several
-// nodes, through an election, or on a sharded cluster.
+// This backend is experimental. Its tests run on mongod 8.0 as a replica set of one node.
+// They have not run on Atlas or on a sharded cluster.
 //
 // [Open] connects to the servers. Pass the store to
 // [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
