@@ -168,7 +168,7 @@ type Read struct {
 }
 
 // Add appends a row to what was found, and returns it for the driver to fill in. A Read can be
-// used again, so empty Found before the first row.
+// used again, so the driver must reset Found before it adds the first row.
 func (r *Read) Add() []any {
 	if r.Found.Values == nil {
 		r.Found.Width = len(r.Shown())

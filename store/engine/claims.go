@@ -131,7 +131,7 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 	})
 }
 
-// errLaneLocked says that a claim found nothing, and another worker is claiming from the same trigger.
+// errLaneLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
 var errLaneLocked = errors.New("engine: the trigger is locked")
 
 // untilFound looks for work again and again, until there is some or the time is over. look also returns how

@@ -179,7 +179,8 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 
 // resetQueue completes the drop of a queue whose ids and occurrences were deleted, in this order.
 // Recording locks nothing, so others can record at the same time. Their jobs need the rows of the
-// queue and its triggers, which stay. A job that came between the two deletions has left its id.
+// queue and its triggers, which stay. A job that was recorded between the two deletions has lost
+// its row, so its id must be deleted, too.
 func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
 	lanes, ids, jobs := lanesOf.find(laneRow{Queue: queue}), idsOf.find(idRow{Queue: queue}), lastOccurrence.find(rowAt(queue, 0))
 	if err := tx.Read(ctx, &lanes.Read, &ids.Read, &jobs.Read); err != nil {

@@ -74,13 +74,13 @@ func (c *claim) lane(key laneKey) *claimLane {
 }
 
 func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
-	now, err := tx.Now(ctx)
-	if err != nil {
-		return err
-	}
-	c.now = eventrules.Microseconds(now)
 	var after *queuerules.Candidate
 	for first, passes := true, 0; len(c.claimed) < c.request.Max; first = false {
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		c.now = eventrules.Microseconds(now)
 		if err := c.readCandidates(ctx, tx); err != nil {
 			return err
 		}
@@ -109,6 +109,9 @@ func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
 			return nil
 		case passed:
 			passes++
+			if err := c.passOverLocked(ctx, tx); err != nil {
+				return err
+			}
 		case last.Quarantine && last.OrderKey != "": // see DecideClaim
 			after = &last.Candidate
 		}
@@ -323,6 +326,30 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		}
 	}
 	return passed, tx.Write(ctx, moved.Write, counts.Write)
+}
+
+// passOverLocked finds out with one read which of the next candidates are locked, too. Otherwise
+// a claim could need one round for each.
+func (c *claim) passOverLocked(ctx context.Context, tx driver.Tx) error {
+	free := lockPlace.find()
+	for _, l := range c.lanes {
+		if len(l.passed) == 0 {
+			continue
+		}
+		for _, next := range l.rule.Candidates[:min(len(l.rule.Candidates), fullWindow)] {
+			l.passed[next.Number] = true
+			free.add(rowAt(l.Queue, next.Number))
+		}
+	}
+	if err := tx.Read(ctx, &free.Read); err != nil {
+		return err
+	}
+	for row := range free.each {
+		if l := c.lane(row.lane()); l != nil {
+			delete(l.passed, row.Number)
+		}
+	}
+	return nil
 }
 
 func claimedOf(i queuerules.Item) occurrence.Claimed {

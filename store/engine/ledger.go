@@ -131,8 +131,6 @@ func (r *ledgerRequest) place() string { return r.key }
 // Bytes implements [group.Member].
 func (r *ledgerRequest) Bytes() int { return 0 }
 
-// Unknown ends the request with an [ack.UnknownOutcomeError].
-
 // UnknownOutcome implements [group.Member].
 func (r *ledgerRequest) UnknownOutcome(err error) error {
 	return &ack.UnknownOutcomeError{Key: r.key, Err: err}

@@ -20,7 +20,7 @@ type (
 		Queue   int64
 		Trigger string
 		occurrence.Settings
-		Leases int // at least as many as there are: see claim.live
+		Leases int // at least as many as there are: see claim.readLimits
 	}
 	occurrenceRow struct {
 		Queue int64

@@ -52,17 +52,19 @@ func TestLockedJobHoldsUpNobody(t *testing.T) {
 	assert.Equal(t, "1", next[0].IdempotencyID)
 }
 
-// While a transaction has locked all jobs, a claim does not try them one by one.
-func TestClaimGivesUpOnLockedBacklog(t *testing.T) {
+// While a transaction has locked many jobs, a claim finds the next one in a few rounds.
+func TestClaimPassesOverLockedBacklog(t *testing.T) {
 	s := wired(t, &wire{}, "cache_statement", nil)
-	recordJobs(t, s, 50, 1)
+	recordJobs(t, s, 150, 1)
 	tx, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	defer tx.Rollback(t.Context())
-	_, err = tx.Exec(t.Context(), "SELECT FROM countersign.occurrences FOR UPDATE")
+	_, err = tx.Exec(t.Context(), "SELECT FROM countersign.occurrences ORDER BY number LIMIT 140 FOR UPDATE")
 	require.NoError(t, err)
 	rounds := 0
-	assert.Empty(t, claimJobs(t, hooked(s, func() { rounds++ }), 1, 0))
+	claimed := claimJobs(t, hooked(s, func() { rounds++ }), 1, 0)
+	require.Len(t, claimed, 1)
+	assert.Equal(t, "140", claimed[0].IdempotencyID)
 	assert.Less(t, rounds, 10)
 }
 

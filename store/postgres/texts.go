@@ -44,7 +44,7 @@ type shape struct {
 // A columnSet has a bit for each column.
 type columnSet uint64
 
-// oneRow are the scalars of a single row.
+// oneRow has all columns: a single row needs no arrays.
 const oneRow = ^columnSet(0)
 
 func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }

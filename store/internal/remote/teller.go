@@ -15,7 +15,7 @@ type Teller struct {
 	sending bool
 }
 
-// While there are many notices, they take about a tenth of the time, with pauses in these limits.
+// A Teller pauses after each send, so that sending takes about a tenth of the time. These limit the pause.
 const shortestPause, longestPause = 5 * time.Millisecond, 50 * time.Millisecond
 
 // Tell returns at once. send is called in the background, also while the store is being closed.
