@@ -12,7 +12,7 @@ import (
 // floors are the rooms of ARCHITECTURE.md, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/digest", "internal/jsonvalue"},
+	{"", "internal/digest", "internal/jsonvalue", "internal/release"},
 	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},

@@ -3,12 +3,8 @@
 package upgrade
 
 import (
-	"archive/tar"
-	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -75,36 +71,6 @@ func buildNext(t *testing.T) string {
 	list := filepath.Join(dir, "overlay.json")
 	require.NoError(t, os.WriteFile(list, overlay, 0o600))
 	return build(t, root, "-overlay", list)
-}
-
-// buildNewestRelease returns the program of these tests as the newest release had it, or skips the test if there is none.
-func buildNewestRelease(t *testing.T) string {
-	tag, err := exec.CommandContext(t.Context(), "git", "describe", "--tags", "--abbrev=0", "--match", "v[0-9]*").Output()
-	if err != nil {
-		t.Skip("there is no tag of a release here")
-	}
-	archive := exec.CommandContext(t.Context(), "git", "archive", strings.TrimSpace(string(tag)))
-	archive.Dir = root // else it has this folder only
-	data, err := archive.Output()
-	require.NoError(t, err)
-	dir := t.TempDir()
-	for files := tar.NewReader(bytes.NewReader(data)); ; {
-		file, err := files.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		require.NoError(t, err)
-		if file.Typeflag != tar.TypeReg {
-			continue
-		}
-		name := filepath.Join(dir, filepath.FromSlash(file.Name)) //nolint:gosec // of this repository
-		require.NoError(t, os.MkdirAll(filepath.Dir(name), 0o750))
-		text, err := io.ReadAll(files)
-		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(name, text, 0o600))
-	}
-	t.Logf("the newest release is %s", tag)
-	return build(t, dir)
 }
 
 // build compiles this package in a copy of the module.

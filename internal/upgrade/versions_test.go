@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/processes"
+	"github.com/countersign/countersign/internal/release"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
@@ -120,7 +121,7 @@ func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 
 // Processes of the newest release work on a store while this version migrates it, and with it after that.
 func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
-	released := buildNewestRelease(t)
+	released := build(t, release.Checkout(t, release.Second))
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, _ := sideBySide(t, at, released, os.Args[0])
 		for _, program := range []string{released, os.Args[0]} {
@@ -135,8 +136,10 @@ func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
 // sideBySide runs processes of an older version, and then as many of a newer one beside them. It returns how many steps all of them,
 // and the newer ones, have done.
 func sideBySide(t *testing.T, at processes.Place, older, newer string, env ...string) (all, ofNewer int) {
-	steps, each := len(workOwners), 2 // each process writes to each owner
+	steps := 5 * len(workOwners) // each process writes to each owner
+	each := 2
 	if at.Kind == "mongo" {
+		steps = len(workOwners)
 		each = 1 // the server that the tests may start is slow
 	}
 	var olds, news []*version

@@ -1,0 +1,67 @@
+// Package release gets the source of earlier releases from the repository's history, so that tests
+// and checks can compare them with the current code.
+package release
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// A Commit names a release.
+type Commit string
+
+// Second is the release with the second stored format. Programs that were written against it must
+// keep working.
+const Second Commit = "1c6971310abc537522cad0de81be1c9ad1489af0"
+
+// Extract writes the files of a release into the empty folder dir. The working directory must be
+// inside a clone that has the commit.
+func Extract(ctx context.Context, commit Commit, dir string) error {
+	root, err := Root(ctx)
+	if err != nil {
+		return err
+	}
+	archive, err := git(ctx, "-C", root, "archive", "--format=zip", "-0", string(commit))
+	if err != nil {
+		return fmt.Errorf("release %s is not in the history (a shallow clone needs git fetch --unshallow): %w", commit, err)
+	}
+	files, err := zip.NewReader(bytes.NewReader(archive), int64(len(archive)))
+	if err != nil {
+		return err
+	}
+	return os.CopyFS(dir, files)
+}
+
+// Checkout returns a temporary folder with the files of a release. Without the history the test
+// fails, because a skipped comparison would look like a passed one.
+func Checkout(t testing.TB, commit Commit) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := Extract(t.Context(), commit, dir); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// Root returns the top folder of the clone that contains the working directory.
+func Root(ctx context.Context) (string, error) {
+	out, err := git(ctx, "rev-parse", "--show-toplevel")
+	return strings.TrimSpace(string(out)), err
+}
+
+func git(ctx context.Context, args ...string) ([]byte, error) {
+	var stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, "git", args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return nil, fmt.Errorf("git %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	return out, nil
+}
