@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"os"
 	"syscall"
 )
@@ -23,3 +24,7 @@ func childrenOf(int) []*os.Process { return nil }
 func signalGroup(p *os.Process, _ syscall.Signal) error { return p.Kill() }
 
 func waitForParentExit(ctx context.Context) { <-ctx.Done() }
+
+func (*process) freeze() error { return errors.ErrUnsupported }
+
+func (*process) thaw() error { return errors.ErrUnsupported }

@@ -3,8 +3,6 @@ package main
 import (
 	"fmt"
 	"os"
-	"strconv"
-	"strings"
 	"syscall"
 )
 
@@ -15,18 +13,7 @@ func inGroup(death syscall.Signal) *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: death}
 }
 
-// childrenOf returns the children of a process.
-func childrenOf(pid int) (children []*os.Process) {
-	list, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
-	if err != nil {
-		return nil
-	}
-	for _, field := range strings.Fields(string(list)) {
-		if id, err := strconv.Atoi(field); err == nil {
-			if child, err := os.FindProcess(id); err == nil {
-				children = append(children, child)
-			}
-		}
-	}
-	return children
+// listChildren returns the ids of the children of a process, separated by white space.
+func listChildren(pid int) ([]byte, error) {
+	return os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
 }

@@ -3,7 +3,8 @@
 package main
 
 import (
-	"os"
+	"os/exec"
+	"strconv"
 	"syscall"
 )
 
@@ -12,6 +13,7 @@ func inGroup(syscall.Signal) *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }
 
-// childrenOf returns nothing on this system. The children of a killed server notice its
-// end by themselves, and its restart waits for them.
-func childrenOf(int) []*os.Process { return nil }
+// listChildren returns the ids of the children of a process, separated by white space.
+func listChildren(pid int) ([]byte, error) {
+	return exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output()
+}

@@ -14,6 +14,15 @@ const condaMongo = "mongodb=8.0"
 
 // startCondaMongod starts the mongod of conda-forge. It installs it first if necessary.
 func startCondaMongod(ctx context.Context) (*server, error) {
+	bin, err := installCondaMongo(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return startMongodAt(ctx, filepath.Join(bin, "mongod"))
+}
+
+// installCondaMongo returns the directory of conda-forge's mongod and mongos.
+func installCondaMongo(ctx context.Context) (string, error) {
 	works := func(home string) bool {
 		_, err := runProgram(ctx, nil, filepath.Join(home, "bin", "mongod"), "--version")
 		return err == nil
@@ -29,9 +38,9 @@ func startCondaMongod(ctx context.Context) (*server, error) {
 		return fmt.Errorf("micromamba, mamba or conda: %w", errAbsent)
 	})
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	return startMongodAt(ctx, filepath.Join(home, "bin", "mongod"))
+	return filepath.Join(home, "bin"), nil
 }
 
 // installOnce returns the directory of a package in the user's cache directory. If there is none

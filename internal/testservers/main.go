@@ -6,6 +6,9 @@
 //
 // Without a command, it prints the environment variables and runs the servers until you
 // interrupt it. CONTRIBUTING.md explains where the servers come from.
+//
+// With -clusters, it starts no server by itself. Tests start the nodes of their clusters
+// through package internal/clusters.
 package main
 
 import (
@@ -23,6 +26,8 @@ import (
 	"time"
 )
 
+var forClusters = flag.Bool("clusters", false, "start the nodes that tests of clusters ask for, instead of two shared servers")
+
 func main() {
 	flag.Parse()
 	os.Exit(run(flag.Args()))
@@ -33,7 +38,7 @@ func run(command []string) int {
 	defer cancel()
 	go func() { waitForParentExit(ctx); cancel() }()
 	code := 0
-	err := withServers(ctx, os.Stderr, kinds, func(vars []string) (err error) {
+	body := func(vars []string) (err error) {
 		if len(command) == 0 {
 			for _, v := range vars {
 				name, value, _ := strings.Cut(v, "=")
@@ -45,7 +50,13 @@ func run(command []string) int {
 		}
 		code, err = runCommand(ctx, command, vars)
 		return err
-	})
+	}
+	var err error
+	if *forClusters {
+		err = withLauncher(ctx, body)
+	} else {
+		err = withServers(ctx, os.Stderr, kinds, body)
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "testservers:", err)
 		return 1

@@ -43,16 +43,19 @@ func startCluster(ctx context.Context) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return retryPorts(func(port int) (*server, error) { return startClusterAt(ctx, bin, who, port) })
+	return retryPorts(func(port int) (*server, error) {
+		return startClusterAt(ctx, bin, who, port, func(data string) error { return initCluster(ctx, bin, who, data) })
+	})
 }
 
-func startClusterAt(ctx context.Context, bin string, who *account, port int) (*server, error) {
+// startClusterAt starts a server on the data directory that create makes.
+func startClusterAt(ctx context.Context, bin string, who *account, port int, create func(data string) error) (*server, error) {
 	folder, err := newFolder("postgres", who)
 	if err != nil {
 		return nil, err
 	}
 	data := filepath.Join(folder, "data")
-	if err := initCluster(ctx, bin, who, data); err != nil {
+	if err := create(data); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(folder))
 	}
 	return startServer(ctx, postgresServer(&process{

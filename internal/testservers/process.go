@@ -90,8 +90,12 @@ func (p *process) kill() error {
 	return nil
 }
 
-func (p *process) remove() error {
+func (p *process) remove() error { return errors.Join(p.halt(), os.RemoveAll(p.folder)) }
+
+// halt ends the process with its stop signal, even if it is frozen. The data stays.
+func (p *process) halt() error {
 	if p.cmd != nil && p.alive() && signalGroup(p.cmd.Process, p.stop) == nil {
+		_ = p.thaw() // it may have ended already
 		late := time.NewTimer(shutdownTimeout)
 		defer late.Stop()
 		select {
@@ -99,7 +103,7 @@ func (p *process) remove() error {
 		case <-late.C:
 		}
 	}
-	return errors.Join(p.kill(), os.RemoveAll(p.folder))
+	return p.kill()
 }
 
 // longestOutput is the maximum length in bytes of a server's output in messages.

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"syscall"
+)
+
+// nodePrograms are the directories of the programs that the nodes of clusters run. Nodes
+// are never containers: they must reach each other at the addresses that tests use.
+type nodePrograms struct{ postgres, mongo string }
+
+// findNodePrograms finds the programs, or installs them as for single servers.
+func findNodePrograms(ctx context.Context) (nodePrograms, error) {
+	if _, err := postgresFolder(); errors.Is(err, errAbsent) {
+		if err := installPostgres(ctx); err != nil {
+			return nodePrograms{}, fmt.Errorf("clusters need initdb and postgres in PATH; installing them: %w", err)
+		}
+	}
+	postgres, err := postgresFolder()
+	if err != nil {
+		return nodePrograms{}, err
+	}
+	if mongos, err := exec.LookPath("mongos"); err == nil {
+		return nodePrograms{postgres: postgres, mongo: filepath.Dir(mongos)}, nil
+	}
+	mongo, err := installCondaMongo(ctx)
+	if err != nil {
+		return nodePrograms{}, fmt.Errorf("clusters need mongod and mongos in PATH; installing them: %w", err)
+	}
+	return nodePrograms{postgres: postgres, mongo: mongo}, nil
+}
+
+func (n nodePrograms) startPostgres(ctx context.Context, port int, query url.Values) (*server, error) {
+	who, err := serverAccount()
+	if err != nil {
+		return nil, err
+	}
+	return startClusterAt(ctx, n.postgres, who, port, func(data string) error {
+		if !query.Has("primary") {
+			return initCluster(ctx, n.postgres, who, data)
+		}
+		_, err := runProgram(ctx, who, filepath.Join(n.postgres, "pg_basebackup"),
+			"--no-sync", "--write-recovery-conf", "--checkpoint=fast", "--dbname", query.Get("primary"), "--pgdata", data)
+		return err
+	})
+}
+
+func (n nodePrograms) startMongod(ctx context.Context, port int, query url.Values) (*server, error) {
+	arguments := []string{
+		"--replSet", query.Get("set"), "--dbpath", ".", "--wiredTigerCacheSizeGB", "0.25", "--oplogSize", "100",
+		"--setParameter", "transactionLifetimeLimitSeconds=" + strconv.Itoa(transactionLifetime),
+	}
+	if role := query.Get("role"); role == "configsvr" || role == "shardsvr" {
+		arguments = append(arguments, "--"+role)
+	}
+	return n.startMongoNode(ctx, "mongod", port, arguments...)
+}
+
+func (n nodePrograms) startMongos(ctx context.Context, port int, query url.Values) (*server, error) {
+	return n.startMongoNode(ctx, "mongos", port, "--configdb", query.Get("config"))
+}
+
+func (n nodePrograms) startMongoNode(ctx context.Context, program string, port int, arguments ...string) (*server, error) {
+	folder, err := newFolder(program, nil)
+	if err != nil {
+		return nil, err
+	}
+	command := append([]string{
+		filepath.Join(n.mongo, program), "--bind_ip", "127.0.0.1", "--nounixsocket", "--port", strconv.Itoa(port),
+		"--setParameter", "enableTestCommands=1", "--setParameter", "diagnosticDataCollectionEnabled=false",
+	}, arguments...)
+	return startServer(ctx, &server{
+		ready: func(ctx context.Context) error { return dialPort(ctx, port) },
+		host:  &process{folder: folder, stop: syscall.SIGKILL, command: command},
+	})
+}
