@@ -4,11 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 
 	"github.com/countersign/countersign"
@@ -19,7 +16,15 @@ import (
 //
 // An answer with a status from 200 to 299 means that the effect was applied, and 422 that it was rejected. The statuses 400,
 // 410, 413 and 415 say that the request itself is wrong, and park the effect. After any other answer it is sent again later,
-// also after 401 and 404, which a wrong setting of either side causes.
+// also after 401 and 404, which a wrong setting of either side causes. The next attempt waits at least as long as
+// the header Retry-After says, up to 24 hours.
+//
+// If the receiver uses [github.com/countersign/countersign/idempotency.Handler], its problem "refused" (409) means
+// rejected. Its problem "key-reused" (422) parks the effect, because an earlier attempt may have been applied. So does a
+// replayed response that neither applies nor rejects the effect: it would never change.
+//
+// Errors name the scheme and the host of the URL. Its other parts, and those of redirects, are redacted, also where the
+// receiver's answer quotes them.
 type HTTPPublisher struct {
 	URL    string
 	Header http.Header  // of each request, as Authorization and Content-Type; optional
@@ -50,7 +55,7 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 	payload := p.Effect.Payload
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, h.URL, bytes.NewReader(payload.Bytes))
 	if err != nil {
-		return Never(err)
+		return Never(&countersign.MalformedError{Field: "publisher's URL", Reason: "can't be parsed"}) // err quotes it
 	}
 	if h.Header != nil {
 		req.Header = h.Header.Clone()
@@ -68,8 +73,14 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 	if h.Client != nil {
 		client = *h.Client
 	}
+	var secrets urlSecrets
+	secrets.add(h.URL)
 	follow := client.CheckRedirect
 	client.CheckRedirect = func(next *http.Request, via []*http.Request) error {
+		secrets.add(next.URL.String())
+		if req.Header.Get("Referer") == "" {
+			next.Header.Del("Referer") // net/http has put the last URL there, for the next server's log
+		}
 		switch {
 		case next.Method != http.MethodPost: // it would arrive without its body
 			return http.ErrUseLastResponse
@@ -82,20 +93,8 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 	}
 	res, err := client.Do(req)
 	if err != nil {
-		return err
+		return secrets.redactError(req.URL, err)
 	}
 	defer func() { _ = res.Body.Close() }()
-	const most = 1 << 10
-	text, _ := io.ReadAll(io.LimitReader(res.Body, most)) // the reason, if there is one
-	wrong := []int{http.StatusBadRequest, http.StatusGone, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType}
-	answer := fmt.Errorf("the receiver answered %s: %s", res.Status, text)
-	switch {
-	case res.StatusCode >= 200 && res.StatusCode < 300:
-		return nil
-	case res.StatusCode == http.StatusUnprocessableEntity:
-		return Rejected(answer)
-	case slices.Contains(wrong, res.StatusCode):
-		return Never(answer)
-	}
-	return answer
+	return answerError(res, &secrets)
 }
