@@ -47,10 +47,14 @@ func caseNamed(t *testing.T, name string) Case {
 }
 
 // finds reports whether a case finds a fault. Races and random histories may pass by chance, so it
-// tries up to sixty times.
+// tries up to sixty times. A case that ctx has cut off fails on any store, so it has found nothing.
 func finds(ctx context.Context, c Case, h Harness) bool {
 	for range 60 {
-		if c.Try(ctx, h).Failed() {
+		verdict := c.Try(ctx, h)
+		if ctx.Err() != nil {
+			return false
+		}
+		if verdict.Failed() {
 			return true
 		}
 	}
@@ -62,17 +66,28 @@ func TestMutantsAreKilled(t *testing.T) {
 	for _, m := range mutants {
 		t.Run(strings.ReplaceAll(m.name, " ", "_"), func(t *testing.T) {
 			for _, name := range strings.Fields(m.found) {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 				if !finds(ctx, caseNamed(t, name), m.fault.harness()) {
-					t.Errorf("%s does not find the fault", name)
-				} else if ctx.Err() != nil {
-					t.Logf("%s hangs instead of failing", name)
+					t.Errorf("%s does not find the fault (context: %v)", name, ctx.Err())
 				}
 				cancel()
 			}
 		})
 	}
 	t.Logf("%d mutants", len(mutants))
+}
+
+func TestHarmlessMutantSurvivesTheTimeLimit(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	queues := caseNamed(t, inQueues)
+	cutOff := Case{Run: func(t T, h Harness) {
+		cancel()
+		queues.Run(t, h)
+	}}
+	if finds(ctx, cutOff, fault{}.harness()) {
+		t.Error("a store without a fault counts as killed")
+	}
 }
 
 // Each case must find at least one mutant. This shows that the case really tests something.
