@@ -118,12 +118,16 @@ tidy: ## tidy go.mod and go.sum
 	@for module in $(MODULES); do (cd $$module && $(GO) mod tidy) || exit 1; done
 
 .PHONY: lint
-lint: $(BIN)/golangci-lint-$(GOLANGCI) ## check format and go.mod, and run golangci-lint, which has the checks of go vet
+lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod and compatibility, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
 	@for module in $(MODULES); do \
 		echo "lint $$module"; \
 		(cd $$module && $(BIN)/golangci-lint-$(GOLANGCI) run --config $(CURDIR)/.golangci.yml ./... && $(GO) mod tidy -diff) || exit 1; \
 	done
+
+.PHONY: compat
+compat: ## compare the API and the command with the release
+	@$(GO) -C internal/compat run .
 
 $(BIN)/golangci-lint-$(GOLANGCI):
 	GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI)
