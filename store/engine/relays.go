@@ -113,6 +113,7 @@ type Relays struct {
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	shared     *shared
+	sweeps     sweeps
 }
 
 var (
@@ -193,6 +194,9 @@ const (
 func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []relay.Claimed, next time.Duration, err error) {
 	id, err := r.storeID(ctx)
 	if err != nil {
+		return nil, 0, err
+	}
+	if err := r.sweepOtherKinds(ctx, req.Kinds); err != nil {
 		return nil, 0, err
 	}
 	for limit := 4*req.Owners + 16; ; {
@@ -281,6 +285,7 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 		}
 	}
 	var free []int64
+	var rerouted []int64 // their marks are deleted, and their leases have another kind
 	for _, s := range found {
 		if names[s.owner] == "" {
 			c.held++
@@ -291,9 +296,14 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 		}
 		if !leases[s.owner].At.After(now) {
 			free = append(free, s.owner)
+		} else if slices.ContainsFunc(s.marks, func(m markRow) bool { return m.Kind != leases[s.owner].Kind }) {
+			rerouted = append(rerouted, s.owner)
 		}
 	}
 	if err := tx.Write(ctx, due.Write); err != nil {
+		return err
+	}
+	if err := routeOwners(ctx, tx, rerouted); err != nil {
 		return err
 	}
 	w := newRelayWrites()
