@@ -128,6 +128,12 @@ type Claimed struct {
 	Cause         countersign.Subject // as in [Occurrence]
 	Trace         string
 
+	// GlobalID is the idempotency key to send to another system, such as a broker or a payment
+	// provider: 64 hexadecimal digits. It is the same in each attempt, and in a restored or imported
+	// copy of the database. Unlike ID, it differs between two databases that have recorded the same
+	// trigger and id.
+	GlobalID string
+
 	// AskedAt is the time of this process, just before it sent the claim. So the lease has not ended as
 	// long as less than its length has passed since then. Runners need it.
 	AskedAt time.Time

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 // ErrClosed says that the store was closed, or never opened.
@@ -61,7 +62,9 @@ func (e *BusyError) Error() string {
 }
 
 // Is reports whether target is the error's kind.
-func (e *BusyError) Is(target error) bool { return target == countersign.ErrRetryable }
+func (e *BusyError) Is(target error) bool {
+	return target == countersign.ErrRetryable || target == runner.ErrBusy
+}
 
 // Unwrap returns the driver's error.
 func (e *BusyError) Unwrap() error { return countersign.WithoutKind(e.Err) }

@@ -126,6 +126,7 @@ func askQueue(ctx context.Context, hd *handle, req any) answer {
 		all, err := hd.ClaimOccurrences(ctx, r)
 		for i := range all {
 			all[i].AskedAt, all[i].Number = time.Time{}, 0 // no model can know them
+			all[i].GlobalID = ""
 		}
 		return answered(all, err)
 	case occurrence.RenewLease:

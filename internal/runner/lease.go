@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -23,7 +24,7 @@ type Terms struct {
 // A Lease is a lease that a store has granted to this process. The process counts it with its
 // own monotonic clock, from the moment before it sent the request. So its handlers are stopped
 // before the store gives the lease to somebody else, also if the store can't be reached or
-// this process was paused.
+// this process was paused. The exception is a [Stall], during which the store can give it to nobody.
 type Lease struct {
 	terms Terms
 	end   context.CancelCauseFunc // ends the context
@@ -31,6 +32,9 @@ type Lease struct {
 	once  sync.Once
 	held  context.Context
 	busy  chan struct{} // has a value while the lease is being renewed
+
+	stall  atomic.Pointer[Stall] // of the database, if that has one writer
+	joined atomic.Bool           // the last attempt to renew has reached it
 
 	mu      sync.Mutex
 	asked   time.Time     // when the request was sent that the store has granted last
@@ -105,14 +109,24 @@ func (l *Lease) Close() {
 	l.expiry.Stop()
 	l.mu.Unlock()
 	l.busy <- struct{}{} // waits for a renewal that is under way, whose context has ended
+	l.stall.Load().leave(l)
 }
 
 func (l *Lease) expire() {
 	l.mu.Lock()
 	err := l.err
+	alive := l.held.Err() == nil && (l.left() > 0 || l.isStalled())
+	if alive {
+		l.expiry.Reset(max(l.left(), stallPoll))
+	}
 	l.mu.Unlock()
-	l.lose(l.terms.Expired(err))
+	if !alive {
+		l.lose(l.terms.Expired(err))
+	}
 }
+
+// isStalled reports whether a [Stall] keeps the lease alive. The caller holds l.mu.
+func (l *Lease) isStalled() bool { return l.stall.Load().protects(l, time.Now().Add(l.left())) }
 
 func (l *Lease) lose(cause error) {
 	l.once.Do(func() { close(l.ended) })
@@ -133,11 +147,17 @@ func (l *Lease) keep() {
 	l.mu.Lock()
 	pause := l.untilRenewal() // somebody may have called Renewed meanwhile
 	l.mu.Unlock()
-	if pause <= 0 && l.held.Err() == nil && !l.renew(l.held) {
+	failed := pause <= 0 && l.held.Err() == nil && !l.renew(l.held)
+	if failed {
 		pause = l.terms.Length / 20
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if failed && l.held.Err() == nil && l.joined.Load() && l.isStalled() {
+		pause = min(pause, stallPoll) // other writers will wait for this renewal
+	} else {
+		l.stall.Load().leave(l)
+	}
 	if l.held.Err() == nil {
 		l.renewal.Reset(max(pause, l.untilRenewal()))
 	}
@@ -145,6 +165,8 @@ func (l *Lease) keep() {
 
 // renew returns false if the store did not answer.
 func (l *Lease) renew(ctx context.Context) bool {
+	l.joined.Store(false)
+	ctx = context.WithValue(Urgent(ctx), renewalKey{}, l)
 	attempt, cancel := context.WithTimeout(ctx, l.terms.Length/4)
 	defer cancel()
 	asked := time.Now()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
@@ -237,11 +238,18 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 	return due, next, nil
 }
 
+// globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
+const globalIDTag = "countersign/occurrence-global/v1"
+
 // claim begins a transaction only if there is something to claim. next is that of dueLanes.
 func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (claimed []occurrence.Claimed, next time.Duration, err error) {
 	lanes, next, err := q.dueLanes(ctx, req)
 	if err != nil || len(lanes) == 0 {
 		return nil, next, err
+	}
+	storeID, err := q.shared.storeID(ctx, q.db, q.settlement != nil)
+	if err != nil {
+		return nil, 0, err
 	}
 	most := len(lanes)
 	if lanes[0].Queue != lanes[most-1].Queue { // triggers of many queues are taken in turns
@@ -265,6 +273,7 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (cl
 		case len(c.claimed) > 0:
 			for i := range c.claimed {
 				c.claimed[i].AskedAt = asked
+				c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
 			}
 			return c.claimed, next, nil
 		case c.skipped:

@@ -1,0 +1,70 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/store"
+)
+
+// A WriteLock is the [Turn] of a database that has one writer at a time. Urgent requests, such as
+// the renewals of leases, go first, and a long transaction lets no lease expire: see [runner.Stall].
+type WriteLock struct {
+	writer Turn
+	queue  Turn // taken before writer by all but urgent requests, which so wait for one other at most
+	queued bool // the holder of writer also holds queue
+	stall  runner.Stall
+}
+
+// NewWriteLock returns a lock that nobody holds.
+func NewWriteLock() *WriteLock { return &WriteLock{writer: NewTurn(), queue: NewTurn()} }
+
+// Announce says that a request will need the lock. Call it in the driver's Writable, because a
+// request that shares a transaction never calls Enter itself.
+func (l *WriteLock) Announce(ctx context.Context) { l.stall.Join(ctx) }
+
+// Enter waits for the lock like [Turn.Enter].
+func (l *WriteLock) Enter(ctx context.Context, busy time.Duration) error {
+	if runner.IsUrgent(ctx) {
+		return l.writer.Enter(ctx, busy)
+	}
+	err := l.enterQueued(ctx, busy)
+	if err == nil {
+		return nil
+	}
+	runner.NoteStarved(ctx)
+	if timeout, ok := errors.AsType[*store.BusyError](err); ok {
+		timeout.Waited = busy // for both turns together
+	}
+	return err
+}
+
+func (l *WriteLock) enterQueued(ctx context.Context, busy time.Duration) error {
+	started := time.Now()
+	if err := l.queue.Enter(ctx, busy); err != nil {
+		return err
+	}
+	l.stall.AwaitRenewals(ctx)
+	if err := l.writer.Enter(ctx, busy-time.Since(started)); err != nil {
+		l.queue.Leave()
+		return err
+	}
+	l.queued = true
+	return nil
+}
+
+// BeginBody says that the holder has locked out other processes too, and runs a user's code until Leave.
+func (l *WriteLock) BeginBody() { l.stall.Begin() }
+
+// Leave gives the lock back.
+func (l *WriteLock) Leave() {
+	l.stall.End()
+	queued := l.queued
+	l.queued = false
+	l.writer.Leave()
+	if queued {
+		l.queue.Leave()
+	}
+}
