@@ -1,0 +1,57 @@
+package sqlite
+
+import (
+	"context"
+	"database/sql"
+
+	"github.com/countersign/countersign/store/sqlite/sqlitedb"
+)
+
+// DefaultPrefix begins the name of every table and index.
+const DefaultPrefix = sqlitedb.DefaultPrefix
+
+// A Migration is one numbered step of the schema. Steps go forward only.
+type Migration struct {
+	Version int
+	Name    string // as in "tables"
+	// OldestLibrary is the oldest schema version that a library may know and
+	// still use a database after this step, so that old and new processes can
+	// run side by side while a new release is rolled out.
+	OldestLibrary int
+	SQL           string // several statements, to be run in one transaction
+}
+
+// Migrate creates or updates the library's tables in your database, and turns on WAL
+// mode, for [New]. Run it at every start: it changes nothing if there is nothing to do,
+// and many processes may run it at once. The errors are those of [Open]; turning on WAL
+// mode gives a [*store.BusyError] while somebody else uses the file.
+func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
+	return sqlitedb.Migrate(ctx, db, (*sqlitedb.Options)(opts))
+}
+
+// Migrations returns the schema's steps in order, with [DefaultPrefix], for
+// those who run them themselves: each in one transaction, together with the row
+// that its last statement adds to the table of versions. The database must be
+// UTF-8 and in WAL mode.
+func Migrations() []Migration {
+	return convertMigrations(sqlitedb.Migrations())
+}
+
+// MigrationsWithPrefix is [Migrations] with another prefix of table names. A
+// prefix is 0 to 40 lower-case letters, digits and underscores, not beginning
+// with a digit or "sqlite_"; anything else is a [*countersign.MalformedError].
+func MigrationsWithPrefix(prefix string) ([]Migration, error) {
+	steps, err := sqlitedb.MigrationsWithPrefix(prefix)
+	if err != nil {
+		return nil, err
+	}
+	return convertMigrations(steps), nil
+}
+
+func convertMigrations(steps []sqlitedb.Migration) []Migration {
+	converted := make([]Migration, len(steps))
+	for i, step := range steps {
+		converted[i] = Migration(step)
+	}
+	return converted
+}

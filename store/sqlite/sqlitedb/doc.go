@@ -1,0 +1,2 @@
+// Package sqlitedb implements the SQLite backend.
+package sqlitedb

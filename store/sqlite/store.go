@@ -1,0 +1,112 @@
+package sqlite
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/sqlite/sqlitedb"
+	_ "modernc.org/sqlite" // the driver "sqlite"
+)
+
+// DefaultBusyTimeout is used when [Options.BusyTimeout] is 0.
+const DefaultBusyTimeout = sqlitedb.DefaultBusyTimeout
+
+// Options of a store. Nil and the zero Options are the defaults.
+type Options struct {
+	// BusyTimeout is how long a request waits for other writers, in this process
+	// and in others, before it gives a [*store.BusyError]. 0 is
+	// [DefaultBusyTimeout]; a negative one is malformed.
+	BusyTimeout time.Duration
+
+	// Prefix begins the name of every table and index. "" is [DefaultPrefix].
+	Prefix string
+
+	// Telemetry is told what the store and everything that uses it does, for metrics and traces. Nil tells nobody.
+	Telemetry countersign.Telemetry
+
+	// Keys encrypts personal data, so that it can be erased: see [countersign.KeyStore]. Nil encrypts nothing.
+	Keys countersign.KeyStore
+
+	// Clock is for tests. Nil is the system's: the time of receipts, of events that
+	// say no other, and of observers. The owner's contract has no times.
+	Clock countersign.Clock
+
+	// Faults is for tests, too: it makes calls fail on demand. Package
+	// [github.com/countersign/countersign/countersigntest] sets it.
+	Faults driver.Faults
+}
+
+// Store is a backend on a SQLite file. It is safe for concurrent use. The zero
+// Store is closed.
+type Store struct {
+	engine.Store
+	inner *sqlitedb.Store
+}
+
+var (
+	_ store.Backend    = (*Store)(nil)
+	_ store.Transactor = (*Store)(nil)
+)
+
+// Open opens the file at path, and creates it and the library's tables if they are missing.
+// Several processes can do so at the same time.
+//
+// The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
+// database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
+// newer version of the library has changed the tables; [*countersign.MalformedError] for
+// wrong options and for in-memory databases: use package store/memory.
+func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
+	return wrapStore(sqlitedb.Open(ctx, path, (*sqlitedb.Options)(opts)))
+}
+
+// OpenReadOnly opens a file that [Open] has made, for inspection. Requests that write get a
+// [*store.ReadOnlyError]. The errors are those of Open.
+func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, error) {
+	return wrapStore(sqlitedb.OpenReadOnly(ctx, path, (*sqlitedb.Options)(opts)))
+}
+
+// New returns a store on your database handle. The database must be a file in WAL mode
+// with UTF-8 text, and have the library's tables: call [Migrate] before. If the tables are
+// missing, too old or too new, the error is a [*store.SchemaVersionError].
+//
+// The store keeps one connection of the pool until [Store.Close], and sets busy_timeout,
+// synchronous, secure_delete, cache_size and wal_autocheckpoint on it. To read, it takes another
+// connection for a moment, and changes no settings there. So the pool must allow at least
+// two connections. Close does not close your handle.
+func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {
+	return wrapStore(sqlitedb.New(ctx, db, (*sqlitedb.Options)(opts)))
+}
+
+func wrapStore(inner *sqlitedb.Store, err error) (*Store, error) {
+	if err != nil {
+		return nil, err
+	}
+	return &Store{Store: inner.Store, inner: inner}, nil
+}
+
+// unwrap returns a closed store for a nil and for the zero Store.
+func (s *Store) unwrap() *sqlitedb.Store {
+	if s == nil || s.inner == nil {
+		return &sqlitedb.Store{}
+	}
+	return s.inner
+}
+
+// DB returns the store's database handle, for your own tables and for transactions that you
+// pass to [Store.Tx]. Do not close it while the store is open. If the store comes from
+// [Open], transactions of this handle take the write lock when they begin.
+func (s *Store) DB() *sql.DB {
+	return s.unwrap().DB()
+}
+
+// Close waits for the transaction that is under way, at most [Options.BusyTimeout], and closes
+// the store's connections. It does not close a handle that you passed to [New]. Requests that
+// wait or come later get [store.ErrClosed]. A second call does nothing.
+func (s *Store) Close() error {
+	return s.unwrap().Close()
+}
