@@ -40,7 +40,7 @@ import (
 )
 
 // release is set by make prepare-release.
-var release = flag.String("release", "", "write the fixtures of this release, as in 0.1.0")
+var newRelease = flag.String("release", "", "write the fixtures of this release, as in 0.1.0")
 
 // Each release has a folder with these files, which are made by TestPrepareRelease and never change after the release.
 const (
@@ -143,14 +143,14 @@ func TestEveryColumnHasAValue(t *testing.T) {
 
 // TestPrepareRelease writes the files of a release: see CONTRIBUTING.md.
 func TestPrepareRelease(t *testing.T) {
-	if *release == "" {
+	if *newRelease == "" {
 		t.Skip("make prepare-release VERSION=x.y.z runs it")
 	}
-	require.Regexp(t, `^\d+\.\d+\.\d+$`, *release)
-	if exec.CommandContext(t.Context(), "git", "rev-parse", "--verify", "--quiet", "refs/tags/v"+*release).Run() == nil {
-		t.Fatalf("there is a tag v%s: the files of a release never change", *release)
+	require.Regexp(t, `^\d+\.\d+\.\d+$`, *newRelease)
+	if exec.CommandContext(t.Context(), "git", "rev-parse", "--verify", "--quiet", "refs/tags/v"+*newRelease).Run() == nil {
+		t.Fatalf("there is a tag v%s: the files of a release never change", *newRelease)
 	}
-	dir := filepath.Join("testdata", *release)
+	dir := filepath.Join("testdata", *newRelease)
 	require.NoError(t, os.MkdirAll(dir, 0o755)) //nolint:gosec // as git does
 	write := func(name string, data []byte) {
 		if strings.HasSuffix(name, ".gz") {
@@ -199,7 +199,7 @@ func TestPrepareRelease(t *testing.T) {
 		assert.Empty(t, missing("", first, map[string]any(decoded.Content)), kind)
 	}
 	write(stepsFile, []byte(strings.Join(steps(), "\n")+"\n"))
-	requireRelease(t, *release)
+	requireRelease(t, *newRelease)
 }
 
 // requireRelease makes the modules of this repository require the release of the others.
