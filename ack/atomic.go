@@ -3,12 +3,8 @@ package ack
 import (
 	"context"
 	"errors"
-	"fmt"
-	"strconv"
-	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/durable"
 )
 
 // A TxStore is a backend whose transactions have a ledger. Every backend is one. T is its own type of transaction, as
@@ -95,28 +91,4 @@ func (c Contract) evidenceSteps(e Evidence) ([]Step, error) {
 		steps = append(steps, c.confirmationSteps(Step{Event: HandoffCommitted}, reference)...)
 	}
 	return steps, nil
-}
-
-// EffectID names an effect of a durable owner, for [Evidence].Handoff.
-func EffectID(owner, effect string) string { return fmt.Sprintf("%d:%s/%s", len(owner), owner, effect) }
-
-// LookUpEffect returns a [Contract].Lookup for effects that a relay of this library publishes. The handoff must be made
-// by [EffectID].
-func LookUpEffect(db durable.Store) func(ctx context.Context, r Record) (Finding, error) {
-	return func(ctx context.Context, r Record) (Finding, error) {
-		prefix, name, _ := strings.Cut(r.Handoff, ":")
-		length, err := strconv.Atoi(prefix)
-		if err != nil || length < 1 || length >= len(name) || name[length] != '/' {
-			return Finding{}, &countersign.MalformedError{Field: "handoff", Reason: "was not made by EffectID"}
-		}
-		owner, effect := name[:length], name[length+1:]
-		img, err := db.LoadOwner(ctx, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{Receipts: []string{effect}}})
-		switch {
-		case err != nil || len(img.Receipts) == 0:
-			return Finding{}, err
-		case img.Receipts[0].Outcome == durable.Rejected:
-			return Finding{Absent: true, Reason: "the receiver has rejected it"}, nil
-		}
-		return Finding{Evidence: r.Handoff}, nil
-	}
 }

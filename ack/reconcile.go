@@ -6,10 +6,8 @@ import (
 	"errors"
 	"log/slog"
 	"strings"
-	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -50,27 +48,6 @@ func (t *task) reconcile() bool {
 	}
 	t.log.Log(t.ctx, level, "ack: nobody knows whether an effect has happened", "attempt_id", t.record.Attempt, "reviewer", t.c.Reviewer)
 	return t.giveBack("nobody knows whether the effect has happened", t.c.pause(t.record.Deliveries))
-}
-
-const (
-	firstPoll   = 20 * time.Millisecond // the first pause between two look-ups of an effect that a relay publishes; it doubles each time
-	longestPoll = time.Second
-)
-
-// awaitPublication waits until a relay has published the effect, or until the time of the reservation is over.
-func (t *task) awaitPublication() bool {
-	for pause := firstPoll; ; pause = min(2*pause, longestPoll) {
-		switch f := t.lookUp(t.ctx, t.record); {
-		case f.Evidence != "":
-			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: f.Evidence}, "")...) == nil
-		case f.Absent:
-			return t.recordWithRetry(Step{Event: Denied, Value: t.c.redactText(f.Reason)}) == nil
-		}
-		t.progress.Store(true)
-		if runner.Sleep(t.ctx, pause) != nil {
-			return t.giveBack("the effect is not published yet", t.c.pause(t.record.Deliveries))
-		}
-	}
 }
 
 // Reconciled says how many effects were looked up, and with which result.
@@ -129,52 +106,4 @@ func (g *Gate) reconcile(ctx context.Context, r Record, all *Reconciled) error {
 	}
 	*count++
 	return nil
-}
-
-// A Resolution is a person's decision about an effect whose outcome is unknown. Set exactly one of Evidence, Absent and GiveUp.
-type Resolution struct {
-	Record   Record // as the person has seen it. If more has happened since than another look-up, the decision is refused
-	Operator string // who decides; the caller must have authenticated them
-	Reason   string
-	Evidence string // the effect has happened: the id of the evidence
-	Absent   bool   // it has not, and the message is handled again when it comes
-	GiveUp   bool   // nobody knows, or nobody may try again
-}
-
-// Resolve records a person's decision. If a worker has the message, the error is a [*ReservedError]. If the record can't be
-// resolved like this, or if it has changed, it is a [*RefusedError].
-func Resolve(ctx context.Context, l Ledger, r Resolution) (Record, error) {
-	var decisions []Step
-	if r.Evidence != "" {
-		decisions = append(decisions, Step{Event: Found, Value: r.Evidence})
-	}
-	if r.Absent {
-		decisions = append(decisions, Step{Event: Absent})
-	}
-	if r.GiveUp {
-		decisions = append(decisions, Step{Event: GiveUp, Value: r.Reason})
-	}
-	if l == nil {
-		return Record{}, &countersign.MalformedError{Field: "ledger", Reason: "is nil"}
-	}
-	if err := countersign.CheckIdentity("operator", r.Operator); err != nil {
-		return Record{}, err
-	}
-	if len(decisions) != 1 {
-		return Record{}, &countersign.MalformedError{Field: "resolution", Reason: "needs exactly one of Evidence, Absent and GiveUp"}
-	}
-	known, err := l.GetEvidence(ctx, r.Record.Key)
-	if err != nil {
-		return Record{}, err
-	}
-	if seen := r.Record; known.State == seen.State && known.Attempt == seen.Attempt { // it was only looked up again
-		r.Record.FencingVersion = known.FencingVersion
-	}
-	steps := append([]Step{{Event: Reserve}}, decisions...)
-	if !r.GiveUp {
-		steps = append(steps, Step{Event: GiveBack})
-	}
-	req := RecordEvidence{Request: rand.Text(), Key: r.Record.Key, FencingVersion: r.Record.FencingVersion, Owner: "operator/" + rand.Text(), Steps: steps, Operator: r.Operator, Reason: r.Reason}
-	res, err := repeat.WhileUnknown(ctx, repeats, func() (Recorded, error) { return l.RecordEvidence(ctx, req) })
-	return res.Record, err
 }

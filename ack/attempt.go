@@ -1,0 +1,130 @@
+package ack
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
+)
+
+// attempt calls the handler. If the ledger has not begun an attempt, it records [ResponseLost] or [GiveUp] instead.
+func (t *task) attempt() bool {
+	if t.record.Attempt != t.owner {
+		if e := t.record.Terms.Effect; t.record.Unanswered && (e == ExternalWithKey || e == ExternalWithoutLookup) {
+			t.foundOpen = true
+			return t.recordWithRetry(Step{Event: ResponseLost}) == nil
+		}
+		return t.recordWithRetry(Step{Event: GiveUp, Value: "no attempts are left"}) == nil
+	}
+	a := &Attempt{Message: t.message, Number: t.record.Attempts, ProviderKey: t.record.ProviderKey, task: t}
+	if age := t.c.MaxInputAge; age > 0 && !t.message.PublishedAt.IsZero() && t.record.AsOf.Sub(t.message.PublishedAt) > age {
+		return t.recordWithRetry(Step{Event: GiveUp, Value: "the input is too old"}) == nil
+	}
+	limit := t.callLimit()
+	if r := t.record; r.Doubtful { // later, the other system would not recognise the repetition
+		limit = min(limit, r.KeySince.Add(r.Terms.ProviderWindow).Sub(r.AsOf))
+	}
+	e, err := t.call(a, limit)
+	if errors.Is(err, runner.ErrStuck) {
+		t.abandon()
+		return false
+	}
+	return t.answer(e, err)
+}
+
+// call calls the handler.
+func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
+	var e Evidence // is read only after the handler has returned
+	err := runner.CallAside(t.ctx, limit, func(ctx context.Context) (err error) {
+		if t.c.OutputVersion != nil {
+			if a.OutputVersion, err = t.c.OutputVersion(t.message); err != nil {
+				return Never(err)
+			}
+		}
+		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, t.key))
+		op := countersign.Operation{Name: countersign.HandleDelivery, Kind: t.c.OperationScope, ID: t.key}
+		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) (err error) {
+			e, err = t.handler(ctx, a)
+			if err == nil && e.ID != "" && ctx.Err() != nil {
+				t.log.WarnContext(ctx, "ack: a handler has returned its evidence after its time was over, and it may not count", "evidence", e.ID)
+			}
+			return err
+		})
+	})
+	if err != nil {
+		return Evidence{}, err
+	}
+	return e, nil
+}
+
+// abandon neither acknowledges the message nor gives it back, because its handler still runs. The message comes again after the
+// reservation and the broker's timeout.
+func (t *task) abandon() {
+	t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its handler does not return")
+}
+
+// answer records how an attempt has ended.
+func (t *task) answer(e Evidence, err error) bool {
+	local := t.c.Effect == LocalAtomic || t.c.Effect == LocalWithOutbox
+	switch {
+	case t.take(): // whatever the handler has said after that
+		return true
+	case err != nil:
+	case local:
+		err = fmt.Errorf("%w in the transaction of the effect: use ack.Atomic", ErrNoEvidence)
+	default:
+		if err = countersign.CheckIdentity("evidence", e.ID); err == nil {
+			err = countersign.CheckText("reference", e.Reference, countersign.MaxIdentityBytes)
+		}
+		if err == nil {
+			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: e.ID}, e.Reference)...) == nil
+		}
+		err = errors.Join(ErrNoEvidence, err)
+	}
+	reason := t.c.redact(err)
+	if errors.Is(err, ErrNoEvidence) {
+		reason = ErrNoEvidence.Error()
+	}
+	t.log.WarnContext(t.ctx, "ack: an attempt has failed", "attempt", t.record.Attempts, "error", reason)
+	if local || t.c.Effect == Reproducible {
+		return t.answerLocal(err, reason)
+	}
+	notDone, _ := errors.AsType[*notDone](err)
+	switch {
+	case runner.IsNever(err) && !t.record.Doubtful:
+		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
+	case notDone != nil && (!notDone.notReached || !t.record.Doubtful):
+		return t.recordWithRetry(Step{Event: Denied, Value: reason}) == nil
+	case t.c.Retry.RepeatLost && t.c.Lookup == nil: // whoever reserves the message next repeats the call with the same key
+		return t.giveBack(reason, t.c.pause(t.record.Attempts))
+	}
+	return t.recordWithRetry(Step{Event: ResponseLost, Value: reason}) == nil
+}
+
+// answerLocal records the failure of an attempt that has written nothing.
+func (t *task) answerLocal(err error, reason string) bool {
+	_, database := errors.AsType[*databaseError](err)
+	_, stale := errors.AsType[*RefusedError](err)
+	failed := []Step{{Event: Denied, Value: reason}}
+	interrupted := []Step{{Event: Interrupted, Value: reason}} // the attempt does not count
+	switch {
+	case runner.IsNever(err):
+		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
+	case database && stale: // another worker has the message, or the handler has committed before
+		record, err := t.ledger.GetEvidence(t.ctx, t.key)
+		if err != nil || record.Owner != t.owner || !Decide(record).Acknowledge {
+			return false
+		}
+		t.record = record
+		return true
+	case database && errors.Is(err, countersign.ErrUnknownOutcome): // the record will tell
+		return t.giveBack(reason, t.c.pause(1))
+	case database && !errors.Is(err, countersign.ErrRefused) && t.ctx.Err() == nil, t.stopped.Err() != nil: // the handler is not to blame
+		return t.giveBack(reason, t.c.pause(1), interrupted...)
+	}
+	return t.recordWithRetry(failed...) == nil
+}

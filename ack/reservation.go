@@ -1,0 +1,98 @@
+package ack
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// runWithLease keeps the message reserved while f runs.
+func (t *task) runWithLease(f func()) {
+	ctx, lease := runner.Hold(t.stopped, t.asked, runner.Terms{
+		Length:  t.c.lease(),
+		Renew:   t.renew,
+		Expired: func(err error) error { return &LeaseExpiredError{Key: t.key, Err: err} },
+	})
+	t.ctx = ctx
+	defer func() {
+		lease.Close()
+		t.ctx = t.stopped
+	}()
+	f()
+}
+
+// LeaseExpiredError is the cause that ends the context of a handler if its message is not reserved any more. It matches
+// [countersign.ErrRetryable].
+type LeaseExpiredError struct {
+	Key string
+	Err error // why the reservation was not extended, or nil
+}
+
+func (e *LeaseExpiredError) Error() string {
+	return fmt.Sprintf("ack: the reservation of message %.80q has ended: %v", e.Key, e.Err)
+}
+
+// Is reports whether target is the error's kind.
+func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// Unwrap returns the cause.
+func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }
+
+var errNoProgress = errors.New("the handler has not reported progress, or has had all its time")
+
+// renew extends the reservation, and the broker's delivery.
+func (t *task) renew(ctx context.Context) error {
+	p := t.c.Lease
+	if !p.Extend || time.Since(t.began)+t.c.lease() > p.Cap || !t.progress.Swap(false) {
+		return errNoProgress
+	}
+	if t.version.Load() > 0 {
+		_, err := t.recordSteps(ctx, Step{Event: Renew})
+		if err != nil && (!t.writing.Load() || !errors.Is(err, countersign.ErrRetryable)) { // the handler's own transaction is in the way
+			t.progress.Store(true)
+			return err
+		}
+	}
+	if err := t.delivery.Extend(ctx); err != nil {
+		t.log.WarnContext(ctx, "ack: the broker did not extend a delivery", "error", t.c.redact(err))
+	}
+	return nil
+}
+
+// recordSteps records steps, and returns the record after them.
+func (t *task) recordSteps(ctx context.Context, steps ...Step) (Record, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	req := t.newRequest(steps...)
+	res, err := repeat.WhileUnknown(ctx, repeats, func() (Recorded, error) { return t.ledger.RecordEvidence(ctx, req) })
+	return res.Record, err
+}
+
+func (t *task) newRequest(steps ...Step) RecordEvidence {
+	return RecordEvidence{Request: rand.Text(), Key: t.key, Owner: t.owner, FencingVersion: t.version.Load(), Steps: steps}
+}
+
+// recordWithRetry records steps, also after the context has ended. It tries for about as long as the reservation can last.
+func (t *task) recordWithRetry(steps ...Step) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), min(t.c.lease(), DefaultLease))
+	defer cancel()
+	var backoff runner.Backoff
+	for {
+		record, err := t.recordSteps(ctx, steps...)
+		if err == nil {
+			t.record = record
+			return nil
+		}
+		if errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed) || backoff.Sleep(ctx) != nil {
+			// Without the ledger nobody knows what is safe: the message is neither acknowledged nor given back.
+			t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its evidence was not recorded", "step", steps[0].Event, "error", err)
+			return err
+		}
+	}
+}
