@@ -208,8 +208,8 @@ func run(t *testing.T, l ack.Ledger, c ack.Contract, b *broker, handle ack.Handl
 	require.ErrorIs(t, g.Run(t.Context(), b, handle), countersign.ErrClosed)
 }
 
-// A call whose answer was lost is repeated with the same key, until the provider says what it was. After a refusal
-// the key is a new one.
+// A call whose answer was lost is repeated with the same key, until the provider says what it was. A refused repetition
+// does not say that.
 func TestLostCallIsRepeatedWithItsKey(t *testing.T) {
 	db, b := memory.New(), newBroker(message("a", ""))
 	var keys []string
@@ -224,7 +224,7 @@ func TestLostCallIsRepeatedWithItsKey(t *testing.T) {
 	})
 	require.Len(t, keys, 3)
 	assert.Equal(t, keys[0], keys[1])
-	assert.NotEqual(t, keys[1], keys[2])
+	assert.Equal(t, keys[0], keys[2])
 	assert.Equal(t, []string{"nack", "nack", "ack"}, b.told["a"])
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 // A TxStore is a backend whose transactions have a ledger. Every backend is one. T is its own type of transaction, as
@@ -54,9 +55,14 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 			}
 			return err
 		})
+		if failure == nil && errors.Is(err, countersign.ErrUnknownOutcome) {
+			a.task.mayHaveCommitted.Store(true)
+		}
 		switch {
 		case failure != nil:
 			return Evidence{}, failure
+		case errors.Is(err, runner.ErrAborted):
+			return Evidence{}, err
 		case err != nil:
 			return Evidence{}, &databaseError{err}
 		}
@@ -74,7 +80,7 @@ func (e *databaseError) Unwrap() error { return e.err }
 // evidenceSteps returns the steps that commit together with a local effect.
 func (c Contract) evidenceSteps(e Evidence) ([]Step, error) {
 	if c.Effect != LocalWithOutbox {
-		if err := errors.Join(countersign.CheckIdentity("evidence", e.ID), countersign.CheckText("reference", e.Reference, countersign.MaxIdentityBytes)); err != nil {
+		if err := e.check(); err != nil {
 			return nil, errors.Join(ErrNoEvidence, err)
 		}
 		return c.confirmationSteps(Step{Event: Evidenced, Value: e.ID}, e.Reference), nil
@@ -85,7 +91,7 @@ func (c Contract) evidenceSteps(e Evidence) ([]Step, error) {
 	steps := []Step{{Event: Intent, Value: e.Handoff}}
 	if c.AcknowledgeOnHandoff {
 		reference := e.Reference
-		if reference == "" {
+		if reference == "" && c.CommitLocally == nil {
 			reference = e.Handoff
 		}
 		steps = append(steps, c.confirmationSteps(Step{Event: HandoffCommitted}, reference)...)

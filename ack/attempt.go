@@ -14,7 +14,7 @@ import (
 // attempt calls the handler. If the ledger has not begun an attempt, it records [ResponseLost] or [GiveUp] instead.
 func (t *task) attempt() bool {
 	if t.record.Attempt != t.owner {
-		if e := t.record.Terms.Effect; t.record.Unanswered && (e == ExternalWithKey || e == ExternalWithoutLookup) {
+		if t.record.hasOpenCall() {
 			t.foundOpen = true
 			return t.recordWithRetry(Step{Event: ResponseLost}) == nil
 		}
@@ -36,10 +36,11 @@ func (t *task) attempt() bool {
 	return t.answer(e, err)
 }
 
-// call calls the handler.
+// call calls the handler. If that does not return in time, the error is [runner.ErrStuck], and its evidence is stored when it comes.
 func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
-	var e Evidence // is read only after the handler has returned
+	proved := make(chan Evidence, 1) // closed when the handler has ended
 	err := runner.CallAside(t.ctx, limit, func(ctx context.Context) (err error) {
+		defer close(proved)
 		if t.c.OutputVersion != nil {
 			if a.OutputVersion, err = t.c.OutputVersion(t.message); err != nil {
 				return Never(err)
@@ -47,18 +48,42 @@ func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 		}
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, t.key))
 		op := countersign.Operation{Name: countersign.HandleDelivery, Kind: t.c.OperationScope, ID: t.key}
-		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) (err error) {
-			e, err = t.handler(ctx, a)
-			if err == nil && e.ID != "" && ctx.Err() != nil {
+		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) error {
+			e, err := t.handler(ctx, a)
+			if err != nil {
+				return err
+			}
+			if e.ID != "" && ctx.Err() != nil {
 				t.log.WarnContext(ctx, "ack: a handler has returned its evidence after its time was over, and it may not count", "evidence", e.ID)
 			}
-			return err
+			proved <- e
+			return nil
 		})
 	})
+	if errors.Is(err, runner.ErrStuck) && !t.c.Effect.isLocal() { // local evidence commits with its effect
+		go t.storeLateEvidence(proved)
+	}
 	if err != nil {
 		return Evidence{}, err
 	}
-	return e, nil
+	return <-proved, nil
+}
+
+// storeLateEvidence waits for a handler that was abandoned, and stores what it proves. The ledger refuses that if somebody else has
+// reserved the message since. The delivery is over, so the next one acknowledges the message.
+func (t *task) storeLateEvidence(proved <-chan Evidence) {
+	e := <-proved
+	if e.check() != nil || t.done.Load() != nil {
+		return
+	}
+	steps := []Step{{Event: Evidenced, Value: e.ID}}
+	if e.Reference != "" {
+		steps = append(steps, Step{Event: LocalCommitted, Value: e.Reference})
+	}
+	steps = append(steps, Step{Event: GiveBack})
+	if _, err := t.retrySteps(t.stopped, DefaultLease, steps); err != nil {
+		t.log.ErrorContext(t.stopped, "ack: the late evidence of a handler was not recorded", "evidence", e.ID, "error", err)
+	}
 }
 
 // abandon neither acknowledges the message nor gives it back, because its handler still runs. The message comes again after the
@@ -69,7 +94,7 @@ func (t *task) abandon() {
 
 // answer records how an attempt has ended.
 func (t *task) answer(e Evidence, err error) bool {
-	local := t.c.Effect == LocalAtomic || t.c.Effect == LocalWithOutbox
+	local := t.c.Effect.isLocal()
 	switch {
 	case t.take(): // whatever the handler has said after that
 		return true
@@ -77,9 +102,7 @@ func (t *task) answer(e Evidence, err error) bool {
 	case local:
 		err = fmt.Errorf("%w in the transaction of the effect: use ack.Atomic", ErrNoEvidence)
 	default:
-		if err = countersign.CheckIdentity("evidence", e.ID); err == nil {
-			err = countersign.CheckText("reference", e.Reference, countersign.MaxIdentityBytes)
-		}
+		err = e.check()
 		if err == nil {
 			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: e.ID}, e.Reference)...) == nil
 		}
@@ -97,9 +120,9 @@ func (t *task) answer(e Evidence, err error) bool {
 	switch {
 	case runner.IsNever(err) && !t.record.Doubtful:
 		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
-	case notDone != nil && (!notDone.notReached || !t.record.Doubtful):
+	case notDone != nil && !t.record.Doubtful:
 		return t.recordWithRetry(Step{Event: Denied, Value: reason}) == nil
-	case t.c.Retry.RepeatLost && t.c.Lookup == nil: // whoever reserves the message next repeats the call with the same key
+	case t.c.Retry.RepeatLost && t.c.Lookup == nil && t.record.canRepeatCall(): // whoever reserves the message next repeats the call with the same key
 		return t.giveBack(reason, t.c.pause(t.record.Attempts))
 	}
 	return t.recordWithRetry(Step{Event: ResponseLost, Value: reason}) == nil
@@ -112,6 +135,8 @@ func (t *task) answerLocal(err error, reason string) bool {
 	failed := []Step{{Event: Denied, Value: reason}}
 	interrupted := []Step{{Event: Interrupted, Value: reason}} // the attempt does not count
 	switch {
+	case t.mayHaveCommitted.Load(): // the record will tell, whatever the handler has made of the error
+		return t.giveBack(reason, t.c.pause(1))
 	case runner.IsNever(err):
 		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
 	case database && stale: // another worker has the message, or the handler has committed before
@@ -121,8 +146,6 @@ func (t *task) answerLocal(err error, reason string) bool {
 		}
 		t.record = record
 		return true
-	case database && errors.Is(err, countersign.ErrUnknownOutcome): // the record will tell
-		return t.giveBack(reason, t.c.pause(1))
 	case database && !errors.Is(err, countersign.ErrRefused) && t.ctx.Err() == nil, t.stopped.Err() != nil: // the handler is not to blame
 		return t.giveBack(reason, t.c.pause(1), interrupted...)
 	}

@@ -36,6 +36,14 @@ type Message struct {
 	ReceiveCount  int       // 1 for the first delivery; 0 if the broker doesn't count, and then delays don't grow
 	PublishedAt   time.Time // zero if the broker doesn't say; then Gate.Run returns an error, unless Retention.Evidence is 0
 	Deadline      time.Time // when the broker gives the message to somebody else; zero if it doesn't say
+
+	// IDIsPosition says that ID is a position that the broker can give to another message later, as after a stream was created again.
+	// If Key equals such an ID, and the record of that key has another PublishedAt, the message is a new one. Its record and its
+	// handler then get the key with "@" and PublishedAt, in Unix microseconds, at its end.
+	IDIsPosition bool
+	// LastDelivery says that the broker won't deliver the message again, whatever the answer. A [Gate] and [Once] then hold it and
+	// try again themselves: see [LimitedSource].
+	LastDelivery bool
 }
 
 // A Contract says what messages must cause, how that is proved, and what happens if it can't be. Once it is in use, raise Version
@@ -137,7 +145,7 @@ func (c Contract) Validate() error {
 			wrong = append(wrong, &countersign.MalformedError{Field: "contract's " + field, Reason: reason})
 		}
 	}
-	external := c.Effect == ExternalWithKey || c.Effect == ExternalWithoutLookup
+	external := c.Effect.isExternal()
 	reproducible, retention := c.Effect == Reproducible, c.Retention
 	addErrorIf(c.Version == 0, "Version", "is 0: begin with 1")
 	addErrorIf(countersign.CheckIdentityWithin("", c.OperationScope, maxScopeBytes) != nil || strings.Contains(c.OperationScope, ":"), "OperationScope", fmt.Sprintf("must be a text of 1 to %d bytes without a colon", maxScopeBytes))

@@ -676,15 +676,15 @@ func TestHandlerFailsAfterItsCommit(t *testing.T) {
 	}
 }
 
-// An effect that the receiver always rejects, or whose worker always dies, ends at the limit of attempts.
+// An effect that the receiver rejects ends at once. One whose worker always dies ends at the limit of attempts.
 func TestHandoffsHaveALimit(t *testing.T) {
 	db, b, calls := memory.New(), newBroker(message("a", "")), 0
 	run(t, db, outbox(ack.Finding{Absent: true}), b, ack.Atomic(db, func(ctx context.Context, tx *memory.Tx, a *ack.Attempt) (ack.Evidence, error) {
 		calls++
 		return handOver(ctx, tx, a)
 	}))
-	assert.Equal(t, 3, calls)
-	assert.Equal(t, []string{"nack", "nack", "reject"}, b.told["a"])
+	assert.Equal(t, 1, calls)
+	assert.Equal(t, []string{"reject"}, b.told["a"])
 
 	medium, clock, calls := memory.NewMedium(), &tomorrow{time.Now()}, 0
 	for i := range 5 {

@@ -60,14 +60,8 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	defer reconciling.Wait()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	if g.c.Lookup != nil {
-		reconciling.Go(func() {
-			for runner.Sleep(ctx, g.o.ReconcileEvery) == nil {
-				if _, err := g.Reconcile(ctx); err != nil && ctx.Err() == nil {
-					g.o.Logger.WarnContext(ctx, "ack: effects were not looked up", "error", err)
-				}
-			}
-		})
+	if g.c.Lookup != nil || g.c.Effect.isExternal() || g.c.Version > 1 { // an earlier version may have made calls
+		reconciling.Go(func() { g.keepReconciling(ctx) })
 	}
 	err := receive(ctx, s, g.o, g.c.redact, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle, stop) })
 	if cause, wrong := errors.AsType[*countersign.MalformedError](context.Cause(ctx)); wrong {
@@ -100,6 +94,8 @@ type task struct {
 	done     atomic.Pointer[Record] // what [Atomic] has committed
 	writing  atomic.Bool            // the handler has begun a transaction, and other writers may have to wait for it
 	mu       sync.Mutex             // one request at a time
+
+	mayHaveCommitted atomic.Bool // a transaction of [Atomic] has ended with an unknown outcome
 }
 
 // identity returns an id of the broker as the ledger can store it.

@@ -2,19 +2,22 @@ package ack
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 )
 
 // A Handler does what a message asks for, and returns the evidence. It can't acknowledge. An error means:
 //
-//   - [NotDone], [NotReached]: the effect has certainly not happened. The message comes again, until no attempts are left.
+//   - [NotDone], [NotReached]: this attempt has certainly had no effect. The message comes again, until no attempts are left.
 //   - [Never]: the same, and no attempt can help.
 //   - Any other error of an external effect: nobody knows. It is looked up, and never repeated blindly. Of the other
 //     effects it is like NotDone.
 //
-// A panic is an error, too. ctx ends with the reservation of the message.
+// A panic is an error, too. ctx ends with the reservation of the message. Evidence that the handler returns later is still stored,
+// unless somebody else has reserved the message since, or the store is closed.
 type Handler func(ctx context.Context, a *Attempt) (Evidence, error)
 
 // Evidence says how an effect can be proved.
@@ -22,6 +25,11 @@ type Evidence struct {
 	ID        string // under which the system that decides knows the effect: the id of a charge, of a row, of a commit
 	Reference string // to a commit in your database that knows ID, if the handler has made one
 	Handoff   string // instead of ID: what was committed to an outbox, as [EffectID] names it
+}
+
+// check returns an error unless the ledger can store the ID and the reference.
+func (e Evidence) check() error {
+	return errors.Join(countersign.CheckIdentity("evidence", e.ID), countersign.CheckText("reference", e.Reference, countersign.MaxIdentityBytes))
 }
 
 // An Attempt is a message that is to be handled.
@@ -42,16 +50,13 @@ func (a *Attempt) Progress() {
 	}
 }
 
-type notDone struct {
-	err        error
-	notReached bool
-}
+type notDone struct{ err error }
 
 func (e *notDone) Error() string { return fmt.Sprint(e.err) }
 func (e *notDone) Unwrap() error { return e.err }
 
-// NotDone marks an error after which the effect has certainly not happened: the other system has refused the call. If that call was
-// a repetition, the refusal also counts for the call before, because both have the same idempotency key. NotDone(nil) is nil.
+// NotDone marks an error after which this call has certainly had no effect: the other system has refused it. That says nothing about
+// an earlier call whose answer was lost: the effect then stays uncertain, and the idempotency key stays the same. NotDone(nil) is nil.
 func NotDone(err error) error {
 	if err == nil {
 		return nil
@@ -61,12 +66,8 @@ func NotDone(err error) error {
 
 // NotReached marks an error after which this call has certainly not reached the other system: nobody has accepted the connection. If an
 // earlier call may have, the effect stays uncertain. NotReached(nil) is nil.
-func NotReached(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &notDone{err: err, notReached: true}
-}
+func NotReached(err error) error { return NotDone(err) }
 
-// Never marks an error after which the effect has certainly not happened, and no other attempt can help. Never(nil) is nil.
+// Never marks an error after which the effect has certainly not happened, and no other attempt can help. Like [NotDone], it
+// does not end the doubt about an earlier call. Never(nil) is nil.
 func Never(err error) error { return runner.Never(err) }

@@ -7,10 +7,12 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
 )
 
 // Limits of the ledger.
@@ -56,7 +58,8 @@ type Operations interface {
 	ListRefusedDeliveries(ctx context.Context, req ListRefusedDeliveries) (RefusedPage, error)
 
 	// PruneEvidence deletes expired records and refused deliveries, at most limit in total, and returns how many. A limit
-	// of 0 is DefaultPageLimit. It keeps the record of an effect that may still happen, or whose outcome is unknown.
+	// of 0 is DefaultPageLimit. It keeps every record whose effect or local commit is unfinished. The ledger remembers for each
+	// scope up to when it has deleted records, and refuses older messages without a record as a [RetentionGap].
 	PruneEvidence(ctx context.Context, limit int) (int, error)
 }
 
@@ -81,7 +84,8 @@ const (
 )
 
 // Terms are what the ledger must know of a contract. Each record keeps the terms of its latest reservation. If an external call
-// has no answer then, it keeps the terms of that call.
+// has no answer then, it keeps the terms of that call. KeepFor is the longest of all its deliveries, and an operator's [Absent]
+// can raise AttemptLimit.
 // HandoffIsComplete is the contract's AcknowledgeOnHandoff.
 type Terms struct {
 	Version           uint32        `json:"version"`
@@ -182,6 +186,9 @@ type Record struct {
 	ProviderKey string    `json:"provider_key,omitzero"` // of the latest attempt
 	KeySince    time.Time `json:"key_since,omitzero"`    // when that key was used first
 
+	// HandoffOutcome is what the receipt of the handoff said. The store sets it only when it erases that receipt with its owner.
+	HandoffOutcome durable.Outcome `json:"handoff_outcome,omitzero"`
+
 	Evidence       string    `json:"evidence,omitzero"` // the id under which the effect, or a dead letter, is found
 	EvidencedAt    time.Time `json:"evidenced_at,omitzero"`
 	Reference      string    `json:"reference,omitzero"` // of the commit in your database that knows the evidence
@@ -193,8 +200,9 @@ type Record struct {
 	OperatorReason string    `json:"operator_reason,omitzero"`
 	OperatorAt     time.Time `json:"operator_at,omitzero"`
 
-	ReceivedAt time.Time `json:"received_at"`
-	ExpiresAt  time.Time `json:"expires_at,omitzero"` // the earliest time to delete the record; zero is never
+	PublishedAt time.Time `json:"published_at,omitzero"` // of the first delivery, if its key is a position: see [OtherPublication]
+	ReceivedAt  time.Time `json:"received_at"`
+	ExpiresAt   time.Time `json:"expires_at,omitzero"` // the earliest time to delete the record; zero is never
 
 	Request string    `json:"request,omitzero"` // the id of the latest request
 	AsOf    time.Time `json:"-"`                // the store's time when the record was read
@@ -203,8 +211,23 @@ type Record struct {
 // IsReserved reports whether a worker holds the message.
 func (r Record) IsReserved() bool { return r.Owner != "" && r.LeaseUntil.After(r.AsOf) }
 
+// hasOpenCall reports whether a call to another system has no answer, although the state does not say so yet.
+func (r Record) hasOpenCall() bool {
+	return r.Unanswered && r.Terms.Effect.isExternal() && (r.State == Reserved || r.State == PendingEffect)
+}
+
+// isKeyRecognised reports whether the other system would still recognise a repetition of the latest call.
+func (r Record) isKeyRecognised() bool {
+	return r.ProviderKey != "" && r.AsOf.Before(r.KeySince.Add(r.Terms.ProviderWindow))
+}
+
+// canRepeatCall reports whether a delivery may repeat the latest call under its key.
+func (r Record) canRepeatCall() bool {
+	return r.isKeyRecognised() && (r.Terms.AttemptLimit == 0 || r.Attempts < r.Terms.AttemptLimit)
+}
+
 // NextProviderKey returns the idempotency key for the next call to another system. It changes only with the event
-// [Denied]: when a handler has returned [NotDone]. After [Absent] it stays the same.
+// [Denied]: when a handler has returned [NotDone], and no earlier call is in doubt. After [Absent] it stays the same.
 func (r Record) NextProviderKey() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d %d:%s %s", r.Denials, len(r.Key), r.Key, r.Fingerprint))
 	return hex.EncodeToString(sum[:16])
@@ -225,6 +248,11 @@ type AdmitDelivery struct {
 
 	// Malformed says why nobody can handle the message. Then the delivery is only kept in the list of refused ones.
 	Malformed string
+	// Refusal is what such a delivery is listed as: [Conflict], [RetentionGap] or [Exhausted]. Empty is [Malformed].
+	Refusal Refusal
+
+	// KeyIsPosition says that the key is a position in a stream: see [OtherPublication].
+	KeyIsPosition bool
 
 	// Owner reserves the message, if it is free and not finished. It identifies one worker and one delivery.
 	Owner string
@@ -250,6 +278,8 @@ func (r AdmitDelivery) Check() error {
 		}
 	}
 	switch t := r.Terms; {
+	case !slices.Contains([]Refusal{"", Malformed, Conflict, RetentionGap, Exhausted}, r.Refusal):
+		return &countersign.MalformedError{Field: "refusal", Reason: "is none of those that are listed"}
 	case r.Malformed != "":
 		return countersign.CheckText("reason", r.Malformed, MaxReasonBytes)
 	case len(r.Fingerprints) == 0:
@@ -270,6 +300,10 @@ func (r AdmitDelivery) Check() error {
 	return r.Terms.Effect.check()
 }
 
+func (s EffectShape) isExternal() bool { return s == ExternalWithKey || s == ExternalWithoutLookup }
+
+func (s EffectShape) isLocal() bool { return s == LocalAtomic || s == LocalWithOutbox }
+
 func (s EffectShape) check() error {
 	switch s {
 	case LocalAtomic, LocalWithOutbox, ExternalWithKey, ExternalWithoutLookup, Reproducible:
@@ -284,11 +318,16 @@ type Refusal string
 // The refusals of deliveries.
 const (
 	Conflict     Refusal = "conflict"      // another message has this key
-	RetentionGap Refusal = "retention_gap" // it is so old that the evidence of its effect may have been deleted
+	RetentionGap Refusal = "retention_gap" // it has no record, and is so old that its record may have been deleted
 	Malformed    Refusal = "malformed"     // nobody can handle it
-	// OtherVersion: the record has a fingerprint of a version that the request doesn't have. Nothing was written. A newer worker can
-	// compare it.
+	// OtherVersion: the record has a fingerprint of a version that the request doesn't have. The delivery is not recorded. A newer
+	// worker can compare it.
 	OtherVersion Refusal = "other_version"
+	// OtherPublication: the key is a position in a stream, and its record belongs to another message that was there. The delivery is
+	// not recorded.
+	OtherPublication Refusal = "other_publication"
+	// Exhausted: the broker's last delivery has ended before the message was handled.
+	Exhausted Refusal = "exhausted"
 )
 
 // Admitted is the result of [Ledger.AdmitDelivery].

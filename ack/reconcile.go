@@ -8,13 +8,14 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// lookUp asks the system that decides. Without an answer, the finding is zero.
-func (g *Gate) lookUp(ctx context.Context, r Record) Finding {
+// lookUp asks the system that decides. Without an answer, the finding is zero. missing says that no relay will publish the handoff.
+func (g *Gate) lookUp(ctx context.Context, r Record) (_ Finding, missing bool) {
 	if g.c.Lookup == nil {
-		return Finding{}
+		return Finding{}, false
 	}
 	var f Finding
 	err := runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) (err error) {
@@ -26,9 +27,9 @@ func (g *Gate) lookUp(ctx context.Context, r Record) Finding {
 	}
 	if err != nil {
 		g.o.Logger.WarnContext(ctx, "ack: an effect could not be looked up", "subject", countersign.NewSubject(countersign.DeliverySubject, r.Key), "error", g.c.redact(err))
-		return Finding{}
+		return Finding{}, errors.Is(err, errEffectMissing)
 	}
-	return f
+	return f, false
 }
 
 // reconcile looks up an effect whose outcome is unknown.
@@ -36,7 +37,8 @@ func (t *task) reconcile() bool {
 	if t.record.State != EffectIndeterminate {
 		return t.recordWithRetry(Step{Event: ResponseLost}) == nil
 	}
-	switch f := t.lookUp(t.ctx, t.record); {
+	f, _ := t.lookUp(t.ctx, t.record)
+	switch {
 	case f.Evidence != "":
 		return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Found, Value: f.Evidence}, "")...) == nil
 	case f.Absent:
@@ -53,8 +55,13 @@ func (t *task) reconcile() bool {
 // Reconciled says how many effects were looked up, and with which result.
 type Reconciled struct{ Found, Absent, Unknown int }
 
-// Reconcile looks up the effects whose outcome is unknown. [Gate.Run] calls it every [Options].ReconcileEvery. It only updates the
-// records: a message is acknowledged, or handled again, at its next delivery.
+// Reconcile looks up the effects that no worker holds and whose outcome is unknown: lost answers, calls whose reservation has ended
+// without an answer, and handoffs that wait for a relay. A call that stays unknown and can't be repeated becomes
+// [EffectIndeterminate], also without a Lookup, so that operators see it. Reconcile only updates the records: a message is
+// acknowledged, or handled again, at its next delivery.
+//
+// It reads all records of the contract's scope. [Gate.Run] does the same every [Options].ReconcileEvery, but for every 10,000 records
+// that it has read, one of the following rounds takes only those in the state EffectIndeterminate.
 func (g *Gate) Reconcile(ctx context.Context) (Reconciled, error) {
 	var all Reconciled
 	switch {
@@ -65,44 +72,98 @@ func (g *Gate) Reconcile(ctx context.Context) (Reconciled, error) {
 	case ctx == nil:
 		return all, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
-	for req := (ListEvidence{State: EffectIndeterminate}); ; {
-		page, err := g.ledger.ListEvidence(ctx, req)
-		if err != nil {
-			return all, err
+	_, err := g.reconcileList(ctx, "", &all)
+	return all, err
+}
+
+// recordsPerRound is how many records a running gate reads in an average round, at most, to find open calls and handoffs. No index
+// has these: processes of older releases would not maintain it.
+const recordsPerRound = 10_000
+
+// keepReconciling reconciles until ctx ends.
+func (g *Gate) keepReconciling(ctx context.Context) {
+	untilScan := 0 // rounds
+	for runner.Sleep(ctx, g.o.ReconcileEvery) == nil {
+		var err error
+		if untilScan > 0 {
+			untilScan--
+			_, err = g.reconcileList(ctx, EffectIndeterminate, &Reconciled{})
+		} else {
+			var read int
+			read, err = g.reconcileList(ctx, "", &Reconciled{})
+			untilScan = read / recordsPerRound
 		}
-		for _, r := range page.Records {
-			if !strings.HasPrefix(r.Key, g.c.OperationScope+":") || r.IsReserved() {
-				continue
-			}
-			if err := g.reconcile(ctx, r, &all); err != nil {
-				return all, err
-			}
-		}
-		if req.After = page.Next; req.After == "" {
-			return all, nil
+		if err != nil && ctx.Err() == nil {
+			g.o.Logger.WarnContext(ctx, "ack: effects were not looked up", "error", err)
 		}
 	}
 }
 
-func (g *Gate) reconcile(ctx context.Context, r Record, all *Reconciled) error {
-	t := &task{Gate: g, ctx: ctx, key: r.Key, owner: g.o.ID + "/" + rand.Text(), log: g.o.Logger.With("subject", countersign.NewSubject(countersign.DeliverySubject, r.Key))}
-	t.version.Store(r.FencingVersion)
-	reserved, err := t.recordSteps(ctx, Step{Event: Reserve})
-	if errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrRetryable) { // somebody else has it
-		return nil
-	} else if err != nil {
-		return err
+// reconcileList reconciles the scope's records in a state, or all if state is empty. It returns how many it has read.
+func (g *Gate) reconcileList(ctx context.Context, state State, all *Reconciled) (read int, err error) {
+	prefix := g.c.OperationScope + ":"
+	req := ListEvidence{State: state, After: prefix, Limit: MaxPageLimit}
+	for req.After != "" {
+		page, err := g.ledger.ListEvidence(ctx, req)
+		if err != nil {
+			return read, err
+		}
+		for _, r := range page.Records {
+			if !strings.HasPrefix(r.Key, prefix) {
+				return read, nil
+			}
+			read++
+			isOpen := r.State == EffectIndeterminate || r.State == PendingEffect || r.hasOpenCall()
+			if !isOpen || r.IsReserved() {
+				continue
+			}
+			if err := g.reconcileRecord(ctx, r, all); err != nil {
+				return read, err
+			}
+		}
+		req.After = page.Next
 	}
-	t.version.Store(reserved.FencingVersion)
-	steps, count := []Step{}, &all.Unknown
-	switch f := t.lookUp(ctx, reserved); {
+	return read, nil
+}
+
+// reconcileRecord looks up one effect. It reserves the record only to store a result, because a reservation fences off the evidence
+// of a late handler. The fencing version refuses the result if another attempt has begun during the look-up.
+func (g *Gate) reconcileRecord(ctx context.Context, r Record, all *Reconciled) error {
+	if ctx.Err() != nil {
+		return countersign.ContextError(ctx)
+	}
+	f, missing := g.lookUp(ctx, r)
+	count := &all.Unknown
+	steps := []Step{{Event: Reserve}}
+	if missing {
+		r.Reason = errEffectMissing.Error()
+	}
+	if r.needsResponseLost() || r.State == PendingEffect && !r.Unanswered {
+		steps = append(steps, Step{Event: ResponseLost, Value: r.Reason})
+	}
+	switch {
 	case f.Evidence != "":
-		steps, count = []Step{{Event: Found, Value: f.Evidence}}, &all.Found
+		count = &all.Found
+		steps = append(steps, r.closingSteps(Step{Event: Found, Value: f.Evidence})...)
 	case f.Absent:
-		steps, count = []Step{{Event: Absent}}, &all.Absent
+		count = &all.Absent
+		steps = append(steps, r.closingSteps(Step{Event: Absent})...)
+	case r.hasOpenCall() && !r.canRepeatCall(), r.State == PendingEffect && missing:
+		steps = append(steps, Step{Event: GiveBack})
+	default:
+		all.Unknown++
+		return nil
 	}
-	if err := t.recordWithRetry(append(steps, Step{Event: GiveBack})...); err != nil {
+	req := RecordEvidence{Request: rand.Text(), Key: r.Key, Owner: g.o.ID + "/" + rand.Text(), FencingVersion: r.FencingVersion, Steps: steps}
+	res, err := repeat.WhileUnknown(ctx, repeats, func() (Recorded, error) { return g.ledger.RecordEvidence(ctx, req) })
+	switch {
+	case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrRetryable): // somebody else has it, or has changed it
+		return nil
+	case err != nil:
 		return err
+	case res.Record.State == EffectIndeterminate:
+		subject := countersign.NewSubject(countersign.DeliverySubject, r.Key)
+		g.o.Logger.ErrorContext(ctx, "ack: nobody knows whether an effect has happened", "subject", subject, "attempt_id", r.Attempt, "reviewer", g.c.Reviewer)
 	}
 	*count++
 	return nil

@@ -80,19 +80,25 @@ func (t *task) newRequest(steps ...Step) RecordEvidence {
 
 // recordWithRetry records steps, also after the context has ended. It tries for about as long as the reservation can last.
 func (t *task) recordWithRetry(steps ...Step) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), min(t.c.lease(), DefaultLease))
+	record, err := t.retrySteps(t.ctx, min(t.c.lease(), DefaultLease), steps)
+	if err != nil {
+		// Without the ledger nobody knows what is safe: the message is neither acknowledged nor given back.
+		t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its evidence was not recorded", "step", steps[0].Event, "error", err)
+		return err
+	}
+	t.record = record
+	return nil
+}
+
+// retrySteps tries to record steps until the ledger accepts or refuses them, or until limit has passed. It ignores the end of ctx.
+func (t *task) retrySteps(ctx context.Context, limit time.Duration, steps []Step) (Record, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
 	var backoff runner.Backoff
 	for {
 		record, err := t.recordSteps(ctx, steps...)
-		if err == nil {
-			t.record = record
-			return nil
-		}
-		if errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed) || backoff.Sleep(ctx) != nil {
-			// Without the ledger nobody knows what is safe: the message is neither acknowledged nor given back.
-			t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its evidence was not recorded", "step", steps[0].Event, "error", err)
-			return err
+		if err == nil || errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed) || backoff.Sleep(ctx) != nil {
+			return record, err
 		}
 	}
 }

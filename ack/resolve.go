@@ -14,7 +14,7 @@ type Resolution struct {
 	Operator string // who decides; the caller must have authenticated them
 	Reason   string
 	Evidence string // the effect has happened: the id of the evidence
-	Absent   bool   // it has not, and the message is handled again when it comes
+	Absent   bool   // it has not. The message gets another attempt, even after its last one, unless its local transaction is committed
 	GiveUp   bool   // nobody knows, or nobody may try again
 }
 
@@ -47,11 +47,25 @@ func Resolve(ctx context.Context, l Ledger, r Resolution) (Record, error) {
 	if seen := r.Record; known.State == seen.State && known.Attempt == seen.Attempt { // it was only looked up again
 		r.Record.FencingVersion = known.FencingVersion
 	}
-	steps := append([]Step{{Event: Reserve}}, decisions...)
-	if !r.GiveUp {
-		steps = append(steps, Step{Event: GiveBack})
+	steps := []Step{{Event: Reserve}}
+	if known.needsResponseLost() {
+		steps = append(steps, Step{Event: ResponseLost, Value: known.Reason})
 	}
+	steps = append(steps, known.closingSteps(decisions[0])...)
 	req := RecordEvidence{Request: rand.Text(), Key: r.Record.Key, FencingVersion: r.Record.FencingVersion, Owner: "operator/" + rand.Text(), Steps: steps, Operator: r.Operator, Reason: r.Reason}
 	res, err := repeat.WhileUnknown(ctx, repeats, func() (Recorded, error) { return l.RecordEvidence(ctx, req) })
 	return res.Record, err
+}
+
+// needsResponseLost reports whether the record has an open call that [Reserve] alone does not make [EffectIndeterminate]. Only that
+// state accepts a decision.
+func (r Record) needsResponseLost() bool { return r.hasOpenCall() && r.isKeyRecognised() }
+
+// closingSteps returns a decision, followed by the end of the reservation. A record that the decision gives up keeps its last worker.
+func (r Record) closingSteps(decision Step) []Step {
+	isHandedOver := r.Handoff != "" && r.Terms.Effect == LocalWithOutbox
+	if decision.Event == GiveUp || decision.Event == Absent && isHandedOver {
+		return []Step{decision}
+	}
+	return []Step{decision, {Event: GiveBack}}
 }

@@ -250,7 +250,7 @@ func proveInTransactions(t T, h Harness) {
 // pruneEvidence deletes records and refused deliveries whose time is over, and keeps those that somebody needs.
 func pruneEvidence(t T, h Harness) {
 	s := newSession(t, h)
-	for i, steps := range [][]ack.Step{nil, {{Event: ack.AttemptBegun, Value: "a"}}, {{Event: ack.ResponseLost}}, {{Event: ack.Evidenced, Value: "e"}}} {
+	for i, steps := range [][]ack.Step{{{Event: ack.GiveUp}}, {{Event: ack.AttemptBegun, Value: "a"}}, {{Event: ack.ResponseLost}}, {{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}}, nil} {
 		req := admission(fmt.Sprint(i), 1, "c")
 		req.Owner = "w"
 		other := admission(req.Key, 1, "other")
@@ -292,7 +292,7 @@ func pruneEvidence(t T, h Harness) {
 		}
 	}
 	prune(0)
-	if got := keys(); !slices.Equal(got, []string{"0", "1", "2", "3"}) {
+	if got := keys(); !slices.Equal(got, []string{"0", "1", "2", "3", "4"}) {
 		t.Errorf("refused deliveries have the keys %q", got)
 	}
 	if page, err := s.store.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{Key: "2"}); err != nil || len(page.Deliveries) != 1 || page.Deliveries[0].Key != "2" {
@@ -303,13 +303,13 @@ func pruneEvidence(t T, h Harness) {
 		t.Fatalf("admit: %v", a.err)
 	}
 	s.db.clock.pass(3 * time.Hour)
-	prune(5)
+	prune(6)
 	records, err := allEvidence(s)
 	left := ""
 	for _, r := range records {
 		left += r.Key
 	}
-	if err != nil || left != "123" || keys() != nil {
+	if err != nil || left != "1234" || keys() != nil {
 		t.Errorf("left are the records %q and the refused deliveries %q; %v", left, keys(), err)
 	}
 }

@@ -25,8 +25,19 @@ var allowed = func() map[transition][]ack.State {
 }()
 
 // Admit returns the record of a message after a delivery. known is nil if there is none. If the delivery is refused, the record
-// changes only by counting a conflict. The error is a [*ack.RefusedError] if the request has steps that can't follow.
+// changes only by counting a conflict, and by expiring later. The error is a [*ack.RefusedError] if the request has steps that can't follow.
+//
+// A store that deletes records calls [AdmitAfterPruning] instead.
 func Admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record, ack.Refusal, error) {
+	return AdmitAfterPruning(known, req, time.Time{}, now)
+}
+
+// AdmitAfterPruning is like [Admit]. prunedThrough is the latest time that [Prune] has returned for a record in the scope of the
+// key, or zero. A message without a record that was published until then is an [ack.RetentionGap], whatever its terms say.
+func AdmitAfterPruning(known *ack.Record, req ack.AdmitDelivery, prunedThrough, now time.Time) (ack.Record, ack.Refusal, error) {
+	if known == nil && req.Malformed == "" && mayBePruned(req, prunedThrough, now) {
+		return ack.Record{}, ack.RetentionGap, nil
+	}
 	if req.Steps == nil {
 		r, refused := admit(known, req, now)
 		return r, refused, nil
@@ -44,23 +55,29 @@ func Admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record,
 }
 
 func admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record, ack.Refusal) {
-	terms, r := req.Terms, ack.Record{}
+	var r ack.Record
 	if known != nil {
-		r, terms = *known, known.Terms
+		r = *known
 	}
 	switch {
 	case req.Malformed != "":
-		return r, ack.Malformed
+		return r, cmp.Or(req.Refusal, ack.Malformed)
 	case req.Request != "" && r.Request == req.Request:
 		return r, ""
-	case terms.KeepFor > 0 && !req.PublishedAt.IsZero() && now.Sub(req.PublishedAt) > terms.KeepFor:
-		return r, ack.RetentionGap
 	case known == nil:
-		r = ack.Record{Key: req.Key, State: ack.Received, Terms: terms, Fingerprint: req.Fingerprints[0], ReceivedAt: now}
+		r = ack.Record{Key: req.Key, State: ack.Received, Terms: req.Terms, Fingerprint: req.Fingerprints[0], ReceivedAt: now}
+		if req.KeyIsPosition {
+			r.PublishedAt = req.PublishedAt.UTC().Truncate(time.Microsecond)
+		}
+	case isOtherPublication(r, req): // if the record were pruned, the next delivery would take its key and run again
+		retain(&r, latest(now, req.PublishedAt), req.Terms.KeepFor)
+		return r, ack.OtherPublication
 	case !slices.ContainsFunc(req.Fingerprints, func(f ack.Fingerprint) bool { return f.Version == r.Fingerprint.Version }):
+		retain(&r, req.PublishedAt, r.Terms.KeepFor)
 		return r, ack.OtherVersion
 	case !slices.Contains(req.Fingerprints, r.Fingerprint):
 		r.Conflicts++
+		retain(&r, req.PublishedAt, r.Terms.KeepFor)
 		return r, ack.Conflict
 	}
 	r.Deliveries++
@@ -68,21 +85,23 @@ func admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record,
 	if r.State == ack.Acknowledged {
 		r.Anomalies++
 	}
-	if terms.KeepFor > 0 {
-		r.ExpiresAt = latest(now, req.PublishedAt, r.ExpiresAt.Add(-terms.KeepFor)).Add(terms.KeepFor)
-	}
+	retain(&r, latest(now, req.PublishedAt), req.Terms.KeepFor)
 	r.Request = req.Request
 	if req.Owner == "" {
 		return r, ""
 	}
 	next := r
 	if nothingIsOpen(r) { // the message is as good as new
-		next.Terms, next.Unanswered = req.Terms, false
+		next.Terms = nextTerms(r, req.Terms)
+		next.Unanswered = false
 	}
 	if reserve(&next, req.Owner, now) != nil {
 		return r, ""
 	}
 	r = next
+	if r.State == ack.Reserved && isHandedOver(&r) { // an older release has left a rejected handoff open for another attempt
+		rejectHandoff(&r, "")
+	}
 	otherEffect := r.Unanswered && r.Terms.Effect != req.Terms.Effect // its handler can't repeat the open call of the former one
 	if req.Attempt == "" || r.State != ack.Reserved || otherEffect {
 		return r, ""
@@ -97,24 +116,43 @@ func admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record,
 	return r, ""
 }
 
+// nextTerms returns the terms that a record takes from another contract. It keeps its retention, and an attempt that an operator
+// has granted.
+func nextTerms(r ack.Record, terms ack.Terms) ack.Terms {
+	terms.KeepFor = r.Terms.KeepFor
+	// An older release records an operator's "absent" without raising the limit.
+	justResolved := r.Denied && r.OperatorAt.Equal(r.ReservedAt) && r.Attempts == terms.AttemptLimit
+	if r.Operator != "" && (!isExhausted(&r) || justResolved) {
+		grantAttempt(&terms, r.Attempts)
+	}
+	return terms
+}
+
+// grantAttempt raises the limit, if necessary, so that one attempt can follow those that were made.
+func grantAttempt(terms *ack.Terms, made int) {
+	if terms.AttemptLimit > 0 {
+		terms.AttemptLimit = max(terms.AttemptLimit, made+1)
+	}
+}
+
+func isExhausted(r *ack.Record) bool {
+	return r.Terms.AttemptLimit > 0 && r.Attempts >= r.Terms.AttemptLimit
+}
+
+// isHandedOver reports whether a local transaction has committed the record's handoff. Another attempt would commit its rows again.
+func isHandedOver(r *ack.Record) bool {
+	return r.Handoff != "" && r.Terms.Effect == ack.LocalWithOutbox
+}
+
 // nothingIsOpen reports whether no attempt can have an effect that nobody knows about.
 func nothingIsOpen(r ack.Record) bool {
-	return (r.State == ack.Received || r.State == ack.Reserved) && (!r.Unanswered || isHarmless(&r))
+	return (r.State == ack.Received || r.State == ack.Reserved) && (!r.Unanswered || isHarmless(&r)) && !isHandedOver(&r)
 }
 
 // isHarmless reports whether an attempt without an answer can be made again.
 func isHarmless(r *ack.Record) bool {
 	e := r.Terms.Effect
 	return e == ack.LocalAtomic || e == ack.Reproducible || e == ack.LocalWithOutbox && r.State == ack.Reserved
-}
-
-func latest(first time.Time, others ...time.Time) time.Time {
-	for _, t := range others {
-		if t.After(first) {
-			first = t
-		}
-	}
-	return first
 }
 
 // Advance returns the record after the steps of a request, or a [*ack.RefusedError] or [*ack.ReservedError].
@@ -146,6 +184,9 @@ func Advance(known *ack.Record, req ack.RecordEvidence, now time.Time) (ack.Reco
 		}
 		if allowed[transition{r.State, s.Event}] == nil || !step(&r, s, now) {
 			return *known, refused
+		}
+		if s.Event == ack.Absent && req.Operator != "" {
+			grantAttempt(&r.Terms, r.Attempts)
 		}
 	}
 	if req.Operator != "" {
@@ -185,8 +226,6 @@ func isRepeatable(r *ack.Record, now time.Time) bool {
 
 // step changes the record. It returns false if the step is not allowed.
 func step(r *ack.Record, s ack.Step, now time.Time) bool {
-	limit := r.Terms.AttemptLimit
-	exhausted := limit > 0 && r.Attempts >= limit
 	switch s.Event {
 	case ack.Renew:
 		r.LeaseUntil = now.Add(r.Terms.Lease)
@@ -195,6 +234,9 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 		r.Owner, r.LeaseUntil = "", time.Time{}
 		r.Reason = cmp.Or(s.Value, r.Reason)
 	case ack.Intent:
+		if isHandedOver(r) {
+			return false
+		}
 		r.State, r.Handoff, r.Denied, r.Unanswered = ack.PendingEffect, s.Value, false, false
 	case ack.HandoffCommitted:
 		if !r.Terms.HandoffIsComplete {
@@ -203,7 +245,7 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 		confirm(r, r.Handoff, now)
 	case ack.AttemptBegun:
 		switch {
-		case exhausted:
+		case isExhausted(r), r.State == ack.Reserved && isHandedOver(r):
 			return false
 		case r.Unanswered && (!isRepeatable(r, now) || s.ProviderKey != r.ProviderKey):
 			return false
@@ -217,10 +259,7 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 	case ack.Evidenced, ack.Found:
 		confirm(r, s.Value, now)
 	case ack.Denied:
-		r.State, r.Unanswered, r.Doubtful, r.Denied, r.Reason = ack.Reserved, false, false, true, s.Value
-		if r.Denials++; exhausted {
-			r.State = ack.TerminalFailure
-		}
+		deny(r, s.Value)
 	case ack.ResponseLost:
 		r.State, r.Reason = ack.EffectIndeterminate, s.Value
 	case ack.Interrupted:
@@ -231,6 +270,9 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 		r.Attempts--
 	case ack.Absent:
 		r.State, r.Unanswered, r.Doubtful, r.Denied = ack.Reserved, false, false, true
+		if isHandedOver(r) {
+			rejectHandoff(r, "")
+		}
 	case ack.LocalCommitted:
 		if r.Reference != "" && r.Reference != s.Value {
 			return false
@@ -255,14 +297,33 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 	return true
 }
 
-func confirm(r *ack.Record, evidence string, now time.Time) {
-	r.State, r.Evidence, r.EvidencedAt, r.Unanswered, r.Doubtful, r.Denied = ack.EffectConfirmed, evidence, now, false, false, false
+// deny records that the latest attempt had no effect.
+func deny(r *ack.Record, reason string) {
+	r.Reason = reason
+	if r.Doubtful && !isHandedOver(r) { // the refusal says nothing about the attempt before, so the doubt and the provider key stay
+		r.State = ack.Reserved
+		return
+	}
+	r.Unanswered = false
+	r.Denied = true
+	r.Denials++
+	switch {
+	case isHandedOver(r):
+		rejectHandoff(r, reason)
+	case isExhausted(r):
+		r.State = ack.TerminalFailure
+	default:
+		r.State = ack.Reserved
+	}
 }
 
-// CanBePruned reports whether a record whose time is over can be deleted: the effect can't happen any more, or nobody needs to find
-// out whether it has.
-func CanBePruned(r ack.Record) bool {
-	return r.State == ack.TerminalFailure || (!r.Unanswered || isHarmless(&r)) && r.State != ack.PendingEffect && r.State != ack.EffectIndeterminate
+func rejectHandoff(r *ack.Record, reason string) {
+	r.State = ack.TerminalFailure
+	r.Reason = cmp.Or(reason, "the local transaction is committed, and its handoff was rejected")
+}
+
+func confirm(r *ack.Record, evidence string, now time.Time) {
+	r.State, r.Evidence, r.EvidencedAt, r.Unanswered, r.Doubtful, r.Denied = ack.EffectConfirmed, evidence, now, false, false, false
 }
 
 // MissingField returns what a record needs in its state and doesn't have, or nothing.

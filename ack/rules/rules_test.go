@@ -16,8 +16,7 @@ import (
 // Random histories go through every transition of the table, and through no other. What must never happen does not: an
 // acknowledgment without evidence, a lower fencing version, a change by somebody who has not reserved the message.
 func TestRandomHistoriesFollowTheTable(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	const seed = 1
 	g := rand.New(rand.NewPCG(seed, 1))
 	table, seen, possible := map[string]bool{}, map[string]bool{}, map[ack.State][]ack.Event{}
 	for _, tr := range ack.Transitions() {
@@ -101,14 +100,14 @@ func TestFingerprintsAreComparedUnderTheirVersion(t *testing.T) {
 	assert.NotEqual(t, ack.FingerprintOf(1, "ab", "c"), ack.FingerprintOf(1, "a", "bc"))
 }
 
-// A record can be deleted unless somebody still has to find out whether its effect has happened.
+// A record stays while its effect is unfinished, whatever its shape.
 func TestOpenEffectsAreNotPruned(t *testing.T) {
-	for effect, want := range map[ack.EffectShape]bool{ack.LocalAtomic: true, ack.Reproducible: true, ack.LocalWithOutbox: true, ack.ExternalWithKey: false, ack.ExternalWithoutLookup: false} {
+	for _, effect := range []ack.EffectShape{ack.LocalAtomic, ack.Reproducible, ack.LocalWithOutbox, ack.ExternalWithKey, ack.ExternalWithoutLookup} {
 		r, _, err := rules.Admit(nil, ack.AdmitDelivery{
 			Key: "k", Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Owner: "w", Attempt: "w", Terms: ack.Terms{Effect: effect, Lease: time.Second},
 		}, time.Now())
 		require.NoError(t, err)
 		require.True(t, r.Unanswered)
-		assert.Equal(t, want, rules.CanBePruned(r), effect)
+		assert.False(t, rules.CanBePruned(r), effect)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -104,7 +105,8 @@ func (r evidenceRow) record(now time.Time) (ack.Record, error) {
 type Ledger struct {
 	db         driver.Driver
 	line       *line[*ledgerRequest]
-	settlement *countersign.Settlement // of a transaction, or nil
+	settlement *countersign.Settlement         // of a transaction, or nil
+	awaited    atomic.Pointer[awaitedHandoffs] // what the latest pass of retention has found
 }
 
 var (
@@ -137,13 +139,15 @@ func (r *ledgerRequest) UnknownOutcome(err error) error {
 }
 
 // isListed reports whether the delivery belongs to those that were refused.
-func (r *ledgerRequest) isListed() bool { return r.refused != "" && r.refused != ack.OtherVersion }
+func (r *ledgerRequest) isListed() bool {
+	return r.refused != "" && r.refused != ack.OtherVersion && r.refused != ack.OtherPublication
+}
 
 // decide returns the record after the request.
-func (r *ledgerRequest) decide(known *ack.Record, now time.Time) *ack.Record {
+func (r *ledgerRequest) decide(known *ack.Record, prunedThrough, now time.Time) *ack.Record {
 	r.refused = ""
 	if r.admit != nil {
-		r.record, r.refused, r.err = ackrules.Admit(known, *r.admit, now)
+		r.record, r.refused, r.err = ackrules.AdmitAfterPruning(known, *r.admit, prunedThrough, now)
 	} else {
 		r.record, r.err = ackrules.Advance(known, r.advance, now)
 	}
@@ -213,7 +217,13 @@ func (c *recordCache) carryOut(ctx context.Context, tx driver.Tx, requests []*le
 			known.add(evidenceRow{Key: r.key})
 		}
 	}
-	if err := tx.Read(ctx, &known.Read); err != nil {
+	// The watermarks are read after the records: whoever misses a deleted record sees the watermark that was written with that.
+	properties := findWatermarks(requests)
+	if err := tx.Read(ctx, &known.Read, &properties.Read); err != nil {
+		return err
+	}
+	watermarks, err := parseWatermarks(properties)
+	if err != nil {
 		return err
 	}
 	now, err := tx.Now(ctx)
@@ -231,7 +241,8 @@ func (c *recordCache) carryOut(ctx context.Context, tx driver.Tx, requests []*le
 	}
 	var refused []*ledgerRequest
 	for _, r := range requests {
-		if records[r.key] = r.decide(records[r.key], now); r.isListed() {
+		records[r.key] = r.decide(records[r.key], watermarks[watermarkOf(r.key)], now)
+		if r.isListed() {
 			refused = append(refused, r)
 		}
 	}
@@ -285,6 +296,7 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, n
 		if row.Count++; len(r.admit.Fingerprints) > 0 {
 			row.Fingerprint = r.admit.Fingerprints[0]
 		}
+		row.ExpiresAt = time.Time{}
 		if keep := r.admit.Terms.KeepFor; keep > 0 {
 			row.ExpiresAt = now.Add(keep)
 		}

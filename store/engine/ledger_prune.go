@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign/ack"
@@ -41,7 +40,7 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 		}
 		rows := over.rows()
 		for _, row := range rows {
-			if record, err := row.record(now); err == nil && !row.ExpiresAt.After(now) && ackrules.CanBePruned(record) {
+			if _, ok := row.prunable(now); ok {
 				keys = append(keys, row)
 			}
 		}
@@ -52,11 +51,20 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 		over.Limit = limit
 	}
 	keys = keys[:min(len(keys), limit-len(deliveries))]
-	return len(keys) + len(deliveries), l.prune(ctx, keys, deliveries)
+	return len(keys) + len(deliveries), l.prune(ctx, keys, deliveries, now)
 }
 
-// prune deletes rows, except records that have changed since they were read.
-func (l *Ledger) prune(ctx context.Context, keys []evidenceRow, deliveries []refusedRow) error {
+// prunable is [ackrules.Prune] for a row. A row that can't be decoded stays, so that Verify reports it.
+func (r evidenceRow) prunable(now time.Time) (through time.Time, ok bool) {
+	record, err := r.record(now)
+	if err != nil {
+		return time.Time{}, false
+	}
+	return ackrules.Prune(record, now)
+}
+
+// prune deletes rows, except records that are needed again since they were read.
+func (l *Ledger) prune(ctx context.Context, keys []evidenceRow, deliveries []refusedRow, now time.Time) error {
 	if len(keys)+len(deliveries) == 0 {
 		return nil
 	}
@@ -66,10 +74,19 @@ func (l *Ledger) prune(ctx context.Context, keys []evidenceRow, deliveries []ref
 			return err
 		}
 		gone := evidenceTable.deletes()
+		watermarks := map[string]time.Time{}
 		for row := range known.each {
-			if slices.Contains(keys, row) {
-				gone.add(row)
+			through, ok := row.prunable(now)
+			if !ok {
+				continue
 			}
+			gone.add(row)
+			if name := watermarkOf(row.Key); through.After(watermarks[name]) {
+				watermarks[name] = through
+			}
+		}
+		if err := raiseWatermarks(ctx, tx, watermarks); err != nil {
+			return err
 		}
 		return tx.Write(ctx, gone.Write, refusedTable.deletes(deliveries...).Write)
 	}, func(err error) error { return &ack.UnknownOutcomeError{Key: "pruning", Err: err} })

@@ -1,0 +1,7 @@
+package runner
+
+import "errors"
+
+// ErrAborted is the cause in a backend's error if a handler has ignored a failure that ended its transaction. The database is
+// sound and the next run would end the same way, so the attempt counts.
+var ErrAborted = errors.New("the transaction was aborted")
