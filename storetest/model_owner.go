@@ -63,6 +63,11 @@ func (m *model) writeOwner(owner string, p ownerrules.Plan, err error, value any
 	if p.Snapshot != nil {
 		after.Snapshot = p.Snapshot
 	}
+	if p.Republished != nil {
+		after.Inbox = slices.Clone(after.Inbox)
+		at := slices.IndexFunc(after.Inbox, func(r durable.InboxRecord) bool { return r.ID == p.Republished.ID })
+		after.Inbox[at] = *p.Republished
+	}
 	if p.Inbox != nil {
 		after.Inbox = slices.Concat(after.Inbox, []durable.InboxRecord{*p.Inbox})
 	}

@@ -32,7 +32,7 @@ func DecideCommit(s Slice, c durable.Commit) (Plan, error) {
 		if !bytes.Equal(first.Fingerprint, c.Inbox.Fingerprint) {
 			return Plan{}, &durable.IdentityConflictError{Kind: durable.InboxIdentity, Owner: c.Owner, ID: c.Inbox.ID}
 		}
-		return Plan{Head: head, Through: first.CommittedThrough, Duplicate: true}, nil
+		return planDuplicate(head, first, c.Inbox), nil
 	}
 	if head.Closed {
 		return Plan{}, &durable.ClosedError{Owner: c.Owner, Closing: s.Closing}
@@ -95,6 +95,19 @@ func DecideCommit(s Slice, c durable.Commit) (Plan, error) {
 		p.Receipts[i].RecordedAt = through
 	}
 	return p, nil
+}
+
+// planDuplicate answers a message that was handled before. Its record must outlive the latest publication: if it was pruned sooner, a
+// redelivery of that publication would look new. A record without a time is never pruned, and gets none.
+func planDuplicate(head durable.Head, record durable.InboxRecord, in durable.Inbox) Plan {
+	p := Plan{Head: head, Through: record.CommittedThrough, Duplicate: true}
+	published := in.PublishedAt.UTC().Truncate(time.Microsecond)
+	if !record.PublishedAt.IsZero() && published.After(record.PublishedAt) {
+		record.PublishedAt = published
+		p.Writes = true
+		p.Republished = &record
+	}
+	return p
 }
 
 // newEffects returns the commit's effects that are not in the outbox, without

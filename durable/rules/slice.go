@@ -36,6 +36,9 @@ type Plan struct {
 	Receipts []durable.Receipt
 	Latest   []durable.LatestValue // replace those with the same name
 
+	// Republished replaces the inbox record of a duplicate that was published again. Only its PublishedAt has changed.
+	Republished *durable.InboxRecord
+
 	// For the answer.
 	Duplicate bool   // the request was carried out before
 	Through   uint64 // Committed.Through of a commit, ReceiptRecorded.RecordedAt of a receipt
@@ -51,6 +54,9 @@ func (s *Slice) Apply(p Plan) {
 	s.Head = &head
 	if p.Inbox != nil {
 		put(&s.Inbox, p.Inbox.ID, *p.Inbox)
+	}
+	if p.Republished != nil {
+		put(&s.Inbox, p.Republished.ID, *p.Republished)
 	}
 	for _, e := range p.Effects {
 		put(&s.Effects, e.ID, e)

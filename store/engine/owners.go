@@ -110,6 +110,7 @@ var (
 
 	moveOwner     = ownerTable.setting("position fence moved")
 	advanceOwner  = ownerTable.setting("position fence") // writes to no index
+	republish     = inboxTable.setting("published_at")
 	receiveEffect = outboxTable.setting("phase accepted_at receipt_id")
 )
 
@@ -394,7 +395,27 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			}
 		}
 	}
-	return tx.Write(ctx, append(writes, history.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)...)
+	writes = append(writes, history.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)
+	return tx.Write(ctx, append(writes, b.republishedWrites()...)...)
+}
+
+// republishedWrites returns the writes for the inbox records whose messages were published again.
+func (b *ownerBatch) republishedWrites() []driver.Write {
+	var rows []inboxRow
+	for _, r := range b.requests {
+		record := r.plan.Republished
+		if record == nil {
+			continue
+		}
+		o := b.owners[r.touch.Owner]
+		if record.PublishedAt.Equal(o.slice.Inbox[record.ID].PublishedAt) { // else a later request has a later time
+			rows = append(rows, inboxRow{Owner: o.Key, InboxRecord: *record})
+		}
+	}
+	if rows == nil {
+		return nil
+	}
+	return []driver.Write{inboxTable.write(republish).with(rows).Write}
 }
 
 // newEffectRow returns the row of a new effect.
