@@ -29,7 +29,7 @@ import (
 
 // A Policy says how long records are kept. 0 is for ever.
 type Policy struct {
-	Answers time.Duration // of once.Do, since the message was published and since it was answered
+	Answers time.Duration // of once.Do, since the message was last published and since it was answered
 	Inbox   time.Duration // the inbox records of owners, in the same way
 	Jobs    time.Duration // the payloads and errors of jobs, since they were completed or cancelled
 
@@ -60,8 +60,8 @@ func (p Policy) shortest() (shortest time.Duration) {
 // Store deletes old records. Every backend implements it, but not its transactions.
 type Store interface {
 	// Prune looks at the next records of the store and deletes those that are too old: at most some hundred in one short
-	// transaction. The store remembers how far it has come, so that another call, also in another process, goes on from
-	// there. It also deletes the evidence of messages whose contract allows it.
+	// transaction. The store remembers how far each policy has come, so that another call with this policy, also in another
+	// process, goes on from there. It also deletes the evidence of messages whose contract allows it.
 	Prune(ctx context.Context, p Policy) (Pruned, error)
 }
 
@@ -121,7 +121,7 @@ const (
 	longestWait = 24 * time.Hour // between the beginnings of two passes
 )
 
-// Run deletes old records until ctx ends. You can run it in each process: they share the work. It looks through the whole
+// Run deletes old records until ctx ends. You can run it in each process: those with the same policy share the work. It looks through the whole
 // store again after a sixteenth of the shortest time in the policy, and after a day at the latest. After each step, it pauses for four times
 // as long as the step took, except if it is late. Failures are logged and tried again. If the policy is malformed or the store is
 // closed, it returns that error.

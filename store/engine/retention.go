@@ -2,8 +2,6 @@ package engine
 
 import (
 	"context"
-	"encoding/json"
-	"math"
 	"time"
 
 	"github.com/countersign/countersign/durable"
@@ -25,7 +23,6 @@ var (
 	receiptAge   = receiptByID.show("owner_key receipt_id committed_at")
 	queueAfter   = queueTable.query("", "queue_key")
 	pruneOwner   = ownerTable.setting("pruned_through")
-	lockProperty = storeByName.locked()
 )
 
 const (
@@ -42,21 +39,6 @@ type Retention struct {
 }
 
 var _ retention.Store = (*Retention)(nil)
-
-// A passState says how far a pass has come. A pass looks at all records once. The state is stored as a property of the store.
-type passState struct {
-	Pass   int64  `json:"pass"`
-	Part   int    `json:"part"`          // see parts
-	Key    int64  `json:"key,omitzero"`  // the owner or queue that was looked at last
-	Name   string `json:"name,omitzero"` // the last handler or record
-	Second string `json:"second,omitzero"`
-}
-
-const passProperty = "retention"
-
-func newPart(pass int64, part int) passState {
-	return passState{Pass: pass, Part: part, Key: math.MinInt64}
-}
 
 // A pruning is one step of a pass.
 type pruning struct {
@@ -77,16 +59,9 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 	if err := checkCall(ctx, r == nil, p.Check()); err != nil {
 		return retention.Pruned{}, err
 	}
-	state := newPart(1, 0)
-	property := storeByName.find(storeRow{Name: passProperty})
-	if err := r.db.Read(ctx, &property.Read); err != nil {
+	state, err := r.readPass(ctx, agesOf(p))
+	if err != nil {
 		return retention.Pruned{}, err
-	}
-	before := ""
-	for row := range property.each {
-		if before = row.Value; json.Unmarshal([]byte(before), &state) != nil || state.Part < 0 || state.Part >= len(parts) {
-			state = newPart(1, 0)
-		}
 	}
 	now, err := r.db.Now(ctx)
 	if err != nil {
@@ -104,22 +79,7 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 	case end:
 		step.next = newPart(state.Pass, state.Part+1)
 	}
-	return step.pruned, r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		now := lockProperty.find(storeRow{Name: passProperty})
-		if err := tx.Read(ctx, &now.Read); err != nil {
-			return err
-		}
-		for row := range now.each {
-			if row.Value != before { // another process has done the same step, or more
-				return nil
-			}
-		}
-		value, err := json.Marshal(step.next)
-		if err != nil {
-			return err
-		}
-		return tx.Write(ctx, storeTable.put(storeRow{passProperty, string(value)}).Write)
-	})
+	return step.pruned, r.movePass(ctx, agesOf(p), state, step.next)
 }
 
 func (r *Retention) change(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error {
