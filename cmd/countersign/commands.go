@@ -125,7 +125,7 @@ var commands = []command{
 	},
 	{name: "verify", about: "Look at every record, and print those that break a rule. The store can be in use.", example: "shop.db", run: verify, flags: printing},
 	{name: "export", about: "Write all records as JSON Lines. Stop all writers before.", example: "shop.db > shop.jsonl", run: export},
-	{name: "import", about: "Read an export into an empty store, also of another kind.", example: "postgres://localhost/shop < shop.jsonl", access: itself, run: importAll, flags: func(o *options, f *flag.FlagSet) {
+	{name: "import", about: "Read an export into an empty store, also of another kind. If it fails, run it again: it starts over.", example: "postgres://localhost/shop < shop.jsonl", access: itself, run: importAll, flags: func(o *options, f *flag.FlagSet) {
 		f.BoolVar(&o.dryRun, "dry-run", false, "only check the export, in memory")
 	}},
 }

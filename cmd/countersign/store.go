@@ -56,10 +56,7 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, db.close()) }()
-	if err := engine.Import(ctx, db.engine, in); err != nil {
-		return false, fmt.Errorf("%w (what was imported is still there: drop it before you try again)", err)
-	}
-	return false, nil
+	return false, engine.Import(ctx, db.engine, in)
 }
 
 // prunedRecords is [retention.Pruned] in JSON.

@@ -5,12 +5,12 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
 )
 
@@ -28,8 +28,12 @@ type exportEnd struct {
 var errCutOff = &countersign.MalformedError{Field: "export", Reason: "is not complete: its last line must have the number of records"}
 
 // Export writes all records of a store as JSON Lines: one object for each row, with its table and its columns, and in the
-// end one with the number of records. Nobody may write to the store meanwhile.
+// end one with the number of records. Nobody may write to the store meanwhile. While an import or an erasure is unfinished, the error
+// is a [*github.com/countersign/countersign/store.UnusableError].
 func Export(ctx context.Context, s Store, w io.Writer) error {
+	if err := checkImport(ctx, s.db); err != nil {
+		return err
+	}
 	out := bufio.NewWriter(w)
 	encoder := json.NewEncoder(out)
 	encoder.SetEscapeHTML(false)
@@ -58,76 +62,99 @@ func Export(ctx context.Context, s Store, w io.Writer) error {
 	return out.Flush()
 }
 
-// Import reads what [Export] has written into an empty store, which can be of another kind. If it fails, drop that store
-// before you try again.
-func Import(ctx context.Context, s Store, r io.Reader) error {
-	tables := map[string]*driver.Table{}
-	for _, t := range Tables() {
-		tables[t.Name] = t
-		for _, err := range Rows(ctx, s, t) {
-			if err == nil {
-				err = &countersign.MalformedError{Field: "store", Reason: "is not empty: it has rows in table " + t.Name}
-			}
-			return err
-		}
-	}
-	const atOnce = 500
-	var some driver.Write
-	flush := func() error {
-		if some.Change == nil || some.Len() == 0 {
-			return nil
-		}
-		err := change(ctx, DriverOf(s), func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, some) }, func(err error) error {
-			return &durable.UnknownOutcomeError{Op: "import", Err: err}
-		})
-		some.Values = nil
-		return err
-	}
-	lines := bufio.NewReader(r)
-	for n := 1; ; n++ {
-		line, err := lines.ReadBytes('\n')
-		if err == io.EOF {
-			return errCutOff
-		}
-		if err != nil {
-			return err
-		}
-		var end exportEnd
-		if json.Unmarshal(line, &end) == nil && end.Records != nil {
-			if *end.Records != n-1 {
-				return errCutOff
-			}
-			return flush()
-		}
-		if len(bytes.TrimSpace(line)) > 0 {
-			t, row, err := importedRow(tables, line)
-			if err != nil {
-				return &countersign.MalformedError{Field: fmt.Sprint("line ", n), Reason: err.Error()}
-			}
-			if some.Change == nil || some.Table != t {
-				if err := flush(); err != nil {
-					return err
-				}
-				some = driver.Write{Change: &driver.Change{Kind: driver.Insert, Table: t}, Rows: driver.Rows{Width: len(t.Columns)}}
-			}
-			some.Values = append(some.Values, row...)
-			if some.Len() >= atOnce || driver.BytesOf(some.Values...) > 8<<20 {
-				if err := flush(); err != nil {
-					return err
-				}
-			}
-		}
-	}
+// maxLineBytes limits a line of an export. The largest row, a projection's checkpoint, fits in base64.
+const maxLineBytes = 32 << 20
+
+// An exportReader reads the rows of an export, with one line in memory at a time.
+type exportReader struct {
+	lines   *bufio.Scanner
+	tables  map[string]*driver.Table
+	line    int // the number of the last line
+	records int
 }
 
-func importedRow(tables map[string]*driver.Table, line []byte) (*driver.Table, []any, error) {
-	var found struct {
-		Table string                     `json:"table"`
-		Row   map[string]json.RawMessage `json:"row"`
+func newExportReader(r io.Reader) *exportReader {
+	e := &exportReader{lines: bufio.NewScanner(r), tables: map[string]*driver.Table{}}
+	e.lines.Buffer(nil, maxLineBytes+1)
+	searched := 0 // bufio.ScanLines would search a long line from its beginning after each read
+	e.lines.Split(func(data []byte, atEOF bool) (int, []byte, error) {
+		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
+			searched = len(data)
+			return 0, nil, nil
+		}
+		searched = 0
+		return bufio.ScanLines(data, atEOF)
+	})
+	for _, t := range Tables() {
+		e.tables[t.Name] = t
 	}
-	if err := json.Unmarshal(line, &found); err != nil {
+	return e
+}
+
+// nextLine returns the next line that is not blank, or nil at the end.
+func (e *exportReader) nextLine() ([]byte, error) {
+	for e.lines.Scan() && e.lines.Err() == nil {
+		e.line++
+		if line := bytes.TrimSpace(e.lines.Bytes()); len(line) > 0 {
+			return line, nil
+		}
+	}
+	if errors.Is(e.lines.Err(), bufio.ErrTooLong) {
+		return nil, &countersign.LimitError{Field: fmt.Sprint("line ", e.line+1), Unit: "bytes", Limit: maxLineBytes, Actual: maxLineBytes + 1}
+	}
+	return nil, e.lines.Err()
+}
+
+func (e *exportReader) malformed(reason string) error {
+	return &countersign.MalformedError{Field: fmt.Sprint("line ", e.line), Reason: fmt.Sprintf("%.300s", reason)}
+}
+
+// next returns the next row. The table is nil at the end of a complete export.
+func (e *exportReader) next() (*driver.Table, []any, error) {
+	text, err := e.nextLine()
+	if err != nil {
 		return nil, nil, err
 	}
+	if text == nil {
+		return nil, nil, errCutOff
+	}
+	var line importedLine
+	if err := json.Unmarshal(text, &line); err != nil {
+		return nil, nil, e.malformed("is damaged or not complete: " + err.Error())
+	}
+	if line.Records != nil {
+		return nil, nil, e.checkEnd(*line.Records)
+	}
+	t, row, err := importedRow(e.tables, line)
+	if err != nil {
+		return nil, nil, e.malformed(err.Error())
+	}
+	if isStoreProperty(t, row, importProperty) {
+		return nil, nil, e.malformed("says that the exported store had only a part of an import")
+	}
+	e.records++
+	return t, row, nil
+}
+
+func (e *exportReader) checkEnd(records int) error {
+	if records != e.records {
+		return errCutOff
+	}
+	more, err := e.nextLine()
+	if more != nil {
+		return e.malformed("follows the end of the export")
+	}
+	return err
+}
+
+// An importedLine is an [exportedRow] or an [exportEnd].
+type importedLine struct {
+	Table string                     `json:"table"`
+	Row   map[string]json.RawMessage `json:"row"`
+	exportEnd
+}
+
+func importedRow(tables map[string]*driver.Table, found importedLine) (*driver.Table, []any, error) {
 	t := tables[found.Table]
 	if t == nil {
 		return nil, nil, fmt.Errorf("there is no table %.80q", found.Table)

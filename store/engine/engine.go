@@ -52,6 +52,9 @@ type Store struct {
 
 	telemetry countersign.Telemetry
 	newer     func(context.Context) error
+
+	db           driver.Driver // without the importGuard
+	importChecks *importChecks
 }
 
 // Telemetry returns that of the options, or nil. Workers, relays and gates use it.
@@ -66,6 +69,10 @@ type Options struct {
 	// Remote says that the database is a server. A caller whose context ends does not
 	// wait for its answer.
 	Remote bool
+
+	// MaxDeletes is for a database that limits the size or the duration of a transaction. An owner or a namespace with more rows
+	// is erased in several transactions, of about this many rows each. With 0, an erasure is one transaction.
+	MaxDeletes int
 
 	Telemetry countersign.Telemetry // can be nil
 	Keys      countersign.KeyStore  // can be nil
@@ -92,8 +99,12 @@ func Beside(s Store, db driver.Driver, opts Options) Store {
 
 func newStore(db driver.Driver, opts Options, common *shared) Store {
 	known := &roots{random: rand.Uint32}
-	db = watched(db, opts.Newer)
+	guard := importGuard{Driver: watched(db, opts.Newer), passed: &importChecks{}}
+	db = guard
 	s := Store{
+		db:           guard.Driver,
+		importChecks: guard.passed,
+
 		Owners: &Owners{db: db, roots: known, line: newLine(db, opts, known, carryOutOwners(known))},
 		Events: &Events{db: db, roots: known, line: newLine(db, opts, known, carryOutAppends(known)), shared: common},
 	}
@@ -148,6 +159,9 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 	var told notices
 	db = watched(db, s.newer)
+	if s.importChecks != nil {
+		db = importGuard{Driver: db, passed: s.importChecks, joined: true}
+	}
 	tx = Tx{
 		Owners:  &Owners{db: db, roots: known, settlement: settlement, line: &line[*ownerRequest]{db: db, roots: known, carryOut: carryOutOwners(known)}, changed: told.add},
 		Events:  &Events{db: db, roots: known, settlement: settlement, line: &line[*appendRequest]{db: db, roots: known, carryOut: carryOutAppends(known)}, appended: told.add, shared: common},
@@ -190,7 +204,7 @@ func Tables() []*driver.Table {
 }
 
 // DriverOf returns the driver of a store, for tests of backends.
-func DriverOf(s Store) driver.Driver { return s.Owners.db }
+func DriverOf(s Store) driver.Driver { return s.db }
 
 // checkCall checks what every method needs. err is the result of the request's own check.
 func checkCall(ctx context.Context, closed bool, err error) error {

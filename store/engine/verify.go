@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -33,6 +34,12 @@ func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Viola
 	v := &verifier{db: DriverOf(s), progress: progress}
 	if progress == nil {
 		v.progress = func(int64) {}
+	}
+	switch err := checkImport(ctx, v.db); {
+	case errors.Is(err, errImportUnfinished): // any record can be missing, so other violations would say nothing
+		return []Violation{{"import_unfinished", "store", errImportUnfinished.Reason}}, nil
+	case err != nil:
+		return nil, err
 	}
 	var all []Violation
 	for _, part := range []func(ctx context.Context, first, last int64) error{v.owners, v.sequences, v.queues, v.observers, v.others} {

@@ -1,0 +1,85 @@
+package engine
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+)
+
+// importProperty is set from the first transaction of an import to its last one. Its value identifies the run.
+const importProperty = "import"
+
+// importCheckTimeout limits the check before a group's transaction, whose context never ends.
+const importCheckTimeout = 30 * time.Second
+
+var errImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
+
+// checkImport returns errImportUnfinished if the store has only a part of an export.
+func checkImport(ctx context.Context, r driver.Reader) error {
+	run, err := readProperty(ctx, r, storeByName, importProperty)
+	if run != "" {
+		return errImportUnfinished
+	}
+	return err
+}
+
+// importChecks say whether a handle has found that no import is unfinished. An import begins only in an empty store, so a handle asks
+// before its first read and before its first transaction, and not again once the answer was good.
+type importChecks struct{ read, transaction atomic.Bool }
+
+func (c *importChecks) reset() {
+	c.read.Store(false)
+	c.transaction.Store(false)
+}
+
+// An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose record is still missing
+// would be handled again.
+type importGuard struct {
+	driver.Driver
+	passed *importChecks
+	joined bool // the driver is that of a user's transaction
+}
+
+// Read implements [driver.Reader].
+func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
+	if !g.passed.read.Load() {
+		if err := checkImport(ctx, g.Driver); err != nil {
+			return err
+		}
+		g.passed.read.Store(true)
+	}
+	return g.Driver.Read(ctx, reads...)
+}
+
+// Transact implements [driver.Driver].
+func (g importGuard) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	if g.passed.transaction.Load() || ctx == nil {
+		return g.Driver.Transact(ctx, body)
+	}
+	if g.joined { // the driver may have to take its write lock before anything is read
+		return g.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+			if err := g.checkTransaction(ctx, tx); err != nil {
+				return err
+			}
+			return body(ctx, tx)
+		})
+	}
+	limited, cancel := context.WithTimeout(ctx, importCheckTimeout)
+	defer cancel()
+	if err := g.checkTransaction(limited, g.Driver); err != nil { // not in the transaction: nothing may come before a guess
+		return err
+	}
+	return g.Driver.Transact(ctx, body)
+}
+
+func (g importGuard) checkTransaction(ctx context.Context, r driver.Reader) error {
+	if err := checkImport(ctx, r); err != nil {
+		return err
+	}
+	g.passed.read.Store(true)
+	g.passed.transaction.Store(true)
+	return nil
+}
