@@ -43,6 +43,11 @@ func (r RegisterEventTypes) Check() error {
 		generation uint32
 	}
 	known := map[key]bool{}
+	total := 0
+	for _, t := range r.Types {
+		total += len(t.Schema)
+	}
+	compiler := jsonschema.NewCompiler(min(total, maxRegistrationBytes))
 	size := 0
 	for _, t := range r.Types {
 		t.Generation = max(t.Generation, 1)
@@ -59,7 +64,7 @@ func (r RegisterEventTypes) Check() error {
 		if size += len(t.Schema); size > maxRegistrationBytes {
 			return &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
 		}
-		if _, err := jsonschema.Compile(t.Schema); err != nil {
+		if _, err := compiler.Compile(t.Schema); err != nil {
 			return &SchemaError{Type: t.ID, Generation: t.Generation, Err: err}
 		}
 	}

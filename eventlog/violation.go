@@ -38,7 +38,9 @@ type Violation struct {
 }
 
 // ViolationsError says that events of a batch violate their schema or constraints. It
-// has all violations of all events, ordered by event. Nothing was written. It matches
+// has the violations of all events, ordered by event. Of those of schemas it lists up to
+// 1,000 for an event and 10,000 for the batch, or fewer if their pointers are very long, but
+// always the first one of each event. Nothing was written. It matches
 // [countersign.ErrRefused].
 type ViolationsError struct{ Violations []Violation }
 

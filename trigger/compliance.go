@@ -25,7 +25,7 @@ func findCompliance(schema []byte, places []int32) (pointer string, found bool) 
 	if tree.Parse(schema, jsonvalue.Limits{}) != nil {
 		return "", false
 	}
-	w := complianceWalk{tree: &tree, seen: map[int32]bool{}}
+	w := complianceWalk{tree: &tree, seen: make([]bool, len(tree.Nodes))}
 	for _, place := range places {
 		w.add(place)
 	}
@@ -56,7 +56,7 @@ func findCompliance(schema []byte, places []int32) (pointer string, found bool) 
 type complianceWalk struct {
 	tree *jsonvalue.Tree
 	open []int32 // schemas that are still to be looked at
-	seen map[int32]bool
+	seen []bool  // by node
 }
 
 // add adds a schema. Other values are left out.

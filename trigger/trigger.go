@@ -75,6 +75,11 @@ func (r RegisterTriggers) Check() error {
 		return &countersign.LimitError{Field: "triggers", Unit: "items", Limit: MaxTriggers, Actual: int64(n)}
 	}
 	known := map[string]bool{}
+	total := 0
+	for _, t := range r.Triggers {
+		total += len(t.Schema)
+	}
+	compiler := jsonschema.NewCompiler(min(total, maxRegistrationBytes))
 	size := 0
 	for _, t := range r.Triggers {
 		if err := countersign.CheckIdentity("trigger", t.ID); err != nil {
@@ -90,7 +95,7 @@ func (r RegisterTriggers) Check() error {
 		if size += len(t.Schema); size > maxRegistrationBytes {
 			return &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
 		}
-		compiled, err := jsonschema.Compile(t.Schema)
+		compiled, err := compiler.Compile(t.Schema)
 		if err != nil {
 			return &SchemaError{Trigger: t.ID, Err: err}
 		}

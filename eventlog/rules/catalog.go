@@ -29,6 +29,7 @@ type schemaKey struct {
 // the stored definitions are damaged.
 func Compile(d eventlog.Definitions) (*Catalog, error) {
 	c := &Catalog{Revision: d.Revision, Constraints: d.Constraints, schemas: map[schemaKey]*jsonschema.Schema{}, byType: map[string][]int{}}
+	var loader jsonschema.Loader
 	for _, definition := range d.All {
 		if definition.Kind == eventlog.ConstraintDefinition {
 			c.registered = append(c.registered, definition)
@@ -38,7 +39,7 @@ func Compile(d eventlog.Definitions) (*Catalog, error) {
 		}
 		switch definition.Kind {
 		case eventlog.EventTypeDefinition:
-			schema, err := jsonschema.Compile(definition.Body)
+			schema, err := loader.Load(definition.Body)
 			if err != nil {
 				return nil, &eventlog.SchemaError{Type: definition.Name, Generation: definition.Generation, Err: err}
 			}

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"hash"
+	"sync"
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jsonvalue"
@@ -82,6 +83,9 @@ func (c *constraint) indexKey(e *eventlog.Event) IndexKey {
 	return IndexKey(h.Sum(nil))
 }
 
+// identities are the buffers of hashValue: many constraints can cover one large value.
+var identities = sync.Pool{New: func() any { return new([]byte) }}
+
 // hashValue hashes the values at the paths together with their positions. It
 // returns false if all of them are missing or null. Stores keep the hash, so the
 // encoding must never change.
@@ -89,17 +93,18 @@ func hashValue(content []byte, paths [][]string, ignoreCase bool) (ValueHash, bo
 	h := sha256.New()
 	writePart(h, "countersign/unique-value/v1")
 	found := false
-	var encoded []byte
+	var position [4]byte
+	encoded := identities.Get().(*[]byte)
+	defer identities.Put(encoded)
 	for i, raw := range jsonvalue.LookupMany(content, paths) {
 		if raw == nil || string(raw) == "null" {
 			continue
 		}
 		found = true
-		var position [4]byte
 		binary.BigEndian.PutUint32(position[:], uint32(i)) //nolint:gosec // few properties
 		h.Write(position[:])
-		encoded = jsonvalue.Identity(encoded[:0], raw, ignoreCase)
-		writePart(h, encoded)
+		*encoded = jsonvalue.Identity((*encoded)[:0], raw, ignoreCase)
+		writePart(h, *encoded)
 	}
 	return ValueHash(h.Sum(nil)), found
 }

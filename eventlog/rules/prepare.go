@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/jsonschema"
 )
 
 // A Prepared is an append whose events were validated against their schemas. It
@@ -28,9 +29,10 @@ type preparedEvent struct {
 func (c *Catalog) Prepare(a eventlog.AppendEvents) (*Prepared, error) {
 	a.Sequence = a.Sequence.Named()
 	p := &Prepared{Append: a, revision: c.Revision, events: make([]preparedEvent, len(a.Events))}
+	var batch jsonschema.Batch
 	for i := range a.Events {
 		e := &a.Events[i]
-		violations, err := c.validate(e)
+		violations, err := c.validate(e, &batch)
 		if err != nil {
 			return nil, fmt.Errorf("event %d: %w", i, err)
 		}
@@ -47,7 +49,7 @@ func (c *Catalog) Prepare(a eventlog.AppendEvents) (*Prepared, error) {
 }
 
 // validate validates an event against the schema of its type.
-func (c *Catalog) validate(e *eventlog.Event) ([]eventlog.Violation, error) {
+func (c *Catalog) validate(e *eventlog.Event, batch *jsonschema.Batch) ([]eventlog.Violation, error) {
 	generation := max(e.Generation, 1)
 	schema, ok := c.schemas[schemaKey{e.Type, generation}]
 	if !ok {
@@ -56,7 +58,7 @@ func (c *Catalog) validate(e *eventlog.Event) ([]eventlog.Violation, error) {
 			Message: "it is not registered in this generation in the event store",
 		}}, nil
 	}
-	problems, err := schema.Validate(e.Content)
+	problems, err := batch.Bind(schema).Validate(e.Content)
 	if err != nil {
 		return nil, &countersign.MalformedError{Field: "content", Reason: "can't be judged by its schema: " + err.Error()}
 	}

@@ -1,5 +1,11 @@
 package jsonschema
 
+import (
+	"bytes"
+	"hash/maphash"
+	"slices"
+)
+
 func (o *evaluation) array(n *node) bool {
 	t := &o.e.tree
 	size := int(t.Nodes[o.x.node].Size)
@@ -47,20 +53,48 @@ func (o *evaluation) element(n *node, schema, c int32, additional bool) bool {
 	return o.check(schema, instance{node: c})
 }
 
+// A hashedElement is an entry of the hash table of uniqueItems. No element is node 0, so that is a free one.
+type hashedElement struct {
+	node int32
+	hash uint32 // of its identity
+}
+
+var seed = maphash.MakeSeed()
+
 func (o *evaluation) unique() bool {
 	t := &o.e.tree
-	seen := make(map[string]struct{}, t.Nodes[o.x.node].Size)
+	size := 2 * int(t.Nodes[o.x.node].Size)
+	o.e.table = slices.Grow(o.e.table[:0], size)[:size]
+	clear(o.e.table)
 	for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
 		if o.e.steps -= 20 + 4*int(t.Nodes[c].End-t.Nodes[c].Start); o.e.steps < 0 {
 			return true
 		}
-		o.e.other = t.AppendIdentity(o.e.other[:0], c, false)
-		if _, twice := seen[string(o.e.other)]; twice {
+		if !o.e.insertElement(c) {
 			return false
 		}
-		seen[string(o.e.other)] = struct{}{}
 	}
 	return true
+}
+
+// insertElement adds an element to e.table. It returns false if an equal one is there.
+func (e *evaluator) insertElement(node int32) bool {
+	e.other = e.tree.AppendIdentity(e.other[:0], node, false)
+	hash := uint32(maphash.Bytes(seed, e.other))
+	size := uint32(len(e.table))
+	for i := hash % size; ; i = (i + 1) % size {
+		entry := &e.table[i]
+		if entry.node == 0 {
+			*entry = hashedElement{node, hash}
+			return true
+		}
+		if entry.hash == hash {
+			e.scratch = e.tree.AppendIdentity(e.scratch[:0], entry.node, false)
+			if bytes.Equal(e.scratch, e.other) {
+				return false
+			}
+		}
+	}
 }
 
 func (o *evaluation) contains(schema int32) bool {

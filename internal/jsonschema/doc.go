@@ -3,10 +3,13 @@
 // anything, and limits time and memory: [Compile] refuses a schema whose evaluation
 // could take too long, and [Schema.Validate] refuses a document that takes too long.
 //
-// To check whether a schema is valid, the package evaluates the metaschema of its draft
-// with gojsonschema. It also uses the format checks of gojsonschema. But it evaluates
-// documents itself, because gojsonschema has these problems:
+// The schemas of one request share the limits of a [Compiler], and its documents those of a
+// [Batch]. A [Loader] compiles schemas that are stored already.
 //
+// The package takes the texts of the metaschemas from gojsonschema. But it evaluates them and all
+// other schemas itself, because gojsonschema has these problems:
+//
+//   - It collects every error, each with its whole path.
 //   - It reads numbers in const, enum and uniqueItems as float64, and panics there on 1e400.
 //   - It compiles patternProperties again for every member.
 //   - It can't be stopped.

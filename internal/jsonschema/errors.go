@@ -15,7 +15,7 @@ type SchemaError struct {
 func (e *SchemaError) Error() string {
 	text := "jsonschema: " + e.Reason
 	if e.Pointer != "" {
-		text = fmt.Sprintf("jsonschema: at %s: %s", e.Pointer, e.Reason)
+		text = fmt.Sprintf("jsonschema: at %.500s: %s", e.Pointer, e.Reason)
 	}
 	if e.Err != nil {
 		text += ": " + e.Err.Error()
@@ -34,14 +34,19 @@ type NumberError struct {
 }
 
 func (e *NumberError) Error() string {
-	return fmt.Sprintf("jsonschema: offset %d: the number at %q is longer than %d bytes or has an exponent beyond %d",
+	return fmt.Sprintf("jsonschema: offset %d: the number at %.500q is longer than %d bytes or has an exponent beyond %d",
 		e.Offset, e.Pointer, MaxNumberLength, MaxExponent)
 }
 
 // WorkError says that the evaluation of a document was stopped after [MaxSteps].
-type WorkError struct{}
+type WorkError struct {
+	InBatch bool // it was stopped sooner, because the reserve of its [Batch] is used up
+}
 
 func (e *WorkError) Error() string {
+	if e.InBatch {
+		return "jsonschema: the documents of this batch take too many steps to evaluate: send fewer at once"
+	}
 	return fmt.Sprintf("jsonschema: the document takes more than %d steps to evaluate", MaxSteps)
 }
 

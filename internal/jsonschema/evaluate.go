@@ -29,22 +29,23 @@ func (s *Schema) Validate(doc []byte) (problems []Problem, err error) {
 	if err := checkNumbers(&e.tree); err != nil {
 		return nil, err
 	}
-	e.nodes, e.steps = s.nodes, MaxSteps
-	var found findings
-	e.evaluate(0, instance{}, &found)
-	if e.steps < 0 {
-		return nil, &WorkError{}
+	if s.batch != nil {
+		return s.batch.evaluate(e, s)
 	}
-	return sortProblems(found.problems), nil
+	return new(Batch).evaluate(e, s)
 }
 
-// An evaluator evaluates one document at a time.
+// An evaluator evaluates one document at a time. A schema can visit a value thousands of times, so
+// no keyword may allocate for a visit: they reuse the memory here.
 type evaluator struct {
-	nodes   []node
-	tree    jsonvalue.Tree
-	steps   int // the remaining steps; see MaxSteps
-	scratch []byte
-	other   []byte
+	nodes    []*node
+	tree     jsonvalue.Tree
+	steps    int // the remaining steps; see MaxSteps
+	scratch  []byte
+	other    []byte
+	present  []uint64        // a stack of bit sets: which names the open objects have
+	table    []hashedElement // for uniqueItems
+	division division
 }
 
 var evaluators = sync.Pool{New: func() any { return new(evaluator) }}
@@ -64,7 +65,7 @@ func (e *evaluator) release() {
 // evaluate reports whether a value matches a schema. If e.steps is negative afterwards,
 // the result is undefined.
 func (e *evaluator) evaluate(schema int32, x instance, found *findings) bool {
-	n := &e.nodes[schema]
+	n := e.nodes[schema]
 	if e.steps -= 8; e.steps < 0 {
 		return false
 	}
@@ -81,7 +82,7 @@ func (e *evaluator) evaluate(schema int32, x instance, found *findings) bool {
 		e.steps -= len(e.raw(x)) / 4
 	}
 	if n.types != 0 && !n.types.allows(kind, e.raw(x)) {
-		o.fail("type", "must be %s", n.types)
+		o.fail("type", "must be %s", argument{types: n.types})
 		return false
 	}
 	over := false

@@ -7,12 +7,14 @@ import "fmt"
 type findings struct {
 	problems []Problem
 	bytes    int // the total size of the pointers; they can be long, because they contain member names
+
+	maxProblems, maxBytes int // the first problem is collected whatever they are
 }
 
 const maxFindingBytes = 1 << 20
 
 func (f *findings) full() bool {
-	return len(f.problems) >= MaxProblems || f.bytes > maxFindingBytes
+	return len(f.problems) > 0 && (len(f.problems) >= f.maxProblems || f.bytes > f.maxBytes)
 }
 
 // An evaluation applies one schema to one value. Its methods for keywords return true
@@ -26,19 +28,23 @@ type evaluation struct {
 }
 
 // fail records a problem of the value and reports whether the evaluation must stop.
-func (o *evaluation) fail(keyword, format string, args ...any) bool {
+func (o *evaluation) fail(keyword, format string, args ...argument) bool {
 	return o.failAt(o.x, keyword, format, args...)
 }
 
-func (o *evaluation) failAt(x instance, keyword, format string, args ...any) bool {
+func (o *evaluation) failAt(x instance, keyword, format string, args ...argument) bool {
 	o.ok = false
 	if o.found == nil || o.found.full() {
 		return true
 	}
+	texts := make([]any, len(args))
+	for i, a := range args {
+		texts[i] = a.String()
+	}
 	pointer := o.e.tree.Pointer(x.node)
 	o.found.bytes += len(pointer)
 	o.found.problems = append(o.found.problems, Problem{
-		Pointer: pointer, Keyword: keyword, Message: fmt.Sprintf(format, args...),
+		Pointer: pointer, Keyword: keyword, Message: fmt.Sprintf(format, texts...),
 	})
 	return false
 }

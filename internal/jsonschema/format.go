@@ -1,9 +1,8 @@
 package jsonschema
 
 import (
-	"net/netip"
+	"bytes"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
@@ -12,46 +11,83 @@ import (
 // formats are those that are checked. All others are ignored, as the drafts allow: there is no
 // check of e-mail addresses, host names, URLs and regular expressions of ECMAScript that everybody
 // agrees on.
-var formats = map[string]func(text string) bool{
-	"date":      isDate,
-	"time":      isTime,
-	"date-time": isDateTime,
-	"ipv4":      func(text string) bool { a, err := netip.ParseAddr(text); return err == nil && a.Is4() },
-	"ipv6": func(text string) bool {
-		a, err := netip.ParseAddr(text)
-		return err == nil && a.Is6() && a.Zone() == ""
-	},
-	"json-pointer": func(text string) bool { _, err := jsonvalue.ParsePointer(text); return err == nil },
+//
+// The checks allocate nothing. The parsers of time and net/netip allocate an error for each wrong text.
+var formats = map[string]func(text []byte) bool{
+	"date":         isDate,
+	"time":         isTime,
+	"date-time":    isDateTime,
+	"ipv4":         ipv4Pattern.Match,
+	"ipv6":         isIPv6,
+	"json-pointer": func(text []byte) bool { return jsonvalue.PointerFault(text) == "" },
 }
 
-func isDate(text string) bool {
-	_, err := time.Parse(time.DateOnly, text)
-	return err == nil && len(text) == len(time.DateOnly)
-}
+const (
+	octet  = `(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)`
+	ipv4   = octet + `(\.` + octet + `){3}`
+	group  = `[[:xdigit:]]{1,4}`
+	groups = `(` + group + `:)*`
+)
 
-// timePattern is the full-time of RFC 3339.
-var timePattern = regexp.MustCompile(`^([01][0-9]|2[0-3]):([0-5][0-9]):([0-5][0-9]|60)(\.[0-9]+)?([Zz]|([+-])([01][0-9]|2[0-3]):([0-5][0-9]))$`)
+var (
+	datePattern = regexp.MustCompile(`^\d{4}-(0[1-9]|1[0-2])-[0-3]\d$`)
+	// timePattern is the full-time of RFC 3339.
+	timePattern = regexp.MustCompile(`^([01]\d|2[0-3]):[0-5]\d:([0-5]\d|60)(\.\d+)?([Zz]|[+-]([01]\d|2[0-3]):[0-5]\d)$`)
+	ipv4Pattern = regexp.MustCompile(`^` + ipv4 + `$`)
+	// ipv6Pattern takes any number of groups.
+	ipv6Pattern = regexp.MustCompile(`^((` + groups + group + `)?::)?(` + groups + `(` + group + `|` + ipv4 + `))?$`)
+)
 
-// isTime also takes a leap second, which is the last one of a day in UTC.
-func isTime(text string) bool {
-	part := timePattern.FindStringSubmatch(text)
-	if part == nil {
+func isDate(text []byte) bool {
+	if !datePattern.Match(text) {
 		return false
 	}
-	minutes := 60*twoDigits(part[1]) + twoDigits(part[2])
-	switch part[6] {
-	case "+":
-		minutes -= 60*twoDigits(part[7]) + twoDigits(part[8])
-	case "-":
-		minutes += 60*twoDigits(part[7]) + twoDigits(part[8])
-	}
-	const day = 24 * 60
-	return part[3] != "60" || (minutes+day)%day == day-1
+	year := 100*twoDigits(text) + twoDigits(text[2:])
+	day := twoDigits(text[8:])
+	return time.Date(year, time.Month(twoDigits(text[5:])), day, 0, 0, 0, 0, time.UTC).Day() == day
 }
 
-func twoDigits(text string) int { return int(text[0]-'0')*10 + int(text[1]-'0') }
+// isTime also takes a leap second, which is the last one of a day in UTC.
+func isTime(text []byte) bool {
+	if !timePattern.Match(text) {
+		return false
+	}
+	minutes := minutesOf(text)
+	switch offset := text[len(text)-len("+00:00"):]; offset[0] {
+	case '+':
+		minutes -= minutesOf(offset[1:])
+	case '-':
+		minutes += minutesOf(offset[1:])
+	}
+	const day = 24 * 60
+	return twoDigits(text[6:]) != 60 || (minutes+day)%day == day-1
+}
 
-func isDateTime(text string) bool {
-	at := strings.IndexAny(text, "Tt")
+// minutesOf converts a text that begins like "08:30".
+func minutesOf(text []byte) int { return 60*twoDigits(text) + twoDigits(text[3:]) }
+
+func twoDigits(text []byte) int { return int(text[0]-'0')*10 + int(text[1]-'0') }
+
+func isDateTime(text []byte) bool {
+	at := bytes.IndexAny(text, "Tt")
 	return at >= 0 && isDate(text[:at]) && isTime(text[at+1:])
+}
+
+func isIPv6(text []byte) bool {
+	if !ipv6Pattern.Match(text) {
+		return false
+	}
+	n := 0 // groups of 16 bits
+	for i, b := range text {
+		if b != ':' && (i == 0 || text[i-1] == ':') {
+			n++
+		}
+	}
+	if bytes.IndexByte(text, '.') >= 0 {
+		n++
+	}
+	if bytes.Contains(text, []byte("::")) {
+		return n < 8
+	}
+	return n == 8
 }

@@ -1,6 +1,7 @@
 package jsonschema
 
 import (
+	"bytes"
 	"strings"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
@@ -28,7 +29,7 @@ func (p *parser) parseKeyword(n *node, schema, place int32, name string) error {
 	case "exclusiveMaximum":
 		n.exclusiveMaximum = p.bound(place)
 	case "multipleOf":
-		n.multipleOf = p.bound(place)
+		n.multipleOf = newDivisor(p.bound(place))
 	case "minLength":
 		n.minLength = p.count(place)
 	case "maxLength":
@@ -103,7 +104,11 @@ func (p *parser) parseKeyword(n *node, schema, place int32, name string) error {
 	if p.draft >= draft6 {
 		switch name {
 		case "const":
-			n.constant = t.AppendIdentity(nil, place, false)
+			identity, err := p.identity(place)
+			if err != nil {
+				return err
+			}
+			n.constant = bytes.Clone(identity)
 			n.constantText = p.showable(place)
 		case "contains":
 			n.contains = p.subschema(place)
@@ -162,7 +167,7 @@ func (p *parser) bound(place int32) *bound {
 		return nil
 	}
 	raw := p.tree.Raw(place)
-	return &bound{number: parseNumber(raw), text: string(raw)}
+	return &bound{number: parseNumber(bytes.Clone(raw)), text: string(raw)}
 }
 
 func (p *parser) count(place int32) int {
@@ -172,17 +177,6 @@ func (p *parser) count(place int32) int {
 		}
 	}
 	return -1
-}
-
-func (p *parser) pattern(place int32, source string) (*pattern, error) {
-	compiled, reason := compilePattern(source)
-	if reason != "" {
-		return nil, p.errorAt(place, reason)
-	}
-	if p.patternSize += compiled.size; p.patternSize > 10*MaxPatternSize {
-		return nil, p.errorAt(place, "the patterns are too large together")
-	}
-	return &compiled, nil
 }
 
 func (p *parser) parseProperties(n *node, place int32) {
@@ -206,7 +200,7 @@ func (p *parser) parseProperties(n *node, place int32) {
 
 // addName returns the index of a name in n.names, and adds the name if it is new.
 func (n *node) addName(name string) int32 {
-	if i := n.slot([]byte(name)); i != none {
+	if i := slot(n, name); i != none {
 		return i
 	}
 	i := int32(len(n.names))
@@ -244,18 +238,30 @@ func (p *parser) parseEnum(n *node, place int32) error {
 	if p.tree.Nodes[place].Kind != jsonvalue.Array {
 		return nil
 	}
-	n.enum = map[string]struct{}{}
+	n.enum = make(map[string]struct{}, p.tree.Nodes[place].Size)
 	var texts []string
 	for c := range p.children(place) {
-		identity := string(p.tree.AppendIdentity(nil, c, false))
-		if _, twice := n.enum[identity]; twice {
+		identity, err := p.identity(c)
+		if err != nil {
+			return err
+		}
+		if _, twice := n.enum[string(identity)]; twice {
 			return p.errorAt(c, "a value is repeated in an enum")
 		}
-		n.enum[identity] = struct{}{}
-		texts = append(texts, p.showable(c))
+		n.enum[string(identity)] = struct{}{}
+		if len(texts) < longDetail/2 { // with more, the text is too long to show anyway
+			texts = append(texts, p.showable(c))
+		}
 	}
 	n.enumText = strings.Join(texts, ", ")
 	return nil
+}
+
+// identity returns the identity of a value, which the next call overwrites, and counts the memory for
+// a copy. A value can be in hundreds of identities, if references make schemas of nested constants.
+func (p *parser) identity(place int32) ([]byte, error) {
+	p.scratch = p.tree.AppendIdentity(p.scratch[:0], place, false)
+	return p.scratch, p.compiler.spend(int64(len(p.scratch)) * 5 / 4) // the allocator rounds up
 }
 
 // showable returns the text of a scalar for messages. Arrays and objects are not shown,

@@ -12,7 +12,8 @@ type node struct {
 	ref   int32
 	types kinds // 0 means all types
 
-	minimum, maximum, exclusiveMinimum, exclusiveMaximum, multipleOf *bound
+	minimum, maximum, exclusiveMinimum, exclusiveMaximum *bound
+	multipleOf                                           *divisor
 
 	minLength, maxLength int
 	pattern              *pattern
@@ -64,8 +65,8 @@ type dependency struct {
 	cost     int // the steps per member of the object
 }
 
-func newNode(place int32) node {
-	return node{
+func newNode(place int32) *node {
+	return &node{
 		place: place, ref: none, minLength: -1, maxLength: -1, additional: none, propertyNames: none,
 		minProperties: -1, maxProperties: -1, items: none, additionalItems: none, contains: none,
 		minItems: -1, maxItems: -1, not: none, condition: none, then: none, otherwise: none,
@@ -76,7 +77,7 @@ func newNode(place int32) node {
 const manyNames = 8
 
 // slot returns the index of a name in n.names, or none.
-func (n *node) slot(name []byte) int32 {
+func slot[S string | []byte](n *node, name S) int32 {
 	if n.slots != nil {
 		if i, ok := n.slots[string(name)]; ok {
 			return i

@@ -1,18 +1,20 @@
 package jsonschema
 
 import (
-	"bytes"
-	"math/big"
+	"cmp"
+	"math"
 	"strconv"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
-// A number is an exact decimal. Small integers, which are the most frequent, need no
-// big.Rat.
+// A number is an exact decimal: sign * digits * 10^exponent. It refers to its text, and is never
+// written out, so 1e1000 costs no more than 1.
 type number struct {
-	small int64
-	rat   *big.Rat // nil if the number is small
+	sign     int    // -1, 0 or 1
+	digits   []byte // from the first to the last that is not 0; the decimal point can be among them
+	length   int    // the number of digits
+	exponent int
 }
 
 // smallDigits is the number of digits that always fit an int64.
@@ -20,72 +22,95 @@ const smallDigits = 18
 
 // parseNumber parses a number that checkNumbers has accepted.
 func parseNumber(raw []byte) number {
-	if len(raw) <= smallDigits {
-		negative, n := false, int64(0)
-		for i, b := range raw {
-			switch {
-			case b == '-' && i == 0:
-				negative = true
-				continue
-			case b < '0' || b > '9':
-				return parseRational(raw)
-			}
-			n = n*10 + int64(b-'0')
-		}
-		if negative {
-			n = -n
-		}
-		return number{small: n}
+	n := number{sign: 1}
+	if raw[0] == '-' {
+		n.sign = -1
 	}
-	return parseRational(raw)
-}
-
-func parseRational(raw []byte) number {
-	rat, ok := new(big.Rat).SetString(string(raw))
-	if !ok {
+	first := -1
+	last := -1
+	point := -1
+	end := 0
+	for ; end < len(raw) && raw[end] != 'e' && raw[end] != 'E'; end++ {
+		switch b := raw[end]; {
+		case b == '.':
+			point = end
+		case b > '0':
+			last = end
+			if first < 0 {
+				first = end
+			}
+		}
+	}
+	if first < 0 {
 		return number{}
 	}
-	return number{rat: rat}
+	if point < 0 {
+		point = end
+	}
+	n.digits = raw[first : last+1]
+	n.length = len(n.digits)
+	n.exponent = parseExponent(raw[end:]) + point - last
+	if last < point {
+		n.exponent--
+	} else if first < point {
+		n.length--
+	}
+	return n
 }
 
-func (n number) rational() *big.Rat {
-	if n.rat != nil {
-		return n.rat
+// parseExponent parses the end of a number, such as "e-07" or "".
+func parseExponent(text []byte) int {
+	sign := 1
+	value := 0
+	for _, b := range text {
+		if b == '-' {
+			sign = -1
+		} else if isDigit(b) {
+			value = value*10 + int(b-'0')
+		}
 	}
-	return new(big.Rat).SetInt64(n.small)
+	return sign * value
 }
+
+func isDigit(b byte) bool { return '0' <= b && b <= '9' }
 
 func (n number) compare(m number) int {
-	if n.rat == nil && m.rat == nil {
-		switch {
-		case n.small < m.small:
-			return -1
-		case n.small > m.small:
-			return 1
-		}
-		return 0
+	if n.sign != m.sign {
+		return cmp.Compare(n.sign, m.sign)
 	}
-	return n.rational().Cmp(m.rational())
+	if order := cmp.Compare(n.length+n.exponent, m.length+m.exponent); order != 0 {
+		return n.sign * order
+	}
+	for i, k := 0, 0; i < len(n.digits) && k < len(m.digits); {
+		switch {
+		case n.digits[i] == '.':
+			i++
+		case m.digits[k] == '.':
+			k++
+		case n.digits[i] != m.digits[k]:
+			return n.sign * cmp.Compare(n.digits[i], m.digits[k])
+		default:
+			i++
+			k++
+		}
+	}
+	return n.sign * cmp.Compare(n.length, m.length)
 }
 
-func (n number) multipleOf(m number) bool {
-	if n.rat == nil && m.rat == nil && m.small != 0 {
-		return n.small%m.small == 0
+// eachDigit calls visit with the value of each digit, and then with so many zeros.
+func (n number) eachDigit(zeros int, visit func(digit uint64)) {
+	for _, b := range n.digits {
+		if b != '.' {
+			visit(uint64(b - '0'))
+		}
 	}
-	divisor := m.rational()
-	return divisor.Sign() != 0 && new(big.Rat).Quo(n.rational(), divisor).IsInt()
+	for range zeros {
+		visit(0)
+	}
 }
 
 // isInteger reports whether a number has no fraction: 1.0 and 10e-1 have none.
-func isInteger(raw []byte) bool {
-	if bytes.IndexByte(raw, '.') < 0 && bytes.IndexByte(raw, 'e') < 0 && bytes.IndexByte(raw, 'E') < 0 {
-		return true
-	}
-	var room [64]byte
-	canonical := jsonvalue.AppendNumber(room[:0], raw)
-	exponent := bytes.IndexByte(canonical, 'e')
-	return exponent < 0 || canonical[exponent+1] != '-' // AppendNumber omits the exponent only for 0
-}
+func isInteger(raw []byte) bool { return parseNumber(raw).exponent >= 0 }
 
 // shortNumber is the length up to which a number needs no check: it is always within
 // the limits.
@@ -119,18 +144,14 @@ func boundedNumber(raw []byte) bool {
 // parseCount parses a limit such as maxLength. A value that doesn't fit an int becomes
 // the greatest int, which no document can reach.
 func parseCount(raw []byte) (int, bool) {
-	if !isInteger(raw) {
-		return 0, false
-	}
 	n := parseNumber(raw)
-	if n.rat == nil {
-		return int(n.small), n.small >= 0
-	}
-	if n.rat.Sign() < 0 || !n.rat.IsInt() {
+	if n.sign < 0 || n.exponent < 0 {
 		return 0, false
 	}
-	if !n.rat.Num().IsInt64() {
-		return int(^uint(0) >> 1), true
+	if n.length+n.exponent > smallDigits {
+		return math.MaxInt, true
 	}
-	return int(n.rat.Num().Int64()), true
+	value := uint64(0)
+	n.eachDigit(n.exponent, func(digit uint64) { value = value*10 + digit })
+	return int(min(value, math.MaxInt)), true
 }

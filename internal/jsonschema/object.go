@@ -1,5 +1,7 @@
 package jsonschema
 
+import "slices"
+
 func (o *evaluation) object(n *node) bool {
 	t := &o.e.tree
 	size := int(t.Nodes[o.x.node].Size)
@@ -14,6 +16,14 @@ func (o *evaluation) object(n *node) bool {
 			return true
 		}
 	}
+	if size == 0 || n.propertyNames == none && len(n.dependencies) == 0 {
+		return false
+	}
+	written := 0 // members with a repeated name take time, too
+	for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
+		written++
+	}
+	o.e.steps -= written - size
 	if n.propertyNames != none {
 		for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
 			if !t.Nodes[c].Shadowed && !o.e.evaluate(n.propertyNames, instance{c, true}, nil) &&
@@ -23,7 +33,7 @@ func (o *evaluation) object(n *node) bool {
 		}
 	}
 	for i := range n.dependencies {
-		if o.dependency(&n.dependencies[i]) {
+		if o.dependency(&n.dependencies[i], written) {
 			return true
 		}
 	}
@@ -37,7 +47,12 @@ func (o *evaluation) members(n *node) bool {
 	var room [2]uint64
 	seen := room[:]
 	if len(n.names) > 64*len(room) {
-		seen = make([]uint64, (len(n.names)+63)/64)
+		start := len(o.e.present)
+		words := (len(n.names) + 63) / 64
+		o.e.present = slices.Grow(o.e.present, words)[:start+words]
+		defer func() { o.e.present = o.e.present[:start] }()
+		seen = o.e.present[start:]
+		clear(seen)
 		o.e.steps -= len(seen)
 	}
 	for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
@@ -53,7 +68,7 @@ func (o *evaluation) members(n *node) bool {
 			o.e.other = name
 		}
 		described := false
-		if i := n.slot(name); i != none {
+		if i := slot(n, name); i != none {
 			seen[i/64] |= 1 << (i % 64)
 			if int(i) < len(n.properties) {
 				described = true
@@ -95,9 +110,9 @@ func (o *evaluation) members(n *node) bool {
 	return false
 }
 
-func (o *evaluation) dependency(d *dependency) bool {
+func (o *evaluation) dependency(d *dependency, members int) bool {
 	t := &o.e.tree
-	if o.e.steps -= d.cost * int(t.Nodes[o.x.node].Size); o.e.steps < 0 {
+	if o.e.steps -= d.cost * members; o.e.steps < 0 {
 		return true
 	}
 	if _, ok := t.Member(o.x.node, d.name); !ok {

@@ -15,19 +15,24 @@ import (
 type parser struct {
 	tree  *jsonvalue.Tree
 	draft draft
-	nodes []node
+	nodes []*node
 
-	at    map[int32]int32 // from the place of a schema to its node
-	queue []int32         // places of schemas that are not parsed yet
-	refs  []reference
+	compiler *Compiler
+	scratch  []byte
+
+	at      map[int32]int32 // from the place of a schema to its node
+	queue   []int32         // places of schemas that are not parsed yet
+	refs    []reference
+	targets map[referenceKey]int32 // the places of the references that are resolved
 
 	base   *url.URL           // of the schema that is being parsed
 	bases  map[int32]*url.URL // by the place of a schema, from the one around it
 	named  map[string]int32   // places of schemas, by their absolute id
 	hasRef map[int32]bool     // places of schemas with a $ref, whose other keywords are ignored
 
-	detached    []int32 // places of schemas that the metaschema doesn't check as a part of the root
-	patternSize int     // the total size of all compiled patterns
+	detached     map[int32]bool // places of schemas where the metaschema expects none
+	patternSize  int            // the total size of all compiled patterns
+	patternSteps int            // see Schema
 }
 
 // schema returns the node for the schema at a place. If the node is new, it is parsed
@@ -68,6 +73,9 @@ func (p *parser) errorAt(place int32, reason string) *SchemaError {
 }
 
 func (p *parser) parseSchema(place int32) error {
+	if err := p.compiler.spend(schemaMemory); err != nil {
+		return err
+	}
 	t, self := p.tree, p.at[place]
 	switch t.Nodes[place].Kind {
 	case jsonvalue.Bool:
@@ -88,7 +96,7 @@ func (p *parser) parseSchema(place int32) error {
 	} else if err := p.parseID(place); err != nil {
 		return err
 	}
-	n := newNode(place)
+	n := p.nodes[self]
 	for c := range p.children(place) {
 		name := string(t.Name(c, nil))
 		switch {
@@ -100,7 +108,7 @@ func (p *parser) parseSchema(place int32) error {
 			p.parseDefs(c)
 		case isRef:
 		default:
-			if err := p.parseKeyword(&n, place, c, name); err != nil {
+			if err := p.parseKeyword(n, place, c, name); err != nil {
 				return err
 			}
 		}
@@ -108,7 +116,6 @@ func (p *parser) parseSchema(place int32) error {
 	if p.draft == draft4 {
 		n.exclusiveOfDraft4(t, place)
 	}
-	p.nodes[self] = n
 	return nil
 }
 
@@ -123,11 +130,10 @@ func (p *parser) parseID(place int32) error {
 	if !ok || !isText || text == "" || text == "#" {
 		return nil
 	}
-	relative, err := url.Parse(text)
+	absolute, err := p.absoluteURL(id, p.base, text, "an id is not a URL")
 	if err != nil {
-		return p.errorAt(id, "an id is not a URL")
+		return err
 	}
-	absolute := p.base.ResolveReference(relative)
 	if len(absolute.String()) > maxIDLength {
 		return p.errorAt(id, "an id is too long")
 	}
@@ -184,7 +190,7 @@ func (p *parser) parseDefs(place int32) {
 // it must be checked separately.
 func (p *parser) detach(place int32) int32 {
 	if _, known := p.at[place]; !known {
-		p.detached = append(p.detached, place)
+		p.detached[place] = true
 	}
 	return p.schema(place)
 }

@@ -3,6 +3,8 @@ package jsonschema
 import (
 	"regexp"
 	"regexp/syntax"
+	"strings"
+	"unicode/utf8"
 )
 
 // A pattern is a compiled regular expression. Go matches it in a time that is at most
@@ -13,23 +15,118 @@ type pattern struct {
 	size   int
 }
 
-// compilePattern compiles a regular expression, or returns the reason why it refuses
-// it. It estimates the size before it compiles: x{1000} has only seven bytes, but a
-// thousand instructions.
-func compilePattern(source string) (pattern, string) {
+// pattern returns the regular expression at a place.
+func (p *parser) pattern(place int32, source string) (*pattern, error) {
+	compiled, err := p.compilePattern(place, source)
+	if err != nil {
+		return nil, err
+	}
+	p.patternSteps = max(p.patternSteps, compiled.stepsPerByte())
+	p.patternSize += compiled.size
+	if p.patternSize > 10*MaxPatternSize {
+		return nil, p.errorAt(place, "the patterns are too large together")
+	}
+	return compiled, nil
+}
+
+// compilePattern estimates the cost of each stage before it runs: x{1000} has only seven bytes, but
+// a thousand instructions.
+func (p *parser) compilePattern(place int32, source string) (*pattern, error) {
+	const malformed = "the pattern is not a regular expression of Go"
+	c := p.compiler
+	if known := c.patterns[source]; known != nil {
+		return known, nil
+	}
+	if err := c.spend(2 * parsingMemory(source)); err != nil { // package regexp parses it again
+		return nil, err
+	}
 	parsed, err := syntax.Parse(source, syntax.Perl)
 	if err != nil {
-		return pattern{}, "the pattern is not a regular expression of Go"
+		return nil, p.errorAt(place, malformed)
 	}
 	size := programSize(parsed)
 	if size > MaxPatternSize {
-		return pattern{}, "the pattern is too large"
+		return nil, p.errorAt(place, "the pattern is too large")
 	}
-	compiled, err := regexp.Compile(source)
+	if err := c.spend(programMemory(parsed)); err != nil {
+		return nil, err
+	}
+	// The empty group changes no match. It keeps package regexp from building a one-pass program,
+	// which takes memory in the third power of the size for patterns like ^a?b?c?$.
+	compiled, err := regexp.Compile("()" + source)
 	if err != nil {
-		return pattern{}, "the pattern is not a regular expression of Go"
+		compiled, err = regexp.Compile(source) // at the limit of nesting, there is no room for the group
 	}
-	return pattern{source: source, regexp: compiled, size: size}, ""
+	if err != nil {
+		return nil, p.errorAt(place, malformed)
+	}
+	if c.patterns == nil {
+		c.patterns = map[string]*pattern{}
+	}
+	c.patterns[source] = &pattern{source: source, regexp: compiled, size: size}
+	return c.patterns[source], nil
+}
+
+// caseFlag matches where a pattern may begin to ignore case.
+var caseFlag = regexp.MustCompile(`\(\?[msU]*i`)
+
+// parsingMemory estimates from above what parsing a pattern allocates, in bytes.
+func parsingMemory(source string) int64 {
+	const (
+		byteMemory     = 40
+		operatorMemory = 500       // the nodes for it and for the literal before it
+		tableMemory    = 40 << 10  // a class like \pL
+		foldingMemory  = 128 << 10 // a range beyond ASCII, whose characters are folded one by one
+	)
+	ignoresCase := caseFlag.MatchString(source)
+	var operators, classes int64
+	for i := range len(source) {
+		rest := source[i+1:]
+		if strings.IndexByte(`\.+*?()|[{^$`, source[i]) >= 0 {
+			operators++
+		}
+		switch {
+		case rest == "":
+		case source[i] == '\\' && (rest[0] == 'p' || rest[0] == 'P'):
+			classes += tableMemory
+		case source[i] == '-' && ignoresCase && (rest[0] >= utf8.RuneSelf || rest[0] == '\\'):
+			classes += foldingMemory
+		}
+	}
+	// The parser flattens groups that don't capture, and copies their contents at each level.
+	copies := int64(strings.Count(source, "(?")) * (32*operators + 8*int64(len(source)) + min(classes, tableMemory))
+	return byteMemory*int64(len(source)) + operatorMemory*operators + classes + copies
+}
+
+// programMemory estimates from above what compiling and first matching an expression allocates, in bytes.
+func programMemory(re *syntax.Regexp) int64 {
+	const (
+		regexpMemory      = 2 << 10
+		instructionMemory = 350
+		captureMemory     = 16 // a thread of the matcher has room for all groups
+	)
+	return regexpMemory + instructions(re)*(instructionMemory+captureMemory*int64(re.MaxCap()))
+}
+
+// instructions estimates the length of an expression's program. Unlike in programSize, a class
+// counts as one: its repetitions share the table.
+func instructions(re *syntax.Regexp) int64 {
+	n := int64(1)
+	switch re.Op {
+	case syntax.OpLiteral:
+		n = int64(len(re.Rune))
+	case syntax.OpCapture, syntax.OpStar:
+		n = 2
+	case syntax.OpAlternate:
+		n = int64(len(re.Sub))
+	}
+	for _, sub := range re.Sub {
+		n += instructions(sub)
+	}
+	if re.Op == syntax.OpRepeat {
+		n *= int64(max(1, re.Min, re.Max))
+	}
+	return n
 }
 
 // programSize estimates the number of instructions of a compiled expression. If there
@@ -55,4 +152,6 @@ func programSize(re *syntax.Regexp) int {
 }
 
 // cost returns the steps for matching a text with the given length in bytes.
-func (p *pattern) cost(length int) int { return (length + 4) * (p.size/4 + 2) }
+func (p *pattern) cost(length int) int { return (length + 4) * p.stepsPerByte() }
+
+func (p *pattern) stepsPerByte() int { return p.size/4 + 2 }

@@ -36,16 +36,32 @@ func sortProblems(problems []Problem) []Problem {
 // message.
 const longDetail = 200
 
-func detail(text string) string {
-	if len(text) > longDetail {
-		return "(too long to show)"
-	}
-	return text
+// An argument is a part of a message. It is formatted only if the problem is collected: most
+// failures are those of alternatives, which nobody sees.
+type argument struct {
+	text  string
+	types kinds  // instead of the text, if not 0
+	unit  string // of n, instead of the text, if not empty
+	n     int
 }
 
-func count(n int, one, many string) string {
-	if n == 1 {
-		return "1 " + one
+func (a argument) String() string {
+	switch {
+	case a.types != 0:
+		return a.types.String()
+	case a.unit != "":
+		return strconv.Itoa(a.n) + " " + a.unit
+	case len(a.text) > longDetail:
+		return "(too long to show)"
 	}
-	return strconv.Itoa(n) + " " + many
+	return a.text
+}
+
+func detail(text string) argument { return argument{text: text} }
+
+func count(n int, one, many string) argument {
+	if n == 1 {
+		return argument{n: n, unit: one}
+	}
+	return argument{n: n, unit: many}
 }

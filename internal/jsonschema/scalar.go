@@ -3,8 +3,6 @@ package jsonschema
 import (
 	"bytes"
 	"unicode/utf8"
-
-	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
 // equality checks const and enum.
@@ -14,8 +12,12 @@ func (o *evaluation) equality(n *node) bool {
 	}
 	raw := o.e.raw(o.x)
 	o.e.steps -= 2 * len(raw)
-	identity := jsonvalue.Identity(o.e.other[:0], raw, false)
-	o.e.other = identity
+	if o.x.name {
+		o.e.other = o.e.tree.AppendNameIdentity(o.e.other[:0], o.x.node)
+	} else {
+		o.e.other = o.e.tree.AppendIdentity(o.e.other[:0], o.x.node, false)
+	}
+	identity := o.e.other
 	if n.constant != nil && !bytes.Equal(identity, n.constant) {
 		if o.fail("const", "must be %s", detail(n.constantText)) {
 			return true
@@ -36,7 +38,7 @@ func (o *evaluation) string(n *node) bool {
 	text := o.e.text(o.x)
 	if n.minLength >= 0 || n.maxLength >= 0 {
 		o.e.steps -= len(text) / 2
-		length := utf8.RuneCount(text)
+		length := countCharacters(text)
 		if length < n.minLength && o.fail("minLength", "must have at least %s", count(n.minLength, "character", "characters")) {
 			return true
 		}
@@ -56,7 +58,7 @@ func (o *evaluation) string(n *node) bool {
 		if o.e.steps -= 50 + 20*len(text); o.e.steps < 0 {
 			return true
 		}
-		if !formats[n.format](string(text)) {
+		if !formats[n.format](text) {
 			return o.fail("format", "must have the format %s", detail(n.format))
 		}
 	}
@@ -70,9 +72,6 @@ func (o *evaluation) number(n *node) bool {
 	raw := o.e.raw(o.x)
 	o.e.steps -= len(raw)
 	v := parseNumber(raw)
-	if v.rat != nil {
-		o.e.steps -= 500 + 2*len(raw) // a number may have MaxExponent more digits than its text
-	}
 	return n.minimum != nil && v.compare(n.minimum.number) < 0 &&
 		o.fail("minimum", "must be at least %s", detail(n.minimum.text)) ||
 		n.maximum != nil && v.compare(n.maximum.number) > 0 &&
@@ -81,6 +80,17 @@ func (o *evaluation) number(n *node) bool {
 			o.fail("exclusiveMinimum", "must be greater than %s", detail(n.exclusiveMinimum.text)) ||
 		n.exclusiveMaximum != nil && v.compare(n.exclusiveMaximum.number) >= 0 &&
 			o.fail("exclusiveMaximum", "must be less than %s", detail(n.exclusiveMaximum.text)) ||
-		n.multipleOf != nil && !v.multipleOf(n.multipleOf.number) &&
+		n.multipleOf != nil && !o.e.isMultiple(v, n.multipleOf) &&
 			o.fail("multipleOf", "must be a multiple of %s", detail(n.multipleOf.text))
+}
+
+// countCharacters counts the code points of valid UTF-8. [utf8.RuneCount] copies a text that is not ASCII.
+func countCharacters(text []byte) int {
+	n := 0
+	for _, b := range text {
+		if utf8.RuneStart(b) {
+			n++
+		}
+	}
+	return n
 }

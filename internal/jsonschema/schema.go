@@ -7,9 +7,12 @@ import (
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
-// A Schema is a compiled schema. It is immutable and safe for concurrent use.
+// A Schema is a compiled schema. It is immutable and safe for concurrent use, unless it is bound
+// to a [Batch].
 type Schema struct {
-	nodes []node // the first one is the root
+	nodes        []*node // the first one is the root
+	patternSteps int     // for each byte, of the largest pattern
+	batch        *Batch  // or nil
 }
 
 // Compile compiles a schema. $schema selects draft 4, 6 or 7; the default is draft 7.
@@ -23,7 +26,10 @@ type Schema struct {
 //
 // Keywords next to a $ref are ignored, as the drafts say. Compile keeps no reference to
 // the text.
-func Compile(schema []byte) (compiled *Schema, err error) {
+func Compile(schema []byte) (*Schema, error) { return NewCompiler(len(schema)).Compile(schema) }
+
+// compile parses a schema, and runs the checks in their order.
+func (c *Compiler) compile(schema []byte, checks ...func(*parser) error) (compiled *Schema, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			compiled, err = nil, &SchemaError{Reason: "it cannot be compiled", Err: &PanicError{Value: r}}
@@ -35,6 +41,7 @@ func Compile(schema []byte) (compiled *Schema, err error) {
 	p := &parser{
 		tree: new(jsonvalue.Tree), draft: defaultDraft, at: map[int32]int32{}, hasRef: map[int32]bool{},
 		base: &url.URL{}, bases: map[int32]*url.URL{}, named: map[string]int32{"": 0},
+		compiler: c, detached: map[int32]bool{}, targets: map[referenceKey]int32{},
 	}
 	if err := p.tree.Parse(bytes.Clone(schema), jsonvalue.Limits{Depth: MaxDepth, Values: MaxSchemaValues}); err != nil {
 		if len(schema) == 0 {
@@ -42,24 +49,21 @@ func Compile(schema []byte) (compiled *Schema, err error) {
 		}
 		return nil, &SchemaError{Reason: "not a JSON document that a schema may be", Err: err}
 	}
+	if err := c.spend(valueMemory * int64(len(p.tree.Nodes))); err != nil {
+		return nil, err
+	}
 	if err := p.checkDocument(); err != nil {
 		return nil, err
 	}
 	if err := p.parse(); err != nil {
 		return nil, err
 	}
-	for _, place := range append([]int32{0}, p.detached...) {
-		if err := p.checkMetaschema(place); err != nil {
+	for _, check := range checks {
+		if err := check(p); err != nil {
 			return nil, err
 		}
 	}
-	if err := p.checkInPlace(); err != nil {
-		return nil, err
-	}
-	if err := p.checkVisits(); err != nil {
-		return nil, err
-	}
-	return &Schema{nodes: p.nodes}, nil
+	return &Schema{nodes: p.nodes, patternSteps: p.patternSteps}, nil
 }
 
 // Places returns where the document has schemas, also those that only a $ref makes one: the

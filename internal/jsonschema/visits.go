@@ -1,12 +1,6 @@
 package jsonschema
 
-import (
-	"encoding/binary"
-	"slices"
-)
-
-// A multiset maps each node to how often it is evaluated for one value of a document.
-type multiset map[int32]int
+import "slices"
 
 // maxVisitWork limits the work of checkVisits itself. One unit takes a few nanoseconds.
 const maxVisitWork = 200_000_000
@@ -21,192 +15,188 @@ const maxVisitWork = 200_000_000
 // a recursion reaches a value on two paths, the counts double with each level. A chain
 // of definitions that each use the next one twice does the same without a recursion.
 func (p *parser) checkVisits() error {
-	type state struct {
-		nodes multiset
-		depth int
+	s := visitSearch{
+		parser: p, here: newMultiset(len(p.nodes)), next: newMultiset(len(p.nodes)),
+		seen: map[string]bool{}, lastRound: map[string]int{}, limit: min(maxVisitWork, p.compiler.work),
 	}
-	work := 0
-	seen := map[string]bool{}
-	queue := []state{{multiset{0: 1}, 0}}
-	for len(queue) > 0 {
-		s := queue[0]
-		queue = queue[1:]
-		here, err := p.expand(s.nodes, &work)
-		if err != nil {
-			return err
-		}
-		if s.depth == MaxDepth {
-			continue
-		}
-		for next := range p.steps(here, &work) {
-			if work > maxVisitWork {
-				return &SchemaError{Reason: "the schema is too involved to bound its evaluation"}
+	defer func() { p.compiler.work -= s.work }()
+	s.next.add(0, 1)
+	if err := s.enqueue(); err != nil {
+		return err
+	}
+	for depth := 0; len(s.deeper) > 0; depth++ {
+		level := s.deeper
+		s.deeper = nil
+		for _, key := range level {
+			if err := s.expand(key); err != nil {
+				return err
 			}
-			if key := next.key(); len(next) > 0 && !seen[key] {
-				seen[key] = true
-				queue = append(queue, state{next, s.depth + 1})
+			if depth == MaxDepth {
+				continue
+			}
+			if err := s.descend(); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
 }
 
-// expand adds the nodes that are evaluated for the same value through references, allOf
-// and so on.
-func (p *parser) expand(nodes multiset, work *int) (multiset, error) {
-	all := make(multiset, len(nodes))
-	total := 0
-	type visit struct {
-		node  int32
-		times int
-	}
-	var stack []visit
-	for n, times := range nodes {
-		stack = append(stack, visit{n, times})
-	}
-	for len(stack) > 0 {
-		v := stack[len(stack)-1]
-		stack = stack[:len(stack)-1]
-		all[v.node] += v.times
-		*work += 10
-		if total += v.times; total > MaxVisits {
-			return nil, &SchemaError{Reason: "the schema may evaluate one place of a document more often than is allowed, along different paths"}
-		}
-		p.nodes[v.node].inPlace(func(s int32) { stack = append(stack, visit{s, v.times}) })
-	}
-	return all, nil
+// A visitSearch is the state of checkVisits. It allocates only for multisets that are new.
+type visitSearch struct {
+	parser      *parser
+	work, limit int64
+
+	here   multiset        // the nodes for the current value
+	next   multiset        // the nodes for one of its members or elements
+	seen   map[string]bool // the keys of all multisets so far
+	deeper []string        // those for the next level of the document
+
+	round     int            // counts the calls of descend
+	lastRound map[string]int // in which a member name was considered
+
+	objects, arrays []int32 // the nodes in here that look into them
+	stack           []visit
+	key             []byte
 }
 
-// steps iterates over the multisets one level deeper in the document. If a schema may
-// or may not apply, it is counted.
-func (p *parser) steps(here multiset, work *int) func(func(multiset) bool) {
-	return func(yield func(multiset) bool) {
-		var objects, arrays []int32
-		propertyNames := multiset{}
-		for n := range here {
-			if p.nodes[n].looksIntoObjects() {
-				objects = append(objects, n)
-			}
-			if p.nodes[n].looksIntoArrays() {
-				arrays = append(arrays, n)
-			}
-			if s := p.nodes[n].propertyNames; s != none {
-				propertyNames[s] += here[n]
-			}
+// enqueue keeps s.next for the next level if it is new, and empties it.
+func (s *visitSearch) enqueue() error {
+	if s.work > s.limit {
+		return &SchemaError{Reason: "the schema is too involved to bound its evaluation"}
+	}
+	s.key = s.next.appendKey(s.key[:0])
+	s.next.reset()
+	if len(s.key) == 0 || s.seen[string(s.key)] {
+		return nil
+	}
+	key := string(s.key)
+	s.seen[key] = true
+	s.deeper = append(s.deeper, key)
+	return s.parser.compiler.spend(stateMemory + int64(len(key))*9/8) // the allocator rounds up
+}
+
+// expand sets s.here to the multiset with a key, and adds the nodes that are evaluated for the same
+// value through references, allOf and so on.
+func (s *visitSearch) expand(key string) error {
+	s.here.reset()
+	s.stack = appendVisits(s.stack[:0], key)
+	total := int32(0)
+	for len(s.stack) > 0 {
+		v := s.stack[len(s.stack)-1]
+		s.stack = s.stack[:len(s.stack)-1]
+		s.here.add(v.node, v.times)
+		s.work += 10
+		total += v.times
+		if total > MaxVisits {
+			return &SchemaError{Reason: "the schema may evaluate one place of a document more often than is allowed, along different paths"}
 		}
-		slices.Sort(objects)
-		slices.Sort(arrays)
-		if len(propertyNames) > 0 && !yield(propertyNames) {
-			return
+		n := s.parser.nodes[v.node]
+		s.work += int64(len(n.dependencies))
+		n.inPlace(func(sub int32) { s.stack = append(s.stack, visit{sub, v.times}) })
+	}
+	return nil
+}
+
+// descend enqueues the multisets one level deeper in the document. If a schema may or may not
+// apply, it is counted.
+func (s *visitSearch) descend() error {
+	s.round++
+	s.objects = s.objects[:0]
+	s.arrays = s.arrays[:0]
+	longestTuple := 0
+	slices.Sort(s.here.nodes)
+	for _, i := range s.here.nodes {
+		n := s.parser.nodes[i]
+		if n.looksIntoObjects() {
+			s.objects = append(s.objects, i)
 		}
-		names := map[string]bool{}
-		for _, n := range objects {
-			for _, name := range p.nodes[n].names[:len(p.nodes[n].properties)] {
-				*work += 10
-				if names[name] {
-					continue
-				}
-				names[name] = true
-				if !yield(p.member(here, objects, name, work)) {
-					return
-				}
-			}
+		if n.looksIntoArrays() {
+			s.arrays = append(s.arrays, i)
+			longestTuple = max(longestTuple, len(n.tuple))
 		}
-		if len(objects) > 0 && !yield(p.otherMember(here, objects, work)) {
-			return
-		}
-		longest := 0
-		for _, n := range arrays {
-			longest = max(longest, len(p.nodes[n].tuple))
-		}
-		for i := 0; len(arrays) > 0 && i <= longest; i++ {
-			if !yield(p.element(here, arrays, i, work)) {
-				return
+		s.next.add(n.propertyNames, s.here.times[i])
+	}
+	if err := s.enqueue(); err != nil {
+		return err
+	}
+	for _, i := range s.objects {
+		n := s.parser.nodes[i]
+		for _, name := range n.names[:len(n.properties)] {
+			if err := s.member(name); err != nil {
+				return err
 			}
 		}
 	}
+	for index := range longestTuple + 1 {
+		if err := s.element(index); err != nil {
+			return err
+		}
+	}
+	return s.otherMember()
 }
 
-// member returns the nodes for a member whose name is in a schema.
-func (p *parser) member(here multiset, objects []int32, name string, work *int) multiset {
-	next := multiset{}
-	for _, n := range objects {
-		node := &p.nodes[n]
-		*work += 20
+// member enqueues the nodes for a member whose name is in a schema.
+func (s *visitSearch) member(name string) error {
+	hashing := int64(len(name) / 64)
+	s.work += 10 + hashing
+	if s.lastRound[name] == s.round {
+		return nil
+	}
+	s.lastRound[name] = s.round
+	for _, i := range s.objects {
+		n := s.parser.nodes[i]
+		times := s.here.times[i]
+		s.work += 20 + hashing
 		found := false
-		if i := node.slot([]byte(name)); i != none && int(i) < len(node.properties) {
-			next[node.properties[i]] += here[n]
+		if at := slot(n, name); at != none && int(at) < len(n.properties) {
+			s.next.add(n.properties[at], times)
 			found = true
 		}
-		for i := range node.patterns {
-			if *work += node.patterns[i].pattern.cost(len(name)); *work > maxVisitWork {
-				return next // incomplete, but checkVisits stops now
-			}
-			if node.patterns[i].pattern.regexp.MatchString(name) {
-				next[node.patterns[i].schema] += here[n]
+		for _, p := range n.patterns {
+			s.work += int64(p.pattern.cost(len(name)))
+			if s.work <= s.limit && p.pattern.regexp.MatchString(name) { // beyond the limit, enqueue fails
+				s.next.add(p.schema, times)
 				found = true
 			}
 		}
-		if !found && node.additional != none {
-			next[node.additional] += here[n]
+		if !found {
+			s.next.add(n.additional, times)
 		}
 	}
-	return next
+	return s.enqueue()
 }
 
-// otherMember returns the nodes for a member whose name is in no schema. Such a name
+// otherMember enqueues the nodes for a member whose name is in no schema. Such a name
 // may match all patterns of a schema, or none, so that additionalProperties applies.
 // Both cases are counted.
-func (p *parser) otherMember(here multiset, objects []int32, work *int) multiset {
-	next := multiset{}
-	for _, n := range objects {
-		node := &p.nodes[n]
-		*work += 20 + 10*len(node.patterns)
-		matched := multiset{}
-		for i := range node.patterns {
-			matched[node.patterns[i].schema] += here[n]
+func (s *visitSearch) otherMember() error {
+	for _, i := range s.objects {
+		n := s.parser.nodes[i]
+		s.work += 20 + 10*int64(len(n.patterns))
+		for _, p := range n.patterns {
+			s.next.add(p.schema, s.here.times[i])
 		}
-		if node.additional != none {
-			matched[node.additional] = max(matched[node.additional], here[n])
-		}
-		for s, times := range matched {
-			next[s] += times
-		}
+		s.next.add(n.additional, s.here.times[i])
 	}
-	return next
+	return s.enqueue()
 }
 
-// element returns the nodes for the element at an index.
-func (p *parser) element(here multiset, arrays []int32, index int, work *int) multiset {
-	next := multiset{}
-	for _, n := range arrays {
-		*work += 20
-		node := &p.nodes[n]
+// element enqueues the nodes for the element at an index.
+func (s *visitSearch) element(index int) error {
+	for _, i := range s.arrays {
+		n := s.parser.nodes[i]
+		times := s.here.times[i]
+		s.work += 20
 		switch {
-		case node.items != none:
-			next[node.items] += here[n]
-		case index < len(node.tuple):
-			next[node.tuple[index]] += here[n]
-		case len(node.tuple) > 0 && node.additionalItems != none:
-			next[node.additionalItems] += here[n]
+		case n.items != none:
+			s.next.add(n.items, times)
+		case index < len(n.tuple):
+			s.next.add(n.tuple[index], times)
+		case len(n.tuple) > 0:
+			s.next.add(n.additionalItems, times)
 		}
-		if node.contains != none {
-			next[node.contains] += here[n]
-		}
+		s.next.add(n.contains, times)
 	}
-	return next
-}
-
-func (m multiset) key() string {
-	nodes := make([]int32, 0, len(m))
-	for n := range m {
-		nodes = append(nodes, n)
-	}
-	slices.Sort(nodes)
-	key := make([]byte, 0, 8*len(nodes))
-	for _, n := range nodes {
-		key = binary.BigEndian.AppendUint32(key, uint32(n))
-		key = binary.BigEndian.AppendUint32(key, uint32(m[n]))
-	}
-	return string(key)
+	return s.enqueue()
 }

@@ -14,10 +14,12 @@ type Ambiguity struct {
 }
 
 // Ambiguities returns the first ambiguities of a document, at most so many: repeated member
-// names, halves of surrogate pairs, and numbers that no float64 is written like.
+// names, halves of surrogate pairs, and numbers that no float64 is written like. It stops early if
+// the pointers get much longer than the document: each of them can repeat most of it.
 func (t *Tree) Ambiguities(most int) (all []Ambiguity) {
 	var scratch []byte
-	for i := int32(0); int(i) < len(t.Nodes) && len(all) < most; i++ {
+	room := 2<<10 + len(t.Doc) // for pointers, in bytes
+	for i := int32(0); int(i) < len(t.Nodes) && len(all) < most && room > 0; i++ {
 		n := &t.Nodes[i]
 		reason := ""
 		switch {
@@ -29,7 +31,9 @@ func (t *Tree) Ambiguities(most int) (all []Ambiguity) {
 			reason = "parsers that use float64 read another number"
 		}
 		if reason != "" {
-			all = append(all, Ambiguity{Pointer: t.Pointer(i), Reason: reason})
+			pointer := t.Pointer(i)
+			room -= len(pointer)
+			all = append(all, Ambiguity{Pointer: pointer, Reason: reason})
 		}
 	}
 	return all
@@ -42,5 +46,6 @@ func isFloat(raw []byte) bool {
 		return true
 	}
 	f, err := strconv.ParseFloat(string(raw), 64)
-	return err == nil && bytes.Equal(AppendNumber(nil, raw), AppendNumber(nil, strconv.AppendFloat(nil, f, 'e', -1, 64)))
+	var given, shortest, nearest [32]byte
+	return err == nil && bytes.Equal(AppendNumber(given[:0], raw), AppendNumber(nearest[:0], strconv.AppendFloat(shortest[:0], f, 'e', -1, 64)))
 }

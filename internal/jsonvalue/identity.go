@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/text/cases"
+	"golang.org/x/text/transform"
 )
 
 // The first byte of each part of an identity.
@@ -42,13 +43,6 @@ const (
 // encoded unchanged, with a tag of its own.
 func Identity(dst, raw []byte, fold bool) []byte {
 	raw = raw[skipSpace(raw, 0):]
-	if len(raw) > 0 && raw[0] != '{' && raw[0] != '[' && Check(raw, Limits{}) == nil {
-		end := len(raw)
-		for space(raw[end-1]) {
-			end--
-		}
-		return appendScalar(dst, raw[:end], fold)
-	}
 	tree := trees.Get().(*Tree)
 	defer func() {
 		tree.Doc = nil
@@ -57,6 +51,7 @@ func Identity(dst, raw []byte, fold bool) []byte {
 	if tree.Parse(raw, Limits{}) != nil {
 		return appendPart(dst, tagInvalid, raw)
 	}
+	dst = slices.Grow(dst, len(raw)+6*len(tree.Nodes)) // about the size of the result
 	return tree.AppendIdentity(dst, 0, fold)
 }
 
@@ -74,29 +69,63 @@ func (t *Tree) AppendIdentity(dst []byte, node int32, fold bool) []byte {
 		return dst
 	case Object:
 		dst = appendLength(append(dst, tagObject), int(n.Size))
-		type member struct {
-			name []byte
-			node int32
-		}
-		all := make([]member, 0, n.Size)
-		for c := node + 1; c < n.Next; c = t.Nodes[c].Next {
-			if !t.Nodes[c].Shadowed {
-				all = append(all, member{t.Name(c, nil), c})
-			}
-		}
-		slices.SortFunc(all, func(a, b member) int { return bytes.Compare(a.name, b.name) })
-		for _, m := range all {
-			dst = appendLength(dst, len(m.name))
-			dst = append(dst, m.name...)
-			dst = t.AppendIdentity(dst, m.node, fold)
-		}
-		return dst
+		return t.appendMembers(dst, node, fold)
 	default:
-		return appendScalar(dst, t.Doc[n.Start:n.End], fold)
+		return t.appendScalar(dst, t.Doc[n.Start:n.End], fold)
 	}
 }
 
-func appendScalar(dst, raw []byte, fold bool) []byte {
+// AppendNameIdentity appends the [Identity] of a member's name, as a string.
+func (t *Tree) AppendNameIdentity(dst []byte, node int32) []byte {
+	n := &t.Nodes[node]
+	return t.appendScalar(dst, t.Doc[n.NameStart:n.NameEnd], false)
+}
+
+type member struct {
+	name []byte
+	node int32
+}
+
+// appendMembers appends the members of an object, sorted by name. It uses the tree's memory,
+// because a schema can ask for the identity of one object thousands of times.
+func (t *Tree) appendMembers(dst []byte, object int32, fold bool) []byte {
+	firstMember := len(t.members)
+	firstByte := len(t.unescaped)
+	t.members = slices.Grow(t.members, int(t.Nodes[object].Size))
+	for c := object + 1; c < t.Nodes[object].Next; c = t.Nodes[c].Next {
+		switch n := &t.Nodes[c]; {
+		case n.Shadowed:
+		case n.NameEscaped:
+			start := len(t.unescaped)
+			t.unescaped = AppendText(t.unescaped, t.Doc[n.NameStart:n.NameEnd])
+			t.members = append(t.members, member{t.unescaped[start:], c})
+		default:
+			t.members = append(t.members, member{t.Name(c, nil), c})
+		}
+	}
+	all := t.members[firstMember:]
+	slices.SortFunc(all, func(a, b member) int { return bytes.Compare(a.name, b.name) })
+	for _, m := range all {
+		dst = appendLength(dst, len(m.name))
+		dst = append(dst, m.name...)
+		dst = t.AppendIdentity(dst, m.node, fold)
+	}
+	clear(t.members[firstMember:]) // so that a pooled tree does not keep the document
+	t.members = t.members[:firstMember]
+	t.unescaped = t.unescaped[:firstByte]
+	return dst
+}
+
+// fold returns the case folding of valid UTF-8. The next call overwrites it.
+func (t *Tree) fold(text []byte) []byte {
+	if t.caser == nil {
+		t.caser = new(cases.Fold())
+	}
+	t.folded, _, _ = transform.Append(t.caser, t.folded[:0], text) // folding can't fail
+	return t.folded
+}
+
+func (t *Tree) appendScalar(dst, raw []byte, fold bool) []byte {
 	switch raw[0] {
 	case 'n':
 		return append(dst, tagNull)
@@ -108,7 +137,7 @@ func appendScalar(dst, raw []byte, fold bool) []byte {
 		start := len(dst) + 5
 		dst = AppendText(append(dst, tagString, 0, 0, 0, 0), raw)
 		if text := dst[start:]; fold && utf8.Valid(text) {
-			dst = append(dst[:start], cases.Fold().Bytes(text)...)
+			dst = append(dst[:start], t.fold(text)...)
 		}
 		binary.BigEndian.PutUint32(dst[start-4:], uint32(len(dst)-start))
 		return dst

@@ -5,10 +5,7 @@ import (
 	"strings"
 )
 
-var (
-	escapePointer   = strings.NewReplacer("~", "~0", "/", "~1")
-	unescapePointer = strings.NewReplacer("~1", "/", "~0", "~")
-)
+var escapePointer = strings.NewReplacer("~", "~0", "/", "~1")
 
 // ParsePointer returns the names and indexes in a JSON pointer (RFC 6901). The empty
 // pointer refers to the whole document and has none. If the pointer is malformed, the
@@ -17,19 +14,29 @@ func ParsePointer(p string) ([]string, error) {
 	if p == "" {
 		return []string{}, nil
 	}
-	if p[0] != '/' {
-		return nil, &PointerError{Pointer: p, Reason: "it does not begin with a slash"}
+	if reason := PointerFault(p); reason != "" {
+		return nil, &PointerError{Pointer: p, Reason: reason}
 	}
 	path := strings.Split(p[1:], "/")
 	for i, token := range path {
-		for k := 0; k < len(token); k++ {
-			if token[k] == '~' && (k+1 == len(token) || token[k+1] != '0' && token[k+1] != '1') {
-				return nil, &PointerError{Pointer: p, Reason: "a ~ is not followed by 0 or 1"}
-			}
+		if strings.Contains(token, "~") {
+			path[i] = strings.ReplaceAll(strings.ReplaceAll(token, "~1", "/"), "~0", "~")
 		}
-		path[i] = unescapePointer.Replace(token)
 	}
 	return path, nil
+}
+
+// PointerFault says why a text is not a JSON pointer, or returns "". It allocates nothing.
+func PointerFault[S string | []byte](p S) string {
+	if len(p) > 0 && p[0] != '/' {
+		return "it does not begin with a slash"
+	}
+	for i := range len(p) {
+		if p[i] == '~' && (i+1 == len(p) || p[i+1] != '0' && p[i+1] != '1') {
+			return "a ~ is not followed by 0 or 1"
+		}
+	}
+	return ""
 }
 
 // PropertyPath returns the path of a property that a definition names. The property is
@@ -64,7 +71,7 @@ func arrayIndex(token string) (int, bool) {
 
 // Pointer returns the JSON pointer of a node. Halves of surrogate pairs are replaced in it.
 func (t *Tree) Pointer(node int32) string {
-	pointer := ""
+	var pointer strings.Builder
 	for at := int32(0); at != node; {
 		index, c := 0, at+1
 		for t.Nodes[c].Next <= node {
@@ -75,10 +82,10 @@ func (t *Tree) Pointer(node int32) string {
 		if t.Nodes[at].Kind == Object {
 			token = strings.ToValidUTF8(string(t.Name(c, nil)), "\uFFFD")
 		}
-		pointer = AppendPointer(pointer, token)
+		pointer.WriteString(AppendPointer("", token))
 		at = c
 	}
-	return pointer
+	return pointer.String()
 }
 
 // Find returns the node to which a JSON pointer leads from another one. path is what [ParsePointer] returns.

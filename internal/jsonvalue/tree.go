@@ -4,6 +4,9 @@ import (
 	"bytes"
 	"hash/maphash"
 	"math"
+	"slices"
+
+	"golang.org/x/text/cases"
 )
 
 // A Kind is the type of a JSON value.
@@ -45,6 +48,12 @@ type Tree struct {
 	pending Node    // carries the member name to the value that follows
 	table   []int32 // a hash table of the members of one object
 	names   [2][]byte
+
+	// The memory of AppendIdentity.
+	members   []member     // a stack of the members of the open objects
+	unescaped []byte       // a stack of their names that have escapes
+	caser     *cases.Caser // nil until a string is folded
+	folded    []byte
 }
 
 var seed = maphash.MakeSeed()
@@ -110,11 +119,24 @@ func (t *Tree) name(start, end int, escaped bool) {
 	t.pending.NameStart, t.pending.NameEnd, t.pending.NameEscaped = int32(start), int32(end), escaped
 }
 
+// fewNodes is the size from which a tree grows to its final size at once. In small steps, append
+// allocates five times as much.
+const fewNodes = 32
+
+// mostValues estimates from above how many values the rest of a valid document has.
+func mostValues(rest []byte) int {
+	separators := bytes.Count(rest, []byte(",")) + bytes.Count(rest, []byte("[")) + bytes.Count(rest, []byte("{"))
+	return 1 + min(separators, len(rest)/2)
+}
+
 func (t *Tree) add(n Node) int32 {
 	n.NameStart, n.NameEnd, n.NameEscaped = t.pending.NameStart, t.pending.NameEnd, t.pending.NameEscaped
 	t.pending = Node{}
 	if len(t.stack) > 0 {
 		t.Nodes[t.stack[len(t.stack)-1]].Size++
+	}
+	if len(t.Nodes) == cap(t.Nodes) && len(t.Nodes) >= fewNodes {
+		t.Nodes = slices.Grow(t.Nodes, mostValues(t.Doc[n.Start:]))
 	}
 	t.Nodes = append(t.Nodes, n)
 	return int32(len(t.Nodes) - 1)

@@ -129,8 +129,9 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 	if err := q.db.Read(ctx, &missing.Read); err != nil {
 		return nil, err
 	}
+	var loader jsonschema.Loader
 	for row := range missing.each {
-		schema, err := jsonschema.Compile(row.Schema)
+		schema, err := loader.Load(row.Schema)
 		if err != nil {
 			return nil, &store.UnusableError{Reason: "the schema of a trigger can't be read", Err: err}
 		}
