@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/remote"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -22,10 +24,11 @@ type bulk struct {
 	unchanged        map[string]bson.D // filters for rows that must be what they were, by _id
 	matches, inserts int64             // what the server must report
 	deleted          int64             // what it has reported
+	timeout          time.Duration     // for the reply
 }
 
 func (s *Store) newBulk() *bulk {
-	return &bulk{store: s, written: map[string]bool{}, unchanged: map[string]bson.D{}}
+	return &bulk{store: s, timeout: answerTimeout, written: map[string]bool{}, unchanged: map[string]bson.D{}}
 }
 
 func (b *bulk) add(t *driver.Table, m mongo.ClientWriteModel) {
@@ -183,7 +186,7 @@ var errMismatch = errors.New("mongo: a row is not as it was read")
 
 // send carries the writes out, and compares what the server did with what it should have done.
 func (b *bulk) send(ctx context.Context) error {
-	ctx, cancel := patient(ctx)
+	ctx, cancel := remote.Patient(ctx, b.timeout)
 	defer cancel()
 	res, err := b.store.client.BulkWrite(ctx, b.all, options.ClientBulkWrite().SetOrdered(true))
 	if bulk, ok := errors.AsType[mongo.ClientBulkWriteException](err); ok {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -61,11 +62,18 @@ func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 	}
 	defer d.calls.Leave()
 	finds := d.plan(reads)
-	if len(finds) <= 1 {
-		alone := mongo.NewSessionContext(ctx, nil)
-		return d.repeat(ctx, func() error { return d.find(alone, finds, reads) })
+	if len(finds) == 0 {
+		return d.find(ctx, nil, reads)
 	}
-	err := d.run(ctx, TransactionOptions(), func(ctx context.Context) error { return d.find(ctx, finds, reads) })
+	err := d.repeat(ctx, func() error {
+		if err := d.syncOwnShards(ctx); err != nil {
+			return err
+		}
+		if len(finds) == 1 {
+			return d.find(mongo.NewSessionContext(ctx, nil), finds, reads)
+		}
+		return d.once(ctx, TransactionOptions(), func(ctx context.Context) error { return d.find(ctx, finds, reads) })
+	})
 	if unknown, ok := errors.AsType[*unknownCommit](err); ok {
 		return wrap(ctx, unknown.err, 0)
 	}
@@ -86,9 +94,11 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	}
 	defer d.calls.Leave()
 	conflicts := 0
+	learnt := skipper{held: map[string]bool{}}
 	err := d.repeat(ctx, func() error {
-		t := &transaction{store: d.Store}
+		t := &transaction{store: d.Store, skipper: learnt}
 		err := d.attempt(ctx, t, body)
+		learnt = t.skipper
 		if err != nil && t.brief && transient(err) {
 			if conflicts++; conflicts == briefAttempts {
 				return &store.BusyError{Err: err}
@@ -111,6 +121,9 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 			abort(ctx, t.session)
 		}
 	}()
+	if err := t.relock(ctx); err != nil {
+		return err
+	}
 	err := body(ctx, t)
 	switch {
 	case t.committing:
@@ -120,6 +133,8 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 		return t.failed
 	case t.failed != nil:
 		return t.failed // whatever the body made of it
+	case errors.Is(err, countersign.ErrRefused) && t.read && t.session != nil:
+		return t.confirmRefusal(ctx, err)
 	case err != nil:
 		return &bodyError{err}
 	}
@@ -128,6 +143,39 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 	}
 	d.tell(t.told)
 	return nil
+}
+
+// confirmRefusal returns the refusal once a majority of the nodes has what it rests on. A transaction
+// reads commits that a failover can still undo, and only its own commit waits for them.
+func (t *transaction) confirmRefusal(ctx context.Context, refusal error) error {
+	if t.hasSent { // these writes must not commit; a later snapshot includes all that this one has
+		t.beginAgain(ctx)
+		session, err := t.begin(ctx, TransactionOptions())
+		if err != nil {
+			return err
+		}
+		if err := t.store.readNothing(session); err != nil {
+			return err
+		}
+	}
+	t.committing = true
+	err := t.store.commit(ctx, t.session)
+	if unknown, ok := errors.AsType[*unknownCommit](err); ok {
+		return wrap(ctx, unknown.err, 0) // nothing was written
+	}
+	if err != nil {
+		return err
+	}
+	return &bodyError{refusal}
+}
+
+// readNothing makes the server begin the transaction of the session in ctx.
+func (s *Store) readNothing(ctx context.Context) error {
+	err := s.rows.FindOne(ctx, bson.D{{Key: "_id", Value: ""}}).Err()
+	if errors.Is(err, mongo.ErrNoDocuments) {
+		return nil
+	}
+	return err
 }
 
 // tell tells other processes. In the transaction itself, that would be two more writes.
@@ -147,7 +195,9 @@ type transaction struct {
 	queued     []driver.Write
 	locked     []lockedRow // that no other transaction may have changed
 	told       []string    // notices, which are sent after the commit; those of a caller's transaction, with its last writes
+	skipper    skipper
 	last       bool
+	hasSent    bool // writes
 	wrote      bool
 	brief      bool // others wait for this transaction
 	joined     bool // it is a caller's
@@ -207,6 +257,14 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	if len(finds) == 0 {
 		return nil
 	}
+	for _, f := range finds {
+		f.held = t.skipper.held
+	}
+	if t.session == nil { // no earlier: requests join a batch until it reads
+		if err := t.store.syncOwnShards(ctx); err != nil {
+			return t.fail(err)
+		}
+	}
 	session, err := t.begin(ctx, TransactionOptions())
 	if err != nil {
 		return t.fail(err)
@@ -217,8 +275,12 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	t.read = true
 	for _, r := range reads {
 		t.brief = t.brief || r.Brief
+		before := len(t.locked)
 		for i := 0; r.Lock && i < r.Found.Len(); i++ {
 			t.locked = append(t.locked, lockedRow{r.Table, placeOf(r.Table, r.Found.Row(i)[:r.Table.Key]...)}) // a lock returns the key first
+		}
+		if len(t.locked) > before {
+			t.skipper.sets = append(t.skipper.sets, lockSet{rows: slices.Clone(t.locked[before:]), canSkip: r.Skip})
 		}
 	}
 	return nil
@@ -241,6 +303,7 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 	}
 	first := placeOf(table, key...)
 	b := t.store.newBulk()
+	b.timeout = deleteTimeout
 	b.add(table, mongo.NewClientDeleteManyModel().SetFilter(bson.D{{Key: "_id", Value: bson.D{{Key: "$gte", Value: first}, {Key: "$lt", Value: beyond(first)}}}}))
 	err := t.send(ctx, b)
 	t.locked = slices.DeleteFunc(t.locked, func(l lockedRow) bool { return l.id >= first && l.id < beyond(first) })
@@ -301,11 +364,11 @@ func (t *transaction) send(ctx context.Context, b *bulk) error {
 	if err == nil && t.joined && !t.read {
 		// The first command has the read concern of the caller's transaction, which not every
 		// server takes with a bulk write.
-		if err = t.store.rows.FindOne(session, bson.D{{Key: "_id", Value: ""}}).Err(); errors.Is(err, mongo.ErrNoDocuments) {
-			t.read, err = true, nil
-		}
+		err = t.store.readNothing(session)
+		t.read = err == nil
 	}
 	if err == nil {
+		t.hasSent = true
 		err = b.send(session)
 	}
 	if err != nil {
@@ -384,6 +447,7 @@ func (t *transaction) unchanged(ctx context.Context, s driver.Same) (bool, error
 func (t *transaction) beginAgain(ctx context.Context) {
 	abort(ctx, t.session)
 	t.session, t.failed = nil, nil
+	t.hasSent = false
 }
 
 // joined is the [driver.Driver] of a transaction that is open already.
@@ -417,7 +481,13 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 	if err := t.ready(ctx); err != nil {
 		return err
 	}
-	x := &transaction{store: t.s, session: t.session, joined: true, read: t.read}
+	if t.needsSync {
+		if err := t.s.syncAllShards(ctx); err != nil {
+			return wrap(ctx, err, 0)
+		}
+		t.needsSync = false
+	}
+	x := &transaction{store: t.s, session: t.open.session, joined: true, read: t.read}
 	defer func() { t.read = x.read }()
 	err := body(ctx, struct{ driver.Tx }{x}) // it can't commit, and so it can't guess
 	if x.last = true; err == nil {
@@ -437,9 +507,9 @@ func (t *Tx) ready(ctx context.Context) error {
 		return t.broken
 	case t.done:
 		return store.ErrTxDone
-	case !running(t.session):
+	case !t.open.isOpen():
 		// Whoever started it has ended it. What the driver sends in such a session is
-		// outside any transaction, and would stay.
+		// outside this transaction, and could stay.
 		t.done = true
 		return store.ErrTxDone
 	}

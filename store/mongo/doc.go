@@ -2,8 +2,8 @@
 // a replica set, of which one node is enough: a standalone server has no transactions and is
 // refused.
 //
-// This backend is experimental. Its tests run on mongod 8.0 as a replica set of one node.
-// They have not run on Atlas or on a sharded cluster.
+// This backend is experimental. Its tests run on mongod 8.0 as a replica set of one node. Those
+// of failover run on three nodes, and those of routers on two shards. None has run on Atlas.
 //
 // [Open] connects to the servers. Pass the store to
 // [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
@@ -36,7 +36,16 @@
 //
 // If a process dies in the middle of a transaction, the owner stays locked until the server
 // ends the transaction: after transactionLifetimeLimitSeconds, a minute by default. Until
-// then, requests for that owner get a retryable error.
+// then, requests for that owner get a retryable error. Relays, the feed of owners and pruning
+// pass over a locked owner, and workers pass over a locked job or trigger.
+//
+// # Routers
+//
+// Behind several mongos, a request sees every commit that returned before it began. For that, the
+// store asks the shards for their time before it takes a snapshot, which costs a round trip.
+// [Store.InTx] and [Store.Tx] ask every shard, because your documents can be on any of them. So they
+// fail while a whole shard is down. With [Store.Tx], the first command of your transaction takes the
+// snapshot: if that is one of your own, the snapshot can be older.
 //
 // # Contexts
 //

@@ -21,6 +21,7 @@ type find struct {
 	single     map[string][]lookUp // by place
 	limit      int
 	order      int
+	held       map[string]bool // the _ids that reads with Skip leave out
 }
 
 // A lookUp is one of those of a read.
@@ -101,6 +102,11 @@ func (f *find) filter() bson.D {
 	return bson.D{{Key: "$or", Value: any}}
 }
 
+func (f *find) isHeld(document bson.Raw) bool {
+	id, _ := document.Lookup("_id").StringValueOK()
+	return f.held[id]
+}
+
 // A found row belongs to a look-up.
 type found struct {
 	of   int
@@ -162,6 +168,11 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 	}
 	const batch = 10_000
 	o := options.Find().SetBatchSize(batch)
+	filter := f.filter()
+	if f.order != 0 && len(f.held) > 0 && reads[f.spans[0].read].Skip { // held rows must not use up the limit
+		free := bson.D{{Key: "_id", Value: bson.D{{Key: "$nin", Value: slices.Sorted(maps.Keys(f.held))}}}}
+		filter = bson.D{{Key: "$and", Value: bson.A{filter, free}}}
+	}
 	if f.order != 0 {
 		o.SetSort(bson.D{{Key: f.field, Value: f.order}}).SetLimit(int64(f.limit))
 		if r := reads[f.spans[0].read]; len(r.Shown()) < len(r.Table.Columns) { // a page of whole documents could be very large
@@ -174,7 +185,7 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 			o.SetProjection(fields)
 		}
 	}
-	cursor, err := f.collection.Find(ctx, f.filter(), o)
+	cursor, err := f.collection.Find(ctx, filter, o)
 	if err != nil {
 		return err
 	}
@@ -189,6 +200,9 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 			}
 		}
 		for _, l := range of {
+			if reads[l.read].Skip && f.isHeld(cursor.Current) {
+				continue
+			}
 			row, err := rowOf(reads[l.read], cursor.Current)
 			if err != nil {
 				return err

@@ -105,6 +105,7 @@ type Store struct {
 	engine.Store
 	client     *mongo.Client
 	ownsClient bool
+	isRouted   bool // the client talks to mongos
 	options    Options
 	rows       *mongo.Collection // see collectionOf
 	events     *mongo.Collection
@@ -295,9 +296,11 @@ type hello struct {
 	MaxWireVersion int32  `bson:"maxWireVersion"`
 }
 
+func (h hello) isRouter() bool { return h.Message == "isdbgrid" }
+
 func (h hello) check() error {
 	switch {
-	case h.SetName == "" && h.Message != "isdbgrid":
+	case h.SetName == "" && !h.isRouter():
 		return &store.UnusableError{Reason: needsReplicaSet}
 	case h.MaxWireVersion < oldestWireVersion:
 		return &store.UnusableError{Reason: "the server is older than MongoDB 8.0"}
@@ -311,6 +314,7 @@ func (s *Store) checkServer(ctx context.Context) error {
 	if err != nil {
 		return wrap(ctx, err, 0)
 	}
+	s.isRouted = h.isRouter()
 	return h.check()
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -27,6 +26,7 @@ const (
 	commitPause    = 20 * time.Millisecond // between them
 	lastPatience   = time.Second           // for what is done after the caller's context has ended
 	answerTimeout  = 30 * time.Second      // for the reply to what a transaction sends
+	deleteTimeout  = 15 * time.Minute      // instead, if that deletes any number of rows
 
 	openTimeout = time.Minute // for everything that Open and Migrate do
 
@@ -53,17 +53,9 @@ func writingOptions() *options.TransactionOptionsBuilder {
 	return TransactionOptions().SetReadConcern(&readconcern.ReadConcern{})
 }
 
-// run carries body out in a transaction and commits it, as often as repeat says:
-// body must set everything anew that it sets. The driver's own loop is not used,
-// since it goes on for two minutes, also with a context that has ended.
-//
-// After an error nothing was written, except after an [*unknownCommit].
-func (s *Store) run(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) error {
-	return s.repeat(ctx, func() error { return s.once(ctx, opts, body) })
-}
-
 // repeat makes attempts, with pauses, while they fail for a reason that passes,
-// for as long as the busy timeout.
+// for as long as the busy timeout. The driver's own loop is not used, since it goes
+// on for two minutes, also with a context that has ended.
 func (s *Store) repeat(ctx context.Context, attempt func() error) error {
 	started := time.Now()
 	raced := 0 // attempts that met a new row which exists already
@@ -95,7 +87,8 @@ func wrapUnlessUnknown(ctx context.Context, err error, waited time.Duration) err
 	return wrap(ctx, err, waited)
 }
 
-// once is one attempt.
+// once carries body out in a transaction and commits it. After an error nothing was
+// written, except after an [*unknownCommit].
 func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) error {
 	session, err := s.client.StartSession()
 	if err != nil {
@@ -117,19 +110,8 @@ func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilde
 	if err := store.CheckContext(ctx); err != nil {
 		return err // ended before the commit: nothing is written
 	}
-	if !session.TransactionRunning() && abortedByBody(ctx, session) {
-		return store.ErrTxDone
-	}
 	committing = true
 	return s.commit(ctx, session)
-}
-
-// abortedByBody reports whether the transaction was surely aborted: then the driver
-// sends no commit, and says so with the words of the protocol. Anything else leaves
-// the outcome to commit.
-func abortedByBody(ctx context.Context, session *mongo.Session) bool {
-	err := session.CommitTransaction(ctx)
-	return err != nil && strings.Contains(strings.ToLower(err.Error()), "cannot call committransaction after calling aborttransaction")
 }
 
 // abort rolls back and gives the session back, also when the caller's context

@@ -22,13 +22,14 @@ type Tx struct {
 	engine.Tx
 	committed func() // says that the results are settled
 	s         *Store
-	session   *mongo.Session
+	open      sessionTransaction
 
-	mu     sync.Mutex
-	read   bool // something
-	done   bool
-	broken error // what the callers learn
-	cause  error // the driver's error behind it
+	mu        sync.Mutex
+	read      bool // something
+	needsSync bool // the first request may take the snapshot: see syncAllShards
+	done      bool
+	broken    error // what the callers learn
+	cause     error // the driver's error behind it
 }
 
 var (
@@ -37,7 +38,7 @@ var (
 )
 
 func (s *Store) newTx(session *mongo.Session, settled *countersign.Settlement) *Tx {
-	t := &Tx{s: s, session: session}
+	t := &Tx{s: s, open: currentTransaction(session)}
 	var of engine.Store
 	if s != nil {
 		of = s.Store
@@ -58,30 +59,27 @@ func (s *Store) newTx(session *mongo.Session, settled *countersign.Settlement) *
 //
 // Each transaction needs its own Tx. If ctx has no session, if the session has no transaction,
 // or if the store is closed, the first request gets the error. After the transaction has ended,
-// requests get [store.ErrTxDone].
+// requests get [store.ErrTxDone], also if the session has started another one.
 func (s *Store) Tx(ctx context.Context) *Tx {
 	t := s.newTx(nil, countersign.CallersSettlement())
 	if s == nil || s.client == nil || s.calls.Closed() {
 		t.broken = store.ErrClosed
 		return t
 	}
+	var session *mongo.Session
 	if ctx != nil {
-		t.session = mongo.SessionFromContext(ctx)
+		session = mongo.SessionFromContext(ctx)
 	}
 	switch {
-	case t.session == nil:
+	case session == nil:
 		t.broken = &countersign.MalformedError{Field: "context", Reason: "has no session"}
-	case !running(t.session):
+	case !session.TransactionRunning() || hasEnded(session):
 		t.broken = &countersign.MalformedError{Field: "session", Reason: "has no transaction under way"}
+	default:
+		t.open = currentTransaction(session)
+		t.needsSync = true
 	}
 	return t
-}
-
-// running reports whether the session has a transaction that was started and not
-// ended, whether or not anything was sent in it yet. An ended session, which takes
-// no cluster time, has none, whatever became of its last one.
-func running(session *mongo.Session) bool {
-	return session.TransactionRunning() && session.AdvanceClusterTime(session.ClusterTime()) == nil
 }
 
 // Committed tells the library that the session's CommitTransaction has returned nil. Call it
@@ -121,6 +119,9 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // variables in each run. Any other error of body rolls everything back and is returned as
 // it is. Return the errors of your writes: after one the server has ended the transaction.
 //
+// Only InTx commits. If body calls the session's CommitTransaction, that fails and ends the
+// transaction, as AbortTransaction and EndSession do. After the end, writes with body's context fail.
+//
 // Other errors: [*store.BusyError] and [*store.UnavailableError]; [store.ErrTxDone] if
 // body has ended the transaction by itself; [*durable.UnknownOutcomeError] if the
 // server does not say whether it has committed.
@@ -138,7 +139,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	var last *Tx // attempt
 	aborted := 0 // attempts whose transaction the server had ended
 	var lost error
-	err := s.run(ctx, TransactionOptions(), func(ctx context.Context) error {
+	attempt := func(ctx context.Context) error {
 		t := s.newTx(mongo.SessionFromContext(ctx), &countersign.Settlement{})
 		last = t
 		defer t.end()
@@ -157,7 +158,8 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 			return t.cause // whatever the body made of it
 		}
 		return &bodyError{err}
-	})
+	}
+	err := s.repeat(ctx, func() error { return s.runGuarded(ctx, attempt) })
 	if err == nil && lost != nil {
 		err = &unknownCommit{lost}
 	}

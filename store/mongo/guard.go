@@ -1,0 +1,142 @@
+package mongo
+
+import (
+	"context"
+	"reflect"
+	"runtime"
+	"sync"
+	"sync/atomic"
+
+	"github.com/countersign/countersign/store"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+)
+
+// A user's body has the session, so it can end the transaction. The driver has no hook for that, and
+// sends later commands of the session outside any transaction. This file keeps a body from
+// committing its documents without the answer, and from writing after the end.
+
+// onlyInTxMayCommit is the write concern while a body runs. The driver can't encode it, so it sends
+// no commit, and returns an error with the name of this type. Other commands in a transaction have
+// no write concern.
+type onlyInTxMayCommit struct{}
+
+// runGuarded is one attempt at a transaction with a user's body. It returns [store.ErrTxDone] if
+// body returns nil after it has tried to end the transaction.
+func (s *Store) runGuarded(ctx context.Context, body func(context.Context) error) error {
+	if err := s.syncAllShards(ctx); err != nil {
+		return err
+	}
+	concern := &writeconcern.WriteConcern{W: onlyInTxMayCommit{}} // the session keeps this pointer
+	return s.once(ctx, TransactionOptions().SetWriteConcern(concern), func(ctx context.Context) (err error) {
+		guarded := &bodyContext{Context: ctx, transaction: currentTransaction(mongo.SessionFromContext(ctx))}
+		defer func() { // also after a panic
+			guarded.hasReturned.Store(true)
+			concern.W = writeconcern.WCMajority
+			if guarded.transaction.isOpen() {
+				return
+			}
+			s.discard(ctx, guarded.transaction.session)
+			if err == nil {
+				err = store.ErrTxDone
+			}
+		}()
+		return body(guarded)
+	})
+}
+
+// discard rolls back a transaction that a body has ended only in the driver. The server does that
+// when the session begins its next transaction. If discard fails, the locks stay until then, or
+// until the transaction's lifetime is over.
+func (s *Store) discard(ctx context.Context, session *mongo.Session) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastPatience)
+	defer cancel()
+	if hasEnded(session) { // the driver's pool hands out the session that came back last
+		next, err := s.client.StartSession()
+		if err != nil {
+			return
+		}
+		defer next.EndSession(ctx)
+		session = next
+	}
+	if session.TransactionRunning() || session.StartTransaction(TransactionOptions()) == nil {
+		_ = s.readNothing(mongo.NewSessionContext(ctx, session))
+	}
+}
+
+// A bodyContext carries the session for as long as the body's transaction is open. Afterwards it
+// carries a snapshot session, in which the server refuses all writes.
+type bodyContext struct {
+	context.Context
+	transaction sessionTransaction
+	hasReturned atomic.Bool
+
+	start    sync.Once
+	readOnly *mongo.Session
+}
+
+// Value implements [context.Context].
+func (c *bodyContext) Value(key any) any {
+	value := c.Context.Value(key)
+	if session, ok := value.(*mongo.Session); !ok || session != c.transaction.session {
+		return value
+	}
+	if !c.hasReturned.Load() && c.transaction.isCurrent() {
+		return value
+	}
+	c.start.Do(c.startReadOnly)
+	return c.readOnly
+}
+
+func (c *bodyContext) startReadOnly() {
+	session, err := c.transaction.session.Client().StartSession(options.Session().SetSnapshot(true))
+	if err != nil { // the client is disconnected, so nothing can be written
+		c.readOnly = c.transaction.session
+		return
+	}
+	c.readOnly = session
+	// The context can outlive the body.
+	runtime.AddCleanup(c, func(s *mongo.Session) { s.EndSession(context.Background()) }, session)
+}
+
+// A sessionTransaction is one of the transactions that a session runs one after another.
+type sessionTransaction struct {
+	session *mongo.Session
+	number  int64
+}
+
+func currentTransaction(session *mongo.Session) sessionTransaction {
+	return sessionTransaction{session: session, number: transactionNumber(session)}
+}
+
+// isCurrent reports whether the transaction was neither committed nor aborted. It only reads.
+func (t sessionTransaction) isCurrent() bool {
+	return t.session.TransactionRunning() && transactionNumber(t.session) == t.number
+}
+
+// isOpen reports whether the next command of the session would be a part of the transaction.
+func (t sessionTransaction) isOpen() bool { return !hasEnded(t.session) && t.isCurrent() }
+
+// hasEnded reports whether EndSession was called. An ended session takes no cluster time.
+func hasEnded(session *mongo.Session) bool {
+	return session.AdvanceClusterTime(session.ClusterTime()) != nil
+}
+
+// transactionNumber returns the txnNumber of the session's last transaction. Nothing else tells two
+// transactions of a session apart, and the driver has no method for it. With a driver that keeps it
+// elsewhere, the result is always 0, and TestTxDoesNotJoinTheNextTransaction fails.
+func transactionNumber(session *mongo.Session) int64 {
+	field := reflect.ValueOf(session)
+	for _, name := range []string{"clientSession", "Server", "TxnNumber"} {
+		field = reflect.Indirect(field)
+		if field.Kind() != reflect.Struct {
+			return 0
+		}
+		field = field.FieldByName(name)
+	}
+	if !field.CanInt() {
+		return 0
+	}
+	return field.Int()
+}
