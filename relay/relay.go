@@ -429,6 +429,7 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 		req.Interrupted = failed.Effect.ID
 	default:
 		req.Failed, req.Error = failed.Effect.ID, fmt.Sprint(failure)
+		req.RetryAfter = retryAfter(failure)
 		req.Park = runner.IsNever(failure) || failed.Attempt >= t.o.AttemptLimit
 		t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
 	}

@@ -175,6 +175,10 @@ type SettleEffects struct {
 	Error  string // why it has failed; truncated to MaxErrorBytes
 	Park   bool   // park it now, because another attempt can't help
 
+	// RetryAfter is the shortest pause before Failed is tried again, if its receiver has asked for one. It never shortens
+	// the usual pause. More than 24 hours count as 24 hours.
+	RetryAfter time.Duration
+
 	// Interrupted is the id of the effect whose publication did not end, because the relay was stopped. That is no
 	// failure, but it may have been published.
 	Interrupted string
@@ -210,6 +214,9 @@ func (r SettleEffects) Check() error {
 	}
 	if r.Renew < 0 {
 		return &countersign.MalformedError{Field: "renewal", Reason: "is negative"}
+	}
+	if r.RetryAfter < 0 {
+		return &countersign.MalformedError{Field: "retry after", Reason: "is negative"}
 	}
 	other := r.Failed + r.Interrupted
 	switch {

@@ -94,6 +94,9 @@ func (l OwnerLease) Retry(e durable.Effect) OwnerLease {
 	return l
 }
 
+// longestRetryAfter keeps a receiver's mistake from holding up an owner for ever.
+const longestRetryAfter = 24 * time.Hour
+
 // Settle returns the state after a request of the relay that holds the lease. t is nil if the owner has none. other
 // is the effect that has failed, or whose publication was interrupted.
 func Settle(t *OwnerLease, req relay.SettleEffects, other durable.Effect, now time.Time) (next OwnerLease, err error) {
@@ -116,7 +119,8 @@ func Settle(t *OwnerLease, req relay.SettleEffects, other durable.Effect, now ti
 	}
 	next.LastError = repeat.ErrorText(req.Error, relay.MaxErrorBytes)
 	if !req.Park {
-		next.At = now.Add(repeat.Delay(next.Attempts, relay.FirstRetry, relay.LongestRetry))
+		backoff := repeat.Delay(next.Attempts, relay.FirstRetry, relay.LongestRetry)
+		next.At = now.Add(max(backoff, min(req.RetryAfter, longestRetryAfter)))
 	}
 	return next, nil
 }
