@@ -3,7 +3,6 @@ package engine
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -192,10 +191,6 @@ const (
 
 // claim looks for owners, and only then begins a transaction.
 func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []relay.Claimed, next time.Duration, err error) {
-	id, err := r.storeID(ctx)
-	if err != nil {
-		return nil, 0, err
-	}
 	if err := r.sweepOtherKinds(ctx, req.Kinds); err != nil {
 		return nil, 0, err
 	}
@@ -208,6 +203,10 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if more := all - req.Owners; more > 0 { // relays that claim at the same time should not all choose the same owners
 			first := int(r.roots.random() % uint32(more+1)) //nolint:gosec // it is small
 			found = found[first : first+req.Owners]
+		}
+		id, err := r.shared.storeID(ctx, r.db, r.settlement != nil)
+		if err != nil {
+			return nil, 0, err
 		}
 		asked := time.Now()
 		c := &effectClaim{request: req, storeID: id}
@@ -267,8 +266,10 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 	}
 	now = eventrules.Microseconds(now)
 	names, leases := map[int64]string{}, map[int64]*relayLeaseRow{}
+	isErased := map[int64]bool{} // the effects of such an owner may not be deleted yet
 	for row := range owners.each {
 		names[row.Key] = row.ID
+		isErased[row.Key] = row.Closed == erased
 	}
 	for row := range known.each {
 		leases[row.Owner] = &row
@@ -276,7 +277,7 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 	due, early := outboxTable.write(moveEffect), map[effectKey]bool{}
 	for row := range delayed.each {
 		switch {
-		case names[row.Owner] == "" || row.phase != effectDelayed:
+		case names[row.Owner] == "" || isErased[row.Owner] || row.phase != effectDelayed:
 		case row.NotBefore.After(now): // this clock is a little behind the one that has looked
 			early[effectKey{row.Owner, row.ID}] = true
 		default:
@@ -284,11 +285,16 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 			due.add(row)
 		}
 	}
+	ended := relayLeaseTable.deletes()
 	var free []int64
 	var rerouted []int64 // their marks are deleted, and their leases have another kind
 	for _, s := range found {
 		if names[s.owner] == "" {
 			c.held++
+			continue
+		}
+		if isErased[s.owner] {
+			ended.add(relayLeaseRow{Owner: s.owner})
 			continue
 		}
 		if leases[s.owner] == nil {
@@ -300,7 +306,7 @@ func (c *effectClaim) carryOut(ctx context.Context, tx driver.Tx, found []candid
 			rerouted = append(rerouted, s.owner)
 		}
 	}
-	if err := tx.Write(ctx, due.Write); err != nil {
+	if err := tx.Write(ctx, due.Write, ended.Write); err != nil {
 		return err
 	}
 	if err := routeOwners(ctx, tx, rerouted); err != nil {
@@ -848,34 +854,3 @@ func cursorOf(p parkedRow) string {
 
 // A storeRow is a property of the whole store.
 type storeRow struct{ Name, Value string }
-
-// storeID returns the id of the store, which is made when it is needed first. A copy of the database has the
-// same one.
-func (r *Relays) storeID(ctx context.Context) (string, error) {
-	r.shared.mu.Lock()
-	id := r.shared.id
-	r.shared.mu.Unlock()
-	if id != "" {
-		return id, nil
-	}
-	const name = "id"
-	err := r.change(ctx, "make the store's id", func(ctx context.Context, tx driver.Tx) error {
-		known := storeByName.find(storeRow{Name: name})
-		if err := tx.Read(ctx, &known.Read); err != nil {
-			return err
-		}
-		for row := range known.each {
-			id = row.Value
-			return nil
-		}
-		id = rand.Text()
-		return tx.Write(ctx, storeTable.insert(storeRow{name, id}).Write)
-	})
-	if err != nil || r.settlement != nil { // what a transaction writes may be rolled back
-		return id, err
-	}
-	r.shared.mu.Lock()
-	defer r.shared.mu.Unlock()
-	r.shared.id = id
-	return id, nil
-}

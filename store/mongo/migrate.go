@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -73,7 +74,10 @@ func (s *Store) migrate(ctx context.Context) error {
 			return wrap(ctx, fmt.Errorf("migration %d: %w", v.Version, err), 0)
 		}
 	}
-	return wrap(ctx, s.checkCollections(ctx), 0)
+	if err := s.checkCollections(ctx); err != nil {
+		return wrap(ctx, err, 0)
+	}
+	return engine.Initialise(ctx, s.Store)
 }
 
 func (s *Store) systemTime() time.Time {
