@@ -33,7 +33,7 @@ import (
 //   - [*HandlerError]: the handler failed, or its answer can't be stored. What it wrote is
 //     rolled back. Have the message delivered again, and let the broker limit how often.
 //   - [*UnreadableAnswerError]: handled before, but the stored answer does not fit the
-//     type Answer any more. Acknowledge it.
+//     type Answer any more, or was erased ([ErrErased]). Acknowledge it.
 //   - Anything else comes from the database. Have the message delivered again. If it is
 //     unknown whether the transaction was committed, Do handles the message again, up to
 //     six times. After that the error matches [countersign.ErrUnknownOutcome], and the
@@ -74,6 +74,8 @@ func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle
 		return answer, &IDConflictError{Handler: m.Handler, ID: m.ID}
 	case record.Refused:
 		return answer, &RefusedError{Handler: m.Handler, ID: m.ID, Reason: string(record.Answer)}
+	case len(record.Answer) == 0:
+		return answer, &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Err: ErrErased}
 	}
 	if err := json.Unmarshal(record.Answer, &answer); err != nil {
 		var none Answer

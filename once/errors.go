@@ -40,13 +40,13 @@ func (e *IDConflictError) Error() string {
 func (e *IDConflictError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // UnreadableAnswerError says that the message was handled before, and that its
-// stored answer does not fit the type that is asked for now. What the first delivery
-// wrote is committed. It matches [countersign.ErrRefused].
+// stored answer does not fit the type that is asked for now, or was erased. What the first
+// delivery wrote is committed. It matches [countersign.ErrRefused].
 type UnreadableAnswerError struct {
 	Handler string
 	ID      string
 	Answer  []byte // as it is stored, in JSON
-	Err     error  // of package encoding/json
+	Err     error  // of package encoding/json, or [ErrErased]
 }
 
 func (e *UnreadableAnswerError) Error() string {
@@ -56,7 +56,7 @@ func (e *UnreadableAnswerError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *UnreadableAnswerError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// Unwrap returns the error of package encoding/json.
+// Unwrap returns the cause.
 func (e *UnreadableAnswerError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
 // HandlerError is an error that the handler has returned. Nothing was written, and
@@ -79,11 +79,11 @@ func (e *HandlerError) Is(target error) bool {
 	return target == countersign.ErrRetryable || errors.Is(countersign.WithoutKind(e.Err), target)
 }
 
-// As finds errors in the handler's error. It skips those of this package: they are
-// about another message.
+// As finds errors in the handler's error. It skips those by which [Do] says what
+// has become of a message: they are about another one. Err still has them.
 func (e *HandlerError) As(target any) bool {
 	switch target.(type) {
-	case **RefusedError, **IDConflictError, **UnreadableAnswerError:
+	case **RefusedError, **IDConflictError, **UnreadableAnswerError, **countersign.RetentionGapError:
 		return false
 	}
 	return errors.As(e.Err, target)
@@ -139,7 +139,8 @@ func AckSafe(err error) bool {
 // [*countersign.MalformedError] of your own, for a body that you can't read, counts as
 // well.
 //
-// If neither AckSafe nor IsDeadLetter is true, have the message delivered again.
+// If neither AckSafe nor IsDeadLetter is true, have the message delivered again. That is so
+// for every [*HandlerError], whatever the handler has returned.
 func IsDeadLetter(err error) bool {
 	_, conflict := errors.AsType[*IDConflictError](err)
 	_, gap := errors.AsType[*countersign.RetentionGapError](err)

@@ -28,7 +28,8 @@ type Message struct {
 	// PublishedAt is when the message was published, as the broker says: the same on every
 	// delivery. Set it if old answers are to be deleted: see package
 	// [github.com/countersign/countersign/retention]. The answers to messages without it are
-	// kept for ever, except with PublishedNow.
+	// kept for ever, except with PublishedNow. If a message is sent again, its answer is as old
+	// as the latest publication.
 	PublishedAt time.Time
 
 	// PublishedNow is for messages that have no such time, like HTTP requests. Each delivery counts as published when it comes. So old
@@ -65,7 +66,8 @@ func (k Key) Check() error {
 // MaxAnswerBytes is the greatest size of an answer as JSON.
 const MaxAnswerBytes = 1 << 20
 
-// A Record is the stored answer or refusal. It is written once and never changes.
+// A Record is the stored answer or refusal. Only two things change it: PublishedAt moves to
+// the latest publication of the message, and [Eraser.EraseAnswer] empties Answer.
 type Record struct {
 	Key
 	Refused bool

@@ -22,6 +22,9 @@ type Tx interface {
 	// transaction ends, no other transaction gets past LockMessage for the same
 	// handler and id: it waits, or it fails and is repeated. If the record may have been deleted, the error is a
 	// [*countersign.RetentionGapError].
+	//
+	// If the key has the record's BodySum and a later publication, the stored PublishedAt moves
+	// there, unless it is zero.
 	LockMessage(ctx context.Context, key Key) (*Record, error)
 	// RecordAnswer stores the record of a message that this transaction has locked.
 	// It is written at the latest with the commit.

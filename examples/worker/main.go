@@ -59,7 +59,7 @@ func work(ctx context.Context, path string) error {
 	occurrence.Handle(w, "charge", func(ctx context.Context, o order, work occurrence.Claimed) error {
 		// A worker can be killed after the commit and before the queue knows of it. Then the work is done
 		// again. once.Do notices that.
-		_, err := once.Do(ctx, db, once.Message{Handler: "charge", ID: work.ID}, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+		_, err := once.Do(ctx, db, work.OnceMessage("charge"), func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
 			if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO payments VALUES (?)", o.ID); err != nil {
 				return false, err
 			}
@@ -68,7 +68,7 @@ func work(ctx context.Context, path string) error {
 		return err
 	})
 	occurrence.Handle(w, "ship", func(ctx context.Context, o order, work occurrence.Claimed) error {
-		_, err := once.Do(ctx, db, once.Message{Handler: "ship", ID: work.ID}, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+		_, err := once.Do(ctx, db, work.OnceMessage("ship"), func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
 			_, err := tx.SQL.ExecContext(ctx, "INSERT INTO shipments VALUES (?)", o.ID)
 			return true, err
 		})

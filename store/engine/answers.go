@@ -57,7 +57,7 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 	}
 	err = a.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 		found = nil
-		if err := tx.Reserve(ctx, "message\x00"+key.Handler+"\x00"+key.ID); err != nil {
+		if err := reserveMessage(ctx, tx, key); err != nil {
 			return err
 		}
 		read, pruned := answerByID.find(answerRow{Record: once.Record{Key: key}}, prunedRow(key.Handler, time.Time{})), time.Time{}
@@ -65,18 +65,47 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 			return err
 		}
 		for row := range read.each {
-			if row.ID == "" {
-				pruned = row.PublishedAt
-			} else {
+			if row.ID != "" {
 				found = &row.Record
+				return notePublication(ctx, tx, row, key)
 			}
+			pruned = row.PublishedAt
 		}
-		if found != nil || key.PublishedNow {
+		if key.PublishedNow {
 			return nil
 		}
 		return countersign.CheckRetention(key.Handler, key.ID, key.PublishedAt, pruned)
 	})
-	return found, err
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
+// reserveMessage takes the lock of a message, which need not have a row yet.
+func reserveMessage(ctx context.Context, tx driver.Tx, key once.Key) error {
+	return tx.Reserve(ctx, "message\x00"+key.Handler+"\x00"+key.ID)
+}
+
+// notePublication moves the time of a record to a later publication of its message, so that pruning counts from there.
+func notePublication(ctx context.Context, tx driver.Tx, row answerRow, key once.Key) error {
+	keptForEver := row.PublishedAt.IsZero()
+	if keptForEver || row.BodySum != key.BodySum {
+		return nil
+	}
+	if key.PublishedNow {
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		key.PublishedAt = now
+	}
+	if !key.PublishedAt.After(row.PublishedAt) {
+		return nil
+	}
+	row.PublishedAt = key.PublishedAt
+	// Pruning doesn't reserve messages. If it has deleted the row since it was read, put brings it back.
+	return tx.Write(ctx, answerTable.put(row).Write)
 }
 
 // RecordAnswer implements [once.Tx].
