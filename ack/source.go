@@ -8,9 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/once"
 )
 
 // A Source delivers the messages of a broker. Package brokertest tests yours.
@@ -34,10 +32,12 @@ type Delivery interface {
 	// Nack gives the message back. It should come again after the delay.
 	Nack(ctx context.Context, reason string, delay time.Duration) error
 	// Extend asks the broker to wait longer before it gives the message to somebody else, by as much as it waits for a new
-	// delivery. A gate calls it when the handler reports progress, also while another method runs. Once never does, so the broker
-	// must wait for longer than its slowest handler takes.
+	// delivery. A gate calls it when the handler reports progress, also while another method runs. Once does so only
+	// for a last delivery, so the broker must wait for longer than its slowest handler takes.
 	Extend(ctx context.Context) error
-	// Reject says that the message must not come again.
+	// Reject says that the message must not come again. Its refusal is stored by then. A source that can reject only by
+	// acknowledging must not deliver messages without a key, or a wrong set-up would drop them all. Its Receive gives such a
+	// message back, and returns a [*countersign.MalformedError] that says how to set keys.
 	Reject(ctx context.Context, reason string) error
 }
 
@@ -46,11 +46,17 @@ type Options struct {
 	ID          string        // the first part of the worker's id in the ledger; a gate adds a random part for each delivery. Once ignores it
 	Concurrency int           // how many messages are handled at the same time, in no order; 0 is DefaultConcurrency
 	StopTimeout time.Duration // how long handlers can finish after ctx has ended; 0 is DefaultStopTimeout
-	Logger      *slog.Logger  // nil logs nothing. No line has a payload, and of a handler's error only what Contract.Redact allows: by default, its type
 
-	// ReconcileEvery is the time between two calls of [Gate.Reconcile]; 0 is DefaultReconcileEvery. It has no effect if the
-	// contract has no Lookup.
+	// Logger gets no payload, and of a handler's error only what Contract.Redact allows: by default, its type. If it is nil,
+	// Once logs to [slog.Default]. A gate then logs only what concerns the limit of a [LimitedSource], also there.
+	Logger *slog.Logger
+
+	// ReconcileEvery is the time between two rounds of the reconciler: see [Gate.Reconcile]; 0 is DefaultReconcileEvery.
 	ReconcileEvery time.Duration
+
+	// KeepRefusals is how long pruning keeps the deliveries that Once has refused; 0 is for ever. A gate ignores it, and
+	// keeps them as long as its evidence.
+	KeepRefusals time.Duration
 }
 
 // Defaults of [Options].
@@ -61,7 +67,7 @@ const (
 )
 
 func (o Options) prepare() (Options, error) {
-	if o.Concurrency < 0 || o.StopTimeout < 0 || o.ReconcileEvery < 0 {
+	if o.Concurrency < 0 || o.StopTimeout < 0 || o.ReconcileEvery < 0 || o.KeepRefusals < 0 {
 		return o, &countersign.MalformedError{Field: "option", Reason: "is negative"}
 	}
 	if err := countersign.CheckText("worker's id", o.ID, countersign.MaxIdentityBytes/2); err != nil {
@@ -77,9 +83,20 @@ func (o Options) prepare() (Options, error) {
 		o.ReconcileEvery = DefaultReconcileEvery
 	}
 	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
+		o.Logger = noLogger
 	}
 	return o, nil
+}
+
+// noLogger stands for a Logger that the user has left nil.
+var noLogger = slog.New(slog.DiscardHandler)
+
+// loggerOrDefault returns the logger for what must not go unnoticed.
+func (o Options) loggerOrDefault() *slog.Logger {
+	if o.Logger == noLogger {
+		return slog.Default()
+	}
+	return o.Logger
 }
 
 // brokerTimeout is how long the broker has for an answer.
@@ -127,58 +144,4 @@ func receive(ctx context.Context, s Source, o Options, redact func(error) string
 		o.Logger.WarnContext(ctx, "ack: receiving again", "error", redact(err))
 		_ = backoff.Sleep(ctx)
 	}
-}
-
-// Once receives messages until ctx ends, handles each with [once.Do], and then acknowledges it. What the handler writes with tx
-// commits together with its answer, once. handler is the name for [once.Message]; the message's Key is its id. Nobody gets the answer,
-// so it can be a struct{}.
-//
-// To refuse a message for good, return [once.Refuse]: it is then acknowledged. A message with an empty key, with a known key
-// and another payload, or older than the answers that are kept, is rejected, which only the log tells. After any other error the message comes again, without a limit, and
-// later each time if the broker counts deliveries.
-func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database[T], handler string, handle func(ctx context.Context, tx T, m Message) (Answer, error), o Options) error {
-	o, err := o.prepare()
-	switch {
-	case err != nil:
-		return err
-	case ctx == nil:
-		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
-	case s == nil:
-		return &countersign.MalformedError{Field: "source", Reason: "is nil"}
-	case db == nil:
-		return &countersign.MalformedError{Field: "database", Reason: "is nil"}
-	case handle == nil:
-		return &countersign.MalformedError{Field: "handler", Reason: "is nil"}
-	}
-	if err := countersign.CheckIdentity("handler's name", handler); err != nil {
-		return err
-	}
-	return receive(ctx, s, o, Contract{}.redact, func(ctx context.Context, d Delivery) {
-		m := d.Message()
-		var err error
-		runner.Call(ctx, runner.LongestCall, &err, func(ctx context.Context) error {
-			_, err := once.Do(ctx, db, once.Message{Handler: handler, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}, func(ctx context.Context, tx T) (Answer, error) { return handle(ctx, tx, m) })
-			return err
-		})
-		outcome := "acknowledged"
-		told := callBroker(ctx, func(ctx context.Context) error {
-			switch {
-			case once.AckSafe(err):
-				_, err := d.Ack(ctx)
-				return err
-			case once.IsDeadLetter(err):
-				outcome = "rejected"
-				return d.Reject(ctx, "its key is malformed or belongs to another message, or it is too old")
-			}
-			outcome = "given back"
-			return d.Nack(ctx, "it could not be handled", repeat.Delay(max(m.ReceiveCount, 1), FirstRetry, LongestRetry))
-		})
-		log := o.Logger.With("subject", countersign.NewSubject(countersign.MessageSubject, handler, m.Key))
-		if err != nil {
-			log.WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", Contract{}.redact(err))
-		}
-		if told != nil {
-			log.WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "outcome", outcome, "error", Contract{}.redact(told))
-		}
-	})
 }

@@ -18,6 +18,11 @@ var onceCases = []Case{
 	{Group: "once", Name: "each_message_is_handled_once", Needs: []Need{NeedAnswers}, Run: handleMessages},
 	{Group: "once", Name: "answers_come_back_byte_by_byte", Needs: []Need{NeedAnswers}, Run: storeAnswers},
 	{Group: "once", Name: "concurrent_deliveries_get_one_answer", Needs: []Need{NeedAnswers}, Run: deliverAtOnce},
+	{Group: "once", Name: "answers_outlive_their_latest_publication", Needs: []Need{NeedAnswers, NeedRetention}, Run: keepResentAnswers},
+	{Group: "once", Name: "erased_answers_stay_handled", Needs: []Need{NeedAnswers, NeedAudit}, Run: eraseAnswers},
+	{Group: "once", Name: "rejected_messages_are_listed", Needs: []Need{NeedAnswers, NeedEvidence, NeedRetention}, Run: listRejectedMessages},
+	{Group: "once", Name: "positions_can_be_reused", Needs: []Need{NeedAnswers, NeedEvidence, NeedAudit, NeedRetention}, Run: reusePositionWithOnce},
+	{Group: "evidence", Name: "positions_can_be_reused", Needs: []Need{NeedEvidence, NeedRetention}, Run: reusePositionWithGate},
 }
 
 // onceDB implements [once.Database] with any backend.

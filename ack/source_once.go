@@ -1,0 +1,164 @@
+package ack
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/once"
+)
+
+// Once receives messages until ctx or the source ends, handles each with [once.Do], and then acknowledges it. What the handler
+// writes with tx commits together with its answer, once. handler is the name for [once.Message]; the message's Key is its id.
+// Nobody gets the answer, so it can be a struct{}.
+//
+//   - To refuse a message for good, return [once.Refuse]: it is then acknowledged.
+//   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
+//     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key".
+//   - After any other error the message comes again, and later each time if the broker counts deliveries.
+//   - If the handler fails on the last delivery of a [LimitedSource], the delivery is stored as [Exhausted] and given back. If
+//     the database fails, the delivery is held.
+//
+// If neither db nor its transactions are a [Ledger], a refused delivery is stored as a refusal of [once.Do] instead, under the
+// handler's name with "/refused" at its end.
+func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database[T], handler string, handle func(ctx context.Context, tx T, m Message) (Answer, error), o Options) error {
+	o, err := o.prepare()
+	switch {
+	case err != nil:
+		return err
+	case ctx == nil:
+		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	case s == nil:
+		return &countersign.MalformedError{Field: "source", Reason: "is nil"}
+	case db == nil:
+		return &countersign.MalformedError{Field: "database", Reason: "is nil"}
+	case handle == nil:
+		return &countersign.MalformedError{Field: "handler", Reason: "is nil"}
+	}
+	if err := countersign.CheckIdentity("handler's name", handler); err != nil {
+		return err
+	}
+	o.Logger = o.loggerOrDefault()
+	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o}
+	r := receiver{options: o, redact: Contract{}.redact, handle: c.handle}
+	r.storeExhausted = func(ctx context.Context, d Delivery, reason string) error {
+		return c.storeRefusal(ctx, d.Message(), Exhausted, reason)
+	}
+	return r.run(ctx, s)
+}
+
+// A onceConsumer has the arguments of [Once].
+type onceConsumer[Answer any, T once.Tx] struct {
+	db      once.Database[T]
+	name    string
+	handler func(ctx context.Context, tx T, m Message) (Answer, error)
+	options Options
+}
+
+// handle brings a delivery to its end.
+func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d Delivery) {
+	m := d.Message()
+	var failure error
+	handlerFailed := true // stays so after a panic
+	runner.Call(ctx, runner.LongestCall, &failure, func(ctx context.Context) error {
+		err := c.do(ctx, m)
+		_, handlerFailed = errors.AsType[*once.HandlerError](err)
+		return err
+	})
+	log := c.options.Logger.With("subject", countersign.NewSubject(countersign.MessageSubject, c.name, m.Key))
+	why, reason := refusalOf(failure)
+	held, isLast := d.(*heldDelivery)
+	if isLast && handlerFailed {
+		why = Exhausted
+		reason = "the handler has failed on the last delivery"
+	}
+	recorded := why != "" && c.refuse(ctx, log, m, why, reason)
+	outcome := "given back"
+	told := callBroker(ctx, func(ctx context.Context) error {
+		switch {
+		case once.AckSafe(failure):
+			outcome = "acknowledged"
+			_, err := d.Ack(ctx)
+			return err
+		case recorded && why == Exhausted:
+			return held.release(ctx, reason)
+		case recorded:
+			outcome = "rejected"
+			return d.Reject(ctx, reason)
+		case isLast:
+			outcome = "held"
+		}
+		return d.Nack(ctx, "it could not be handled", repeat.Delay(max(m.ReceiveCount, 1), FirstRetry, LongestRetry))
+	})
+	if failure != nil {
+		log.WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", Contract{}.redact(failure))
+	}
+	if told != nil {
+		log.WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "outcome", outcome, "error", Contract{}.redact(told))
+	}
+}
+
+// do calls [once.Do].
+func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message) error {
+	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
+	if !m.keyIsPosition() {
+		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return c.handler(ctx, tx, m) })
+		return err
+	}
+	_, err := once.Do(ctx, positionDB[T]{c.db}, message, func(ctx context.Context, p *positionTx[T]) (Answer, error) {
+		m.Key = p.id // handlers name their rows and jobs by it
+		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key))
+		return c.handler(ctx, p.tx, m)
+	})
+	return err
+}
+
+// refusalOf says why an error of [once.Do] makes its message a dead letter. The results are empty if it doesn't.
+func refusalOf(err error) (why Refusal, reason string) {
+	if !once.IsDeadLetter(err) {
+		return "", ""
+	}
+	if _, conflict := errors.AsType[*once.IDConflictError](err); conflict {
+		return Conflict, "its key belongs to another message"
+	}
+	if _, gap := errors.AsType[*countersign.RetentionGapError](err); gap {
+		return RetentionGap, "it is older than the answers that are kept"
+	}
+	return Malformed, "its key or its time of publication is malformed"
+}
+
+// refuse stores and logs a refusal, and reports whether it is durable.
+func (c *onceConsumer[Answer, T]) refuse(ctx context.Context, log *slog.Logger, m Message, why Refusal, reason string) bool {
+	if err := c.storeRefusal(ctx, m, why, reason); err != nil {
+		log.WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", Contract{}.redact(err))
+		return false
+	}
+	log.ErrorContext(ctx, "ack: a message was refused", "refusal", why, "reason", reason)
+	return true
+}
+
+func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, m Message, why Refusal, reason string) error {
+	req := newRefusal(c.name, m, why, reason)
+	req.Terms.KeepFor = c.options.KeepRefusals
+	if ledger, ok := c.db.(Ledger); ok {
+		_, err := ledger.AdmitDelivery(ctx, req)
+		return err
+	}
+	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
+		if ledger, ok := any(tx).(Ledger); ok {
+			_, err := ledger.AdmitDelivery(ctx, req)
+			return err
+		}
+		// A user's wrapper can hide the ledger. The answers are then the only durable place.
+		key := once.Key{Handler: identity(c.name) + "/refused", ID: identity(m.Key + "/" + m.ID), PublishedNow: true}
+		known, err := tx.LockMessage(ctx, key)
+		if known != nil || err != nil {
+			return err
+		}
+		return tx.RecordAnswer(ctx, once.Record{Key: key, Refused: true, Answer: fmt.Appendf(nil, "%s: %s", req.Key, reason)})
+	})
+}

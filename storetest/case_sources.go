@@ -1,0 +1,162 @@
+package storetest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/retention"
+)
+
+// A singleDelivery is a source with one delivery, and that delivery.
+type singleDelivery struct {
+	message  ack.Message
+	received bool
+	outcome  string
+}
+
+func (*singleDelivery) Confirms() bool               { return true }
+func (*singleDelivery) Extend(context.Context) error { return nil }
+func (d *singleDelivery) Message() ack.Message       { return d.message }
+
+func (d *singleDelivery) Receive(context.Context) (ack.Delivery, error) {
+	if d.received {
+		return nil, countersign.ErrClosed
+	}
+	d.received = true
+	return d, nil
+}
+
+func (d *singleDelivery) Ack(context.Context) (bool, error) {
+	d.outcome = "acknowledged"
+	return true, nil
+}
+
+func (d *singleDelivery) Nack(context.Context, string, time.Duration) error {
+	d.outcome = "given back"
+	return nil
+}
+
+func (d *singleDelivery) Reject(context.Context, string) error {
+	d.outcome = "rejected"
+	return nil
+}
+
+// A sourceConsumer handles the messages of a source, and calls handled for each run of its handler.
+type sourceConsumer func(source ack.Source, handled func(key string)) error
+
+// expect delivers a message. It must end with the outcome, after runs of the handler with these keys.
+func (consume sourceConsumer) expect(t T, m ack.Message, outcome string, keys ...string) {
+	t.Helper()
+	d := &singleDelivery{message: m}
+	var got []string
+	err := consume(d, func(key string) { got = append(got, key) })
+	got = slices.Compact(got) // a transaction can be repeated
+	if !errors.Is(err, countersign.ErrClosed) || d.outcome != outcome || !slices.Equal(got, keys) {
+		t.Fatalf("message %+v: want it %s after runs for %q, it was %s after %q: %v", m, outcome, keys, d.outcome, got, err)
+	}
+}
+
+const sourceHorizon = 5 * day
+
+func (s *session) consumeOnce(source ack.Source, handled func(key string)) error {
+	return ack.Once(s.Context(), source, databaseOf(s.store), "sell", func(_ context.Context, _ onceTx, m ack.Message) (bool, error) {
+		handled(m.Key)
+		return true, nil
+	}, ack.Options{Logger: slog.New(slog.DiscardHandler), KeepRefusals: sourceHorizon})
+}
+
+func (s *session) consumeWithGate(source ack.Source, handled func(key string)) error {
+	gate, err := ack.NewGate(s.store.backend.(ack.Ledger), ack.Contract{
+		Version: 1, OperationScope: "sell", RequiredEffect: "the case counts it", EvidenceSource: "the case",
+		Effect: ack.ExternalWithoutLookup, Reviewer: "nobody", Confirms: true,
+		Retry: ack.RetryPolicy{AttemptLimit: 1}, Retention: ack.Retention{Redelivery: day, Evidence: sourceHorizon},
+	}, ack.Options{})
+	if err != nil {
+		return err
+	}
+	return gate.Run(s.Context(), source, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		handled(a.Key)
+		return ack.Evidence{ID: "sale"}, nil
+	})
+}
+
+func reusePositionWithOnce(t T, h Harness) {
+	s := newSession(t, h)
+	reusePosition(t, s, s.consumeOnce)
+}
+
+func reusePositionWithGate(t T, h Harness) {
+	s := newSession(t, h)
+	reusePosition(t, s, s.consumeWithGate)
+}
+
+// reusePosition delivers the first messages of three streams that had the same name one after another.
+func reusePosition(t T, s *session, consume sourceConsumer) {
+	publish := func(payload string) ack.Message {
+		at := s.db.clock.Now().Add(time.Nanosecond) // finer than stored times
+		s.db.clock.pass(day)
+		return ack.Message{ID: "orders/1", Key: "orders/1", IDIsPosition: true, Payload: []byte(payload), PublishedAt: at}
+	}
+	messages := []ack.Message{publish("book")}
+	consume.expect(t, messages[0], "acknowledged", "orders/1")
+	for _, payload := range []string{"book", "pen"} {
+		m := publish(payload)
+		consume.expect(t, m, "acknowledged", fmt.Sprint("orders/1@", m.PublishedAt.UnixMicro()))
+		messages = append(messages, m)
+	}
+	for _, m := range messages {
+		consume.expect(t, m, "acknowledged")
+	}
+
+	// Somebody sends two of them again, with their keys as ids.
+	resent := publish("book")
+	resent.ID = "orders/2"
+	consume.expect(t, resent, "acknowledged")
+	consume.expect(t, messages[0], "acknowledged")
+	s.db.clock.pass(3 * day)
+	resent = publish("pen")
+	resent.Key = fmt.Sprint("orders/1@", messages[2].PublishedAt.UnixMicro())
+	consume.expect(t, resent, "acknowledged")
+
+	// Only the record of the third message is left.
+	s.db.clock.pass(2 * day)
+	if p := s.prune(retention.Policy{Answers: sourceHorizon}); p.Answers+p.Evidence != 2 {
+		t.Fatalf("want two records deleted, got %+v", p)
+	}
+	consume.expect(t, messages[2], "acknowledged")
+	consume.expect(t, messages[1], "rejected")
+	consume.expect(t, publish("ink"), "acknowledged", "orders/1")
+	consume.expect(t, messages[0], "rejected")
+}
+
+func listRejectedMessages(t T, h Harness) {
+	s := newSession(t, h)
+	consume := sourceConsumer(s.consumeOnce)
+	expectListed := func(want ...string) {
+		t.Helper()
+		page, err := s.store.backend.(ack.Operations).ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
+		var got []string
+		for _, d := range page.Deliveries {
+			got = append(got, fmt.Sprintf("%s %s %s", d.Key, d.Delivery, d.Refusal))
+		}
+		if !slices.Equal(got, want) || err != nil {
+			t.Fatalf("want the refused deliveries %q, got %q, %v", want, got, err)
+		}
+	}
+	first := ack.Message{ID: "1", Key: "a", PublishedAt: s.db.clock.Now()}
+	consume.expect(t, first, "acknowledged", "a")
+	consume.expect(t, ack.Message{ID: "2", Key: "a", Payload: []byte("other")}, "rejected")
+	consume.expect(t, ack.Message{ID: "3"}, "rejected")
+	expectListed("sell:?3 3 malformed", "sell:a 2 conflict")
+
+	s.db.clock.pass(sourceHorizon + day)
+	s.prune(retention.Policy{Answers: sourceHorizon})
+	consume.expect(t, first, "rejected")
+	expectListed("sell:a 1 retention_gap")
+}
