@@ -1,18 +1,13 @@
 package occurrence
 
-import (
-	"context"
-	"errors"
-
-	"github.com/countersign/countersign"
-)
+import "context"
 
 // Handled is what [Worker.RunDue] has done, each in the order of the attempts. An occurrence that was tried
 // several times is there several times. The state is that after the attempt.
 type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, or are quarantined
-	Postponed []Occurrence // by [NotYet], until DueAt; the attempt doesn't count
+	Postponed []Occurrence // by [NotYet] or a busy store, until DueAt; the attempt doesn't count
 }
 
 // RunDue handles everything that is due now, and returns: one occurrence after another, in the caller's
@@ -28,8 +23,8 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	if err != nil {
 		return all, err
 	}
-	r.ctx, r.end = context.WithCancel(context.WithoutCancel(ctx))
-	defer r.end()
+	end := r.begin(ctx)
+	defer end()
 	defer r.expire()
 	if schedules, ok := w.queue.(Schedules); ok {
 		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
@@ -38,9 +33,8 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	}
 	r.claim.Max, r.claim.Wait = 1, 0
 	for {
-		claimed, err := r.queue.ClaimOccurrences(ctx, r.claim)
-		if err != nil || len(claimed) == 0 {
-			r.unsure = errors.Is(err, countersign.ErrUnknownOutcome)
+		claimed, err := r.claimTasks(ctx)
+		if len(claimed) == 0 {
 			return all, err
 		}
 		o, err := r.handle(ctx, claimed[0])
@@ -58,9 +52,8 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 }
 
 // handle handles an occurrence in this goroutine, and returns what has become of it.
-func (r *run) handle(ctx context.Context, o Claimed) (Occurrence, error) {
-	t := r.hold(o)
+func (r *run) handle(ctx context.Context, t *task) (Occurrence, error) {
 	defer context.AfterFunc(ctx, func() { t.stop(errStopped) })()
 	t.work()
-	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: o.Scope, ID: o.ID})
+	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: t.Scope, ID: t.ID})
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 )
@@ -31,12 +32,14 @@ var (
 // A run is one call of [Worker.Run] or [Worker.RunDue].
 type run struct {
 	ctx      context.Context // of Run, without its end
-	end      context.CancelFunc
 	queue    Queue
 	o        WorkerOptions
 	handlers map[string]Handler
 	claim    ClaimOccurrences
 	freed    chan struct{} // gets a value when there is room for more
+	started  chan struct{} // gets a value when there is a new task
+	link     *jobhost.Link
+	watching sync.WaitGroup // for cancellations
 
 	mu       sync.Mutex
 	tasks    map[*task]bool // that are not settled yet
@@ -53,9 +56,37 @@ type task struct {
 	stop  context.CancelCauseFunc
 	lease *runner.Lease
 	done  chan struct{} // closed when its outcome is stored, or the lease is lost
+	leave func()        // frees its place among the jobs of the process
 
-	finished atomic.Bool
-	stopped  atomic.Bool // the handler was told to stop before it had returned
+	starvation runner.Starvation
+	cancelled  atomic.Bool // by an operator
+	returned   atomic.Bool // the handler has returned, or will not be called
+	finished   atomic.Bool
+	stopped    atomic.Bool // the handler was told to stop before it had returned
+}
+
+// begin starts the run. Call end when it has stopped.
+func (r *run) begin(ctx context.Context) (end func()) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	r.ctx = ctx
+	r.started = make(chan struct{}, 1)
+	r.link = jobhost.NewLink(r.watchCancellations)
+	return func() {
+		cancel()
+		r.watching.Wait()
+	}
+}
+
+// claimTasks sends one claim, and holds the leases that it gets.
+func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
+	defer r.link.Withdraw(nil)
+	claimed, err := r.queue.ClaimOccurrences(r.link.In(ctx), r.claim)
+	r.unsure = r.unsure || errors.Is(err, countersign.ErrUnknownOutcome)
+	tasks := make([]*task, len(claimed))
+	for i, o := range claimed {
+		tasks[i] = r.hold(o)
+	}
+	return tasks, err
 }
 
 // claimSome claims as many occurrences as there is room for, and starts their handlers.
@@ -79,10 +110,8 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 			return false, nil
 		}
 	}
-	claimed, err := r.queue.ClaimOccurrences(ctx, r.claim)
-	r.unsure = r.unsure || errors.Is(err, countersign.ErrUnknownOutcome)
-	for _, o := range claimed {
-		t := r.hold(o)
+	claimed, err := r.claimTasks(ctx)
+	for _, t := range claimed {
 		if ctx.Err() != nil { // the answer came after the worker was stopped
 			t.stop(errStopped)
 		}
@@ -94,6 +123,7 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 // hold begins to renew the lease of an occurrence.
 func (r *run) hold(o Claimed) *task {
 	t := &task{Claimed: o, run: r, done: make(chan struct{})}
+	t.leave = r.link.Start(t.job())
 	held, lease := runner.Hold(r.ctx, o.AskedAt, runner.Terms{
 		Length: r.o.Lease,
 		Renew: func(ctx context.Context) error {
@@ -108,6 +138,10 @@ func (r *run) hold(o Claimed) *task {
 	r.tasks[t] = true
 	r.handling++
 	r.mu.Unlock()
+	select {
+	case r.started <- struct{}{}:
+	default:
+	}
 	return t
 }
 
@@ -115,7 +149,7 @@ func (r *run) hold(o Claimed) *task {
 // its context has ended, it is given up: then another goroutine does the rest.
 func (t *task) work() {
 	if t.lease.Ready(t.ctx) != nil { // as after a pause of the process
-		t.finish(errNotStarted)
+		t.handlerReturned(errNotStarted)
 		return
 	}
 	giveUp := func() {
@@ -133,25 +167,37 @@ func (t *task) work() {
 		}
 	})()
 	var err error
-	defer func() { t.finish(err) }() // also after runtime.Goexit
-	runner.Call(t.ctx, t.o.Timeout, &err, func(ctx context.Context) error {
+	defer func() { t.handlerReturned(err) }() // also after runtime.Goexit
+	runner.Call(t.starvation.Watch(t.ctx), t.o.Timeout, &err, func(ctx context.Context) error {
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, t.ID))
 		op := countersign.Operation{Name: countersign.HandleJob, Kind: t.Trigger, ID: t.ID, Trace: t.Trace}
 		return telemetry.Call(ctx, telemetry.Of(t.queue), op, func(ctx context.Context) error { return t.handlers[t.Trigger](ctx, t.Claimed) })
 	})
 }
 
-// finish ends a task with the first outcome that it gets.
-func (t *task) finish(outcome error) {
+// handlerReturned ends a task with its handler's outcome. If a cancelled job's handler was given up, the
+// job is given back only now.
+func (t *task) handlerReturned(outcome error) {
+	t.returned.Store(true)
+	if !t.finish(outcome) && t.isCancelled() {
+		t.settle(outcome)
+	}
+}
+
+// finish ends a task with the first outcome that it gets, and reports whether this was the first.
+func (t *task) finish(outcome error) bool {
 	if t.finished.Swap(true) {
-		return
+		return false
 	}
 	t.stopped.Store(errors.Is(context.Cause(t.ctx), errStopped))
 	t.mu.Lock()
 	t.handling--
 	t.mu.Unlock()
 	t.room()
-	t.settle(outcome)
+	if t.returned.Load() || !t.isCancelled() { // else the next job of its order key would overlap with the handler
+		t.settle(outcome)
+	}
+	t.leave()
 	t.stop(nil)
 	t.lease.Close()
 	t.mu.Lock()
@@ -159,6 +205,7 @@ func (t *task) finish(outcome error) {
 	t.mu.Unlock()
 	t.room()
 	close(t.done)
+	return true
 }
 
 // room says that there may be room for more.
@@ -206,6 +253,8 @@ func (t *task) report(ctx context.Context, outcome error) error {
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: early.delay})
 	case errors.Is(outcome, errNotStarted), !isHopeless && t.stopped.Load(): // by no fault of its own
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
+	case t.returned.Load() && t.starvation.Explains(outcome):
+		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: FirstRetry})
 	default:
 		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: fmt.Sprint(outcome), Never: isHopeless})
 	}

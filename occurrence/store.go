@@ -50,7 +50,7 @@ type Queue interface {
 type Operations interface {
 	// ListOccurrences returns a page of a queue, or of its occurrences in one state. Waiting occurrences
 	// are in the order of their claims, with delayed ones at the end. Those in progress are ordered by the
-	// end of their leases, and all others by EndedAt.
+	// end of their leases, as are cancelled ones that their worker has not given back, and all others by EndedAt.
 	ListOccurrences(ctx context.Context, req ListOccurrences) (Page, error)
 
 	// ListQueues returns the scopes of all queues of the store.
@@ -73,7 +73,9 @@ type Operations interface {
 	// not quarantined, the error is a [*NotQuarantinedError].
 	RetryQuarantined(ctx context.Context, req RetryQuarantined) (Settled, error)
 
-	// CancelOccurrence ends an occurrence for good. If a worker has claimed it, its lease is lost.
+	// CancelOccurrence ends an occurrence for good. If a worker has claimed it, its lease is lost,
+	// and a [Worker] ends the handler's context. The order key and the place among the live leases stay
+	// taken until the lease ends, or until the worker tries to complete, fail or release the occurrence.
 	// If it has ended before, the error is a [*FinishedError].
 	CancelOccurrence(ctx context.Context, req CancelOccurrence) (Settled, error)
 

@@ -55,8 +55,12 @@ type WorkerOptions struct {
 //   - [Never] if trying again can't help: the occurrence is quarantined at once,
 //   - any other error if the attempt has failed. A panic has failed, too.
 //
+// If the handler fails after it has waited in vain for a connection or a lock of the store, that is
+// like [NotYet] with a delay of [FirstRetry].
+//
 // ctx ends after [WorkerOptions].Timeout, when the worker stops, and when the lease is lost: then the
 // cause is a [*LeaseLostError] or a [*LeaseExpiredError], and another worker may handle the occurrence.
+// After a cancellation, the cause is a [*LeaseLostError] with the state [Cancelled].
 type Handler func(ctx context.Context, o Claimed) error
 
 // A Worker claims occurrences and calls handlers for them.
@@ -215,8 +219,8 @@ func (w *Worker) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.ctx, r.end = context.WithCancel(context.WithoutCancel(ctx))
-	defer r.end()
+	end := r.begin(ctx)
+	defer end()
 	if schedules, ok := w.queue.(Schedules); ok {
 		ticking, cancel := context.WithCancel(ctx)
 		var ticks sync.WaitGroup

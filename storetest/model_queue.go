@@ -30,7 +30,11 @@ type work struct {
 	failed    bool   // the last thing that was said of its claim is that it has failed
 	postponed int
 	pruned    bool
+	heldUntil time.Time // the end of the lease under which it was cancelled, unless it was given back
 }
+
+// freedAt is from when on the age of finished work counts.
+func (w *work) freedAt() time.Time { return cmp.Or(w.heldUntil, w.EndedAt) }
 
 func (m *model) registerTriggers(r trigger.RegisterTriggers) answer {
 	result := trigger.Registered{}
@@ -101,6 +105,8 @@ func (m *model) askQueue(req any) answer {
 				if w := &q.items[i]; w.State == occurrence.InProgress && w.Worker == r.Worker && w.LeaseUntil.After(m.now()) {
 					w.LeaseUntil = m.now()
 					n++
+				} else if w.last == r.Worker && w.heldUntil.After(m.now()) {
+					w.heldUntil = time.Time{}
 				}
 			}
 		}
@@ -268,7 +274,7 @@ func (q *queue) allows(w *work, place int, s occurrence.Settings, now time.Time)
 		if other.Trigger != w.Trigger || i == place {
 			continue
 		}
-		isLive := other.State == occurrence.InProgress && other.LeaseUntil.After(now)
+		isLive := other.State == occurrence.InProgress && other.LeaseUntil.After(now) || other.heldUntil.After(now)
 		if isLive {
 			live++
 		}
@@ -337,6 +343,9 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 		if w.State == occurrence.InProgress {
 			w.Epoch++
 		}
+		if w.LeaseUntil.After(now) {
+			w.heldUntil = w.LeaseUntil
+		}
 		w.failed, w.CancelledBy = false, occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
 		w.end(occurrence.Cancelled, now)
 		return false, nil
@@ -345,6 +354,10 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 	fail, fails := req.(occurrence.FailOccurrence)
 	if isOwn && (completes && w.State == occurrence.Completed || fails && w.failed) {
 		return true, nil
+	}
+	_, renews := req.(occurrence.RenewLease)
+	if !renews && lease.Epoch+1 == w.Epoch && (lease.Worker == "" || lease.Worker == w.last) {
+		w.heldUntil = time.Time{}
 	}
 	if !isOwn || w.State != occurrence.InProgress {
 		return false, &occurrence.LeaseLostError{Lease: lease, Current: w.Epoch, State: w.State}
@@ -395,11 +408,11 @@ func (m *model) prune(r occurrence.PruneOccurrences) int {
 	var old []*work
 	q := m.edit(r.Scope)
 	for i := range q.items {
-		if w := &q.items[i]; w.State == r.State && !w.pruned && !w.EndedAt.After(m.now().Add(-r.Age)) {
+		if w := &q.items[i]; w.State == r.State && !w.pruned && !w.freedAt().After(m.now().Add(-r.Age)) {
 			old = append(old, w)
 		}
 	}
-	slices.SortStableFunc(old, func(a, b *work) int { return a.EndedAt.Compare(b.EndedAt) })
+	slices.SortStableFunc(old, func(a, b *work) int { return a.freedAt().Compare(b.freedAt()) })
 	old = old[:min(len(old), cmp.Or(r.Limit, 1000))]
 	for _, w := range old {
 		w.pruned, w.Payload, w.LastError = true, nil, ""
@@ -457,7 +470,7 @@ func (m *model) textOfQueues() string {
 		if q := m.queues[scope]; q != nil {
 			b.WriteString(text(q.settings))
 			for _, w := range q.items {
-				fmt.Fprintln(&b, text(w.Occurrence), w.last, w.failed, w.postponed, w.pruned)
+				fmt.Fprintln(&b, text(w.Occurrence), w.last, w.failed, w.postponed, w.pruned, w.heldUntil.UnixMicro())
 			}
 		}
 	}

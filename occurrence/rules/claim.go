@@ -11,10 +11,14 @@ import (
 // A Lane is the work of one trigger in one queue, as far as a claim needs it.
 type Lane struct {
 	Settings   occurrence.Settings
-	Live       int               // leases that have not ended
+	Live       int               // leases that have not ended, also of cancelled items: see [Item].HeldUntil
 	LiveKeys   map[string]bool   // the order keys of those
 	FirstOf    map[string]uint64 // the number of the first unfinished occurrence with an order key
 	Candidates []Candidate       // what is due, and what has a lease that has ended
+
+	// Admit is asked last whether the worker can take a candidate. If it says yes, the candidate is
+	// picked. Nil admits all.
+	Admit func(Candidate) bool
 }
 
 // HasRoom reports whether anything of the lane can be claimed.
@@ -79,6 +83,8 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 		case l.Live >= l.Settings.LiveLeases:
 			continue
 		case c.OrderKey != "" && (l.LiveKeys[c.OrderKey] || l.FirstOf[c.OrderKey] != c.Number):
+			continue
+		case l.Admit != nil && !l.Admit(c.Candidate):
 			continue
 		}
 		if c.OrderKey != "" {

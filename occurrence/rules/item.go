@@ -10,9 +10,13 @@ import (
 // An Item is an occurrence as it is stored.
 type Item struct {
 	occurrence.Occurrence          // Worker stays after the lease is settled, so that a repeated call is recognised
-	Sum                   [32]byte // of the payload's canonical form
+	Sum                   [32]byte // of the payload's canonical form; zero if the occurrence was erased
 	Failed                bool     // the lease of this epoch was settled with a failure
 	Postponed             int      // how often a handler has said "not yet"
+
+	// HeldUntil is the end of the lease under which the item was cancelled. Its order key and its place
+	// among the live leases are taken until then. It is zero once its worker has given them back.
+	HeldUntil time.Time
 }
 
 // Public returns the item as users see it.

@@ -65,7 +65,7 @@ func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Pr
 	switch {
 	case revision == 0:
 		return nil, occurrence.Recorded{Err: &occurrence.UnknownTriggerError{EventStore: scope.EventStore, Trigger: p.Trigger}}
-	case existing != nil && (existing.Sum != p.sum || existing.Kind != p.Kind):
+	case existing != nil && existing.Sum != [32]byte{} && (existing.Sum != p.sum || existing.Kind != p.Kind):
 		return nil, occurrence.Recorded{Err: &occurrence.IDConflictError{Trigger: p.Trigger, IdempotencyID: p.IdempotencyID}}
 	case existing != nil:
 		return nil, occurrence.Recorded{ID: p.ID, AlreadyRecorded: true}

@@ -8,6 +8,7 @@ import (
 )
 
 // A Decision is what becomes of an item. If it is refused, or if nothing changes, Writes is false.
+// The exception is the outcome of a cancelled item's attempt: it is refused, but ends [Item].HeldUntil.
 type Decision struct {
 	Item   Item
 	Writes bool
@@ -30,6 +31,18 @@ func (i Item) lost(l occurrence.Lease) (Decision, error) {
 	return Decision{Item: i}, &occurrence.LeaseLostError{Lease: l, Current: i.Epoch, State: i.State}
 }
 
+// giveBack refuses the outcome of an attempt whose lease is lost. If a cancellation has ended that
+// lease, the outcome shows that the handler has returned, so the item holds up no others any more.
+func (i Item) giveBack(l occurrence.Lease) (Decision, error) {
+	d, err := i.lost(l)
+	l.Epoch++ // as the cancellation has done
+	if !i.HeldUntil.IsZero() && i.isOf(l) {
+		d.Item.HeldUntil = time.Time{}
+		d.Writes = true
+	}
+	return d, err
+}
+
 // DecideRenew decides about a request to renew a lease.
 func DecideRenew(i Item, r occurrence.RenewLease, now time.Time) (Decision, error) {
 	if !i.holds(r.Lease) {
@@ -45,7 +58,7 @@ func DecideComplete(i Item, r occurrence.CompleteOccurrence, now time.Time) (Dec
 	case i.State == occurrence.Completed && i.isOf(r.Lease):
 		return repeated(i)
 	case !i.holds(r.Lease):
-		return i.lost(r.Lease)
+		return i.giveBack(r.Lease)
 	}
 	i.end(occurrence.Completed, now)
 	return written(i)
@@ -57,7 +70,7 @@ func DecideFail(i Item, r occurrence.FailOccurrence, limit int, now time.Time) (
 	case i.Failed && i.isOf(r.Lease):
 		return repeated(i)
 	case !i.holds(r.Lease):
-		return i.lost(r.Lease)
+		return i.giveBack(r.Lease)
 	}
 	return written(i.fail(r.Error, r.Never, limit, now))
 }
@@ -75,7 +88,7 @@ func (i Item) fail(text string, never bool, limit int, now time.Time) Item {
 // DecideRelease decides about an occurrence that was not tried, or too early.
 func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.Time) (Decision, error) {
 	if !i.holds(r.Lease) {
-		return i.lost(r.Lease)
+		return i.giveBack(r.Lease)
 	}
 	if r.Delay > 0 {
 		if i.Postponed >= occurrence.MaxPostponements {
@@ -106,6 +119,9 @@ func DecideCancel(i Item, r occurrence.CancelOccurrence, now time.Time) (Decisio
 		return Decision{Item: i}, &occurrence.FinishedError{ID: i.ID, State: i.State}
 	case occurrence.InProgress:
 		i.Epoch++
+		if i.LeaseUntil.After(now) {
+			i.HeldUntil = i.LeaseUntil
+		}
 	}
 	i.Failed = false
 	i.CancelledBy = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}

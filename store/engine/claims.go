@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
@@ -118,10 +119,15 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 		return nil, err
 	}
 	req.Max = max(req.Max, 1)
+	q.host.OnRoom(q.shared.signals.wakeAll)
+	link := jobhost.Connect(ctx, &q.host, cancellations{q, req})
 	var waited time.Duration // for other workers that claim
 	return untilFound(ctx, q.db, q.shared, queueNotice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
 		claimed, next, err := inTurn(ctx, q.shared, req.Scope.EventStore+"\x00"+req.Scope.Namespace, req.Wait, q.settlement != nil,
-			func() ([]occurrence.Claimed, time.Duration, error) { return q.claim(ctx, req) })
+			func() ([]occurrence.Claimed, time.Duration, error) { return q.claim(ctx, req, link) })
+		if len(claimed) == 0 {
+			link.Withdraw(nil)
+		}
 		if !errors.Is(err, errLaneLocked) {
 			waited = 0
 			return claimed, next, err
@@ -217,9 +223,11 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 	}
 	next = time.Hour
 	phases, live := map[laneKey][]phase{}, map[laneKey]int{}
+	attempts := map[laneKey]int{} // the most among the first due occurrences
 	for row := range heads.each {
 		if wait := time.UnixMicro(row.at).Sub(now); row.phase == ready || wait <= 0 {
 			phases[row.lane()] = append(phases[row.lane()], row.phase)
+			attempts[row.lane()] = max(attempts[row.lane()], row.Attempt)
 		} else {
 			next = min(next, wait)
 		}
@@ -231,7 +239,9 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 	}
 	for _, lane := range known.lanes {
 		rule := queuerules.Lane{Settings: queuerules.WithDefaults(lane.Settings), Live: live[lane.key()]}
-		if phases[lane.key()] != nil && rule.HasRoom() {
+		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
+		mayQuarantine := attempts[lane.key()] >= rule.Settings.AttemptLimit || slices.Contains(phases[lane.key()], leased) || lane.Leases == countAgain
+		if phases[lane.key()] != nil && (rule.HasRoom() || mayQuarantine && lane.Paused.At.IsZero()) {
 			due = append(due, dueLane{lane, known.scopes[lane.Queue], phases[lane.key()]})
 		}
 	}
@@ -242,7 +252,7 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 const globalIDTag = "countersign/occurrence-global/v1"
 
 // claim begins a transaction only if there is something to claim. next is that of dueLanes.
-func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (claimed []occurrence.Claimed, next time.Duration, err error) {
+func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link) (claimed []occurrence.Claimed, next time.Duration, err error) {
 	lanes, next, err := q.dueLanes(ctx, req)
 	if err != nil || len(lanes) == 0 {
 		return nil, next, err
@@ -262,7 +272,7 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (cl
 		slices.SortFunc(some, func(a, b dueLane) int { return a.key().compare(b.key()) })
 		var c *claim
 		err := q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-			c = newClaim(req, some)
+			c = newClaim(req, link, some)
 			return c.carryOut(ctx, tx)
 		})
 		switch _, busy := errors.AsType[*store.BusyError](err); {
@@ -279,6 +289,7 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences) (cl
 		case c.skipped:
 			locked = errLaneLocked
 		}
+		next = min(next, c.retry)
 	}
 	return nil, next, locked
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -27,6 +28,9 @@ type claim struct {
 	now     time.Time
 	claimed []occurrence.Claimed
 	skipped bool // other transactions have locked a trigger, or many of its occurrences
+
+	link  *jobhost.Link // to the worker, or nil
+	retry time.Duration // after which something that was passed over can be free without a notice
 }
 
 // A dueLane is a trigger in a queue that has something to claim.
@@ -57,8 +61,8 @@ type agendaEntry struct {
 
 func (r *occurrenceRow) entry() agendaEntry { return agendaEntry{r.phase, r.at, r.Attempt} }
 
-func newClaim(req occurrence.ClaimOccurrences, lanes []dueLane) *claim {
-	c := &claim{request: req}
+func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, lanes []dueLane) *claim {
+	c := &claim{request: req, link: link, retry: time.Hour}
 	for _, due := range lanes {
 		c.lanes = append(c.lanes, &claimLane{dueLane: due, window: max(firstWindow, req.Max), passed: map[uint64]bool{}})
 	}
@@ -94,8 +98,9 @@ func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
 		for _, l := range c.lanes {
 			rules = append(rules, &l.rule)
 		}
+		c.withdrawUnclaimed()
 		picks := queuerules.DecideClaim(rules, c.request.Max-len(c.claimed), after)
-		if c.widen(picks) {
+		if !c.link.IsExclusive() && c.widen(picks) {
 			continue
 		}
 		before := len(c.claimed)
@@ -117,6 +122,28 @@ func (c *claim) carryOut(ctx context.Context, tx driver.Tx) error {
 		}
 	}
 	return nil
+}
+
+// admit asks whether a candidate may run beside the other jobs of the worker's process.
+func (c *claim) admit(l *claimLane, candidate queuerules.Candidate) bool {
+	risk := jobhost.Ordinary
+	if l.seen[candidate.Number].phase == leased {
+		risk = jobhost.RiskOfTakeover(candidate.Attempt, l.rule.Settings.AttemptLimit)
+	}
+	admitted := c.link.Admit(jobhost.Job{Scope: l.scope, Number: candidate.Number}, risk, c.request.Lease)
+	if !admitted {
+		c.retry = min(c.retry, jobhost.AskAgain)
+	}
+	return admitted
+}
+
+// withdrawUnclaimed undoes admit for earlier picks that were not taken, or were rolled back.
+func (c *claim) withdrawUnclaimed() {
+	keep := map[jobhost.Job]bool{}
+	for _, o := range c.claimed {
+		keep[jobhost.Job{Scope: o.Scope, Number: o.Number}] = true
+	}
+	c.link.Withdraw(keep)
 }
 
 // widen widens the window of each trigger that has room, and whose unread occurrences could be
@@ -197,6 +224,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 		l := c.lane(row.key())
 		l.laneRow, l.seen, l.cut = row, map[uint64]agendaEntry{}, map[phase]queuerules.Candidate{}
 		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
+		l.rule.Admit = func(candidate queuerules.Candidate) bool { return c.admit(l, candidate) }
 		held[l] = true
 	}
 	c.skipped = c.skipped || len(held) < len(c.lanes)
@@ -235,10 +263,13 @@ func (c *claim) addCandidates(read *reading[occurrenceRow]) {
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 	leases, firsts := latestLeases.find(), firstOfOrder.find()
 	firsts.Limit = 1
+	held := heldPlaces.find()
+	counted := map[*claimLane]bool{}
 	for _, l := range c.lanes {
 		if limit := l.rule.Settings.LiveLeases; l.Leases+c.request.Max > limit {
 			leases.Limit, l.Leases, l.rule.Live = max(leases.Limit, limit), 0, 0
 			leases.add(l.in(leased))
+			counted[l] = true
 		}
 		asked := map[string]bool{"": true}
 		for _, candidate := range l.rule.Candidates {
@@ -252,9 +283,18 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 				firsts.add(row)
 			}
 		}
+		if counted[l] || len(asked) > 1 {
+			held.add(l.heldAt(c.now))
+		}
 	}
-	if err := tx.Read(ctx, &leases.Read, &firsts.Read); err != nil {
+	if err := tx.Read(ctx, &leases.Read, &firsts.Read, &held.Read); err != nil {
 		return err
+	}
+	for row := range held.each {
+		if l := c.lane(row.lane()); row.isHeld() {
+			l.addHeld(row, counted[l])
+			c.retry = min(c.retry, time.UnixMicro(row.at).Sub(c.now))
+		}
 	}
 	for row := range leases.each {
 		l := c.lane(row.lane())

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -31,6 +32,7 @@ type Queues struct {
 	telemetry  countersign.Telemetry   // or nil
 	sealer     *sealer
 	shared     *shared
+	host       jobhost.Host // the jobs that workers run on this handle
 }
 
 var (
@@ -93,8 +95,13 @@ func (q *Queues) carryOut(ctx context.Context, r *queueRequest) error {
 		carryOut = q.line.alone // a server writes several of these at the same time
 	}
 	err := carryOut(ctx, r)
-	if err == nil && r.Writes() && r.op != "renew" {
+	lost, isLost := errors.AsType[*occurrence.LeaseLostError](err)
+	givenBack := isLost && lost.State == occurrence.Cancelled
+	if (givenBack || err == nil && r.Writes()) && r.op != "renew" {
 		q.changed(queueNotice(r.scope.EventStore))
+	}
+	if err == nil && r.op == "cancel" {
+		q.changed(cancelNotice(r.scope.EventStore))
 	}
 	return err
 }
@@ -121,13 +128,27 @@ func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOcc
 	return q.recordAll(ctx, req, false)
 }
 
+// triggersOf returns the triggers that records need. A malformed record causes no read. To find that
+// out parses its payload, so it is done only if the trigger is not cached.
+func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids []string) {
+	for _, record := range req.Records {
+		if slices.Contains(ids, record.Trigger) {
+			continue
+		}
+		q.shared.mu.Lock()
+		_, cached := q.shared.triggers[triggerKey{req.Scope.EventStore, record.Trigger}]
+		q.shared.mu.Unlock()
+		if cached || ticks || record.Check() == nil {
+			ids = append(ids, record.Trigger)
+		}
+	}
+	return ids
+}
+
 // recordAll records occurrences, also those of schedules.
 func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences, ticks bool) ([]occurrence.Recorded, error) {
-	ids := make([]string, len(req.Records))
-	for i, record := range req.Records {
-		ids[i] = record.Trigger
-	}
 	for n := 1; ; n++ {
+		ids := q.triggersOf(req, ticks)
 		triggers, err := q.compiled(ctx, req.Scope.EventStore, ids)
 		if err != nil {
 			return nil, err
@@ -538,8 +559,11 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 				lanes.add(laneRow{Queue: queue.key, Trigger: name})
 			}
 		}
-		if slices.ContainsFunc(dirty, func(i *openItem) bool { return i.State == occurrence.Waiting }) {
-			tx.Notify(queueNotice(scope.EventStore)) // there is something to claim, now or later
+		if slices.ContainsFunc(dirty, func(i *openItem) bool { return i.State == occurrence.Waiting || i.State == occurrence.Cancelled }) {
+			tx.Notify(queueNotice(scope.EventStore)) // there can be something to claim, now or later
+		}
+		if slices.ContainsFunc(dirty, func(i *openItem) bool { return !i.HeldUntil.IsZero() }) {
+			tx.Notify(cancelNotice(scope.EventStore))
 		}
 	}
 	writes := []driver.Write{queues.Write, lanes.Write, added.Write, ids.Write, moved.Write, done.Write}

@@ -26,7 +26,7 @@ var (
 	agendaPhases     = agenda.show("phase")
 	agendaWorkers    = occurrenceTable.query("queue_key trigger_id phase", "").show("queue_key number at worker")
 	lockNumber       = occurrenceAt.locked()
-	lockEnded        = lockPlace.with(func(q *driver.Query) { q.Skip = false })
+	lockEnded        = lockNumber.show("queue_key number trigger_id phase at order_key ended_at")
 	pruneOccurrence  = occurrenceTable.setting("trigger_id phase at order_key payload last_error ended_at")
 	namespacesAfter  = effectReceiptTable.query("event_store", "namespace").show("event_store namespace")
 )
@@ -143,17 +143,17 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 	return occurrence.Occurrence{}, unknown
 }
 
-// addReceipts adds what was recorded under the occurrences of a queue. Those of an application can have
-// receipts in each namespace.
-func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all []occurrence.Occurrence) error {
+// readJobReceipts reads what was recorded under some occurrences of a queue. Those of an application can
+// have receipts in each namespace.
+func readJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Scope, ids ...string) ([]receipt.Receipt, error) {
 	namespaces := []string{scope.Namespace}
 	if scope.Application {
 		namespaces = nil
 		for after := ""; ; after = namespaces[len(namespaces)-1] {
 			next := namespacesAfter.find(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: after}}})
 			next.Limit = 1
-			if err := q.db.Read(ctx, &next.Read); err != nil {
-				return err
+			if err := db.Read(ctx, &next.Read); err != nil {
+				return nil, err
 			}
 			if next.Found.Len() == 0 {
 				break
@@ -162,17 +162,30 @@ func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all [
 		}
 	}
 	read := effectReceiptsOf.find()
-	places := map[string]int{}
-	for i, o := range all {
-		places[o.ID] = i
+	for _, id := range ids {
 		for _, name := range namespaces {
-			read.add(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: o.ID}})
+			read.add(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id}})
 		}
 	}
-	if err := q.db.Read(ctx, &read.Read); err != nil {
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.rows(), nil
+}
+
+// addReceipts adds their receipts to the occurrences of a queue.
+func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all []occurrence.Occurrence) error {
+	ids := make([]string, len(all))
+	places := map[string]int{}
+	for i, o := range all {
+		ids[i] = o.ID
+		places[o.ID] = i
+	}
+	found, err := readJobReceipts(ctx, q.db, scope, ids...)
+	if err != nil {
 		return err
 	}
-	for r := range read.each {
+	for _, r := range found {
 		i := places[r.Key.Occurrence]
 		all[i].Receipts = append(all[i].Receipts, r)
 	}
@@ -405,14 +418,20 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 	}
 	err = q.change(ctx, "expire worker", func(ctx context.Context, tx driver.Tx) error {
 		count = 0
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		held := heldPlaces.find()
 		all, own := agendaWorkers.find(), lockNumber.find()
 		for _, lane := range known.lanes {
 			all.add(occurrenceRow{Queue: lane.Queue, Item: itemOf(lane.Trigger), phase: leased})
+			held.add(lane.heldAt(now))
 		}
-		if err := tx.Read(ctx, &all.Read); err != nil {
+		if err := tx.Read(ctx, &all.Read, &held.Read); err != nil {
 			return err
 		}
-		for row := range all.each {
+		for _, row := range slices.Concat(all.rows(), held.rows()) {
 			if row.Worker == req.Worker {
 				own.add(row)
 			}
@@ -420,14 +439,20 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 		if err := tx.Read(ctx, &own.Read); err != nil {
 			return err
 		}
-		now, err := tx.Now(ctx)
+		now, err = tx.Now(ctx) // the locks may have taken long
 		if err != nil {
 			return err
 		}
 		now = eventrules.Microseconds(now)
 		moved := occurrenceTable.write(moveOccurrence)
 		for row := range own.each {
-			if i := row.item(known.scopes[row.Queue]); i.State == occurrence.InProgress && i.Worker == req.Worker && i.LeaseUntil.After(now) {
+			i := row.item(known.scopes[row.Queue])
+			switch {
+			case i.Worker != req.Worker:
+			case i.HeldUntil.After(now):
+				i.HeldUntil = time.Time{}
+				moved.add(newOccurrenceRow(row.Queue, i, now))
+			case i.State == occurrence.InProgress && i.LeaseUntil.After(now):
 				i.LeaseUntil = now
 				moved.add(newOccurrenceRow(row.Queue, i, now))
 				count++
@@ -477,7 +502,8 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		cut := occurrenceTable.write(pruneOccurrence)
 		for row := range held.each {
 			if count++; row.phase < pruned { // else another process has just pruned it
-				row.phase, row.EndedAt = row.phase+pruned, time.UnixMicro(row.at)
+				row.phase += pruned
+				row.at = row.EndedAt.UnixMicro()
 				cut.add(row)
 			}
 		}

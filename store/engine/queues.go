@@ -31,7 +31,7 @@ type (
 	}
 	phase int64
 
-	// An idRow has what a repeated record is compared with. It never changes, and so has a table of its own: its index
+	// An idRow has what a repeated record is compared with. Only erasure changes it, so it has a table of its own: its index
 	// would make each change of an occurrence a third more expensive.
 	idRow struct {
 		Queue  int64
@@ -49,7 +49,7 @@ const (
 	leased      phase = 3  // at is the time when the lease ends
 	completed   phase = 4  // at is the time when it ended, also for the next ones
 	quarantined phase = 5  //
-	cancelled   phase = 6  //
+	cancelled   phase = 6  // but see heldPlaces
 	pruned      phase = 10 // is added to completed and cancelled
 )
 
@@ -88,7 +88,10 @@ var (
 )
 
 // An acts has what operators have done with an occurrence. It is stored as JSON, because few have any.
-type acts struct{ Retried, Cancelled occurrence.Act }
+type acts struct {
+	Retried, Cancelled occurrence.Act
+	KeyErased          bool `json:",omitzero"` // it was erased while it held an order key
+}
 
 // newOccurrenceRow returns the row of an item as it is now.
 func newOccurrenceRow(queue int64, i queuerules.Item, now time.Time) occurrenceRow {
@@ -106,8 +109,11 @@ func newOccurrenceRow(queue int64, i queuerules.Item, now time.Time) occurrenceR
 		r.phase, r.at = quarantined, i.EndedAt.UnixMicro()
 	case occurrence.Cancelled:
 		r.phase, r.at = cancelled, i.EndedAt.UnixMicro()
+		if !i.HeldUntil.IsZero() {
+			r.at = i.HeldUntil.UnixMicro()
+		}
 	}
-	if done := (acts{i.RetriedBy, i.CancelledBy}); done != (acts{}) {
+	if done := (acts{Retried: i.RetriedBy, Cancelled: i.CancelledBy}); done != (acts{}) {
 		r.acts, _ = json.Marshal(done) // texts and times can always be encoded
 	}
 	return r
@@ -129,9 +135,11 @@ func (r occurrenceRow) item(scope countersign.Scope) queuerules.Item {
 	default:
 		i.State = occurrence.Cancelled
 	}
+	if r.isHeld() {
+		i.HeldUntil = time.UnixMicro(r.at).UTC()
+	}
 	if len(r.acts) > 0 {
-		var known acts
-		_ = json.Unmarshal(r.acts, &known) // as newOccurrenceRow has written it
+		known := r.decodeActs()
 		i.RetriedBy, i.CancelledBy = known.Retried, known.Cancelled
 	}
 	return i

@@ -1,0 +1,114 @@
+// Package jobhost has what a worker and the store of its process tell each other outside of
+// requests: which jobs are running here, and which of them were cancelled.
+//
+// The worker puts a [Link] into the context of its claims. So this works through every wrapper of
+// a store. A store that ignores the link loses only these two services.
+package jobhost
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// A Job identifies an occurrence.
+type Job struct {
+	Scope  countersign.Scope
+	Number uint64
+}
+
+// Cancellations tells a worker which of its jobs were cancelled.
+type Cancellations interface {
+	// Listen returns a channel that is closed when a running job may have been cancelled. It does
+	// not use the database. Call leave when you stop waiting.
+	Listen() (woken <-chan struct{}, leave func())
+	// Find returns the cancelled jobs that the worker has not given back, and how long to wait
+	// before looking again.
+	Find(ctx context.Context) ([]Job, time.Duration, error)
+}
+
+// A Link connects one run of a worker with its store. A nil Link admits every job.
+type Link struct {
+	connected func(Cancellations)
+	host      atomic.Pointer[Host] // nil before the first claim
+
+	mu       sync.Mutex
+	admitted map[Job]Risk // by the current claim, and not started yet
+}
+
+// NewLink returns a link. connected is called once, at the beginning of the first claim.
+func NewLink(connected func(Cancellations)) *Link {
+	return &Link{connected: connected, admitted: map[Job]Risk{}}
+}
+
+type linkKey struct{}
+
+// In returns the context for a claim.
+func (l *Link) In(ctx context.Context) context.Context { return context.WithValue(ctx, linkKey{}, l) }
+
+// Connect is called by a store for each claim. It returns the link of the context. That is nil if
+// there is none, or if a wrapper has connected it to another store.
+func Connect(ctx context.Context, host *Host, cancellations Cancellations) *Link {
+	l, ok := ctx.Value(linkKey{}).(*Link)
+	if !ok {
+		return nil
+	}
+	if l.host.CompareAndSwap(nil, host) {
+		l.connected(cancellations)
+	}
+	if l.host.Load() != host {
+		return nil
+	}
+	return l
+}
+
+// Admit reserves a place for a job, unless it may not run beside the others now. A job that must
+// run alone waits for ordinary ones only as long as patience.
+func (l *Link) Admit(job Job, risk Risk, patience time.Duration) bool {
+	if l == nil {
+		return true
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if _, again := l.admitted[job]; again {
+		return true
+	}
+	if !l.host.Load().enter(risk, patience) {
+		return false
+	}
+	l.admitted[job] = risk
+	return true
+}
+
+// Withdraw frees the places of admitted jobs that were not started, except for those to keep.
+func (l *Link) Withdraw(keep map[Job]bool) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for job, risk := range l.admitted {
+		if !keep[job] {
+			l.host.Load().leave(risk)
+			delete(l.admitted, job)
+		}
+	}
+}
+
+// Start takes over the place of a claimed job. Call done when its outcome is stored.
+func (l *Link) Start(job Job) (done func()) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	risk, ok := l.admitted[job]
+	if !ok {
+		return func() {}
+	}
+	delete(l.admitted, job)
+	return func() { l.host.Load().finish(risk) }
+}
+
+// IsExclusive reports whether no ordinary job is admitted now, so that a search for one is in vain.
+func (l *Link) IsExclusive() bool { return l != nil && l.host.Load().isExclusive() }

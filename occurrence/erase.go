@@ -1,0 +1,31 @@
+package occurrence
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+)
+
+// An Eraser deletes the data of single occurrences. Every backend of this module implements it. The
+// rules for concurrency and errors are those of [Queue].
+type Eraser interface {
+	// EraseOccurrence deletes an occurrence's payload and its hash, the last error, the order key, the
+	// cause and the trace, and the responses and reasons in the receipts of its effects. Unless the
+	// occurrence is completed, it is cancelled as by [Operations.CancelOccurrence].
+	//
+	// The trigger and the idempotency id stay, so that it never runs again: recording it with any
+	// payload is AlreadyRecorded. If there was nothing left to delete, Already is set. If there is no
+	// occurrence with this id, the error is an [*UnknownOccurrenceError].
+	EraseOccurrence(ctx context.Context, req EraseOccurrence) (Settled, error)
+}
+
+// EraseOccurrence is the request of [Eraser.EraseOccurrence].
+type EraseOccurrence struct {
+	Scope    countersign.Scope
+	ID       string
+	Operator string // who decides it; required
+	Reason   string
+}
+
+// Check returns the first error in the request.
+func (r EraseOccurrence) Check() error { return checkAct(r.Scope, r.ID, r.Operator, r.Reason) }
