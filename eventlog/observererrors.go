@@ -7,8 +7,8 @@ import (
 	"github.com/countersign/countersign"
 )
 
-// UnknownObserverError says that the observer does not exist: it was never claimed. It
-// matches [countersign.ErrRefused].
+// UnknownObserverError says that the observer does not exist: it was never claimed, or it
+// was dropped. It matches [countersign.ErrRefused].
 type UnknownObserverError struct{ Observer ObserverKey }
 
 func (e *UnknownObserverError) Error() string {

@@ -107,7 +107,8 @@ type Observers interface {
 
 	// RetryPartition makes a partition due now, for an operator. It ends a quarantine. It
 	// can also skip the event that fails. If the partition is not set aside, or doesn't
-	// fail at the event to skip, the error is a [*NotFailedError].
+	// fail at the event to skip, the error is a [*NotFailedError]. The observer of a
+	// projection can't skip: that is a [*countersign.MalformedError].
 	RetryPartition(ctx context.Context, req RetryPartition) (Partition, error)
 
 	// ReplayObserver delivers events again: all events, or those of one source. The
@@ -146,6 +147,9 @@ type ClaimObserver struct {
 	Holder  string        // identifies the runner; must be unique among all runners in all processes
 	Lease   time.Duration // 0 means DefaultLease; longer ones are shortened to MaxLease
 	StartAt uint64        // the first number to handle, if the observer is new
+
+	// MustExist refuses to create the observer: if it doesn't exist, the error is an [*UnknownObserverError].
+	MustExist bool
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a

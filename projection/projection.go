@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -43,13 +44,13 @@ type Options struct {
 // It finds the owners that have moved in the [Feed]. If the records of an owner can't be applied, that owner is
 // retried and then quarantined like a partition of an observer, and the others go on: see [Key].
 //
-// To build it anew, run it under another name: it starts from nothing. Then drop the old one with
+// To build it anew, run it under another name: it starts from nothing. Then stop the old one, and drop it with
 // [Store.DropProjection]. Owners in Snapshot mode have no history, so they are left out.
 type Projection struct {
 	store    Backend
 	name     string
 	o        Options
-	catchUp  func(ctx context.Context, owner string) error
+	catchUp  func(ctx context.Context, owner string, fence uint64) error
 	observer *eventlog.Observer
 	err      error
 }
@@ -58,7 +59,9 @@ type Projection struct {
 // [Projection.Run] returns the error.
 func New(s Backend, name string, facts FactFunc, o Options) *Projection {
 	p := &Projection{store: s, name: name, o: o}
-	p.catchUp = func(ctx context.Context, owner string) error { return p.project(ctx, owner, facts) }
+	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
+		return p.project(ctx, owner, fence, facts)
+	}
 	if facts == nil {
 		p.err = &countersign.MalformedError{Field: "function for facts", Reason: "is nil"}
 	}
@@ -91,19 +94,20 @@ func NewTx[T Tx](s TxBackend[T], name string, apply func(ctx context.Context, tx
 	if apply == nil {
 		p.err = &countersign.MalformedError{Field: "function for records", Reason: "is nil"}
 	}
-	p.catchUp = func(ctx context.Context, owner string) error {
+	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
 		for more := true; more; {
 			err := s.InTx(ctx, func(ctx context.Context, tx T) error {
+				checkpoints := fencedStore{tx, fence}
 				progress, err := tx.ReadProgress(ctx, ReadProgress{Projection: name, Owner: owner})
 				if err != nil {
 					return err
 				}
 				if progress.Head.Erased {
 					more = false
-					return forget(ctx, tx, name, progress, 1, func() error { return apply(ctx, tx, owner, nil) })
+					return forget(ctx, checkpoints, name, progress, 1, func() error { return apply(ctx, tx, owner, nil) })
 				}
 				if more = progress.Head.Mode == durable.EventHistory; !more {
-					return pass(ctx, tx, name, progress)
+					return pass(ctx, checkpoints, name, progress)
 				}
 				records, err := next(ctx, tx, progress.Head, progress.Checkpoint.Through)
 				if more = len(records) > 0; !more || err != nil {
@@ -112,7 +116,7 @@ func NewTx[T Tx](s TxBackend[T], name string, apply func(ctx context.Context, tx
 				if err := apply(ctx, tx, owner, records); err != nil {
 					return err
 				}
-				return tx.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: owner, From: progress.Checkpoint.Through, Checkpoint: proof.Checkpoint{Through: records[len(records)-1].Position}})
+				return checkpoints.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: owner, From: progress.Checkpoint.Through, Checkpoint: proof.Checkpoint{Through: records[len(records)-1].Position}})
 			})
 			if err != nil {
 				return err
@@ -134,7 +138,7 @@ func NewLatest(s Backend, name string, publish func(ctx context.Context, v durab
 	if publish == nil {
 		p.err = &countersign.MalformedError{Field: "publisher", Reason: "is nil"}
 	}
-	p.catchUp = func(ctx context.Context, owner string) error {
+	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
 		progress, err := s.ReadProgress(ctx, ReadProgress{Projection: name, Owner: owner})
 		if err != nil {
 			return err
@@ -150,7 +154,7 @@ func NewLatest(s Backend, name string, publish func(ctx context.Context, v durab
 			}
 			through = max(through, v.Position)
 		}
-		return s.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: owner, From: from, Checkpoint: proof.Checkpoint{Through: through}})
+		return s.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: owner, From: from, Checkpoint: proof.Checkpoint{Through: through}, Fence: fence})
 	}
 	return p.prepare()
 }
@@ -165,24 +169,33 @@ func (p *Projection) prepare() *Projection {
 	if p.err != nil {
 		return p
 	}
-	p.observer, p.err = eventlog.NewObserver(p.store, func(ctx context.Context, d eventlog.Delivery) error { return p.catchUp(ctx, d.Source) }, eventlog.ObserverOptions{
+	handle := func(ctx context.Context, d eventlog.Delivery) error {
+		return p.catchUp(ctx, d.Source, runOf(ctx).fence.Load())
+	}
+	p.observer, p.err = eventlog.NewObserver(runLog{p.store}, handle, eventlog.ObserverOptions{
 		Name: observerPrefix + p.name, Sequence: Feed(), Concurrency: p.o.Concurrency, Lease: p.o.Lease, Logger: p.o.Logger,
 	})
 	return p
 }
 
 // Key returns the observer of the [Feed] that a projection uses, for operators: owners whose records can't be applied
-// are its partitions.
+// are its partitions. They can be retried, but not skipped: to leave out a record, let your function ignore it, and retry.
 func Key(name string) eventlog.ObserverKey {
 	return eventlog.ObserverKey{Sequence: Feed(), Name: observerPrefix + name}
 }
 
-// Run follows the owners until ctx ends: see [eventlog.Observer.Run].
+// IsKey reports whether an observer is that of a projection, as [Key] returns it.
+func IsKey(key eventlog.ObserverKey) bool {
+	return key.Sequence.Named() == Feed() && strings.HasPrefix(key.Name, observerPrefix)
+}
+
+// Run follows the owners until ctx ends: see [eventlog.Observer.Run]. If the projection is dropped meanwhile, Run does not
+// build it again, and returns an [*eventlog.UnknownObserverError].
 func (p *Projection) Run(ctx context.Context) error {
 	if err := p.check(); err != nil {
 		return err
 	}
-	return p.observer.Run(ctx)
+	return untilDropped(ctx, p.observer.Run)
 }
 
 // CatchUp follows the owners to where they are now, and returns. Owners that fail are not in its error: see [Key]. An owner
@@ -192,7 +205,7 @@ func (p *Projection) CatchUp(ctx context.Context) error {
 	if err := p.check(); err != nil {
 		return err
 	}
-	return p.observer.CatchUp(ctx)
+	return untilDropped(ctx, p.observer.CatchUp)
 }
 
 func (p *Projection) check() error {
@@ -237,16 +250,17 @@ func next(ctx context.Context, s durable.Store, head durable.Head, after uint64)
 
 // project applies the records after an owner's checkpoint. It saves some checkpoints on the way, so that a long history
 // needn't begin anew.
-func (p *Projection) project(ctx context.Context, owner string, facts FactFunc) error {
+func (p *Projection) project(ctx context.Context, owner string, fence uint64, facts FactFunc) error {
+	checkpoints := fencedStore{p.store, fence}
 	progress, err := p.store.ReadProgress(ctx, ReadProgress{Projection: p.name, Owner: owner})
 	if err != nil {
 		return err
 	}
 	if progress.Head.Erased {
-		return forget(ctx, p.store, p.name, progress, 0, func() error { return nil })
+		return forget(ctx, checkpoints, p.name, progress, 0, func() error { return nil })
 	}
 	if progress.Head.Mode != durable.EventHistory {
-		return pass(ctx, p.store, p.name, progress)
+		return pass(ctx, checkpoints, p.name, progress)
 	}
 	steps, err := proof.NewProjector(progress.Checkpoint)
 	if err != nil {
@@ -262,7 +276,7 @@ func (p *Projection) project(ctx context.Context, owner string, facts FactFunc) 
 			return err
 		}
 		if through := steps.Through(); through > saved && (len(records) == 0 || through-saved >= often) {
-			if err := p.store.SaveCheckpoint(ctx, SaveCheckpoint{Projection: p.name, Owner: owner, From: saved, Checkpoint: steps.Checkpoint()}); err != nil {
+			if err := checkpoints.SaveCheckpoint(ctx, SaveCheckpoint{Projection: p.name, Owner: owner, From: saved, Checkpoint: steps.Checkpoint()}); err != nil {
 				return err
 			}
 			saved = through

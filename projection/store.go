@@ -20,11 +20,12 @@ type Store interface {
 	ReadProgress(ctx context.Context, req ReadProgress) (Progress, error)
 
 	// SaveCheckpoint replaces the checkpoint of an owner. If another one was saved since it was read, nothing is
-	// written, and the error is a [*CheckpointConflictError].
+	// written, and the error is a [*CheckpointConflictError]. For a request with a fence, see [SaveCheckpoint].Fence.
 	SaveCheckpoint(ctx context.Context, req SaveCheckpoint) error
 
-	// DropProjection deletes a projection: its checkpoints, and how far it has read the feed. Nobody may run it. If it is
-	// run again, it starts from nothing.
+	// DropProjection deletes a projection: its checkpoints, and how far it has read the feed. While a runner holds its
+	// lease, nothing is deleted, and the error is an [*eventlog.ObserverHeldError]. Runners without the lease end: see
+	// [Projection.Run]. A later call of Run or CatchUp starts from nothing, so empty your own tables before it.
 	DropProjection(ctx context.Context, name string) error
 
 	// ReadLatest returns the latest values that an owner has committed after a position, ordered by name.
@@ -62,12 +63,20 @@ type SaveCheckpoint struct {
 	Owner      string
 	From       uint64 // Through of the checkpoint that this one continues; 0 if there is none. Without entries, it can also replace that one
 	Checkpoint proof.Checkpoint
+
+	// Fence is that of the runner's claim on the observer [Key], or 0 to save without a claim. If the projection was
+	// dropped since, the error is an [*eventlog.UnknownObserverError]. If it has another fence, the error is an
+	// [*eventlog.StaleObserverError].
+	Fence uint64
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError], a
 // [*countersign.LimitError], or a [*proof.CorruptCheckpointError].
 func (r SaveCheckpoint) Check() error {
 	if err := (ReadProgress{Projection: r.Projection, Owner: r.Owner}).Check(); err != nil {
+		return err
+	}
+	if err := countersign.CheckInteger("fence", r.Fence); err != nil {
 		return err
 	}
 	if c := r.Checkpoint; c.Through < r.From || c.Through == r.From && len(c.Entries) > 0 {

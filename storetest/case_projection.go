@@ -23,6 +23,8 @@ var projectionCases = []Case{
 	{Group: "projections", Name: "checkpoints_replace_the_one_before", Needs: []Need{NeedOwners, NeedProjections}, Run: saveCheckpoints},
 	{Group: "projections", Name: "latest_values_replace_older_ones", Needs: []Need{NeedOwners, NeedProjections}, Run: replaceLatest},
 	{Group: "projections", Name: "feed_belongs_to_the_store", Needs: []Need{NeedOwners, NeedEvents}, Run: keepFeed},
+	{Group: "projections", Name: "drop_never_restarts_a_runner", Needs: []Need{NeedOwners, NeedObservers, NeedProjections}, Run: dropBesideRunner},
+	{Group: "projections", Name: "failing_owner_is_not_hidden_by_a_skip", Needs: []Need{NeedOwners, NeedEvents, NeedObservers, NeedProjections}, Run: skipFailingOwner},
 }
 
 // followFeed reads the feed while many processes commit, and while a transaction is held open. No move is missed, and

@@ -28,6 +28,9 @@ var projectionMutants = []mutant{
 			r.From = progress.Checkpoint.Through
 		}
 	})},
+	{"saves the checkpoint of a dropped projection", "projections/drop_never_restarts_a_runner", sends(func(_ *broken, r *projection.SaveCheckpoint) { r.Fence = 0 })},
+	{"creates a dropped projection again", "projections/drop_never_restarts_a_runner", sends(func(_ *broken, r *eventlog.ClaimObserver) { r.MustExist = false })},
+	{"accepts a skip in a projection", "projections/failing_owner_is_not_hidden_by_a_skip", sends(func(_ *broken, r *eventlog.RetryPartition) { r.Skip = false })},
 	{"keeps the first of the latest values", "projections/latest_values_replace_older_ones", sends(func(_ *broken, c *durable.Commit) {
 		if c.ExpectedPosition > 0 {
 			c.Latest = nil

@@ -37,6 +37,9 @@ type ObserverPlan struct {
 // observer that was dropped with its namespace and created again has another fence,
 // and the old holder can't write to it.
 func DecideObserverClaim(s ObserverSlice, req eventlog.ClaimObserver) (ObserverPlan, error) {
+	if s.State == nil && req.MustExist {
+		return ObserverPlan{}, &eventlog.UnknownObserverError{Observer: req.Key.Named()}
+	}
 	state := eventlog.ObserverState{Key: req.Key.Named(), Next: req.StartAt, Fence: uint64(max(s.Now.UnixMicro(), 1)) - 1}
 	if s.State != nil {
 		state = *s.State

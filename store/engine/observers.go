@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 )
 
@@ -99,6 +100,9 @@ func (e *Events) RetryPartition(ctx context.Context, req eventlog.RetryPartition
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.Partition{}, err
 	}
+	if req.Skip && projection.IsKey(req.Key) {
+		return eventlog.Partition{}, errSkipInProjection
+	}
 	key, action := req.Key.Named(), "retry"
 	if req.Skip {
 		action = "skip"
@@ -182,6 +186,11 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		slice.Now = eventrules.Microseconds(now)
 		if plan, err = rule(slice); err != nil || !plan.Writes {
 			return err
+		}
+		if row == nil && projection.IsKey(key) {
+			if err := reserveProjection(ctx, tx, key); err != nil {
+				return err
+			}
 		}
 		write := observerTable.put
 		if row == nil {

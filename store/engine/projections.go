@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -82,7 +83,12 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
 		row := checkpointRow{Projection: req.Projection, Owner: req.Owner, Through: req.Checkpoint.Through, Version: req.Checkpoint.ProjectionVersion, Entries: encodeEntries(req.Checkpoint.Entries)}
 		saved := lockCheckpoint.find(row)
-		if err := tx.Read(ctx, &saved.Read); err != nil {
+		// The observer is not locked, or the checkpoints of all owners would wait for each other.
+		observer := observerByName.find(observerRow{State: eventlog.ObserverState{Key: projection.Key(req.Projection)}})
+		if err := tx.Read(ctx, &saved.Read, &observer.Read); err != nil {
+			return err
+		}
+		if err := checkProjectionFence(req, observer); err != nil {
 			return err
 		}
 		current, write := uint64(0), checkpointTable.insert
@@ -101,16 +107,47 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	})
 }
 
+// checkProjectionFence refuses the checkpoint of a runner whose claim is no longer the current one.
+func checkProjectionFence(req projection.SaveCheckpoint, observer *reading[observerRow]) error {
+	if req.Fence == 0 {
+		return nil
+	}
+	if observer.Found.Len() == 0 {
+		return &eventlog.UnknownObserverError{Observer: projection.Key(req.Projection)}
+	}
+	if state := observer.row(0).State; state.Fence != req.Fence {
+		return &eventlog.StaleObserverError{Observer: state.Key, Fence: req.Fence, Current: state.Fence}
+	}
+	return nil
+}
+
+// errSkipInProjection refuses a skip. An event of the feed stands for all new records of an owner, so
+// a skip would only hide that the owner is stuck, until its next commit.
+var errSkipInProjection = &countersign.MalformedError{Field: "skip", Reason: "is not possible in a projection: let its function ignore the record that fails, and retry"}
+
+// reserveProjection keeps a drop apart from the first claim of a projection, when there is no row to lock.
+func reserveProjection(ctx context.Context, tx driver.Tx, key eventlog.ObserverKey) error {
+	return tx.Reserve(ctx, key.Name)
+}
+
 // DropProjection implements [projection.Store].
 func (p *Projections) DropProjection(ctx context.Context, name string) error {
 	if err := p.check(ctx, countersign.CheckIdentity("projection", name)); err != nil {
 		return err
 	}
 	return p.change(ctx, name, func(ctx context.Context, tx driver.Tx) error {
-		if _, err := tx.DeleteAll(ctx, &checkpointTable.Table, name); err != nil {
+		key := projection.Key(name)
+		if err := reserveProjection(ctx, tx, key); err != nil {
 			return err
 		}
-		observer, err := readObserver(ctx, tx, lockObserver, projection.Key(name))
+		observer, err := readObserver(ctx, tx, lockObserver, key)
+		if err != nil {
+			return err
+		}
+		if observer != nil && observer.State.Holder != "" && observer.State.Now.Before(observer.State.LeaseUntil) {
+			return &eventlog.ObserverHeldError{Observer: key, Holder: observer.State.Holder, Until: observer.State.LeaseUntil}
+		}
+		_, err = tx.DeleteAll(ctx, &checkpointTable.Table, name)
 		if err != nil || observer == nil {
 			return err
 		}
