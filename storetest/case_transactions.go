@@ -19,6 +19,7 @@ import (
 var transactionCases = []Case{
 	{Group: "transactions", Name: "show_nothing_before_the_commit", Needs: []Need{NeedTransactions}, Run: readOutside},
 	{Group: "transactions", Name: "are_rolled_back_by_a_panic", Needs: []Need{NeedTransactions}, Run: panicInside},
+	{Group: "transactions", Name: "write_nothing_after_their_end", Needs: []Need{NeedTransactions}, Run: writeAfterTheEnd},
 	{Group: "transactions", Name: "do_not_wait_for_themselves", Needs: []Need{NeedTransactions}, Run: callFromInside},
 	{Group: "transactions", Name: "of_others_are_waited_for_until_the_context_ends", Needs: []Need{NeedTransactions}, Run: waitForOthers},
 	{Group: "transactions", Name: "say_what_became_of_their_commit", Needs: []Need{NeedTransactions, NeedFaults}, Run: failCommits},

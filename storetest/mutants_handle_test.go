@@ -368,6 +368,20 @@ var transactionMutants = []mutant{
 		}
 		return err
 	}}},
+	{"writes in autocommit after a rollback", "transactions/write_nothing_after_their_end", fault{atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) error {
+		var in *broken
+		err := b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+			in = b.within(tx)
+			return body(ctx, in)
+		})
+		if err != nil && in != nil {
+			in.Backend = b.Backend
+		}
+		return err
+	}}},
+	{"commits after the end of the context", "transactions/write_nothing_after_their_end", fault{atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) error {
+		return b.handle.Atomically(context.WithoutCancel(ctx), body)
+	}}},
 	{"results inside are settled at once", inTransactions, inside(func(_ *broken, res *committed, _ error) { res.Settlement = nil })},
 	{"results inside are never settled", inTransactions, inside(func(_ *broken, res *committed, err error) {
 		if err == nil {

@@ -219,6 +219,9 @@ func (j *joined) Transact(ctx context.Context, body func(context.Context, driver
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	if j.done != nil {
+		return j.done // another goroutine has ended the transaction since Writable looked
+	}
 	tx := &transaction{reader: j.writer, writer: j.writer, clock: j.clock}
 	err := body(context.WithoutCancel(ctx), tx)
 	if tx.failed != nil {
