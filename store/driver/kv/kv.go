@@ -64,15 +64,16 @@ type Options struct {
 type Database struct {
 	store   Store
 	options Options
-	turn    group.Turn
+	turn    *group.WriteLock
 	first   engine.Store // all handles wake each other
 }
 
 // NewDatabase returns a database on a store.
 func NewDatabase(s Store, opts Options) *Database {
 	opts.BusyTimeout, opts.Poll = cmp.Or(opts.BusyTimeout, 5*time.Second), cmp.Or(opts.Poll, time.Second)
-	d := &Database{store: s, options: opts, turn: group.NewTurn()}
+	d := &Database{store: s, options: opts, turn: group.NewWriteLock()}
 	d.first = engine.New(&handle{database: d, clock: countersign.SystemClock{}}, engine.Options{BusyTimeout: opts.BusyTimeout})
+	_ = engine.Initialise(context.Background(), d.first) // if the store fails now, the first claim does it
 	return d
 }
 
@@ -108,6 +109,7 @@ func (d *handle) Writable(ctx context.Context) error {
 	if ctx.Value(inBody{d.database}) != nil {
 		return store.ErrNestedTransaction
 	}
+	d.database.turn.Announce(ctx)
 	return nil
 }
 
@@ -158,6 +160,7 @@ func (d *handle) update(ctx context.Context, write func(Writer) error) error {
 func (d *handle) inTx(ctx context.Context, body func(context.Context, driver.Driver) error) error {
 	var lost error
 	err := d.update(ctx, func(w Writer) (err error) {
+		d.database.turn.BeginBody()
 		j := &joined{writer: w, clock: d.clock}
 		defer j.end(store.ErrTxDone)
 		if err := body(context.WithValue(ctx, inBody{d.database}, true), j); err != nil {

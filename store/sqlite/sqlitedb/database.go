@@ -26,6 +26,7 @@ func (d database) Writable(ctx context.Context) error {
 	if ctx.Value(inBody{d.Store}) != nil {
 		return store.ErrNestedTransaction
 	}
+	d.turn.Announce(ctx)
 	return nil
 }
 

@@ -47,6 +47,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	if err != nil {
 		return err
 	}
+	s.turn.BeginBody()
 	t := s.newTx(&countersign.Settlement{})
 	t.SQL, t.s, t.locked = own, writerSession{s.writer}, true
 	s.writer.guard()

@@ -9,12 +9,24 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	lib "modernc.org/sqlite/lib"
 )
 
-// migrate brings the file into WAL mode and runs the steps that are missing, in
-// one immediate transaction, so that many processes may do it at once.
+// migrate creates or updates the tables, and gives a new store its id. Nobody else uses s yet.
 func (s *Store) migrate(ctx context.Context) error {
+	if err := s.migrateSchema(ctx); err != nil {
+		return err
+	}
+	if !s.ownsDB {
+		s.writer.drop() // Initialise reads, and the pool may have no second connection
+	}
+	return s.whileBusy(ctx, func() error { return engine.Initialise(ctx, s.Store) })
+}
+
+// migrateSchema brings the file into WAL mode and runs the steps that are missing, in
+// one immediate transaction, so that many processes may do it at once.
+func (s *Store) migrateSchema(ctx context.Context) error {
 	if err := s.turn.Enter(ctx, s.options.BusyTimeout); err != nil {
 		return err
 	}

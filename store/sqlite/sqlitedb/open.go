@@ -76,7 +76,7 @@ type Store struct {
 	readOnly bool
 	options  Options
 	texts    *texts
-	turn     group.Turn // held by whoever uses the writer
+	turn     *group.WriteLock // held by whoever uses the writer
 	writer   *writer
 	readers  chan *reader // idle connections for reading, if the pool is the store's own
 	closed   atomic.Bool
@@ -159,6 +159,7 @@ func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {
 	if err := s.verify(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+	_ = engine.Initialise(ctx, s.Store) // for tables made with printed SQL; if it fails now, the first claim does it
 	return s, nil
 }
 
@@ -203,7 +204,7 @@ func newStore(db *sql.DB, options Options) *Store {
 		db:      db,
 		options: options,
 		texts:   newTexts(options.Prefix),
-		turn:    group.NewTurn(),
+		turn:    group.NewWriteLock(),
 		writer:  &writer{db: db, busy: options.BusyTimeout},
 		readers: make(chan *reader, maxIdleReaders),
 	}
