@@ -208,6 +208,12 @@ type Record struct {
 	AsOf    time.Time `json:"-"`                // the store's time when the record was read
 }
 
+// IsOverdue reports whether the record has expired, and still waits for its message to come again. It is never pruned.
+func (r Record) IsOverdue() bool {
+	waits := r.State == Received || r.State == Reserved || r.State == PendingEffect
+	return waits && !r.IsReserved() && !r.ExpiresAt.IsZero() && !r.ExpiresAt.After(r.AsOf)
+}
+
 // IsReserved reports whether a worker holds the message.
 func (r Record) IsReserved() bool { return r.Owner != "" && r.LeaseUntil.After(r.AsOf) }
 
@@ -421,11 +427,18 @@ type Recorded struct {
 type ListEvidence struct {
 	State State  // EffectIndeterminate, EffectConfirmed or TerminalFailure; empty is every record
 	Limit int    // 0 is DefaultPageLimit; at most MaxPageLimit
-	After string // Next of the page before
+	After string // Next of the page before, or a key
+
+	// Overdue, instead of a State, lists the unfinished records that are in none of those states, and whose ExpiresAt has passed:
+	// their messages have stopped coming. The oldest is first, After can't be a key, and a page before the last can be empty.
+	Overdue bool
 }
 
 // Check returns a [*countersign.MalformedError] or a [*countersign.LimitError] if the request is malformed.
 func (r ListEvidence) Check() error {
+	if r.Overdue && r.State != "" {
+		return &countersign.MalformedError{Field: "state", Reason: "is set together with Overdue"}
+	}
 	if r.State != "" && !r.State.NeedsAttention() {
 		return &countersign.MalformedError{Field: "state", Reason: "has no list"}
 	}

@@ -44,16 +44,43 @@ func deliveryItem(r ack.Record) Item {
 		i.Actions = []Action{Found, Absent, GiveUp}
 	case ack.Received, ack.Reserved, ack.PendingEffect:
 		i.Actions = []Action{GiveUp}
+		if hasOpenCall(r) && !r.IsReserved() { // a delivery may repeat the call, but none may come
+			i.Actions = []Action{Found, Absent, GiveUp}
+		}
 	case ack.Acknowledged:
 		i.Since, i.Error = r.AcknowledgedAt, ""
 	}
 	if i.Note = deliveryNotes[state]; r.IsReserved() && state != ack.EffectIndeterminate && !state.IsFinished() {
 		i.Note = "A worker handles it."
 	}
+	if r.IsOverdue() {
+		i.Note += " The message has not come for longer than its contract keeps evidence."
+	}
+	if r.Handoff != "" && (state == ack.TerminalFailure || state == ack.EffectIndeterminate) {
+		i.Note += " Its local transaction is committed, and is neither undone nor repeated."
+	}
 	if i.Actions != nil { // a look-up or a renewed reservation changes nothing that matters for the decision
 		i.Seen = digest.Of("countersign/seen/v1", string(r.State), r.Attempt)[:8]
 	}
 	return i
+}
+
+// hasOpenCall reports whether a call to another system has no answer.
+func hasOpenCall(r ack.Record) bool {
+	return r.Unanswered && (r.Terms.Effect == ack.ExternalWithKey || r.Terms.Effect == ack.ExternalWithoutLookup)
+}
+
+// overdueDeliveries lists the unfinished deliveries whose messages have stopped coming.
+func overdueDeliveries(db store.Backend) part {
+	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		page, err := db.ListEvidence(ctx, ack.ListEvidence{Overdue: true, After: after, Limit: limit})
+		for _, r := range page.Records {
+			if r.IsOverdue() { // a ledger that doesn't know the filter returns all records
+				items = append(items, deliveryItem(r))
+			}
+		}
+		return items, page.Next, err
+	}}
 }
 
 // jobOf returns the id of the job that a delivery with this key is about, if its gate has it from [ack.Jobs]. Otherwise it is any text.
@@ -88,7 +115,6 @@ func jobItems(ctx context.Context, db store.Backend, jobs []occurrence.Occurrenc
 // checkDelivery removes the actions that don't help a job in the state of its delivery, and says why.
 func (i *Item) checkDelivery(r ack.Record) {
 	delivery := countersign.NewSubject(countersign.DeliverySubject, r.Key)
-	called := r.Unanswered && (r.Terms.Effect == ack.ExternalWithKey || r.Terms.Effect == ack.ExternalWithoutLookup)
 	useless := Cancel
 	switch state := stateOf(r); {
 	case i.Actions == nil: // the job has ended
@@ -100,7 +126,7 @@ func (i *Item) checkDelivery(r ack.Record) {
 	case state == ack.TerminalFailure:
 		useless = Retry
 		i.Note = fmt.Sprintf("A retry can't help, because %s was given up. If the work is still needed, record a new job with another id.", delivery)
-	case called || state != ack.Received && state != ack.Reserved:
+	case hasOpenCall(r) || state != ack.Received && state != ack.Reserved:
 		i.Note = fmt.Sprintf("Cancelling the job does not undo its effect: see %s.", delivery)
 	default:
 		return

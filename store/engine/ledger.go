@@ -362,6 +362,9 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.Page{}, err
 	}
+	if req.Overdue {
+		return l.listOverdue(ctx, req)
+	}
 	found := evidenceAfter.find(evidenceRow{Key: req.After})
 	if req.State != "" {
 		found = evidenceListed.find(evidenceRow{Listed: string(req.State), Key: req.After})

@@ -3,8 +3,12 @@ package engine
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -90,4 +94,33 @@ func (l *Ledger) prune(ctx context.Context, keys []evidenceRow, deliveries []ref
 		}
 		return tx.Write(ctx, gone.Write, refusedTable.deletes(deliveries...).Write)
 	}, func(err error) error { return &ack.UnknownOutcomeError{Key: "pruning", Err: err} })
+}
+
+// listOverdue returns a page of the records that pruning leaves behind. Its cursor is a time of expiry, a space and a key.
+func (l *Ledger) listOverdue(ctx context.Context, req ack.ListEvidence) (ack.Page, error) {
+	expiry, key, _ := strings.Cut(cmp.Or(req.After, "-1"), " ")
+	micros, err := strconv.ParseInt(expiry, 10, 64)
+	if err != nil || micros < -1 {
+		return ack.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
+	}
+	found := evidenceByExpiry.find(evidenceRow{ExpiresAt: time.UnixMicro(micros), Key: key})
+	found.Limit = rowsAtOnce
+	records, err := l.read(ctx, found)
+	if err != nil {
+		return ack.Page{}, err
+	}
+	page := ack.Page{Records: []ack.Record{}}
+	for i, r := range records {
+		if r.ExpiresAt.After(r.AsOf) {
+			break
+		}
+		if r.IsOverdue() {
+			page.Records = append(page.Records, r)
+		}
+		if len(page.Records) == cmp.Or(req.Limit, ack.DefaultPageLimit) || i == found.Limit-1 {
+			page.Next = fmt.Sprintf("%d %s", r.ExpiresAt.UnixMicro(), r.Key)
+			break
+		}
+	}
+	return page, nil
 }
