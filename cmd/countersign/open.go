@@ -46,20 +46,14 @@ type noKeys struct{ countersign.KeyStore }
 // SubjectKey implements [countersign.KeyStore].
 func (noKeys) SubjectKey(context.Context, string, bool) ([]byte, error) { return nil, nil }
 
-func isPostgres(name string) bool {
-	return strings.HasPrefix(name, "postgres://") || strings.HasPrefix(name, "postgresql://")
-}
-
-func isMongo(name string) bool {
-	return strings.HasPrefix(name, "mongodb://") || strings.HasPrefix(name, "mongodb+srv://")
-}
-
 // open opens the store of the call.
 func (c *call) open(ctx context.Context, a access) (*database, error) {
 	db, err := open(ctx, c.database, c.tables, a)
 	switch {
-	case err == nil || isPostgres(c.database) || isMongo(c.database): // a URL can have a password
+	case err == nil || isPostgres(c.database) || isMongo(c.database): // a connection string can have a password
 		return db, err
+	case isConnectionString(c.database):
+		return nil, errors.New(hideConnectionStrings(err.Error(), []string{c.database}))
 	case c.named:
 		return nil, fmt.Errorf("the argument %q was taken for the database, a SQLite file: %w", c.database, err)
 	}
@@ -69,7 +63,8 @@ func (c *call) open(ctx context.Context, a access) (*database, error) {
 // isDatabase reports whether an argument can only be the database.
 func isDatabase(arg string) bool {
 	_, err := os.Stat(arg)
-	return isPostgres(arg) || isMongo(arg) || err == nil
+	hasSeveralKeywords := isPostgres(arg) && strings.Count(arg, "=") > 1 // "user=42" can be an id
+	return isPostgresURL(arg) || hasSeveralKeywords || isMongo(arg) || err == nil
 }
 
 func open(ctx context.Context, name, tables string, a access) (*database, error) {
@@ -107,17 +102,17 @@ func open(ctx context.Context, name, tables string, a access) (*database, error)
 	return &database{db, db.Store, db.Close}, nil
 }
 
-func openPostgres(ctx context.Context, url string, o *postgres.Options, a access) (*database, error) {
+func openPostgres(ctx context.Context, dsn string, o *postgres.Options, a access) (*database, error) {
+	config, err := parsePostgres(dsn)
+	if err != nil {
+		return nil, err
+	}
 	if a == creates {
-		db, err := postgres.Open(ctx, url, o)
+		db, err := postgres.Open(ctx, dsn, o)
 		if err != nil {
 			return nil, err
 		}
 		return &database{db, db.Store, db.Close}, nil
-	}
-	config, err := pgxpool.ParseConfig(url)
-	if err != nil {
-		return nil, errors.New("the URL of the database can't be read") // it can have a password
 	}
 	if a == reads {
 		config.ConnConfig.RuntimeParams["default_transaction_read_only"] = "on"
@@ -133,7 +128,7 @@ func openPostgres(ctx context.Context, url string, o *postgres.Options, a access
 func newPostgres(ctx context.Context, config *pgxpool.Config, o *postgres.Options) (*database, error) {
 	pool, err := pgxpool.NewWithConfig(ctx, config.Copy())
 	if err != nil {
-		return nil, errors.New("the URL of the database can't be used")
+		return nil, errors.New("the connection string can't be used")
 	}
 	db, err := postgres.New(ctx, pool, o)
 	if err != nil {
