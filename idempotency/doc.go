@@ -19,6 +19,16 @@
 // Responses are stored for ever. To delete old ones, set [github.com/countersign/countersign/retention.Policy].Answers. A retry that
 // comes after that is handled like a new request, so tell your clients how long a key is valid.
 //
+// # Middleware that reads the body
+//
+// If middleware has parsed the form, as CSRF checks do, its fields and files are compared instead of
+// the body. Other middleware must put back what it has read, and set ContentLength if it changes the
+// body. A request of which a part is missing gets the problem "failed", and the handler does not run.
+//
+// Without a Content-Length, an empty body looks like one that was read before. Such a request is
+// handled, but its retries get the problem "length-required". If only the beginning of such a body
+// was read, this package can't notice it.
+//
 // # Problems
 //
 // Errors of this package are sent as application/problem+json (RFC 9457). The type is the address
@@ -31,6 +41,7 @@
 //   - caller-unknown (403): [Options].Caller has returned "".
 //   - key-in-use (409): the first request with this key is still being handled. Send it again later.
 //   - refused (409): the handler has returned [once.Refuse]. The detail is the error's text.
+//   - length-required (411): a retry has an empty body and no Content-Length.
 //   - body-too-large (413): see [Options].MaxBodyBytes.
 //   - key-reused (422): the key was used with another request.
 //   - response-too-large (500): the response can't be stored. Nothing was written.

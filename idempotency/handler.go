@@ -61,7 +61,9 @@ type Options struct {
 // While a request is handled, others with its key get status 409. If another process handles it,
 // they wait for its response instead, and get status 503 if the store's busy timeout ends first.
 //
-// The returned handler must be the first to read the request's body.
+// Middleware may parse the request's form first. If it reads the body in another way, it must put it
+// back: see the package's documentation. If handle parses a multipart form, the temporary files are
+// removed when it returns.
 func Handler[T once.Tx](db once.Database[T], handle func(w http.ResponseWriter, r *http.Request, tx T) error, o Options) http.Handler {
 	if handle == nil {
 		handle = func(w http.ResponseWriter, _ *http.Request, _ T) error {
@@ -87,30 +89,39 @@ type messageID struct{ handler, id string }
 func (h *handler[T]) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	id, p := h.o.messageID(r)
 	var body []byte
-	if p == nil {
+	if p == nil && r.Body != nil { // http.NewRequest leaves it nil
 		body, p = readBody(http.MaxBytesReader(w, r.Body, h.o.MaxBodyBytes))
 	}
 	if p != nil {
 		p.response(h.o.DocsURL).send(w)
 		return
 	}
-	h.respond(r, id, body).send(w)
+	c, err := identifyContent(r, body)
+	if err != nil {
+		h.logFailure(r.Context(), id, err)
+		failed.response(h.o.DocsURL).send(w)
+		return
+	}
+	h.respond(r, id, c).send(w)
 }
 
 // respond returns the response to a request. When it returns, the key is not in use any more, so
 // a client that has a response can send the request again at once.
-func (h *handler[T]) respond(r *http.Request, id messageID, body []byte) response {
+func (h *handler[T]) respond(r *http.Request, id messageID, c content) response {
 	if _, inUse := h.inUse.LoadOrStore(id, true); inUse {
 		return keyInUse.response(h.o.DocsURL)
 	}
 	defer h.inUse.Delete(id)
 
 	var last *recorder // of the handler's last run; nil if it does not run
-	message := once.Message{Handler: id.handler, ID: id.id, Body: fingerprint(r, body), PublishedNow: true}
+	message := once.Message{Handler: id.handler, ID: id.id, Body: fingerprint(r, c.identity), PublishedNow: true}
 	stored, err := once.Do(r.Context(), h.db, message, func(ctx context.Context, tx T) (response, error) {
 		last = &recorder{header: http.Header{}}
 		run := r.Clone(ctx)
-		run.Body = io.NopCloser(bytes.NewReader(body))
+		run.Body = io.NopCloser(bytes.NewReader(c.body))
+		if r.MultipartForm == nil { // otherwise the files belong to whoever has parsed the form
+			defer removeUploads(run)
+		}
 		last.err = h.handle(last, run, tx)
 		last.WriteHeader(http.StatusOK) // if the handler has not written a status
 		if last.err == nil && last.sent.Status >= 500 {
@@ -118,14 +129,31 @@ func (h *handler[T]) respond(r *http.Request, id messageID, body []byte) respons
 		}
 		return last.sent.storable(), last.err
 	})
+	ran := last != nil && last.sent.Run == stored.Run
+	_, isRefusal := errors.AsType[*once.RefusedError](err)
+	isReplay := err == nil && !ran || isRefusal && last == nil
 	switch {
+	case isReplay && c.uncertain:
+		h.logFailure(r.Context(), id, errors.New("a retry has no length and no body: middleware that reads the body must put it back"))
+		return lengthRequired.response(h.o.DocsURL)
 	case err != nil:
 		return h.failure(r.Context(), id, last, err)
-	case last != nil && last.sent.Run == stored.Run:
+	case ran:
 		return last.sent // with the headers that are not stored
 	}
 	stored.Header.Set(replayedHeader, "true")
 	return stored
+}
+
+// removeUploads deletes the temporary files of a request's copy. net/http knows only those of the original.
+func removeUploads(r *http.Request) {
+	if r.MultipartForm != nil {
+		_ = r.MultipartForm.RemoveAll() // as in net/http, the response does not depend on it
+	}
+}
+
+func (h *handler[T]) logFailure(ctx context.Context, id messageID, err error) {
+	cmp.Or(h.o.Logger, slog.Default()).WarnContext(ctx, "idempotency: a request failed", "handler", id.handler, "error", err)
 }
 
 // failure returns the response for an error of once.Do.
@@ -142,7 +170,7 @@ func (h *handler[T]) failure(ctx context.Context, id messageID, last *recorder, 
 		}
 		return res
 	}
-	cmp.Or(h.o.Logger, slog.Default()).WarnContext(ctx, "idempotency: a request failed", "handler", id.handler, "error", err)
+	h.logFailure(ctx, id, err)
 	_, ofHandler := errors.AsType[*once.HandlerError](err)
 	switch {
 	case ofHandler && last.sent.Status >= 500:

@@ -1,0 +1,98 @@
+package idempotency
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"mime"
+	"mime/multipart"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// content is what a request carries. Middleware may have read the body before, so what is left of it
+// does not always tell two requests apart.
+type content struct {
+	body     []byte // for the handler
+	identity []byte // for the fingerprint: the body, or the form that it was parsed into
+	// uncertain says that the body may have been read before. The request can run, but it never gets a
+	// stored response.
+	uncertain bool
+}
+
+var errBodyConsumed = errors.New("the body is shorter than ContentLength: middleware that reads it must put it back, " +
+	"and middleware that changes it must set ContentLength")
+
+// identifyContent returns the content of a request, of which body could still be read. It returns an
+// error if a part is known to be lost.
+func identifyContent(r *http.Request, body []byte) (content, error) {
+	c := content{body: body, identity: body}
+	if r.Header.Get("Idempotency-Key") == "" { // it is never compared with another request
+		return c, nil
+	}
+	mediaType, parameters, _ := mime.ParseMediaType(r.Header.Get("Content-Type")) // a malformed one has no form
+	form := r.MultipartForm
+	hasParts := form != nil && len(form.Value)+len(form.File) > 0
+	var err error
+	switch {
+	case len(body) > 0 && int64(len(body)) == r.ContentLength:
+	case hasParts && !bytes.Contains(body, []byte("--"+parameters["boundary"])):
+		c.identity, err = multipartIdentity(form)
+	case len(body) == 0 && len(r.PostForm) > 0:
+		c.identity = []byte(r.PostForm.Encode())
+	case form != nil && !hasParts && r.ContentLength < 0: // somebody has called MultipartReader
+		c.uncertain = true
+	case r.ContentLength < 0:
+		c.uncertain = len(bytes.TrimSpace(body)) == 0 // a JSON decoder can leave a newline
+	case int64(len(body)) < r.ContentLength && !isRewritten(r, mediaType, body):
+		err = errBodyConsumed
+	}
+	return c, err
+}
+
+// isRewritten reports whether a body that is shorter than announced is still a whole one, because
+// middleware has decompressed or reformatted it.
+func isRewritten(r *http.Request, mediaType string, body []byte) bool {
+	body = bytes.TrimSpace(body)
+	if len(body) == 0 {
+		return false
+	}
+	if _, ok := r.Body.(*gzip.Reader); ok || r.Header.Get("Content-Encoding") != "" {
+		return true
+	}
+	// The tail of a JSON document is never a whole object or array.
+	isJSON := mediaType == "application/json" || strings.HasSuffix(mediaType, "+json")
+	return isJSON && (body[0] == '{' || body[0] == '[') && json.Valid(body)
+}
+
+// multipartIdentity encodes the fields and files of a form. Its hash is stored, so it must never change.
+func multipartIdentity(form *multipart.Form) ([]byte, error) {
+	identity := fmt.Appendf(nil, "multipart %s\n", url.Values(form.Value).Encode())
+	for _, field := range slices.Sorted(maps.Keys(form.File)) {
+		for _, file := range form.File[field] {
+			sum, err := hashFile(file)
+			if err != nil {
+				return nil, fmt.Errorf("reading an uploaded file: %w", err)
+			}
+			identity = fmt.Appendf(identity, "%x %x %s %x\n", field, file.Filename, url.Values(file.Header).Encode(), sum)
+		}
+	}
+	return identity, nil
+}
+
+func hashFile(header *multipart.FileHeader) ([]byte, error) {
+	file, err := header.Open()
+	if err != nil {
+		return nil, err
+	}
+	hash := sha256.New()
+	_, err = io.Copy(hash, file)
+	return hash.Sum(nil), errors.Join(err, file.Close())
+}
