@@ -158,9 +158,10 @@ func Example_state() {
 	}
 	for _, msg := range []struct {
 		ID      string
-		Command Add
-	}{{"message-1", Add{"book"}}, {"message-2", Add{"pen"}}, {"message-2", Add{"pen"}}} {
-		res, err := orders.Handle(ctx, grant, durable.Inbox{ID: msg.ID}, msg.Command)
+		Body    []byte
+		Command Add // decoded from the body
+	}{{"message-1", []byte("book"), Add{"book"}}, {"message-2", []byte("pen"), Add{"pen"}}, {"message-2", []byte("pen"), Add{"pen"}}} {
+		res, err := orders.Handle(ctx, grant, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
 		fmt.Println(res.AckSafe(), err)
 	}
 	// Output:

@@ -12,7 +12,7 @@ import (
 // with another fingerprint is refused.
 type Inbox struct {
 	ID          string
-	Fingerprint []byte // opaque, compared exactly; may be empty
+	Fingerprint []byte // opaque, compared exactly; may be empty. [Fingerprint] makes one
 
 	// PublishedAt is when the message was published, as the broker says: the same in each delivery. Set it if old inbox
 	// records are to be deleted: see package [github.com/countersign/countersign/retention].

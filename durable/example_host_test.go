@@ -43,10 +43,10 @@ func ExampleHost() {
 	ctx := context.Background()
 	msg := struct {
 		ID      string
-		Sum     []byte
+		Body    []byte
 		Command add
 		Ack     func()
-	}{ID: "msg-1", Sum: []byte("sum"), Command: add{Item: "book"}, Ack: func() { fmt.Println("acknowledged") }}
+	}{ID: "msg-1", Body: []byte(`{"Item":"book"}`), Command: add{Item: "book"}, Ack: func() { fmt.Println("acknowledged") }}
 
 	db := memory.New()
 	orders := durable.NewHost(db, orderMachine, nil)
@@ -54,7 +54,7 @@ func ExampleHost() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	res, err := orders.Handle(ctx, auth, durable.Inbox{ID: msg.ID, Fingerprint: msg.Sum}, msg.Command)
+	res, err := orders.Handle(ctx, auth, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func ExampleHost_Handle() {
 		log.Fatal(err)
 	}
 	handle := func(id, item string) {
-		res, err := orders.Handle(ctx, auth, durable.Inbox{ID: id}, add{Item: item})
+		res, err := orders.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint([]byte(item))}, add{Item: item})
 		if stale, ok := errors.AsType[*durable.StaleFenceError](err); ok {
 			fmt.Println(id, "stale:", stale.Current > stale.Fence)
 		} else if refusal, ok := errors.AsType[*durable.RefusalError](err); ok {
@@ -122,7 +122,7 @@ func ExampleMachine_snapshot() {
 		log.Fatal(err)
 	}
 	for i, id := range []string{"a", "b", "b", "c"} {
-		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id}, i); err != nil {
+		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint(fmt.Append(nil, i))}, i); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -155,15 +155,15 @@ func ExampleUpcast() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := first.Handle(ctx, auth, durable.Inbox{ID: "msg-1"}, add{Item: "book"}); err != nil {
+	if _, err := first.Handle(ctx, auth, durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte("book"))}, add{Item: "book"}); err != nil {
 		log.Fatal(err)
 	}
 	for _, id := range []string{"msg-2", "msg-3"} {
-		if _, err := second.Handle(ctx, auth, durable.Inbox{ID: id}, add{Item: "pen"}); err != nil {
+		if _, err := second.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"}); err != nil {
 			log.Fatal(err)
 		}
 	}
-	_, err = first.Handle(ctx, auth, durable.Inbox{ID: "msg-4"}, add{Item: "lamp"})
+	_, err = first.Handle(ctx, auth, durable.Inbox{ID: "msg-4", Fingerprint: durable.Fingerprint([]byte("lamp"))}, add{Item: "lamp"})
 	fmt.Println(err)
 	// Output:
 	// has [book]
@@ -180,11 +180,11 @@ func ExampleHost_instances() {
 	second := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
 
 	grant := durable.Grant{Owner: "order-42"} // without Acquire
-	res, err := first.Handle(ctx, grant, durable.Inbox{ID: "msg-1"}, add{Item: "book"})
+	res, err := first.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte("book"))}, add{Item: "book"})
 	fmt.Println("position", res.Through, err)
-	res, err = second.Handle(ctx, grant, durable.Inbox{ID: "msg-2"}, add{Item: "pen"})
+	res, err = second.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"})
 	fmt.Println("position", res.Through, err)
-	res, err = first.Handle(ctx, grant, durable.Inbox{ID: "msg-2"}, add{Item: "pen"}) // delivered again, to the other process
+	res, err = first.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"}) // delivered again, to the other process
 	fmt.Println("position", res.Through, res.Duplicate, err)
 	// Output:
 	// position 1 <nil>
@@ -218,11 +218,11 @@ func ExampleUpcast_rollingDeploy() {
 	next := durable.NewHost(db, nextMachine, &durable.HostOptions{Create: true})
 
 	grant := durable.Grant{Owner: "order-42"}
-	_, err := next.Handle(ctx, grant, durable.Inbox{ID: "msg-1"}, add{Item: "book"})
+	_, err := next.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte("book"))}, add{Item: "book"})
 	fmt.Println(err)
-	_, err = old.Handle(ctx, grant, durable.Inbox{ID: "msg-2"}, add{Item: "pen"})
+	_, err = old.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"})
 	fmt.Println(err)
-	_, err = next.Handle(ctx, grant, durable.Inbox{ID: "msg-3"}, add{Item: "lamp"})
+	_, err = next.Handle(ctx, grant, durable.Inbox{ID: "msg-3", Fingerprint: durable.Fingerprint([]byte("lamp"))}, add{Item: "lamp"})
 	fmt.Println(err)
 	// Output:
 	// has []
@@ -251,7 +251,7 @@ func ExampleNotYet() {
 		log.Fatal(err)
 	}
 	for _, message := range []string{"paid", "placed", "paid"} {
-		res, err := payments.Handle(ctx, auth, durable.Inbox{ID: message}, message)
+		res, err := payments.Handle(ctx, auth, durable.Inbox{ID: message, Fingerprint: durable.Fingerprint([]byte(message))}, message)
 		fmt.Println(message, res.AckSafe(), errors.Is(err, countersign.ErrRetryable))
 	}
 	// Output:

@@ -13,7 +13,6 @@ package main
 import (
 	"bufio"
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -76,8 +75,7 @@ func handle(ctx context.Context, shop *durable.Host[orders, delivery, delivery],
 	if err := json.Unmarshal(line, &d); err != nil {
 		return "refused", nil // poison: nobody will ever be able to read it
 	}
-	sum := sha256.Sum256(line)
-	res, err := shop.Handle(ctx, auth, durable.Inbox{ID: d.ID, Fingerprint: sum[:]}, d)
+	res, err := shop.Handle(ctx, auth, durable.Inbox{ID: d.ID, Fingerprint: durable.Fingerprint(line)}, d)
 	var conflict *durable.IdentityConflictError
 	var refusal *durable.RefusalError
 	switch {

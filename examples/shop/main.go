@@ -99,8 +99,12 @@ var orderMachine = durable.Machine[Order, Order, Order]{
 
 // changeOrder gives an order its next state, in the caller's transaction. See docs/owners.md.
 func changeOrder(ctx context.Context, tx *sqlite.Tx, messageID string, next Order) error {
+	body, err := json.Marshal(next)
+	if err != nil {
+		return err
+	}
 	orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true})
-	_, err := orders.Handle(ctx, durable.Grant{Owner: next.ID}, durable.Inbox{ID: messageID}, next)
+	_, err = orders.Handle(ctx, durable.Grant{Owner: next.ID}, durable.Inbox{ID: messageID, Fingerprint: durable.Fingerprint(body)}, next)
 	return err
 }
 
@@ -164,7 +168,7 @@ func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 
 // handleCharge handles the job "charge". After an error, the worker tries again later.
 func (s *shop) handleCharge(ctx context.Context, o Order, job occurrence.Claimed) error {
-	paid, err := s.charge(ctx, job.ID, o) // before the transaction, because it can take long
+	paid, err := s.charge(ctx, job.GlobalID, o) // before the transaction, because it can take long
 	if err != nil {
 		return err
 	}
