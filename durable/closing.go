@@ -18,9 +18,12 @@ type Operations interface {
 	CloseOwner(ctx context.Context, req EndOwner) (Closing, error)
 
 	// EraseOwner deletes the data of an owner: its history, messages, effects and receipts, and its part of projections. It
-	// keeps the owner's id, position and fence, and the digest of its history. An owner that is open is closed first. If
-	// effects are still to be published, the error is a [*PendingEffectsError], and nothing changes. If new effects keep coming,
-	// close the owner first. All is deleted in one transaction.
+	// keeps the owner's id, position and fence, and the digest of its history. An owner that is open is closed first. Effects
+	// whose NotBefore has not come are deleted, and never published. If other effects are still to be published, the error is a
+	// [*PendingEffectsError], and nothing changes. If new effects keep coming, close the owner first.
+	//
+	// For all requests, the data is gone with one transaction. On MongoDB, further ones delete the rows of a large owner. If one of
+	// them fails, the error is an [*UnknownOutcomeError]: call EraseOwner again. Retention finishes the work, too.
 	EraseOwner(ctx context.Context, req EndOwner) (Closing, error)
 
 	// ReadClosing says who has closed an owner. If the owner is open, the result is the zero Closing.

@@ -59,6 +59,10 @@ type Store interface {
 	// DropNamespace deletes a namespace: its sequences, receipts, observers and queue, all in one
 	// transaction. Until that has ended, readers still find everything. What others write
 	// meanwhile is deleted, too, or it stays: then its sequences are new ones, see [Tail].
+	//
+	// On MongoDB, a large namespace takes several transactions, unless the call is in one of yours. No reader finds a part of a
+	// sequence or of the queue. Until the last transaction, appends and requests for receipts get a retryable error. After an
+	// [*UnknownOutcomeError], call DropNamespace again. Retention finishes the work, too.
 	DropNamespace(ctx context.Context, ns countersign.Namespace) (Dropped, error)
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -50,7 +51,7 @@ func Do(ctx context.Context, db store.Backend, d Decision) (Item, error) {
 		return d.carryOut(ctx, db, act, names)
 	}
 	var item Item
-	err = store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) (err error) {
+	err = store.Atomically(operator.WithDryRun(ctx), db, func(ctx context.Context, tx store.Backend) (err error) {
 		if item, err = d.carryOut(ctx, tx, act, names); err == nil {
 			err = errDryRun
 		}

@@ -11,12 +11,13 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 )
 
 // A Backlog is what waits in one place.
 type Backlog struct {
-	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule"
+	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule" or "erasure"
 	Name    string    `json:"name"`           // a trigger's subject, a kind of effects, an observer, or a schedule
 	Waiting int       `json:"waiting"`        // jobs, owners with effects, events, or messages
 	Since   time.Time `json:"since,omitzero"` // since when the first one could be handled; zero if that is not stored
@@ -32,7 +33,7 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 		return nil, err
 	}
 	all := []Backlog{}
-	for _, read := range []func(context.Context, store.Backend) ([]Backlog, error){jobBacklogs, effectBacklogs, observerBacklogs, deliveryBacklogs} {
+	for _, read := range []func(context.Context, store.Backend) ([]Backlog, error){jobBacklogs, effectBacklogs, observerBacklogs, deliveryBacklogs, erasureBacklogs} {
 		some, err := read(ctx, db)
 		if err != nil {
 			return nil, err
@@ -152,4 +153,20 @@ func deliveryBacklogs(ctx context.Context, db store.Backend) ([]Backlog, error) 
 	}
 	b.Note = strings.Join(notes, "; ")
 	return []Backlog{b}, nil
+}
+
+func erasureBacklogs(ctx context.Context, db store.Backend) (all []Backlog, err error) {
+	lister, ok := db.(retention.Erasures)
+	if !ok {
+		return nil, nil
+	}
+	erasures, err := lister.ListErasures(ctx)
+	for _, e := range erasures {
+		name := countersign.NewSubject(countersign.OwnerSubject, e.Owner)
+		if e.Owner == "" {
+			name = countersign.NewSubject("namespace", e.Namespace.EventStore, e.Namespace.Name)
+		}
+		all = append(all, Backlog{Kind: "erasure", Name: string(name), Waiting: 1, Since: e.Since, Note: "if it was interrupted, prune finishes it"})
+	}
+	return all, err
 }

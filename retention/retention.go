@@ -61,7 +61,7 @@ func (p Policy) shortest() (shortest time.Duration) {
 type Store interface {
 	// Prune looks at the next records of the store and deletes those that are too old: at most some hundred in one short
 	// transaction. The store remembers how far each policy has come, so that another call with this policy, also in another
-	// process, goes on from there. It also deletes the evidence of messages whose contract allows it.
+	// process, goes on from there. It also deletes the evidence of messages whose contract allows it, and finishes [Erasures].
 	Prune(ctx context.Context, p Policy) (Pruned, error)
 }
 

@@ -30,6 +30,10 @@ func dryRun(o *options, f *flag.FlagSet) {
 func acting(o *options, f *flag.FlagSet) {
 	printing(o, f)
 	dryRun(o, f)
+	signing(o, f)
+}
+
+func signing(o *options, f *flag.FlagSet) {
 	f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded with the act")
 	f.StringVar(&o.reason, "reason", "", "why; required, and recorded with the act")
 }
@@ -99,6 +103,15 @@ var commands = []command{
 	{
 		name: "erase", args: "OWNER...", about: "Close owners, and delete their data.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
 		access: writes, own: isSubject, min: 1, most: anyNumber, run: act(ops.Erase), flags: acting,
+	},
+	{
+		name: "confirm-keys", about: "Bind the store to a key store. Data whose key is not there then counts as erased.", example: `-keys keys.db -reason "all customers so far were erased" shop.db`,
+		access: writes, run: confirmKeys, flags: func(o *options, f *flag.FlagSet) {
+			signing(o, f)
+			f.StringVar(&o.keys, "keys", "", "the `database` that has the keys; it must exist")
+			f.StringVar(&o.keysTables, "keys-tables", "", "like -tables, the `name` for that database")
+			f.BoolVar(&o.replace, "replace", false, "also if the store is bound to another key store, which is lost")
+		},
 	},
 	{
 		name: "acts", about: "Print what operators have done, and why.", example: "-since 7d", run: printActs, flags: func(o *options, f *flag.FlagSet) {

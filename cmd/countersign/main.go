@@ -60,6 +60,8 @@ type options struct {
 	seen, evidence   string
 	absent, giveUp   bool
 	payload          bool
+	keys, keysTables string
+	replace          bool
 	limit            int
 	state            string
 	since            age

@@ -21,7 +21,7 @@ import (
 )
 
 func printStatus(ctx context.Context, c *call) (found bool, err error) {
-	all, err := ops.Status(ctx, c.db)
+	all, err := ops.Status(ctx, c.db.backend)
 	if err != nil {
 		return false, err
 	}
@@ -289,7 +289,7 @@ func act(a ops.Action) func(ctx context.Context, c *call) (refused bool, err err
 			if err != nil {
 				return false, err
 			}
-			i, err := ops.Do(ctx, c.db, ops.Decision{Action: a, Subject: subject, Operator: c.operator, Reason: c.reason, Seen: c.seen, Evidence: c.evidence, DryRun: c.dryRun})
+			i, err := ops.Do(ctx, c.db.backend, ops.Decision{Action: a, Subject: subject, Operator: c.operator, Reason: c.reason, Seen: c.seen, Evidence: c.evidence, DryRun: c.dryRun})
 			switch m, malformed := errors.AsType[*countersign.MalformedError](err); {
 			case malformed && m.Field == "seen":
 				return false, fmt.Errorf("-seen is missing: it says what you have looked at. To see the whole command: %s", c.line("show", s))

@@ -109,7 +109,8 @@ type openSequence struct {
 	claimed bool      // the claims were read
 }
 
-func carryOutAppends(known *roots) func(context.Context, driver.Tx, []*appendRequest) error {
+// carryOutAppends looks for unfinished drops only if the database drops namespaces in steps.
+func carryOutAppends(known *roots, dropsInSteps bool) func(context.Context, driver.Tx, []*appendRequest) error {
 	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
 		b := &appendBatch{roots: known, appends: appends, found: receiptrules.Found{}, sequences: map[eventlog.Sequence]*openSequence{}}
 		for _, a := range appends {
@@ -146,7 +147,18 @@ func carryOutAppends(known *roots) func(context.Context, driver.Tx, []*appendReq
 		for _, s := range b.order {
 			s.slice.Now = eventrules.Microseconds(now)
 		}
+		var drops map[string]bool
+		if dropsInSteps {
+			drops, err = b.readDrops(ctx, tx)
+			if err != nil {
+				return err
+			}
+		}
 		for _, a := range appends {
+			if drops != nil && drops[namespaceErasure(a.namespace())] {
+				a.Fail(errDropUnfinished(a.namespace()))
+				continue
+			}
 			if name, ok := a.Sequence(); ok {
 				s := b.sequences[name]
 				a.decide(b.found, &s.slice, s.changed, eventrules.Microseconds(now))

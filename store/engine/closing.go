@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -34,6 +35,7 @@ var (
 	closeOwner       = ownerTable.setting("moved closed")
 	checkpointsAfter = checkpointTable.query("", "projection").show("projection")
 	anyPending       = outboxTable.query("owner_key phase", "").show("effect_id")
+	timersAfter      = pendingAfter.show("owner_key effect_id accepted_at kind not_before phase")
 )
 
 var _ durable.Operations = (*Owners)(nil)
@@ -144,13 +146,22 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 		return durable.Closing{}, err
 	}
 	for owner := range owners.each {
+		if owner.Closed == erased {
+			break
+		}
 		if err := refusePending(ctx, o.db, owner); err != nil {
 			return durable.Closing{}, err // so that the owner is not closed
 		}
+		if err := refuseDueTimers(ctx, o.db, owner); err != nil {
+			return durable.Closing{}, err
+		}
 	}
 	closing, err := o.CloseOwner(ctx, req)
-	if err != nil || closing.ErasedBy != "" {
+	if err != nil {
 		return closing, err
+	}
+	if closing.ErasedBy != "" {
+		return o.finishErasure(ctx, req.Owner, closing)
 	}
 	digest, err := o.digest(ctx, req.Owner) // nobody changes the history any more
 	if err != nil {
@@ -169,18 +180,90 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 		if err := retryProjections(ctx, tx, req.Owner, now); err != nil {
 			return err
 		}
-		return eraseRecords(ctx, tx, *owner)
+		if err := eraseCheckpoints(ctx, tx, *owner); err != nil {
+			return err
+		}
+		return o.eraseRecords(ctx, tx, *owner, now)
 	})
-	if err == nil {
-		o.changed(feedNotice)
+	if err != nil {
+		return closing, err
 	}
-	return closing, err
+	o.changed(feedNotice)
+	return o.finishErasure(ctx, req.Owner, closing)
 }
 
-// refusePending returns a [*durable.PendingEffectsError] if the owner has effects that are not published.
+// finishErasure deletes the records that the first transaction has left.
+func (o *Owners) finishErasure(ctx context.Context, owner string, closing durable.Closing) (durable.Closing, error) {
+	if o.maxDeletes == 0 || operator.IsDryRun(ctx) {
+		return closing, nil
+	}
+	steps := eraser{db: o.db, limit: o.maxDeletes, unknown: func(err error) error {
+		if o.settlement != nil { // nothing is committed before the user's transaction is
+			return err
+		}
+		return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: owner, Err: err}
+	}}
+	if err := steps.finish(ctx, ownerErasure(owner)); err != nil {
+		return durable.Closing{}, err
+	}
+	return closing, nil
+}
+
+// hideErased removes what reads have found of an erased owner, whose erasure may be unfinished.
+func hideErased(reads []*driver.Read) {
+	for _, r := range reads {
+		if r.Table != &closingTable.Table {
+			r.Found.Values = nil
+		}
+	}
+}
+
+// eachPage calls f with the pages that a query finds after a row. The query must return the columns that it looks up.
+func eachPage[R any](ctx context.Context, r driver.Reader, q *query[R], after R, f func(*reading[R]) error) error {
+	for {
+		page := q.find(after)
+		page.Limit = rowsAtOnce
+		if err := r.Read(ctx, &page.Read); err != nil {
+			return err
+		}
+		if err := f(page); err != nil || page.Found.Len() < rowsAtOnce {
+			return err
+		}
+		after = page.row(rowsAtOnce - 1)
+	}
+}
+
+// refuseDueTimers returns a [*durable.PendingEffectsError] if the time of a timer has come: it only waits for a relay, like any effect.
+func refuseDueTimers(ctx context.Context, r driver.Reader, owner ownerRow) error {
+	now, err := r.Now(ctx)
+	if err != nil {
+		return err
+	}
+	return eachPage(ctx, r, timersAfter, effectRow{Owner: owner.Key, phase: effectDelayed}, func(page *reading[effectRow]) error {
+		for e := range page.each {
+			if !e.NotBefore.After(now) {
+				return &durable.PendingEffectsError{Owner: owner.ID, EffectID: e.ID}
+			}
+		}
+		return nil
+	})
+}
+
+// deleteTimerMarks returns the write that deletes the marks of effects with a time. A mark has the effect's id, and stays until that
+// time even if the effect gets a receipt before.
+func deleteTimerMarks(effects *reading[effectRow]) driver.Write {
+	marks := markTable.deletes()
+	for e := range effects.each {
+		if !e.NotBefore.IsZero() {
+			marks.add(markRow{e.Kind, e.NotBefore.UnixMicro(), e.Owner, e.ID})
+		}
+	}
+	return marks.Write
+}
+
+// refusePending returns a [*durable.PendingEffectsError] if the owner has effects that are queued or parked.
 func refusePending(ctx context.Context, db driver.Reader, owner ownerRow) error {
-	pending := anyPending.find()
-	addPending(pending, effectRow{Owner: owner.Key})
+	pending := anyPending.find(effectRow{Owner: owner.Key, phase: effectQueued}, effectRow{Owner: owner.Key, phase: effectParked})
 	pending.Limit = 1
 	if err := db.Read(ctx, &pending.Read); err != nil {
 		return err
@@ -214,15 +297,34 @@ func retryProjections(ctx context.Context, tx driver.Tx, owner string, now time.
 	return tx.Write(ctx, again.Write)
 }
 
-// eraseRecords deletes everything that belongs to an owner.
-func eraseRecords(ctx context.Context, tx driver.Tx, owner ownerRow) error {
-	for _, t := range []*driver.Table{
-		&historyTable.Table, &snapshotTable.Table, &inboxTable.Table, &outboxTable.Table, &receiptTable.Table, &latestTable.Table, &relayLeaseTable.Table, &parkedTable.Table,
-	} {
-		if _, err := tx.DeleteAll(ctx, t, owner.Key); err != nil {
+// eraseRecords deletes the rows that begin with the key of an owner. If the database limits transactions, it deletes the first ones, and
+// stores an erasure for the rest.
+func (o *Owners) eraseRecords(ctx context.Context, tx driver.Tx, owner ownerRow, now time.Time) error {
+	if o.maxDeletes > 0 {
+		rest := &erasure{Owner: owner.ID, Since: now.UTC(), Parents: []parent{{Table: ownerTable.Name, Key: owner.Key}}}
+		first := erasureStep{erasure: rest, tx: tx, budget: o.maxDeletes}
+		done, err := first.run(ctx)
+		if done || err != nil {
+			return err
+		}
+		return tx.Write(ctx, storeTable.put(rest.row(ownerErasure(owner.ID))).Write)
+	}
+	err := eachPage(ctx, tx, effectsAfter, effectRow{Owner: owner.Key}, func(page *reading[effectRow]) error {
+		return tx.Write(ctx, deleteTimerMarks(page))
+	})
+	if err != nil {
+		return err
+	}
+	for _, t := range childTables[ownerTable.Name] {
+		if _, err := tx.DeleteAll(ctx, t.Table, owner.Key); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// eraseCheckpoints deletes the owner's part of all projections.
+func eraseCheckpoints(ctx context.Context, tx driver.Tx, owner ownerRow) error {
 	for after := ""; ; {
 		next := checkpointsAfter.find(checkpointRow{Projection: after})
 		next.Limit = 1

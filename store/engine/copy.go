@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 )
 
@@ -29,10 +30,17 @@ var errCutOff = &countersign.MalformedError{Field: "export", Reason: "is not com
 
 // Export writes all records of a store as JSON Lines: one object for each row, with its table and its columns, and in the
 // end one with the number of records. Nobody may write to the store meanwhile. While an import or an erasure is unfinished, the error
-// is a [*github.com/countersign/countersign/store.UnusableError].
+// is a [*store.UnusableError].
 func Export(ctx context.Context, s Store, w io.Writer) error {
 	if err := checkImport(ctx, s.db); err != nil {
 		return err
+	}
+	erasures, err := unfinishedErasures(ctx, s.db)
+	if err != nil {
+		return err
+	}
+	if len(erasures) > 0 {
+		return &store.UnusableError{Reason: fmt.Sprintf("the erasure of %s is not finished: repeat it, or run countersign prune", erasures[0])}
 	}
 	out := bufio.NewWriter(w)
 	encoder := json.NewEncoder(out)

@@ -120,8 +120,15 @@ func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (e
 	if ns == feed.Namespace {
 		return eventlog.Dropped{}, errFeed
 	}
+	large, err := e.needsSteps(ctx, ns)
+	if err != nil {
+		return eventlog.Dropped{}, err
+	}
+	if large {
+		return e.dropInSteps(ctx, ns)
+	}
 	var dropped eventlog.Dropped
-	err := e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, func(ctx context.Context, tx driver.Tx) (err error) {
+	err = e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, func(ctx context.Context, tx driver.Tx) (err error) {
 		dropped, err = drop(ctx, tx, ns)
 		return err
 	})

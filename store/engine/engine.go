@@ -16,8 +16,10 @@
 //   - relays.go: [github.com/countersign/countersign/relay.Store], which publishes the effects of owners
 //   - feed.go, projections.go: [github.com/countersign/countersign/projection.Store], and the feed of all owners
 //   - acts.go: [github.com/countersign/countersign/audit.Store], what operators have done; stories.go: reads that only they need
-//   - sealing.go: the encryption of personal data, and [countersign.KeyStore]
-//   - retention.go: [github.com/countersign/countersign/retention.Store], which deletes old records
+//   - sealing.go: the encryption of personal data, and [countersign.KeyStore]; keybinding.go: which key store is the right one
+//   - retention.go: [github.com/countersign/countersign/retention.Store], which deletes old records; passes.go: its cursors
+//   - erasures.go, drop.go: owners and namespaces that are too large to delete in one transaction
+//   - copy.go: the format of an export; import.go; importguard.go refuses requests while an import is unfinished
 //   - ledger.go: [github.com/countersign/countersign/ack.Ledger], the evidence of messages
 //   - answers.go: the two methods of [github.com/countersign/countersign/once.Tx]
 //   - table.go: rows as Go structs
@@ -55,6 +57,7 @@ type Store struct {
 
 	db           driver.Driver // without the importGuard
 	importChecks *importChecks
+	maxDeletes   int
 }
 
 // Telemetry returns that of the options, or nil. Workers, relays and gates use it.
@@ -104,9 +107,10 @@ func newStore(db driver.Driver, opts Options, common *shared) Store {
 	s := Store{
 		db:           guard.Driver,
 		importChecks: guard.passed,
+		maxDeletes:   opts.MaxDeletes,
 
 		Owners: &Owners{db: db, roots: known, line: newLine(db, opts, known, carryOutOwners(known))},
-		Events: &Events{db: db, roots: known, line: newLine(db, opts, known, carryOutAppends(known)), shared: common},
+		Events: &Events{db: db, roots: known, line: newLine(db, opts, known, carryOutAppends(known, opts.MaxDeletes > 0)), shared: common},
 	}
 	s.telemetry, s.Owners.telemetry, s.Events.telemetry, s.newer = opts.Telemetry, opts.Telemetry, opts.Telemetry, opts.Newer
 	s.appended = common.signals.wake
@@ -118,10 +122,13 @@ func newStore(db driver.Driver, opts Options, common *shared) Store {
 	s.Queues.line.reads, s.Queues.telemetry = true, opts.Telemetry
 	s.Ledger = &Ledger{db: db, line: newLine(db, opts, known, carryOutLedger(&common.records, known))}
 	s.Ledger.line.reads = true
-	s.Keys, s.Events.sealer = &Keys{db}, newSealer(opts.Keys)
+	s.Keys = &Keys{db, known}
+	s.Events.sealer = &sealer{keyring: newKeyring(opts.Keys), db: db, reader: db}
 	s.Queues.sealer = s.Events.sealer
 	s.Acts, s.AnswerReader = &Acts{db, known}, &AnswerReader{db}
-	s.Retention = &Retention{db: db, roots: known, queues: s.Queues, ledger: s.Ledger}
+	s.Retention = &Retention{db: db, roots: known, queues: s.Queues, ledger: s.Ledger, maxDeletes: opts.MaxDeletes}
+	s.Owners.maxDeletes = opts.MaxDeletes
+	s.Events.maxDeletes = opts.MaxDeletes
 	return s
 }
 
@@ -164,20 +171,28 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 	tx = Tx{
 		Owners:  &Owners{db: db, roots: known, settlement: settlement, line: &line[*ownerRequest]{db: db, roots: known, carryOut: carryOutOwners(known)}, changed: told.add},
-		Events:  &Events{db: db, roots: known, settlement: settlement, line: &line[*appendRequest]{db: db, roots: known, carryOut: carryOutAppends(known)}, appended: told.add, shared: common},
+		Events:  &Events{db: db, roots: known, settlement: settlement, line: &line[*appendRequest]{db: db, roots: known, carryOut: carryOutAppends(known, s.maxDeletes > 0)}, appended: told.add, shared: common},
 		Answers: &Answers{db: db},
 		Queues:  &Queues{db: db, roots: known, settlement: settlement, line: &line[*queueRequest]{db: db, roots: known, carryOut: carryOutQueues(known)}, changed: told.add, shared: common},
 		Relays:  &Relays{db: db, roots: known, settlement: settlement, line: &line[*relayRequest]{db: db, roots: known, carryOut: carryOutRelays(known)}, changed: told.add, shared: common},
 	}
 	tx.Acts, tx.AnswerReader, tx.telemetry = &Acts{db, known}, &AnswerReader{db}, s.telemetry
 	tx.Owners.telemetry, tx.Events.telemetry, tx.Queues.telemetry = s.telemetry, s.telemetry, s.telemetry
+	keys := &sealer{db: db, reader: db, inTx: true}
 	if s.Events != nil {
-		tx.Events.sealer, tx.Queues.sealer = s.Events.sealer, s.Events.sealer
+		keys.keyring = s.Events.sealer.keyring
+	} else {
+		keys.keyring = newKeyring(nil)
 	}
+	tx.Events.sealer = keys
+	tx.Queues.sealer = keys
+	tx.Events.maxDeletes = s.maxDeletes
+	tx.Owners.maxDeletes = s.maxDeletes
 	tx.Projections = &Projections{db: db, owners: tx.Owners}
 	tx.Ledger = &Ledger{db: db, settlement: settlement, line: &line[*ledgerRequest]{db: db, roots: known, carryOut: carryOutLedger(&common.records, known)}}
 	return tx, func() {
 		settlement.Commit()
+		keys.committed()
 		for notice := range told.all() {
 			common.signals.wake(notice)
 		}

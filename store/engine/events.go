@@ -27,6 +27,7 @@ type Events struct {
 	appended   func(notice string)     // called after an append
 	telemetry  countersign.Telemetry   // or nil
 	sealer     *sealer
+	maxDeletes int // see [Options]
 	shared     *shared
 }
 

@@ -37,7 +37,7 @@ func (e *Events) BuildIndex(ctx context.Context, s eventlog.Sequence) (progress 
 			return eventlog.IndexProgress{}, err
 		}
 		err = e.change(ctx, eventlog.OpIndex, s, func(ctx context.Context, tx driver.Tx) (err error) {
-			progress, stale, err = buildIndex(ctx, tx, e.sealer, s, catalog)
+			progress, stale, err = buildIndex(ctx, tx, e.sealer.within(tx), s, catalog)
 			return err
 		})
 		if err != nil {

@@ -133,6 +133,7 @@ type Owners struct {
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
+	maxDeletes int                     // see [Options]
 }
 
 var _ durable.Store = (*Owners)(nil)
@@ -317,7 +318,9 @@ func (b *ownerBatch) take(records *ownerRecords) {
 	}
 	byKey := map[int64]*ownerrules.Slice{}
 	for _, o := range b.order {
-		byKey[o.Key] = &o.slice
+		if o.Closed != erased { // what an unfinished erasure has left does not count
+			byKey[o.Key] = &o.slice
+		}
 	}
 	for row := range records.inbox.each {
 		if s := byKey[row.Owner]; s != nil { // else the owner has another key now
@@ -489,6 +492,9 @@ func (o *Owners) view(ctx context.Context, owner string, belonging func(key int6
 			return durable.Head{}, &durable.UnknownOwnerError{Owner: owner}
 		}
 		if known && found[0].Key == key {
+			if found[0].Closed == erased {
+				hideErased(reads[1:])
+			}
 			return found[0].head()
 		}
 		remember(o.roots, root)

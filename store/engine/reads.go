@@ -354,8 +354,15 @@ func (e *Events) findReceipts(ctx context.Context, req receipt.ListReceipts, eff
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(req.Occurrences))) {
 		read.add(receipt.Receipt{Key: receipt.Key{Namespace: req.Namespace, Occurrence: id, Effect: effect}})
 	}
-	if err := e.db.Read(ctx, &read.Read); err != nil {
+	drop := storeByName.find()
+	if e.maxDeletes > 0 {
+		drop.add(storeRow{Name: namespaceErasure(req.Namespace)})
+	}
+	if err := e.db.Read(ctx, &read.Read, &drop.Read); err != nil {
 		return nil, err
+	}
+	if drop.Found.Len() > 0 {
+		return nil, errDropUnfinished(req.Namespace)
 	}
 	all := read.rows()
 	return all, e.sealer.openReceipts(ctx, all)

@@ -36,6 +36,8 @@ type Retention struct {
 	roots  *roots
 	queues *Queues
 	ledger *Ledger
+
+	maxDeletes int // see [Options]
 }
 
 var _ retention.Store = (*Retention)(nil)
@@ -67,6 +69,13 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 	if err != nil {
 		return retention.Pruned{}, err
 	}
+	resumed, err := r.resumeErasure(ctx, now)
+	if err != nil {
+		return retention.Pruned{}, err
+	}
+	if resumed {
+		return retention.Pruned{Pass: state.Pass}, nil
+	}
 	step := &pruning{Retention: r, policy: p, now: now, next: state}
 	step.pruned.Pass, step.pruned.Begins = state.Pass, state == newPart(state.Pass, 0)
 	end, err := parts[state.Part](step, ctx)
@@ -83,8 +92,10 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 }
 
 func (r *Retention) change(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error {
-	return change(ctx, r.db, body, func(err error) error { return &retention.UnknownOutcomeError{Err: err} })
+	return change(ctx, r.db, body, unknownPruning)
 }
+
+func unknownPruning(err error) error { return &retention.UnknownOutcomeError{Err: err} }
 
 // findOld returns the next rows that are old, and the last row that it has read. end is true if there are no more rows after it.
 func findOld[R any](ctx context.Context, db driver.Reader, q *query[R], after R, isOld func(R) bool) (old []R, last R, end bool, err error) {

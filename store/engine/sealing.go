@@ -10,11 +10,13 @@ import (
 	"encoding/binary"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -33,12 +35,23 @@ const (
 	mostKeys  = 10_000      // that a process remembers
 )
 
-// A sealer encrypts personal data with the keys of a [countersign.KeyStore].
+// A sealer encrypts and decrypts personal data for a handle, or for one of its transactions.
 type sealer struct {
-	store countersign.KeyStore
+	*keyring
+	db     driver.Driver // nil in a transaction of the engine, which only decrypts
+	reader driver.Reader
 
-	mu   sync.Mutex
-	keys map[string]knownKey // to decrypt, by subject and id: a subject whose key was destroyed can have a new one
+	inTx      bool
+	boundInTx atomic.Bool // see noteBound
+}
+
+// A keyring is the [countersign.KeyStore] of a handle, and what the handle remembers of it.
+type keyring struct {
+	store countersign.KeyStore // nil encrypts nothing
+
+	mu      sync.Mutex
+	keys    map[string]knownKey // to decrypt, by subject and id: a subject whose key was destroyed can have a new one
+	binding bindingState
 }
 
 type knownKey struct {
@@ -46,17 +59,18 @@ type knownKey struct {
 	until time.Time
 }
 
-// newSealer returns nil if there is no key store. A nil sealer seals nothing.
-func newSealer(keys countersign.KeyStore) *sealer {
-	if keys == nil {
-		return nil
-	}
-	return &sealer{store: keys, keys: map[string]knownKey{}}
+func newKeyring(keys countersign.KeyStore) *keyring {
+	return &keyring{store: keys, keys: map[string]knownKey{}}
+}
+
+// within returns the sealer that decrypts in a transaction of the engine.
+func (s *sealer) within(tx driver.Tx) *sealer {
+	return &sealer{keyring: s.keyring, reader: tx, inTx: true}
 }
 
 // ask returns the key that a subject has now.
-func (s *sealer) ask(ctx context.Context, subject string, create bool) ([]byte, error) {
-	key, err := s.store.SubjectKey(ctx, subject, create)
+func (k *keyring) ask(ctx context.Context, subject string, create bool) ([]byte, error) {
+	key, err := k.store.SubjectKey(ctx, subject, create)
 	if err == nil && len(key) != keyBytes && (create || key != nil) {
 		return nil, &store.UnusableError{Reason: "the key store has returned a key that is not 32 bytes long"}
 	}
@@ -66,21 +80,30 @@ func (s *sealer) ask(ctx context.Context, subject string, create bool) ([]byte, 
 	return key, nil
 }
 
-// keyWith returns the key of a subject that has this id, or nil if it was destroyed.
-func (s *sealer) keyWith(ctx context.Context, subject string, id []byte) ([]byte, error) {
-	name := subject + string(id)
+// askFor returns the key of a ciphertext, or nil if the key store does not have it.
+func (k *keyring) askFor(ctx context.Context, c ciphertext) ([]byte, error) {
+	key, err := k.ask(ctx, c.subject, false)
+	if err != nil || !bytes.Equal(idOfKey(key), c.keyID) {
+		return nil, err
+	}
+	return key, nil
+}
+
+// keyFor returns the key of a ciphertext, or nil if it was destroyed.
+func (s *sealer) keyFor(ctx context.Context, c ciphertext) ([]byte, error) {
+	name := c.keyName()
 	s.mu.Lock()
 	known, ok := s.keys[name]
 	s.mu.Unlock()
 	if ok && time.Now().Before(known.until) {
 		return known.key, nil
 	}
-	key, err := s.ask(ctx, subject, false)
+	key, err := s.askFor(ctx, c)
+	if err == nil && key == nil {
+		err = s.checkErasure(ctx)
+	}
 	if err != nil {
 		return nil, err
-	}
-	if !bytes.Equal(idOfKey(key), id) {
-		key = nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -104,8 +127,11 @@ func newCipher(key []byte) cipher.AEAD {
 
 // seal encrypts data of a subject. It always asks for the key: what is encrypted with a destroyed one is lost.
 func (s *sealer) seal(ctx context.Context, subject string, all ...*[]byte) error {
-	if s == nil || subject == "" {
+	if subject == "" {
 		return nil
+	}
+	if err := s.checkWrite(ctx); err != nil || s.store == nil {
+		return err
 	}
 	key, err := s.ask(ctx, subject, true)
 	if err != nil {
@@ -129,32 +155,61 @@ func (s *sealer) open(ctx context.Context, data []byte) (plain []byte, erased bo
 	if !isSealed(data) {
 		return data, false, nil
 	}
-	if s == nil {
-		return nil, false, &store.UnusableError{Reason: "some data is encrypted: open the store with the key store in its options"}
+	switch s.store.(type) {
+	case nil:
+		return nil, false, errNoKeyStore
+	case operator.NoKeys:
+		return nil, true, nil
+	}
+	c, ok := parseCiphertext(data)
+	if !ok {
+		return nil, false, errDamaged
+	}
+	key, err := s.keyFor(ctx, c)
+	if key == nil {
+		return nil, err == nil, err
+	}
+	plain, err = newCipher(key).Open(nil, c.nonce, c.body, c.header)
+	if err != nil {
+		return nil, false, errDamaged
+	}
+	s.noteOpened(ctx)
+	return plain, false, nil
+}
+
+// A ciphertext is the parts of encrypted data: see sealedMark.
+type ciphertext struct {
+	subject            string
+	keyID, nonce, body []byte
+	header             []byte // all that comes before the nonce
+}
+
+func (c ciphertext) keyName() string { return c.subject + string(c.keyID) }
+
+// parseCiphertext returns false if the data is not encrypted, or is damaged.
+func parseCiphertext(data []byte) (ciphertext, bool) {
+	if !isSealed(data) {
+		return ciphertext{}, false
 	}
 	length, n := binary.Uvarint(data[1:])
 	head := 1 + max(n, 0) + int(min(length, countersign.MaxIdentityBytes)) //nolint:gosec // it is small
 	if n <= 0 || len(data) < head+keyIDBytes+nonceBytes {
-		return nil, false, errDamaged
+		return ciphertext{}, false
 	}
-	key, err := s.keyWith(ctx, string(data[1+n:head]), data[head:][:keyIDBytes])
-	if key == nil {
-		return nil, err == nil, err
-	}
-	rest := data[head+keyIDBytes:]
-	plain, err = newCipher(key).Open(nil, rest[:nonceBytes], rest[nonceBytes:], data[:head+keyIDBytes])
-	if err != nil {
-		return nil, false, errDamaged
-	}
-	return plain, false, nil
+	header := data[:head+keyIDBytes]
+	rest := data[len(header):]
+	return ciphertext{subject: string(header[1+n : head]), keyID: header[head:], nonce: rest[:nonceBytes], body: rest[nonceBytes:], header: header}, true
 }
 
 var errDamaged = &store.UnusableError{Reason: "encrypted data is damaged"}
 
 // sealEvents returns the append with the contents that are stored.
 func (s *sealer) sealEvents(ctx context.Context, p *eventrules.Prepared) (*eventrules.Prepared, error) {
-	if s == nil || !slices.ContainsFunc(p.Append.Events, func(e eventlog.Event) bool { return e.Subject != "" }) {
+	if !slices.ContainsFunc(p.Append.Events, func(e eventlog.Event) bool { return e.Subject != "" }) {
 		return p, nil
+	}
+	if s.store == nil {
+		return p, s.checkWrite(ctx)
 	}
 	sealed := *p
 	sealed.Append.Events = slices.Clone(p.Append.Events)
@@ -220,7 +275,10 @@ var (
 )
 
 // Keys implements [countersign.KeyStore]. A nil *Keys behaves like a closed store.
-type Keys struct{ db driver.Driver }
+type Keys struct {
+	db    driver.Driver
+	roots *roots
+}
 
 var _ countersign.KeyStore = (*Keys)(nil)
 
@@ -253,6 +311,9 @@ func (k *Keys) SubjectKey(ctx context.Context, subject string, create bool) (key
 func (k *Keys) DestroySubjectKey(ctx context.Context, subject string) error {
 	if err := checkCall(ctx, k == nil, countersign.CheckIdentity("subject", subject)); err != nil {
 		return err
+	}
+	if subject == bindingSubject {
+		return &countersign.MalformedError{Field: "subject", Reason: "is reserved: its key identifies the key store"}
 	}
 	return k.change(ctx, subject, func(tx driver.Tx, row keyRow, now time.Time) error {
 		if len(row.Key) == 0 {

@@ -194,7 +194,7 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	}
 	all := []relay.EffectStatus{}
 	owners := ownerByID.find(ownerRow{ID: req.Owner})
-	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 {
+	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 || owners.row(0).Closed == erased {
 		return all, err
 	}
 	key := owners.row(0).Key

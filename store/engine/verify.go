@@ -56,6 +56,13 @@ func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Viola
 		}
 		all = append(all, lasting...)
 	}
+	erasures, err := unfinishedErasures(ctx, v.db)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range erasures {
+		all = append(all, Violation{"erasure_unfinished", e.String(), "some of its records are still stored: if nobody works on it, repeat it or run countersign prune"})
+	}
 	v.progress(v.records)
 	return all, nil
 }
@@ -71,6 +78,10 @@ type verifier struct {
 	marks map[effectKey]int64          // the times of owners, and of effects with a time
 	tails map[eventlog.Sequence]uint64 // the next numbers
 	types map[string]bool              // event types and triggers that are registered
+
+	// The rows of unfinished erasures are incomplete, and are not checked.
+	erasing  map[int64]bool // by the key of their parent
+	dropping map[countersign.Namespace]bool
 }
 
 // A suspect is a violation, if it is still there when its part of the store is looked at again.
@@ -80,6 +91,9 @@ type suspect struct {
 }
 
 func (v *verifier) wrong(key int64, rule, record, format string, args ...any) {
+	if v.erasing[key] {
+		return
+	}
 	s := suspect{key, Violation{rule, record, fmt.Sprintf(format, args...)}}
 	if n := len(v.found); n == 0 || v.found[n-1] != s { // many rows of the same parent are one
 		v.found = append(v.found, s)
@@ -128,6 +142,17 @@ func (v *verifier) again(ctx context.Context, part func(ctx context.Context, fir
 // prepare reads what is small, and what the checks of other records need.
 func (v *verifier) prepare(ctx context.Context) error {
 	v.marks, v.tails, v.types = map[effectKey]int64{}, map[eventlog.Sequence]uint64{}, map[string]bool{}
+	v.erasing = map[int64]bool{}
+	v.dropping = map[countersign.Namespace]bool{}
+	err := eachErasure(ctx, v.db, func(_ string, e *erasure) {
+		v.dropping[e.namespace()] = true
+		for _, p := range e.Parents {
+			v.erasing[p.Key] = true
+		}
+	})
+	if err != nil {
+		return err
+	}
 	if err := each(ctx, v.db, markTable, func(m markRow) { v.marks[effectKey{m.Owner, m.Effect}] = m.At }); err != nil {
 		return err
 	}
@@ -539,7 +564,7 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 	if err := each(ctx, v.db, effectReceiptTable, func(r receipt.Receipt) {
 		v.looked()
 		next := v.tails[eventlog.Sequence{Namespace: r.Key.Namespace, Name: r.Sequence}]
-		if r.Outcome == receipt.Appended && (r.First > r.Last || r.Last >= next) {
+		if r.Outcome == receipt.Appended && (r.First > r.Last || r.Last >= next) && !v.dropping[r.Key.Namespace] {
 			v.wrong(0, "effect_receipt_events", fmt.Sprintf("receipt of effect %q of occurrence %q", r.Key.Effect, r.Key.Occurrence), "it names the events %d to %d, and the next number is %d", r.First, r.Last, next)
 		}
 	}); err != nil {

@@ -1,0 +1,30 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+)
+
+func confirmKeys(ctx context.Context, c *call) (_ bool, err error) {
+	switch {
+	case c.keys == "":
+		return false, c.misused("-keys must name the database that has the keys")
+	case c.reason == "" || c.reason == placeholderReason:
+		return false, c.misused("-reason must say why")
+	}
+	other := call{command: c.command, options: options{tables: c.keysTables}, database: c.keys}
+	keys, err := other.open(ctx, writes)
+	if err != nil {
+		return false, fmt.Errorf("the key store: %w", err)
+	}
+	defer func() { err = errors.Join(err, keys.close()) }()
+	req := countersign.ConfirmKeyStore{Keys: keys.engine, Replace: c.replace, Operator: c.operator, Reason: c.reason}
+	if err := c.db.engine.ConfirmKeyStore(ctx, req); err != nil {
+		return false, err
+	}
+	fmt.Fprintln(c.out, "the store is bound to this key store")
+	return false, nil
+}
