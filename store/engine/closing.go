@@ -35,7 +35,6 @@ var (
 	closeOwner       = ownerTable.setting("moved closed")
 	checkpointsAfter = checkpointTable.query("", "projection").show("projection")
 	anyPending       = outboxTable.query("owner_key phase", "").show("effect_id")
-	timersAfter      = pendingAfter.show("owner_key effect_id accepted_at kind not_before phase")
 )
 
 var _ durable.Operations = (*Owners)(nil)
@@ -163,6 +162,9 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if closing.ErasedBy != "" {
 		return o.finishErasure(ctx, req.Owner, closing)
 	}
+	if err := o.settleHandoffs(ctx, req.Owner); err != nil {
+		return durable.Closing{}, err
+	}
 	digest, err := o.digest(ctx, req.Owner) // nobody changes the history any more
 	if err != nil {
 		return durable.Closing{}, err
@@ -192,6 +194,23 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	return o.finishErasure(ctx, req.Owner, closing)
 }
 
+// settleHandoffs gives the ledger the outcomes of a closed owner's effects, before they are erased.
+func (o *Owners) settleHandoffs(ctx context.Context, id string) error {
+	owners := ownerByID.find(ownerRow{ID: id})
+	if err := o.db.Read(ctx, &owners.Read); err != nil {
+		return err
+	}
+	for owner := range owners.each {
+		if err := refusePending(ctx, o.db, owner); err != nil { // a commit can have come just before the closing
+			return err
+		}
+		if err := o.rejectAwaitedTimers(ctx, owner); err != nil {
+			return err
+		}
+	}
+	return saveHandoffOutcomes(ctx, o.db, id)
+}
+
 // finishErasure deletes the records that the first transaction has left.
 func (o *Owners) finishErasure(ctx context.Context, owner string, closing durable.Closing) (durable.Closing, error) {
 	if o.maxDeletes == 0 || operator.IsDryRun(ctx) {
@@ -216,49 +235,6 @@ func hideErased(reads []*driver.Read) {
 			r.Found.Values = nil
 		}
 	}
-}
-
-// eachPage calls f with the pages that a query finds after a row. The query must return the columns that it looks up.
-func eachPage[R any](ctx context.Context, r driver.Reader, q *query[R], after R, f func(*reading[R]) error) error {
-	for {
-		page := q.find(after)
-		page.Limit = rowsAtOnce
-		if err := r.Read(ctx, &page.Read); err != nil {
-			return err
-		}
-		if err := f(page); err != nil || page.Found.Len() < rowsAtOnce {
-			return err
-		}
-		after = page.row(rowsAtOnce - 1)
-	}
-}
-
-// refuseDueTimers returns a [*durable.PendingEffectsError] if the time of a timer has come: it only waits for a relay, like any effect.
-func refuseDueTimers(ctx context.Context, r driver.Reader, owner ownerRow) error {
-	now, err := r.Now(ctx)
-	if err != nil {
-		return err
-	}
-	return eachPage(ctx, r, timersAfter, effectRow{Owner: owner.Key, phase: effectDelayed}, func(page *reading[effectRow]) error {
-		for e := range page.each {
-			if !e.NotBefore.After(now) {
-				return &durable.PendingEffectsError{Owner: owner.ID, EffectID: e.ID}
-			}
-		}
-		return nil
-	})
-}
-
-// deleteTimerMarks returns the write that deletes the marks of effects with a time. A mark has the effect's id, and stays until that
-// time even if the effect gets a receipt before.
-func deleteTimerMarks(effects *reading[effectRow]) driver.Write {
-	marks := markTable.deletes()
-	for e := range effects.each {
-		if !e.NotBefore.IsZero() {
-			marks.add(markRow{e.Kind, e.NotBefore.UnixMicro(), e.Owner, e.ID})
-		}
-	}
-	return marks.Write
 }
 
 // refusePending returns a [*durable.PendingEffectsError] if the owner has effects that are queued or parked.

@@ -106,7 +106,7 @@ func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (dri
 	}
 	for i := range read.Found.Len() {
 		row := read.Found.Row(i)
-		if !isStoreProperty(t, row, "id") && !isStoreProperty(t, row, importProperty) {
+		if !isStoreProperty(t, row, idProperty) && !isStoreProperty(t, row, importProperty) {
 			copy(keys.Add(), row)
 		}
 	}
@@ -156,7 +156,7 @@ func (r *importRun) write(ctx context.Context, writes ...driver.Write) error {
 
 // add adds a row to the batch, and writes the batch if it is full.
 func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
-	if isStoreProperty(t, row, "id") {
+	if isStoreProperty(t, row, idProperty) {
 		r.id = []storeRow{{row[0].(string), row[1].(string)}}
 		return nil
 	}

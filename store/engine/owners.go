@@ -227,7 +227,10 @@ func carryOutOwners(known *roots) func(context.Context, driver.Tx, []*ownerReque
 			s.Now = now
 			r.decide(s)
 		}
-		return b.write(ctx, tx, now)
+		if err := b.write(ctx, tx, now); err != nil {
+			return err
+		}
+		return b.routeAfterReceipts(ctx, tx)
 	}
 }
 
@@ -652,7 +655,7 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 	if err := o.write(ctx, r); err != nil {
 		return durable.Committed{}, err
 	}
-	if len(r.plan.Effects) > 0 {
+	if len(r.plan.Effects) > 0 || len(r.plan.Receipts) > 0 {
 		o.changed(effectsNotice)
 	}
 	if r.moves {
@@ -687,5 +690,6 @@ func (o *Owners) RecordReceipt(ctx context.Context, req durable.RecordReceipt) (
 	if err := o.write(ctx, r); err != nil {
 		return durable.ReceiptRecorded{}, err
 	}
+	o.changed(effectsNotice) // the effect behind this one may be for another relay
 	return durable.ReceiptRecorded{RecordedAt: r.plan.Through, Fence: r.plan.Fence, Duplicate: r.plan.Duplicate, Settlement: o.settlement}, nil
 }

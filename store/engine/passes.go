@@ -48,6 +48,14 @@ func (a policyAges) isNear(other policyAges) bool {
 	return true
 }
 
+// passID is a hash that tells the passes of different policies apart, for caches.
+func (a policyAges) passID(pass int64) int64 {
+	for _, age := range a {
+		pass = 31*pass + int64(age)
+	}
+	return pass
+}
+
 type passCursor struct {
 	Ages policyAges `json:"ages"`
 	passState

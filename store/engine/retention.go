@@ -262,6 +262,10 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
 		return end, err
 	}
+	awaited, err := p.ledger.awaitedEffects(ctx, agesOf(p.policy).passID(p.next.Pass), cut)
+	if err != nil {
+		return false, err
+	}
 	return end, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
 		owners, err := lockOwners(ctx, tx, func(yield func(int64) bool) {
 			for _, row := range old {
@@ -277,7 +281,7 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		}
 		byReceipt := map[effectKey]effectRow{}
 		for row := range found.each {
-			if _, locked := owners[row.Owner]; locked && isOld(row) {
+			if owner, locked := owners[row.Owner]; locked && isOld(row) && !awaited.has(owner.ID, row.ID) {
 				byReceipt[effectKey{row.Owner, row.ReceiptID}] = row
 				receipts.add(receiptRow{Owner: row.Owner, Receipt: durable.Receipt{ID: row.ReceiptID}})
 			}

@@ -109,3 +109,18 @@ func Rows(ctx context.Context, s Store, t *driver.Table) iter.Seq2[[]any, error]
 		}
 	}
 }
+
+// eachPage calls f with the pages that a query finds after a row. The query must return the columns that it looks up.
+func eachPage[R any](ctx context.Context, r driver.Reader, q *query[R], after R, f func(*reading[R]) error) error {
+	for {
+		page := q.find(after)
+		page.Limit = rowsAtOnce
+		if err := r.Read(ctx, &page.Read); err != nil {
+			return err
+		}
+		if err := f(page); err != nil || page.Found.Len() < rowsAtOnce {
+			return err
+		}
+		after = page.row(rowsAtOnce - 1)
+	}
+}

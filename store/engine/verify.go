@@ -582,6 +582,9 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 	if err := each(ctx, v.db, evidenceTable, v.evidence); err != nil {
 		return err
 	}
+	if err := each(ctx, v.db, storeTable, v.watermark); err != nil {
+		return err
+	}
 	return v.definitions(ctx)
 }
 
@@ -644,7 +647,7 @@ func (v *verifier) definitions(ctx context.Context) error {
 		}
 	}
 	return each(ctx, v.db, triggerTable, func(t triggerRow) {
-		if _, err := jsonschema.Compile(t.Schema); err != nil {
+		if _, err := new(jsonschema.Loader).Load(t.Schema); err != nil {
 			v.wrong(0, "trigger_schema", fmt.Sprintf("trigger %q of event store %q", t.ID, t.EventStore), "%v", err)
 		}
 	})
