@@ -38,6 +38,9 @@ type Violation struct {
 
 // PayloadInvalidError says that the payload does not match the trigger's schema, or is not JSON with
 // one clear meaning. Nothing was recorded. It matches [countersign.ErrRefused].
+//
+// It lists up to 1,000 violations, or fewer if their pointers are very long or the batch has 10,000
+// already, but always the first one.
 type PayloadInvalidError struct {
 	Trigger, IdempotencyID string
 	Violations             []Violation

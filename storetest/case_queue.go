@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-var queueCases = []Case{
+var queueCases = append([]Case{
 	{Group: "queues", Name: "pages_have_everything_once", Needs: []Need{NeedQueues}, Run: pageThroughWork},
 	{Group: "queues", Name: "much_delayed_work_keeps_its_order", Needs: []Need{NeedQueues}, Run: claimDelayed},
 	{Group: "queues", Name: "backlog_of_an_order_key_holds_up_no_others", Needs: []Need{NeedQueues}, Run: claimBehindOrderKey},
@@ -28,7 +28,7 @@ var queueCases = []Case{
 	{Group: "queues", Name: "worker_of_an_event_store_finds_every_queue", Needs: []Need{NeedQueues}, Run: findQueues},
 	{Group: "queues", Name: "schedules_record_each_tick_once", Needs: []Need{NeedQueues}, Run: tickSchedules},
 	{Group: "queues", Name: "follow_up_work_commits_with_its_transaction", Needs: []Need{NeedQueues, NeedTransactions}, Run: recordInTransactions},
-}
+}, jobCases...)
 
 var work1 = countersign.Application(shop.EventStore)
 

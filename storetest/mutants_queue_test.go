@@ -34,6 +34,10 @@ func currentLease(b *broken, scope countersign.Scope, l occurrence.Lease) occurr
 	return l
 }
 
+func (b *broken) EraseOccurrence(ctx context.Context, r occurrence.EraseOccurrence) (settled, error) {
+	return through(ctx, b, r, b.Backend.(occurrence.Eraser).EraseOccurrence)
+}
+
 var queueMutants = []mutant{
 	// Triggers and records.
 	{"a name makes a revision", inQueues, returns(func(_ *broken, r trigger.RegisterTriggers, res *trigger.Registered, _ *error) {
@@ -121,7 +125,25 @@ var queueMutants = []mutant{
 		}
 	})},
 
+	{"a claim that waits quarantines nothing", "queues/waiting_claim_quarantines_on_a_full_trigger", sends(func(_ *broken, r *claiming) {
+		if r.Wait > 0 {
+			r.Triggers = []string{"nothing"}
+		}
+	})},
+	{"the global id is the job's", "queues/global_ids_differ_between_databases_only", returns(func(_ *broken, _ claiming, res *[]occurrence.Claimed, _ *error) {
+		for i, job := range *res {
+			(*res)[i].GlobalID = job.ID
+		}
+	})},
+
 	// What operators do and see.
+	{"a cancellation frees the order key", "queues/cancelled_job_is_told_and_does_not_overlap fixtures/order", sends(func(b *broken, r *occurrence.CancelOccurrence) {
+		job, _ := b.Backend.ReadOccurrence(context.Background(), occurrence.ReadOccurrence{Scope: r.Scope, ID: r.ID})
+		_, _ = b.Backend.ReleaseOccurrence(context.Background(), occurrence.ReleaseOccurrence{Scope: r.Scope, Lease: occurrence.Lease{ID: r.ID, Epoch: job.Epoch}, Delay: occurrence.MaxLease})
+	})},
+	{"erasing a job only cancels it", "queues/erased_job_is_empty_and_never_runs", instead(func(ctx context.Context, b *broken, r occurrence.EraseOccurrence, _ func(occurrence.EraseOccurrence) (any, error)) (any, error) {
+		return b.Backend.CancelOccurrence(ctx, occurrence.CancelOccurrence(r))
+	})},
 	{"retries what is not quarantined", inQueues, returns(func(_ *broken, _ occurrence.RetryQuarantined, _ *settled, err *error) {
 		if is[*occurrence.NotQuarantinedError](*err) {
 			*err = nil

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -155,10 +156,11 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		}
 		results := make([]occurrence.Recorded, len(req.Records))
 		r := &queueRequest{scope: req.Scope, op: "record", cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
-		var places []int // of what is sent to the database
+		var batch jsonschema.Batch // the records share its limits
+		var places []int           // of what is sent to the database
 		for i, record := range req.Records {
 			t := triggers[record.Trigger]
-			p := queuerules.Prepare(req.Scope, record, t.schema, t.revision, ticks)
+			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.schema), t.revision, ticks)
 			if p.Malformed() {
 				results[i].Err = p.Err
 				continue

@@ -25,11 +25,7 @@ func Initialise(ctx context.Context, s Store) error {
 
 // readStoreID returns the store's id, or "" if it has none yet.
 func readStoreID(ctx context.Context, db driver.Reader) (string, error) {
-	known := storeByName.find(storeRow{Name: idProperty})
-	if err := db.Read(ctx, &known.Read); err != nil || known.Found.Len() == 0 {
-		return "", err
-	}
-	return known.row(0).Value, nil
+	return readProperty(ctx, db, storeByName, idProperty)
 }
 
 // ensureStoreID returns the store's id. It writes only if there is none.
