@@ -13,22 +13,24 @@ var ErrClosed = countersign.ErrClosed
 
 // A constant is an error with a kind.
 type constant struct {
-	text string
-	kind error
+	text  string
+	kind  error
+	cause error // or nil
 }
 
 func (c *constant) Error() string        { return c.text }
+func (c *constant) Unwrap() error        { return c.cause }
 func (c *constant) Is(target error) bool { return target == c.kind }
 
 var (
 	// ErrTxDone says that the transaction has ended, and that the request wrote nothing. It
 	// matches [countersign.ErrRetryable]: repeat the whole transaction.
-	ErrTxDone error = &constant{"store: the transaction has ended", countersign.ErrRetryable}
+	ErrTxDone error = &constant{text: "store: the transaction has ended", kind: countersign.ErrRetryable, cause: runner.ErrAborted}
 
 	// ErrNestedTransaction says that a call inside a transaction's body would wait for
 	// that transaction for ever. Use the tx that the body gets. It matches
 	// [countersign.ErrRefused].
-	ErrNestedTransaction error = &constant{"store: the call would wait for its own transaction, use the body's tx", countersign.ErrRefused}
+	ErrNestedTransaction error = &constant{text: "store: the call would wait for its own transaction, use the body's tx", kind: countersign.ErrRefused}
 )
 
 // NotTakenError says that the caller's context ended before the store took the request.
