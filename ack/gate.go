@@ -63,7 +63,7 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	if g.c.Lookup != nil || g.c.Effect.isExternal() || g.c.Version > 1 { // an earlier version may have made calls
 		reconciling.Go(func() { g.keepReconciling(ctx) })
 	}
-	err := receive(ctx, s, g.o, g.c.redact, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle, stop) })
+	err := g.receive(ctx, s, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle, stop) })
 	if cause, wrong := errors.AsType[*countersign.MalformedError](context.Cause(ctx)); wrong {
 		return cause
 	}
@@ -137,6 +137,8 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	t.record = admitted.Record
 	decision := Decide(t.record)
 	switch {
+	case admitted.Refused == OtherPublication:
+		g.handle(ctx, withSecondKey(d), handle, stop)
 	case admitted.Refused == OtherVersion:
 		t.nack("this worker doesn't know the version of the fingerprint", g.c.pause(m.ReceiveCount)) // a newer one does
 	case admitted.Refused != "":
@@ -160,7 +162,7 @@ func (t *task) admission() AdmitDelivery {
 	m := t.message
 	req := AdmitDelivery{
 		Request: rand.Text(), Key: t.key, SchemaVersion: m.SchemaVersion, Delivery: identity(m.ID), ReceiveCount: max(m.ReceiveCount, 0), DeliveryEnds: m.Deadline, PublishedAt: m.PublishedAt,
-		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner,
+		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner, KeyIsPosition: m.keyIsPosition(),
 	}
 	var err error
 	runner.Call(t.ctx, DefaultTimeout, &err, func(context.Context) error {
