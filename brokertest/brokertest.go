@@ -36,6 +36,20 @@ type Queue struct {
 	Publish func(ctx context.Context, key string, payload []byte) error
 	// Source returns another consumer. All of them share the messages.
 	Source func() ack.Source
+
+	// The other functions are optional. A case that needs a missing one is skipped, and says so.
+
+	// PublishWithoutKey sends a message as a sender does who sets no key. The source must make one up, or end with a
+	// [*countersign.MalformedError].
+	PublishWithoutKey func(ctx context.Context, payload []byte) error
+	// PublishWithVersion is like Publish, and sets the [ack.Message].SchemaVersion.
+	PublishWithVersion func(ctx context.Context, key string, payload []byte, version uint32) error
+	// Recreate deletes the queue, and creates an empty one of the same name for later sources. Set it if the source makes up keys.
+	Recreate func(ctx context.Context) error
+	// LimitDeliveries makes the broker deliver each message at most limit times to later sources.
+	LimitDeliveries func(ctx context.Context, limit int) error
+	// Close cuts all sources off for good, for example by closing their connection.
+	Close func(ctx context.Context) error
 }
 
 const receiveTimeout = 30 * time.Second
@@ -59,6 +73,13 @@ func Run(t *testing.T, h Harness) {
 		{"unanswered_message_comes_again", true, loseAnswer},
 		{"late_acknowledgment_harms_nobody", true, answerLate},
 		{"extended_message_stays", true, extend},
+		{"acknowledgment_covers_only_its_message", true, acknowledgeOutOfOrder},
+		{"idle_queue_is_no_error", false, stayIdle},
+		{"closed_source_ends_its_consumer", false, closeSource},
+		{"message_without_key_is_not_dropped", false, omitKey},
+		{"messages_of_a_recreated_queue_are_new", false, recreateQueue},
+		{"schema_version_is_kept", false, keepSchemaVersion},
+		{"last_delivery_is_marked", false, markLastDelivery},
 	} {
 		if c.leases && h.Lease == 0 {
 			t.Logf("not run, because the broker has no lease: %s", c.name)

@@ -89,7 +89,7 @@ func Example_ownRows() {
 
 	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
 	occurrence.Handle(worker, "publish-order", func(ctx context.Context, order json.RawMessage, job occurrence.Claimed) error {
-		_, err := js.Publish(ctx, "orders.placed", order, jetstream.WithMsgID(job.ID)) // the same id in each attempt
+		_, err := js.Publish(ctx, "orders.placed", order, jetstream.WithMsgID(job.GlobalID)) // the same id in each attempt
 		return err
 	})
 	go func() { _ = worker.Run(ctx) }()

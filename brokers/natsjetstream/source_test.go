@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/natsjetstream"
 	"github.com/countersign/countersign/brokertest"
@@ -15,31 +16,133 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSource(t *testing.T) {
+// An inbox is a server of its own with one consumer.
+type inbox struct {
+	js       jetstream.JetStream
+	config   jetstream.ConsumerConfig
+	consumer jetstream.Consumer
+}
+
+func newInbox(t *testing.T, config jetstream.ConsumerConfig) *inbox {
+	t.Helper()
 	s := startServer(t.TempDir(), -1)
-	defer s.Shutdown()
+	t.Cleanup(s.Shutdown)
 	js, _ := connect(t, s)
+	config.Durable = "inbox"
+	in := &inbox{js: js, config: config}
+	require.NoError(t, in.configure(t.Context()))
+	return in
+}
+
+func (in *inbox) configure(ctx context.Context) (err error) {
+	in.consumer, err = in.js.CreateOrUpdateConsumer(ctx, "orders", in.config)
+	return err
+}
+
+func (in *inbox) limit(ctx context.Context, deliveries int) error {
+	in.config.MaxDeliver = deliveries
+	return in.configure(ctx)
+}
+
+func (in *inbox) recreate(ctx context.Context) error {
+	if err := in.js.DeleteStream(ctx, "orders"); err != nil {
+		return err
+	}
+	if _, err := in.js.CreateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}}); err != nil {
+		return err
+	}
+	return in.configure(ctx)
+}
+
+func (in *inbox) source() ack.Source {
+	return natsjetstream.Source(in.consumer, natsjetstream.SourceOptions{})
+}
+
+func (in *inbox) publish(ctx context.Context, key string, payload []byte, version uint32) error {
+	header := nats.Header{natsjetstream.HeaderSchemaVersion: {fmt.Sprint(version)}}
+	_, err := in.js.PublishMsg(ctx, &nats.Msg{Subject: "orders.new", Data: payload, Header: header}, jetstream.WithMsgID(key))
+	return err
+}
+
+// deliver publishes a message without an id, and receives it.
+func (in *inbox) deliver(t *testing.T, source ack.Source) ack.Delivery {
+	t.Helper()
+	require.NoError(t, in.publish(t.Context(), "", nil, 0))
+	d, err := source.Receive(t.Context())
+	require.NoError(t, err)
+	return d
+}
+
+func TestSource(t *testing.T) {
 	const lease = 300 * time.Millisecond
-	topics := 0
 	brokertest.Run(t, brokertest.Harness{
 		Lease: lease, Broker: "nats-server " + server.VERSION + ", one server, file storage, explicit acknowledgments", Client: "nats.go " + nats.Version,
 		New: func(t *testing.T) brokertest.Queue {
 			t.Helper()
-			topics++
-			subject := fmt.Sprint("orders.test", topics)
-			consumer, err := js.CreateConsumer(t.Context(), "orders", jetstream.ConsumerConfig{AckPolicy: jetstream.AckExplicitPolicy, AckWait: lease, FilterSubject: subject})
-			require.NoError(t, err)
+			in := newInbox(t, jetstream.ConsumerConfig{AckWait: lease})
 			return brokertest.Queue{
-				Publish: func(ctx context.Context, key string, payload []byte) error {
-					_, err := js.Publish(ctx, subject, payload, jetstream.WithMsgID(subject+"/"+key))
-					return err
-				},
-				Source: func() ack.Source {
-					return natsjetstream.Source(consumer, natsjetstream.SourceOptions{Key: func(msg jetstream.Msg) string {
-						return msg.Headers().Get(jetstream.MsgIDHeader)[len(subject)+1:]
-					}})
-				},
+				Publish:            func(ctx context.Context, key string, payload []byte) error { return in.publish(ctx, key, payload, 0) },
+				PublishWithoutKey:  func(ctx context.Context, payload []byte) error { return in.publish(ctx, "", payload, 0) },
+				PublishWithVersion: in.publish,
+				Source:             in.source,
+				Recreate:           in.recreate,
+				LimitDeliveries:    in.limit,
+				Close:              func(context.Context) error { return in.js.Conn().Drain() },
 			}
 		},
 	})
+}
+
+func TestOwnKeyIsNoPosition(t *testing.T) {
+	in := newInbox(t, jetstream.ConsumerConfig{})
+	m := in.deliver(t, natsjetstream.Source(in.consumer, natsjetstream.SourceOptions{Key: jetstream.Msg.Subject})).Message()
+	require.Equal(t, "orders.new", m.Key)
+	require.False(t, m.IDIsPosition)
+}
+
+func TestLossyAckPolicyIsRefused(t *testing.T) {
+	for _, policy := range []jetstream.AckPolicy{jetstream.AckAllPolicy, jetstream.AckNonePolicy} {
+		in := newInbox(t, jetstream.ConsumerConfig{AckPolicy: policy})
+		require.NoError(t, in.publish(t.Context(), "a", nil, 0))
+		_, err := in.source().Receive(t.Context())
+		require.ErrorIs(t, err, countersign.ErrRefused)
+		info, err := in.consumer.Info(t.Context())
+		require.NoError(t, err)
+		require.EqualValues(t, 1, info.NumPending)
+	}
+	oneAtATime := newInbox(t, jetstream.ConsumerConfig{AckPolicy: jetstream.AckAllPolicy, MaxAckPending: 1})
+	oneAtATime.deliver(t, oneAtATime.source())
+}
+
+func TestLimitOfAnotherClientIsNoticed(t *testing.T) {
+	in := newInbox(t, jetstream.ConsumerConfig{})
+	stale := in.source()
+	require.NoError(t, in.limit(t.Context(), 1))
+	require.True(t, in.deliver(t, stale).Message().LastDelivery)
+}
+
+func TestDeadlineFollowsBackOff(t *testing.T) {
+	in := newInbox(t, jetstream.ConsumerConfig{BackOff: []time.Duration{time.Hour, 5 * time.Hour}})
+	source := in.source()
+	require.NoError(t, in.deliver(t, source).Nack(t.Context(), "", 0))
+	again, err := source.Receive(t.Context())
+	require.NoError(t, err)
+	require.WithinDuration(t, time.Now().Add(5*time.Hour), again.Message().Deadline, time.Hour)
+}
+
+func TestDeletedConsumerEndsItsSourceAndItsDeliveries(t *testing.T) {
+	in := newInbox(t, jetstream.ConsumerConfig{})
+	source := in.source()
+	late := in.deliver(t, source)
+	require.NoError(t, in.js.DeleteConsumer(t.Context(), "orders", "inbox"))
+	_, err := source.Receive(t.Context())
+	require.ErrorIs(t, err, countersign.ErrClosed)
+
+	require.NoError(t, in.recreate(t.Context()))
+	in.deliver(t, in.source())
+	_, lateErr := late.Ack(t.Context())
+	info, err := in.consumer.Info(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, 1, info.NumAckPending, "the new message at the same position is unanswered")
+	require.ErrorIs(t, lateErr, countersign.ErrClosed)
 }

@@ -1,8 +1,10 @@
 package watermill
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strconv"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -12,7 +14,8 @@ import (
 
 // SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
-	// Key returns what identifies the message for its sender. Nil takes the message's UUID.
+	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
+	// clients than Watermill usually lack.
 	Key func(msg *message.Message) string
 	// PublishedAt returns when the message was published. Nil: nobody knows, so the contract must keep the evidence for ever.
 	PublishedAt func(msg *message.Message) time.Time
@@ -23,6 +26,8 @@ type SourceOptions struct {
 //   - Watermill doesn't say whether the broker has confirmed an acknowledgment, so [ack.Contract].Confirms must be false. The
 //     records stay in the state acknowledgment_pending, and a message that comes again is acknowledged without a second effect.
 //   - It can't reject a message. A rejected one is acknowledged, so set [ack.Contract].DeadLetter if you need it later.
+//   - A message without a key is given back, and the consumer ends with a [*countersign.MalformedError]. Set [SourceOptions].Key.
+//   - The schema version is that of [MetadataSchemaVersion], or 0.
 //   - Many of its subscribers deliver the next message only after the answer to the one before, and none can be asked to wait
 //     longer.
 func Source(messages <-chan *message.Message, o SourceOptions) ack.Source {
@@ -45,17 +50,29 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 		if !open {
 			return nil, countersign.ErrClosed
 		}
-		m := ack.Message{ID: msg.UUID, Key: msg.UUID, Payload: msg.Payload}
-		if s.o.Key != nil {
-			m.Key = s.o.Key(msg)
-		}
-		if s.o.PublishedAt != nil {
-			m.PublishedAt = s.o.PublishedAt(msg)
-		}
-		return &delivery{msg, m}, nil
+		return s.delivery(msg)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
+	key := msg.UUID
+	if s.o.Key != nil {
+		key = s.o.Key(msg)
+	}
+	if key == "" { // rejecting would acknowledge it, and probably all other messages of its sender
+		msg.Nack()
+		return nil, &countersign.MalformedError{Field: "message's key", Reason: "is empty: set watermill.SourceOptions.Key to a function that finds a key in every message"}
+	}
+	m := ack.Message{ID: cmp.Or(msg.UUID, key), Key: key, Payload: msg.Payload}
+	if version, err := strconv.ParseUint(msg.Metadata.Get(MetadataSchemaVersion), 10, 32); err == nil {
+		m.SchemaVersion = uint32(version)
+	}
+	if s.o.PublishedAt != nil {
+		m.PublishedAt = s.o.PublishedAt(msg)
+	}
+	return &delivery{msg, m}, nil
 }
 
 type delivery struct {

@@ -2,6 +2,7 @@ package watermill_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -31,6 +32,17 @@ func TestSource(t *testing.T) {
 				published <- message.NewMessage(key, payload)
 				return nil
 			},
+			PublishWithoutKey: func(_ context.Context, payload []byte) error {
+				published <- message.NewMessage("", payload)
+				return nil
+			},
+			PublishWithVersion: func(_ context.Context, key string, payload []byte, version uint32) error {
+				msg := message.NewMessage(key, payload)
+				msg.Metadata.Set(watermill.MetadataSchemaVersion, fmt.Sprint(version))
+				published <- msg
+				return nil
+			},
+			Close:  func(context.Context) error { return broker.Close() },
 			Source: func() ack.Source { return watermill.Source(messages, watermill.SourceOptions{}) }, // the consumers share the channel
 		}
 	}})
@@ -41,4 +53,20 @@ func TestSourceEndsWithItsChannel(t *testing.T) {
 	close(messages)
 	_, err := watermill.Source(messages, watermill.SourceOptions{}).Receive(t.Context())
 	require.ErrorIs(t, err, countersign.ErrClosed)
+}
+
+func TestMessageWithoutUUID(t *testing.T) {
+	messages := make(chan *message.Message, 1)
+	msg := message.NewMessage("", []byte("order-1"))
+	messages <- msg
+	_, err := watermill.Source(messages, watermill.SourceOptions{}).Receive(t.Context())
+	require.ErrorIs(t, err, countersign.ErrRefused)
+	require.ErrorContains(t, err, "SourceOptions.Key")
+	require.False(t, msg.Ack(), "it must have been given back")
+
+	messages <- msg.Copy()
+	byPayload := watermill.SourceOptions{Key: func(msg *message.Message) string { return string(msg.Payload) }}
+	d, err := watermill.Source(messages, byPayload).Receive(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, ack.Message{ID: "order-1", Key: "order-1", Payload: msg.Payload}, d.Message())
 }

@@ -1,0 +1,152 @@
+package brokertest
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/store/memory"
+)
+
+// The cases of this file look for ways in which a message leaves the broker unhandled, or a consumer
+// waits for nothing.
+
+// needs skips a case whose optional function of the queue is missing.
+func (q *queue) needs(name string, present bool) {
+	q.Helper()
+	if !present {
+		q.Skipf("not run, because Queue.%s is nil", name)
+	}
+}
+
+func (q *queue) must(action string, err error) {
+	q.Helper()
+	if err != nil {
+		q.Fatalf("%s: %v", action, err)
+	}
+}
+
+// idleTime outlasts a poll of one second.
+const idleTime = 1500 * time.Millisecond
+
+func stayIdle(q *queue) {
+	if d := q.next(q.source, idleTime); d != nil {
+		q.Fatalf("an empty queue has delivered %+v", d.Message())
+	}
+	q.publish("a")
+	q.ack(q.receiveKey(q.source, "a"))
+}
+
+func acknowledgeOutOfOrder(q *queue) {
+	q.publish("a", "b")
+	q.receiveKey(q.source, "a")
+	d := q.next(q.source, receiveTimeout)
+	if d == nil {
+		q.Fatalf("no message came after an unanswered one")
+		return
+	}
+	q.ack(d)
+	left := "a"
+	if d.Message().Key == "a" { // the broker delivers one message at a time
+		left = "b"
+	}
+	q.ack(q.receiveKey(q.source, left))
+}
+
+func closeSource(q *queue) {
+	q.needs("Close", q.Close != nil)
+	q.must("close", q.Close(q.Context()))
+	if _, err := q.handleOne(q.source, memory.New()); !errors.Is(err, countersign.ErrClosed) && !errors.Is(err, countersign.ErrRefused) {
+		q.Errorf("want the consumer ended by its source, got %v", err)
+	}
+}
+
+// A firstDelivery is a source that ends after one delivery.
+type firstDelivery struct {
+	ack.Source
+	delivery ack.Delivery
+}
+
+func (f *firstDelivery) Receive(ctx context.Context) (ack.Delivery, error) {
+	if f.delivery != nil {
+		return nil, countersign.ErrClosed
+	}
+	d, err := f.Source.Receive(ctx)
+	if err == nil {
+		f.delivery = d
+	}
+	return d, err
+}
+
+// handleOne gives the next delivery to [ack.Once], and reports whether the handler has run. If there
+// was no delivery, it returns the error that has ended the consumer.
+func (q *queue) handleOne(s ack.Source, db *memory.Store) (handled bool, err error) {
+	ctx, cancel := context.WithTimeout(q.Context(), receiveTimeout)
+	defer cancel()
+	first := &firstDelivery{Source: s}
+	err = ack.Once(ctx, first, db, "brokertest", func(context.Context, *memory.Tx, ack.Message) (bool, error) {
+		handled = true
+		return true, nil
+	}, ack.Options{Logger: slog.New(slog.DiscardHandler)})
+	if first.delivery == nil {
+		return false, err
+	}
+	return handled, nil
+}
+
+// omitKey accepts a source that makes up a key, and one that ends and leaves the message at the broker.
+func omitKey(q *queue) {
+	q.needs("PublishWithoutKey", q.PublishWithoutKey != nil)
+	db := memory.New()
+	for range 2 { // two messages with equal payloads, or the first one twice
+		q.must("publish", q.PublishWithoutKey(q.Context(), []byte("payload")))
+		if handled, err := q.handleOne(q.source, db); !handled && !errors.Is(err, countersign.ErrMalformed) {
+			q.Fatalf("a message without a key was not handled, and the source has not refused it: %v", err)
+		}
+	}
+}
+
+func recreateQueue(q *queue) {
+	q.needs("PublishWithoutKey", q.PublishWithoutKey != nil)
+	q.needs("Recreate", q.Recreate != nil)
+	db := memory.New()
+	for i, payload := range []string{"same", "same", "other"} {
+		q.must("publish", q.PublishWithoutKey(q.Context(), []byte(payload)))
+		if handled, err := q.handleOne(q.Source(), db); !handled {
+			q.Fatalf("the message of queue %d was not handled: %v", i+1, err)
+		}
+		q.must("create the queue again", q.Recreate(q.Context()))
+	}
+}
+
+func keepSchemaVersion(q *queue) {
+	q.needs("PublishWithVersion", q.PublishWithVersion != nil)
+	const version = 7
+	q.must("publish", q.PublishWithVersion(q.Context(), "a", []byte("payload of a"), version))
+	d := q.receiveKey(q.source, "a")
+	if got := d.Message().SchemaVersion; got != version {
+		q.Errorf("got the schema version %d, want %d", got, version)
+	}
+	q.ack(d)
+}
+
+func markLastDelivery(q *queue) {
+	q.needs("LimitDeliveries", q.LimitDeliveries != nil)
+	const limit = 2
+	q.must("limit deliveries", q.LimitDeliveries(q.Context(), limit))
+	source, ok := q.Source().(ack.LimitedSource)
+	if !ok || source.DeliveryLimit() != limit {
+		q.Fatalf("want an ack.LimitedSource with the limit %d", limit)
+	}
+	q.publish("a")
+	for n := 1; n <= limit; n++ {
+		d := q.receiveKey(source, "a")
+		if last := d.Message().LastDelivery; last != (n == limit) {
+			q.Errorf("delivery %d of %d has LastDelivery %t", n, limit, last)
+		}
+		q.must("give back", d.Nack(q.Context(), "on purpose", 0))
+	}
+}
