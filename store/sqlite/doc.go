@@ -11,10 +11,13 @@
 //   - [New] works on your *sql.DB, which it does not close. Call [Migrate] before.
 //   - [Store.Tx] works in a transaction that you began and will commit.
 //
+// This package registers the driver "sqlite". If your program has a SQLite driver already, use
+// [github.com/countersign/countersign/store/sqlite/sqlitedb], which registers none.
+//
 // # Durability
 //
-// The file is in WAL mode, and every commit is synced (synchronous=FULL). So what was
-// committed survives a killed process and a power failure.
+// The file is in WAL mode, and every commit is synced (synchronous=FULL, and fullfsync on
+// macOS). So what was committed survives a killed process and a power failure.
 //
 // Concurrent requests share a transaction and its sync. Each request keeps its own
 // result. If one fails, each request is written again in a transaction of its own.

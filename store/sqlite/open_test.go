@@ -415,7 +415,7 @@ func TestPragmasOnEveryConnection(t *testing.T) {
 		conn, err := s.DB().Conn(t.Context()) // held until the end, so that each is another one
 		require.NoError(t, err)
 		defer func() { require.NoError(t, conn.Close()) }()
-		for pragma, want := range map[string]string{"foreign_keys": "1", "synchronous": "2", "secure_delete": "1", "journal_mode": "wal", "busy_timeout": "5000"} {
+		for pragma, want := range map[string]string{"foreign_keys": "1", "synchronous": "2", "fullfsync": "1", "secure_delete": "1", "journal_mode": "wal", "busy_timeout": "5000"} {
 			var got string
 			require.NoError(t, conn.QueryRowContext(t.Context(), "PRAGMA "+pragma).Scan(&got))
 			assert.Equal(t, want, got, pragma)

@@ -56,6 +56,10 @@ var (
 // Open opens the file at path, and creates it and the library's tables if they are missing.
 // Several processes can do so at the same time.
 //
+// If this process opens the file with another SQLite driver too, use [New]: two copies of SQLite
+// don't see each other's locks, and lose commits. Open logs a warning to [log/slog.Default] if such
+// a driver is registered.
+//
 // The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
 // newer version of the library has changed the tables; [*countersign.MalformedError] for
@@ -74,8 +78,12 @@ func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, erro
 // with UTF-8 text, and have the library's tables: call [Migrate] before. If the tables are
 // missing, too old or too new, the error is a [*store.SchemaVersionError].
 //
+// The driver can be modernc's, mattn's, ncruces' or glebarez'. One whose commit hook or result
+// codes can't be reached is refused with a [*countersign.MalformedError].
+//
 // The store keeps one connection of the pool until [Store.Close], and sets busy_timeout,
-// synchronous, secure_delete, cache_size and wal_autocheckpoint on it. To read, it takes another
+// synchronous, fullfsync, secure_delete, cache_size, wal_autocheckpoint and its own commit and
+// rollback hooks on it. To read, it takes another
 // connection for a moment, and changes no settings there. So the pool must allow at least
 // two connections. Close does not close your handle.
 func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {

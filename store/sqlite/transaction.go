@@ -18,7 +18,7 @@ import (
 // A Tx is safe for concurrent use.
 type Tx struct {
 	// SQL is the database's own transaction, for statements of yours. Inside
-	// [Store.InTx] its Commit rolls back and fails ("constraint failed (531)").
+	// [Store.InTx] its Commit rolls back and fails ("constraint failed").
 	SQL *sql.Tx
 
 	engine.Tx
@@ -83,7 +83,11 @@ func (s *Store) Tx(tx *sql.Tx) *Tx {
 }
 
 // Committed tells the library that your Commit has returned nil. Call it only then. From now
-// on AckSafe of the results is true, and the Tx can't be used any more.
+// on AckSafe of the results is true, and the Tx can't be used any more. Inside [Store.InTx]
+// it does nothing.
+//
+// On macOS it first flushes the drive's cache, unless your connections have PRAGMA fullfsync. If
+// that fails, it logs a warning, and AckSafe stays false.
 func (t *Tx) Committed() {
 	if t.inner != nil {
 		t.inner.Committed()

@@ -1,2 +1,23 @@
-// Package sqlitedb implements the SQLite backend.
+// Package sqlitedb is the SQLite backend for programs that have a SQLite driver already. It works
+// like package [github.com/countersign/countersign/store/sqlite], on the same files, but registers
+// no driver. Call [Migrate] and [New] with your *sql.DB.
+//
+// Use only one driver for a file in a process. Two copies of SQLite don't see each other's locks,
+// and lose commits.
+//
+// # Drivers
+//
+// These drivers pass the suite of package storetest:
+//
+//   - modernc.org/sqlite
+//   - github.com/mattn/go-sqlite3
+//   - github.com/ncruces/go-sqlite3
+//   - github.com/glebarez/go-sqlite, which GORM's github.com/glebarez/sqlite uses
+//
+// You can wrap them, for example for tracing, if the wrapper has the connection in a field and
+// passes the errors on.
+//
+// The store needs SQLite's commit and rollback hooks, to keep a handler from committing a part of its
+// transaction. It refuses a driver whose hooks or result codes it can't reach. It replaces your own
+// hooks on the one connection that it keeps.
 package sqlitedb

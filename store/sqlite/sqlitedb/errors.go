@@ -11,17 +11,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
-	driversqlite "modernc.org/sqlite"
 	lib "modernc.org/sqlite/lib"
 )
 
 // code returns SQLite's primary result code of an error, or 0.
-func code(err error) int {
-	if e, ok := errors.AsType[*driversqlite.Error](err); ok {
-		return e.Code() & 0xff
-	}
-	return 0
-}
+func code(err error) int { return extendedCode(err) & 0xff }
 
 // passing says for result codes what is wrong at the moment.
 var passing = map[int]string{
@@ -82,7 +76,7 @@ func Classify(err error) error {
 	if err == nil || countersign.KindOf(err) != nil {
 		return err
 	}
-	if e, ok := errors.AsType[*driversqlite.Error](err); ok && e.Code() == lib.SQLITE_CONSTRAINT_COMMITHOOK {
+	if extendedCode(err) == lib.SQLITE_CONSTRAINT_COMMITHOOK {
 		return errRolledBackInBody
 	}
 	switch code(err) {

@@ -50,11 +50,15 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	s.turn.BeginBody()
 	t := s.newTx(&countersign.Settlement{})
 	t.SQL, t.s, t.locked = own, writerSession{s.writer}, true
-	s.writer.guard()
+	t.guard = &s.writer.guard
+	t.guard.turnOn()
+	isCommitted := false
 	defer func() {
 		t.end()
-		s.writer.unguard()
-		s.writer.endSQL(own) // if it is not committed: the body failed or panicked
+		if !isCommitted {
+			s.writer.endSQL(own)
+		}
+		t.guard.turnOff() // only now: until own has ended, a goroutine of the body can write
 		s.writer.wrote(bytesOfBody)
 	}()
 	if err := body(context.WithValue(ctx, inBody{s}, true), t); err != nil {
@@ -64,7 +68,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	if t.broken != nil {
 		return t.broken // whatever the body made of it
 	}
-	if s.writer.rolledBack.Load() {
+	if t.guard.isRolledBack() {
 		return errRolledBackInBody
 	}
 	if err := store.CheckContext(ctx); err != nil {
@@ -74,14 +78,17 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	if refused != nil {
 		return refused
 	}
-	s.writer.unguard()
+	t.guard.allowCommit()
 	if err = own.Commit(); err == nil {
 		err = lost
 	}
 	switch {
 	case err == nil:
+		isCommitted = true
 		t.committed()
 		return nil
+	case extendedCode(err) == lib.SQLITE_CONSTRAINT_COMMITHOOK, errors.Is(err, sql.ErrTxDone) && !t.guard.isOff():
+		return errRolledBackInBody
 	case code(err) == lib.SQLITE_CONSTRAINT: // a deferred one, of the body's own tables
 		return &store.StatementError{Err: err}
 	case surelyNotCommitted(err):
@@ -115,6 +122,18 @@ func (w *writer) beginSQL(ctx context.Context, lock string) (*sql.Tx, error) {
 	if err := w.files.check(); err != nil {
 		return nil, err
 	}
+	var tx *sql.Tx
+	err := w.awaitLock(ctx, func() (err error) {
+		tx, err = w.tryBeginSQL(ctx, lock)
+		return err
+	})
+	return tx, wrap(err, w.busy)
+}
+
+func (w *writer) tryBeginSQL(ctx context.Context, lock string) (*sql.Tx, error) {
+	if err := w.installGuard(ctx, lock); err != nil {
+		return nil, err
+	}
 	beginning, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, cancel)
 	tx, err := w.conn.BeginTx(beginning, nil)
@@ -137,8 +156,7 @@ func (w *writer) beginSQL(ctx context.Context, lock string) (*sql.Tx, error) {
 // endSQL rolls the transaction back if it is still open. A connection on which that
 // fails is dropped.
 func (w *writer) endSQL(tx *sql.Tx) {
-	err := tx.Rollback()
-	if err != nil && !errors.Is(err, sql.ErrTxDone) && code(err) != lib.SQLITE_ERROR { // ERROR: SQLite rolled back by itself
-		w.drop()
-	}
+	_ = tx.Rollback()
+	// After a Commit that has failed, tx is done, but not every driver has rolled back.
+	w.rollback()
 }

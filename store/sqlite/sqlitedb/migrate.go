@@ -5,12 +5,9 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
-	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
-	lib "modernc.org/sqlite/lib"
 )
 
 // migrate creates or updates the tables, and gives a new store its id. Nobody else uses s yet.
@@ -21,7 +18,7 @@ func (s *Store) migrate(ctx context.Context) error {
 	if !s.ownsDB {
 		s.writer.drop() // Initialise reads, and the pool may have no second connection
 	}
-	return s.whileBusy(ctx, func() error { return engine.Initialise(ctx, s.Store) })
+	return whileBusy(ctx, s.options.BusyTimeout, func() error { return engine.Initialise(ctx, s.Store) })
 }
 
 // migrateSchema brings the file into WAL mode and runs the steps that are missing, in
@@ -75,31 +72,13 @@ func (s *Store) migrateSchema(ctx context.Context) error {
 
 // becomeWAL sets the journal mode, which stays with the file.
 func (s *Store) becomeWAL(ctx context.Context) error {
-	return s.whileBusy(ctx, func() error {
+	return whileBusy(ctx, s.options.BusyTimeout, func() error {
 		mode, err := s.setWAL(ctx)
 		if err == nil && mode != "wal" {
 			return &store.UnusableError{Reason: fmt.Sprintf("the file can't be in WAL mode, its journal mode is %q", mode)}
 		}
 		return err
 	})
-}
-
-// whileBusy repeats f while somebody else has the file for itself, for as long as the
-// busy timeout. SQLite's own does not reach changes of the journal mode, nor connections
-// of a caller's.
-func (s *Store) whileBusy(ctx context.Context, f func() error) error {
-	started := time.Now()
-	for {
-		err := f()
-		if code(err) != lib.SQLITE_BUSY || time.Since(started) > s.options.BusyTimeout {
-			return wrap(err, s.options.BusyTimeout)
-		}
-		select {
-		case <-ctx.Done():
-			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
 }
 
 func (s *Store) setWAL(ctx context.Context) (mode string, err error) {
@@ -120,7 +99,7 @@ func (s *Store) setWAL(ctx context.Context) (mode string, err error) {
 
 // verify reports why the database can't be used as it is.
 func (s *Store) verify(ctx context.Context) error {
-	return s.whileBusy(ctx, func() error { return s.verifyOnce(ctx) })
+	return whileBusy(ctx, s.options.BusyTimeout, func() error { return s.verifyOnce(ctx) })
 }
 
 func (s *Store) verifyOnce(ctx context.Context) error {
@@ -132,6 +111,9 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 	return r.raw(func() error {
 		encoding, err := pragma(ctx, r.s, "encoding")
 		if err != nil {
+			return err
+		}
+		if err := checkDriver(ctx, r.s); err != nil {
 			return err
 		}
 		if encoding != "UTF-8" {
@@ -160,6 +142,9 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 		}
 		if found.Found < found.Known {
 			return found
+		}
+		if needsFullFsync {
+			return s.checkFullFsync(ctx, r.s)
 		}
 		return nil
 	})
@@ -215,11 +200,16 @@ func pragma(ctx context.Context, sess session, name string) (value string, err e
 	return value, err
 }
 
+// setPragma runs a PRAGMA statement as a query, because some return their new value.
+func setPragma(ctx context.Context, sess session, statement string) error {
+	return sess.query(ctx, statement, nil, func([]driver.Value) error { return nil })
+}
+
 // execScript runs several statements.
 func execScript(ctx context.Context, conn driver.Conn, script string) error {
 	if c, ok := conn.(driver.ExecerContext); ok {
 		_, err := c.ExecContext(ctx, script, nil)
-		return err
+		return orContextError(ctx, err)
 	}
 	return errors.New("the driver can't run a script")
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/internal/group"
-	_ "modernc.org/sqlite" // the driver "sqlite"
 )
 
 // DefaultBusyTimeout is used when [Options.BusyTimeout] is 0.
@@ -74,6 +73,7 @@ type Store struct {
 	db       *sql.DB
 	ownsDB   bool
 	readOnly bool
+	flushDir string // the database's folder, if flushDrive is needed
 	options  Options
 	texts    *texts
 	turn     *group.WriteLock // held by whoever uses the writer
@@ -90,6 +90,13 @@ var (
 // Open opens the file at path, and creates it and the library's tables if they are missing.
 // Several processes can do so at the same time.
 //
+// It uses the driver that your program has registered as "sqlite", which must be modernc's or
+// glebarez'. Without one, the error is a [*countersign.MalformedError].
+//
+// If this process opens the file with another SQLite driver too, use [New]: two copies of SQLite
+// don't see each other's locks, and lose commits. Open logs a warning to [log/slog.Default] if such
+// a driver is registered.
+//
 // The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
 // newer version of the library has changed the tables; [*countersign.MalformedError] for
@@ -99,7 +106,7 @@ func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	db, err := sql.Open("sqlite", dsn(path, options, false))
+	db, err := sql.Open(driverName, dsn(path, options, false))
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
@@ -121,7 +128,7 @@ func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, erro
 	if err != nil {
 		return nil, err
 	}
-	db, err := sql.Open("sqlite", dsn(path, options, true))
+	db, err := sql.Open(driverName, dsn(path, options, true))
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
@@ -137,8 +144,12 @@ func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, erro
 // with UTF-8 text, and have the library's tables: call [Migrate] before. If the tables are
 // missing, too old or too new, the error is a [*store.SchemaVersionError].
 //
+// The driver can be modernc's, mattn's, ncruces' or glebarez'. One whose commit hook or result
+// codes can't be reached is refused with a [*countersign.MalformedError].
+//
 // The store keeps one connection of the pool until [Store.Close], and sets busy_timeout,
-// synchronous, secure_delete, cache_size and wal_autocheckpoint on it. To read, it takes another
+// synchronous, fullfsync, secure_delete, cache_size, wal_autocheckpoint and its own commit and
+// rollback hooks on it. To read, it takes another
 // connection for a moment, and changes no settings there. So the pool must allow at least
 // two connections. Close does not close your handle.
 func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {
@@ -196,7 +207,7 @@ func checkOpen(ctx context.Context, path string, opts *Options) (Options, error)
 	case strings.ContainsRune(path, 0):
 		return options, &countersign.MalformedError{Field: "path", Reason: "contains a NUL byte"}
 	}
-	return options, nil
+	return options, checkRegisteredDrivers(ctx)
 }
 
 func newStore(db *sql.DB, options Options) *Store {
@@ -226,6 +237,8 @@ func dsn(path string, options Options, readOnly bool) string {
 	q.Add("_pragma", fmt.Sprintf("busy_timeout(%d)", max(options.BusyTimeout.Milliseconds(), 1)))
 	q.Add("_pragma", "foreign_keys(1)")
 	q.Add("_pragma", "synchronous(FULL)")
+	q.Add("_pragma", "fullfsync(1)")
+	q.Add("_pragma", "checkpoint_fullfsync(1)")
 	q.Add("_pragma", "secure_delete(1)")
 	if readOnly {
 		q.Set("mode", "ro")

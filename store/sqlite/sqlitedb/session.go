@@ -24,6 +24,8 @@ type connSession struct {
 	conn  driver.Conn
 	stmts map[string]driver.Stmt
 	named []driver.NamedValue
+
+	isModernc bool // without a wrapper: it copies blobs, and its waits end with the context
 }
 
 // maxPrepared bounds the statements that a connection keeps. Far fewer occur as a
@@ -31,7 +33,7 @@ type connSession struct {
 const maxPrepared = 1000
 
 func newConnSession(conn driver.Conn) *connSession {
-	return &connSession{conn: conn, stmts: map[string]driver.Stmt{}}
+	return &connSession{conn: conn, stmts: map[string]driver.Stmt{}, isModernc: packageOf(conn) == moderncPackage}
 }
 
 func (s *connSession) prepare(ctx context.Context, query string) (driver.Stmt, error) {
@@ -46,7 +48,7 @@ func (s *connSession) prepare(ctx context.Context, query string) (driver.Stmt, e
 		stmt, err = s.conn.Prepare(query)
 	}
 	if err != nil {
-		return nil, err
+		return nil, orContextError(ctx, err)
 	}
 	if len(s.stmts) >= maxPrepared {
 		s.close()
@@ -75,7 +77,7 @@ func (s *connSession) exec(ctx context.Context, query string, args []any) error 
 	} else {
 		_, err = stmt.Exec(valuesOf(args)) //nolint:staticcheck // the only way for drivers without contexts
 	}
-	return err
+	return orContextError(ctx, err)
 }
 
 func (s *connSession) query(ctx context.Context, query string, args []any, row func([]driver.Value) error) (err error) {
@@ -90,7 +92,7 @@ func (s *connSession) query(ctx context.Context, query string, args []any, row f
 		rows, err = stmt.Query(valuesOf(args)) //nolint:staticcheck // the only way for drivers without contexts
 	}
 	if err != nil {
-		return err
+		return orContextError(ctx, err)
 	}
 	defer func() { err = errors.Join(err, rows.Close()) }()
 	values := make([]driver.Value, len(rows.Columns()))
@@ -98,7 +100,11 @@ func (s *connSession) query(ctx context.Context, query string, args []any, row f
 		if err := rows.Next(values); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
-			return err
+			return orContextError(ctx, err)
+		}
+		if !s.isModernc {
+			cloneBlobs(values)
+			restoreTexts(values)
 		}
 		if err := row(values); err != nil {
 			return err
@@ -119,7 +125,7 @@ type txSession struct{ tx *sql.Tx }
 
 func (s txSession) exec(ctx context.Context, query string, args []any) error {
 	_, err := s.tx.ExecContext(ctx, query, args...)
-	return err
+	return orContextError(ctx, err)
 }
 
 func (s txSession) query(ctx context.Context, query string, args []any, row func([]driver.Value) error) (err error) {
@@ -145,6 +151,7 @@ func (s txSession) query(ctx context.Context, query string, args []any, row func
 		for i, v := range scanned {
 			values[i] = v
 		}
+		restoreTexts(values)
 		if err := row(values); err != nil {
 			return err
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -26,13 +27,14 @@ type inBody struct{ store *Store }
 // A Tx is safe for concurrent use.
 type Tx struct {
 	// SQL is the database's own transaction, for statements of yours. Inside
-	// [Store.InTx] its Commit rolls back and fails ("constraint failed (531)").
+	// [Store.InTx] its Commit rolls back and fails ("constraint failed").
 	SQL *sql.Tx
 
 	engine.Tx
 	committed func() // says that the results are settled
 	store     *Store
 	s         session
+	guard     *guard // nil in a transaction of the caller's
 
 	mu     sync.Mutex
 	locked bool // has the write lock
@@ -85,9 +87,20 @@ func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 }
 
 // Committed tells the library that your Commit has returned nil. Call it only then. From now
-// on AckSafe of the results is true, and the Tx can't be used any more.
+// on AckSafe of the results is true, and the Tx can't be used any more. Inside [Store.InTx]
+// it does nothing.
+//
+// On macOS it first flushes the drive's cache, unless your connections have PRAGMA fullfsync. If
+// that fails, it logs a warning, and AckSafe stays false.
 func (t *Tx) Committed() {
+	if t.guard != nil {
+		return
+	}
 	t.end()
+	if err := t.store.flushDrive(); err != nil {
+		slog.Warn("countersign: a commit is not safe to acknowledge, because the drive's cache was not flushed", "error", err)
+		return
+	}
 	if t.committed != nil {
 		t.committed()
 	}
@@ -235,8 +248,8 @@ var errRolledBack = errors.New("sqlite: no transaction is open")
 // after some errors, also of statements that are not ours; what is written then
 // would commit on its own. BEGIN fails in an open transaction, and does nothing.
 func (t *Tx) alive(ctx context.Context) error {
-	if s, ok := t.s.(writerSession); ok && s.w.hooks != nil {
-		if s.w.rolledBack.Load() {
+	if t.guard != nil {
+		if t.guard.isRolledBack() {
 			return errRolledBackInBody
 		}
 		return nil

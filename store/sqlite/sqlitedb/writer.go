@@ -6,11 +6,9 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/store"
-	driversqlite "modernc.org/sqlite"
 	lib "modernc.org/sqlite/lib"
 )
 
@@ -28,8 +26,9 @@ type writer struct {
 	path  string // of the file, if the store was given one
 	files *files
 
-	hooks      driversqlite.HookRegisterer // nil if the driver has none
-	rolledBack atomic.Bool                 // the transaction of a body has ended, see guard
+	guard       guard
+	removeHooks func() // nil until the connection has the guard as its hooks
+	isGuarded   bool   // the hooks were seen to work
 
 	logged int // pages that the log may have grown by since its last restart, about
 }
@@ -55,11 +54,13 @@ func (w *writer) session(ctx context.Context) (*connSession, error) {
 		if !ok {
 			return fmt.Errorf("%T is no driver.Conn", dc)
 		}
-		w.hooks, _ = dc.(driversqlite.HookRegisterer)
 		s := newConnSession(c)
 		for _, pragma := range []string{
-			w.busyTimeout(),
+			busyTimeout(w.busy),
 			"PRAGMA synchronous = FULL",
+			// On macOS, a plain fsync leaves commits and checkpoints in the drive's cache.
+			"PRAGMA fullfsync = ON",
+			"PRAGMA checkpoint_fullfsync = ON",
 			// Erased data and destroyed keys must not stay in free pages of the file.
 			"PRAGMA secure_delete = ON",
 			// 16 MiB at most: the upper pages of large indexes stay in memory.
@@ -70,7 +71,7 @@ func (w *writer) session(ctx context.Context) (*connSession, error) {
 			// A log that has grown shrinks again when it is restarted.
 			fmt.Sprintf("PRAGMA journal_size_limit = %d", autoCheckpoint*pageSize),
 		} {
-			if err := s.exec(ctx, pragma, nil); err != nil {
+			if err := setPragma(ctx, s, pragma); err != nil {
 				return err
 			}
 		}
@@ -88,28 +89,6 @@ func (w *writer) session(ctx context.Context) (*connSession, error) {
 	return w.s, nil
 }
 
-// guard keeps the body of a transaction from committing a part of it. A body may commit or roll
-// back by itself, and so may SQLite, as after an interrupted write. What the body writes after
-// that must not be committed. Call unguard before the real commit. (Hooks are not left on the
-// connection: with one, SQLite reads all pages again in each transaction.)
-func (w *writer) guard() {
-	w.rolledBack.Store(false)
-	w.setHooks(func() int32 { return 1 }, func() { w.rolledBack.Store(true) }) // 1 turns a commit into a rollback
-}
-
-func (w *writer) unguard() { w.setHooks(nil, nil) }
-
-func (w *writer) setHooks(commit driversqlite.CommitHookFn, rollback driversqlite.RollbackHookFn) {
-	if w.s == nil || w.hooks == nil {
-		return
-	}
-	_ = w.raw(func() error {
-		w.hooks.RegisterCommitHook(commit)
-		w.hooks.RegisterRollbackHook(rollback)
-		return nil
-	})
-}
-
 // drop closes the connection for good, also when it is of the caller's pool: it
 // has this package's pragmas, or is in an unknown state.
 func (w *writer) drop() {
@@ -117,11 +96,16 @@ func (w *writer) drop() {
 		return
 	}
 	_ = w.conn.Raw(func(any) error {
+		if w.removeHooks != nil {
+			w.removeHooks()
+		}
 		w.s.close()
 		return driver.ErrBadConn // tells the pool to discard it
 	})
 	_ = w.conn.Close()
 	w.s, w.conn = nil, nil
+	w.removeHooks = nil
+	w.isGuarded = false
 }
 
 // begin starts a transaction with the write lock. Its wait for other processes
@@ -135,13 +119,13 @@ func (w *writer) begin(ctx context.Context) error {
 	if err := w.files.check(); err != nil {
 		return err
 	}
-	if err := w.raw(func() error { return s.exec(ctx, "BEGIN IMMEDIATE", nil) }); err != nil {
-		if code(err) != lib.SQLITE_BUSY {
-			w.rollback() // whatever state it is in: the next begin starts clean
-		}
-		return wrap(err, time.Since(started))
+	err = w.awaitLock(ctx, func() error {
+		return w.raw(func() error { return s.exec(ctx, "BEGIN IMMEDIATE", nil) })
+	})
+	if err != nil && code(err) != lib.SQLITE_BUSY {
+		w.rollback() // whatever state it is in: the next begin starts clean
 	}
-	return nil
+	return wrap(err, time.Since(started))
 }
 
 // rollback ends the transaction. A connection on which that fails is dropped.
@@ -179,7 +163,7 @@ func (w *writer) raw(f func() error) error {
 // never begun anew, and would grow without bound.
 const (
 	restartAfter = 2 * autoCheckpoint
-	restartWait  = 50 // milliseconds, for readers of the old pages to finish
+	restartWait  = 50 * time.Millisecond // for readers of the old pages to finish
 )
 
 // wrote says that about so many bytes were committed.
@@ -194,7 +178,7 @@ func (w *writer) tend() {
 	}
 	_ = w.raw(func() error {
 		ctx := context.Background()
-		err := w.s.exec(ctx, fmt.Sprintf("PRAGMA busy_timeout = %d", restartWait), nil)
+		err := setPragma(ctx, w.s, busyTimeout(restartWait))
 		if err == nil {
 			err = w.s.query(ctx, "PRAGMA wal_checkpoint(RESTART)", nil, func(v []driver.Value) error {
 				if busy, ok := v[0].(int64); ok && busy == 0 {
@@ -203,12 +187,8 @@ func (w *writer) tend() {
 				return nil
 			})
 		}
-		return errors.Join(err, w.s.exec(ctx, w.busyTimeout(), nil))
+		return errors.Join(err, setPragma(ctx, w.s, busyTimeout(w.busy)))
 	})
-}
-
-func (w *writer) busyTimeout() string {
-	return fmt.Sprintf("PRAGMA busy_timeout = %d", max(w.busy.Milliseconds(), 1))
 }
 
 // commit commits the open transaction, which is over then. Of an error it says

@@ -1,0 +1,83 @@
+// Package sqlitesuite tests package sqlitedb on the handles of one SQLite driver. The drivers that the
+// library does not depend on run it in the module internal/sqlitedrivers.
+package sqlitesuite
+
+import (
+	"context"
+	"database/sql"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/sqlite/sqlitedb"
+	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/require"
+)
+
+// A Driver opens a file as an application does, with foreign keys and a long busy timeout.
+type Driver func(path string) (*sql.DB, error)
+
+// patience is the busy timeout of tests with many writers on a slow machine.
+const patience = time.Minute
+
+// Run runs all tests. Of package storetest it runs a few groups, or everything if
+// COUNTERSIGN_TEST_THOROUGH is set.
+func Run(t *testing.T, d Driver) {
+	RunTransactions(t, d)
+	t.Run("storetest", func(t *testing.T) {
+		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
+			storetest.RunGroups(t, d.harness(), "fixtures", "transactions", "once")
+			return
+		}
+		storetest.Run(t, d.harness())
+		storetest.RunDriver(t, d.newDatabase)
+	})
+}
+
+func (d Driver) harness() storetest.Harness {
+	return storetest.Harness{
+		New: func(t storetest.T) storetest.Opener {
+			db := d.migrated(t)
+			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
+				return sqlitedb.New(ctx, db, &sqlitedb.Options{Clock: o.Clock, Faults: o.Faults, BusyTimeout: patience})
+			}
+		},
+		Plant: func(ctx context.Context, b storetest.Backend, img durable.Image) error {
+			return engine.Plant(ctx, b.(*sqlitedb.Store).Store, img)
+		},
+		Faults: true,
+	}
+}
+
+func (d Driver) newDatabase(t *testing.T) storetest.OpenDriver {
+	db := d.migrated(t)
+	return func(context.Context) (driver.Driver, error) {
+		return engine.DriverOf(newStore(t, db, patience).Store), nil
+	}
+}
+
+// migrated returns a handle on a new file with the library's tables. It is closed with the test.
+func (d Driver) migrated(t storetest.T) *sql.DB {
+	t.Helper()
+	db, err := d(filepath.ToSlash(filepath.Join(t.TempDir(), "app.db")))
+	if err != nil {
+		t.Fatalf("open: %v", err)
+	}
+	t.Cleanup(func() { _ = db.Close() })
+	if err := sqlitedb.Migrate(t.Context(), db, nil); err != nil {
+		t.Fatalf("migrate: %v", err)
+	}
+	return db
+}
+
+func newStore(t *testing.T, db *sql.DB, busyTimeout time.Duration) *sqlitedb.Store {
+	t.Helper()
+	s, err := sqlitedb.New(t.Context(), db, &sqlitedb.Options{BusyTimeout: busyTimeout})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = s.Close() })
+	return s
+}
