@@ -7,7 +7,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -40,12 +40,6 @@ type backend interface {
 	retention.Store
 }
 
-// noKeys is there because the command does not have the keys of the application. It shows encrypted data as if that was erased.
-type noKeys struct{ countersign.KeyStore }
-
-// SubjectKey implements [countersign.KeyStore].
-func (noKeys) SubjectKey(context.Context, string, bool) ([]byte, error) { return nil, nil }
-
 // open opens the store of the call.
 func (c *call) open(ctx context.Context, a access) (*database, error) {
 	db, err := open(ctx, c.database, c.tables, a)
@@ -70,19 +64,19 @@ func isDatabase(arg string) bool {
 func open(ctx context.Context, name, tables string, a access) (*database, error) {
 	switch {
 	case isPostgres(name):
-		return openPostgres(ctx, name, &postgres.Options{Schema: tables, Keys: noKeys{}}, a)
+		return openPostgres(ctx, name, &postgres.Options{Schema: tables, Keys: operator.NoKeys{}}, a)
 	case isMongo(name):
 		openMongo := mongo.OpenExisting // MongoDB has no connection for reading only
 		if a == creates {
 			openMongo = mongo.Open
 		}
-		db, err := openMongo(ctx, name, &mongo.Options{Prefix: tables, Keys: noKeys{}})
+		db, err := openMongo(ctx, name, &mongo.Options{Prefix: tables, Keys: operator.NoKeys{}})
 		if err != nil {
 			return nil, err
 		}
 		return &database{db, db.Store, db.Close}, nil
 	}
-	o := &sqlite.Options{Prefix: tables, Keys: noKeys{}}
+	o := &sqlite.Options{Prefix: tables, Keys: operator.NoKeys{}}
 	if a != creates {
 		db, err := sqlite.OpenReadOnly(ctx, name, o) // so that a wrong name makes no file, and old tables stay as they are
 		if err != nil {
