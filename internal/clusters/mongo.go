@@ -98,7 +98,7 @@ func startReplicaSet(t testing.TB, name, role string, size int) ReplicaSet {
 	set := ReplicaSet{Primary: nodes[0], Secondaries: nodes[1:], name: name}
 	set.Primary.Run("replSetInitiate", bson.M{
 		"_id": name, "configsvr": role == "configsvr", "members": members,
-		"settings": bson.M{"electionTimeoutMillis": patience.Milliseconds(), "heartbeatIntervalMillis": 500, "chainingAllowed": false},
+		"settings": bson.M{"electionTimeoutMillis": patience.Milliseconds(), "heartbeatIntervalMillis": 500},
 	}, nil)
 	for _, n := range set.Secondaries {
 		Await(t, "a secondary", func() bool { return n.has("secondary") })

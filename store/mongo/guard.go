@@ -90,7 +90,13 @@ func (c *bodyContext) Value(key any) any {
 }
 
 func (c *bodyContext) startReadOnly() {
-	session, err := c.transaction.session.Client().StartSession(options.Session().SetSnapshot(true))
+	client := c.transaction.session.Client()
+	// If the body has ended its session, that is the pool's next one. Leave it there for discard.
+	next, err := client.StartSession()
+	if err == nil {
+		defer next.EndSession(c.Context)
+	}
+	session, err := client.StartSession(options.Session().SetSnapshot(true))
 	if err != nil { // the client is disconnected, so nothing can be written
 		c.readOnly = c.transaction.session
 		return

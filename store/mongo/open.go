@@ -267,6 +267,9 @@ func databaseOf(uri string) string {
 	return name
 }
 
+// maxDeletes keeps each step of an erasure far below the server's limits for a transaction.
+const maxDeletes = 2_000
+
 func newStore(client *mongo.Client, o Options) *Store {
 	db := client.Database(o.Database, options.Database().
 		SetWriteConcern(writeconcern.Majority()).
@@ -279,7 +282,7 @@ func newStore(client *mongo.Client, o Options) *Store {
 		events:  db.Collection(o.Prefix + "events"),
 		schema:  db.Collection(o.Prefix+"schema", options.Collection().SetReadConcern(readconcern.Majority())),
 	}
-	s.Store = engine.New(o.Faults.Wrap(database{s}), engine.Options{BusyTimeout: o.BusyTimeout, Telemetry: o.Telemetry, Keys: o.Keys, Remote: true})
+	s.Store = engine.New(o.Faults.Wrap(database{s}), engine.Options{BusyTimeout: o.BusyTimeout, Telemetry: o.Telemetry, Keys: o.Keys, Remote: true, MaxDeletes: maxDeletes})
 	return s
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -99,7 +100,7 @@ func (t *Tx) end() {
 
 // errWentOn says that the server has ended a transaction again and again before its body
 // returned.
-var errWentOn = &store.UnavailableError{Reason: "not committed: the server has ended the transaction; does its body ignore the error of a write?"}
+var errWentOn = &store.UnavailableError{Reason: "not committed: the server has ended the transaction; does its body ignore the error of a write?", Err: runner.ErrAborted}
 
 // Atomically implements [store.Transactor]. It is [Store.InTx] for code that works
 // on every backend.
