@@ -175,3 +175,31 @@ func TestFind(t *testing.T) {
 	db = stuck(t)
 	assert.Len(t, find("a b/1"), 3) // a job, an owner and a partition
 }
+
+func TestOverdueDeliveriesAreListedAndCanBeSettled(t *testing.T) {
+	clock := countersigntest.Memory(t)
+	db := clock.Open()
+	for _, key := range []string{"pay:c", "pay:b", "pay:a"} {
+		clock.Advance(time.Hour)
+		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+			Key: key, Delivery: "d", Owner: "gate", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}},
+			Terms: ack.Terms{Effect: ack.ExternalWithKey, Lease: time.Minute, ProviderWindow: 24 * time.Hour, KeepFor: time.Hour},
+		})
+		require.NoError(t, err)
+	}
+	filter := ops.Filter{Limit: 1}
+	for _, key := range []string{"pay:c", "pay:b"} {
+		page, err := ops.List(t.Context(), db, filter)
+		require.NoError(t, err)
+		require.Len(t, page.Items, 1)
+		item := page.Items[0]
+		assert.Equal(t, countersign.NewSubject(countersign.DeliverySubject, key), item.Subject)
+		assert.Contains(t, item.Actions, ops.Absent)
+		_, err = ops.Do(t.Context(), db, ops.Decision{Action: ops.Absent, Subject: item.Subject, Seen: item.Seen, Operator: "ann", Reason: "r"})
+		require.NoError(t, err)
+		filter.After = page.Next
+	}
+	page, err := ops.List(t.Context(), db, filter)
+	require.NoError(t, err)
+	assert.Empty(t, page.Items)
+}

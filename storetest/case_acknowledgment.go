@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,7 +20,7 @@ var gateNeeds = []Need{NeedEvidence, NeedOwners, NeedTransactions}
 
 // acknowledgmentCases test failures between the delivery of a message and its acknowledgment. The case simulates the broker, and a
 // gate handles its deliveries. Only dieAfterPublication tests a relay instead.
-var acknowledgmentCases = []Case{
+var acknowledgmentCases = slices.Concat([]Case{
 	{"acknowledgment", "kill_the_worker_after_local_commit_but_before_acknowledgment", gateNeeds, dieBeforeAck},
 	{"acknowledgment", "kill_the_worker_after_durable_pending_intent_but_before_effect_attempt", gateNeeds, dieAfterIntent},
 	{"acknowledgment", "lose_the_provider_response_after_the_external_effect_commits", gateNeeds, loseResponse},
@@ -34,7 +35,7 @@ var acknowledgmentCases = []Case{
 	{"acknowledgment", "send_malformed_or_unsupported_message_versions", gateNeeds, sendPoison},
 	{"acknowledgment", "replay_a_terminally_failed_item", gateNeeds, replayFailed},
 	{"acknowledgment", "redeliver_after_successful_acknowledgment_evidence", gateNeeds, deliverAgain},
-}
+}, doubtCases, ledgerPruningCases)
 
 // A gateSession is a session with a simulated broker. It counts the effects of the broker's messages.
 type gateSession struct {

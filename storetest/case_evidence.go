@@ -331,7 +331,9 @@ func refuseEvidence(t T, h Harness) {
 		admits(func(r *ack.AdmitDelivery) { r.Malformed = strings.Repeat("x", ack.MaxReasonBytes+1) }), admits(func(r *ack.AdmitDelivery) { r.ReceiveCount = -1 }),
 		records(), records(ack.Step{Event: "other"}), records(ack.Step{Event: ack.Intent}), records(ack.Step{Event: ack.Evidenced, Value: long}), records(ack.Step{Event: ack.Denied, Value: "\xff"}), records(ack.Step{Event: ack.AttemptBegun, Value: "a", ProviderKey: long}),
 		records(slices.Repeat([]ack.Step{{Event: ack.Renew}}, ack.MaxSteps+1)...), ack.RecordEvidence{Key: "k", Steps: []ack.Step{{Event: ack.Renew}}},
-		ack.ListEvidence{State: ack.Received}, ack.ListEvidence{Limit: -1}, ack.ListEvidence{Limit: ack.MaxPageLimit + 1}, ack.ListRefusedDeliveries{Limit: -1}, ack.ListRefusedDeliveries{Key: long}, "", -1,
+		ack.ListEvidence{State: ack.Received}, ack.ListEvidence{State: ack.TerminalFailure, Overdue: true}, ack.ListEvidence{Overdue: true, After: "k"},
+		admits(func(r *ack.AdmitDelivery) { r.Refusal = ack.OtherVersion }),
+		ack.ListEvidence{Limit: -1}, ack.ListEvidence{Limit: ack.MaxPageLimit + 1}, ack.ListRefusedDeliveries{Limit: -1}, ack.ListRefusedDeliveries{Key: long}, "", -1,
 	} {
 		var err error
 		switch r := req.(type) {

@@ -3,6 +3,7 @@ package storetest
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
@@ -51,6 +52,37 @@ func loses(event ack.Event) fault {
 }
 
 var ackMutants = []mutant{
+	{"forgets the doubt about an earlier call", gates + "a_refused_repetition_keeps_the_doubt_and_the_key", returns(func(_ *broken, _ ack.AdmitDelivery, res *ack.Admitted, _ *error) { res.Record.Doubtful = false })},
+	{"reserves a rejected handoff again", gates + "a_rejected_handoff_is_not_committed_again " + inStates, sends(func(_ *broken, r *ack.AdmitDelivery) {
+		if r.Terms.Effect == ack.LocalWithOutbox {
+			r.Terms.Effect = ack.Reproducible
+		}
+	})},
+	{"lists only uncertain effects", gates + "the_reconciler_takes_the_calls_of_dead_workers", sends(func(_ *broken, r *ack.ListEvidence) { r.State = ack.EffectIndeterminate })},
+	{"takes an operator for a look-up", gates + "an_operator_grants_one_more_attempt", sends(func(_ *broken, r *ack.RecordEvidence) { r.Operator = "" })},
+	{"refuses old messages that have a record", gates + "unfinished_records_outlive_their_retention fixtures/deliveries", returns(func(b *broken, r ack.AdmitDelivery, res *ack.Admitted, _ *error) {
+		if !r.PublishedAt.IsZero() && b.clock.Now().Sub(r.PublishedAt) > r.Terms.KeepFor {
+			res.Refused = ack.RetentionGap
+		}
+	})},
+	{"forgets up to when it has pruned evidence", gates + "a_raised_retention_runs_nothing_again", sends(func(_ *broken, r *ack.AdmitDelivery) {
+		if r.Terms.KeepFor == 0 {
+			r.PublishedAt = time.Time{}
+		}
+	})},
+	{"doesn't know which receipts are awaited", gates + "an_awaited_receipt_is_not_pruned", sends(func(_ *broken, r *ack.AdmitDelivery) { r.Steps = nil })},
+	{"erases the outcome of a handoff", gates + "erasure_keeps_the_outcome_of_a_handoff", fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
+		v, err := next(ctx, req)
+		switch res := v.(type) {
+		case ack.Admitted:
+			res.Record.HandoffOutcome = ""
+			return res, err
+		case ack.Recorded:
+			res.Record.HandoffOutcome = ""
+			return res, err
+		}
+		return v, err
+	}}},
 	{"forgets the evidence of local effects", gates + "kill_the_worker_after_local_commit_but_before_acknowledgment", loses(ack.Evidenced)},
 	{"forgets what was handed over", gates + "kill_the_worker_after_durable_pending_intent_but_before_effect_attempt " + inStates, loses(ack.Intent)},
 	{"takes a lost response for a refusal", gates + "lose_the_provider_response_after_the_external_effect_commits " + gates + "return_a_successful_handler_result_without_durable_evidence", says(ack.ResponseLost, ack.Step{Event: ack.Denied, Value: "lost"})},

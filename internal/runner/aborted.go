@@ -2,6 +2,6 @@ package runner
 
 import "errors"
 
-// ErrAborted is the cause in a backend's error if a handler has ignored a failure that ended its transaction. The database is
-// sound and the next run would end the same way, so the attempt counts.
+// ErrAborted is the cause in a backend's error if a handler has ended its transaction, or has ignored a failure that ended it. The
+// database is sound and the next run would end the same way, so the attempt counts.
 var ErrAborted = errors.New("the transaction was aborted")

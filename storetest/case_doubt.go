@@ -1,0 +1,141 @@
+package storetest
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/durable"
+)
+
+// doubtCases test that only evidence ends the doubt about an effect, and that no local transaction commits twice.
+var doubtCases = []Case{
+	{"acknowledgment", "a_refused_repetition_keeps_the_doubt_and_the_key", gateNeeds, refuseRepetition},
+	{"acknowledgment", "a_rejected_handoff_is_not_committed_again", gateNeeds, rejectHandoff},
+	{"acknowledgment", "the_reconciler_takes_the_calls_of_dead_workers", gateNeeds, reconcileDeadWorkers},
+	{"acknowledgment", "an_operator_grants_one_more_attempt", gateNeeds, grantOneAttempt},
+}
+
+// newReviewed returns a session whose lost calls only a person can settle.
+func newReviewed(t T, h Harness) *gateSession {
+	g := newGated(t, h, ack.ExternalWithoutLookup)
+	g.contract.Reviewer = "ann"
+	return g
+}
+
+func timeOut(context.Context, *ack.Attempt) (ack.Evidence, error) {
+	return ack.Evidence{}, errors.New("timeout")
+}
+
+func (g *gateSession) resolve(r ack.Resolution) {
+	g.Helper()
+	r.Operator = "ann"
+	if _, err := ack.Resolve(g.Context(), g.store, r); err != nil {
+		g.Fatalf("resolve: %v", err)
+	}
+}
+
+func (g *gateSession) reconcile(want ack.Reconciled) {
+	g.Helper()
+	gate, err := ack.NewGate(g.store, g.contract, ack.Options{})
+	if err != nil {
+		g.Fatalf("new gate: %v", err)
+	}
+	if got, err := gate.Reconcile(g.Context()); err != nil || got != want {
+		g.Errorf("reconciled %+v, want %+v; %v", got, want, err)
+	}
+}
+
+// admitAndDie leaves the record of a worker that has begun an attempt, recorded some steps, and died.
+func (g *gateSession) admitAndDie(steps ...ack.Step) {
+	g.Helper()
+	req := admission("shop/orders:order-1", 1, string(g.message().Payload))
+	req.Terms.Effect = g.contract.Effect
+	req.Owner = "dead"
+	req.Attempt = "dead"
+	req.Steps = steps
+	if _, err := g.store.AdmitDelivery(g.Context(), req); err != nil {
+		g.Fatalf("admit: %v", err)
+	}
+}
+
+// newHandedOver returns a session whose record waits for an effect. The effect has a receipt, with an id of its own.
+func newHandedOver(t T, h Harness, outcome durable.Outcome) *gateSession {
+	g := newGated(t, h, ack.LocalWithOutbox)
+	g.contract.Lookup = ack.LookUpEffect(g.store.Store)
+	g.commitOf("order-1", "mail")
+	g.admitAndDie(ack.Step{Event: ack.Intent, Value: ack.EffectID("order-1", "mail")})
+	receipt := durable.TerminalReceipt{ID: "receipt-1", EffectID: "mail", Outcome: outcome, Payload: payloadOf("")}
+	if _, err := g.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-1", Receipt: receipt}); err != nil {
+		t.Fatalf("record the receipt: %v", err)
+	}
+	g.db.clock.pass(time.Hour)
+	return g
+}
+
+func refuseRepetition(t T, h Harness) {
+	g := newGated(t, h, ack.ExternalWithKey)
+	g.contract.Retry = ack.RetryPolicy{AttemptLimit: 4, RepeatLost: true}
+	g.contract.Retention.ProviderWindow = 24 * time.Hour
+	keys := map[string]int{}
+	failure := errors.New("failed")
+	for _, err := range []error{failure, ack.NotDone(failure), ack.Never(failure), ack.NotDone(failure)} {
+		g.deliver(g.message(), func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+			keys[a.ProviderKey]++
+			return ack.Evidence{}, err
+		}, "given back")
+	}
+	if r := g.expect(0, ack.EffectIndeterminate); keys[r.ProviderKey] != 4 {
+		t.Errorf("the calls had the keys %v, want one key four times", keys)
+	}
+}
+
+func rejectHandoff(t T, h Harness) {
+	for _, byReconciler := range []bool{false, true} {
+		g := newHandedOver(t, h, durable.Rejected)
+		if byReconciler {
+			g.reconcile(ack.Reconciled{Absent: 1})
+			g.expect(0, ack.TerminalFailure)
+		}
+		for range 2 {
+			g.deliver(g.message(), g.charge, "rejected")
+		}
+		g.expect(0, ack.TerminalFailure)
+	}
+}
+
+func reconcileDeadWorkers(t T, h Harness) {
+	g := newGated(t, h, ack.ExternalWithKey)
+	var finding ack.Finding
+	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return finding, nil }
+	g.admitAndDie()
+	g.reconcile(ack.Reconciled{})
+	g.db.clock.pass(ledgerTerms.Lease)
+	g.reconcile(ack.Reconciled{Unknown: 1})
+	g.expect(0, ack.Reserved) // a delivery can still repeat the call
+	g.db.clock.pass(ledgerTerms.ProviderWindow)
+	g.reconcile(ack.Reconciled{Unknown: 1})
+	g.expect(0, ack.EffectIndeterminate)
+	finding.Evidence = "charge-1"
+	g.reconcile(ack.Reconciled{Found: 1})
+	g.deliver(g.message(), g.charge, "acknowledged")
+	g.expect(0, ack.Acknowledged)
+}
+
+func grantOneAttempt(t T, h Harness) {
+	g := newGated(t, h, ack.ExternalWithKey)
+	var finding ack.Finding
+	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return finding, nil }
+	g.contract.Retry.AttemptLimit = 1
+	for range 2 {
+		g.deliver(g.message(), timeOut, "given back")
+		g.resolve(ack.Resolution{Record: g.expect(0, ack.EffectIndeterminate), Absent: true})
+	}
+	finding.Absent = true // a look-up grants nothing
+	g.deliver(g.message(), timeOut, "given back")
+	g.deliver(g.message(), g.charge, "rejected")
+	if r := g.expect(0, ack.TerminalFailure); r.Attempts != 3 {
+		t.Errorf("%d attempts, want one and two that were granted", r.Attempts)
+	}
+}
