@@ -73,12 +73,18 @@ func (d Decision) carryOut(ctx context.Context, db store.Backend, act func(conte
 	if _, err := t.tell(ctx, d.Subject); err != nil { // it is done all the same
 		return Item{Subject: d.Subject}, nil //nolint:nilerr // see above
 	}
-	return t.story.Items[0], nil
+	item := t.story.Items[0]
+	if d.Action == Erase { // a job's own state does not say so
+		item.State = stateErased
+		item.Error = ""
+	}
+	return item, nil
 }
 
 // acts are all actions, by the kind of their subjects. names are those of the subject.
 var acts = map[string]map[Action]func(ctx context.Context, db store.Backend, d Decision, names []string) error{
-	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob},
+	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob, Erase: eraseJob},
+	countersign.MessageSubject:   {Erase: eraseMessage},
 	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect},
 	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition},
 	countersign.DeliverySubject:  {Found: resolveDelivery, Absent: resolveDelivery, GiveUp: resolveDelivery},

@@ -178,5 +178,5 @@ func deliveryParts(_ context.Context, db store.Backend, _ Filter) (all []part, e
 			return items, page.Next, err
 		}})
 	}
-	return all, nil
+	return append(all, overdueDeliveries(db)), nil
 }

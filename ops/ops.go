@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 )
@@ -32,7 +33,7 @@ const (
 	Pause  Action = "pause"   // let no more jobs of a trigger begin
 	Resume Action = "resume"  // let them begin again
 	Close  Action = "close"   // close an owner for good
-	Erase  Action = "erase"   // close an owner, and delete its data
+	Erase  Action = "erase"   // delete the data of an owner or a job and end it, or delete the answer to a message
 )
 
 // An Item is a record as it is now.
@@ -124,5 +125,8 @@ func partitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
 		return i
 	}
 	i.Actions, i.Seen = []Action{Retry, Skip}, fmt.Sprint(p.From)
+	if projection.IsKey(key) {
+		i.Actions = []Action{Retry} // the store refuses to skip an owner's records
+	}
 	return i
 }

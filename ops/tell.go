@@ -75,6 +75,8 @@ func messageItem(a once.Answered) Item {
 	i := Item{Subject: countersign.NewSubject(countersign.MessageSubject, a.Handler, a.ID), State: "answered", Since: a.At}
 	if a.Refused {
 		i.State, i.Error = "refused", string(a.Answer)
+	} else if len(a.Answer) == 0 {
+		i.State = stateErased
 	}
 	return i
 }

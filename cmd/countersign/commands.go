@@ -101,7 +101,7 @@ var commands = []command{
 		access: writes, own: isSubject, min: 1, most: anyNumber, run: act(ops.Close), flags: acting,
 	},
 	{
-		name: "erase", args: "OWNER...", about: "Close owners, and delete their data.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
+		name: "erase", args: "SUBJECT...", about: "Delete the data of owners or jobs, which end for good, or the answers to messages.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
 		access: writes, own: isSubject, min: 1, most: anyNumber, run: act(ops.Erase), flags: acting,
 	},
 	{

@@ -16,6 +16,9 @@ func confirmKeys(ctx context.Context, c *call) (_ bool, err error) {
 		return false, c.misused("-reason must say why")
 	}
 	other := call{command: c.command, options: options{tables: c.keysTables}, database: c.keys}
+	if err := other.checkConnectionStrings(); err != nil {
+		return false, err
+	}
 	keys, err := other.open(ctx, writes)
 	if err != nil {
 		return false, fmt.Errorf("the key store: %w", err)

@@ -93,7 +93,7 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 	}
 	at := slices.IndexFunc(commands, func(c command) bool { return c.name == args[0] })
 	if at < 0 {
-		fmt.Fprintf(errs, "countersign: there is no command %q: see countersign -h\n", args[0])
+		fmt.Fprintf(errs, "countersign: there is no command %q: see countersign -h\n", hideConnectionStrings(args[0], args))
 		return exitError
 	}
 	c := &call{command: &commands[at], in: in, out: out, errs: errs}
@@ -157,7 +157,7 @@ func (c *call) parse(args []string) error {
 			return err
 		}
 		if err != nil {
-			return c.misused(err.Error())
+			return c.misused(hideConnectionStrings(err.Error(), args))
 		}
 		if f.NArg() == 0 {
 			break
@@ -178,7 +178,7 @@ func (c *call) parse(args []string) error {
 	case c.database == "":
 		return c.misused("no database is named: add it before the other arguments, or set " + databaseVariable)
 	}
-	return nil
+	return c.checkConnectionStrings()
 }
 
 // misused says that the command can't be understood.
@@ -188,7 +188,7 @@ func (c *call) misused(why string) error {
 
 func (c *call) help(f *flag.FlagSet) {
 	fmt.Fprintf(c.out, "%s\n\n  countersign %s\n\n", c.about, strings.Join(strings.Fields(c.name+" [flags] [DATABASE] "+c.command.args), " "))
-	fmt.Fprintf(c.out, "For example:\n\n  countersign %s\n\nDATABASE is the name of a SQLite file, or the URL of a Postgres or MongoDB database.\nThe default is the variable %s.\n\n", c.name+" "+c.example, databaseVariable)
+	fmt.Fprintf(c.out, "For example:\n\n  countersign %s\n\nDATABASE is the name of a SQLite file, or the connection string of a Postgres or MongoDB database.\nThe default is the variable %s.\n\n", c.name+" "+c.example, databaseVariable)
 	f.SetOutput(c.out)
 	f.PrintDefaults()
 }

@@ -247,7 +247,7 @@ func (c *call) line(name string, args ...string) string {
 	}
 	if os.Getenv(databaseVariable) != c.database {
 		database := c.database
-		if strings.Contains(database, "://") { // it can have a password
+		if isConnectionString(database) { // it can have a password
 			database = "DATABASE"
 		}
 		args = slices.Insert(args, max(len(args)-1, 0), database) // before the last argument

@@ -1,0 +1,14 @@
+package ops
+
+import (
+	"testing"
+
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/projection"
+	"github.com/stretchr/testify/assert"
+)
+
+func TestProjectionIsNotOfferedASkip(t *testing.T) {
+	item := partitionItem(projection.Key("totals"), eventlog.Partition{Source: "order-1", Quarantined: true})
+	assert.Equal(t, []Action{Retry}, item.Actions)
+}
