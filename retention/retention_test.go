@@ -148,3 +148,16 @@ func TestPruneAllLooksAtEverything(t *testing.T) {
 		assert.Zero(t, count(t, db, 50))
 	})
 }
+
+// A caller whose age is the time since a fixed date has another policy in each call, and still gets through a pass.
+func TestPassEndsWithADriftingPolicy(t *testing.T) {
+	db := memory.New()
+	for n := range 20 {
+		step, err := db.Prune(t.Context(), retention.Policy{Answers: 24*time.Hour + time.Duration(n)*time.Second})
+		require.NoError(t, err)
+		if step.Ends {
+			return
+		}
+	}
+	t.Fatal("the pass does not end")
+}

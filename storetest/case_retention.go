@@ -21,6 +21,9 @@ var retentionCases = []Case{
 	{"retention", "messages_are_handled_once_while_others_are_deleted", []Need{NeedOwners, NeedTransactions, NeedAnswers, NeedRetention}, pruneDuringDeliveries},
 	{"retention", "closed_owners_refuse_commits", []Need{NeedOwners, NeedClosing}, closeOwners},
 	{"retention", "erased_owners_keep_their_digest", []Need{NeedOwners, NeedClosing}, eraseOwners},
+	{"retention", "inbox_records_outlive_the_latest_publication", []Need{NeedOwners, NeedRetention}, keepRepublished},
+	{"retention", "each_policy_sees_all_records", []Need{NeedOwners, NeedRetention}, pruneBesideOtherPolicies},
+	{"retention", "erasure_discards_timers_that_are_not_due", []Need{NeedOwners, NeedClosing, NeedRelays}, eraseTimers},
 }
 
 const day = 24 * time.Hour

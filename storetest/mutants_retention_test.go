@@ -22,6 +22,21 @@ const (
 )
 
 var retentionMutants = []mutant{
+	{"keeps the time of an inbox record's first publication", "retention/inbox_records_outlive_the_latest_publication", instead(func(ctx context.Context, b *broken, c durable.Commit, next func(durable.Commit) (any, error)) (any, error) {
+		img, err := b.Backend.LoadOwner(ctx, durable.LoadOwner{Owner: c.Owner, Parts: &durable.Parts{Inbox: []string{c.Inbox.ID}}})
+		if err == nil && len(img.Inbox) > 0 {
+			c.Inbox.PublishedAt = img.Inbox[0].PublishedAt
+		}
+		return next(c)
+	})},
+	{"ends a pass before it has seen all records", "retention/each_policy_sees_all_records", returns(func(_ *broken, _ retention.Policy, p *retention.Pruned, _ *error) { p.Ends = true })},
+	{"lets timers block an erasure", "retention/erasure_discards_timers_that_are_not_due", instead(func(ctx context.Context, b *broken, r eraseOwner, next func(eraseOwner) (any, error)) (any, error) {
+		pending, err := b.Backend.ReadPending(ctx, durable.ReadPending{Owner: r.Owner})
+		if err == nil && len(pending) > 0 {
+			return durable.Closing{}, &durable.PendingEffectsError{Owner: r.Owner, EffectID: pending[0].ID}
+		}
+		return next(r)
+	})},
 	{"forgets that answers were deleted", refusesOld + " " + prunesLive, returns(func(_ *broken, _ once.Key, _ **once.Record, err *error) {
 		if _, gap := errors.AsType[*countersign.RetentionGapError](*err); gap {
 			*err = nil

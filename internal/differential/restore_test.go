@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -42,6 +43,8 @@ func TestOlderCopyIsRestoredUnderRunningCallers(t *testing.T) {
 
 func engineOf(b storetest.Backend) engine.Store {
 	switch b := b.(type) {
+	case *memory.Store:
+		return b.Store
 	case *sqlite.Store:
 		return b.Store
 	case *postgres.Store:
