@@ -6,9 +6,11 @@ import (
 	"errors"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/standby"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/internal/turns"
 )
@@ -163,10 +165,26 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 	}
 	defer unlock()
 	err = telemetry.ErrNotReturned // after a panic
-	res, known, err := h.handle(ctx, auth, in, command, h.takeCached(auth))
+	res, known, err := h.handleDurably(ctx, auth, in, command, h.takeCached(auth))
 	// Don't defer this: after a panic, the state must not go back to the cache.
 	h.putCached(known)
 	return res, err
+}
+
+// handleDurably is handle with a result that survives a failover. Most messages end in a commit, which
+// also confirms what was read. Only the others read again, and wait for the database's standby.
+func (h *Host[State, Command, Event]) handleDurably(ctx context.Context, auth Grant, in Inbox, command Command, known *cachedState[State]) (Committed, *cachedState[State], error) {
+	var skipped atomic.Bool
+	res, known, err := h.handle(standby.WithoutWaiting(ctx, &skipped), auth, in, command, known)
+	restsOnRead := res.Duplicate || RefusesDelivery(err)
+	if !skipped.Load() || !restsOnRead {
+		return res, known, err
+	}
+	res, known, err = h.handle(ctx, auth, in, command, known)
+	if errors.Is(err, standby.ErrUnconfirmed) {
+		err = &UnknownOutcomeError{Op: OpCommit, Owner: auth.Owner, Err: standby.ErrUnconfirmed}
+	}
+	return res, known, err
 }
 
 // handle returns the result, and the state to cache. The state is nil if it may be
@@ -184,7 +202,10 @@ func (h *Host[State, Command, Event]) handle(ctx context.Context, auth Grant, in
 		if through, ok, err := completed(img, in); err != nil {
 			return Committed{}, known, err
 		} else if ok {
-			res, err := h.duplicate(ctx, auth, in, through)
+			res, err := h.duplicate(ctx, auth, in, through, isRepublished(img, in))
+			if is[*PositionConflictError](err) && attempt < h.attempts {
+				continue // the record was pruned after it was read
+			}
 			return res, known, err
 		}
 		if img.Closed {
@@ -250,12 +271,20 @@ func completed(img Image, in Inbox) (through uint64, ok bool, err error) {
 	return 0, false, nil
 }
 
+// isRepublished reports whether the message was published later than its record says. The store must
+// learn that, because retention counts from the latest publication.
+func isRepublished(img Image, in Inbox) bool {
+	return slices.ContainsFunc(img.Inbox, func(r InboxRecord) bool {
+		return r.ID == in.ID && !r.PublishedAt.IsZero() && in.PublishedAt.Truncate(time.Microsecond).After(r.PublishedAt)
+	})
+}
+
 // duplicate returns the result for a message that was handled before.
 //
 // If the store may be a transaction, the inbox record may be part of that transaction
 // and not committed yet. Only the result of a commit has a settlement that shows this.
-func (h *Host[State, Command, Event]) duplicate(ctx context.Context, auth Grant, in Inbox, through uint64) (Committed, error) {
-	if h.isDurable() {
+func (h *Host[State, Command, Event]) duplicate(ctx context.Context, auth Grant, in Inbox, through uint64, republished bool) (Committed, error) {
+	if h.isDurable() && !republished {
 		return Committed{Through: through, Duplicate: true}, nil
 	}
 	return h.probe(ctx, auth, in)

@@ -132,6 +132,11 @@ type Query struct {
 	// Skip, with Lock, leaves out rows that another transaction has locked, and does not wait for
 	// them. A driver that can't do so can wait.
 	Skip bool
+
+	// Durable says that callers acknowledge or send out what the query finds. Outside of a
+	// transaction, the driver returns these rows only if they are as durable as a commit that has
+	// returned. A driver whose readers see no other rows has nothing to do for it.
+	Durable bool
 }
 
 // Order returns the columns of the query's index.
@@ -324,6 +329,10 @@ type Driver interface {
 	// Transactions can run concurrently if they don't see each other's uncommitted writes.
 	// If two insert the same row, the driver rolls back the later one and calls its body
 	// again. It does so after a deadlock, too. So body must set everything anew.
+	//
+	// What body has read must be as durable as a commit, also if it writes nothing: it may have
+	// found a duplicate. Otherwise the error is an [*UnknownOutcomeError]. Only a transaction that
+	// writes nothing and passes over locked rows is exempt, because it is a poll.
 	Transact(ctx context.Context, body func(ctx context.Context, tx Tx) error) error
 
 	// Watch is called before somebody waits for what other processes write. It returns

@@ -7,8 +7,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/standby"
 	"github.com/countersign/countersign/internal/turns"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -24,10 +27,11 @@ type request interface {
 // A line carries out requests of one kind. Those that wait while others are written
 // share a transaction.
 type line[R request] struct {
-	db    driver.Driver
-	busy  time.Duration
-	queue *group.Queue[R] // nil in a transaction that is open already: each request is alone
-	turns turns.Turns     // of requests that wait for another process
+	db     driver.Driver
+	busy   time.Duration
+	queue  *group.Queue[R]                // nil in a transaction that is open already: each request is alone
+	urgent atomic.Pointer[group.Queue[R]] // see queueFor
+	turns  turns.Turns                    // of requests that wait for another process
 
 	remote bool // the database is a server
 	reads  bool // every request must read, so guesses are in vain
@@ -48,7 +52,7 @@ func (l *line[R]) do(ctx context.Context, r R) error {
 		return err
 	}
 	if l.queue != nil {
-		if err := l.queue.Do(ctx, r, l.busy, l.flush); !errors.Is(err, errAlone) {
+		if err := l.queueFor(ctx).Do(ctx, r, l.busy, l.flush); !errors.Is(err, errAlone) {
 			return err
 		}
 		// One caller waits for the other process, and those who need the same wait for that caller.
@@ -65,6 +69,20 @@ func (l *line[R]) do(ctx context.Context, r R) error {
 	return l.alone(ctx, r)
 }
 
+// queueFor returns the queue of a request. Urgent ones have their own, because the leader of the
+// others can wait long for a connection.
+func (l *line[R]) queueFor(ctx context.Context) *group.Queue[R] {
+	if !runner.IsUrgent(ctx) {
+		return l.queue
+	}
+	if l.urgent.Load() == nil {
+		queue := group.NewQueue[R]()
+		queue.Remote = l.remote
+		l.urgent.CompareAndSwap(nil, queue)
+	}
+	return l.urgent.Load()
+}
+
 // alone carries a request out in a transaction of its own.
 func (l *line[R]) alone(ctx context.Context, r R) error {
 	l.settle([]R{r}, l.transact(ctx, false, func() []R { return []R{r} }))
@@ -74,11 +92,12 @@ func (l *line[R]) alone(ctx context.Context, r R) error {
 // flush is [group.Queue.Do]'s: it begins a transaction, and then takes the requests that
 // wait by then. r is the caller's own.
 func (l *line[R]) flush(ctx context.Context, r R) {
+	queue := l.queueFor(ctx)
 	var batch []R
 	var started time.Time
 	defer func() {
 		if batch != nil {
-			l.queue.Settle(batch, time.Since(started)) // also after a panic
+			queue.Settle(batch, time.Since(started)) // also after a panic
 		}
 	}()
 	if l.remote {
@@ -87,12 +106,12 @@ func (l *line[R]) flush(ctx context.Context, r R) {
 	err := l.transact(ctx, true, func() []R {
 		if batch == nil {
 			started = time.Now()
-			batch = l.queue.Take()
+			batch = queue.Take()
 		}
 		return batch
 	})
 	if batch == nil {
-		l.queue.Reject(r, err)
+		queue.Reject(r, err)
 		return
 	}
 	l.finish(context.WithoutCancel(ctx), batch, started, err)
@@ -191,7 +210,7 @@ func (l *line[R]) settle(batch []R, err error) {
 		switch {
 		case !ok:
 			r.Fail(err)
-		case r.Writes():
+		case r.Writes(), errors.Is(err, standby.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
 			r.Fail(r.UnknownOutcome(unknown.Err))
 		default: // it writes nothing, but may rest on what a neighbour writes
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})

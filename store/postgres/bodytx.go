@@ -3,7 +3,8 @@ package postgres
 import (
 	"context"
 	"fmt"
-	"regexp"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/store"
@@ -96,7 +97,7 @@ func (b *bodyTx) use(ctx context.Context) pgx.Tx {
 	t := b.tx
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.done || t.broken != nil {
+	if t.done || t.broken != nil || t.body.fuse.blown.Load() {
 		return b.ended
 	}
 	if s, ok := t.s.(*beginningSession); ok && len(s.first) > 0 {
@@ -122,6 +123,7 @@ func (b *bodyTx) lend(ctx context.Context) pgx.Tx {
 	defer t.mu.Unlock()
 	if s, ok := t.s.(*beginningSession); ok && tx != b.ended {
 		t.s = s.session
+		t.body.fuse.arm(tx.Conn())
 	}
 	return tx
 }
@@ -151,25 +153,46 @@ func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	return tx.LargeObjects()
 }
 
-// endsTransaction matches what InTx does itself. ROLLBACK TO a savepoint is the body's.
-var endsTransaction = regexp.MustCompile(`(?i)^(\s|--[^\n]*\n|/\*(?s:.*?)\*/)*(BEGIN|START\s+TRANSACTION|COMMIT|END|ABORT|PREPARE\s+TRANSACTION|ROLLBACK(\s+(WORK|TRANSACTION))?\s*(;|$|AND\s|PREPARED\s))`)
+// isForbidden reports whether a body may not run sql. A single statement with parameters controls no
+// transaction, but it can be the name of a prepared one, such as "start".
+func isForbidden(sql string, args []any) bool {
+	hasParameters := slices.ContainsFunc(args, func(arg any) bool {
+		switch arg.(type) {
+		case pgx.QueryExecMode, pgx.QueryRewriter, pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
+			return false
+		}
+		return true
+	})
+	return (!hasParameters || strings.Contains(sql, ";")) && controlsTransaction(sql)
+}
+
+// useFor is use for a text that must not end the transaction.
+func (b *bodyTx) useFor(ctx context.Context, sql string, args []any) pgx.Tx {
+	if isForbidden(sql, args) {
+		return b.ended
+	}
+	return b.use(ctx)
+}
 
 func (b *bodyTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	if len(args) == 0 && endsTransaction.MatchString(sql) {
+	if isForbidden(sql, args) {
 		return pgconn.CommandTag{}, errNotYours
 	}
 	return b.use(ctx).Exec(ctx, sql, args...)
 }
 
 func (b *bodyTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return b.use(ctx).Query(ctx, sql, args...)
+	return b.useFor(ctx, sql, args).Query(ctx, sql, args...)
 }
 
 func (b *bodyTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return b.use(ctx).QueryRow(ctx, sql, args...)
+	return b.useFor(ctx, sql, args).QueryRow(ctx, sql, args...)
 }
 
 func (b *bodyTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	if slices.ContainsFunc(batch.QueuedQueries, func(q *pgx.QueuedQuery) bool { return isForbidden(q.SQL, q.Arguments) }) {
+		return b.ended.SendBatch(ctx, batch)
+	}
 	return b.use(ctx).SendBatch(ctx, batch)
 }
 
@@ -178,5 +201,5 @@ func (b *bodyTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns []s
 }
 
 func (b *bodyTx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
-	return b.use(ctx).Prepare(ctx, name, sql)
+	return b.useFor(ctx, sql, nil).Prepare(ctx, name, sql)
 }

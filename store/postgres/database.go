@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/remote"
@@ -51,12 +52,13 @@ func (s *Store) enterWriting(ctx context.Context) error {
 		s.calls.Leave()
 		return store.ErrNestedTransaction
 	}
+	s.failover.needsPrimary.Store(true)
 	return nil
 }
 
 // read runs a statement on any connection. A connection that was lost while nobody used it
-// shows only now, so the statement is sent again on others.
-func (s *Store) read(ctx context.Context, makes func() *statement) error {
+// shows only now, so the statement is sent again on others. reads are those that it fills in.
+func (s *Store) read(ctx context.Context, makes func() *statement, reads ...*driver.Read) error {
 	if err := s.enter(ctx); err != nil {
 		return err
 	}
@@ -69,10 +71,17 @@ func (s *Store) read(ctx context.Context, makes func() *statement) error {
 		defer conn.Release()
 		run, cancel := s.bounded(ctx)
 		defer cancel()
-		st := makes()
-		stuck := s.unlessStuck(conn.Conn(), s.options.BusyTimeout, func() { err = pgxSession{conn}.run(run, st) })
+		statements := []*statement{makes()}
+		var state sessionState
+		if slices.ContainsFunc(reads, isDurable) {
+			statements = append(statements, s.askState(&state))
+		}
+		stuck := s.unlessStuck(conn.Conn(), s.options.BusyTimeout, func() { err = pgxSession{conn}.run(run, statements...) })
 		if stuck && err != nil {
 			return &store.BusyError{Waited: time.Since(started), Err: err}
+		}
+		if err == nil {
+			return s.confirmReads(ctx, conn.Conn(), state, reads)
 		}
 		return s.readError(ctx, err, started)
 	})
@@ -88,7 +97,7 @@ func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 		d.calls.Leave()
 		return nil
 	}
-	return d.read(ctx, func() *statement { return d.texts.find(asked...) })
+	return d.read(ctx, func() *statement { return d.texts.find(asked...) }, asked...)
 }
 
 // asked returns the reads that have look-ups. The others find nothing.
@@ -147,7 +156,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	if errors.Is(err, errWaits) {
 		if err = d.enterWaiting(ctx); err == nil {
 			defer func() { <-d.waiters }()
-			err = d.carryOut(ctx, d.options.BusyTimeout, body)
+			err = d.carryOut(runner.NotUrgent(ctx), d.options.BusyTimeout, body) // a wait for a lock must not block the reserve
 		}
 	}
 	if errors.As(err, &own) {
@@ -179,6 +188,8 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 			return err
 		case wait == briefly && waited(err) && !t.brief:
 			return errWaits
+		case wasDemoted(conn.Conn(), err):
+			d.leaveServer()
 		}
 		return d.readError(ctx, err, started)
 	})
@@ -186,7 +197,7 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 
 // within carries out a transaction on the connection.
 func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, body func(context.Context, driver.Tx) error) error {
-	g := &guesser{transaction: t, conn: conn, begin: []*statement{{text: "BEGIN ISOLATION LEVEL READ COMMITTED"}, lockTimeout(wait), idleTimeout()}}
+	g := &guesser{transaction: t, conn: conn, begin: []*statement{{text: beginReadCommitted}, lockTimeout(wait), idleTimeout()}}
 	err := body(ctx, g)
 	switch {
 	case g.done:
@@ -197,17 +208,34 @@ func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait
 		rollback(conn)
 		return lostConnection(t.failed)
 	case err != nil || !t.wrote:
-		rollback(conn)
-		if err != nil {
-			err = &bodyError{err}
-		}
-		return err
+		return s.endUnwritten(ctx, conn, t, err)
 	}
 	if err := store.CheckContext(ctx); err != nil {
 		rollback(conn)
 		return err
 	}
-	return s.commit(ctx, conn, append(g.begin, t.queued...), t.told)
+	return s.commit(ctx, conn, append(g.begin, t.queued...), completeWAL, t.told)
+}
+
+// endUnwritten rolls back a transaction that leaves nothing behind. refused is the error of its body, or
+// nil. A duplicate or a refusal is returned only when the standby has what it rests on.
+func (s *Store) endUnwritten(ctx context.Context, conn *pgx.Conn, t *transaction, refused error) error {
+	defer rollback(conn)
+	if conn.PgConn().TxStatus() != 'I' && !t.polls && !errors.Is(refused, countersign.ErrRetryable) {
+		late, cancel := patient(ctx)
+		defer cancel()
+		var state sessionState
+		if err := (pgxSession{conn}).run(late, s.askState(&state), &statement{text: "ROLLBACK"}); err != nil {
+			return lostConnection(err)
+		}
+		if err := s.confirm(ctx, conn, state); err != nil {
+			return err
+		}
+	}
+	if refused != nil {
+		return &bodyError{refused}
+	}
+	return nil
 }
 
 // A guesser is a [driver.Guesser]. It begins the transaction together with its first
@@ -249,18 +277,22 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	st := g.store.texts.write(same, writes)
 	var err error
 	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
-		if !belong(writes, same) {
-			err = g.store.commit(ctx, g.conn, []*statement{{text: "BEGIN ISOLATION LEVEL READ COMMITTED"}, lockTimeout(briefly), st}, nil)
+		if !belong(writes, same) || g.store.expectsStandby.Load() {
+			err = g.store.commit(ctx, g.conn, []*statement{{text: beginReadCommitted}, lockTimeout(briefly), st}, noWAL, nil)
 			return
 		}
 		// The statement is a transaction of its own. Its new rows belong to those that it
 		// locks, so it waits for nobody but who has locked a whole table.
 		late, cancel := patient(ctx)
 		defer cancel()
-		err = (pgxSession{g.conn}).run(late, st)
-		if err != nil && surelyNotCommitted(err) {
+		var state sessionState
+		err = (pgxSession{g.conn}).run(late, g.store.askState(&state), st)
+		switch {
+		case err == nil:
+			err = g.store.confirm(ctx, g.conn, state)
+		case surelyNotCommitted(err):
 			err = lostConnection(err)
-		} else if err != nil {
+		default:
 			err = &unknownError{err}
 		}
 	})
@@ -283,28 +315,18 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 // unlessStuck runs statements that can wait for a lock without a limit: one that stands alone, or one that is prepared
 // while somebody has locked its table. If they wait for a lock after the limit, they are cancelled, and stuck is true.
 func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (stuck bool) {
-	running, over := context.WithCancel(context.Background())
-	ended := make(chan struct{})
-	timer := time.AfterFunc(limit, func() {
-		defer close(ended)
-		for running.Err() == nil {
-			const asks = "SELECT count(*) > 0 FROM pg_catalog.pg_stat_activity WHERE pid = $1::bigint AND wait_event_type = 'Lock'"
-			if s.pool.QueryRow(running, asks, conn.PgConn().PID()).Scan(&stuck) == nil && stuck {
-				late, cancel := context.WithTimeout(context.Background(), answerTimeout)
-				defer cancel()
-				_ = conn.PgConn().CancelRequest(late)
-				return
-			}
-			select {
-			case <-running.Done():
-			case <-time.After(limit):
-			}
+	stop := repeatUntil(limit, func(running context.Context) bool {
+		const asks = "SELECT count(*) > 0 FROM pg_catalog.pg_stat_activity WHERE pid = $1::bigint AND wait_event_type = 'Lock'"
+		if s.pool.QueryRow(running, asks, conn.PgConn().PID()).Scan(&stuck) != nil || !stuck {
+			return false
 		}
+		late, cancel := context.WithTimeout(context.Background(), answerTimeout)
+		defer cancel()
+		_ = conn.PgConn().CancelRequest(late)
+		return true
 	})
 	run()
-	if over(); !timer.Stop() {
-		<-ended // or it would cancel the connection's next statement
-	}
+	stop() // or it would cancel the connection's next statement
 	return stuck
 }
 
@@ -374,17 +396,43 @@ func patient(ctx context.Context) (context.Context, context.CancelFunc) {
 // errRolledBack says that the server answered COMMIT by ROLLBACK.
 var errRolledBack = &store.UnavailableError{Reason: "not committed", Err: errors.New("postgres: the server answered COMMIT by ROLLBACK")}
 
-// commit runs the statements and COMMIT, in one round trip, and lets the server answer for a
-// while after the caller's context has ended. Then it tells others.
-func (s *Store) commit(ctx context.Context, conn *pgx.Conn, statements []*statement, told []string) error {
+// commit runs the statements and COMMIT, and lets the server answer for a while after the
+// caller's context has ended. Then it tells others. That is one round trip, or two with a
+// synchronous standby.
+func (s *Store) commit(ctx context.Context, conn *pgx.Conn, statements []*statement, wal walWrite, told []string) (err error) {
 	ctx, cancel := patient(ctx)
 	defer cancel()
-	end := &statement{text: "COMMIT"}
-	err := pgxSession{conn}.run(ctx, append(statements, end)...)
-	switch {
-	case end.tag == "COMMIT":
+	if s.expectsStandby.Load() {
+		err = s.commitSeparately(ctx, conn, statements, wal)
+	} else {
+		err = s.commitInBatch(ctx, conn, statements)
+	}
+	if err == nil {
 		s.tell(told)
-		return nil // whatever became of the connection after that
+	}
+	return err
+}
+
+func (s *Store) commitSeparately(ctx context.Context, conn *pgx.Conn, statements []*statement, wal walWrite) error {
+	defer rollback(conn)
+	var state sessionState
+	if err := (pgxSession{conn}).run(ctx, append(statements, s.askState(&state))...); err != nil {
+		return lostConnection(err)
+	}
+	if !state.hasStandby {
+		wal = noWAL
+	}
+	_, err := s.commitOnStandby(ctx, conn, state.server, string(wal)+"; COMMIT")
+	return err
+}
+
+func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*statement) error {
+	var state sessionState
+	end := &statement{text: "COMMIT"}
+	err := pgxSession{conn}.run(ctx, append(statements, s.askState(&state), end)...)
+	switch {
+	case end.tag == "COMMIT": // whatever became of the connection after that
+		return s.confirm(ctx, conn, state) // a batch does not show whether the wait for a standby was cancelled
 	case end.tag != "":
 		return errRolledBack
 	case surelyNotCommitted(err):
@@ -405,14 +453,15 @@ func isUnknown(err error) bool {
 	return ok
 }
 
+const rollbackTimeout = 5 * time.Second
+
 // rollback ends the transaction. A connection on which that fails does not go back to the
 // pool: Release looks at its state.
 func rollback(conn *pgx.Conn) {
 	if conn.IsClosed() || conn.PgConn().TxStatus() == 'I' {
 		return
 	}
-	const patience = 5 * time.Second
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), rollbackTimeout)
 	defer cancel()
 	_, _ = conn.Exec(ctx, "ROLLBACK")
 }
@@ -423,7 +472,7 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
 	started := time.Now()
-	conn, err := s.pool.Acquire(wait)
+	conn, err := s.acquirePrimary(wait)
 	switch {
 	case err == nil:
 		err := checkEncoding(conn.Conn())
@@ -442,7 +491,7 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, &store.BusyError{Waited: time.Since(started), Err: err}
 	}
-	return nil, wrap(err, time.Since(started))
+	return nil, wrap(hideSetting(err), time.Since(started))
 }
 
 // planAge says how often a connection was used, and when its plans are made anew.

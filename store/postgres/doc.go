@@ -15,7 +15,7 @@
 //
 // # Transactions
 //
-// Every write locks the row of its owner or sequence until the commit, at READ COMMITTED.
+// Every write locks the row of its owner or sequence until the commit.
 // Reads lock nothing. So event numbers have no gaps and become visible in order.
 //
 // Concurrent requests of one store share a transaction. Each keeps its own result. If one
@@ -26,8 +26,38 @@
 // lock. If a constraint is registered meanwhile, the event is indexed for it before the
 // next append.
 //
-// What survives the loss of the server depends on the server's settings. With
-// synchronous_commit off, or without a synchronous standby, committed work can be lost.
+// # Isolation
+//
+// The library's own transactions run at READ COMMITTED. Those that run your code have the
+// database's default level, or [Options.Isolation] if that is higher. Above READ COMMITTED,
+// bodies that write to the same owner or sequence conflict, and run again. Requests in such a
+// transaction also read on a second connection, so that an old snapshot can't hide that a
+// message was handled.
+//
+// # Failover
+//
+// With synchronous_commit off, or without a synchronous standby, committed work can be lost
+// with the server. With a synchronous standby, the store reports only what the standby has.
+// That includes duplicates and stored refusals. If the standby is away, or the wait for it is
+// cancelled, their outcome is unknown. Reads that find events, histories, answers, receipts or a
+// job wait for the standby, too, and get a [*store.UnavailableError] after [Options.BusyTimeout].
+// To wait without a write, the store commits an empty logical message with the prefix
+// "countersign". Consumers of logical decoding can ignore it.
+//
+// Name all hosts in the connection string. When its server becomes read-only or silent, the
+// store replaces the connections of the pool, also of yours. A body that hangs on a former primary
+// runs again. The store can't change how your own pool or *sql.DB connects. So give them
+// target_session_attrs=read-write, and give a *sql.DB a connect_timeout, too.
+//
+// # Connections
+//
+// The store opens some connections beside the pool, with the pool's settings, when it needs them:
+//
+//   - one to listen for events
+//   - one to renew leases while the pool is exhausted
+//   - two for reads beside your transactions, and to look for a new primary during long ones
+//   - two to wait for the standby in [Tx.Committed]
+//   - as many as your pool has, while that waits for a silent host without a connect_timeout
 //
 // # Contexts and lost connections
 //

@@ -20,6 +20,8 @@ import (
 // SQLSTATEs that are looked at by themselves.
 const (
 	uniqueViolation      = "23505"
+	activeTransaction    = "25001"
+	noTransaction        = "25P01"
 	readOnlyTransaction  = "25006"
 	idleInTransaction    = "25P03"
 	serializationFailure = "40001"
@@ -166,7 +168,7 @@ func met(err error) bool {
 // when it is repeated as a whole. Nothing of it was written.
 func again(err error) bool {
 	e := answer(err)
-	return e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected) || met(err)
+	return e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected) || met(err) || errors.Is(err, errOldSnapshot)
 }
 
 // lostConnection wraps an error before anything was committed, if it is the

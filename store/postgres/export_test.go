@@ -30,3 +30,9 @@ func (s *Store) Statements() []string {
 	})
 	return all
 }
+
+// ControlsTransaction reports whether a body is refused this text.
+var ControlsTransaction = controlsTransaction
+
+// ForgetStandby makes the store behave as if the standby had just been configured.
+func (s *Store) ForgetStandby() { s.expectsStandby.Store(false) }

@@ -8,10 +8,13 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/standby"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/jackc/pgx/v5"
@@ -30,22 +33,25 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 	return s.InTx(ctx, func(ctx context.Context, tx *Tx) error { return body(ctx, tx) })
 }
 
-// InTx runs body in a transaction at READ COMMITTED, and commits it if body returns
-// nil. Write your own rows with tx.PGX, and the library's records with the methods of
+// InTx runs body in a transaction, and commits it if body returns nil. The isolation level
+// is the database's default, or [Options.Isolation] if that is higher.
+// Write your own rows with tx.PGX, and the library's records with the methods of
 // tx: they commit together, or not at all.
 //
 // After a deadlock, a serialization failure or a lost connection body runs again, also
 // if one of your own statements met it. So reset your variables in each run. After ten
-// runs the error is a [*store.BusyError] or a [*store.UnavailableError]. Any other error
+// runs the error is a [*store.BusyError] or a [*store.UnavailableError]. Above READ COMMITTED,
+// conflicts are repeated at least until [Options.BusyTimeout] is over. Any other error
 // of body rolls everything back and is returned as it is.
 //
 // No lock is waited for longer than [Options.BusyTimeout]. Bodies that write to the
 // same owners in opposite orders do not deadlock: one of them runs again, with the
 // rows locked in the order of their ids.
 //
-// Never run COMMIT or ROLLBACK yourself: what you commit stays, and InTx returns
-// [store.ErrTxDone]. If the connection is lost during the commit, the error is a
-// [*durable.UnknownOutcomeError].
+// Only InTx commits. tx.PGX refuses COMMIT and ROLLBACK. If body gets one to the server in
+// another way, the transaction is rolled back, later statements fail, and InTx returns
+// [store.ErrTxDone]. If the connection is lost during the commit, or a synchronous standby does
+// not confirm it, the error is a [*durable.UnknownOutcomeError].
 func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx) error) error {
 	if body == nil {
 		return &countersign.MalformedError{Field: "body", Reason: "is nil"}
@@ -54,32 +60,51 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		return err
 	}
 	defer s.calls.Leave()
-	return s.repeatBody(ctx, func(known locks) (bool, error) { return s.attempt(ctx, known, body) })
+	return s.repeatBody(ctx, func(runs *bodyRuns) (bool, error) { return s.attempt(ctx, runs, body) })
 }
 
 // errMessageLocked says that another transaction handles the message.
 var errMessageLocked = errors.New("postgres: another transaction handles the message")
 
+// bodyRuns is what each run of a body learns from the earlier ones.
+type bodyRuns struct {
+	known  locks
+	guard  guard
+	losses int // of conflicts above READ COMMITTED
+}
+
 // repeatBody runs attempts until one says that another would not help. There are ten at
 // most, and as many as fit into the busy timeout while another transaction handles the
-// message. Who waits has no connection meanwhile: many deliveries of one message would
+// message or wins conflicts. Who waits has no connection meanwhile: many deliveries of one message would
 // take the whole pool.
-func (s *Store) repeatBody(ctx context.Context, attempt func(locks) (repeat bool, err error)) error {
+func (s *Store) repeatBody(ctx context.Context, attempt func(*bodyRuns) (repeat bool, err error)) error {
 	const longestPause = 50 * time.Millisecond
-	known := locks{}
+	runs := &bodyRuns{known: locks{}, guard: cursorGuard}
+	release := func() {}
+	defer func() { release() }()
+	hasPriority := false
 	started, pause := time.Now(), time.Millisecond
 	for n := 1; ; {
-		repeat, err := attempt(known)
+		switch {
+		case hasPriority:
+		case runs.losses >= lossesBeforePriority:
+			release = s.takePriority(ctx)
+			hasPriority = true
+		case len(s.priority) > 0:
+			s.takePriority(ctx)()
+		}
+		losses := runs.losses
+		repeat, err := attempt(runs)
 		switch waited := time.Since(started); {
 		case errors.Is(err, errMessageLocked) && waited >= s.options.BusyTimeout:
 			return &store.BusyError{Waited: waited}
 		case errors.Is(err, errMessageLocked):
 			pause = min(2*pause, longestPause)
-		case !repeat || n == bodyAttempts:
+		case !repeat, n >= bodyAttempts && (runs.losses == losses || waited >= s.options.BusyTimeout):
 			return err
 		default:
 			n++
-			pause = time.Duration(n) * 5 * time.Millisecond
+			pause = min(time.Duration(n)*5*time.Millisecond, longestPause)
 		}
 		select {
 		case <-ctx.Done():
@@ -93,50 +118,101 @@ func (s *Store) repeatBody(ctx context.Context, attempt func(locks) (repeat bool
 var errOpenRows = &store.StatementError{Err: errors.New("postgres: the transaction's body has left rows open: close them")}
 
 // errWentOn says that a body returned nil after a statement of its own had failed.
-var errWentOn = &store.UnavailableError{Reason: "not committed: a statement failed, and the transaction's body returned no error"}
+var errWentOn = &store.UnavailableError{Reason: "not committed: a statement failed, and the transaction's body returned no error", Err: runner.ErrAborted}
 
 // attempt runs the body once, on a connection of the pool. It reports whether the body is
 // to run again, since another transaction stood in the way; nothing is written then.
-func (s *Store) attempt(ctx context.Context, known locks, body func(ctx context.Context, tx *Tx) error) (repeat bool, err error) {
+func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx context.Context, tx *Tx) error) (repeat bool, err error) {
 	pooled, err := s.acquire(ctx)
 	if err != nil {
 		return false, err
 	}
 	defer pooled.Release()
 	conn := pooled.Conn()
-	t, begin := s.newBody(conn, known)
-	begin.first = t.body.begin()
+	t, begin := s.newBody(conn, runs)
 	made, cancel := s.bounded(ctx)
+	var level pgx.TxIsoLevel
 	own, err := newBodyTx(made, conn, t)
+	if err == nil {
+		level, err = s.bodyLevel(made, conn)
+	}
 	cancel()
 	if err != nil {
 		err = s.readError(ctx, lostConnection(err), time.Now())
 		return lost(err), err
 	}
+	begin.first = append([]*statement{beginAt(level)}, t.setUp()...)
 	t.PGX = own
 	defer own.end()
 	defer rollback(conn) // if it is not committed: the body failed or panicked
-	return s.runBody(ctx, conn, t, func(ctx context.Context) error { return body(ctx, t) }, func() error {
-		if !begin.sent && !begin.writes {
-			return nil // there is nothing to commit
-		}
-		return s.commit(ctx, conn, begin.first, t.told)
+	return s.runBody(ctx, conn, t, bodySteps{
+		body: func(ctx context.Context) error {
+			defer t.body.fuse.disarm(conn)
+			defer t.end()
+			return body(ctx, t)
+		},
+		commit: func(release *statement) error {
+			if !begin.sent && !begin.writes {
+				return nil // there is nothing to commit
+			}
+			return s.commit(ctx, conn, append(begin.first, release), t.neededWAL(), t.told)
+		},
+		rollback: func() bool {
+			rollback(conn)
+			return true
+		},
 	})
 }
 
-func (s *Store) newBody(conn *pgx.Conn, known locks) (*Tx, *beginningSession) {
+func beginAt(level pgx.TxIsoLevel) *statement {
+	if level == "" {
+		return &statement{text: "BEGIN"}
+	}
+	return &statement{text: "BEGIN ISOLATION LEVEL " + string(level)}
+}
+
+func (s *Store) newBody(conn *pgx.Conn, runs *bodyRuns) (*Tx, *beginningSession) {
 	t := s.newTx(&countersign.Settlement{})
 	begin := &beginningSession{session: boundSession{pgxSession{conn}, s, conn}}
 	t.s = begin
-	t.body = &bodyRun{store: s, known: known, held: map[string]bool{}}
+	t.body = &bodyRun{store: s, bodyRuns: runs, held: map[string]bool{}}
+	t.snapshot.began = time.Now()
 	return t, begin
 }
 
-// runBody runs a body in a transaction on the connection, and commits it.
-func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, body func(context.Context) error, commit func() error) (repeat bool, err error) {
-	defer t.end()
-	err = body(context.WithValue(ctx, inBody{s}, true))
-	t.end()
+// bodySteps are what differs between a transaction of pgx and one of database/sql.
+type bodySteps struct {
+	body     func(context.Context) error    // ends the Tx and disarms the fuse, also after a panic
+	commit   func(release *statement) error // runs the guard's release first
+	rollback func() (isUsable bool)         // reports whether the connection is still ours
+}
+
+// runBody runs a body in a transaction on the connection, commits it, and keeps what the next run must know.
+func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, steps bodySteps) (repeat bool, err error) {
+	run := t.body
+	defer s.watchServer(conn, bodyWatchPeriod, func() serverID { return serverID(run.server.Load()) })()
+	err = steps.body(context.WithValue(ctx, inBody{s}, true))
+	repeat, err = s.finishBody(ctx, conn, t, err, steps.commit)
+	switch {
+	case repeat && t.snapshot.hasSnapshot && !lost(err) && !met(err):
+		run.losses++
+	case cameTooLate(err) && run.guard == cursorGuard && !t.isUsed:
+		run.guard = settingGuard
+		return true, err
+	case wasDemoted(conn, err):
+		_ = conn.Close(ctx) // it may belong to a *sql.DB, which can't be reset
+		return s.leaveServer(), err
+	case errors.Is(err, countersign.ErrRefused) && !errors.Is(err, store.ErrTxDone) && t.isUsed && t.snapshot.hasStandby:
+		// The caller may drop its message because of a record that the body has found.
+		if !steps.rollback() || s.confirm(ctx, conn, t.snapshot.sessionState) != nil {
+			return false, &durable.UnknownOutcomeError{Op: durable.OpTransaction, Err: standby.ErrUnconfirmed}
+		}
+	}
+	return repeat, err
+}
+
+// finishBody commits after the body has returned err, unless something has failed.
+func (s *Store) finishBody(ctx context.Context, conn *pgx.Conn, t *Tx, err error, commit func(release *statement) error) (repeat bool, _ error) {
 	run := t.body
 	begin, own := t.s.(*beginningSession)
 	begun := !own || begin.sent
@@ -144,6 +220,8 @@ func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, body func(co
 	switch {
 	case errors.Is(run.failed, errMessageLocked):
 		return false, errMessageLocked
+	case run.fuse.blown.Load() && (err == nil || conn.IsClosed() || isRefusedCommit(err)):
+		return false, errEndedByBody
 	case err == nil && conn.PgConn().IsBusy():
 		return false, errOpenRows
 	case again(run.failed) || errors.Is(run.failed, errOutOfOrder):
@@ -166,7 +244,9 @@ func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, body func(co
 	if refused != nil {
 		return false, refused
 	}
-	if err = commit(); err == nil && unanswered != nil {
+	release := &statement{text: run.guard.release}
+	err = run.guard.explain(release, commit(release))
+	if err == nil && unanswered != nil {
 		err = &unknownError{unanswered}
 	}
 	switch {
@@ -183,7 +263,7 @@ func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, body func(co
 }
 
 // errEndedByBody says that a body has committed or rolled back by itself.
-var errEndedByBody = fmt.Errorf("postgres: the transaction's body has ended it, and may have committed a part: %w", store.ErrTxDone)
+var errEndedByBody = fmt.Errorf("postgres: the transaction's body has ended it; return from the body instead of calling Commit or Rollback: %w", store.ErrTxDone)
 
 // failedInBody says what an error means that a body returned. It may be that of a
 // statement of the body's own, which the server did not carry out for a passing
@@ -203,8 +283,10 @@ func failedInBody(ctx context.Context, conn *pgx.Conn, err error) (repeat bool, 
 // A bodyRun is what a Tx knows of the run of the body that it is for. Any failure but a
 // refusal breaks such a Tx, since the body can run again.
 type bodyRun struct {
+	*bodyRuns
 	store    *Store
-	known    locks
+	fuse     fuse
+	server   atomic.Int64    // the [serverID], for the goroutine that watches it
 	held     map[string]bool // what this run has locked
 	last     string          // the greatest of them
 	hurried  bool            // a lock that is out of order is not waited for
@@ -274,9 +356,25 @@ func (run *bodyRun) explain(err error) error {
 	return err
 }
 
-// begin begins the transaction, and locks what earlier runs have locked.
-func (run *bodyRun) begin() []*statement {
-	first := []*statement{{text: "BEGIN ISOLATION LEVEL READ COMMITTED"}, lockTimeout(run.store.options.BusyTimeout)}
+// askBodyState returns the statement that fills in the state of a body's transaction.
+func (t *Tx) askBodyState() *statement {
+	ask := t.store.askState(&t.snapshot.sessionState)
+	fill := ask.onRow
+	ask.onRow = func(row []any) {
+		fill(row)
+		t.body.server.Store(int64(t.snapshot.server))
+	}
+	return ask
+}
+
+// setUp returns what follows a body's BEGIN. It locks what earlier runs have locked.
+func (t *Tx) setUp() []*statement {
+	run := t.body
+	first := []*statement{lockTimeout(run.store.options.BusyTimeout), {text: run.guard.set}}
+	if run.guard == settingGuard {
+		return first // all else would take a snapshot
+	}
+	first = append(first, t.askBodyState())
 	for _, name := range slices.Sorted(maps.Keys(run.known)) {
 		r := run.known[name]
 		first = append(first, run.store.texts.find(r))

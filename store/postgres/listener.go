@@ -48,7 +48,7 @@ func notices(schema string, told []string) []*statement {
 // one after another, and would wait for the disk each time.
 func (s *Store) tell(told []string) {
 	s.teller.Tell(&s.calls, told, func(ctx context.Context, told []string) {
-		if conn, err := s.pool.Acquire(ctx); err == nil {
+		if conn, err := s.acquireAnswering(ctx); err == nil {
 			_ = pgxSession{conn}.run(ctx, notices(s.options.Schema, told)...)
 			conn.Release()
 		}
@@ -60,6 +60,14 @@ func (s *Store) tell(told []string) {
 type listener struct {
 	start   sync.Once
 	hearing atomic.Bool
+	hangUp  atomic.Pointer[context.CancelFunc] // ends the current connection
+}
+
+// reconnect makes the listener leave its server.
+func (l *listener) reconnect() {
+	if hangUp := l.hangUp.Load(); hangUp != nil {
+		(*hangUp)()
+	}
 }
 
 // Watch implements [driver.Driver].
@@ -99,6 +107,9 @@ func (l *listener) run(ctx context.Context, s *Store, heard func(string)) {
 
 // listen listens until that fails, and reports whether it has worked before.
 func (l *listener) listen(ctx context.Context, s *Store, heard func(string)) (worked bool) {
+	ctx, hangUp := context.WithCancel(ctx)
+	defer hangUp()
+	l.hangUp.Store(&hangUp)
 	conn, err := connectBeside(ctx, s.pool)
 	if err != nil {
 		return false
@@ -131,11 +142,13 @@ func connectBeside(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectIn)
 	defer cancel()
 	config := pool.Config()
+	configureFailover(config)
 	if config.BeforeConnect != nil {
 		if err := config.BeforeConnect(ctx, config.ConnConfig); err != nil {
 			return nil, err
 		}
 	}
+	config.ConnConfig.OnNotification = nil // the user's hook would take our notifications
 	return pgx.ConnectConfig(ctx, config.ConnConfig)
 }
 

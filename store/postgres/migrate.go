@@ -22,7 +22,7 @@ func (s *Store) migrate(caller context.Context) error {
 	if err != nil {
 		return err
 	}
-	conn, err := s.acquire(ctx)
+	conn, err := s.acquireFirst(ctx)
 	if err != nil {
 		return err
 	}
@@ -40,6 +40,15 @@ func (s *Store) migrate(caller context.Context) error {
 			return s.migrateError(caller, err)
 		}
 	}
+}
+
+// acquireFirst is acquire for a new store, which has no later call that could avoid a silent host.
+func (s *Store) acquireFirst(ctx context.Context) (*pgxpool.Conn, error) {
+	conn, err := s.acquire(ctx)
+	if err != nil && s.failover.isDetouring.Load() {
+		return s.acquire(ctx)
+	}
+	return conn, err
 }
 
 // turnsOfMigration is how often a migration can wait for a lock within the busy timeout. Whoever uses a table that it waits for waits
@@ -80,7 +89,7 @@ func script(ctx context.Context, conn *pgxpool.Conn, sql string) error {
 func (s *Store) verify(caller context.Context) error {
 	ctx, cancel := s.bounded(caller)
 	defer cancel()
-	conn, err := s.acquire(ctx)
+	conn, err := s.acquireFirst(ctx)
 	if err != nil {
 		return err
 	}

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
-	"slices"
-	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -37,6 +35,11 @@ type Options struct {
 
 	// Schema is where the tables are. "" is [DefaultSchema].
 	Schema string
+
+	// Isolation is the lowest isolation level of the transactions that run your code: those of
+	// [Store.InTx], [Store.Atomically] and [Store.OnSQL]. If the connection's
+	// default_transaction_isolation is higher, or Isolation is "", they run at that default.
+	Isolation pgx.TxIsoLevel
 
 	// PollOnly turns LISTEN and NOTIFY off, and saves the connection that listens. Workers and
 	// relays then find the work of other processes within about a second. Set it in all
@@ -72,6 +75,9 @@ func (o *Options) withDefaults() (Options, error) {
 	if options.Schema == "" {
 		options.Schema = DefaultSchema
 	}
+	if err := checkIsolation(options.Isolation); err != nil {
+		return options, err
+	}
 	return options, checkSchema(options.Schema)
 }
 
@@ -87,7 +93,19 @@ type Store struct {
 	listener listener      // for notices of other processes
 	teller   remote.Teller // for notices to them
 	waiters  chan struct{} // transactions that wait for a lock
+	priority chan struct{} // see takePriority
 	calls    remote.Calls
+
+	reading    sidePool // for short reads on behalf of a transaction that holds a connection
+	confirming sidePool // to wait for the standby after a caller's commit
+	reserve    sidePool // for the renewals of leases
+	detour     sidePool // replaces a user's pool while that waits for a silent host
+
+	failover  failover
+	confirmed confirmedResults
+
+	// What the last [sessionState] has said. A wrong expectation only costs round trips.
+	expectsStandby, expectsSnapshot atomic.Bool
 }
 
 var (
@@ -119,7 +137,7 @@ func Open(ctx context.Context, dsn string, opts *Options) (*Store, error) {
 		return nil, &countersign.MalformedError{Field: "connection string", Reason: "can't be parsed"}
 	}
 	if misread(dsn, config.ConnConfig) {
-		return nil, &countersign.MalformedError{Field: "connection string", Reason: "is no URL as it stands: @ and / in a user name, password or database must be percent-encoded"}
+		return nil, &countersign.MalformedError{Field: "connection string", Reason: "is ambiguous: in a URL, percent-encode @ and / in the user name, password and database; in a list of keywords, put spaces between them, and quote values that are empty or have spaces"}
 	}
 	if err := checkMode(config.ConnConfig); err != nil {
 		return nil, err
@@ -130,13 +148,14 @@ func Open(ctx context.Context, dsn string, opts *Options) (*Store, error) {
 		// they don't know.
 		config.ConnConfig.RuntimeParams["bytea_output"] = "hex"
 	}
+	configureFailover(config)
 	pool, err := pgxpool.NewWithConfig(ctx, config)
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
 	s := newStore(pool, options)
 	s.ownsPool = true
-	if err := s.migrate(ctx); err != nil {
+	if err := s.setUp(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
@@ -152,31 +171,36 @@ func checkMode(config *pgx.ConnConfig) error {
 	return nil
 }
 
-// misread reports whether a URL was cut at a character of its password, so that
-// what follows was taken for a name, which an error may show.
-func misread(dsn string, config *pgx.ConnConfig) bool {
-	if !strings.HasPrefix(dsn, "postgres://") && !strings.HasPrefix(dsn, "postgresql://") {
-		return false
-	}
-	names := append(slices.Collect(maps.Keys(config.RuntimeParams)), config.Database)
-	return slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "@/") })
-}
-
 // New returns a store on your pool. The database must have the library's tables: call [Migrate]
 // before. If they are missing, too old or too new, the error is a
 // [*store.SchemaVersionError]. The other errors are those of [Open].
 //
-// The store keeps no connection of the pool between requests. While somebody waits for events,
-// it has one more connection beside the pool. Close does not close your pool.
+// The store keeps no connection of the pool between requests. It opens a few beside the pool:
+// see "Connections" in the package's documentation. Close does not close your pool.
 func New(ctx context.Context, pool *pgxpool.Pool, opts *Options) (*Store, error) {
 	s, err := onPool(ctx, pool, opts)
 	if err != nil {
 		return nil, err
 	}
 	if err := s.verify(ctx); err != nil {
+		s.closePools()
 		return nil, err
 	}
+	_ = engine.Initialise(ctx, s.Store) // for tables made with printed SQL; if this role can't write, the first claim does it
 	return s, nil
+}
+
+// setUp creates what is missing of the tables and the store's id. A role or a server that can only read
+// opens a store without an id, too.
+func (s *Store) setUp(ctx context.Context) error {
+	if err := s.migrate(ctx); err != nil {
+		return err
+	}
+	err := engine.Initialise(ctx, s.Store)
+	if errors.As(err, new(*store.ReadOnlyError)) || errors.As(err, new(*store.UnusableError)) {
+		return nil
+	}
+	return err
 }
 
 func onPool(ctx context.Context, pool *pgxpool.Pool, opts *Options) (*Store, error) {
@@ -203,15 +227,22 @@ func Migrate(ctx context.Context, pool *pgxpool.Pool, opts *Options) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.migrate(ctx), s.Close())
+	return errors.Join(s.setUp(ctx), s.Close())
 }
 
 func newStore(pool *pgxpool.Pool, options Options) *Store {
+	config := pool.Config()
 	s := &Store{
-		pool:    pool,
-		options: options,
-		texts:   &texts{schema: options.Schema},
-		waiters: make(chan struct{}, max(1, pool.Config().MaxConns/2)),
+		pool:       pool,
+		options:    options,
+		texts:      &texts{schema: options.Schema},
+		waiters:    make(chan struct{}, max(1, config.MaxConns/2)),
+		priority:   make(chan struct{}, 1),
+		reading:    sidePool{of: pool, size: 2},
+		confirming: sidePool{of: pool, size: 2},
+		reserve:    sidePool{of: pool, size: 1},
+		detour:     sidePool{of: pool, size: config.MaxConns},
+		failover:   failover{canDetour: config.ConnConfig.ConnectTimeout == 0},
 	}
 	s.Store = engine.New(options.Faults.Wrap(database{s}), engine.Options{BusyTimeout: options.BusyTimeout, Telemetry: options.Telemetry, Keys: options.Keys, Remote: true, Newer: s.newer})
 	return s
@@ -233,14 +264,12 @@ func (s *Store) Close() error {
 	}
 	engine.WakeAll(s.Store) // to be told that it is closed
 	err := s.calls.Wait(s.options.BusyTimeout)
-	switch {
-	case !s.ownsPool:
-	case err != nil:
-		go s.pool.Close() // it waits for the calls that are still under way
-	default:
-		s.pool.Close()
+	if err != nil {
+		go s.closePools() // it waits for the calls that are still under way
+		return err
 	}
-	return err
+	s.closePools()
+	return nil
 }
 
 // enter is what every call asks first, after its request's own check. After nil

@@ -71,6 +71,23 @@ func TestNoPasswordInAnError(t *testing.T) {
 		require.ErrorIs(t, err, countersign.ErrMalformed, cut)
 		assert.NotContains(t, fmt.Sprintf("%v %+v %#v", err, err, err), secret)
 	}
+	t.Setenv("PGHOST", t.TempDir()) // for the strings that name no host to pgx
+	for _, dsn := range []string{
+		"host=127.0.0.1 port=1 user= password=" + secret,
+		"host=127.0.0.1 port=1 dbname=app;Password=" + secret,
+		"host=" + t.TempDir() + ";password=" + secret,
+		"postgres://127.0.0.1:1/app&password=" + secret,
+		"jdbc:postgresql://u:" + secret + "@127.0.0.1:1/app?sslmode=disable",
+		" postgres://u:" + secret + "@127.0.0.1:1/app?sslmode=disable",
+		"dbname=postgres://u:" + secret + "@127.0.0.1:1/app",
+	} {
+		_, err := postgres.Open(t.Context(), dsn, nil)
+		require.ErrorIs(t, err, countersign.ErrMalformed, dsn)
+		assert.NotContains(t, err.Error(), secret)
+	}
+	_, split := postgres.Open(t.Context(), setting(serverDSN(t), "secondhalf", "x"), nil) // of a password with & and =
+	require.ErrorAs(t, split, new(*store.UnusableError))
+	assert.NotContains(t, split.Error(), "secondhalf")
 	wrong := setting(serverDSN(t), "password", secret)
 	_, err := postgres.Open(t.Context(), setting(wrong, "dbname", "there_is_none"), nil)
 	var unusable *store.UnusableError

@@ -2,29 +2,18 @@ package postgres
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-const (
-	reserveAfter = 10 * time.Millisecond // how long an urgent request waits for the pool
-	reserveIdle  = time.Minute           // after which the reserve's connection is closed
-)
+// reserveAfter is how long an urgent request waits for the pool.
+const reserveAfter = 10 * time.Millisecond
 
-// A reserve is one connection beside the pool, which renews leases while handlers use all the
-// others. It connects only when that happens. The zero value is ready to use.
-type reserve struct {
-	mu     sync.Mutex
-	pool   *pgxpool.Pool // nil until it is needed
-	closed bool
-}
-
-// acquire takes a connection of the pool. If that is exhausted, an urgent request gets the reserve's.
-func (r *reserve) acquire(ctx context.Context, pool *pgxpool.Pool) (*pgxpool.Conn, error) {
+// acquireOrReserve takes a connection of the pool. If handlers use all of those, an urgent request
+// gets the reserve's, so that leases are renewed.
+func (s *Store) acquireOrReserve(ctx context.Context, pool *pgxpool.Pool) (*pgxpool.Conn, error) {
 	if !runner.IsUrgent(ctx) {
 		hadTime := ctx.Err() == nil
 		conn, err := pool.Acquire(ctx)
@@ -37,11 +26,7 @@ func (r *reserve) acquire(ctx context.Context, pool *pgxpool.Pool) (*pgxpool.Con
 	if !exhausted {
 		return conn, err
 	}
-	spare, err := r.open(pool)
-	if err != nil {
-		return nil, err
-	}
-	conn, err = spare.Acquire(ctx)
+	conn, err = s.reserve.acquire(ctx)
 	if err != nil {
 		return pool.Acquire(ctx) // the server may allow no more connections
 	}
@@ -62,47 +47,4 @@ func acquireUnlessExhausted(ctx context.Context, pool *pgxpool.Pool) (_ *pgxpool
 	}()
 	conn, err := pool.Acquire(wait)
 	return conn, err != nil && wait.Err() != nil && ctx.Err() == nil, err
-}
-
-// open returns the reserve's pool, which has the settings and hooks of the other one.
-func (r *reserve) open(like *pgxpool.Pool) (*pgxpool.Pool, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.closed {
-		return nil, store.ErrClosed
-	}
-	if r.pool != nil {
-		return r.pool, nil
-	}
-	config := like.Config()
-	config.MaxConns = 1
-	config.MinConns = 0
-	config.MinIdleConns = 0
-	config.MaxConnIdleTime = reserveIdle
-	var err error
-	r.pool, err = pgxpool.NewWithConfig(context.Background(), config)
-	return r.pool, err
-}
-
-// reset drops the connection, as [pgxpool.Pool.Reset] does.
-func (r *reserve) reset() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.pool != nil {
-		r.pool.Reset()
-	}
-}
-
-// close closes the connection. It does not wait for a request that still uses it.
-func (r *reserve) close() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.closed = true
-	switch {
-	case r.pool == nil:
-	case r.pool.Stat().AcquiredConns() > 0:
-		go r.pool.Close()
-	default:
-		r.pool.Close()
-	}
 }

@@ -22,6 +22,11 @@ type transaction struct {
 	told   []string // notices
 	now    time.Time
 	failed error // of a statement: the transaction can't go on
+
+	snapshot *snapshot // nil, unless it is a request that can write, in a user's transaction
+	locked   bool      // it has locked rows
+	missed   bool      // it has reserved a name, or found no row to lock
+	polls    bool      // it has passed over locked rows
 }
 
 // run sends what is queued and then the statements, in one round trip.
@@ -32,6 +37,9 @@ func (t *transaction) run(ctx context.Context, statements ...*statement) error {
 	queued := append(t.queued, statements...) //nolint:gocritic // it is not used again
 	t.queued, t.sent = nil, true
 	t.failed = t.body.explain(t.s.run(ctx, queued...))
+	if t.body != nil && t.snapshot != nil && t.failed == nil {
+		t.store.expectsSnapshot.Store(t.snapshot.hasSnapshot)
+	}
 	return t.failed
 }
 
@@ -61,7 +69,7 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 }
 
 // Read implements [driver.Reader]. Rows are locked first. Then one statement reads the rest:
-// at READ COMMITTED its snapshot is taken after the locks.
+// at READ COMMITTED its snapshot is taken after the locks. For higher levels see isolation.go.
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	var statements []*statement
 	var rest, locks []*driver.Read
@@ -75,6 +83,9 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		default:
 			locks = append(locks, r)
 		}
+	}
+	if len(locks) == 0 && len(rest) > 0 {
+		return t.readUnlocked(ctx, rest)
 	}
 	for _, r := range locks {
 		sortLookUps(r)
@@ -95,8 +106,11 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	}
 	for _, r := range locks {
 		t.body.hold(r)
+		t.locked = true
+		t.polls = t.polls || r.Skip
+		t.missed = t.missed || !r.Skip && r.Found.Len() < r.LookUps.Len()
 	}
-	return nil
+	return t.checkSnapshot(ctx, rest)
 }
 
 // sortLookUps puts the look-ups of a lock in order, so that two transactions that lock the
@@ -147,6 +161,7 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 			continue
 		}
 		t.wrote = true
+		t.snapshot.noteChange(w.Table, w.Kind == driver.Delete)
 		// The parts of one statement do not see each other: what is written to a table
 		// after something was deleted there takes a statement of its own.
 		if len(together) == maxShapes || slices.ContainsFunc(together, func(o driver.Write) bool { return o.Table == w.Table && o.Kind != w.Kind }) {
@@ -187,6 +202,7 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 	made := t.store.texts.deleteAll(table, len(key))
 	deletion := &statement{text: made.sql, args: key, types: made.types}
 	t.wrote = true
+	t.snapshot.noteChange(table, true)
 	if b, ok := t.s.(boundSession); ok {
 		t.s = b.session // there may be much to delete
 	}
@@ -208,6 +224,7 @@ func (t *transaction) Notify(text string) {
 func (t *transaction) Reserve(_ context.Context, name string) error {
 	sum := sha256.Sum256([]byte(t.store.options.Schema + "\x00" + name))
 	number := int64(binary.BigEndian.Uint64(sum[:])) //nolint:gosec // any bits will do
+	t.missed = true
 	if t.body == nil {
 		t.queued = append(t.queued, &statement{text: "SELECT pg_catalog.pg_advisory_xact_lock($1::bigint)", args: []any{number}})
 		return nil

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -46,6 +47,11 @@ type Tx struct {
 	done   bool
 	broken error
 	told   []string // notices, to be sent after the commit
+
+	snapshot snapshot
+	isUsed   bool // a request was made
+	hasWAL   bool // of a caller's transaction: its commit waits for the standby
+	wasEnded bool // a caller's transaction was ended by SQL text, so its Commit proves nothing
 }
 
 var (
@@ -104,10 +110,49 @@ func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 
 // Committed tells the library that your Commit has returned nil. Call it only then. From now
 // on AckSafe of the results is true, and the Tx can't be used any more.
+//
+// With a synchronous standby, Commit also returns nil if its wait for the standby was cancelled. So
+// Committed waits for the standby, for about [Options.BusyTimeout] at most. Without its confirmation
+// the outcome is unknown, and AckSafe stays false. Inside [Store.InTx], Committed does nothing.
 func (t *Tx) Committed() {
+	if t.body != nil {
+		return
+	}
 	t.end()
-	if t.committed != nil {
+	if t.committed != nil && !t.wasEnded && t.store.confirmBeside(t.snapshot.sessionState) == nil {
 		t.committed()
+	}
+}
+
+// neededWAL returns what makes a body's commit confirm the results of its requests.
+func (t *Tx) neededWAL() walWrite {
+	switch {
+	case len(t.snapshot.changes) > 0:
+		return completeWAL
+	case t.isUsed:
+		return writeWAL // a transaction id is no proof of WAL: a temporary table takes one, too
+	}
+	return noWAL
+}
+
+// askCallersState returns the statement that fills in the state of a caller's transaction. It notices if
+// that is no longer the transaction of the earlier requests.
+func (t *Tx) askCallersState() *statement {
+	before := t.snapshot.transaction
+	ask := t.store.askState(&t.snapshot.sessionState)
+	fill := ask.onRow
+	ask.onRow = func(row []any) {
+		fill(row)
+		t.wasEnded = before != 0 && before != t.snapshot.transaction
+	}
+	return ask
+}
+
+// queueWAL makes the commit of a caller's transaction wait for the standby, also if it only finds duplicates.
+func (t *Tx) queueWAL(x *transaction) {
+	if t.snapshot.hasStandby && !t.hasWAL {
+		x.queued = append(x.queued, &statement{text: string(writeWAL)})
+		t.hasWAL = true
 	}
 }
 
@@ -143,7 +188,23 @@ func (j joined) Now(ctx context.Context) (now time.Time, err error) {
 
 // Read implements [driver.Reader].
 func (j joined) Read(ctx context.Context, reads ...*driver.Read) error {
-	return j.read(ctx, func(ctx context.Context, t *transaction) error { return t.Read(ctx, reads...) })
+	return j.read(ctx, func(ctx context.Context, x *transaction) error {
+		j.t.snapshot.noteShown(reads)
+		if j.t.body != nil || !slices.ContainsFunc(reads, isDurable) {
+			return x.Read(ctx, reads...)
+		}
+		x.queued = []*statement{j.t.askCallersState()}
+		if err := x.Read(ctx, reads...); err != nil {
+			return err
+		}
+		if j.t.wasEnded {
+			return store.ErrTxDone
+		}
+		if slices.ContainsFunc(reads, foundDurable) {
+			j.t.queueWAL(x)
+		}
+		return x.run(ctx)
+	})
 }
 
 func (j joined) read(ctx context.Context, f func(context.Context, *transaction) error) error {
@@ -153,6 +214,7 @@ func (j joined) read(ctx context.Context, f func(context.Context, *transaction) 
 	if err := t.ready(ctx); err != nil {
 		return err
 	}
+	t.isUsed = true
 	err := f(ctx, &transaction{store: t.store, s: t.s, body: t.body})
 	if err != nil && t.body != nil {
 		return t.breaks(ctx, err, time.Now())
@@ -169,7 +231,8 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 		if err := t.ready(ctx); err != nil {
 			return err
 		}
-		x := &transaction{store: t.store, s: t.s, body: t.body}
+		t.isUsed = true
+		x := &transaction{store: t.store, s: t.s, body: t.body, snapshot: &t.snapshot}
 		if t.body != nil {
 			return t.inBody(ctx, x, body)
 		}
@@ -185,6 +248,9 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 // with the next statement, or with the commit.
 func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
+	if t.body.guard == settingGuard && t.snapshot.server == 0 {
+		x.queued = []*statement{t.askBodyState()}
+	}
 	err := body(ctx, x)
 	switch {
 	case x.failed != nil:
@@ -216,10 +282,10 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
 	savepoint := &statement{text: "SAVEPOINT countersign_request"}
-	x.queued = []*statement{savepoint}
+	x.queued = []*statement{savepoint, t.askCallersState()}
 	err := body(ctx, x)
 	switch {
-	case x.failed != nil && !savepoint.done && answer(x.failed) != nil:
+	case x.failed != nil && !savepoint.done && answer(x.failed) != nil && !isOutside(x.failed):
 		// The caller's transaction had failed before, and nothing was done in it. The
 		// caller may have a savepoint to go back to.
 		return txError(ctx, x.failed, started)
@@ -229,6 +295,9 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 		return err
 	case err != nil:
 		x.queued = nil
+		if x.wrote { // a read may have taken the writes along
+			x.queued = []*statement{{text: "ROLLBACK TO SAVEPOINT countersign_request"}}
+		}
 	default:
 		// The COMMIT is not ours to add something to.
 		x.queued = append(x.queued, notices(t.store.options.Schema, x.told)...)
@@ -237,6 +306,16 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	// the caller's.
 	late, cancel := patient(ctx)
 	defer cancel()
+	if !x.sent && x.run(late) != nil { // the state must be known while the savepoint exists
+		return t.undo(ctx, x.failed, started)
+	}
+	if t.wasEnded {
+		_ = t.undo(ctx, errEndedByCaller, started)
+		return store.ErrTxDone
+	}
+	if !x.polls {
+		t.queueWAL(x)
+	}
 	if e := x.run(late, &statement{text: "RELEASE SAVEPOINT countersign_request"}); e != nil {
 		return t.undo(ctx, e, started)
 	}
@@ -245,6 +324,11 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 
 // undo takes back what a request has done before it failed, and returns its error.
 func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
+	if isOutside(err) {
+		t.wasEnded = true
+		return store.ErrTxDone
+	}
+	t.hasWAL = false // that statement may not have run
 	err = txError(ctx, err, started)
 	if errors.Is(err, store.ErrTxDone) {
 		t.done = true
@@ -266,6 +350,14 @@ func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
 	return err
 }
 
+// isOutside reports whether the server has refused a savepoint because no transaction is open.
+func isOutside(err error) bool {
+	e := answer(err)
+	return e != nil && e.Code == noTransaction
+}
+
+var errEndedByCaller = errors.New("postgres: the caller has ended the transaction and begun another")
+
 var errEndedWithin = errors.New("postgres: the context of a request ended while the transaction carried it out")
 
 // txError says what became of a statement in a transaction that goes on.
@@ -278,8 +370,10 @@ func txError(ctx context.Context, err error, started time.Time) error {
 
 func (t *Tx) ready(ctx context.Context) error {
 	switch {
-	case t.done:
+	case t.done, t.wasEnded:
 		return store.ErrTxDone
+	case t.body != nil && t.body.fuse.blown.Load():
+		return errEndedByBody
 	case t.broken != nil:
 		return t.broken
 	case t.conn != nil:

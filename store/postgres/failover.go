@@ -1,0 +1,209 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+const (
+	nextHostTimeout = 2 * time.Second // to connect to a host if there are others, and for a ping
+	resetPause      = time.Second     // between two resets of the pools: there may be no better server
+	bodyWatchPeriod = 5 * time.Second // see watchServer
+)
+
+// failover is what a store needs to leave a server that is no longer the primary.
+type failover struct {
+	needsPrimary atomic.Bool // false for a store that only reads from a replica
+	canDetour    bool        // the pool waits for minutes for a silent host before it tries the next
+	isDetouring  atomic.Bool
+
+	mu        sync.Mutex
+	lastReset time.Time
+}
+
+func hasSeveralHosts(c *pgx.ConnConfig) bool {
+	return slices.ContainsFunc(c.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != c.Host || f.Port != c.Port })
+}
+
+// configureFailover makes new connections pass over silent and read-only hosts. It keeps what the user has set.
+func configureFailover(config *pgxpool.Config) {
+	c := config.ConnConfig
+	if config.PingTimeout == 0 {
+		config.PingTimeout = nextHostTimeout
+	}
+	switch {
+	case c.ConnectTimeout != 0:
+	case hasSeveralHosts(c):
+		c.ConnectTimeout = nextHostTimeout
+	default:
+		c.ConnectTimeout = connectIn // the name can lead to another server next time
+	}
+	if hasSeveralHosts(c) && c.ValidateConnect == nil && !strings.Contains(c.ConnString(), "target_session_attrs") {
+		c.ValidateConnect = preferWritable
+	}
+}
+
+func preferWritable(_ context.Context, conn *pgconn.PgConn) error {
+	if isReadOnly(conn) {
+		return readOnlyHostError{}
+	}
+	return nil
+}
+
+// readOnlyHostError makes pgx try the other hosts, and come back if none is better.
+type readOnlyHostError struct{}
+
+func (readOnlyHostError) Error() string { return "the server is read-only" }
+
+// As passes for pgx's own error, which has no constructor.
+func (readOnlyHostError) As(target any) bool {
+	notPreferred, ok := target.(**pgconn.NotPreferredError)
+	if ok {
+		*notPreferred = &pgconn.NotPreferredError{}
+	}
+	return ok
+}
+
+// isReadOnly needs no round trip: since version 14, the server reports these settings when they change.
+func isReadOnly(conn *pgconn.PgConn) bool {
+	return conn.ParameterStatus("default_transaction_read_only") == "on" || conn.ParameterStatus("in_hot_standby") == "on"
+}
+
+// wasDemoted reports whether a write has failed because the whole session is read-only, and not just
+// its transaction.
+func wasDemoted(conn *pgx.Conn, err error) bool {
+	e := answer(err)
+	if e == nil || e.Code != readOnlyTransaction {
+		return false
+	}
+	return isReadOnly(conn.PgConn()) || conn.PgConn().ParameterStatus("default_transaction_read_only") == ""
+}
+
+// leaveServer replaces all connections. Those in use are replaced when they are released. It reports
+// false if that was done a moment ago.
+func (s *Store) leaveServer() bool {
+	f := &s.failover
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.lastReset) < resetPause {
+		return false
+	}
+	f.lastReset = time.Now()
+	s.pool.Reset()
+	for _, p := range s.sidePools() {
+		p.reset()
+	}
+	s.listener.reconnect()
+	return true
+}
+
+// acquirePrimary takes a connection, to a server that takes writes if it finds one. Reads need that, too:
+// a worker that polls a former primary never finds the work on the new one.
+func (s *Store) acquirePrimary(ctx context.Context) (*pgxpool.Conn, error) {
+	conn, err := s.acquireAnswering(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case !isReadOnly(conn.Conn().PgConn()):
+		s.failover.needsPrimary.Store(true)
+	case s.failover.needsPrimary.Load() && s.leaveServer():
+		conn.Release()
+		return s.acquireAnswering(ctx)
+	}
+	return conn, nil
+}
+
+// acquireAnswering takes a connection. If a silent server makes that time out, later calls avoid it.
+func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
+	f := &s.failover
+	if f.isDetouring.Load() {
+		if s.pool.Stat().ConstructingConns() > 0 {
+			detour, err := s.detour.open()
+			if err != nil {
+				return nil, err
+			}
+			return s.acquireOrReserve(ctx, detour)
+		}
+		f.isDetouring.Store(false)
+	}
+	started := time.Now()
+	conn, err := s.acquireOrReserve(ctx, s.pool)
+	if !errors.Is(err, context.DeadlineExceeded) || time.Since(started) < nextHostTimeout/4 {
+		return conn, err
+	}
+	stat := s.pool.Stat()
+	if stat.IdleConns() > 0 { // a ping has hung, and so would those of the other idle connections
+		s.leaveServer()
+	}
+	if f.canDetour && stat.ConstructingConns() > 0 {
+		f.isDetouring.Store(true)
+	}
+	return nil, err
+}
+
+// watchServer breaks conn if new connections lead to another primary than its server. It looks once in
+// each period, until stop is called. No timeout could end these waits: a user's statement may take
+// hours, and a frozen server still answers TCP keep-alives.
+func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() serverID) (stop func()) {
+	socket := conn.PgConn().Conn()
+	return repeatUntil(period, func(ctx context.Context) bool {
+		if !s.isReplaced(ctx, server()) {
+			return false
+		}
+		s.leaveServer()
+		_ = socket.Close()
+		return true
+	})
+}
+
+func (s *Store) isReplaced(ctx context.Context, server serverID) bool {
+	if server == 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, connectIn)
+	defer cancel()
+	conn, err := s.reading.acquire(ctx)
+	if err != nil {
+		return false
+	}
+	defer conn.Release()
+	var current int64
+	var isWritable bool
+	err = conn.QueryRow(ctx, "SELECT "+selectServerID+", pg_catalog.current_setting('transaction_read_only') = 'off'").Scan(&current, &isWritable)
+	if err != nil || !isWritable {
+		s.reading.reset()
+		return false
+	}
+	return serverID(current) != server
+}
+
+// repeatUntil calls isDone in the background after each period, until it returns true. stop ends its
+// context and waits for it.
+func repeatUntil(period time.Duration, isDone func(context.Context) bool) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan struct{})
+	timer := time.AfterFunc(period, func() {
+		defer close(ended)
+		for ctx.Err() == nil && !isDone(ctx) {
+			select {
+			case <-ctx.Done():
+			case <-time.After(period):
+			}
+		}
+	})
+	return func() {
+		cancel()
+		if !timer.Stop() {
+			<-ended
+		}
+	}
+}

@@ -1,0 +1,177 @@
+package postgres_test
+
+import (
+	"context"
+	"database/sql"
+	"testing"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// An application has a store, a handle of database/sql, and a table of its own.
+type application struct {
+	*postgres.Store
+	db *sql.DB
+}
+
+const insertSale = "INSERT INTO countersign.sales VALUES (1)"
+
+func openApplication(t *testing.T, dsn string, opts postgres.Options) application {
+	t.Helper()
+	s, err := postgres.Open(t.Context(), dsn, &opts)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = s.Close() })
+	db, err := sql.Open("pgx", dsn)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = db.Close() })
+	_, err = db.ExecContext(t.Context(), "CREATE TABLE IF NOT EXISTS countersign.sales (n int)")
+	require.NoError(t, err)
+	return application{s, db}
+}
+
+func (a application) count(t *testing.T, table string) (n int) {
+	t.Helper()
+	require.NoError(t, a.db.QueryRowContext(t.Context(), "SELECT count(*) FROM countersign."+table).Scan(&n))
+	return n
+}
+
+func sale(id string) once.Message { return once.Message{Handler: "sell", ID: id} }
+
+func sell(ctx context.Context, s *postgres.Store, id string) error {
+	_, err := once.Do(ctx, s, sale(id), func(ctx context.Context, tx *postgres.Tx) (int, error) {
+		_, err := tx.PGX.Exec(ctx, insertSale)
+		return 0, err
+	})
+	return err
+}
+
+func (a application) sellOnSQL(ctx context.Context, id string) error {
+	_, err := once.Do(ctx, a.OnSQL(a.db), sale(id), func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+		_, err := tx.SQL.ExecContext(ctx, insertSale)
+		return 0, err
+	})
+	return err
+}
+
+var endings = []string{"COMMIT", "ROLLBACK", "SELECT 1; END", "COMMIT AND CHAIN", "ROLLBACK AND CHAIN", "ROLLBACK; BEGIN"}
+
+// The handlers ignore all errors, and write before and after the end.
+func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
+	dsn := migratedDatabase(t, serverDSN(t))
+	for _, mode := range []string{"cache_statement", "simple_protocol"} {
+		app := openApplication(t, inMode(dsn, mode), postgres.Options{BusyTimeout: patience})
+		ends := map[string]func(*sql.Tx) error{"Commit": (*sql.Tx).Commit, "Rollback": (*sql.Tx).Rollback}
+		for _, text := range endings {
+			ends[text] = func(tx *sql.Tx) error {
+				_, err := tx.ExecContext(t.Context(), text)
+				return err
+			}
+			_, err := once.Do(t.Context(), app.Store, sale("1"), func(ctx context.Context, tx *postgres.Tx) (int, error) {
+				conn := tx.PGX.Conn()
+				for _, statement := range []string{insertSale, text, insertSale} {
+					_, _ = conn.Exec(ctx, statement)
+				}
+				return 0, nil
+			})
+			require.ErrorIs(t, err, store.ErrTxDone, text)
+			require.Zero(t, app.count(t, "sales")+app.count(t, "answers"), text)
+		}
+		for name, end := range ends {
+			_, err := once.Do(t.Context(), app.OnSQL(app.db), sale("1"), func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+				_, _ = tx.SQL.ExecContext(ctx, insertSale)
+				_ = end(tx.SQL)
+				_, _ = tx.SQL.ExecContext(ctx, insertSale)
+				_ = tx.Record(ctx, "ship", "1", 1)
+				return 0, nil
+			})
+			require.ErrorIs(t, err, store.ErrTxDone, name)
+			require.Zero(t, app.count(t, "sales")+app.count(t, "answers")+app.count(t, "occurrences"), name)
+		}
+	}
+}
+
+func TestPanicAndEndedContextWriteNothing(t *testing.T) {
+	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	var kept *postgres.Tx
+	for _, inTx := range []func(context.Context, func(context.Context, *postgres.Tx) error) error{
+		app.InTx,
+		func(ctx context.Context, body func(context.Context, *postgres.Tx) error) error {
+			return app.OnSQL(app.db).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error { return body(ctx, tx.Tx) })
+		},
+	} {
+		run := func(ctx context.Context, end func()) error {
+			return inTx(ctx, func(ctx context.Context, tx *postgres.Tx) error {
+				kept = tx
+				require.NoError(t, tx.Record(ctx, "ship", "1", 1))
+				end()
+				return tx.Record(t.Context(), "ship", "2", 1)
+			})
+		}
+		require.Panics(t, func() { _ = run(t.Context(), func() { panic("mine") }) })
+		require.ErrorIs(t, kept.Record(t.Context(), "ship", "3", 1), store.ErrTxDone)
+		ctx, cancel := context.WithCancel(t.Context())
+		require.ErrorIs(t, run(ctx, cancel), context.Canceled)
+		require.ErrorIs(t, kept.Record(t.Context(), "ship", "3", 1), store.ErrTxDone)
+		assert.Zero(t, app.count(t, "occurrences"))
+	}
+}
+
+func TestPGXRefusesToEndTheTransaction(t *testing.T) {
+	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	require.NoError(t, app.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
+		for _, text := range endings {
+			_, err := tx.PGX.Exec(ctx, insertSale+";"+text, pgx.QueryExecModeSimpleProtocol)
+			require.ErrorIs(t, err, store.ErrTxDone)
+			require.ErrorIs(t, tx.PGX.QueryRow(ctx, text).Scan(), pgx.ErrTxClosed)
+			batch := &pgx.Batch{}
+			batch.Queue(text)
+			require.ErrorIs(t, tx.PGX.SendBatch(ctx, batch).Close(), pgx.ErrTxClosed)
+		}
+		_, err := tx.PGX.Exec(ctx, insertSale)
+		return err
+	}))
+	assert.Equal(t, 1, app.count(t, "sales"))
+}
+
+func TestControlsTransaction(t *testing.T) {
+	for _, text := range []string{"rollback -- to a", "/* /* */ */ abort", ";commit", "SELECT ';'; rollback work", "SELECT a$b$; end", "PREPARE TRANSACTION 'a'"} {
+		assert.True(t, postgres.ControlsTransaction(text), text)
+	}
+	for _, text := range []string{
+		"", "ROLLBACK WORK /**/ TO a", "SELECT '; commit'", `SELECT E'\'; commit'`, `SELECT "; end"`, "SELECT 1 -- ; end", "end_of_day",
+		"DO $a$ BEGIN PERFORM $$;$$; END $a$", "PREPARE a AS SELECT 1", "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; END",
+	} {
+		assert.False(t, postgres.ControlsTransaction(text), text)
+	}
+}
+
+func TestCallersTransactionEndedByText(t *testing.T) {
+	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	ctx := t.Context()
+	_, err := app.CreateOwner(ctx, durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
+	require.NoError(t, err)
+	check := func(bound *postgres.Tx, end, commit func()) {
+		res, err := bound.CommitOwner(ctx, commitTo("a", 0))
+		assert.NoError(t, err)
+		end()
+		assert.ErrorIs(t, bound.RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "sell", ID: "1"}, Answer: []byte("1")}), store.ErrTxDone)
+		commit()
+		bound.Committed()
+		assert.False(t, res.AckSafe())
+		assert.Zero(t, app.count(t, "answers"))
+	}
+	for _, text := range []string{"ROLLBACK", "ROLLBACK AND CHAIN"} {
+		native, err := app.Pool().Begin(ctx)
+		require.NoError(t, err)
+		check(app.Tx(native), func() { _, _ = native.Exec(ctx, text) }, func() { _ = native.Commit(ctx) })
+		standard, err := app.db.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		check(app.TxSQL(standard), func() { _, _ = standard.ExecContext(ctx, text) }, func() { _ = standard.Commit() })
+	}
+}

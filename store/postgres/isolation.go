@@ -1,0 +1,206 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/jackc/pgx/v5"
+)
+
+// beginReadCommitted begins the transactions that run no code of users.
+const beginReadCommitted = "BEGIN ISOLATION LEVEL READ COMMITTED"
+
+func checkIsolation(level pgx.TxIsoLevel) error {
+	switch level {
+	case "", pgx.ReadUncommitted, pgx.ReadCommitted, pgx.RepeatableRead, pgx.Serializable:
+		return nil
+	}
+	return &countersign.MalformedError{Field: "isolation", Reason: "is none of pgx's isolation levels"}
+}
+
+// bodyLevel returns the level of a body's transaction, or "" for the session's default.
+func (s *Store) bodyLevel(ctx context.Context, conn *pgx.Conn) (pgx.TxIsoLevel, error) {
+	switch s.options.Isolation {
+	case pgx.Serializable:
+		return pgx.Serializable, nil
+	case pgx.RepeatableRead: // the only level that can be both above and below the default
+		ctx, cancel := s.bounded(ctx)
+		defer cancel()
+		var level string
+		err := conn.QueryRow(ctx, "SHOW default_transaction_isolation").Scan(&level)
+		if err != nil || level == string(pgx.Serializable) {
+			return "", err
+		}
+		return pgx.RepeatableRead, nil
+	}
+	return "", nil
+}
+
+// The engine expects to see all that was committed before it got its locks. Above READ COMMITTED, a user's
+// transaction reads an older snapshot. The server closes most of that gap: it refuses to lock or
+// change a row that has changed since, and to insert a key that exists. What remains is a decision that
+// rests on an absent row, which may have been written and pruned since. So such a request also reads
+// on a second connection.
+
+// A snapshot is what the requests in a user's transaction know about it.
+type snapshot struct {
+	sessionState
+	began   time.Time              // zero in a caller's transaction
+	changes map[*driver.Table]bool // the tables that requests have written to; true if they have deleted there
+	shown   map[*driver.Table]bool // the tables of which the user has seen the snapshot
+}
+
+// noteChange does nothing in the library's own transactions, whose snapshot is nil.
+func (s *snapshot) noteChange(table *driver.Table, deletes bool) {
+	if s == nil {
+		return
+	}
+	if s.changes == nil {
+		s.changes = map[*driver.Table]bool{}
+	}
+	s.changes[table] = s.changes[table] || deletes
+}
+
+func (s *snapshot) noteShown(reads []*driver.Read) {
+	if s.shown == nil {
+		s.shown = map[*driver.Table]bool{}
+	}
+	for _, r := range reads {
+		s.shown[r.Table] = true
+	}
+}
+
+// isPinned reports whether a read must stay in the transaction, to agree with what that has written or read.
+func (s *snapshot) isPinned(r *driver.Read) bool {
+	_, changed := s.changes[r.Table]
+	return changed || s.shown[r.Table]
+}
+
+// besideTimeout is how long a read waits for a second connection if it can do without. Behind a pooler,
+// users' transactions can hold all that the server has. A snapshot of this age is too young to miss a
+// record that was written and pruned.
+const besideTimeout = time.Second
+
+var (
+	errOldSnapshot = errors.New("postgres: another transaction has committed what this one's snapshot does not show")
+	errOtherServer = errors.New("postgres: a second connection leads to another server")
+)
+
+// readBeside reads what is committed now, outside of the transaction.
+func (t *transaction) readBeside(ctx context.Context, limit time.Duration, reads []*driver.Read) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	conn, err := t.store.reading.acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Release()
+	var state sessionState
+	err = pgxSession{conn}.run(ctx, &statement{text: beginReadCommitted}, t.store.askState(&state), t.store.texts.find(reads...), &statement{text: "COMMIT"})
+	if err == nil && state.server != t.snapshot.server {
+		t.store.reading.reset()
+		return errOtherServer
+	}
+	return err
+}
+
+// readUnlocked carries out reads that lock nothing. A body's request reads only beside the transaction if
+// it can. At SERIALIZABLE, a read inside would lock a page of our index, and then handlers of
+// unrelated messages would abort each other.
+func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) error {
+	s := t.snapshot
+	if s != nil && t.body != nil && !t.locked && t.store.expectsSnapshot.Load() && !slices.ContainsFunc(reads, s.isPinned) {
+		if err := t.run(ctx); err != nil { // the reservation comes first
+			return err
+		}
+		isYoung := time.Since(s.began) < besideTimeout
+		if s.hasSnapshot && t.readBeside(ctx, besideTimeout, reads) == nil {
+			return nil
+		}
+		if isYoung {
+			return t.run(ctx, t.store.texts.find(reads...))
+		}
+	}
+	if err := t.run(ctx, t.store.texts.find(reads...)); err != nil {
+		return err
+	}
+	return t.checkSnapshot(ctx, reads)
+}
+
+// checkSnapshot fails the transaction if the request rests on an absent row, and its look-ups by key
+// would find something else now.
+func (t *transaction) checkSnapshot(ctx context.Context, reads []*driver.Read) error {
+	if t.snapshot == nil || !t.snapshot.hasSnapshot || !t.missed {
+		return nil
+	}
+	var old, fresh []*driver.Read
+	for _, r := range reads {
+		if r.Single() && !t.snapshot.changes[r.Table] {
+			old = append(old, r)
+			fresh = append(fresh, &driver.Read{Query: r.Query, LookUps: r.LookUps})
+		}
+	}
+	if len(old) == 0 {
+		return nil
+	}
+	if time.Since(t.snapshot.began) < besideTimeout {
+		if t.readBeside(ctx, besideTimeout, fresh) != nil {
+			return nil //nolint:nilerr // see besideTimeout
+		}
+	} else if err := t.readBeside(ctx, t.store.options.BusyTimeout, fresh); err != nil {
+		t.failed = &store.UnavailableError{Reason: "the transaction's snapshot can't be checked on a second connection: " + err.Error()}
+		return t.failed
+	}
+	for i, r := range old {
+		if err := t.compare(ctx, r, fresh[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *transaction) compare(ctx context.Context, old, fresh *driver.Read) error {
+	known := slices.Collect(slices.Chunk(old.Found.Values, old.Found.Width))
+	differs := false
+	for row := range slices.Chunk(fresh.Found.Values, fresh.Found.Width) {
+		differs = differs || !slices.ContainsFunc(known, func(k []any) bool { return reflect.DeepEqual(k, row) })
+	}
+	switch {
+	case fresh.Found.Len() > old.Found.Len():
+		t.failed = &store.BusyError{Err: &driver.ExistsError{Table: old.Table.Name, Err: errOldSnapshot}}
+		return t.failed
+	case differs: // the lock fails unless this transaction has made the difference itself
+		return t.run(ctx, t.store.texts.find(&driver.Read{Query: t.store.texts.locking(old.Query), LookUps: old.LookUps}))
+	}
+	return nil
+}
+
+// locking returns q with a lock, and always the same pointer, by which its text is found again.
+func (t *texts) locking(q *driver.Query) *driver.Query {
+	locked := *q
+	locked.Lock = true
+	kept, _ := t.made.LoadOrStore(q, &locked)
+	return kept.(*driver.Query)
+}
+
+// lossesBeforePriority is how many conflicts a body loses before it gets priority. Above READ COMMITTED,
+// whoever waits for a row loses, so a body could lose to newer ones for ever.
+const lossesBeforePriority = 3
+
+// takePriority waits until no other body of the store has priority. New bodies then wait until release
+// is called. Priority only saves runs, so after a while the caller goes on without it.
+func (s *Store) takePriority(ctx context.Context) (release func()) {
+	select {
+	case s.priority <- struct{}{}:
+		return func() { <-s.priority }
+	case <-ctx.Done():
+	case <-time.After(s.options.BusyTimeout / 4):
+	}
+	return func() {}
+}

@@ -1,0 +1,39 @@
+package postgres
+
+import "github.com/countersign/countersign/store/driver"
+
+// A serverID tells one run of one server from all others. It is the server's start in microseconds.
+type serverID int64
+
+const selectServerID = "(pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()) * 1000000)::bigint"
+
+// A sessionState is what the server says about itself and the current transaction. Settings change at
+// any time, and a pooler can change the server. So it is asked for together with other statements,
+// and not once for a connection.
+type sessionState struct {
+	server      serverID // 0 until the server has answered
+	transaction int64    // its start in microseconds, which tells it from the session's next one
+	hasStandby  bool     // commits wait for a synchronous standby
+	hasSnapshot bool     // all statements read one snapshot: REPEATABLE READ or SERIALIZABLE
+}
+
+const selectState = "SELECT " + selectServerID + `,
+(pg_catalog.date_part('epoch', pg_catalog.now()) * 1000000)::bigint,
+(pg_catalog.current_setting('synchronous_standby_names') <> '' AND pg_catalog.current_setting('synchronous_commit') NOT IN ('off', 'local')
+  AND NOT pg_catalog.pg_is_in_recovery())::integer::bigint,
+(pg_catalog.current_setting('transaction_isolation') NOT LIKE 'read %')::integer::bigint`
+
+var stateTypes = []driver.Type{driver.Integer, driver.Integer, driver.Integer, driver.Integer}
+
+// askState returns the statement that fills in state.
+func (s *Store) askState(state *sessionState) *statement {
+	return &statement{text: selectState, types: stateTypes, onRow: func(row []any) {
+		*state = sessionState{
+			server:      serverID(row[0].(int64)),
+			transaction: row[1].(int64),
+			hasStandby:  row[2] == int64(1),
+			hasSnapshot: row[3] == int64(1),
+		}
+		s.expectsStandby.Store(state.hasStandby)
+	}}
+}
