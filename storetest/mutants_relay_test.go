@@ -30,6 +30,12 @@ var relayMutants = []mutant{
 		}
 	})},
 	{"leases don't last", inRelays + " relays/effects_have_one_relay_at_a_time", sends(func(_ *broken, r *relay.ClaimEffects) { r.Lease = 1 })},
+	{"loses an owner after a user's receipt", "relays/effects_behind_a_users_receipt_are_published", sends(func(b *broken, r *durable.RecordReceipt) {
+		b.data.put(r.Owner, true)
+	}).and(returns(func(b *broken, r relay.ClaimEffects, res *[]relay.Claimed, _ *error) {
+		*res = slices.DeleteFunc(*res, func(c relay.Claimed) bool { return len(r.Kinds) > 0 && b.data.get(c.Owner) != nil })
+	}))},
+	{"ignores RetryAfter", "relays/retry_after_delays_the_next_attempt", sends(func(_ *broken, r *relay.SettleEffects) { r.RetryAfter = 0 })},
 	{"never parks", inRelays, sends(func(_ *broken, r *relay.ClaimEffects) { r.AttemptLimit = 1 << 30 })},
 	{"parks after a failure", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Park = r.Failed != "" })},
 	{"a failure is a release", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Failed = "" })},

@@ -1,0 +1,69 @@
+package storetest
+
+import (
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/relay"
+)
+
+// mustClaimKind claims as a relay for one kind, and checks which effects it gets. It returns the last lease.
+func (s *session) mustClaimKind(kind string, want ...string) (lease relay.Lease) {
+	s.Helper()
+	all, err := s.store.ClaimEffects(s.Context(), relay.ClaimEffects{Relay: "r", Kinds: []string{kind}, Owners: 10, Lease: time.Second})
+	var got []string
+	for _, claimed := range all {
+		lease = claimed.Lease
+		for _, p := range claimed.Publications {
+			got = append(got, p.Effect.ID)
+		}
+	}
+	slices.Sort(got)
+	if err != nil || !slices.Equal(got, want) {
+		s.Fatalf("a relay for %q got %q, want %q; %v", kind, got, want, err)
+	}
+	return lease
+}
+
+// publishBehindOwnReceipts lets the user finish letters. No relay for letters runs afterwards.
+func publishBehindOwnReceipts(t T, h Harness) {
+	s := newSession(t, h)
+	s.db.clock.pass(time.Hour)
+	s.commitOf("leased", "letter:1", "mail:leased")
+	s.commitOf("later", "letter:1")
+	s.mustClaimKind("letter", "letter:1", "letter:1")
+	s.commitOf("new", "letter:1", "mail:new")
+	s.mustClaimKind("mail")
+
+	for _, owner := range []string{"leased", "later", "new"} {
+		receipt := durable.TerminalReceipt{ID: "r", EffectID: "letter:1", Outcome: durable.Applied, Payload: payloadOf("by hand")}
+		if _, err := s.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: owner, Receipt: receipt}); err != nil {
+			t.Fatalf("record a receipt: %v", err)
+		}
+	}
+	_, err := s.store.CommitOwner(t.Context(), durable.Commit{
+		Owner: "later", ExpectedPosition: 1, Inbox: durable.Inbox{ID: "next"}, State: durable.Append(payloadOf("event")),
+		Effects: []durable.Intent{{ID: "mail:later", Kind: "mail", Payload: payloadOf("mail")}},
+	})
+	if err != nil {
+		t.Fatalf("commit: %v", err)
+	}
+	s.mustClaimKind("mail", "mail:new")
+	s.db.clock.pass(2 * time.Second) // all leases end
+	s.mustClaimKind("mail", "mail:later", "mail:leased", "mail:new")
+}
+
+func waitForRetryAfter(t T, h Harness) {
+	s := newSession(t, h)
+	s.db.clock.pass(time.Hour)
+	s.commitOf("a", "mail:1")
+	failure := relay.SettleEffects{Lease: s.mustClaimKind("mail", "mail:1"), Failed: "mail:1", Error: "429", RetryAfter: time.Hour}
+	if _, err := s.store.SettleEffects(t.Context(), failure); err != nil {
+		t.Fatalf("settle: %v", err)
+	}
+	s.db.clock.pass(time.Hour - time.Second)
+	s.mustClaimKind("mail")
+	s.db.clock.pass(time.Second)
+	s.mustClaimKind("mail", "mail:1")
+}
