@@ -121,8 +121,10 @@ func ExampleMachine_snapshot() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	for i, id := range []string{"a", "b", "b", "c"} {
-		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint(fmt.Append(nil, i))}, i); err != nil {
+	visits := map[string]int{"a": 0, "b": 1, "c": 3}
+	for _, id := range []string{"a", "b", "b", "c"} {
+		body := fmt.Append(nil, visits[id])
+		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint(body)}, visits[id]); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -258,4 +260,18 @@ func ExampleNotYet() {
 	// paid false true
 	// placed true false
 	// paid true false
+}
+
+// With a fingerprint, another command under a used id is refused, and not taken for a redelivery.
+func ExampleFingerprint() {
+	orders := durable.NewHost(memory.New(), orderMachine, &durable.HostOptions{Create: true})
+	for _, body := range []string{"book", "book", "lamp"} {
+		inbox := durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte(body))}
+		res, err := orders.Handle(context.Background(), durable.Grant{Owner: "order-42"}, inbox, add{Item: body})
+		fmt.Println(res.AckSafe(), err)
+	}
+	// Output:
+	// true <nil>
+	// true <nil>
+	// false durable: owner "order-42": inbox id "msg-1" is known with other content
 }
