@@ -94,8 +94,37 @@ func parsingMemory(source string) int64 {
 		}
 	}
 	// The parser flattens groups that don't capture, and copies their contents at each level.
-	copies := int64(strings.Count(source, "(?")) * (32*operators + 8*int64(len(source)) + min(classes, tableMemory))
+	copies := int64(min(strings.Count(source, "(?"), nesting(source))) * (32*operators + 8*int64(len(source)) + classes/2)
 	return byteMemory*int64(len(source)) + operatorMemory*operators + classes + copies
+}
+
+// nesting estimates from above how deeply the groups of a pattern are nested.
+func nesting(source string) int {
+	if strings.Contains(source, `\Q`) || strings.Contains(source, "[:") { // both change what a bracket means
+		return len(source)
+	}
+	var depth, deepest int
+	class := -1 // where the characters of the open class begin; the first one can be a ]
+	for i := 0; i < len(source); i++ {
+		switch b := source[i]; {
+		case b == '\\':
+			i++
+		case class >= 0:
+			if b == ']' && i > class {
+				class = -1
+			}
+		case strings.HasPrefix(source[i:], "[^"):
+			class = i + 2
+		case b == '[':
+			class = i + 1
+		case b == '(':
+			depth++
+			deepest = max(deepest, depth)
+		case b == ')':
+			depth--
+		}
+	}
+	return deepest
 }
 
 // programMemory estimates from above what compiling and first matching an expression allocates, in bytes.

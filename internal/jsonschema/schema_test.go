@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/xeipuuv/gojsonschema"
 
+	"github.com/countersign/countersign/internal/cost"
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
@@ -406,14 +407,18 @@ func FuzzCompile(f *testing.F) {
 	f.Add(`{"definitions":{"a":{"allOf":[{"$ref":"#/definitions/a"}]}}}`, `1`)
 	f.Add(`{"$schema":"http://json-schema.org/draft-04/schema#","minimum":1e3,"exclusiveMinimum":true}`, `1e3`)
 	f.Add(`{"patternProperties":{"^a":{"uniqueItems":true}},"not":{"enum":[1e400]}}`, `{"a":[1,1.0]}`)
+	f.Add(`{"pattern":"^(?i)\\pL{1,99}(?:a?b?){99}$","multipleOf":1e-999,"format":"date-time"}`, `"a"`)
 	f.Fuzz(func(t *testing.T, schema, doc string) {
-		s, err := jsonschema.Compile([]byte(schema))
+		var s *jsonschema.Schema
+		var err error
+		cost.Check(t, max(len(schema), cost.MiB), func() { s, err = jsonschema.Compile([]byte(schema)) })
 		if err != nil {
 			require.ErrorAs(t, err, new(*jsonschema.SchemaError))
 			require.NotErrorAs(t, err, new(*jsonschema.PanicError))
 			return
 		}
-		first, err := s.Validate([]byte(doc))
+		var first []jsonschema.Problem
+		cost.Check(t, max(len(doc), cost.MiB), func() { first, err = s.Validate([]byte(doc)) })
 		require.NotErrorAs(t, err, new(*jsonschema.PanicError))
 		again, _ := s.Validate([]byte(doc))
 		require.Equal(t, first, again)

@@ -95,5 +95,6 @@ func FuzzCheck(f *testing.F) {
 		jsonvalue.Lookup(doc, "a", "0")
 		jsonvalue.LookupMany(doc, [][]string{{"a"}, {"a", "0"}, {}})
 		jsonvalue.Identity(nil, doc, true)
+		checkCost(t, doc)
 	})
 }
