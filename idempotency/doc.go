@@ -41,6 +41,7 @@
 //   - caller-unknown (403): [Options].Caller has returned "".
 //   - key-in-use (409): the first request with this key is still being handled. Send it again later.
 //   - refused (409): the handler has returned [once.Refuse]. The detail is the error's text.
+//   - response-erased (410): the request was handled before, and an operator has erased its response.
 //   - length-required (411): a retry has an empty body and no Content-Length.
 //   - body-too-large (413): see [Options].MaxBodyBytes.
 //   - key-reused (422): the key was used with another request.

@@ -170,8 +170,11 @@ func (h *handler[T]) failure(ctx context.Context, id messageID, last *recorder, 
 		}
 		return res
 	}
-	h.logFailure(ctx, id, err)
 	_, ofHandler := errors.AsType[*once.HandlerError](err)
+	if !ofHandler && errors.Is(err, once.ErrErased) {
+		return responseErased.response(h.o.DocsURL)
+	}
+	h.logFailure(ctx, id, err)
 	switch {
 	case ofHandler && last.sent.Status >= 500:
 		return last.sent

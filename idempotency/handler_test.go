@@ -421,3 +421,14 @@ func TestOldResponsesAreDeleted(t *testing.T) {
 	}
 	assert.Equal(t, "3", post(h, "another", "").Body.String())
 }
+
+func TestErasedResponseIsGone(t *testing.T) {
+	db := memory.New()
+	var runs int
+	h := route(db, count(&runs), quiet)
+	post(h, "key", "")
+	_, err := db.EraseAnswer(t.Context(), once.EraseAnswer{Handler: "POST /orders", ID: `"" key`, Operator: "ann"})
+	require.NoError(t, err)
+	assertProblem(t, post(h, "key", ""), http.StatusGone, "response-erased")
+	assert.Equal(t, 1, runs)
+}

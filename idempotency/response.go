@@ -86,6 +86,7 @@ var (
 	callerUnknown    = problem{"caller-unknown", "The caller is not authenticated", http.StatusForbidden, ""}
 	keyInUse         = problem{"key-in-use", "A request with this Idempotency-Key is being handled", http.StatusConflict, "Send the same request again later to get its response."}
 	refused          = problem{"refused", "The request was refused", http.StatusConflict, ""}
+	responseErased   = problem{"response-erased", "The request was handled before, and its response was erased", http.StatusGone, ""}
 	lengthRequired   = problem{"length-required", "The retry can't be compared with the first request", http.StatusLengthRequired, "Send it with a Content-Length, and with the same Idempotency-Key."}
 	bodyTooLarge     = problem{"body-too-large", "The body is too large", http.StatusRequestEntityTooLarge, ""}
 	keyReused        = problem{"key-reused", "Idempotency-Key was used with another request", http.StatusUnprocessableEntity, "A retry must have the same URL, Content-Type and body. Send a new key with a new request."}

@@ -58,6 +58,9 @@ const redacted = "[redacted]"
 
 // redactError returns an error of an HTTP client that names only the scheme and the host of the request.
 func (s *urlSecrets) redactError(target *url.URL, err error) error {
+	if target.Host == "" { // then what was taken for the scheme can be the user
+		return errors.New("the publisher's URL does not begin with a scheme and a host")
+	}
 	if outer, ok := errors.AsType[*url.Error](err); ok {
 		err = outer.Err
 	}
