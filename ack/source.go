@@ -2,13 +2,10 @@ package ack
 
 import (
 	"context"
-	"errors"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/runner"
 )
 
 // A Source delivers the messages of a broker. Package brokertest tests yours.
@@ -107,41 +104,4 @@ func callBroker(ctx context.Context, f func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerTimeout)
 	defer cancel()
 	return f(ctx)
-}
-
-// receive hands deliveries to handle until ctx ends. Then it waits for those that are being handled, whose context ends some
-// time later.
-func receive(ctx context.Context, s Source, o Options, redact func(error) string, handle func(ctx context.Context, d Delivery)) error {
-	handling, end := context.WithCancel(context.WithoutCancel(ctx))
-	defer end()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(o.StopTimeout, end) })()
-	places := make(chan struct{}, o.Concurrency)
-	var tasks sync.WaitGroup
-	defer tasks.Wait()
-	var backoff runner.Backoff
-	for {
-		select {
-		case places <- struct{}{}:
-		case <-ctx.Done():
-			return countersign.ContextError(ctx)
-		}
-		d, err := s.Receive(ctx)
-		if err == nil && d != nil {
-			backoff.Reset()
-			tasks.Go(func() {
-				defer func() { <-places }()
-				handle(handling, d)
-			})
-			continue
-		}
-		<-places
-		switch {
-		case ctx.Err() != nil:
-			return countersign.ContextError(ctx)
-		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
-			return err
-		}
-		o.Logger.WarnContext(ctx, "ack: receiving again", "error", redact(err))
-		_ = backoff.Sleep(ctx)
-	}
 }
