@@ -67,8 +67,7 @@ type positionTx[T once.Tx] struct {
 }
 
 func (p *positionTx[T]) LockMessage(ctx context.Context, key once.Key) (*once.Record, error) {
-	// No body has the zero sum, so the store leaves the timestamp of the record alone. PublishedNow
-	// leaves a retention gap to the second look-up.
+	// PublishedNow leaves the timestamp of the record alone, and a retention gap to the second look-up.
 	first, err := p.tx.LockMessage(ctx, once.Key{Handler: key.Handler, ID: key.ID, PublishedNow: true})
 	if err != nil {
 		return nil, err

@@ -33,7 +33,8 @@ type Message struct {
 	PublishedAt time.Time
 
 	// PublishedNow is for messages that have no such time, like HTTP requests. Each delivery counts as published when it comes. So old
-	// answers can be deleted, and a delivery that comes after that is handled like a new message.
+	// answers can be deleted, and a delivery that comes after that is handled like a new message. Repetitions don't prolong the
+	// life of the answer.
 	PublishedNow bool
 }
 

@@ -24,7 +24,7 @@ type Tx interface {
 	// [*countersign.RetentionGapError].
 	//
 	// If the key has the record's BodySum and a later publication, the stored PublishedAt moves
-	// there, unless it is zero.
+	// there, unless it is zero or the key has PublishedNow.
 	LockMessage(ctx context.Context, key Key) (*Record, error)
 	// RecordAnswer stores the record of a message that this transaction has locked.
 	// It is written at the latest with the commit.

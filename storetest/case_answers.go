@@ -16,10 +16,9 @@ func keepResentAnswers(t T, h Harness) {
 	s.create("till", durable.EventHistory)
 	send := func(published time.Time, answer string) {
 		t.Helper()
-		for _, m := range []once.Message{{Handler: "sell", ID: "message", PublishedAt: published}, {Handler: "sell", ID: "request", PublishedNow: true}} {
-			if got, err := deliver(t.Context(), s.store, "till", m, answer, nil); got != "first" || err != nil {
-				t.Fatalf("%+v: want the first answer, got %q, %v", m, got, err)
-			}
+		m := once.Message{Handler: "sell", ID: "message", PublishedAt: published}
+		if got, err := deliver(t.Context(), s.store, "till", m, answer, nil); got != "first" || err != nil {
+			t.Fatalf("%+v: want the first answer, got %q, %v", m, got, err)
 		}
 	}
 	policy := retention.Policy{Answers: 5 * day}
@@ -34,8 +33,8 @@ func keepResentAnswers(t T, h Harness) {
 	send(resent, "fourth")
 
 	s.db.clock.pass(6 * day)
-	if p := s.prune(policy); p.Answers != 2 {
-		t.Errorf("want both answers deleted in the end, got %+v", p)
+	if p := s.prune(policy); p.Answers != 1 {
+		t.Errorf("want the answer deleted in the end, got %+v", p)
 	}
 	_, err := deliver(t.Context(), s.store, "till", once.Message{Handler: "sell", ID: "message", PublishedAt: resent}, "fifth", nil)
 	if _, gap := errors.AsType[*countersign.RetentionGapError](err); !gap {
@@ -53,7 +52,7 @@ func eraseAnswers(t T, h Harness) {
 	s.create("till", durable.EventHistory)
 	send := func(id string, fails error) (string, error) {
 		s.db.clock.pass(time.Minute)
-		return deliver(t.Context(), s.store, "till", once.Message{Handler: "sell", ID: id, PublishedNow: true}, "personal", fails)
+		return deliver(t.Context(), s.store, "till", once.Message{Handler: "sell", ID: id, PublishedAt: s.db.clock.Now()}, "personal", fails)
 	}
 	for id, fails := range map[string]error{"answered": nil, "kept": nil, "refused": once.Refuse(errors.New("personal"))} {
 		if _, err := send(id, fails); !once.AckSafe(err) {

@@ -90,17 +90,8 @@ func reserveMessage(ctx context.Context, tx driver.Tx, key once.Key) error {
 // notePublication moves the time of a record to a later publication of its message, so that pruning counts from there.
 func notePublication(ctx context.Context, tx driver.Tx, row answerRow, key once.Key) error {
 	keptForEver := row.PublishedAt.IsZero()
-	if keptForEver || row.BodySum != key.BodySum {
-		return nil
-	}
-	if key.PublishedNow {
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		key.PublishedAt = now
-	}
-	if !key.PublishedAt.After(row.PublishedAt) {
+	isResent := !key.PublishedNow && row.BodySum == key.BodySum && key.PublishedAt.After(row.PublishedAt)
+	if keptForEver || !isResent {
 		return nil
 	}
 	row.PublishedAt = key.PublishedAt
