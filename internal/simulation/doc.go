@@ -1,6 +1,10 @@
-// Package simulation runs the real engine, hosts and observers on a database that loses requests
-// and replies, under processes that pause and die. A seed decides what happens, and time is
-// virtual. So a year of faults takes a minute, and a seed that fails can be run again:
+// Package simulation runs the real library on a database that loses requests and replies, under
+// processes that pause and die. Each history has hosts, and observers, workers or relays. Every
+// seventh also has once.Do, a gate for each effect shape, the reconciler, a projection, retention
+// and an operator who resolves, pauses and erases. Its broker and its provider keep their own
+// books, and the checks use those.
+//
+// A seed decides what happens, and time is virtual. So a seed that fails can be run again:
 //
 //	make simulate SEEDS=100000
 //	make simulate SEED=4711

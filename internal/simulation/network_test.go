@@ -207,6 +207,11 @@ func (n *network) attempt(ctx context.Context, body func(context.Context, driver
 			}
 			return err
 		})
+		if err == nil {
+			for _, change := range t.userWrites {
+				change()
+			}
+		}
 		if err == nil && t.wroteJobs {
 			n.world.checkJobs()
 		}
@@ -222,6 +227,8 @@ type transaction struct {
 	guesses   bool
 	fault     fault
 	wroteJobs bool
+
+	userWrites []func() // see [userTx.write]
 }
 
 func (t *transaction) Now(ctx context.Context) (time.Time, error) {

@@ -62,6 +62,8 @@ func checkStep(before, after occurrence.Occurrence, now time.Time, live int) str
 		return "the attempt limit was not kept"
 	case after.State == occurrence.Completed && before.State == occurrence.Waiting:
 		return "it was completed without a lease"
+	case after.State == occurrence.Cancelled && before.State == occurrence.InProgress && after.Epoch == before.Epoch+1:
+		return "" // the new epoch fences the worker
 	case !isClaimed && (after.Epoch != before.Epoch || after.Attempt > before.Attempt):
 		return "only a claim begins an attempt"
 	case !isClaimed:

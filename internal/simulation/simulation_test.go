@@ -136,11 +136,13 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	}
 }
 
-// mostSteps is how many steps a history can have. It needs some hundreds.
-const mostSteps = 5_000
+// mostSteps is how many steps a history can have. It needs some hundreds, or with a service some thousands.
+const mostSteps = 20_000
 
 // A world is one history.
 type world struct {
+	service
+
 	seed   uint64
 	fault  fault
 	print  func(string)       // nil, or prints each step
@@ -149,6 +151,9 @@ type world struct {
 	steps  atomic.Int64       // requests that have reached the database
 	calm   atomic.Bool        // nothing goes wrong any more
 	giveUp context.CancelFunc // ends all processes
+	dice   *caller            // see [world.roll]
+	lives  [processes]int     // how often each process was started
+	ending sync.WaitGroup     // of [world.end]
 
 	mu       sync.Mutex
 	observed map[string]int             // events
@@ -169,9 +174,8 @@ type world struct {
 // simulate returns what was wrong in the history of a seed, and how many steps it had.
 func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong string, steps int64) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
 		w := &world{
-			seed: seed, fault: f, print: show, giveUp: cancel,
+			seed: seed, fault: f, print: show, dice: &caller{sent: map[string]uint64{}},
 			observed: map[string]int{}, observes: map[string]bool{}, working: map[string]context.Context{}, answers: map[int]string{},
 			jobs: map[string]occurrence.Occurrence{}, takeovers: map[string]durable.Head{}, received: map[string]int{}, published: map[string]uint64{},
 		}
@@ -191,21 +195,36 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 			}
 		}
 		w.prepare(t)
-		var wg sync.WaitGroup
-		for n := range processes {
-			wg.Go(func() {
-				for life := 0; ctx.Err() == nil; life++ {
-					w.live(ctx, &w.queues[n], fmt.Sprintf("process %d.%d", n, life), n < w.observers())
-				}
-			})
+		if w.serves() {
+			w.publishOrders()
 		}
-		wg.Wait()
-		time.Sleep(2 * pause) // groups without their callers go on
+		w.runProcesses(t.Context())
+		if w.serves() {
+			w.runLaterDays(t.Context())
+		}
 		if wrong, steps = w.wrong, w.steps.Load(); wrong == "" {
 			wrong = w.check(t.Context(), w.db)
 		}
 	})
 	return wrong, steps
+}
+
+// runProcesses starts each process again after its death, until giveUp is called.
+func (w *world) runProcesses(ctx context.Context) {
+	w.mu.Lock()
+	ctx, w.giveUp = context.WithCancel(ctx)
+	w.mu.Unlock()
+	var wg sync.WaitGroup
+	for n := range processes {
+		wg.Go(func() {
+			for ; ctx.Err() == nil; w.lives[n]++ {
+				w.live(ctx, n)
+			}
+		})
+	}
+	wg.Wait()
+	w.ending.Wait()
+	time.Sleep(2 * pause) // groups without their callers go on
 }
 
 // prepare registers the event types and the triggers, and records the job that always fails.
@@ -231,21 +250,26 @@ func (w *world) prepare(t *testing.T) {
 // they are much shorter.
 func (w *world) observers() int { return observers * int(w.seed%2) }
 
-// works reports whether some messages become follow-up work, which is so in every fourth history.
-func (w *world) works() bool { return w.seed%4 == 2 }
+// works reports whether some messages become follow-up work, which is so in every fourth history, and with a service.
+func (w *world) works() bool { return w.seed%4 == 2 || w.serves() }
 
-// relays reports whether relays publish the effects of owners, which is so in every fourth history.
-func (w *world) relays() bool { return w.seed%4 == 0 }
+// relays reports whether relays publish the effects of owners, which is so in every fourth history, and with a service.
+func (w *world) relays() bool { return w.seed%4 == 0 || w.serves() }
 
 // live is the life of one process: it handles messages until it is killed. Some observe events, too.
-func (w *world) live(ctx context.Context, queue *[]int, name string, observes bool) {
+func (w *world) live(ctx context.Context, number int) {
+	queue := &w.queues[number]
+	name := fmt.Sprintf("process %d.%d", number, w.lives[number])
 	n := &network{Driver: engine.DriverOf(w.db.Store), world: w}
 	db := engine.New(n, engine.Options{BusyTimeout: time.Minute, Remote: true})
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	if observes {
+	defer cancel()
+	if w.serves() {
+		w.serve(ctx, &wg, &process{Store: db, name: name, network: n}, number)
+	}
+	if number < w.observers() {
 		observer, err := eventlog.NewObserver(db, w.observe, eventlog.ObserverOptions{Name: "mailer", Sequence: log, Holder: name, Lease: lease, PageSize: 10, Concurrency: 1})
 		if err != nil {
 			w.fail("%v", err)
@@ -394,6 +418,9 @@ func (w *world) work(ctx context.Context, db engine.Store, o occurrence.Claimed)
 // publish receives an effect. Some are received, and the relay learns of an error. Whoever recognises repetitions sees the
 // effects of an owner in their order.
 func (w *world) publish(_ context.Context, p relay.Publication) error {
+	if o := w.orders[p.Owner]; o != nil {
+		return o.receiveEffect()
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.received[p.ID]++; w.received[p.ID] > 1 {
@@ -439,33 +466,54 @@ func (w *world) acknowledge(message int, safe bool, answer string) {
 	case known && before != answer:
 		w.fail("one delivery of message %d learned %q, and another one %q", message, before, answer)
 	case !known && last:
-		w.calm.Store(true)
-		go w.end()
+		w.calmDown()
 	}
 }
 
-// end ends all processes when late workers had their time, and observers have caught up.
+// calmDown ends the faults, and later the processes.
+func (w *world) calmDown() {
+	w.calm.Store(true)
+	w.ending.Go(w.end)
+}
+
+// end ends all processes when late workers had their time, and all work is done.
 func (w *world) end() {
 	defer w.giveUp()
-	db, ctx, observer := w.db, context.Background(), eventlog.ObserverKey{Sequence: log, Name: "mailer"}
-	for range 8 {
+	var unfinished string
+	for range 40 {
 		time.Sleep(pause)
-		if status, err := db.ReadQueue(ctx, jobs); err != nil || slices.ContainsFunc(status, hasWork) {
-			continue
-		}
-		if w.relays() && w.pending(ctx, db) > 0 {
-			continue
-		}
-		if w.observers() == 0 {
-			return
-		}
-		tail, err := db.ReadTail(ctx, eventlog.ReadTail{Sequence: log})
-		state, stateErr := db.ReadObserver(ctx, observer)
-		aside, asideErr := db.ReadPartitions(ctx, eventlog.ReadPartitions{Key: observer})
-		if errors.Join(err, stateErr, asideErr) == nil && state.Next == tail.Next && len(aside) == 0 {
+		unfinished = w.unfinished(context.Background())
+		if unfinished == "" {
 			return
 		}
 	}
+	w.fail("long after the last fault, %s", unfinished)
+}
+
+// unfinished says what is still to do, or returns "".
+func (w *world) unfinished(ctx context.Context) string {
+	if w.serves() {
+		if unfinished := w.unfinishedService(ctx); unfinished != "" {
+			return unfinished
+		}
+	}
+	if status, err := w.db.ReadQueue(ctx, jobs); err != nil || slices.ContainsFunc(status, hasWork) {
+		return "jobs are waiting"
+	}
+	if w.relays() && w.pending(ctx, w.db) > 0 {
+		return "effects are pending"
+	}
+	if w.observers() == 0 {
+		return ""
+	}
+	observer := eventlog.ObserverKey{Sequence: log, Name: "mailer"}
+	tail, err := w.db.ReadTail(ctx, eventlog.ReadTail{Sequence: log})
+	state, stateErr := w.db.ReadObserver(ctx, observer)
+	aside, asideErr := w.db.ReadPartitions(ctx, eventlog.ReadPartitions{Key: observer})
+	if errors.Join(err, stateErr, asideErr) != nil || state.Next != tail.Next || len(aside) > 0 {
+		return "the observer is behind"
+	}
+	return ""
 }
 
 func hasWork(s occurrence.TriggerStatus) bool {
@@ -515,7 +563,7 @@ func (w *world) show(format string, args ...any) {
 	if w.print != nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.print(time.Now().Format("05.000000 ") + fmt.Sprintf(format, args...))
+		w.print(time.Now().Format("04:05.000000 ") + fmt.Sprintf(format, args...))
 	}
 }
 
@@ -542,16 +590,23 @@ func (w *world) check(ctx context.Context, db *memory.Store) string {
 	for _, text := range w.notes {
 		wanted[text] = true
 	}
+	for _, o := range w.orderList {
+		if o.consumer == onceConsumer && o.effects.Load() > 0 && !o.mayBeErased.Load() {
+			wanted[string(o.jobPayload())] = true
+		}
+	}
+	effects := 0
 	for owner, n := range handled {
+		effects += n
 		img, err := durable.Recover(ctx, db, owner)
 		if err != nil {
 			return fmt.Sprintf("%s: %v", owner, err)
 		}
-		if len(img.Inbox) != n || len(img.History) != n || len(img.Outbox) != n {
+		if len(img.Inbox) != n || len(img.History) != n || len(img.Outbox) != n && !w.serves() { // a service prunes effects
 			return fmt.Sprintf("%s has handled %d messages with %d events and %d effects, want %d", owner, len(img.Inbox), len(img.History), len(img.Outbox), n)
 		}
 	}
-	if left := w.pending(ctx, db); w.relays() && (left > 0 || len(w.received) == 0) {
+	if left := w.pending(ctx, db); w.relays() && (left > 0 || len(w.received) != effects) {
 		return fmt.Sprintf("%d effects were published, and %d were not", len(w.received), left)
 	}
 	if violations, err := engine.Verify(ctx, db.Store, nil); err != nil || len(violations) > 0 {
@@ -562,6 +617,9 @@ func (w *world) check(ctx context.Context, db *memory.Store) string {
 		return err.Error()
 	}
 	for _, o := range work.Occurrences {
+		if order := w.orders[o.IdempotencyID]; order != nil && order.mayBeErased.Load() && o.State == occurrence.Cancelled {
+			continue
+		}
 		if o.State != map[string]occurrence.State{"handle": occurrence.Completed, "poison": occurrence.Quarantined}[o.Trigger] {
 			return fmt.Sprintf("occurrence %s is %s after attempt %d, in epoch %d", o.IdempotencyID, o.State, o.Attempt, o.Epoch)
 		}

@@ -1,0 +1,114 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/retention"
+)
+
+// prune deletes all that the horizon allows, while messages arrive. Effects and jobs go as early
+// as they can.
+func (w *world) prune(ctx context.Context, p *process) error {
+	policy := retention.Policy{Answers: w.horizon, Inbox: w.horizon, Effects: time.Second, Jobs: time.Hour}
+	for !w.isPruned.Load() {
+		if _, err := retention.PruneAll(ctx, p, policy, nil); err == nil {
+			w.isPruned.Store(true)
+		}
+		if err := runner.Sleep(ctx, lease/8); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// operate does what a person does with package ops. Their requests meet faults too, so a decision
+// can arrive long after the look at the provider's books.
+func (w *world) operate(ctx context.Context, p *process) error {
+	for {
+		if err := runner.Sleep(ctx, lease); err != nil {
+			return err
+		}
+		w.resolveDoubts(ctx, p)
+		w.pauseOrResume(ctx, p)
+		if w.goesWrong("erasure", 2) {
+			w.erase(ctx, p)
+		}
+		if w.goesWrong("drop", 6) {
+			w.dropProjection(ctx, p)
+		}
+	}
+}
+
+// decide reports whether the store has confirmed the decision.
+func (w *world) decide(ctx context.Context, p *process, d ops.Decision) bool {
+	d.Operator = "operator"
+	d.Reason = "simulation"
+	_, err := ops.Do(ctx, p, d)
+	w.show("the operator decides %s for %s: %v", d.Action, d.Subject, err)
+	if errors.Is(err, countersign.ErrMalformed) {
+		w.fail("%s for %s: %v", d.Action, d.Subject, err)
+	}
+	return err == nil
+}
+
+// resolveDoubts decides about calls without an answer. It leaves those with a look-up to the
+// reconciler.
+func (w *world) resolveDoubts(ctx context.Context, p *process) {
+	page, err := ops.List(ctx, w.db, ops.Filter{Kind: countersign.DeliverySubject})
+	if err != nil {
+		return
+	}
+	for _, item := range page.Items {
+		_, names, _ := item.Subject.Parse()
+		o := w.orderOfRecord(names[0])
+		if !slices.Contains(item.Actions, ops.Found) || o.consumer != repeatConsumer && o.consumer != reviewConsumer {
+			continue
+		}
+		decision := ops.Decision{Action: ops.Absent, Subject: item.Subject, Seen: item.Seen}
+		if o.effects.Load() > 0 {
+			decision.Action = ops.Found
+			decision.Evidence = "charge of " + o.key
+		}
+		w.decide(ctx, p, decision)
+	}
+}
+
+func (w *world) pauseOrResume(ctx context.Context, p *process) {
+	subject := countersign.NewSubject(countersign.TriggerSubject, jobs.EventStore, jobs.Namespace, "handle")
+	switch {
+	case w.mayBePaused.Load():
+		isResumed := w.decide(ctx, p, ops.Decision{Action: ops.Resume, Subject: subject})
+		w.mayBePaused.Store(!isResumed)
+	case w.goesWrong("pause", 8):
+		w.mayBePaused.Store(true)
+		w.decide(ctx, p, ops.Decision{Action: ops.Pause, Subject: subject})
+	}
+}
+
+// erase erases the data of one order, whether or not its message is acknowledged.
+func (w *world) erase(ctx context.Context, p *process) {
+	erasable := slices.DeleteFunc(slices.Clone(w.orderList), func(o *order) bool {
+		return o.effects.Load() == 0 || o.consumer != onceConsumer && o.consumer.shape != ack.LocalWithOutbox
+	})
+	if len(erasable) == 0 {
+		return
+	}
+	o := erasable[w.roll("erasure", len(erasable))]
+	o.mayBeErased.Store(true)
+	if o.consumer != onceConsumer {
+		w.decide(ctx, p, ops.Decision{Action: ops.Erase, Subject: countersign.NewSubject(countersign.OwnerSubject, o.key)})
+		return
+	}
+	w.decide(ctx, p, ops.Decision{Action: ops.Erase, Subject: countersign.NewSubject(countersign.MessageSubject, o.consumer.name, o.key)})
+	if job, err := occurrence.NewClient(w.db, jobs).Read(ctx, "handle", o.key); err == nil {
+		w.decide(ctx, p, ops.Decision{Action: ops.Erase, Subject: countersign.NewSubject(countersign.JobSubject, job.ID)})
+	}
+}
