@@ -39,6 +39,15 @@ test-others:
 		echo "no C compiler: the race detector was left out"; \
 	fi
 
+.PHONY: test-clusters
+test-clusters: ## run the tests of failover on a Postgres standby, three MongoDB nodes and two routers
+	@$(GO) run ./internal/testservers -clusters -- $(MAKE) --no-print-directory test-clusters-here
+
+.PHONY: test-clusters-here
+test-clusters-here:
+	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/clusters ./store/postgres ./store/mongo
+	@$(GO) -C internal/clusters/endtoend test -count 1 -timeout 20m .
+
 # Tests that take longer than all others together. make quick skips them.
 SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance.+|Many.*)$$|^TestTheTable
 
@@ -72,9 +81,18 @@ simulate: ## simulate SEEDS histories with faults (100000), or print the steps o
 	@GOGC=800 $(GO) test ./internal/simulation -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
 
 .PHONY: prepare-release
-prepare-release: ## write the files of the release VERSION, see CONTRIBUTING.md
-	@test -n "$(VERSION)" || { echo "which release? make prepare-release VERSION=x.y.z"; exit 1; }
-	@$(SERVERS) $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$(VERSION)"
+prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
+	@$(SERVERS) $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=7 HEAD)"
+
+.PHONY: pin
+pin: ## make the nested modules require the pseudo-version of HEAD
+	@version=v0.0.0-$$(TZ=UTC git log -1 --abbrev=12 --date=format-local:%Y%m%d%H%M%S --format=%cd-%h); \
+	for module in $(filter-out ./,$(MODULES)); do \
+		for required in $$(grep -oE 'github.com/countersign/countersign[^ ]* v' $${module}go.mod | cut -d' ' -f1); do \
+			$(GO) -C $$module mod edit -require=$$required@$$version || exit 1; \
+		done; \
+	done; \
+	echo "the nested modules require $$version"
 
 .PHONY: servers
 servers: ## start the servers and print their variables, so that you can run go test yourself

@@ -15,10 +15,8 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -39,10 +37,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// release is set by make prepare-release.
-var newRelease = flag.String("release", "", "write the fixtures of this release, as in 0.1.0")
+// newRelease is set by make prepare-release.
+var newRelease = flag.String("release", "", "write the fixtures of this release, named by its commit")
 
 // Each release has a folder with these files, which are made by TestPrepareRelease and never change after the release.
+// The folder is named after the commit. 0.1.0 has the format of 1c69713.
 const (
 	stepsFile    = "steps.txt"        // a hash of each step of the schemas
 	contentFile  = "content.json"     // what the release has read from its store, which is the same on each database
@@ -144,13 +143,10 @@ func TestEveryColumnHasAValue(t *testing.T) {
 // TestPrepareRelease writes the files of a release: see CONTRIBUTING.md.
 func TestPrepareRelease(t *testing.T) {
 	if *newRelease == "" {
-		t.Skip("make prepare-release VERSION=x.y.z runs it")
-	}
-	require.Regexp(t, `^\d+\.\d+\.\d+$`, *newRelease)
-	if exec.CommandContext(t.Context(), "git", "rev-parse", "--verify", "--quiet", "refs/tags/v"+*newRelease).Run() == nil {
-		t.Fatalf("there is a tag v%s: the files of a release never change", *newRelease)
+		t.Skip("make prepare-release runs it")
 	}
 	dir := filepath.Join("testdata", *newRelease)
+	require.NoDirExists(t, dir, "the files of a release never change")
 	require.NoError(t, os.MkdirAll(dir, 0o755)) //nolint:gosec // as git does
 	write := func(name string, data []byte) {
 		if strings.HasSuffix(name, ".gz") {
@@ -199,36 +195,9 @@ func TestPrepareRelease(t *testing.T) {
 		assert.Empty(t, missing("", first, map[string]any(decoded.Content)), kind)
 	}
 	write(stepsFile, []byte(strings.Join(steps(), "\n")+"\n"))
-	requireRelease(t, *newRelease)
 }
 
-// requireRelease makes the modules of this repository require the release of the others.
-func requireRelease(t *testing.T, version string) {
-	required := regexp.MustCompile(`(?m)^((?:require )?\s*github\.com/countersign/countersign\S*) v\S+`)
-	for _, file := range goMods(t) {
-		text, err := os.ReadFile(file)
-		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(file, required.ReplaceAll(text, []byte("$1 v"+version)), 0o644)) //nolint:gosec // as git does
-	}
-}
-
-// goMods returns the go.mod files of the nested modules.
-func goMods(t *testing.T) (files []string) {
-	require.NoError(t, filepath.WalkDir(root, func(path string, d os.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir() && strings.HasPrefix(d.Name(), ".") && path != root:
-			return filepath.SkipDir
-		case d.Name() == "go.mod" && filepath.Dir(path) != root:
-			files = append(files, path)
-		}
-		return nil
-	}))
-	return files
-}
-
-// releases returns the folders of the releases, the oldest first.
+// releases returns the folders of the releases.
 func releases(t *testing.T) []string {
 	entries, err := os.ReadDir("testdata")
 	require.NoError(t, err)
@@ -236,16 +205,6 @@ func releases(t *testing.T) []string {
 	for _, e := range entries {
 		all = append(all, e.Name())
 	}
-	number := func(version string) (n int) {
-		for part := range strings.SplitSeq(version, ".") {
-			var i int
-			_, err := fmt.Sscan(part, &i)
-			require.NoError(t, err)
-			n = n*10_000 + i
-		}
-		return n
-	}
-	slices.SortFunc(all, func(a, b string) int { return number(a) - number(b) })
 	return all
 }
 

@@ -59,8 +59,8 @@ func buildNext(t *testing.T) string {
 		file, text string
 		version    int
 	}{
-		"sqlite":   {"%04d_next.sql", nextSQLite, len(sqlite.Migrations()) + 1},
-		"postgres": {"%d_next.sql", nextPostgres, len(postgres.Migrations()) + 1},
+		"sqlite/sqlitedb": {"%04d_next.sql", nextSQLite, len(sqlite.Migrations()) + 1},
+		"postgres":        {"%d_next.sql", nextPostgres, len(postgres.Migrations()) + 1},
 	} {
 		edit("store/"+database+"/schema.go", oldest, fmt.Sprintf("$1, %d: 1", step.version))
 		add("store/"+database+"/migrations/"+fmt.Sprintf(step.file, step.version), step.text)

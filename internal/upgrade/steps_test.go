@@ -5,15 +5,12 @@ package upgrade
 import (
 	"crypto/sha256"
 	"fmt"
-	"os"
-	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
 // steps returns a line for each step of the schemas: the database, the step, and the SHA-256 of its statements.
@@ -44,21 +41,7 @@ func TestReleasedStepsDoNotChange(t *testing.T) {
 			step := line[:strings.LastIndex(line, " ")]
 			assert.Contains(t, now, strings.TrimSpace(line), `step %[1]q of the schema was released in %[2]s, and has changed since.
 Databases have run it and will not run it again, so they would never get your change.
-Restore its file in migrations, and its number in oldestLibrary, as they are in the tag v%[2]s. Put your change into a new step: see "Change the schema" in CONTRIBUTING.md.
-If %[2]s is not released yet: make prepare-release VERSION=%[2]s`, step, version)
-		}
-	}
-}
-
-// The go.mod files of nested modules name the newest release, because replace lines count only inside this repository.
-func TestModulesRequireTheNewestRelease(t *testing.T) {
-	all := releases(t)
-	required := regexp.MustCompile(`github\.com/countersign/countersign\S* (v\S+)`)
-	for _, file := range goMods(t) {
-		text, err := os.ReadFile(file)
-		require.NoError(t, err)
-		for _, found := range required.FindAllStringSubmatch(string(text), -1) {
-			assert.Equal(t, "v"+all[len(all)-1], found[1], "%s: run make prepare-release VERSION=%s", file, all[len(all)-1])
+Restore its file in migrations, and its number in oldestLibrary, as they are in that release. Put your change into a new step: see "Change the schema" in CONTRIBUTING.md.`, step, version)
 		}
 	}
 }
