@@ -36,7 +36,7 @@ func (s *Settlement) Settled() bool {
 		return true
 	}
 	if s.callers && !s.reminded.Swap(true) {
-		slog.Warn("countersign: a result is not safe to acknowledge, because Tx.Committed was not called. " +
+		slog.Warn("countersign: a result is not safe to acknowledge, because Tx.Committed was not called, or could not confirm the commit. " +
 			"Call it after the commit of your transaction has returned nil, or let InTx commit.")
 	}
 	return false

@@ -45,6 +45,15 @@ type inBody struct{ store *Store }
 
 // enterWriting is enter for calls that write.
 func (s *Store) enterWriting(ctx context.Context) error {
+	if err := s.enterOutsideBody(ctx); err != nil {
+		return err
+	}
+	s.failover.needsPrimary.Store(true)
+	return nil
+}
+
+// enterOutsideBody is enter for calls that would wait for the transaction of their own context.
+func (s *Store) enterOutsideBody(ctx context.Context) error {
 	if err := s.enter(ctx); err != nil {
 		return err
 	}
@@ -52,7 +61,6 @@ func (s *Store) enterWriting(ctx context.Context) error {
 		s.calls.Leave()
 		return store.ErrNestedTransaction
 	}
-	s.failover.needsPrimary.Store(true)
 	return nil
 }
 
@@ -69,6 +77,7 @@ func (s *Store) read(ctx context.Context, makes func() *statement, reads ...*dri
 			return err
 		}
 		defer conn.Release()
+		defer s.watchLastServer(conn.Conn())()
 		run, cancel := s.bounded(ctx)
 		defer cancel()
 		statements := []*statement{makes()}
@@ -178,6 +187,7 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 			return err
 		}
 		defer conn.Release()
+		defer d.watchLastServer(conn.Conn())()
 		t := &transaction{store: d.Store, s: boundSession{pgxSession{conn}, d.Store, conn.Conn()}}
 		err = d.within(ctx, conn.Conn(), t, wait, body)
 		var own *bodyError

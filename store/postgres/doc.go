@@ -55,7 +55,8 @@
 //
 //   - one to listen for events
 //   - one to renew leases while the pool is exhausted
-//   - two for reads beside your transactions, and to look for a new primary during long ones
+//   - a quarter of the pool's size, and at least two, for reads beside your transactions, and to
+//     look for a new primary during long ones
 //   - two to wait for the standby in [Tx.Committed]
 //   - as many as your pool has, while that waits for a silent host without a connect_timeout
 //

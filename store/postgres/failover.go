@@ -17,13 +17,14 @@ import (
 const (
 	nextHostTimeout = 2 * time.Second // to connect to a host if there are others, and for a ping
 	resetPause      = time.Second     // between two resets of the pools: there may be no better server
-	bodyWatchPeriod = 5 * time.Second // see watchServer
+	watchPeriod     = 5 * time.Second // see watchServer
 )
 
 // failover is what a store needs to leave a server that is no longer the primary.
 type failover struct {
-	needsPrimary atomic.Bool // false for a store that only reads from a replica
-	canDetour    bool        // the pool waits for minutes for a silent host before it tries the next
+	needsPrimary atomic.Bool  // false for a store that only reads from a replica
+	canDetour    bool         // the pool waits for minutes for a silent host before it tries the next
+	lastServer   atomic.Int64 // the [serverID] that has answered last
 	isDetouring  atomic.Bool
 
 	mu        sync.Mutex
@@ -153,20 +154,32 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 // watchServer breaks conn if new connections lead to another primary than its server. It looks once in
 // each period, until stop is called. No timeout could end these waits: a user's statement may take
 // hours, and a frozen server still answers TCP keep-alives.
-func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() serverID) (stop func()) {
+func (s *Store) watchServer(conn *pgx.Conn, period time.Duration, server func() serverID) (stop func() (wasBroken bool)) {
 	socket := conn.PgConn().Conn()
-	return repeatUntil(period, func(ctx context.Context) bool {
-		if !s.isReplaced(ctx, server()) {
-			return false
+	wasBroken := false
+	end := repeatUntil(period, func(ctx context.Context) bool {
+		wasBroken = s.isReplaced(ctx, server())
+		if wasBroken {
+			s.leaveServer()
+			_ = socket.Close()
 		}
-		s.leaveServer()
-		_ = socket.Close()
-		return true
+		return wasBroken
+	})
+	return sync.OnceValue(func() bool {
+		end()
+		return wasBroken
 	})
 }
 
+// watchLastServer is watchServer for a connection that has not named its server. If the server has
+// restarted unnoticed, a slow request loses its connection once.
+func (s *Store) watchLastServer(conn *pgx.Conn) (stop func() bool) {
+	server := serverID(s.failover.lastServer.Load())
+	return s.watchServer(conn, watchPeriod, func() serverID { return server })
+}
+
 func (s *Store) isReplaced(ctx context.Context, server serverID) bool {
-	if server == 0 {
+	if server == 0 || !s.failover.needsPrimary.Load() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectIn)
@@ -183,6 +196,7 @@ func (s *Store) isReplaced(ctx context.Context, server serverID) bool {
 		s.reading.reset()
 		return false
 	}
+	s.failover.lastServer.Store(current)
 	return serverID(current) != server
 }
 

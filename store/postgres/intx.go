@@ -52,6 +52,9 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // another way, the transaction is rolled back, later statements fail, and InTx returns
 // [store.ErrTxDone]. If the connection is lost during the commit, or a synchronous standby does
 // not confirm it, the error is a [*durable.UnknownOutcomeError].
+//
+// Prefer [Options.Isolation] to SET TRANSACTION. That statement fails in the first run. Return its
+// error: then body runs again, but a COMMIT that it gets to the server is no longer rolled back.
 func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx) error) error {
 	if body == nil {
 		return &countersign.MalformedError{Field: "body", Reason: "is nil"}
@@ -190,10 +193,15 @@ type bodySteps struct {
 // runBody runs a body in a transaction on the connection, commits it, and keeps what the next run must know.
 func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, steps bodySteps) (repeat bool, err error) {
 	run := t.body
-	defer s.watchServer(conn, bodyWatchPeriod, func() serverID { return serverID(run.server.Load()) })()
+	run.server.CompareAndSwap(0, s.failover.lastServer.Load())
+	stop := s.watchServer(conn, watchPeriod, func() serverID { return serverID(run.server.Load()) })
+	defer stop()
 	err = steps.body(context.WithValue(ctx, inBody{s}, true))
 	repeat, err = s.finishBody(ctx, conn, t, err, steps.commit)
+	wasBroken := stop()
 	switch {
+	case wasBroken && err != nil && !errors.Is(err, countersign.ErrUnknownOutcome):
+		return ctx.Err() == nil, &store.UnavailableError{Reason: connectionLost, Err: errOtherServer}
 	case repeat && t.snapshot.hasSnapshot && !lost(err) && !met(err):
 		run.losses++
 	case cameTooLate(err) && run.guard == cursorGuard && !t.isUsed:

@@ -72,7 +72,7 @@ func (l *listener) reconnect() {
 
 // Watch implements [driver.Driver].
 func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration, error) {
-	if err := d.enterWriting(ctx); err != nil {
+	if err := d.enterOutsideBody(ctx); err != nil {
 		return 0, err
 	}
 	defer d.calls.Leave()

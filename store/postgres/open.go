@@ -238,7 +238,7 @@ func newStore(pool *pgxpool.Pool, options Options) *Store {
 		texts:      &texts{schema: options.Schema},
 		waiters:    make(chan struct{}, max(1, config.MaxConns/2)),
 		priority:   make(chan struct{}, 1),
-		reading:    sidePool{of: pool, size: 2},
+		reading:    sidePool{of: pool, size: max(2, config.MaxConns/4)},
 		confirming: sidePool{of: pool, size: 2},
 		reserve:    sidePool{of: pool, size: 1},
 		detour:     sidePool{of: pool, size: config.MaxConns},

@@ -34,6 +34,7 @@ func (s *Store) askState(state *sessionState) *statement {
 			hasStandby:  row[2] == int64(1),
 			hasSnapshot: row[3] == int64(1),
 		}
+		s.failover.lastServer.Store(int64(state.server))
 		s.expectsStandby.Store(state.hasStandby)
 	}}
 }
