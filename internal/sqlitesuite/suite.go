@@ -28,14 +28,34 @@ const patience = time.Minute
 // COUNTERSIGN_TEST_THOROUGH is set.
 func Run(t *testing.T, d Driver) {
 	RunTransactions(t, d)
+	t.Run("values come back unchanged", d.readValues)
 	t.Run("storetest", func(t *testing.T) {
 		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
-			storetest.RunGroups(t, d.harness(), "fixtures", "transactions", "once")
+			storetest.RunGroups(t, d.harness(), "transactions", "once")
 			return
 		}
 		storetest.Run(t, d.harness())
 		storetest.RunDriver(t, d.newDatabase)
 	})
+}
+
+// readValues reads blobs of several rows, whose memory a driver may use again, and a text that it
+// may take for a time.
+func (d Driver) readValues(t *testing.T) {
+	const owner = "2026-01-02T03:04:05Z"
+	s := newStore(t, d.migrated(t), patience)
+	commit := commitOf(owner)
+	for _, text := range []string{"first", "other", "\x00\xff"} {
+		commit.State.AppendEvents = append(commit.State.AppendEvents, durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(text)})
+	}
+	_, err := s.CommitOwner(t.Context(), commit)
+	require.NoError(t, err)
+	records, err := s.ReadHistory(t.Context(), durable.ReadHistory{Owner: owner})
+	require.NoError(t, err)
+	require.Len(t, records, len(commit.State.AppendEvents))
+	for i, want := range commit.State.AppendEvents {
+		require.Equal(t, string(want.Bytes), string(records[i].Payload.Bytes))
+	}
 }
 
 func (d Driver) harness() storetest.Harness {
