@@ -454,6 +454,7 @@ func followTheModel(s *driverSession) {
 	seed := rand.Uint64()
 	s.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 1))
+	deleteStoreID(s)
 	model := rowModel{}
 	queries, changes := map[*driver.Table][]*driver.Query{}, map[*driver.Table][]*driver.Change{}
 	for _, t := range engine.Tables() {
@@ -490,6 +491,15 @@ func followTheModel(s *driverSession) {
 			return
 		}
 	}
+}
+
+// deleteStoreID deletes the one row that a new database can have: see [engine.Initialise].
+func deleteStoreID(s *driverSession) {
+	tables := engine.Tables()
+	properties := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]
+	s.transact(s.db, func(ctx context.Context, tx driver.Tx) error {
+		return tx.Write(ctx, writeOf(&driver.Change{Table: properties, Kind: driver.Delete}, "id"))
+	})
 }
 
 func cloned(m rowModel) rowModel {
