@@ -10,7 +10,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/countersign/countersign"
 	lib "modernc.org/sqlite/lib"
@@ -132,16 +131,6 @@ func orContextError(ctx context.Context, err error) error {
 		return ctx.Err()
 	}
 	return err
-}
-
-// restoreTexts undoes that ncruces' driver parses texts that look like times, if their column has no
-// declared type. It does so only if this layout gives the same text again.
-func restoreTexts(values []driver.Value) {
-	for i, v := range values {
-		if t, ok := v.(time.Time); ok {
-			values[i] = t.Format(time.RFC3339Nano)
-		}
-	}
 }
 
 // cloneBlobs replaces byte slices that the driver may use again for the next row.

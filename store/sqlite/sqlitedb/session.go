@@ -104,7 +104,6 @@ func (s *connSession) query(ctx context.Context, query string, args []any, row f
 		}
 		if !s.isModernc {
 			cloneBlobs(values)
-			restoreTexts(values)
 		}
 		if err := row(values); err != nil {
 			return err
@@ -151,7 +150,6 @@ func (s txSession) query(ctx context.Context, query string, args []any, row func
 		for i, v := range scanned {
 			values[i] = v
 		}
-		restoreTexts(values)
 		if err := row(values); err != nil {
 			return err
 		}
