@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
@@ -107,6 +108,7 @@ func endInHandler(t *testing.T, s *sqlitedb.Store) {
 			return "ended", body(ctx, tx)
 		})
 		assert.ErrorIs(t, err, countersign.ErrRetryable, name)
+		assert.ErrorIs(t, err, runner.ErrAborted, name)
 		assert.Zero(t, takeOrders(t, s), name)
 
 		answer, err := place(t.Context(), s, name)
@@ -127,6 +129,7 @@ func endInCaller(t *testing.T, s *sqlitedb.Store) {
 		end(t.Context(), tx)
 		_, err = joined.CommitOwner(t.Context(), commitOf("late"))
 		assert.ErrorIs(t, err, countersign.ErrRetryable, name)
+		assert.ErrorIs(t, err, runner.ErrAborted, name)
 		assert.Error(t, tx.Commit(), name)
 
 		_, err = s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "late"})

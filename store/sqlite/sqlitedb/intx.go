@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	lib "modernc.org/sqlite/lib"
 )
@@ -98,7 +99,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	return &durable.UnknownOutcomeError{Op: durable.OpTransaction, Err: err}
 }
 
-var errRolledBackInBody = &store.UnavailableError{Reason: "the transaction was rolled back while its body ran: after a statement that failed, or by the body"}
+var errRolledBackInBody = &store.UnavailableError{Reason: "the transaction was rolled back while its body ran: after a statement that failed, or by the body", Err: runner.ErrAborted}
 
 // bytesOfBody is about how much a body writes.
 const bytesOfBody = 8 * pageSize

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -242,7 +243,7 @@ func (t *Tx) breaks(err error) error {
 	return t.broken
 }
 
-var errRolledBack = errors.New("sqlite: no transaction is open")
+var errRolledBack = &store.UnavailableError{Reason: "the transaction was rolled back", Err: runner.ErrAborted}
 
 // alive reports whether the transaction is still open. SQLite ends it by itself
 // after some errors, also of statements that are not ours; what is written then
@@ -257,10 +258,13 @@ func (t *Tx) alive(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
 	err := t.s.exec(ctx, "BEGIN", nil)
 	if err == nil {
-		return errors.Join(&store.UnavailableError{Reason: "the transaction was rolled back", Err: errRolledBack}, t.s.exec(ctx, "ROLLBACK", nil))
+		return errors.Join(errRolledBack, t.s.exec(ctx, "ROLLBACK", nil))
 	}
 	if code(err) == lib.SQLITE_ERROR {
 		return nil
+	}
+	if extendedCode(err) == lib.SQLITE_ABORT_ROLLBACK { // ncruces' driver has noticed it before
+		return errRolledBack
 	}
 	return err
 }
