@@ -96,7 +96,7 @@ func TestRunningGateListsADeadWorkersCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		req := ack.AdmitDelivery{Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.ExternalWithoutLookup, Lease: 90 * time.Second}}
-		for i := range ack.MaxPageLimit { // so that the call is on the second page
+		for i := range 10 * ack.MaxPageLimit { // so that the second round finds the call
 			req.Key = fmt.Sprint("shop/payments:", i)
 			_, err := db.AdmitDelivery(t.Context(), req)
 			require.NoError(t, err)
@@ -135,5 +135,56 @@ func TestLookupSaysNothingAboutALaterAttempt(t *testing.T) {
 		_, err = g.Reconcile(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, repeated, recordOfA(t, db).Unanswered)
+	}
+}
+
+// lateAdmissions loses the first answer to an admission. The repetition comes after the reservation has ended.
+type lateAdmissions struct {
+	*memory.Store
+	lost bool
+}
+
+func (l *lateAdmissions) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.Admitted, error) {
+	res, err := l.Store.AdmitDelivery(ctx, req)
+	if l.lost {
+		return res, err
+	}
+	l.lost = true
+	time.Sleep(ack.DefaultLease)
+	return ack.Admitted{}, &ack.UnknownOutcomeError{Key: req.Key, Err: errors.New("connection lost")}
+}
+
+func thumbnails() ack.Contract {
+	c := orders()
+	c.Effect = ack.Reproducible
+	c.OutputVersion = func(ack.Message) (uint64, error) { return 1, nil }
+	c.MaxInputAge = day
+	return c
+}
+
+func TestHarmlessAttemptIsNeverInDoubt(t *testing.T) {
+	for _, c := range []ack.Contract{thumbnails(), outbox(ack.Finding{})} {
+		synctest.Test(t, func(t *testing.T) {
+			db := &lateAdmissions{Store: memory.New()}
+			assert.Equal(t, "nack", deliverOnce(t, db, c, loseAnswer))
+			r := recordOfA(t, db)
+			assert.Equal(t, ack.Reserved, r.State)
+			assert.Zero(t, r.Attempts, "the handler was not called")
+		})
+	}
+}
+
+// An older release can leave a harmless attempt indeterminate.
+func TestHarmlessAttemptNeedsNoOperator(t *testing.T) {
+	db := memory.New()
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+		Key: "shop/payments:a", Delivery: "d", Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1, "")}, Owner: "w", Attempt: "w",
+		Terms: ack.Terms{Effect: ack.Reproducible, Lease: time.Minute}, Steps: []ack.Step{{Event: ack.ResponseLost}, {Event: ack.GiveBack}},
+	})
+	require.NoError(t, err)
+	for _, want := range []string{"nack", "ack"} {
+		assert.Equal(t, want, deliverOnce(t, db, thumbnails(), func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{ID: "thumbnail"}, nil
+		}))
 	}
 }

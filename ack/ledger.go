@@ -222,6 +222,9 @@ func (r Record) hasOpenCall() bool {
 	return r.Unanswered && r.Terms.Effect.isExternal() && (r.State == Reserved || r.State == PendingEffect)
 }
 
+// isHarmless reports whether the latest attempt can be made again, however it has ended.
+func (r Record) isHarmless() bool { return !r.Terms.Effect.isExternal() && r.Handoff == "" }
+
 // isKeyRecognised reports whether the other system would still recognise a repetition of the latest call.
 func (r Record) isKeyRecognised() bool {
 	return r.ProviderKey != "" && r.AsOf.Before(r.KeySince.Add(r.Terms.ProviderWindow))

@@ -1,10 +1,12 @@
 package ack
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"math"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -14,6 +16,9 @@ import (
 
 // lookUp asks the system that decides. Without an answer, the finding is zero. missing says that no relay will publish the handoff.
 func (g *Gate) lookUp(ctx context.Context, r Record) (_ Finding, missing bool) {
+	if r.isHarmless() { // only an older release makes such an attempt indeterminate
+		return Finding{Absent: true}, false
+	}
 	if g.c.Lookup == nil {
 		return Finding{}, false
 	}
@@ -34,6 +39,10 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (_ Finding, missing bool) {
 
 // reconcile looks up an effect whose outcome is unknown.
 func (t *task) reconcile() bool {
+	if t.record.State == Reserved && t.record.isHarmless() {
+		const reason = "the reservation had ended before the ledger answered"
+		return t.giveBack(reason, t.c.pause(1), Step{Event: Interrupted, Value: reason})
+	}
 	if t.record.State != EffectIndeterminate {
 		return t.recordWithRetry(Step{Event: ResponseLost}) == nil
 	}
@@ -60,8 +69,8 @@ type Reconciled struct{ Found, Absent, Unknown int }
 // [EffectIndeterminate], also without a Lookup, so that operators see it. Reconcile only updates the records: a message is
 // acknowledged, or handled again, at its next delivery.
 //
-// It reads all records of the contract's scope. [Gate.Run] does the same every [Options].ReconcileEvery, but for every 10,000 records
-// that it has read, one of the following rounds takes only those in the state EffectIndeterminate.
+// It reads all records of the contract's scope. [Gate.Run] spreads that out: every [Options].ReconcileEvery, it takes those in the
+// state EffectIndeterminate, and reads the next 10,000 of the others.
 func (g *Gate) Reconcile(ctx context.Context) (Reconciled, error) {
 	var all Reconciled
 	switch {
@@ -72,58 +81,61 @@ func (g *Gate) Reconcile(ctx context.Context) (Reconciled, error) {
 	case ctx == nil:
 		return all, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
-	_, err := g.reconcileList(ctx, "", &all)
+	_, err := g.reconcileRound(ctx, "", math.MaxInt, &all)
 	return all, err
 }
 
-// recordsPerRound is how many records a running gate reads in an average round, at most, to find open calls and handoffs. No index
-// has these: processes of older releases would not maintain it.
-const recordsPerRound = 10_000
+// pagesPerRound is how many pages of records a running gate reads in a round, to find open calls and handoffs. No index has these:
+// older releases would not maintain it, and would report its entries as damage.
+const pagesPerRound = 10
 
 // keepReconciling reconciles until ctx ends.
 func (g *Gate) keepReconciling(ctx context.Context) {
-	untilScan := 0 // rounds
+	cursor := ""
 	for runner.Sleep(ctx, g.o.ReconcileEvery) == nil {
 		var err error
-		if untilScan > 0 {
-			untilScan--
-			_, err = g.reconcileList(ctx, EffectIndeterminate, &Reconciled{})
-		} else {
-			var read int
-			read, err = g.reconcileList(ctx, "", &Reconciled{})
-			untilScan = read / recordsPerRound
-		}
+		cursor, err = g.reconcileRound(ctx, cursor, pagesPerRound, &Reconciled{})
 		if err != nil && ctx.Err() == nil {
 			g.o.Logger.WarnContext(ctx, "ack: effects were not looked up", "error", err)
 		}
 	}
 }
 
-// reconcileList reconciles the scope's records in a state, or all if state is empty. It returns how many it has read.
-func (g *Gate) reconcileList(ctx context.Context, state State, all *Reconciled) (read int, err error) {
+// reconcileRound reconciles all indeterminate effects, and the open calls and handoffs in some pages after the cursor. It returns the
+// next cursor, also with an error. An empty cursor is the beginning.
+func (g *Gate) reconcileRound(ctx context.Context, cursor string, pages int, all *Reconciled) (string, error) {
+	if _, err := g.reconcileList(ctx, EffectIndeterminate, "", math.MaxInt, all); err != nil {
+		return cursor, err
+	}
+	return g.reconcileList(ctx, "", cursor, pages, all)
+}
+
+// reconcileList reconciles the scope's records in a state. Without a state, it takes the open calls and handoffs.
+func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pages int, all *Reconciled) (string, error) {
 	prefix := g.c.OperationScope + ":"
-	req := ListEvidence{State: state, After: prefix, Limit: MaxPageLimit}
-	for req.After != "" {
-		page, err := g.ledger.ListEvidence(ctx, req)
+	for range pages {
+		page, err := g.ledger.ListEvidence(ctx, ListEvidence{State: state, After: cmp.Or(cursor, prefix), Limit: MaxPageLimit})
 		if err != nil {
-			return read, err
+			return cursor, err
 		}
 		for _, r := range page.Records {
 			if !strings.HasPrefix(r.Key, prefix) {
-				return read, nil
+				return "", nil
 			}
-			read++
-			isOpen := r.State == EffectIndeterminate || r.State == PendingEffect || r.hasOpenCall()
+			isOpen := r.State == state || r.State == PendingEffect || r.hasOpenCall()
 			if !isOpen || r.IsReserved() {
 				continue
 			}
 			if err := g.reconcileRecord(ctx, r, all); err != nil {
-				return read, err
+				return cursor, err
 			}
 		}
-		req.After = page.Next
+		cursor = page.Next
+		if cursor == "" {
+			break
+		}
 	}
-	return read, nil
+	return cursor, nil
 }
 
 // reconcileRecord looks up one effect. It reserves the record only to store a result, because a reservation fences off the evidence
