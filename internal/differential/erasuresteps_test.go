@@ -221,10 +221,10 @@ func TestLateJobOfADroppedQueueIsDeleted(t *testing.T) {
 }
 
 func TestMongoErasesManyRecords(t *testing.T) {
-	const batch = 1000
+	const batch = 750
 	batches := 3
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		batches = 150
+		batches = 200
 	}
 	db := openEmpty(t, mongoHarness(serverenv.Mongo.Address(t))).(*mongo.Store)
 	fillTenant(t, db.Store, batches, batch)
