@@ -32,8 +32,9 @@ type Page struct {
 	Next  string // where the next page begins; empty if there is none
 }
 
-// List returns quarantined jobs, parked effects, partitions whose events fail, and three kinds of deliveries: those whose outcome is
-// unknown, those that were given up, and those that have had their effect but must come again to be acknowledged.
+// List returns quarantined jobs, parked effects, partitions whose events fail, and four kinds of deliveries: those whose outcome is
+// unknown, those that were given up, those that have had their effect but must come again to be acknowledged, and unfinished ones whose
+// messages have stopped coming.
 func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err := check(ctx, db); err != nil {
 		return Page{}, err

@@ -37,8 +37,10 @@ func (e *Events) needsSteps(ctx context.Context, ns countersign.Namespace) (bool
 	sequences := readPrefix(&sequenceKeysIn.Query, e.maxDeletes, ns.EventStore, ns.Name)
 	observers := readPrefix(&observerKeysIn.Query, e.maxDeletes, ns.EventStore, ns.Name)
 	receipts := readPrefix(namespaceReceipts.keys, e.maxDeletes, ns.EventStore, ns.Name)
-	if err := e.db.Read(ctx, &begun.Read, &queue.Read, &sequences, &observers, &receipts); err != nil {
-		return false, err
+	for _, read := range []*driver.Read{&begun.Read, &queue.Read, &sequences, &observers, &receipts} { // an estimate needs no common snapshot
+		if err := e.db.Read(ctx, read); err != nil {
+			return false, err
+		}
 	}
 	if begun.Found.Len() > 0 {
 		return true, nil

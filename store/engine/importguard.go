@@ -3,7 +3,6 @@ package engine
 import (
 	"context"
 	"sync/atomic"
-	"time"
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -11,9 +10,6 @@ import (
 
 // importProperty is set from the first transaction of an import to its last one. Its value identifies the run.
 const importProperty = "import"
-
-// importCheckTimeout limits the check before a group's transaction, whose context never ends.
-const importCheckTimeout = 30 * time.Second
 
 var errImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
 
@@ -54,9 +50,18 @@ func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
 	return g.Driver.Read(ctx, reads...)
 }
 
+// Writable implements [driver.Driver]. It checks before a request joins a group, so that the read has the caller's context and does not
+// count as waiting for other writers.
+func (g importGuard) Writable(ctx context.Context) error {
+	if err := g.Driver.Writable(ctx); err != nil || g.joined || g.passed.transaction.Load() {
+		return err
+	}
+	return g.checkTransaction(ctx, g.Driver)
+}
+
 // Transact implements [driver.Driver].
 func (g importGuard) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
-	if g.passed.transaction.Load() || ctx == nil {
+	if g.passed.transaction.Load() {
 		return g.Driver.Transact(ctx, body)
 	}
 	if g.joined { // the driver may have to take its write lock before anything is read
@@ -67,9 +72,7 @@ func (g importGuard) Transact(ctx context.Context, body func(context.Context, dr
 			return body(ctx, tx)
 		})
 	}
-	limited, cancel := context.WithTimeout(ctx, importCheckTimeout)
-	defer cancel()
-	if err := g.checkTransaction(limited, g.Driver); err != nil { // not in the transaction: nothing may come before a guess
+	if err := g.checkTransaction(ctx, g.Driver); err != nil { // not in the transaction: nothing may come before a guess
 		return err
 	}
 	return g.Driver.Transact(ctx, body)
