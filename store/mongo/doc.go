@@ -59,9 +59,8 @@
 // Appends of all processes wake the waiting readers through a change stream. Without one,
 // readers look five times a second.
 //
-// [eventlog.Store.DropNamespace] is one transaction, so the server's limits for transactions
-// apply: a minute by default. Drop a namespace with many events while nobody appends to it, and
-// raise transactionLifetimeLimitSeconds if needed.
+// [eventlog.Store.DropNamespace] deletes a large namespace in several transactions. The namespace
+// takes no appends until that has ended. If the call is interrupted, repeat it.
 //
 // Times follow the server's clock, in milliseconds.
 //

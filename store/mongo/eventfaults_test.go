@@ -19,6 +19,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // An append whose transaction fails for a passing reason at its second command is run
@@ -103,8 +105,19 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 	require.ErrorAs(t, err, &ofAppend)
 	assert.Equal(t, eventlog.OpRegisterEventTypes, ofAppend.Op)
 
-	fail(t, s, times(8), unanswered)
-	_, err = s.DropNamespace(t.Context(), europe)
+	// A drop first measures the namespace. The commit of that read must not be the one that fails.
+	failOnce := sync.OnceFunc(func() { fail(t, s, times(8), unanswered) })
+	client := callersClient(t, server(t), func(o *options.ClientOptions) {
+		o.SetMonitor(&event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+			if e.CommandName == "bulkWrite" {
+				failOnce()
+			}
+		}})
+	})
+	dropping, err := mongo.New(t.Context(), client, &mongo.Options{Database: s.Database().Name()})
+	require.NoError(t, err)
+	defer dropping.Close()
+	_, err = dropping.DropNamespace(t.Context(), europe)
 	require.ErrorAs(t, err, &ofAppend)
 	assert.Equal(t, eventlog.OpDropNamespace, ofAppend.Op)
 	eventually(t, s, 0)

@@ -122,6 +122,7 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 //
 // Only InTx commits. If body calls the session's CommitTransaction, that fails and ends the
 // transaction, as AbortTransaction and EndSession do. After the end, writes with body's context fail.
+// Never repeat that commit on a session that you have kept: the driver would send it.
 //
 // Other errors: [*store.BusyError] and [*store.UnavailableError]; [store.ErrTxDone] if
 // body has ended the transaction by itself; [*durable.UnknownOutcomeError] if the
