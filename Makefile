@@ -17,7 +17,7 @@ BIN       := $(CURDIR)/.cache/bin
 
 .PHONY: help
 help: ## print the commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 17
 
 .PHONY: test
 test: ## run the tests with servers, and again under the race detector if there is a C compiler
@@ -49,11 +49,11 @@ test-clusters-here:
 	@$(GO) -C internal/clusters/endtoend test -count 1 -timeout 20m .
 
 # Tests that take longer than all others together. make quick skips them.
-SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance.+|Many.*)$$|^TestTheTable
+SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance.+|Many.*|ExamplesOfTheRelease)$$|^TestTheTable
 
 .PHONY: quick
 quick: ## run the fast tests that need no server, in about a minute
-	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(differential|testservers))$$')
+	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(differential|install|testservers))$$')
 
 .PHONY: race
 race: ## run the tests with servers under the race detector only
@@ -62,7 +62,7 @@ race: ## run the tests with servers under the race detector only
 .PHONY: race-here
 race-here:
 	@echo "with the race detector:"
-	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|Killed.*)$$' $$($(GO) list ./... | grep -vE '/store/(mongo|postgres|sqlite)$$')
+	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|Killed.*|ModulesInstall|ExamplesOfTheRelease)$$' $$($(GO) list ./... | grep -vE '/store/(mongo|postgres|sqlite)$$')
 	@$(GO) test -race -timeout 45m -run '^TestConformance$$/^(concurrency|transactions|once|handle)$$' ./store/sqlite ./store/postgres ./store/mongo
 	@$(GO) test -race -timeout 45m -skip '^Test(Conformance|Crash|Killed)' ./store/sqlite
 	@$(GO) test -race -timeout 45m -skip '^TestC' ./store/postgres
@@ -75,6 +75,8 @@ thorough: ## run the whole suite in every mode of every driver, and 10000 random
 thorough-here:
 	@$(GO) test -timeout 0 ./store/postgres ./store/mongo
 	@$(GO) test -timeout 0 -v ./internal/differential -rapid.checks=10000
+	@$(GO) test -timeout 0 -v -run '^TestMissingGuardsAreFound$$' ./internal/simulation
+	@$(GO) -C internal/sqlitedrivers test -timeout 0 ./...
 
 .PHONY: simulate
 simulate: ## simulate SEEDS histories with faults (100000), or print the steps of one SEED

@@ -12,8 +12,8 @@ import (
 // floors are the rooms of ARCHITECTURE.md, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/digest", "internal/jsonvalue", "internal/release"},
-	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns"},
+	{"", "internal/digest", "internal/jsonvalue", "internal/release", "internal/cost", "internal/standby"},
+	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/operator"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
@@ -22,11 +22,11 @@ var floors = [][]string{
 	{"ops", "store/driver", "store/internal/group", "store/internal/remote"},
 	{"observe", "observe/internal/waiting"},
 	{"store/engine"},
-	{"store/driver/kv"},
-	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/tour"},
+	{"store/driver/kv", "store/sqlite/sqlitedb"},
+	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/clusters", "internal/tour"},
 	{"internal/processes", "brokertest", "countersigntest"},
 	{"storetest", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
-	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/benchtable", "internal/differential", "internal/simulation", "internal/sizes", "internal/testservers", "internal/upgrade"},
+	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/benchtable", "internal/differential", "internal/simulation", "internal/sizes", "internal/testservers", "internal/upgrade", "internal/install", "internal/sqlitesuite"},
 }
 
 func TestArrowsPointDown(t *testing.T) {

@@ -42,7 +42,7 @@ var errorKinds = map[error][]error{
 		&eventlog.SchemaError{}, &eventlog.SchemaChangedError{}, &eventlog.ViolationsError{}, &eventlog.SequenceOverflowError{},
 		&eventlog.UnknownObserverError{}, &eventlog.StaleObserverError{}, &eventlog.NotFailedError{},
 		&eventlog.IncarnationError{}, &eventlog.AheadError{},
-		&once.RefusedError{}, &once.IDConflictError{}, &once.UnreadableAnswerError{}, &once.UsageError{},
+		&once.RefusedError{}, &once.IDConflictError{}, &once.UnreadableAnswerError{}, &once.UsageError{}, once.ErrErased,
 		&trigger.SchemaError{}, &trigger.ComplianceError{},
 		&occurrence.UnknownTriggerError{}, &occurrence.IDConflictError{}, &occurrence.PayloadInvalidError{}, &occurrence.UnknownOccurrenceError{}, &occurrence.LeaseLostError{},
 		&occurrence.NotQuarantinedError{}, &occurrence.FinishedError{},

@@ -27,6 +27,7 @@ import (
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
+	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
 )
 
@@ -38,7 +39,7 @@ var zeros = []any{
 	(*eventlog.Observer)(nil), &eventlog.Observer{}, (*eventlog.Client)(nil), &eventlog.Client{}, eventlog.NewClient(nil, eventlog.Sequence{}),
 	(*proof.Projector)(nil), &proof.Projector{}, (*proof.HistoryHasher)(nil), &proof.HistoryHasher{},
 	&memory.Store{}, &memory.Tx{}, &sqlite.Store{}, &sqlite.Tx{}, &postgres.Store{}, &postgres.Tx{}, postgres.SQLStore{}, &mongo.Store{}, &mongo.Tx{},
-	(*countersign.Settlement)(nil),
+	(*countersign.Settlement)(nil), &sqlitedb.Store{}, &sqlitedb.Tx{},
 	(*relay.Relay)(nil), &relay.Relay{}, relay.New(nil, nil, relay.Options{}), (*relay.HTTPPublisher)(nil), &relay.HTTPPublisher{},
 	(*observe.Monitor)(nil), &observe.Monitor{}, observe.New(nil, observe.Options{}),
 	(*ack.Gate)(nil), &ack.Gate{}, (*ack.Attempt)(nil), &ack.Attempt{}, ack.Contract{}, ack.Record{},
@@ -55,6 +56,7 @@ var functions = []any{
 	ops.Status, ops.List, ops.Show, ops.Do,
 	store.Atomically, store.CapabilitiesOf, store.CheckContext, store.CheckHandle,
 	memory.Open, memory.OpenWith, sqlite.Open, sqlite.OpenReadOnly, sqlite.New, sqlite.Migrate, sqlite.Classify,
+	sqlitedb.Open, sqlitedb.OpenReadOnly, sqlitedb.New, sqlitedb.Migrate, sqlitedb.Classify,
 	postgres.New, postgres.Migrate, postgres.Classify, mongo.Open, mongo.New, mongo.Migrate, mongo.Classify,
 	countersign.KindOf, countersign.WithoutKind,
 	retention.Run, retention.PruneAll, relay.New, relay.NewTx[*memory.Tx], relay.Rejected, relay.Never,

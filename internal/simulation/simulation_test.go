@@ -261,7 +261,7 @@ func (w *world) live(ctx context.Context, number int) {
 	queue := &w.queues[number]
 	name := fmt.Sprintf("process %d.%d", number, w.lives[number])
 	n := &network{Driver: engine.DriverOf(w.db.Store), world: w}
-	db := engine.New(n, engine.Options{BusyTimeout: time.Minute, Remote: true})
+	db := engine.New(n, engine.Options{BusyTimeout: time.Minute, Remote: true, MaxDeletes: 2})
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
