@@ -16,6 +16,9 @@ import (
 // A Commit names a release.
 type Commit string
 
+// First is the release with the first stored format. Its stores are converted.
+const First Commit = "72a88a76aadcb66fa82c943d0f30018f421f8cdf"
+
 // Second is the release with the second stored format. Programs that were written against it must
 // keep working.
 const Second Commit = "1c6971310abc537522cad0de81be1c9ad1489af0"
