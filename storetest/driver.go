@@ -498,7 +498,8 @@ func deleteStoreID(s *driverSession) {
 	tables := engine.Tables()
 	properties := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]
 	s.transact(s.db, func(ctx context.Context, tx driver.Tx) error {
-		return tx.Write(ctx, writeOf(&driver.Change{Table: properties, Kind: driver.Delete}, "id"))
+		key := driver.Rows{Width: 1, Values: []any{"id"}}
+		return tx.Write(ctx, driver.Write{Change: &driver.Change{Table: properties, Kind: driver.Delete}, Rows: key})
 	})
 }
 
