@@ -4,12 +4,14 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/jackc/pgx/v5"
@@ -23,6 +25,7 @@ const (
 	activeTransaction    = "25001"
 	noTransaction        = "25P01"
 	readOnlyTransaction  = "25006"
+	failedTransaction    = "25P02"
 	idleInTransaction    = "25P03"
 	serializationFailure = "40001"
 	completionUnknown    = "40003"
@@ -66,6 +69,8 @@ func explain(e *pgconn.PgError, err error) error {
 	switch {
 	case e.Code == serializationFailure, e.Code == deadlockDetected, e.Code == lockNotAvailable, planChanged(e):
 		return &store.BusyError{Err: err}
+	case e.Code == failedTransaction: // an earlier statement of the user's has failed
+		err = fmt.Errorf("%w: %w", runner.ErrAborted, err)
 	case e.Code == readOnlyTransaction:
 		return &store.ReadOnlyError{Err: err}
 	}
