@@ -112,7 +112,8 @@ func TestNoBodyRunsWithoutWorkingHooks(t *testing.T) {
 	require.NoError(t, err)
 	defer s.Close()
 	err = s.InTx(t.Context(), func(context.Context, *sqlitedb.Tx) error { return assert.AnError })
-	assert.ErrorIs(t, err, countersign.ErrMalformed)
+	assert.ErrorIs(t, err, countersign.ErrRetryable)
+	assert.ErrorContains(t, err, "hooks")
 }
 
 type statusError struct{}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/countersign/countersign/store"
 	lib "modernc.org/sqlite/lib"
 )
 
@@ -44,6 +45,9 @@ func (g *guard) onRollback() {
 	g.state.CompareAndSwap(guardCommitting, guardRolledBack)
 }
 
+// errUnguarded is no refusal, because the message that is being handled is not to blame.
+var errUnguarded = &store.UnusableError{Reason: "the SQLite driver " + noHooks}
+
 // installGuard sets the hooks before the connection's first body. They stay, because mattn's driver
 // keeps memory for each hook that was ever set. To prove that they work, it tries to commit
 // emptyWrite, a statement that changes nothing.
@@ -55,7 +59,7 @@ func (w *writer) installGuard(ctx context.Context, emptyWrite string) error {
 		if w.removeHooks == nil {
 			install := findHooks(w.s.conn)
 			if install == nil {
-				return errDriver(w.s.conn, noHooks)
+				return errUnguarded
 			}
 			w.removeHooks = install(&w.guard)
 		}
@@ -66,7 +70,7 @@ func (w *writer) installGuard(ctx context.Context, emptyWrite string) error {
 			return err
 		}
 		if err == nil || !w.guard.isRolledBack() {
-			return errDriver(w.s.conn, noHooks)
+			return errUnguarded
 		}
 		w.isGuarded = true
 		return nil
