@@ -1,0 +1,49 @@
+package ack_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/countersigntest/mongotest"
+	"github.com/countersign/countersign/countersigntest/postgrestest"
+	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/stretchr/testify/assert"
+	"go.mongodb.org/mongo-driver/v2/bson"
+)
+
+// A handler that ends its own transaction fails in every attempt. That is no outage of the database, so the attempts count.
+func TestAbortedTransactionsCount(t *testing.T) {
+	reachesTheLimit := func(t *testing.T, l ack.Ledger, handle ack.Handler) {
+		t.Helper()
+		for _, want := range []string{"nack", "nack", "reject"} {
+			assert.Equal(t, want, deliverOnce(t, l, orders(), handle), recordOfA(t, l).Reason)
+		}
+	}
+	t.Run("sqlite", func(t *testing.T) {
+		db := sqlitetest.New(t).Open()
+		reachesTheLimit(t, db, ack.Atomic(db, func(ctx context.Context, tx *sqlite.Tx, _ *ack.Attempt) (ack.Evidence, error) {
+			_, _ = tx.SQL.ExecContext(ctx, "ROLLBACK")
+			return ack.Evidence{ID: "row"}, nil
+		}))
+	})
+	t.Run("postgres", func(t *testing.T) {
+		db := postgrestest.New(t, "").Open()
+		reachesTheLimit(t, db, ack.Atomic(db, func(ctx context.Context, tx *postgres.Tx, _ *ack.Attempt) (ack.Evidence, error) {
+			_, _ = tx.PGX.Exec(ctx, "SELECT 1/0")
+			return ack.Evidence{ID: "row"}, nil
+		}))
+	})
+	t.Run("mongo", func(t *testing.T) {
+		db := mongotest.New(t, "").Open()
+		reachesTheLimit(t, db, ack.Atomic(db, func(ctx context.Context, _ *mongo.Tx, _ *ack.Attempt) (ack.Evidence, error) {
+			for range 2 {
+				_, _ = db.Database().Collection("seen").InsertOne(ctx, bson.M{"_id": 1})
+			}
+			return ack.Evidence{ID: "row"}, nil
+		}))
+	})
+}
