@@ -260,14 +260,17 @@ func (c *claim) addCandidates(read *reading[occurrenceRow]) {
 // readLimits reads what can keep a candidate from being claimed: the first occurrence of its order
 // key, and the live leases of its trigger. The row of a trigger has an upper bound of its leases,
 // which grows with every claim. Leases are counted only if that bound is near the limit.
+// That read has no limit: ended leases that were passed over count too, and MongoDB then finds
+// the cancelled jobs with the same query.
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 	leases, firsts := latestLeases.find(), firstOfOrder.find()
 	firsts.Limit = 1
 	held := heldPlaces.find()
 	counted := map[*claimLane]bool{}
 	for _, l := range c.lanes {
-		if limit := l.rule.Settings.LiveLeases; l.Leases+c.request.Max > limit {
-			leases.Limit, l.Leases, l.rule.Live = max(leases.Limit, limit), 0, 0
+		if l.Leases+c.request.Max > l.rule.Settings.LiveLeases {
+			l.Leases = 0
+			l.rule.Live = 0
 			leases.add(l.in(leased))
 			counted[l] = true
 		}
