@@ -141,4 +141,5 @@ var commands = []command{
 	{name: "import", about: "Read an export into an empty store, also of another kind. If it fails, run it again: it starts over.", example: "postgres://localhost/shop < shop.jsonl", access: itself, run: importAll, flags: func(o *options, f *flag.FlagSet) {
 		f.BoolVar(&o.dryRun, "dry-run", false, "only check the export, in memory")
 	}},
+	{name: "version", about: "Print the version of the library that this command was built from.", example: "-json", access: noStore, run: printVersion, flags: printing},
 }

@@ -133,7 +133,7 @@ func (c *call) carryOut(ctx context.Context, args []string) (found bool, err err
 	if err := c.parse(args); err != nil {
 		return false, err
 	}
-	if c.access != itself {
+	if c.access != itself && c.access != noStore {
 		if c.db, err = c.open(ctx, c.access); err != nil {
 			return false, err
 		}
@@ -146,7 +146,9 @@ func (c *call) carryOut(ctx context.Context, args []string) (found bool, err err
 func (c *call) parse(args []string) error {
 	f := flag.NewFlagSet(c.name, flag.ContinueOnError)
 	f.SetOutput(io.Discard)
-	f.StringVar(&c.tables, "tables", "", "the `name` of the schema of the tables on Postgres, or the prefix of their names elsewhere")
+	if c.access != noStore {
+		f.StringVar(&c.tables, "tables", "", "the `name` of the schema of the tables on Postgres, or the prefix of their names elsewhere")
+	}
 	if c.flags != nil {
 		c.flags(&c.options, f)
 	}
@@ -163,6 +165,12 @@ func (c *call) parse(args []string) error {
 			break
 		}
 		c.args, args = append(c.args, f.Arg(0)), f.Args()[1:]
+	}
+	if c.access == noStore {
+		if len(c.args) > 0 {
+			return c.misused("the command takes no arguments")
+		}
+		return nil
 	}
 	c.database = os.Getenv(databaseVariable)
 	isOwn := len(c.args) == 0 || c.own != nil && c.own(c.args[0])
@@ -187,8 +195,14 @@ func (c *call) misused(why string) error {
 }
 
 func (c *call) help(f *flag.FlagSet) {
-	fmt.Fprintf(c.out, "%s\n\n  countersign %s\n\n", c.about, strings.Join(strings.Fields(c.name+" [flags] [DATABASE] "+c.command.args), " "))
-	fmt.Fprintf(c.out, "For example:\n\n  countersign %s\n\nDATABASE is the name of a SQLite file, or the connection string of a Postgres or MongoDB database.\nThe default is the variable %s.\n\n", c.name+" "+c.example, databaseVariable)
+	synopsis := c.name + " [flags]"
+	if c.access != noStore {
+		synopsis = strings.TrimSpace(synopsis + " [DATABASE] " + c.command.args)
+	}
+	fmt.Fprintf(c.out, "%s\n\n  countersign %s\n\nFor example:\n\n  countersign %s %s\n\n", c.about, synopsis, c.name, c.example)
+	if c.access != noStore {
+		fmt.Fprintf(c.out, "DATABASE is the name of a SQLite file, or the connection string of a Postgres or MongoDB database.\nThe default is the variable %s.\n\n", databaseVariable)
+	}
 	f.SetOutput(c.out)
 	f.PrintDefaults()
 }

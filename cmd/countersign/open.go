@@ -25,6 +25,7 @@ const (
 	writes                // the tables must exist
 	creates               // they are created or updated
 	itself                // the command opens the store itself
+	noStore               // the command takes no database
 )
 
 // A database is an open store.
