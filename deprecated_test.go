@@ -16,7 +16,7 @@ import (
 
 func TestNamesOfTheFirstReleaseWork(t *testing.T) {
 	db := memory.New()
-	effect := receipt.Effect{Namespace: countersign.Namespace{EventStore: "shop", Name: "eu"}, Occurrence: "order-1", Effect: "mail"}
+	effect := receipt.Effect{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: "shop", Name: "eu"}, Occurrence: "order-1", Effect: "mail"}}
 	for _, response := range []string{"first", "second"} {
 		result, err := receipt.Once(t.Context(), db, effect, func(context.Context) (receipt.Proposal, error) {
 			return receipt.Proposal{Response: []byte(response)}, nil

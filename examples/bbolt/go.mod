@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.1.0
+	github.com/countersign/countersign v0.0.0-20261225061233-882ce3e5fefd
 	go.etcd.io/bbolt v1.4.3
 )
 

@@ -1,0 +1,57 @@
+//go:build unix
+
+package upgrade
+
+import (
+	"io/fs"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/countersign/countersign/internal/release"
+	"github.com/stretchr/testify/require"
+)
+
+// The release's programs in examples/ and its Example functions pass, unchanged, with the current library.
+func TestExamplesOfTheRelease(t *testing.T) {
+	dir := t.TempDir()
+	copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })
+	copyFiles(t, dir, release.Checkout(t, release.Second), isExample)
+	for _, module := range []string{".", "examples/bbolt", "examples/consumer", "brokers/natsjetstream", "brokers/watermill", "observe/otel"} {
+		// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-mod=mod", "-vet=off", "./...")
+		cmd.Dir = filepath.Join(dir, module)
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		require.Contains(t, string(out), "ok ", module)
+	}
+}
+
+func isExample(name string) bool {
+	hasExampleFunctions, _ := path.Match("example*_test.go", path.Base(name))
+	return hasExampleFunctions || strings.HasPrefix(name, "examples/")
+}
+
+// copyFiles copies the chosen files of a tree. It leaves out hidden folders.
+func copyFiles(t *testing.T, to, from string, isChosen func(name string) bool) {
+	require.NoError(t, fs.WalkDir(os.DirFS(from), ".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
+			return fs.SkipDir
+		case entry.IsDir():
+			return os.MkdirAll(filepath.Join(to, name), 0o750)
+		case !isChosen(name):
+			return nil
+		}
+		data, err := os.ReadFile(filepath.Join(from, name))
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(filepath.Join(to, name), data, 0o600)
+	}))
+}
