@@ -13,6 +13,7 @@ import (
 
 // Codes of the server that this package tells apart.
 const (
+	codeBadValue             = 2
 	codeUnauthorized         = 13
 	codeAuthenticationFailed = 18
 	codeIllegalOperation     = 20

@@ -32,7 +32,7 @@ var steps = []step{{oldestLibrary: 1, run: createRows}}
 // createRows makes the collections explicitly, since not every server can do so inside a
 // transaction, and their indexes.
 func createRows(ctx context.Context, s *Store) error {
-	for collection, n := range map[*mongo.Collection]int{s.rows: 1, s.events: 5} {
+	for collection, n := range map[*mongo.Collection]int{s.rows: rowsIndexes, s.events: eventsIndexes} {
 		if err := collection.Database().CreateCollection(ctx, collection.Name()); err != nil && !hasCode(err, codeNamespaceExists) {
 			return err
 		}
@@ -75,6 +75,9 @@ func (s *Store) migrate(ctx context.Context) error {
 		}
 	}
 	if err := s.checkCollections(ctx); err != nil {
+		return wrap(ctx, err, 0)
+	}
+	if err := s.checkIndexes(ctx, max(found.Found, found.Known)); err != nil {
 		return wrap(ctx, err, 0)
 	}
 	return engine.Initialise(ctx, s.Store)

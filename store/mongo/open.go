@@ -121,8 +121,9 @@ var (
 	_ store.Transactor = (*Store)(nil)
 )
 
-// Open connects to the servers of a connection string and creates the collections
-// and indexes that are missing. Many processes may do so at once.
+// Open connects to the servers of a connection string and creates or updates the collections
+// and indexes. Many processes may do so at once. If one of them was dropped or changed
+// afterwards, Open and [New] return a [*store.UnusableError] that names it.
 //
 // Whatever the connection string says, the store writes with majority write
 // concern, and reads snapshots that a majority has, from the primary. No error
@@ -207,10 +208,10 @@ func (s *Store) verify(ctx context.Context) error {
 	if err := s.checkCollections(ctx); err != nil {
 		return wrap(ctx, err, 0)
 	}
-	return nil
+	return wrap(ctx, s.checkIndexes(ctx, found.Found), 0)
 }
 
-// Migrate creates the collections and indexes that are missing, as [Open] does,
+// Migrate creates or updates the collections and indexes, as [Open] does,
 // through a client of the caller's. Many processes may do so at once.
 func Migrate(ctx context.Context, client *mongo.Client, opts *Options) error {
 	s, err := onClient(ctx, client, opts)

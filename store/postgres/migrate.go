@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -28,8 +29,11 @@ func (s *Store) migrate(caller context.Context) error {
 	}
 	defer conn.Release()
 	found, err := s.schemaVersion(ctx, conn)
-	if err != nil || found.Found >= found.Known {
+	if err != nil {
 		return s.migrateError(caller, err)
+	}
+	if found.Found >= found.Known {
+		return s.migrateError(caller, s.checkTables(ctx, conn, found.Found))
 	}
 	for started := time.Now(); ; time.Sleep(rand.N(10 * time.Millisecond)) {
 		err = s.runSteps(ctx, conn, steps)
@@ -66,11 +70,29 @@ func (s *Store) runSteps(ctx context.Context, conn *pgxpool.Conn, steps []Migrat
 		return err
 	}
 	for _, step := range steps[min(found.Found, len(steps)):] {
-		if err := script(ctx, conn, step.SQL); err != nil {
+		if err := s.runStep(ctx, conn, step); err != nil {
 			return fmt.Errorf("migration %d: %w", step.Version, err)
 		}
 	}
+	if found.Found > 0 { // otherwise this transaction has made every table
+		if err := s.checkTables(ctx, conn, max(found.Found, found.Known)); err != nil {
+			return err
+		}
+	}
 	return script(ctx, conn, "COMMIT")
+}
+
+// runStep runs a step. It needs the right to create schemas only if the schema is missing.
+func (s *Store) runStep(ctx context.Context, conn *pgxpool.Conn, step Migration) error {
+	var hasSchema bool
+	err := conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = $1::text)`, s.options.Schema).Scan(&hasSchema)
+	if err != nil {
+		return err
+	}
+	if hasSchema {
+		return script(ctx, conn, stepsql.WithoutCreateSchema(step.SQL))
+	}
+	return script(ctx, conn, step.SQL)
 }
 
 // script runs several statements.
@@ -95,10 +117,13 @@ func (s *Store) verify(caller context.Context) error {
 	}
 	defer conn.Release()
 	found, err := s.schemaVersion(ctx, conn)
-	if err == nil && found.Found < found.Known {
+	if err != nil {
+		return s.migrateError(caller, err)
+	}
+	if found.Found < found.Known {
 		return found
 	}
-	return s.migrateError(caller, err)
+	return s.migrateError(caller, s.checkTables(ctx, conn, found.Found))
 }
 
 // schemaVersion reads the version of the schema. A schema that needs a newer

@@ -123,6 +123,9 @@ var (
 // the connection, or if the database is not in UTF8; [*store.ReadOnlyError]; [*store.BusyError];
 // [*store.SchemaVersionError] if a newer version of the library has changed the tables. None of
 // them contains the connection string.
+//
+// If a table, a column or an index of the library was dropped or changed, Open and [New] return a
+// [*store.UnusableError] that names it.
 func Open(ctx context.Context, dsn string, opts *Options) (*Store, error) {
 	options, err := opts.withDefaults()
 	if err != nil {

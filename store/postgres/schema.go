@@ -4,12 +4,11 @@ import (
 	"embed"
 	"fmt"
 	"hash/fnv"
-	"io/fs"
 	"regexp"
-	"strconv"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/internal/migrate"
 )
 
 // DefaultSchema is where the tables are.
@@ -37,6 +36,9 @@ var oldestLibrary = map[int]int{1: 1, 2: 1}
 // who run them themselves: each in one transaction, and each begins with a lock
 // that keeps others from migrating until that transaction ends. The database's
 // encoding must be UTF8.
+//
+// The first step needs the right to create schemas, even if its schema exists. [Migrate] and the
+// SQL that "countersign migrate -dry-run" prints don't.
 func Migrations() []Migration {
 	steps, err := MigrationsInSchema(DefaultSchema)
 	if err != nil {
@@ -52,28 +54,18 @@ func MigrationsInSchema(schema string) ([]Migration, error) {
 	if err := checkSchema(schema); err != nil {
 		return nil, err
 	}
-	files, err := fs.Glob(migrationFiles, "migrations/*.sql")
+	files, err := migrate.Load(migrationFiles, oldestLibrary)
 	if err != nil {
 		return nil, err
 	}
-	steps := make([]Migration, 0, len(files))
-	for _, file := range files {
-		text, err := fs.ReadFile(migrationFiles, file)
-		if err != nil {
-			return nil, err
-		}
-		number, name, _ := strings.Cut(strings.TrimSuffix(strings.TrimPrefix(file, "migrations/"), ".sql"), "_")
-		version, err := strconv.Atoi(number)
-		if err != nil || version != len(steps)+1 {
-			return nil, fmt.Errorf("postgres: migration %s is out of order", file)
-		}
-		step := Migration{Version: version, Name: name, OldestLibrary: oldestLibrary[version]}
+	steps := make([]Migration, len(files))
+	for i, step := range files {
 		before := ""
-		if version == 1 {
+		if step.Version == 1 {
 			before = schemaTable
 		}
-		step.SQL = inSchema(migrationLock(schema)+";\n"+before+string(text)+fmt.Sprintf(schemaRow, version, step.OldestLibrary), schema)
-		steps = append(steps, step)
+		step.SQL = inSchema(migrationLock(schema)+";\n"+before+step.SQL+fmt.Sprintf(schemaRow, step.Version, step.OldestLibrary), schema)
+		steps[i] = Migration(step)
 	}
 	return steps, nil
 }

@@ -33,6 +33,8 @@ func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
 // those who run them themselves: each in one transaction, together with the row
 // that its last statement adds to the table of versions. The database must be
 // UTF-8 and in WAL mode.
+//
+// The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints.
 func Migrations() []Migration {
 	return convertMigrations(sqlitedb.Migrations())
 }

@@ -64,6 +64,9 @@ var (
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
 // newer version of the library has changed the tables; [*countersign.MalformedError] for
 // wrong options and for in-memory databases: use package store/memory.
+//
+// If a table, a column or an index of the library was dropped or changed, Open and [New] return a
+// [*store.UnusableError] that names it.
 func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
 	return wrapStore(sqlitedb.Open(ctx, path, (*sqlitedb.Options)(opts)))
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/countersign/countersign/internal/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 )
@@ -31,30 +32,12 @@ func (s *Store) migrateSchema(ctx context.Context) error {
 	if err := s.becomeWAL(ctx); err != nil {
 		return err
 	}
-	steps, err := MigrationsWithPrefix(s.options.Prefix)
-	if err != nil {
-		return err
-	}
 	if err := s.writer.begin(ctx); err != nil {
 		return err
 	}
-	err = s.writer.raw(func() error {
-		found, err := s.schemaVersion(ctx, s.writer.s)
-		if err != nil {
+	err := s.writer.raw(func() error {
+		if err := s.runSteps(ctx); err != nil {
 			return err
-		}
-		for _, step := range steps {
-			if step.Version <= found.Found {
-				continue
-			}
-			if err := execScript(ctx, s.writer.s.conn, step.SQL); err != nil {
-				return fmt.Errorf("migration %d: %w", step.Version, err)
-			}
-			at := s.options.Clock.Now().UnixMicro()
-			if err := s.writer.s.exec(ctx, withPrefix(`UPDATE {p}schema SET applied_at = ? WHERE version = ?`, s.options.Prefix),
-				[]any{at, int64(step.Version)}); err != nil {
-				return err
-			}
 		}
 		// On a file that can't be written to, an immediate transaction is only a
 		// read transaction: find out now, not at the first commit.
@@ -68,6 +51,43 @@ func (s *Store) migrateSchema(ctx context.Context) error {
 		return wrap(err, s.options.BusyTimeout)
 	}
 	return nil
+}
+
+// runSteps runs the steps that are missing in the writer's transaction, and checks the result.
+func (s *Store) runSteps(ctx context.Context) error {
+	sess := s.writer.s
+	steps, err := MigrationsWithPrefix(s.options.Prefix)
+	if err != nil {
+		return err
+	}
+	existed, err := s.hasVersionTable(ctx, sess)
+	if err != nil {
+		return err
+	}
+	found, err := s.schemaVersion(ctx, sess)
+	if err != nil {
+		return err
+	}
+	for _, step := range steps {
+		if step.Version <= found.Found {
+			continue
+		}
+		script := stepsql.ForOldSQLite(step.SQL)
+		if existed && found.Found == 0 {
+			script = stepsql.KeepExisting(script)
+		}
+		if err := execScript(ctx, sess.conn, script); err != nil {
+			return fmt.Errorf("migration %d: %w", step.Version, err)
+		}
+		setTime := withPrefix(`UPDATE {p}schema SET applied_at = ? WHERE version = ?`, s.options.Prefix)
+		if err := sess.exec(ctx, setTime, []any{s.options.Clock.Now().UnixMicro(), int64(step.Version)}); err != nil {
+			return err
+		}
+	}
+	if !existed {
+		return nil // this transaction has made every table
+	}
+	return s.checkTables(ctx, sess, max(found.Found, found.Known))
 }
 
 // becomeWAL sets the journal mode, which stays with the file.
@@ -119,6 +139,16 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 		if encoding != "UTF-8" {
 			return &store.UnusableError{Reason: fmt.Sprintf("the database's encoding is %s; ids are compared byte by byte, so it must be UTF-8", encoding)}
 		}
+		// What Migrate can't mend comes before the errors that advise it.
+		found, err := s.schemaVersion(ctx, r.s)
+		if err != nil {
+			return err
+		}
+		if found.Found >= found.Known {
+			if err := s.checkTables(ctx, r.s, found.Found); err != nil {
+				return err
+			}
+		}
 		mode, err := pragma(ctx, r.s, "journal_mode")
 		if err != nil {
 			return err
@@ -136,10 +166,6 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 				return &store.UnusableError{Reason: fmt.Sprintf("the pool's connections have %s = %s: %s", p.name, v, p.why)}
 			}
 		}
-		found, err := s.schemaVersion(ctx, r.s)
-		if err != nil {
-			return err
-		}
 		if found.Found < found.Known {
 			return found
 		}
@@ -154,9 +180,8 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 // library is an error.
 func (s *Store) schemaVersion(ctx context.Context, sess session) (*store.SchemaVersionError, error) {
 	found := &store.SchemaVersionError{Known: len(oldestLibrary)}
-	exists := false
-	if err := sess.query(ctx, `SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?`,
-		[]any{s.options.Prefix + "schema"}, func([]driver.Value) error { exists = true; return nil }); err != nil {
+	exists, err := s.hasVersionTable(ctx, sess)
+	if err != nil {
 		return nil, err
 	}
 	if !exists {
@@ -178,6 +203,15 @@ func (s *Store) schemaVersion(ctx context.Context, sess session) (*store.SchemaV
 		return nil, found
 	}
 	return found, nil
+}
+
+func (s *Store) hasVersionTable(ctx context.Context, sess session) (exists bool, err error) {
+	const query = `SELECT 1 FROM sqlite_schema WHERE type = 'table' AND name = ?`
+	err = sess.query(ctx, query, []any{s.options.Prefix + "schema"}, func([]driver.Value) error {
+		exists = true
+		return nil
+	})
+	return exists, err
 }
 
 // newer returns the error of schemaVersion if the schema has become too new since the store was opened.

@@ -3,12 +3,11 @@ package sqlitedb
 import (
 	"embed"
 	"fmt"
-	"io/fs"
 	"regexp"
-	"strconv"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/internal/migrate"
 )
 
 // DefaultPrefix begins the name of every table and index.
@@ -36,6 +35,8 @@ var oldestLibrary = map[int]int{1: 1, 2: 1}
 // those who run them themselves: each in one transaction, together with the row
 // that its last statement adds to the table of versions. The database must be
 // UTF-8 and in WAL mode.
+//
+// The steps need SQLite 3.42. For the sqlite3 shell, use what "countersign migrate -dry-run" prints.
 func Migrations() []Migration {
 	steps, err := MigrationsWithPrefix(DefaultPrefix)
 	if err != nil {
@@ -51,24 +52,14 @@ func MigrationsWithPrefix(prefix string) ([]Migration, error) {
 	if err := checkPrefix(prefix); err != nil {
 		return nil, err
 	}
-	files, err := fs.Glob(migrationFiles, "migrations/*.sql")
+	files, err := migrate.Load(migrationFiles, oldestLibrary)
 	if err != nil {
 		return nil, err
 	}
-	steps := make([]Migration, 0, len(files))
-	for _, file := range files {
-		text, err := fs.ReadFile(migrationFiles, file)
-		if err != nil {
-			return nil, err
-		}
-		number, name, _ := strings.Cut(strings.TrimSuffix(strings.TrimPrefix(file, "migrations/"), ".sql"), "_")
-		version, err := strconv.Atoi(number)
-		if err != nil || version != len(steps)+1 {
-			return nil, fmt.Errorf("sqlite: migration %s is out of order", file)
-		}
-		step := Migration{Version: version, Name: name, OldestLibrary: oldestLibrary[version]}
-		step.SQL = withPrefix(schemaTable+string(text)+fmt.Sprintf(schemaRow, version, step.OldestLibrary), prefix)
-		steps = append(steps, step)
+	steps := make([]Migration, len(files))
+	for i, step := range files {
+		step.SQL = withPrefix(schemaTable+step.SQL+fmt.Sprintf(schemaRow, step.Version, step.OldestLibrary), prefix)
+		steps[i] = Migration(step)
 	}
 	return steps, nil
 }

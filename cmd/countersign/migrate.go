@@ -1,0 +1,114 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/url"
+	"os"
+	"strings"
+
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+// A schemaState says how far a database is migrated.
+type schemaState struct {
+	isCurrent     bool // everything is as this release needs it
+	version       int  // otherwise the last step that was recorded, or 0
+	isHalfApplied bool // see stepsql.KeepExisting
+}
+
+func migrate(ctx context.Context, c *call) (bool, error) {
+	state, err := c.readSchemaState(ctx)
+	switch {
+	case err != nil:
+		return false, err
+	case state.isCurrent && c.dryRun:
+		fmt.Fprintln(c.out, "-- the tables are up to date") // the output can be run as SQL
+		return false, nil
+	case state.isCurrent:
+		fmt.Fprintln(c.out, "the tables are up to date")
+		return false, nil
+	case c.dryRun:
+		return false, c.printSteps(state)
+	}
+	db, err := c.open(ctx, creates)
+	if err != nil {
+		return false, err
+	}
+	if state.version == 0 && !state.isHalfApplied {
+		fmt.Fprintln(c.out, "the tables were created")
+	} else {
+		fmt.Fprintln(c.out, "the tables were updated")
+	}
+	return false, db.close()
+}
+
+// readSchemaState changes nothing. Tables that don't match their version are never current.
+func (c *call) readSchemaState(ctx context.Context) (schemaState, error) {
+	isFile := !isPostgres(c.database) && !isMongo(c.database)
+	if _, err := os.Stat(c.database); isFile && errors.Is(err, fs.ErrNotExist) {
+		return schemaState{}, nil
+	}
+	db, err := c.open(ctx, reads)
+	if err == nil {
+		return schemaState{isCurrent: true}, db.close()
+	}
+	prefix := cmp.Or(c.tables, sqlite.DefaultPrefix)
+	if old, ok := errors.AsType[*store.SchemaVersionError](err); ok && old.Found < old.Known {
+		if isFile {
+			return readFileState(ctx, c.database, prefix)
+		}
+		return schemaState{version: old.Found}, nil
+	}
+	// Printed SQL can mend only the journal mode. Without -dry-run, Open finds out what it can mend.
+	unusable, ok := errors.AsType[*store.UnusableError](err)
+	if ok && isFile && (!c.dryRun || strings.Contains(unusable.Reason, "not WAL")) {
+		if state, readErr := readFileState(ctx, c.database, prefix); readErr == nil {
+			return state, nil
+		}
+	}
+	return schemaState{}, err
+}
+
+// readFileState reads the table of versions in a SQLite file that can't be opened as a store.
+func readFileState(ctx context.Context, name, prefix string) (state schemaState, err error) {
+	uri := fmt.Sprintf("file:%s?_pragma=busy_timeout(%d)", url.PathEscape(name), sqlite.DefaultBusyTimeout.Milliseconds())
+	db, err := sql.Open("sqlite", uri)
+	if err != nil {
+		return state, err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	var tables int
+	err = db.QueryRowContext(ctx, "SELECT count(*) FROM sqlite_schema WHERE name = ?", prefix+"schema").Scan(&tables)
+	if err != nil || tables == 0 {
+		return state, err
+	}
+	err = db.QueryRowContext(ctx, `SELECT coalesce(max(version), 0) FROM "`+prefix+`schema"`).Scan(&state.version) // the prefix was checked
+	state.isHalfApplied = state.version == 0
+	return state, err
+}
+
+// printSteps prints the SQL that brings the tables up to date.
+func (c *call) printSteps(state schemaState) (err error) {
+	var script string
+	switch {
+	case isMongo(c.database):
+		script = "would create the missing collections and indexes\n"
+	case isPostgres(c.database):
+		script, err = postgresScript(cmp.Or(c.tables, postgres.DefaultSchema), state.version)
+	default:
+		script, err = sqliteScript(cmp.Or(c.tables, sqlite.DefaultPrefix), state)
+	}
+	if err != nil {
+		return err
+	}
+	_, err = io.WriteString(c.out, script)
+	return err
+}
