@@ -1,0 +1,175 @@
+package sqlitedb
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/firstformat"
+	"github.com/countersign/countersign/store"
+	lib "modernc.org/sqlite/lib"
+)
+
+// Some statements of release 72a88a7 also work on today's tables. So its files are converted only
+// under an exclusive lock, which SQLite grants when no other connection has the file open. A row in
+// the table of versions then keeps that release from opening the file again.
+
+// firstIndexes are the indexes of the first format. Any other one on its tables is the user's.
+var firstIndexes = []string{
+	"owners_id", "outbox_pending", "receipts_effect", "sequences_name", "events_source", "events_type", "events_source_type",
+	"events_stream_type", "events_stream_id", "claims_value", "observers_name", "observer_partitions_due",
+}
+
+var errOpenElsewhere = &store.UnusableError{Reason: "the file has the format of release 72a88a7, and can't be converted while another " +
+	"connection has it open: stop the programs that use it, then run countersign migrate or call Migrate"}
+
+// refuseFirstFormat returns a [*firstformat.UnconvertedError] if the tables are those of release 72a88a7.
+func (s *Store) refuseFirstFormat(ctx context.Context, sess session) error {
+	found, err := s.hasFirstFormat(ctx, sess)
+	if err != nil || !found {
+		return err
+	}
+	return &firstformat.UnconvertedError{Known: len(oldestLibrary)}
+}
+
+// hasFirstFormat looks at the tables, because both formats have the same version numbers.
+func (s *Store) hasFirstFormat(ctx context.Context, sess session) (found bool, err error) {
+	const query = `SELECT 1 FROM sqlite_schema WHERE type = 'index' AND name = '{p}receipts_effect'
+		AND (SELECT group_concat(name) FROM pragma_table_info('{p}event_stores')) = 'event_store,revision,constraints'`
+	err = sess.query(ctx, withPrefix(query, s.options.Prefix), nil, func([]driver.Value) error {
+		found = true
+		return nil
+	})
+	return found, err
+}
+
+// convertFirstFormat converts the tables of release 72a88a7, if the file has them. Nobody else uses s yet.
+func (s *Store) convertFirstFormat(ctx context.Context) error {
+	started := time.Now()
+	isOld := false
+	for {
+		err := s.tryConversion(ctx)
+		isLate := time.Since(started) >= s.options.BusyTimeout
+		switch {
+		case errors.Is(err, errOpenElsewhere) && !isLate:
+			isOld = true
+		case code(err) == lib.SQLITE_BUSY && (isOld || !isLate):
+			// An old file that can't even be read is being converted, and that takes as long as it takes.
+		default:
+			return wrap(err, s.options.BusyTimeout)
+		}
+		select {
+		case <-ctx.Done():
+			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
+		case <-time.After(rand.N(busyStep)):
+		}
+	}
+}
+
+// tryConversion converts the file in one transaction, unless there is nothing to convert.
+func (s *Store) tryConversion(ctx context.Context) error {
+	if _, err := s.writer.session(ctx); err != nil {
+		return err
+	}
+	sess := writerSession{s.writer}
+	found, err := s.hasFirstFormat(ctx, sess)
+	if err != nil || !found {
+		return err
+	}
+	// From here on, this connection keeps others from converting. Closing it also rolls back, and ends the pragmas.
+	defer s.writer.drop()
+	s.closeIdleConnections(ctx)
+	for _, statement := range []string{
+		busyTimeout(busyStep + rand.N(busyStep)), // of processes that start together, one must wait longest
+		"PRAGMA locking_mode = EXCLUSIVE",
+		// The user's foreign keys and views must not follow a renamed table, and no deletion may cascade.
+		"PRAGMA foreign_keys = OFF",
+		"PRAGMA legacy_alter_table = ON",
+	} {
+		if err := setPragma(ctx, sess, statement); err != nil {
+			return err
+		}
+	}
+	err = sess.exec(ctx, "BEGIN EXCLUSIVE", nil)
+	if code(err) == lib.SQLITE_BUSY {
+		return errOpenElsewhere
+	}
+	if err != nil {
+		return err
+	}
+	found, err = s.hasFirstFormat(ctx, sess) // without WAL mode, nothing was locked so far
+	if err != nil || !found {
+		return err
+	}
+	statements, err := s.conversionStatements(ctx, sess)
+	if err != nil {
+		return err
+	}
+	for _, statement := range statements {
+		if err := s.writer.raw(func() error { return execScript(ctx, s.writer.s.conn, statement) }); err != nil {
+			return fmt.Errorf("converting the tables of release 72a88a7: %w", err)
+		}
+	}
+	return sess.exec(ctx, "COMMIT", nil)
+}
+
+// closeIdleConnections closes those of a user's pool, because each has a shared lock on the file.
+func (s *Store) closeIdleConnections(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
+	defer cancel()
+	for range s.db.Stats().Idle {
+		conn, err := s.db.Conn(ctx)
+		if err != nil {
+			return // the exclusive lock tells whether any are left
+		}
+		_ = conn.Raw(func(any) error { return driver.ErrBadConn }) // tells the pool to discard it
+		_ = conn.Close()
+	}
+}
+
+// conversionStatements returns the scripts that replace the old tables.
+func (s *Store) conversionStatements(ctx context.Context, sess session) ([]string, error) {
+	prefix := s.options.Prefix
+	steps, err := MigrationsWithPrefix(prefix)
+	if err != nil {
+		return nil, err
+	}
+	before := []string{"DROP TABLE " + prefix + "schema"}
+	for _, index := range firstIndexes {
+		before = append(before, "DROP INDEX IF EXISTS "+prefix+index)
+	}
+	var after []string
+	for _, table := range firstformat.Tables() {
+		renamed := prefix + firstformat.Renamed + table
+		before = append(before, "ALTER TABLE "+prefix+table+" RENAME TO "+renamed)
+		after = append(after, "DROP TABLE "+renamed)
+		// The user's indexes and triggers go with the old table, and are made again.
+		const attached = `SELECT name, sql FROM sqlite_schema WHERE lower(tbl_name) = ? AND type IN ('index', 'trigger') AND sql IS NOT NULL`
+		err := sess.query(ctx, attached, []any{prefix + table}, func(row []driver.Value) error {
+			name, hasPrefix := strings.CutPrefix(fmt.Sprint(row[0]), prefix)
+			if !hasPrefix || !slices.Contains(firstIndexes, name) {
+				after = append(after, fmt.Sprint(row[1]))
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	dialect := firstformat.Dialect{
+		Qualifier: prefix, EventType: "type", EventTags: "tags", ClaimValue: "value_key", Occurrence: "occurrence", PartitionNext: "next",
+	}
+	now := s.options.Clock.Now().UnixMicro()
+	for _, step := range steps[1:] {
+		after = append(after, step.SQL)
+	}
+	after = append(after, fmt.Sprintf("INSERT INTO %sschema (version, oldest_library, applied_at) VALUES (%d, %[2]d, %d)",
+		prefix, firstformat.LockoutVersion, now))
+	return slices.Concat(before, []string{steps[0].SQL, dialect.CopyScript(now)}, after), nil
+}
