@@ -12,6 +12,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/countersign/countersign/internal/firstformat"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -22,6 +23,7 @@ type schemaState struct {
 	isCurrent     bool // everything is as this release needs it
 	version       int  // otherwise the last step that was recorded, or 0
 	isHalfApplied bool // see stepsql.KeepExisting
+	isFirstFormat bool // the tables must be converted
 }
 
 func migrate(ctx context.Context, c *call) (bool, error) {
@@ -35,6 +37,9 @@ func migrate(ctx context.Context, c *call) (bool, error) {
 	case state.isCurrent:
 		fmt.Fprintln(c.out, "the tables are up to date")
 		return false, nil
+	case state.isFirstFormat && c.dryRun:
+		fmt.Fprintln(c.out, "-- the tables are those of release 72a88a7: run countersign migrate without -dry-run to convert them")
+		return false, nil
 	case c.dryRun:
 		return false, c.printSteps(state)
 	}
@@ -42,9 +47,12 @@ func migrate(ctx context.Context, c *call) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if state.version == 0 && !state.isHalfApplied {
+	switch {
+	case state.isFirstFormat:
+		fmt.Fprintln(c.out, "the tables of release 72a88a7 were converted")
+	case state.version == 0 && !state.isHalfApplied:
 		fmt.Fprintln(c.out, "the tables were created")
-	} else {
+	default:
 		fmt.Fprintln(c.out, "the tables were updated")
 	}
 	return false, db.close()
@@ -59,6 +67,9 @@ func (c *call) readSchemaState(ctx context.Context) (schemaState, error) {
 	db, err := c.open(ctx, reads)
 	if err == nil {
 		return schemaState{isCurrent: true}, db.close()
+	}
+	if _, ok := errors.AsType[*firstformat.UnconvertedError](err); ok {
+		return schemaState{isFirstFormat: true}, nil
 	}
 	prefix := cmp.Or(c.tables, sqlite.DefaultPrefix)
 	if old, ok := errors.AsType[*store.SchemaVersionError](err); ok && old.Found < old.Known {
@@ -90,7 +101,7 @@ func readFileState(ctx context.Context, name, prefix string) (state schemaState,
 	if err != nil || tables == 0 {
 		return state, err
 	}
-	err = db.QueryRowContext(ctx, `SELECT coalesce(max(version), 0) FROM "`+prefix+`schema"`).Scan(&state.version) // the prefix was checked
+	err = db.QueryRowContext(ctx, `SELECT coalesce(max(version), 0) FROM "`+prefix+`schema" WHERE version <> ?`, firstformat.LockoutVersion).Scan(&state.version) // the prefix was checked
 	state.isHalfApplied = state.version == 0
 	return state, err
 }

@@ -61,6 +61,11 @@ type version struct {
 // migrate runs the steps that are missing. A step's version is written after the
 // step, so who sees the version has everything of it.
 func (s *Store) migrate(ctx context.Context) error {
+	if err := s.convertFirstFormat(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
 	found, err := s.schemaVersion(ctx)
 	if err != nil {
 		return wrap(ctx, err, 0)

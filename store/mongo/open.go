@@ -134,6 +134,8 @@ var (
 // too old, or wrong credentials; [*store.UnavailableError] for a server that
 // can't be reached; [*store.SchemaVersionError] for a schema that is too new for
 // this library.
+//
+// Open converts a store of release 72a88a7: see docs/converting.md.
 func Open(ctx context.Context, uri string, opts *Options) (*Store, error) {
 	return open(ctx, uri, opts, (*Store).migrate)
 }
@@ -168,8 +170,6 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 	}
 	s := newStore(client, all)
 	s.ownsClient = true
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
 	if err := s.checkServer(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -188,8 +188,6 @@ func New(ctx context.Context, client *mongo.Client, opts *Options) (*Store, erro
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
 	if err := s.verify(ctx); err != nil {
 		return nil, err
 	}
@@ -198,6 +196,11 @@ func New(ctx context.Context, client *mongo.Client, opts *Options) (*Store, erro
 
 // verify checks that the collections are those of this version.
 func (s *Store) verify(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
+	if err := s.refuseFirstFormat(ctx); err != nil {
+		return err
+	}
 	found, err := s.schemaVersion(ctx)
 	if err != nil {
 		return wrap(ctx, err, 0)
@@ -218,8 +221,6 @@ func Migrate(ctx context.Context, client *mongo.Client, opts *Options) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
 	return s.migrate(ctx)
 }
 
@@ -235,8 +236,6 @@ func onClient(ctx context.Context, client *mongo.Client, opts *Options) (*Store,
 		return nil, err
 	}
 	s := newStore(client, all)
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
 	return s, s.checkServer(ctx)
 }
 
@@ -313,6 +312,8 @@ func (h hello) check() error {
 }
 
 func (s *Store) checkServer(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
 	var h hello
 	err := s.client.Database("admin").RunCommand(ctx, bson.D{{Key: "hello", Value: 1}}, options.RunCmd().SetReadPreference(readpref.Primary())).Decode(&h)
 	if err != nil {

@@ -28,7 +28,7 @@ const (
 	answerTimeout  = 30 * time.Second      // for the reply to what a transaction sends
 	deleteTimeout  = 15 * time.Minute      // instead, if that deletes any number of rows
 
-	openTimeout = time.Minute // for everything that Open and Migrate do
+	openTimeout = time.Minute // for each stage of Open and Migrate
 
 	settlingTime  = time.Minute      // for a commit of unknown result: by then the server has ended the transaction
 	settlingPause = 2 * time.Second  // at most, between its repetitions

@@ -116,6 +116,9 @@ func (s *Store) verify(caller context.Context) error {
 		return err
 	}
 	defer conn.Release()
+	if err := s.refuseFirstFormat(ctx, conn); err != nil {
+		return s.migrateError(caller, err)
+	}
 	found, err := s.schemaVersion(ctx, conn)
 	if err != nil {
 		return s.migrateError(caller, err)

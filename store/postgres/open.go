@@ -126,6 +126,8 @@ var (
 //
 // If a table, a column or an index of the library was dropped or changed, Open and [New] return a
 // [*store.UnusableError] that names it.
+//
+// Open converts a store of release 72a88a7: see docs/converting.md.
 func Open(ctx context.Context, dsn string, opts *Options) (*Store, error) {
 	options, err := opts.withDefaults()
 	if err != nil {
@@ -196,6 +198,9 @@ func New(ctx context.Context, pool *pgxpool.Pool, opts *Options) (*Store, error)
 // setUp creates what is missing of the tables and the store's id. A role or a server that can only read
 // opens a store without an id, too.
 func (s *Store) setUp(ctx context.Context) error {
+	if err := s.convertFirstFormat(ctx); err != nil {
+		return err
+	}
 	if err := s.migrate(ctx); err != nil {
 		return err
 	}

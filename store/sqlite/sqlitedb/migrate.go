@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/countersign/countersign/internal/firstformat"
 	"github.com/countersign/countersign/internal/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -13,6 +14,9 @@ import (
 
 // migrate creates or updates the tables, and gives a new store its id. Nobody else uses s yet.
 func (s *Store) migrate(ctx context.Context) error {
+	if err := s.convertFirstFormat(ctx); err != nil {
+		return err
+	}
 	if err := s.migrateSchema(ctx); err != nil {
 		return err
 	}
@@ -139,6 +143,9 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 		if encoding != "UTF-8" {
 			return &store.UnusableError{Reason: fmt.Sprintf("the database's encoding is %s; ids are compared byte by byte, so it must be UTF-8", encoding)}
 		}
+		if err := s.refuseFirstFormat(ctx, r.s); err != nil {
+			return err
+		}
 		// What Migrate can't mend comes before the errors that advise it.
 		found, err := s.schemaVersion(ctx, r.s)
 		if err != nil {
@@ -187,8 +194,8 @@ func (s *Store) schemaVersion(ctx context.Context, sess session) (*store.SchemaV
 	if !exists {
 		return found, nil
 	}
-	if err := sess.query(ctx, withPrefix(`SELECT version, oldest_library FROM {p}schema ORDER BY version DESC LIMIT 1`, s.options.Prefix),
-		nil, func(v []driver.Value) error {
+	if err := sess.query(ctx, withPrefix(`SELECT version, oldest_library FROM {p}schema WHERE version <> ? ORDER BY version DESC LIMIT 1`, s.options.Prefix),
+		[]any{int64(firstformat.LockoutVersion)}, func(v []driver.Value) error {
 			version, ok1 := v[0].(int64)
 			oldest, ok2 := v[1].(int64)
 			if !ok1 || !ok2 {
