@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/firstformat"
+	"github.com/countersign/countersign/internal/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -136,7 +137,7 @@ func (s *Store) fillNewTables(ctx context.Context, conn *pgxpool.Conn) error {
 		Qualifier: inSchema("{s}.", s.options.Schema),
 		EventType: "event_type", EventTags: convertTags, ClaimValue: "value", Occurrence: "occurrence_id", PartitionNext: "from_number",
 	}
-	scripts := []string{steps[0].SQL, dialect.CopyScript(now.UnixMicro()), inSchema(refuseFirstRelease, s.options.Schema)}
+	scripts := []string{stepsql.WithoutCreateSchema(steps[0].SQL), dialect.CopyScript(now.UnixMicro()), inSchema(refuseFirstRelease, s.options.Schema)}
 	for _, step := range steps[1:] {
 		scripts = append(scripts, step.SQL)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/firstformat"
+	"github.com/countersign/countersign/internal/stepsql"
 	"github.com/countersign/countersign/store"
 	lib "modernc.org/sqlite/lib"
 )
@@ -25,6 +26,9 @@ var firstIndexes = []string{
 	"owners_id", "outbox_pending", "receipts_effect", "sequences_name", "events_source", "events_type", "events_source_type",
 	"events_stream_type", "events_stream_id", "claims_value", "observers_name", "observer_partitions_due",
 }
+
+// longestConversionPause spreads the attempts of processes that start together, so that one of them is alone.
+const longestConversionPause = time.Second
 
 var errOpenElsewhere = &store.UnusableError{Reason: "the file has the format of release 72a88a7, and can't be converted while another " +
 	"connection has it open: stop the programs that use it, then run countersign migrate or call Migrate"}
@@ -53,21 +57,21 @@ func (s *Store) hasFirstFormat(ctx context.Context, sess session) (found bool, e
 func (s *Store) convertFirstFormat(ctx context.Context) error {
 	started := time.Now()
 	isOld := false
-	for {
+	for pause := busyStep; ; pause = min(2*pause, longestConversionPause) {
 		err := s.tryConversion(ctx)
 		isLate := time.Since(started) >= s.options.BusyTimeout
 		switch {
 		case errors.Is(err, errOpenElsewhere) && !isLate:
 			isOld = true
 		case code(err) == lib.SQLITE_BUSY && (isOld || !isLate):
-			// An old file that can't even be read is being converted, and that takes as long as it takes.
+			// An old file that can't even be read is being converted by another process. Only ctx limits that wait.
 		default:
 			return wrap(err, s.options.BusyTimeout)
 		}
 		select {
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-		case <-time.After(rand.N(busyStep)):
+		case <-time.After(rand.N(pause)):
 		}
 	}
 }
@@ -86,7 +90,7 @@ func (s *Store) tryConversion(ctx context.Context) error {
 	defer s.writer.drop()
 	s.closeIdleConnections(ctx)
 	for _, statement := range []string{
-		busyTimeout(busyStep + rand.N(busyStep)), // of processes that start together, one must wait longest
+		"PRAGMA busy_timeout = 0", // processes that waited with open connections would block each other
 		"PRAGMA locking_mode = EXCLUSIVE",
 		// The user's foreign keys and views must not follow a renamed table, and no deletion may cascade.
 		"PRAGMA foreign_keys = OFF",
@@ -167,9 +171,9 @@ func (s *Store) conversionStatements(ctx context.Context, sess session) ([]strin
 	}
 	now := s.options.Clock.Now().UnixMicro()
 	for _, step := range steps[1:] {
-		after = append(after, step.SQL)
+		after = append(after, stepsql.ForOldSQLite(step.SQL))
 	}
 	after = append(after, fmt.Sprintf("INSERT INTO %sschema (version, oldest_library, applied_at) VALUES (%d, %[2]d, %d)",
 		prefix, firstformat.LockoutVersion, now))
-	return slices.Concat(before, []string{steps[0].SQL, dialect.CopyScript(now)}, after), nil
+	return slices.Concat(before, []string{stepsql.ForOldSQLite(steps[0].SQL), dialect.CopyScript(now)}, after), nil
 }
