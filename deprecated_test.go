@@ -17,12 +17,12 @@ import (
 func TestNamesOfTheFirstReleaseWork(t *testing.T) {
 	db := memory.New()
 	effect := receipt.Effect{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: "shop", Name: "eu"}, Occurrence: "order-1", Effect: "mail"}}
-	for _, response := range []string{"first", "second"} {
+	for _, response := range []string{"1", "2"} {
 		result, err := receipt.Once(t.Context(), db, effect, func(context.Context) (receipt.Proposal, error) {
 			return receipt.Proposal{Response: []byte(response)}, nil
 		})
 		require.NoError(t, err)
-		require.Equal(t, "first", string(result.Receipt.Response))
+		require.Equal(t, "1", string(result.Receipt.Response))
 	}
 
 	require.ErrorAs(t, &durable.DecodeError{}, new(*durable.FoldError))

@@ -461,7 +461,7 @@ func TestContractMustFitTheSource(t *testing.T) {
 	require.ErrorIs(t, g.Run(t.Context(), b, nothing), countersign.ErrMalformed)
 	b = newBroker(ack.Message{ID: "1", Key: "a"}) // nobody knows when it was published
 	require.ErrorIs(t, g.Run(t.Context(), b, nothing), countersign.ErrMalformed)
-	assert.NotContains(t, fmt.Sprint(b.told), "ack ")
+	assert.NotContains(t, b.told["a"], "ack")
 }
 
 // An effect of an owner is acknowledged when the relay has its receipt.

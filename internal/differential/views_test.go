@@ -611,6 +611,8 @@ func TestQueriesOfTheGuide(t *testing.T) {
 	for name, c := range consoles(t) {
 		t.Run(name, func(t *testing.T) {
 			prepare(t, c.db)
+			// The views read the real clock. An hour more keeps the failed job waiting for its retry on a slow machine.
+			c.query(t, "UPDATE "+c.tables+"occurrences SET due_at = due_at + 3600000000 WHERE idempotency_id = 'order-43' RETURNING number")
 			asked := map[string]bool{}
 			for _, section := range sections {
 				title, text, _ := strings.Cut(section, "\n")

@@ -106,7 +106,7 @@ func (n *network) step(ctx context.Context, what, queries string) (fate, error) 
 		wait += pause
 	}
 	time.Sleep(wait)
-	if steps := n.world.steps.Add(1); steps == mostSteps {
+	if steps := n.world.steps.Add(1); steps == n.world.mostSteps() {
 		n.world.fail("the messages are still not handled after %d steps", steps)
 		n.world.giveUp()
 	}

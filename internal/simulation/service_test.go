@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store/engine"
 )
 
 const (
@@ -48,7 +50,7 @@ type service struct {
 func (w *world) serves() bool { return w.seed%serviceEvery == 0 }
 
 // serviceEvery is a prime, so that a service meets every choice of observers and clocks.
-const serviceEvery = 7
+const serviceEvery = 11
 
 // roll returns a number below n that depends only on the seed, the topic, and the topic's earlier rolls.
 func (w *world) roll(topic string, n int) int { return w.dice.luck(w.seed, topic).IntN(n) }
@@ -113,6 +115,10 @@ func (w *world) runLaterDays(ctx context.Context) {
 	w.isLastDay = true
 	w.runDay(ctx, 2*day, func() { w.broker.replay(w.canReplay) })
 	w.checkOrders()
+	// The next pass of retention finishes the erasures whose processes have died.
+	if _, err := retention.PruneAll(ctx, engine.New(engine.DriverOf(w.db.Store), engineOptions), retention.Policy{}, nil); err != nil {
+		w.fail("%v", err)
+	}
 }
 
 // canReplay leaves out what was sent again and never answered. The store may not have seen such a

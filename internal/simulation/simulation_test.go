@@ -29,6 +29,7 @@ import (
 
 var (
 	seeds = flag.Uint64("seeds", 400, "how many histories are simulated")
+	after = flag.Uint64("after", 0, "leave out the seeds up to this one, to go on with a long run")
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its steps")
 )
 
@@ -72,6 +73,9 @@ var (
 	jobs = countersign.Application("shop") // the queue of follow-up work
 )
 
+// engineOptions are those of a server on which even a small erasure needs several transactions.
+var engineOptions = engine.Options{BusyTimeout: time.Minute, Remote: true, MaxDeletes: 2}
+
 // Nothing is lost, and nothing is done twice, whatever happens.
 func TestSimulation(t *testing.T) {
 	if *seed != 0 {
@@ -86,7 +90,7 @@ func TestSimulation(t *testing.T) {
 		for first := range uint64(runtime.GOMAXPROCS(0)) {
 			t.Run("", func(t *testing.T) {
 				t.Parallel()
-				for n := first + 1; n <= *seeds && !t.Failed(); n += uint64(runtime.GOMAXPROCS(0)) {
+				for n := *after + first + 1; n <= *after+*seeds && !t.Failed(); n += uint64(runtime.GOMAXPROCS(0)) {
 					wrong, made := simulate(t, n, none, nil)
 					if steps.Add(made); wrong != "" {
 						t.Errorf("seed %d: %s", n, wrong)
@@ -137,7 +141,12 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 }
 
 // mostSteps is how many steps a history can have. It needs some hundreds, or with a service some thousands.
-const mostSteps = 20_000
+func (w *world) mostSteps() int64 {
+	if w.serves() {
+		return 20_000
+	}
+	return 5_000
+}
 
 // A world is one history.
 type world struct {
@@ -261,7 +270,7 @@ func (w *world) live(ctx context.Context, number int) {
 	queue := &w.queues[number]
 	name := fmt.Sprintf("process %d.%d", number, w.lives[number])
 	n := &network{Driver: engine.DriverOf(w.db.Store), world: w}
-	db := engine.New(n, engine.Options{BusyTimeout: time.Minute, Remote: true, MaxDeletes: 2})
+	db := engine.New(n, engineOptions)
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
