@@ -8,4 +8,7 @@
 //
 //	make simulate SEEDS=100000
 //	make simulate SEED=4711
+//
+// Callers that one commit wakes go on in any order. So a history with gates can need several runs
+// to fail again.
 package simulation

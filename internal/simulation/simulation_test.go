@@ -125,7 +125,7 @@ func TestSeedIsReproduced(t *testing.T) {
 
 // Each planted fault is found in a few histories.
 func TestPlantedFaultsAreFound(t *testing.T) {
-	const most = 1000
+	const most = 3000
 	for _, f := range faults {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
@@ -271,6 +271,10 @@ func (w *world) live(ctx context.Context, number int) {
 	name := fmt.Sprintf("process %d.%d", number, w.lives[number])
 	n := &network{Driver: engine.DriverOf(w.db.Store), world: w}
 	db := engine.New(n, engineOptions)
+	// A handle looks for an unfinished import once. If the runners raced for that, a seed would not repeat.
+	if engine.DriverOf(db).Writable(w.named(ctx, name)) != nil {
+		return
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()

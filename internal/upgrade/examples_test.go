@@ -20,19 +20,26 @@ func TestExamplesOfTheRelease(t *testing.T) {
 	dir := t.TempDir()
 	copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })
 	copyFiles(t, dir, release.Checkout(t, release.Second), isExample)
-	for _, module := range []string{".", "examples/bbolt", "examples/consumer", "brokers/natsjetstream", "brokers/watermill", "observe/otel"} {
+	test := func(module, tests, packages string) {
 		// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
-		cmd := exec.CommandContext(t.Context(), "go", "test", "-mod=mod", "-vet=off", "./...")
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-mod=mod", "-vet=off", "-run", tests, packages)
 		cmd.Dir = filepath.Join(dir, module)
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
 		require.Contains(t, string(out), "ok ", module)
 	}
+	for _, module := range []string{".", "brokers/natsjetstream", "brokers/watermill", "observe/otel"} {
+		test(module, "^Example", "./...")
+	}
+	test(".", "^Test", "./examples/...")
+	test("examples/bbolt", "", ".")
+	test("examples/consumer", "", ".")
 }
 
 func isExample(name string) bool {
 	hasExampleFunctions, _ := path.Match("example*_test.go", path.Base(name))
-	return hasExampleFunctions || strings.HasPrefix(name, "examples/")
+	isUsedByExamples := name == "ack/ack_test.go" || name == "retention/helpers_test.go"
+	return hasExampleFunctions || isUsedByExamples || strings.HasPrefix(name, "examples/")
 }
 
 // copyFiles copies the chosen files of a tree. It leaves out hidden folders.
