@@ -1,10 +1,6 @@
 package jsonvalue
 
-import (
-	"bytes"
-	"strconv"
-	"unicode/utf8"
-)
+import "unicode/utf8"
 
 // An Ambiguity is a value that the canonical form of RFC 8785 would change, so that parsers can
 // read different values from it.
@@ -37,15 +33,4 @@ func (t *Tree) Ambiguities(most int) (all []Ambiguity) {
 		}
 	}
 	return all
-}
-
-// isFloat reports whether the shortest text of the nearest float64 is the same decimal number.
-func isFloat(raw []byte) bool {
-	const exactDigits = 15
-	if len(raw) <= exactDigits && !bytes.ContainsAny(raw, "eE") {
-		return true
-	}
-	f, err := strconv.ParseFloat(string(raw), 64)
-	var given, shortest, nearest [32]byte
-	return err == nil && bytes.Equal(AppendNumber(given[:0], raw), AppendNumber(nearest[:0], strconv.AppendFloat(shortest[:0], f, 'e', -1, 64)))
 }
