@@ -9,42 +9,10 @@ import (
 	"github.com/countersign/countersign/internal/jobhost"
 )
 
-// cancelPoll is how often a worker looks for cancelled jobs without a notice, at most. It does not
-// look for jobs that are younger, so short jobs cost no reads.
-const cancelPoll = 250 * time.Millisecond
-
 // watchCancellations stops the handlers of cancelled jobs, until the run ends.
 func (r *run) watchCancellations(source jobhost.Cancellations) {
-	woken, leave := source.Listen() // before the first claim, so that no notice is missed
-	r.watching.Go(func() {
-		defer func() { leave() }()
-		var poll <-chan time.Time // nil while no handler runs
-		for {
-			started := r.started
-			if poll != nil {
-				started = nil
-			}
-			age := cancelPoll
-			select {
-			case <-r.ctx.Done():
-				return
-			case <-started:
-			case <-poll:
-			case <-woken:
-				leave()
-				woken, leave = source.Listen()
-				age = 0
-			}
-			pause := cancelPoll
-			if r.hasHandlerOfAge(age) {
-				pause = max(pause, r.stopCancelled(source))
-			}
-			poll = nil
-			if r.hasHandlerOfAge(0) {
-				poll = time.After(pause)
-			}
-		}
-	})
+	watcher := jobhost.Watcher{Source: source, Started: r.started, HasHandlerOfAge: r.hasHandlerOfAge, Stop: r.stopCancelled}
+	r.watching.Go(watcher.Listen(r.ctx)) // before the first claim, so that no notice is missed
 }
 
 // hasHandlerOfAge reports whether a handler runs whose job was claimed at least so long ago.
@@ -59,14 +27,8 @@ func (r *run) hasHandlerOfAge(age time.Duration) bool {
 	return false
 }
 
-// stopCancelled looks for cancelled jobs once, and returns when to look again.
-func (r *run) stopCancelled(source jobhost.Cancellations) time.Duration {
-	ctx, cancel := context.WithTimeout(r.ctx, shortestReport)
-	defer cancel()
-	cancelled, pause, err := source.Find(ctx)
-	if err != nil {
-		return time.Second // claims and renewals report the errors of the database
-	}
+// stopCancelled ends the contexts of these jobs' handlers.
+func (r *run) stopCancelled(cancelled []jobhost.Job) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for t := range r.tasks {
@@ -75,7 +37,6 @@ func (r *run) stopCancelled(source jobhost.Cancellations) time.Duration {
 			t.stop(&LeaseLostError{Lease: t.Lease, Current: t.Epoch + 1, State: Cancelled})
 		}
 	}
-	return pause
 }
 
 func (t *task) job() jobhost.Job { return jobhost.Job{Scope: t.Scope, Number: t.Number} }

@@ -222,7 +222,10 @@ func (t *task) log() *slog.Logger {
 
 // settle stores the outcome of an attempt. It tries at least once, and then until the lease has ended.
 func (t *task) settle(outcome error) {
-	if outcome != nil {
+	cancelled := t.isCancelled()
+	if cancelled {
+		t.log().Warn("worker: a running job was cancelled")
+	} else if outcome != nil {
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(outcome)) // Error can panic
 	}
 	var backoff runner.Backoff
@@ -231,7 +234,7 @@ func (t *task) settle(outcome error) {
 		err := t.report(ctx, outcome)
 		cancel()
 		switch {
-		case err == nil:
+		case err == nil, cancelled && errors.Is(err, countersign.ErrRefused):
 			return
 		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed), t.held.Err() != nil:
 			t.log().Warn("worker: the outcome of an attempt does not count", "error", err)

@@ -34,6 +34,7 @@ type Cancellations interface {
 type Link struct {
 	connected func(Cancellations)
 	host      atomic.Pointer[Host] // nil before the first claim
+	observer  bool
 
 	mu       sync.Mutex
 	admitted map[Job]Risk // by the current claim, and not started yet
@@ -44,13 +45,18 @@ func NewLink(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, admitted: map[Job]Risk{}}
 }
 
+// NewObserver returns a link that only learns of cancellations. The host does not count its jobs.
+func NewObserver(connected func(Cancellations)) *Link {
+	return &Link{connected: connected, observer: true}
+}
+
 type linkKey struct{}
 
 // In returns the context for a claim.
 func (l *Link) In(ctx context.Context) context.Context { return context.WithValue(ctx, linkKey{}, l) }
 
 // Connect is called by a store for each claim. It returns the link of the context. That is nil if
-// there is none, or if a wrapper has connected it to another store.
+// there is none, if it is an observer, or if a wrapper has connected it to another store.
 func Connect(ctx context.Context, host *Host, cancellations Cancellations) *Link {
 	l, ok := ctx.Value(linkKey{}).(*Link)
 	if !ok {
@@ -59,7 +65,7 @@ func Connect(ctx context.Context, host *Host, cancellations Cancellations) *Link
 	if l.host.CompareAndSwap(nil, host) {
 		l.connected(cancellations)
 	}
-	if l.host.Load() != host {
+	if l.observer || l.host.Load() != host {
 		return nil
 	}
 	return l
