@@ -49,7 +49,10 @@ func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, t.key))
 		op := countersign.Operation{Name: countersign.HandleDelivery, Kind: t.c.OperationScope, ID: t.key}
 		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) error {
-			e, err := t.handler(ctx, a)
+			// Only the handler is told, so the gate still waits for its evidence.
+			handling, stop := withJobCancellation(ctx, t.delivery)
+			defer stop()
+			e, err := t.handler(handling, a)
 			if err != nil {
 				return err
 			}

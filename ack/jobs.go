@@ -3,43 +3,53 @@ package ack
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
 )
 
 // Jobs returns a source of the library's own work queue. The key of a message is the job's id, and its schema version is the revision of
 // its trigger. A job is completed when the message is acknowledged, and quarantined when it is rejected. Without triggers it
 // delivers all jobs of the queue.
+//
+// If an operator cancels a running job, its handler's context ends with an [*occurrence.LeaseLostError], unless you have wrapped
+// the [Delivery]. Evidence of an external effect that the handler still returns is stored. An open transaction is rolled back.
 func Jobs(q occurrence.Queue, scope countersign.Scope, triggers ...string) Source {
 	if q == nil {
 		return nil
 	}
-	return &jobs{q, occurrence.ClaimOccurrences{Scope: scope, Worker: "gate/" + rand.Text(), Triggers: triggers, Wait: time.Minute}}
+	j := &jobs{queue: q, claim: occurrence.ClaimOccurrences{Scope: scope, Worker: "gate/" + rand.Text(), Triggers: triggers, Wait: time.Minute}}
+	j.link = jobhost.NewObserver(j.running.connect)
+	return j
 }
 
 type jobs struct {
-	queue occurrence.Queue
-	claim occurrence.ClaimOccurrences
+	queue   occurrence.Queue
+	claim   occurrence.ClaimOccurrences
+	link    *jobhost.Link
+	running runningJobs
 }
 
 func (*jobs) Confirms() bool { return true }
 
 func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
 	for {
-		claimed, err := j.queue.ClaimOccurrences(ctx, j.claim)
+		claimed, err := j.queue.ClaimOccurrences(j.link.In(ctx), j.claim)
 		if err != nil {
 			return nil, err
 		}
 		if len(claimed) > 0 {
-			return &job{j.queue, claimed[0]}, nil
+			return &job{queue: j.queue, running: &j.running, Claimed: claimed[0]}, nil
 		}
 	}
 }
 
 type job struct {
-	queue occurrence.Queue
+	queue   occurrence.Queue
+	running *runningJobs
 	occurrence.Claimed
 }
 
@@ -58,6 +68,9 @@ func (j *job) Ack(ctx context.Context) (bool, error) {
 
 func (j *job) Nack(ctx context.Context, _ string, delay time.Duration) error {
 	_, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay})
+	if lost, ok := errors.AsType[*occurrence.LeaseLostError](err); ok && lost.State == occurrence.Cancelled {
+		return nil // the queue has taken the job back
+	}
 	return err
 }
 

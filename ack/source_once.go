@@ -20,7 +20,8 @@ import (
 //   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
 //     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key".
 //   - After any other error the message comes again, and later each time if the broker counts deliveries.
-//   - If the handler fails on the last delivery of a [LimitedSource], the delivery is stored as [Exhausted] and given back. If
+//   - If the handler fails on the last delivery of a [LimitedSource], the delivery is stored as [Exhausted] and given back. That
+//     includes a transaction that can't commit, because the handler has ended it or has violated a deferred constraint. If
 //     the database fails, the delivery is held.
 //
 // If neither db nor its transactions are a [Ledger], a refused delivery is stored as a refusal of [once.Do] instead, under the
@@ -65,8 +66,10 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d Delivery) {
 	var failure error
 	handlerFailed := true // stays so after a panic
 	runner.Call(ctx, runner.LongestCall, &failure, func(ctx context.Context) error {
+		ctx, stop := withJobCancellation(ctx, d)
+		defer stop()
 		err := c.do(ctx, m)
-		_, handlerFailed = errors.AsType[*once.HandlerError](err)
+		handlerFailed = isHandlerFailure(err)
 		return err
 	})
 	log := c.options.Logger.With("subject", countersign.NewSubject(countersign.MessageSubject, c.name, m.Key))
@@ -115,6 +118,15 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message) error {
 		return c.handler(ctx, p.tx, m)
 	})
 	return err
+}
+
+// isHandlerFailure reports whether an error of [once.Do] is the handler's fault, so that waiting for the database won't help.
+func isHandlerFailure(err error) bool {
+	if once.AckSafe(err) || once.IsDeadLetter(err) {
+		return false
+	}
+	_, returned := errors.AsType[*once.HandlerError](err)
+	return returned || errors.Is(err, runner.ErrAborted) || errors.Is(err, countersign.ErrRefused)
 }
 
 // refusalOf says why an error of [once.Do] makes its message a dead letter. The results are empty if it doesn't.
