@@ -53,7 +53,7 @@ SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance
 
 .PHONY: quick
 quick: ## run the fast tests that need no server, in about a minute
-	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(differential|install|testservers))$$')
+	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(conversion|differential|install|testservers))$$')
 
 .PHONY: race
 race: ## run the tests with servers under the race detector only
@@ -62,7 +62,7 @@ race: ## run the tests with servers under the race detector only
 .PHONY: race-here
 race-here:
 	@echo "with the race detector:"
-	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|Killed.*|ModulesInstall|ExamplesOfTheRelease)$$' $$($(GO) list ./... | grep -vE '/store/(mongo|postgres|sqlite)$$')
+	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|Killed.*|ExamplesOfTheRelease)$$' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres|sqlite)|internal/(conversion|install))$$')
 	@$(GO) test -race -timeout 45m -run '^TestConformance$$/^(concurrency|transactions|once|handle)$$' ./store/sqlite ./store/postgres ./store/mongo
 	@$(GO) test -race -timeout 45m -skip '^Test(Conformance|Crash|Killed)' ./store/sqlite
 	@$(GO) test -race -timeout 45m -skip '^TestC' ./store/postgres

@@ -73,6 +73,8 @@ var (
 	jobs = countersign.Application("shop") // the queue of follow-up work
 )
 
+var eventTypes = eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "handled", Schema: []byte("true")}, {ID: "noted", Schema: []byte("true")}}}
+
 // engineOptions are those of a server on which even a small erasure needs several transactions.
 var engineOptions = engine.Options{BusyTimeout: time.Minute, Remote: true, MaxDeletes: 2}
 
@@ -239,8 +241,7 @@ func (w *world) runProcesses(ctx context.Context) {
 // prepare registers the event types and the triggers, and records the job that always fails.
 func (w *world) prepare(t *testing.T) {
 	ctx, anything := t.Context(), []byte("true")
-	types := []eventlog.EventType{{ID: "handled", Schema: anything}, {ID: "noted", Schema: anything}}
-	_, err := w.db.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "shop", Types: types})
+	_, err := w.db.RegisterEventTypes(ctx, eventTypes)
 	require.NoError(t, err)
 	if !w.works() {
 		return
@@ -271,8 +272,8 @@ func (w *world) live(ctx context.Context, number int) {
 	name := fmt.Sprintf("process %d.%d", number, w.lives[number])
 	n := &network{Driver: engine.DriverOf(w.db.Store), world: w}
 	db := engine.New(n, engineOptions)
-	// A handle looks for an unfinished import once. If the runners raced for that, a seed would not repeat.
-	if engine.DriverOf(db).Writable(w.named(ctx, name)) != nil {
+	// The first write of a handle looks for an unfinished import. If the runners raced for that, a seed would not repeat.
+	if _, err := db.RegisterEventTypes(w.named(ctx, name), eventTypes); err != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
