@@ -130,6 +130,23 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 	})
 }
 
+// Nothing in a SQLite file can stop this process. docs/converting.md says what it can do.
+func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
+	at := newPlace(t, "sqlite")
+	running := startOld(t, at)
+	written := running.ask(t, "fill")
+	running.ask(t, "disconnect")
+	openWhole(t, at, written)
+
+	db := openWhole(t, at, running.ask(t, "append"))
+	for _, sequence := range []eventlog.Sequence{scenario.Shop, scenario.Outdated} {
+		_, err := db.AppendEvents(t.Context(), scenario.Register(sequence, "rival", "DI@example.com"))
+		assert.ErrorAs(t, err, new(*eventlog.ViolationsError), sequence.Name)
+	}
+	assert.Equal(t, "[append drop drop in a transaction fence index new sequence]", running.ask(t, "write"))
+	requireVerified(t, db)
+}
+
 func output(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
 	out, err := cmd.CombinedOutput()

@@ -23,7 +23,7 @@ const Renamed = "first_format_"
 type Dialect struct {
 	Qualifier string // stands before the name of each table
 
-	// Expressions over a row of an old table.
+	// Columns of the old tables. Only EventTags can be an expression.
 	EventType     string
 	EventTags     string // the keys of the tags with NUL between them, or null
 	ClaimValue    string

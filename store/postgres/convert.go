@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -59,6 +60,9 @@ func (s *Store) convertFirstFormat(ctx context.Context) error {
 
 // conversionError names the user's objects that are in the way. The server has them only in the detail.
 func (s *Store) conversionError(ctx context.Context, err error) error {
+	if refusal, ok := errors.AsType[*store.UnusableError](err); ok {
+		return refusal
+	}
 	const dependentObjects = "2BP01"
 	if e := answer(err); e != nil && e.Code == dependentObjects {
 		return &store.UnusableError{Reason: "to convert the tables of release 72a88a7, drop what depends on them (" + e.Detail + ")", Err: err}
@@ -88,6 +92,9 @@ func (s *Store) replaceFirstTables(ctx context.Context, conn *pgxpool.Conn) erro
 	list := func(prefix string) string { return inSchema(prefix+strings.Join(tables, ", "+prefix), schema) }
 	lock := fmt.Sprintf("SET LOCAL lock_timeout = %d; LOCK TABLE %s", lockMilliseconds(s.options.BusyTimeout/turnsOfMigration), list("{s}."))
 	if err := script(ctx, conn, lock); err != nil {
+		return err
+	}
+	if err := s.refuseAdditions(ctx, conn, tables); err != nil {
 		return err
 	}
 	var existing []int64
@@ -121,6 +128,23 @@ func (s *Store) replaceFirstTables(ctx context.Context, conn *pgxpool.Conn) erro
 	return script(ctx, conn, strings.Join(finish, ";\n"))
 }
 
+func (s *Store) firstDialect() firstformat.Dialect {
+	return firstformat.Dialect{
+		Qualifier: inSchema("{s}.", s.options.Schema),
+		EventType: "event_type", EventTags: convertTags, ClaimValue: "value", Occurrence: "occurrence_id", PartitionNext: "from_number",
+	}
+}
+
+// refuseAdditions returns a [*store.UnusableError] if something of the user's would vanish with the old tables.
+func (s *Store) refuseAdditions(ctx context.Context, conn *pgxpool.Conn, tables []string) error {
+	columns := append(s.firstDialect().Columns("schema_versions"), "events.size")
+	var additions []string
+	if err := conn.QueryRow(ctx, additionsQuery, s.options.Schema, tables, columns).Scan(&additions); err != nil {
+		return err
+	}
+	return firstformat.RefuseAdditions(additions)
+}
+
 // fillNewTables runs the steps of the schema, and copies the rows after the first one.
 func (s *Store) fillNewTables(ctx context.Context, conn *pgxpool.Conn) error {
 	steps, err := MigrationsInSchema(s.options.Schema)
@@ -133,10 +157,7 @@ func (s *Store) fillNewTables(ctx context.Context, conn *pgxpool.Conn) error {
 	} else if err := conn.QueryRow(ctx, "SELECT clock_timestamp()").Scan(&now); err != nil {
 		return err
 	}
-	dialect := firstformat.Dialect{
-		Qualifier: inSchema("{s}.", s.options.Schema),
-		EventType: "event_type", EventTags: convertTags, ClaimValue: "value", Occurrence: "occurrence_id", PartitionNext: "from_number",
-	}
+	dialect := s.firstDialect()
 	scripts := []string{stepsql.WithoutCreateSchema(steps[0].SQL), dialect.CopyScript(now.UnixMicro()), inSchema(refuseFirstRelease, s.options.Schema)}
 	for _, step := range steps[1:] {
 		scripts = append(scripts, step.SQL)

@@ -30,6 +30,33 @@ const existingObjectsQuery = `SELECT ARRAY(
 	SELECT oid::bigint FROM pg_class WHERE relnamespace = ` + convertedSchema + `
 	UNION ALL SELECT oid::bigint FROM pg_proc WHERE pronamespace = ` + convertedSchema + `)`
 
+// additionsQuery describes what the user has added to the old tables, and reattachQuery doesn't
+// move. Here, $3 has the columns of the first format.
+const additionsQuery = withFirstTables + `SELECT ARRAY(SELECT format('%s on %s', addition, relation::regclass) FROM (
+	SELECT attrelid, format('column %I', attname) FROM pg_attribute JOIN tables ON tables.oid = attrelid
+	WHERE attnum > 0 AND NOT attisdropped AND relname || '.' || attname <> ALL ($3::text[])
+	UNION ALL
+	SELECT conrelid, format('constraint %I', conname) FROM pg_constraint
+	WHERE contype IN ('c', 'f', 'p', 'u', 'x') AND confrelid NOT IN (SELECT oid FROM tables)
+		AND conname NOT IN (
+			'owners_key', 'owners_id', 'owners_mode', 'owners_position', 'owners_fence', 'history_position', 'snapshots_owner',
+			'inbox_id', 'outbox_effect', 'receipts_id', 'receipts_effect', 'event_stores_id', 'event_stores_revision', 'definitions_key',
+			'sequences_key', 'sequences_name', 'events_positive', 'events_number', 'event_tags_key', 'claims_source', 'claims_value',
+			'effect_receipts_key', 'observers_key', 'observers_name', 'observer_partitions_source', 'schema_versions_pkey')
+	UNION ALL
+	SELECT polrelid, format('policy %I', polname) FROM pg_policy
+	UNION ALL
+	SELECT oid, 'row level security' FROM pg_class WHERE relrowsecurity
+	UNION ALL
+	SELECT prrelid, format('publication %I', pubname) FROM pg_publication_rel JOIN pg_publication p ON p.oid = prpubid
+	UNION ALL
+	SELECT oid, 'replica identity' FROM pg_class WHERE relreplident <> 'd'
+	UNION ALL
+	SELECT ev_class, format('rule %I', rulename) FROM pg_rewrite
+	UNION ALL
+	SELECT attrelid, format('privileges for column %I', attname) FROM pg_attribute WHERE cardinality(attacl) > 0 AND NOT attisdropped
+) found (relation, addition) WHERE relation IN (SELECT oid FROM tables) ORDER BY 1)`
+
 // renameQuery generates the statements that free the names of the old tables and their indexes.
 const renameQuery = withFirstTables + `
 SELECT format('ALTER TABLE %s RENAME TO %I', oid::regclass, $3::text || relname) FROM tables

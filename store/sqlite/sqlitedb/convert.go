@@ -19,7 +19,9 @@ import (
 
 // Some statements of release 72a88a7 also work on today's tables. So its files are converted only
 // under an exclusive lock, which SQLite grants when no other connection has the file open. A row in
-// the table of versions then keeps that release from opening the file again.
+// the table of versions then keeps that release from opening the file again. No trigger
+// can stop a process that has no connection meanwhile: it sets the same columns to the same values
+// as today's code, and SQLite doesn't tell a trigger the text of its statement.
 
 // firstIndexes are the indexes of the first format. Any other one on its tables is the user's.
 var firstIndexes = []string{
@@ -42,10 +44,11 @@ func (s *Store) refuseFirstFormat(ctx context.Context, sess session) error {
 	return &firstformat.UnconvertedError{Known: len(oldestLibrary)}
 }
 
-// hasFirstFormat looks at the tables, because both formats have the same version numbers.
+// hasFirstFormat looks at the tables, because both formats have the same version numbers. No column
+// that a user has added changes the answer.
 func (s *Store) hasFirstFormat(ctx context.Context, sess session) (found bool, err error) {
 	const query = `SELECT 1 FROM sqlite_schema WHERE type = 'index' AND name = '{p}receipts_effect'
-		AND (SELECT group_concat(name) FROM pragma_table_info('{p}event_stores')) = 'event_store,revision,constraints'`
+		AND EXISTS (SELECT 1 FROM pragma_table_info('{p}effect_receipts') WHERE name = 'first' AND NOT "notnull")`
 	err = sess.query(ctx, withPrefix(query, s.options.Prefix), nil, func([]driver.Value) error {
 		found = true
 		return nil
@@ -111,6 +114,9 @@ func (s *Store) tryConversion(ctx context.Context) error {
 	if err != nil || !found {
 		return err
 	}
+	if err := s.refuseAddedColumns(ctx, sess); err != nil {
+		return err
+	}
 	statements, err := s.conversionStatements(ctx, sess)
 	if err != nil {
 		return err
@@ -135,6 +141,33 @@ func (s *Store) closeIdleConnections(ctx context.Context) {
 		_ = conn.Raw(func(any) error { return driver.ErrBadConn }) // tells the pool to discard it
 		_ = conn.Close()
 	}
+}
+
+func firstDialect(prefix string) firstformat.Dialect {
+	return firstformat.Dialect{
+		Qualifier: prefix, EventType: "type", EventTags: "tags", ClaimValue: "value_key", Occurrence: "occurrence", PartitionNext: "next",
+	}
+}
+
+// refuseAddedColumns returns a [*store.UnusableError] if the old tables have columns of the user's.
+func (s *Store) refuseAddedColumns(ctx context.Context, sess session) error {
+	const query = `SELECT name FROM pragma_table_xinfo(?, 'main')` // table_info omits generated columns
+	prefix := s.options.Prefix
+	known := firstDialect(prefix).Columns("schema")
+	var added []string
+	for _, table := range append(firstformat.Tables(), "schema") {
+		err := sess.query(ctx, query, []any{prefix + table}, func(row []driver.Value) error {
+			column := fmt.Sprintf("%s.%s", table, row[0])
+			if !slices.Contains(known, column) {
+				added = append(added, "column "+prefix+column)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return firstformat.RefuseAdditions(added)
 }
 
 // conversionStatements returns the scripts that replace the old tables.
@@ -166,14 +199,11 @@ func (s *Store) conversionStatements(ctx context.Context, sess session) ([]strin
 			return nil, err
 		}
 	}
-	dialect := firstformat.Dialect{
-		Qualifier: prefix, EventType: "type", EventTags: "tags", ClaimValue: "value_key", Occurrence: "occurrence", PartitionNext: "next",
-	}
 	now := s.options.Clock.Now().UnixMicro()
 	for _, step := range steps[1:] {
 		after = append(after, stepsql.ForOldSQLite(step.SQL))
 	}
 	after = append(after, fmt.Sprintf("INSERT INTO %sschema (version, oldest_library, applied_at) VALUES (%d, %[2]d, %d)",
 		prefix, firstformat.LockoutVersion, now))
-	return slices.Concat(before, []string{stepsql.ForOldSQLite(steps[0].SQL), dialect.CopyScript(now)}, after), nil
+	return slices.Concat(before, []string{stepsql.ForOldSQLite(steps[0].SQL), firstDialect(prefix).CopyScript(now)}, after), nil
 }
