@@ -50,7 +50,7 @@ func TestStandbyDoesNotRebuildADroppedProjection(t *testing.T) {
 		stopHolder, holder := countRecords(t, db)
 		_, standby := countRecords(t, db)
 		stopHolder()
-		<-holder
+		require.ErrorIs(t, <-holder, context.Canceled)
 		require.NoError(t, db.DropProjection(t.Context(), "count"))
 		assertEndedByDrop(t, db, <-standby)
 	})

@@ -87,7 +87,7 @@ func eraseTimers(t T, h Harness) {
 	s.closes(closing, err, "ann", "ann")
 	s.db.clock.pass(20 * day)
 	claimed, err := s.store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Owners: 2})
-	if err != nil || len(claimed) != 1 || claimed[0].Lease.Owner != "due" {
+	if err != nil || len(claimed) != 1 || claimed[0].Owner != "due" {
 		t.Errorf("want only the timer of the owner that was not erased, got %+v, %v", claimed, err)
 	}
 }

@@ -169,11 +169,15 @@ func runScriptUntilKilled(l Ladder) int {
 		fmt.Println(err)
 		return 1
 	}
+	// A background goroutine of the store can reach the step while the script finishes. Whichever
+	// takes this lock ends the process, so it is never unlocked.
+	var ending sync.Mutex
 	var steps atomic.Int64
 	step := func() {
 		if steps.Add(1) != killStep {
 			return
 		}
+		ending.Lock()
 		report("killed")
 		killSelf()
 	}
@@ -194,6 +198,7 @@ func runScriptUntilKilled(l Ladder) int {
 		fmt.Println(err)
 		return 1
 	}
+	ending.Lock()
 	report("through")
 	return 0
 }

@@ -203,6 +203,7 @@ func appendUntilKilled(l Ladder) int {
 		fmt.Println(err)
 		return 1
 	}
+	output.Lock() // no background goroutine may report a kill after this
 	fmt.Printf("\n%sthrough\n", ladderMark)
 	return 0
 }

@@ -108,7 +108,7 @@ func TestLossyAckPolicyIsRefused(t *testing.T) {
 		require.ErrorIs(t, err, countersign.ErrRefused)
 		info, err := in.consumer.Info(t.Context())
 		require.NoError(t, err)
-		require.EqualValues(t, 1, info.NumPending)
+		require.Zero(t, info.Delivered.Consumer)
 	}
 	oneAtATime := newInbox(t, jetstream.ConsumerConfig{AckPolicy: jetstream.AckAllPolicy, MaxAckPending: 1})
 	oneAtATime.deliver(t, oneAtATime.source())
