@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261225061233-882ce3e5fefd
+	github.com/countersign/countersign v0.0.0-20261225065435-16898764610a
 	go.etcd.io/bbolt v1.4.3
 )
 
