@@ -27,7 +27,7 @@ func readErased(ctx context.Context, db engine.Store) (erased []bool, err error)
 	return erased, err
 }
 
-// unbind leaves a database as release 0.1.0 has written it.
+// unbind leaves a database as release 1c69713 has written it.
 func unbind(t *testing.T, db storetest.Backend) {
 	tables := engine.Tables()
 	properties := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]

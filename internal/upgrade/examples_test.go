@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -36,10 +37,12 @@ func TestExamplesOfTheRelease(t *testing.T) {
 	test("examples/consumer", "", ".")
 }
 
+// usedByExamples are the release's test files with functions that its Examples call.
+var usedByExamples = []string{"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go"}
+
 func isExample(name string) bool {
 	hasExampleFunctions, _ := path.Match("example*_test.go", path.Base(name))
-	isUsedByExamples := name == "ack/ack_test.go" || name == "retention/helpers_test.go"
-	return hasExampleFunctions || isUsedByExamples || strings.HasPrefix(name, "examples/")
+	return hasExampleFunctions || slices.Contains(usedByExamples, name) || strings.HasPrefix(name, "examples/")
 }
 
 // copyFiles copies the chosen files of a tree. It leaves out hidden folders.

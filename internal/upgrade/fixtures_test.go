@@ -41,7 +41,7 @@ import (
 var newRelease = flag.String("release", "", "write the fixtures of this release, named by its commit")
 
 // Each release has a folder with these files, which are made by TestPrepareRelease and never change after the release.
-// The folder is named after the commit. 0.1.0 has the format of 1c69713.
+// The folder is named after the commit, except for 0.1.0, which has the format of 1c69713.
 const (
 	stepsFile    = "steps.txt"        // a hash of each step of the schemas
 	contentFile  = "content.json"     // what the release has read from its store, which is the same on each database

@@ -12,7 +12,7 @@ import (
 )
 
 // passesProperty has a cursor for each policy: with a common one, a policy would pass over the records that only another one deletes.
-// Processes of release 0.1.0 share the property "retention", which is not read here for the same reason.
+// Processes of release 1c69713 share the property "retention", which is not read here for the same reason.
 const passesProperty = "retention passes"
 
 // maxPolicies is the number of cursors that are kept. A policy that has lost its cursor begins a new pass.

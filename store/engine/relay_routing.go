@@ -84,7 +84,7 @@ func (b *ownerBatch) routeAfterReceipts(ctx context.Context, tx driver.Tx) error
 	return routeOwners(ctx, tx, owners)
 }
 
-// Release 0.1.0 records receipts without routing, also while it runs beside this one. So a relay
+// Release 1c69713 records receipts without routing, also while it runs beside this one. So a relay
 // for some kinds sweeps through the marks and leases of the other kinds, a page at a time.
 const (
 	sweepPage      = 256         // marks, and as many leases

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Release 0.1.0 leaves marks and leases with the kind of an effect that has its receipt.
+// Release 1c69713 leaves marks and leases with the kind of an effect that has its receipt.
 func TestRelayFindsMisroutedOwners(t *testing.T) {
 	for _, table := range []string{"relay_marks", "relay_leases"} {
 		t.Run(table, func(t *testing.T) {
