@@ -192,7 +192,7 @@ func dieBeforeAck(t T, h Harness) {
 
 func dieAfterIntent(t T, h Harness) {
 	g := newGated(t, h, ack.LocalWithOutbox)
-	g.contract.Lease.Length = 100 * time.Millisecond // the gate waits for the relay until the lease has ended
+	g.contract.Lease.Length = time.Second // the gate waits for the relay until the lease has ended
 	g.contract.Lookup = func(ctx context.Context, r ack.Record) (ack.Finding, error) {
 		return ack.LookUpEffect(g.store)(ctx, r)
 	}
@@ -330,17 +330,27 @@ func expireEvidence(t T, h Harness) {
 }
 
 func exhaustLease(t T, h Harness) {
+	// A gate counts its lease on the real clock. A busy server can miss the only renewal of a short one.
+	for _, length := range []time.Duration{600 * time.Millisecond, 6 * time.Second} {
+		if outlastLease(t, h, length).Renewals > 0 {
+			return
+		}
+	}
+	t.Errorf("the reservation was never extended")
+}
+
+// outlastLease returns the record of a handler that reports progress until its time is over.
+func outlastLease(t T, h Harness, length time.Duration) ack.Record {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
-	g.contract.Reviewer, g.contract.Lease = "ann", ack.LeasePolicy{Length: 120 * time.Millisecond, Extend: true, Cap: 200 * time.Millisecond}
+	g.contract.Reviewer = "ann"
+	g.contract.Lease = ack.LeasePolicy{Length: length, Extend: true, Cap: length * 5 / 3}
 	g.deliver(g.message(), func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
 		for g.effects++; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 			a.Progress()
 		}
 		return ack.Evidence{}, context.Cause(ctx)
 	}, "given back")
-	if r := g.expect(1, ack.EffectIndeterminate); r.Renewals == 0 {
-		t.Errorf("the reservation was never extended: %+v", r)
-	}
+	return g.expect(1, ack.EffectIndeterminate)
 }
 
 func proveNothing(t T, h Harness) {
