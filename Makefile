@@ -62,7 +62,7 @@ race: ## run the tests with servers under the race detector only
 .PHONY: race-here
 race-here:
 	@echo "with the race detector:"
-	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|PlantedFaultsAreFound|Killed.*|ExamplesOfTheRelease|ManyProcessesOfTheNewestRelease.*)$$' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres|sqlite)|internal/(conversion|install))$$')
+	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|PlantedFaultsAreFound|StoresHoldTheSame|Killed.*|ExamplesOfTheRelease|ManyProcessesOfTheNewestRelease.*)$$' $$($(GO) list ./... | grep -vE '/(conformance|store/(mongo|postgres|sqlite)|internal/(conversion|install))$$')
 	@$(GO) test -race -timeout 45m -run '^TestConformance$$/^(concurrency|transactions|once|handle)$$' ./store/sqlite ./store/postgres ./store/mongo
 	@$(GO) test -race -timeout 45m -skip '^Test(Conformance|Crash|Killed)' ./store/sqlite
 	@$(GO) test -race -timeout 45m -skip '^TestC' ./store/postgres
