@@ -190,7 +190,8 @@ func waitForWork(t T, h Harness) {
 	s.send(accepted, registerTriggers(anyPayload("a")))
 	for i, hd := range []*handle{s.store, other, other} {
 		r := workOf(work1, "a", fmt.Sprint(i))
-		r.Records[0].NotBefore = s.model.now().Add(time.Duration(i/2) * time.Minute) // the last one is delayed
+		// The last one is delayed. A worker that looks before the clock is moved waits that long in real time.
+		r.Records[0].NotBefore = s.model.now().Add(time.Duration(i/2) * time.Second)
 		type result struct {
 			all []occurrence.Claimed
 			err error
