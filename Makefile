@@ -45,15 +45,15 @@ test-clusters: ## run the tests of failover on a Postgres standby, three MongoDB
 
 .PHONY: test-clusters-here
 test-clusters-here:
-	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/clusters ./store/postgres ./store/mongo
-	@$(GO) -C internal/clusters/endtoend test -count 1 -timeout 20m .
+	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/testing/clusters ./store/postgres ./store/mongo
+	@$(GO) -C internal/testing/clusters/endtoend test -count 1 -timeout 20m .
 
 # Tests that take longer than all others together. make quick skips them.
 SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance.+|Many.*|ExamplesOfTheRelease)$$|^TestTheTable
 
 .PHONY: quick
 quick: ## run the fast tests that need no server, in about a minute
-	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(conversion|differential|install|testservers))$$')
+	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(conversion|differential|install)|testservers))$$')
 
 .PHONY: race
 race: ## run the tests with servers under the race detector only
@@ -62,7 +62,7 @@ race: ## run the tests with servers under the race detector only
 .PHONY: race-here
 race-here:
 	@echo "with the race detector:"
-	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|PlantedFaultsAreFound|StoresHoldTheSame|Killed.*|ExamplesOfTheRelease|ManyProcessesOfTheNewestRelease.*)$$' $$($(GO) list ./... | grep -vE '/(conformance|store/(mongo|postgres|sqlite)|internal/(conversion|install))$$')
+	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|PlantedFaultsAreFound|StoresHoldTheSame|Killed.*|ExamplesOfTheRelease|ManyProcessesOfTheNewestRelease.*)$$' $$($(GO) list ./... | grep -vE '/(conformance|store/(mongo|postgres|sqlite)|internal/testing/(conversion|install))$$')
 	@$(GO) test -race -timeout 45m -run '^TestConformance$$/^(concurrency|transactions|once|handle)$$' ./store/sqlite ./store/postgres ./store/mongo
 	@$(GO) test -race -timeout 45m -skip '^Test(Conformance|Crash|Killed)' ./store/sqlite
 	@$(GO) test -race -timeout 45m -skip '^TestC' ./store/postgres
@@ -74,13 +74,13 @@ thorough: ## run the whole suite in every mode of every driver, and 10000 random
 .PHONY: thorough-here
 thorough-here:
 	@$(GO) test -timeout 0 ./store/postgres ./store/mongo
-	@$(GO) test -timeout 0 -v ./internal/differential -rapid.checks=10000
-	@$(GO) test -timeout 0 -v -run '^TestMissingGuardsAreFound$$' ./internal/simulation
-	@$(GO) -C internal/sqlitedrivers test -timeout 0 ./...
+	@$(GO) test -timeout 0 -v ./internal/testing/differential -rapid.checks=10000
+	@$(GO) test -timeout 0 -v -run '^TestMissingGuardsAreFound$$' ./internal/testing/simulation
+	@$(GO) -C internal/testing/sqlitedrivers test -timeout 0 ./...
 
 .PHONY: simulate
 simulate: ## simulate SEEDS histories with faults (100000), or print the steps of one SEED
-	@GOGC=800 $(GO) test ./internal/simulation -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
+	@GOGC=800 $(GO) test ./internal/testing/simulation -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
 
 .PHONY: prepare-release
 prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
@@ -111,7 +111,7 @@ fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
 
 .PHONY: bench
 bench: ## run the benchmarks with servers, and print a table of ratios
-	@$(SERVERS) $(MAKE) --no-print-directory bench-here | tee /dev/stderr | $(GO) run ./internal/benchtable
+	@$(SERVERS) $(MAKE) --no-print-directory bench-here | tee /dev/stderr | $(GO) run ./internal/testing/benchtable
 
 .PHONY: bench-here
 bench-here:
@@ -147,7 +147,7 @@ lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod and compat
 
 .PHONY: compat
 compat: ## compare the API and the command with the release
-	@$(GO) -C internal/compat run .
+	@$(GO) -C internal/testing/compat run .
 
 $(BIN)/golangci-lint-$(GOLANGCI):
 	GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI)

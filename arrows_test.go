@@ -12,7 +12,7 @@ import (
 // floors are the rooms of ARCHITECTURE.md, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/digest", "internal/jsonvalue", "internal/release", "internal/cost", "internal/standby", "internal/stepsql"},
+	{"", "internal/digest", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
 	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/operator"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
@@ -23,10 +23,10 @@ var floors = [][]string{
 	{"observe", "observe/internal/waiting", "store/internal/migrate"},
 	{"store/engine"},
 	{"store/driver/kv", "store/sqlite/sqlitedb"},
-	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/clusters", "internal/tour"},
-	{"internal/processes", "brokertest", "countersigntest"},
+	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/testing/clusters", "internal/testing/tour"},
+	{"internal/testing/processes", "brokertest", "countersigntest"},
 	{"storetest", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
-	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/benchtable", "internal/differential", "internal/simulation", "internal/sizes", "internal/testservers", "internal/upgrade", "internal/install", "internal/conversion", "internal/sqlitesuite"},
+	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},
 }
 
 func TestArrowsPointDown(t *testing.T) {

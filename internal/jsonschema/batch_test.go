@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/countersign/countersign/internal/cost"
 	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/testing/cost"
 )
 
 func arrayOf(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }

@@ -17,7 +17,7 @@ const (
 )
 
 // Estimates from above of allocated bytes. Counting real allocations would make a verdict depend
-// on the machine. TestCostOfSchemas in internal/cost checks them against the runtime's count.
+// on the machine. TestCostOfSchemas in internal/testing/cost checks them against the runtime's count.
 const (
 	valueMemory    = 160 // a JSON value in trees, and in the map of an enum or of properties
 	schemaMemory   = 800 // a node, and what the parser notes about it

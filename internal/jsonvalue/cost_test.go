@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/internal/cost"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/testing/cost"
 )
 
 // checkCost does with a document what a store does with a job's payload.

@@ -8,7 +8,7 @@
 // interrupt it. CONTRIBUTING.md explains where the servers come from.
 //
 // With -clusters, it starts no server by itself. Tests start the nodes of their clusters
-// through package internal/clusters.
+// through package internal/testing/clusters.
 package main
 
 import (

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/internal/release"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/stretchr/testify/require"
 )
 

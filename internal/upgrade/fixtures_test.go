@@ -22,9 +22,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/processes"
 	"github.com/countersign/countersign/internal/serverenv"
-	"github.com/countersign/countersign/internal/tour"
+	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/tour"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
