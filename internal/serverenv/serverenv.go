@@ -25,6 +25,8 @@ type Kind struct {
 var (
 	Postgres = Kind{"postgres", "COUNTERSIGN_TEST_POSTGRES_DSN", "COUNTERSIGN_TEST_POSTGRES_CONTROL"}
 	Mongo    = Kind{"mongo", "COUNTERSIGN_TEST_MONGO_URI", "COUNTERSIGN_TEST_MONGO_CONTROL"}
+	// PgBouncer pools transactions for all databases of the shared Postgres. It has no control.
+	PgBouncer = Kind{name: "pgbouncer", variable: "COUNTERSIGN_TEST_PGBOUNCER_DSN"}
 )
 
 // Address returns the connection string of the server. If it is not set, the test is
