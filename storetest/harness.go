@@ -82,6 +82,16 @@ type Harness struct {
 	// test their code with package countersigntest. The suite uses it to see what a transaction
 	// returns whose commit has failed, or whose outcome is unknown.
 	Faults bool
+
+	// Parallel, optional, lets [Run] and [RunGroups] run up to four cases at the same time. New and
+	// Plant must then be safe for concurrent use. The cases that kill the server, and the one that
+	// counts the goroutines and files of the process, still run alone.
+	Parallel bool
+
+	// Rounds, optional, limits the histories or rounds of each case that leaves something to
+	// chance. 0 means each case's own count, which is at most 100. Set it for a slow store: no
+	// case stops early because it has taken long.
+	Rounds int
 }
 
 // T has the methods of [*testing.T] that cases use. [Case.Try] implements it with a

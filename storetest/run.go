@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/countersign/countersign/store"
@@ -55,13 +56,21 @@ func runAll(t T, h Harness, cases []Case) {
 	t.Helper()
 	has := metNeeds(t, h)
 	missing := map[Need][]Case{}
+	var together, alone []Case
 	for _, c := range cases {
 		unmet := slices.IndexFunc(c.Needs, func(n Need) bool { return !has[n] })
-		if unmet < 0 {
-			runOne(t, c, h)
-			continue
+		switch {
+		case unmet >= 0:
+			missing[c.Needs[unmet]] = append(missing[c.Needs[unmet]], c)
+		case h.Parallel && !mustRunAlone(c):
+			together = append(together, c)
+		default:
+			alone = append(alone, c)
 		}
-		missing[c.Needs[unmet]] = append(missing[c.Needs[unmet]], c)
+	}
+	runTogether(t, together, h)
+	for _, c := range alone {
+		runOne(t, c, h)
 	}
 	if len(missing) > 0 {
 		runOne(t, Case{Group: "suite", Name: "not_implemented", Run: func(t T, _ Harness) {
@@ -72,6 +81,27 @@ func runAll(t T, h Harness, cases []Case) {
 			}
 		}}, h)
 	}
+}
+
+// mustRunAlone reports whether a case disturbs other cases, or counts what the whole process uses.
+func mustRunAlone(c Case) bool {
+	return slices.Contains(c.Needs, NeedKill) || c.String() == "handle/closed_during_calls"
+}
+
+// runTogether runs several cases at a time. It does not use [testing.T.Parallel], which would
+// start them only after the caller's test has returned and has run its deferred calls.
+func runTogether(t T, cases []Case, h Harness) {
+	const atOnce = 4
+	slots := make(chan struct{}, atOnce)
+	var wg sync.WaitGroup
+	for _, c := range cases {
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			runOne(t, c, h)
+		})
+	}
+	wg.Wait()
 }
 
 // named returns the names of some cases. If some has all cases of a group, it returns
