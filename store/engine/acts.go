@@ -20,21 +20,32 @@ type actRow struct {
 }
 
 var (
-	actTable = newTable("acts", "at act_key | operator action subject reason", func(r *actRow) []any {
-		return []any{&r.At, &r.Key, &r.Operator, &r.Action, (*string)(&r.Subject), &r.Reason}
+	actTable = newTable("acts", func(r *actRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("at", &r.At),
+			keyColumn("act_key", &r.Key),
+			requiredColumn("operator", &r.Operator),
+			requiredColumn("action", &r.Action),
+			requiredColumn("subject", (*string)(&r.Subject)),
+			requiredColumn("reason", &r.Reason),
+		}
 	})
 	actsAfter = actTable.query("", "at act_key")
 )
 
 // recordAct returns the write that records an act.
-func (r *roots) recordAct(now time.Time, operator, reason, action string, subject countersign.Subject) driver.Write {
-	return actTable.insert(actRow{r.newKey(now), audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}}).Write
+func recordAct(now time.Time, operator, reason, action string, subject countersign.Subject) driver.Write {
+	return actTable.insert(actRow{newKey(now), audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}}).Write
 }
 
 // Acts implements [audit.Store]. A nil *Acts behaves like a closed store.
 type Acts struct {
-	db    driver.Driver
-	roots *roots
+	db driver.Driver
+}
+
+// newActs returns the audit log of a handle.
+func newActs(h *handle) *Acts {
+	return &Acts{db: h.DB}
 }
 
 var _ audit.Store = (*Acts)(nil)
@@ -49,7 +60,7 @@ func (a *Acts) RecordAct(ctx context.Context, act audit.Act) error {
 		if err != nil {
 			return err
 		}
-		return tx.Write(ctx, a.roots.recordAct(now, act.Operator, act.Reason, act.Action, act.Subject))
+		return tx.Write(ctx, recordAct(now, act.Operator, act.Reason, act.Action, act.Subject))
 	}, func(err error) error { return &audit.UnknownOutcomeError{Err: err} })
 }
 

@@ -15,19 +15,37 @@ type answerRow struct {
 }
 
 var (
-	answerTable = newTable("answers", "handler message_id | body_sum refused answer answered_at published_at?", func(r *answerRow) []any {
-		return []any{&r.Handler, &r.ID, &r.BodySum, &r.Refused, &r.Answer, &r.AnsweredAt, &r.PublishedAt}
+	answerTable = newTable("answers", func(r *answerRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("handler", &r.Handler),
+			keyColumn("message_id", &r.ID),
+			requiredColumn("body_sum", &r.BodySum),
+			requiredColumn("refused", &r.Refused),
+			requiredColumn("answer", &r.Answer),
+			requiredColumn("answered_at", &r.AnsweredAt),
+			optionalColumn("published_at", &r.PublishedAt),
+		}
 	})
-	answerByID = answerTable.query("handler message_id", "")
+	answerByID = answerTable.query("handler message_id", "").confirmed()
 )
 
 // Answers implements [once.Tx] in a transaction.
 type Answers struct{ db driver.Driver }
 
+// newAnswers returns the answers of a joined handle.
+func newAnswers(h *handle) *Answers {
+	return &Answers{db: h.DB}
+}
+
 var _ once.Tx = (*Answers)(nil)
 
 // AnswerReader implements [once.Answers]. A nil *AnswerReader behaves like a closed store.
 type AnswerReader struct{ db driver.Driver }
+
+// newAnswerReader returns the reader of the answers of a handle.
+func newAnswerReader(h *handle) *AnswerReader {
+	return &AnswerReader{db: h.DB}
+}
 
 var _ once.Answers = (*AnswerReader)(nil)
 

@@ -42,7 +42,7 @@ func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (foun
 		}
 		row.Answer = nil
 		subject := countersign.NewSubject(countersign.MessageSubject, req.Handler, req.ID)
-		return tx.Write(ctx, answerTable.put(row).Write, r.roots.recordAct(now, req.Operator, req.Reason, "erase", subject))
+		return tx.Write(ctx, answerTable.put(row).Write, recordAct(now, req.Operator, req.Reason, "erase", subject))
 	})
 	return found && err == nil, err
 }

@@ -37,29 +37,75 @@ type (
 )
 
 var (
-	sequenceTable = newTable("sequences", "sequence_key | event_store namespace name next indexed building through", func(r *sequenceRow) []any {
-		return []any{&r.Key, &r.Namespace.EventStore, &r.Namespace.Name, &r.Name, &r.Next, &r.Indexed, &r.Building, &r.Through}
-	}, index{name: "sequences_name", columns: "event_store namespace name", unique: true})
-	eventTable = newTable("events", "sequence_key number | type generation source source_type? stream_type? stream_id? subject? tags? content "+
-		"occurred correlation_id? causation_id? caused_by?", func(r *eventRow) []any {
-		return []any{
-			&r.Sequence, &r.Number, &r.Type, &r.Generation, &r.Source, &r.SourceType, &r.StreamType, &r.StreamID, &r.Subject, &r.Tags, &r.Content,
-			&r.Occurred, &r.CorrelationID, &r.CausationID, &r.CausedBy,
+	sequenceTable = newTable("sequences", func(r *sequenceRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("sequence_key", &r.Key),
+			requiredColumn("event_store", &r.Namespace.EventStore),
+			requiredColumn("namespace", &r.Namespace.Name),
+			requiredColumn("name", &r.Name),
+			requiredColumn("next", &r.Next),
+			requiredColumn("indexed", &r.Indexed),
+			requiredColumn("building", &r.Building),
+			requiredColumn("through", &r.Through),
 		}
-	}, index{name: "events_type", columns: "sequence_key type number"},
+	},
+		index{name: "sequences_name", columns: "event_store namespace name", unique: true})
+	eventTable = newTable("events", func(r *eventRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("sequence_key", &r.Sequence),
+			keyColumn("number", &r.Number),
+			requiredColumn("type", &r.Type),
+			requiredColumn("generation", &r.Generation),
+			requiredColumn("source", &r.Source),
+			optionalColumn("source_type", &r.SourceType),
+			optionalColumn("stream_type", &r.StreamType),
+			optionalColumn("stream_id", &r.StreamID),
+			optionalColumn("subject", &r.Subject),
+			optionalColumn("tags", &r.Tags),
+			requiredColumn("content", &r.Content),
+			requiredColumn("occurred", &r.Occurred),
+			optionalColumn("correlation_id", &r.CorrelationID),
+			optionalColumn("causation_id", &r.CausationID),
+			optionalColumn("caused_by", &r.CausedBy),
+		}
+	},
+		index{name: "events_type", columns: "sequence_key type number"},
 		index{name: "events_source", columns: "sequence_key source number"},
 		index{name: "events_source_type", columns: "sequence_key source_type number"},
 		index{name: "events_stream_type", columns: "sequence_key stream_type number"},
 		index{name: "events_stream_id", columns: "sequence_key stream_id number"})
-	tagTable = newTable("event_tags", "sequence_key tag number |", func(r *tagRow) []any { return []any{&r.Sequence, &r.Tag, &r.Number} })
+	tagTable = newTable("event_tags", func(r *tagRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("sequence_key", &r.Sequence),
+			keyColumn("tag", &r.Tag),
+			keyColumn("number", &r.Number),
+		}
+	})
 	// In one index a source holds one value, and a value has one holder.
-	claimTable = newTable("claims", "sequence_key index_key source | value_key number", func(r *claimRow) []any {
-		return []any{&r.Sequence, (*[32]byte)(&r.Index), &r.Source, (*[32]byte)(&r.Value), &r.Number}
-	}, index{name: "claims_value", columns: "sequence_key index_key value_key", unique: true})
-	effectReceiptTable = newTable("effect_receipts", "event_store namespace occurrence effect | outcome sequence? first last reasons? epoch recorded_at response?", func(r *receipt.Receipt) []any {
-		return []any{
-			&r.Key.Namespace.EventStore, &r.Key.Namespace.Name, &r.Key.Occurrence, &r.Key.Effect,
-			(*string)(&r.Outcome), &r.Sequence, &r.First, &r.Last, &r.Reasons, &r.Epoch, &r.RecordedAt, &r.Response,
+	claimTable = newTable("claims", func(r *claimRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("sequence_key", &r.Sequence),
+			keyColumn("index_key", (*[32]byte)(&r.Index)),
+			keyColumn("source", &r.Source),
+			requiredColumn("value_key", (*[32]byte)(&r.Value)),
+			requiredColumn("number", &r.Number),
+		}
+	},
+		index{name: "claims_value", columns: "sequence_key index_key value_key", unique: true})
+	effectReceiptTable = newTable("effect_receipts", func(r *receipt.Receipt) []tableColumn {
+		return []tableColumn{
+			keyColumn("event_store", &r.Key.Namespace.EventStore),
+			keyColumn("namespace", &r.Key.Namespace.Name),
+			keyColumn("occurrence", &r.Key.Occurrence),
+			keyColumn("effect", &r.Key.Effect),
+			requiredColumn("outcome", (*string)(&r.Outcome)),
+			optionalColumn("sequence", &r.Sequence),
+			requiredColumn("first", &r.First),
+			requiredColumn("last", &r.Last),
+			optionalColumn("reasons", &r.Reasons),
+			requiredColumn("epoch", &r.Epoch),
+			requiredColumn("recorded_at", &r.RecordedAt),
+			optionalColumn("response", &r.Response),
 		}
 	})
 
@@ -69,8 +115,8 @@ var (
 	claimBySource      = claimTable.query("sequence_key index_key source", "")
 	claimByValue       = claimTable.query("sequence_key index_key value_key", "")
 	anyClaims          = claimTable.query("sequence_key", "").show("sequence_key index_key source")
-	effectReceiptByKey = effectReceiptTable.query("event_store namespace occurrence effect", "")
-	effectReceiptsOf   = effectReceiptTable.query("event_store namespace occurrence", "")
+	effectReceiptByKey = effectReceiptTable.query("event_store namespace occurrence effect", "").confirmed()
+	effectReceiptsOf   = effectReceiptTable.query("event_store namespace occurrence", "").confirmed()
 
 	moveSequence = sequenceTable.setting("next")
 	moveIndex    = sequenceTable.setting("indexed building through")
@@ -110,7 +156,7 @@ type openSequence struct {
 }
 
 // carryOutAppends looks for unfinished drops only if the database drops namespaces in steps.
-func carryOutAppends(known *roots, dropsInSteps bool) func(context.Context, driver.Tx, []*appendRequest) error {
+func carryOutAppends(known *roots, dropsInSteps bool) executeFunc[*appendRequest] {
 	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
 		b := &appendBatch{roots: known, appends: appends, found: receiptrules.Found{}, sequences: map[eventlog.Sequence]*openSequence{}}
 		for _, a := range appends {
@@ -317,7 +363,7 @@ func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) er
 		}
 		row := sequenceRow{Key: s.key, Sequence: s.touch.Sequence, IndexState: eventrules.IndexState{Next: c.Next, Indexed: c.Indexed}}
 		if c.Creates {
-			row.Key = b.roots.newKey(now)
+			row.Key = newKey(now)
 			created.add(row)
 		} else {
 			moved.add(row)

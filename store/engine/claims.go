@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -58,9 +59,9 @@ type laneView struct {
 // what else the caller wants to know of them: add gets the triggers that are known, and returns the
 // reads. If they are not the right ones, lanes reads again.
 func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(laneView) []*driver.Read) (laneView, error) {
-	q.shared.mu.Lock()
-	known := q.shared.lanes[scope]
-	q.shared.mu.Unlock()
+	q.cache.mu.Lock()
+	known := q.cache.lanes[scope]
+	q.cache.mu.Unlock()
 	for {
 		queues, lanes := queueByScope.find(queueRow{Scope: scope}), lanesOf.find()
 		if !scope.Application && scope.Namespace == "" {
@@ -86,12 +87,12 @@ func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(la
 		}
 	}
 	if q.settlement == nil { // what a transaction has read may be rolled back
-		q.shared.mu.Lock()
-		defer q.shared.mu.Unlock()
-		if len(q.shared.lanes) >= maxTriggers {
-			clear(q.shared.lanes)
+		q.cache.mu.Lock()
+		defer q.cache.mu.Unlock()
+		if len(q.cache.lanes) >= maxTriggers {
+			clear(q.cache.lanes)
 		}
-		q.shared.lanes[scope] = known
+		put(&q.cache.lanes, scope, known)
 	}
 	return known, nil
 }
@@ -132,7 +133,7 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 			waited = 0
 			return claimed, next, err
 		}
-		next = min(next, idlePause, max(waited/4, busyPause/2+time.Duration(q.roots.random())%busyPause))
+		next = min(next, idlePause, max(waited/4, busyPause/2+time.Duration(rand.Uint32())%busyPause))
 		waited += next
 		return nil, next, nil
 	})
@@ -263,7 +264,7 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, lin
 	}
 	most := len(lanes)
 	if lanes[0].Queue != lanes[most-1].Queue { // triggers of many queues are taken in turns
-		first := int(q.roots.random() % uint32(len(lanes)))
+		first := int(rand.Uint32() % uint32(len(lanes)))
 		lanes, most = slices.Concat(lanes[first:], lanes[:first]), 64
 	}
 	asked := time.Now()

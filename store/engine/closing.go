@@ -27,10 +27,19 @@ const (
 )
 
 var (
-	closingTable = newTable("closed_owners", "owner_key | operator reason closed_at erased_by? erase_reason? erased_at? digest", func(r *closingRow) []any {
-		return []any{&r.Owner, &r.Operator, &r.Reason, &r.At, &r.ErasedBy, &r.EraseReason, &r.ErasedAt, (*[32]byte)(&r.Digest)}
+	closingTable = newTable("closed_owners", func(r *closingRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			requiredColumn("operator", &r.Operator),
+			requiredColumn("reason", &r.Reason),
+			requiredColumn("closed_at", &r.At),
+			optionalColumn("erased_by", &r.ErasedBy),
+			optionalColumn("erase_reason", &r.EraseReason),
+			optionalColumn("erased_at", &r.ErasedAt),
+			requiredColumn("digest", (*[32]byte)(&r.Digest)),
+		}
 	})
-	closingOf = closingTable.query("owner_key", "")
+	closingOf = closingTable.query("owner_key", "").confirmed()
 
 	closeOwner       = ownerTable.setting("moved closed")
 	checkpointsAfter = checkpointTable.query("", "projection").show("projection")
@@ -110,7 +119,7 @@ func (o *Owners) end(ctx context.Context, op, id string, change func(ctx context
 		if owner.Closed == erased {
 			action, by, reason = "erase", closing.ErasedBy, closing.EraseReason
 		}
-		return tx.Write(ctx, ended.Write, closingTable.put(closing).Write, o.roots.recordAct(now, by, reason, action, countersign.NewSubject(countersign.OwnerSubject, id)))
+		return tx.Write(ctx, ended.Write, closingTable.put(closing).Write, recordAct(now, by, reason, action, countersign.NewSubject(countersign.OwnerSubject, id)))
 	})
 	if err != nil {
 		return durable.Closing{}, err

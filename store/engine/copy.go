@@ -32,10 +32,15 @@ var errCutOff = &countersign.MalformedError{Field: "export", Reason: "is not com
 // end one with the number of records. Nobody may write to the store meanwhile. While an import or an erasure is unfinished, the error
 // is a [*store.UnusableError].
 func Export(ctx context.Context, s Store, w io.Writer) error {
-	if err := checkImport(ctx, s.db); err != nil {
+	return exportRows(ctx, DriverOf(s), w)
+}
+
+// exportRows writes all rows as JSON Lines, unless an import or an erasure is unfinished.
+func exportRows(ctx context.Context, db driver.Reader, w io.Writer) error {
+	if err := checkImport(ctx, db); err != nil {
 		return err
 	}
-	erasures, err := unfinishedErasures(ctx, s.db)
+	erasures, err := unfinishedErasures(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -46,8 +51,8 @@ func Export(ctx context.Context, s Store, w io.Writer) error {
 	encoder := json.NewEncoder(out)
 	encoder.SetEscapeHTML(false)
 	records := 0
-	for _, t := range Tables() {
-		for row, err := range Rows(ctx, s, t) {
+	for _, t := range allTables() {
+		for row, err := range allRows(ctx, db, t) {
 			if err != nil {
 				return err
 			}
@@ -93,7 +98,7 @@ func newExportReader(r io.Reader) *exportReader {
 		searched = 0
 		return bufio.ScanLines(data, atEOF)
 	})
-	for _, t := range Tables() {
+	for _, t := range allTables() {
 		e.tables[t.Name] = t
 	}
 	return e

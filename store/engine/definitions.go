@@ -24,11 +24,24 @@ type (
 )
 
 var (
-	eventStoreTable = newTable("event_stores", "event_store | revision constraints changed_at", func(r *eventStoreRow) []any {
-		return []any{&r.Name, &r.Revision, &r.Constraints, &r.ChangedAt}
+	eventStoreTable = newTable("event_stores", func(r *eventStoreRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("event_store", &r.Name),
+			requiredColumn("revision", &r.Revision),
+			requiredColumn("constraints", &r.Constraints),
+			requiredColumn("changed_at", &r.ChangedAt),
+		}
 	})
-	definitionTable = newTable("definitions", "event_store kind name generation | body first_revision changed_revision", func(r *definitionRow) []any {
-		return []any{&r.EventStore, &r.Kind, &r.Name, &r.Generation, &r.Body, &r.First, &r.Changed}
+	definitionTable = newTable("definitions", func(r *definitionRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("event_store", &r.EventStore),
+			keyColumn("kind", &r.Kind),
+			keyColumn("name", &r.Name),
+			keyColumn("generation", &r.Generation),
+			requiredColumn("body", &r.Body),
+			requiredColumn("first_revision", &r.First),
+			requiredColumn("changed_revision", &r.Changed),
+		}
 	})
 
 	eventStoreByName = eventStoreTable.query("event_store", "")

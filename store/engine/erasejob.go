@@ -46,7 +46,7 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 		id.Sum = [32]byte{} // a short payload could be guessed from its hash
 		tx.Notify(cancelNotice(req.Scope.EventStore))
 		tx.Notify(queueNotice(req.Scope.EventStore))
-		act := q.roots.recordAct(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
+		act := recordAct(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
 		return tx.Write(ctx, occurrenceTable.put(row).Write, idTable.put(id).Write, receipts, act)
 	})
 	if err != nil {

@@ -163,7 +163,7 @@ func (s *erasureStep) deletePage(ctx context.Context, t childTable, prefix ...an
 	case &occurrenceTable.Table:
 		s.dropped.Occurrences += int64(n)
 	case &outboxTable.Table:
-		writes = append(writes, deleteTimerMarks(&reading[effectRow]{page, outboxOf}))
+		writes = append(writes, deleteTimerMarks(outboxTable.typed(page)))
 	}
 	s.budget -= n + queryCost
 	if page.Cut() {

@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/telemetry"
-	"github.com/countersign/countersign/internal/turns"
 	"github.com/countersign/countersign/receipt"
 	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store"
@@ -29,19 +28,29 @@ type Events struct {
 	sealer     *sealer
 	maxDeletes int // see [Options]
 	shared     *shared
+	cache      *eventCache
 }
 
-// shared is used by all handles on a database, and by their transactions.
-type shared struct {
-	signals signals
-	claims  turns.Turns // of workers, by event store
-	records recordCache // of messages
+// newEvents returns the event log of a handle.
+func newEvents(h *handle, cache *eventCache, sealer *sealer) *Events {
+	return &Events{
+		db:         h.DB,
+		roots:      h.Rows,
+		line:       newOptimisticLine(h, carryOutAppends(h.Rows, h.MaxDeletes > 0)),
+		settlement: h.Settlement,
+		appended:   h.Changed,
+		telemetry:  h.Telemetry,
+		sealer:     sealer,
+		maxDeletes: h.MaxDeletes,
+		shared:     h.Shared,
+		cache:      cache,
+	}
+}
 
+// An eventCache has the compiled definitions, for all handles of a process on one database. The zero value is empty.
+type eventCache struct {
 	mu         sync.Mutex
 	catalogues map[string]*catalog // by event store
-	triggers   map[triggerKey]compiledTrigger
-	lanes      map[countersign.Scope]laneView
-	id         string // of the store: see Relays.storeID
 }
 
 // A catalog is compiled definitions, and when they were changed last.
@@ -61,13 +70,6 @@ var (
 func (e *Events) wake(s eventlog.Sequence) {
 	if e != nil {
 		e.shared.signals.wake(notice(s.Named()))
-	}
-}
-
-// WakeAll wakes all callers that wait for events, to be told that the store is closed.
-func WakeAll(s Store) {
-	if s.Events != nil {
-		s.Events.shared.signals.wakeAll()
 	}
 }
 
@@ -239,9 +241,9 @@ func (e *Events) carryOut(ctx context.Context, a *appendRequest) (*appendRequest
 // catalog returns the compiled definitions of an event store from the cache. They may
 // be outdated: the transaction of an append checks that.
 func (e *Events) catalog(ctx context.Context, eventStore string) (*catalog, error) {
-	e.shared.mu.Lock()
-	known := e.shared.catalogues[eventStore]
-	e.shared.mu.Unlock()
+	e.cache.mu.Lock()
+	known := e.cache.catalogues[eventStore]
+	e.cache.mu.Unlock()
 	if known != nil {
 		return known, nil
 	}
@@ -257,21 +259,21 @@ func (e *Events) catalog(ctx context.Context, eventStore string) (*catalog, erro
 	if e.settlement != nil {
 		return made, nil // don't cache definitions that a transaction has read: they may be rolled back
 	}
-	e.shared.mu.Lock()
-	defer e.shared.mu.Unlock()
-	if len(e.shared.catalogues) >= maxCatalogs {
-		clear(e.shared.catalogues)
+	e.cache.mu.Lock()
+	defer e.cache.mu.Unlock()
+	if len(e.cache.catalogues) >= maxCatalogs {
+		clear(e.cache.catalogues)
 	}
-	e.shared.catalogues[eventStore] = made
+	put(&e.cache.catalogues, eventStore, made)
 	return made, nil
 }
 
 const maxCatalogs = 1_000
 
 func (e *Events) forgetCatalog(eventStore string) {
-	e.shared.mu.Lock()
-	defer e.shared.mu.Unlock()
-	delete(e.shared.catalogues, eventStore)
+	e.cache.mu.Lock()
+	defer e.cache.mu.Unlock()
+	delete(e.cache.catalogues, eventStore)
 }
 
 // AwaitEvents implements [eventlog.Store].

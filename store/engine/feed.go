@@ -23,7 +23,7 @@ var (
 
 	movedOwners  = ownerTable.query("moved", "").locked().with(func(q *driver.Query) { q.Skip = true })
 	anyMoved     = ownerTable.query("moved", "").show("owner_key")
-	listedOwners = ownerTable.query("", "number")
+	listedOwners = ownerTable.query("", "number").confirmed()
 	listOwner    = ownerTable.setting("moved number listed")
 )
 
@@ -65,7 +65,7 @@ func (e *Events) list(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			row, write := sequenceRow{Key: e.roots.newKey(now), Sequence: feed}, sequenceTable.insert
+			row, write := sequenceRow{Key: newKey(now), Sequence: feed}, sequenceTable.insert
 			for known := range sequence.each {
 				row, write = known, sequenceTable.put
 			}

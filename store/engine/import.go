@@ -28,9 +28,14 @@ const (
 // A store that is not empty, and an export that is cut off or damaged, are a [*countersign.MalformedError]. A line of more than 32 MiB
 // is a [*countersign.LimitError]. Errors of r are returned as they are.
 func Import(ctx context.Context, s Store, r io.Reader) error {
-	if err := checkCall(ctx, s.db == nil, nil); err != nil {
+	if err := checkCall(ctx, s.base == nil, nil); err != nil {
 		return err
 	}
+	return importRows(ctx, &s.base.target, r)
+}
+
+// importRows reads an export into an empty store, or into one whose import is unfinished.
+func importRows(ctx context.Context, s *importTarget, r io.Reader) error {
 	export := newExportReader(r)
 	table, row, err := export.next() // first, so that a file that is no export changes nothing
 	if err != nil {
@@ -54,7 +59,7 @@ func Import(ctx context.Context, s Store, r io.Reader) error {
 
 // An importRun is one call of [Import].
 type importRun struct {
-	store Store
+	store *importTarget
 	name  string     // the value of importProperty while this run may write
 	id    []storeRow // the store's id, if the export has one
 
@@ -63,7 +68,7 @@ type importRun struct {
 }
 
 func (r *importRun) change(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error {
-	return change(ctx, r.store.db, body, func(err error) error { return &durable.UnknownOutcomeError{Op: "import", Err: err} })
+	return change(ctx, r.store.DB, body, func(err error) error { return &durable.UnknownOutcomeError{Op: "import", Err: err} })
 }
 
 // begin marks the store as unfinished, and deletes what an earlier run has left.
@@ -83,7 +88,7 @@ func (r *importRun) begin(ctx context.Context) error {
 	if err != nil || earlier == "" {
 		return err
 	}
-	for _, t := range Tables() {
+	for _, t := range allTables() {
 		if err := r.clear(ctx, t); err != nil {
 			return err
 		}
@@ -114,7 +119,7 @@ func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (dri
 }
 
 func checkEmpty(ctx context.Context, r driver.Reader) error {
-	for _, t := range Tables() {
+	for _, t := range allTables() {
 		keys, err := firstRecords(ctx, r, scanOf(t))
 		if err != nil {
 			return err
@@ -130,7 +135,7 @@ func (r *importRun) clear(ctx context.Context, t *driver.Table) error {
 	scan := scanOf(t)
 	deletes := &driver.Change{Kind: driver.Delete, Table: t}
 	for {
-		keys, err := firstRecords(ctx, r.store.db, scan)
+		keys, err := firstRecords(ctx, r.store.DB, scan)
 		if err != nil || keys.Len() == 0 {
 			return err
 		}
@@ -182,13 +187,6 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 
 // finish writes the last batch and the id, and makes the store usable.
 func (r *importRun) finish(ctx context.Context) error {
-	defer forgetStoreID(r.store)
+	defer r.store.Shared.forgetStoreID()
 	return r.write(ctx, append(r.batch, storeTable.put(r.id...).Write, storeTable.deletes(storeRow{Name: importProperty}).Write)...)
-}
-
-func forgetStoreID(s Store) {
-	common := s.Events.shared
-	common.mu.Lock()
-	defer common.mu.Unlock()
-	common.id = ""
 }

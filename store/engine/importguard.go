@@ -31,6 +31,24 @@ func (c *importChecks) reset() {
 	c.transaction.Store(false)
 }
 
+// An importTarget is a store that can be imported into.
+type importTarget struct {
+	DB     driver.Driver // without a guard
+	Shared *shared
+
+	importChecks importChecks
+}
+
+// Guard returns the store's driver, which refuses all requests while an import is unfinished.
+func (t *importTarget) Guard() driver.Driver {
+	return importGuard{Driver: t.DB, passed: &t.importChecks}
+}
+
+// GuardJoined is Guard for the driver of a caller's transaction.
+func (t *importTarget) GuardJoined(db driver.Driver) driver.Driver {
+	return importGuard{Driver: db, passed: &t.importChecks, joined: true}
+}
+
 // An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose record is still missing
 // would be handled again.
 type importGuard struct {

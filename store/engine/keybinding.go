@@ -292,6 +292,6 @@ func (k *Keys) ConfirmKeyStore(ctx context.Context, req countersign.ConfirmKeySt
 		if err := writeProperty(ctx, tx, bindingProperty, current, id); err != nil {
 			return err
 		}
-		return tx.Write(ctx, k.roots.recordAct(now, act.Operator, act.Reason, act.Action, countersign.NewSubject("keys", id)))
+		return tx.Write(ctx, recordAct(now, act.Operator, act.Reason, act.Action, countersign.NewSubject("keys", id)))
 	})
 }

@@ -35,14 +35,33 @@ type (
 )
 
 var (
-	evidenceTable = newTable("evidence", "message_key | listed? expires_at? record", func(r *evidenceRow) []any {
-		return []any{&r.Key, &r.Listed, &r.ExpiresAt, &r.Record}
-	}, index{name: "evidence_listed", columns: "listed message_key"}, index{name: "evidence_expires", columns: "expires_at message_key"})
-	refusedTable = newTable("refused_deliveries", "message_key delivery | refusal reason? fingerprint_version fingerprint count first_at last_at expires_at?", func(r *refusedRow) []any {
-		return []any{&r.Key, &r.Delivery, (*string)(&r.Refusal), &r.Reason, &r.Fingerprint.Version, &r.Fingerprint.Sum, &r.Count, &r.FirstAt, &r.LastAt, &r.ExpiresAt}
-	}, index{name: "refused_deliveries_expires", columns: "expires_at message_key delivery"})
+	evidenceTable = newTable("evidence", func(r *evidenceRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("message_key", &r.Key),
+			optionalColumn("listed", &r.Listed),
+			optionalColumn("expires_at", &r.ExpiresAt),
+			requiredColumn("record", &r.Record),
+		}
+	},
+		index{name: "evidence_listed", columns: "listed message_key"},
+		index{name: "evidence_expires", columns: "expires_at message_key"})
+	refusedTable = newTable("refused_deliveries", func(r *refusedRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("message_key", &r.Key),
+			keyColumn("delivery", &r.Delivery),
+			requiredColumn("refusal", (*string)(&r.Refusal)),
+			optionalColumn("reason", &r.Reason),
+			requiredColumn("fingerprint_version", &r.Fingerprint.Version),
+			requiredColumn("fingerprint", &r.Fingerprint.Sum),
+			requiredColumn("count", &r.Count),
+			requiredColumn("first_at", &r.FirstAt),
+			requiredColumn("last_at", &r.LastAt),
+			optionalColumn("expires_at", &r.ExpiresAt),
+		}
+	},
+		index{name: "refused_deliveries_expires", columns: "expires_at message_key delivery"})
 
-	evidenceOf       = evidenceTable.query("message_key", "")
+	evidenceOf       = evidenceTable.query("message_key", "").confirmed()
 	lockEvidence     = evidenceOf.locked()
 	evidenceAfter    = evidenceTable.query("", "message_key")
 	evidenceListed   = evidenceTable.query("listed", "message_key")
@@ -107,6 +126,15 @@ type Ledger struct {
 	line       *line[*ledgerRequest]
 	settlement *countersign.Settlement         // of a transaction, or nil
 	awaited    atomic.Pointer[awaitedHandoffs] // what the latest pass of retention has found
+}
+
+// newLedger returns the ledger of a handle.
+func newLedger(h *handle, cache *recordCache) *Ledger {
+	return &Ledger{
+		db:         h.DB,
+		line:       newLine(h, carryOutLedger(cache)),
+		settlement: h.Settlement,
+	}
 }
 
 var (
@@ -185,7 +213,7 @@ func (l *Ledger) RecordEvidence(ctx context.Context, req ack.RecordEvidence) (ac
 	return ack.Recorded{Record: r.record, Settlement: l.settlement}, nil
 }
 
-func carryOutLedger(cache *recordCache, known *roots) func(context.Context, driver.Tx, []*ledgerRequest) error {
+func carryOutLedger(cache *recordCache) executeFunc[*ledgerRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) error {
 		if err := cache.carryOut(ctx, tx, requests); err != nil {
 			return err
@@ -200,7 +228,7 @@ func carryOutLedger(cache *recordCache, known *roots) func(context.Context, driv
 					action = string(s.Event)
 				}
 			}
-			if err := tx.Write(ctx, known.recordAct(r.record.AsOf, r.advance.Operator, r.advance.Reason, action, countersign.NewSubject(countersign.DeliverySubject, r.key))); err != nil {
+			if err := tx.Write(ctx, recordAct(r.record.AsOf, r.advance.Operator, r.advance.Reason, action, countersign.NewSubject(countersign.DeliverySubject, r.key))); err != nil {
 				return err
 			}
 		}

@@ -39,7 +39,7 @@ func (a *awaitedHandoffs) has(owner, effect string) bool {
 //
 // The steps of a pass share the result. That is safe because a handoff commits together with its effect: if the receipt is older than
 // the read of the ledger, that read has seen the record.
-func (l *Ledger) awaitedEffects(ctx context.Context, pass int64, cut time.Time) (*awaitedHandoffs, error) {
+func awaitedEffects(ctx context.Context, l *Ledger, pass int64, cut time.Time) (*awaitedHandoffs, error) {
 	if known := l.awaited.Load(); known != nil && known.pass == pass && cut.Before(known.asOf) {
 		return known, nil
 	}
@@ -80,8 +80,10 @@ func saveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) er
 	}
 	for _, r := range waiting {
 		effect := effectRow{Owner: ownerKey, Effect: durable.Effect{ID: strings.TrimPrefix(r.Handoff, prefix)}}
-		err := changeOwner(ctx, db, durable.OpEraseOwner, owner, func(ctx context.Context, tx driver.Tx) error {
+		err := change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 			return saveHandoffOutcome(ctx, tx, r.Key, effect)
+		}, func(err error) error {
+			return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: owner, Err: err}
 		})
 		if err != nil {
 			return err

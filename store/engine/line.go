@@ -33,15 +33,40 @@ type line[R request] struct {
 	urgent atomic.Pointer[group.Queue[R]] // see queueFor
 	turns  turns.Turns                    // of requests that wait for another process
 
-	remote bool // the database is a server
-	reads  bool // every request must read, so guesses are in vain
-	roots  *roots
+	remote     bool // the database is a server
+	optimistic bool
+	roots      *roots
 
-	// carryOut reads what the requests depend on, decides them one after another, and
-	// writes their plans. Each request keeps its own verdict; an error is the database's.
-	// It can be called again for the same requests.
-	carryOut func(ctx context.Context, tx driver.Tx, batch []R) error
+	carryOut executeFunc[R]
 }
+
+// An executeFunc reads what the requests depend on, decides them one after another, and writes their plans. Each request keeps its
+// own verdict; an error is the database's. It can be called again for the same requests.
+type executeFunc[R request] func(ctx context.Context, tx driver.Tx, batch []R) error
+
+// newLine returns a batcher whose requests always read before they write.
+func newLine[R request](h *handle, execute executeFunc[R]) *line[R] {
+	l := &line[R]{db: h.DB, roots: h.Rows, carryOut: execute}
+	if h.Joined {
+		return l
+	}
+	l.busy = h.BusyTimeout
+	l.remote = h.Remote
+	l.queue = group.NewQueue[R]()
+	l.queue.Remote = h.Remote
+	h.queues = append(h.queues, l.queue)
+	return l
+}
+
+// newOptimisticLine returns a batcher that first tries to write without reading, if the driver is a [driver.Guesser].
+func newOptimisticLine[R request](h *handle, execute executeFunc[R]) *line[R] {
+	l := newLine(h, execute)
+	l.optimistic = true
+	return l
+}
+
+// isRemote reports whether transactions go to a server, which can run several at the same time.
+func (l *line[R]) isRemote() bool { return l.remote }
 
 // errAlone is the verdict of a request that must wait for another process. Its caller does that,
 // so that nobody else waits.
@@ -162,7 +187,7 @@ func (l *line[R]) transact(ctx context.Context, brief bool, take func() []R) err
 		if !l.remote {
 			return l.carryOut(ctx, tx, batch)
 		}
-		if server, ok := tx.(driver.Guesser); ok && !l.reads {
+		if server, ok := tx.(driver.Guesser); ok && l.optimistic {
 			guessed, done, err := l.guess(ctx, server, batch)
 			if roots = guessed; done || err != nil {
 				return err

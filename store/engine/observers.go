@@ -26,12 +26,53 @@ type (
 )
 
 var (
-	observerTable = newTable("observers", "observer_key | event_store namespace sequence name next replay_before incarnation fence holder? lease_until", func(r *observerRow) []any {
+	observerTable = newTable("observers", func(r *observerRow) []tableColumn {
 		s := &r.State
-		return []any{&r.Key, &s.Key.Sequence.Namespace.EventStore, &s.Key.Sequence.Namespace.Name, &s.Key.Sequence.Name, &s.Key.Name, &s.Next, &s.ReplayBefore, &s.Incarnation, &s.Fence, &s.Holder, &s.LeaseUntil}
-	}, index{name: "observers_name", columns: "event_store namespace sequence name", unique: true})
-	partitionTable = newTable("observer_partitions", "observer_key source | next"+partitionColumns, partitionFields)
-	skipTable      = newTable("observer_skips", "observer_key source next |"+partitionColumns, partitionFields)
+		return []tableColumn{
+			keyColumn("observer_key", &r.Key),
+			requiredColumn("event_store", &s.Key.Sequence.Namespace.EventStore),
+			requiredColumn("namespace", &s.Key.Sequence.Namespace.Name),
+			requiredColumn("sequence", &s.Key.Sequence.Name),
+			requiredColumn("name", &s.Key.Name),
+			requiredColumn("next", &s.Next),
+			requiredColumn("replay_before", &s.ReplayBefore),
+			requiredColumn("incarnation", &s.Incarnation),
+			requiredColumn("fence", &s.Fence),
+			optionalColumn("holder", &s.Holder),
+			requiredColumn("lease_until", &s.LeaseUntil),
+		}
+	},
+		index{name: "observers_name", columns: "event_store namespace sequence name", unique: true})
+	partitionTable = newTable("observer_partitions", func(r *partitionRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("observer_key", &r.Observer),
+			keyColumn("source", &r.Source),
+			requiredColumn("next", &r.From),
+			requiredColumn("replay_before", &r.ReplayBefore),
+			requiredColumn("attempts", &r.Attempts),
+			requiredColumn("quarantined", &r.Quarantined),
+			requiredColumn("retry_at", &r.RetryAt),
+			optionalColumn("last_error", &r.LastError),
+			optionalColumn("operator", &r.Operator),
+			requiredColumn("operator_at", &r.OperatorAt),
+			optionalColumn("reason", &r.Reason),
+		}
+	})
+	skipTable = newTable("observer_skips", func(r *partitionRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("observer_key", &r.Observer),
+			keyColumn("source", &r.Source),
+			keyColumn("next", &r.From),
+			requiredColumn("replay_before", &r.ReplayBefore),
+			requiredColumn("attempts", &r.Attempts),
+			requiredColumn("quarantined", &r.Quarantined),
+			requiredColumn("retry_at", &r.RetryAt),
+			optionalColumn("last_error", &r.LastError),
+			optionalColumn("operator", &r.Operator),
+			requiredColumn("operator_at", &r.OperatorAt),
+			optionalColumn("reason", &r.Reason),
+		}
+	})
 
 	observerByName  = observerTable.query("event_store namespace sequence name", "")
 	observersIn     = observerTable.query("event_store namespace", "").locked()
@@ -42,14 +83,6 @@ var (
 	skipsAfter      = skipTable.query("observer_key", "source next")
 	skipsOf         = skipTable.query("observer_key source", "next")
 )
-
-const partitionColumns = " replay_before attempts quarantined retry_at last_error? operator? operator_at reason?"
-
-func partitionFields(r *partitionRow) []any {
-	return []any{
-		&r.Observer, &r.Source, &r.From, &r.ReplayBefore, &r.Attempts, &r.Quarantined, &r.RetryAt, &r.LastError, &r.Operator, &r.OperatorAt, &r.Reason,
-	}
-}
 
 func observerIn(ns countersign.Namespace) observerRow {
 	return observerRow{State: eventlog.ObserverState{Key: eventlog.ObserverKey{Sequence: eventlog.Sequence{Namespace: ns}}}}
@@ -109,7 +142,7 @@ func (e *Events) RetryPartition(ctx context.Context, req eventlog.RetryPartition
 	}
 	subject := partitionSubject(key, req.Source)
 	record := func(now time.Time) driver.Write {
-		return e.roots.recordAct(now, req.Operator, req.Reason, action, subject)
+		return recordAct(now, req.Operator, req.Reason, action, subject)
 	}
 	plan, err := e.observe(ctx, eventlog.OpRetryPartition, req.Key, []string{req.Source}, record, func(s eventrules.ObserverSlice) (eventrules.ObserverPlan, error) {
 		return eventrules.DecidePartitionRetry(s, req)
@@ -138,7 +171,7 @@ func (e *Events) ReplayObserver(ctx context.Context, req eventlog.ReplayObserver
 	var record func(now time.Time) driver.Write
 	if req.Operator != "" {
 		record = func(now time.Time) driver.Write {
-			return e.roots.recordAct(now, req.Operator, req.Reason, "replay", partitionSubject(req.Key.Named(), req.Source))
+			return recordAct(now, req.Operator, req.Reason, "replay", partitionSubject(req.Key.Named(), req.Source))
 		}
 	}
 	plan, err := e.observe(ctx, eventlog.OpReplayObserver, req.Key, sources, record, func(s eventrules.ObserverSlice) (eventrules.ObserverPlan, error) {
@@ -194,7 +227,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		}
 		write := observerTable.put
 		if row == nil {
-			row, write = &observerRow{Key: e.roots.newKey(now)}, observerTable.insert
+			row, write = &observerRow{Key: newKey(now)}, observerTable.insert
 		}
 		row.State = plan.State
 		row.State.Key = key

@@ -26,14 +26,28 @@ import (
 // behaves like a closed store.
 type Queues struct {
 	db         driver.Driver
-	roots      *roots
 	line       *line[*queueRequest]
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
 	sealer     *sealer
 	shared     *shared
+	cache      *queueCache
 	host       jobhost.Host // the jobs that workers run on this handle
+}
+
+// newQueues returns the job queues of a handle.
+func newQueues(h *handle, cache *queueCache, sealer *sealer) *Queues {
+	return &Queues{
+		db:         h.DB,
+		line:       newLine(h, carryOutQueues(h.Rows)),
+		settlement: h.Settlement,
+		changed:    h.Changed,
+		telemetry:  h.Telemetry,
+		sealer:     sealer,
+		shared:     h.Shared,
+		cache:      cache,
+	}
 }
 
 var (
@@ -92,7 +106,7 @@ const manyRecords = 100
 // carryOut carries out a request. If ctx can end, the request must share no memory with the caller.
 func (q *Queues) carryOut(ctx context.Context, r *queueRequest) error {
 	carryOut := q.line.do
-	if len(r.records) > manyRecords && q.line.remote {
+	if len(r.records) > manyRecords && q.line.isRemote() {
 		carryOut = q.line.alone // a server writes several of these at the same time
 	}
 	err := carryOut(ctx, r)
@@ -136,9 +150,9 @@ func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids [
 		if slices.Contains(ids, record.Trigger) {
 			continue
 		}
-		q.shared.mu.Lock()
-		_, cached := q.shared.triggers[triggerKey{req.Scope.EventStore, record.Trigger}]
-		q.shared.mu.Unlock()
+		q.cache.mu.Lock()
+		_, cached := q.cache.triggers[triggerKey{req.Scope.EventStore, record.Trigger}]
+		q.cache.mu.Unlock()
 		if cached || ticks || record.Check() == nil {
 			ids = append(ids, record.Trigger)
 		}
@@ -186,7 +200,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		case n == definitionAttempts:
 			return nil, &store.UnavailableError{Reason: "the triggers keep changing", Err: err}
 		}
-		q.shared.forgetTriggers(req.Scope.EventStore, ids)
+		q.cache.forgetTriggers(req.Scope.EventStore, ids)
 	}
 }
 
@@ -298,7 +312,7 @@ type openItem struct {
 	dirty  bool
 }
 
-func carryOutQueues(known *roots) func(context.Context, driver.Tx, []*queueRequest) error {
+func carryOutQueues(known *roots) executeFunc[*queueRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*queueRequest) error {
 		b := &queueBatch{roots: known, requests: requests}
 		keys := map[countersign.Scope]int64{}
@@ -540,7 +554,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			continue
 		}
 		if queue.key == 0 {
-			queue.key = b.roots.newKey(now)
+			queue.key = newKey(now)
 			queues.add(queueRow{queue.key, scope})
 		}
 		slices.SortFunc(dirty, func(a, b *openItem) int { return cmp.Compare(a.Number, b.Number) })
@@ -571,7 +585,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 	writes := []driver.Write{queues.Write, lanes.Write, added.Write, ids.Write, moved.Write, done.Write}
 	for _, r := range b.requests {
 		if r.act.Operator != "" && r.writes {
-			writes = append(writes, b.roots.recordAct(now, r.act.Operator, r.act.Reason, r.op, countersign.NewSubject(countersign.JobSubject, hex.EncodeToString(r.id[:]))))
+			writes = append(writes, recordAct(now, r.act.Operator, r.act.Reason, r.op, countersign.NewSubject(countersign.JobSubject, hex.EncodeToString(r.id[:]))))
 		}
 	}
 	return tx.Write(ctx, writes...)

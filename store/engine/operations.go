@@ -344,7 +344,7 @@ func (q *Queues) keyOf(queue *reading[queueRow], scope countersign.Scope, now ti
 	if known := queue.rows(); len(known) > 0 {
 		return known[0].Key, created
 	}
-	key = q.roots.newKey(now)
+	key = newKey(now)
 	created.add(queueRow{key, scope})
 	return key, created
 }
@@ -396,7 +396,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			} else if req.Resume {
 				action = "resume"
 			}
-			writes = append(writes, q.roots.recordAct(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)))
+			writes = append(writes, recordAct(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)))
 		}
 		return tx.Write(ctx, writes...)
 	})

@@ -72,41 +72,101 @@ const (
 	effectParked  effectPhase = 3 // an operator must decide
 )
 
-func recordFields(r *recordRow) []any {
-	return []any{&r.Owner, &r.Position, &r.Payload.SchemaVersion, &r.Payload.CodecVersion, &r.Payload.Bytes, &r.CommittedAt}
-}
-
 var (
-	ownerTable = newTable("owners", "owner_key | owner_id mode position fence moved? number? listed closed? pruned_through?", func(r *ownerRow) []any {
-		return []any{&r.Key, &r.ID, &r.Mode, &r.Position, &r.Fence, &r.Moved, &r.Number, &r.Listed, &r.Closed, &r.PrunedThrough}
-	}, index{name: "owners_id", columns: "owner_id", unique: true}, index{name: "owners_moved", columns: "moved owner_key"}, index{name: "owners_listed", columns: "number owner_key"})
-	historyTable  = newTable("history", "owner_key position | schema_version codec_version bytes committed_at", recordFields)
-	snapshotTable = newTable("snapshots", "owner_key | position schema_version codec_version bytes committed_at", recordFields)
-	inboxTable    = newTable("inbox", "owner_key inbox_id | fingerprint committed_through committed_at published_at?", func(r *inboxRow) []any {
-		return []any{&r.Owner, &r.ID, &r.Fingerprint, &r.CommittedThrough, &r.CommittedAt, &r.PublishedAt}
+	ownerTable = newTable("owners", func(r *ownerRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Key),
+			requiredColumn("owner_id", &r.ID),
+			requiredColumn("mode", &r.Mode),
+			requiredColumn("position", &r.Position),
+			requiredColumn("fence", &r.Fence),
+			optionalColumn("moved", &r.Moved),
+			optionalColumn("number", &r.Number),
+			requiredColumn("listed", &r.Listed),
+			optionalColumn("closed", &r.Closed),
+			optionalColumn("pruned_through", &r.PrunedThrough),
+		}
+	},
+		index{name: "owners_id", columns: "owner_id", unique: true},
+		index{name: "owners_moved", columns: "moved owner_key"},
+		index{name: "owners_listed", columns: "number owner_key"})
+	historyTable = newTable("history", func(r *recordRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("position", &r.Position),
+			requiredColumn("schema_version", &r.Payload.SchemaVersion),
+			requiredColumn("codec_version", &r.Payload.CodecVersion),
+			requiredColumn("bytes", &r.Payload.Bytes),
+			requiredColumn("committed_at", &r.CommittedAt),
+		}
 	})
-	outboxTable = newTable("outbox", "owner_key effect_id | accepted_at kind not_before? schema_version codec_version bytes phase? receipt_id? committed_at trace?", func(r *effectRow) []any {
-		return []any{&r.Owner, &r.ID, &r.AcceptedAt, &r.Kind, &r.NotBefore, &r.Payload.SchemaVersion, &r.Payload.CodecVersion, &r.Payload.Bytes, (*int64)(&r.phase), &r.ReceiptID, &r.CommittedAt, &r.Trace}
-	}, index{name: "outbox_pending", columns: "owner_key phase accepted_at effect_id"})
-	receiptTable = newTable("receipts", "owner_key receipt_id | effect_id outcome recorded_at fence schema_version codec_version bytes committed_at", func(r *receiptRow) []any {
-		return []any{&r.Owner, &r.ID, &r.EffectID, (*string)(&r.Outcome), &r.RecordedAt, &r.Fence, &r.Payload.SchemaVersion, &r.Payload.CodecVersion, &r.Payload.Bytes, &r.CommittedAt}
+	snapshotTable = newTable("snapshots", func(r *recordRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			requiredColumn("position", &r.Position),
+			requiredColumn("schema_version", &r.Payload.SchemaVersion),
+			requiredColumn("codec_version", &r.Payload.CodecVersion),
+			requiredColumn("bytes", &r.Payload.Bytes),
+			requiredColumn("committed_at", &r.CommittedAt),
+		}
+	})
+	inboxTable = newTable("inbox", func(r *inboxRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("inbox_id", &r.ID),
+			requiredColumn("fingerprint", &r.Fingerprint),
+			requiredColumn("committed_through", &r.CommittedThrough),
+			requiredColumn("committed_at", &r.CommittedAt),
+			optionalColumn("published_at", &r.PublishedAt),
+		}
+	})
+	outboxTable = newTable("outbox", func(r *effectRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("effect_id", &r.ID),
+			requiredColumn("accepted_at", &r.AcceptedAt),
+			requiredColumn("kind", &r.Kind),
+			optionalColumn("not_before", &r.NotBefore),
+			requiredColumn("schema_version", &r.Payload.SchemaVersion),
+			requiredColumn("codec_version", &r.Payload.CodecVersion),
+			requiredColumn("bytes", &r.Payload.Bytes),
+			optionalColumn("phase", (*int64)(&r.phase)),
+			optionalColumn("receipt_id", &r.ReceiptID),
+			requiredColumn("committed_at", &r.CommittedAt),
+			optionalColumn("trace", &r.Trace),
+		}
+	},
+		index{name: "outbox_pending", columns: "owner_key phase accepted_at effect_id"})
+	receiptTable = newTable("receipts", func(r *receiptRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("receipt_id", &r.ID),
+			requiredColumn("effect_id", &r.EffectID),
+			requiredColumn("outcome", (*string)(&r.Outcome)),
+			requiredColumn("recorded_at", &r.RecordedAt),
+			requiredColumn("fence", &r.Fence),
+			requiredColumn("schema_version", &r.Payload.SchemaVersion),
+			requiredColumn("codec_version", &r.Payload.CodecVersion),
+			requiredColumn("bytes", &r.Payload.Bytes),
+			requiredColumn("committed_at", &r.CommittedAt),
+		}
 	})
 
 	ownerByID       = ownerTable.query("owner_id", "")
 	lockOwner       = ownerByID.locked()
-	historyAfter    = historyTable.query("owner_key", "position")
-	snapshotOf      = snapshotTable.query("owner_key", "")
-	inboxByID       = inboxTable.query("owner_key inbox_id", "")
-	inboxOf         = inboxTable.query("owner_key", "")
+	historyAfter    = historyTable.query("owner_key", "position").confirmed()
+	snapshotOf      = snapshotTable.query("owner_key", "").confirmed()
+	inboxByID       = inboxTable.query("owner_key inbox_id", "").confirmed()
+	inboxOf         = inboxTable.query("owner_key", "").confirmed()
 	effectByID      = outboxTable.query("owner_key effect_id", "")
 	effectToReceive = effectByID.show("owner_key effect_id accepted_at kind receipt_id") // without its payload
-	outboxOf        = outboxTable.query("owner_key", "")
+	outboxOf        = outboxTable.query("owner_key", "").confirmed()
 	pendingAfter    = outboxTable.query("owner_key phase", "accepted_at effect_id").with(func(q *driver.Query) { q.Merged = true })
-	receiptByID     = receiptTable.query("owner_key receipt_id", "")
-	receiptsOf      = receiptTable.query("owner_key", "")
+	receiptByID     = receiptTable.query("owner_key receipt_id", "").confirmed()
+	receiptsOf      = receiptTable.query("owner_key", "").confirmed()
 
-	historyPage = historyAfter.show("position schema_version codec_version bytes").with(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes })
-	pendingPage = pendingAfter.show("effect_id accepted_at kind not_before schema_version codec_version bytes").with(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes })
+	historyPage = historyAfter.show("position schema_version codec_version bytes").with(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes }).confirmed()
+	pendingPage = pendingAfter.show("effect_id accepted_at kind not_before schema_version codec_version bytes").with(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes }).confirmed()
 
 	moveOwner     = ownerTable.setting("position fence moved")
 	advanceOwner  = ownerTable.setting("position fence") // writes to no index
@@ -134,6 +194,19 @@ type Owners struct {
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
 	maxDeletes int                     // see [Options]
+}
+
+// newOwners returns the owners of a handle.
+func newOwners(h *handle) *Owners {
+	return &Owners{
+		db:         h.DB,
+		roots:      h.Rows,
+		line:       newOptimisticLine(h, carryOutOwners(h.Rows)),
+		settlement: h.Settlement,
+		changed:    h.Changed,
+		telemetry:  h.Telemetry,
+		maxDeletes: h.MaxDeletes,
+	}
 }
 
 var _ durable.Store = (*Owners)(nil)
@@ -212,7 +285,7 @@ type openOwner struct {
 	snapshot *durable.Record // the last one that a request writes
 }
 
-func carryOutOwners(known *roots) func(context.Context, driver.Tx, []*ownerRequest) error {
+func carryOutOwners(known *roots) executeFunc[*ownerRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*ownerRequest) error {
 		b := &ownerBatch{roots: known, requests: requests}
 		if err := b.read(ctx, tx); err != nil {
@@ -460,7 +533,7 @@ func (b *ownerBatch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 		}
 		switch {
 		case o.Mode == 0: // there was no row
-			o.Key = b.roots.newKey(now)
+			o.Key = newKey(now)
 			row.Key = o.Key
 			created.add(row)
 		case row.Moved != o.Moved:

@@ -15,7 +15,11 @@ import (
 // tests of what reads damaged records. Of two records with the same id the last one
 // stays. An image that no store can hold is an [errors.ErrUnsupported].
 func Plant(ctx context.Context, s Store, img durable.Image) error {
-	o := s.Owners
+	return plantOwner(ctx, s.Owners, img)
+}
+
+// plantOwner replaces the rows of an owner with those of an image, without asking the rules.
+func plantOwner(ctx context.Context, o *Owners, img durable.Image) error {
 	mode := slices.Index(modes, img.Mode)
 	if mode < 1 {
 		return fmt.Errorf("engine: an owner with the mode %q: %w", img.Mode, errors.ErrUnsupported)
@@ -29,7 +33,7 @@ func Plant(ctx context.Context, s Store, img durable.Image) error {
 		if err != nil {
 			return err
 		}
-		key := o.roots.newKey(now)
+		key := newKey(now)
 		for row := range owner.each {
 			key = row.Key
 		}

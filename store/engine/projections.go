@@ -30,22 +30,42 @@ type (
 )
 
 var (
-	checkpointTable = newTable("checkpoints", "projection owner_id | through version entries saved_at", func(r *checkpointRow) []any {
-		return []any{&r.Projection, &r.Owner, &r.Through, &r.Version, &r.Entries, &r.SavedAt}
+	checkpointTable = newTable("checkpoints", func(r *checkpointRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("projection", &r.Projection),
+			keyColumn("owner_id", &r.Owner),
+			requiredColumn("through", &r.Through),
+			requiredColumn("version", &r.Version),
+			requiredColumn("entries", &r.Entries),
+			requiredColumn("saved_at", &r.SavedAt),
+		}
 	})
-	latestTable = newTable("latest_values", "owner_key name | position schema_version codec_version bytes committed_at", func(r *latestRow) []any {
-		return []any{&r.Owner, &r.Name, &r.Position, &r.Payload.SchemaVersion, &r.Payload.CodecVersion, &r.Payload.Bytes, &r.CommittedAt}
+	latestTable = newTable("latest_values", func(r *latestRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("name", &r.Name),
+			requiredColumn("position", &r.Position),
+			requiredColumn("schema_version", &r.Payload.SchemaVersion),
+			requiredColumn("codec_version", &r.Payload.CodecVersion),
+			requiredColumn("bytes", &r.Payload.Bytes),
+			requiredColumn("committed_at", &r.CommittedAt),
+		}
 	})
 
 	checkpointOf   = checkpointTable.query("projection owner_id", "")
 	lockCheckpoint = checkpointOf.locked().show("projection owner_id through")
-	latestOf       = latestTable.query("owner_key", "")
+	latestOf       = latestTable.query("owner_key", "").confirmed()
 )
 
 // Projections implements [projection.Store]. A nil *Projections behaves like a closed store.
 type Projections struct {
 	db     driver.Driver
 	owners *Owners
+}
+
+// newProjections returns the projections of a handle.
+func newProjections(h *handle, owners *Owners) *Projections {
+	return &Projections{db: h.DB, owners: owners}
 }
 
 var _ projection.Store = (*Projections)(nil)

@@ -54,22 +54,65 @@ const (
 )
 
 var (
-	queueTable = newTable("queues", "queue_key | event_store application namespace", func(r *queueRow) []any {
-		return []any{&r.Key, &r.EventStore, &r.Application, &r.Namespace}
-	}, index{name: "queues_scope", columns: "event_store application namespace", unique: true})
-	laneTable = newTable("queue_triggers", "queue_key trigger_id | attempt_limit live_leases leases paused_by? paused_reason? paused_at?", func(r *laneRow) []any {
-		return []any{&r.Queue, &r.Trigger, &r.AttemptLimit, &r.LiveLeases, &r.Leases, &r.Paused.Operator, &r.Paused.Reason, &r.Paused.At}
-	})
-	occurrenceTable = newTable("occurrences", "queue_key number | trigger_id phase at attempt priority order_key? idempotency_id kind payload revision "+
-		"recorded_at not_before? due_at? epoch worker? failed postponed last_error? ended_at? acts? cause? trace?", func(r *occurrenceRow) []any {
-		return []any{
-			&r.Queue, &r.Number, &r.Trigger, (*int64)(&r.phase), &r.at, &r.Attempt, &r.Priority, &r.OrderKey, &r.IdempotencyID, (*string)(&r.Kind), &r.Payload, &r.Revision,
-			&r.RecordedAt, &r.NotBefore, &r.DueAt, &r.Epoch, &r.Worker, &r.Failed, &r.Postponed, &r.LastError, &r.EndedAt, &r.acts, (*string)(&r.Cause), &r.Trace,
+	queueTable = newTable("queues", func(r *queueRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("queue_key", &r.Key),
+			requiredColumn("event_store", &r.EventStore),
+			requiredColumn("application", &r.Application),
+			requiredColumn("namespace", &r.Namespace),
 		}
-	}, index{name: "occurrences_agenda", columns: "queue_key trigger_id phase at number"},
+	},
+		index{name: "queues_scope", columns: "event_store application namespace", unique: true})
+	laneTable = newTable("queue_triggers", func(r *laneRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("queue_key", &r.Queue),
+			keyColumn("trigger_id", &r.Trigger),
+			requiredColumn("attempt_limit", &r.AttemptLimit),
+			requiredColumn("live_leases", &r.LiveLeases),
+			requiredColumn("leases", &r.Leases),
+			optionalColumn("paused_by", &r.Paused.Operator),
+			optionalColumn("paused_reason", &r.Paused.Reason),
+			optionalColumn("paused_at", &r.Paused.At),
+		}
+	})
+	occurrenceTable = newTable("occurrences", func(r *occurrenceRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("queue_key", &r.Queue),
+			keyColumn("number", &r.Number),
+			requiredColumn("trigger_id", &r.Trigger),
+			requiredColumn("phase", (*int64)(&r.phase)),
+			requiredColumn("at", &r.at),
+			requiredColumn("attempt", &r.Attempt),
+			requiredColumn("priority", &r.Priority),
+			optionalColumn("order_key", &r.OrderKey),
+			requiredColumn("idempotency_id", &r.IdempotencyID),
+			requiredColumn("kind", (*string)(&r.Kind)),
+			requiredColumn("payload", &r.Payload),
+			requiredColumn("revision", &r.Revision),
+			requiredColumn("recorded_at", &r.RecordedAt),
+			optionalColumn("not_before", &r.NotBefore),
+			optionalColumn("due_at", &r.DueAt),
+			requiredColumn("epoch", &r.Epoch),
+			optionalColumn("worker", &r.Worker),
+			requiredColumn("failed", &r.Failed),
+			requiredColumn("postponed", &r.Postponed),
+			optionalColumn("last_error", &r.LastError),
+			optionalColumn("ended_at", &r.EndedAt),
+			optionalColumn("acts", &r.acts),
+			optionalColumn("cause", (*string)(&r.Cause)),
+			optionalColumn("trace", &r.Trace),
+		}
+	},
+		index{name: "occurrences_agenda", columns: "queue_key trigger_id phase at number"},
 		index{name: "occurrences_order", columns: "queue_key trigger_id order_key phase number", without: "ended_at"})
-	idTable = newTable("occurrence_ids", "queue_key occurrence_id | number payload_sum kind", func(r *idRow) []any {
-		return []any{&r.Queue, &r.ID, &r.Number, &r.Sum, &r.Kind}
+	idTable = newTable("occurrence_ids", func(r *idRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("queue_key", &r.Queue),
+			keyColumn("occurrence_id", &r.ID),
+			requiredColumn("number", &r.Number),
+			requiredColumn("payload_sum", &r.Sum),
+			requiredColumn("kind", &r.Kind),
+		}
 	})
 
 	queueByScope       = queueTable.query("event_store application namespace", "")
@@ -80,7 +123,7 @@ var (
 	idsOf              = idTable.query("queue_key", "")
 	numberByID         = idTable.query("queue_key occurrence_id", "")
 	occurrenceNames    = occurrenceAt.show("queue_key number trigger_id idempotency_id")
-	occurrenceAt       = occurrenceTable.query("queue_key number", "")
+	occurrenceAt       = occurrenceTable.query("queue_key number", "").confirmed()
 	lockOccurrence     = occurrenceAt.locked().show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts")
 	lastOccurrence     = occurrenceTable.query("queue_key", "").descending().show("queue_key number")
 	moveOccurrence     = occurrenceTable.setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts")

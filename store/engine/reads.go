@@ -26,7 +26,7 @@ func newWay(column string) way {
 	merged := eventTable.query("sequence_key "+column, "number").with(func(q *driver.Query) { q.Merged = true })
 	last := merged.descending()
 	return way{
-		page:    merged.with(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes }),
+		page:    merged.with(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes }).confirmed(),
 		highest: last.show("number"),
 		compare: last.show(compared),
 	}
@@ -44,7 +44,7 @@ var (
 
 	tagged         = tagTable.query("sequence_key tag", "number").with(func(q *driver.Query) { q.Merged = true })
 	lastTagged     = tagged.descending()
-	eventByNumber  = eventTable.query("sequence_key number", "").with(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes })
+	eventByNumber  = eventTable.query("sequence_key number", "").with(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes }).confirmed()
 	eventToCompare = eventTable.query("sequence_key number", "").show(compared)
 )
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -50,16 +51,49 @@ type (
 )
 
 var (
-	markTable = newTable("relay_marks", "kind at owner_key effect_id |", func(r *markRow) []any {
-		return []any{&r.Kind, &r.At, &r.Owner, &r.Effect}
-	}, index{name: "relay_marks_at", columns: "at kind owner_key effect_id"})
-	relayLeaseTable = newTable("relay_leases", "owner_key | kind at? epoch relay? effect_id? attempts last_error? given through", func(r *relayLeaseRow) []any {
-		return []any{&r.Owner, &r.Kind, &r.At, &r.Epoch, &r.Relay, &r.EffectID, &r.Attempts, &r.LastError, &r.Given, &r.Through}
-	}, index{name: "relay_leases_kind", columns: "kind at owner_key"}, index{name: "relay_leases_at", columns: "at owner_key"})
-	parkedTable = newTable("parked_effects", "owner_key effect_id | parked_at last_error operator? reason? resolved_at?", func(r *parkedRow) []any {
-		return []any{&r.Owner, &r.Effect, &r.ParkedAt, &r.Error, &r.Operator, &r.Reason, &r.ResolvedAt}
-	}, index{name: "parked_effects_at", columns: "parked_at owner_key effect_id", without: "resolved_at"})
-	storeTable = newTable("store", "name | value", func(r *storeRow) []any { return []any{&r.Name, &r.Value} })
+	markTable = newTable("relay_marks", func(r *markRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("kind", &r.Kind),
+			keyColumn("at", &r.At),
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("effect_id", &r.Effect),
+		}
+	},
+		index{name: "relay_marks_at", columns: "at kind owner_key effect_id"})
+	relayLeaseTable = newTable("relay_leases", func(r *relayLeaseRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			requiredColumn("kind", &r.Kind),
+			optionalColumn("at", &r.At),
+			requiredColumn("epoch", &r.Epoch),
+			optionalColumn("relay", &r.Relay),
+			optionalColumn("effect_id", &r.EffectID),
+			requiredColumn("attempts", &r.Attempts),
+			optionalColumn("last_error", &r.LastError),
+			requiredColumn("given", &r.Given),
+			requiredColumn("through", &r.Through),
+		}
+	},
+		index{name: "relay_leases_kind", columns: "kind at owner_key"},
+		index{name: "relay_leases_at", columns: "at owner_key"})
+	parkedTable = newTable("parked_effects", func(r *parkedRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("owner_key", &r.Owner),
+			keyColumn("effect_id", &r.Effect),
+			requiredColumn("parked_at", &r.ParkedAt),
+			requiredColumn("last_error", &r.Error),
+			optionalColumn("operator", &r.Operator),
+			optionalColumn("reason", &r.Reason),
+			optionalColumn("resolved_at", &r.ResolvedAt),
+		}
+	},
+		index{name: "parked_effects_at", columns: "parked_at owner_key effect_id", without: "resolved_at"})
+	storeTable = newTable("store", func(r *storeRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("name", &r.Name),
+			requiredColumn("value", &r.Value),
+		}
+	})
 
 	marksOf        = markTable.query("kind", "")
 	relayLeasesOf  = relayLeaseTable.query("kind", "").show("owner_key kind at")
@@ -107,12 +141,22 @@ func marksFor(owner int64, effects []effectRow, now time.Time) (marks []markRow)
 // Relays implements [relay.Store] and [relay.Operations]. A nil *Relays behaves like a closed store.
 type Relays struct {
 	db         driver.Driver
-	roots      *roots
 	line       *line[*relayRequest]
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	shared     *shared
 	sweeps     sweeps
+}
+
+// newRelays returns the outbox of a handle.
+func newRelays(h *handle) *Relays {
+	return &Relays{
+		db:         h.DB,
+		line:       newLine(h, carryOutRelays(h.Rows)),
+		settlement: h.Settlement,
+		changed:    h.Changed,
+		shared:     h.Shared,
+	}
 }
 
 var (
@@ -201,7 +245,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		}
 		all := len(found)
 		if more := all - req.Owners; more > 0 { // relays that claim at the same time should not all choose the same owners
-			first := int(r.roots.random() % uint32(more+1)) //nolint:gosec // it is small
+			first := int(rand.Uint32() % uint32(more+1)) //nolint:gosec // it is small
 			found = found[first : first+req.Owners]
 		}
 		id, err := r.shared.storeID(ctx, r.db, r.settlement != nil)
@@ -229,7 +273,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		case all >= limit && limit < maxCandidates:
 			limit *= 4
 		default:
-			return nil, lockedPause/2 + time.Duration(r.roots.random())%lockedPause, nil
+			return nil, lockedPause/2 + time.Duration(rand.Uint32())%lockedPause, nil
 		}
 	}
 }
@@ -525,7 +569,7 @@ func (r *relayRequest) others() []string {
 }
 
 // carryOutRelays records receipts with the rules of owners, and then decides which relay can claim the owner next.
-func carryOutRelays(known *roots) func(context.Context, driver.Tx, []*relayRequest) error {
+func carryOutRelays(known *roots) executeFunc[*relayRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
 		b := &ownerBatch{roots: known}
 		receipts := map[*relayRequest][]*ownerRequest{}
@@ -662,10 +706,10 @@ func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
 	d.resolved.add(*p)
 	subject := countersign.NewSubject(countersign.EffectSubject, r.owner, e.ID)
 	if r.skip {
-		d.acts = append(d.acts, d.roots.recordAct(d.now, p.Operator, p.Reason, "skip", subject))
+		d.acts = append(d.acts, recordAct(d.now, p.Operator, p.Reason, "skip", subject))
 		return
 	}
-	d.acts = append(d.acts, d.roots.recordAct(d.now, p.Operator, p.Reason, "retry", subject))
+	d.acts = append(d.acts, recordAct(d.now, p.Operator, p.Reason, "retry", subject))
 	d.writes.left = append(d.writes.left, effectRow{Owner: key, Effect: e, phase: effectQueued})
 	if d.leases[key] == nil {
 		d.leases[key] = &relayLeaseRow{Owner: key}

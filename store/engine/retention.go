@@ -40,6 +40,17 @@ type Retention struct {
 	maxDeletes int // see [Options]
 }
 
+// newRetention returns the retention of a handle, which must not be a joined one.
+func newRetention(h *handle, queues *Queues, evidence *Ledger) *Retention {
+	return &Retention{
+		db:         h.DB,
+		roots:      h.Rows,
+		queues:     queues,
+		ledger:     evidence,
+		maxDeletes: h.MaxDeletes,
+	}
+}
+
 var _ retention.Store = (*Retention)(nil)
 
 // A pruning is one step of a pass.
@@ -262,7 +273,7 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
 		return end, err
 	}
-	awaited, err := p.ledger.awaitedEffects(ctx, agesOf(p.policy).passID(p.next.Pass), cut)
+	awaited, err := awaitedEffects(ctx, p.ledger, agesOf(p.policy).passID(p.next.Pass), cut)
 	if err != nil {
 		return false, err
 	}

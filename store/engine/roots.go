@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -21,12 +22,14 @@ type root struct {
 // belongs to them, and what a request can expect. They authorise nothing: every
 // transaction reads them again, or checks that they are unchanged.
 type roots struct {
-	shared *roots        // of the store, if this is a transaction's
-	random func() uint32 // see newKey
+	shared *roots // of the store, if this is a transaction's
 
 	mu    sync.Mutex
 	known map[place][]any // nil instead of a row: a guess has failed, so don't guess next time
 }
+
+// child returns the cache of a caller's transaction. It finds the rows of r, and never adds to them.
+func (r *roots) child() *roots { return &roots{shared: r} }
 
 // maxRoots is how many a process remembers, with a few hundred bytes for each.
 const maxRoots = 20_000
@@ -103,9 +106,7 @@ func (r *roots) failed(same []place) {
 
 // recallKey returns the key of the row that a look-up has found last.
 func recallKey[R any](r *roots, q *query[R], lookUp R) (key int64, ok bool) {
-	values := driver.Rows{Width: len(q.given)}
-	q.table.encode(&values, q.given, &lookUp)
-	if row := r.get(placeOf(&q.Query, values.Values...)); row != nil {
+	if row := r.get(placeOf(&q.Query, q.lookUp(lookUp)...)); row != nil {
 		return row[0].(int64), true
 	}
 	return 0, false
@@ -270,8 +271,8 @@ func (g *guess) checked() bool {
 // newKey returns the key of a new owner, sequence or observer. Keys that are made one
 // after another are neighbours in the tables. It is almost certain that a key is new; if
 // not, the insertion fails.
-func (r *roots) newKey(now time.Time) int64 {
-	return (now.Unix()-firstKeys)&(1<<31-1)<<32 | int64(r.random())
+func newKey(now time.Time) int64 {
+	return (now.Unix()-firstKeys)&(1<<31-1)<<32 | int64(rand.Uint32())
 }
 
 var firstKeys = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).Unix()

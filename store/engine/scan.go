@@ -89,10 +89,15 @@ func each[R any](ctx context.Context, r driver.Reader, t *table[R], f func(row R
 
 // Rows returns all rows of a table, in the order of the primary key. It is for tools that copy or inspect a store.
 func Rows(ctx context.Context, s Store, t *driver.Table) iter.Seq2[[]any, error] {
+	return allRows(ctx, DriverOf(s), t)
+}
+
+// allRows returns the untyped rows of a table, in the order of the primary key.
+func allRows(ctx context.Context, db driver.Reader, t *driver.Table) iter.Seq2[[]any, error] {
 	return func(yield func([]any, error) bool) {
 		for after, query := lowest(t, math.MinInt64), scanOf(t); ; {
 			read := driver.Read{Query: query, LookUps: driver.Rows{Width: t.Key, Values: after}, Limit: rowsAtOnce}
-			if err := DriverOf(s).Read(ctx, &read); err != nil {
+			if err := db.Read(ctx, &read); err != nil {
 				yield(nil, err)
 				return
 			}

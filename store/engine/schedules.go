@@ -19,8 +19,18 @@ type scheduleRow struct {
 }
 
 var (
-	scheduleTable = newTable("schedules", "queue_key schedule_id | trigger_id cron time_zone? missed? payload through last_error?", func(r *scheduleRow) []any {
-		return []any{&r.Queue, &r.ID, &r.Trigger, &r.Cron, &r.TimeZone, (*string)(&r.Missed), &r.Payload, &r.Through, &r.LastError}
+	scheduleTable = newTable("schedules", func(r *scheduleRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("queue_key", &r.Queue),
+			keyColumn("schedule_id", &r.ID),
+			requiredColumn("trigger_id", &r.Trigger),
+			requiredColumn("cron", &r.Cron),
+			optionalColumn("time_zone", &r.TimeZone),
+			optionalColumn("missed", (*string)(&r.Missed)),
+			requiredColumn("payload", &r.Payload),
+			requiredColumn("through", &r.Through),
+			optionalColumn("last_error", &r.LastError),
+		}
 	})
 	schedulesOf  = scheduleTable.query("queue_key", "")
 	lockSchedule = scheduleTable.query("queue_key schedule_id", "").locked()

@@ -45,6 +45,16 @@ type sealer struct {
 	boundInTx atomic.Bool // see noteBound
 }
 
+// newSealer returns the sealer of a handle.
+func newSealer(h *handle, keys *keyring) *sealer {
+	return &sealer{
+		keyring: keys,
+		db:      h.DB,
+		reader:  h.DB,
+		inTx:    h.Joined,
+	}
+}
+
 // A keyring is the [countersign.KeyStore] of a handle, and what the handle remembers of it.
 type keyring struct {
 	store countersign.KeyStore // nil encrypts nothing
@@ -267,17 +277,26 @@ type keyRow struct {
 }
 
 var (
-	keyTable = newTable("subject_keys", "subject | subject_key? created_at destroyed_at?", func(r *keyRow) []any {
-		return []any{&r.Subject, &r.Key, &r.CreatedAt, &r.DestroyedAt}
+	keyTable = newTable("subject_keys", func(r *keyRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("subject", &r.Subject),
+			optionalColumn("subject_key", &r.Key),
+			requiredColumn("created_at", &r.CreatedAt),
+			optionalColumn("destroyed_at", &r.DestroyedAt),
+		}
 	})
-	keyOf   = keyTable.query("subject", "")
+	keyOf   = keyTable.query("subject", "").confirmed()
 	lockKey = keyOf.locked()
 )
 
 // Keys implements [countersign.KeyStore]. A nil *Keys behaves like a closed store.
 type Keys struct {
-	db    driver.Driver
-	roots *roots
+	db driver.Driver
+}
+
+// newKeys returns the key store in the database of a handle.
+func newKeys(h *handle) *Keys {
+	return &Keys{db: h.DB}
 }
 
 var _ countersign.KeyStore = (*Keys)(nil)

@@ -1,8 +1,6 @@
 package engine
 
-import (
-	"sync"
-)
+import "sync"
 
 // signals wakes goroutines of this process that wait for a notice: see notice and queueNotice.
 type signals struct {

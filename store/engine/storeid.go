@@ -66,3 +66,10 @@ func (s *shared) storeID(ctx context.Context, db driver.Driver, joined bool) (st
 	s.id = id
 	return id, nil
 }
+
+// forgetStoreID makes the next caller read the id again.
+func (s *shared) forgetStoreID() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.id = ""
+}

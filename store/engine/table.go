@@ -16,7 +16,7 @@ import (
 // A table holds rows that are Go structs of type R.
 type table[R any] struct {
 	driver.Table
-	fields                    func(*R) []any // pointers to the fields of a row, one for each column
+	bind                      func(*R) []tableColumn
 	inserts, puts, deletesAll driver.Change
 	scans                     *query[R] // all rows: see scan
 	buffers                   sync.Pool // of *rowBuffer[R]
@@ -34,27 +34,25 @@ func (t *table[R]) buffer() *rowBuffer[R] {
 	b, ok := t.buffers.Get().(*rowBuffer[R])
 	if !ok {
 		b = &rowBuffer[R]{values: make([]any, len(t.Columns))}
-		b.fields = t.fields(&b.row)
+		for _, c := range t.bind(&b.row) {
+			b.fields = append(b.fields, c.field)
+		}
 	}
 	return b
 }
 
-// newTable describes a table. The columns are names in one text, with "|" behind the key, and
-// "?" behind a name that can be without a value (then the field is zero). What is wrong here is
-// found by every test.
-func newTable[R any](name, columns string, fields func(*R) []any, indexes ...index) *table[R] {
-	t := &table[R]{Table: driver.Table{Name: name}, fields: fields}
-	all := fields(new(R))
-	for _, column := range strings.Fields(columns) {
-		if column == "|" {
-			t.Key = len(t.Columns)
-			continue
+// newTable describes a table. columns binds each column to a field of the row that it is given, with those of the key first.
+// Tables are declared when the program starts, so a mistake panics in every test.
+func newTable[R any](name string, columns func(*R) []tableColumn, indexes ...index) *table[R] {
+	t := &table[R]{Table: driver.Table{Name: name}, bind: columns}
+	for i, c := range columns(new(R)) {
+		if c.inKey && i != t.Key || !c.inKey && i == 0 {
+			panic(fmt.Sprintf("engine: table %s does not begin with its key", name))
 		}
-		column, optional := strings.CutSuffix(column, "?")
-		t.Columns = append(t.Columns, driver.Column{Name: column, Type: typeOf(all[len(t.Columns)]), Optional: optional})
-	}
-	if len(all) != len(t.Columns) || t.Key == 0 {
-		panic(fmt.Sprintf("engine: the columns of %s don't fit %T", name, *new(R)))
+		if c.inKey {
+			t.Key++
+		}
+		t.Columns = append(t.Columns, driver.Column{Name: c.name, Type: typeOf(c.field), Optional: c.optional})
 	}
 	for _, x := range indexes {
 		i := &driver.Index{Name: x.name, Columns: t.numbers(x.columns), Unique: x.unique}
@@ -87,6 +85,39 @@ func (t *table[R]) numbers(columns string) []int {
 		all = append(all, at)
 	}
 	return all
+}
+
+// A fieldValue is a type that a column can hold.
+type fieldValue interface {
+	optionalValue | uint64 | uint32 | int | bool | [32]byte
+}
+
+// An optionalValue is a type whose zero value can be stored as no value.
+type optionalValue interface {
+	string | int64 | time.Time | []byte | []string | []eventlog.Tag
+}
+
+// A tableColumn binds a column to a field of one row.
+type tableColumn struct {
+	name     string
+	field    any // a pointer to a fieldValue
+	inKey    bool
+	optional bool
+}
+
+// keyColumn declares a column of the primary key.
+func keyColumn[V fieldValue](name string, field *V) tableColumn {
+	return tableColumn{name: name, field: field, inKey: true}
+}
+
+// requiredColumn declares a column that has a value in every row.
+func requiredColumn[V fieldValue](name string, field *V) tableColumn {
+	return tableColumn{name: name, field: field}
+}
+
+// optionalColumn declares a column that has no value while its field is zero. Such a row is in no index of this column.
+func optionalColumn[V optionalValue](name string, field *V) tableColumn {
+	return tableColumn{name: name, field: field, optional: true}
 }
 
 // typeOf returns the type of the column for a field.
@@ -235,6 +266,7 @@ func (t *table[R]) query(equal, after string) *query[R] {
 // with returns the same query with other options.
 func (q *query[R]) with(change func(*driver.Query)) *query[R] {
 	c := *q
+	c.Durable = false
 	change(&c.Query)
 	return &c
 }
@@ -247,6 +279,20 @@ func (q *query[R]) show(columns string) *query[R] {
 // descending returns the same query with the greatest row first.
 func (q *query[R]) descending() *query[R] {
 	return q.with(func(c *driver.Query) { c.Descending = true })
+}
+
+// confirmed returns the same query, whose reads wait until what they have found is durable: see [driver.Query].Durable. Use it for
+// what callers acknowledge or send out. Don't use it to look for work or to count it, so that polls and health checks go on while a
+// standby is away. A query that is derived from the result does not wait.
+func (q *query[R]) confirmed() *query[R] {
+	return q.with(func(c *driver.Query) { c.Durable = true })
+}
+
+// lookUp returns the values that the query takes from a row.
+func (q *query[R]) lookUp(row R) []any {
+	values := driver.Rows{Width: len(q.given)}
+	q.table.encode(&values, q.given, &row)
+	return values.Values
 }
 
 // locked returns the same query, which locks what it finds.
@@ -270,6 +316,12 @@ func (q *query[R]) find(rows ...R) *reading[R] {
 	return r
 }
 
+// typed gives typed access to what an untyped read of the table has found.
+func (t *table[R]) typed(read driver.Read) *reading[R] {
+	return &reading[R]{Read: read, query: t.scans}
+}
+
+// add adds a look-up.
 func (r *reading[R]) add(row R) { r.query.table.encode(&r.LookUps, r.query.given, &row) }
 
 // rows returns what was found.
@@ -372,3 +424,11 @@ func (w *writing[R]) with(rows []R) *writing[R] {
 func (w *writing[R]) grow(n int) { w.Values = slices.Grow(w.Values, n*w.Width) }
 
 func (w *writing[R]) add(row R) { w.table.encode(&w.Rows, w.given, &row) }
+
+// firstKey returns the first column of a row, whose field must be an int64.
+func (t *table[R]) firstKey(row *R) int64 {
+	b := t.buffer()
+	defer t.buffers.Put(b)
+	b.row = *row
+	return *b.fields[0].(*int64)
+}

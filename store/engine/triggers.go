@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
@@ -21,8 +22,15 @@ type triggerRow struct {
 }
 
 var (
-	triggerTable = newTable("triggers", "event_store trigger_id revision | name? schema registered_at", func(r *triggerRow) []any {
-		return []any{&r.EventStore, &r.ID, &r.Revision, &r.Name, &r.Schema, &r.RegisteredAt}
+	triggerTable = newTable("triggers", func(r *triggerRow) []tableColumn {
+		return []tableColumn{
+			keyColumn("event_store", &r.EventStore),
+			keyColumn("trigger_id", &r.ID),
+			keyColumn("revision", &r.Revision),
+			optionalColumn("name", &r.Name),
+			requiredColumn("schema", &r.Schema),
+			requiredColumn("registered_at", &r.RegisteredAt),
+		}
 	})
 	triggersIn     = triggerTable.query("event_store", "")
 	triggerByID    = triggerTable.query("event_store trigger_id", "")
@@ -113,16 +121,16 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 	all := map[string]compiledTrigger{}
 	missing := newestTrigger.find()
 	missing.Limit = 1
-	q.shared.mu.Lock()
+	q.cache.mu.Lock()
 	for i, id := range ids {
-		known, ok := q.shared.triggers[triggerKey{eventStore, id}]
+		known, ok := q.cache.triggers[triggerKey{eventStore, id}]
 		if ok {
 			all[id] = known
 		} else if !slices.Contains(ids[:i], id) && countersign.CheckIdentity("trigger", id) == nil {
 			missing.add(triggerRow{EventStore: eventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: id}}})
 		}
 	}
-	q.shared.mu.Unlock()
+	q.cache.mu.Unlock()
 	if missing.LookUps.Len() == 0 {
 		return all, nil
 	}
@@ -137,24 +145,31 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 		}
 		all[row.ID] = compiledTrigger{row.Revision, schema}
 		if q.settlement == nil { // what a transaction has read may be rolled back
-			q.shared.keepTrigger(triggerKey{eventStore, row.ID}, all[row.ID])
+			q.cache.keepTrigger(triggerKey{eventStore, row.ID}, all[row.ID])
 		}
 	}
 	return all, nil
 }
 
+// A queueCache has the triggers that were read last, for all handles of a process on one database. The zero value is empty.
+type queueCache struct {
+	mu       sync.Mutex
+	triggers map[triggerKey]compiledTrigger
+	lanes    map[countersign.Scope]laneView
+}
+
 const maxTriggers = 10_000
 
-func (s *shared) keepTrigger(key triggerKey, t compiledTrigger) {
+func (s *queueCache) keepTrigger(key triggerKey, t compiledTrigger) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.triggers) >= maxTriggers {
 		clear(s.triggers)
 	}
-	s.triggers[key] = t
+	put(&s.triggers, key, t)
 }
 
-func (s *shared) forgetTriggers(eventStore string, ids []string) {
+func (s *queueCache) forgetTriggers(eventStore string, ids []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, id := range ids {

@@ -31,17 +31,34 @@ type Violation struct {
 // use: what looks wrong because others write meanwhile is looked at again. progress gets the number of records that were
 // looked at, now and then; it can be nil.
 func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Violation, error) {
-	v := &verifier{db: DriverOf(s), progress: progress}
+	found, err := verifyStore(ctx, DriverOf(s), progress)
+	var violations []Violation
+	for _, v := range found {
+		violations = append(violations, Violation(v))
+	}
+	return violations, err
+}
+
+// A violation is a record that breaks a rule. Package engine converts it to its type of the same name.
+type violation struct {
+	Rule   string
+	Record string
+	Detail string
+}
+
+// verifyStore returns the violations that are still there at a second look. progress can be nil.
+func verifyStore(ctx context.Context, db driver.Driver, progress func(records int64)) ([]violation, error) {
+	v := &verifier{db: db, progress: progress}
 	if progress == nil {
 		v.progress = func(int64) {}
 	}
 	switch err := checkImport(ctx, v.db); {
 	case errors.Is(err, errImportUnfinished): // any record can be missing, so other violations would say nothing
-		return []Violation{{"import_unfinished", "store", errImportUnfinished.Reason}}, nil
+		return []violation{{"import_unfinished", "store", errImportUnfinished.Reason}}, nil
 	case err != nil:
 		return nil, err
 	}
-	var all []Violation
+	var all []violation
 	for _, part := range []func(ctx context.Context, first, last int64) error{v.owners, v.sequences, v.queues, v.observers, v.others} {
 		if err := v.prepare(ctx); err != nil {
 			return nil, err
@@ -61,7 +78,7 @@ func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Viola
 		return nil, err
 	}
 	for _, e := range erasures {
-		all = append(all, Violation{"erasure_unfinished", e.String(), "some of its records are still stored: if nobody works on it, repeat it or run countersign prune"})
+		all = append(all, violation{"erasure_unfinished", e.String(), "some of its records are still stored: if nobody works on it, repeat it or run countersign prune"})
 	}
 	v.progress(v.records)
 	return all, nil
@@ -87,14 +104,14 @@ type verifier struct {
 // A suspect is a violation, if it is still there when its part of the store is looked at again.
 type suspect struct {
 	key int64 // of the owner, sequence, queue or observer
-	Violation
+	violation
 }
 
 func (v *verifier) wrong(key int64, rule, record, format string, args ...any) {
 	if v.erasing[key] {
 		return
 	}
-	s := suspect{key, Violation{rule, record, fmt.Sprintf(format, args...)}}
+	s := suspect{key, violation{rule, record, fmt.Sprintf(format, args...)}}
 	if n := len(v.found); n == 0 || v.found[n-1] != s { // many rows of the same parent are one
 		v.found = append(v.found, s)
 	}
@@ -107,7 +124,7 @@ func (v *verifier) looked() {
 }
 
 // again returns the violations that are found each time.
-func (v *verifier) again(ctx context.Context, part func(ctx context.Context, first, last int64) error) (lasting []Violation, err error) {
+func (v *verifier) again(ctx context.Context, part func(ctx context.Context, first, last int64) error) (lasting []violation, err error) {
 	const times = 3
 	for found := v.found; len(found) > 0; {
 		key := found[0].key
@@ -133,7 +150,7 @@ func (v *verifier) again(ctx context.Context, part func(ctx context.Context, fir
 			}
 		}
 		for _, s := range same {
-			lasting = append(lasting, s.Violation)
+			lasting = append(lasting, s.violation)
 		}
 	}
 	return lasting, nil
@@ -174,7 +191,7 @@ func together[R any](ctx context.Context, v *verifier, s *scan[R], key int64, f 
 		if row == nil || err != nil {
 			return err
 		}
-		own := *s.table.fields(row)[0].(*int64)
+		own := s.table.firstKey(row)
 		if own > key {
 			return nil
 		}
@@ -194,10 +211,10 @@ func parents[R any](ctx context.Context, v *verifier, t *table[R], first, last i
 		if err != nil {
 			return err
 		}
-		if row == nil || *t.fields(row)[0].(*int64) > last {
+		if row == nil || t.firstKey(row) > last {
 			break
 		}
-		key := *t.fields(row)[0].(*int64)
+		key := t.firstKey(row)
 		v.looked()
 		if err := f(key, row); err != nil || key == last {
 			return err
