@@ -21,12 +21,22 @@ var floors = [][]string{
 	{"store", "conformance", "ack/rules"},
 	{"ops", "store/driver", "store/internal/group", "store/internal/remote", "internal/firstformat"},
 	{"observe", "observe/internal/waiting", "store/internal/migrate"},
+	{"store/engine/internal/table"},
+	{"store/engine/internal/schema"},
+	{"store/engine/internal/txn"},
+	{"store/engine/internal/acts"},
+	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/ledger", "store/engine/internal/erasure"},
+	{"store/engine/internal/jobs"},
+	{"store/engine/internal/events"},
+	{"store/engine/internal/owners"},
+	{"store/engine/internal/prune", "store/engine/internal/transfer"},
+	{"store/engine/internal/verify"},
 	{"store/engine"},
 	{"store/driver/kv", "store/sqlite/sqlitedb"},
 	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/testing/clusters", "internal/testing/tour"},
 	{"internal/testing/processes", "brokertest", "countersigntest"},
 	{"storetest", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
-	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},
+	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testing/runtests", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},
 }
 
 func TestArrowsPointDown(t *testing.T) {

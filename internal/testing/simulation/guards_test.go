@@ -27,7 +27,7 @@ var guards = map[string][]edit{
 		{"ack/rules/retention.go", "if !prunedThrough.IsZero() && !req.PublishedAt.After(prunedThrough) {", "if false {"},
 	},
 	"a message of once.Do that is sent again": {
-		{"store/engine/answers.go", "return notePublication(ctx, tx, row, key)", "return nil"},
+		{"store/engine/internal/answers/answers.go", "return notePublication(ctx, tx, row, key)", "return nil"},
 	},
 	"a message of an owner that is sent again": {
 		{"durable/rules/commit.go", "record.PublishedAt = published", ""},

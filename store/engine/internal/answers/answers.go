@@ -1,0 +1,93 @@
+package answers
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// Answers implements [once.Tx] in a transaction.
+type Answers struct{ db driver.Driver }
+
+// New returns the answers of a joined handle.
+func New(h *txn.Handle) *Answers {
+	return &Answers{db: h.DB}
+}
+
+// LockMessage implements [once.Tx].
+func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Record, err error) {
+	if err := key.Check(); err != nil {
+		return nil, err
+	}
+	if err := a.db.Writable(ctx); err != nil {
+		return nil, err
+	}
+	err = a.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+		found = nil
+		if err := ReserveMessage(ctx, tx, key); err != nil {
+			return err
+		}
+		read, pruned := schema.AnswerByID.Find(schema.AnswerRow{Record: once.Record{Key: key}}, schema.PrunedRow(key.Handler, time.Time{})), time.Time{}
+		if err := tx.Read(ctx, &read.Read); err != nil {
+			return err
+		}
+		for row := range read.Each {
+			if row.ID != "" {
+				found = &row.Record
+				return notePublication(ctx, tx, row, key)
+			}
+			pruned = row.PublishedAt
+		}
+		if key.PublishedNow {
+			return nil
+		}
+		return countersign.CheckRetention(key.Handler, key.ID, key.PublishedAt, pruned)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
+// ReserveMessage takes the lock of a message, which need not have a row yet.
+func ReserveMessage(ctx context.Context, tx driver.Tx, key once.Key) error {
+	return tx.Reserve(ctx, "message\x00"+key.Handler+"\x00"+key.ID)
+}
+
+// notePublication moves the time of a record to a later publication of its message, so that pruning counts from there.
+func notePublication(ctx context.Context, tx driver.Tx, row schema.AnswerRow, key once.Key) error {
+	keptForEver := row.PublishedAt.IsZero()
+	isResent := !key.PublishedNow && row.BodySum == key.BodySum && key.PublishedAt.After(row.PublishedAt)
+	if keptForEver || !isResent {
+		return nil
+	}
+	row.PublishedAt = key.PublishedAt
+	// Pruning doesn't reserve messages. If it has deleted the row since it was read, put brings it back.
+	return tx.Write(ctx, schema.AnswerTable.Put(row).Write)
+}
+
+// RecordAnswer implements [once.Tx].
+func (a *Answers) RecordAnswer(ctx context.Context, r once.Record) error {
+	if err := r.Check(); err != nil {
+		return err
+	}
+	if err := a.db.Writable(ctx); err != nil {
+		return err
+	}
+	return a.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		row := schema.AnswerRow{Record: r, AnsweredAt: now}
+		if r.PublishedNow {
+			row.PublishedAt = now
+		}
+		return tx.Write(ctx, schema.AnswerTable.Insert(row).Write)
+	})
+}

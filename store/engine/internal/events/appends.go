@@ -1,0 +1,285 @@
+package events
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/eventlog"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/receipt"
+	receiptrules "github.com/countersign/countersign/receipt/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	claimBySource      = schema.ClaimTable.Query("sequence_key index_key source", "")
+	claimByValue       = schema.ClaimTable.Query("sequence_key index_key value_key", "")
+	anyClaims          = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
+	effectReceiptByKey = schema.EffectReceiptTable.Query("event_store namespace occurrence effect", "").Confirmed()
+
+	moveSequence = schema.SequenceTable.Setting("next")
+	moveIndex    = schema.SequenceTable.Setting("indexed building through")
+)
+
+// notice names a sequence to other processes, which heard reads.
+func notice(s eventlog.Sequence) string {
+	return strings.Join([]string{s.Namespace.EventStore, s.Namespace.Name, s.Name}, "\x1f")
+}
+
+// An appendBatch is appends that are decided one after another and written together.
+type appendBatch struct {
+	rows      *txn.RowCache
+	appends   []*appendRequest
+	found     receiptrules.Found
+	sequences map[eventlog.Sequence]*openSequence
+	order     []*openSequence // by their first appends
+}
+
+// An openSequence is a sequence that appends are about to change.
+type openSequence struct {
+	touches []eventrules.Touch
+	touch   eventrules.Touch // all of them
+	key     int64
+	slice   eventrules.Slice
+	changed time.Time // when the definitions were changed last
+	claimed bool      // the claims were read
+}
+
+// executeAppends looks for unfinished drops only if the database drops namespaces in steps.
+func executeAppends(known *txn.RowCache, dropsInSteps bool) txn.ExecuteFunc[*appendRequest] {
+	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
+		b := &appendBatch{rows: known, appends: appends, found: receiptrules.Found{}, sequences: map[eventlog.Sequence]*openSequence{}}
+		for _, a := range appends {
+			name, ok := a.Sequence()
+			if !ok {
+				continue
+			}
+			if b.sequences[name] == nil {
+				b.sequences[name] = &openSequence{}
+				b.order = append(b.order, b.sequences[name])
+			}
+			b.sequences[name].touches = append(b.sequences[name].touches, a.prepared.Touch())
+		}
+		for _, s := range b.order {
+			s.touch = eventrules.Union(s.touches...)
+		}
+		if err := b.readSequences(ctx, tx); err != nil {
+			return err
+		}
+		if reserved, err := b.reserveMissing(ctx, tx); err != nil {
+			return err
+		} else if reserved { // somebody else may have created one before
+			if err := b.readSequences(ctx, tx); err != nil {
+				return err
+			}
+		}
+		if err := b.readRecords(ctx, tx); err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		for _, s := range b.order {
+			s.slice.Now = eventrules.Microseconds(now)
+		}
+		var drops map[string]bool
+		if dropsInSteps {
+			drops, err = b.readDrops(ctx, tx)
+			if err != nil {
+				return err
+			}
+		}
+		for _, a := range appends {
+			if drops != nil && drops[erasure.NamespaceProperty(a.namespace())] {
+				a.Fail(errDropUnfinished(a.namespace()))
+				continue
+			}
+			if name, ok := a.Sequence(); ok {
+				s := b.sequences[name]
+				a.decide(b.found, &s.slice, s.changed, eventrules.Microseconds(now))
+			} else {
+				a.decide(b.found, nil, time.Time{}, eventrules.Microseconds(now))
+			}
+		}
+		return b.write(ctx, tx, now)
+	}
+}
+
+// readSequences locks the rows of the sequences, and reads those of their event stores, the
+// receipts, and the claims in sequences whose keys it knows.
+func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
+	sequences, stores, receipts := schema.LockSequence.Find(), schema.EventStoreByName.Find(), effectReceiptByKey.Find()
+	bySource, byValue := claimBySource.Find(), claimByValue.Find()
+	for _, a := range b.appends {
+		if key, ok := a.Key(); ok {
+			receipts.Add(receipt.Receipt{Key: key})
+		}
+	}
+	known := map[string]schema.EventStoreRow{}
+	guessed := map[int64]*openSequence{}
+	for _, s := range b.order {
+		s.slice, s.claimed = eventrules.Slice{}, false
+		sequences.Add(schema.SequenceRow{Sequence: s.touch.Sequence})
+		if name := s.touch.Sequence.Namespace.EventStore; known[name].Name == "" {
+			known[name] = schema.EventStoreRow{Name: name}
+			stores.Add(known[name])
+		}
+		if key, ok := txn.RecallKey(b.rows, schema.LockSequence, schema.SequenceRow{Sequence: s.touch.Sequence}); ok {
+			guessed[key] = s
+			findClaims(key, s.touch, bySource, byValue)
+		}
+	}
+	if err := tx.Read(ctx, &sequences.Read, &stores.Read, &receipts.Read, &bySource.Read, &byValue.Read); err != nil {
+		return err
+	}
+	for r := range receipts.Each {
+		b.found[r.Key] = r
+	}
+	for row := range stores.Each {
+		known[row.Name] = row
+	}
+	for _, s := range b.order {
+		row := known[s.touch.Sequence.Namespace.EventStore]
+		s.slice.Revision, s.slice.Constraints, s.changed = row.Revision, row.Constraints, row.ChangedAt
+	}
+	for row := range sequences.Each {
+		s := b.sequences[row.Sequence]
+		s.key, s.slice.Exists, s.slice.Next, s.slice.Indexed = row.Key, true, row.Next, row.Indexed
+		s.claimed = guessed[row.Key] == s
+	}
+	for _, row := range append(bySource.Rows(), byValue.Rows()...) {
+		if s := guessed[row.Sequence]; s.claimed {
+			s.slice.AddClaim(row.Claim)
+		}
+	}
+	return nil
+}
+
+// reserveMissing reserves the names of sequences that don't exist. They can't be locked, but
+// what is decided here can rest on it that nobody creates them.
+func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserved bool, err error) {
+	var missing []string
+	for _, s := range b.order {
+		if !s.slice.Exists {
+			missing = append(missing, notice(s.touch.Sequence))
+		}
+	}
+	slices.Sort(missing) // so that two transactions do not wait for each other
+	for _, name := range missing {
+		if err := tx.Reserve(ctx, "sequence\x00"+name); err != nil {
+			return false, err
+		}
+	}
+	return len(missing) > 0, nil
+}
+
+// readRecords reads the claims and the concurrency scopes that the appends touch.
+func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
+	for _, s := range b.order {
+		if !s.slice.Exists {
+			continue
+		}
+		if !s.claimed {
+			if err := readClaims(ctx, tx, s.key, s.touch, &s.slice); err != nil {
+				return err
+			}
+		}
+		for _, scope := range s.touch.Scopes {
+			highest, ok, err := highestEvent(ctx, tx, s.key, s.slice.Next, scope.Filter(), scope.Expected.From())
+			if err != nil {
+				return err
+			}
+			if ok {
+				s.slice.SetHighest(scope, highest)
+			}
+		}
+	}
+	return nil
+}
+
+func readClaims(ctx context.Context, r driver.Reader, key int64, t eventrules.Touch, s *eventrules.Slice) error {
+	bySource, byValue := claimBySource.Find(), claimByValue.Find()
+	findClaims(key, t, bySource, byValue)
+	if len(t.ClaimKeys)+len(t.ClaimValues) == 0 {
+		return nil
+	}
+	if err := r.Read(ctx, &bySource.Read, &byValue.Read); err != nil {
+		return err
+	}
+	for _, row := range append(bySource.Rows(), byValue.Rows()...) {
+		s.AddClaim(row.Claim)
+	}
+	return nil
+}
+
+func findClaims(key int64, t eventrules.Touch, bySource, byValue *table.Read[schema.ClaimRow]) {
+	for _, k := range t.ClaimKeys {
+		bySource.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: k.Index, Source: k.Source}})
+	}
+	for _, v := range t.ClaimValues {
+		byValue.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: v.Index, Value: v.Value}})
+	}
+}
+
+func claimWrites(key int64, deleted []eventrules.ClaimKey, inserted []eventrules.Claim) []driver.Write {
+	if len(deleted)+len(inserted) == 0 {
+		return nil
+	}
+	gone, new := schema.ClaimTable.Delete(), schema.ClaimTable.Insert()
+	for _, k := range deleted {
+		gone.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: k.Index, Source: k.Source}})
+	}
+	for _, c := range inserted {
+		new.Add(schema.ClaimRow{Sequence: key, Claim: c})
+	}
+	return []driver.Write{gone.Write, new.Write}
+}
+
+// write writes what the appends came to that were not refused.
+func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
+	created, moved, receipts := schema.SequenceTable.Insert(), schema.SequenceTable.Update(moveSequence), schema.EffectReceiptTable.Insert()
+	events, tags := schema.EventTable.Insert(), schema.TagTable.Insert()
+	var claims []driver.Write
+	for _, a := range b.appends {
+		if _, ok := a.Key(); ok && a.Writes() {
+			receipts.Add(a.plan.Receipt)
+		}
+	}
+	for _, s := range b.order {
+		c := s.slice.Changes()
+		if !c.Writes() {
+			continue
+		}
+		row := schema.SequenceRow{Key: s.key, Sequence: s.touch.Sequence, IndexState: eventrules.IndexState{Next: c.Next, Indexed: c.Indexed}}
+		if c.Creates {
+			row.Key = txn.NewKey(now)
+			created.Add(row)
+		} else {
+			moved.Add(row)
+		}
+		events.Grow(len(c.Events))
+		for _, e := range c.Events {
+			events.Add(schema.EventRow{Sequence: row.Key, Recorded: e})
+			for _, t := range e.Tags {
+				tags.Add(schema.TagRow{Sequence: row.Key, Tag: []byte(eventrules.TagKey(t)), Number: e.Number})
+			}
+		}
+		claims = append(claims, claimWrites(row.Key, c.DeleteClaims, c.InsertClaims)...)
+		if len(c.Events) > 0 {
+			tx.Notify(notice(row.Sequence))
+		}
+	}
+	return tx.Write(ctx, append([]driver.Write{created.Write, moved.Write, events.Write, tags.Write, receipts.Write}, claims...)...)
+}
+
+// change carries out anything but an append in a transaction of its own.
+func (e *Events) change(ctx context.Context, op string, q eventlog.Sequence, f func(ctx context.Context, tx driver.Tx) error) error {
+	return txn.Run(ctx, e.db, f, func(err error) error { return &eventlog.UnknownOutcomeError{Op: op, Sequence: q, Err: err} })
+}

@@ -1,0 +1,128 @@
+package events
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	sequenceKeysIn = schema.SequenceTable.Query("event_store namespace", "").Show("sequence_key")
+	observerKeysIn = schema.ObserverTable.Query("event_store namespace", "").Show("observer_key")
+)
+
+func errDropUnfinished(ns countersign.Namespace) error {
+	return &store.UnavailableError{Reason: fmt.Sprintf("namespace %q is being dropped: if that was interrupted, call DropNamespace again or run retention", ns.Name)}
+}
+
+// needsSteps reports whether a namespace is too large for one transaction, or its drop has begun.
+func (e *Events) needsSteps(ctx context.Context, ns countersign.Namespace) (bool, error) {
+	if e.maxDeletes == 0 || e.settlement != nil {
+		return false, nil
+	}
+	begun := schema.PropertyByName.Find(schema.PropertyRow{Name: erasure.NamespaceProperty(ns)})
+	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: ns.Scope()})
+	sequences := erasure.ReadPrefix(&sequenceKeysIn.Query, e.maxDeletes, ns.EventStore, ns.Name)
+	observers := erasure.ReadPrefix(&observerKeysIn.Query, e.maxDeletes, ns.EventStore, ns.Name)
+	receipts := erasure.ReadPrefix(erasure.NamespaceReceipts.Keys, e.maxDeletes, ns.EventStore, ns.Name)
+	for _, read := range []*driver.Read{&begun.Read, &queue.Read, &sequences, &observers, &receipts} { // an estimate needs no common snapshot
+		if err := e.db.Read(ctx, read); err != nil {
+			return false, err
+		}
+	}
+	if begun.Found.Len() > 0 {
+		return true, nil
+	}
+	budget := e.maxDeletes - receipts.Found.Len()
+	for _, p := range erasure.ParentsIn(&queue.Read, &sequences, &observers) {
+		for _, t := range erasure.ChildTables[p.Table] {
+			if budget <= 0 {
+				return true, nil
+			}
+			children := erasure.ReadPrefix(t.Keys, budget, p.Key)
+			if err := e.db.Read(ctx, &children); err != nil {
+				return false, err
+			}
+			budget -= children.Found.Len() + erasure.QueryCost
+		}
+	}
+	return budget <= 0, nil
+}
+
+// dropInSteps begins the drop of a namespace, or joins one that has begun, and finishes it.
+func (e *Events) dropInSteps(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
+	name := erasure.NamespaceProperty(ns)
+	steps := erasure.Eraser{DB: e.db, Limit: e.maxDeletes, Unknown: func(err error) error {
+		return &eventlog.UnknownOutcomeError{Op: eventlog.OpDropNamespace, Err: err}
+	}}
+	err := txn.Run(ctx, e.db, func(ctx context.Context, tx driver.Tx) error {
+		before, err := txn.ReadProperty(ctx, tx, schema.LockProperty, name)
+		if err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		first := erasure.Step{Erasure: &erasure.Erasure{EventStore: ns.EventStore, Namespace: ns.Name, Since: now.UTC()}, Tx: tx, Budget: e.maxDeletes}
+		if before != "" {
+			first.Erasure, err = erasure.Decode(before)
+			if err != nil {
+				return err
+			}
+		}
+		if err := first.DetachQueue(ctx, now); err != nil {
+			return err
+		}
+		if err := first.DetachSequences(ctx); err != nil {
+			return err
+		}
+		steps.Dropped = first.Dropped
+		return txn.WriteProperty(ctx, tx, name, before, first.Row(name).Value)
+	}, steps.Unknown)
+	if err == nil {
+		err = steps.Finish(ctx, name)
+	}
+	if err != nil {
+		return eventlog.Dropped{}, err
+	}
+	return steps.Dropped, nil
+}
+
+// readDrops returns the properties of the unfinished drops that concern the requests. An append to a sequence that exists need not
+// ask: a drop deletes receipts only after all sequences.
+func (b *appendBatch) readDrops(ctx context.Context, tx driver.Tx) (unfinished map[string]bool, err error) {
+	read := schema.PropertyByName.Find()
+	for _, a := range b.appends {
+		if name, ok := a.Sequence(); ok && b.sequences[name].slice.Exists {
+			continue
+		}
+		name := erasure.NamespaceProperty(a.namespace())
+		if _, asked := unfinished[name]; !asked {
+			txn.Put(&unfinished, name, false)
+			read.Add(schema.PropertyRow{Name: name})
+		}
+	}
+	if unfinished == nil {
+		return nil, nil
+	}
+	err = tx.Read(ctx, &read.Read)
+	for row := range read.Each {
+		unfinished[row.Name] = true
+	}
+	return unfinished, err
+}
+
+func (a *appendRequest) namespace() countersign.Namespace {
+	if name, ok := a.Sequence(); ok {
+		return name.Namespace
+	}
+	return a.record.Namespace
+}

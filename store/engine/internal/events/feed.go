@@ -1,0 +1,151 @@
+package events
+
+import (
+	"cmp"
+	"context"
+	"strconv"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// The feed is a sequence without stored events: each owner that has moved is one, with the number that it got when
+// it was listed last. A commit only marks its owner as moved. Whoever reads the feed first gives numbers to the
+// owners that are marked, so a commit that becomes visible late gets a later number.
+
+var (
+	Feed       = projection.Feed()
+	FeedNotice = notice(Feed)
+
+	movedOwners  = schema.OwnerTable.Query("moved", "").Locked().With(func(q *driver.Query) { q.Skip = true })
+	anyMoved     = schema.OwnerTable.Query("moved", "").Show("owner_key")
+	listedOwners = schema.OwnerTable.Query("", "number").Confirmed()
+	listOwner    = schema.OwnerTable.Setting("moved number listed")
+)
+
+var errFeed = &countersign.MalformedError{Field: "sequence", Reason: "is the feed of all owners, which only the store writes"}
+
+const listedAtOnce = 500
+
+// list gives numbers to the owners that have moved since they were listed last. Those that a transaction has locked are
+// left for the next time.
+func (e *Events) list(ctx context.Context) error {
+	for {
+		if left, err := e.unlisted(ctx); err != nil || !left {
+			return err
+		}
+		unlock := func() {}
+		if e.settlement == nil { // else others of this process may wait for this transaction
+			var err error
+			unlock, err = e.shared.Claims.Lock(ctx, FeedNotice, time.Minute)
+			switch {
+			case err != nil && ctx.Err() != nil:
+				return store.CheckContext(ctx)
+			case err != nil:
+				return &store.BusyError{Waited: time.Minute}
+			}
+		}
+		var listed *table.Read[schema.OwnerRow]
+		var after []txn.CachedRow
+		err := e.change(ctx, "list owners", Feed, func(ctx context.Context, tx driver.Tx) error {
+			listed = movedOwners.Find(schema.OwnerRow{Moved: 1})
+			listed.Limit = listedAtOnce
+			if err := tx.Read(ctx, &listed.Read); err != nil || listed.Found.Len() == 0 {
+				return err
+			}
+			sequence := schema.LockSequence.Find(schema.SequenceRow{Sequence: Feed})
+			if err := tx.Read(ctx, &sequence.Read); err != nil {
+				return err
+			}
+			now, err := tx.Now(ctx)
+			if err != nil {
+				return err
+			}
+			row, write := schema.SequenceRow{Key: txn.NewKey(now), Sequence: Feed}, schema.SequenceTable.Insert
+			for known := range sequence.Each {
+				row, write = known, schema.SequenceTable.Put
+			}
+			owners, whole := schema.OwnerTable.Update(listOwner), schema.OwnerTable.Put()
+			for owner := range listed.Each {
+				owner.Moved, owner.Number, owner.Listed = 0, int64(row.Next)+1, owner.Position //nolint:gosec // it is below 2^63
+				row.Next++
+				owners.Add(owner)
+				whole.Add(owner)
+			}
+			after = nil
+			for i := range whole.Len() {
+				after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Row(i)})
+			}
+			return tx.Write(ctx, owners.Write, write(row).Write)
+		})
+		unlock()
+		if err == nil {
+			e.rows.Keep(after...) // else the next commit of each would first try with the old row
+		}
+		if err != nil || listed.Found.Len() < listedAtOnce { // the others are locked by commits, which tell us when they end
+			return err
+		}
+	}
+}
+
+// unlisted reports whether owners have moved that are not listed.
+func (e *Events) unlisted(ctx context.Context) (bool, error) {
+	moved := anyMoved.Find(schema.OwnerRow{Moved: 1})
+	moved.Limit = 1
+	err := e.db.Read(ctx, &moved.Read)
+	return moved.Found.Len() > 0, err
+}
+
+// findMoves returns the owners whose numbers are from a number on, as events.
+func findMoves(ctx context.Context, r driver.Reader, f eventlog.Filter, from uint64, limit int) ([]eventlog.Recorded, error) {
+	source := f.Source
+	if f.Source = ""; !f.Empty() {
+		return nil, &countersign.MalformedError{Field: "filter", Reason: "of the feed of all owners can only have a source"}
+	}
+	owners := listedOwners.Find(schema.OwnerRow{Number: cmp.Or(int64(from), -1)}) //nolint:gosec // they are stored plus one, since 0 is no number
+	if source != "" {
+		owners = schema.OwnerByID.Find(schema.OwnerRow{ID: source})
+	}
+	owners.Limit = limit
+	if err := r.Read(ctx, &owners.Read); err != nil {
+		return nil, err
+	}
+	var found []eventlog.Recorded
+	for owner := range owners.Each {
+		if number := uint64(owner.Number - 1); owner.Number > 0 && number >= from { //nolint:gosec // it is not negative
+			found = append(found, eventlog.Recorded{Number: number, Event: eventlog.Event{
+				Type: projection.Moved, Generation: 1, Source: owner.ID, Content: strconv.AppendUint(nil, owner.Listed, 10),
+			}})
+		}
+	}
+	return found, nil
+}
+
+// tailOfFeed returns the end of the feed.
+func (e *Events) tailOfFeed(ctx context.Context, f eventlog.Filter) (tail eventlog.Tail, err error) {
+	row, err := e.view(ctx, Feed, func(r driver.Reader, _ int64) error {
+		if f.Empty() {
+			return nil
+		}
+		found, err := findMoves(ctx, r, f, 0, 1)
+		for _, one := range found {
+			tail.Last, tail.Found = one.Number, true
+		}
+		return err
+	})
+	if err != nil || row.Next == 0 {
+		return eventlog.Tail{}, err
+	}
+	tail.Next, tail.Incarnation = row.Next, row.Tail().Incarnation
+	if f.Empty() {
+		tail.Last, tail.Found = row.Next-1, true
+	}
+	return tail, nil
+}

@@ -1,0 +1,113 @@
+package events
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/seal"
+)
+
+// completeIndex completes a sequence's constraint index.
+func (e *Events) completeIndex(ctx context.Context, s eventlog.Sequence) error {
+	for {
+		progress, err := e.BuildIndex(ctx, s)
+		if errors.Is(err, countersign.ErrUnknownOutcome) { // of the index only: nothing was appended
+			return &store.UnavailableError{Reason: "the constraint index was not completed", Err: err}
+		}
+		if err != nil || progress.Complete {
+			return err
+		}
+	}
+}
+
+// BuildIndex implements [eventlog.Indexer].
+func (e *Events) BuildIndex(ctx context.Context, s eventlog.Sequence) (progress eventlog.IndexProgress, err error) {
+	if err := e.check(ctx, s.Check()); err != nil {
+		return eventlog.IndexProgress{}, err
+	}
+	s = s.Named()
+	for stale := true; stale; {
+		catalog, err := e.catalog(ctx, s.Namespace.EventStore)
+		if err != nil {
+			return eventlog.IndexProgress{}, err
+		}
+		err = e.change(ctx, eventlog.OpIndex, s, func(ctx context.Context, tx driver.Tx) (err error) {
+			progress, stale, err = buildIndex(ctx, tx, e.sealer.Within(tx), s, catalog)
+			return err
+		})
+		if err != nil {
+			return eventlog.IndexProgress{}, err
+		}
+		if stale {
+			e.forgetCatalog(s.Namespace.EventStore)
+		}
+	}
+	return progress, nil
+}
+
+// keysTime is how long one step asks the key store for keys. Servers end transactions that are idle
+// for long.
+const keysTime = 2 * time.Second
+
+// buildIndex carries out the next step. It is stale if the constraints have changed since the
+// catalog was compiled.
+func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog.Sequence, catalog *catalog) (progress eventlog.IndexProgress, stale bool, err error) {
+	sequence, eventStore := schema.LockSequence.Find(schema.SequenceRow{Sequence: s}), schema.EventStoreByName.Find(schema.EventStoreRow{Name: s.Namespace.EventStore})
+	if err := tx.Read(ctx, &sequence.Read, &eventStore.Read); err != nil || sequence.Found.Len() == 0 {
+		return eventlog.IndexProgress{Complete: true}, false, err
+	}
+	for found := range eventStore.Each {
+		if !found.ChangedAt.Equal(catalog.changed) {
+			return progress, true, nil
+		}
+	}
+	row := sequence.Row(0)
+	step := catalog.NextReindexStep(row.IndexState)
+	state, claims := step.State, []driver.Write(nil)
+	switch {
+	case step.Clears:
+		old := anyClaims.Find(schema.ClaimRow{Sequence: row.Key})
+		old.Limit = eventrules.ReindexPage
+		if err := tx.Read(ctx, &old.Read); err != nil {
+			return progress, false, err
+		}
+		claims = []driver.Write{schema.ClaimTable.Delete(old.Rows()...).Write}
+		state = catalog.Cleared(state, old.Found.Len())
+	case !step.Done:
+		events, through, err := findEvents(ctx, tx, row.Key, step.Filter, state.Through, catalog.IndexPageSize())
+		for i, started := 0, time.Now(); err == nil && i < len(events); i++ {
+			if i > 0 && time.Since(started) > keysTime {
+				events, through = events[:i], events[i].Number
+				break
+			}
+			err = keys.OpenEvents(ctx, events[i:i+1]) // an erased one has no values
+		}
+		if err != nil {
+			return progress, false, err
+		}
+		slice := &eventrules.Slice{Exists: true}
+		if err := readClaims(ctx, tx, row.Key, catalog.IndexTouch(s, state, events), slice); err != nil {
+			return progress, false, err
+		}
+		state = catalog.IndexEvents(slice, state, events, through)
+		changes := slice.Changes()
+		claims = claimWrites(row.Key, changes.DeleteClaims, changes.InsertClaims)
+	}
+	progress = eventlog.IndexProgress{Through: state.Through, Next: state.Next, Complete: state.Indexed == catalog.Constraints}
+	if progress.Complete {
+		progress.Through = state.Next
+	}
+	if state == row.IndexState && claims == nil {
+		return progress, false, nil
+	}
+	moved := schema.SequenceTable.Update(moveIndex)
+	moved.Add(schema.SequenceRow{Key: row.Key, Sequence: s, IndexState: state})
+	return progress, false, tx.Write(ctx, append(claims, moved.Write)...)
+}

@@ -1,0 +1,43 @@
+package events
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// RetryProjections lets the projections that have given up an owner try again: they must learn that it was erased. Their errors can have
+// personal data.
+func RetryProjections(ctx context.Context, tx driver.Tx, owner string, now time.Time) error {
+	observers, failed, again := schema.ObserversIn.Find(schema.ObserverIn(Feed.Namespace)), partitionOf.Find(), schema.PartitionTable.Put()
+	if err := tx.Read(ctx, &observers.Read); err != nil {
+		return err
+	}
+	for o := range observers.Each {
+		failed.Add(schema.PartitionRow{Observer: o.Key, Partition: eventlog.Partition{Source: owner}})
+		if _, err := tx.DeleteAll(ctx, &schema.SkipTable.Table, o.Key, owner); err != nil {
+			return err
+		}
+	}
+	if err := tx.Read(ctx, &failed.Read); err != nil {
+		return err
+	}
+	for p := range failed.Each {
+		p.Quarantined, p.Attempts, p.RetryAt, p.LastError = false, 0, now, ""
+		again.Add(p)
+	}
+	return tx.Write(ctx, again.Write)
+}
+
+// errSkipInProjection refuses a skip. An event of the feed stands for all new records of an owner, so
+// a skip would only hide that the owner is stuck, until its next commit.
+var errSkipInProjection = &countersign.MalformedError{Field: "skip", Reason: "is not possible in a projection: let its function ignore the record that fails, and retry"}
+
+// ReserveProjection keeps a drop apart from the first claim of a projection, when there is no row to lock.
+func ReserveProjection(ctx context.Context, tx driver.Tx, key eventlog.ObserverKey) error {
+	return tx.Reserve(ctx, key.Name)
+}

@@ -1,0 +1,129 @@
+package jobs
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// erasedReasons replace those of a receipt, because a refusal must have one.
+var erasedReasons = []string{"erased"}
+
+// EraseOccurrence implements [occurrence.Eraser].
+func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	result := occurrence.Settled{Settlement: q.settlement}
+	err := q.change(ctx, "erase", func(ctx context.Context, tx driver.Tx) error {
+		id, row, err := lockJob(ctx, tx, req.Scope, req.ID)
+		if err != nil {
+			return err
+		}
+		receipts, err := eraseJobReceipts(ctx, tx, req.Scope, req.ID)
+		if err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		row = erasedJob(row, req, eventrules.Microseconds(now))
+		result.State = row.ToItem(req.Scope).State
+		result.Already = id.Sum == [32]byte{} && receipts.Len() == 0
+		if result.Already {
+			return nil
+		}
+		id.Sum = [32]byte{} // a short payload could be guessed from its hash
+		tx.Notify(cancelNotice(req.Scope.EventStore))
+		tx.Notify(queueNotice(req.Scope.EventStore))
+		act := acts.Record(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
+		return tx.Write(ctx, schema.OccurrenceTable.Put(row).Write, schema.IDTable.Put(id).Write, receipts, act)
+	})
+	if err != nil {
+		return occurrence.Settled{}, err
+	}
+	q.changed(cancelNotice(req.Scope.EventStore))
+	q.changed(queueNotice(req.Scope.EventStore))
+	return result, nil
+}
+
+// lockJob locks an occurrence, and returns both of its rows.
+func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (schema.IDRow, schema.OccurrenceRow, error) {
+	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
+	if err := tx.Read(ctx, &queue.Read); err != nil {
+		return schema.IDRow{}, schema.OccurrenceRow{}, err
+	}
+	ids := numberByID.Find()
+	for row := range queue.Each {
+		ids.Add(schema.IDRow{Queue: row.Key, ID: schema.IDOf(id)})
+	}
+	if err := tx.Read(ctx, &ids.Read); err != nil {
+		return schema.IDRow{}, schema.OccurrenceRow{}, err
+	}
+	job := lockNumber.Find()
+	for row := range ids.Each {
+		job.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
+	}
+	if err := tx.Read(ctx, &job.Read, &ids.Read); err != nil { // the id again, as it is under the lock
+		return schema.IDRow{}, schema.OccurrenceRow{}, err
+	}
+	if job.Found.Len() == 0 || ids.Found.Len() == 0 {
+		return schema.IDRow{}, schema.OccurrenceRow{}, &occurrence.UnknownOccurrenceError{ID: id}
+	}
+	return ids.Row(0), job.Row(0), nil
+}
+
+// erasedJob returns what is left of an occurrence.
+func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now time.Time) schema.OccurrenceRow {
+	decision, err := queuerules.DecideCancel(row.ToItem(req.Scope), occurrence.CancelOccurrence(req), now)
+	if err == nil { // else it has ended before
+		row = schema.NewOccurrenceRow(row.Queue, decision.Item, now)
+	}
+	running := row.IsHeld() && row.At > now.UnixMicro()
+	if running && row.OrderKey != "" {
+		known := row.DecodeActs()
+		known.KeyErased = true
+		row.Acts, _ = json.Marshal(known) // texts and times can always be encoded
+	}
+	if !running && row.Phase < schema.Pruned {
+		row.Phase += schema.Pruned
+		row.At = row.EndedAt.UnixMicro()
+	}
+	row.Payload = nil
+	row.LastError = ""
+	row.OrderKey = ""
+	row.Cause = ""
+	row.Trace = ""
+	return row
+}
+
+// eraseJobReceipts returns the write that empties the receipts of an occurrence. They stay, so that
+// a handler that still runs can't repeat an effect.
+func eraseJobReceipts(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (driver.Write, error) {
+	found, err := readJobReceipts(ctx, tx, scope, id)
+	if err != nil {
+		return driver.Write{}, err
+	}
+	emptied := schema.EffectReceiptTable.Put()
+	for _, r := range found {
+		hasReasons := len(r.Reasons) > 0 && !slices.Equal(r.Reasons, erasedReasons)
+		if hasReasons {
+			r.Reasons = erasedReasons
+		}
+		if hasReasons || len(r.Response) > 0 {
+			r.Response = nil
+			emptied.Add(r)
+		}
+	}
+	return emptied.Write, nil
+}

@@ -1,0 +1,85 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// These reads are for operators who want to know what became of something.
+var recordedAfter = schema.OccurrenceTable.Query("queue_key", "number").Show("queue_key number trigger_id idempotency_id recorded_at cause")
+
+// FindOccurrences implements [occurrence.Operations].
+func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return nil, err
+	}
+	scopes := map[int64]countersign.Scope{}
+	if err := table.Each(ctx, q.db, schema.QueueTable, func(row schema.QueueRow) { scopes[row.Key] = row.Scope }); err != nil {
+		return nil, err
+	}
+	found := []occurrence.ReadOccurrence{}
+	if req.ID != "" {
+		known := numberByID.Find()
+		for key := range scopes {
+			known.Add(schema.IDRow{Queue: key, ID: schema.IDOf(req.ID)})
+		}
+		err := q.db.Read(ctx, &known.Read)
+		for row := range known.Each {
+			found = append(found, occurrence.ReadOccurrence{Scope: scopes[row.Queue], ID: req.ID})
+		}
+		return found, err
+	}
+	rows, err := q.findCaused(ctx, req, scopes)
+	for _, row := range rows[:min(len(rows), cmp.Or(req.Limit, occurrence.DefaultPageLimit))] {
+		scope := scopes[row.Queue]
+		found = append(found, occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, row.Trigger, row.IdempotencyID)})
+	}
+	return found, err
+}
+
+// findCaused looks at the occurrences of a time, in the order of their numbers, which follow the time: see numberAt. They can be a little
+// ahead of it.
+func (q *Queues) findCaused(ctx context.Context, req occurrence.FindOccurrences, scopes map[int64]countersign.Scope) (found []schema.OccurrenceRow, err error) {
+	numberOf := func(t time.Time) uint64 {
+		const last = math.MaxInt64
+		if t.UnixMicro() >= last>>10 {
+			return last
+		}
+		return numberAt(t)
+	}
+	var open []schema.OccurrenceRow // where to go on in each queue
+	for key := range scopes {
+		open = append(open, schema.OccurrenceRowAt(key, max(numberOf(req.From), 1)-1))
+	}
+	end := numberOf(req.Until.Add(time.Second))
+	for limit := 1; len(open) > 0; limit = min(10*limit, table.PageRows) { // most queues have nothing in that time
+		page := recordedAfter.Find(open...)
+		page.Limit = limit
+		if err := q.db.Read(ctx, &page.Read); err != nil {
+			return nil, err
+		}
+		counts, last := map[int64]int{}, map[int64]uint64{}
+		for row := range page.Each {
+			counts[row.Queue]++
+			if last[row.Queue] = row.Number; row.Cause == req.Cause && !row.RecordedAt.Before(req.From) && !row.RecordedAt.After(req.Until) {
+				found = append(found, row)
+			}
+		}
+		open = open[:0]
+		for key, n := range counts {
+			if n == limit && last[key] < end {
+				open = append(open, schema.OccurrenceRowAt(key, last[key]))
+			}
+		}
+	}
+	slices.SortFunc(found, func(a, b schema.OccurrenceRow) int { return cmp.Compare(a.Number, b.Number) })
+	return found, nil
+}

@@ -1,0 +1,398 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+const (
+	firstWindow    = 100     // how many occurrences of a trigger a claim reads at first
+	fullWindow     = 1_000   // at most, if it has found enough in other triggers
+	greatestWindow = 100_000 // at most, otherwise
+	mostPasses     = 8       // how often a claim picks again because others have locked its picks
+	mostMoved      = 2_000   // how many delayed occurrences that are due a claim moves to the ready ones
+)
+
+// A claim is a transaction that leases occurrences to a worker.
+type claim struct {
+	request occurrence.ClaimOccurrences
+	lanes   []*claimLane // in the order of their keys
+	now     time.Time
+	claimed []occurrence.Claimed
+	skipped bool // other transactions have locked a trigger, or many of its occurrences
+
+	link  *jobhost.Link // to the worker, or nil
+	retry time.Duration // after which something that was passed over can be free without a notice
+}
+
+// A dueLane is a trigger in a queue that has something to claim.
+type dueLane struct {
+	schema.QueueTriggerRow
+	scope  countersign.Scope
+	phases []schema.Phase // in which something is due
+}
+
+// A claimLane is what a claim knows about one trigger.
+type claimLane struct {
+	dueLane
+	rule   queuerules.Lane
+	window int                             // how many occurrences are read in each phase
+	seen   map[uint64]schema.DueIndexEntry // the candidates, by number
+	passed map[uint64]bool                 // candidates that another transaction has locked or changed
+
+	// cut has the last candidate of each phase that has filled the window.
+	cut map[schema.Phase]queuerules.Candidate
+}
+
+func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, lanes []dueLane) *claim {
+	c := &claim{request: req, link: link, retry: time.Hour}
+	for _, due := range lanes {
+		c.lanes = append(c.lanes, &claimLane{dueLane: due, window: max(firstWindow, req.Max), passed: map[uint64]bool{}})
+	}
+	return c
+}
+
+// lane returns the trigger of an occurrence, or nil if this claim has not locked it.
+func (c *claim) lane(key schema.QueueTriggerKey) *claimLane {
+	if i, ok := slices.BinarySearchFunc(c.lanes, key, func(l *claimLane, key schema.QueueTriggerKey) int { return l.Key().Compare(key) }); ok {
+		return c.lanes[i]
+	}
+	return nil
+}
+
+func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
+	var after *queuerules.Candidate
+	for first, passes := true, 0; len(c.claimed) < c.request.Max; first = false {
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		c.now = eventrules.Microseconds(now)
+		if err := c.readCandidates(ctx, tx); err != nil {
+			return err
+		}
+		if first && slices.ContainsFunc(c.lanes, (*claimLane).hasManyDelayed) {
+			if err := c.moveDelayed(ctx, tx); err != nil {
+				return err
+			}
+			continue
+		}
+		var rules []*queuerules.Lane
+		for _, l := range c.lanes {
+			rules = append(rules, &l.rule)
+		}
+		c.withdrawUnclaimed()
+		picks := queuerules.DecideClaim(rules, c.request.Max-len(c.claimed), after)
+		if !c.link.IsExclusive() && c.widen(picks) {
+			continue
+		}
+		before := len(c.claimed)
+		passed, err := c.take(ctx, tx, picks)
+		if err != nil || len(c.claimed)-before == len(picks) {
+			return err
+		}
+		switch last := picks[len(picks)-1]; {
+		case passed && passes == mostPasses:
+			c.skipped = true
+			return nil
+		case passed:
+			passes++
+			if err := c.passOverLocked(ctx, tx); err != nil {
+				return err
+			}
+		case last.Quarantine && last.OrderKey != "": // see DecideClaim
+			after = &last.Candidate
+		}
+	}
+	return nil
+}
+
+// admit asks whether a candidate may run beside the other jobs of the worker's process.
+func (c *claim) admit(l *claimLane, candidate queuerules.Candidate) bool {
+	risk := jobhost.Ordinary
+	if l.seen[candidate.Number].Phase == schema.Leased {
+		risk = jobhost.RiskOfTakeover(candidate.Attempt, l.rule.Settings.AttemptLimit)
+	}
+	admitted := c.link.Admit(jobhost.Job{Scope: l.scope, Number: candidate.Number}, risk, c.request.Lease)
+	if !admitted {
+		c.retry = min(c.retry, jobhost.AskAgain)
+	}
+	return admitted
+}
+
+// withdrawUnclaimed undoes admit for earlier picks that were not taken, or were rolled back.
+func (c *claim) withdrawUnclaimed() {
+	keep := map[jobhost.Job]bool{}
+	for _, o := range c.claimed {
+		keep[jobhost.Job{Scope: o.Scope, Number: o.Number}] = true
+	}
+	c.link.Withdraw(keep)
+}
+
+// widen widens the window of each trigger that has room, and whose unread occurrences could be
+// among the picks. It reports whether there was one.
+func (c *claim) widen(picks []queuerules.Pick) (widened bool) {
+	n := len(picks)
+	enough := n >= c.request.Max-len(c.claimed) || n > 0 && picks[n-1].Quarantine
+	most := greatestWindow
+	if enough {
+		most = fullWindow
+	}
+	for _, l := range c.lanes {
+		if len(l.cut) == 0 || !l.rule.HasRoom() || l.window >= most {
+			continue
+		}
+		if last, cut := l.cut[schema.Ready]; !enough || cut && last.Compare(picks[n-1].Candidate) < 0 {
+			l.window, widened = min(8*l.window, most), true
+		}
+	}
+	return widened
+}
+
+func (l *claimLane) hasManyDelayed() bool {
+	_, cut := l.cut[schema.Delayed]
+	return cut
+}
+
+// moveDelayed moves delayed work that is due to the ready work, which is ordered by priority. That
+// is needed only if there is more of it than a claim reads.
+func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
+	due, moved := agenda.Find(), schema.OccurrenceTable.Update(movePlace)
+	due.Limit = mostMoved
+	for _, l := range c.lanes {
+		if l.hasManyDelayed() {
+			due.Add(l.In(schema.Delayed))
+			l.phases = unfinished
+		}
+	}
+	if err := tx.Read(ctx, &due.Read); err != nil {
+		return err
+	}
+	held := lockPlace.Find(due.Rows()...)
+	if err := tx.Read(ctx, &held.Read); err != nil {
+		return err
+	}
+	for row := range held.Each {
+		if row.Phase == schema.Delayed && row.At <= c.now.UnixMicro() {
+			row.Phase, row.At = schema.Ready, -int64(row.Priority)
+			moved.Add(row)
+		}
+	}
+	return tx.Write(ctx, moved.Write)
+}
+
+// readCandidates locks the triggers, and reads the beginning of what is due.
+func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
+	locked := lockLane.Find()
+	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
+		locked = laneIfNotHeld.Find()
+	}
+	reads, windows := []*driver.Read{&locked.Read}, map[int]*table.Read[schema.OccurrenceRow]{}
+	for _, l := range c.lanes {
+		locked.Add(l.QueueTriggerRow)
+		if windows[l.window] == nil {
+			read := agenda.Find()
+			read.Limit, windows[l.window] = l.window, read
+			reads = append(reads, &read.Read)
+		}
+		for _, p := range l.phases {
+			windows[l.window].Add(l.In(p))
+		}
+	}
+	if err := tx.Read(ctx, reads...); err != nil {
+		return err
+	}
+	held := map[*claimLane]bool{}
+	for row := range locked.Each {
+		l := c.lane(row.Key())
+		l.QueueTriggerRow, l.seen, l.cut = row, map[uint64]schema.DueIndexEntry{}, map[schema.Phase]queuerules.Candidate{}
+		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
+		l.rule.Admit = func(candidate queuerules.Candidate) bool { return c.admit(l, candidate) }
+		held[l] = true
+	}
+	c.skipped = c.skipped || len(held) < len(c.lanes)
+	c.lanes = slices.DeleteFunc(c.lanes, func(l *claimLane) bool { return !held[l] })
+	for _, read := range windows {
+		c.addCandidates(read)
+	}
+	return c.readLimits(ctx, tx)
+}
+
+func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
+	type lookUp struct {
+		lane  *claimLane
+		phase schema.Phase
+	}
+	found := map[lookUp]int{}
+	for row := range read.Each {
+		l := c.lane(row.QueueTrigger())
+		if l == nil || row.Phase != schema.Ready && row.At > c.now.UnixMicro() {
+			continue
+		}
+		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.Attempt}
+		of := lookUp{l, row.Phase}
+		if found[of]++; found[of] == l.window {
+			l.cut[row.Phase] = candidate
+		}
+		if !l.passed[row.Number] {
+			l.rule.Candidates, l.seen[row.Number] = append(l.rule.Candidates, candidate), row.Entry()
+		}
+	}
+}
+
+// readLimits reads what can keep a candidate from being claimed: the first occurrence of its order
+// key, and the live leases of its trigger. The row of a trigger has an upper bound of its leases,
+// which grows with every claim. Leases are counted only if that bound is near the limit.
+// That read has no limit: ended leases that were passed over count too, and MongoDB then finds
+// the cancelled jobs with the same query.
+func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
+	leases, firsts := latestLeases.Find(), firstOfOrder.Find()
+	firsts.Limit = 1
+	held := heldPlaces.Find()
+	counted := map[*claimLane]bool{}
+	for _, l := range c.lanes {
+		if l.Leases+c.request.Max > l.rule.Settings.LiveLeases {
+			l.Leases = 0
+			l.rule.Live = 0
+			leases.Add(l.In(schema.Leased))
+			counted[l] = true
+		}
+		asked := map[string]bool{"": true}
+		for _, candidate := range l.rule.Candidates {
+			if asked[candidate.OrderKey] {
+				continue
+			}
+			asked[candidate.OrderKey] = true
+			for _, p := range unfinished {
+				row := l.In(p)
+				row.OrderKey = candidate.OrderKey
+				firsts.Add(row)
+			}
+		}
+		if counted[l] || len(asked) > 1 {
+			held.Add(l.HeldAt(c.now))
+		}
+	}
+	if err := tx.Read(ctx, &leases.Read, &firsts.Read, &held.Read); err != nil {
+		return err
+	}
+	for row := range held.Each {
+		if l := c.lane(row.QueueTrigger()); row.IsHeld() {
+			l.addHeld(row, counted[l])
+			c.retry = min(c.retry, time.UnixMicro(row.At).Sub(c.now))
+		}
+	}
+	for row := range leases.Each {
+		l := c.lane(row.QueueTrigger())
+		l.Leases++ // also a lease that has ended: it can be renewed
+		if end := time.UnixMicro(row.At); end.After(c.now) || l.passed[row.Number] && c.now.Sub(end) < renewalGrace {
+			l.rule.Live++
+		}
+	}
+	for row := range firsts.Each {
+		rule := &c.lane(row.QueueTrigger()).rule
+		if first, ok := rule.FirstOf[row.OrderKey]; !ok || row.Number < first {
+			rule.FirstOf[row.OrderKey] = row.Number
+		}
+		if row.Phase == schema.Leased && row.At > c.now.UnixMicro() {
+			rule.LiveKeys[row.OrderKey] = true
+		}
+	}
+	return nil
+}
+
+// renewalGrace is how long a lease that has ended still counts against its trigger's limit, while
+// another transaction has locked it. That transaction may be renewing it.
+const renewalGrace = time.Second
+
+// take locks what was picked, and leases or quarantines it. It passes over what another transaction
+// has locked or changed.
+func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (passed bool, err error) {
+	lanes := map[*queuerules.Lane]*claimLane{}
+	for _, l := range c.lanes {
+		lanes[&l.rule] = l
+	}
+	locked := takeIfNotHeld.Find()
+	for _, p := range picks {
+		locked.Add(schema.OccurrenceRowAt(lanes[p.Lane].Queue, p.Number))
+	}
+	if err := tx.Read(ctx, &locked.Read); err != nil {
+		return false, err
+	}
+	found := make(map[occurrenceKey]int, len(picks))
+	for i := range locked.Found.Len() {
+		row := locked.Row(i)
+		found[occurrenceKey{row.Queue, row.Number}] = i
+	}
+	moved, counts := schema.OccurrenceTable.Update(moveOccurrence), schema.QueueTriggerTable.Update(countLeases)
+	moved.Grow(len(found))
+	added := map[*claimLane]int{}
+	c.claimed = slices.Grow(c.claimed, len(found))
+	for _, p := range picks {
+		l := lanes[p.Lane]
+		var row schema.OccurrenceRow
+		if i, ok := found[occurrenceKey{l.Queue, p.Number}]; ok {
+			row = locked.Row(i)
+		}
+		switch {
+		case row.Entry() != l.seen[p.Number]:
+			l.passed[p.Number], passed = true, true
+		case p.Quarantine:
+			moved.Add(schema.NewOccurrenceRow(l.Queue, queuerules.Exhaust(row.ToItem(l.scope), c.now), c.now))
+		default:
+			i := queuerules.Claim(row.ToItem(l.scope), c.request, c.now)
+			moved.Add(schema.NewOccurrenceRow(l.Queue, i, c.now))
+			c.claimed = append(c.claimed, claimedOf(i))
+			added[l]++
+		}
+	}
+	for _, l := range c.lanes {
+		if l.Leases += added[l]; added[l] > 0 {
+			counts.Add(l.QueueTriggerRow)
+		}
+	}
+	return passed, tx.Write(ctx, moved.Write, counts.Write)
+}
+
+// passOverLocked finds out with one read which of the next candidates are locked, too. Otherwise
+// a claim could need one round for each.
+func (c *claim) passOverLocked(ctx context.Context, tx driver.Tx) error {
+	free := lockPlace.Find()
+	for _, l := range c.lanes {
+		if len(l.passed) == 0 {
+			continue
+		}
+		for _, next := range l.rule.Candidates[:min(len(l.rule.Candidates), fullWindow)] {
+			l.passed[next.Number] = true
+			free.Add(schema.OccurrenceRowAt(l.Queue, next.Number))
+		}
+	}
+	if err := tx.Read(ctx, &free.Read); err != nil {
+		return err
+	}
+	for row := range free.Each {
+		if l := c.lane(row.QueueTrigger()); l != nil {
+			delete(l.passed, row.Number)
+		}
+	}
+	return nil
+}
+
+func claimedOf(i queuerules.Item) occurrence.Claimed {
+	return occurrence.Claimed{
+		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
+		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
+		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, Cause: i.Cause, Trace: i.Trace,
+		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil,
+	}
+}

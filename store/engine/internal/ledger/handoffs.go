@@ -1,0 +1,119 @@
+package ledger
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// EachAwaiting calls f for every record that waits for the receipt of its handoff. It reads the whole ledger: processes of older
+// releases would not maintain an index of these records.
+func EachAwaiting(ctx context.Context, db driver.Reader, f func(r ack.Record)) error {
+	return table.Each(ctx, db, schema.EvidenceTable, func(row schema.EvidenceRow) {
+		if row.Listed != string(ack.EffectIndeterminate) && !strings.Contains(row.Record, string(ack.PendingEffect)) {
+			return // decoding takes longer than reading
+		}
+		r, err := row.Decode(time.Time{})
+		if err == nil && r.Handoff != "" && (r.State == ack.PendingEffect || r.State == ack.EffectIndeterminate) {
+			f(r)
+		}
+	})
+}
+
+// AwaitedHandoffs are the effects whose receipts the ledger waits for.
+type AwaitedHandoffs struct {
+	pass     int64
+	asOf     time.Time // the store's time before the ledger was read
+	handoffs map[string]bool
+}
+
+func (a *AwaitedHandoffs) Has(owner, effect string) bool {
+	return a.handoffs[ack.EffectID(owner, effect)]
+}
+
+// AwaitedEffects returns the effects that a pass of retention must keep, among those with a receipt from cut or earlier.
+//
+// The steps of a pass share the result. That is safe because a handoff commits together with its effect: if the receipt is older than
+// the read of the ledger, that read has seen the record.
+func AwaitedEffects(ctx context.Context, l *Ledger, pass int64, cut time.Time) (*AwaitedHandoffs, error) {
+	if known := l.awaited.Load(); known != nil && known.pass == pass && cut.Before(known.asOf) {
+		return known, nil
+	}
+	now, err := l.db.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	awaited := &AwaitedHandoffs{pass: pass, asOf: now, handoffs: map[string]bool{}}
+	if err := EachAwaiting(ctx, l.db, func(r ack.Record) { awaited.handoffs[r.Handoff] = true }); err != nil {
+		return nil, err
+	}
+	l.awaited.Store(awaited)
+	return awaited, nil
+}
+
+// SaveHandoffOutcomes copies the outcomes of a closed owner's receipts into the records that wait for them, so that erasing the owner
+// does not change how their messages end. It can be repeated.
+func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) error {
+	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
+	if err := db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 {
+		return err
+	}
+	ownerKey := owners.Row(0).Key
+	receipts := schema.ReceiptsOf.Find(schema.ReceiptRow{Owner: ownerKey})
+	receipts.Limit = 1
+	if err := db.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 {
+		return err
+	}
+	prefix := ack.EffectID(owner, "")
+	var waiting []ack.Record
+	err := EachAwaiting(ctx, db, func(r ack.Record) {
+		if strings.HasPrefix(r.Handoff, prefix) && r.HandoffOutcome == "" {
+			waiting = append(waiting, r)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	for _, r := range waiting {
+		effect := schema.EffectRow{Owner: ownerKey, Effect: durable.Effect{ID: strings.TrimPrefix(r.Handoff, prefix)}}
+		err := txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+			return saveHandoffOutcome(ctx, tx, r.Key, effect)
+		}, func(err error) error {
+			return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: owner, Err: err}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// saveHandoffOutcome copies the outcome of an effect into the record with this key, if the effect has a receipt.
+func saveHandoffOutcome(ctx context.Context, tx driver.Tx, key string, effect schema.EffectRow) error {
+	records := lockEvidence.Find(schema.EvidenceRow{Key: key})
+	effects := schema.EffectByID.Find(effect)
+	if err := tx.Read(ctx, &records.Read, &effects.Read); err != nil || records.Found.Len() == 0 || effects.Found.Len() == 0 {
+		return err
+	}
+	receipts := schema.ReceiptHeads.Find(schema.ReceiptRow{Owner: effect.Owner, Receipt: durable.Receipt{ID: effects.Row(0).ReceiptID}})
+	if err := tx.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 {
+		return err
+	}
+	record, err := records.Row(0).Decode(time.Time{})
+	if err != nil {
+		return err
+	}
+	record.HandoffOutcome = receipts.Row(0).Outcome
+	row, err := schema.NewEvidenceRow(record)
+	if err != nil {
+		return err
+	}
+	return tx.Write(ctx, schema.EvidenceTable.Put(row).Write)
+}

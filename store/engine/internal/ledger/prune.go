@@ -1,0 +1,119 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// PruneEvidence implements [ack.Operations].
+func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
+	req := ack.ListEvidence{Limit: limit}
+	if err := l.check(ctx, req.Check()); err != nil {
+		return 0, err
+	}
+	now, err := l.db.Now(ctx)
+	if err != nil {
+		return 0, err
+	}
+	limit = cmp.Or(limit, ack.DefaultPageLimit)
+	first := time.UnixMicro(-1)
+	over, refused := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: first}), refusedByExpiry.Find(schema.RefusedRow{ExpiresAt: first})
+	over.Limit, refused.Limit = limit, limit
+	if err := l.db.Read(ctx, &refused.Read); err != nil {
+		return 0, err
+	}
+	var deliveries []schema.RefusedRow
+	for row := range refused.Each {
+		if !row.ExpiresAt.After(now) {
+			deliveries = append(deliveries, row)
+		}
+	}
+	var keys []schema.EvidenceRow
+	for len(keys)+len(deliveries) < limit {
+		if err := l.db.Read(ctx, &over.Read); err != nil {
+			return 0, err
+		}
+		rows := over.Rows()
+		for _, row := range rows {
+			if _, ok := row.Prunable(now); ok {
+				keys = append(keys, row)
+			}
+		}
+		if len(rows) < limit || rows[len(rows)-1].ExpiresAt.After(now) {
+			break
+		}
+		over = evidenceByExpiry.Find(rows[len(rows)-1])
+		over.Limit = limit
+	}
+	keys = keys[:min(len(keys), limit-len(deliveries))]
+	return len(keys) + len(deliveries), l.prune(ctx, keys, deliveries, now)
+}
+
+// prune deletes rows, except records that are needed again since they were read.
+func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliveries []schema.RefusedRow, now time.Time) error {
+	if len(keys)+len(deliveries) == 0 {
+		return nil
+	}
+	return txn.Run(ctx, l.db, func(ctx context.Context, tx driver.Tx) error {
+		known := lockEvidence.Find(keys...)
+		if err := tx.Read(ctx, &known.Read); err != nil {
+			return err
+		}
+		gone := schema.EvidenceTable.Delete()
+		watermarks := map[string]time.Time{}
+		for row := range known.Each {
+			through, ok := row.Prunable(now)
+			if !ok {
+				continue
+			}
+			gone.Add(row)
+			if name := watermarkOf(row.Key); through.After(watermarks[name]) {
+				watermarks[name] = through
+			}
+		}
+		if err := raiseWatermarks(ctx, tx, watermarks); err != nil {
+			return err
+		}
+		return tx.Write(ctx, gone.Write, schema.RefusedTable.Delete(deliveries...).Write)
+	}, func(err error) error { return &ack.UnknownOutcomeError{Key: "pruning", Err: err} })
+}
+
+// listOverdue returns a page of the records that pruning leaves behind. Its cursor is a time of expiry, a space and a key.
+func (l *Ledger) listOverdue(ctx context.Context, req ack.ListEvidence) (ack.Page, error) {
+	expiry, key, _ := strings.Cut(cmp.Or(req.After, "-1"), " ")
+	micros, err := strconv.ParseInt(expiry, 10, 64)
+	if err != nil || micros < -1 {
+		return ack.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
+	}
+	found := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: time.UnixMicro(micros), Key: key})
+	found.Limit = table.PageRows
+	records, err := l.read(ctx, found)
+	if err != nil {
+		return ack.Page{}, err
+	}
+	page := ack.Page{Records: []ack.Record{}}
+	for i, r := range records {
+		if r.ExpiresAt.After(r.AsOf) {
+			break
+		}
+		if r.IsOverdue() {
+			page.Records = append(page.Records, r)
+		}
+		if len(page.Records) == cmp.Or(req.Limit, ack.DefaultPageLimit) || i == found.Limit-1 {
+			page.Next = fmt.Sprintf("%d %s", r.ExpiresAt.UnixMicro(), r.Key)
+			break
+		}
+	}
+	return page, nil
+}

@@ -1,0 +1,90 @@
+package owners
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	messagesAfter = schema.InboxTable.Query("owner_key", "inbox_id")
+	effectsAfter  = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
+)
+
+// ListMessages implements [durable.Operations].
+func (o *Owners) ListMessages(ctx context.Context, req durable.ListMessages) ([]durable.HandledMessage, error) {
+	if err := o.check(ctx, req.Check()); err != nil {
+		return nil, err
+	}
+	var page *table.Read[schema.InboxRow]
+	if _, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+		page = messagesAfter.Find(schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: req.After}})
+		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
+		return []*driver.Read{&page.Read}
+	}); err != nil {
+		return nil, err
+	}
+	all := []durable.HandledMessage{}
+	for row := range page.Each {
+		all = append(all, durable.HandledMessage{InboxRecord: row.InboxRecord, At: row.CommittedAt})
+	}
+	return all, nil
+}
+
+// ListEffects implements [relay.Operations].
+func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]relay.EffectStatus, error) {
+	if err := r.check(ctx, req.Check()); err != nil {
+		return nil, err
+	}
+	all := []relay.EffectStatus{}
+	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: req.Owner})
+	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 || owners.Row(0).Closed == schema.OwnerErased {
+		return all, err
+	}
+	key := owners.Row(0).Key
+	page := effectsAfter.Find(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.After}})
+	if req.ID != "" {
+		page = schema.EffectByID.Find(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.ID}})
+	}
+	page.Limit = cmp.Or(req.Limit, relay.DefaultPageLimit)
+	if err := r.db.Read(ctx, &page.Read); err != nil {
+		return all, err
+	}
+	lease, parked, receipts := relayLeaseOf.Find(schema.RelayLeaseRow{Owner: key}), parkedByID.Find(), schema.ReceiptHeads.Find()
+	rows := page.Rows()
+	for _, row := range rows {
+		if row.Phase == schema.EffectParked {
+			parked.Add(schema.ParkedRow{Owner: key, Effect: row.ID})
+		}
+		if row.ReceiptID != "" {
+			receipts.Add(schema.ReceiptRow{Owner: key, Receipt: durable.Receipt{ID: row.ReceiptID}})
+		}
+	}
+	if err := r.db.Read(ctx, &lease.Read, &parked.Read, &receipts.Read); err != nil {
+		return all, err
+	}
+	places := map[string]int{}
+	for i, row := range rows {
+		places[row.ID] = i
+		all = append(all, relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace})
+	}
+	for l := range lease.Each {
+		if i, ok := places[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {
+			all[i].Attempts, all[i].Error, all[i].RetryAt = l.Attempts, l.LastError, l.At
+		}
+	}
+	for p := range parked.Each {
+		s := &all[places[p.Effect]]
+		s.Error, s.ParkedAt = p.Error, p.ParkedAt
+	}
+	for row := range receipts.Each {
+		s := &all[places[row.EffectID]]
+		s.Receipt, s.ReceivedAt = &row.Receipt, row.CommittedAt
+	}
+	return all, nil
+}

@@ -1,0 +1,86 @@
+package prune
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var lockWholeAnswer = schema.AnswerByID.Locked()
+
+// EraseAnswer implements [once.Eraser]. An erased answer is empty, which no JSON is. So older
+// releases report it as unreadable, too, and don't run the handler either.
+func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (found bool, err error) {
+	if err := txn.CheckCall(ctx, r == nil, req.Check()); err != nil {
+		return false, err
+	}
+	key := once.Key{Handler: req.Handler, ID: req.ID}
+	err = r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		// A delivery that has read the answer could otherwise write it back: see answers.notePublication.
+		if err := answers.ReserveMessage(ctx, tx, key); err != nil {
+			return err
+		}
+		read := lockWholeAnswer.Find(schema.AnswerRow{Record: once.Record{Key: key}})
+		if err := tx.Read(ctx, &read.Read); err != nil {
+			return err
+		}
+		found = read.Found.Len() > 0
+		if !found {
+			return nil
+		}
+		row := read.Row(0)
+		if len(row.Answer) == 0 {
+			return nil
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		row.Answer = nil
+		subject := countersign.NewSubject(countersign.MessageSubject, req.Handler, req.ID)
+		return tx.Write(ctx, schema.AnswerTable.Put(row).Write, acts.Record(now, req.Operator, req.Reason, "erase", subject))
+	})
+	return found && err == nil, err
+}
+
+// ListErasures implements [retention.Erasures].
+func (r *Retention) ListErasures(ctx context.Context) ([]retention.Erasure, error) {
+	if err := txn.CheckCall(ctx, r == nil, nil); err != nil {
+		return nil, err
+	}
+	found, err := erasure.Unfinished(ctx, r.db)
+	if err != nil {
+		return nil, err
+	}
+	all := make([]retention.Erasure, len(found))
+	for i, e := range found {
+		all[i] = retention.Erasure{Owner: e.Owner, Namespace: e.DroppedNamespace(), Since: e.Since}
+	}
+	return all, nil
+}
+
+// resumeErasure does a step of an erasure, whose caller may have crashed. It reports whether there was one.
+func (r *Retention) resumeErasure(ctx context.Context, now time.Time) (found bool, err error) {
+	var due string
+	err = erasure.Each(ctx, r.db, func(name string, e *erasure.Erasure) {
+		if due == "" && !e.NotBefore.After(now) {
+			due = name
+		}
+	})
+	if err != nil || due == "" {
+		return false, err
+	}
+	steps := erasure.Eraser{DB: r.db, Limit: cmp.Or(r.maxDeletes, prunedAtOnce), Unknown: unknownPruning}
+	_, err = steps.Step(ctx, due)
+	return true, err
+}

@@ -1,0 +1,117 @@
+package prune
+
+import (
+	"context"
+	"encoding/json"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// passesProperty has a cursor for each policy: with a common one, a policy would pass over the records that only another one deletes.
+// Processes of release 1c69713 share the property "retention", which is not read here for the same reason.
+const passesProperty = "retention passes"
+
+// maxPolicies is the number of cursors that are kept. A policy that has lost its cursor begins a new pass.
+const maxPolicies = 64
+
+// A passState says how far a pass has come. A pass looks at all records once.
+type passState struct {
+	Pass   int64  `json:"pass"`
+	Part   int    `json:"part"`          // see parts
+	Key    int64  `json:"key,omitzero"`  // the owner or queue that was looked at last
+	Name   string `json:"name,omitzero"` // the last handler or record
+	Second string `json:"second,omitzero"`
+}
+
+func newPart(pass int64, part int) passState {
+	return passState{Pass: pass, Part: part, Key: math.MinInt64}
+}
+
+// policyAges is a [retention.Policy] as it is stored.
+type policyAges [4]time.Duration
+
+func agesOf(p retention.Policy) policyAges {
+	return policyAges{p.Answers, p.Inbox, p.Jobs, p.Effects}
+}
+
+// isNear reports whether no age differs by more than a hundredth.
+func (a policyAges) isNear(other policyAges) bool {
+	for i := range a {
+		if (a[i] - other[i]).Abs() > a[i]/100 {
+			return false
+		}
+	}
+	return true
+}
+
+// passID is a hash that tells the passes of different policies apart, for caches.
+func (a policyAges) passID(pass int64) int64 {
+	for _, age := range a {
+		pass = 31*pass + int64(age)
+	}
+	return pass
+}
+
+type passCursor struct {
+	Ages policyAges `json:"ages"`
+	passState
+}
+
+// passCursors are the value of passesProperty. The one that has moved last comes first.
+type passCursors []passCursor
+
+// decodeCursors leaves out what it can't read: those policies begin a new pass.
+func decodeCursors(value string) (all passCursors) {
+	if json.Unmarshal([]byte(value), &all) != nil {
+		return nil
+	}
+	return slices.DeleteFunc(all, func(c passCursor) bool { return c.Part < 0 || c.Part >= len(parts) })
+}
+
+func (all passCursors) index(ages policyAges) int {
+	return slices.IndexFunc(all, func(c passCursor) bool { return c.Ages == ages })
+}
+
+// readPass returns where the pass of a policy goes on. A new policy starts from the cursor of one that is nearly the same, so that a
+// caller who computes the ages anew for each call makes progress, too.
+func (r *Retention) readPass(ctx context.Context, ages policyAges) (passState, error) {
+	value, err := txn.ReadProperty(ctx, r.db, schema.PropertyByName, passesProperty)
+	all := decodeCursors(value)
+	at := all.index(ages)
+	if at < 0 {
+		at = slices.IndexFunc(all, func(c passCursor) bool { return ages.isNear(c.Ages) })
+	}
+	if at < 0 {
+		return newPart(1, 0), err
+	}
+	return all[at].passState, nil
+}
+
+// movePass moves the cursor of a policy, unless another process has done the same step, or more.
+func (r *Retention) movePass(ctx context.Context, ages policyAges, from, to passState) error {
+	return r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		before, err := txn.ReadProperty(ctx, tx, schema.LockProperty, passesProperty)
+		if err != nil {
+			return err
+		}
+		all := decodeCursors(before)
+		if at := all.index(ages); at >= 0 {
+			if all[at].passState != from {
+				return nil
+			}
+			all = slices.Delete(all, at, at+1)
+		}
+		all = slices.Insert(all, 0, passCursor{ages, to})
+		value, err := json.Marshal(all[:min(len(all), maxPolicies)])
+		if err != nil {
+			return err
+		}
+		return txn.WriteProperty(ctx, tx, passesProperty, before, string(value))
+	})
+}

@@ -1,0 +1,25 @@
+package schema
+
+import (
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// An ActRow is one decision of an operator.
+type ActRow struct {
+	Key int64 // tells acts of the same time apart
+	audit.Act
+}
+
+var (
+	ActTable = table.New("acts", func(r *ActRow) []table.Column {
+		return []table.Column{
+			table.Key("at", &r.At),
+			table.Key("act_key", &r.Key),
+			table.Required("operator", &r.Operator),
+			table.Required("action", &r.Action),
+			table.Required("subject", (*string)(&r.Subject)),
+			table.Required("reason", &r.Reason),
+		}
+	})
+)

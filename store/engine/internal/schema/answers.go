@@ -1,0 +1,36 @@
+package schema
+
+import (
+	"time"
+
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+type AnswerRow struct {
+	once.Record
+	AnsweredAt time.Time
+}
+
+var (
+	AnswerTable = table.New("answers", func(r *AnswerRow) []table.Column {
+		return []table.Column{
+			table.Key("handler", &r.Handler),
+			table.Key("message_id", &r.ID),
+			table.Required("body_sum", &r.BodySum),
+			table.Required("refused", &r.Refused),
+			table.Required("answer", &r.Answer),
+			table.Required("answered_at", &r.AnsweredAt),
+			table.Optional("published_at", &r.PublishedAt),
+		}
+	})
+	AnswerByID = AnswerTable.Query("handler message_id", "").Confirmed()
+)
+
+// PrunedRow returns the row that says up to when the answers of a handler may be deleted. It is among the answers, and has no message
+// id, so that a message needs only one query.
+func PrunedRow(handler string, through time.Time) AnswerRow {
+	row := AnswerRow{AnsweredAt: through}
+	row.Handler, row.PublishedAt = handler, through
+	return row
+}

@@ -1,0 +1,45 @@
+package schema
+
+import (
+	"time"
+
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+type (
+	EventStoreRow struct {
+		Name        string
+		Revision    uint64
+		Constraints uint64
+		ChangedAt   time.Time // the revision alone does not tell definitions apart after a restore
+	}
+	DefinitionRow struct {
+		EventStore string
+		eventlog.Definition
+	}
+)
+
+var (
+	EventStoreTable = table.New("event_stores", func(r *EventStoreRow) []table.Column {
+		return []table.Column{
+			table.Key("event_store", &r.Name),
+			table.Required("revision", &r.Revision),
+			table.Required("constraints", &r.Constraints),
+			table.Required("changed_at", &r.ChangedAt),
+		}
+	})
+	DefinitionTable = table.New("definitions", func(r *DefinitionRow) []table.Column {
+		return []table.Column{
+			table.Key("event_store", &r.EventStore),
+			table.Key("kind", &r.Kind),
+			table.Key("name", &r.Name),
+			table.Key("generation", &r.Generation),
+			table.Required("body", &r.Body),
+			table.Required("first_revision", &r.First),
+			table.Required("changed_revision", &r.Changed),
+		}
+	})
+
+	EventStoreByName = EventStoreTable.Query("event_store", "")
+)

@@ -1,0 +1,116 @@
+package schema
+
+import (
+	"github.com/countersign/countersign/eventlog"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// The rows of a sequence begin with its key. It is not used again while the sequence
+// exists.
+type (
+	SequenceRow struct {
+		Key int64
+		eventlog.Sequence
+		eventrules.IndexState
+	}
+	EventRow struct {
+		Sequence int64
+		eventlog.Recorded
+	}
+	TagRow struct {
+		Sequence int64
+		Tag      []byte // its key
+		Number   uint64
+	}
+	ClaimRow struct {
+		Sequence int64
+		eventrules.Claim
+	}
+)
+
+var (
+	SequenceTable = table.New("sequences", func(r *SequenceRow) []table.Column {
+		return []table.Column{
+			table.Key("sequence_key", &r.Key),
+			table.Required("event_store", &r.Namespace.EventStore),
+			table.Required("namespace", &r.Namespace.Name),
+			table.Required("name", &r.Name),
+			table.Required("next", &r.Next),
+			table.Required("indexed", &r.Indexed),
+			table.Required("building", &r.Building),
+			table.Required("through", &r.Through),
+		}
+	},
+		table.Index{Name: "sequences_name", Columns: "event_store namespace name", Unique: true})
+	EventTable = table.New("events", func(r *EventRow) []table.Column {
+		return []table.Column{
+			table.Key("sequence_key", &r.Sequence),
+			table.Key("number", &r.Number),
+			table.Required("type", &r.Type),
+			table.Required("generation", &r.Generation),
+			table.Required("source", &r.Source),
+			table.Optional("source_type", &r.SourceType),
+			table.Optional("stream_type", &r.StreamType),
+			table.Optional("stream_id", &r.StreamID),
+			table.Optional("subject", &r.Subject),
+			table.Optional("tags", &r.Tags),
+			table.Required("content", &r.Content),
+			table.Required("occurred", &r.Occurred),
+			table.Optional("correlation_id", &r.CorrelationID),
+			table.Optional("causation_id", &r.CausationID),
+			table.Optional("caused_by", &r.CausedBy),
+		}
+	},
+		table.Index{Name: "events_type", Columns: "sequence_key type number"},
+		table.Index{Name: "events_source", Columns: "sequence_key source number"},
+		table.Index{Name: "events_source_type", Columns: "sequence_key source_type number"},
+		table.Index{Name: "events_stream_type", Columns: "sequence_key stream_type number"},
+		table.Index{Name: "events_stream_id", Columns: "sequence_key stream_id number"})
+	TagTable = table.New("event_tags", func(r *TagRow) []table.Column {
+		return []table.Column{
+			table.Key("sequence_key", &r.Sequence),
+			table.Key("tag", &r.Tag),
+			table.Key("number", &r.Number),
+		}
+	})
+	// In one index a source holds one value, and a value has one holder.
+	ClaimTable = table.New("claims", func(r *ClaimRow) []table.Column {
+		return []table.Column{
+			table.Key("sequence_key", &r.Sequence),
+			table.Key("index_key", (*[32]byte)(&r.Index)),
+			table.Key("source", &r.Source),
+			table.Required("value_key", (*[32]byte)(&r.Value)),
+			table.Required("number", &r.Number),
+		}
+	},
+		table.Index{Name: "claims_value", Columns: "sequence_key index_key value_key", Unique: true})
+	EffectReceiptTable = table.New("effect_receipts", func(r *receipt.Receipt) []table.Column {
+		return []table.Column{
+			table.Key("event_store", &r.Key.Namespace.EventStore),
+			table.Key("namespace", &r.Key.Namespace.Name),
+			table.Key("occurrence", &r.Key.Occurrence),
+			table.Key("effect", &r.Key.Effect),
+			table.Required("outcome", (*string)(&r.Outcome)),
+			table.Optional("sequence", &r.Sequence),
+			table.Required("first", &r.First),
+			table.Required("last", &r.Last),
+			table.Optional("reasons", &r.Reasons),
+			table.Required("epoch", &r.Epoch),
+			table.Required("recorded_at", &r.RecordedAt),
+			table.Optional("response", &r.Response),
+		}
+	})
+
+	SequenceByName   = SequenceTable.Query("event_store namespace name", "")
+	SequencesIn      = SequenceTable.Query("event_store namespace", "").Locked()
+	LockSequence     = SequenceByName.Locked()
+	EffectReceiptsOf = EffectReceiptTable.Query("event_store namespace occurrence", "").Confirmed()
+)
+
+// Tail returns the end of the sequence. Its incarnation is the key, because a sequence that is
+// created again has another one.
+func (r SequenceRow) Tail() eventlog.Tail {
+	return eventlog.Tail{Next: r.Next, Incarnation: uint64(r.Key)}
+}

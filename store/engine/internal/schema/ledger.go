@@ -1,0 +1,81 @@
+package schema
+
+import (
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	ackrules "github.com/countersign/countersign/ack/rules"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+type (
+	// An EvidenceRow has a record as JSON, and the columns by which records are found.
+	EvidenceRow struct {
+		Key       string
+		Listed    string // the state, if it needs somebody's attention
+		ExpiresAt time.Time
+		Record    string
+	}
+	RefusedRow struct {
+		ack.RefusedDelivery
+		ExpiresAt time.Time
+	}
+)
+
+var (
+	EvidenceTable = table.New("evidence", func(r *EvidenceRow) []table.Column {
+		return []table.Column{
+			table.Key("message_key", &r.Key),
+			table.Optional("listed", &r.Listed),
+			table.Optional("expires_at", &r.ExpiresAt),
+			table.Required("record", &r.Record),
+		}
+	},
+		table.Index{Name: "evidence_listed", Columns: "listed message_key"},
+		table.Index{Name: "evidence_expires", Columns: "expires_at message_key"})
+	RefusedTable = table.New("refused_deliveries", func(r *RefusedRow) []table.Column {
+		return []table.Column{
+			table.Key("message_key", &r.Key),
+			table.Key("delivery", &r.Delivery),
+			table.Required("refusal", (*string)(&r.Refusal)),
+			table.Optional("reason", &r.Reason),
+			table.Required("fingerprint_version", &r.Fingerprint.Version),
+			table.Required("fingerprint", &r.Fingerprint.Sum),
+			table.Required("count", &r.Count),
+			table.Required("first_at", &r.FirstAt),
+			table.Required("last_at", &r.LastAt),
+			table.Optional("expires_at", &r.ExpiresAt),
+		}
+	},
+		table.Index{Name: "refused_deliveries_expires", Columns: "expires_at message_key delivery"})
+)
+
+func NewEvidenceRow(r ack.Record) (EvidenceRow, error) {
+	text, err := json.Marshal(r)
+	row := EvidenceRow{Key: r.Key, ExpiresAt: r.ExpiresAt, Record: string(text)}
+	if r.State.NeedsAttention() {
+		row.Listed = string(r.State)
+	}
+	return row, err
+}
+
+func (r EvidenceRow) Decode(now time.Time) (ack.Record, error) {
+	record := ack.Record{Key: r.Key}
+	if err := json.Unmarshal([]byte(r.Record), &record); err != nil {
+		return record, &store.UnusableError{Reason: fmt.Sprintf("the evidence about message %.80q is no record: %v", r.Key, err)}
+	}
+	record.AsOf = now
+	return record, nil
+}
+
+// Prunable is [ackrules.Prune] for a row. A row that can't be decoded stays, so that Verify reports it.
+func (r EvidenceRow) Prunable(now time.Time) (through time.Time, ok bool) {
+	record, err := r.Decode(now)
+	if err != nil {
+		return time.Time{}, false
+	}
+	return ackrules.Prune(record, now)
+}

@@ -1,0 +1,181 @@
+package schema
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+type (
+	OccurrenceRow struct {
+		Queue int64
+		queuerules.Item
+		Phase Phase
+		At    int64
+		Acts  []byte // RetriedBy and CancelledBy, in JSON
+	}
+	Phase int64
+
+	// An IDRow has what a repeated record is compared with. Only erasure changes it, so it has a table of its own: its index
+	// would make each change of an occurrence a third more expensive.
+	IDRow struct {
+		Queue  int64
+		ID     [32]byte
+		Number uint64
+		Sum    [32]byte // of the payload's canonical form
+		Kind   string
+	}
+)
+
+// The phases of an occurrence. at is what its occurrences are ordered by.
+const (
+	Ready       Phase = 1  // at is the negative priority
+	Delayed     Phase = 2  // at is the time when it is due
+	Leased      Phase = 3  // at is the time when the lease ends
+	Completed   Phase = 4  // at is the time when it ended, also for the next ones
+	Quarantined Phase = 5  //
+	Cancelled   Phase = 6  // but see jobs.heldPlaces
+	Pruned      Phase = 10 // is added to completed and cancelled
+)
+
+var (
+	OccurrenceTable = table.New("occurrences", func(r *OccurrenceRow) []table.Column {
+		return []table.Column{
+			table.Key("queue_key", &r.Queue),
+			table.Key("number", &r.Number),
+			table.Required("trigger_id", &r.Trigger),
+			table.Required("phase", (*int64)(&r.Phase)),
+			table.Required("at", &r.At),
+			table.Required("attempt", &r.Attempt),
+			table.Required("priority", &r.Priority),
+			table.Optional("order_key", &r.OrderKey),
+			table.Required("idempotency_id", &r.IdempotencyID),
+			table.Required("kind", (*string)(&r.Kind)),
+			table.Required("payload", &r.Payload),
+			table.Required("revision", &r.Revision),
+			table.Required("recorded_at", &r.RecordedAt),
+			table.Optional("not_before", &r.NotBefore),
+			table.Optional("due_at", &r.DueAt),
+			table.Required("epoch", &r.Epoch),
+			table.Optional("worker", &r.Worker),
+			table.Required("failed", &r.Failed),
+			table.Required("postponed", &r.Postponed),
+			table.Optional("last_error", &r.LastError),
+			table.Optional("ended_at", &r.EndedAt),
+			table.Optional("acts", &r.Acts),
+			table.Optional("cause", (*string)(&r.Cause)),
+			table.Optional("trace", &r.Trace),
+		}
+	},
+		table.Index{Name: "occurrences_agenda", Columns: "queue_key trigger_id phase at number"},
+		table.Index{Name: "occurrences_order", Columns: "queue_key trigger_id order_key phase number", Without: "ended_at"})
+	IDTable = table.New("occurrence_ids", func(r *IDRow) []table.Column {
+		return []table.Column{
+			table.Key("queue_key", &r.Queue),
+			table.Key("occurrence_id", &r.ID),
+			table.Required("number", &r.Number),
+			table.Required("payload_sum", &r.Sum),
+			table.Required("kind", &r.Kind),
+		}
+	})
+	OccurrenceNames = OccurrenceAt.Show("queue_key number trigger_id idempotency_id")
+	OccurrenceAt    = OccurrenceTable.Query("queue_key number", "").Confirmed()
+)
+
+// An OccurrenceActs has what operators have done with an occurrence. It is stored as JSON, because few have any.
+type OccurrenceActs struct {
+	Retried, Cancelled occurrence.Act
+	KeyErased          bool `json:",omitzero"` // it was erased while it held an order key
+}
+
+// NewOccurrenceRow returns the row of an item as it is now.
+func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceRow {
+	r := OccurrenceRow{Queue: queue, Item: i}
+	switch i.State {
+	case occurrence.Waiting:
+		if r.Phase, r.At = Delayed, i.DueAt.UnixMicro(); !i.DueAt.After(now) {
+			r.Phase, r.At = Ready, -int64(i.Priority)
+		}
+	case occurrence.InProgress:
+		r.Phase, r.At = Leased, i.LeaseUntil.UnixMicro()
+	case occurrence.Completed:
+		r.Phase, r.At = Completed, i.EndedAt.UnixMicro()
+	case occurrence.Quarantined:
+		r.Phase, r.At = Quarantined, i.EndedAt.UnixMicro()
+	case occurrence.Cancelled:
+		r.Phase, r.At = Cancelled, i.EndedAt.UnixMicro()
+		if !i.HeldUntil.IsZero() {
+			r.At = i.HeldUntil.UnixMicro()
+		}
+	}
+	if done := (OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy}); done != (OccurrenceActs{}) {
+		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
+	}
+	return r
+}
+
+// ToItem returns the item of a row.
+func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
+	i := r.Item
+	i.Scope, i.ID = scope, occurrence.ID(scope, i.Trigger, i.IdempotencyID)
+	switch r.Phase {
+	case Ready, Delayed:
+		i.State = occurrence.Waiting
+	case Leased:
+		i.State, i.LeaseUntil = occurrence.InProgress, time.UnixMicro(r.At).UTC()
+	case Completed, Completed + Pruned:
+		i.State = occurrence.Completed
+	case Quarantined:
+		i.State = occurrence.Quarantined
+	default:
+		i.State = occurrence.Cancelled
+	}
+	if r.IsHeld() {
+		i.HeldUntil = time.UnixMicro(r.At).UTC()
+	}
+	if len(r.Acts) > 0 {
+		known := r.DecodeActs()
+		i.RetriedBy, i.CancelledBy = known.Retried, known.Cancelled
+	}
+	return i
+}
+
+// IsHeld reports whether the job was cancelled while it ran, and was not given back.
+func (r *OccurrenceRow) IsHeld() bool {
+	return r.Phase == Cancelled && !r.EndedAt.IsZero() && r.At > r.EndedAt.UnixMicro()
+}
+
+// DecodeActs returns what the column acts has.
+func (r *OccurrenceRow) DecodeActs() (known OccurrenceActs) {
+	_ = json.Unmarshal(r.Acts, &known) // it is empty, or as NewOccurrenceRow has written it
+	return known
+}
+
+func OccurrenceRowAt(queue int64, number uint64) OccurrenceRow {
+	return OccurrenceRow{Queue: queue, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Number: number}}}
+}
+
+func IDOf(id string) (b [32]byte) {
+	_, _ = hex.Decode(b[:], []byte(id)) // it is one of ours
+	return b
+}
+
+// An DueIndexEntry tells whether an occurrence has changed since a claim has read the agenda.
+type DueIndexEntry struct {
+	Phase   Phase
+	at      int64
+	attempt int
+}
+
+func (r *OccurrenceRow) Entry() DueIndexEntry { return DueIndexEntry{r.Phase, r.At, r.Attempt} }
+
+func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
+
+func ItemOf(trigger string) queuerules.Item {
+	return queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: trigger}}
+}

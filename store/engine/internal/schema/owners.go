@@ -1,0 +1,131 @@
+package schema
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// The rows of an owner begin with its key, which never changes and is shorter than its id. They
+// have the store's time of their commit, which no rule reads.
+type (
+	OwnerRow struct {
+		Key      int64
+		ID       string
+		Mode     int64 // see modes
+		Position uint64
+		Fence    uint64
+
+		Moved  int64  // 1 if it has moved since it was listed in the feed, else 0
+		Number int64  // in the feed, plus one; 0 if it was not listed yet
+		Listed uint64 // its position when it was listed
+
+		Closed        int64     // see closed and erased
+		PrunedThrough time.Time // see [durable.Head]
+	}
+	RecordRow struct {
+		Owner int64
+		durable.Record
+		CommittedAt time.Time
+	}
+	InboxRow struct {
+		Owner int64
+		durable.InboxRecord
+		CommittedAt time.Time
+	}
+)
+
+var (
+	OwnerTable = table.New("owners", func(r *OwnerRow) []table.Column {
+		return []table.Column{
+			table.Key("owner_key", &r.Key),
+			table.Required("owner_id", &r.ID),
+			table.Required("mode", &r.Mode),
+			table.Required("position", &r.Position),
+			table.Required("fence", &r.Fence),
+			table.Optional("moved", &r.Moved),
+			table.Optional("number", &r.Number),
+			table.Required("listed", &r.Listed),
+			table.Optional("closed", &r.Closed),
+			table.Optional("pruned_through", &r.PrunedThrough),
+		}
+	},
+		table.Index{Name: "owners_id", Columns: "owner_id", Unique: true},
+		table.Index{Name: "owners_moved", Columns: "moved owner_key"},
+		table.Index{Name: "owners_listed", Columns: "number owner_key"})
+	HistoryTable = table.New("history", func(r *RecordRow) []table.Column {
+		return []table.Column{
+			table.Key("owner_key", &r.Owner),
+			table.Key("position", &r.Position),
+			table.Required("schema_version", &r.Payload.SchemaVersion),
+			table.Required("codec_version", &r.Payload.CodecVersion),
+			table.Required("bytes", &r.Payload.Bytes),
+			table.Required("committed_at", &r.CommittedAt),
+		}
+	})
+	SnapshotTable = table.New("snapshots", func(r *RecordRow) []table.Column {
+		return []table.Column{
+			table.Key("owner_key", &r.Owner),
+			table.Required("position", &r.Position),
+			table.Required("schema_version", &r.Payload.SchemaVersion),
+			table.Required("codec_version", &r.Payload.CodecVersion),
+			table.Required("bytes", &r.Payload.Bytes),
+			table.Required("committed_at", &r.CommittedAt),
+		}
+	})
+	InboxTable = table.New("inbox", func(r *InboxRow) []table.Column {
+		return []table.Column{
+			table.Key("owner_key", &r.Owner),
+			table.Key("inbox_id", &r.ID),
+			table.Required("fingerprint", &r.Fingerprint),
+			table.Required("committed_through", &r.CommittedThrough),
+			table.Required("committed_at", &r.CommittedAt),
+			table.Optional("published_at", &r.PublishedAt),
+		}
+	})
+
+	OwnerByID = OwnerTable.Query("owner_id", "")
+	LockOwner = OwnerByID.Locked()
+	InboxByID = InboxTable.Query("owner_key inbox_id", "").Confirmed()
+)
+
+var Modes = []durable.Mode{1: durable.EventHistory, 2: durable.Snapshot}
+
+func (r OwnerRow) Head() (durable.Head, error) {
+	h := durable.Head{Owner: r.ID, Position: r.Position, Fence: r.Fence, Closed: r.Closed >= OwnerClosed, Erased: r.Closed == OwnerErased, PrunedThrough: r.PrunedThrough}
+	if r.Mode < 1 || r.Mode >= int64(len(Modes)) {
+		return h, &store.UnusableError{Reason: fmt.Sprintf("owner %q has the unknown mode %d", r.ID, r.Mode)}
+	}
+	h.Mode = Modes[r.Mode]
+	return h, nil
+}
+
+// A ClosingRow says who has closed and who has erased an owner.
+type ClosingRow struct {
+	Owner int64
+	durable.Closing
+}
+
+// The values of ownerRow.Closed.
+const (
+	OwnerClosed = 1
+	OwnerErased = 2
+)
+
+var (
+	ClosingTable = table.New("closed_owners", func(r *ClosingRow) []table.Column {
+		return []table.Column{
+			table.Key("owner_key", &r.Owner),
+			table.Required("operator", &r.Operator),
+			table.Required("reason", &r.Reason),
+			table.Required("closed_at", &r.At),
+			table.Optional("erased_by", &r.ErasedBy),
+			table.Optional("erase_reason", &r.EraseReason),
+			table.Optional("erased_at", &r.ErasedAt),
+			table.Required("digest", (*[32]byte)(&r.Digest)),
+		}
+	})
+)

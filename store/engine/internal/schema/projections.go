@@ -1,0 +1,79 @@
+package schema
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+type (
+	CheckpointRow struct {
+		Projection string
+		Owner      string // its id
+		Through    uint64
+		Version    uint64
+		Entries    []byte
+		SavedAt    time.Time
+	}
+	LatestRow struct {
+		Owner int64
+		durable.LatestValue
+		CommittedAt time.Time
+	}
+)
+
+var (
+	CheckpointTable = table.New("checkpoints", func(r *CheckpointRow) []table.Column {
+		return []table.Column{
+			table.Key("projection", &r.Projection),
+			table.Key("owner_id", &r.Owner),
+			table.Required("through", &r.Through),
+			table.Required("version", &r.Version),
+			table.Required("entries", &r.Entries),
+			table.Required("saved_at", &r.SavedAt),
+		}
+	})
+	LatestTable = table.New("latest_values", func(r *LatestRow) []table.Column {
+		return []table.Column{
+			table.Key("owner_key", &r.Owner),
+			table.Key("name", &r.Name),
+			table.Required("position", &r.Position),
+			table.Required("schema_version", &r.Payload.SchemaVersion),
+			table.Required("codec_version", &r.Payload.CodecVersion),
+			table.Required("bytes", &r.Payload.Bytes),
+			table.Required("committed_at", &r.CommittedAt),
+		}
+	})
+)
+
+// EncodeEntries writes each text with its length. JSON would change texts that are not UTF-8.
+func EncodeEntries(all []proof.Entry) []byte {
+	b := []byte{}
+	for _, e := range all {
+		for _, text := range []string{e.EntityID, e.Value} {
+			b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
+		}
+	}
+	return b
+}
+
+func DecodeEntries(b []byte) []proof.Entry {
+	all := []proof.Entry{}
+	next := func() string {
+		length, n := binary.Uvarint(b)
+		if n <= 0 || length > uint64(len(b)-n) { // damaged: the projection will differ from its history
+			b = nil
+			return ""
+		}
+		text := string(b[n:][:length])
+		b = b[n:][length:]
+		return text
+	}
+	for len(b) > 0 {
+		all = append(all, proof.Entry{EntityID: next(), Value: next()})
+	}
+	return all
+}

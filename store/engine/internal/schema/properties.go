@@ -1,0 +1,21 @@
+package schema
+
+import "github.com/countersign/countersign/store/engine/internal/table"
+
+var (
+	PropertyTable = table.New("store", func(r *PropertyRow) []table.Column {
+		return []table.Column{
+			table.Key("name", &r.Name),
+			table.Required("value", &r.Value),
+		}
+	})
+	PropertyByName = PropertyTable.Query("name", "")
+)
+
+// A PropertyRow is a property of the whole store.
+type PropertyRow struct{ Name, Value string }
+
+var (
+	LockProperty    = PropertyByName.Locked()
+	PropertiesAfter = PropertyTable.Query("", "name")
+)

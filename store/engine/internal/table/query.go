@@ -1,0 +1,73 @@
+package table
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/countersign/countersign/store/driver"
+)
+
+// A Query finds rows of a table.
+type Query[R any] struct {
+	driver.Query
+	table *Table[R]
+	given []int // the columns that a look-up has values for
+}
+
+// Query finds the rows that equal a given row in the first columns and are greater in
+// the others. There must be an index of these columns, in this order.
+func (t *Table[R]) Query(equal, after string) *Query[R] {
+	q := &Query[R]{table: t}
+	equals, afters := t.Positions(equal), t.Positions(after)
+	q.Table, q.Equal, q.After, q.given = &t.Table, len(equals), len(afters), slices.Concat(equals, afters)
+	begins := func(columns []int) bool {
+		return len(columns) >= len(q.given) && slices.Equal(columns[:len(q.given)], q.given)
+	}
+	if begins(q.Order()) {
+		return q
+	}
+	for _, x := range t.Indexes {
+		if begins(x.Columns) {
+			q.Index = x
+			return q
+		}
+	}
+	panic(fmt.Sprintf("engine: table %s has no index of %s %s", t.Name, equal, after))
+}
+
+// With returns the same query with other options.
+func (q *Query[R]) With(change func(*driver.Query)) *Query[R] {
+	c := *q
+	c.Durable = false
+	change(&c.Query)
+	return &c
+}
+
+// Show returns the same query, which returns only these columns.
+func (q *Query[R]) Show(columns string) *Query[R] {
+	return q.With(func(c *driver.Query) { c.Columns = q.table.Positions(columns) })
+}
+
+// Reversed returns the same query with the greatest row first.
+func (q *Query[R]) Reversed() *Query[R] {
+	return q.With(func(c *driver.Query) { c.Descending = true })
+}
+
+// Confirmed returns the same query, whose reads wait until what they have found is durable: see [driver.Query].Durable. Use it for
+// what callers acknowledge or send out. Don't use it to look for work or to count it, so that polls and health checks go on while a
+// standby is away. A query that is derived from the result does not wait.
+func (q *Query[R]) Confirmed() *Query[R] {
+	return q.With(func(c *driver.Query) { c.Durable = true })
+}
+
+// LookUp returns the values that the query takes from a row.
+func (q *Query[R]) LookUp(row R) []any {
+	values := driver.Rows{Width: len(q.given)}
+	q.table.encode(&values, q.given, &row)
+	return values.Values
+}
+
+// Locked returns the same query, which locks what it finds.
+func (q *Query[R]) Locked() *Query[R] {
+	return q.With(func(c *driver.Query) { c.Lock = true })
+}

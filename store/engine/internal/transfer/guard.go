@@ -1,0 +1,108 @@
+package transfer
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// importProperty is set from the first transaction of an import to its last one. Its value identifies the run.
+const importProperty = "import"
+
+var ErrImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
+
+// CheckImport returns ErrImportUnfinished if the store has only a part of an export.
+func CheckImport(ctx context.Context, r driver.Reader) error {
+	run, err := txn.ReadProperty(ctx, r, schema.PropertyByName, importProperty)
+	if run != "" {
+		return ErrImportUnfinished
+	}
+	return err
+}
+
+// importChecks say whether a handle has found that no import is unfinished. An import begins only in an empty store, so a handle asks
+// before its first read and before its first transaction, and not again once the answer was good.
+type importChecks struct{ read, transaction atomic.Bool }
+
+func (c *importChecks) reset() {
+	c.read.Store(false)
+	c.transaction.Store(false)
+}
+
+// An Target is a store that can be imported into.
+type Target struct {
+	DB     driver.Driver // without a guard
+	Shared *txn.Shared
+
+	importChecks importChecks
+}
+
+// Guard returns the store's driver, which refuses all requests while an import is unfinished.
+func (t *Target) Guard() driver.Driver {
+	return importGuard{Driver: t.DB, passed: &t.importChecks}
+}
+
+// GuardJoined is Guard for the driver of a caller's transaction.
+func (t *Target) GuardJoined(db driver.Driver) driver.Driver {
+	return importGuard{Driver: db, passed: &t.importChecks, joined: true}
+}
+
+// An importGuard is a driver that refuses all requests while an import is unfinished. Otherwise a message whose record is still missing
+// would be handled again.
+type importGuard struct {
+	driver.Driver
+	passed *importChecks
+	joined bool // the driver is that of a user's transaction
+}
+
+// Read implements [driver.Reader].
+func (g importGuard) Read(ctx context.Context, reads ...*driver.Read) error {
+	if !g.passed.read.Load() {
+		if err := CheckImport(ctx, g.Driver); err != nil {
+			return err
+		}
+		g.passed.read.Store(true)
+	}
+	return g.Driver.Read(ctx, reads...)
+}
+
+// Writable implements [driver.Driver]. It checks before a request joins a group, so that the read has the caller's context and does not
+// count as waiting for other writers.
+func (g importGuard) Writable(ctx context.Context) error {
+	if err := g.Driver.Writable(ctx); err != nil || g.joined || g.passed.transaction.Load() {
+		return err
+	}
+	return g.checkTransaction(ctx, g.Driver)
+}
+
+// Transact implements [driver.Driver].
+func (g importGuard) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	if g.passed.transaction.Load() {
+		return g.Driver.Transact(ctx, body)
+	}
+	if g.joined { // the driver may have to take its write lock before anything is read
+		return g.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+			if err := g.checkTransaction(ctx, tx); err != nil {
+				return err
+			}
+			return body(ctx, tx)
+		})
+	}
+	if err := g.checkTransaction(ctx, g.Driver); err != nil { // not in the transaction: nothing may come before a guess
+		return err
+	}
+	return g.Driver.Transact(ctx, body)
+}
+
+func (g importGuard) checkTransaction(ctx context.Context, r driver.Reader) error {
+	if err := CheckImport(ctx, r); err != nil {
+		return err
+	}
+	g.passed.read.Store(true)
+	g.passed.transaction.Store(true)
+	return nil
+}

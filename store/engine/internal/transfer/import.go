@@ -1,0 +1,180 @@
+package transfer
+
+import (
+	"context"
+	"crypto/rand"
+	"io"
+	"math"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// The size of an import's transactions.
+const (
+	importBatchRows  = 500
+	importBatchBytes = 8 << 20
+)
+
+// Import reads an export into an empty store, or into one whose import is unfinished.
+func Import(ctx context.Context, s *Target, r io.Reader) error {
+	export := newExportReader(r)
+	table, row, err := export.next() // first, so that a file that is no export changes nothing
+	if err != nil {
+		return err
+	}
+	run := &importRun{store: s, name: rand.Text()}
+	if err := run.begin(ctx); err != nil {
+		return err
+	}
+	for table != nil {
+		if err := run.add(ctx, table, row); err != nil {
+			return err
+		}
+		table, row, err = export.next()
+		if err != nil {
+			return err
+		}
+	}
+	return run.finish(ctx)
+}
+
+// An importRun is one call of [Import].
+type importRun struct {
+	store *Target
+	name  string               // the value of importProperty while this run may write
+	id    []schema.PropertyRow // the store's id, if the export has one
+
+	batch       []driver.Write // one for each table
+	rows, bytes int            // in the batch
+}
+
+func (r *importRun) change(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error {
+	return txn.Run(ctx, r.store.DB, body, func(err error) error { return &durable.UnknownOutcomeError{Op: "import", Err: err} })
+}
+
+// begin marks the store as unfinished, and deletes what an earlier run has left.
+func (r *importRun) begin(ctx context.Context) error {
+	var earlier string
+	err := r.change(ctx, func(ctx context.Context, tx driver.Tx) (err error) {
+		earlier, err = txn.ReadProperty(ctx, tx, schema.LockProperty, importProperty)
+		if err == nil && earlier == "" {
+			err = checkEmpty(ctx, tx)
+		}
+		if err != nil {
+			return err
+		}
+		return txn.WriteProperty(ctx, tx, importProperty, earlier, r.name)
+	})
+	r.store.importChecks.reset()
+	if err != nil || earlier == "" {
+		return err
+	}
+	for _, t := range schema.Tables() {
+		if err := r.clear(ctx, t); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isStoreProperty reports whether a row is the property with this name.
+func isStoreProperty(t *driver.Table, row []any, name string) bool {
+	return t == &schema.PropertyTable.Table && row[0] == name
+}
+
+// firstRecords returns the keys of the first rows that a scan finds, without the properties that an empty store can have.
+func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (driver.Rows, error) {
+	t := scan.Table
+	keys := driver.Rows{Width: t.Key}
+	read := driver.Read{Query: scan, LookUps: driver.Rows{Width: t.Key, Values: table.Lowest(t, math.MinInt64)}, Limit: importBatchRows}
+	if err := r.Read(ctx, &read); err != nil {
+		return keys, err
+	}
+	for i := range read.Found.Len() {
+		row := read.Found.Row(i)
+		if !isStoreProperty(t, row, txn.IDProperty) && !isStoreProperty(t, row, importProperty) {
+			copy(keys.Add(), row)
+		}
+	}
+	return keys, nil
+}
+
+func checkEmpty(ctx context.Context, r driver.Reader) error {
+	for _, t := range schema.Tables() {
+		keys, err := firstRecords(ctx, r, table.ScanOf(t))
+		if err != nil {
+			return err
+		}
+		if keys.Len() > 0 {
+			return &countersign.MalformedError{Field: "store", Reason: "is not empty: it has rows in table " + t.Name}
+		}
+	}
+	return nil
+}
+
+func (r *importRun) clear(ctx context.Context, t *driver.Table) error {
+	scan := table.ScanOf(t)
+	deletes := &driver.Change{Kind: driver.Delete, Table: t}
+	for {
+		keys, err := firstRecords(ctx, r.store.DB, scan)
+		if err != nil || keys.Len() == 0 {
+			return err
+		}
+		if err := r.write(ctx, driver.Write{Change: deletes, Rows: keys}); err != nil {
+			return err
+		}
+	}
+}
+
+// write commits the writes, unless another run has begun since.
+func (r *importRun) write(ctx context.Context, writes ...driver.Write) error {
+	return r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		current, err := txn.ReadProperty(ctx, tx, schema.LockProperty, importProperty)
+		if err != nil {
+			return err
+		}
+		if current != r.name {
+			return &store.UnusableError{Reason: "another import has taken over this store"}
+		}
+		return tx.Write(ctx, writes...)
+	})
+}
+
+// add adds a row to the batch, and writes the batch if it is full.
+func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
+	if isStoreProperty(t, row, txn.IDProperty) {
+		r.id = []schema.PropertyRow{{Name: row[0].(string), Value: row[1].(string)}}
+		return nil
+	}
+	at := slices.IndexFunc(r.batch, func(w driver.Write) bool { return w.Table == t })
+	if at < 0 {
+		at = len(r.batch)
+		r.batch = append(r.batch, driver.Write{Change: &driver.Change{Kind: driver.Insert, Table: t}, Rows: driver.Rows{Width: len(t.Columns)}})
+	}
+	copy(r.batch[at].Add(), row)
+	r.rows++
+	r.bytes += driver.BytesOf(row...)
+	if r.rows < importBatchRows && r.bytes <= importBatchBytes {
+		return nil
+	}
+	err := r.write(ctx, r.batch...)
+	for i := range r.batch {
+		r.batch[i].Values = nil // the Change stays, because drivers cache a statement for each
+	}
+	r.rows = 0
+	r.bytes = 0
+	return err
+}
+
+// finish writes the last batch and the id, and makes the store usable.
+func (r *importRun) finish(ctx context.Context) error {
+	defer r.store.Shared.ForgetStoreID()
+	return r.write(ctx, append(r.batch, schema.PropertyTable.Put(r.id...).Write, schema.PropertyTable.Delete(schema.PropertyRow{Name: importProperty}).Write)...)
+}

@@ -1,0 +1,150 @@
+package transfer
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var errCutOff = &countersign.MalformedError{Field: "export", Reason: "is not complete: its last line must have the number of records"}
+
+// maxLineBytes limits a line of an export. The largest row, a projection's checkpoint, fits in base64.
+const maxLineBytes = 32 << 20
+
+// An exportReader reads the rows of an export, with one line in memory at a time.
+type exportReader struct {
+	lines   *bufio.Scanner
+	tables  map[string]*driver.Table
+	line    int // the number of the last line
+	records int
+}
+
+func newExportReader(r io.Reader) *exportReader {
+	e := &exportReader{lines: bufio.NewScanner(r), tables: map[string]*driver.Table{}}
+	e.lines.Buffer(nil, maxLineBytes+1)
+	searched := 0 // bufio.ScanLines would search a long line from its beginning after each read
+	e.lines.Split(func(data []byte, atEOF bool) (int, []byte, error) {
+		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
+			searched = len(data)
+			return 0, nil, nil
+		}
+		searched = 0
+		return bufio.ScanLines(data, atEOF)
+	})
+	for _, t := range schema.Tables() {
+		e.tables[t.Name] = t
+	}
+	return e
+}
+
+// nextLine returns the next line that is not blank, or nil at the end.
+func (e *exportReader) nextLine() ([]byte, error) {
+	for e.lines.Scan() && e.lines.Err() == nil {
+		e.line++
+		if line := bytes.TrimSpace(e.lines.Bytes()); len(line) > 0 {
+			return line, nil
+		}
+	}
+	if errors.Is(e.lines.Err(), bufio.ErrTooLong) {
+		return nil, &countersign.LimitError{Field: fmt.Sprint("line ", e.line+1), Unit: "bytes", Limit: maxLineBytes, Actual: maxLineBytes + 1}
+	}
+	return nil, e.lines.Err()
+}
+
+func (e *exportReader) malformed(reason string) error {
+	return &countersign.MalformedError{Field: fmt.Sprint("line ", e.line), Reason: fmt.Sprintf("%.300s", reason)}
+}
+
+// next returns the next row. The table is nil at the end of a complete export.
+func (e *exportReader) next() (*driver.Table, []any, error) {
+	text, err := e.nextLine()
+	if err != nil {
+		return nil, nil, err
+	}
+	if text == nil {
+		return nil, nil, errCutOff
+	}
+	var line importedLine
+	if err := json.Unmarshal(text, &line); err != nil {
+		return nil, nil, e.malformed("is damaged or not complete: " + err.Error())
+	}
+	if line.Records != nil {
+		return nil, nil, e.checkEnd(*line.Records)
+	}
+	t, row, err := importedRow(e.tables, line)
+	if err != nil {
+		return nil, nil, e.malformed(err.Error())
+	}
+	if isStoreProperty(t, row, importProperty) {
+		return nil, nil, e.malformed("says that the exported store had only a part of an import")
+	}
+	e.records++
+	return t, row, nil
+}
+
+func (e *exportReader) checkEnd(records int) error {
+	if records != e.records {
+		return errCutOff
+	}
+	more, err := e.nextLine()
+	if more != nil {
+		return e.malformed("follows the end of the export")
+	}
+	return err
+}
+
+// An importedLine is an [exportedRow] or an [exportEnd].
+type importedLine struct {
+	Table string                     `json:"table"`
+	Row   map[string]json.RawMessage `json:"row"`
+	exportEnd
+}
+
+func importedRow(tables map[string]*driver.Table, found importedLine) (*driver.Table, []any, error) {
+	t := tables[found.Table]
+	if t == nil {
+		return nil, nil, fmt.Errorf("there is no table %.80q", found.Table)
+	}
+	row := make([]any, len(t.Columns))
+	for name := range found.Row {
+		if !slices.ContainsFunc(t.Columns, func(c driver.Column) bool { return c.Name == name }) {
+			return nil, nil, fmt.Errorf("table %s has no column %.80q", t.Name, name)
+		}
+	}
+	for i, c := range t.Columns {
+		text := found.Row[c.Name]
+		if len(text) == 0 || string(text) == "null" {
+			if !c.Optional {
+				return nil, nil, fmt.Errorf("column %s of table %s has no value", c.Name, t.Name)
+			}
+			continue
+		}
+		var err error
+		switch c.Type {
+		case driver.Integer:
+			var v int64
+			err = json.Unmarshal(text, &v)
+			row[i] = v
+		case driver.Text:
+			var v string
+			err = json.Unmarshal(text, &v)
+			row[i] = v
+		default:
+			v := []byte{}
+			err = json.Unmarshal(text, &v)
+			row[i] = v
+		}
+		if err != nil {
+			return nil, nil, fmt.Errorf("column %s of table %s: %w", c.Name, t.Name, err)
+		}
+	}
+	return t, row, nil
+}

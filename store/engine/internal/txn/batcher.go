@@ -1,0 +1,236 @@
+package txn
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/standby"
+	"github.com/countersign/countersign/internal/turns"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/group"
+)
+
+// A Batcher carries out requests of one kind. Those that wait while others are written
+// share a transaction.
+type Batcher[R Request] struct {
+	db     driver.Driver
+	busy   time.Duration
+	queue  *group.Queue[R]                // nil in a transaction that is open already: each request is alone
+	urgent atomic.Pointer[group.Queue[R]] // see queueFor
+	turns  turns.Turns                    // of requests that wait for another process
+
+	remote     bool // the database is a server
+	optimistic bool
+	rows       *RowCache
+
+	execute ExecuteFunc[R]
+}
+
+// An ExecuteFunc reads what the requests depend on, decides them one after another, and writes their plans. Each request keeps its
+// own verdict; an error is the database's. It can be called again for the same requests.
+type ExecuteFunc[R Request] func(ctx context.Context, tx driver.Tx, batch []R) error
+
+// NewBatcher returns a batcher whose requests always read before they write.
+func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
+	l := &Batcher[R]{db: h.DB, rows: h.Rows, execute: execute}
+	if h.Joined {
+		return l
+	}
+	l.busy = h.BusyTimeout
+	l.remote = h.Remote
+	l.queue = group.NewQueue[R]()
+	l.queue.Remote = h.Remote
+	h.queues = append(h.queues, l.queue)
+	return l
+}
+
+// NewOptimisticBatcher returns a batcher that first tries to write without reading, if the driver is a [driver.Guesser].
+func NewOptimisticBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
+	l := NewBatcher(h, execute)
+	l.optimistic = true
+	return l
+}
+
+// IsRemote reports whether transactions go to a server, which can run several at the same time.
+func (l *Batcher[R]) IsRemote() bool { return l.remote }
+
+// errRunAlone is the verdict of a request that must wait for another process. Its caller does that,
+// so that nobody else waits.
+var errRunAlone = errors.New("engine: the request must be carried out alone")
+
+func (l *Batcher[R]) Execute(ctx context.Context, r R) error {
+	if err := l.db.Writable(ctx); err != nil {
+		return err
+	}
+	if l.queue != nil {
+		if err := l.queueFor(ctx).Do(ctx, r, l.busy, l.flush); !errors.Is(err, errRunAlone) {
+			return err
+		}
+		// One caller waits for the other process, and those who need the same wait for that caller.
+		// So they take no connections from others.
+		unlock, err := l.turns.Lock(ctx, r.LockName(), l.busy)
+		switch {
+		case err != nil && ctx.Err() != nil:
+			return &store.NotTakenError{Err: err}
+		case err != nil:
+			return &store.BusyError{Waited: l.busy}
+		}
+		defer unlock()
+	}
+	return l.ExecuteAlone(ctx, r)
+}
+
+// queueFor returns the queue of a request. Urgent ones have their own, because the leader of the
+// others can wait long for a connection.
+func (l *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
+	if !runner.IsUrgent(ctx) {
+		return l.queue
+	}
+	if l.urgent.Load() == nil {
+		queue := group.NewQueue[R]()
+		queue.Remote = l.remote
+		l.urgent.CompareAndSwap(nil, queue)
+	}
+	return l.urgent.Load()
+}
+
+// ExecuteAlone carries a request out in a transaction of its own.
+func (l *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
+	l.settle([]R{r}, l.transact(ctx, false, func() []R { return []R{r} }))
+	return r.Verdict()
+}
+
+// flush is [group.Queue.Do]'s: it begins a transaction, and then takes the requests that
+// wait by then. r is the caller's own.
+func (l *Batcher[R]) flush(ctx context.Context, r R) {
+	queue := l.queueFor(ctx)
+	var batch []R
+	var started time.Time
+	defer func() {
+		if batch != nil {
+			queue.Settle(batch, time.Since(started)) // also after a panic
+		}
+	}()
+	if l.remote {
+		ctx = context.WithoutCancel(ctx) // the caller is let go, and the others stay
+	}
+	err := l.transact(ctx, true, func() []R {
+		if batch == nil {
+			started = time.Now()
+			batch = queue.Take()
+		}
+		return batch
+	})
+	if batch == nil {
+		queue.Reject(r, err)
+		return
+	}
+	l.finish(context.WithoutCancel(ctx), batch, started, err)
+}
+
+// finish gives requests their verdicts after a transaction. If it has failed, one of them may be to
+// blame. Halves of the batch find it. If it has met a lock of another process, those who need
+// the same owner or sequence stay together, so that the others learn soon that they need not wait.
+func (l *Batcher[R]) finish(ctx context.Context, batch []R, started time.Time, err error) {
+	_, unknown := errors.AsType[*driver.UnknownOutcomeError](err)
+	_, unavailable := errors.AsType[*store.UnavailableError](err)
+	_, busy := errors.AsType[*store.BusyError](err)
+	switch {
+	case err == nil, unknown, unavailable && l.remote, errors.Is(err, store.ErrClosed):
+		l.settle(batch, err)
+	case busy && !slices.ContainsFunc(batch, func(r R) bool { return r.LockName() != batch[0].LockName() }):
+		l.settle(batch, errRunAlone)
+	case busy && time.Since(started) > l.busy/2: // many rows are locked, and the next group waits
+		l.settle(batch, errRunAlone)
+	case len(batch) > 1:
+		cut := len(batch) / 2
+		if busy {
+			batch = slices.SortedStableFunc(slices.Values(batch), func(a, b R) int { return strings.Compare(a.LockName(), b.LockName()) })
+			for cut > 0 && batch[cut-1].LockName() == batch[cut].LockName() {
+				cut--
+			}
+			for cut == 0 || batch[cut-1].LockName() == batch[cut].LockName() {
+				cut++
+			}
+		}
+		for _, half := range [][]R{batch[:cut], batch[cut:]} {
+			l.finish(ctx, half, started, l.transact(ctx, true, func() []R { return half }))
+		}
+	default:
+		l.settle(batch, err)
+	}
+}
+
+// transact carries out the requests that take returns, once the transaction has begun. If
+// others wait for it, it does not wait for locks itself.
+func (l *Batcher[R]) transact(ctx context.Context, brief bool, take func() []R) error {
+	var roots []CachedRow
+	err := l.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+		batch := take()
+		if len(batch) == 0 {
+			return nil // its caller has gone
+		}
+		if !l.remote {
+			return l.execute(ctx, tx, batch)
+		}
+		if server, ok := tx.(driver.Guesser); ok && l.optimistic {
+			guessed, done, err := l.tryOptimistic(ctx, server, batch)
+			if roots = guessed; done || err != nil {
+				return err
+			}
+		}
+		n := &trackingTx{Tx: tx, brief: brief}
+		err := l.execute(ctx, n, batch)
+		roots = n.roots
+		return err
+	})
+	if err == nil {
+		l.rows.Keep(roots...)
+	}
+	return err
+}
+
+// tryOptimistic carries the requests out in one round trip, without reading. It returns the roots
+// as they are then. If it is not done, nothing was written, and the requests must read.
+func (l *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch []R) (_ []CachedRow, done bool, err error) {
+	g := &optimisticTx{Tx: tx, known: l.rows}
+	n := &trackingTx{Tx: g}
+	if l.execute(ctx, n, batch) != nil || !g.checked() {
+		return nil, false, nil
+	}
+	for _, r := range batch {
+		if !r.Writes() {
+			return nil, false, nil
+		}
+	}
+	done, err = tx.Guess(ctx, g.same, g.writes...)
+	if done {
+		return n.roots, true, err
+	}
+	l.rows.failed(g.roots)
+	return nil, false, err
+}
+
+// settle gives requests their verdicts after a transaction.
+func (l *Batcher[R]) settle(batch []R, err error) {
+	if err == nil {
+		return
+	}
+	unknown, ok := errors.AsType[*driver.UnknownOutcomeError](err)
+	for _, r := range batch {
+		switch {
+		case !ok:
+			r.Fail(err)
+		case r.Writes(), errors.Is(err, standby.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
+			r.Fail(r.UnknownOutcome(unknown.Err))
+		default: // it writes nothing, but may rest on what a neighbour writes
+			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})
+		}
+	}
+}

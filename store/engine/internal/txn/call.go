@@ -1,0 +1,55 @@
+package txn
+
+import (
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+)
+
+// CheckCall checks what every method needs. err is the result of the request's own check.
+func CheckCall(ctx context.Context, closed bool, err error) error {
+	switch {
+	case err != nil:
+		return err
+	case closed:
+		return store.ErrClosed
+	case ctx == nil:
+		return store.CheckContext(ctx)
+	}
+	return nil
+}
+
+// Run runs body in a transaction. unknown makes the error if its outcome is unknown.
+func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
+	if err := db.Writable(ctx); err != nil {
+		return err
+	}
+	err := db.Transact(ctx, body)
+	if u, ok := errors.AsType[*driver.UnknownOutcomeError](err); ok {
+		return unknown(u.Err)
+	}
+	return err
+}
+
+func CheckIDs(ids []string) error {
+	for _, id := range ids {
+		if err := countersign.CheckIdentity("id", id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// DefinitionAttempts is how often an append is prepared while the definitions keep
+// changing.
+const DefinitionAttempts = 10
+
+func Put[K comparable, V any](m *map[K]V, id K, v V) {
+	if *m == nil {
+		*m = map[K]V{}
+	}
+	(*m)[id] = v
+}

@@ -1,0 +1,50 @@
+package txn
+
+import (
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/turns"
+	"github.com/countersign/countersign/store/driver"
+)
+
+// A Handle is what a domain is built from: the database as a store sees it, or as a caller's open transaction does.
+type Handle struct {
+	DB        driver.Driver
+	Rows      *RowCache
+	Shared    *Shared
+	Telemetry countersign.Telemetry // or nil
+
+	// Joined says that DB is a transaction that is open already. What it reads and writes may be rolled back.
+	Joined bool
+	// Settlement is that of the joined transaction, or nil.
+	Settlement *countersign.Settlement
+	// Changed wakes those in this process who wait for the notice. In a joined transaction it does so after the commit.
+	Changed func(notice string)
+
+	// These are the options of package engine with the same names.
+	BusyTimeout time.Duration
+	Remote      bool
+	MaxDeletes  int
+
+	queues []interface{ Waiting() int } // of its batchers
+}
+
+// Waiting returns how many requests wait for the next transaction.
+func (h *Handle) Waiting() int {
+	total := 0
+	for _, queue := range h.queues {
+		total += queue.Waiting()
+	}
+	return total
+}
+
+// Shared is common to all handles of a process on one database. The zero value is ready for use.
+type Shared struct {
+	Signals Signals
+	Claims  turns.Turns // lets those who look for the same work go one at a time
+
+	mu sync.Mutex
+	id string // of the store, or "" until it was read
+}

@@ -1,0 +1,90 @@
+package txn
+
+import (
+	"maps"
+	"sync"
+)
+
+// Signals wakes goroutines of this process that wait for a notice: see notice and jobs.queueNotice.
+type Signals struct {
+	mu      sync.Mutex
+	waiting map[string]*signal
+}
+
+// A signal is shared by all goroutines that wait for the same notice.
+type signal struct {
+	woken     chan struct{} // closed by wake
+	listeners int
+}
+
+// Listen returns a channel that the next wake closes. The caller must call leave when
+// it stops waiting. Call listen before you check for new events, so that no wake is
+// missed.
+func (s *Signals) Listen(notice string) (woken <-chan struct{}, leave func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.waiting == nil {
+		s.waiting = map[string]*signal{}
+	}
+	one := s.waiting[notice]
+	if one == nil {
+		one = &signal{woken: make(chan struct{})}
+		s.waiting[notice] = one
+	}
+	one.listeners++
+	return one.woken, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if one.listeners--; one.listeners == 0 && s.waiting[notice] == one {
+			delete(s.waiting, notice)
+		}
+	}
+}
+
+func (s *Signals) Wake(notice string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if one := s.waiting[notice]; one != nil {
+		close(one.woken)
+		delete(s.waiting, notice)
+	}
+}
+
+func (s *Signals) WakeAll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for notice, one := range s.waiting {
+		close(one.woken)
+		delete(s.waiting, notice)
+	}
+}
+
+// Notices is a set of notices, safe for concurrent use.
+type Notices struct {
+	mu  sync.Mutex
+	set map[string]bool
+}
+
+func (n *Notices) Add(notice string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.set == nil {
+		n.set = map[string]bool{}
+	}
+	n.set[notice] = true
+}
+
+func (n *Notices) All() map[string]bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return maps.Clone(n.set)
+}
+
+// Heard wakes those who wait for what another process has written.
+func (s *Shared) Heard(notice string) {
+	if notice == "" { // some may have been missed
+		s.Signals.WakeAll()
+		return
+	}
+	s.Signals.Wake(notice)
+}

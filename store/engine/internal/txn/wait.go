@@ -1,0 +1,65 @@
+package txn
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+)
+
+// IdlePause is how often a worker without work looks for more, if nobody tells it that there is some. With
+// its looks at the schedules, it asks at most once a second.
+const IdlePause = 1100 * time.Millisecond
+
+// UntilFound looks for work again and again, until there is some or the time is over. look also returns how
+// long it takes until there is more.
+func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, look func() ([]T, time.Duration, error)) ([]T, error) {
+	patience := time.Now().Add(wait)
+	for {
+		woken, leave := s.Signals.Listen(notice)
+		found, next, err := look()
+		if left := time.Until(patience); err == nil && len(found) == 0 && left > 0 {
+			err = s.Pause(ctx, db, woken, min(left, next))
+			leave()
+			if err == nil {
+				continue
+			}
+		} else {
+			leave()
+		}
+		return found, err
+	}
+}
+
+// InTurn lets the workers or relays of this process that can wait look one after another. Otherwise
+// many of them would look for the same work, and find each other's locks.
+func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, look func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
+	if wait > 0 && !joined {
+		unlock, err := s.Claims.Lock(ctx, name, wait)
+		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+			return nil, 0, nil
+		} else if err != nil {
+			return nil, 0, err
+		}
+		defer unlock()
+	}
+	return look()
+}
+
+// Pause waits until it is woken, or must look again.
+func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struct{}, most time.Duration) error {
+	every, err := db.Watch(ctx, s.Heard)
+	if err != nil {
+		return err
+	}
+	timer := time.NewTimer(min(most, max(every, IdlePause)))
+	defer timer.Stop()
+	select {
+	case <-woken:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return store.CheckContext(ctx)
+}

@@ -1,0 +1,146 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/events"
+	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/prune"
+	"github.com/countersign/countersign/store/engine/internal/seal"
+	"github.com/countersign/countersign/store/engine/internal/transfer"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// A Store carries out the requests of users on a database. The zero Store is closed.
+type Store struct {
+	*Owners
+	*Events
+	*Queues
+	*Relays
+	*Projections
+	*Ledger
+	*Retention
+	*Acts
+	*AnswerReader
+	*Keys
+
+	base *storeBase // nil in the zero Store
+}
+
+// A storeBase is what a store gives to its transactions and to the tools.
+type storeBase struct {
+	handle  txn.Handle
+	process *processState
+	keyring *seal.Keyring
+	target  transfer.Target
+	newer   func(context.Context) error // see [Options]
+}
+
+// processState is common to the stores of a process on one database: see [Beside].
+type processState struct {
+	shared txn.Shared
+	events events.Cache
+	jobs   jobs.Cache
+	ledger ledger.Cache
+}
+
+// Telemetry returns that of the options, or nil. Workers, relays and gates use it.
+func (s Store) Telemetry() countersign.Telemetry {
+	if s.base == nil {
+		return nil
+	}
+	return s.base.handle.Telemetry
+}
+
+// Options of a [Store].
+type Options struct {
+	// BusyTimeout is how long a request waits for other writers, before it gets a
+	// [*store.BusyError].
+	BusyTimeout time.Duration
+
+	// Remote says that the database is a server. A caller whose context ends does not
+	// wait for its answer.
+	Remote bool
+
+	// MaxDeletes is for a database that limits the size or the duration of a transaction. An owner or a namespace with more rows
+	// is erased in several transactions, of about this many rows each. With 0, an erasure is one transaction.
+	MaxDeletes int
+
+	Telemetry countersign.Telemetry // can be nil
+	Keys      countersign.KeyStore  // can be nil
+
+	// Newer is called when the tables are not as they should be. It returns a [*store.SchemaVersionError] if a later release has
+	// changed them so that this one can't use them, or else nil. It can be nil.
+	Newer func(ctx context.Context) error
+}
+
+// New returns a store on a database.
+func New(db driver.Driver, opts Options) Store {
+	return newStore(db, opts, &processState{})
+}
+
+// Beside returns a store on another handle of the same database. Appends through one
+// wake those who wait on the other.
+func Beside(s Store, db driver.Driver, opts Options) Store {
+	return newStore(db, opts, s.base.process)
+}
+
+func newStore(db driver.Driver, opts Options, process *processState) Store {
+	base := &storeBase{
+		process: process,
+		keyring: seal.NewKeyring(opts.Keys),
+		target:  transfer.Target{DB: txn.WatchSchema(db, opts.Newer), Shared: &process.shared},
+		newer:   opts.Newer,
+	}
+	base.handle = txn.Handle{
+		DB:          base.target.Guard(),
+		Rows:        &txn.RowCache{},
+		Shared:      &process.shared,
+		Telemetry:   opts.Telemetry,
+		Changed:     process.shared.Signals.Wake,
+		BusyTimeout: opts.BusyTimeout,
+		Remote:      opts.Remote,
+		MaxDeletes:  opts.MaxDeletes,
+	}
+	h := &base.handle
+	sealer := seal.NewSealer(h, base.keyring)
+	s := Store{
+		Owners:       owners.New(h),
+		Events:       events.New(h, &process.events, sealer),
+		Queues:       jobs.New(h, &process.jobs, sealer),
+		Relays:       owners.NewRelays(h),
+		Ledger:       ledger.New(h, &process.ledger),
+		Acts:         acts.New(h),
+		AnswerReader: answers.NewReader(h),
+		Keys:         seal.NewKeys(h),
+		base:         base,
+	}
+	s.Projections = owners.NewProjections(h, s.Owners)
+	s.Retention = prune.New(h, s.Queues, s.Ledger)
+	return s
+}
+
+// WakeAll wakes all callers that wait for events, to be told that the store is closed.
+func WakeAll(s Store) {
+	if s.base != nil {
+		s.base.process.shared.Signals.WakeAll()
+	}
+}
+
+// Initialise gives a store its id, unless it has one. The keys that jobs and effects send to other
+// systems depend on it. A backend calls it after it has created its tables, so that every backup
+// has the id. Otherwise the first claim creates it. The errors are those of package [store].
+func Initialise(ctx context.Context, s Store) error {
+	if err := txn.CheckCall(ctx, s.Owners == nil, nil); err != nil {
+		return err
+	}
+	_, err := txn.EnsureStoreID(ctx, DriverOf(s))
+	return err
+}

@@ -1,0 +1,82 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/events"
+	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/seal"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// A Tx is what a [Store] can do in one transaction.
+type Tx struct {
+	*Owners
+	*Events
+	*Answers
+	*Queues
+	*Relays
+	*Projections
+	*Ledger
+	*Acts
+	*AnswerReader
+
+	telemetry countersign.Telemetry
+}
+
+// Telemetry returns that of the store, or nil.
+func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
+
+// Join returns the store in a transaction that is open already. Its results are
+// provisional until committed is called. docs/drivers.md says what db must do.
+func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx, committed func()) {
+	base := s.base
+	if base == nil {
+		base = New(db, Options{}).base // the store is closed, and db says so
+	}
+	process := base.process
+	var pending txn.Notices
+	h := &txn.Handle{
+		DB:         base.target.GuardJoined(txn.WatchSchema(db, base.newer)),
+		Rows:       base.handle.Rows.Child(),
+		Shared:     &process.shared,
+		Telemetry:  base.handle.Telemetry,
+		Joined:     true,
+		Settlement: settlement,
+		Changed:    pending.Add,
+		MaxDeletes: base.handle.MaxDeletes,
+	}
+	sealer := seal.NewSealer(h, base.keyring)
+	tx = Tx{
+		Owners:       owners.New(h),
+		Events:       events.New(h, &process.events, sealer),
+		Answers:      answers.New(h),
+		Queues:       jobs.New(h, &process.jobs, sealer),
+		Relays:       owners.NewRelays(h),
+		Ledger:       ledger.New(h, &process.ledger),
+		Acts:         acts.New(h),
+		AnswerReader: answers.NewReader(h),
+		telemetry:    h.Telemetry,
+	}
+	tx.Projections = owners.NewProjections(h, tx.Owners)
+	return tx, func() {
+		settlement.Commit()
+		sealer.Committed()
+		for notice := range pending.All() {
+			process.shared.Signals.Wake(notice)
+		}
+	}
+}
+
+// Record records work for a worker, in this transaction: it begins only after the commit. See
+// [occurrence.RecordFollowUp].
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return occurrence.RecordFollowUp(ctx, t.Queues, trigger, id, payload)
+}
