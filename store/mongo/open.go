@@ -101,6 +101,9 @@ func (o *Options) withDefaults() (Options, error) {
 
 // Store is a backend in a MongoDB database. It is safe for concurrent use. The
 // zero Store is closed.
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Store struct {
 	engine.Store
 	client     *mongo.Client

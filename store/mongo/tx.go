@@ -19,6 +19,9 @@ import (
 //
 // You can continue after a request was refused. After any other error the server may have
 // ended the transaction. Then every later request gets the same error: abort it.
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Tx struct {
 	engine.Tx
 	committed func() // says that the results are settled

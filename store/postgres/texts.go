@@ -45,6 +45,7 @@ type shape struct {
 type columnSet uint64
 
 // oneRow has all columns: a single row needs no arrays.
+// An array would cost the server a function scan in each statement.
 const oneRow = ^columnSet(0)
 
 func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }

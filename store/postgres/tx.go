@@ -31,6 +31,9 @@ import (
 // the whole transaction then.
 //
 // Reads lock nothing. What they return may have changed when you write.
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Tx struct {
 	// PGX is the database's own transaction, for statements of yours. Inside
 	// [Store.InTx] its Commit and Rollback do nothing and return an error.

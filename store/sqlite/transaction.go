@@ -16,6 +16,9 @@ import (
 // You can continue after a request was refused. After any other error of a write, SQLite may
 // have rolled back the transaction. Then every later request gets the same error: roll back.
 // A Tx is safe for concurrent use.
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Tx struct {
 	// SQL is the database's own transaction, for statements of yours. Inside
 	// [Store.InTx] its Commit rolls back and fails ("constraint failed").

@@ -38,7 +38,7 @@ type Options struct {
 	Keys countersign.KeyStore
 
 	// Clock is for tests. Nil is the system's: the time of receipts, of events that
-	// say no other, and of observers. The owner's contract has no times.
+	// say no other, and of observers.
 	Clock countersign.Clock
 
 	// Faults is for tests, too: it makes calls fail on demand. Package
@@ -68,6 +68,9 @@ func (o *Options) withDefaults() (Options, error) {
 
 // Store is a backend on a SQLite file. It is safe for concurrent use. The zero
 // Store is closed.
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Store struct {
 	engine.Store
 	db       *sql.DB
