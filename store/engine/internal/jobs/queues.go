@@ -1,16 +1,116 @@
 package jobs
 
-import "github.com/countersign/countersign/store/engine/internal/schema"
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
 
-var (
-	queuesIn           = schema.QueueTable.Query("event_store", "")
-	laneByTrigger      = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
-	lockLane           = laneByTrigger.Locked()
-	lanesOf            = schema.QueueTriggerTable.Query("queue_key", "")
-	idsOf              = schema.IDTable.Query("queue_key", "")
-	numberByID         = schema.IDTable.Query("queue_key occurrence_id", "")
-	lockOccurrence     = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts")
-	lastOccurrence     = schema.OccurrenceTable.Query("queue_key", "").Reversed().Show("queue_key number")
-	moveOccurrence     = schema.OccurrenceTable.Setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts")
-	completeOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key ended_at") // a completion changes no other columns
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/seal"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
+
+// Queues implements [trigger.Store], [occurrence.Queue] and [occurrence.Operations]. A nil *Queues
+// behaves like a closed store.
+type Queues struct {
+	db         driver.Driver
+	batcher    *txn.Batcher[*queueRequest]
+	settlement *countersign.Settlement // of a transaction, or nil
+	changed    func(notice string)     // called after a change
+	telemetry  countersign.Telemetry   // or nil
+	sealer     *seal.Sealer
+	shared     *txn.Shared
+	cache      *Cache
+	host       jobhost.Host // the jobs that workers run on this handle
+}
+
+// New returns the job queues of a handle.
+func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
+	return &Queues{
+		db:         h.DB,
+		batcher:    txn.NewBatcher(h, executeQueues(h.Rows)),
+		settlement: h.Settlement,
+		changed:    h.Changed,
+		telemetry:  h.Telemetry,
+		sealer:     sealer,
+		shared:     h.Shared,
+		cache:      cache,
+	}
+}
+
+func (q *Queues) check(ctx context.Context, err error) error {
+	return txn.CheckCall(ctx, q == nil, err)
+}
+
+// change runs body in a transaction of its own.
+func (q *Queues) change(ctx context.Context, op string, body func(ctx context.Context, tx driver.Tx) error) error {
+	return txn.Run(ctx, q.db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
+}
+
+// queueNotice wakes those who wait for work in an event store.
+func queueNotice(eventStore string) string { return "queue\x1f" + eventStore }
+
+// seal.keyOf returns the key of the queue that was read. If it does not exist, created is its new row.
+func (q *Queues) keyOf(queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
+	created = schema.QueueTable.Insert()
+	if known := queue.Rows(); len(known) > 0 {
+		return known[0].Key, created
+	}
+	key = txn.NewKey(now)
+	created.Add(schema.QueueRow{Key: key, Scope: scope})
+	return key, created
+}
+
+// A laneView is what a process knows of the triggers in some queues.
+type laneView struct {
+	scopes map[int64]countersign.Scope // of the queues
+	lanes  []schema.QueueTriggerRow
+}
+
+// lanes returns the triggers in a queue, or in all queues of an event store. In the same query it reads
+// what else the caller wants to know of them: add gets the triggers that are known, and returns the
+// reads. If they are not the right ones, lanes reads again.
+func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(laneView) []*driver.Read) (laneView, error) {
+	q.cache.mu.Lock()
+	known := q.cache.lanes[scope]
+	q.cache.mu.Unlock()
+	for {
+		queues, lanes := schema.QueueByScope.Find(schema.QueueRow{Scope: scope}), lanesOf.Find()
+		if !scope.Application && scope.Namespace == "" {
+			queues = queuesIn.Find(schema.QueueRow{Scope: scope})
+		}
+		for _, key := range slices.Sorted(maps.Keys(known.scopes)) {
+			lanes.Add(schema.QueueTriggerRow{Queue: key})
+		}
+		reads := []*driver.Read{&queues.Read, &lanes.Read}
+		if add != nil {
+			reads = append(reads, add(known)...)
+		}
+		if err := q.db.Read(ctx, reads...); err != nil {
+			return laneView{}, err
+		}
+		found := laneView{scopes: map[int64]countersign.Scope{}, lanes: lanes.Rows()}
+		for row := range queues.Each {
+			found.scopes[row.Key] = row.Scope
+		}
+		same := maps.Equal(found.scopes, known.scopes) && slices.EqualFunc(found.lanes, known.lanes, func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() })
+		if known = found; same {
+			break
+		}
+	}
+	if q.settlement == nil { // what a transaction has read may be rolled back
+		q.cache.mu.Lock()
+		defer q.cache.mu.Unlock()
+		if len(q.cache.lanes) >= maxTriggers {
+			clear(q.cache.lanes)
+		}
+		txn.Put(&q.cache.lanes, scope, known)
+	}
+	return known, nil
+}

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
-	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -86,72 +85,5 @@ func NewEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 	}
 	return row
 }
-
-// How relays find work without looking at idle owners: a commit with effects leaves a mark, which needs no
-// look-up. A relay that finds it makes the owner's lease from it. All of that happens under the lock of the
-// owner's row, so no effect is overlooked.
-type (
-	// A MarkRow says that an owner can have something to publish from a time on. Of an effect with a time of its
-	// own it has the id.
-	MarkRow struct {
-		Kind   string
-		At     int64
-		Owner  int64
-		Effect string
-	}
-	RelayLeaseRow struct {
-		Owner int64
-		relayrules.OwnerLease
-	}
-	ParkedRow struct {
-		Owner      int64
-		Effect     string
-		ParkedAt   time.Time
-		Error      string
-		Operator   string
-		Reason     string
-		ResolvedAt time.Time
-	}
-)
-
-var (
-	MarkTable = table.New("relay_marks", func(r *MarkRow) []table.Column {
-		return []table.Column{
-			table.Key("kind", &r.Kind),
-			table.Key("at", &r.At),
-			table.Key("owner_key", &r.Owner),
-			table.Key("effect_id", &r.Effect),
-		}
-	},
-		table.Index{Name: "relay_marks_at", Columns: "at kind owner_key effect_id"})
-	RelayLeaseTable = table.New("relay_leases", func(r *RelayLeaseRow) []table.Column {
-		return []table.Column{
-			table.Key("owner_key", &r.Owner),
-			table.Required("kind", &r.Kind),
-			table.Optional("at", &r.At),
-			table.Required("epoch", &r.Epoch),
-			table.Optional("relay", &r.Relay),
-			table.Optional("effect_id", &r.EffectID),
-			table.Required("attempts", &r.Attempts),
-			table.Optional("last_error", &r.LastError),
-			table.Required("given", &r.Given),
-			table.Required("through", &r.Through),
-		}
-	},
-		table.Index{Name: "relay_leases_kind", Columns: "kind at owner_key"},
-		table.Index{Name: "relay_leases_at", Columns: "at owner_key"})
-	ParkedTable = table.New("parked_effects", func(r *ParkedRow) []table.Column {
-		return []table.Column{
-			table.Key("owner_key", &r.Owner),
-			table.Key("effect_id", &r.Effect),
-			table.Required("parked_at", &r.ParkedAt),
-			table.Required("last_error", &r.Error),
-			table.Optional("operator", &r.Operator),
-			table.Optional("reason", &r.Reason),
-			table.Optional("resolved_at", &r.ResolvedAt),
-		}
-	},
-		table.Index{Name: "parked_effects_at", Columns: "parked_at owner_key effect_id", Without: "resolved_at"})
-)
 
 var ReceiptHeads = ReceiptByID.Show("owner_key receipt_id effect_id outcome recorded_at fence committed_at")

@@ -2,6 +2,9 @@ package schema
 
 import "github.com/countersign/countersign/store/engine/internal/table"
 
+// A PropertyRow is a property of the whole store.
+type PropertyRow struct{ Name, Value string }
+
 var (
 	PropertyTable = table.New("store", func(r *PropertyRow) []table.Column {
 		return []table.Column{
@@ -11,9 +14,6 @@ var (
 	})
 	PropertyByName = PropertyTable.Query("name", "")
 )
-
-// A PropertyRow is a property of the whole store.
-type PropertyRow struct{ Name, Value string }
 
 var (
 	LockProperty    = PropertyByName.Locked()

@@ -7,7 +7,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/trigger"
 )
 
 // The occurrences of a queue begin with its key. They are numbered in the order in which they were
@@ -51,27 +50,6 @@ var (
 	QueueByScope = QueueTable.Query("event_store application namespace", "")
 )
 
-type ScheduleRow struct {
-	Queue int64
-	occurrence.ScheduleStatus
-}
-
-var (
-	ScheduleTable = table.New("schedules", func(r *ScheduleRow) []table.Column {
-		return []table.Column{
-			table.Key("queue_key", &r.Queue),
-			table.Key("schedule_id", &r.ID),
-			table.Required("trigger_id", &r.Trigger),
-			table.Required("cron", &r.Cron),
-			table.Optional("time_zone", &r.TimeZone),
-			table.Optional("missed", (*string)(&r.Missed)),
-			table.Required("payload", &r.Payload),
-			table.Required("through", &r.Through),
-			table.Optional("last_error", &r.LastError),
-		}
-	})
-)
-
 // A place in the agenda: a trigger in a queue.
 type QueueTriggerKey struct {
 	Queue   int64
@@ -88,24 +66,6 @@ func (r QueueTriggerRow) Key() QueueTriggerKey { return QueueTriggerKey{r.Queue,
 func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
-
-type TriggerRow struct {
-	EventStore string
-	trigger.Definition
-}
-
-var (
-	TriggerTable = table.New("triggers", func(r *TriggerRow) []table.Column {
-		return []table.Column{
-			table.Key("event_store", &r.EventStore),
-			table.Key("trigger_id", &r.ID),
-			table.Key("revision", &r.Revision),
-			table.Optional("name", &r.Name),
-			table.Required("schema", &r.Schema),
-			table.Required("registered_at", &r.RegisteredAt),
-		}
-	})
-)
 
 // HeldAt returns the look-up of jobs.heldPlaces for a trigger.
 func (r QueueTriggerRow) HeldAt(now time.Time) OccurrenceRow {

@@ -3,12 +3,10 @@ package jobs
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
@@ -40,54 +38,6 @@ type occurrenceKey struct {
 
 // unfinished are the phases from which occurrences are claimed.
 var unfinished = []schema.Phase{schema.Ready, schema.Delayed, schema.Leased}
-
-// A laneView is what a process knows of the triggers in some queues.
-type laneView struct {
-	scopes map[int64]countersign.Scope // of the queues
-	lanes  []schema.QueueTriggerRow
-}
-
-// lanes returns the triggers in a queue, or in all queues of an event store. In the same query it reads
-// what else the caller wants to know of them: add gets the triggers that are known, and returns the
-// reads. If they are not the right ones, lanes reads again.
-func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(laneView) []*driver.Read) (laneView, error) {
-	q.cache.mu.Lock()
-	known := q.cache.lanes[scope]
-	q.cache.mu.Unlock()
-	for {
-		queues, lanes := schema.QueueByScope.Find(schema.QueueRow{Scope: scope}), lanesOf.Find()
-		if !scope.Application && scope.Namespace == "" {
-			queues = queuesIn.Find(schema.QueueRow{Scope: scope})
-		}
-		for _, key := range slices.Sorted(maps.Keys(known.scopes)) {
-			lanes.Add(schema.QueueTriggerRow{Queue: key})
-		}
-		reads := []*driver.Read{&queues.Read, &lanes.Read}
-		if add != nil {
-			reads = append(reads, add(known)...)
-		}
-		if err := q.db.Read(ctx, reads...); err != nil {
-			return laneView{}, err
-		}
-		found := laneView{scopes: map[int64]countersign.Scope{}, lanes: lanes.Rows()}
-		for row := range queues.Each {
-			found.scopes[row.Key] = row.Scope
-		}
-		same := maps.Equal(found.scopes, known.scopes) && slices.EqualFunc(found.lanes, known.lanes, func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() })
-		if known = found; same {
-			break
-		}
-	}
-	if q.settlement == nil { // what a transaction has read may be rolled back
-		q.cache.mu.Lock()
-		defer q.cache.mu.Unlock()
-		if len(q.cache.lanes) >= maxTriggers {
-			clear(q.cache.lanes)
-		}
-		txn.Put(&q.cache.lanes, scope, known)
-	}
-	return known, nil
-}
 
 // busyPause is about how long a worker waits while another one claims from the same trigger. The
 // pauses grow if that takes long.
@@ -221,9 +171,4 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, lin
 		next = min(next, c.retry)
 	}
 	return nil, next, locked
-}
-
-// change runs body in a transaction of its own.
-func (q *Queues) change(ctx context.Context, op string, body func(ctx context.Context, tx driver.Tx) error) error {
-	return txn.Run(ctx, q.db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
 }

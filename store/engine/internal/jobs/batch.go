@@ -1,7 +1,6 @@
 package jobs
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/hex"
@@ -11,56 +10,16 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/jobhost"
-	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/store/internal/group"
 	"github.com/countersign/countersign/trigger"
 )
-
-// Queues implements [trigger.Store], [occurrence.Queue] and [occurrence.Operations]. A nil *Queues
-// behaves like a closed store.
-type Queues struct {
-	db         driver.Driver
-	batcher    *txn.Batcher[*queueRequest]
-	settlement *countersign.Settlement // of a transaction, or nil
-	changed    func(notice string)     // called after a change
-	telemetry  countersign.Telemetry   // or nil
-	sealer     *seal.Sealer
-	shared     *txn.Shared
-	cache      *Cache
-	host       jobhost.Host // the jobs that workers run on this handle
-}
-
-// New returns the job queues of a handle.
-func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
-	return &Queues{
-		db:         h.DB,
-		batcher:    txn.NewBatcher(h, executeQueues(h.Rows)),
-		settlement: h.Settlement,
-		changed:    h.Changed,
-		telemetry:  h.Telemetry,
-		sealer:     sealer,
-		shared:     h.Shared,
-		cache:      cache,
-	}
-}
-
-func (q *Queues) check(ctx context.Context, err error) error {
-	return txn.CheckCall(ctx, q == nil, err)
-}
-
-// queueNotice wakes those who wait for work in an event store.
-func queueNotice(eventStore string) string { return "queue\x1f" + eventStore }
 
 // A queueRequest records occurrences, or settles one. Each record has its own result.
 type queueRequest struct {
@@ -120,163 +79,6 @@ func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
 		q.changed(cancelNotice(r.scope.EventStore))
 	}
 	return err
-}
-
-// errTriggerChanged says that a record was checked with an older revision of its trigger.
-var errTriggerChanged = errors.New("engine: a trigger has changed")
-
-// RecordOccurrences implements [occurrence.Queue].
-func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) (all []occurrence.Recorded, err error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return nil, err
-	}
-	if q.telemetry != nil {
-		var end func(bool, error)
-		ctx, end = telemetry.Begin(ctx, q.telemetry, countersign.Operation{Name: countersign.RecordJobs, Kind: req.Records[0].Trigger})
-		defer func() {
-			if err != nil {
-				end(false, err)
-			} else {
-				end(all[0].AlreadyRecorded, all[0].Err)
-			}
-		}()
-	}
-	return q.recordAll(ctx, req, false)
-}
-
-// triggersOf returns the triggers that records need. A malformed record causes no read. To find that
-// out parses its payload, so it is done only if the trigger is not cached.
-func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids []string) {
-	for _, record := range req.Records {
-		if slices.Contains(ids, record.Trigger) {
-			continue
-		}
-		q.cache.mu.Lock()
-		_, cached := q.cache.triggers[triggerKey{req.Scope.EventStore, record.Trigger}]
-		q.cache.mu.Unlock()
-		if cached || ticks || record.Check() == nil {
-			ids = append(ids, record.Trigger)
-		}
-	}
-	return ids
-}
-
-// recordAll records occurrences, also those of schedules.
-func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences, ticks bool) ([]occurrence.Recorded, error) {
-	for n := 1; ; n++ {
-		ids := q.triggersOf(req, ticks)
-		triggers, err := q.compiled(ctx, req.Scope.EventStore, ids)
-		if err != nil {
-			return nil, err
-		}
-		results := make([]occurrence.Recorded, len(req.Records))
-		r := &queueRequest{scope: req.Scope, op: "record", cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
-		var batch jsonschema.Batch // the records share its limits
-		var places []int           // of what is sent to the database
-		for i, record := range req.Records {
-			t := triggers[record.Trigger]
-			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.schema), t.revision, ticks)
-			if p.Malformed() {
-				results[i].Err = p.Err
-				continue
-			}
-			if ctx.Done() != nil {
-				p.Payload = bytes.Clone(p.Payload) // the caller may return before the store has written it
-			}
-			r.records, places = append(r.records, p), append(places, i)
-		}
-		if len(places) > 0 {
-			err = q.execute(ctx, r)
-		}
-		switch {
-		case err == nil:
-			for n, i := range places {
-				if results[i] = r.results[n]; results[i].Err == nil {
-					results[i].Settlement = q.settlement
-				}
-			}
-			return results, nil
-		case !errors.Is(err, errTriggerChanged): // don't read r here: a group may still write it
-			return nil, err
-		case n == txn.DefinitionAttempts:
-			return nil, &store.UnavailableError{Reason: "the triggers keep changing", Err: err}
-		}
-		q.cache.forgetTriggers(req.Scope.EventStore, ids)
-	}
-}
-
-func (q *Queues) settle(ctx context.Context, op string, scope countersign.Scope, id string, number uint64, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
-	return q.settleFor(ctx, occurrence.Act{}, op, scope, id, number, rule)
-}
-
-// settleFor settles an occurrence for an operator.
-func (q *Queues) settleFor(ctx context.Context, by occurrence.Act, op string, scope countersign.Scope, id string, number uint64, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
-	r := &queueRequest{scope: scope, op: op, id: schema.IDOf(id), number: number, settle: rule, act: by}
-	if err := q.execute(ctx, r); err != nil {
-		return occurrence.Settled{}, err
-	}
-	r.result.Settlement = q.settlement
-	return r.result, nil
-}
-
-// RenewLease implements [occurrence.Queue].
-func (q *Queues) RenewLease(ctx context.Context, req occurrence.RenewLease) (occurrence.Settled, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return occurrence.Settled{}, err
-	}
-	return q.settle(ctx, "renew", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideRenew(i, req, now)
-	})
-}
-
-// CompleteOccurrence implements [occurrence.Queue].
-func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.CompleteOccurrence) (occurrence.Settled, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return occurrence.Settled{}, err
-	}
-	return q.settle(ctx, "complete", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideComplete(i, req, now)
-	})
-}
-
-// FailOccurrence implements [occurrence.Queue].
-func (q *Queues) FailOccurrence(ctx context.Context, req occurrence.FailOccurrence) (occurrence.Settled, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return occurrence.Settled{}, err
-	}
-	return q.settle(ctx, "fail", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideFail(i, req, s.AttemptLimit, now)
-	})
-}
-
-// ReleaseOccurrence implements [occurrence.Queue].
-func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return occurrence.Settled{}, err
-	}
-	return q.settle(ctx, "release", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideRelease(i, req, s.AttemptLimit, now)
-	})
-}
-
-// RetryQuarantined implements [occurrence.Operations].
-func (q *Queues) RetryQuarantined(ctx context.Context, req occurrence.RetryQuarantined) (occurrence.Settled, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return occurrence.Settled{}, err
-	}
-	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "retry", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideRetry(i, req, now)
-	})
-}
-
-// CancelOccurrence implements [occurrence.Operations].
-func (q *Queues) CancelOccurrence(ctx context.Context, req occurrence.CancelOccurrence) (occurrence.Settled, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return occurrence.Settled{}, err
-	}
-	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "cancel", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideCancel(i, req, now)
-	})
 }
 
 // A queueBatch is requests that are decided one after another and written together.
@@ -471,58 +273,6 @@ func (b *queueBatch) readSettings(ctx context.Context, tx driver.Tx) error {
 		b.queues[scopes[row.Queue]].lanes[row.Trigger] = &openLane{row, true}
 	}
 	return err
-}
-
-func (b *queueBatch) record(r *queueRequest, now time.Time) {
-	queue := b.queues[r.scope]
-	for _, p := range r.records {
-		if b.revisions[triggerKey{r.scope.EventStore, p.Trigger}] != p.Revision {
-			r.Err = errTriggerChanged
-			return
-		}
-	}
-	r.results = make([]occurrence.Recorded, len(r.records))
-	for n, p := range r.records {
-		id := schema.IDOf(p.ID)
-		var existing *queuerules.Item
-		if known, ok := queue.known[id]; ok {
-			existing = &queuerules.Item{Sum: known.Sum, Occurrence: occurrence.Occurrence{Kind: occurrence.Kind(known.Kind)}}
-		}
-		added, result := queuerules.DecideRecord(existing, p.Revision, r.scope, p, now)
-		if r.results[n] = result; added == nil {
-			continue
-		}
-		queue.last = max(queue.last+1, numberAt(now))
-		added.Number, added.Cause, added.Trace = queue.last, r.cause, r.trace
-		queue.items[id] = &openItem{Item: *added, dirty: true}
-		queue.known[id] = schema.IDRow{Queue: queue.key, ID: id, Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
-		if queue.lanes[p.Trigger] == nil {
-			queue.lanes[p.Trigger] = &openLane{}
-		}
-		r.HasWrites = true
-	}
-}
-
-// numberAt returns the least number that an occurrence gets at a time. Processes that record at
-// different times choose different numbers. If two choose the same, one of them fails and looks again.
-func numberAt(now time.Time) uint64 { return uint64(max(now.UnixMicro(), 0)) << 10 }
-
-func (b *queueBatch) settle(r *queueRequest, now time.Time) {
-	queue := b.queues[r.scope]
-	i := queue.items[r.id]
-	if i == nil {
-		r.Err = &occurrence.UnknownOccurrenceError{ID: hex.EncodeToString(r.id[:])}
-		return
-	}
-	var settings occurrence.Settings
-	if lane := queue.lanes[i.Trigger]; lane != nil {
-		settings = lane.Settings
-	}
-	d, err := r.settle(i.Item, queuerules.WithDefaults(settings), now)
-	r.result, r.Err, r.HasWrites = d.Result, err, d.Writes
-	if d.Writes {
-		i.Item, i.dirty = d.Item, true
-	}
 }
 
 // write writes what has changed.

@@ -1,0 +1,77 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"math"
+
+	"github.com/countersign/countersign"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/trigger"
+)
+
+// countAgain is more leases than a trigger can have, so that the next claim counts them.
+const countAgain = math.MaxInt32 / 2
+
+// ConfigureTrigger implements [occurrence.Operations].
+func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureTrigger) (occurrence.Settings, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settings{}, err
+	}
+	var settings occurrence.Settings
+	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
+		queue, revision := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope}), newestRevision.Find(schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
+		revision.Limit = 1
+		if err := tx.Read(ctx, &queue.Read, &revision.Read); err != nil {
+			return err
+		}
+		if revision.Found.Len() == 0 {
+			return &occurrence.UnknownTriggerError{EventStore: req.Scope.EventStore, Trigger: req.Trigger}
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		key, created := q.keyOf(queue, req.Scope, now)
+		lane := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
+		before := lockLane.Find(lane)
+		if err := tx.Read(ctx, &before.Read); err != nil {
+			return err
+		}
+		write := schema.QueueTriggerTable.Insert
+		for row := range before.Each {
+			lane, write = row, schema.QueueTriggerTable.Put
+		}
+		lane.AttemptLimit, lane.LiveLeases = cmp.Or(req.AttemptLimit, lane.AttemptLimit), cmp.Or(req.LiveLeases, lane.LiveLeases)
+		switch {
+		case req.Pause:
+			lane.Paused = occurrence.Act{Operator: req.Operator, Reason: req.Reason, At: eventrules.Microseconds(now)}
+		case req.Resume:
+			lane.Paused = occurrence.Act{}
+		}
+		lane.Leases = countAgain
+		settings = queuerules.WithDefaults(lane.Settings)
+		tx.Notify(queueNotice(req.Scope.EventStore))
+		writes := []driver.Write{created.Write, write(lane).Write}
+		if req.Operator != "" {
+			action := "configure"
+			if req.Pause {
+				action = "pause"
+			} else if req.Resume {
+				action = "resume"
+			}
+			writes = append(writes, acts.Record(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)))
+		}
+		return tx.Write(ctx, writes...)
+	})
+	if err != nil {
+		return occurrence.Settings{}, err
+	}
+	q.changed(queueNotice(req.Scope.EventStore))
+	return settings, nil
+}

@@ -1,0 +1,75 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var agendaWorkers = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number at worker")
+
+// ExpireWorker implements [occurrence.Operations].
+func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) (count int, err error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return 0, err
+	}
+	known, err := q.lanes(ctx, req.Scope, nil)
+	if err != nil {
+		return 0, err
+	}
+	err = q.change(ctx, "expire worker", func(ctx context.Context, tx driver.Tx) error {
+		count = 0
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		held := heldPlaces.Find()
+		all, own := agendaWorkers.Find(), lockNumber.Find()
+		for _, lane := range known.lanes {
+			all.Add(schema.OccurrenceRow{Queue: lane.Queue, Item: schema.ItemOf(lane.Trigger), Phase: schema.Leased})
+			held.Add(lane.HeldAt(now))
+		}
+		if err := tx.Read(ctx, &all.Read, &held.Read); err != nil {
+			return err
+		}
+		for _, row := range slices.Concat(all.Rows(), held.Rows()) {
+			if row.Worker == req.Worker {
+				own.Add(row)
+			}
+		}
+		if err := tx.Read(ctx, &own.Read); err != nil {
+			return err
+		}
+		now, err = tx.Now(ctx) // the locks may have taken long
+		if err != nil {
+			return err
+		}
+		now = eventrules.Microseconds(now)
+		moved := schema.OccurrenceTable.Update(moveOccurrence)
+		for row := range own.Each {
+			i := row.ToItem(known.scopes[row.Queue])
+			switch {
+			case i.Worker != req.Worker:
+			case i.HeldUntil.After(now):
+				i.HeldUntil = time.Time{}
+				moved.Add(schema.NewOccurrenceRow(row.Queue, i, now))
+			case i.State == occurrence.InProgress && i.LeaseUntil.After(now):
+				i.LeaseUntil = now
+				moved.Add(schema.NewOccurrenceRow(row.Queue, i, now))
+				count++
+			}
+		}
+		tx.Notify(queueNotice(req.Scope.EventStore))
+		return tx.Write(ctx, moved.Write)
+	})
+	if err != nil {
+		return 0, err
+	}
+	q.changed(queueNotice(req.Scope.EventStore))
+	return count, nil
+}

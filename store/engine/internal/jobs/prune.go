@@ -1,0 +1,65 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var (
+	lockEnded       = lockNumber.Show("queue_key number trigger_id phase at order_key ended_at")
+	pruneOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key payload last_error ended_at")
+)
+
+// PruneOccurrences implements [occurrence.Operations].
+func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccurrences) (count int, err error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return 0, err
+	}
+	known, err := q.lanes(ctx, req.Scope, nil)
+	if err != nil {
+		return 0, err
+	}
+	const most = 1_000
+	limit := cmp.Or(req.Limit, most)
+	err = q.change(ctx, "prune", func(ctx context.Context, tx driver.Tx) error {
+		count = 0
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		old := agenda.Find()
+		old.Limit = limit
+		for _, lane := range known.lanes {
+			old.Add(schema.OccurrenceRow{Queue: lane.Queue, Item: schema.ItemOf(lane.Trigger), Phase: phasesOf[req.State][0]})
+		}
+		if err := tx.Read(ctx, &old.Read); err != nil {
+			return err
+		}
+		rows := slices.DeleteFunc(old.Rows(), func(r schema.OccurrenceRow) bool { return r.At > now.Add(-req.Age).UnixMicro() })
+		slices.SortFunc(rows, func(a, b schema.OccurrenceRow) int {
+			return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Number, b.Number))
+		})
+		held := lockEnded.Find(rows[:min(limit, len(rows))]...) // else somebody can drop the namespace before the write
+		if err := tx.Read(ctx, &held.Read); err != nil {
+			return err
+		}
+		cut := schema.OccurrenceTable.Update(pruneOccurrence)
+		for row := range held.Each {
+			if count++; row.Phase < schema.Pruned { // else another process has just pruned it
+				row.Phase += schema.Pruned
+				row.At = row.EndedAt.UnixMicro()
+				cut.Add(row)
+			}
+		}
+		return tx.Write(ctx, cut.Write)
+	})
+	if err != nil {
+		return 0, err
+	}
+	return count, nil
+}

@@ -1,0 +1,18 @@
+package jobs
+
+import "github.com/countersign/countersign/store/engine/internal/schema"
+
+var (
+	queuesIn           = schema.QueueTable.Query("event_store", "")
+	laneByTrigger      = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
+	lockLane           = laneByTrigger.Locked()
+	lanesOf            = schema.QueueTriggerTable.Query("queue_key", "")
+	idsOf              = schema.IDTable.Query("queue_key", "")
+	numberByID         = schema.IDTable.Query("queue_key occurrence_id", "")
+	lockOccurrence     = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts")
+	lastOccurrence     = schema.OccurrenceTable.Query("queue_key", "").Reversed().Show("queue_key number")
+	moveOccurrence     = schema.OccurrenceTable.Setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts")
+	completeOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key ended_at") // a completion changes no other columns
+)
+
+var lockNumber = schema.OccurrenceAt.Locked()

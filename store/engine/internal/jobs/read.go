@@ -1,0 +1,100 @@
+package jobs
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var namespacesAfter = schema.EffectReceiptTable.Query("event_store", "namespace").Show("event_store namespace")
+
+// ReadOccurrence implements [occurrence.Queue].
+func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Occurrence{}, err
+	}
+	unknown := &occurrence.UnknownOccurrenceError{ID: req.ID}
+	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope})
+	if err := q.db.Read(ctx, &queue.Read); err != nil {
+		return occurrence.Occurrence{}, err
+	}
+	for row := range queue.Each {
+		number := numberByID.Find(schema.IDRow{Queue: row.Key, ID: schema.IDOf(req.ID)})
+		if err := q.db.Read(ctx, &number.Read); err != nil {
+			return occurrence.Occurrence{}, err
+		}
+		read := schema.OccurrenceAt.Find()
+		for known := range number.Each {
+			read.Add(schema.OccurrenceRowAt(known.Queue, known.Number))
+		}
+		if err := q.db.Read(ctx, &read.Read); err != nil {
+			return occurrence.Occurrence{}, err
+		}
+		for row := range read.Each {
+			all := []occurrence.Occurrence{row.ToItem(req.Scope).Public()}
+			if err := q.addReceipts(ctx, req.Scope, all); err != nil {
+				return occurrence.Occurrence{}, err
+			}
+			return all[0], nil
+		}
+	}
+	return occurrence.Occurrence{}, unknown
+}
+
+// readJobReceipts reads what was recorded under some occurrences of a queue. Those of an application can
+// have receipts in each namespace.
+func readJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Scope, ids ...string) ([]receipt.Receipt, error) {
+	namespaces := []string{scope.Namespace}
+	if scope.Application {
+		namespaces = nil
+		for after := ""; ; after = namespaces[len(namespaces)-1] {
+			next := namespacesAfter.Find(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: after}}})
+			next.Limit = 1
+			if err := db.Read(ctx, &next.Read); err != nil {
+				return nil, err
+			}
+			if next.Found.Len() == 0 {
+				break
+			}
+			namespaces = append(namespaces, next.Row(0).Key.Namespace.Name)
+		}
+	}
+	read := schema.EffectReceiptsOf.Find()
+	for _, id := range ids {
+		for _, name := range namespaces {
+			read.Add(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id}})
+		}
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.Rows(), nil
+}
+
+// addReceipts adds their receipts to the occurrences of a queue.
+func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all []occurrence.Occurrence) error {
+	ids := make([]string, len(all))
+	places := map[string]int{}
+	for i, o := range all {
+		ids[i] = o.ID
+		places[o.ID] = i
+	}
+	found, err := readJobReceipts(ctx, q.db, scope, ids...)
+	if err != nil {
+		return err
+	}
+	for _, r := range found {
+		i := places[r.Key.Occurrence]
+		all[i].Receipts = append(all[i].Receipts, r)
+	}
+	for i := range all {
+		if err := q.sealer.OpenReceipts(ctx, all[i].Receipts); err != nil {
+			return err
+		}
+	}
+	return nil
+}

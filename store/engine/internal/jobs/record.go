@@ -1,0 +1,135 @@
+package jobs
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// errTriggerChanged says that a record was checked with an older revision of its trigger.
+var errTriggerChanged = errors.New("engine: a trigger has changed")
+
+// RecordOccurrences implements [occurrence.Queue].
+func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) (all []occurrence.Recorded, err error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return nil, err
+	}
+	if q.telemetry != nil {
+		var end func(bool, error)
+		ctx, end = telemetry.Begin(ctx, q.telemetry, countersign.Operation{Name: countersign.RecordJobs, Kind: req.Records[0].Trigger})
+		defer func() {
+			if err != nil {
+				end(false, err)
+			} else {
+				end(all[0].AlreadyRecorded, all[0].Err)
+			}
+		}()
+	}
+	return q.recordAll(ctx, req, false)
+}
+
+// triggersOf returns the triggers that records need. A malformed record causes no read. To find that
+// out parses its payload, so it is done only if the trigger is not cached.
+func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids []string) {
+	for _, record := range req.Records {
+		if slices.Contains(ids, record.Trigger) {
+			continue
+		}
+		q.cache.mu.Lock()
+		_, cached := q.cache.triggers[triggerKey{req.Scope.EventStore, record.Trigger}]
+		q.cache.mu.Unlock()
+		if cached || ticks || record.Check() == nil {
+			ids = append(ids, record.Trigger)
+		}
+	}
+	return ids
+}
+
+// recordAll records occurrences, also those of schedules.
+func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences, ticks bool) ([]occurrence.Recorded, error) {
+	for n := 1; ; n++ {
+		ids := q.triggersOf(req, ticks)
+		triggers, err := q.compiled(ctx, req.Scope.EventStore, ids)
+		if err != nil {
+			return nil, err
+		}
+		results := make([]occurrence.Recorded, len(req.Records))
+		r := &queueRequest{scope: req.Scope, op: "record", cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
+		var batch jsonschema.Batch // the records share its limits
+		var places []int           // of what is sent to the database
+		for i, record := range req.Records {
+			t := triggers[record.Trigger]
+			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.schema), t.revision, ticks)
+			if p.Malformed() {
+				results[i].Err = p.Err
+				continue
+			}
+			if ctx.Done() != nil {
+				p.Payload = bytes.Clone(p.Payload) // the caller may return before the store has written it
+			}
+			r.records, places = append(r.records, p), append(places, i)
+		}
+		if len(places) > 0 {
+			err = q.execute(ctx, r)
+		}
+		switch {
+		case err == nil:
+			for n, i := range places {
+				if results[i] = r.results[n]; results[i].Err == nil {
+					results[i].Settlement = q.settlement
+				}
+			}
+			return results, nil
+		case !errors.Is(err, errTriggerChanged): // don't read r here: a group may still write it
+			return nil, err
+		case n == txn.DefinitionAttempts:
+			return nil, &store.UnavailableError{Reason: "the triggers keep changing", Err: err}
+		}
+		q.cache.forgetTriggers(req.Scope.EventStore, ids)
+	}
+}
+
+func (b *queueBatch) record(r *queueRequest, now time.Time) {
+	queue := b.queues[r.scope]
+	for _, p := range r.records {
+		if b.revisions[triggerKey{r.scope.EventStore, p.Trigger}] != p.Revision {
+			r.Err = errTriggerChanged
+			return
+		}
+	}
+	r.results = make([]occurrence.Recorded, len(r.records))
+	for n, p := range r.records {
+		id := schema.IDOf(p.ID)
+		var existing *queuerules.Item
+		if known, ok := queue.known[id]; ok {
+			existing = &queuerules.Item{Sum: known.Sum, Occurrence: occurrence.Occurrence{Kind: occurrence.Kind(known.Kind)}}
+		}
+		added, result := queuerules.DecideRecord(existing, p.Revision, r.scope, p, now)
+		if r.results[n] = result; added == nil {
+			continue
+		}
+		queue.last = max(queue.last+1, numberAt(now))
+		added.Number, added.Cause, added.Trace = queue.last, r.cause, r.trace
+		queue.items[id] = &openItem{Item: *added, dirty: true}
+		queue.known[id] = schema.IDRow{Queue: queue.key, ID: id, Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
+		if queue.lanes[p.Trigger] == nil {
+			queue.lanes[p.Trigger] = &openLane{}
+		}
+		r.HasWrites = true
+	}
+}
+
+// numberAt returns the least number that an occurrence gets at a time. Processes that record at
+// different times choose different numbers. If two choose the same, one of them fails and looks again.
+func numberAt(now time.Time) uint64 { return uint64(max(now.UnixMicro(), 0)) << 10 }

@@ -1,0 +1,104 @@
+package jobs
+
+import (
+	"context"
+	"encoding/hex"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// RenewLease implements [occurrence.Queue].
+func (q *Queues) RenewLease(ctx context.Context, req occurrence.RenewLease) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return q.settle(ctx, "renew", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideRenew(i, req, now)
+	})
+}
+
+// CompleteOccurrence implements [occurrence.Queue].
+func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.CompleteOccurrence) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return q.settle(ctx, "complete", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideComplete(i, req, now)
+	})
+}
+
+// FailOccurrence implements [occurrence.Queue].
+func (q *Queues) FailOccurrence(ctx context.Context, req occurrence.FailOccurrence) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return q.settle(ctx, "fail", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideFail(i, req, s.AttemptLimit, now)
+	})
+}
+
+// ReleaseOccurrence implements [occurrence.Queue].
+func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return q.settle(ctx, "release", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideRelease(i, req, s.AttemptLimit, now)
+	})
+}
+
+// RetryQuarantined implements [occurrence.Operations].
+func (q *Queues) RetryQuarantined(ctx context.Context, req occurrence.RetryQuarantined) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "retry", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideRetry(i, req, now)
+	})
+}
+
+// CancelOccurrence implements [occurrence.Operations].
+func (q *Queues) CancelOccurrence(ctx context.Context, req occurrence.CancelOccurrence) (occurrence.Settled, error) {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "cancel", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideCancel(i, req, now)
+	})
+}
+
+func (q *Queues) settle(ctx context.Context, op string, scope countersign.Scope, id string, number uint64, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
+	return q.settleFor(ctx, occurrence.Act{}, op, scope, id, number, rule)
+}
+
+// settleFor settles an occurrence for an operator.
+func (q *Queues) settleFor(ctx context.Context, by occurrence.Act, op string, scope countersign.Scope, id string, number uint64, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
+	r := &queueRequest{scope: scope, op: op, id: schema.IDOf(id), number: number, settle: rule, act: by}
+	if err := q.execute(ctx, r); err != nil {
+		return occurrence.Settled{}, err
+	}
+	r.result.Settlement = q.settlement
+	return r.result, nil
+}
+
+func (b *queueBatch) settle(r *queueRequest, now time.Time) {
+	queue := b.queues[r.scope]
+	i := queue.items[r.id]
+	if i == nil {
+		r.Err = &occurrence.UnknownOccurrenceError{ID: hex.EncodeToString(r.id[:])}
+		return
+	}
+	var settings occurrence.Settings
+	if lane := queue.lanes[i.Trigger]; lane != nil {
+		settings = lane.Settings
+	}
+	d, err := r.settle(i.Item, queuerules.WithDefaults(settings), now)
+	r.result, r.Err, r.HasWrites = d.Result, err, d.Writes
+	if d.Writes {
+		i.Item, i.dirty = d.Item, true
+	}
+}

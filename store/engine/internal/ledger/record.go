@@ -1,0 +1,170 @@
+package ledger
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	ackrules "github.com/countersign/countersign/ack/rules"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/group"
+)
+
+// AdmitDelivery implements [ack.Ledger].
+func (l *Ledger) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.Admitted, error) {
+	if err := l.check(ctx, req.Check()); err != nil {
+		return ack.Admitted{}, err
+	}
+	req.Fingerprints, req.Steps = slices.Clone(req.Fingerprints), slices.Clone(req.Steps)
+	r := &ledgerRequest{key: req.Key, admit: &req}
+	if err := l.batcher.Execute(ctx, r); err != nil {
+		return ack.Admitted{}, err
+	}
+	return ack.Admitted{Record: r.record, Refused: r.refused, Settlement: l.settlement}, nil
+}
+
+// RecordEvidence implements [ack.Ledger].
+func (l *Ledger) RecordEvidence(ctx context.Context, req ack.RecordEvidence) (ack.Recorded, error) {
+	if err := l.check(ctx, req.Check()); err != nil {
+		return ack.Recorded{}, err
+	}
+	req.Steps = slices.Clone(req.Steps)
+	r := &ledgerRequest{key: req.Key, advance: req}
+	if err := l.batcher.Execute(ctx, r); err != nil {
+		return ack.Recorded{}, err
+	}
+	return ack.Recorded{Record: r.record, Settlement: l.settlement}, nil
+}
+
+// A ledgerRequest changes the record of one message.
+type ledgerRequest struct {
+	group.Ticket
+	key     string
+	admit   *ack.AdmitDelivery
+	advance ack.RecordEvidence // if admit is nil
+
+	txn.Outcome
+	record  ack.Record
+	refused ack.Refusal
+}
+
+func (r *ledgerRequest) LockName() string { return r.key }
+
+// Bytes implements [group.Member].
+func (r *ledgerRequest) Bytes() int { return 0 }
+
+// UnknownOutcome implements [group.Member].
+func (r *ledgerRequest) UnknownOutcome(err error) error {
+	return &ack.UnknownOutcomeError{Key: r.key, Err: err}
+}
+
+// isListed reports whether the delivery belongs to those that were refused.
+func (r *ledgerRequest) isListed() bool {
+	return r.refused != "" && r.refused != ack.OtherVersion && r.refused != ack.OtherPublication
+}
+
+// decide returns the record after the request.
+func (r *ledgerRequest) decide(known *ack.Record, prunedThrough, now time.Time) *ack.Record {
+	r.refused = ""
+	if r.admit != nil {
+		r.record, r.refused, r.Err = ackrules.AdmitAfterPruning(known, *r.admit, prunedThrough, now)
+	} else {
+		r.record, r.Err = ackrules.Advance(known, r.advance, now)
+	}
+	r.record.AsOf = now
+	changed := r.Err == nil && r.record.Key != "" && (known == nil || r.record != *known)
+	if r.HasWrites = changed || r.isListed(); changed {
+		return &r.record
+	}
+	return known
+}
+
+func executeLedger(cache *Cache) txn.ExecuteFunc[*ledgerRequest] {
+	return func(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) error {
+		if err := cache.execute(ctx, tx, requests); err != nil {
+			return err
+		}
+		for _, r := range requests {
+			if r.advance.Operator == "" || !r.HasWrites {
+				continue
+			}
+			action := "resolve"
+			for _, s := range r.advance.Steps {
+				if s.Event != ack.Reserve && s.Event != ack.GiveBack {
+					action = string(s.Event)
+				}
+			}
+			if err := tx.Write(ctx, acts.Record(r.record.AsOf, r.advance.Operator, r.advance.Reason, action, countersign.NewSubject(countersign.DeliverySubject, r.key))); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func (c *Cache) execute(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) error {
+	known := lockEvidence.Find()
+	records := map[string]*ack.Record{}
+	for _, r := range requests {
+		if _, asked := records[r.key]; !asked {
+			records[r.key] = nil
+			known.Add(schema.EvidenceRow{Key: r.key})
+		}
+	}
+	// The watermarks are read after the records: whoever misses a deleted record sees the watermark that was written with that.
+	properties := findWatermarks(requests)
+	if err := tx.Read(ctx, &known.Read, &properties.Read); err != nil {
+		return err
+	}
+	watermarks, err := parseWatermarks(properties)
+	if err != nil {
+		return err
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	now = eventrules.Microseconds(now)
+	before := map[string]*ack.Record{}
+	for row := range known.Each {
+		record, err := c.record(row, now)
+		if err != nil {
+			return err
+		}
+		records[row.Key], before[row.Key] = &record, &record
+	}
+	var refused []*ledgerRequest
+	for _, r := range requests {
+		records[r.key] = r.decide(records[r.key], watermarks[watermarkOf(r.key)], now)
+		if r.isListed() {
+			refused = append(refused, r)
+		}
+	}
+	created, changed := schema.EvidenceTable.Insert(), schema.EvidenceTable.Put()
+	for key, record := range records {
+		if record == before[key] {
+			continue
+		}
+		row, err := schema.NewEvidenceRow(*record)
+		if err != nil {
+			return err
+		}
+		c.add(row, *record)
+		if before[key] == nil {
+			created.Add(row)
+		} else {
+			changed.Add(row)
+		}
+	}
+	retained, err := storeRefused(ctx, tx, refused, now)
+	if err != nil {
+		return err
+	}
+	return tx.Write(ctx, created.Write, changed.Write, retained.Write)
+}

@@ -1,0 +1,84 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	refusedByID  = schema.RefusedTable.Query("message_key delivery", "")
+	refusedAfter = schema.RefusedTable.Query("", "message_key delivery")
+	refusedOf    = schema.RefusedTable.Query("message_key", "delivery")
+)
+
+// storeRefused keeps deliveries that were not admitted.
+func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, now time.Time) (*table.Write[schema.RefusedRow], error) {
+	known, retained := refusedByID.Find(), schema.RefusedTable.Put()
+	if len(refused) == 0 {
+		return retained, nil
+	}
+	rows := map[[2]string]*schema.RefusedRow{}
+	var order [][2]string
+	for _, r := range refused {
+		row := schema.RefusedRow{RefusedDelivery: ack.RefusedDelivery{Key: r.key, Delivery: r.admit.Delivery, FirstAt: now}}
+		if id := [2]string{row.Key, row.Delivery}; rows[id] == nil {
+			rows[id], order = &row, append(order, id)
+			known.Add(row)
+		}
+	}
+	if err := tx.Read(ctx, &known.Read); err != nil {
+		return nil, err
+	}
+	for row := range known.Each {
+		rows[[2]string{row.Key, row.Delivery}] = &row
+	}
+	for _, r := range refused {
+		row := rows[[2]string{r.key, r.admit.Delivery}]
+		row.Refusal, row.Reason, row.LastAt = r.refused, r.admit.Malformed, now
+		if row.Count++; len(r.admit.Fingerprints) > 0 {
+			row.Fingerprint = r.admit.Fingerprints[0]
+		}
+		row.ExpiresAt = time.Time{}
+		if keep := r.admit.Terms.KeepFor; keep > 0 {
+			row.ExpiresAt = now.Add(keep)
+		}
+	}
+	for _, id := range order {
+		retained.Add(*rows[id])
+	}
+	return retained, nil
+}
+
+// ListRefusedDeliveries implements [ack.Operations].
+func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedDeliveries) (ack.RefusedPage, error) {
+	if err := l.check(ctx, req.Check()); err != nil {
+		return ack.RefusedPage{}, err
+	}
+	after := schema.RefusedRow{}
+	after.Key, after.Delivery, _ = strings.Cut(req.After, "\n")
+	found := refusedAfter.Find(after)
+	if req.Key != "" {
+		after.Key = req.Key
+		found = refusedOf.Find(after)
+	}
+	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
+	if err := l.db.Read(ctx, &found.Read); err != nil {
+		return ack.RefusedPage{}, err
+	}
+	page := ack.RefusedPage{Deliveries: []ack.RefusedDelivery{}}
+	for row := range found.Each {
+		page.Deliveries = append(page.Deliveries, row.RefusedDelivery)
+	}
+	if n := len(page.Deliveries); n == found.Limit {
+		last := page.Deliveries[n-1]
+		page.Next = last.Key + "\n" + last.Delivery
+	}
+	return page, nil
+}

@@ -1,0 +1,68 @@
+package prune
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var (
+	outboxAfter = schema.OutboxTable.Query("", "owner_key effect_id").Show("owner_key effect_id receipt_id committed_at")
+	effectAge   = schema.EffectByID.Show("owner_key effect_id receipt_id committed_at")
+	receiptAge  = schema.ReceiptByID.Show("owner_key receipt_id committed_at")
+)
+
+func (p *pruning) effects(ctx context.Context) (end bool, err error) {
+	if p.policy.Effects == 0 {
+		return true, nil
+	}
+	cut := p.cut(p.policy.Effects)
+	isOld := func(r schema.EffectRow) bool { return r.ReceiptID != "" && !r.CommittedAt.After(cut) }
+	old, last, end, err := findOld(ctx, p.db, outboxAfter, schema.EffectRow{Owner: p.next.Key, Effect: durable.Effect{ID: p.next.Name}}, isOld)
+	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
+		return end, err
+	}
+	awaited, err := ledger.AwaitedEffects(ctx, p.ledger, agesOf(p.policy).passID(p.next.Pass), cut)
+	if err != nil {
+		return false, err
+	}
+	return end, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		owners, err := owners.LockFree(ctx, tx, func(yield func(int64) bool) {
+			for _, row := range old {
+				yield(row.Owner)
+			}
+		})
+		if err != nil {
+			return err
+		}
+		found, receipts := effectAge.Find(old...), receiptAge.Find()
+		if err := tx.Read(ctx, &found.Read); err != nil {
+			return err
+		}
+		byReceipt := map[schema.EffectKey]schema.EffectRow{}
+		for row := range found.Each {
+			if owner, locked := owners[row.Owner]; locked && isOld(row) && !awaited.Has(owner.ID, row.ID) {
+				byReceipt[schema.EffectKey{Owner: row.Owner, ID: row.ReceiptID}] = row
+				receipts.Add(schema.ReceiptRow{Owner: row.Owner, Receipt: durable.Receipt{ID: row.ReceiptID}})
+			}
+		}
+		if err := tx.Read(ctx, &receipts.Read); err != nil {
+			return err
+		}
+		gone, received, parked := schema.OutboxTable.Delete(), schema.ReceiptTable.Delete(), schema.ParkedTable.Delete()
+		for row := range receipts.Each {
+			if !row.CommittedAt.After(cut) {
+				effect := byReceipt[schema.EffectKey{Owner: row.Owner, ID: row.ID}]
+				gone.Add(effect)
+				received.Add(row)
+				parked.Add(schema.ParkedRow{Owner: row.Owner, Effect: effect.ID})
+			}
+		}
+		p.pruned.Effects = gone.Len()
+		return tx.Write(ctx, gone.Write, received.Write, parked.Write)
+	})
+}

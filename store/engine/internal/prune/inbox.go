@@ -1,0 +1,67 @@
+package prune
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	inboxAfter = schema.InboxTable.Query("", "owner_key inbox_id").Show("owner_key inbox_id published_at committed_at")
+	inboxAge   = schema.InboxByID.Show("owner_key inbox_id published_at committed_at")
+	pruneOwner = schema.OwnerTable.Setting("pruned_through")
+)
+
+func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
+	if p.policy.Inbox == 0 {
+		return true, nil
+	}
+	cut := p.cut(p.policy.Inbox)
+	isOld := func(r schema.InboxRow) bool { return isExpired(r.PublishedAt, r.CommittedAt, cut) }
+	old, last, end, err := findOld(ctx, p.db, inboxAfter, schema.InboxRow{Owner: p.next.Key, InboxRecord: durable.InboxRecord{ID: p.next.Name}}, isOld)
+	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
+		return end, err
+	}
+	var after []txn.CachedRow
+	err = p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		owners, err := owners.LockFree(ctx, tx, func(yield func(int64) bool) {
+			for _, row := range old {
+				yield(row.Owner)
+			}
+		})
+		if err != nil {
+			return err
+		}
+		found := inboxAge.Find(old...)
+		if err := tx.Read(ctx, &found.Read); err != nil {
+			return err
+		}
+		gone, moved, whole := schema.InboxTable.Delete(), schema.OwnerTable.Update(pruneOwner), schema.OwnerTable.Put()
+		for row := range found.Each {
+			owner, locked := owners[row.Owner]
+			if !locked || !isOld(row) {
+				continue
+			}
+			if gone.Add(row); owner.PrunedThrough.Before(cut) {
+				owner.PrunedThrough = cut
+				owners[row.Owner] = owner
+				moved.Add(owner)
+				whole.Add(owner)
+			}
+		}
+		after = nil
+		for i := range whole.Len() {
+			after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Row(i)})
+		}
+		p.pruned.Inbox = gone.Len()
+		return tx.Write(ctx, gone.Write, moved.Write)
+	})
+	if err == nil {
+		p.rows.Keep(after...) // otherwise the next commit of each owner would first fail with the old row
+	}
+	return end, err
+}

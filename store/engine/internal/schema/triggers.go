@@ -1,0 +1,24 @@
+package schema
+
+import (
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/trigger"
+)
+
+type TriggerRow struct {
+	EventStore string
+	trigger.Definition
+}
+
+var (
+	TriggerTable = table.New("triggers", func(r *TriggerRow) []table.Column {
+		return []table.Column{
+			table.Key("event_store", &r.EventStore),
+			table.Key("trigger_id", &r.ID),
+			table.Key("revision", &r.Revision),
+			table.Optional("name", &r.Name),
+			table.Required("schema", &r.Schema),
+			table.Required("registered_at", &r.RegisteredAt),
+		}
+	})
+)

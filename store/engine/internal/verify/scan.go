@@ -1,0 +1,49 @@
+package verify
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// together calls f for the rows of a table that begin with the key. Those with a lower key belong to nothing.
+func together[R any](ctx context.Context, v *verifier, s *table.Scan[R], key int64, f func(row *R)) error {
+	for {
+		row, err := s.Next(ctx, v.db)
+		if row == nil || err != nil {
+			return err
+		}
+		own := s.Table.FirstKey(row)
+		if own > key {
+			return nil
+		}
+		if v.looked(); own < key || v.rest {
+			v.wrong(own, "row_without_parent", fmt.Sprintf("%s %d", s.Table.Name, own), "nothing has this key")
+		} else {
+			f(row)
+		}
+		s.Take()
+	}
+}
+
+// parents calls f for the rows of a table with keys from first to last, and then once for what belongs to none of them.
+func parents[R any](ctx context.Context, v *verifier, t *table.Table[R], first, last int64, f func(key int64, row *R) error) error {
+	for s := table.NewScan(t, first); ; s.Take() {
+		row, err := s.Next(ctx, v.db)
+		if err != nil {
+			return err
+		}
+		if row == nil || t.FirstKey(row) > last {
+			break
+		}
+		key := t.FirstKey(row)
+		v.looked()
+		if err := f(key, row); err != nil || key == last {
+			return err
+		}
+	}
+	v.rest = true
+	defer func() { v.rest = false }()
+	return f(last, new(R))
+}
