@@ -4,4 +4,6 @@
 //
 // It is for authors of backends. A backend embeds a [Store], and a [Tx] in its
 // transactions.
+//
+// The domains, such as [Owners] and [Queues], are aliases of types in the packages below internal.
 package engine

@@ -40,6 +40,7 @@ type queueRequest struct {
 	txn.Outcome
 }
 
+// LockName implements [txn.Request].
 func (r *queueRequest) LockName() string {
 	if r.records != nil {
 		return r.records[0].ID
@@ -65,11 +66,11 @@ const manyRecords = 100
 
 // execute carries out a request. If ctx can end, the request must share no memory with the caller.
 func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
-	carryOut := q.batcher.Execute
+	execute := q.batcher.Execute
 	if len(r.records) > manyRecords && q.batcher.IsRemote() {
-		carryOut = q.batcher.ExecuteAlone // a server writes several of these at the same time
+		execute = q.batcher.ExecuteAlone // a server writes several of these at the same time
 	}
-	err := carryOut(ctx, r)
+	err := execute(ctx, r)
 	lost, isLost := errors.AsType[*occurrence.LeaseLostError](err)
 	givenBack := isLost && lost.State == occurrence.Cancelled
 	if (givenBack || err == nil && r.Writes()) && r.op != "renew" {
@@ -91,14 +92,14 @@ type queueBatch struct {
 
 // An openQueue is a queue that requests are about to change.
 type openQueue struct {
-	key   int64 // 0 if the queue doesn't exist
-	last  uint64
-	lanes map[string]*openLane
-	items map[[32]byte]*openItem
-	known map[[32]byte]schema.IDRow // of those that records ask for
+	key           int64 // 0 if the queue doesn't exist
+	last          uint64
+	queueTriggers map[string]*openTrigger
+	items         map[[32]byte]*openItem
+	known         map[[32]byte]schema.IDRow // of those that records ask for
 }
 
-type openLane struct {
+type openTrigger struct {
 	schema.QueueTriggerRow
 	exists bool
 }
@@ -120,7 +121,8 @@ func executeQueues(known *txn.RowCache) txn.ExecuteFunc[*queueRequest] {
 		}
 		for known := false; !known; { // again if the keys were not known, or are those of a dropped namespace
 			var err error
-			if known, err = b.read(ctx, tx, keys); err != nil {
+			known, err = b.read(ctx, tx, keys)
+			if err != nil {
 				return err
 			}
 		}
@@ -130,7 +132,9 @@ func executeQueues(known *txn.RowCache) txn.ExecuteFunc[*queueRequest] {
 		}
 		now = eventrules.Microseconds(now)
 		for _, r := range requests {
-			r.Err, r.HasWrites, r.results = nil, false, nil
+			r.Err = nil
+			r.HasWrites = false
+			r.results = nil
 			if r.records != nil {
 				b.record(r, now)
 			} else {
@@ -144,10 +148,16 @@ func executeQueues(known *txn.RowCache) txn.ExecuteFunc[*queueRequest] {
 // read reads what the requests depend on. keys are those of the queues, as far as they are known. If one
 // is wrong, read corrects it and returns false.
 func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersign.Scope]int64) (ok bool, err error) {
-	queues, lanes, last := schema.QueueByScope.Find(), laneByTrigger.Find(), lastOccurrence.Find()
-	settled, ids, revisions := lockOccurrence.Find(), numberByID.Find(), newestRevision.Find()
-	last.Limit, revisions.Limit = 1, 1 // of each look-up
-	b.queues, b.revisions = map[countersign.Scope]*openQueue{}, map[triggerKey]uint32{}
+	queues := schema.QueueByScope.Find()
+	queueTriggers := queueTriggerByID.Find()
+	last := lastOccurrence.Find()
+	settled := lockOccurrence.Find()
+	ids := numberByID.Find()
+	revisions := newestRevision.Find()
+	last.Limit = 1
+	revisions.Limit = 1 // of each look-up
+	b.queues = map[countersign.Scope]*openQueue{}
+	b.revisions = map[triggerKey]uint32{}
 	scopes := map[int64]countersign.Scope{}
 	type idKey struct {
 		queue int64
@@ -161,7 +171,7 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	for _, r := range b.requests {
 		key := keys[r.scope]
 		if b.queues[r.scope] == nil {
-			b.queues[r.scope] = &openQueue{key: key, lanes: map[string]*openLane{}, items: map[[32]byte]*openItem{}, known: map[[32]byte]schema.IDRow{}}
+			b.queues[r.scope] = &openQueue{key: key, queueTriggers: map[string]*openTrigger{}, items: map[[32]byte]*openItem{}, known: map[[32]byte]schema.IDRow{}}
 			scopes[key] = r.scope
 			queues.Add(schema.QueueRow{Scope: r.scope})
 		}
@@ -187,14 +197,14 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 				continue
 			}
 			if first(schema.QueueTriggerKey{Queue: key, Trigger: p.Trigger}) {
-				lanes.Add(schema.QueueTriggerRow{Queue: key, Trigger: p.Trigger})
+				queueTriggers.Add(schema.QueueTriggerRow{Queue: key, Trigger: p.Trigger})
 			}
 			if first(idKey{key, id}) {
 				ids.Add(schema.IDRow{Queue: key, ID: id})
 			}
 		}
 	}
-	if err := tx.Read(ctx, &settled.Read, &queues.Read, &lanes.Read, &last.Read, &ids.Read, &revisions.Read); err != nil {
+	if err := tx.Read(ctx, &settled.Read, &queues.Read, &queueTriggers.Read, &last.Read, &ids.Read, &revisions.Read); err != nil {
 		return false, err
 	}
 	txn.Remember(b.rows, queues)
@@ -205,7 +215,8 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	ok = true
 	for scope := range b.queues {
 		if keys[scope] != actual[scope] {
-			keys[scope], ok = actual[scope], false
+			keys[scope] = actual[scope]
+			ok = false
 		}
 	}
 	if !ok {
@@ -230,8 +241,8 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 			b.queues[i.Scope].items[schema.IDOf(i.ID)] = i
 		}
 	}
-	for row := range lanes.Each {
-		b.queues[scopes[row.Queue]].lanes[row.Trigger] = &openLane{row, true}
+	for row := range queueTriggers.Each {
+		b.queues[scopes[row.Queue]].queueTriggers[row.Trigger] = &openTrigger{row, true}
 	}
 	return true, b.readSettings(ctx, tx)
 }
@@ -253,32 +264,36 @@ func (b *queueBatch) byID() *table.Read[schema.OccurrenceRow] {
 // readSettings reads the settings of the triggers whose occurrences are settled, unless nobody has
 // failed.
 func (b *queueBatch) readSettings(ctx context.Context, tx driver.Tx) error {
-	lanes := laneByTrigger.Find()
+	queueTriggers := queueTriggerByID.Find()
 	scopes := map[int64]countersign.Scope{}
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
 		i := queue.items[r.id]
-		if i == nil || r.op != "fail" && r.op != "release" || queue.lanes[i.Trigger] != nil {
+		if i == nil || r.op != "fail" && r.op != "release" || queue.queueTriggers[i.Trigger] != nil {
 			continue
 		}
-		queue.lanes[i.Trigger] = &openLane{exists: true}
+		queue.queueTriggers[i.Trigger] = &openTrigger{exists: true}
 		scopes[queue.key] = r.scope
-		lanes.Add(schema.QueueTriggerRow{Queue: queue.key, Trigger: i.Trigger})
+		queueTriggers.Add(schema.QueueTriggerRow{Queue: queue.key, Trigger: i.Trigger})
 	}
-	if lanes.LookUps.Len() == 0 {
+	if queueTriggers.LookUps.Len() == 0 {
 		return nil
 	}
-	err := tx.Read(ctx, &lanes.Read)
-	for row := range lanes.Each {
-		b.queues[scopes[row.Queue]].lanes[row.Trigger] = &openLane{row, true}
+	err := tx.Read(ctx, &queueTriggers.Read)
+	for row := range queueTriggers.Each {
+		b.queues[scopes[row.Queue]].queueTriggers[row.Trigger] = &openTrigger{row, true}
 	}
 	return err
 }
 
 // write writes what has changed.
 func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	queues, lanes, added, ids := schema.QueueTable.Insert(), schema.QueueTriggerTable.Insert(), schema.OccurrenceTable.Insert(), schema.IDTable.Insert()
-	moved, done := schema.OccurrenceTable.Update(moveOccurrence), schema.OccurrenceTable.Update(completeOccurrence)
+	queues := schema.QueueTable.Insert()
+	queueTriggers := schema.QueueTriggerTable.Insert()
+	added := schema.OccurrenceTable.Insert()
+	ids := schema.IDTable.Insert()
+	moved := schema.OccurrenceTable.Update(moveOccurrence)
+	done := schema.OccurrenceTable.Update(completeOccurrence)
 	for scope, queue := range b.queues {
 		var dirty []*openItem
 		for _, i := range queue.items {
@@ -306,9 +321,9 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			write.Grow(len(dirty) - n)
 			write.Add(schema.NewOccurrenceRow(queue.key, i.Item, now))
 		}
-		for name, lane := range queue.lanes {
-			if !lane.exists {
-				lanes.Add(schema.QueueTriggerRow{Queue: queue.key, Trigger: name})
+		for name, queueTrigger := range queue.queueTriggers {
+			if !queueTrigger.exists {
+				queueTriggers.Add(schema.QueueTriggerRow{Queue: queue.key, Trigger: name})
 			}
 		}
 		if slices.ContainsFunc(dirty, func(i *openItem) bool { return i.State == occurrence.Waiting || i.State == occurrence.Cancelled }) {
@@ -318,7 +333,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			tx.Notify(cancelNotice(scope.EventStore))
 		}
 	}
-	writes := []driver.Write{queues.Write, lanes.Write, added.Write, ids.Write, moved.Write, done.Write}
+	writes := []driver.Write{queues.Write, queueTriggers.Write, added.Write, ids.Write, moved.Write, done.Write}
 	for _, r := range b.requests {
 		if r.act.Operator != "" && r.HasWrites {
 			writes = append(writes, acts.Record(now, r.act.Operator, r.act.Reason, r.op, countersign.NewSubject(countersign.JobSubject, hex.EncodeToString(r.id[:]))))

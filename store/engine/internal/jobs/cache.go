@@ -15,9 +15,9 @@ import (
 
 // A Cache has the triggers that were read last, for all handles of a process on one database. The zero value is empty.
 type Cache struct {
-	mu       sync.Mutex
-	triggers map[triggerKey]compiledTrigger
-	lanes    map[countersign.Scope]laneView
+	mu            sync.Mutex
+	triggers      map[triggerKey]compiledTrigger
+	queueTriggers map[countersign.Scope]queueView
 }
 
 type triggerKey struct{ eventStore, id string }
@@ -30,20 +30,20 @@ type compiledTrigger struct {
 
 const maxTriggers = 10_000
 
-func (s *Cache) keepTrigger(key triggerKey, t compiledTrigger) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.triggers) >= maxTriggers {
-		clear(s.triggers)
+func (c *Cache) keepTrigger(key triggerKey, t compiledTrigger) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.triggers) >= maxTriggers {
+		clear(c.triggers)
 	}
-	txn.Put(&s.triggers, key, t)
+	txn.Put(&c.triggers, key, t)
 }
 
-func (s *Cache) forgetTriggers(eventStore string, ids []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (c *Cache) forgetTriggers(eventStore string, ids []string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, id := range ids {
-		delete(s.triggers, triggerKey{eventStore, id})
+		delete(c.triggers, triggerKey{eventStore, id})
 	}
 }
 

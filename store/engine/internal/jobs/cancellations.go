@@ -15,13 +15,13 @@ import (
 
 // A job that is cancelled while it runs holds its order key and its place among the leases. Until
 // its worker gives them back, its column at is the end of the lease, and so later than ended_at.
-// The agenda finds such rows without reading other cancelled ones, and older releases see an
+// The due index finds such rows without reading other cancelled ones, and older releases see an
 // ordinary cancelled job.
 var heldPlaces = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at").Show("queue_key number trigger_id phase at order_key worker ended_at acts")
 
 // addHeld counts a cancelled job whose handler may still run. counted says that the trigger's
 // leases were just counted. Otherwise their upper bound includes this one.
-func (l *claimLane) addHeld(row schema.OccurrenceRow, counted bool) {
+func (l *claimTrigger) addHeld(row schema.OccurrenceRow, counted bool) {
 	if counted {
 		l.Leases++
 		l.rule.Live++
@@ -61,11 +61,11 @@ func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, 
 		return nil, 0, err
 	}
 	var held *table.Read[schema.OccurrenceRow]
-	known, err := q.lanes(ctx, c.claim.Scope, func(known laneView) []*driver.Read {
+	known, err := q.readQueueTriggers(ctx, c.claim.Scope, func(known queueView) []*driver.Read {
 		held = heldPlaces.Find()
-		for _, lane := range known.lanes {
-			if len(c.claim.Triggers) == 0 || slices.Contains(c.claim.Triggers, lane.Trigger) {
-				held.Add(lane.HeldAt(now))
+		for _, queueTrigger := range known.queueTriggers {
+			if len(c.claim.Triggers) == 0 || slices.Contains(c.claim.Triggers, queueTrigger.Trigger) {
+				held.Add(queueTrigger.HeldAt(now))
 			}
 		}
 		return []*driver.Read{&held.Read}

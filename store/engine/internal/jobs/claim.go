@@ -20,14 +20,14 @@ import (
 
 var (
 	// What a claim must know of an occurrence before it chooses: not the payload.
-	agenda        = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at attempt priority order_key")
-	latestLeases  = agenda.Reversed().Show("queue_key number trigger_id phase at")
-	firstOfOrder  = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")
-	countLeases   = schema.QueueTriggerTable.Setting("leases")
-	laneIfNotHeld = lockLane.With(func(q *driver.Query) { q.Skip = true })
-	lockPlace     = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true }).Show("queue_key number trigger_id phase at priority order_key")
-	movePlace     = schema.OccurrenceTable.Setting("trigger_id phase at order_key")
-	takeIfNotHeld = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true })
+	dueIndex              = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at attempt priority order_key")
+	latestLeases          = dueIndex.Reversed().Show("queue_key number trigger_id phase at")
+	firstOfOrder          = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")
+	countLeases           = schema.QueueTriggerTable.Setting("leases")
+	queueTriggerIfNotHeld = lockQueueTrigger.With(func(q *driver.Query) { q.Skip = true })
+	lockPlace             = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true }).Show("queue_key number trigger_id phase at priority order_key")
+	movePlace             = schema.OccurrenceTable.Setting("trigger_id phase at order_key")
+	takeIfNotHeld         = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true })
 )
 
 // An occurrenceKey is the primary key of an occurrence.
@@ -58,7 +58,7 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 		if len(claimed) == 0 {
 			link.Withdraw(nil)
 		}
-		if !errors.Is(err, errLaneLocked) {
+		if !errors.Is(err, errTriggerLocked) {
 			waited = 0
 			return claimed, next, err
 		}
@@ -68,27 +68,28 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 	})
 }
 
-// errLaneLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
-var errLaneLocked = errors.New("engine: the trigger is locked")
+// errTriggerLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
+var errTriggerLocked = errors.New("engine: the trigger is locked")
 
-// dueLanes returns the triggers that have something to claim, without a transaction. next is how
+// dueTriggers returns the triggers that have something to claim, without a transaction. next is how
 // long it takes until another occurrence is due, or a lease ends.
-func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) (due []dueLane, next time.Duration, err error) {
+func (q *Queues) dueTriggers(ctx context.Context, req occurrence.ClaimOccurrences) (due []dueTrigger, next time.Duration, err error) {
 	var heads, leases *table.Read[schema.OccurrenceRow]
-	known, err := q.lanes(ctx, req.Scope, func(known laneView) []*driver.Read {
-		heads, leases = agenda.Find(), latestLeases.Find()
+	known, err := q.readQueueTriggers(ctx, req.Scope, func(known queueView) []*driver.Read {
+		heads = dueIndex.Find()
+		leases = latestLeases.Find()
 		heads.Limit = 1
-		for _, lane := range known.lanes {
-			if len(req.Triggers) > 0 && !slices.Contains(req.Triggers, lane.Trigger) {
+		for _, queueTrigger := range known.queueTriggers {
+			if len(req.Triggers) > 0 && !slices.Contains(req.Triggers, queueTrigger.Trigger) {
 				continue
 			}
 			for _, p := range unfinished {
-				heads.Add(lane.In(p))
+				heads.Add(queueTrigger.In(p))
 			}
 			// A worker that polls a trigger at its limit needs no transaction to learn that.
-			if limit := queuerules.WithDefaults(lane.Settings).LiveLeases; req.Wait > 0 && lane.Leases >= limit {
+			if limit := queuerules.WithDefaults(queueTrigger.Settings).LiveLeases; req.Wait > 0 && queueTrigger.Leases >= limit {
 				leases.Limit = max(leases.Limit, limit)
-				leases.Add(lane.In(schema.Leased))
+				leases.Add(queueTrigger.In(schema.Leased))
 			}
 		}
 		return []*driver.Read{&heads.Read, &leases.Read}
@@ -101,7 +102,8 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 		return nil, 0, err
 	}
 	next = time.Hour
-	phases, live := map[schema.QueueTriggerKey][]schema.Phase{}, map[schema.QueueTriggerKey]int{}
+	phases := map[schema.QueueTriggerKey][]schema.Phase{}
+	live := map[schema.QueueTriggerKey]int{}
 	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
 	for row := range heads.Each {
 		if wait := time.UnixMicro(row.At).Sub(now); row.Phase == schema.Ready || wait <= 0 {
@@ -116,12 +118,12 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 			live[row.QueueTrigger()]++
 		}
 	}
-	for _, lane := range known.lanes {
-		rule := queuerules.Lane{Settings: queuerules.WithDefaults(lane.Settings), Live: live[lane.Key()]}
+	for _, queueTrigger := range known.queueTriggers {
+		rule := queuerules.Lane{Settings: queuerules.WithDefaults(queueTrigger.Settings), Live: live[queueTrigger.Key()]}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
-		mayQuarantine := attempts[lane.Key()] >= rule.Settings.AttemptLimit || slices.Contains(phases[lane.Key()], schema.Leased) || lane.Leases == countAgain
-		if phases[lane.Key()] != nil && (rule.HasRoom() || mayQuarantine && lane.Paused.At.IsZero()) {
-			due = append(due, dueLane{lane, known.scopes[lane.Queue], phases[lane.Key()]})
+		mayQuarantine := attempts[queueTrigger.Key()] >= rule.Settings.AttemptLimit || slices.Contains(phases[queueTrigger.Key()], schema.Leased) || queueTrigger.Leases == countAgain
+		if phases[queueTrigger.Key()] != nil && (rule.HasRoom() || mayQuarantine && queueTrigger.Paused.At.IsZero()) {
+			due = append(due, dueTrigger{queueTrigger, known.scopes[queueTrigger.Queue], phases[queueTrigger.Key()]})
 		}
 	}
 	return due, next, nil
@@ -130,25 +132,26 @@ func (q *Queues) dueLanes(ctx context.Context, req occurrence.ClaimOccurrences) 
 // globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
 const globalIDTag = "countersign/occurrence-global/v1"
 
-// claim begins a transaction only if there is something to claim. next is that of dueLanes.
+// claim begins a transaction only if there is something to claim. next is that of dueTriggers.
 func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link) (claimed []occurrence.Claimed, next time.Duration, err error) {
-	lanes, next, err := q.dueLanes(ctx, req)
-	if err != nil || len(lanes) == 0 {
+	queueTriggers, next, err := q.dueTriggers(ctx, req)
+	if err != nil || len(queueTriggers) == 0 {
 		return nil, next, err
 	}
 	storeID, err := q.shared.StoreID(ctx, q.db, q.settlement != nil)
 	if err != nil {
 		return nil, 0, err
 	}
-	most := len(lanes)
-	if lanes[0].Queue != lanes[most-1].Queue { // triggers of many queues are taken in turns
-		first := int(rand.Uint32() % uint32(len(lanes)))
-		lanes, most = slices.Concat(lanes[first:], lanes[:first]), 64
+	most := len(queueTriggers)
+	if queueTriggers[0].Queue != queueTriggers[most-1].Queue { // triggers of many queues are taken in turns
+		first := int(rand.Uint32() % uint32(len(queueTriggers)))
+		queueTriggers = slices.Concat(queueTriggers[first:], queueTriggers[:first])
+		most = 64
 	}
 	asked := time.Now()
 	var locked error
-	for some := range slices.Chunk(lanes, most) {
-		slices.SortFunc(some, func(a, b dueLane) int { return a.Key().Compare(b.Key()) })
+	for some := range slices.Chunk(queueTriggers, most) {
+		slices.SortFunc(some, func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) })
 		var c *claim
 		err := q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
 			c = newClaim(req, link, some)
@@ -156,7 +159,7 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, lin
 		})
 		switch _, busy := errors.AsType[*store.BusyError](err); {
 		case busy && req.Wait > 0:
-			return nil, next, errLaneLocked
+			return nil, next, errTriggerLocked
 		case err != nil:
 			return nil, 0, err
 		case len(c.claimed) > 0:
@@ -166,7 +169,7 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, lin
 			}
 			return c.claimed, next, nil
 		case c.skipped:
-			locked = errLaneLocked
+			locked = errTriggerLocked
 		}
 		next = min(next, c.retry)
 	}

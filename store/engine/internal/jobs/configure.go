@@ -1,7 +1,6 @@
 package jobs
 
 import (
-	"cmp"
 	"context"
 	"math"
 
@@ -25,7 +24,8 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	}
 	var settings occurrence.Settings
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
-		queue, revision := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope}), newestRevision.Find(schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
+		queue := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope})
+		revision := newestRevision.Find(schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
 		revision.Limit = 1
 		if err := tx.Read(ctx, &queue.Read, &revision.Read); err != nil {
 			return err
@@ -38,34 +38,24 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			return err
 		}
 		key, created := q.keyOf(queue, req.Scope, now)
-		lane := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
-		before := lockLane.Find(lane)
+		queueTrigger := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
+		before := lockQueueTrigger.Find(queueTrigger)
 		if err := tx.Read(ctx, &before.Read); err != nil {
 			return err
 		}
 		write := schema.QueueTriggerTable.Insert
 		for row := range before.Each {
-			lane, write = row, schema.QueueTriggerTable.Put
+			queueTrigger = row
+			write = schema.QueueTriggerTable.Put
 		}
-		lane.AttemptLimit, lane.LiveLeases = cmp.Or(req.AttemptLimit, lane.AttemptLimit), cmp.Or(req.LiveLeases, lane.LiveLeases)
-		switch {
-		case req.Pause:
-			lane.Paused = occurrence.Act{Operator: req.Operator, Reason: req.Reason, At: eventrules.Microseconds(now)}
-		case req.Resume:
-			lane.Paused = occurrence.Act{}
-		}
-		lane.Leases = countAgain
-		settings = queuerules.WithDefaults(lane.Settings)
+		queueTrigger.Settings = configured(queueTrigger.Settings, req, eventrules.Microseconds(now))
+		queueTrigger.Leases = countAgain
+		settings = queuerules.WithDefaults(queueTrigger.Settings)
 		tx.Notify(queueNotice(req.Scope.EventStore))
-		writes := []driver.Write{created.Write, write(lane).Write}
+		writes := []driver.Write{created.Write, write(queueTrigger).Write}
 		if req.Operator != "" {
-			action := "configure"
-			if req.Pause {
-				action = "pause"
-			} else if req.Resume {
-				action = "resume"
-			}
-			writes = append(writes, acts.Record(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)))
+			subject := countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)
+			writes = append(writes, acts.Record(now, req.Operator, req.Reason, configureAction(req), subject))
 		}
 		return tx.Write(ctx, writes...)
 	})

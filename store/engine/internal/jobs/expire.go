@@ -3,7 +3,6 @@ package jobs
 import (
 	"context"
 	"slices"
-	"time"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
@@ -11,14 +10,14 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-var agendaWorkers = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number at worker")
+var dueIndexWorkers = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number at worker")
 
 // ExpireWorker implements [occurrence.Operations].
 func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) (count int, err error) {
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	known, err := q.lanes(ctx, req.Scope, nil)
+	known, err := q.readQueueTriggers(ctx, req.Scope, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -29,10 +28,11 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 			return err
 		}
 		held := heldPlaces.Find()
-		all, own := agendaWorkers.Find(), lockNumber.Find()
-		for _, lane := range known.lanes {
-			all.Add(schema.OccurrenceRow{Queue: lane.Queue, Item: schema.ItemOf(lane.Trigger), Phase: schema.Leased})
-			held.Add(lane.HeldAt(now))
+		all := dueIndexWorkers.Find()
+		own := lockNumber.Find()
+		for _, queueTrigger := range known.queueTriggers {
+			all.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: schema.Leased})
+			held.Add(queueTrigger.HeldAt(now))
 		}
 		if err := tx.Read(ctx, &all.Read, &held.Read); err != nil {
 			return err
@@ -52,15 +52,12 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 		now = eventrules.Microseconds(now)
 		moved := schema.OccurrenceTable.Update(moveOccurrence)
 		for row := range own.Each {
-			i := row.ToItem(known.scopes[row.Queue])
-			switch {
-			case i.Worker != req.Worker:
-			case i.HeldUntil.After(now):
-				i.HeldUntil = time.Time{}
-				moved.Add(schema.NewOccurrenceRow(row.Queue, i, now))
-			case i.State == occurrence.InProgress && i.LeaseUntil.After(now):
-				i.LeaseUntil = now
-				moved.Add(schema.NewOccurrenceRow(row.Queue, i, now))
+			item, changed := expireLease(row.ToItem(known.scopes[row.Queue]), req.Worker, now)
+			if !changed {
+				continue
+			}
+			moved.Add(schema.NewOccurrenceRow(row.Queue, item, now))
+			if item.State == occurrence.InProgress {
 				count++
 			}
 		}

@@ -66,10 +66,12 @@ func (q *Queues) findCaused(ctx context.Context, req occurrence.FindOccurrences,
 		if err := q.db.Read(ctx, &page.Read); err != nil {
 			return nil, err
 		}
-		counts, last := map[int64]int{}, map[int64]uint64{}
+		counts := map[int64]int{}
+		last := map[int64]uint64{}
 		for row := range page.Each {
 			counts[row.Queue]++
-			if last[row.Queue] = row.Number; row.Cause == req.Cause && !row.RecordedAt.Before(req.From) && !row.RecordedAt.After(req.Until) {
+			last[row.Queue] = row.Number
+			if row.Cause == req.Cause && !row.RecordedAt.Before(req.From) && !row.RecordedAt.After(req.Until) {
 				found = append(found, row)
 			}
 		}

@@ -25,26 +25,26 @@ const (
 
 // A claim is a transaction that leases occurrences to a worker.
 type claim struct {
-	request occurrence.ClaimOccurrences
-	lanes   []*claimLane // in the order of their keys
-	now     time.Time
-	claimed []occurrence.Claimed
-	skipped bool // other transactions have locked a trigger, or many of its occurrences
+	request       occurrence.ClaimOccurrences
+	queueTriggers []*claimTrigger // in the order of their keys
+	now           time.Time
+	claimed       []occurrence.Claimed
+	skipped       bool // other transactions have locked a trigger, or many of its occurrences
 
 	link  *jobhost.Link // to the worker, or nil
 	retry time.Duration // after which something that was passed over can be free without a notice
 }
 
-// A dueLane is a trigger in a queue that has something to claim.
-type dueLane struct {
+// A dueTrigger is a trigger in a queue that has something to claim.
+type dueTrigger struct {
 	schema.QueueTriggerRow
 	scope  countersign.Scope
 	phases []schema.Phase // in which something is due
 }
 
-// A claimLane is what a claim knows about one trigger.
-type claimLane struct {
-	dueLane
+// A claimTrigger is what a claim knows about one trigger.
+type claimTrigger struct {
+	dueTrigger
 	rule   queuerules.Lane
 	window int                             // how many occurrences are read in each phase
 	seen   map[uint64]schema.DueIndexEntry // the candidates, by number
@@ -54,18 +54,18 @@ type claimLane struct {
 	cut map[schema.Phase]queuerules.Candidate
 }
 
-func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, lanes []dueLane) *claim {
+func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, queueTriggers []dueTrigger) *claim {
 	c := &claim{request: req, link: link, retry: time.Hour}
-	for _, due := range lanes {
-		c.lanes = append(c.lanes, &claimLane{dueLane: due, window: max(firstWindow, req.Max), passed: map[uint64]bool{}})
+	for _, due := range queueTriggers {
+		c.queueTriggers = append(c.queueTriggers, &claimTrigger{dueTrigger: due, window: max(firstWindow, req.Max), passed: map[uint64]bool{}})
 	}
 	return c
 }
 
-// lane returns the trigger of an occurrence, or nil if this claim has not locked it.
-func (c *claim) lane(key schema.QueueTriggerKey) *claimLane {
-	if i, ok := slices.BinarySearchFunc(c.lanes, key, func(l *claimLane, key schema.QueueTriggerKey) int { return l.Key().Compare(key) }); ok {
-		return c.lanes[i]
+// queueTrigger returns the trigger of an occurrence, or nil if this claim has not locked it.
+func (c *claim) queueTrigger(key schema.QueueTriggerKey) *claimTrigger {
+	if i, ok := slices.BinarySearchFunc(c.queueTriggers, key, func(l *claimTrigger, key schema.QueueTriggerKey) int { return l.Key().Compare(key) }); ok {
+		return c.queueTriggers[i]
 	}
 	return nil
 }
@@ -81,14 +81,14 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 		if err := c.readCandidates(ctx, tx); err != nil {
 			return err
 		}
-		if first && slices.ContainsFunc(c.lanes, (*claimLane).hasManyDelayed) {
+		if first && slices.ContainsFunc(c.queueTriggers, (*claimTrigger).hasManyDelayed) {
 			if err := c.moveDelayed(ctx, tx); err != nil {
 				return err
 			}
 			continue
 		}
 		var rules []*queuerules.Lane
-		for _, l := range c.lanes {
+		for _, l := range c.queueTriggers {
 			rules = append(rules, &l.rule)
 		}
 		c.withdrawUnclaimed()
@@ -118,7 +118,7 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 }
 
 // admit asks whether a candidate may run beside the other jobs of the worker's process.
-func (c *claim) admit(l *claimLane, candidate queuerules.Candidate) bool {
+func (c *claim) admit(l *claimTrigger, candidate queuerules.Candidate) bool {
 	risk := jobhost.Ordinary
 	if l.seen[candidate.Number].Phase == schema.Leased {
 		risk = jobhost.RiskOfTakeover(candidate.Attempt, l.rule.Settings.AttemptLimit)
@@ -148,18 +148,19 @@ func (c *claim) widen(picks []queuerules.Pick) (widened bool) {
 	if enough {
 		most = fullWindow
 	}
-	for _, l := range c.lanes {
+	for _, l := range c.queueTriggers {
 		if len(l.cut) == 0 || !l.rule.HasRoom() || l.window >= most {
 			continue
 		}
 		if last, cut := l.cut[schema.Ready]; !enough || cut && last.Compare(picks[n-1].Candidate) < 0 {
-			l.window, widened = min(8*l.window, most), true
+			l.window = min(8*l.window, most)
+			widened = true
 		}
 	}
 	return widened
 }
 
-func (l *claimLane) hasManyDelayed() bool {
+func (l *claimTrigger) hasManyDelayed() bool {
 	_, cut := l.cut[schema.Delayed]
 	return cut
 }
@@ -167,9 +168,10 @@ func (l *claimLane) hasManyDelayed() bool {
 // moveDelayed moves delayed work that is due to the ready work, which is ordered by priority. That
 // is needed only if there is more of it than a claim reads.
 func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
-	due, moved := agenda.Find(), schema.OccurrenceTable.Update(movePlace)
+	due := dueIndex.Find()
+	moved := schema.OccurrenceTable.Update(movePlace)
 	due.Limit = mostMoved
-	for _, l := range c.lanes {
+	for _, l := range c.queueTriggers {
 		if l.hasManyDelayed() {
 			due.Add(l.In(schema.Delayed))
 			l.phases = unfinished
@@ -184,7 +186,8 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	}
 	for row := range held.Each {
 		if row.Phase == schema.Delayed && row.At <= c.now.UnixMicro() {
-			row.Phase, row.At = schema.Ready, -int64(row.Priority)
+			row.Phase = schema.Ready
+			row.At = -int64(row.Priority)
 			moved.Add(row)
 		}
 	}
@@ -193,16 +196,18 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 
 // readCandidates locks the triggers, and reads the beginning of what is due.
 func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
-	locked := lockLane.Find()
+	locked := lockQueueTrigger.Find()
 	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
-		locked = laneIfNotHeld.Find()
+		locked = queueTriggerIfNotHeld.Find()
 	}
-	reads, windows := []*driver.Read{&locked.Read}, map[int]*table.Read[schema.OccurrenceRow]{}
-	for _, l := range c.lanes {
+	reads := []*driver.Read{&locked.Read}
+	windows := map[int]*table.Read[schema.OccurrenceRow]{}
+	for _, l := range c.queueTriggers {
 		locked.Add(l.QueueTriggerRow)
 		if windows[l.window] == nil {
-			read := agenda.Find()
-			read.Limit, windows[l.window] = l.window, read
+			read := dueIndex.Find()
+			read.Limit = l.window
+			windows[l.window] = read
 			reads = append(reads, &read.Read)
 		}
 		for _, p := range l.phases {
@@ -212,16 +217,18 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
-	held := map[*claimLane]bool{}
+	held := map[*claimTrigger]bool{}
 	for row := range locked.Each {
-		l := c.lane(row.Key())
-		l.QueueTriggerRow, l.seen, l.cut = row, map[uint64]schema.DueIndexEntry{}, map[schema.Phase]queuerules.Candidate{}
+		l := c.queueTrigger(row.Key())
+		l.QueueTriggerRow = row
+		l.seen = map[uint64]schema.DueIndexEntry{}
+		l.cut = map[schema.Phase]queuerules.Candidate{}
 		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
 		l.rule.Admit = func(candidate queuerules.Candidate) bool { return c.admit(l, candidate) }
 		held[l] = true
 	}
-	c.skipped = c.skipped || len(held) < len(c.lanes)
-	c.lanes = slices.DeleteFunc(c.lanes, func(l *claimLane) bool { return !held[l] })
+	c.skipped = c.skipped || len(held) < len(c.queueTriggers)
+	c.queueTriggers = slices.DeleteFunc(c.queueTriggers, func(l *claimTrigger) bool { return !held[l] })
 	for _, read := range windows {
 		c.addCandidates(read)
 	}
@@ -230,22 +237,24 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 
 func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 	type lookUp struct {
-		lane  *claimLane
-		phase schema.Phase
+		queueTrigger *claimTrigger
+		phase        schema.Phase
 	}
 	found := map[lookUp]int{}
 	for row := range read.Each {
-		l := c.lane(row.QueueTrigger())
+		l := c.queueTrigger(row.QueueTrigger())
 		if l == nil || row.Phase != schema.Ready && row.At > c.now.UnixMicro() {
 			continue
 		}
 		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.Attempt}
 		of := lookUp{l, row.Phase}
-		if found[of]++; found[of] == l.window {
+		found[of]++
+		if found[of] == l.window {
 			l.cut[row.Phase] = candidate
 		}
 		if !l.passed[row.Number] {
-			l.rule.Candidates, l.seen[row.Number] = append(l.rule.Candidates, candidate), row.Entry()
+			l.rule.Candidates = append(l.rule.Candidates, candidate)
+			l.seen[row.Number] = row.Entry()
 		}
 	}
 }
@@ -256,11 +265,12 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 // That read has no limit: ended leases that were passed over count too, and MongoDB then finds
 // the cancelled jobs with the same query.
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
-	leases, firsts := latestLeases.Find(), firstOfOrder.Find()
+	leases := latestLeases.Find()
+	firsts := firstOfOrder.Find()
 	firsts.Limit = 1
 	held := heldPlaces.Find()
-	counted := map[*claimLane]bool{}
-	for _, l := range c.lanes {
+	counted := map[*claimTrigger]bool{}
+	for _, l := range c.queueTriggers {
 		if l.Leases+c.request.Max > l.rule.Settings.LiveLeases {
 			l.Leases = 0
 			l.rule.Live = 0
@@ -287,20 +297,20 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	for row := range held.Each {
-		if l := c.lane(row.QueueTrigger()); row.IsHeld() {
+		if l := c.queueTrigger(row.QueueTrigger()); row.IsHeld() {
 			l.addHeld(row, counted[l])
 			c.retry = min(c.retry, time.UnixMicro(row.At).Sub(c.now))
 		}
 	}
 	for row := range leases.Each {
-		l := c.lane(row.QueueTrigger())
+		l := c.queueTrigger(row.QueueTrigger())
 		l.Leases++ // also a lease that has ended: it can be renewed
 		if end := time.UnixMicro(row.At); end.After(c.now) || l.passed[row.Number] && c.now.Sub(end) < renewalGrace {
 			l.rule.Live++
 		}
 	}
 	for row := range firsts.Each {
-		rule := &c.lane(row.QueueTrigger()).rule
+		rule := &c.queueTrigger(row.QueueTrigger()).rule
 		if first, ok := rule.FirstOf[row.OrderKey]; !ok || row.Number < first {
 			rule.FirstOf[row.OrderKey] = row.Number
 		}
@@ -318,13 +328,13 @@ const renewalGrace = time.Second
 // take locks what was picked, and leases or quarantines it. It passes over what another transaction
 // has locked or changed.
 func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (passed bool, err error) {
-	lanes := map[*queuerules.Lane]*claimLane{}
-	for _, l := range c.lanes {
-		lanes[&l.rule] = l
+	queueTriggers := map[*queuerules.Lane]*claimTrigger{}
+	for _, l := range c.queueTriggers {
+		queueTriggers[&l.rule] = l
 	}
 	locked := takeIfNotHeld.Find()
 	for _, p := range picks {
-		locked.Add(schema.OccurrenceRowAt(lanes[p.Lane].Queue, p.Number))
+		locked.Add(schema.OccurrenceRowAt(queueTriggers[p.Lane].Queue, p.Number))
 	}
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return false, err
@@ -334,19 +344,21 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		row := locked.Row(i)
 		found[occurrenceKey{row.Queue, row.Number}] = i
 	}
-	moved, counts := schema.OccurrenceTable.Update(moveOccurrence), schema.QueueTriggerTable.Update(countLeases)
+	moved := schema.OccurrenceTable.Update(moveOccurrence)
+	counts := schema.QueueTriggerTable.Update(countLeases)
 	moved.Grow(len(found))
-	added := map[*claimLane]int{}
+	added := map[*claimTrigger]int{}
 	c.claimed = slices.Grow(c.claimed, len(found))
 	for _, p := range picks {
-		l := lanes[p.Lane]
+		l := queueTriggers[p.Lane]
 		var row schema.OccurrenceRow
 		if i, ok := found[occurrenceKey{l.Queue, p.Number}]; ok {
 			row = locked.Row(i)
 		}
 		switch {
 		case row.Entry() != l.seen[p.Number]:
-			l.passed[p.Number], passed = true, true
+			l.passed[p.Number] = true
+			passed = true
 		case p.Quarantine:
 			moved.Add(schema.NewOccurrenceRow(l.Queue, queuerules.Exhaust(row.ToItem(l.scope), c.now), c.now))
 		default:
@@ -356,8 +368,9 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			added[l]++
 		}
 	}
-	for _, l := range c.lanes {
-		if l.Leases += added[l]; added[l] > 0 {
+	for _, l := range c.queueTriggers {
+		l.Leases += added[l]
+		if added[l] > 0 {
 			counts.Add(l.QueueTriggerRow)
 		}
 	}
@@ -368,7 +381,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 // a claim could need one round for each.
 func (c *claim) passOverLocked(ctx context.Context, tx driver.Tx) error {
 	free := lockPlace.Find()
-	for _, l := range c.lanes {
+	for _, l := range c.queueTriggers {
 		if len(l.passed) == 0 {
 			continue
 		}
@@ -381,7 +394,7 @@ func (c *claim) passOverLocked(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	for row := range free.Each {
-		if l := c.lane(row.QueueTrigger()); l != nil {
+		if l := c.queueTrigger(row.QueueTrigger()); l != nil {
 			delete(l.passed, row.Number)
 		}
 	}

@@ -13,8 +13,9 @@ import (
 )
 
 var (
-	agendaPage = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").With(func(q *driver.Query) {
-		q.Merged, q.MaxBytes = true, occurrence.MaxPageBytes
+	dueIndexPage = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").With(func(q *driver.Query) {
+		q.Merged = true
+		q.MaxBytes = occurrence.MaxPageBytes
 	})
 	occurrencesAfter = schema.OccurrenceTable.Query("queue_key", "number").With(func(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes })
 )
@@ -30,13 +31,15 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Page{}, err
 	}
-	phases, first, after := phasesOf[req.State], 0, schema.OccurrenceRow{At: -1 << 63}
+	phases := phasesOf[req.State]
+	first := 0
+	after := schema.OccurrenceRow{At: -1 << 63}
 	if req.After != "" {
 		if _, err := fmt.Sscanf(req.After, "%d.%d.%d", &first, &after.At, &after.Number); err != nil {
 			return occurrence.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 		}
 	}
-	known, err := q.lanes(ctx, req.Scope, nil)
+	known, err := q.readQueueTriggers(ctx, req.Scope, nil)
 	if err != nil {
 		return occurrence.Page{}, err
 	}
@@ -46,11 +49,11 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 		return q.listAll(ctx, req, known, after.Number, limit)
 	}
 	for n := first; n < len(phases); n++ {
-		read := agendaPage.Find()
+		read := dueIndexPage.Find()
 		read.Limit = limit - len(page.Occurrences)
-		for _, lane := range known.lanes {
-			if req.Trigger == "" || req.Trigger == lane.Trigger {
-				read.Add(schema.OccurrenceRow{Queue: lane.Queue, Phase: phases[n], At: after.At, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: lane.Trigger, Number: after.Number}}})
+		for _, queueTrigger := range known.queueTriggers {
+			if req.Trigger == "" || req.Trigger == queueTrigger.Trigger {
+				read.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Phase: phases[n], At: after.At, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: queueTrigger.Trigger, Number: after.Number}}})
 			}
 		}
 		if err := q.db.Read(ctx, &read.Read); err != nil {
@@ -70,7 +73,7 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 }
 
 // listAll returns a page of a queue in the order of the numbers.
-func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, known laneView, after uint64, limit int) (occurrence.Page, error) {
+func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, known queueView, after uint64, limit int) (occurrence.Page, error) {
 	page := occurrence.Page{Occurrences: []occurrence.Occurrence{}}
 	for key := range known.scopes {
 		for more := true; more; {
@@ -81,10 +84,12 @@ func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, kn
 			}
 			more = read.Found.Len() == limit || read.Cut()
 			for row := range read.Each {
-				if after = row.Number; req.Trigger != "" && req.Trigger != row.Trigger {
+				after = row.Number
+				if req.Trigger != "" && req.Trigger != row.Trigger {
 					continue
 				}
-				if page.Occurrences = append(page.Occurrences, row.ToItem(req.Scope).Public()); len(page.Occurrences) == limit {
+				page.Occurrences = append(page.Occurrences, row.ToItem(req.Scope).Public())
+				if len(page.Occurrences) == limit {
 					page.Next = fmt.Sprintf("0.0.%d", after)
 					return page, nil
 				}

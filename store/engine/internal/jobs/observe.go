@@ -55,7 +55,8 @@ func (q *Queues) snapshot(ctx context.Context, req occurrence.ObserveOccurrences
 	if err != nil {
 		return s, 0, err
 	}
-	s.Now, next = eventrules.Microseconds(now), time.Hour
+	s.Now = eventrules.Microseconds(now)
+	next = time.Hour
 	for _, o := range s.Occurrences {
 		if wait := max(o.DueAt.Sub(s.Now), o.LeaseUntil.Sub(s.Now)); wait > 0 {
 			next = min(next, wait)

@@ -3,7 +3,6 @@ package jobs
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -20,7 +19,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	known, err := q.lanes(ctx, req.Scope, nil)
+	known, err := q.readQueueTriggers(ctx, req.Scope, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -32,25 +31,22 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		if err != nil {
 			return err
 		}
-		old := agenda.Find()
+		old := dueIndex.Find()
 		old.Limit = limit
-		for _, lane := range known.lanes {
-			old.Add(schema.OccurrenceRow{Queue: lane.Queue, Item: schema.ItemOf(lane.Trigger), Phase: phasesOf[req.State][0]})
+		for _, queueTrigger := range known.queueTriggers {
+			old.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: phasesOf[req.State][0]})
 		}
 		if err := tx.Read(ctx, &old.Read); err != nil {
 			return err
 		}
-		rows := slices.DeleteFunc(old.Rows(), func(r schema.OccurrenceRow) bool { return r.At > now.Add(-req.Age).UnixMicro() })
-		slices.SortFunc(rows, func(a, b schema.OccurrenceRow) int {
-			return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Number, b.Number))
-		})
-		held := lockEnded.Find(rows[:min(limit, len(rows))]...) // else somebody can drop the namespace before the write
+		held := lockEnded.Find(oldestEnded(old.Rows(), now.Add(-req.Age), limit)...) // else somebody can drop the namespace before the write
 		if err := tx.Read(ctx, &held.Read); err != nil {
 			return err
 		}
 		cut := schema.OccurrenceTable.Update(pruneOccurrence)
 		for row := range held.Each {
-			if count++; row.Phase < schema.Pruned { // else another process has just pruned it
+			count++
+			if row.Phase < schema.Pruned { // else another process has just pruned it
 				row.Phase += schema.Pruned
 				row.At = row.EndedAt.UnixMicro()
 				cut.Add(row)

@@ -4,8 +4,8 @@ import "github.com/countersign/countersign/store/engine/internal/schema"
 
 var (
 	queuesIn           = schema.QueueTable.Query("event_store", "")
-	laneByTrigger      = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
-	lockLane           = laneByTrigger.Locked()
+	queueTriggerByID   = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
+	lockQueueTrigger   = queueTriggerByID.Locked()
 	lanesOf            = schema.QueueTriggerTable.Query("queue_key", "")
 	idsOf              = schema.IDTable.Query("queue_key", "")
 	numberByID         = schema.IDTable.Query("queue_key occurrence_id", "")

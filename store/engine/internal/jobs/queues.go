@@ -56,7 +56,7 @@ func (q *Queues) change(ctx context.Context, op string, body func(ctx context.Co
 // queueNotice wakes those who wait for work in an event store.
 func queueNotice(eventStore string) string { return "queue\x1f" + eventStore }
 
-// seal.keyOf returns the key of the queue that was read. If it does not exist, created is its new row.
+// keyOf returns the key of the queue that was read. If it does not exist, created is its new row.
 func (q *Queues) keyOf(queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
 	created = schema.QueueTable.Insert()
 	if known := queue.Rows(); len(known) > 0 {
@@ -67,50 +67,52 @@ func (q *Queues) keyOf(queue *table.Read[schema.QueueRow], scope countersign.Sco
 	return key, created
 }
 
-// A laneView is what a process knows of the triggers in some queues.
-type laneView struct {
-	scopes map[int64]countersign.Scope // of the queues
-	lanes  []schema.QueueTriggerRow
+// A queueView is what a process knows of the triggers in some queues.
+type queueView struct {
+	scopes        map[int64]countersign.Scope // of the queues
+	queueTriggers []schema.QueueTriggerRow
 }
 
-// lanes returns the triggers in a queue, or in all queues of an event store. In the same query it reads
+// readQueueTriggers returns the triggers in a queue, or in all queues of an event store. In the same query it reads
 // what else the caller wants to know of them: add gets the triggers that are known, and returns the
-// reads. If they are not the right ones, lanes reads again.
-func (q *Queues) lanes(ctx context.Context, scope countersign.Scope, add func(laneView) []*driver.Read) (laneView, error) {
+// reads. If they are not the right ones, it reads again.
+func (q *Queues) readQueueTriggers(ctx context.Context, scope countersign.Scope, add func(queueView) []*driver.Read) (queueView, error) {
 	q.cache.mu.Lock()
-	known := q.cache.lanes[scope]
+	known := q.cache.queueTriggers[scope]
 	q.cache.mu.Unlock()
 	for {
-		queues, lanes := schema.QueueByScope.Find(schema.QueueRow{Scope: scope}), lanesOf.Find()
+		queues := schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
+		queueTriggers := lanesOf.Find()
 		if !scope.Application && scope.Namespace == "" {
 			queues = queuesIn.Find(schema.QueueRow{Scope: scope})
 		}
 		for _, key := range slices.Sorted(maps.Keys(known.scopes)) {
-			lanes.Add(schema.QueueTriggerRow{Queue: key})
+			queueTriggers.Add(schema.QueueTriggerRow{Queue: key})
 		}
-		reads := []*driver.Read{&queues.Read, &lanes.Read}
+		reads := []*driver.Read{&queues.Read, &queueTriggers.Read}
 		if add != nil {
 			reads = append(reads, add(known)...)
 		}
 		if err := q.db.Read(ctx, reads...); err != nil {
-			return laneView{}, err
+			return queueView{}, err
 		}
-		found := laneView{scopes: map[int64]countersign.Scope{}, lanes: lanes.Rows()}
+		found := queueView{scopes: map[int64]countersign.Scope{}, queueTriggers: queueTriggers.Rows()}
 		for row := range queues.Each {
 			found.scopes[row.Key] = row.Scope
 		}
-		same := maps.Equal(found.scopes, known.scopes) && slices.EqualFunc(found.lanes, known.lanes, func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() })
-		if known = found; same {
+		same := maps.Equal(found.scopes, known.scopes) && slices.EqualFunc(found.queueTriggers, known.queueTriggers, func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() })
+		known = found
+		if same {
 			break
 		}
 	}
 	if q.settlement == nil { // what a transaction has read may be rolled back
 		q.cache.mu.Lock()
 		defer q.cache.mu.Unlock()
-		if len(q.cache.lanes) >= maxTriggers {
-			clear(q.cache.lanes)
+		if len(q.cache.queueTriggers) >= maxTriggers {
+			clear(q.cache.queueTriggers)
 		}
-		txn.Put(&q.cache.lanes, scope, known)
+		txn.Put(&q.cache.queueTriggers, scope, known)
 	}
 	return known, nil
 }

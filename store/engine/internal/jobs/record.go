@@ -78,7 +78,8 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 			if ctx.Done() != nil {
 				p.Payload = bytes.Clone(p.Payload) // the caller may return before the store has written it
 			}
-			r.records, places = append(r.records, p), append(places, i)
+			r.records = append(r.records, p)
+			places = append(places, i)
 		}
 		if len(places) > 0 {
 			err = q.execute(ctx, r)
@@ -86,7 +87,8 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		switch {
 		case err == nil:
 			for n, i := range places {
-				if results[i] = r.results[n]; results[i].Err == nil {
+				results[i] = r.results[n]
+				if results[i].Err == nil {
 					results[i].Settlement = q.settlement
 				}
 			}
@@ -116,15 +118,18 @@ func (b *queueBatch) record(r *queueRequest, now time.Time) {
 			existing = &queuerules.Item{Sum: known.Sum, Occurrence: occurrence.Occurrence{Kind: occurrence.Kind(known.Kind)}}
 		}
 		added, result := queuerules.DecideRecord(existing, p.Revision, r.scope, p, now)
-		if r.results[n] = result; added == nil {
+		r.results[n] = result
+		if added == nil {
 			continue
 		}
 		queue.last = max(queue.last+1, numberAt(now))
-		added.Number, added.Cause, added.Trace = queue.last, r.cause, r.trace
+		added.Number = queue.last
+		added.Cause = r.cause
+		added.Trace = r.trace
 		queue.items[id] = &openItem{Item: *added, dirty: true}
 		queue.known[id] = schema.IDRow{Queue: queue.key, ID: id, Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
-		if queue.lanes[p.Trigger] == nil {
-			queue.lanes[p.Trigger] = &openLane{}
+		if queue.queueTriggers[p.Trigger] == nil {
+			queue.queueTriggers[p.Trigger] = &openTrigger{}
 		}
 		r.HasWrites = true
 	}

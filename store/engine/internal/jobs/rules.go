@@ -1,7 +1,9 @@
 package jobs
 
 import (
+	"cmp"
 	"encoding/json"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
@@ -31,4 +33,52 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 	row.Cause = ""
 	row.Trace = ""
 	return row
+}
+
+// configured returns the settings of a trigger after a request. What the request leaves zero stays as it is.
+func configured(settings occurrence.Settings, req occurrence.ConfigureTrigger, now time.Time) occurrence.Settings {
+	settings.AttemptLimit = cmp.Or(req.AttemptLimit, settings.AttemptLimit)
+	settings.LiveLeases = cmp.Or(req.LiveLeases, settings.LiveLeases)
+	switch {
+	case req.Pause:
+		settings.Paused = occurrence.Act{Operator: req.Operator, Reason: req.Reason, At: now}
+	case req.Resume:
+		settings.Paused = occurrence.Act{}
+	}
+	return settings
+}
+
+// configureAction names a request in the audit log.
+func configureAction(req occurrence.ConfigureTrigger) string {
+	switch {
+	case req.Pause:
+		return "pause"
+	case req.Resume:
+		return "resume"
+	}
+	return "configure"
+}
+
+// expireLease ends what a worker holds of a job: its lease, or its place after a cancellation.
+func expireLease(item queuerules.Item, worker string, now time.Time) (_ queuerules.Item, changed bool) {
+	switch {
+	case item.Worker != worker:
+		return item, false
+	case item.HeldUntil.After(now):
+		item.HeldUntil = time.Time{}
+		return item, true
+	case item.State == occurrence.InProgress && item.LeaseUntil.After(now):
+		item.LeaseUntil = now
+		return item, true
+	}
+	return item, false
+}
+
+// oldestEnded returns at most limit of the jobs that had ended by cut, oldest first. It reuses the memory of rows.
+func oldestEnded(rows []schema.OccurrenceRow, cut time.Time, limit int) []schema.OccurrenceRow {
+	rows = slices.DeleteFunc(rows, func(r schema.OccurrenceRow) bool { return r.At > cut.UnixMicro() })
+	slices.SortFunc(rows, func(a, b schema.OccurrenceRow) int {
+		return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Number, b.Number))
+	})
+	return rows[:min(limit, len(rows))]
 }

@@ -54,7 +54,8 @@ func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) er
 		}
 		write := schema.ScheduleTable.Insert
 		for old := range before.Each {
-			if write = schema.ScheduleTable.Put; old.Cron == s.Cron && old.TimeZone == s.TimeZone {
+			write = schema.ScheduleTable.Put
+			if old.Cron == s.Cron && old.TimeZone == s.TimeZone {
 				row.Through = old.Through
 			}
 		}
@@ -99,7 +100,7 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 // schedules returns the schedules of a queue, or of all queues of an event store.
 func (q *Queues) schedules(ctx context.Context, scope countersign.Scope) (map[int64]countersign.Scope, []schema.ScheduleRow, error) {
 	var schedules *table.Read[schema.ScheduleRow]
-	known, err := q.lanes(ctx, scope, func(known laneView) []*driver.Read {
+	known, err := q.readQueueTriggers(ctx, scope, func(known queueView) []*driver.Read {
 		schedules = schedulesOf.Find()
 		for key := range known.scopes {
 			schedules.Add(schema.ScheduleRow{Queue: key})
@@ -134,7 +135,8 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 		}
 		ticks, following, err := row.Ticks(through, now)
 		if err != nil { // as on a machine that does not know the time zone: others may
-			if next = min(next, time.Minute); row.LastError == "" {
+			next = min(next, time.Minute)
+			if row.LastError == "" {
 				row.LastError = err.Error()
 				if err := q.moveSchedule(ctx, row, row.Through); err != nil {
 					return 0, err
@@ -191,7 +193,8 @@ func (q *Queues) moveSchedule(ctx context.Context, row schema.ScheduleRow, now t
 		moved := schema.ScheduleTable.Put()
 		for found := range current.Each {
 			if found.Through.Equal(row.Through) && found.Cron == row.Cron && found.TimeZone == row.TimeZone {
-				found.Through, found.LastError = eventrules.Microseconds(now), row.LastError
+				found.Through = eventrules.Microseconds(now)
+				found.LastError = row.LastError
 				moved.Add(found)
 			}
 		}

@@ -93,12 +93,15 @@ func (b *queueBatch) settle(r *queueRequest, now time.Time) {
 		return
 	}
 	var settings occurrence.Settings
-	if lane := queue.lanes[i.Trigger]; lane != nil {
-		settings = lane.Settings
+	if queueTrigger := queue.queueTriggers[i.Trigger]; queueTrigger != nil {
+		settings = queueTrigger.Settings
 	}
 	d, err := r.settle(i.Item, queuerules.WithDefaults(settings), now)
-	r.result, r.Err, r.HasWrites = d.Result, err, d.Writes
+	r.result = d.Result
+	r.Err = err
+	r.HasWrites = d.Writes
 	if d.Writes {
-		i.Item, i.dirty = d.Item, true
+		i.Item = d.Item
+		i.dirty = true
 	}
 }

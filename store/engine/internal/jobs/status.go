@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var agendaPhases = agenda.Show("phase")
+var dueIndexPhases = dueIndex.Show("phase")
 
 // ListQueues implements [occurrence.Operations].
 func (q *Queues) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
@@ -30,22 +30,23 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}
-	known, err := q.lanes(ctx, scope, nil)
+	known, err := q.readQueueTriggers(ctx, scope, nil)
 	if err != nil {
 		return nil, err
 	}
 	all := []occurrence.TriggerStatus{}
-	for _, lane := range known.lanes {
-		status := occurrence.TriggerStatus{Trigger: lane.Trigger, Settings: queuerules.WithDefaults(lane.Settings), Counts: map[occurrence.State]int{}}
+	for _, queueTrigger := range known.queueTriggers {
+		status := occurrence.TriggerStatus{Trigger: queueTrigger.Trigger, Settings: queuerules.WithDefaults(queueTrigger.Settings), Counts: map[occurrence.State]int{}}
 		var reads []*driver.Read
 		var states []occurrence.State
 		for state, phases := range phasesOf {
-			read := agendaPhases.Find()
+			read := dueIndexPhases.Find()
 			read.Limit = occurrence.MaxCount
 			for _, p := range phases {
-				read.Add(schema.OccurrenceRow{Queue: lane.Queue, Item: schema.ItemOf(lane.Trigger), Phase: p})
+				read.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: p})
 			}
-			reads, states = append(reads, &read.Read), append(states, state)
+			reads = append(reads, &read.Read)
+			states = append(states, state)
 		}
 		if err := q.db.Read(ctx, reads...); err != nil {
 			return nil, err
@@ -58,7 +59,7 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 		if status.Counts[occurrence.Waiting] > 0 {
 			now, err := q.db.Now(ctx)
 			if err == nil {
-				status.WaitingSince, err = q.waitingSince(ctx, lane, now)
+				status.WaitingSince, err = q.waitingSince(ctx, queueTrigger, now)
 			}
 			if err != nil {
 				return nil, err
@@ -75,10 +76,10 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 const mostPriorities = 10
 
 // waitingSince returns since when the first waiting occurrence of a trigger is due.
-func (q *Queues) waitingSince(ctx context.Context, lane schema.QueueTriggerRow, now time.Time) (since time.Time, err error) {
-	after := schema.OccurrenceRow{Queue: lane.Queue, Item: schema.ItemOf(lane.Trigger), Phase: schema.Delayed, At: math.MinInt64}
+func (q *Queues) waitingSince(ctx context.Context, queueTrigger schema.QueueTriggerRow, now time.Time) (since time.Time, err error) {
+	after := schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: schema.Delayed, At: math.MinInt64}
 	for range mostPriorities + 1 {
-		first := agendaPage.Find(after)
+		first := dueIndexPage.Find(after)
 		first.Limit = 1
 		if err := q.db.Read(ctx, &first.Read); err != nil {
 			return since, err
@@ -87,11 +88,14 @@ func (q *Queues) waitingSince(ctx context.Context, lane schema.QueueTriggerRow, 
 			if !row.DueAt.After(now) && (since.IsZero() || row.DueAt.Before(since)) {
 				since = row.DueAt
 			}
-			after.At, after.Number = row.At, math.MaxInt64 // the next priority
+			after.At = row.At
+			after.Number = math.MaxInt64 // the next priority
 		}
 		switch {
 		case after.Phase == schema.Delayed:
-			after.Phase, after.At, after.Number = schema.Ready, math.MinInt64, 0
+			after.Phase = schema.Ready
+			after.At = math.MinInt64
+			after.Number = 0
 		case first.Found.Len() == 0:
 			return since, nil
 		}

@@ -44,8 +44,10 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 			return err
 		}
 		put, revisions := triggerrules.DecideRegistration(newest, req, eventrules.Microseconds(now))
-		r.Revisions, r.Changed = revisions, len(put) > 0
-		inserted, changed := schema.TriggerTable.Insert(), schema.TriggerTable.Put()
+		r.Revisions = revisions
+		r.Changed = len(put) > 0
+		inserted := schema.TriggerTable.Insert()
+		changed := schema.TriggerTable.Put()
 		for _, d := range put {
 			row := schema.TriggerRow{EventStore: req.EventStore, Definition: d}
 			if newest[d.ID].Revision == d.Revision {

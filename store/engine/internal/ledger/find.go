@@ -18,7 +18,8 @@ func (l *Ledger) FindEvidence(ctx context.Context, keys []string) ([]ack.Record,
 	if err := l.check(ctx, txn.CheckIDs(keys)); err != nil {
 		return nil, err
 	}
-	found, after := []ack.Record{}, ""
+	found := []ack.Record{}
+	after := ""
 	for range maxScopes {
 		next := scopesAfter.Find(schema.EvidenceRow{Key: after})
 		next.Limit = 1

@@ -34,6 +34,7 @@ type AwaitedHandoffs struct {
 	handoffs map[string]bool
 }
 
+// Has reports whether the ledger waits for the receipt of an effect.
 func (a *AwaitedHandoffs) Has(owner, effect string) bool {
 	return a.handoffs[ack.EffectID(owner, effect)]
 }

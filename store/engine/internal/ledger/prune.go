@@ -28,8 +28,10 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 	}
 	limit = cmp.Or(limit, ack.DefaultPageLimit)
 	first := time.UnixMicro(-1)
-	over, refused := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: first}), refusedByExpiry.Find(schema.RefusedRow{ExpiresAt: first})
-	over.Limit, refused.Limit = limit, limit
+	over := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: first})
+	refused := refusedByExpiry.Find(schema.RefusedRow{ExpiresAt: first})
+	over.Limit = limit
+	refused.Limit = limit
 	if err := l.db.Read(ctx, &refused.Read); err != nil {
 		return 0, err
 	}

@@ -21,7 +21,8 @@ func (l *Ledger) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.Admitted{}, err
 	}
-	req.Fingerprints, req.Steps = slices.Clone(req.Fingerprints), slices.Clone(req.Steps)
+	req.Fingerprints = slices.Clone(req.Fingerprints)
+	req.Steps = slices.Clone(req.Steps)
 	r := &ledgerRequest{key: req.Key, admit: &req}
 	if err := l.batcher.Execute(ctx, r); err != nil {
 		return ack.Admitted{}, err
@@ -54,6 +55,7 @@ type ledgerRequest struct {
 	refused ack.Refusal
 }
 
+// LockName implements [txn.Request].
 func (r *ledgerRequest) LockName() string { return r.key }
 
 // Bytes implements [group.Member].
@@ -79,7 +81,8 @@ func (r *ledgerRequest) decide(known *ack.Record, prunedThrough, now time.Time) 
 	}
 	r.record.AsOf = now
 	changed := r.Err == nil && r.record.Key != "" && (known == nil || r.record != *known)
-	if r.HasWrites = changed || r.isListed(); changed {
+	r.HasWrites = changed || r.isListed()
+	if changed {
 		return &r.record
 	}
 	return known
@@ -87,7 +90,7 @@ func (r *ledgerRequest) decide(known *ack.Record, prunedThrough, now time.Time) 
 
 func executeLedger(cache *Cache) txn.ExecuteFunc[*ledgerRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) error {
-		if err := cache.execute(ctx, tx, requests); err != nil {
+		if err := executeBatch(ctx, tx, cache, requests); err != nil {
 			return err
 		}
 		for _, r := range requests {
@@ -108,7 +111,8 @@ func executeLedger(cache *Cache) txn.ExecuteFunc[*ledgerRequest] {
 	}
 }
 
-func (c *Cache) execute(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) error {
+// executeBatch locks the records, decides the requests in their order, and writes what has changed.
+func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, requests []*ledgerRequest) error {
 	known := lockEvidence.Find()
 	records := map[string]*ack.Record{}
 	for _, r := range requests {
@@ -137,7 +141,8 @@ func (c *Cache) execute(ctx context.Context, tx driver.Tx, requests []*ledgerReq
 		if err != nil {
 			return err
 		}
-		records[row.Key], before[row.Key] = &record, &record
+		records[row.Key] = &record
+		before[row.Key] = &record
 	}
 	var refused []*ledgerRequest
 	for _, r := range requests {
@@ -146,7 +151,8 @@ func (c *Cache) execute(ctx context.Context, tx driver.Tx, requests []*ledgerReq
 			refused = append(refused, r)
 		}
 	}
-	created, changed := schema.EvidenceTable.Insert(), schema.EvidenceTable.Put()
+	created := schema.EvidenceTable.Insert()
+	changed := schema.EvidenceTable.Put()
 	for key, record := range records {
 		if record == before[key] {
 			continue

@@ -20,7 +20,8 @@ var (
 
 // storeRefused keeps deliveries that were not admitted.
 func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, now time.Time) (*table.Write[schema.RefusedRow], error) {
-	known, retained := refusedByID.Find(), schema.RefusedTable.Put()
+	known := refusedByID.Find()
+	retained := schema.RefusedTable.Put()
 	if len(refused) == 0 {
 		return retained, nil
 	}
@@ -29,7 +30,8 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, n
 	for _, r := range refused {
 		row := schema.RefusedRow{RefusedDelivery: ack.RefusedDelivery{Key: r.key, Delivery: r.admit.Delivery, FirstAt: now}}
 		if id := [2]string{row.Key, row.Delivery}; rows[id] == nil {
-			rows[id], order = &row, append(order, id)
+			rows[id] = &row
+			order = append(order, id)
 			known.Add(row)
 		}
 	}
@@ -41,8 +43,11 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, n
 	}
 	for _, r := range refused {
 		row := rows[[2]string{r.key, r.admit.Delivery}]
-		row.Refusal, row.Reason, row.LastAt = r.refused, r.admit.Malformed, now
-		if row.Count++; len(r.admit.Fingerprints) > 0 {
+		row.Refusal = r.refused
+		row.Reason = r.admit.Malformed
+		row.LastAt = now
+		row.Count++
+		if len(r.admit.Fingerprints) > 0 {
 			row.Fingerprint = r.admit.Fingerprints[0]
 		}
 		row.ExpiresAt = time.Time{}

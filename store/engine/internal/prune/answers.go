@@ -7,8 +7,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// There is no index by age, because it would make every commit slower. Instead, a pass looks at all records in the order of their
-// keys, without their payloads.
 var (
 	answersAfter = schema.AnswerTable.Query("", "handler message_id").Show("handler message_id published_at answered_at")
 	lockAnswer   = schema.AnswerByID.Locked().Show("handler message_id published_at answered_at")
@@ -19,11 +17,14 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		return true, nil
 	}
 	cut := p.cut(p.policy.Answers)
-	isOld := func(r schema.AnswerRow) bool { return r.ID != "" && isExpired(r.PublishedAt, r.AnsweredAt, cut) }
+	isOld := expiry{cut}.coversAnswer
 	after := schema.AnswerRow{}
-	after.Handler, after.ID = p.next.Name, p.next.Second
+	after.Handler = p.next.Name
+	after.ID = p.next.Second
 	old, last, end, err := findOld(ctx, p.db, answersAfter, after, isOld)
-	if p.next.Name, p.next.Second = last.Handler, last.ID; err != nil || len(old) == 0 {
+	p.next.Name = last.Handler
+	p.next.Second = last.ID
+	if err != nil || len(old) == 0 {
 		return end, err
 	}
 	return end, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
@@ -31,7 +32,9 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		if err := tx.Read(ctx, &found.Read); err != nil {
 			return err
 		}
-		gone, through, known := schema.AnswerTable.Delete(), map[string]schema.AnswerRow{}, lockAnswer.Find()
+		gone := schema.AnswerTable.Delete()
+		through := map[string]schema.AnswerRow{}
+		known := lockAnswer.Find()
 		for row := range found.Each {
 			if !isOld(row) { // it was deleted, and another message has its id
 				continue
@@ -45,7 +48,8 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
 		}
-		created, moved := schema.AnswerTable.Insert(), schema.AnswerTable.Put()
+		created := schema.AnswerTable.Insert()
+		moved := schema.AnswerTable.Put()
 		for row := range known.Each {
 			if row.PublishedAt.Before(cut) {
 				moved.Add(through[row.Handler])

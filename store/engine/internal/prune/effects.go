@@ -21,9 +21,12 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		return true, nil
 	}
 	cut := p.cut(p.policy.Effects)
-	isOld := func(r schema.EffectRow) bool { return r.ReceiptID != "" && !r.CommittedAt.After(cut) }
+	expired := expiry{cut}
+	isOld := expired.coversEffect
 	old, last, end, err := findOld(ctx, p.db, outboxAfter, schema.EffectRow{Owner: p.next.Key, Effect: durable.Effect{ID: p.next.Name}}, isOld)
-	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
+	p.next.Key = last.Owner
+	p.next.Name = last.ID
+	if err != nil || len(old) == 0 {
 		return end, err
 	}
 	awaited, err := ledger.AwaitedEffects(ctx, p.ledger, agesOf(p.policy).passID(p.next.Pass), cut)
@@ -39,7 +42,8 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		if err != nil {
 			return err
 		}
-		found, receipts := effectAge.Find(old...), receiptAge.Find()
+		found := effectAge.Find(old...)
+		receipts := receiptAge.Find()
 		if err := tx.Read(ctx, &found.Read); err != nil {
 			return err
 		}
@@ -53,9 +57,11 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		if err := tx.Read(ctx, &receipts.Read); err != nil {
 			return err
 		}
-		gone, received, parked := schema.OutboxTable.Delete(), schema.ReceiptTable.Delete(), schema.ParkedTable.Delete()
+		gone := schema.OutboxTable.Delete()
+		received := schema.ReceiptTable.Delete()
+		parked := schema.ParkedTable.Delete()
 		for row := range receipts.Each {
-			if !row.CommittedAt.After(cut) {
+			if expired.coversReceipt(row) {
 				effect := byReceipt[schema.EffectKey{Owner: row.Owner, ID: row.ID}]
 				gone.Add(effect)
 				received.Add(row)

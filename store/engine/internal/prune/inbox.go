@@ -21,9 +21,11 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 		return true, nil
 	}
 	cut := p.cut(p.policy.Inbox)
-	isOld := func(r schema.InboxRow) bool { return isExpired(r.PublishedAt, r.CommittedAt, cut) }
+	isOld := expiry{cut}.coversInboxRecord
 	old, last, end, err := findOld(ctx, p.db, inboxAfter, schema.InboxRow{Owner: p.next.Key, InboxRecord: durable.InboxRecord{ID: p.next.Name}}, isOld)
-	if p.next.Key, p.next.Name = last.Owner, last.ID; err != nil || len(old) == 0 {
+	p.next.Key = last.Owner
+	p.next.Name = last.ID
+	if err != nil || len(old) == 0 {
 		return end, err
 	}
 	var after []txn.CachedRow
@@ -40,13 +42,16 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 		if err := tx.Read(ctx, &found.Read); err != nil {
 			return err
 		}
-		gone, moved, whole := schema.InboxTable.Delete(), schema.OwnerTable.Update(pruneOwner), schema.OwnerTable.Put()
+		gone := schema.InboxTable.Delete()
+		moved := schema.OwnerTable.Update(pruneOwner)
+		whole := schema.OwnerTable.Put()
 		for row := range found.Each {
 			owner, locked := owners[row.Owner]
 			if !locked || !isOld(row) {
 				continue
 			}
-			if gone.Add(row); owner.PrunedThrough.Before(cut) {
+			gone.Add(row)
+			if owner.PrunedThrough.Before(cut) {
 				owner.PrunedThrough = cut
 				owners[row.Owner] = owner
 				moved.Add(owner)

@@ -29,7 +29,7 @@ type Retention struct {
 	queues *jobs.Queues
 	ledger *ledger.Ledger
 
-	maxDeletes int // see [Options]
+	maxDeletes int // see [txn.Handle]
 }
 
 // New returns the retention of a handle, which must not be a joined one.
@@ -78,14 +78,16 @@ func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pr
 		return retention.Pruned{Pass: state.Pass}, nil
 	}
 	step := &pruning{Retention: r, policy: p, now: now, next: state}
-	step.pruned.Pass, step.pruned.Begins = state.Pass, state == newPart(state.Pass, 0)
+	step.pruned.Pass = state.Pass
+	step.pruned.Begins = state == newPart(state.Pass, 0)
 	end, err := parts[state.Part](step, ctx)
 	if err != nil {
 		return retention.Pruned{}, err
 	}
 	switch {
 	case end && state.Part == len(parts)-1:
-		step.pruned.Ends, step.next = true, newPart(state.Pass+1, 0)
+		step.pruned.Ends = true
+		step.next = newPart(state.Pass+1, 0)
 	case end:
 		step.next = newPart(state.Pass, state.Part+1)
 	}
@@ -108,7 +110,8 @@ func findOld[R any](ctx context.Context, db driver.Reader, q *table.Query[R], af
 		}
 		rows := page.Rows()
 		for _, row := range rows {
-			if after = row; isOld(row) {
+			after = row
+			if isOld(row) {
 				old = append(old, row)
 			}
 			if len(old) == prunedAtOnce {
@@ -138,7 +141,8 @@ func (p *pruning) jobs(ctx context.Context) (end bool, err error) {
 	if next.Found.Len() == 0 {
 		return true, nil
 	}
-	queue, full := next.Row(0), false
+	queue := next.Row(0)
+	full := false
 	for _, state := range []occurrence.State{occurrence.Completed, occurrence.Cancelled} {
 		n, err := p.queues.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: queue.Scope, State: state, Age: p.policy.Jobs, Limit: prunedAtOnce})
 		if err != nil {

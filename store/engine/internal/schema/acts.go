@@ -11,15 +11,14 @@ type ActRow struct {
 	audit.Act
 }
 
-var (
-	ActTable = table.New("acts", func(r *ActRow) []table.Column {
-		return []table.Column{
-			table.Key("at", &r.At),
-			table.Key("act_key", &r.Key),
-			table.Required("operator", &r.Operator),
-			table.Required("action", &r.Action),
-			table.Required("subject", (*string)(&r.Subject)),
-			table.Required("reason", &r.Reason),
-		}
-	})
-)
+// ActTable has the rows of the audit log.
+var ActTable = table.New("acts", func(r *ActRow) []table.Column {
+	return []table.Column{
+		table.Key("at", &r.At),
+		table.Key("act_key", &r.Key),
+		table.Required("operator", &r.Operator),
+		table.Required("action", &r.Action),
+		table.Required("subject", (*string)(&r.Subject)),
+		table.Required("reason", &r.Reason),
+	}
+})

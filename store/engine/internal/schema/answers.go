@@ -7,11 +7,13 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+// An AnswerRow is the first answer to a message.
 type AnswerRow struct {
 	once.Record
 	AnsweredAt time.Time
 }
 
+// The tables and common queries of answers.
 var (
 	AnswerTable = table.New("answers", func(r *AnswerRow) []table.Column {
 		return []table.Column{
@@ -31,6 +33,7 @@ var (
 // id, so that a message needs only one query.
 func PrunedRow(handler string, through time.Time) AnswerRow {
 	row := AnswerRow{AnsweredAt: through}
-	row.Handler, row.PublishedAt = handler, through
+	row.Handler = handler
+	row.PublishedAt = through
 	return row
 }

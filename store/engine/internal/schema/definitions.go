@@ -8,18 +8,22 @@ import (
 )
 
 type (
+	// An EventStoreRow has the revisions of the definitions of an event store.
 	EventStoreRow struct {
 		Name        string
 		Revision    uint64
 		Constraints uint64
 		ChangedAt   time.Time // the revision alone does not tell definitions apart after a restore
 	}
+
+	// A DefinitionRow is an event type or a constraint.
 	DefinitionRow struct {
 		EventStore string
 		eventlog.Definition
 	}
 )
 
+// The tables and common queries of event types and constraints.
 var (
 	EventStoreTable = table.New("event_stores", func(r *EventStoreRow) []table.Column {
 		return []table.Column{

@@ -10,26 +10,34 @@ import (
 // The rows of a sequence begin with its key. It is not used again while the sequence
 // exists.
 type (
+	// A SequenceRow has the end of a sequence. Appends lock it.
 	SequenceRow struct {
 		Key int64
 		eventlog.Sequence
 		eventrules.IndexState
 	}
+
+	// An EventRow is one event.
 	EventRow struct {
 		Sequence int64
 		eventlog.Recorded
 	}
+
+	// A TagRow finds an event by one of its tags.
 	TagRow struct {
 		Sequence int64
 		Tag      []byte // its key
 		Number   uint64
 	}
+
+	// A ClaimRow says that a source holds a value of a unique constraint.
 	ClaimRow struct {
 		Sequence int64
 		eventrules.Claim
 	}
 )
 
+// The tables and common queries of the event log.
 var (
 	SequenceTable = table.New("sequences", func(r *SequenceRow) []table.Column {
 		return []table.Column{

@@ -14,13 +14,12 @@ type KeyRow struct {
 	DestroyedAt time.Time
 }
 
-var (
-	KeyTable = table.New("subject_keys", func(r *KeyRow) []table.Column {
-		return []table.Column{
-			table.Key("subject", &r.Subject),
-			table.Optional("subject_key", &r.Key),
-			table.Required("created_at", &r.CreatedAt),
-			table.Optional("destroyed_at", &r.DestroyedAt),
-		}
-	})
-)
+// KeyTable has the rows of the key store.
+var KeyTable = table.New("subject_keys", func(r *KeyRow) []table.Column {
+	return []table.Column{
+		table.Key("subject", &r.Subject),
+		table.Optional("subject_key", &r.Key),
+		table.Required("created_at", &r.CreatedAt),
+		table.Optional("destroyed_at", &r.DestroyedAt),
+	}
+})

@@ -19,12 +19,15 @@ type (
 		ExpiresAt time.Time
 		Record    string
 	}
+
+	// A RefusedRow is a delivery that was not admitted.
 	RefusedRow struct {
 		ack.RefusedDelivery
 		ExpiresAt time.Time
 	}
 )
 
+// The tables of the ledger.
 var (
 	EvidenceTable = table.New("evidence", func(r *EvidenceRow) []table.Column {
 		return []table.Column{
@@ -53,6 +56,7 @@ var (
 		table.Index{Name: "refused_deliveries_expires", Columns: "expires_at message_key delivery"})
 )
 
+// NewEvidenceRow encodes a record.
 func NewEvidenceRow(r ack.Record) (EvidenceRow, error) {
 	text, err := json.Marshal(r)
 	row := EvidenceRow{Key: r.Key, ExpiresAt: r.ExpiresAt, Record: string(text)}
@@ -62,6 +66,7 @@ func NewEvidenceRow(r ack.Record) (EvidenceRow, error) {
 	return row, err
 }
 
+// Decode returns the record as of now. A damaged one is a [*store.UnusableError].
 func (r EvidenceRow) Decode(now time.Time) (ack.Record, error) {
 	record := ack.Record{Key: r.Key}
 	if err := json.Unmarshal([]byte(r.Record), &record); err != nil {

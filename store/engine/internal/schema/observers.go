@@ -7,16 +7,20 @@ import (
 )
 
 type (
+	// An ObserverRow has the cursor and the lease of an observer.
 	ObserverRow struct {
 		Key   int64
 		State eventlog.ObserverState
 	}
+
+	// A PartitionRow is a partition that is set aside, or an event that was skipped.
 	PartitionRow struct {
 		Observer int64
 		eventlog.Partition
 	}
 )
 
+// The tables and common queries of observers.
 var (
 	ObserverTable = table.New("observers", func(r *ObserverRow) []table.Column {
 		s := &r.State
@@ -71,6 +75,7 @@ var (
 	LockObserver   = ObserverByName.Locked()
 )
 
+// ObserverIn returns the look-up of [ObserversIn].
 func ObserverIn(ns countersign.Namespace) ObserverRow {
 	return ObserverRow{State: eventlog.ObserverState{Key: eventlog.ObserverKey{Sequence: eventlog.Sequence{Namespace: ns}}}}
 }

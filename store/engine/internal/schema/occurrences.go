@@ -12,6 +12,7 @@ import (
 )
 
 type (
+	// An OccurrenceRow is one job.
 	OccurrenceRow struct {
 		Queue int64
 		queuerules.Item
@@ -19,6 +20,8 @@ type (
 		At    int64
 		Acts  []byte // RetriedBy and CancelledBy, in JSON
 	}
+
+	// A Phase is the state of a job as the due index has it.
 	Phase int64
 
 	// An IDRow has what a repeated record is compared with. Only erasure changes it, so it has a table of its own: its index
@@ -39,10 +42,11 @@ const (
 	Leased      Phase = 3  // at is the time when the lease ends
 	Completed   Phase = 4  // at is the time when it ended, also for the next ones
 	Quarantined Phase = 5  //
-	Cancelled   Phase = 6  // but see jobs.heldPlaces
+	Cancelled   Phase = 6  // but see [OccurrenceRow.IsHeld]
 	Pruned      Phase = 10 // is added to completed and cancelled
 )
 
+// The tables and common queries of jobs. The due index is stored as occurrences_agenda.
 var (
 	OccurrenceTable = table.New("occurrences", func(r *OccurrenceRow) []table.Column {
 		return []table.Column{
@@ -98,17 +102,24 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	r := OccurrenceRow{Queue: queue, Item: i}
 	switch i.State {
 	case occurrence.Waiting:
-		if r.Phase, r.At = Delayed, i.DueAt.UnixMicro(); !i.DueAt.After(now) {
-			r.Phase, r.At = Ready, -int64(i.Priority)
+		r.Phase = Delayed
+		r.At = i.DueAt.UnixMicro()
+		if !i.DueAt.After(now) {
+			r.Phase = Ready
+			r.At = -int64(i.Priority)
 		}
 	case occurrence.InProgress:
-		r.Phase, r.At = Leased, i.LeaseUntil.UnixMicro()
+		r.Phase = Leased
+		r.At = i.LeaseUntil.UnixMicro()
 	case occurrence.Completed:
-		r.Phase, r.At = Completed, i.EndedAt.UnixMicro()
+		r.Phase = Completed
+		r.At = i.EndedAt.UnixMicro()
 	case occurrence.Quarantined:
-		r.Phase, r.At = Quarantined, i.EndedAt.UnixMicro()
+		r.Phase = Quarantined
+		r.At = i.EndedAt.UnixMicro()
 	case occurrence.Cancelled:
-		r.Phase, r.At = Cancelled, i.EndedAt.UnixMicro()
+		r.Phase = Cancelled
+		r.At = i.EndedAt.UnixMicro()
 		if !i.HeldUntil.IsZero() {
 			r.At = i.HeldUntil.UnixMicro()
 		}
@@ -122,12 +133,14 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 // ToItem returns the item of a row.
 func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	i := r.Item
-	i.Scope, i.ID = scope, occurrence.ID(scope, i.Trigger, i.IdempotencyID)
+	i.Scope = scope
+	i.ID = occurrence.ID(scope, i.Trigger, i.IdempotencyID)
 	switch r.Phase {
 	case Ready, Delayed:
 		i.State = occurrence.Waiting
 	case Leased:
-		i.State, i.LeaseUntil = occurrence.InProgress, time.UnixMicro(r.At).UTC()
+		i.State = occurrence.InProgress
+		i.LeaseUntil = time.UnixMicro(r.At).UTC()
 	case Completed, Completed + Pruned:
 		i.State = occurrence.Completed
 	case Quarantined:
@@ -140,7 +153,8 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	}
 	if len(r.Acts) > 0 {
 		known := r.DecodeActs()
-		i.RetriedBy, i.CancelledBy = known.Retried, known.Cancelled
+		i.RetriedBy = known.Retried
+		i.CancelledBy = known.Cancelled
 	}
 	return i
 }
@@ -156,26 +170,31 @@ func (r *OccurrenceRow) DecodeActs() (known OccurrenceActs) {
 	return known
 }
 
+// OccurrenceRowAt returns the look-up of an occurrence by its primary key.
 func OccurrenceRowAt(queue int64, number uint64) OccurrenceRow {
 	return OccurrenceRow{Queue: queue, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Number: number}}}
 }
 
+// IDOf returns an occurrence's id as it is stored.
 func IDOf(id string) (b [32]byte) {
 	_, _ = hex.Decode(b[:], []byte(id)) // it is one of ours
 	return b
 }
 
-// An DueIndexEntry tells whether an occurrence has changed since a claim has read the agenda.
+// A DueIndexEntry tells whether an occurrence has changed since a claim has read the due index.
 type DueIndexEntry struct {
 	Phase   Phase
 	at      int64
 	attempt int
 }
 
+// Entry returns the row's entry in the due index.
 func (r *OccurrenceRow) Entry() DueIndexEntry { return DueIndexEntry{r.Phase, r.At, r.Attempt} }
 
+// QueueTrigger returns the key of the row's trigger.
 func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
+// ItemOf returns an item with nothing but a trigger, for look-ups.
 func ItemOf(trigger string) queuerules.Item {
 	return queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: trigger}}
 }

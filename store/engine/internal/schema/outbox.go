@@ -8,6 +8,7 @@ import (
 )
 
 type (
+	// An EffectRow is one effect in the outbox.
 	EffectRow struct {
 		Owner int64
 		durable.Effect
@@ -16,11 +17,15 @@ type (
 		CommittedAt time.Time
 		Trace       string // of the commit: see [countersign.Telemetry]
 	}
+
+	// A ReceiptRow says how an effect has ended.
 	ReceiptRow struct {
 		Owner int64
 		durable.Receipt
 		CommittedAt time.Time
 	}
+
+	// An EffectPhase says what a pending effect waits for.
 	EffectPhase int64
 
 	// An EffectKey names an effect among those of all owners.
@@ -37,6 +42,7 @@ const (
 	EffectParked  EffectPhase = 3 // an operator must decide
 )
 
+// The tables and common queries of the outbox.
 var (
 	OutboxTable = table.New("outbox", func(r *EffectRow) []table.Column {
 		return []table.Column{
@@ -86,4 +92,5 @@ func NewEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 	return row
 }
 
+// ReceiptHeads finds receipts without their payloads.
 var ReceiptHeads = ReceiptByID.Show("owner_key receipt_id effect_id outcome recorded_at fence committed_at")

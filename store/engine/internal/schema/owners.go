@@ -12,10 +12,11 @@ import (
 // The rows of an owner begin with its key, which never changes and is shorter than its id. They
 // have the store's time of their commit, which no rule reads.
 type (
+	// An OwnerRow is the head of an owner. Every write of the owner locks it.
 	OwnerRow struct {
 		Key      int64
 		ID       string
-		Mode     int64 // see modes
+		Mode     int64 // see Modes
 		Position uint64
 		Fence    uint64
 
@@ -23,14 +24,18 @@ type (
 		Number int64  // in the feed, plus one; 0 if it was not listed yet
 		Listed uint64 // its position when it was listed
 
-		Closed        int64     // see closed and erased
+		Closed        int64     // 0, OwnerClosed or OwnerErased
 		PrunedThrough time.Time // see [durable.Head]
 	}
+
+	// A RecordRow is an event or a snapshot.
 	RecordRow struct {
 		Owner int64
 		durable.Record
 		CommittedAt time.Time
 	}
+
+	// An InboxRow is a message that an owner has handled.
 	InboxRow struct {
 		Owner int64
 		durable.InboxRecord
@@ -38,6 +43,7 @@ type (
 	}
 )
 
+// The tables and common queries of owners.
 var (
 	OwnerTable = table.New("owners", func(r *OwnerRow) []table.Column {
 		return []table.Column{
@@ -92,8 +98,10 @@ var (
 	InboxByID = InboxTable.Query("owner_key inbox_id", "").Confirmed()
 )
 
+// Modes has each mode at the position that is stored for it.
 var Modes = []durable.Mode{1: durable.EventHistory, 2: durable.Snapshot}
 
+// Head returns the owner's head. An unknown mode is a [*store.UnusableError].
 func (r OwnerRow) Head() (durable.Head, error) {
 	h := durable.Head{Owner: r.ID, Position: r.Position, Fence: r.Fence, Closed: r.Closed >= OwnerClosed, Erased: r.Closed == OwnerErased, PrunedThrough: r.PrunedThrough}
 	if r.Mode < 1 || r.Mode >= int64(len(Modes)) {
@@ -109,23 +117,22 @@ type ClosingRow struct {
 	durable.Closing
 }
 
-// The values of ownerRow.Closed.
+// The values of OwnerRow.Closed.
 const (
 	OwnerClosed = 1
 	OwnerErased = 2
 )
 
-var (
-	ClosingTable = table.New("closed_owners", func(r *ClosingRow) []table.Column {
-		return []table.Column{
-			table.Key("owner_key", &r.Owner),
-			table.Required("operator", &r.Operator),
-			table.Required("reason", &r.Reason),
-			table.Required("closed_at", &r.At),
-			table.Optional("erased_by", &r.ErasedBy),
-			table.Optional("erase_reason", &r.EraseReason),
-			table.Optional("erased_at", &r.ErasedAt),
-			table.Required("digest", (*[32]byte)(&r.Digest)),
-		}
-	})
-)
+// ClosingTable has the rows of closed owners.
+var ClosingTable = table.New("closed_owners", func(r *ClosingRow) []table.Column {
+	return []table.Column{
+		table.Key("owner_key", &r.Owner),
+		table.Required("operator", &r.Operator),
+		table.Required("reason", &r.Reason),
+		table.Required("closed_at", &r.At),
+		table.Optional("erased_by", &r.ErasedBy),
+		table.Optional("erase_reason", &r.EraseReason),
+		table.Optional("erased_at", &r.ErasedAt),
+		table.Required("digest", (*[32]byte)(&r.Digest)),
+	}
+})

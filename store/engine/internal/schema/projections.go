@@ -10,6 +10,7 @@ import (
 )
 
 type (
+	// A CheckpointRow has what a projection has made of one owner.
 	CheckpointRow struct {
 		Projection string
 		Owner      string // its id
@@ -18,6 +19,8 @@ type (
 		Entries    []byte
 		SavedAt    time.Time
 	}
+
+	// A LatestRow is a value that newer ones replace.
 	LatestRow struct {
 		Owner int64
 		durable.LatestValue
@@ -25,6 +28,7 @@ type (
 	}
 )
 
+// The tables of projections.
 var (
 	CheckpointTable = table.New("checkpoints", func(r *CheckpointRow) []table.Column {
 		return []table.Column{
@@ -60,6 +64,7 @@ func EncodeEntries(all []proof.Entry) []byte {
 	return b
 }
 
+// DecodeEntries reads what [EncodeEntries] has written.
 func DecodeEntries(b []byte) []proof.Entry {
 	all := []proof.Entry{}
 	next := func() string {

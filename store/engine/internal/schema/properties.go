@@ -5,6 +5,7 @@ import "github.com/countersign/countersign/store/engine/internal/table"
 // A PropertyRow is a property of the whole store.
 type PropertyRow struct{ Name, Value string }
 
+// The tables and common queries of properties.
 var (
 	PropertyTable = table.New("store", func(r *PropertyRow) []table.Column {
 		return []table.Column{
@@ -12,10 +13,7 @@ var (
 			table.Required("value", &r.Value),
 		}
 	})
-	PropertyByName = PropertyTable.Query("name", "")
-)
-
-var (
+	PropertyByName  = PropertyTable.Query("name", "")
 	LockProperty    = PropertyByName.Locked()
 	PropertiesAfter = PropertyTable.Query("", "name")
 )

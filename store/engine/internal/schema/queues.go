@@ -10,20 +10,24 @@ import (
 )
 
 // The occurrences of a queue begin with its key. They are numbered in the order in which they were
-// recorded. The index agenda has all that a claim needs: it is ordered by trigger, phase and at.
+// recorded. The due index has all that a claim needs: it is ordered by trigger, phase and at.
 type (
+	// A QueueRow gives a scope its key.
 	QueueRow struct {
 		Key int64
 		countersign.Scope
 	}
-	QueueTriggerRow struct { // a trigger in a queue
+
+	// A QueueTriggerRow has the settings of a trigger in a queue. Claims lock it.
+	QueueTriggerRow struct {
 		Queue   int64
 		Trigger string
 		occurrence.Settings
-		Leases int // at least as many as there are: see claim.readLimits
+		Leases int // at least as many as there are; a claim counts them near the limit
 	}
 )
 
+// The tables and common queries of queues.
 var (
 	QueueTable = table.New("queues", func(r *QueueRow) []table.Column {
 		return []table.Column{
@@ -50,16 +54,18 @@ var (
 	QueueByScope = QueueTable.Query("event_store application namespace", "")
 )
 
-// A place in the agenda: a trigger in a queue.
+// A QueueTriggerKey names a trigger in a queue.
 type QueueTriggerKey struct {
 	Queue   int64
 	Trigger string
 }
 
+// Compare orders keys like their rows, which is the order of locking.
 func (k QueueTriggerKey) Compare(other QueueTriggerKey) int {
 	return cmp.Or(cmp.Compare(k.Queue, other.Queue), cmp.Compare(k.Trigger, other.Trigger))
 }
 
+// Key returns the primary key.
 func (r QueueTriggerRow) Key() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 
 // In returns the look-up for the trigger's occurrences in a phase.
@@ -67,7 +73,7 @@ func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
 
-// HeldAt returns the look-up of jobs.heldPlaces for a trigger.
+// HeldAt returns the look-up for the cancelled jobs of a trigger that may still run.
 func (r QueueTriggerRow) HeldAt(now time.Time) OccurrenceRow {
 	row := r.In(Cancelled)
 	row.At = now.UnixMicro()

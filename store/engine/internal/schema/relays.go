@@ -19,10 +19,14 @@ type (
 		Owner  int64
 		Effect string
 	}
+
+	// A RelayLeaseRow says which relay may publish the effects of an owner, or from when on one can claim them.
 	RelayLeaseRow struct {
 		Owner int64
 		relayrules.OwnerLease
 	}
+
+	// A ParkedRow says why an effect was parked, and who has resolved that.
 	ParkedRow struct {
 		Owner      int64
 		Effect     string
@@ -34,6 +38,7 @@ type (
 	}
 )
 
+// The tables of relays.
 var (
 	MarkTable = table.New("relay_marks", func(r *MarkRow) []table.Column {
 		return []table.Column{

@@ -5,20 +5,20 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
+// A TriggerRow is one revision of a trigger.
 type TriggerRow struct {
 	EventStore string
 	trigger.Definition
 }
 
-var (
-	TriggerTable = table.New("triggers", func(r *TriggerRow) []table.Column {
-		return []table.Column{
-			table.Key("event_store", &r.EventStore),
-			table.Key("trigger_id", &r.ID),
-			table.Key("revision", &r.Revision),
-			table.Optional("name", &r.Name),
-			table.Required("schema", &r.Schema),
-			table.Required("registered_at", &r.RegisteredAt),
-		}
-	})
-)
+// TriggerTable has the rows of triggers.
+var TriggerTable = table.New("triggers", func(r *TriggerRow) []table.Column {
+	return []table.Column{
+		table.Key("event_store", &r.EventStore),
+		table.Key("trigger_id", &r.ID),
+		table.Key("revision", &r.Revision),
+		table.Optional("name", &r.Name),
+		table.Required("schema", &r.Schema),
+		table.Required("registered_at", &r.RegisteredAt),
+	}
+})

@@ -70,6 +70,7 @@ type knownKey struct {
 	until time.Time
 }
 
+// NewKeyring returns an empty keyring. keys can be nil.
 func NewKeyring(keys countersign.KeyStore) *Keyring {
 	return &Keyring{store: keys, keys: map[string]knownKey{}}
 }
@@ -159,6 +160,7 @@ func (s *Sealer) Seal(ctx context.Context, subject string, all ...*[]byte) error
 	return nil
 }
 
+// IsSealed reports whether stored data is encrypted.
 func IsSealed(data []byte) bool { return len(data) > 0 && data[0] == sealedMark }
 
 // open returns the data that seal was given. If its key was destroyed, erased is true.

@@ -40,7 +40,8 @@ func (t *Table[R]) encode(to *driver.Rows, columns []int, row *R) {
 // valueOf returns what is stored of a column. Rows often have the same value as the one before,
 // and then share it.
 func (b *rowBuffer[R]) valueOf(column int) any {
-	same, last := false, &b.values[column]
+	same := false
+	last := &b.values[column]
 	switch f := b.fields[column].(type) {
 	case *string:
 		same = *last == *f

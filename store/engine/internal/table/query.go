@@ -18,8 +18,12 @@ type Query[R any] struct {
 // the others. There must be an index of these columns, in this order.
 func (t *Table[R]) Query(equal, after string) *Query[R] {
 	q := &Query[R]{table: t}
-	equals, afters := t.Positions(equal), t.Positions(after)
-	q.Table, q.Equal, q.After, q.given = &t.Table, len(equals), len(afters), slices.Concat(equals, afters)
+	equals := t.Positions(equal)
+	afters := t.Positions(after)
+	q.Table = &t.Table
+	q.Equal = len(equals)
+	q.After = len(afters)
+	q.given = slices.Concat(equals, afters)
 	begins := func(columns []int) bool {
 		return len(columns) >= len(q.given) && slices.Equal(columns[:len(q.given)], q.given)
 	}

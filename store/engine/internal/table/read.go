@@ -46,7 +46,8 @@ func (r *Read[R]) Each(yield func(R) bool) {
 
 // Row returns one of the rows that were found.
 func (r *Read[R]) Row(n int) (row R) {
-	b, values := r.query.table.buffer(), r.Found.Row(n)
+	b := r.query.table.buffer()
+	values := r.Found.Row(n)
 	defer r.query.table.buffers.Put(b)
 	b.row = row
 	for i, column := range r.Shown() {

@@ -32,7 +32,8 @@ func Lowest(t *driver.Table, first int64) []any {
 		}
 	}
 	if t.Columns[0].Type == driver.Integer && first > math.MinInt64 {
-		if values[0] = first; t.Key == 1 {
+		values[0] = first
+		if t.Key == 1 {
 			values[0] = first - 1
 		}
 	}
@@ -48,6 +49,7 @@ type Scan[R any] struct {
 	end   bool
 }
 
+// NewScan starts a scan. If the key begins with a number, it skips the rows below first.
 func NewScan[R any](t *Table[R], first int64) *Scan[R] {
 	return &Scan[R]{Table: t, query: t.AllRows, after: Lowest(&t.Table, first)}
 }
@@ -56,7 +58,8 @@ func NewScan[R any](t *Table[R], first int64) *Scan[R] {
 func (s *Scan[R]) Next(ctx context.Context, r driver.Reader) (*R, error) {
 	if len(s.page) == 0 && !s.end {
 		read := s.query.Find()
-		read.LookUps.Values, read.Limit = s.after, PageRows
+		read.LookUps.Values = s.after
+		read.Limit = PageRows
 		if err := r.Read(ctx, &read.Read); err != nil {
 			return nil, err
 		}
@@ -72,6 +75,7 @@ func (s *Scan[R]) Next(ctx context.Context, r driver.Reader) (*R, error) {
 	return &s.page[0], nil
 }
 
+// Take moves past the row that Next has returned.
 func (s *Scan[R]) Take() { s.page = s.page[1:] }
 
 // Each calls f for all rows of a table.

@@ -13,6 +13,7 @@ import (
 // importProperty is set from the first transaction of an import to its last one. Its value identifies the run.
 const importProperty = "import"
 
+// ErrImportUnfinished answers all requests to a store that has only a part of an export.
 var ErrImportUnfinished = &store.UnusableError{Reason: "an import into this store is not finished: wait for it, or run it again"}
 
 // CheckImport returns ErrImportUnfinished if the store has only a part of an export.
@@ -33,7 +34,7 @@ func (c *importChecks) reset() {
 	c.transaction.Store(false)
 }
 
-// An Target is a store that can be imported into.
+// A Target is a store that can be imported into.
 type Target struct {
 	DB     driver.Driver // without a guard
 	Shared *txn.Shared

@@ -38,78 +38,80 @@ type ExecuteFunc[R Request] func(ctx context.Context, tx driver.Tx, batch []R) e
 
 // NewBatcher returns a batcher whose requests always read before they write.
 func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
-	l := &Batcher[R]{db: h.DB, rows: h.Rows, execute: execute}
+	b := &Batcher[R]{db: h.DB, rows: h.Rows, execute: execute}
 	if h.Joined {
-		return l
+		return b
 	}
-	l.busy = h.BusyTimeout
-	l.remote = h.Remote
-	l.queue = group.NewQueue[R]()
-	l.queue.Remote = h.Remote
-	h.queues = append(h.queues, l.queue)
-	return l
+	b.busy = h.BusyTimeout
+	b.remote = h.Remote
+	b.queue = group.NewQueue[R]()
+	b.queue.Remote = h.Remote
+	h.queues = append(h.queues, b.queue)
+	return b
 }
 
 // NewOptimisticBatcher returns a batcher that first tries to write without reading, if the driver is a [driver.Guesser].
 func NewOptimisticBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
-	l := NewBatcher(h, execute)
-	l.optimistic = true
-	return l
+	b := NewBatcher(h, execute)
+	b.optimistic = true
+	return b
 }
 
 // IsRemote reports whether transactions go to a server, which can run several at the same time.
-func (l *Batcher[R]) IsRemote() bool { return l.remote }
+func (b *Batcher[R]) IsRemote() bool { return b.remote }
 
 // errRunAlone is the verdict of a request that must wait for another process. Its caller does that,
 // so that nobody else waits.
 var errRunAlone = errors.New("engine: the request must be carried out alone")
 
-func (l *Batcher[R]) Execute(ctx context.Context, r R) error {
-	if err := l.db.Writable(ctx); err != nil {
+// Execute runs a request in the next batch, and returns its verdict after the commit. If ctx ends first, a batch may still use the
+// request, so the caller must not read it after an error.
+func (b *Batcher[R]) Execute(ctx context.Context, r R) error {
+	if err := b.db.Writable(ctx); err != nil {
 		return err
 	}
-	if l.queue != nil {
-		if err := l.queueFor(ctx).Do(ctx, r, l.busy, l.flush); !errors.Is(err, errRunAlone) {
+	if b.queue != nil {
+		if err := b.queueFor(ctx).Do(ctx, r, b.busy, b.flush); !errors.Is(err, errRunAlone) {
 			return err
 		}
 		// One caller waits for the other process, and those who need the same wait for that caller.
 		// So they take no connections from others.
-		unlock, err := l.turns.Lock(ctx, r.LockName(), l.busy)
+		unlock, err := b.turns.Lock(ctx, r.LockName(), b.busy)
 		switch {
 		case err != nil && ctx.Err() != nil:
 			return &store.NotTakenError{Err: err}
 		case err != nil:
-			return &store.BusyError{Waited: l.busy}
+			return &store.BusyError{Waited: b.busy}
 		}
 		defer unlock()
 	}
-	return l.ExecuteAlone(ctx, r)
+	return b.ExecuteAlone(ctx, r)
 }
 
 // queueFor returns the queue of a request. Urgent ones have their own, because the leader of the
 // others can wait long for a connection.
-func (l *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
+func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 	if !runner.IsUrgent(ctx) {
-		return l.queue
+		return b.queue
 	}
-	if l.urgent.Load() == nil {
+	if b.urgent.Load() == nil {
 		queue := group.NewQueue[R]()
-		queue.Remote = l.remote
-		l.urgent.CompareAndSwap(nil, queue)
+		queue.Remote = b.remote
+		b.urgent.CompareAndSwap(nil, queue)
 	}
-	return l.urgent.Load()
+	return b.urgent.Load()
 }
 
 // ExecuteAlone carries a request out in a transaction of its own.
-func (l *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
-	l.settle([]R{r}, l.transact(ctx, false, func() []R { return []R{r} }))
+func (b *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
+	b.settle([]R{r}, b.transact(ctx, false, func() []R { return []R{r} }))
 	return r.Verdict()
 }
 
 // flush is [group.Queue.Do]'s: it begins a transaction, and then takes the requests that
 // wait by then. r is the caller's own.
-func (l *Batcher[R]) flush(ctx context.Context, r R) {
-	queue := l.queueFor(ctx)
+func (b *Batcher[R]) flush(ctx context.Context, r R) {
+	queue := b.queueFor(ctx)
 	var batch []R
 	var started time.Time
 	defer func() {
@@ -117,10 +119,10 @@ func (l *Batcher[R]) flush(ctx context.Context, r R) {
 			queue.Settle(batch, time.Since(started)) // also after a panic
 		}
 	}()
-	if l.remote {
+	if b.remote {
 		ctx = context.WithoutCancel(ctx) // the caller is let go, and the others stay
 	}
-	err := l.transact(ctx, true, func() []R {
+	err := b.transact(ctx, true, func() []R {
 		if batch == nil {
 			started = time.Now()
 			batch = queue.Take()
@@ -131,27 +133,27 @@ func (l *Batcher[R]) flush(ctx context.Context, r R) {
 		queue.Reject(r, err)
 		return
 	}
-	l.finish(context.WithoutCancel(ctx), batch, started, err)
+	b.finish(context.WithoutCancel(ctx), batch, started, err)
 }
 
 // finish gives requests their verdicts after a transaction. If it has failed, one of them may be to
 // blame. Halves of the batch find it. If it has met a lock of another process, those who need
 // the same owner or sequence stay together, so that the others learn soon that they need not wait.
-func (l *Batcher[R]) finish(ctx context.Context, batch []R, started time.Time, err error) {
+func (b *Batcher[R]) finish(ctx context.Context, batch []R, started time.Time, err error) {
 	_, unknown := errors.AsType[*driver.UnknownOutcomeError](err)
 	_, unavailable := errors.AsType[*store.UnavailableError](err)
 	_, busy := errors.AsType[*store.BusyError](err)
 	switch {
-	case err == nil, unknown, unavailable && l.remote, errors.Is(err, store.ErrClosed):
-		l.settle(batch, err)
+	case err == nil, unknown, unavailable && b.remote, errors.Is(err, store.ErrClosed):
+		b.settle(batch, err)
 	case busy && !slices.ContainsFunc(batch, func(r R) bool { return r.LockName() != batch[0].LockName() }):
-		l.settle(batch, errRunAlone)
-	case busy && time.Since(started) > l.busy/2: // many rows are locked, and the next group waits
-		l.settle(batch, errRunAlone)
+		b.settle(batch, errRunAlone)
+	case busy && time.Since(started) > b.busy/2: // many rows are locked, and the next group waits
+		b.settle(batch, errRunAlone)
 	case len(batch) > 1:
 		cut := len(batch) / 2
 		if busy {
-			batch = slices.SortedStableFunc(slices.Values(batch), func(a, b R) int { return strings.Compare(a.LockName(), b.LockName()) })
+			batch = slices.SortedStableFunc(slices.Values(batch), func(x, y R) int { return strings.Compare(x.LockName(), y.LockName()) })
 			for cut > 0 && batch[cut-1].LockName() == batch[cut].LockName() {
 				cut--
 			}
@@ -160,48 +162,49 @@ func (l *Batcher[R]) finish(ctx context.Context, batch []R, started time.Time, e
 			}
 		}
 		for _, half := range [][]R{batch[:cut], batch[cut:]} {
-			l.finish(ctx, half, started, l.transact(ctx, true, func() []R { return half }))
+			b.finish(ctx, half, started, b.transact(ctx, true, func() []R { return half }))
 		}
 	default:
-		l.settle(batch, err)
+		b.settle(batch, err)
 	}
 }
 
 // transact carries out the requests that take returns, once the transaction has begun. If
 // others wait for it, it does not wait for locks itself.
-func (l *Batcher[R]) transact(ctx context.Context, brief bool, take func() []R) error {
-	var roots []CachedRow
-	err := l.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+func (b *Batcher[R]) transact(ctx context.Context, brief bool, take func() []R) error {
+	var cached []CachedRow
+	err := b.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 		batch := take()
 		if len(batch) == 0 {
 			return nil // its caller has gone
 		}
-		if !l.remote {
-			return l.execute(ctx, tx, batch)
+		if !b.remote {
+			return b.execute(ctx, tx, batch)
 		}
-		if server, ok := tx.(driver.Guesser); ok && l.optimistic {
-			guessed, done, err := l.tryOptimistic(ctx, server, batch)
-			if roots = guessed; done || err != nil {
+		if server, ok := tx.(driver.Guesser); ok && b.optimistic {
+			guessed, done, err := b.tryOptimistic(ctx, server, batch)
+			cached = guessed
+			if done || err != nil {
 				return err
 			}
 		}
-		n := &trackingTx{Tx: tx, brief: brief}
-		err := l.execute(ctx, n, batch)
-		roots = n.roots
+		tracked := &trackingTx{Tx: tx, brief: brief}
+		err := b.execute(ctx, tracked, batch)
+		cached = tracked.cached
 		return err
 	})
 	if err == nil {
-		l.rows.Keep(roots...)
+		b.rows.Keep(cached...)
 	}
 	return err
 }
 
-// tryOptimistic carries the requests out in one round trip, without reading. It returns the roots
+// tryOptimistic carries the requests out in one round trip, without reading. It returns the cached rows
 // as they are then. If it is not done, nothing was written, and the requests must read.
-func (l *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch []R) (_ []CachedRow, done bool, err error) {
-	g := &optimisticTx{Tx: tx, known: l.rows}
-	n := &trackingTx{Tx: g}
-	if l.execute(ctx, n, batch) != nil || !g.checked() {
+func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch []R) (_ []CachedRow, done bool, err error) {
+	optimistic := &optimisticTx{Tx: tx, known: b.rows}
+	tracked := &trackingTx{Tx: optimistic}
+	if b.execute(ctx, tracked, batch) != nil || !optimistic.checked() {
 		return nil, false, nil
 	}
 	for _, r := range batch {
@@ -209,16 +212,16 @@ func (l *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch
 			return nil, false, nil
 		}
 	}
-	done, err = tx.Guess(ctx, g.same, g.writes...)
+	done, err = tx.Guess(ctx, optimistic.same, optimistic.writes...)
 	if done {
-		return n.roots, true, err
+		return tracked.cached, true, err
 	}
-	l.rows.failed(g.roots)
+	b.rows.failed(optimistic.cached)
 	return nil, false, err
 }
 
 // settle gives requests their verdicts after a transaction.
-func (l *Batcher[R]) settle(batch []R, err error) {
+func (b *Batcher[R]) settle(batch []R, err error) {
 	if err == nil {
 		return
 	}

@@ -34,6 +34,7 @@ func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, t
 	return err
 }
 
+// CheckIDs refuses the first id that is malformed.
 func CheckIDs(ids []string) error {
 	for _, id := range ids {
 		if err := countersign.CheckIdentity("id", id); err != nil {
@@ -43,10 +44,10 @@ func CheckIDs(ids []string) error {
 	return nil
 }
 
-// DefinitionAttempts is how often an append is prepared while the definitions keep
-// changing.
+// DefinitionAttempts is how often a request is prepared while its event types or triggers keep changing.
 const DefinitionAttempts = 10
 
+// Put sets a value in a map, which it makes if it is nil.
 func Put[K comparable, V any](m *map[K]V, id K, v V) {
 	if *m == nil {
 		*m = map[K]V{}

@@ -16,7 +16,7 @@ type watchedDriver struct {
 	newer func(context.Context) error
 }
 
-// WatchSchema returns the driver itself if the backend has no [Options.Newer].
+// WatchSchema returns a driver that asks newer for the cause when the tables are unusable. If newer is nil, it returns db.
 func WatchSchema(db driver.Driver, newer func(context.Context) error) driver.Driver {
 	if newer == nil {
 		return db

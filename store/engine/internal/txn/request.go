@@ -2,23 +2,24 @@ package txn
 
 import "github.com/countersign/countersign/store/internal/group"
 
+// A Request is one write that can share a transaction with others.
 type Request interface {
 	group.Member
 	Writes() bool
 	LockName() string // names the owner or the sequence; requests with the same one wait for the same lock
 }
 
-// A Outcome is how a request has ended. Requests embed it.
+// An Outcome is how a request has ended. Requests embed it.
 type Outcome struct {
 	HasWrites bool
 	Err       error
 }
 
 // Writes reports whether the decision writes anything.
-func (v *Outcome) Writes() bool { return v.HasWrites }
+func (o *Outcome) Writes() bool { return o.HasWrites }
 
 // Verdict implements [group.Member].
-func (v *Outcome) Verdict() error { return v.Err }
+func (o *Outcome) Verdict() error { return o.Err }
 
 // Fail makes err the verdict.
-func (v *Outcome) Fail(err error) { v.Err = err }
+func (o *Outcome) Fail(err error) { o.Err = err }

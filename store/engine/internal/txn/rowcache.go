@@ -16,14 +16,14 @@ type CachedRow struct {
 	Row   []any
 }
 
-// RowCache are those that the process has seen last. They tell where to look for what
+// A RowCache has the rows that the process has seen last. They tell where to look for what
 // belongs to them, and what a request can expect. They authorise nothing: every
 // transaction reads them again, or checks that they are unchanged.
 type RowCache struct {
 	parent *RowCache // of the store, if this is a transaction's
 
 	mu    sync.Mutex
-	known map[cacheKey][]any // nil instead of a row: a guess has failed, so don't guess next time
+	known map[cacheKey][]any // nil instead of a row: an optimistic write has failed, so read next time
 }
 
 // Child returns the cache of a caller's transaction. It finds the rows of r, and never adds to them.
@@ -38,7 +38,7 @@ type cacheKey struct {
 	values string
 }
 
-// lookUpKey returns the place of the values that a look-up gives, or of a row's columns.
+// lookUpKey returns the cache key of the values that a look-up gives, or of a row's columns.
 func lookUpKey(q *driver.Query, values ...any) cacheKey {
 	b := make([]byte, 0, 64)
 	for _, v := range values {
@@ -57,7 +57,7 @@ func lookUpKey(q *driver.Query, values ...any) cacheKey {
 	return cacheKey{q.Table, string(b)}
 }
 
-// rowKey returns the place of a whole row.
+// rowKey returns the cache key of a whole row.
 func rowKey(q *driver.Query, row []any) cacheKey {
 	values := make([]any, 0, 8)
 	for _, c := range q.Order() {
@@ -93,7 +93,7 @@ func (r *RowCache) Keep(all ...CachedRow) {
 	}
 }
 
-// failed says that a guess has failed: another process works on the same rows.
+// failed says that an optimistic write has failed: another process works on the same rows.
 func (r *RowCache) failed(same []cacheKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -110,14 +110,14 @@ func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok b
 	return 0, false
 }
 
-// Remember keeps the rows that a query for roots has found.
+// Remember keeps the rows that a query has found.
 func Remember[R any](r *RowCache, read *table.Read[R]) {
 	for row := range slices.Chunk(read.Found.Values, len(read.Table.Columns)) {
 		r.Keep(CachedRow{read.Query, row})
 	}
 }
 
-// cachedQueries are the queries for roots of transactions that write. They return whole
+// cachedQueries are those whose rows are cached after a write. They are compared by pointer. They return whole
 // rows, and each table has a primary key of one column.
 var cachedQueries = []*driver.Query{&schema.LockOwner.Query, &schema.LockSequence.Query, &schema.EventStoreByName.Query}
 

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// Signals wakes goroutines of this process that wait for a notice: see notice and jobs.queueNotice.
+// Signals wakes goroutines of this process that wait for a notice. A notice is a text that names what has changed.
 type Signals struct {
 	mu      sync.Mutex
 	waiting map[string]*signal
@@ -35,12 +35,14 @@ func (s *Signals) Listen(notice string) (woken <-chan struct{}, leave func()) {
 	return one.woken, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if one.listeners--; one.listeners == 0 && s.waiting[notice] == one {
+		one.listeners--
+		if one.listeners == 0 && s.waiting[notice] == one {
 			delete(s.waiting, notice)
 		}
 	}
 }
 
+// Wake wakes those who wait for a notice.
 func (s *Signals) Wake(notice string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -50,6 +52,7 @@ func (s *Signals) Wake(notice string) {
 	}
 }
 
+// WakeAll wakes all who wait.
 func (s *Signals) WakeAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,6 +68,7 @@ type Notices struct {
 	set map[string]bool
 }
 
+// Add adds a notice.
 func (n *Notices) Add(notice string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -74,6 +78,7 @@ func (n *Notices) Add(notice string) {
 	n.set[notice] = true
 }
 
+// All returns a copy of the set.
 func (n *Notices) All() map[string]bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -7,12 +7,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A trackingTx transaction notes the roots that it reads, as its writes leave them.
+// A trackingTx collects the rows for the [RowCache] that a transaction reads, as its writes leave them.
 type trackingTx struct {
 	driver.Tx
-	brief bool // see [driver.Read]
-	roots []CachedRow
-	byKey map[primaryKey]int // positions in roots
+	brief  bool // see [driver.Read]
+	cached []CachedRow
+	byKey  map[primaryKey]int // positions in cached
 }
 
 type primaryKey struct {
@@ -20,55 +20,55 @@ type primaryKey struct {
 	key   any
 }
 
-func (n *trackingTx) add(q *driver.Query, row []any) {
+func (t *trackingTx) add(q *driver.Query, row []any) {
 	key := primaryKey{q.Table, row[0]}
-	if i, ok := n.byKey[key]; ok {
-		n.roots[i].Row = row
+	if i, ok := t.byKey[key]; ok {
+		t.cached[i].Row = row
 		return
 	}
-	Put(&n.byKey, key, len(n.roots))
-	n.roots = append(n.roots, CachedRow{q, row})
+	Put(&t.byKey, key, len(t.cached))
+	t.cached = append(t.cached, CachedRow{q, row})
 }
 
-func (n *trackingTx) Read(ctx context.Context, reads ...*driver.Read) error {
+func (t *trackingTx) Read(ctx context.Context, reads ...*driver.Read) error {
 	for _, r := range reads {
-		r.Brief = n.brief
+		r.Brief = t.brief
 	}
-	if err := n.Tx.Read(ctx, reads...); err != nil {
+	if err := t.Tx.Read(ctx, reads...); err != nil {
 		return err
 	}
 	for _, r := range reads {
 		for i := 0; isCached(r.Query) && i < r.Found.Len(); i++ {
-			n.add(r.Query, r.Found.Row(i))
+			t.add(r.Query, r.Found.Row(i))
 		}
 	}
 	return nil
 }
 
-func (n *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
+func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 	for _, w := range writes {
 		for _, q := range cachedQueries {
 			if q.Table == w.Table {
-				n.written(q, w)
+				t.written(q, w)
 			}
 		}
 	}
-	return n.Tx.Write(ctx, writes...)
+	return t.Tx.Write(ctx, writes...)
 }
 
-func (n *trackingTx) written(q *driver.Query, w driver.Write) {
+func (t *trackingTx) written(q *driver.Query, w driver.Write) {
 	for i := range w.Len() {
 		given := w.Row(i)
 		if w.Kind != driver.Update {
-			n.add(q, given) // a root is never deleted by its key
+			t.add(q, given) // a cached row is never deleted by its key
 			continue
 		}
-		if at, ok := n.byKey[primaryKey{w.Table, given[0]}]; ok {
-			row := slices.Clone(n.roots[at].Row)
+		if at, ok := t.byKey[primaryKey{w.Table, given[0]}]; ok {
+			row := slices.Clone(t.cached[at].Row)
 			for j, c := range w.Set {
 				row[c] = given[w.Table.Key+j]
 			}
-			n.roots[at].Row = row
+			t.cached[at].Row = row
 		}
 	}
 }

@@ -1,0 +1,59 @@
+package jobs
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/stretchr/testify/assert"
+)
+
+var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+
+func TestConfiguringChangesOnlyWhatIsAsked(t *testing.T) {
+	settings := occurrence.Settings{AttemptLimit: 3, LiveLeases: 5}
+	paused := occurrence.Act{Operator: "on-call", Reason: "outage", At: noon}
+	for _, step := range []struct {
+		request occurrence.ConfigureTrigger
+		action  string
+		want    occurrence.Settings
+	}{
+		{occurrence.ConfigureTrigger{AttemptLimit: 4}, "configure", occurrence.Settings{AttemptLimit: 4, LiveLeases: 5}},
+		{occurrence.ConfigureTrigger{Pause: true, Operator: "on-call", Reason: "outage"}, "pause", occurrence.Settings{AttemptLimit: 4, LiveLeases: 5, Paused: paused}},
+		{occurrence.ConfigureTrigger{LiveLeases: 1}, "configure", occurrence.Settings{AttemptLimit: 4, LiveLeases: 1, Paused: paused}},
+		{occurrence.ConfigureTrigger{Resume: true}, "resume", occurrence.Settings{AttemptLimit: 4, LiveLeases: 1}},
+	} {
+		settings = configured(settings, step.request, noon)
+		assert.Equal(t, step.want, settings)
+		assert.Equal(t, step.action, configureAction(step.request))
+	}
+}
+
+func TestExpiryEndsOnlyWhatTheWorkerHolds(t *testing.T) {
+	running := queuerules.Item{Occurrence: occurrence.Occurrence{State: occurrence.InProgress, Worker: "a", LeaseUntil: noon.Add(time.Minute)}}
+	cancelled := queuerules.Item{Occurrence: occurrence.Occurrence{State: occurrence.Cancelled, Worker: "a"}, HeldUntil: noon.Add(time.Minute)}
+	for _, item := range []queuerules.Item{running, cancelled} {
+		same, changed := expireLease(item, "b", noon)
+		assert.False(t, changed)
+		assert.Equal(t, item, same)
+
+		expired, changed := expireLease(item, "a", noon)
+		assert.True(t, changed)
+		assert.Equal(t, item.State, expired.State)
+		assert.False(t, expired.LeaseUntil.After(noon))
+		assert.Zero(t, expired.HeldUntil)
+
+		_, changed = expireLease(expired, "a", noon)
+		assert.False(t, changed)
+	}
+}
+
+func TestOldestJobsArePrunedFirst(t *testing.T) {
+	rows := []schema.OccurrenceRow{{At: 11}, {At: 10}, {At: 8}, {At: 9}}
+	cut := time.UnixMicro(10)
+	assert.Equal(t, []schema.OccurrenceRow{{At: 8}, {At: 9}}, oldestEnded(slices.Clone(rows), cut, 2))
+	assert.Equal(t, []schema.OccurrenceRow{{At: 8}, {At: 9}, {At: 10}}, oldestEnded(rows, cut, 4))
+}

@@ -1,0 +1,10 @@
+// Package ledger owns the evidence of messages, and the deliveries that were refused. Package ack/rules decides their changes.
+//
+// Each message has one row, with its record as JSON, because nobody searches by the other fields. A gate needs two transactions: one
+// admits and reserves the message, and one stores the evidence. If the effect is in the same database, a first delivery does both in
+// the effect's transaction.
+//
+//   - A record changes only under the lock of its row.
+//   - Pruning raises a watermark in the transaction that deletes, so a pruned message is not taken for a new one.
+//   - Open calls and waiting handoffs have no index, because older releases would not maintain one.
+package ledger

@@ -1,0 +1,6 @@
+// Package transfer owns the format of an export, and the import of one into an empty store.
+//
+//   - An export ends with the number of its records, so one that is cut off is refused.
+//   - A store answers no request from the first transaction of an import to its last one.
+//   - An import that is started again deletes what the earlier one has written, and stops that one.
+package transfer
