@@ -111,3 +111,8 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog
 	moved.Add(schema.SequenceRow{Key: row.Key, Sequence: s, IndexState: state})
 	return progress, false, tx.Write(ctx, append(claims, moved.Write)...)
 }
+
+var (
+	anyClaims = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
+	moveIndex = schema.SequenceTable.Setting("indexed building through")
+)

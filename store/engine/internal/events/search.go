@@ -1,7 +1,6 @@
 package events
 
 import (
-	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -9,12 +8,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // A accessPath is an index along which events are found. Of a filter that names several things,
@@ -217,151 +213,4 @@ func highestTagged(ctx context.Context, r driver.Reader, key int64, f eventlog.F
 			return 0, false, nil
 		}
 	}
-}
-
-// ReadEvents implements [eventlog.Store].
-func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (eventlog.Page, error) {
-	if err := e.check(ctx, req.Check()); err != nil {
-		return eventlog.Page{}, err
-	}
-	req.Sequence = req.Sequence.Named()
-	req.Limit = cmp.Or(req.Limit, eventlog.DefaultPageLimit)
-	if req.Sequence == Feed {
-		if err := e.list(ctx); err != nil {
-			return eventlog.Page{}, err
-		}
-	}
-	var found []eventlog.Recorded
-	var through uint64
-	row, err := e.view(ctx, req.Sequence, func(r driver.Reader, key int64) (err error) {
-		if through = math.MaxUint64; req.Sequence == Feed {
-			found, err = findMoves(ctx, r, req.Filter, req.From, req.Limit+1)
-			return err
-		}
-		found, through, err = findEvents(ctx, r, key, req.Filter, req.From, req.Limit+1)
-		return err
-	})
-	if err != nil {
-		return eventlog.Page{}, err
-	}
-	if err := eventrules.CheckNumber(req.Sequence, req.From, req.Incarnation, row.Tail()); err != nil {
-		return eventlog.Page{}, err
-	}
-	// Later reads of a long search may have found what was appended since the first one.
-	end := row.Next
-	if req.Before > 0 {
-		end = min(end, req.Before)
-	}
-	if i := slices.IndexFunc(found, func(r eventlog.Recorded) bool { return r.Number >= end }); i >= 0 {
-		found = found[:i]
-	}
-	page := eventrules.NewPage(req, found, row.Next)
-	if err := e.sealer.OpenEvents(ctx, page.Events); err != nil {
-		return eventlog.Page{}, err
-	}
-	page.Tail, page.Incarnation = row.Next, row.Tail().Incarnation
-	if page.End && through < end {
-		page.Next, page.End = through, false
-	}
-	return page, nil
-}
-
-// ReadTail implements [eventlog.Store].
-func (e *Events) ReadTail(ctx context.Context, req eventlog.ReadTail) (eventlog.Tail, error) {
-	if err := e.check(ctx, req.Check()); err != nil {
-		return eventlog.Tail{}, err
-	}
-	req.Sequence = req.Sequence.Named()
-	if req.Sequence == Feed {
-		if err := e.list(ctx); err != nil {
-			return eventlog.Tail{}, err
-		}
-		return e.tailOfFeed(ctx, req.Filter)
-	}
-	for {
-		var tail eventlog.Tail
-		row, err := e.view(ctx, req.Sequence, func(r driver.Reader, key int64) (err error) {
-			if !req.Filter.Empty() {
-				tail.Last, tail.Found, err = highestEvent(ctx, r, key, math.MaxUint64, req.Filter, 0)
-			}
-			return err
-		})
-		if err != nil || row.Next == 0 {
-			return eventlog.Tail{}, err
-		}
-		tail.Next, tail.Incarnation = row.Next, row.Tail().Incarnation
-		if req.Filter.Empty() {
-			tail.Last, tail.Found = row.Next-1, true // numbers have no gaps
-		}
-		if !tail.Found || tail.Last < tail.Next { // else it was appended during the search
-			return tail, nil
-		}
-	}
-}
-
-// view reads a sequence's row, and calls read with its key. The first read of that is of
-// the same state as the row. If there is no such sequence, the row is the zero value.
-func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r driver.Reader, key int64) error) (schema.SequenceRow, error) {
-	key, known := txn.RecallKey(e.rows, schema.LockSequence, schema.SequenceRow{Sequence: name})
-	for {
-		root := schema.SequenceByName.Find(schema.SequenceRow{Sequence: name})
-		r := &readerWith{Reader: e.db, first: &root.Read}
-		if known {
-			if err := read(r, key); err != nil {
-				return schema.SequenceRow{}, err
-			}
-		}
-		if err := r.Read(ctx); err != nil {
-			return schema.SequenceRow{}, err
-		}
-		found := root.Rows()
-		if len(found) == 0 {
-			return schema.SequenceRow{}, nil
-		}
-		if known && found[0].Key == key {
-			return found[0], nil
-		}
-		txn.Remember(e.rows, root)
-		key, known = found[0].Key, true
-	}
-}
-
-// A readerWith adds a read to the first call.
-type readerWith struct {
-	driver.Reader
-	first *driver.Read
-}
-
-func (r *readerWith) Read(ctx context.Context, reads ...*driver.Read) error {
-	if r.first != nil {
-		reads = append([]*driver.Read{r.first}, reads...)
-		r.first = nil
-	}
-	if len(reads) == 0 {
-		return nil
-	}
-	return r.Reader.Read(ctx, reads...)
-}
-
-// findReceipts returns the receipts of occurrences, of one effect or of all.
-func (e *Events) findReceipts(ctx context.Context, req receipt.ListReceipts, effect string) ([]receipt.Receipt, error) {
-	read := schema.EffectReceiptsOf.Find()
-	if effect != "" {
-		read = effectReceiptByKey.Find()
-	}
-	for _, id := range slices.Compact(slices.Sorted(slices.Values(req.Occurrences))) {
-		read.Add(receipt.Receipt{Key: receipt.Key{Namespace: req.Namespace, Occurrence: id, Effect: effect}})
-	}
-	drop := schema.PropertyByName.Find()
-	if e.maxDeletes > 0 {
-		drop.Add(schema.PropertyRow{Name: erasure.NamespaceProperty(req.Namespace)})
-	}
-	if err := e.db.Read(ctx, &read.Read, &drop.Read); err != nil {
-		return nil, err
-	}
-	if drop.Found.Len() > 0 {
-		return nil, errDropUnfinished(req.Namespace)
-	}
-	all := read.Rows()
-	return all, e.sealer.OpenReceipts(ctx, all)
 }

@@ -3,7 +3,6 @@ package events
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
@@ -13,24 +12,10 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var (
-	claimBySource      = schema.ClaimTable.Query("sequence_key index_key source", "")
-	claimByValue       = schema.ClaimTable.Query("sequence_key index_key value_key", "")
-	anyClaims          = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
-	effectReceiptByKey = schema.EffectReceiptTable.Query("event_store namespace occurrence effect", "").Confirmed()
-
-	moveSequence = schema.SequenceTable.Setting("next")
-	moveIndex    = schema.SequenceTable.Setting("indexed building through")
-)
-
-// notice names a sequence to other processes, which heard reads.
-func notice(s eventlog.Sequence) string {
-	return strings.Join([]string{s.Namespace.EventStore, s.Namespace.Name, s.Name}, "\x1f")
-}
+var moveSequence = schema.SequenceTable.Setting("next")
 
 // An appendBatch is appends that are decided one after another and written together.
 type appendBatch struct {
@@ -204,44 +189,6 @@ func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-func readClaims(ctx context.Context, r driver.Reader, key int64, t eventrules.Touch, s *eventrules.Slice) error {
-	bySource, byValue := claimBySource.Find(), claimByValue.Find()
-	findClaims(key, t, bySource, byValue)
-	if len(t.ClaimKeys)+len(t.ClaimValues) == 0 {
-		return nil
-	}
-	if err := r.Read(ctx, &bySource.Read, &byValue.Read); err != nil {
-		return err
-	}
-	for _, row := range append(bySource.Rows(), byValue.Rows()...) {
-		s.AddClaim(row.Claim)
-	}
-	return nil
-}
-
-func findClaims(key int64, t eventrules.Touch, bySource, byValue *table.Read[schema.ClaimRow]) {
-	for _, k := range t.ClaimKeys {
-		bySource.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: k.Index, Source: k.Source}})
-	}
-	for _, v := range t.ClaimValues {
-		byValue.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: v.Index, Value: v.Value}})
-	}
-}
-
-func claimWrites(key int64, deleted []eventrules.ClaimKey, inserted []eventrules.Claim) []driver.Write {
-	if len(deleted)+len(inserted) == 0 {
-		return nil
-	}
-	gone, new := schema.ClaimTable.Delete(), schema.ClaimTable.Insert()
-	for _, k := range deleted {
-		gone.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: k.Index, Source: k.Source}})
-	}
-	for _, c := range inserted {
-		new.Add(schema.ClaimRow{Sequence: key, Claim: c})
-	}
-	return []driver.Write{gone.Write, new.Write}
-}
-
 // write writes what the appends came to that were not refused.
 func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
 	created, moved, receipts := schema.SequenceTable.Insert(), schema.SequenceTable.Update(moveSequence), schema.EffectReceiptTable.Insert()
@@ -277,9 +224,4 @@ func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) er
 		}
 	}
 	return tx.Write(ctx, append([]driver.Write{created.Write, moved.Write, events.Write, tags.Write, receipts.Write}, claims...)...)
-}
-
-// change carries out anything but an append in a transaction of its own.
-func (e *Events) change(ctx context.Context, op string, q eventlog.Sequence, f func(ctx context.Context, tx driver.Tx) error) error {
-	return txn.Run(ctx, e.db, f, func(err error) error { return &eventlog.UnknownOutcomeError{Op: op, Sequence: q, Err: err} })
 }

@@ -1,0 +1,71 @@
+package events
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/eventlog"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/store"
+)
+
+// AwaitEvents implements [eventlog.Store].
+func (e *Events) AwaitEvents(ctx context.Context, req eventlog.AwaitEvents) error {
+	if err := e.check(ctx, req.Check()); err != nil {
+		return err
+	}
+	req.Sequence = req.Sequence.Named()
+	for {
+		if done, err := e.awaitOnce(ctx, req); done || err != nil {
+			return err
+		}
+	}
+}
+
+// awaitOnce checks whether the events exist. If not, it waits until it is woken or must
+// poll again.
+func (e *Events) awaitOnce(ctx context.Context, req eventlog.AwaitEvents) (done bool, err error) {
+	woken, leave := e.shared.Signals.Listen(notice(req.Sequence))
+	defer leave()
+	tail, err := e.ReadTail(ctx, eventlog.ReadTail{Sequence: req.Sequence})
+	if err == nil {
+		err = eventrules.CheckNumber(req.Sequence, req.From, req.Incarnation, tail)
+	}
+	if err != nil || tail.Next > req.From {
+		return true, err
+	}
+	pause, err := e.db.Watch(ctx, e.shared.Heard)
+	if err != nil {
+		return false, err
+	}
+	if req.Sequence == Feed {
+		left, err := e.unlisted(ctx)
+		if err != nil {
+			return false, err
+		}
+		if left { // a commit had locked them, and it tells nobody when it ends, since they had moved before
+			pause = min(pause, 50*time.Millisecond)
+		}
+	}
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-woken:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return false, store.CheckContext(ctx)
+}
+
+// wake wakes the callers that wait for events of the sequence.
+func (e *Events) wake(s eventlog.Sequence) {
+	if e != nil {
+		e.shared.Signals.Wake(notice(s.Named()))
+	}
+}
+
+// notice names a sequence to other processes, which heard reads.
+func notice(s eventlog.Sequence) string {
+	return strings.Join([]string{s.Namespace.EventStore, s.Namespace.Name, s.Name}, "\x1f")
+}

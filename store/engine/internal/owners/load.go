@@ -1,0 +1,180 @@
+package owners
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	historyAfter = schema.HistoryTable.Query("owner_key", "position").Confirmed()
+	snapshotOf   = schema.SnapshotTable.Query("owner_key", "").Confirmed()
+	inboxOf      = schema.InboxTable.Query("owner_key", "").Confirmed()
+	outboxOf     = schema.OutboxTable.Query("owner_key", "").Confirmed()
+	pendingAfter = schema.OutboxTable.Query("owner_key phase", "accepted_at effect_id").With(func(q *driver.Query) { q.Merged = true })
+
+	historyPage = historyAfter.Show("position schema_version codec_version bytes").With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes }).Confirmed()
+	pendingPage = pendingAfter.Show("effect_id accepted_at kind not_before schema_version codec_version bytes").With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes }).Confirmed()
+)
+
+// LoadOwner implements [durable.Store].
+func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.Image, error) {
+	if err := req.Check(); err != nil {
+		return durable.Image{}, err
+	}
+	var history, snapshot *table.Read[schema.RecordRow]
+	var inbox *table.Read[schema.InboxRow]
+	var outbox, pending *table.Read[schema.EffectRow]
+	var receipts *table.Read[schema.ReceiptRow]
+	head, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+		history, snapshot, pending = historyAfter.Find(), snapshotOf.Find(), pendingAfter.Find()
+		inbox, outbox, receipts = inboxOf.Find(), outboxOf.Find(), schema.ReceiptsOf.Find()
+		if p := req.Parts; p == nil {
+			history.Add(schema.RecordRow{Owner: key})
+			snapshot.Add(schema.RecordRow{Owner: key})
+			inbox.Add(schema.InboxRow{Owner: key})
+			outbox.Add(schema.EffectRow{Owner: key})
+			receipts.Add(schema.ReceiptRow{Owner: key})
+			addPending(pending, schema.EffectRow{Owner: key})
+		} else {
+			history, pending = historyPage.Find(), pendingPage.Find()
+			if p.State { // an owner has a history or a snapshot
+				snapshot.Add(schema.RecordRow{Owner: key})
+				history.Add(schema.RecordRow{Owner: key, Record: durable.Record{Position: p.StateAfter}})
+				history.Limit = cmp.Or(p.HistoryLimit, durable.DefaultPageLimit)
+			}
+			if p.Pending {
+				addPending(pending, schema.EffectRow{Owner: key})
+				pending.Limit = cmp.Or(p.PendingLimit, durable.DefaultPageLimit)
+			}
+			inbox, receipts = schema.InboxByID.Find(), schema.ReceiptByID.Find()
+			for _, id := range slices.Compact(slices.Sorted(slices.Values(p.Inbox))) {
+				inbox.Add(schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: id}})
+			}
+			for _, id := range slices.Compact(slices.Sorted(slices.Values(p.Receipts))) {
+				receipts.Add(schema.ReceiptRow{Owner: key, Receipt: durable.Receipt{ID: id}})
+			}
+		}
+		return []*driver.Read{&history.Read, &snapshot.Read, &inbox.Read, &outbox.Read, &receipts.Read, &pending.Read}
+	})
+	if err != nil {
+		return durable.Image{}, err
+	}
+	img := durable.Image{Head: head, Partial: req.Parts != nil, History: records(history), Outbox: effects(outbox), Pending: effects(pending)}
+	for row := range snapshot.Each {
+		if req.Parts == nil || row.Position > req.Parts.StateAfter {
+			img.Snapshot = &row.Record
+		}
+	}
+	for row := range inbox.Each {
+		img.Inbox = append(img.Inbox, row.InboxRecord)
+	}
+	for row := range receipts.Each {
+		img.Receipts = append(img.Receipts, row.Receipt)
+	}
+	return img, nil
+}
+
+// ReadHistory implements [durable.Store].
+func (o *Owners) ReadHistory(ctx context.Context, req durable.ReadHistory) ([]durable.Record, error) {
+	if err := req.Check(); err != nil {
+		return nil, err
+	}
+	var page *table.Read[schema.RecordRow]
+	_, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+		page = historyPage.Find(schema.RecordRow{Owner: key, Record: durable.Record{Position: req.After}})
+		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
+		return []*driver.Read{&page.Read}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return records(page), nil
+}
+
+// ReadPending implements [durable.Store].
+func (o *Owners) ReadPending(ctx context.Context, req durable.ReadPending) ([]durable.Effect, error) {
+	if err := req.Check(); err != nil {
+		return nil, err
+	}
+	var page *table.Read[schema.EffectRow]
+	_, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
+		page = pendingPage.Find()
+		addPending(page, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.AfterID, AcceptedAt: req.AfterAccepted}})
+		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
+		return []*driver.Read{&page.Read}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return effects(page), nil
+}
+
+// view reads an owner's row, and in the same state of the database what belongs to its key.
+func (o *Owners) view(ctx context.Context, owner string, belonging func(key int64) []*driver.Read) (durable.Head, error) {
+	if o == nil {
+		return durable.Head{}, store.ErrClosed
+	}
+	key, known := txn.RecallKey(o.rows, schema.LockOwner, schema.OwnerRow{ID: owner})
+	for {
+		root := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
+		reads := []*driver.Read{&root.Read}
+		if known {
+			reads = append(reads, belonging(key)...)
+		}
+		if err := o.db.Read(ctx, reads...); err != nil {
+			return durable.Head{}, err
+		}
+		found := root.Rows()
+		if len(found) == 0 {
+			return durable.Head{}, &durable.UnknownOwnerError{Owner: owner}
+		}
+		if known && found[0].Key == key {
+			if found[0].Closed == schema.OwnerErased {
+				hideErased(reads[1:])
+			}
+			return found[0].Head()
+		}
+		txn.Remember(o.rows, root)
+		key, known = found[0].Key, true
+	}
+}
+
+// hideErased removes what reads have found of an erased owner, whose erasure may be unfinished.
+func hideErased(reads []*driver.Read) {
+	for _, r := range reads {
+		if r.Table != &schema.ClosingTable.Table {
+			r.Found.Values = nil
+		}
+	}
+}
+
+func records(r *table.Read[schema.RecordRow]) (all []durable.Record) {
+	all = slices.Grow(all, r.Found.Len())
+	for row := range r.Each {
+		all = append(all, row.Record)
+	}
+	return all
+}
+
+func effects(r *table.Read[schema.EffectRow]) (all []durable.Effect) {
+	all = slices.Grow(all, r.Found.Len())
+	for row := range r.Each {
+		all = append(all, row.Effect)
+	}
+	return all
+}
+
+// addPending adds the look-ups for pending effects after a place.
+func addPending(r *table.Read[schema.EffectRow], after schema.EffectRow) {
+	for _, after.Phase = range []schema.EffectPhase{schema.EffectQueued, schema.EffectDelayed, schema.EffectParked} {
+		r.Add(after)
+	}
+}

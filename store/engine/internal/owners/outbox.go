@@ -1,0 +1,93 @@
+package owners
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	allMarks       = schema.MarkTable.Query("", "at")
+	allRelayLeases = schema.RelayLeaseTable.Query("", "at").Show("owner_key kind at")
+	relayLeaseOf   = schema.RelayLeaseTable.Query("owner_key", "")
+	ownerByKey     = schema.OwnerTable.Query("owner_key", "")
+	delayedByID    = schema.EffectByID.Show("owner_key effect_id accepted_at kind not_before phase")
+	moveEffect     = schema.OutboxTable.Setting("phase accepted_at")
+	firstQueued    = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id kind committed_at")
+)
+
+// effectsNotice wakes relays.
+const effectsNotice = "effects"
+
+// Relays implements [relay.Store] and [relay.Operations]. A nil *Relays behaves like a closed store.
+type Relays struct {
+	db         driver.Driver
+	batcher    *txn.Batcher[*relayRequest]
+	settlement *countersign.Settlement // of a transaction, or nil
+	changed    func(notice string)     // called after a change
+	shared     *txn.Shared
+	sweeps     sweeps
+}
+
+// NewRelays returns the outbox of a handle.
+func NewRelays(h *txn.Handle) *Relays {
+	return &Relays{
+		db:         h.DB,
+		batcher:    txn.NewBatcher(h, executeRelays(h.Rows)),
+		settlement: h.Settlement,
+		changed:    h.Changed,
+		shared:     h.Shared,
+	}
+}
+
+func (r *Relays) check(ctx context.Context, err error) error {
+	return txn.CheckCall(ctx, r == nil, err)
+}
+
+func (r *Relays) change(ctx context.Context, op string, body func(ctx context.Context, tx driver.Tx) error) error {
+	return txn.Run(ctx, r.db, body, func(err error) error { return &relay.UnknownOutcomeError{Op: op, Err: err} })
+}
+
+// relayWrites are what claims and settlements write.
+type relayWrites struct {
+	leases *table.Write[schema.RelayLeaseRow]
+	left   []schema.EffectRow // whose phase has changed
+	parks  []schema.ParkedRow
+}
+
+func newRelayWrites() *relayWrites { return &relayWrites{leases: schema.RelayLeaseTable.Put()} }
+
+func (w *relayWrites) park(e schema.EffectRow, reason string, now time.Time) {
+	e.Phase = schema.EffectParked
+	w.left = append(w.left, e)
+	w.parks = append(w.parks, schema.ParkedRow{Owner: e.Owner, Effect: e.ID, ParkedAt: now, Error: reason})
+}
+
+// write writes the leases, and which effects are parked. The operator who has retried one of them before stays recorded.
+func (w *relayWrites) write(ctx context.Context, tx driver.Tx, others ...driver.Write) error {
+	moved, parked := schema.OutboxTable.Update(moveEffect), schema.ParkedTable.Put()
+	for _, e := range w.left {
+		moved.Add(e)
+	}
+	if len(w.parks) > 0 {
+		before := parkedByID.Find(w.parks...)
+		if err := tx.Read(ctx, &before.Read); err != nil {
+			return err
+		}
+		for _, row := range w.parks {
+			for old := range before.Each {
+				if old.Owner == row.Owner && old.Effect == row.Effect {
+					row.Operator, row.Reason = old.Operator, old.Reason
+				}
+			}
+			parked.Add(row)
+		}
+	}
+	return tx.Write(ctx, append(others, w.leases.Write, moved.Write, parked.Write)...)
+}

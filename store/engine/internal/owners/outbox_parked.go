@@ -1,0 +1,136 @@
+package owners
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var (
+	effectsByID = schema.EffectByID.With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes })
+	parkedByID  = schema.ParkedTable.Query("owner_key effect_id", "")
+	parkedAfter = schema.ParkedTable.Query("", "parked_at owner_key effect_id")
+)
+
+// RetryParked implements [relay.Operations].
+func (r *Relays) RetryParked(ctx context.Context, req relay.ResolveParked) (relay.Settled, error) {
+	if err := r.check(ctx, req.Check()); err != nil {
+		return relay.Settled{}, err
+	}
+	return r.execute(ctx, &relayRequest{op: "retry parked", owner: req.Owner, resolve: &req})
+}
+
+// SkipParked implements [relay.Operations].
+func (r *Relays) SkipParked(ctx context.Context, req relay.ResolveParked) (relay.Settled, error) {
+	if err := r.check(ctx, req.Check()); err != nil {
+		return relay.Settled{}, err
+	}
+	return r.execute(ctx, &relayRequest{op: "skip parked", owner: req.Owner, resolve: &req, skip: true})
+}
+
+func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
+	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
+	at := slices.IndexFunc(d.parked, func(p schema.ParkedRow) bool {
+		return p.Owner == key && p.Effect == r.resolve.EffectID && p.ResolvedAt.IsZero()
+	})
+	e, known := s.Effects[r.resolve.EffectID]
+	if s.Head == nil || at < 0 || !known || s.ReceiptOf[e.ID] != "" {
+		r.Err = &relay.NotParkedError{Owner: r.owner, EffectID: r.resolve.EffectID}
+		return
+	}
+	for _, receipt := range receipts { // to skip it
+		receipt.decide(s)
+		if r.Err = receipt.err; r.Err != nil {
+			return
+		}
+	}
+	r.HasWrites = true
+	p := &d.parked[at]
+	p.Operator, p.Reason, p.ResolvedAt = r.resolve.Operator, r.resolve.Reason, d.now
+	d.resolved.Add(*p)
+	subject := countersign.NewSubject(countersign.EffectSubject, r.owner, e.ID)
+	if r.skip {
+		d.acts = append(d.acts, acts.Record(d.now, p.Operator, p.Reason, "skip", subject))
+		return
+	}
+	d.acts = append(d.acts, acts.Record(d.now, p.Operator, p.Reason, "retry", subject))
+	d.writes.left = append(d.writes.left, schema.EffectRow{Owner: key, Effect: e, Phase: schema.EffectQueued})
+	if d.leases[key] == nil {
+		d.leases[key] = &schema.RelayLeaseRow{Owner: key}
+	}
+	d.leases[key].OwnerLease = d.leases[key].Retry(e)
+	d.touched[key] = true
+}
+
+// ListParked implements [relay.Operations].
+func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Page, error) {
+	if err := r.check(ctx, req.Check()); err != nil {
+		return relay.Page{}, err
+	}
+	after, limit := schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)}, cmp.Or(req.Limit, relay.DefaultPageLimit)
+	if req.After != "" {
+		var at int64
+		var effect []byte
+		if _, err := fmt.Sscanf(req.After, "%d.%d.%x", &at, &after.Owner, &effect); err != nil {
+			return relay.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
+		}
+		after.ParkedAt, after.Effect = time.UnixMicro(at), string(effect)
+	}
+	page := relay.Page{Parked: []relay.Parked{}}
+	for {
+		read := parkedAfter.Find(after)
+		read.Limit = limit - len(page.Parked)
+		if err := r.db.Read(ctx, &read.Read); err != nil {
+			return relay.Page{}, err
+		}
+		rows := read.Rows()
+		owners, effects := ownerByKey.Find(), effectsByID.Find()
+		for _, row := range rows {
+			owners.Add(schema.OwnerRow{Key: row.Owner})
+			effects.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
+		}
+		if err := r.db.Read(ctx, &owners.Read, &effects.Read); err != nil {
+			return relay.Page{}, err
+		}
+		names := map[int64]string{}
+		for row := range owners.Each {
+			names[row.Key] = row.ID
+		}
+		found := map[schema.ParkedRow]schema.EffectRow{}
+		for row := range effects.Each {
+			found[schema.ParkedRow{Owner: row.Owner, Effect: row.ID}] = row
+		}
+		for _, row := range rows {
+			e, known := found[schema.ParkedRow{Owner: row.Owner, Effect: row.Effect}]
+			if !known && effects.Cut() {
+				page.Next = cursorOf(after)
+				return page, nil
+			}
+			if after = row; e.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
+				page.Parked = append(page.Parked, relay.Parked{Owner: names[row.Owner], Effect: e.Effect, ParkedAt: row.ParkedAt, Error: row.Error, Operator: row.Operator, Reason: row.Reason})
+			}
+		}
+		if len(rows) < read.Limit {
+			return page, nil
+		}
+		if len(page.Parked) == limit {
+			page.Next = cursorOf(after)
+			return page, nil
+		}
+	}
+}
+
+func cursorOf(p schema.ParkedRow) string {
+	return fmt.Sprintf("%d.%d.%s", p.ParkedAt.UnixMicro(), p.Owner, hex.EncodeToString([]byte(p.Effect)))
+}

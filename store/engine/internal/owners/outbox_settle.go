@@ -1,0 +1,240 @@
+package owners
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	ownerrules "github.com/countersign/countersign/durable/rules"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/relay"
+	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/group"
+)
+
+var queuedEffects = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id kind")
+
+// SettleEffects implements [relay.Store].
+func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (relay.Settled, error) {
+	if err := r.check(ctx, req.Check()); err != nil {
+		return relay.Settled{}, err
+	}
+	req.Results = slices.Clone(req.Results)
+	return r.execute(ctx, &relayRequest{op: "settle", owner: req.Owner, settle: req})
+}
+
+func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled, error) {
+	if err := r.batcher.Execute(ctx, req); err != nil {
+		return relay.Settled{}, err
+	}
+	if req.more {
+		r.changed(effectsNotice)
+	}
+	return relay.Settled{Settlement: r.settlement}, nil
+}
+
+// A relayRequest settles the effects of an owner, or is an operator's.
+type relayRequest struct {
+	group.Ticket
+	op      string
+	owner   string
+	settle  relay.SettleEffects
+	resolve *relay.ResolveParked // instead
+	skip    bool
+
+	txn.Outcome
+	more bool // there are more effects to publish
+}
+
+func (r *relayRequest) LockName() string { return r.owner }
+
+// Bytes implements [group.Member].
+func (r *relayRequest) Bytes() int { return 0 }
+
+// UnknownOutcome implements [group.Member].
+func (r *relayRequest) UnknownOutcome(err error) error {
+	return &relay.UnknownOutcomeError{Op: r.op, Err: err}
+}
+
+// results returns what becomes of effects.
+func (r *relayRequest) results() []relay.Result {
+	switch {
+	case r.resolve == nil:
+		return r.settle.Results
+	case r.skip:
+		return []relay.Result{{EffectID: r.resolve.EffectID, Outcome: durable.Rejected}}
+	}
+	return nil
+}
+
+// others returns the effects that a request needs, and that get no receipt.
+func (r *relayRequest) others() []string {
+	switch {
+	case r.resolve != nil:
+		return []string{r.resolve.EffectID}
+	case r.settle.Failed+r.settle.Interrupted != "":
+		return []string{r.settle.Failed + r.settle.Interrupted}
+	}
+	return nil
+}
+
+// executeRelays records receipts with the rules of owners, and then decides which relay can claim the owner next.
+func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
+	return func(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
+		b := &ownerBatch{rows: known}
+		receipts := map[*relayRequest][]*ownerRequest{}
+		for _, r := range requests {
+			r.Err, r.HasWrites, r.more = nil, false, false
+			// The owner is locked, also if there are no receipts. Those that exist are read, too.
+			b.requests = append(b.requests, &ownerRequest{touch: ownerrules.Touch{Owner: r.owner, Effects: r.others(), Receipts: r.others()}, rule: lockOnly})
+			for _, res := range r.results() {
+				receipt := receiptOf(r.owner, res)
+				receipts[r] = append(receipts[r], receipt)
+				b.requests = append(b.requests, receipt)
+			}
+		}
+		if err := b.read(ctx, tx); err != nil {
+			return err
+		}
+		leases, parked := relayLeaseOf.Find(), parkedByID.Find()
+		for _, o := range b.order {
+			if o.slice.Head != nil {
+				leases.Add(schema.RelayLeaseRow{Owner: o.Key})
+			}
+		}
+		for _, r := range requests {
+			if r.resolve != nil {
+				parked.Add(schema.ParkedRow{Owner: b.owners[r.owner].Key, Effect: r.resolve.EffectID})
+			}
+		}
+		if err := tx.Read(ctx, &leases.Read, &parked.Read); err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		d := &relayDecisions{ownerBatch: b, now: eventrules.Microseconds(now), leases: map[int64]*schema.RelayLeaseRow{}, touched: map[int64]bool{}, parked: parked.Rows(), writes: newRelayWrites(), resolved: schema.ParkedTable.Put()}
+		for row := range leases.Each {
+			d.leases[row.Owner] = &row
+		}
+		for _, r := range requests {
+			if r.resolve != nil {
+				d.resolve(r, receipts[r])
+			} else {
+				d.settle(r, receipts[r])
+			}
+		}
+		return d.write(ctx, tx, requests)
+	}
+}
+
+func lockOnly(ownerrules.Slice) (ownerrules.Plan, error) { return ownerrules.Plan{}, nil }
+
+// receiptOf returns the request for the receipt of a publication. Its fence is the current one.
+func receiptOf(owner string, r relay.Result) *ownerRequest {
+	req := durable.RecordReceipt{Owner: owner, Receipt: durable.TerminalReceipt{
+		ID: r.EffectID, EffectID: r.EffectID, Outcome: r.Outcome, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}},
+	}}
+	return &ownerRequest{touch: ownerrules.TouchReceipt(req), rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+		if s.Head != nil {
+			req.Fence = s.Head.Fence
+		}
+		return ownerrules.DecideReceipt(s, req)
+	}}
+}
+
+// relayDecisions are the decisions about the requests of a transaction.
+type relayDecisions struct {
+	*ownerBatch
+	now      time.Time
+	leases   map[int64]*schema.RelayLeaseRow // of the owners
+	parked   []schema.ParkedRow
+	writes   *relayWrites
+	resolved *table.Write[schema.ParkedRow]
+	acts     []driver.Write
+	touched  map[int64]bool // owners whose lease has changed
+}
+
+// receive records the receipts of effects. If the receipt of one can't be recorded, because its id was used for
+// another effect, it is parked.
+func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
+	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
+	for _, receipt := range receipts {
+		receipt.decide(s)
+		id := receipt.touch.Effects[0]
+		if _, done := s.ReceiptOf[id]; receipt.err != nil && !done {
+			if e, known := s.Effects[id]; known {
+				d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.err.Error(), d.now)
+			}
+		}
+	}
+}
+
+func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
+	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
+	if s.Head == nil {
+		r.Err = &relay.LeaseLostError{Lease: r.settle.Lease}
+		return
+	}
+	lease := d.leases[key]
+	var before *relayrules.OwnerLease
+	if lease != nil {
+		before = &lease.OwnerLease
+	}
+	next, err := relayrules.Settle(before, r.settle, s.Effects[r.settle.Failed+r.settle.Interrupted], d.now)
+	if r.Err = err; err != nil {
+		return
+	}
+	r.HasWrites = true
+	d.receive(r, receipts)
+	if e, known := s.Effects[r.settle.Failed]; r.settle.Park && known && s.ReceiptOf[e.ID] == "" {
+		d.writes.park(schema.EffectRow{Owner: key, Effect: e}, next.LastError, d.now)
+	}
+	lease.OwnerLease, d.touched[key] = next, true
+}
+
+// write writes the receipts, and then which relay can claim the owner next.
+func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
+	if err := d.ownerBatch.write(ctx, tx, d.now); err != nil {
+		return err
+	}
+	if err := d.writes.write(ctx, tx, append(d.acts, d.resolved.Write)...); err != nil {
+		return err
+	}
+	queued := queuedEffects.Find()
+	queued.Limit = 1
+	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
+		queued.Add(schema.EffectRow{Owner: key, Phase: schema.EffectQueued})
+	}
+	if err := tx.Read(ctx, &queued.Read); err != nil {
+		return err
+	}
+	left := map[int64]schema.EffectRow{}
+	for row := range queued.Each {
+		left[row.Owner] = row
+	}
+	leases := schema.RelayLeaseTable.Put()
+	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
+		lease, e := d.leases[key], left[key]
+		switch {
+		case lease.Relay != "" && !lease.At.IsZero(): // it was renewed
+		case e.ID == "":
+			lease.At = time.Time{}
+		case lease.Kind != e.Kind || lease.At.IsZero():
+			lease.Kind, lease.At = e.Kind, later(lease.At, d.now)
+			tx.Notify(effectsNotice) // another relay may have it
+		}
+		leases.Add(*lease)
+	}
+	for _, r := range requests {
+		r.more = left[d.owners[r.owner].Key].ID != ""
+	}
+	return tx.Write(ctx, leases.Write)
+}
