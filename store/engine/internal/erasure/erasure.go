@@ -13,9 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// An Erasure deletes an owner or a namespace that is too large for one transaction: see [Options].MaxDeletes. Its first transaction
-// hides the rows from all requests, and stores the erasure as a property. Any process can then do the next step. The last one deletes
-// the property.
+// An Erasure is the progress of deleting an owner or a namespace. Its JSON is stored as a property.
 type Erasure struct {
 	Owner      string    `json:"owner,omitzero"`
 	EventStore string    `json:"event_store,omitzero"`
@@ -32,21 +30,25 @@ type Erasure struct {
 type Parent struct {
 	Table string `json:"table"`
 	Key   int64  `json:"key"`
-	Done  int    `json:"done,omitzero"` // how many of its ChildTables have no more rows
+	Done  int    `json:"done,omitzero"` // how many of its childTables have no more rows
 }
 
 const erasurePrefix = "erasure/"
 
+// DroppedNamespace returns the namespace that is being dropped, or the zero value.
 func (e *Erasure) DroppedNamespace() countersign.Namespace {
 	return countersign.Namespace{EventStore: e.EventStore, Name: e.Namespace}
 }
 
-func OwnerProperty(owner string) string { return erasurePrefix + "owner/" + owner }
+func ownerProperty(owner string) string { return erasurePrefix + "owner/" + owner }
 
+// NamespaceProperty names the property that exists while the drop of a namespace is unfinished. Requests read it together
+// with their own rows.
 func NamespaceProperty(ns countersign.Namespace) string {
 	return fmt.Sprintf("%snamespace/%d/%s/%s", erasurePrefix, len(ns.EventStore), ns.EventStore, ns.Name)
 }
 
+// String says what is being erased, for messages.
 func (e *Erasure) String() string {
 	if e.Owner != "" {
 		return fmt.Sprintf("owner %q", e.Owner)
@@ -54,12 +56,12 @@ func (e *Erasure) String() string {
 	return fmt.Sprintf("namespace %q in event store %q", e.Namespace, e.EventStore)
 }
 
-func (e *Erasure) Row(name string) schema.PropertyRow {
+func (e *Erasure) row(name string) schema.PropertyRow {
 	value, _ := json.Marshal(e) // texts, numbers and the store's times can always be encoded
 	return schema.PropertyRow{Name: name, Value: string(value)}
 }
 
-func Decode(value string) (*Erasure, error) {
+func decode(value string) (*Erasure, error) {
 	var e Erasure
 	if err := json.Unmarshal([]byte(value), &e); err != nil {
 		return nil, &store.UnusableError{Reason: "the record of an unfinished erasure is damaged", Err: err}
@@ -80,7 +82,7 @@ func Each(ctx context.Context, r driver.Reader, f func(name string, e *Erasure))
 			if !strings.HasPrefix(after.Name, erasurePrefix) {
 				return nil
 			}
-			e, err := Decode(after.Value)
+			e, err := decode(after.Value)
 			if err != nil {
 				return err
 			}
@@ -92,6 +94,7 @@ func Each(ctx context.Context, r driver.Reader, f func(name string, e *Erasure))
 	}
 }
 
+// Unfinished returns the erasures that have begun and not ended. The second looks at dropped queues don't count.
 func Unfinished(ctx context.Context, r driver.Reader) (all []*Erasure, err error) {
 	err = Each(ctx, r, func(_ string, e *Erasure) {
 		if e.NotBefore.IsZero() {

@@ -1,14 +1,57 @@
 package erasure
 
 import (
+	"context"
+	"time"
+
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// DeleteTimerMarks returns the write that deletes the marks of effects with a time. A mark has the effect's id, and stays until that
+// effectHeads are the effects of an owner, without their payloads.
+var effectHeads = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
+
+// BeginOwner deletes the rows that begin with the key of an owner. The transaction must mark the owner as erased.
+//
+// With a limit of 0 it deletes them all. Otherwise it deletes up to limit rows, and stores an erasure for the rest: see
+// [Eraser.FinishOwner].
+func BeginOwner(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, limit int, now time.Time) error {
+	if limit <= 0 {
+		return deleteOwnerAtOnce(ctx, tx, owner.Key)
+	}
+	rest := &Erasure{Owner: owner.ID, Since: now.UTC(), Parents: []Parent{{Table: schema.OwnerTable.Name, Key: owner.Key}}}
+	first := step{Erasure: rest, tx: tx, budget: limit}
+	done, err := first.run(ctx)
+	if done || err != nil {
+		return err
+	}
+	return tx.Write(ctx, schema.PropertyTable.Put(rest.row(ownerProperty(owner.ID))).Write)
+}
+
+// FinishOwner deletes the rows that [BeginOwner] has left, if any. Every failure is an unknown outcome.
+func (e *Eraser) FinishOwner(ctx context.Context, owner string) error {
+	return e.finish(ctx, ownerProperty(owner))
+}
+
+func deleteOwnerAtOnce(ctx context.Context, tx driver.Tx, key int64) error {
+	err := table.EachPage(ctx, tx, effectHeads, schema.EffectRow{Owner: key}, func(page *table.Read[schema.EffectRow]) error {
+		return tx.Write(ctx, deleteTimerMarks(page))
+	})
+	if err != nil {
+		return err
+	}
+	for _, t := range childTables[schema.OwnerTable.Name] {
+		if _, err := tx.DeleteAll(ctx, t.Table, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deleteTimerMarks returns the write that deletes the marks of effects with a time. A mark has the effect's id, and stays until that
 // time even if the effect gets a receipt before.
-func DeleteTimerMarks(effects *table.Read[schema.EffectRow]) driver.Write {
+func deleteTimerMarks(effects *table.Read[schema.EffectRow]) driver.Write {
 	marks := schema.MarkTable.Delete()
 	for e := range effects.Each {
 		if !e.NotBefore.IsZero() {

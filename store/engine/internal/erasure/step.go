@@ -12,7 +12,7 @@ import (
 // A childTable is a table whose rows are deleted by the beginning of their key.
 type childTable struct {
 	*driver.Table
-	Keys    *driver.Query
+	keys    *driver.Query
 	rows    *driver.Query // whole rows, so that a page is limited in bytes, too
 	deletes *driver.Change
 }
@@ -20,14 +20,14 @@ type childTable struct {
 func childOf[R any](t *table.Table[R], prefix int) childTable {
 	return childTable{
 		Table:   &t.Table,
-		Keys:    &driver.Query{Table: &t.Table, Equal: prefix, Columns: t.PrimaryKey()},
+		keys:    &driver.Query{Table: &t.Table, Equal: prefix, Columns: t.PrimaryKey()},
 		rows:    &driver.Query{Table: &t.Table, Equal: prefix, MaxBytes: eventlog.MaxPageBytes},
 		deletes: &t.Deletes,
 	}
 }
 
-// ChildTables are by the name of the parent's table. Their order is stored, in parent.Done.
-var ChildTables = map[string][]childTable{
+// childTables are by the name of the parent's table. Their order is stored, in [Parent.Done].
+var childTables = map[string][]childTable{
 	schema.OwnerTable.Name: {
 		childOf(schema.OutboxTable, 1), childOf(schema.HistoryTable, 1), childOf(schema.SnapshotTable, 1), childOf(schema.InboxTable, 1),
 		childOf(schema.ReceiptTable, 1), childOf(schema.LatestTable, 1), childOf(schema.RelayLeaseTable, 1), childOf(schema.ParkedTable, 1),
@@ -37,24 +37,24 @@ var ChildTables = map[string][]childTable{
 	schema.QueueTable.Name:    {childOf(schema.OccurrenceTable, 1), childOf(schema.IDTable, 1), childOf(schema.ScheduleTable, 1), childOf(schema.QueueTriggerTable, 1)},
 }
 
-func ReadPrefix(q *driver.Query, limit int, prefix ...any) driver.Read {
+func readPrefix(q *driver.Query, limit int, prefix ...any) driver.Read {
 	return driver.Read{Query: q, LookUps: driver.Rows{Width: len(prefix), Values: prefix}, Limit: limit}
 }
 
-// An Step is one transaction of an erasure.
-type Step struct {
+// A step is one transaction of an erasure.
+type step struct {
 	*Erasure
-	Tx      driver.Tx
-	Budget  int // the rows that it may still delete
-	Dropped eventlog.Dropped
+	tx      driver.Tx
+	budget  int // the rows that it may still delete
+	dropped eventlog.Dropped
 }
 
-// QueryCost is what a query counts for in the budget, so that many empty tables end a step, too.
-const QueryCost = 4
+// queryCost is what a query counts for in the budget, so that many empty tables end a step, too.
+const queryCost = 4
 
-// Run deletes rows until the budget is used up. done is true if none are left.
-func (s *Step) Run(ctx context.Context) (done bool, err error) {
-	for s.Budget > 0 && !done && err == nil {
+// run deletes rows until the budget is used up. done is true if none are left.
+func (s *step) run(ctx context.Context) (done bool, err error) {
+	for s.budget > 0 && !done && err == nil {
 		switch {
 		case len(s.Parents) > 0:
 			err = s.deleteChildren(ctx)
@@ -68,9 +68,9 @@ func (s *Step) Run(ctx context.Context) (done bool, err error) {
 }
 
 // deleteChildren deletes a page of the first parent's rows.
-func (s *Step) deleteChildren(ctx context.Context) error {
+func (s *step) deleteChildren(ctx context.Context) error {
 	p := &s.Parents[0]
-	tables := ChildTables[p.Table]
+	tables := childTables[p.Table]
 	if p.Done < 0 || p.Done >= len(tables) {
 		s.Parents = s.Parents[1:]
 		return nil
@@ -83,9 +83,9 @@ func (s *Step) deleteChildren(ctx context.Context) error {
 }
 
 // deletePage deletes the first rows whose key has the prefix, and reports whether they were the last ones.
-func (s *Step) deletePage(ctx context.Context, t childTable, prefix ...any) (last bool, err error) {
-	page := ReadPrefix(t.rows, s.Budget, prefix...)
-	if err := s.Tx.Read(ctx, &page); err != nil {
+func (s *step) deletePage(ctx context.Context, t childTable, prefix ...any) (last bool, err error) {
+	page := readPrefix(t.rows, s.budget, prefix...)
+	if err := s.tx.Read(ctx, &page); err != nil {
 		return false, err
 	}
 	n := page.Found.Len()
@@ -96,17 +96,17 @@ func (s *Step) deletePage(ctx context.Context, t childTable, prefix ...any) (las
 	writes := []driver.Write{gone}
 	switch t.Table {
 	case &schema.EventTable.Table:
-		s.Dropped.Events += int64(n)
+		s.dropped.Events += int64(n)
 	case &schema.EffectReceiptTable.Table:
-		s.Dropped.Receipts += int64(n)
+		s.dropped.Receipts += int64(n)
 	case &schema.OccurrenceTable.Table:
-		s.Dropped.Occurrences += int64(n)
+		s.dropped.Occurrences += int64(n)
 	case &schema.OutboxTable.Table:
-		writes = append(writes, DeleteTimerMarks(schema.OutboxTable.Typed(page)))
+		writes = append(writes, deleteTimerMarks(schema.OutboxTable.Typed(page)))
 	}
-	s.Budget -= n + QueryCost
+	s.budget -= n + queryCost
 	if page.Cut() {
-		s.Budget = 0
+		s.budget = 0
 	}
-	return n < page.Limit && !page.Cut(), s.Tx.Write(ctx, writes...)
+	return n < page.Limit && !page.Cut(), s.tx.Write(ctx, writes...)
 }

@@ -14,11 +14,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var (
-	sequenceKeysIn = schema.SequenceTable.Query("event_store namespace", "").Show("sequence_key")
-	observerKeysIn = schema.ObserverTable.Query("event_store namespace", "").Show("observer_key")
-)
-
 func errDropUnfinished(ns countersign.Namespace) error {
 	return &store.UnavailableError{Reason: fmt.Sprintf("namespace %q is being dropped: if that was interrupted, call DropNamespace again or run retention", ns.Name)}
 }
@@ -28,73 +23,14 @@ func (e *Events) needsSteps(ctx context.Context, ns countersign.Namespace) (bool
 	if e.maxDeletes == 0 || e.settlement != nil {
 		return false, nil
 	}
-	begun := schema.PropertyByName.Find(schema.PropertyRow{Name: erasure.NamespaceProperty(ns)})
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: ns.Scope()})
-	sequences := erasure.ReadPrefix(&sequenceKeysIn.Query, e.maxDeletes, ns.EventStore, ns.Name)
-	observers := erasure.ReadPrefix(&observerKeysIn.Query, e.maxDeletes, ns.EventStore, ns.Name)
-	receipts := erasure.ReadPrefix(erasure.NamespaceReceipts.Keys, e.maxDeletes, ns.EventStore, ns.Name)
-	for _, read := range []*driver.Read{&begun.Read, &queue.Read, &sequences, &observers, &receipts} { // an estimate needs no common snapshot
-		if err := e.db.Read(ctx, read); err != nil {
-			return false, err
-		}
-	}
-	if begun.Found.Len() > 0 {
-		return true, nil
-	}
-	budget := e.maxDeletes - receipts.Found.Len()
-	for _, p := range erasure.ParentsIn(&queue.Read, &sequences, &observers) {
-		for _, t := range erasure.ChildTables[p.Table] {
-			if budget <= 0 {
-				return true, nil
-			}
-			children := erasure.ReadPrefix(t.Keys, budget, p.Key)
-			if err := e.db.Read(ctx, &children); err != nil {
-				return false, err
-			}
-			budget -= children.Found.Len() + erasure.QueryCost
-		}
-	}
-	return budget <= 0, nil
+	return erasure.NeedsSteps(ctx, e.db, ns, e.maxDeletes)
 }
 
-// dropInSteps begins the drop of a namespace, or joins one that has begun, and finishes it.
 func (e *Events) dropInSteps(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
-	name := erasure.NamespaceProperty(ns)
-	steps := erasure.Eraser{DB: e.db, Limit: e.maxDeletes, Unknown: func(err error) error {
+	eraser := erasure.Eraser{DB: e.db, Limit: e.maxDeletes, Unknown: func(err error) error {
 		return &eventlog.UnknownOutcomeError{Op: eventlog.OpDropNamespace, Err: err}
 	}}
-	err := txn.Run(ctx, e.db, func(ctx context.Context, tx driver.Tx) error {
-		before, err := txn.ReadProperty(ctx, tx, schema.LockProperty, name)
-		if err != nil {
-			return err
-		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		first := erasure.Step{Erasure: &erasure.Erasure{EventStore: ns.EventStore, Namespace: ns.Name, Since: now.UTC()}, Tx: tx, Budget: e.maxDeletes}
-		if before != "" {
-			first.Erasure, err = erasure.Decode(before)
-			if err != nil {
-				return err
-			}
-		}
-		if err := first.DetachQueue(ctx, now); err != nil {
-			return err
-		}
-		if err := first.DetachSequences(ctx); err != nil {
-			return err
-		}
-		steps.Dropped = first.Dropped
-		return txn.WriteProperty(ctx, tx, name, before, first.Row(name).Value)
-	}, steps.Unknown)
-	if err == nil {
-		err = steps.Finish(ctx, name)
-	}
-	if err != nil {
-		return eventlog.Dropped{}, err
-	}
-	return steps.Dropped, nil
+	return eraser.DropNamespace(ctx, ns)
 }
 
 // readDrops returns the properties of the unfinished drops that concern the requests. An append to a sequence that exists need not
@@ -182,13 +118,15 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 		count(&others, &schema.SkipTable.Table, o.Key)
 		count(&dropped.Observers, &schema.ObserverTable.Table, o.Key)
 	}
-	for q := range queue.Each {
-		count(&others, &schema.ScheduleTable.Table, q.Key)
-		count(&others, &schema.IDTable.Table, q.Key)
-		count(&dropped.Occurrences, &schema.OccurrenceTable.Table, q.Key)
-		if err == nil {
-			err = jobs.ResetQueue(ctx, tx, q.Key)
-		}
+	if err != nil {
+		return dropped, err
 	}
-	return dropped, err
+	for q := range queue.Each {
+		occurrences, err := jobs.DropQueue(ctx, tx, q.Key)
+		if err != nil {
+			return dropped, err
+		}
+		dropped.Occurrences += int64(occurrences)
+	}
+	return dropped, nil
 }

@@ -21,8 +21,9 @@ import (
 // owners that are marked, so a commit that becomes visible late gets a later number.
 
 var (
+	// Feed names the sequence of the owners that have moved.
 	Feed       = projection.Feed()
-	FeedNotice = notice(Feed)
+	feedNotice = notice(Feed)
 
 	movedOwners  = schema.OwnerTable.Query("moved", "").Locked().With(func(q *driver.Query) { q.Skip = true })
 	anyMoved     = schema.OwnerTable.Query("moved", "").Show("owner_key")
@@ -34,6 +35,13 @@ var errFeed = &countersign.MalformedError{Field: "sequence", Reason: "is the fee
 
 const listedAtOnce = 500
 
+// NotifyFeed wakes the readers of the feed in other processes, when the transaction that has moved an owner commits.
+func NotifyFeed(tx driver.Tx) { tx.Notify(feedNotice) }
+
+// WakeFeed wakes the readers of the feed in this process, after an owner has moved. changed is that of the writer's
+// [txn.Handle].
+func WakeFeed(changed func(notice string)) { changed(feedNotice) }
+
 // list gives numbers to the owners that have moved since they were listed last. Those that a transaction has locked are
 // left for the next time.
 func (e *Events) list(ctx context.Context) error {
@@ -44,7 +52,7 @@ func (e *Events) list(ctx context.Context) error {
 		unlock := func() {}
 		if e.settlement == nil { // else others of this process may wait for this transaction
 			var err error
-			unlock, err = e.shared.Claims.Lock(ctx, FeedNotice, time.Minute)
+			unlock, err = e.shared.Claims.Lock(ctx, feedNotice, time.Minute)
 			switch {
 			case err != nil && ctx.Err() != nil:
 				return store.CheckContext(ctx)

@@ -105,7 +105,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 	key = key.Named()
 	err = e.change(ctx, op, key.Sequence, func(ctx context.Context, tx driver.Tx) error {
 		slice := eventrules.ObserverSlice{Partitions: map[string]eventlog.Partition{}}
-		row, err := ReadObserver(ctx, tx, schema.LockObserver, key)
+		row, err := readObserver(ctx, tx, schema.LockObserver, key)
 		if err != nil {
 			return err
 		}
@@ -135,7 +135,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			return err
 		}
 		if row == nil && projection.IsKey(key) {
-			if err := ReserveProjection(ctx, tx, key); err != nil {
+			if err := reserveProjection(ctx, tx, key); err != nil {
 				return err
 			}
 		}

@@ -20,8 +20,8 @@ var (
 	skipsOf         = schema.SkipTable.Query("observer_key source", "next")
 )
 
-// ReadObserver returns an observer's row, or nil.
-func ReadObserver(ctx context.Context, r driver.Reader, q *table.Query[schema.ObserverRow], key eventlog.ObserverKey) (*schema.ObserverRow, error) {
+// readObserver returns an observer's row, or nil.
+func readObserver(ctx context.Context, r driver.Reader, q *table.Query[schema.ObserverRow], key eventlog.ObserverKey) (*schema.ObserverRow, error) {
 	read := q.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
 	if err := r.Read(ctx, &read.Read); err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (e *Events) ReadObserver(ctx context.Context, key eventlog.ObserverKey) (ev
 	if err := e.check(ctx, key.Check()); err != nil {
 		return eventlog.ObserverState{}, err
 	}
-	row, err := ReadObserver(ctx, e.db, schema.ObserverByName, key.Named())
+	row, err := readObserver(ctx, e.db, schema.ObserverByName, key.Named())
 	if err != nil {
 		return eventlog.ObserverState{}, err
 	}
@@ -96,7 +96,7 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 	}
 	limit := cmp.Or(req.Limit, eventlog.DefaultPageLimit)
 	all := []eventlog.Partition{}
-	row, err := ReadObserver(ctx, e.db, schema.ObserverByName, req.Key.Named())
+	row, err := readObserver(ctx, e.db, schema.ObserverByName, req.Key.Named())
 	if err != nil || row == nil {
 		return all, err
 	}

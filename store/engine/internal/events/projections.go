@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
@@ -33,11 +34,37 @@ func RetryProjections(ctx context.Context, tx driver.Tx, owner string, now time.
 	return tx.Write(ctx, again.Write)
 }
 
+// DropProjection deletes the observer of a projection, or returns an [*eventlog.ObserverHeldError] if a runner holds it.
+// It calls dropCheckpoints once no runner can claim the projection, even if there is no observer.
+func DropProjection(ctx context.Context, tx driver.Tx, name string, dropCheckpoints func() error) error {
+	key := projection.Key(name)
+	if err := reserveProjection(ctx, tx, key); err != nil {
+		return err
+	}
+	observer, err := readObserver(ctx, tx, schema.LockObserver, key)
+	if err != nil {
+		return err
+	}
+	if observer != nil && observer.State.Holder != "" && observer.State.Now.Before(observer.State.LeaseUntil) {
+		return &eventlog.ObserverHeldError{Observer: key, Holder: observer.State.Holder, Until: observer.State.LeaseUntil}
+	}
+	err = dropCheckpoints()
+	if err != nil || observer == nil {
+		return err
+	}
+	for _, t := range []*driver.Table{&schema.PartitionTable.Table, &schema.SkipTable.Table, &schema.ObserverTable.Table} {
+		if _, err := tx.DeleteAll(ctx, t, observer.Key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // errSkipInProjection refuses a skip. An event of the feed stands for all new records of an owner, so
 // a skip would only hide that the owner is stuck, until its next commit.
 var errSkipInProjection = &countersign.MalformedError{Field: "skip", Reason: "is not possible in a projection: let its function ignore the record that fails, and retry"}
 
-// ReserveProjection keeps a drop apart from the first claim of a projection, when there is no row to lock.
-func ReserveProjection(ctx context.Context, tx driver.Tx, key eventlog.ObserverKey) error {
+// reserveProjection keeps a drop apart from the first claim of a projection, when there is no row to lock.
+func reserveProjection(ctx context.Context, tx driver.Tx, key eventlog.ObserverKey) error {
 	return tx.Reserve(ctx, key.Name)
 }

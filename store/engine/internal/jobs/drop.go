@@ -7,18 +7,32 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// ResetQueue completes the drop of a queue whose ids and occurrences were deleted, in this order.
+// DropQueue deletes the schedules and the jobs of a queue, and the settings of its triggers. It returns the number of jobs.
+func DropQueue(ctx context.Context, tx driver.Tx, queueKey int64) (occurrences int, err error) {
+	for _, t := range []*driver.Table{&schema.ScheduleTable.Table, &schema.IDTable.Table} {
+		if _, err := tx.DeleteAll(ctx, t, queueKey); err != nil {
+			return 0, err
+		}
+	}
+	occurrences, err = tx.DeleteAll(ctx, &schema.OccurrenceTable.Table, queueKey)
+	if err != nil {
+		return 0, err
+	}
+	return occurrences, resetQueue(ctx, tx, queueKey)
+}
+
+// resetQueue completes the drop of a queue whose ids and occurrences were deleted, in this order.
 // Recording locks nothing, so others can record at the same time. Their jobs need the rows of the
 // queue and its triggers, which stay. A job that was recorded between the two deletions has lost
 // its row, so its id must be deleted, too.
-func ResetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
-	lanes, ids, jobs := lanesOf.Find(schema.QueueTriggerRow{Queue: queue}), idsOf.Find(schema.IDRow{Queue: queue}), lastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
-	if err := tx.Read(ctx, &lanes.Read, &ids.Read, &jobs.Read); err != nil {
+func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
+	triggers, ids, jobs := lanesOf.Find(schema.QueueTriggerRow{Queue: queue}), idsOf.Find(schema.IDRow{Queue: queue}), lastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
+	if err := tx.Read(ctx, &triggers.Read, &ids.Read, &jobs.Read); err != nil {
 		return err
 	}
 	blank, orphans, kept := schema.QueueTriggerTable.Put(), schema.IDTable.Delete(), map[uint64]bool{}
-	for lane := range lanes.Each {
-		blank.Add(schema.QueueTriggerRow{Queue: queue, Trigger: lane.Trigger, Leases: countAgain})
+	for trigger := range triggers.Each {
+		blank.Add(schema.QueueTriggerRow{Queue: queue, Trigger: trigger.Trigger, Leases: countAgain})
 	}
 	for job := range jobs.Each {
 		kept[job.Number] = true

@@ -284,7 +284,7 @@ func (b *ownerBatch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 		row.Mode, row.Position, row.Fence = int64(slices.Index(schema.Modes, head.Mode)), head.Position, head.Fence
 		if row.Position != o.Position && o.Moved == 0 {
 			row.Moved = 1
-			tx.Notify(events.FeedNotice)
+			events.NotifyFeed(tx)
 		}
 		switch {
 		case o.Mode == 0: // there was no row

@@ -50,7 +50,7 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 		o.changed(effectsNotice)
 	}
 	if r.moves {
-		o.changed(events.FeedNotice)
+		events.WakeFeed(o.changed)
 	}
 	return durable.Committed{Through: r.plan.Through, Duplicate: r.plan.Duplicate, Settlement: o.settlement}, nil
 }

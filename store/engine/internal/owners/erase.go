@@ -64,19 +64,19 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 		}
 		owner.Closed, owner.Moved = schema.OwnerErased, 1 // so that projections see it
 		c.ErasedBy, c.EraseReason, c.ErasedAt, c.Digest = req.Operator, req.Reason, now, digest
-		tx.Notify(events.FeedNotice)
+		events.NotifyFeed(tx)
 		if err := events.RetryProjections(ctx, tx, req.Owner, now); err != nil {
 			return err
 		}
 		if err := eraseCheckpoints(ctx, tx, *owner); err != nil {
 			return err
 		}
-		return o.eraseRecords(ctx, tx, *owner, now)
+		return erasure.BeginOwner(ctx, tx, *owner, o.maxDeletes, now)
 	})
 	if err != nil {
 		return closing, err
 	}
-	o.changed(events.FeedNotice)
+	events.WakeFeed(o.changed)
 	return o.finishErasure(ctx, req.Owner, closing)
 }
 
@@ -102,13 +102,13 @@ func (o *Owners) finishErasure(ctx context.Context, owner string, closing durabl
 	if o.maxDeletes == 0 || operator.IsDryRun(ctx) {
 		return closing, nil
 	}
-	steps := erasure.Eraser{DB: o.db, Limit: o.maxDeletes, Unknown: func(err error) error {
+	eraser := erasure.Eraser{DB: o.db, Limit: o.maxDeletes, Unknown: func(err error) error {
 		if o.settlement != nil { // nothing is committed before the user's transaction is
 			return err
 		}
 		return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: owner, Err: err}
 	}}
-	if err := steps.Finish(ctx, erasure.OwnerProperty(owner)); err != nil {
+	if err := eraser.FinishOwner(ctx, owner); err != nil {
 		return durable.Closing{}, err
 	}
 	return closing, nil
@@ -123,32 +123,6 @@ func refusePending(ctx context.Context, db driver.Reader, owner schema.OwnerRow)
 	}
 	for e := range pending.Each {
 		return &durable.PendingEffectsError{Owner: owner.ID, EffectID: e.ID}
-	}
-	return nil
-}
-
-// eraseRecords deletes the rows that begin with the key of an owner. If the database limits transactions, it deletes the first ones, and
-// stores an erasure for the rest.
-func (o *Owners) eraseRecords(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, now time.Time) error {
-	if o.maxDeletes > 0 {
-		rest := &erasure.Erasure{Owner: owner.ID, Since: now.UTC(), Parents: []erasure.Parent{{Table: schema.OwnerTable.Name, Key: owner.Key}}}
-		first := erasure.Step{Erasure: rest, Tx: tx, Budget: o.maxDeletes}
-		done, err := first.Run(ctx)
-		if done || err != nil {
-			return err
-		}
-		return tx.Write(ctx, schema.PropertyTable.Put(rest.Row(erasure.OwnerProperty(owner.ID))).Write)
-	}
-	err := table.EachPage(ctx, tx, effectsAfter, schema.EffectRow{Owner: owner.Key}, func(page *table.Read[schema.EffectRow]) error {
-		return tx.Write(ctx, erasure.DeleteTimerMarks(page))
-	})
-	if err != nil {
-		return err
-	}
-	for _, t := range erasure.ChildTables[schema.OwnerTable.Name] {
-		if _, err := tx.DeleteAll(ctx, t.Table, owner.Key); err != nil {
-			return err
-		}
 	}
 	return nil
 }

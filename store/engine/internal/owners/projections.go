@@ -109,27 +109,10 @@ func (p *Projections) DropProjection(ctx context.Context, name string) error {
 		return err
 	}
 	return p.change(ctx, name, func(ctx context.Context, tx driver.Tx) error {
-		key := projection.Key(name)
-		if err := events.ReserveProjection(ctx, tx, key); err != nil {
+		return events.DropProjection(ctx, tx, name, func() error {
+			_, err := tx.DeleteAll(ctx, &schema.CheckpointTable.Table, name)
 			return err
-		}
-		observer, err := events.ReadObserver(ctx, tx, schema.LockObserver, key)
-		if err != nil {
-			return err
-		}
-		if observer != nil && observer.State.Holder != "" && observer.State.Now.Before(observer.State.LeaseUntil) {
-			return &eventlog.ObserverHeldError{Observer: key, Holder: observer.State.Holder, Until: observer.State.LeaseUntil}
-		}
-		_, err = tx.DeleteAll(ctx, &schema.CheckpointTable.Table, name)
-		if err != nil || observer == nil {
-			return err
-		}
-		for _, t := range []*driver.Table{&schema.PartitionTable.Table, &schema.SkipTable.Table, &schema.ObserverTable.Table} {
-			if _, err := tx.DeleteAll(ctx, t, observer.Key); err != nil {
-				return err
-			}
-		}
-		return nil
+		})
 	})
 }
 

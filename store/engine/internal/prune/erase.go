@@ -71,16 +71,6 @@ func (r *Retention) ListErasures(ctx context.Context) ([]retention.Erasure, erro
 
 // resumeErasure does a step of an erasure, whose caller may have crashed. It reports whether there was one.
 func (r *Retention) resumeErasure(ctx context.Context, now time.Time) (found bool, err error) {
-	var due string
-	err = erasure.Each(ctx, r.db, func(name string, e *erasure.Erasure) {
-		if due == "" && !e.NotBefore.After(now) {
-			due = name
-		}
-	})
-	if err != nil || due == "" {
-		return false, err
-	}
-	steps := erasure.Eraser{DB: r.db, Limit: cmp.Or(r.maxDeletes, prunedAtOnce), Unknown: unknownPruning}
-	_, err = steps.Step(ctx, due)
-	return true, err
+	eraser := erasure.Eraser{DB: r.db, Limit: cmp.Or(r.maxDeletes, prunedAtOnce), Unknown: unknownPruning}
+	return eraser.Resume(ctx, now)
 }
