@@ -36,61 +36,68 @@ func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing
 	return durable.Closing{}, err
 }
 
-// end locks an owner, and calls change to close or erase it. If change leaves owner.Closed as it is, nothing is written.
-func (o *Owners) end(ctx context.Context, op, id string, change func(ctx context.Context, tx driver.Tx, owner *schema.OwnerRow, c *schema.ClosingRow, now time.Time) error) (durable.Closing, error) {
-	var closing schema.ClosingRow
-	err := changeOwner(ctx, o.db, op, id, func(ctx context.Context, tx driver.Tx) error {
-		owners := schema.LockOwner.Find(schema.OwnerRow{ID: id})
-		if err := tx.Read(ctx, &owners.Read); err != nil {
-			return err
-		}
-		if owners.Found.Len() == 0 {
-			return &durable.UnknownOwnerError{Owner: id}
-		}
-		owner := owners.Row(0)
-		known := closingOf.Find(schema.ClosingRow{Owner: owner.Key})
-		if err := tx.Read(ctx, &known.Read); err != nil {
-			return err
-		}
-		closing = schema.ClosingRow{Owner: owner.Key}
-		for row := range known.Each {
-			closing = row
-		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		before := owner.Closed
-		if err := change(ctx, tx, &owner, &closing, eventrules.Microseconds(now)); err != nil || owner.Closed == before {
-			return err
-		}
-		ended := schema.OwnerTable.Update(closeOwner)
-		ended.Add(owner)
-		action, by, reason := "close", closing.Operator, closing.Reason
-		if owner.Closed == schema.OwnerErased {
-			action, by, reason = "erase", closing.ErasedBy, closing.EraseReason
-		}
-		return tx.Write(ctx, ended.Write, schema.ClosingTable.Put(closing).Write, acts.Record(now, by, reason, action, countersign.NewSubject(countersign.OwnerSubject, id)))
-	})
-	if err != nil {
-		return durable.Closing{}, err
-	}
-	return closing.Closing, nil
-}
-
-func changeOwner(ctx context.Context, db driver.Driver, op, owner string, body func(ctx context.Context, tx driver.Tx) error) error {
-	return txn.Run(ctx, db, body, func(err error) error { return &durable.UnknownOutcomeError{Op: op, Owner: owner, Err: err} })
-}
-
 // CloseOwner implements [durable.Operations].
 func (o *Owners) CloseOwner(ctx context.Context, req durable.EndOwner) (durable.Closing, error) {
 	if err := o.check(ctx, req.Check()); err != nil {
 		return durable.Closing{}, err
 	}
-	return o.end(ctx, durable.OpCloseOwner, req.Owner, func(_ context.Context, _ driver.Tx, owner *schema.OwnerRow, c *schema.ClosingRow, now time.Time) error {
-		if owner.Closed == 0 {
-			owner.Closed, c.Closing = schema.OwnerClosed, durable.Closing{Operator: req.Operator, Reason: req.Reason, At: now}
+	return o.end(ctx, durable.OpCloseOwner, req.Owner, func(ctx context.Context, tx driver.Tx, before lifecycle, now time.Time) (lifecycle, error) {
+		next, writes := decideClose(before, req, eventrules.Microseconds(now))
+		if !writes {
+			return next, nil
 		}
-		return nil
+		return next, writeLifecycle(ctx, tx, next, "close", req, now)
 	})
+}
+
+// An endFunc closes or erases an owner that the transaction has locked.
+type endFunc func(ctx context.Context, tx driver.Tx, before lifecycle, now time.Time) (lifecycle, error)
+
+// end calls change in a transaction, and returns the closing that it leaves.
+func (o *Owners) end(ctx context.Context, op, id string, change endFunc) (durable.Closing, error) {
+	var next lifecycle
+	err := txn.Run(ctx, o.db, func(ctx context.Context, tx driver.Tx) error {
+		before, err := lockLifecycle(ctx, tx, id)
+		if err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		next, err = change(ctx, tx, before, now)
+		return err
+	}, func(err error) error { return &durable.UnknownOutcomeError{Op: op, Owner: id, Err: err} })
+	if err != nil {
+		return durable.Closing{}, err
+	}
+	return next.closing, nil
+}
+
+func lockLifecycle(ctx context.Context, tx driver.Tx, id string) (lifecycle, error) {
+	owner := schema.LockOwner.Find(schema.OwnerRow{ID: id})
+	if err := tx.Read(ctx, &owner.Read); err != nil {
+		return lifecycle{}, err
+	}
+	if owner.Found.Len() == 0 {
+		return lifecycle{}, &durable.UnknownOwnerError{Owner: id}
+	}
+	l := lifecycle{owner: owner.Row(0)}
+	closing := closingOf.Find(schema.ClosingRow{Owner: l.owner.Key})
+	if err := tx.Read(ctx, &closing.Read); err != nil {
+		return lifecycle{}, err
+	}
+	for row := range closing.Each {
+		l.closing = row.Closing
+	}
+	return l, nil
+}
+
+// writeLifecycle stores the state of an owner, together with the operator's act.
+func writeLifecycle(ctx context.Context, tx driver.Tx, l lifecycle, action string, req durable.EndOwner, now time.Time) error {
+	owner := schema.OwnerTable.Update(closeOwner)
+	owner.Add(l.owner)
+	closing := schema.ClosingTable.Put(schema.ClosingRow{Owner: l.owner.Key, Closing: l.closing})
+	act := acts.Record(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.OwnerSubject, req.Owner))
+	return tx.Write(ctx, owner.Write, closing.Write, act)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -26,20 +27,8 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if err := o.check(ctx, req.Check()); err != nil {
 		return durable.Closing{}, err
 	}
-	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: req.Owner})
-	if err := o.db.Read(ctx, &owners.Read); err != nil {
+	if err := o.checkErasable(ctx, req.Owner); err != nil {
 		return durable.Closing{}, err
-	}
-	for owner := range owners.Each {
-		if owner.Closed == schema.OwnerErased {
-			break
-		}
-		if err := refusePending(ctx, o.db, owner); err != nil {
-			return durable.Closing{}, err // so that the owner is not closed
-		}
-		if err := refuseDueTimers(ctx, o.db, owner); err != nil {
-			return durable.Closing{}, err
-		}
 	}
 	closing, err := o.CloseOwner(ctx, req)
 	if err != nil {
@@ -55,29 +44,56 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if err != nil {
 		return durable.Closing{}, err
 	}
-	closing, err = o.end(ctx, durable.OpEraseOwner, req.Owner, func(ctx context.Context, tx driver.Tx, owner *schema.OwnerRow, c *schema.ClosingRow, now time.Time) error {
-		if owner.Closed == schema.OwnerErased {
-			return nil
+	closing, err = o.end(ctx, durable.OpEraseOwner, req.Owner, func(ctx context.Context, tx driver.Tx, before lifecycle, now time.Time) (lifecycle, error) {
+		next, writes := decideErase(before, req, digest, eventrules.Microseconds(now))
+		if !writes {
+			return next, nil
 		}
-		if err := refusePending(ctx, tx, *owner); err != nil {
-			return err
+		if err := o.eraseRecords(ctx, tx, next.owner, next.closing.ErasedAt); err != nil {
+			return lifecycle{}, err
 		}
-		owner.Closed, owner.Moved = schema.OwnerErased, 1 // so that projections see it
-		c.ErasedBy, c.EraseReason, c.ErasedAt, c.Digest = req.Operator, req.Reason, now, digest
-		events.NotifyFeed(tx)
-		if err := events.RetryProjections(ctx, tx, req.Owner, now); err != nil {
-			return err
-		}
-		if err := eraseCheckpoints(ctx, tx, *owner); err != nil {
-			return err
-		}
-		return erasure.BeginOwner(ctx, tx, *owner, o.maxDeletes, now)
+		return next, writeLifecycle(ctx, tx, next, "erase", req, now)
 	})
 	if err != nil {
 		return closing, err
 	}
 	events.WakeFeed(o.changed)
 	return o.finishErasure(ctx, req.Owner, closing)
+}
+
+// checkErasable looks for pending effects beforehand, so that a refused erasure does not close the owner.
+func (o *Owners) checkErasable(ctx context.Context, id string) error {
+	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: id})
+	if err := o.db.Read(ctx, &owners.Read); err != nil {
+		return err
+	}
+	for owner := range owners.Each {
+		if owner.Closed == schema.OwnerErased {
+			break
+		}
+		if err := refusePending(ctx, o.db, owner); err != nil {
+			return err
+		}
+		if err := refuseDueTimers(ctx, o.db, owner); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// eraseRecords begins to delete the records of a locked owner, and lets projections know.
+func (o *Owners) eraseRecords(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, now time.Time) error {
+	if err := refusePending(ctx, tx, owner); err != nil {
+		return err
+	}
+	events.NotifyFeed(tx)
+	if err := events.RetryProjections(ctx, tx, owner.ID, now); err != nil {
+		return err
+	}
+	if err := eraseCheckpoints(ctx, tx, owner); err != nil {
+		return err
+	}
+	return erasure.BeginOwner(ctx, tx, owner, o.maxDeletes, now)
 }
 
 // settleHandoffs gives the ledger the outcomes of a closed owner's effects, before they are erased.

@@ -80,13 +80,9 @@ func (w *relayWrites) write(ctx context.Context, tx driver.Tx, others ...driver.
 		if err := tx.Read(ctx, &before.Read); err != nil {
 			return err
 		}
+		earlier := before.Rows()
 		for _, row := range w.parks {
-			for old := range before.Each {
-				if old.Owner == row.Owner && old.Effect == row.Effect {
-					row.Operator, row.Reason = old.Operator, old.Reason
-				}
-			}
-			parked.Add(row)
+			parked.Add(keepOperator(row, earlier))
 		}
 	}
 	return tx.Write(ctx, append(others, w.leases.Write, moved.Write, parked.Write)...)

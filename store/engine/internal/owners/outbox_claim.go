@@ -108,7 +108,6 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		asked := time.Now()
 		c := &effectClaim{request: req, storeID: id}
 		err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-			c.claimed, c.held = nil, 0
 			return c.execute(ctx, tx, found)
 		})
 		if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {

@@ -44,8 +44,8 @@ func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
 	at := slices.IndexFunc(d.parked, func(p schema.ParkedRow) bool {
 		return p.Owner == key && p.Effect == r.resolve.EffectID && p.ResolvedAt.IsZero()
 	})
-	e, known := s.Effects[r.resolve.EffectID]
-	if s.Head == nil || at < 0 || !known || s.ReceiptOf[e.ID] != "" {
+	e, isPending := pendingEffect(s, r.resolve.EffectID)
+	if s.Head == nil || at < 0 || !isPending {
 		r.Err = &relay.NotParkedError{Owner: r.owner, EffectID: r.resolve.EffectID}
 		return
 	}

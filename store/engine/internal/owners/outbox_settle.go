@@ -168,11 +168,8 @@ func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
 	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
 	for _, receipt := range receipts {
 		receipt.decide(s)
-		id := receipt.touch.Effects[0]
-		if _, done := s.ReceiptOf[id]; receipt.err != nil && !done {
-			if e, known := s.Effects[id]; known {
-				d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.err.Error(), d.now)
-			}
+		if e, isPending := pendingEffect(s, receipt.touch.Effects[0]); isPending && receipt.err != nil {
+			d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.err.Error(), d.now)
 		}
 	}
 }
@@ -194,7 +191,7 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
 	}
 	r.HasWrites = true
 	d.receive(r, receipts)
-	if e, known := s.Effects[r.settle.Failed]; r.settle.Park && known && s.ReceiptOf[e.ID] == "" {
+	if e, isPending := pendingEffect(s, r.settle.Failed); isPending && r.settle.Park {
 		d.writes.park(schema.EffectRow{Owner: key, Effect: e}, next.LastError, d.now)
 	}
 	lease.OwnerLease, d.touched[key] = next, true
@@ -222,16 +219,11 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 	}
 	leases := schema.RelayLeaseTable.Put()
 	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
-		lease, e := d.leases[key], left[key]
-		switch {
-		case lease.Relay != "" && !lease.At.IsZero(): // it was renewed
-		case e.ID == "":
-			lease.At = time.Time{}
-		case lease.Kind != e.Kind || lease.At.IsZero():
-			lease.Kind, lease.At = e.Kind, later(lease.At, d.now)
-			tx.Notify(effectsNotice) // another relay may have it
+		lease, wakesRelays := routeLease(d.leases[key].OwnerLease, left[key].Effect, d.now)
+		if wakesRelays {
+			tx.Notify(effectsNotice)
 		}
-		leases.Add(*lease)
+		leases.Add(schema.RelayLeaseRow{Owner: key, OwnerLease: lease})
 	}
 	for _, r := range requests {
 		r.more = left[d.owners[r.owner].Key].ID != ""
