@@ -57,9 +57,11 @@ func executeAppends(known *txn.RowCache, dropsInSteps bool) txn.ExecuteFunc[*app
 		if err := b.readSequences(ctx, tx); err != nil {
 			return err
 		}
-		if reserved, err := b.reserveMissing(ctx, tx); err != nil {
+		reserved, err := b.reserveMissing(ctx, tx)
+		if err != nil {
 			return err
-		} else if reserved { // somebody else may have created one before
+		}
+		if reserved { // somebody else may have created one before
 			if err := b.readSequences(ctx, tx); err != nil {
 				return err
 			}
@@ -100,24 +102,28 @@ func executeAppends(known *txn.RowCache, dropsInSteps bool) txn.ExecuteFunc[*app
 // readSequences locks the rows of the sequences, and reads those of their event stores, the
 // receipts, and the claims in sequences whose keys it knows.
 func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
-	sequences, stores, receipts := schema.LockSequence.Find(), schema.EventStoreByName.Find(), effectReceiptByKey.Find()
-	bySource, byValue := claimBySource.Find(), claimByValue.Find()
+	sequences := schema.LockSequence.Find()
+	stores := schema.EventStoreByName.Find()
+	receipts := effectReceiptByKey.Find()
+	bySource := claimBySource.Find()
+	byValue := claimByValue.Find()
 	for _, a := range b.appends {
 		if key, ok := a.Key(); ok {
 			receipts.Add(receipt.Receipt{Key: key})
 		}
 	}
 	known := map[string]schema.EventStoreRow{}
-	guessed := map[int64]*openSequence{}
+	byCachedKey := map[int64]*openSequence{}
 	for _, s := range b.order {
-		s.slice, s.claimed = eventrules.Slice{}, false
+		s.slice = eventrules.Slice{}
+		s.claimed = false
 		sequences.Add(schema.SequenceRow{Sequence: s.touch.Sequence})
 		if name := s.touch.Sequence.Namespace.EventStore; known[name].Name == "" {
 			known[name] = schema.EventStoreRow{Name: name}
 			stores.Add(known[name])
 		}
 		if key, ok := txn.RecallKey(b.rows, schema.LockSequence, schema.SequenceRow{Sequence: s.touch.Sequence}); ok {
-			guessed[key] = s
+			byCachedKey[key] = s
 			findClaims(key, s.touch, bySource, byValue)
 		}
 	}
@@ -132,15 +138,20 @@ func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
 	}
 	for _, s := range b.order {
 		row := known[s.touch.Sequence.Namespace.EventStore]
-		s.slice.Revision, s.slice.Constraints, s.changed = row.Revision, row.Constraints, row.ChangedAt
+		s.slice.Revision = row.Revision
+		s.slice.Constraints = row.Constraints
+		s.changed = row.ChangedAt
 	}
 	for row := range sequences.Each {
 		s := b.sequences[row.Sequence]
-		s.key, s.slice.Exists, s.slice.Next, s.slice.Indexed = row.Key, true, row.Next, row.Indexed
-		s.claimed = guessed[row.Key] == s
+		s.key = row.Key
+		s.slice.Exists = true
+		s.slice.Next = row.Next
+		s.slice.Indexed = row.Indexed
+		s.claimed = byCachedKey[row.Key] == s
 	}
 	for _, row := range append(bySource.Rows(), byValue.Rows()...) {
-		if s := guessed[row.Sequence]; s.claimed {
+		if s := byCachedKey[row.Sequence]; s.claimed {
 			s.slice.AddClaim(row.Claim)
 		}
 	}
@@ -191,8 +202,11 @@ func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 
 // write writes what the appends came to that were not refused.
 func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	created, moved, receipts := schema.SequenceTable.Insert(), schema.SequenceTable.Update(moveSequence), schema.EffectReceiptTable.Insert()
-	events, tags := schema.EventTable.Insert(), schema.TagTable.Insert()
+	created := schema.SequenceTable.Insert()
+	moved := schema.SequenceTable.Update(moveSequence)
+	receipts := schema.EffectReceiptTable.Insert()
+	events := schema.EventTable.Insert()
+	tags := schema.TagTable.Insert()
 	var claims []driver.Write
 	for _, a := range b.appends {
 		if _, ok := a.Key(); ok && a.Writes() {

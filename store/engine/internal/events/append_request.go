@@ -48,6 +48,7 @@ func (a *appendRequest) Key() (receipt.Key, bool) {
 	return receipt.Key{}, false
 }
 
+// LockName implements [txn.Request].
 func (a *appendRequest) LockName() string {
 	if q, ok := a.Sequence(); ok {
 		return notice(q)
@@ -74,7 +75,8 @@ func (a *appendRequest) decide(found receiptrules.Found, s *eventrules.Slice, ch
 	}
 	switch {
 	case a.record != nil:
-		a.plan, a.err = receiptrules.DecideRecord(found, now, *a.record), nil
+		a.plan = receiptrules.DecideRecord(found, now, *a.record)
+		a.err = nil
 	case a.with != nil:
 		a.plan, a.err = receiptrules.DecideAppend(found, s, *a.with, a.prepared)
 	default:
@@ -119,7 +121,10 @@ func (a *appendRequest) Writes() bool {
 func (a *appendRequest) Verdict() error { return a.err }
 
 // Fail makes err the verdict.
-func (a *appendRequest) Fail(err error) { a.plan, a.err = receiptrules.Plan{}, err }
+func (a *appendRequest) Fail(err error) {
+	a.plan = receiptrules.Plan{}
+	a.err = err
+}
 
 // UnknownOutcome returns the error for an unknown outcome: a
 // [*receipt.UnknownOutcomeError], or an [*eventlog.UnknownOutcomeError] if there is no

@@ -65,7 +65,7 @@ func (e *Events) wake(s eventlog.Sequence) {
 	}
 }
 
-// notice names a sequence to other processes, which heard reads.
+// notice names a sequence to those who wait for its events, in this process and in others.
 func notice(s eventlog.Sequence) string {
 	return strings.Join([]string{s.Namespace.EventStore, s.Namespace.Name, s.Name}, "\x1f")
 }

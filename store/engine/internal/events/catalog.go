@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// An Cache has the compiled definitions, for all handles of a process on one database. The zero value is empty.
+// A Cache has the compiled definitions, for all handles of a process on one database. The zero value is empty.
 type Cache struct {
 	mu         sync.Mutex
 	catalogues map[string]*catalog // by event store

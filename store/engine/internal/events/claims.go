@@ -15,7 +15,8 @@ var (
 )
 
 func readClaims(ctx context.Context, r driver.Reader, key int64, t eventrules.Touch, s *eventrules.Slice) error {
-	bySource, byValue := claimBySource.Find(), claimByValue.Find()
+	bySource := claimBySource.Find()
+	byValue := claimByValue.Find()
 	findClaims(key, t, bySource, byValue)
 	if len(t.ClaimKeys)+len(t.ClaimValues) == 0 {
 		return nil
@@ -42,12 +43,13 @@ func claimWrites(key int64, deleted []eventrules.ClaimKey, inserted []eventrules
 	if len(deleted)+len(inserted) == 0 {
 		return nil
 	}
-	gone, new := schema.ClaimTable.Delete(), schema.ClaimTable.Insert()
+	gone := schema.ClaimTable.Delete()
+	added := schema.ClaimTable.Insert()
 	for _, k := range deleted {
 		gone.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: k.Index, Source: k.Source}})
 	}
 	for _, c := range inserted {
-		new.Add(schema.ClaimRow{Sequence: key, Claim: c})
+		added.Add(schema.ClaimRow{Sequence: key, Claim: c})
 	}
-	return []driver.Write{gone.Write, new.Write}
+	return []driver.Write{gone.Write, added.Write}
 }

@@ -20,12 +20,15 @@ var (
 // readDefinitions reads the definitions of an event store, whose row the query finds. They have
 // never changed if there are none.
 func readDefinitions(ctx context.Context, r driver.Reader, q *table.Query[schema.EventStoreRow], eventStore string) (d eventlog.Definitions, changed time.Time, err error) {
-	row, all := q.Find(schema.EventStoreRow{Name: eventStore}), definitionsOf.Find(schema.DefinitionRow{EventStore: eventStore})
+	row := q.Find(schema.EventStoreRow{Name: eventStore})
+	all := definitionsOf.Find(schema.DefinitionRow{EventStore: eventStore})
 	if err := r.Read(ctx, &row.Read, &all.Read); err != nil {
 		return d, changed, err
 	}
 	for found := range row.Each {
-		d.Revision, d.Constraints, changed = found.Revision, found.Constraints, found.ChangedAt
+		d.Revision = found.Revision
+		d.Constraints = found.Constraints
+		changed = found.ChangedAt
 	}
 	for found := range all.Each {
 		d.All = append(d.All, found.Definition)
@@ -65,7 +68,8 @@ func (e *Events) register(ctx context.Context, op, eventStore string, rule func(
 		if err != nil {
 			return err
 		}
-		if plan, err = rule(before); err != nil || !plan.Writes {
+		plan, err = rule(before)
+		if err != nil || !plan.Writes {
 			return err
 		}
 		definitions := schema.DefinitionTable.Put()

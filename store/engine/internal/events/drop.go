@@ -14,6 +14,82 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
+// DropNamespace implements [eventlog.Store].
+func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
+	if err := e.check(ctx, ns.Check()); err != nil {
+		return eventlog.Dropped{}, err
+	}
+	if ns == Feed.Namespace {
+		return eventlog.Dropped{}, errFeed
+	}
+	large, err := e.needsSteps(ctx, ns)
+	if err != nil {
+		return eventlog.Dropped{}, err
+	}
+	if large {
+		return e.dropInSteps(ctx, ns)
+	}
+	var dropped eventlog.Dropped
+	err = e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, func(ctx context.Context, tx driver.Tx) (err error) {
+		dropped, err = drop(ctx, tx, ns)
+		return err
+	})
+	if err != nil {
+		return eventlog.Dropped{}, err
+	}
+	dropped.Settlement = e.settlement
+	return dropped, nil
+}
+
+// drop deletes everything in a namespace.
+func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped eventlog.Dropped, err error) {
+	count := func(to *int64, t *driver.Table, key ...any) {
+		if err == nil {
+			var n int
+			n, err = tx.DeleteAll(ctx, t, key...)
+			*to += int64(n)
+		}
+	}
+	sequences := schema.SequencesIn.Find(schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: ns}})
+	watching := schema.ObserversIn.Find(schema.ObserverIn(ns))
+	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: ns.Scope()})
+	if err := tx.Read(ctx, &sequences.Read, &watching.Read, &queue.Read); err != nil {
+		return dropped, err
+	}
+	// Once a sequence is locked, nobody adds a receipt to it. Those of sequences that
+	// others have created meanwhile may be deleted here, so these must go as well.
+	for locked := -1; err == nil && locked != sequences.Found.Len(); {
+		locked = sequences.Found.Len()
+		count(&dropped.Receipts, &schema.EffectReceiptTable.Table, ns.EventStore, ns.Name)
+		if err == nil {
+			err = tx.Read(ctx, &sequences.Read)
+		}
+	}
+	var others int64
+	for s := range sequences.Each {
+		count(&others, &schema.TagTable.Table, s.Key)
+		count(&others, &schema.ClaimTable.Table, s.Key)
+		count(&dropped.Events, &schema.EventTable.Table, s.Key)
+		count(&dropped.Sequences, &schema.SequenceTable.Table, s.Key)
+	}
+	for o := range watching.Each {
+		count(&others, &schema.PartitionTable.Table, o.Key)
+		count(&others, &schema.SkipTable.Table, o.Key)
+		count(&dropped.Observers, &schema.ObserverTable.Table, o.Key)
+	}
+	if err != nil {
+		return dropped, err
+	}
+	for q := range queue.Each {
+		occurrences, err := jobs.DropQueue(ctx, tx, q.Key)
+		if err != nil {
+			return dropped, err
+		}
+		dropped.Occurrences += int64(occurrences)
+	}
+	return dropped, nil
+}
+
 func errDropUnfinished(ns countersign.Namespace) error {
 	return &store.UnavailableError{Reason: fmt.Sprintf("namespace %q is being dropped: if that was interrupted, call DropNamespace again or run retention", ns.Name)}
 }
@@ -55,78 +131,4 @@ func (b *appendBatch) readDrops(ctx context.Context, tx driver.Tx) (unfinished m
 		unfinished[row.Name] = true
 	}
 	return unfinished, err
-}
-
-// DropNamespace implements [eventlog.Store].
-func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
-	if err := e.check(ctx, ns.Check()); err != nil {
-		return eventlog.Dropped{}, err
-	}
-	if ns == Feed.Namespace {
-		return eventlog.Dropped{}, errFeed
-	}
-	large, err := e.needsSteps(ctx, ns)
-	if err != nil {
-		return eventlog.Dropped{}, err
-	}
-	if large {
-		return e.dropInSteps(ctx, ns)
-	}
-	var dropped eventlog.Dropped
-	err = e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, func(ctx context.Context, tx driver.Tx) (err error) {
-		dropped, err = drop(ctx, tx, ns)
-		return err
-	})
-	if err != nil {
-		return eventlog.Dropped{}, err
-	}
-	dropped.Settlement = e.settlement
-	return dropped, nil
-}
-
-// drop deletes everything in a namespace.
-func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped eventlog.Dropped, err error) {
-	count := func(to *int64, t *driver.Table, key ...any) {
-		if err == nil {
-			var n int
-			n, err = tx.DeleteAll(ctx, t, key...)
-			*to += int64(n)
-		}
-	}
-	sequences, watching := schema.SequencesIn.Find(schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: ns}}), schema.ObserversIn.Find(schema.ObserverIn(ns))
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: ns.Scope()})
-	if err := tx.Read(ctx, &sequences.Read, &watching.Read, &queue.Read); err != nil {
-		return dropped, err
-	}
-	// Once a sequence is locked, nobody adds a receipt to it. Those of sequences that
-	// others have created meanwhile may be deleted here, so these must go as well.
-	for locked := -1; err == nil && locked != sequences.Found.Len(); {
-		locked = sequences.Found.Len()
-		if count(&dropped.Receipts, &schema.EffectReceiptTable.Table, ns.EventStore, ns.Name); err == nil {
-			err = tx.Read(ctx, &sequences.Read)
-		}
-	}
-	var others int64
-	for s := range sequences.Each {
-		count(&others, &schema.TagTable.Table, s.Key)
-		count(&others, &schema.ClaimTable.Table, s.Key)
-		count(&dropped.Events, &schema.EventTable.Table, s.Key)
-		count(&dropped.Sequences, &schema.SequenceTable.Table, s.Key)
-	}
-	for o := range watching.Each {
-		count(&others, &schema.PartitionTable.Table, o.Key)
-		count(&others, &schema.SkipTable.Table, o.Key)
-		count(&dropped.Observers, &schema.ObserverTable.Table, o.Key)
-	}
-	if err != nil {
-		return dropped, err
-	}
-	for q := range queue.Each {
-		occurrences, err := jobs.DropQueue(ctx, tx, q.Key)
-		if err != nil {
-			return dropped, err
-		}
-		dropped.Occurrences += int64(occurrences)
-	}
-	return dropped, nil
 }

@@ -20,7 +20,7 @@ type Events struct {
 	appended   func(notice string)     // called after an append
 	telemetry  countersign.Telemetry   // or nil
 	sealer     *seal.Sealer
-	maxDeletes int // see [Options]
+	maxDeletes int // the rows that a transaction may delete; 0 is no limit
 	shared     *txn.Shared
 	cache      *Cache
 }

@@ -76,13 +76,18 @@ func (e *Events) list(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			row, write := schema.SequenceRow{Key: txn.NewKey(now), Sequence: Feed}, schema.SequenceTable.Insert
+			row := schema.SequenceRow{Key: txn.NewKey(now), Sequence: Feed}
+			write := schema.SequenceTable.Insert
 			for known := range sequence.Each {
-				row, write = known, schema.SequenceTable.Put
+				row = known
+				write = schema.SequenceTable.Put
 			}
-			owners, whole := schema.OwnerTable.Update(listOwner), schema.OwnerTable.Put()
+			owners := schema.OwnerTable.Update(listOwner)
+			whole := schema.OwnerTable.Put()
 			for owner := range listed.Each {
-				owner.Moved, owner.Number, owner.Listed = 0, int64(row.Next)+1, owner.Position //nolint:gosec // it is below 2^63
+				owner.Moved = 0
+				owner.Number = int64(row.Next) + 1 //nolint:gosec // it is below 2^63
+				owner.Listed = owner.Position
 				row.Next++
 				owners.Add(owner)
 				whole.Add(owner)
@@ -114,7 +119,8 @@ func (e *Events) unlisted(ctx context.Context) (bool, error) {
 // findMoves returns the owners whose numbers are from a number on, as events.
 func findMoves(ctx context.Context, r driver.Reader, f eventlog.Filter, from uint64, limit int) ([]eventlog.Recorded, error) {
 	source := f.Source
-	if f.Source = ""; !f.Empty() {
+	f.Source = ""
+	if !f.Empty() {
 		return nil, &countersign.MalformedError{Field: "filter", Reason: "of the feed of all owners can only have a source"}
 	}
 	owners := listedOwners.Find(schema.OwnerRow{Number: cmp.Or(int64(from), -1)}) //nolint:gosec // they are stored plus one, since 0 is no number
@@ -144,16 +150,19 @@ func (e *Events) tailOfFeed(ctx context.Context, f eventlog.Filter) (tail eventl
 		}
 		found, err := findMoves(ctx, r, f, 0, 1)
 		for _, one := range found {
-			tail.Last, tail.Found = one.Number, true
+			tail.Last = one.Number
+			tail.Found = true
 		}
 		return err
 	})
 	if err != nil || row.Next == 0 {
 		return eventlog.Tail{}, err
 	}
-	tail.Next, tail.Incarnation = row.Next, row.Tail().Incarnation
+	tail.Next = row.Next
+	tail.Incarnation = row.Tail().Incarnation
 	if f.Empty() {
-		tail.Last, tail.Found = row.Next-1, true
+		tail.Last = row.Next - 1
+		tail.Found = true
 	}
 	return tail, nil
 }

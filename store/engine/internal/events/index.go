@@ -14,6 +14,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/seal"
 )
 
+var (
+	anyClaims = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
+	moveIndex = schema.SequenceTable.Setting("indexed building through")
+)
+
 // completeIndex completes a sequence's constraint index.
 func (e *Events) completeIndex(ctx context.Context, s eventlog.Sequence) error {
 	for {
@@ -59,7 +64,8 @@ const keysTime = 2 * time.Second
 // buildIndex carries out the next step. It is stale if the constraints have changed since the
 // catalog was compiled.
 func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog.Sequence, catalog *catalog) (progress eventlog.IndexProgress, stale bool, err error) {
-	sequence, eventStore := schema.LockSequence.Find(schema.SequenceRow{Sequence: s}), schema.EventStoreByName.Find(schema.EventStoreRow{Name: s.Namespace.EventStore})
+	sequence := schema.LockSequence.Find(schema.SequenceRow{Sequence: s})
+	eventStore := schema.EventStoreByName.Find(schema.EventStoreRow{Name: s.Namespace.EventStore})
 	if err := tx.Read(ctx, &sequence.Read, &eventStore.Read); err != nil || sequence.Found.Len() == 0 {
 		return eventlog.IndexProgress{Complete: true}, false, err
 	}
@@ -70,7 +76,8 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog
 	}
 	row := sequence.Row(0)
 	step := catalog.NextReindexStep(row.IndexState)
-	state, claims := step.State, []driver.Write(nil)
+	state := step.State
+	var claims []driver.Write
 	switch {
 	case step.Clears:
 		old := anyClaims.Find(schema.ClaimRow{Sequence: row.Key})
@@ -82,9 +89,11 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog
 		state = catalog.Cleared(state, old.Found.Len())
 	case !step.Done:
 		events, through, err := findEvents(ctx, tx, row.Key, step.Filter, state.Through, catalog.IndexPageSize())
-		for i, started := 0, time.Now(); err == nil && i < len(events); i++ {
+		started := time.Now()
+		for i := 0; err == nil && i < len(events); i++ {
 			if i > 0 && time.Since(started) > keysTime {
-				events, through = events[:i], events[i].Number
+				through = events[i].Number
+				events = events[:i]
 				break
 			}
 			err = keys.OpenEvents(ctx, events[i:i+1]) // an erased one has no values
@@ -111,8 +120,3 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog
 	moved.Add(schema.SequenceRow{Key: row.Key, Sequence: s, IndexState: state})
 	return progress, false, tx.Write(ctx, append(claims, moved.Write)...)
 }
-
-var (
-	anyClaims = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
-	moveIndex = schema.SequenceTable.Setting("indexed building through")
-)

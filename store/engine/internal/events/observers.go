@@ -50,7 +50,8 @@ func (e *Events) RetryPartition(ctx context.Context, req eventlog.RetryPartition
 	if req.Skip && projection.IsKey(req.Key) {
 		return eventlog.Partition{}, errSkipInProjection
 	}
-	key, action := req.Key.Named(), "retry"
+	key := req.Key.Named()
+	action := "retry"
 	if req.Skip {
 		action = "skip"
 	}
@@ -131,7 +132,8 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			return err
 		}
 		slice.Now = eventrules.Microseconds(now)
-		if plan, err = rule(slice); err != nil || !plan.Writes {
+		plan, err = rule(slice)
+		if err != nil || !plan.Writes {
 			return err
 		}
 		if row == nil && projection.IsKey(key) {
@@ -141,11 +143,14 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		}
 		write := schema.ObserverTable.Put
 		if row == nil {
-			row, write = &schema.ObserverRow{Key: txn.NewKey(now)}, schema.ObserverTable.Insert
+			row = &schema.ObserverRow{Key: txn.NewKey(now)}
+			write = schema.ObserverTable.Insert
 		}
 		row.State = plan.State
 		row.State.Key = key
-		gone, put, skipped := schema.PartitionTable.Delete(), schema.PartitionTable.Put(), schema.SkipTable.Put()
+		gone := schema.PartitionTable.Delete()
+		put := schema.PartitionTable.Put()
+		skipped := schema.SkipTable.Put()
 		for _, source := range plan.Delete {
 			gone.Add(schema.PartitionRow{Observer: row.Key, Partition: eventlog.Partition{Source: source}})
 		}

@@ -58,8 +58,11 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 	if err := table.Each(ctx, e.db, schema.ObserverTable, func(row schema.ObserverRow) { observers = append(observers, row) }); err != nil {
 		return nil, err
 	}
-	all, places := make([]eventlog.ObserverStatus, len(observers)), map[int64]int{}
-	sequences, partitions, next := schema.SequenceByName.Find(), partitionStates.Find(), map[eventlog.Sequence]uint64{}
+	all := make([]eventlog.ObserverStatus, len(observers))
+	places := map[int64]int{}
+	sequences := schema.SequenceByName.Find()
+	partitions := partitionStates.Find()
+	next := map[eventlog.Sequence]uint64{}
 	partitions.Limit = eventlog.MaxPageLimit // of each observer
 	for i, o := range observers {
 		partitions.Add(schema.PartitionRow{Observer: o.Key})
@@ -67,7 +70,8 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 			next[o.State.Key.Sequence] = 0
 			sequences.Add(schema.SequenceRow{Sequence: o.State.Key.Sequence})
 		}
-		all[i], places[o.Key] = eventlog.ObserverStatus{Key: o.State.Key, Holder: o.State.Holder}, i
+		all[i] = eventlog.ObserverStatus{Key: o.State.Key, Holder: o.State.Holder}
+		places[o.Key] = i
 	}
 	if err := e.db.Read(ctx, &sequences.Read, &partitions.Read); err != nil {
 		return nil, err
@@ -105,9 +109,11 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 		return all, err
 	}
 	for after := req.After; ; { // those that are not due are read, too
-		q, place := partitionsAfter, eventlog.Partition{Source: after}
+		q := partitionsAfter
+		place := eventlog.Partition{Source: after}
 		if req.Source != "" {
-			q, place.Source = partitionOf, req.Source
+			q = partitionOf
+			place.Source = req.Source
 		}
 		found, more, err := e.findPartitions(ctx, q, schema.PartitionRow{Observer: row.Key, Partition: place}, limit)
 		if err != nil {
@@ -117,7 +123,8 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 			if req.Due && (p.Quarantined || p.RetryAt.After(row.State.Now)) {
 				continue
 			}
-			if all = append(all, p); len(all) == limit {
+			all = append(all, p)
+			if len(all) == limit {
 				return all, nil
 			}
 		}
@@ -134,7 +141,8 @@ func (e *Events) findSkipped(ctx context.Context, observer int64, req eventlog.R
 		return e.findPartitions(ctx, skipsAfter, schema.PartitionRow{Observer: observer, Partition: after}, limit)
 	}
 	if after.Source != req.Source {
-		after.Source, after.From = req.Source, math.MaxUint64 // the first page: below 0 is -1
+		after.Source = req.Source
+		after.From = math.MaxUint64 // the first page: below 0 is -1
 	}
 	return e.findPartitions(ctx, skipsOf, schema.PartitionRow{Observer: observer, Partition: after}, limit)
 }

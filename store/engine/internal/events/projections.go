@@ -14,7 +14,9 @@ import (
 // RetryProjections lets the projections that have given up an owner try again: they must learn that it was erased. Their errors can have
 // personal data.
 func RetryProjections(ctx context.Context, tx driver.Tx, owner string, now time.Time) error {
-	observers, failed, again := schema.ObserversIn.Find(schema.ObserverIn(Feed.Namespace)), partitionOf.Find(), schema.PartitionTable.Put()
+	observers := schema.ObserversIn.Find(schema.ObserverIn(Feed.Namespace))
+	failed := partitionOf.Find()
+	again := schema.PartitionTable.Put()
 	if err := tx.Read(ctx, &observers.Read); err != nil {
 		return err
 	}
@@ -28,7 +30,10 @@ func RetryProjections(ctx context.Context, tx driver.Tx, owner string, now time.
 		return err
 	}
 	for p := range failed.Each {
-		p.Quarantined, p.Attempts, p.RetryAt, p.LastError = false, 0, now, ""
+		p.Quarantined = false
+		p.Attempts = 0
+		p.RetryAt = now
+		p.LastError = ""
 		again.Add(p)
 	}
 	return tx.Write(ctx, again.Write)

@@ -28,7 +28,8 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 	var found []eventlog.Recorded
 	var through uint64
 	row, err := e.view(ctx, req.Sequence, func(r driver.Reader, key int64) (err error) {
-		if through = math.MaxUint64; req.Sequence == Feed {
+		through = math.MaxUint64
+		if req.Sequence == Feed {
 			found, err = findMoves(ctx, r, req.Filter, req.From, req.Limit+1)
 			return err
 		}
@@ -53,9 +54,11 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 	if err := e.sealer.OpenEvents(ctx, page.Events); err != nil {
 		return eventlog.Page{}, err
 	}
-	page.Tail, page.Incarnation = row.Next, row.Tail().Incarnation
+	page.Tail = row.Next
+	page.Incarnation = row.Tail().Incarnation
 	if page.End && through < end {
-		page.Next, page.End = through, false
+		page.Next = through
+		page.End = false
 	}
 	return page, nil
 }
@@ -83,9 +86,11 @@ func (e *Events) ReadTail(ctx context.Context, req eventlog.ReadTail) (eventlog.
 		if err != nil || row.Next == 0 {
 			return eventlog.Tail{}, err
 		}
-		tail.Next, tail.Incarnation = row.Next, row.Tail().Incarnation
+		tail.Next = row.Next
+		tail.Incarnation = row.Tail().Incarnation
 		if req.Filter.Empty() {
-			tail.Last, tail.Found = row.Next-1, true // numbers have no gaps
+			tail.Last = row.Next - 1 // numbers have no gaps
+			tail.Found = true
 		}
 		if !tail.Found || tail.Last < tail.Next { // else it was appended during the search
 			return tail, nil
@@ -116,7 +121,8 @@ func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r d
 			return found[0], nil
 		}
 		txn.Remember(e.rows, root)
-		key, known = found[0].Key, true
+		key = found[0].Key
+		known = true
 	}
 }
 
@@ -126,6 +132,7 @@ type readerWith struct {
 	first *driver.Read
 }
 
+// Read implements [driver.Reader].
 func (r *readerWith) Read(ctx context.Context, reads ...*driver.Read) error {
 	if r.first != nil {
 		reads = append([]*driver.Read{r.first}, reads...)

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A accessPath is an index along which events are found. Of a filter that names several things,
+// An accessPath is an index along which events are found. Of a filter that names several things,
 // the index is used that finds the fewest events as a rule, and the other things are
 // compared with what it finds.
 type accessPath struct {
@@ -48,9 +48,9 @@ var (
 	eventToCompare = schema.EventTable.Query("sequence_key number", "").Show(compared)
 )
 
-// choose returns the way for a filter, the places on it to begin at, and what is left to
+// chooseAccessPath returns the access path for a filter, the places on it to begin at, and what is left to
 // compare.
-func choose(f eventlog.Filter) (w accessPath, places []eventlog.Event, rest eventlog.Filter) {
+func chooseAccessPath(f eventlog.Filter) (path accessPath, places []eventlog.Event, rest eventlog.Filter) {
 	rest = f
 	switch {
 	case f.Source != "":
@@ -75,7 +75,7 @@ func choose(f eventlog.Filter) (w accessPath, places []eventlog.Event, rest even
 	return allEvents, []eventlog.Event{{}}, rest
 }
 
-// byTags reports whether the tags of a filter are the way to find its events.
+// byTags reports whether the events of a filter are found by its tags.
 func byTags(f eventlog.Filter) bool { return len(f.Tags) > 0 && f.Source == "" && f.StreamID == "" }
 
 // findEvents returns the events from a number on that the filter matches: up to limit,
@@ -89,10 +89,10 @@ func findEvents(ctx context.Context, r driver.Reader, key int64, f eventlog.Filt
 		if byTags(f) {
 			page, more, err = taggedEvents(ctx, r, key, f.Tags, from, limit)
 		} else {
-			var w accessPath
+			var path accessPath
 			var places []eventlog.Event
-			w, places, rest = choose(f)
-			page, more, err = readAccessPath(ctx, r, w.page, key, places, from, limit)
+			path, places, rest = chooseAccessPath(f)
+			page, more, err = readAccessPath(ctx, r, path.page, key, places, from, limit)
 		}
 		if err != nil {
 			return nil, 0, err
@@ -101,7 +101,8 @@ func findEvents(ctx context.Context, r driver.Reader, key int64, f eventlog.Filt
 			found = slices.Grow(found, len(page))
 		}
 		for _, row := range page {
-			if size += row.Size(); rest.Matches(&row.Event) {
+			size += row.Size()
+			if rest.Matches(&row.Event) {
 				found = append(found, row.Recorded)
 			}
 		}
@@ -170,10 +171,12 @@ func highestEvent(ctx context.Context, r driver.Reader, key int64, next uint64, 
 	if byTags(f) {
 		return highestTagged(ctx, r, key, f, from)
 	}
-	w, places, rest := choose(f)
-	q, limit := w.highest, 1
+	path, places, rest := chooseAccessPath(f)
+	q := path.highest
+	limit := 1
 	if !rest.Empty() {
-		q, limit = w.compare, 16
+		q = path.compare
+		limit = 16
 	}
 	for ; ; limit *= 16 {
 		page, _, err := readAccessPath(ctx, r, q, key, places, from, limit)

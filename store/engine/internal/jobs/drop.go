@@ -26,11 +26,15 @@ func DropQueue(ctx context.Context, tx driver.Tx, queueKey int64) (occurrences i
 // queue and its triggers, which stay. A job that was recorded between the two deletions has lost
 // its row, so its id must be deleted, too.
 func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
-	triggers, ids, jobs := lanesOf.Find(schema.QueueTriggerRow{Queue: queue}), idsOf.Find(schema.IDRow{Queue: queue}), lastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
+	triggers := lanesOf.Find(schema.QueueTriggerRow{Queue: queue})
+	ids := idsOf.Find(schema.IDRow{Queue: queue})
+	jobs := lastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
 	if err := tx.Read(ctx, &triggers.Read, &ids.Read, &jobs.Read); err != nil {
 		return err
 	}
-	blank, orphans, kept := schema.QueueTriggerTable.Put(), schema.IDTable.Delete(), map[uint64]bool{}
+	blank := schema.QueueTriggerTable.Put()
+	orphans := schema.IDTable.Delete()
+	kept := map[uint64]bool{}
 	for trigger := range triggers.Each {
 		blank.Add(schema.QueueTriggerRow{Queue: queue, Trigger: trigger.Trigger, Leases: countAgain})
 	}

@@ -40,6 +40,7 @@ type openOwner struct {
 	snapshot        *durable.Record // the last one that a request writes
 }
 
+// executeOwners returns the body of a batch's transaction: it reads once, decides each request in turn, and writes once.
 func executeOwners(known *txn.RowCache) txn.ExecuteFunc[*ownerRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*ownerRequest) error {
 		b := &ownerBatch{rows: known, requests: requests}
@@ -71,7 +72,8 @@ func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
 		if id := r.touch.Owner; b.owners[id] == nil {
 			o := &openOwner{OwnerRow: schema.OwnerRow{ID: id}}
 			o.Key, o.unread = txn.RecallKey(b.rows, schema.LockOwner, o.OwnerRow)
-			b.owners[id], b.order = o, append(b.order, o)
+			b.owners[id] = o
+			b.order = append(b.order, o)
 			locked.Add(o.OwnerRow)
 		}
 	}
@@ -85,10 +87,13 @@ func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
 			return err
 		}
 		o := b.owners[row.ID]
-		o.slice.Head, o.OwnerRow, o.unread = &head, row, o.Key != row.Key
+		o.unread = o.Key != row.Key
+		o.OwnerRow = row
+		o.slice.Head = &head
 	}
 	b.take(records)
-	if records = b.touched(); records != nil {
+	records = b.touched()
+	if records != nil {
 		if err := tx.Read(ctx, records.reads()...); err != nil {
 			return err
 		}
@@ -99,7 +104,8 @@ func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
 
 // readClosings reads who has closed owners, for the errors of the requests that they refuse.
 func (b *ownerBatch) readClosings(ctx context.Context, tx driver.Tx) error {
-	read, owners := closingOf.Find(), map[int64]string{}
+	read := closingOf.Find()
+	owners := map[int64]string{}
 	for _, row := range b.order {
 		if row.Closed != 0 {
 			owners[row.Key] = row.ID
@@ -179,7 +185,8 @@ func (b *ownerBatch) take(records *ownerRecords) {
 	}
 	for _, row := range append(records.received.Rows(), records.effects.Rows()...) { // whole rows replace others
 		if s := byKey[row.Owner]; s != nil {
-			if txn.Put(&s.Effects, row.ID, row.Effect); row.ReceiptID != "" {
+			txn.Put(&s.Effects, row.ID, row.Effect)
+			if row.ReceiptID != "" {
 				txn.Put(&s.ReceiptOf, row.ID, row.ReceiptID)
 			}
 		}
@@ -194,9 +201,13 @@ func (b *ownerBatch) take(records *ownerRecords) {
 // write writes the plans of all requests that were not refused.
 func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
 	writes := b.headWrites(tx, now)
-	history, inbox := schema.HistoryTable.Insert(), schema.InboxTable.Insert()
-	outbox, received, receipts := schema.OutboxTable.Insert(), schema.OutboxTable.Update(receiveEffect), schema.ReceiptTable.Insert()
-	marks, latest := schema.MarkTable.Put(), schema.LatestTable.Put()
+	history := schema.HistoryTable.Insert()
+	inbox := schema.InboxTable.Insert()
+	outbox := schema.OutboxTable.Insert()
+	received := schema.OutboxTable.Update(receiveEffect)
+	receipts := schema.ReceiptTable.Insert()
+	marks := schema.MarkTable.Put()
+	latest := schema.LatestTable.Put()
 
 	newReceipts := map[schema.EffectKey]string{} // ids of receipts, by effect
 	for _, r := range b.requests {
@@ -220,7 +231,7 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			row := schema.NewEffectRow(key, e, newReceipts[schema.EffectKey{Owner: key, ID: e.ID}], now)
 			row.Trace = r.trace
 			added = append(added, row)
-			outbox.Add(added[len(added)-1])
+			outbox.Add(row)
 			delete(newReceipts, schema.EffectKey{Owner: key, ID: e.ID})
 		}
 		for _, m := range marksFor(key, added, now) {
@@ -273,15 +284,19 @@ func (b *ownerBatch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 			r.moves = o.Moved == 0 && r.plan.Head.Position != o.Position
 		}
 	}
-	created, snapshots := schema.OwnerTable.Insert(), schema.SnapshotTable.Put()
-	moved, advanced := schema.OwnerTable.Update(moveOwner), schema.OwnerTable.Update(advanceOwner)
+	created := schema.OwnerTable.Insert()
+	snapshots := schema.SnapshotTable.Put()
+	moved := schema.OwnerTable.Update(moveOwner)
+	advanced := schema.OwnerTable.Update(advanceOwner)
 	for _, o := range b.order {
 		head := o.slice.Head
 		if head == nil {
 			continue
 		}
 		row := o.OwnerRow
-		row.Mode, row.Position, row.Fence = int64(slices.Index(schema.Modes, head.Mode)), head.Position, head.Fence
+		row.Mode = int64(slices.Index(schema.Modes, head.Mode))
+		row.Position = head.Position
+		row.Fence = head.Fence
 		if row.Position != o.Position && o.Moved == 0 {
 			row.Moved = 1
 			events.NotifyFeed(tx)

@@ -110,6 +110,7 @@ type ownerRequest struct {
 // Bytes implements [group.Member].
 func (r *ownerRequest) Bytes() int { return r.size }
 
+// LockName implements [txn.Request].
 func (r *ownerRequest) LockName() string { return r.touch.Owner }
 
 // Verdict implements [group.Member].
@@ -128,7 +129,10 @@ func (r *ownerRequest) decide(s *ownerrules.Slice) {
 func (r *ownerRequest) Writes() bool { return r.err == nil && r.plan.Writes }
 
 // Fail makes err the verdict.
-func (r *ownerRequest) Fail(err error) { r.plan, r.err = ownerrules.Plan{}, err }
+func (r *ownerRequest) Fail(err error) {
+	r.plan = ownerrules.Plan{}
+	r.err = err
+}
 
 // UnknownOutcome implements [group.Member].
 func (r *ownerRequest) UnknownOutcome(err error) error {

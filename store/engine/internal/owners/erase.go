@@ -175,7 +175,8 @@ func (o *Owners) digest(ctx context.Context, owner string) (durable.Digest, erro
 	h, err := proof.NewHistoryHasher(owner)
 	for err == nil && h.Position() < img.Position {
 		var page []durable.Record
-		if page, err = o.ReadHistory(ctx, durable.ReadHistory{Owner: owner, After: h.Position(), Limit: table.PageRows}); err == nil && len(page) == 0 {
+		page, err = o.ReadHistory(ctx, durable.ReadHistory{Owner: owner, After: h.Position(), Limit: table.PageRows})
+		if err == nil && len(page) == 0 {
 			return durable.Digest{}, nil // another call has erased it meanwhile
 		}
 		if err == nil {

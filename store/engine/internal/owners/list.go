@@ -55,7 +55,9 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	if err := r.db.Read(ctx, &page.Read); err != nil {
 		return all, err
 	}
-	lease, parked, receipts := relayLeaseOf.Find(schema.RelayLeaseRow{Owner: key}), parkedByID.Find(), schema.ReceiptHeads.Find()
+	lease := relayLeaseOf.Find(schema.RelayLeaseRow{Owner: key})
+	parked := parkedByID.Find()
+	receipts := schema.ReceiptHeads.Find()
 	rows := page.Rows()
 	for _, row := range rows {
 		if row.Phase == schema.EffectParked {
@@ -75,16 +77,20 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	}
 	for l := range lease.Each {
 		if i, ok := places[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {
-			all[i].Attempts, all[i].Error, all[i].RetryAt = l.Attempts, l.LastError, l.At
+			all[i].Attempts = l.Attempts
+			all[i].Error = l.LastError
+			all[i].RetryAt = l.At
 		}
 	}
 	for p := range parked.Each {
 		s := &all[places[p.Effect]]
-		s.Error, s.ParkedAt = p.Error, p.ParkedAt
+		s.Error = p.Error
+		s.ParkedAt = p.ParkedAt
 	}
 	for row := range receipts.Each {
 		s := &all[places[row.EffectID]]
-		s.Receipt, s.ReceivedAt = &row.Receipt, row.CommittedAt
+		s.Receipt = &row.Receipt
+		s.ReceivedAt = row.CommittedAt
 	}
 	return all, nil
 }

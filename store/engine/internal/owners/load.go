@@ -34,8 +34,12 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	var outbox, pending *table.Read[schema.EffectRow]
 	var receipts *table.Read[schema.ReceiptRow]
 	head, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
-		history, snapshot, pending = historyAfter.Find(), snapshotOf.Find(), pendingAfter.Find()
-		inbox, outbox, receipts = inboxOf.Find(), outboxOf.Find(), schema.ReceiptsOf.Find()
+		history = historyAfter.Find()
+		snapshot = snapshotOf.Find()
+		pending = pendingAfter.Find()
+		inbox = inboxOf.Find()
+		outbox = outboxOf.Find()
+		receipts = schema.ReceiptsOf.Find()
 		if p := req.Parts; p == nil {
 			history.Add(schema.RecordRow{Owner: key})
 			snapshot.Add(schema.RecordRow{Owner: key})
@@ -44,7 +48,8 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 			receipts.Add(schema.ReceiptRow{Owner: key})
 			addPending(pending, schema.EffectRow{Owner: key})
 		} else {
-			history, pending = historyPage.Find(), pendingPage.Find()
+			history = historyPage.Find()
+			pending = pendingPage.Find()
 			if p.State { // an owner has a history or a snapshot
 				snapshot.Add(schema.RecordRow{Owner: key})
 				history.Add(schema.RecordRow{Owner: key, Record: durable.Record{Position: p.StateAfter}})
@@ -54,7 +59,8 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 				addPending(pending, schema.EffectRow{Owner: key})
 				pending.Limit = cmp.Or(p.PendingLimit, durable.DefaultPageLimit)
 			}
-			inbox, receipts = schema.InboxByID.Find(), schema.ReceiptByID.Find()
+			inbox = schema.InboxByID.Find()
+			receipts = schema.ReceiptByID.Find()
 			for _, id := range slices.Compact(slices.Sorted(slices.Values(p.Inbox))) {
 				inbox.Add(schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: id}})
 			}
@@ -143,7 +149,8 @@ func (o *Owners) view(ctx context.Context, owner string, belonging func(key int6
 			return found[0].Head()
 		}
 		txn.Remember(o.rows, root)
-		key, known = found[0].Key, true
+		key = found[0].Key
+		known = true
 	}
 }
 

@@ -71,7 +71,8 @@ func (w *relayWrites) park(e schema.EffectRow, reason string, now time.Time) {
 
 // write writes the leases, and which effects are parked. The operator who has retried one of them before stays recorded.
 func (w *relayWrites) write(ctx context.Context, tx driver.Tx, others ...driver.Write) error {
-	moved, parked := schema.OutboxTable.Update(moveEffect), schema.ParkedTable.Put()
+	moved := schema.OutboxTable.Update(moveEffect)
+	parked := schema.ParkedTable.Put()
 	for _, e := range w.left {
 		moved.Add(e)
 	}

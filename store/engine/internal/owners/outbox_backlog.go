@@ -23,13 +23,18 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 	if err := r.check(ctx, nil); err != nil {
 		return nil, err
 	}
-	marks, leases := allMarks.Find(schema.MarkRow{At: math.MinInt64}), relayErrors.Find(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(math.MinInt64)}})
+	marks := allMarks.Find(schema.MarkRow{At: math.MinInt64})
+	leases := relayErrors.Find(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(math.MinInt64)}})
 	parked := parkedAfter.Find(schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)})
-	marks.Limit, leases.Limit, parked.Limit = relay.MaxBacklog, relay.MaxBacklog, relay.MaxBacklog
+	marks.Limit = relay.MaxBacklog
+	leases.Limit = relay.MaxBacklog
+	parked.Limit = relay.MaxBacklog
 	if err := r.db.Read(ctx, &marks.Read, &leases.Read, &parked.Read); err != nil {
 		return nil, err
 	}
-	first, set, asked := firstQueued.Find(), parkedKinds.Find(), map[int64]bool{}
+	first := firstQueued.Find()
+	set := parkedKinds.Find()
+	asked := map[int64]bool{}
 	first.Limit = 1
 	add := func(owner int64) {
 		if !asked[owner] && len(asked) < relay.MaxBacklog {
@@ -63,10 +68,13 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 	for row := range first.Each {
 		b := of(row.Kind)
 		if why := lastErrors[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; why != "" && b.Error == "" {
-			b.FailingEffect, b.Error, kindOf[row.Owner] = row.ID, why, row.Kind
+			b.FailingEffect = row.ID
+			b.Error = why
+			kindOf[row.Owner] = row.Kind
 			failing.Add(schema.OwnerRow{Key: row.Owner})
 		}
-		if b.Owners++; b.Since.IsZero() || row.CommittedAt.Before(b.Since) {
+		b.Owners++
+		if b.Since.IsZero() || row.CommittedAt.Before(b.Since) {
 			b.Since = row.CommittedAt
 		}
 	}

@@ -40,15 +40,18 @@ type candidate struct {
 // candidates returns owners that can have something to publish now, and how long it takes until others can. If the relay
 // is for some kinds only, limit is for each of them.
 func (r *Relays) candidates(ctx context.Context, kinds []string, limit int) (found []candidate, next time.Duration, err error) {
-	marks, leases := marksOf.Find(), relayLeasesOf.Find()
+	marks := marksOf.Find()
+	leases := relayLeasesOf.Find()
 	for _, kind := range kinds {
 		marks.Add(schema.MarkRow{Kind: kind})
 		leases.Add(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{Kind: kind}})
 	}
 	if len(kinds) == 0 {
-		marks, leases = allMarks.Find(schema.MarkRow{At: -1}), allRelayLeases.Find(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(-1)}})
+		marks = allMarks.Find(schema.MarkRow{At: -1})
+		leases = allRelayLeases.Find(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(-1)}})
 	}
-	marks.Limit, leases.Limit = limit, limit
+	marks.Limit = limit
+	leases.Limit = limit
 	if err := r.db.Read(ctx, &marks.Read, &leases.Read); err != nil {
 		return nil, 0, err
 	}
@@ -111,7 +114,9 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 			return c.execute(ctx, tx, found)
 		})
 		if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {
-			c.claimed, c.held, err = nil, len(found), nil // what was claimed is rolled back
+			c.claimed = nil // what was claimed is rolled back
+			c.held = len(found)
+			err = nil
 		}
 		switch {
 		case err != nil:

@@ -40,7 +40,8 @@ func (r *Relays) SkipParked(ctx context.Context, req relay.ResolveParked) (relay
 }
 
 func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
-	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
+	s := &d.owners[r.owner].slice
+	key := d.owners[r.owner].Key
 	at := slices.IndexFunc(d.parked, func(p schema.ParkedRow) bool {
 		return p.Owner == key && p.Effect == r.resolve.EffectID && p.ResolvedAt.IsZero()
 	})
@@ -51,13 +52,16 @@ func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
 	}
 	for _, receipt := range receipts { // to skip it
 		receipt.decide(s)
-		if r.Err = receipt.err; r.Err != nil {
+		r.Err = receipt.err
+		if r.Err != nil {
 			return
 		}
 	}
 	r.HasWrites = true
 	p := &d.parked[at]
-	p.Operator, p.Reason, p.ResolvedAt = r.resolve.Operator, r.resolve.Reason, d.now
+	p.Operator = r.resolve.Operator
+	p.Reason = r.resolve.Reason
+	p.ResolvedAt = d.now
 	d.resolved.Add(*p)
 	subject := countersign.NewSubject(countersign.EffectSubject, r.owner, e.ID)
 	if r.skip {
@@ -78,14 +82,16 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 	if err := r.check(ctx, req.Check()); err != nil {
 		return relay.Page{}, err
 	}
-	after, limit := schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)}, cmp.Or(req.Limit, relay.DefaultPageLimit)
+	after := schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)}
+	limit := cmp.Or(req.Limit, relay.DefaultPageLimit)
 	if req.After != "" {
 		var at int64
 		var effect []byte
 		if _, err := fmt.Sscanf(req.After, "%d.%d.%x", &at, &after.Owner, &effect); err != nil {
 			return relay.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 		}
-		after.ParkedAt, after.Effect = time.UnixMicro(at), string(effect)
+		after.ParkedAt = time.UnixMicro(at)
+		after.Effect = string(effect)
 	}
 	page := relay.Page{Parked: []relay.Parked{}}
 	for {
@@ -95,7 +101,8 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 			return relay.Page{}, err
 		}
 		rows := read.Rows()
-		owners, effects := ownerByKey.Find(), effectsByID.Find()
+		owners := ownerByKey.Find()
+		effects := effectsByID.Find()
 		for _, row := range rows {
 			owners.Add(schema.OwnerRow{Key: row.Owner})
 			effects.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})
@@ -117,7 +124,8 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 				page.Next = cursorOf(after)
 				return page, nil
 			}
-			if after = row; e.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
+			after = row
+			if e.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
 				page.Parked = append(page.Parked, relay.Parked{Owner: names[row.Owner], Effect: e.Effect, ParkedAt: row.ParkedAt, Error: row.Error, Operator: row.Operator, Reason: row.Reason})
 			}
 		}

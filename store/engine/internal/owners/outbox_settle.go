@@ -52,6 +52,7 @@ type relayRequest struct {
 	more bool // there are more effects to publish
 }
 
+// LockName implements [txn.Request].
 func (r *relayRequest) LockName() string { return r.owner }
 
 // Bytes implements [group.Member].
@@ -90,7 +91,9 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 		b := &ownerBatch{rows: known}
 		receipts := map[*relayRequest][]*ownerRequest{}
 		for _, r := range requests {
-			r.Err, r.HasWrites, r.more = nil, false, false
+			r.Err = nil
+			r.HasWrites = false
+			r.more = false
 			// The owner is locked, also if there are no receipts. Those that exist are read, too.
 			b.requests = append(b.requests, &ownerRequest{touch: ownerrules.Touch{Owner: r.owner, Effects: r.others(), Receipts: r.others()}, rule: lockOnly})
 			for _, res := range r.results() {
@@ -102,7 +105,8 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 		if err := b.read(ctx, tx); err != nil {
 			return err
 		}
-		leases, parked := relayLeaseOf.Find(), parkedByID.Find()
+		leases := relayLeaseOf.Find()
+		parked := parkedByID.Find()
 		for _, o := range b.order {
 			if o.slice.Head != nil {
 				leases.Add(schema.RelayLeaseRow{Owner: o.Key})
@@ -120,7 +124,15 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 		if err != nil {
 			return err
 		}
-		d := &relayDecisions{ownerBatch: b, now: eventrules.Microseconds(now), leases: map[int64]*schema.RelayLeaseRow{}, touched: map[int64]bool{}, parked: parked.Rows(), writes: newRelayWrites(), resolved: schema.ParkedTable.Put()}
+		d := &relayDecisions{
+			ownerBatch: b,
+			now:        eventrules.Microseconds(now),
+			leases:     map[int64]*schema.RelayLeaseRow{},
+			touched:    map[int64]bool{},
+			parked:     parked.Rows(),
+			writes:     newRelayWrites(),
+			resolved:   schema.ParkedTable.Put(),
+		}
 		for row := range leases.Each {
 			d.leases[row.Owner] = &row
 		}
@@ -165,7 +177,8 @@ type relayDecisions struct {
 // receive records the receipts of effects. If the receipt of one can't be recorded, because its id was used for
 // another effect, it is parked.
 func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
-	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
+	s := &d.owners[r.owner].slice
+	key := d.owners[r.owner].Key
 	for _, receipt := range receipts {
 		receipt.decide(s)
 		if e, isPending := pendingEffect(s, receipt.touch.Effects[0]); isPending && receipt.err != nil {
@@ -175,7 +188,8 @@ func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
 }
 
 func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
-	s, key := &d.owners[r.owner].slice, d.owners[r.owner].Key
+	s := &d.owners[r.owner].slice
+	key := d.owners[r.owner].Key
 	if s.Head == nil {
 		r.Err = &relay.LeaseLostError{Lease: r.settle.Lease}
 		return
@@ -186,7 +200,8 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
 		before = &lease.OwnerLease
 	}
 	next, err := relayrules.Settle(before, r.settle, s.Effects[r.settle.Failed+r.settle.Interrupted], d.now)
-	if r.Err = err; err != nil {
+	r.Err = err
+	if err != nil {
 		return
 	}
 	r.HasWrites = true
@@ -194,7 +209,8 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
 	if e, isPending := pendingEffect(s, r.settle.Failed); isPending && r.settle.Park {
 		d.writes.park(schema.EffectRow{Owner: key, Effect: e}, next.LastError, d.now)
 	}
-	lease.OwnerLease, d.touched[key] = next, true
+	lease.OwnerLease = next
+	d.touched[key] = true
 }
 
 // write writes the receipts, and then which relay can claim the owner next.

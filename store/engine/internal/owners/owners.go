@@ -2,6 +2,7 @@ package owners
 
 import (
 	"context"
+	"iter"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
@@ -9,7 +10,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// Owners implements [durable.Store].
+var ownerIfNotHeld = schema.OwnerTable.Query("owner_key", "").Locked().With(func(q *driver.Query) { q.Skip = true })
+
+// Owners implements [durable.Store] and [durable.Operations]. A nil *Owners behaves like a closed store.
 type Owners struct {
 	db         driver.Driver
 	rows       *txn.RowCache
@@ -17,7 +20,7 @@ type Owners struct {
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
-	maxDeletes int                     // see [Options]
+	maxDeletes int                     // the rows that a transaction may delete; 0 is no limit
 }
 
 // New returns the owners of a handle.
@@ -34,8 +37,9 @@ func New(h *txn.Handle) *Owners {
 }
 
 // LockFree locks the owners with these keys, except for those that a transaction holds: they are left for the next pass.
-func LockFree(ctx context.Context, tx driver.Tx, keys func(yield func(int64) bool)) (map[int64]schema.OwnerRow, error) {
-	read, asked := ownerIfNotHeld.Find(), map[int64]bool{}
+func LockFree(ctx context.Context, tx driver.Tx, keys iter.Seq[int64]) (map[int64]schema.OwnerRow, error) {
+	read := ownerIfNotHeld.Find()
+	asked := map[int64]bool{}
 	for key := range keys {
 		if !asked[key] {
 			asked[key] = true
@@ -55,5 +59,3 @@ func LockFree(ctx context.Context, tx driver.Tx, keys func(yield func(int64) boo
 func (o *Owners) check(ctx context.Context, err error) error {
 	return txn.CheckCall(ctx, o == nil, err)
 }
-
-var ownerIfNotHeld = schema.OwnerTable.Query("owner_key", "").Locked().With(func(q *driver.Query) { q.Skip = true })

@@ -37,7 +37,11 @@ func Plant(ctx context.Context, o *Owners, img durable.Image) error {
 				return err
 			}
 		}
-		history, snapshots, inbox, outbox, receipts := schema.HistoryTable.Put(), schema.SnapshotTable.Put(), schema.InboxTable.Put(), schema.OutboxTable.Put(), schema.ReceiptTable.Put()
+		history := schema.HistoryTable.Put()
+		snapshots := schema.SnapshotTable.Put()
+		inbox := schema.InboxTable.Put()
+		outbox := schema.OutboxTable.Put()
+		receipts := schema.ReceiptTable.Put()
 		for _, r := range img.History {
 			history.Add(schema.RecordRow{Owner: key, Record: r, CommittedAt: now})
 		}

@@ -73,9 +73,11 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 		if err := checkProjectionFence(req, observer); err != nil {
 			return err
 		}
-		current, write := uint64(0), schema.CheckpointTable.Insert
+		current := uint64(0)
+		write := schema.CheckpointTable.Insert
 		for known := range saved.Each {
-			current, write = known.Through, schema.CheckpointTable.Put
+			current = known.Through
+			write = schema.CheckpointTable.Put
 		}
 		if current != req.From {
 			return &projection.CheckpointConflictError{Projection: req.Projection, Owner: req.Owner, From: req.From, Current: current}
@@ -130,7 +132,8 @@ func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest)
 	}
 	var all []durable.LatestValue
 	for row := range latest.Each {
-		if row.LatestValue.Owner = req.Owner; row.Position > req.After {
+		row.LatestValue.Owner = req.Owner
+		if row.Position > req.After {
 			all = append(all, row.LatestValue)
 		}
 	}
