@@ -133,7 +133,8 @@ func (h *Host[State, Command, Event]) ready(ctx context.Context) error {
 //     [*CorruptImageError].
 //  6. Decide returns an error: [*RefusalError], or for [NotYet] a [*NotYetError].
 //  7. The decision is malformed, for example because an event can't be encoded and
-//     decoded again: [*countersign.MalformedError] or [*countersign.LimitError].
+//     decoded again: [*countersign.MalformedError] or [*countersign.LimitError]. A history
+//     never changes, so such an event would block its owner for ever.
 //  8. The store refuses the commit: the errors of [Store].CommitOwner.
 //
 // If another process commits in between, Handle starts again with the new state, in at

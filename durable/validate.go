@@ -64,6 +64,8 @@ func Recover(ctx context.Context, s Store, owner string) (Image, error) {
 // Validate returns a [*CorruptImageError] for the first rule that a complete image
 // breaks. It does not change the image and never panics. For a partial image, which
 // can't be validated, the error is a [*countersign.MalformedError].
+//
+// Beyond the contract's list, it refuses other images that no commits can have made.
 func (img Image) Validate() error {
 	if img.Partial {
 		return &countersign.MalformedError{Field: "image", Reason: "is partial, so it can't be validated"}
