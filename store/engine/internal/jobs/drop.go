@@ -26,7 +26,7 @@ func DropQueue(ctx context.Context, tx driver.Tx, queueKey int64) (occurrences i
 // queue and its triggers, which stay. A job that was recorded between the two deletions has lost
 // its row, so its id must be deleted, too.
 func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
-	triggers := lanesOf.Find(schema.QueueTriggerRow{Queue: queue})
+	triggers := queueTriggersOf.Find(schema.QueueTriggerRow{Queue: queue})
 	ids := idsOf.Find(schema.IDRow{Queue: queue})
 	jobs := lastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
 	if err := tx.Read(ctx, &triggers.Read, &ids.Read, &jobs.Read); err != nil {

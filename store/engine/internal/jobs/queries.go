@@ -6,7 +6,7 @@ var (
 	queuesIn           = schema.QueueTable.Query("event_store", "")
 	queueTriggerByID   = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
 	lockQueueTrigger   = queueTriggerByID.Locked()
-	lanesOf            = schema.QueueTriggerTable.Query("queue_key", "")
+	queueTriggersOf    = schema.QueueTriggerTable.Query("queue_key", "")
 	idsOf              = schema.IDTable.Query("queue_key", "")
 	numberByID         = schema.IDTable.Query("queue_key occurrence_id", "")
 	lockOccurrence     = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts")

@@ -82,7 +82,7 @@ func (q *Queues) readQueueTriggers(ctx context.Context, scope countersign.Scope,
 	q.cache.mu.Unlock()
 	for {
 		queues := schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
-		queueTriggers := lanesOf.Find()
+		queueTriggers := queueTriggersOf.Find()
 		if !scope.Application && scope.Namespace == "" {
 			queues = queuesIn.Find(schema.QueueRow{Scope: scope})
 		}
