@@ -24,6 +24,10 @@ type KeyStore interface {
 
 // ConfirmKeyStore is the request of every backend's method ConfirmKeyStore. An operator needs it if a database has encrypted data and
 // can't recognise its key store: it is not bound yet and its persons were all erased, or the bound key store is lost.
+//
+// The method takes a context and this request, and returns an error. It binds the database to Keys, and records that as an act. From then
+// on, data whose key is not there counts as erased. If the database is bound to another key store and Replace is false, the error is a
+// [*MalformedError]. You can repeat the call after any error.
 type ConfirmKeyStore struct {
 	Keys     KeyStore
 	Replace  bool   // also if the database is bound to another key store; processes that use that one notice within a minute

@@ -11,6 +11,51 @@
 // To connect another database, write a driver for it: see
 // [github.com/countersign/countersign/store/driver], and the guide docs/drivers.md.
 //
+// # Methods
+//
+// The Store and the Tx of every backend have these methods. Each link leads to their
+// documentation, and docs/methods.md has a line about each.
+//
+//   - [once.Answers]: ReadAnswer, FindAnswers
+//   - [trigger.Store]: RegisterTriggers, ReadTriggers
+//   - [occurrence.Queue]: RecordOccurrences, ClaimOccurrences, RenewLease, CompleteOccurrence,
+//     FailOccurrence, ReleaseOccurrence, ReadOccurrence
+//   - [occurrence.Operations]: ListOccurrences, ListQueues, ReadQueue, ObserveOccurrences,
+//     FindOccurrences, RetryQuarantined, CancelOccurrence, ConfigureTrigger, ExpireWorker,
+//     PruneOccurrences
+//   - [occurrence.Schedules]: SetSchedule, RemoveSchedule, ListSchedules, TickSchedules
+//   - [occurrence.Eraser]: EraseOccurrence
+//   - [durable.Store]: CreateOwner, LoadOwner, CommitOwner, AdvanceFence, RecordReceipt,
+//     ReadHistory, ReadPending
+//   - [durable.Operations]: CloseOwner, EraseOwner, ReadClosing, ListMessages
+//   - [relay.Store]: ClaimEffects, SettleEffects
+//   - [relay.Operations]: ReadBacklog, ListEffects, ListParked, RetryParked, SkipParked
+//   - [projection.Store]: ReadProgress, SaveCheckpoint, DropProjection, ReadLatest
+//   - [eventlog.Store]: RegisterEventTypes, RegisterConstraints, ReadDefinitions, AppendEvents,
+//     ReadEvents, ReadTail, AwaitEvents, DropNamespace
+//   - [eventlog.Indexer]: BuildIndex
+//   - [eventlog.Observers]: ClaimObserver, SaveObserver, RetryPartition, ReplayObserver,
+//     ReadObserver, ListObservers, ReadPartitions
+//   - [receipt.Store]: AppendWithReceipt, RecordEffect, ReadReceipt, ListReceipts
+//   - [ack.Ledger]: AdmitDelivery, RecordEvidence, GetEvidence, ListEvidence
+//   - [ack.Operations]: CountEvidence, FindEvidence, ListRefusedDeliveries, PruneEvidence
+//   - [audit.Store]: RecordAct, ListActs
+//   - [github.com/countersign/countersign/store/engine.Store]: Telemetry
+//
+// Only a Store has InTx, Close and these:
+//
+//   - [Transactor]: Atomically
+//   - [once.Eraser]: EraseAnswer
+//   - [retention.Store]: Prune
+//   - [retention.Erasures]: ListErasures
+//   - [countersign.KeyStore]: SubjectKey, DestroySubjectKey
+//   - [countersign.ConfirmKeyStore]: ConfirmKeyStore
+//
+// Only a Tx has these:
+//
+//   - [once.Tx]: LockMessage, RecordAnswer
+//   - [github.com/countersign/countersign/store/engine.Tx]: Record
+//
 // # What every backend guarantees
 //
 //   - A malformed request writes nothing. If its effect already has a receipt, you get that

@@ -9,6 +9,13 @@
 // [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
 // runs your own writes and the library's in one transaction.
 //
+// # Methods
+//
+// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
+// not show here. Package [github.com/countersign/countersign/store] lists them all:
+//
+//	go doc github.com/countersign/countersign/store
+//
 // # Open or New
 //
 //   - [Open] creates the collections and indexes, and has its own client.
@@ -62,7 +69,7 @@
 // [eventlog.Store.DropNamespace] deletes a large namespace in several transactions. The namespace
 // takes no appends until that has ended. If the call is interrupted, repeat it.
 //
-// Times follow the server's clock, in milliseconds.
+// Times are an estimate of the primary's clock: see "Time" in docs/contract.md.
 //
 // # Collections
 //

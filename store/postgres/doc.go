@@ -6,6 +6,13 @@
 // [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
 // runs your own statements and the library's in one transaction.
 //
+// # Methods
+//
+// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
+// not show here. Package [github.com/countersign/countersign/store] lists them all:
+//
+//	go doc github.com/countersign/countersign/store
+//
 // # Open or New
 //
 //   - [Open] creates the schema and its tables, and has its own pool.
@@ -15,12 +22,13 @@
 //
 // # Transactions
 //
-// Every write locks the row of its owner or sequence until the commit.
+// A write to an owner or a sequence locks its row until the commit.
 // Reads lock nothing. So event numbers have no gaps and become visible in order.
 //
-// Concurrent requests of one store share a transaction. Each keeps its own result. If one
-// fails, it is repeated in a transaction of its own. A row that another process has locked
-// delays only the requests that need it.
+// Concurrent requests of one kind, such as commits or appends, share a transaction. Each keeps
+// its own result. If the transaction fails, the store repeats its halves until it has found the
+// request that fails. A row that another process has locked delays only the requests that need
+// it. [Store.InTx], and so once.Do, has a transaction of its own.
 //
 // An append follows the event types and constraints that are registered when it gets its
 // lock. If a constraint is registered meanwhile, the event is indexed for it before the
@@ -96,5 +104,6 @@
 // [eventlog.Store.DropNamespace] is one transaction, however much it deletes. Only the
 // caller's context limits its time.
 //
-// Times follow the server's clock.
+// Times follow the server's clock. A request that reads no rows under a lock uses an estimate of
+// it: see "Time" in docs/contract.md.
 package postgres

@@ -5,6 +5,13 @@
 // [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
 // runs your own statements and the library's in one transaction.
 //
+// # Methods
+//
+// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
+// not show here. Package [github.com/countersign/countersign/store] lists them all:
+//
+//	go doc github.com/countersign/countersign/store
+//
 // # Open or New
 //
 //   - [Open] creates the file and its tables, and has its own connections.
@@ -19,8 +26,9 @@
 // The file is in WAL mode, and every commit is synced (synchronous=FULL, and fullfsync on
 // macOS). So what was committed survives a killed process and a power failure.
 //
-// Concurrent requests share a transaction and its sync. Each request keeps its own
-// result. If one fails, each request is written again in a transaction of its own.
+// Concurrent requests of one kind, such as commits or appends, share a transaction and its sync.
+// Each keeps its own result. If the transaction fails, the store repeats its halves until it has
+// found the request that fails. [Store.InTx], and so once.Do, has a transaction of its own.
 //
 // # Contexts
 //

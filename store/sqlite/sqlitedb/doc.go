@@ -5,6 +5,13 @@
 // Use only one driver for a file in a process. Two copies of SQLite don't see each other's locks,
 // and lose commits.
 //
+// # Methods
+//
+// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
+// not show here. Package [github.com/countersign/countersign/store] lists them all:
+//
+//	go doc github.com/countersign/countersign/store
+//
 // # Drivers
 //
 // These drivers pass the suite of package storetest:
