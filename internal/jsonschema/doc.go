@@ -14,6 +14,8 @@
 //   - It compiles patternProperties again for every member.
 //   - It can't be stopped.
 //
-// Otherwise the results are the same, and the tests compare them. A format applies only
-// to strings, as the drafts say.
+// Formats differ, too. This package checks only date, time, date-time, ipv4, ipv6 and
+// json-pointer, with its own code and only on strings. It ignores all others, such as email,
+// uri and uuid, as the drafts allow. It also accepts a schema whose lower bound is above its
+// upper one. The tests compare the other keywords with gojsonschema on random schemas.
 package jsonschema
