@@ -7,7 +7,7 @@
 services:
   postgres:
     image: postgres:18
-    command: [postgres, -c, max_connections=200]
+    command: [postgres, -c, max_connections=500]
     environment:
       POSTGRES_HOST_AUTH_METHOD: trust
     ports: ["127.0.0.1:5432:5432"]

@@ -19,20 +19,20 @@ const (
 // installCluster installs the Postgres package and starts a cluster of our own. It does
 // not start the package's service.
 func installCluster(ctx context.Context) (*server, error) {
-	if err := installPostgres(ctx); err != nil {
+	if err := installDebianPackage(ctx, "postgresql"); err != nil {
 		return nil, err
 	}
 	return startCluster(ctx)
 }
 
-func installPostgres(ctx context.Context) error {
+func installDebianPackage(ctx context.Context, name string) error {
 	if _, statErr := os.Stat("/etc/debian_version"); statErr != nil || os.Geteuid() != 0 {
 		return fmt.Errorf("needs Debian and root: %w", errAbsent)
 	}
 	if _, lookErr := exec.LookPath("apt-get"); lookErr != nil {
 		return fmt.Errorf("apt-get: %w", errAbsent)
 	}
-	return forbidServices(policyFile, func() error { return aptInstall(ctx, "postgresql") })
+	return forbidServices(policyFile, func() error { return aptInstall(ctx, name) })
 }
 
 // aptInstall installs a package. It updates the package lists only if the installation

@@ -28,9 +28,14 @@ type source struct {
 
 var errAbsent = errors.New("not found")
 
+const (
+	postgresVariable = "COUNTERSIGN_TEST_POSTGRES_DSN"
+	requireVariable  = "COUNTERSIGN_TEST_REQUIRE"
+)
+
 var kinds = []kind{
 	{
-		name: "postgres", variable: "COUNTERSIGN_TEST_POSTGRES_DSN", control: "COUNTERSIGN_TEST_POSTGRES_CONTROL",
+		name: "postgres", variable: postgresVariable, control: "COUNTERSIGN_TEST_POSTGRES_CONTROL",
 		sources: []source{
 			{name: "initdb and postgres in PATH or under " + debianFolder, start: startCluster},
 			{name: "a Docker engine that can run " + postgresImage, start: startPostgresContainer, installs: true},

@@ -1,5 +1,5 @@
-// Command testservers runs a command, usually go test, with a Postgres and a MongoDB
-// server. It finds or starts the servers. When the command ends, for whatever reason, it
+// Command testservers runs a command, usually go test, with Postgres, PgBouncer and
+// MongoDB. It finds or starts the servers. When the command ends, for whatever reason, it
 // stops and removes what it started.
 //
 //	go run ./internal/testservers -- go test ./...
@@ -26,7 +26,10 @@ import (
 	"time"
 )
 
-var forClusters = flag.Bool("clusters", false, "start the nodes that tests of clusters ask for, instead of two shared servers")
+var (
+	forClusters = flag.Bool("clusters", false, "start the nodes that tests of clusters ask for, instead of shared servers")
+	inMemory    = flag.Bool("tmpfs", false, "keep temporary files and the servers' data in "+memoryFolder+", if it has room")
+)
 
 func main() {
 	flag.Parse()
@@ -52,16 +55,31 @@ func run(command []string) int {
 		return err
 	}
 	var err error
-	if *forClusters {
-		err = withLauncher(ctx, body)
+	if *inMemory {
+		err = withTempInMemory(func() error { return serve(ctx, body) })
 	} else {
-		err = withServers(ctx, os.Stderr, kinds, body)
+		err = serve(ctx, body)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "testservers:", err)
 		return 1
 	}
 	return code
+}
+
+// serve calls body with the environment variables of the servers that the flags ask for.
+func serve(ctx context.Context, body func(vars []string) error) error {
+	if *forClusters {
+		return withLauncher(ctx, body)
+	}
+	fmt.Fprintln(os.Stderr, "testservers: finding or starting the servers")
+	started := time.Now()
+	return withServers(ctx, os.Stderr, kinds, func(vars []string) error {
+		return withPgBouncer(ctx, os.Stderr, vars, func(vars []string) error {
+			fmt.Fprintln(os.Stderr, "testservers: ready after", time.Since(started).Round(time.Second))
+			return body(vars)
+		})
+	})
 }
 
 // withServers starts the missing servers, calls body with the environment variables, and
@@ -110,7 +128,7 @@ func withServers(ctx context.Context, out io.Writer, kinds []kind, body func(var
 	if err != nil {
 		return err
 	}
-	return body(append(vars, "COUNTERSIGN_TEST_REQUIRE="+strings.Join(names, ",")))
+	return body(append(vars, requireVariable+"="+strings.Join(names, ",")))
 }
 
 // shutdownTimeout is how long a process may take to end after a signal.

@@ -15,7 +15,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -103,7 +102,7 @@ func (r postgresRow) read(ctx context.Context) error {
 type mongoRow struct{ uri string }
 
 func (r mongoRow) do(ctx context.Context, body func(*mongo.Collection) error) error {
-	c, err := mongo.Connect(options.Client().ApplyURI(r.uri).SetServerSelectionTimeout(5 * time.Second))
+	c, err := mongo.Connect(options.Client().ApplyURI(r.uri).SetServerSelectionTimeout(startTimeout))
 	if err != nil {
 		return err
 	}
@@ -169,7 +168,7 @@ func TestAServerIsStartedKilledRestartedAndStopped(t *testing.T) {
 				post(t, another[1]+"/restart", http.StatusNoContent)
 				require.NoError(t, rowAt(another[0]).read(t.Context()))
 				post(t, another[1]+"/stop", http.StatusNoContent)
-				require.Error(t, rowAt(another[0]).read(t.Context()))
+				require.Error(t, before[len(before)-1].ready(t.Context()))
 				post(t, another[1]+"/stop", http.StatusNoContent)
 				return nil
 			})
@@ -266,6 +265,7 @@ func program(t *testing.T, args ...string) *exec.Cmd {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	t.Setenv("COUNTERSIGN_TEST_MONGO_URI", "mongodb://elsewhere")
+	t.Setenv(pgBouncerVariable, "unused")
 	cmd := exec.CommandContext(t.Context(), self, args...)
 	cmd.Env = append(os.Environ(), asProgram+"=1")
 	return cmd
@@ -355,9 +355,8 @@ func TestServersAreStoppedInTime(t *testing.T) {
 	p, start := sleeper(t, func(context.Context) error { return nil }, "exec sleep 1000")
 	srv, err := start(t.Context())
 	require.NoError(t, err)
-	before := time.Now()
 	require.NoError(t, srv.stop())
-	assert.Less(t, time.Since(before), shutdownTimeout)
+	assert.Equal(t, "signal: terminated", p.cmd.ProcessState.String(), "it was not killed after a timeout")
 	assert.NoFileExists(t, p.folder)
 	require.NoError(t, srv.stop(), "again")
 }

@@ -29,6 +29,7 @@ func mongodOptions(port int) []string {
 	return []string{
 		"--replSet", replicaSet, "--port", strconv.Itoa(port), "--setParameter", "enableTestCommands=1",
 		"--setParameter", "transactionLifetimeLimitSeconds=" + strconv.Itoa(transactionLifetime),
+		"--setParameter", "diagnosticDataCollectionEnabled=false",
 	}
 }
 

@@ -18,7 +18,7 @@ type nodePrograms struct{ postgres, mongo string }
 // findNodePrograms finds the programs, or installs them as for single servers.
 func findNodePrograms(ctx context.Context) (nodePrograms, error) {
 	if _, err := postgresFolder(); errors.Is(err, errAbsent) {
-		if err := installPostgres(ctx); err != nil {
+		if err := installDebianPackage(ctx, "postgresql"); err != nil {
 			return nodePrograms{}, fmt.Errorf("clusters need initdb and postgres in PATH; installing them: %w", err)
 		}
 	}

@@ -19,7 +19,7 @@ const debianFolder = "/usr/lib/postgresql/*/bin"
 
 // postgresSettings keep everything turned on that durability needs.
 var postgresSettings = []string{
-	"-c", "max_connections=200",
+	"-c", "max_connections=500", // several packages run their cases in parallel
 	"-c", "fsync=on",
 	"-c", "synchronous_commit=on",
 	"-c", "full_page_writes=on",
