@@ -6,12 +6,26 @@ GOLANGCI  := v2.15.0
 # sometimes reports its end as a failure (go.dev/issue/75804).
 FUZZTIME  ?= 1000000x
 BENCHTIME ?= 12000x
-# Finds or starts a Postgres and a MongoDB, and runs a command with them.
-SERVERS   := $(GO) run ./internal/testservers --
+# A regular expression for the folders to test, and a file for the events of go test -json.
+MATCH     :=
+EVENTS    ?=
+# Finds or starts the servers, and runs the command after -- with them.
+SERVERS   := $(GO) run ./internal/testservers
+# Runs the tests of the modules that follow it.
+RUNTESTS   = $(GO) run ./internal/testing/runtests -match '$(value MATCH)' -events '$(EVENTS)'
 # The folders of this module and of the modules inside it.
-MODULES   := $(sort $(dir $(shell find . -name go.mod -not -path './.cache/*')))
-# Tools are installed here, not in the user's own folders.
-BIN       := $(CURDIR)/.cache/bin
+MODULES   := $(sort $(dir $(shell find . -name go.mod -not -path './.*')))
+# All clones share the tools in the user's cache.
+BIN       := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/countersign/bin
+
+# All targets, and the builds that tests start, use these flags, so they share the build cache.
+# With -trimpath, so do copies of the source. Nothing here needs debug information, and make lint
+# runs the checks of go vet.
+BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
+export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
+
+# Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
+test test-clusters quick race thorough fuzz lint: export GOGC ?= 300
 
 .DEFAULT_GOAL := help
 
@@ -20,28 +34,22 @@ help: ## print the commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 17
 
 .PHONY: test
-test: ## run the tests with servers, and again under the race detector if there is a C compiler
-	@$(SERVERS) $(MAKE) --no-print-directory -j2 test-mongo test-others
+test: ## run each test once with servers, those of concurrent code under the race detector
+	@$(SERVERS) -tmpfs -- $(RUNTESTS) $(MODULES)
 
-# test-mongo and test-others use the servers that the environment variables name.
-# They run at the same time, because the tests of MongoDB often wait for its server.
+# test-mongo, test-others and the targets that end in -here use the servers that the environment
+# variables name.
 .PHONY: test-mongo
 test-mongo:
-	@$(GO) test -timeout 45m ./store/mongo
+	@$(RUNTESTS) -match '^store/mongo$$' ./
 
 .PHONY: test-others
 test-others:
-	@$(GO) test -timeout 45m $$($(GO) list ./... | grep -v /store/mongo$$)
-	@for module in $(filter-out ./,$(MODULES)); do (cd $$module && $(GO) test ./...) || exit 1; done
-	@if [ "$$($(GO) env CGO_ENABLED)" = 1 ] && command -v "$$($(GO) env CC)" >/dev/null; then \
-		$(MAKE) --no-print-directory race-here; \
-	else \
-		echo "no C compiler: the race detector was left out"; \
-	fi
+	@$(RUNTESTS) -omit '^store/mongo$$' $(MODULES)
 
 .PHONY: test-clusters
 test-clusters: ## run the tests of failover on a Postgres standby, three MongoDB nodes and two routers
-	@$(GO) run ./internal/testservers -clusters -- $(MAKE) --no-print-directory test-clusters-here
+	@$(SERVERS) -tmpfs -clusters -- $(MAKE) --no-print-directory test-clusters-here
 
 .PHONY: test-clusters-here
 test-clusters-here:
@@ -52,31 +60,24 @@ test-clusters-here:
 SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance.+|Many.*|ExamplesOfTheRelease)$$|^TestTheTable
 
 .PHONY: quick
-quick: ## run the fast tests that need no server, in about a minute
-	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(conversion|differential|install)|testservers))$$')
+quick: ## run the fast tests that need no server
+	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(conversion|differential|install|runtests)|testservers))$$')
 
 .PHONY: race
-race: ## run the tests with servers under the race detector only
-	@$(SERVERS) $(MAKE) --no-print-directory race-here
+race: ## run only the part of make test that has the race detector
+	@$(SERVERS) -tmpfs -- $(MAKE) --no-print-directory race-here
 
 .PHONY: race-here
 race-here:
-	@echo "with the race detector:"
-	@$(GO) test -race -timeout 45m -skip '^Test(MutantsAreKilled|PlantedFaultsAreFound|StoresHoldTheSame|Killed.*|ExamplesOfTheRelease|ManyProcessesOfTheNewestRelease.*)$$' $$($(GO) list ./... | grep -vE '/(conformance|store/(mongo|postgres|sqlite)|internal/testing/(conversion|install))$$')
-	@$(GO) test -race -timeout 45m -run '^TestConformance$$/^(concurrency|transactions|once|handle)$$' ./store/sqlite ./store/postgres ./store/mongo
-	@$(GO) test -race -timeout 45m -skip '^Test(Conformance|Crash|Killed)' ./store/sqlite
-	@$(GO) test -race -timeout 45m -skip '^TestC' ./store/postgres
+	@$(RUNTESTS) -race only $(MODULES)
 
 .PHONY: thorough
-thorough: ## run the whole suite in every mode of every driver, and 10000 random histories on all stores
-	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) $(MAKE) --no-print-directory thorough-here
+thorough: ## run all tests at full size: every mode of every driver, and 10000 random histories on all stores
+	@$(SERVERS) -- $(MAKE) --no-print-directory thorough-here
 
 .PHONY: thorough-here
 thorough-here:
-	@$(GO) test -timeout 0 ./store/postgres ./store/mongo
-	@$(GO) test -timeout 0 -v ./internal/testing/differential -rapid.checks=10000
-	@$(GO) test -timeout 0 -v -run '^TestMissingGuardsAreFound$$' ./internal/testing/simulation
-	@$(GO) -C internal/testing/sqlitedrivers test -timeout 0 ./...
+	@COUNTERSIGN_TEST_THOROUGH=1 $(RUNTESTS) -race off -timeout 0 $(MODULES)
 
 .PHONY: simulate
 simulate: ## simulate SEEDS histories with faults (100000), or print the steps of one SEED
@@ -84,7 +85,7 @@ simulate: ## simulate SEEDS histories with faults (100000), or print the steps o
 
 .PHONY: prepare-release
 prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
-	@$(SERVERS) $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=7 HEAD)"
+	@$(SERVERS) -- $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=7 HEAD)"
 
 .PHONY: pin
 pin: ## make the nested modules require the pseudo-version of HEAD
@@ -98,7 +99,7 @@ pin: ## make the nested modules require the pseudo-version of HEAD
 
 .PHONY: servers
 servers: ## start the servers and print their variables, so that you can run go test yourself
-	@$(GO) run ./internal/testservers
+	@$(SERVERS)
 
 .PHONY: fuzz
 fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
@@ -111,7 +112,7 @@ fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
 
 .PHONY: bench
 bench: ## run the benchmarks with servers, and print a table of ratios
-	@$(SERVERS) $(MAKE) --no-print-directory bench-here | tee /dev/stderr | $(GO) run ./internal/testing/benchtable
+	@$(SERVERS) -- $(MAKE) --no-print-directory bench-here | tee /dev/stderr | $(GO) run ./internal/testing/benchtable
 
 .PHONY: bench-here
 bench-here:
@@ -128,6 +129,10 @@ bench-here:
 	@cd bench && $(GO) test -run '^$$' -bench 'Record$$|Work|Relay$$|Gate' -benchtime 20000x -timeout 60m . && $(GO) test -run '^$$' -bench 'RecordMany|Start' -benchtime 100x -timeout 60m .
 	@cd bench && $(GO) test -run '^$$' -bench RelayDrain -benchtime 40000x -timeout 60m .
 	@cd bench && $(GO) test -run '^$$' -bench SingleAppend -benchtime 20000x -timeout 60m . && $(GO) test -run '^$$' -bench Observer -benchtime 2x -timeout 60m .
+
+.PHONY: quickstart
+quickstart: ## run examples/quickstart
+	@$(GO) run ./examples/quickstart
 
 .PHONY: fmt
 fmt: ## format the code

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+)
+
+const (
+	allTests = "."
+	// longBackendTests leaves TestConcurrentConformance and the backend's own tests to the detector.
+	longBackendTests = "^Test(Conformance|Crash|Killed|Driver|ManyProcesses|Plans|Statements)"
+)
+
+// withoutRace names the tests of each folder that run without the race detector, as a pattern of
+// go test -run. All other tests run with it, so a new package or test can't be forgotten.
+var withoutRace = map[string]string{
+	// These count allocations, which the detector changes.
+	"internal/jsonschema":   allTests,
+	"internal/jsonvalue":    allTests,
+	"internal/testing/cost": allTests,
+
+	// These have no concurrent code.
+	"ack/rules":               allTests,
+	"conformance":             allTests,
+	"durable/rules":           allTests,
+	"eventlog/rules":          allTests,
+	"receipt/rules":           allTests,
+	"internal/testing/compat": allTests,
+
+	// These spend their time in other processes, or have tests only for other make targets.
+	"bench":                              allTests,
+	"examples/consumer":                  allTests,
+	"examples/quickstart":                allTests,
+	"examples/worker":                    allTests,
+	"internal/testing/clusters/endtoend": allTests,
+	"internal/testing/conversion":        allTests,
+	"internal/testing/install":           allTests,
+	"internal/upgrade":                   allTests,
+	"observe/checks":                     allTests,
+	"occurrence":                         "^TestKilled",
+	"once":                               "^TestKilled",
+	"relay":                              "^TestKilled",
+
+	// These repeat, at length, code that other tests run with the detector.
+	"examples/bbolt":                          allTests,
+	"internal/testing/differential":           "^Test(StoresHoldTheSame|MongoErasesManyRecords|BadExportsAreCheap)$",
+	"internal/testing/simulation":             "^Test(Simulation|PlantedFaultsAreFound|MissingGuardsAreFound)$",
+	"internal/testing/sqlitedrivers/glebarez": allTests,
+	"internal/testing/sqlitedrivers/mattn":    allTests,
+	"internal/testing/sqlitedrivers/ncruces":  allTests,
+	"store/mongo":                             longBackendTests,
+	"store/postgres":                          longBackendTests,
+	"store/sqlite":                            longBackendTests,
+	"storetest":                               "^Test(.*Mutant|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder)",
+}
+
+// longest are the folders whose tests take longest, in that order. They start first, so that no
+// core is idle at the end.
+var longest = []string{
+	"store/mongo", "store/postgres", "internal/upgrade", "storetest", "store/sqlite", "relay", "occurrence", "once",
+	"internal/testing/differential", "internal/testing/conversion", "internal/testing/install", "store/memory",
+	"internal/testservers", "cmd/countersign", "eventlog", "internal/testing/simulation", "store/engine",
+	"examples/quickstart", "examples/bbolt", "examples/consumer", "brokers/natsjetstream", "internal/testing/cost",
+}
+
+// A raceMode is a value of the flag -race.
+type raceMode string
+
+const (
+	raceAsPlanned raceMode = "planned"
+	raceOnly      raceMode = "only"
+	raceOff       raceMode = "off"
+)
+
+func (m *raceMode) String() string { return string(*m) }
+
+func (m *raceMode) Set(value string) error {
+	if !slices.Contains([]raceMode{raceAsPlanned, raceOnly, raceOff}, raceMode(value)) {
+		return errors.New("must be planned, only or off")
+	}
+	*m = raceMode(value)
+	return nil
+}
+
+// planJobs returns the jobs in the order in which they start. If a package has two, one runs the
+// pattern that the other skips.
+func planJobs(packages []testPackage, mode raceMode) []job {
+	var jobs []job
+	for _, p := range packages {
+		pattern := withoutRace[p.folder]
+		if mode == raceOff || !p.hasTests {
+			pattern = allTests
+		}
+		if pattern != "" && mode != raceOnly {
+			jobs = append(jobs, job{testPackage: p, filter: "-run=" + pattern})
+		}
+		if pattern != allTests {
+			jobs = append(jobs, job{testPackage: p, filter: "-skip=" + pattern, hasRace: true})
+		}
+	}
+	slices.SortStableFunc(jobs, func(a, b job) int { return cmp.Compare(rank(a.folder), rank(b.folder)) })
+	return jobs
+}
+
+func rank(folder string) int {
+	if i := slices.Index(longest, folder); i >= 0 {
+		return i
+	}
+	return len(longest)
+}
