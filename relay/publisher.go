@@ -1,0 +1,65 @@
+package relay
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// A Publisher brings an effect to the outside world. It can get the same one again, with the same
+// [Publication].ID: send that id along, so that the receiver can recognise it. Publish returns
+//
+//   - nil if the effect was published: its receipt says applied;
+//   - [Rejected] if the receiver has refused it for good: its receipt says rejected;
+//   - [Never] if another attempt can't help: the effect is parked at once;
+//   - any other error if it may work later. A panic is one of them.
+//
+// ctx ends after [Options].Timeout, when the relay stops, and when its lease is lost. Publish is called
+// concurrently for effects of different owners. If it doesn't return soon after ctx has ended, the effect is tried again:
+// if the first call publishes it after all, receivers see that repetition late.
+type Publisher interface {
+	Publish(ctx context.Context, p Publication) error
+}
+
+// A PublisherFunc is a function that is a [Publisher].
+type PublisherFunc func(ctx context.Context, p Publication) error
+
+// Publish calls the function.
+func (f PublisherFunc) Publish(ctx context.Context, p Publication) error { return f(ctx, p) }
+
+type rejected struct{ err error }
+
+func (e *rejected) Error() string { return fmt.Sprint(e.err) }
+func (e *rejected) Unwrap() error { return e.err }
+
+// Rejected returns an error with which a [Publisher] says that the receiver has refused the effect for good.
+// The reason is only logged. Rejected(nil) is nil.
+func Rejected(reason error) error {
+	if reason == nil {
+		return nil
+	}
+	return &rejected{reason}
+}
+
+// Never returns an error with which a [Publisher] parks an effect at once, because another attempt can't help.
+// Never(nil) is nil.
+func Never(err error) error { return runner.Never(err) }
+
+// LeaseExpiredError is the [context.Cause] in a publisher if the relay could not renew its lease in time. It
+// matches [countersign.ErrRetryable].
+type LeaseExpiredError struct {
+	Owner string
+	Err   error // of the last attempt to renew the lease, or nil
+}
+
+func (e *LeaseExpiredError) Error() string {
+	return fmt.Sprintf("relay: the lease on the effects of owner %.80q was not renewed in time: %v", e.Owner, e.Err)
+}
+
+// Is reports whether target is the error's kind.
+func (e *LeaseExpiredError) Is(target error) bool { return target == countersign.ErrRetryable }
+
+// Unwrap returns the error of the renewal.
+func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }

@@ -1,0 +1,129 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// A run is one call of [Relay.Run].
+type run struct {
+	*Relay
+	ctx      context.Context // of the publications: it ends some time after that of Run
+	stopping <-chan struct{}
+	claim    ClaimEffects
+	places   chan struct{} // has a value for each owner whose effects are published
+
+	mu       sync.Mutex
+	settleAt time.Time // when what has ended lately is stored
+}
+
+func (r *Relay) prepare(ctx context.Context) (*run, error) {
+	switch {
+	case r == nil || r.store == nil:
+		return nil, &countersign.MalformedError{Field: "store", Reason: "is nil"}
+	case ctx == nil:
+		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	case r.err != nil:
+		return nil, r.err
+	case r.o.Lease > 0 && r.o.Lease < shortestLease:
+		return nil, &countersign.MalformedError{Field: "relay's lease", Reason: "is shorter than " + shortestLease.String()}
+	case r.o.Concurrency < 0 || r.o.Timeout < 0 || r.o.StopTimeout < 0:
+		return nil, &countersign.MalformedError{Field: "relay's option", Reason: "is negative"}
+	}
+	prepared := *r
+	o := &prepared.o
+	o.Concurrency = cmp.Or(o.Concurrency, DefaultConcurrency)
+	o.Timeout = min(cmp.Or(o.Timeout, DefaultTimeout), runner.LongestCall)
+	o.StopTimeout = cmp.Or(o.StopTimeout, DefaultStopTimeout)
+	o.Lease = min(cmp.Or(o.Lease, DefaultLease), MaxLease)
+	o.AttemptLimit = cmp.Or(o.AttemptLimit, DefaultAttemptLimit)
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	id := rand.Text()
+	if o.ID != "" {
+		id = o.ID + "/" + id[:8]
+	}
+	o.Logger = o.Logger.With("relay", id)
+	claim := ClaimEffects{Relay: id, Kinds: o.Kinds, Lease: o.Lease, AttemptLimit: o.AttemptLimit, Wait: time.Minute}
+	return &run{Relay: &prepared, claim: claim, stopping: ctx.Done(), places: make(chan struct{}, o.Concurrency)}, claim.Check()
+}
+
+// Run publishes effects until ctx ends. Then it waits for the publications that are under way, releases its
+// leases, and returns the context's error. After an error of the database it tries again, with increasing
+// delays. It returns before ctx ends only if an option is malformed, or if the store is closed
+// ([countersign.ErrClosed]).
+func (r *Relay) Run(ctx context.Context) error {
+	run, err := r.prepare(ctx)
+	if err != nil {
+		return err
+	}
+	publishing, end := context.WithCancel(context.WithoutCancel(ctx))
+	defer end()
+	run.ctx = publishing
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(run.o.StopTimeout, end) })()
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	var backoff runner.Backoff
+	for {
+		err := run.claimSome(ctx, &tasks)
+		switch {
+		case ctx.Err() != nil:
+			return countersign.ContextError(ctx)
+		case err == nil:
+			backoff.Reset()
+		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
+			return err
+		default:
+			run.o.Logger.WarnContext(ctx, "relay: claiming again", "error", err)
+			_ = backoff.Sleep(ctx)
+		}
+	}
+}
+
+// gathering is how long a relay waits after a claim that found something, so that the next one finds more. What has
+// become of effects is stored together in the same rhythm. A transaction costs much more than an effect.
+const gathering = 20 * time.Millisecond
+
+// claimSome claims as many owners as there are free places, and begins to publish their effects.
+func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
+	free := 0
+	for wanted := min(r.o.Concurrency, MaxOwners); free < wanted; free++ {
+		if free == 0 {
+			select {
+			case r.places <- struct{}{}:
+				continue
+			case <-ctx.Done():
+				return nil
+			}
+		}
+		select {
+		case r.places <- struct{}{}:
+			continue
+		default:
+		}
+		break
+	}
+	req := r.claim
+	req.Owners = free
+	began := time.Now()
+	claimed, err := r.store.ClaimEffects(ctx, req)
+	for range free - len(claimed) {
+		<-r.places
+	}
+	for _, c := range claimed {
+		tasks.Go(func() { r.hold(c) })
+	}
+	if len(claimed) > 0 && len(claimed) < free {
+		_ = runner.Sleep(ctx, time.Until(began.Add(gathering)))
+	}
+	return err
+}

@@ -1,0 +1,79 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// databasePause is how long an owner waits after the database has refused a transaction.
+const databasePause = time.Second
+
+// settle records what has become of the effects, and ends the lease. It tries at least once, and then until the
+// lease has ended.
+func (t *task) settle(results []Result, failed Publication, failure error) {
+	req := SettleEffects{Lease: t.Lease, Results: results}
+	_, busy := errors.AsType[*databaseError](failure)
+	switch {
+	case failure == nil:
+	case busy:
+		t.log.Warn("relay: a transaction has failed", "subject", t.subject(failed.Effect.ID), "error", failure)
+		_ = runner.Sleep(t.ctx, databasePause)
+		req.Interrupted = failed.Effect.ID
+	case t.ctx.Err() != nil: // the publisher is not to blame
+		req.Interrupted = failed.Effect.ID
+	default:
+		req.Failed, req.Error = failed.Effect.ID, fmt.Sprint(failure)
+		req.RetryAfter = retryAfter(failure)
+		req.Park = runner.IsNever(failure) || failed.Attempt >= t.o.AttemptLimit
+		t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
+	}
+	for _, r := range results {
+		if r.Outcome == durable.Rejected {
+			t.log.Warn("relay: an effect was rejected", "subject", t.subject(r.EffectID))
+		}
+	}
+	t.free()
+	t.gather()
+	var backoff runner.Backoff
+	for {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), max(t.o.Lease/4, time.Second))
+		_, err := t.store.SettleEffects(ctx, req)
+		cancel()
+		if err == nil {
+			return
+		}
+		select {
+		case <-t.lease.Ended():
+		case <-t.run.ctx.Done(): // the relay was stopped some time ago
+		default:
+			if !errors.Is(err, countersign.ErrRefused) && !errors.Is(err, countersign.ErrClosed) {
+				_ = backoff.Sleep(context.WithoutCancel(t.ctx))
+				continue
+			}
+		}
+		t.log.Warn("relay: the lease has ended, so what was published may be published again", "error", err)
+		return
+	}
+}
+
+// gather waits until others have ended, too, unless the relay stops.
+func (r *run) gather() {
+	r.mu.Lock()
+	if now := time.Now(); r.settleAt.Before(now) {
+		r.settleAt = now.Add(gathering)
+	}
+	pause := time.Until(r.settleAt)
+	r.mu.Unlock()
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-r.stopping:
+	}
+}

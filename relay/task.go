@@ -1,0 +1,117 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
+)
+
+// A task publishes the effects of an owner that a relay has claimed.
+type task struct {
+	*run
+	Claimed
+	ctx   context.Context // of the publications: it ends with the lease
+	lease *runner.Lease
+	free  func() // gives the task's place to another owner
+	log   *slog.Logger
+
+	mu      sync.Mutex
+	results []Result // that are not recorded yet
+}
+
+func (r *run) hold(c Claimed) {
+	t := &task{run: r, Claimed: c, log: r.o.Logger.With("owner", c.Owner)}
+	t.ctx, t.lease = runner.Hold(r.ctx, c.AskedAt, runner.Terms{
+		Length:  r.o.Lease,
+		Renew:   t.renew,
+		Expired: func(err error) error { return &LeaseExpiredError{Owner: c.Owner, Err: err} },
+	})
+	t.free = sync.OnceFunc(func() { <-r.places })
+	defer t.free()
+	defer t.lease.Close()
+	r.publish(t)
+}
+
+// isStopped reports whether no other publication should begin.
+func (t *task) isStopped() bool {
+	select {
+	case <-t.stopping:
+		return true
+	default:
+		return t.lease.Ready(t.ctx) != nil
+	}
+}
+
+// renew renews the lease, and records what was published until now.
+func (t *task) renew(ctx context.Context) error {
+	t.mu.Lock()
+	results := t.results
+	t.mu.Unlock()
+	_, err := t.store.SettleEffects(ctx, SettleEffects{Lease: t.Lease, Results: results, Renew: t.o.Lease})
+	if err == nil {
+		t.mu.Lock()
+		t.results = t.results[len(results):]
+		t.mu.Unlock()
+	}
+	return err
+}
+
+// publishAll publishes the effects one after another. The first failure ends that.
+func (t *task) publishAll(publish func(ctx context.Context, p Publication) error) {
+	var failed Publication
+	var failure error
+	for _, p := range t.Publications {
+		if t.isStopped() {
+			break
+		}
+		outcome, err := t.attempt(p, publish)
+		if err != nil {
+			failed, failure = p, err
+			break
+		}
+		t.mu.Lock()
+		t.results = append(t.results, Result{EffectID: p.Effect.ID, Outcome: outcome})
+		t.mu.Unlock()
+	}
+	t.mu.Lock()
+	results := t.results // a renewal can record them, too, which changes nothing
+	t.mu.Unlock()
+	t.settle(results, failed, failure)
+}
+
+// attempt publishes an effect, and returns how that has ended.
+func (t *task) attempt(p Publication, publish func(ctx context.Context, p Publication) error) (durable.Outcome, error) {
+	var known durable.Outcome // is read only after the publisher has returned
+	err := runner.CallAside(t.ctx, t.o.Timeout, func(ctx context.Context) (err error) {
+		if p.Repeated && t.o.Lookup != nil {
+			if known, err = t.o.Lookup(ctx, p); err != nil || known != "" {
+				return err
+			}
+		}
+		ctx = countersign.WithCause(ctx, t.subject(p.Effect.ID))
+		op := countersign.Operation{Name: countersign.PublishEffect, Kind: p.Effect.Kind, ID: p.ID, Trace: p.Trace}
+		return telemetry.Call(ctx, telemetry.Of(t.store), op, func(ctx context.Context) error { return publish(ctx, p) })
+	})
+	if errors.Is(err, runner.ErrStuck) {
+		return "", err
+	}
+	if known != "" && known != durable.Applied && known != durable.Rejected {
+		return "", fmt.Errorf("the look-up returned the outcome %.40q", string(known))
+	}
+	if _, refused := errors.AsType[*rejected](err); refused {
+		return durable.Rejected, nil
+	}
+	return cmp.Or(known, durable.Applied), err
+}
+
+func (t *task) subject(effect string) countersign.Subject {
+	return countersign.NewSubject(countersign.EffectSubject, t.Owner, effect)
+}

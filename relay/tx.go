@@ -1,0 +1,97 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+)
+
+// A TxStore is a backend whose transactions can settle effects. Every backend is one. T is its own type of
+// transaction, as *sqlite.Tx.
+type TxStore[T Store] interface {
+	Store
+	// InTx runs body in a transaction and commits it if body returns nil.
+	InTx(ctx context.Context, body func(ctx context.Context, tx T) error) error
+}
+
+// NewTx returns a relay that publishes into the same database. What the function writes with the transaction is
+// committed together with the receipt of the effect, or not at all. So nothing is published twice. For example,
+// make a job for the work queue of each effect:
+//
+//	relay.NewTx(db, func(ctx context.Context, tx *sqlite.Tx, p relay.Publication) error {
+//		return tx.Record(ctx, "send-mail", p.ID, json.RawMessage(p.Effect.Payload.Bytes))
+//	}, relay.Options{})
+//
+// The function can run more than once for an effect, but only one run is committed. Keep it short, and call no other
+// services. [Options].Lookup is not used, and the default of [Options].Concurrency is DefaultTxConcurrency.
+func NewTx[T Store](s TxStore[T], publish func(ctx context.Context, tx T, p Publication) error, o Options) *Relay {
+	o.Lookup = nil
+	o.Concurrency = cmp.Or(o.Concurrency, DefaultTxConcurrency)
+	r := &Relay{store: s, o: o}
+	if s == nil {
+		r.store = nil
+	}
+	if publish == nil {
+		r.err = &countersign.MalformedError{Field: "publisher", Reason: "is nil"}
+	}
+	// together publishes some effects in one transaction, and settles them.
+	together := func(ctx context.Context, some []Publication, settle SettleEffects) error {
+		var failure error
+		err := s.InTx(ctx, func(ctx context.Context, tx T) error {
+			for _, p := range some {
+				if failure = publish(ctx, tx, p); failure != nil {
+					return failure
+				}
+			}
+			_, err := tx.SettleEffects(ctx, settle)
+			return err
+		})
+		if failure == nil && (errors.Is(err, countersign.ErrRetryable) || errors.Is(err, countersign.ErrUnknownOutcome)) {
+			return &databaseError{err}
+		}
+		return cmp.Or(failure, err)
+	}
+	r.publish = func(t *task) { t.publishTogether(together) }
+	return r
+}
+
+// A databaseError is one for which no effect is to blame.
+type databaseError struct{ err error }
+
+func (e *databaseError) Error() string { return e.err.Error() }
+
+// publishTogether publishes the effects in one transaction. If that fails, it publishes them one by one, to find
+// out which one is to blame.
+func (t *task) publishTogether(together func(ctx context.Context, some []Publication, settle SettleEffects) error) {
+	publish := func(some []Publication, renew time.Duration) (durable.Outcome, error) {
+		req := SettleEffects{Lease: t.Lease, Renew: renew}
+		for _, p := range some {
+			req.Results = append(req.Results, Result{EffectID: p.Effect.ID, Outcome: durable.Applied})
+		}
+		return t.attempt(some[len(some)-1], func(ctx context.Context, _ Publication) error { return together(ctx, some, req) })
+	}
+	if !t.isStopped() {
+		if outcome, err := publish(t.Publications, 0); err == nil && outcome == durable.Applied {
+			return
+		}
+	}
+	var results []Result
+	for _, p := range t.Publications {
+		if t.isStopped() {
+			break
+		}
+		outcome, err := publish([]Publication{p}, t.o.Lease)
+		if err != nil {
+			t.settle(results, p, err)
+			return
+		}
+		if outcome == durable.Rejected { // its transaction was rolled back
+			results = append(results, Result{EffectID: p.Effect.ID, Outcome: outcome})
+		}
+	}
+	t.settle(results, Publication{}, nil)
+}
