@@ -94,11 +94,10 @@ func (t *task) recordWithRetry(steps ...Step) error {
 func (t *task) retrySteps(ctx context.Context, limit time.Duration, steps []Step) (Record, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 	defer cancel()
-	var backoff runner.Backoff
-	for {
-		record, err := t.recordSteps(ctx, steps...)
-		if err == nil || errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed) || backoff.Sleep(ctx) != nil {
-			return record, err
-		}
-	}
+	var record Record
+	err := runner.Retry{}.Do(ctx, func(ctx context.Context) (err error) {
+		record, err = t.recordSteps(ctx, steps...)
+		return err
+	})
+	return record, err
 }

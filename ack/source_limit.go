@@ -2,11 +2,9 @@ package ack
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -115,17 +113,10 @@ func (r *receiver) giveUp(ctx context.Context, held *heldDelivery) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.options.StopTimeout)
 	defer cancel()
 	log := r.options.loggerOrDefault().With("delivery", identity(held.message.ID))
-	var backoff runner.Backoff
-	for {
-		err := r.storeExhausted(ctx, held, reason)
-		if err == nil {
-			break
-		}
-		hopeless := errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrClosed)
-		if hopeless || backoff.Sleep(ctx) != nil {
-			log.ErrorContext(ctx, "ack: an unfinished message won't come again, and that could not be recorded", "error", r.redact(err))
-			return
-		}
+	err := runner.Retry{}.Do(ctx, func(ctx context.Context) error { return r.storeExhausted(ctx, held, reason) })
+	if err != nil {
+		log.ErrorContext(ctx, "ack: an unfinished message won't come again, and that could not be recorded", "error", r.redact(err))
+		return
 	}
 	log.ErrorContext(ctx, "ack: an unfinished message won't come again", "refusal", Exhausted, "reason", reason)
 	// If this fails, the broker's timeout has the same result.

@@ -1,11 +1,11 @@
 package ack
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"sync"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
@@ -24,50 +24,45 @@ type receiver struct {
 	running chan struct{}
 }
 
+var errNoDelivery = errors.New("the source has returned neither a delivery nor an error")
+
 // run hands deliveries to handle until ctx or the source ends. Then it waits for those that are being
 // handled, whose context ends some time after ctx.
 func (r *receiver) run(ctx context.Context, s Source) error {
 	r.warnOfLimit(ctx, s)
-	handling, end := context.WithCancel(context.WithoutCancel(ctx))
+	handling, end := runner.WithGrace(ctx, r.options.StopTimeout)
 	defer end()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(r.options.StopTimeout, end) })()
 	r.running = make(chan struct{}, r.options.Concurrency)
 	places := make(chan struct{}, r.options.Concurrency)
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	receiving, stop := context.WithCancel(ctx)
 	defer stop()
-	var backoff runner.Backoff
-	for {
+	receiveOne := func(ctx context.Context) (bool, error) {
 		select {
 		case places <- struct{}{}:
 		case <-ctx.Done():
-			return countersign.ContextError(ctx)
+			return false, nil
 		}
 		d, err := s.Receive(ctx)
-		if err == nil && d != nil {
-			backoff.Reset()
-			tasks.Go(func() {
-				freePlace := sync.OnceFunc(func() { <-places })
-				defer freePlace()
-				if d.Message().LastDelivery {
-					r.hold(handling, receiving, d, freePlace)
-				} else {
-					r.try(handling, d)
-				}
-			})
-			continue
+		if err != nil || d == nil {
+			<-places
+			return false, cmp.Or(err, errNoDelivery)
 		}
-		<-places
-		switch {
-		case ctx.Err() != nil:
-			return countersign.ContextError(ctx)
-		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
-			return err
-		}
-		r.options.Logger.WarnContext(ctx, "ack: receiving again", "error", r.redact(err))
-		_ = backoff.Sleep(ctx)
+		tasks.Go(func() {
+			freePlace := sync.OnceFunc(func() { <-places })
+			defer freePlace()
+			if d.Message().LastDelivery {
+				r.hold(handling, receiving, d, freePlace)
+			} else {
+				r.try(handling, d)
+			}
+		})
+		return true, nil
 	}
+	return runner.Poll(ctx, receiveOne, func(err error) {
+		r.options.Logger.WarnContext(ctx, "ack: receiving again", "error", r.redact(err))
+	})
 }
 
 // try calls handle within the limit of concurrency.

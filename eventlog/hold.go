@@ -3,10 +3,8 @@ package eventlog
 import (
 	"cmp"
 	"context"
-	"errors"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -163,24 +161,20 @@ func (h *hold) isBusy() bool {
 
 // follow delivers events until the lease is lost or ctx ends.
 func (h *hold) follow() error {
-	var backoff runner.Backoff
-	for {
+	step := func(context.Context) (bool, error) {
 		end, err := h.step()
 		if err == nil && end {
 			err = h.idle()
 		}
-		switch {
-		case h.ctx.Err() != nil:
-			return context.Cause(h.ctx)
-		case err == nil:
-			backoff.Reset()
-		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
-			return err
-		default:
-			h.o.Logger.WarnContext(h.ctx, "observer: trying again", "error", err)
-			_ = backoff.Sleep(h.ctx)
-		}
+		return err == nil, err
 	}
+	err := runner.Poll(h.ctx, step, func(err error) {
+		h.o.Logger.WarnContext(h.ctx, "observer: trying again", "error", err)
+	})
+	if h.ctx.Err() != nil {
+		return context.Cause(h.ctx)
+	}
+	return err
 }
 
 // catchUp delivers all events, and retries the partitions that are due.

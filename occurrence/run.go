@@ -13,8 +13,7 @@ import (
 const (
 	claimWait      = time.Minute           // how long one call waits for work
 	gathering      = 10 * time.Millisecond // how long a busy worker waits until it has room for more than a few
-	givenUp        = 10 * time.Second      // how long a handler can go on after its context has ended
-	lastMoment     = time.Second           // the same, when the worker stops
+	lastMoment     = time.Second           // how long a worker that stops waits after it has ended the handlers' contexts
 	shortestReport = 5 * time.Second       // how long the database can take to store an outcome, at least
 	mostSettled    = 1_000                 // outcomes that wait to be stored
 )

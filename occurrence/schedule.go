@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/robfig/cron/v3"
 )
 
@@ -216,11 +217,6 @@ func (r *run) tick(ctx context.Context, schedules Schedules) {
 			}
 			next = time.Second
 		}
-		timer := time.NewTimer(min(cmp.Or(next, longestTick), longestTick))
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-		}
+		_ = runner.Sleep(ctx, min(cmp.Or(next, longestTick), longestTick))
 	}
 }

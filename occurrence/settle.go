@@ -17,19 +17,11 @@ func (t *task) settle(outcome error) {
 	} else if outcome != nil {
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(outcome)) // Error can panic
 	}
-	var backoff runner.Backoff
-	for {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.run.ctx), max(t.o.Lease/4, shortestReport))
-		err := t.report(ctx, outcome)
-		cancel()
-		switch {
-		case err == nil, cancelled && errors.Is(err, countersign.ErrRefused):
-			return
-		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed), t.held.Err() != nil:
-			t.log().Warn("worker: the outcome of an attempt does not count", "error", err)
-			return
-		}
-		_ = backoff.Sleep(t.held)
+	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, shortestReport)}
+	err := retry.Do(t.held, func(ctx context.Context) error { return t.report(ctx, outcome) })
+	isExpected := cancelled && errors.Is(err, countersign.ErrRefused)
+	if err != nil && !isExpected {
+		t.log().Warn("worker: the outcome of an attempt does not count", "error", err)
 	}
 }
 

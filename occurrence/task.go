@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync/atomic"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
@@ -43,7 +42,8 @@ func (r *run) hold(o Claimed) *task {
 		},
 		Expired: func(err error) error { return &LeaseExpiredError{ID: t.ID, Err: err} },
 	})
-	t.held, t.lease = held, lease
+	t.held = held
+	t.lease = lease
 	t.ctx, t.stop = context.WithCancelCause(held)
 	r.mu.Lock()
 	r.tasks[t] = true
@@ -63,27 +63,21 @@ func (t *task) work() {
 		t.handlerReturned(errNotStarted)
 		return
 	}
-	giveUp := func() {
-		if t.finished.Load() {
-			return // only the outcome takes long to store
-		}
-		t.log().Error("worker: a handler does not return")
-		t.finish(fmt.Errorf("the handler did not return within %v after its context had ended", givenUp))
-	}
-	overdue := time.AfterFunc(t.o.Timeout+givenUp, giveUp)
-	defer overdue.Stop()
-	defer context.AfterFunc(t.ctx, func() {
-		if !t.finished.Load() {
-			overdue.Reset(givenUp)
-		}
-	})()
 	var err error
 	defer func() { t.handlerReturned(err) }() // also after runtime.Goexit
+	stopWatchdog := runner.Watchdog(t.ctx, t.o.Timeout, runner.Overtime, t.giveUp)
+	defer stopWatchdog() // before the outcome is stored, which can take long
 	runner.Call(t.starvation.Watch(t.ctx), t.o.Timeout, &err, func(ctx context.Context) error {
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, t.ID))
 		op := countersign.Operation{Name: countersign.HandleJob, Kind: t.Trigger, ID: t.ID, Trace: t.Trace}
 		return telemetry.Call(ctx, telemetry.Of(t.queue), op, func(ctx context.Context) error { return t.handlers[t.Trigger](ctx, t.Claimed) })
 	})
+}
+
+// giveUp ends a task whose handler still runs.
+func (t *task) giveUp() {
+	t.log().Error("worker: a handler does not return")
+	t.finish(fmt.Errorf("the handler did not return within %v after its context had ended", runner.Overtime))
 }
 
 // handlerReturned ends a task with its handler's outcome. If a cancelled job's handler was given up, the

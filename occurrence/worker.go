@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -181,7 +180,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	}
 	r := &run{queue: w.queue, o: w.o, handlers: maps.Clone(w.handlers), freed: make(chan struct{}, 1), tasks: map[*task]bool{}}
 	r.o.Concurrency = min(cmp.Or(w.o.Concurrency, DefaultConcurrency), MaxClaims)
-	r.o.Timeout = min(cmp.Or(w.o.Timeout, DefaultTimeout), math.MaxInt64-givenUp)
+	r.o.Timeout = min(cmp.Or(w.o.Timeout, DefaultTimeout), runner.LongestCall)
 	r.o.StopTimeout = cmp.Or(w.o.StopTimeout, DefaultStopTimeout)
 	r.o.Lease = min(cmp.Or(w.o.Lease, DefaultLease), MaxLease)
 	if r.o.Logger == nil {
@@ -228,22 +227,11 @@ func (w *Worker) Run(ctx context.Context) error {
 		defer ticks.Wait()
 		defer cancel()
 	}
-	var backoff runner.Backoff
-	for err == nil {
-		var found bool
-		found, err = r.claimSome(ctx)
-		switch {
-		case ctx.Err() != nil:
-			err = countersign.ContextError(ctx)
-		case err == nil && found:
-			backoff.Reset()
-		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
-		case err != nil:
-			r.o.Logger.WarnContext(ctx, "worker: claiming again", "error", err)
-			err = backoff.Sleep(ctx)
-		}
-	}
-	if overrun := r.stop(); overrun != nil {
+	err = runner.Poll(ctx, r.claimSome, func(err error) {
+		r.o.Logger.WarnContext(ctx, "worker: claiming again", "error", err)
+	})
+	overrun := r.stop()
+	if overrun != nil {
 		return overrun
 	}
 	return err

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
@@ -66,27 +65,18 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	publishing, end := context.WithCancel(context.WithoutCancel(ctx))
+	publishing, end := runner.WithGrace(ctx, run.o.StopTimeout)
 	defer end()
 	run.ctx = publishing
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(run.o.StopTimeout, end) })()
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	var backoff runner.Backoff
-	for {
+	claim := func(ctx context.Context) (bool, error) {
 		err := run.claimSome(ctx, &tasks)
-		switch {
-		case ctx.Err() != nil:
-			return countersign.ContextError(ctx)
-		case err == nil:
-			backoff.Reset()
-		case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
-			return err
-		default:
-			run.o.Logger.WarnContext(ctx, "relay: claiming again", "error", err)
-			_ = backoff.Sleep(ctx)
-		}
+		return err == nil, err
 	}
+	return runner.Poll(ctx, claim, func(err error) {
+		run.o.Logger.WarnContext(ctx, "relay: claiming again", "error", err)
+	})
 }
 
 // gathering is how long a relay waits after a claim that found something, so that the next one finds more. What has

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -28,7 +27,8 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	case t.ctx.Err() != nil: // the publisher is not to blame
 		req.Interrupted = failed.Effect.ID
 	default:
-		req.Failed, req.Error = failed.Effect.ID, fmt.Sprint(failure)
+		req.Failed = failed.Effect.ID
+		req.Error = fmt.Sprint(failure)
 		req.RetryAfter = retryAfter(failure)
 		req.Park = runner.IsNever(failure) || failed.Attempt >= t.o.AttemptLimit
 		t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
@@ -40,25 +40,13 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	}
 	t.free()
 	t.gather()
-	var backoff runner.Backoff
-	for {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), max(t.o.Lease/4, time.Second))
+	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, time.Second), FinishPause: true}
+	err := retry.Do(t.ctx, func(ctx context.Context) error {
 		_, err := t.store.SettleEffects(ctx, req)
-		cancel()
-		if err == nil {
-			return
-		}
-		select {
-		case <-t.lease.Ended():
-		case <-t.run.ctx.Done(): // the relay was stopped some time ago
-		default:
-			if !errors.Is(err, countersign.ErrRefused) && !errors.Is(err, countersign.ErrClosed) {
-				_ = backoff.Sleep(context.WithoutCancel(t.ctx))
-				continue
-			}
-		}
+		return err
+	})
+	if err != nil {
 		t.log.Warn("relay: the lease has ended, so what was published may be published again", "error", err)
-		return
 	}
 }
 

@@ -74,7 +74,8 @@ func (t *task) publishAll(publish func(ctx context.Context, p Publication) error
 		}
 		outcome, err := t.attempt(p, publish)
 		if err != nil {
-			failed, failure = p, err
+			failed = p
+			failure = err
 			break
 		}
 		t.mu.Lock()

@@ -17,7 +17,6 @@ package retention
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"time"
@@ -145,7 +144,7 @@ func Run(ctx context.Context, s Store, p Policy, log *slog.Logger) error {
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, countersign.ErrClosed), errors.Is(err, countersign.ErrRefused):
+		case runner.IsFinal(err):
 			return err
 		case err != nil:
 			failures++

@@ -2,19 +2,15 @@ package runner
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/countersign/countersign"
 )
 
 // Terms are the terms of a [Lease].
 type Terms struct {
 	Length time.Duration // that the store grants with the claim and with each renewal
-	// Renew asks the store for the lease again. If the error is a [countersign.ErrRefused] or
-	// [countersign.ErrClosed], the lease is lost.
+	// Renew asks the store for the lease again. If the error [IsFinal], the lease is lost.
 	Renew func(ctx context.Context) error
 	// Expired returns the cause that ends the lease's context if it was not renewed in time.
 	// err is the last error of Renew, or nil.
@@ -174,7 +170,7 @@ func (l *Lease) renew(ctx context.Context) bool {
 	switch {
 	case err == nil:
 		l.Renewed(asked)
-	case errors.Is(err, countersign.ErrRefused), errors.Is(err, countersign.ErrClosed):
+	case IsFinal(err):
 		l.lose(err)
 	default:
 		l.mu.Lock()

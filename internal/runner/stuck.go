@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,36 +12,45 @@ import (
 var ErrStuck = errors.New("the handler did not return in time after its context had ended")
 
 const (
-	givenUp    = 10 * time.Second // how long a handler can go on after its time limit, until it is left alone
-	lastMoment = time.Second      // the same, after ctx has ended
+	// Overtime is how long a handler can go on after its time limit, until it is given up.
+	Overtime = 10 * time.Second
 
-	// LongestCall is the greatest time limit for [CallAside].
-	LongestCall = math.MaxInt64 - givenUp
+	// LongestCall is the greatest time limit for [Watchdog] and [CallAside].
+	LongestCall = math.MaxInt64 - Overtime
+
+	asideGrace = time.Second // how long CallAside waits after its context has ended
 )
+
+// Watchdog watches a handler that begins now. Call stop when the handler has returned.
+//
+// The handler has its time limit and [Overtime]. If ctx ends before that, it has grace from then on
+// instead. After that time giveUp is called once, in a goroutine of its own. stop does not wait for it.
+func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (stop func()) {
+	var isOver atomic.Bool // the end of ctx can restart a timer that has fired or was stopped
+	overdue := time.AfterFunc(limit+Overtime, func() {
+		wasOver := isOver.Swap(true)
+		if !wasOver {
+			giveUp()
+		}
+	})
+	unwatch := context.AfterFunc(ctx, func() { overdue.Reset(grace) })
+	return func() {
+		isOver.Store(true)
+		unwatch()
+		overdue.Stop()
+	}
+}
 
 // CallAside is like [Call], but runs the handler in a goroutine of its own. If the handler doesn't return soon after its
 // context has ended, the error is [ErrStuck].
 func CallAside(ctx context.Context, limit time.Duration, handler func(ctx context.Context) error) error {
-	ended := make(chan error, 1)
+	ended := make(chan error, 2) // neither the handler nor the watchdog blocks if it comes second
 	go func() {
 		var err error
 		defer func() { ended <- err }() // also after runtime.Goexit
 		Call(ctx, limit, &err, handler)
 	}()
-	overdue := time.NewTimer(limit + givenUp)
-	defer overdue.Stop()
-	select {
-	case err := <-ended:
-		return err
-	case <-overdue.C:
-		return ErrStuck
-	case <-ctx.Done():
-	}
-	overdue.Reset(lastMoment)
-	select {
-	case err := <-ended:
-		return err
-	case <-overdue.C:
-		return ErrStuck
-	}
+	stop := Watchdog(ctx, limit, asideGrace, func() { ended <- ErrStuck })
+	defer stop()
+	return <-ended
 }
