@@ -72,6 +72,9 @@ func TestJobThatKillsItsProcessIsQuarantinedAlone(t *testing.T) {
 					addJobs(t, db, "after", 40, limits[1])
 					for range 40 {
 						runUntilKilled(t, medium, workers)
+						if countJobs(t, db, "", occurrence.Waiting)+countJobs(t, db, "", occurrence.InProgress) == 0 {
+							break
+						}
 					}
 					assert.Equal(t, 3, countJobs(t, db, "kill", occurrence.Quarantined))
 					assert.Equal(t, 50, countJobs(t, db, "", occurrence.Completed))

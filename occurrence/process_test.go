@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -29,6 +31,7 @@ var shop = countersign.Namespace{EventStore: "shop", Name: "eu"}
 // onEachServer runs a test on all databases that outlive a process.
 func onEachServer(t *testing.T, f func(t *testing.T, db processes.Database, at processes.Place)) {
 	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
+		t.Parallel() // much of the time, these tests wait for leases to end
 		_, err := db.RegisterTriggers(t.Context(), trigger.RegisterTriggers{EventStore: "shop", Triggers: []trigger.Trigger{{ID: "send", Schema: []byte("true")}}})
 		require.NoError(t, err)
 		_, err = db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "sent", Schema: []byte("true")}}})
@@ -67,23 +70,39 @@ func TestWorkingProcess(t *testing.T) {
 	if at.Kind == "mongo" {
 		o.Lease, o.Concurrency = 10*time.Second, 8
 	}
-	w := occurrence.NewWorker(db, scope, o)
-	w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
-		processes.Step()
-		return sendOnce(ctx, db, o)
-	})
-	_ = w.Run(t.Context())
+	// A short lease lets others take over soon after a kill. If the machine is too slow to get anything
+	// done within it, the process lives on, and tries a longer one.
+	for ; ; o.Lease *= 2 {
+		w := occurrence.NewWorker(db, scope, o)
+		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
+			processes.Step()
+			return sendOnce(ctx, db, o)
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 20*o.Lease)
+		err := w.Run(ctx)
+		require.Error(t, ctx.Err(), "the worker has ended by itself: %v", err)
+		cancel()
+	}
+}
+
+// killPlan returns the number of jobs, and how their workers are killed. With fewer jobs, they are killed sooner.
+func killPlan(at processes.Place) (jobs int, k processes.Kills) {
+	isThorough := os.Getenv("COUNTERSIGN_TEST_THOROUGH") != ""
+	switch {
+	case at.Kind == "mongo" && isThorough: // the locks of a killed process stay until the server ends its transaction
+		return 2000, processes.Kills{Processes: 8, Steps: 100, Most: 20}
+	case at.Kind == "mongo":
+		return 300, processes.Kills{Processes: 8, Steps: 20, Most: 3}
+	case isThorough:
+		return 10_000, processes.Kills{Processes: 8, Steps: 300, Most: 1000}
+	}
+	return 2000, processes.Kills{Processes: 8, Steps: 100, Most: 1000}
 }
 
 // Eight processes work, and are killed at random. Each piece of work is done, and has its effect once.
 func TestKilledWorkersLoseNothing(t *testing.T) {
 	onEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
-		total, k := 10_000, processes.Kills{Processes: 8, Steps: 300, Most: 1000}
-		if at.Kind == "mongo" { // the locks of a killed process stay until the server ends its transaction
-			if total, k = 2000, (processes.Kills{Processes: 8, Steps: 100, Most: 20}); os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
-				total, k = 300, processes.Kills{Processes: 8, Steps: 20, Most: 3}
-			}
-		}
+		total, k := killPlan(at)
 		client := occurrence.NewClient(db, scope)
 		for from := 0; from < total; from += 500 {
 			var some []occurrence.Record
@@ -93,11 +112,23 @@ func TestKilledWorkersLoseNothing(t *testing.T) {
 			_, err := client.RecordAll(t.Context(), some...)
 			require.NoError(t, err)
 		}
-		isLeft := func(state occurrence.State) bool {
-			page, err := db.ListOccurrences(t.Context(), occurrence.ListOccurrences{Scope: scope, State: state, Limit: 1})
-			return err != nil || len(page.Occurrences) > 0
+		// One list has all states: between a look at the waiting jobs and one at the running ones, a job can change sides.
+		unseen := occurrence.ListOccurrences{Scope: scope, Limit: 50}
+		isLeft := func(o occurrence.Occurrence) bool {
+			return o.State == occurrence.Waiting || o.State == occurrence.InProgress
 		}
-		kills := processes.KillAtRandom(t, "TestWorkingProcess", at, k, func() bool { return !isLeft(occurrence.Waiting) && !isLeft(occurrence.InProgress) })
+		kills := processes.KillAtRandom(t, "TestWorkingProcess", at, k, func() bool {
+			for {
+				page, err := db.ListOccurrences(t.Context(), unseen)
+				if err != nil || slices.ContainsFunc(page.Occurrences, isLeft) {
+					return false
+				}
+				if page.Next == "" {
+					return true
+				}
+				unseen.After = page.Next
+			}
+		})
 		sent := map[string]int{}
 		for n := range logs {
 			for e, err := range eventlog.Events(t.Context(), db, eventlog.ReadEvents{Sequence: logOf(n)}) {
@@ -128,9 +159,20 @@ func TestKilledWorkersLoseNothing(t *testing.T) {
 // that a worker can say.
 func TestPausedWorker(t *testing.T) {
 	db, _ := processes.Open(t)
-	w := occurrence.NewWorker(db, scope, occurrence.WorkerOptions{Lease: time.Second})
+	resumed, stop := signal.NotifyContext(t.Context(), syscall.SIGCONT)
+	defer stop()
+	// Paused in the middle of a write, the process would keep a lock that the other worker needs. So no
+	// renewal reaches the store before the pause, and RunDue claims nothing beside its handler.
+	queue := &faulty{Queue: db, renew: func() error {
+		if resumed.Err() == nil {
+			return countersign.ErrRetryable
+		}
+		return nil
+	}}
+	w := occurrence.NewWorker(queue, scope, occurrence.WorkerOptions{Lease: time.Second})
 	w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
 		fmt.Println("began")
+		<-resumed.Done()
 		<-ctx.Done() // with the lease, which ends during the pause
 		ctx = context.WithoutCancel(ctx)
 		_, renewed := db.RenewLease(ctx, occurrence.RenewLease{Scope: o.Scope, Lease: o.Lease})
@@ -143,7 +185,9 @@ func TestPausedWorker(t *testing.T) {
 		}
 		return nil
 	})
-	_ = w.Run(t.Context())
+	for resumed.Err() == nil { // a claim that took too long was given back
+		_, _ = w.RunDue(t.Context())
+	}
 }
 
 // A worker is stopped for longer than its lease. Another one does the work. When the first one goes on,
@@ -157,7 +201,7 @@ func TestPausedWorkerChangesNothing(t *testing.T) {
 		for lines.Scan() && lines.Text() != "began" {
 		}
 		require.NoError(t, cmd.Process.Signal(syscall.SIGSTOP))
-		claimed, err := db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: scope, Worker: "second", Wait: processes.Patience})
+		claimed, err := db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: scope, Worker: "second", Lease: occurrence.MaxLease, Wait: processes.Patience})
 		require.NoError(t, err)
 		require.Len(t, claimed, 1)
 		require.NoError(t, sendOnce(t.Context(), db, claimed[0]))

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -90,7 +92,7 @@ func TestOutcomesOfHandlers(t *testing.T) {
 			}
 			return outcomes[p.ID](int(n.(*atomic.Int32).Add(1)))
 		})
-		for id := range outcomes {
+		for _, id := range slices.Sorted(maps.Keys(outcomes)) {
 			record(t, db, id)
 		}
 		err := during(t, w, func() { time.Sleep(time.Hour) })
@@ -197,9 +199,11 @@ func TestHandlersEndWithTheirLease(t *testing.T) {
 		failure := errors.New("no route to host")
 		w := occurrence.NewWorker(&faulty{Queue: db, renew: func() error { return failure }}, scope, occurrence.WorkerOptions{})
 		began := time.Now()
+		var checked atomic.Int32
 		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
 			<-ctx.Done()
 			if o.Attempt == 1 {
+				checked.Add(1)
 				assert.Less(t, time.Since(began), occurrence.DefaultLease)
 				assert.ErrorAs(t, context.Cause(ctx), new(*occurrence.LeaseExpiredError))
 				assert.ErrorIs(t, context.Cause(ctx), failure)
@@ -213,11 +217,13 @@ func TestHandlersEndWithTheirLease(t *testing.T) {
 		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
 			<-ctx.Done()
 			if o.IdempotencyID == "2" && o.Attempt == 1 {
+				checked.Add(1)
 				assert.ErrorAs(t, context.Cause(ctx), new(*occurrence.LeaseLostError))
 			}
 			return ctx.Err()
 		})
 		_ = during(t, w, func() { time.Sleep(30 * time.Second) })
+		assert.EqualValues(t, 2, checked.Load())
 	})
 }
 

@@ -57,7 +57,7 @@ func TestLargeEffectsOfSeveralOwners(t *testing.T) {
 			commitBig(t, db, fmt.Sprint("o", n), durable.MaxPayloadBytes, "e")
 		}
 		var published receiver
-		runFor(t, relay.New(db, &published, relay.Options{}), 24*time.Hour)
+		runFor(t, relay.New(db, &published, relay.Options{}), time.Hour)
 		assert.Equal(t, 4, len(published.all)) //nolint:testifylint // the payloads are large
 		verified(t, db)
 	})
@@ -131,7 +131,7 @@ func TestRetryAfterALeaseWithoutNews(t *testing.T) {
 		require.Empty(t, published.all)
 		_, err = db.RetryParked(t.Context(), relay.ResolveParked{Owner: "a", EffectID: "1", Operator: "ann"})
 		require.NoError(t, err)
-		runFor(t, relay.New(db, &published, relay.Options{}), 24*time.Hour)
+		runFor(t, relay.New(db, &published, relay.Options{}), time.Hour)
 		assert.Equal(t, []string{"1"}, published.ids("a"), "the retried effect is never published")
 		verified(t, db)
 	})
@@ -160,7 +160,7 @@ func TestKindOfTheMark(t *testing.T) {
 		db := memory.New()
 		commit(t, db, "a", 0, durable.Intent{ID: "2", Kind: "mail"}, durable.Intent{ID: "1", Kind: "text"})
 		var published receiver
-		runFor(t, relay.New(db, &published, relay.Options{Kinds: []string{"text"}}), 24*time.Hour)
+		runFor(t, relay.New(db, &published, relay.Options{Kinds: []string{"text"}}), time.Hour)
 		assert.Equal(t, []string{"1"}, published.ids("a"), "the first effect waits for the relay of the second one")
 	})
 }
@@ -223,7 +223,7 @@ func TestTimerAndACorrectedClock(t *testing.T) {
 		db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: &steppedClock{due: due}})
 		commit(t, db, "a", 0, durable.Intent{ID: "timer", NotBefore: due})
 		var published receiver
-		runFor(t, relay.New(db, &published, relay.Options{}), 24*time.Hour)
+		runFor(t, relay.New(db, &published, relay.Options{}), time.Hour)
 		assert.Equal(t, []string{"timer"}, published.ids("a"), "the timer is lost")
 		verified(t, db)
 	})

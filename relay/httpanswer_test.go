@@ -1,7 +1,6 @@
 package relay_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -82,19 +81,21 @@ func TestRelayWaitsForRetryAfter(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			db := memory.New()
 			commit(t, db, "order", 0, durable.Intent{ID: "a"})
-			attempts := make(chan time.Time, 2)
+			var attempts []time.Time
 			publisher := transport(func(*http.Request) (*http.Response, error) {
-				attempts <- time.Now()
+				attempts = append(attempts, time.Now())
 				header := http.Header{"Retry-After": {value}, "Date": {"Tue, 01 Jan 2030 12:00:00 GMT"}}
 				return &http.Response{StatusCode: http.StatusTooManyRequests, Header: header, Body: http.NoBody}, nil
 			}).publisher()
-			ctx, stop := context.WithCancel(t.Context())
-			stopped := make(chan error)
-			go func() { stopped <- relay.New(db, publisher, relay.Options{}).Run(ctx) }()
-			first := <-attempts
-			assert.WithinRange(t, <-attempts, first.Add(want), first.Add(want+2*time.Second), value)
-			stop()
-			assert.ErrorIs(t, <-stopped, context.Canceled)
+			r := relay.New(db, publisher, relay.Options{})
+			runFor(t, r, relay.FirstRetry/2)
+			// Polling through a whole day is slow. An effect that was due too early shows when the relay is back.
+			watched := min(want, time.Minute)
+			time.Sleep(want - watched)
+			runFor(t, r, watched+2*time.Second)
+			require.GreaterOrEqual(t, len(attempts), 2, value)
+			due := attempts[0].Add(want)
+			assert.WithinRange(t, attempts[1], due, due.Add(2*time.Second), value)
 		})
 	}
 }

@@ -4,9 +4,12 @@ package relay_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -17,30 +20,70 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fileName is the environment variable with the file that stands for the outside world.
-const fileName = "COUNTERSIGN_TEST_RECEIVER"
+// folderVariable is the environment variable with the folder of [receiverFile].
+const folderVariable = "COUNTERSIGN_TEST_RECEIVER"
+
+// receiverFile returns the name of the file that stands for the outside world.
+func receiverFile(at processes.Place) string {
+	return filepath.Join(os.Getenv(folderVariable), at.Kind)
+}
 
 // TestRelayingProcess runs in the processes of the next test.
 func TestRelayingProcess(t *testing.T) {
 	db, at := processes.Open(t)
-	file, err := os.OpenFile(os.Getenv(fileName), os.O_APPEND|os.O_WRONLY, 0)
+	file, err := os.OpenFile(receiverFile(at), os.O_APPEND|os.O_WRONLY, 0)
 	require.NoError(t, err)
 	o := relay.Options{Lease: time.Second, AttemptLimit: 1000}
 	if at.Kind == "mongo" {
 		o.Lease = 10 * time.Second
 	}
-	_ = relay.New(db, relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
+	publisher := relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
 		processes.Step()
 		time.Sleep(5 * time.Millisecond) // as over a network, so that many are under way when the process is killed
 		_, err := fmt.Fprintf(file, "\n%s %s %s received", p.ID, p.Owner, p.Effect.ID)
 		return err
-	}), o).Run(t.Context())
+	})
+	// A short lease lets others take over soon after a kill. If the machine is too slow to get anything
+	// done within it, the process lives on, and tries a longer one.
+	for ; ; o.Lease *= 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), 20*o.Lease)
+		err := relay.New(db, publisher, o).Run(ctx)
+		cancel()
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+	}
+}
+
+// fillOutbox commits four effects at a time for each owner. The owners commit concurrently, so that
+// they share transactions.
+func fillOutbox(t *testing.T, db durable.Store, owners, commits int) {
+	t.Helper()
+	for m := range commits {
+		var effects []durable.Intent
+		for _, c := range "abcd" {
+			id := fmt.Sprintf("%02d%c", m, c)
+			effects = append(effects, durable.Intent{ID: id, Payload: payload(id)})
+		}
+		errs := make([]error, owners)
+		var committing sync.WaitGroup
+		for n := range owners {
+			committing.Go(func() {
+				_, errs[n] = db.CommitOwner(t.Context(), durable.Commit{
+					Owner: fmt.Sprint("owner-", n), Create: true, ExpectedPosition: uint64(m),
+					Inbox: durable.Inbox{ID: fmt.Sprint(m)}, State: durable.Append(payload("event")), Effects: effects,
+				})
+			})
+		}
+		committing.Wait()
+		require.NoError(t, errors.Join(errs...))
+	}
 }
 
 // Relays are killed at random. Each effect is published, and gets one receipt. Whoever recognises repetitions by their
 // id sees each one once, and those of an owner in order.
 func TestKilledRelaysLoseNothing(t *testing.T) {
+	t.Setenv(folderVariable, t.TempDir())
 	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
+		t.Parallel() // much of the time, it waits for the leases of killed processes
 		owners, commits, k := 500, 10, processes.Kills{Processes: 2, Steps: 600, Most: 1000}
 		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
 			owners = 150
@@ -48,21 +91,13 @@ func TestKilledRelaysLoseNothing(t *testing.T) {
 		if at.Kind == "mongo" { // what a transaction has locked stays locked for a while after its process was killed
 			owners, commits, k = 40, 5, processes.Kills{Processes: 2, Steps: 100, Most: 3}
 		}
-		name := t.TempDir() + "/received"
+		name := receiverFile(at)
 		require.NoError(t, os.WriteFile(name, nil, 0o600))
-		t.Setenv(fileName, name)
-		for n := range owners {
-			for m := range commits {
-				var effects []durable.Intent
-				for _, c := range "abcd" {
-					effects = append(effects, durable.Intent{ID: fmt.Sprintf("%02d%c", m, c)})
-				}
-				commit(t, db, fmt.Sprint("owner-", n), m, effects...)
-			}
-		}
+		fillOutbox(t, db, owners, commits)
+		finished := 0 // owners that need no other look
 		kills := processes.KillAtRandom(t, "TestRelayingProcess", at, k, func() bool {
-			for n := range owners {
-				pending, err := db.ReadPending(t.Context(), durable.ReadPending{Owner: fmt.Sprint("owner-", n), Limit: 1})
+			for ; finished < owners; finished++ {
+				pending, err := db.ReadPending(t.Context(), durable.ReadPending{Owner: fmt.Sprint("owner-", finished), Limit: 1})
 				if err != nil || len(pending) > 0 {
 					return false
 				}

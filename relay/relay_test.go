@@ -190,10 +190,11 @@ func TestRelayWaitsForTimers(t *testing.T) {
 		commit(t, db, "a", 0, durable.Intent{ID: "1", NotBefore: began.Add(time.Hour)}, durable.Intent{ID: "2"}, durable.Intent{ID: "3", NotBefore: began.Add(time.Minute), Kind: "timer"})
 		var published receiver
 		var at []time.Duration
-		run(t, relay.New(db, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
+		runFor(t, relay.New(db, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
 			at = append(at, time.Since(began).Truncate(2*time.Second))
 			return published.Publish(ctx, p)
-		}), relay.Options{}), func() bool { return len(outcomes(t, db, "a")) == 3 })
+		}), relay.Options{}), time.Hour+time.Minute)
+		assert.Len(t, outcomes(t, db, "a"), 3)
 		assert.Equal(t, []string{"2", "3", "1"}, published.ids("a"))
 		assert.Equal(t, []time.Duration{0, time.Minute, time.Hour}, at)
 	})
