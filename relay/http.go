@@ -27,8 +27,12 @@ import (
 // receiver's answer quotes them.
 type HTTPPublisher struct {
 	URL    string
-	Header http.Header  // of each request, as Authorization and Content-Type; optional
-	Client *http.Client // nil is [http.DefaultClient]
+	Header http.Header // of each request, as Authorization and Content-Type; optional
+
+	// Client is optional. Without a Transport, requests have the settings of [http.DefaultTransport], and a relay
+	// keeps up to [Options].Concurrency idle connections to a host until it stops. In a Transport of your own, set
+	// MaxIdleConnsPerHost to that number.
+	Client *http.Client
 }
 
 var _ Publisher = (*HTTPPublisher)(nil)
@@ -72,6 +76,9 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 	client := http.Client{}
 	if h.Client != nil {
 		client = *h.Client
+	}
+	if client.Transport == nil {
+		client.Transport = defaultTransport(req)
 	}
 	var secrets urlSecrets
 	secrets.add(h.URL)

@@ -67,6 +67,8 @@ func (r *Relay) Run(ctx context.Context) error {
 	}
 	publishing, end := runner.WithGrace(ctx, run.o.StopTimeout)
 	defer end()
+	publishing, closePool := withHTTPPool(publishing, run.o.Concurrency)
+	defer closePool()
 	run.ctx = publishing
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
