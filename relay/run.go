@@ -19,6 +19,7 @@ type run struct {
 	stopping <-chan struct{}
 	claim    ClaimEffects
 	places   chan struct{} // has a value for each owner whose effects are published
+	bulkhead *bulkhead
 
 	mu       sync.Mutex
 	settleAt time.Time // when what has ended lately is stored
@@ -53,7 +54,13 @@ func (r *Relay) prepare(ctx context.Context) (*run, error) {
 	}
 	o.Logger = o.Logger.With("relay", id)
 	claim := ClaimEffects{Relay: id, Kinds: o.Kinds, Lease: o.Lease, AttemptLimit: o.AttemptLimit, Wait: time.Minute}
-	return &run{Relay: &prepared, claim: claim, stopping: ctx.Done(), places: make(chan struct{}, o.Concurrency)}, claim.Check()
+	return &run{
+		Relay:    &prepared,
+		claim:    claim,
+		stopping: ctx.Done(),
+		places:   make(chan struct{}, o.Concurrency),
+		bulkhead: newBulkhead(*o),
+	}, claim.Check()
 }
 
 // Run publishes effects until ctx ends. Then it waits for the publications that are under way, releases its

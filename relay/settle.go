@@ -20,6 +20,7 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	_, busy := errors.AsType[*databaseError](failure)
 	switch {
 	case failure == nil:
+		req.RetryAfter = t.postpone
 	case busy:
 		t.log.Warn("relay: a transaction has failed", "subject", t.subject(failed.Effect.ID), "error", failure)
 		_ = runner.Sleep(t.ctx, databasePause)

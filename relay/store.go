@@ -176,7 +176,8 @@ type SettleEffects struct {
 	Park   bool   // park it now, because another attempt can't help
 
 	// RetryAfter is the shortest pause before Failed is tried again, if its receiver has asked for one. It never shortens
-	// the usual pause. More than 24 hours count as 24 hours.
+	// the usual pause. More than 24 hours count as 24 hours. Without Failed and Renew, it postpones the owner: no relay
+	// can claim it for this time, and no attempt counts.
 	RetryAfter time.Duration
 
 	// Interrupted is the id of the effect whose publication did not end, because the relay was stopped. That is no

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -22,6 +23,8 @@ type task struct {
 	lease *runner.Lease
 	free  func() // gives the task's place to another owner
 	log   *slog.Logger
+
+	postpone time.Duration // how long the owner waits after the lease, because the kind of its next effect hangs
 
 	mu      sync.Mutex
 	results []Result // that are not recorded yet
@@ -69,10 +72,13 @@ func (t *task) publishAll(publish func(ctx context.Context, p Publication) error
 	var failed Publication
 	var failure error
 	for _, p := range t.Publications {
-		if t.isStopped() {
+		entered := t.enterBulkhead(p.Effect.Kind)
+		if !entered {
 			break
 		}
+		began := time.Now()
 		outcome, err := t.attempt(p, publish)
+		t.bulkhead.leave(p.Effect.Kind, time.Since(began), err)
 		if err != nil {
 			failed = p
 			failure = err
@@ -86,6 +92,19 @@ func (t *task) publishAll(publish func(ctx context.Context, p Publication) error
 	results := t.results // a renewal can record them, too, which changes nothing
 	t.mu.Unlock()
 	t.settle(results, failed, failure)
+}
+
+// enterBulkhead waits until a publication may begin. It returns false if the task is stopped or postponed.
+func (t *task) enterBulkhead(kind string) bool {
+	for !t.isStopped() {
+		entered, postpone := t.bulkhead.enter(kind)
+		if entered || postpone > 0 {
+			t.postpone = postpone
+			return entered
+		}
+		_ = runner.Sleep(t.ctx, gathering)
+	}
+	return false
 }
 
 // attempt publishes an effect, and returns how that has ended.
