@@ -200,30 +200,28 @@ func Example_externalCall() {
 	if err := db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return tx.Record(ctx, "charge", "order-42", 1999) }); err != nil {
 		log.Fatal(err)
 	}
-	charge := func(_ context.Context, _ string, cents []byte) (string, error) {
-		fmt.Printf("charged %s cents\n", cents)
+	charge := func(_ context.Context, key string, cents []byte) (string, error) {
+		fmt.Printf("charged %s cents, with a key: %t\n", cents, key != "")
 		return "charge-1", nil
 	}
 	contract := ack.Contract{
 		Version:        1,
 		OperationScope: "shop/payments",
 		RequiredEffect: "the customer is charged once",
-		Effect:         ack.ExternalWithoutLookup,
+		Effect:         ack.ExternalWithKey,
 		EvidenceSource: "charges of the payment provider",
 		Reviewer:       "the payments team",
 		Confirms:       true,
-		Retry:          ack.RetryPolicy{AttemptLimit: 10},
-		Retention:      ack.Retention{Redelivery: 7 * 24 * time.Hour, Evidence: 30 * 24 * time.Hour},
+		Retry:          ack.RetryPolicy{AttemptLimit: 10, RepeatLost: true},
+		Retention:      ack.Retention{Redelivery: 7 * 24 * time.Hour, Evidence: 30 * 24 * time.Hour, ProviderWindow: 7 * 24 * time.Hour},
 	}
 	source := ack.Jobs(db, countersign.DefaultScope(), "charge")
 	go func() { // only for this example
-		for {
-			job, err := occurrence.NewClient(db, countersign.DefaultScope()).Read(ctx, "charge", "order-42")
-			if err != nil || job.State == occurrence.Completed {
-				stop()
+		defer stop()
+		for queue, err := range db.ObserveOccurrences(ctx, occurrence.ObserveOccurrences{Scope: countersign.DefaultScope()}) {
+			if err != nil || len(queue.Occurrences) == 0 {
 				return
 			}
-			time.Sleep(time.Millisecond)
 		}
 	}()
 
@@ -237,6 +235,6 @@ func Example_externalCall() {
 	})
 	fmt.Println(errors.Is(err, context.Canceled))
 	// Output:
-	// charged 1999 cents
+	// charged 1999 cents, with a key: true
 	// true
 }

@@ -64,7 +64,7 @@ func Example() {
 		Lookup: func(ctx context.Context, r ack.Record) (ack.Finding, error) {
 			known, err := ask(ctx, http.MethodGet, provider.URL, r.ProviderKey)
 			fmt.Println("the provider is asked, and knows the charge:", known)
-			if !known {
+			if !known { // with a real provider, say Absent only when the call can't arrive any more
 				return ack.Finding{Absent: err == nil}, err
 			}
 			return ack.Finding{Evidence: r.ProviderKey}, nil

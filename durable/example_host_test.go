@@ -32,7 +32,7 @@ var orderMachine = durable.Machine[order, add, added]{
 		}
 		return durable.Decision[added]{
 			Events:  []added{{Item: c.Item}},
-			Effects: []durable.EffectRequest{{ID: "reserve-" + c.Item, Payload: c}},
+			Effects: []durable.EffectRequest{{ID: fmt.Sprint("reserve-", len(o.Items)), Payload: c}},
 		}, nil
 	},
 }

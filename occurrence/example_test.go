@@ -83,17 +83,16 @@ func Example_operator() {
 
 	corrected := false
 	handleOne := func() {
-		ctx, stop := context.WithCancel(ctx)
-		defer stop()
 		w := occurrence.NewWorker(db, scope, occurrence.WorkerOptions{})
 		w.Handle("send-invoice", func(context.Context, occurrence.Claimed) error {
-			stop() // only for this example
 			if !corrected {
 				return occurrence.Never(errors.New("the customer has no address"))
 			}
 			return nil
 		})
-		_ = w.Run(ctx)
+		if _, err := w.RunDue(ctx); err != nil {
+			fmt.Println(err)
+		}
 	}
 	handleOne()
 	page, err := db.ListOccurrences(ctx, occurrence.ListOccurrences{Scope: scope, State: occurrence.Quarantined})

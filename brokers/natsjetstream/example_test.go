@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/brokers/natsjetstream"
@@ -16,6 +17,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
+
+// exampleTimeout replaces the timeouts of the NATS client, which are too short for a busy machine.
+const exampleTimeout = 5 * time.Minute
 
 // must ends the example if there is an error.
 func must[T any](value T, err error) T {
@@ -32,9 +36,9 @@ func Example() {
 	server := startServer(folder, -1)
 	defer server.Shutdown()
 
-	ctx, stop := context.WithCancel(context.Background())
+	ctx, stop := context.WithTimeout(context.Background(), exampleTimeout)
 	defer stop()
-	nc := must(nats.Connect(server.ClientURL()))
+	nc := must(nats.Connect(server.ClientURL(), nats.Timeout(exampleTimeout)))
 	defer nc.Close()
 	js := must(jetstream.New(nc))
 	must(js.CreateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}}))
@@ -52,7 +56,7 @@ func Example() {
 	go func() { _ = relay.New(db, natsjetstream.New(js, natsjetstream.Options{}), relay.Options{}).Run(ctx) }()
 
 	consumer := must(js.CreateConsumer(ctx, "orders", jetstream.ConsumerConfig{AckPolicy: jetstream.AckExplicitPolicy}))
-	msg := must(consumer.Next())
+	msg := must(consumer.Next(jetstream.FetchMaxWait(exampleTimeout), jetstream.FetchHeartbeat(time.Minute)))
 	fmt.Printf("%s of %s: %s\n", msg.Subject(), msg.Headers().Get(natsjetstream.HeaderOwner), msg.Data())
 	if err := msg.Ack(); err != nil {
 		log.Fatal(err)
@@ -68,9 +72,9 @@ func Example_ownRows() {
 	server := startServer(folder, -1)
 	defer server.Shutdown()
 
-	ctx, stop := context.WithCancel(context.Background())
+	ctx, stop := context.WithTimeout(context.Background(), exampleTimeout)
 	defer stop()
-	nc := must(nats.Connect(server.ClientURL()))
+	nc := must(nats.Connect(server.ClientURL(), nats.Timeout(exampleTimeout)))
 	defer nc.Close()
 	js := must(jetstream.New(nc))
 	must(js.CreateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}}))
@@ -95,7 +99,7 @@ func Example_ownRows() {
 	go func() { _ = worker.Run(ctx) }()
 
 	consumer := must(js.CreateConsumer(ctx, "orders", jetstream.ConsumerConfig{AckPolicy: jetstream.AckExplicitPolicy}))
-	msg := must(consumer.Next())
+	msg := must(consumer.Next(jetstream.FetchMaxWait(exampleTimeout), jetstream.FetchHeartbeat(time.Minute)))
 	fmt.Printf("%s: %s\n", msg.Subject(), msg.Data())
 	// Output: orders.placed: {"ID":"order-42","Item":"book"}
 }

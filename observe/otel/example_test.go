@@ -40,8 +40,15 @@ func Example() {
 	}
 	defer func() { _ = db.Close() }()
 
-	w := httptest.NewRecorder()
-	mux.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/health", nil))
-	fmt.Println(w.Code)
+	// The answer is 503 until the first read of the store has ended. So ask again, as a readiness probe does.
+	for range 300 {
+		w := httptest.NewRecorder()
+		mux.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/health", nil))
+		if w.Code == http.StatusOK {
+			fmt.Println(w.Code)
+			break
+		}
+		time.Sleep(time.Second)
+	}
 	// Output: 200
 }
