@@ -1,0 +1,100 @@
+package snippets_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"testing"
+
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// commitDecision has a machine of order-42 make this decision.
+func commitDecision(t *testing.T, db durable.Store, decision durable.Decision[Added]) {
+	t.Helper()
+	machine := orderMachine
+	machine.Decide = func(OrderState, Add) (durable.Decision[Added], error) { return decision, nil }
+	host := durable.NewHost(db, machine, &durable.HostOptions{Create: true})
+	_, err := host.Handle(t.Context(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "message-1"}, Add{})
+	require.NoError(t, err)
+}
+
+func TestEgressRelay(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	ctx, stop := newRunContext(t)
+	var published durable.Effect
+	publisher := relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
+		published = p.Effect
+		stop()
+		return nil
+	})
+	events := []Added{{Item: "book"}}
+	mail := "thank you"
+
+	// what your machine's Decide returns
+	decision := durable.Decision[Added]{Events: events, Effects: []durable.EffectRequest{{ID: "confirm", Kind: "mail.confirm", Payload: mail}}}
+	commitDecision(t, db, decision)
+
+	// in a process of its own, or in the same one; run as many as you like
+	err := relay.New(db, publisher, relay.Options{ID: "relay", Logger: slog.Default()}).Run(ctx)
+	require.ErrorIs(t, err, context.Canceled)
+	assert.Equal(t, "mail.confirm", published.Kind)
+	assert.JSONEq(t, `"thank you"`, string(published.Payload.Bytes))
+}
+
+func TestEgressParked(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	commitDecision(t, db, durable.Decision[Added]{Events: []Added{{}}, Effects: []durable.EffectRequest{{ID: "confirm"}, {ID: "invoice"}}})
+	for _, id := range []string{"confirm", "invoice"} {
+		claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "relay"})
+		require.NoError(t, err)
+		require.Len(t, claimed, 1)
+		_, err = db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Failed: id, Error: "no template", Park: true})
+		require.NoError(t, err)
+	}
+
+	page, err := db.ListParked(ctx, relay.ListParked{}) // with the reason, the longest parked first
+	require.NoError(t, err)
+	_, err = db.RetryParked(ctx, relay.ResolveParked{Owner: "order-42", EffectID: "confirm", Operator: "ann", Reason: "the template is repaired"})
+	require.NoError(t, err)
+	_, err = db.SkipParked(ctx, relay.ResolveParked{Owner: "order-42", EffectID: "invoice", Operator: "ann", Reason: "sent by hand"})
+	require.NoError(t, err)
+	assert.Len(t, page.Parked, 2)
+	assert.Equal(t, "confirm", countersigntest.Effects[any](t, db, "order-42", "", 1)[0].ID)
+}
+
+// A fakeShopWindow remembers one value, and then stops the projection.
+type fakeShopWindow struct {
+	stop  func()
+	shown string
+}
+
+func (w *fakeShopWindow) Put(_ context.Context, owner string, position uint64, value []byte) error {
+	w.shown = fmt.Sprintf("%s at %d: %s", owner, position, value)
+	w.stop()
+	return nil
+}
+
+func TestEgressLatestValue(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	ctx, stop := newRunContext(t)
+	shopWindow := &fakeShopWindow{stop: stop}
+	events := []Added{{Item: "book"}}
+	stock := 9
+
+	decision := durable.Decision[Added]{Events: events, Latest: []durable.LatestState{{Name: "stock", Value: stock}}}
+	commitDecision(t, db, decision)
+
+	p := projection.NewLatest(db, "stock to the shop window", func(ctx context.Context, v durable.LatestValue) error {
+		return shopWindow.Put(ctx, v.Owner, v.Position, v.Payload.Bytes) // ignores a lower position: it can come late
+	}, projection.Options{})
+	err := p.Run(ctx)
+	require.ErrorIs(t, err, context.Canceled)
+	assert.Equal(t, "order-42 at 1: 9", shopWindow.shown)
+}

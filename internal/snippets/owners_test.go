@@ -1,0 +1,105 @@
+package snippets_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+type OrderState struct{ Items []string }
+type Add struct{ Item string }   // a command
+type Added struct{ Item string } // an event
+
+var orderMachine = durable.Machine[OrderState, Add, Added]{
+	Version: 1,
+	Apply: func(o OrderState, e Added) OrderState { // the state after an event
+		o.Items = append(o.Items, e.Item)
+		return o
+	},
+	Decide: func(o OrderState, c Add) (durable.Decision[Added], error) { // what a command does
+		if len(o.Items) == 10 {
+			return durable.Decision[Added]{}, errors.New("the order is full")
+		}
+		id := fmt.Sprint("reserve-", len(o.Items)) // each effect of an owner needs an id of its own
+		return durable.Decision[Added]{
+			Events:  []Added{{Item: c.Item}},
+			Effects: []durable.EffectRequest{{ID: id, Kind: "stock.reserve", Payload: c}},
+		}, nil
+	},
+}
+
+// A commandMessage is a message with its decoded body.
+type commandMessage struct {
+	brokerMessage
+	Command Add
+}
+
+func newAddBook(id string) *commandMessage {
+	return &commandMessage{brokerMessage{ID: id, Body: []byte("book")}, Add{Item: "book"}}
+}
+
+// newCommit returns the first commit of an owner.
+func newCommit(owner string, events ...string) durable.Commit {
+	var payloads []durable.Payload
+	for _, e := range events {
+		payloads = append(payloads, durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(e)})
+	}
+	return durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "message-1"}, State: durable.Append(payloads...)}
+}
+
+func readPosition(t *testing.T, db durable.Store, owner string) uint64 {
+	t.Helper()
+	image, err := db.LoadOwner(t.Context(), durable.LoadOwner{Owner: owner})
+	require.NoError(t, err)
+	return image.Position
+}
+
+func TestOwnersHandle(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	for _, id := range []string{"message-1", "message-1", "message-2"} {
+		msg := newAddBook(id)
+
+		orders := durable.NewHost(db, orderMachine, nil)
+		grant, err := orders.Acquire(ctx, "order-42") // once, when this process begins to work on the order
+		require.NoError(t, err)
+		res, err := orders.Handle(ctx, grant, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
+		require.NoError(t, err)
+		if res.AckSafe() {
+			msg.Ack()
+		}
+		assert.Equal(t, "ack", msg.told)
+	}
+	countersigntest.Effects[Add](t, db, "order-42", "stock.reserve", 2)
+}
+
+func TestOwnersWithOwnRows(t *testing.T) {
+	ctx := t.Context()
+	db := openShop(t, stockTable)
+	for i := range 11 { // one more than an order takes
+		msg := newAddBook(fmt.Sprint("message-", i))
+
+		_, err := once.Do(ctx, db, once.Message{Handler: "place-order", ID: msg.ID, Body: msg.Body}, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", msg.Command.Item); err != nil {
+				return false, err
+			}
+			orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
+			_, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
+			if durable.RefusesDelivery(err) {
+				return false, once.Refuse(err) // otherwise the message would come again for ever
+			}
+			return true, err
+		})
+		require.True(t, once.AckSafe(err), err)
+	}
+	assert.Zero(t, queryNumber(t, db.DB(), "SELECT quantity FROM stock"))
+	assert.EqualValues(t, 10, readPosition(t, db, "order-42"))
+}
