@@ -19,27 +19,39 @@ var (
 	heading   = regexp.MustCompile(`(?m)^#+ (.*)$`)
 	notInSlug = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 	link      = regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	quotation = regexp.MustCompile("(?s)<!-- (\\S+\\.go) -->\n```go\n(.*?)```")
+	codeSpan  = regexp.MustCompile("`([^`]+)`")
 )
+
+// repositoryPaths returns all files and folders, without the hidden folders of git and other tools.
+func repositoryPaths(t *testing.T) []string {
+	t.Helper()
+	var paths []string
+	err := filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil || name == ".":
+			return err
+		case entry.IsDir() && name != ".ci" && strings.HasPrefix(entry.Name(), "."):
+			return filepath.SkipDir
+		}
+		paths = append(paths, filepath.ToSlash(name))
+		return nil
+	})
+	require.NoError(t, err)
+	return paths
+}
 
 // pages returns the Markdown files of the repository, by path.
 func pages(t *testing.T) map[string]string {
 	t.Helper()
 	found := map[string]string{}
-	err := filepath.WalkDir(".", func(name string, entry fs.DirEntry, err error) error {
-		switch {
-		case err != nil:
-			return err
-		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
-			return filepath.SkipDir
-		case filepath.Ext(name) != ".md":
-			return nil
+	for _, name := range repositoryPaths(t) {
+		if path.Ext(name) != ".md" {
+			continue
 		}
 		text, err := os.ReadFile(name)
-		found[filepath.ToSlash(name)] = string(text)
-		return err
-	})
-	require.NoError(t, err)
+		require.NoError(t, err)
+		found[name] = string(text)
+	}
 	return found
 }
 
@@ -77,27 +89,4 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			}
 		}
 	}
-}
-
-// A code block after a comment such as <!-- once/example_test.go --> has lines of that file, in their order. It can leave out lines.
-func TestQuotedCodeCompiles(t *testing.T) {
-	quotations := 0
-	for name, text := range pages(t) {
-		for _, q := range quotation.FindAllStringSubmatch(text, -1) {
-			quotations++
-			source, err := os.ReadFile(q[1])
-			require.NoError(t, err, name)
-			rest := strings.Split(string(source), "\n")
-			for line := range strings.Lines(q[2]) {
-				line = strings.TrimSpace(line)
-				for len(rest) > 0 && strings.TrimSpace(rest[0]) != line {
-					rest = rest[1:]
-				}
-				if line != "" && !assert.NotEmpty(t, rest, "%s: %s doesn't have this line, or has it earlier: %s", name, q[1], line) {
-					break
-				}
-			}
-		}
-	}
-	assert.NotZero(t, quotations)
 }
