@@ -326,8 +326,8 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 // while somebody has locked its table. If they wait for a lock after the limit, they are cancelled, and stuck is true.
 func (s *Store) unlessStuck(conn *pgx.Conn, limit time.Duration, run func()) (stuck bool) {
 	stop := repeatUntil(limit, func(running context.Context) bool {
-		const asks = "SELECT count(*) > 0 FROM pg_catalog.pg_stat_activity WHERE pid = $1::bigint AND wait_event_type = 'Lock'"
-		if s.pool.QueryRow(running, asks, conn.PgConn().PID()).Scan(&stuck) != nil || !stuck {
+		stuck = s.waitsForLock(running, conn)
+		if !stuck {
 			return false
 		}
 		late, cancel := context.WithTimeout(context.Background(), answerTimeout)
@@ -487,7 +487,7 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	case err == nil:
 		err := checkEncoding(conn.Conn())
 		if err == nil {
-			err = renewPlans(wait, conn.Conn())
+			err = s.renewPlans(ctx, conn.Conn())
 		}
 		if err != nil {
 			conn.Release()
@@ -510,7 +510,7 @@ type planAge struct{ uses, renewAt int }
 // renewPlans makes the server plan its statements anew when a connection was used ten times as often
 // as the last time. The server keeps a plan until it hears of changes in the tables, and one that was
 // made for empty tables reads them from end to end.
-func renewPlans(ctx context.Context, conn *pgx.Conn) error {
+func (s *Store) renewPlans(ctx context.Context, conn *pgx.Conn) error {
 	const key, longest = "countersign/plans", 100_000
 	kept := conn.PgConn().CustomData()
 	age, _ := kept[key].(*planAge)
@@ -522,6 +522,8 @@ func renewPlans(ctx context.Context, conn *pgx.Conn) error {
 		return nil
 	}
 	age.renewAt += min(9*age.renewAt, longest)
+	ctx, cancel := s.bounded(ctx)
+	defer cancel()
 	_, err := conn.Exec(ctx, "DISCARD PLANS")
 	return wrap(err, 0)
 }

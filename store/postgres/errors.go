@@ -51,15 +51,19 @@ var passing = map[string]string{
 	"58":    "the server lacks what it needs",
 }
 
+// sharedSessions is why a prepared statement is missing, or exists already.
+const sharedSessions = "prepared statements do not survive this pooler, use default_query_exec_mode=cache_describe"
+
 // operators says for SQLSTATEs, and for their classes, what an operator must mend.
 var operators = map[string]string{
 	"25":    "the transaction has failed before, or allows no writing",
-	"26":    "prepared statements do not survive this pooler, use default_query_exec_mode=cache_describe",
+	"26":    sharedSessions,
 	"28":    "the user can't log in",
 	"3D":    "there is no such database",
 	"3F":    "there is no such schema",
 	"42501": "the user lacks a permission",
 	"42P01": "a table is missing",
+	"42P05": sharedSessions,
 	"XX":    "the database is corrupt",
 }
 

@@ -116,7 +116,7 @@ func (s *Store) acquirePrimary(ctx context.Context) (*pgxpool.Conn, error) {
 		return nil, err
 	case !isReadOnly(conn.Conn().PgConn()):
 		s.failover.needsPrimary.Store(true)
-	case s.failover.needsPrimary.Load() && s.leaveServer():
+	case s.failover.needsPrimary.Load() && s.isStillReadOnly(ctx, conn.Conn()) && s.leaveServer():
 		conn.Release()
 		return s.acquireAnswering(ctx)
 	}

@@ -154,7 +154,7 @@ func (d SQLStore) acquirePrimary(ctx context.Context) (*sql.Conn, *pgx.Conn, err
 	const key = "countersign/kept"
 	for left := d.db.Stats().Idle + 1; ; left-- {
 		pooled, conn, err := d.acquire(ctx)
-		if err != nil || !isReadOnly(conn.PgConn()) {
+		if err != nil || !d.store.isStillReadOnly(ctx, conn) {
 			return pooled, conn, err
 		}
 		data := conn.PgConn().CustomData()

@@ -1,0 +1,50 @@
+package postgres
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// What a connection says about its server can be false behind a pooler. The functions here ask the server.
+
+// selectLockWait tells whether a process ($1) waits for a lock. A pooler gives its clients process ids
+// that the server does not have. Then it tells whether a session of the same user waits for a table
+// of the schema ($2). That can be another session, so a slow statement may be cancelled
+// needlessly while a table is locked.
+const selectLockWait = `SELECT coalesce(
+(SELECT wait_event_type IS NOT DISTINCT FROM 'Lock' FROM pg_catalog.pg_stat_activity WHERE pid = $1::bigint),
+EXISTS (SELECT FROM pg_catalog.pg_locks l
+  JOIN pg_catalog.pg_stat_activity a ON a.pid = l.pid
+  JOIN pg_catalog.pg_class c ON c.oid = l.relation
+  JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+  WHERE l.locktype = 'relation' AND NOT l.granted AND n.nspname = $2::text
+    AND a.datname = pg_catalog.current_database() AND a.usename = session_user))`
+
+// waitsForLock asks on another connection. It returns false if that fails.
+func (s *Store) waitsForLock(ctx context.Context, conn *pgx.Conn) bool {
+	var waits bool
+	err := s.pool.QueryRow(ctx, selectLockWait, conn.PgConn().PID(), s.options.Schema).Scan(&waits)
+	return err == nil && waits
+}
+
+// isStillReadOnly is [isReadOnly], confirmed by the server. PgBouncer greets every client with the
+// settings of its first server connection, also after that server was promoted.
+func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
+	const key = "countersign/stale settings"
+	data := conn.PgConn().CustomData()
+	if !isReadOnly(conn.PgConn()) || data[key] != nil {
+		return false
+	}
+	ctx, cancel := s.bounded(ctx)
+	defer cancel()
+	var setting string
+	err := conn.QueryRow(ctx, "SHOW transaction_read_only").Scan(&setting)
+	if err != nil || setting == "on" {
+		return true
+	}
+	if isReadOnly(conn.PgConn()) { // a server would have reported the change with its answer
+		data[key] = true
+	}
+	return false
+}
