@@ -99,7 +99,7 @@ type ours struct {
 func newOurs(b *testing.B, callers int) *ours {
 	b.Helper()
 	uri := server(b)
-	s, err := mongo.Open(b.Context(), uri, &mongo.Options{Database: freshDatabase(b, uri)})
+	s, err := mongo.Open(b.Context(), uri, &mongo.Options{Database: freshDatabase(b)})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"context"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -58,6 +60,19 @@ func (c *commands) names() []string {
 	return names
 }
 
+// ofUsual returns the names of the commands that a call sends. It repeats a call that has asked for the
+// server's time, as the store does after a slow answer.
+func (c *commands) ofUsual(t *testing.T, call func()) (names []string) {
+	t.Helper()
+	backendtest.Await(t, "a call that knows the time", func() bool {
+		before := len(c.names())
+		call()
+		names = c.names()[before:]
+		return !slices.Contains(names, "hello")
+	})
+	return names
+}
+
 // level is the concern that a command carries, or nothing.
 func level(command bson.Raw, concern, key string) string {
 	v, err := command.LookupErr(concern, key)
@@ -73,6 +88,7 @@ func level(command bson.Raw, concern, key string) string {
 // Whatever a client's own concerns are, the store commits to a majority, reads
 // snapshots, and asks the primary.
 func TestConcernsAreTheStoresOwn(t *testing.T) {
+	t.Parallel()
 	var seen commands
 	s := made(t, nil, func(o *options.ClientOptions) { weak(o); seen.monitor(o) }, "a")
 	registered(t, s)
@@ -115,14 +131,17 @@ func TestConcernsAreTheStoresOwn(t *testing.T) {
 
 // The usual commit is two round trips, and reads nothing.
 func TestUsualCommitIsTwoRoundTrips(t *testing.T) {
+	t.Parallel()
 	var seen commands
 	s := made(t, nil, seen.monitor, "a")
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0)) // by which the store learns of the owner
 	require.NoError(t, err)
-	seen.all = nil
-	_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
-	require.NoError(t, err)
-	assert.Len(t, seen.all, 2, "%v", seen.names())
+	at := uint64(0)
+	sent := seen.ofUsual(t, func() {
+		at++
+		require.NoError(t, errorOf(s.CommitOwner(t.Context(), commitTo("a", at))))
+	})
+	assert.Len(t, sent, 2)
 }
 
 // everything calls each method of the store once.
@@ -205,6 +224,7 @@ func everyEvent(t *testing.T, s *mongo.Store) {
 
 // A connection string with weak concerns opens a store that has strong ones.
 func TestWeakConnectionString(t *testing.T) {
+	t.Parallel()
 	uri := server(t)
 	for _, weakness := range []string{"w=0", "w=1", "readPreference=secondary", "readConcernLevel=local", "retryWrites=false", "w=0&readPreference=secondary&readConcernLevel=local"} {
 		t.Run(weakness, func(t *testing.T) {
@@ -212,7 +232,7 @@ func TestWeakConnectionString(t *testing.T) {
 			if !strings.Contains(uri, "?") {
 				separator = "/?"
 			}
-			s, err := mongo.Open(t.Context(), uri+separator+weakness, &mongo.Options{Database: freshDatabase(t, uri)})
+			s, err := mongo.Open(t.Context(), uri+separator+weakness, &mongo.Options{Database: serverDatabases(t).take(t), BusyTimeout: patience})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, s.Close()) }()
 			_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
@@ -225,6 +245,7 @@ func TestWeakConnectionString(t *testing.T) {
 
 // No error shows a password, however the connection string is written.
 func TestPasswordIsNeverShown(t *testing.T) {
+	t.Parallel()
 	const secret = "hunter2" //nolint:gosec // of nobody
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

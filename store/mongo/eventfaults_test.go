@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -26,7 +26,7 @@ import (
 // An append whose transaction fails for a passing reason at its second command is run
 // again from the beginning: its events are there once.
 func TestTransientErrorRepeatsTheAppend(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
+	s := made(t, withoutNotices, nil)
 	registered(t, s)
 	for i, through := range []string{"the store", "a transaction"} {
 		fail(t, s, times(2), transientError)
@@ -51,10 +51,10 @@ func TestTransientErrorRepeatsTheAppend(t *testing.T) {
 
 // What can't succeed ends with the busy timeout, and leaves no trace.
 func TestAppendThatAlwaysConflictsIsBusy(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: 200 * time.Millisecond}, nil)
+	s := made(t, nil, nil)
 	registered(t, s)
 	fail(t, s, "alwaysOn", transientError)
-	_, err := s.AppendEvents(t.Context(), appendOf(placed("a")))
+	_, err := impatient(t, s).AppendEvents(t.Context(), appendOf(placed("a")))
 	var busy *store.BusyError
 	require.ErrorAs(t, err, &busy)
 	assert.Empty(t, numbers(t, s))
@@ -63,13 +63,14 @@ func TestAppendThatAlwaysConflictsIsBusy(t *testing.T) {
 // An append whose commit is not answered is unknown. With a receipt it is repeated as
 // it is; without one, the error says where to look.
 func TestUnknownCommitOfAnAppend(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
+	s := made(t, withoutNotices, nil)
 	registered(t, s)
 	_, err := s.AppendEvents(t.Context(), appendOf(placed("a")))
 	require.NoError(t, err)
 
-	fail(t, s, times(8), unanswered)
-	_, err = s.AppendWithReceipt(t.Context(), withReceipt("o", placed("a")))
+	err = withUnknownCommits(t, s, func() error {
+		return errorOf(s.AppendWithReceipt(t.Context(), withReceipt("o", placed("a"))))
+	})
 	var ofReceipt *receipt.UnknownOutcomeError
 	require.ErrorAs(t, err, &ofReceipt)
 	res, err := s.AppendWithReceipt(t.Context(), withReceipt("o", placed("a")))
@@ -77,8 +78,9 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 	assert.True(t, res.AlreadyRecorded)
 	assert.EqualValues(t, 1, res.Receipt.First)
 
-	fail(t, s, times(8), unanswered)
-	_, err = s.AppendEvents(t.Context(), appendOf(placed("a")))
+	err = withUnknownCommits(t, s, func() error {
+		return errorOf(s.AppendEvents(t.Context(), appendOf(placed("a"))))
+	})
 	var ofAppend *eventlog.UnknownOutcomeError
 	require.ErrorAs(t, err, &ofAppend)
 	assert.Equal(t, eventlog.OpAppend, ofAppend.Op)
@@ -88,20 +90,23 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 	eventually(t, s, 3)
 
 	// What writes nothing has no outcome.
-	fail(t, s, times(8), unanswered)
-	_, err = s.AppendWithReceipt(t.Context(), withReceipt("o", placed("a")))
+	err = withUnknownCommits(t, s, func() error {
+		return errorOf(s.AppendWithReceipt(t.Context(), withReceipt("o", placed("a"))))
+	})
 	require.ErrorIs(t, err, countersign.ErrRetryable)
 
 	key := eventlog.ObserverKey{Sequence: orders, Name: "mailer"}
-	fail(t, s, times(8), unanswered)
-	_, err = s.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: key, Holder: "me"})
+	err = withUnknownCommits(t, s, func() error {
+		return errorOf(s.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: key, Holder: "me"}))
+	})
 	require.ErrorAs(t, err, &ofAppend)
 	assert.Equal(t, eventlog.OpClaimObserver, ofAppend.Op)
 	_, err = s.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: key, Holder: "me"})
 	require.NoError(t, err)
 
-	fail(t, s, times(8), unanswered)
-	_, err = s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "late", Schema: []byte(`true`)}}})
+	err = withUnknownCommits(t, s, func() error {
+		return errorOf(s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "late", Schema: []byte(`true`)}}}))
+	})
 	require.ErrorAs(t, err, &ofAppend)
 	assert.Equal(t, eventlog.OpRegisterEventTypes, ofAppend.Op)
 
@@ -114,13 +119,14 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 			}
 		}})
 	})
-	dropping, err := mongo.New(t.Context(), client, &mongo.Options{Database: s.Database().Name()})
+	dropping, err := mongo.New(t.Context(), client, &mongo.Options{Database: s.Database().Name(), BusyTimeout: patience})
 	require.NoError(t, err)
 	defer dropping.Close()
 	_, err = dropping.DropNamespace(t.Context(), europe)
 	require.ErrorAs(t, err, &ofAppend)
 	assert.Equal(t, eventlog.OpDropNamespace, ofAppend.Op)
 	eventually(t, s, 0)
+	require.NoError(t, dropping.Close())
 
 	fail(t, s, times(8), unanswered)
 	err = s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
@@ -129,20 +135,18 @@ func TestUnknownCommitOfAnAppend(t *testing.T) {
 	})
 	var ofTransaction *durable.UnknownOutcomeError
 	require.ErrorAs(t, err, &ofTransaction)
-	// Not before it is settled: SecantusDB waits for ever for an open transaction when
-	// the database is dropped.
 	eventually(t, s, 1)
 }
 
 // A caller that goes while its append is on its way learns an unknown outcome, and
 // its group is finished without it.
 func TestCallerGoesDuringTheAppend(t *testing.T) {
+	t.Parallel()
 	var armed atomic.Bool
 	ctx, cancel := context.WithCancel(t.Context())
 	s := made(t, &mongo.Options{BusyTimeout: patience}, (&wire{send: func(command []byte) error {
 		if named(command, "commitTransaction") && armed.CompareAndSwap(true, false) {
 			cancel()
-			time.Sleep(50 * time.Millisecond)
 		}
 		return nil
 	}}).dial)
@@ -166,10 +170,12 @@ func TestCallerGoesDuringTheAppend(t *testing.T) {
 // that was acknowledged is lost, nothing is there twice, and nothing is reported
 // wrongly.
 func TestAppendsWithRandomlyLostMessages(t *testing.T) {
+	t.Parallel()
 	const goroutines, each = 6, 40
 	var armed atomic.Bool
+	isLost := backendtest.OneIn(t, 50)
 	lose := func([]byte) error {
-		if armed.Load() && rand.IntN(50) == 0 {
+		if armed.Load() && isLost() {
 			return errCut
 		}
 		return nil

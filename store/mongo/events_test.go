@@ -4,13 +4,16 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -65,52 +68,62 @@ func numbers(t testing.TB, s eventlog.Store) []uint64 {
 
 // A usual append with its receipt is three round trips.
 func TestUsualAppendIsThreeRoundTrips(t *testing.T) {
+	t.Parallel()
 	var seen commands
 	s := made(t, nil, seen.monitor)
 	registered(t, s)
 	_, err := s.AppendEvents(t.Context(), appendOf(namedEvent("a", "Ann")))
 	require.NoError(t, err)
-	for i := range 3 {
-		seen.all = nil
-		res, err := s.AppendWithReceipt(t.Context(), withReceipt(fmt.Sprint(i), placed("b")))
-		require.NoError(t, err)
-		assert.Equal(t, ` {"ok" : true} `, string(res.Receipt.Response))
-		assert.Len(t, seen.all, 3, "%v", seen.names())
+	appends := 0
+	for range 3 {
+		sent := seen.ofUsual(t, func() {
+			appends++
+			res, err := s.AppendWithReceipt(t.Context(), withReceipt(fmt.Sprint(appends), placed("b")))
+			require.NoError(t, err)
+			assert.Equal(t, ` {"ok" : true} `, string(res.Receipt.Response))
+		})
+		assert.Len(t, sent, 3)
 	}
 }
 
 // Appends of several callers to one sequence are carried out together.
 func TestAppendsAreCombined(t *testing.T) {
-	const callers, each = 16, 10
-	var seen commands
-	s := made(t, &mongo.Options{BusyTimeout: patience}, seen.monitor)
+	t.Parallel()
+	const callers = 16
+	var armed atomic.Bool
+	var commits atomic.Int64
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	s := made(t, nil, (&wire{send: func(command []byte) error {
+		if armed.Load() && named(command, "commitTransaction") {
+			commits.Add(1)
+			<-held.Done()
+		}
+		return nil
+	}}).dial)
 	registered(t, s)
-	seen.all = nil
+	require.NoError(t, errorOf(s.AppendEvents(t.Context(), appendOf(placed("a")))))
+	armed.Store(true)
 	var wg sync.WaitGroup
 	for c := range callers {
 		wg.Go(func() {
-			for i := range each {
-				_, err := s.AppendWithReceipt(t.Context(), withReceipt(fmt.Sprint(c, " ", i), placed(fmt.Sprint(c))))
-				assert.NoError(t, err)
-			}
+			assert.NoError(t, errorOf(s.AppendWithReceipt(t.Context(), withReceipt(fmt.Sprint(c), placed(fmt.Sprint(c))))))
 		})
+		backendtest.Await(t, "the first commit", func() bool { return commits.Load() > 0 })
 	}
+	backendtest.Await(t, "the other callers", func() bool { return engine.Waiting(s.Store) == callers-1 })
+	release()
 	wg.Wait()
-	commits := 0
-	for _, c := range seen.all {
-		if _, err := c.LookupErr("commitTransaction"); err == nil {
-			commits++
-		}
-	}
-	assert.Less(t, commits, callers*each/2)
-	assert.Len(t, numbers(t, s), callers*each)
+	assert.EqualValues(t, 2, commits.Load(), "one for the first caller, one for all others")
+	assert.Len(t, numbers(t, s), 1+callers)
 }
 
 // Several processes append to one sequence: numbers have no gaps.
 func TestManyHandlesAppendToOneSequence(t *testing.T) {
+	t.Parallel()
 	const handles, each = 4, 15
 	uri := server(t)
-	name := freshDatabase(t, uri)
+	name := serverDatabases(t).take(t)
 	var first *mongo.Store
 	var all []*mongo.Store
 	for range handles {
@@ -140,8 +153,9 @@ func TestManyHandlesAppendToOneSequence(t *testing.T) {
 // Two sequences race for one receipt: both callers learn of one winner, and one
 // event is there.
 func TestTwoSequencesRaceForOneReceipt(t *testing.T) {
+	t.Parallel()
 	uri := server(t)
-	name := freshDatabase(t, uri)
+	name := serverDatabases(t).take(t)
 	open := func() *mongo.Store {
 		s, err := mongo.Open(t.Context(), uri, &mongo.Options{Database: name, BusyTimeout: patience})
 		require.NoError(t, err)
@@ -184,6 +198,7 @@ func TestTwoSequencesRaceForOneReceipt(t *testing.T) {
 
 // The time is the server's, or that of the clock that the store was given.
 func TestTimeOfTheStore(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil)
 	registered(t, s)
 	before := time.Now().Add(-time.Minute)
@@ -204,6 +219,7 @@ func TestTimeOfTheStore(t *testing.T) {
 // Events, receipts and the caller's own documents commit together in a transaction of
 // the caller's, or not at all.
 func TestTxJoinsEvents(t *testing.T) {
+	t.Parallel()
 	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
 	registered(t, s)
 	run := func(end func(*driver.Session) error) (receipt.Result, *mongo.Tx) {
@@ -241,10 +257,10 @@ func TestTxJoinsEvents(t *testing.T) {
 // Also what writes nothing is locked by a transaction that may rest something on it:
 // here, that nothing has been appended.
 func TestVerdictInATransactionHolds(t *testing.T) {
+	t.Parallel()
 	for _, exists := range []bool{false, true} {
 		s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
-		rival, err := mongo.New(t.Context(), s.Client(), &mongo.Options{Database: s.Database().Name(), BusyTimeout: 100 * time.Millisecond})
-		require.NoError(t, err)
+		rival := impatient(t, s)
 		registered(t, s)
 		unchanged := eventlog.AppendEvents{Sequence: orders, Scopes: []eventlog.Scope{{Expected: eventlog.NoneYet()}}}
 		if exists {
@@ -261,19 +277,19 @@ func TestVerdictInATransactionHolds(t *testing.T) {
 			assert.ErrorAs(t, err, &busy)
 			return nil
 		}))
-		_, err = rival.AppendEvents(t.Context(), appendOf(placed("a")))
+		err := backendtest.WhileBusy(func() error { return errorOf(rival.AppendEvents(t.Context(), appendOf(placed("a")))) })
 		require.NoError(t, err)
 		want := []uint64{0}
 		if exists {
 			want = append(want, 1)
 		}
 		assert.Equal(t, want, numbers(t, s))
-		require.NoError(t, rival.Close())
 	}
 }
 
 // A store inside its own body would wait for its own transaction.
 func TestEventsInsideABodyAreRefused(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil)
 	registered(t, s)
 	require.NoError(t, s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
@@ -25,7 +26,7 @@ func watchful(o *options.ClientOptions) {
 // A server that steps down or shuts down says so, and the driver asks it once
 // more. The store goes on until there is a primary again.
 func TestFailoverIsWaitedFor(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: patience}, watchful, "a")
+	s := made(t, withoutNotices, watchful, "a")
 	for name, send := range map[string]struct {
 		command string
 		request func(context.Context) error
@@ -60,10 +61,10 @@ func TestFailoverIsWaitedFor(t *testing.T) {
 
 // If it lasts, the request may be repeated later: nothing is wrong with the store.
 func TestFailoverThatLastsIsRetryable(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: 100 * time.Millisecond}, watchful, "a")
+	s := impatient(t, made(t, nil, watchful, "a"))
 	fail(t, s, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"find", "bulkWrite"}}, {Key: "errorCode", Value: 262}})
 	_, read := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
-	_, write := s.CommitOwner(t.Context(), commitTo("a", 0))
+	write := backendtest.WhileBusy(func() error { return errorOf(s.CommitOwner(t.Context(), commitTo("a", 0))) })
 	for _, err := range []error{read, write} {
 		var unavailable *store.UnavailableError
 		require.ErrorAs(t, err, &unavailable)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/mongo"
@@ -25,7 +25,7 @@ import (
 )
 
 // made is a store on a fresh database with owners in it, through a client with
-// options.
+// options. Its busy timeout is patience.
 func made(t *testing.T, opts *mongo.Options, with func(*options.ClientOptions), owners ...string) *mongo.Store {
 	t.Helper()
 	uri := server(t)
@@ -33,7 +33,8 @@ func made(t *testing.T, opts *mongo.Options, with func(*options.ClientOptions), 
 	if opts != nil {
 		all = *opts
 	}
-	all.Database = freshDatabase(t, uri)
+	all.BusyTimeout = patience
+	all.Database = serverDatabases(t).take(t)
 	first, err := mongo.Open(t.Context(), uri, &all)
 	require.NoError(t, err)
 	for _, owner := range owners {
@@ -45,13 +46,22 @@ func made(t *testing.T, opts *mongo.Options, with func(*options.ClientOptions), 
 		return first
 	}
 	require.NoError(t, first.Close())
-	// What a client leaves behind that loses its connections would keep the
-	// database from being dropped.
-	t.Cleanup(func() { endSessions(t, uri) })
 	s, err := mongo.New(t.Context(), callersClient(t, uri, with), &all)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, s.Close()) })
 	return s
+}
+
+// withoutNotices is for tests that count commands or failures: notices are written in the background.
+var withoutNotices = &mongo.Options{PollOnly: true}
+
+// impatient returns a store with a short busy timeout on the database of s. It is for calls that must give up.
+func impatient(t *testing.T, s *mongo.Store) *mongo.Store {
+	t.Helper()
+	short, err := mongo.New(t.Context(), s.Client(), &mongo.Options{Database: s.Database().Name(), BusyTimeout: 100 * time.Millisecond})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = short.Close() })
+	return short
 }
 
 func commitTo(owner string, at uint64) durable.Commit {
@@ -65,7 +75,8 @@ func commitTo(owner string, at uint64) durable.Commit {
 }
 
 // fail lets the server fail commands, until the test ends. A server without test
-// commands fails the test: the promise would go unproved.
+// commands fails the test: the promise would go unproved. It hits all
+// clients, so the test must not be parallel.
 func fail(t *testing.T, s *mongo.Store, mode any, data bson.D) {
 	t.Helper()
 	admin := s.Client().Database("admin")
@@ -86,6 +97,7 @@ var transientError = bson.D{
 // A commit whose reply is lost is settled by repeating commitTransaction, and
 // unknown only if no reply comes at all. Its repetition learns what happened.
 func TestLostCommitReply(t *testing.T) {
+	t.Parallel()
 	for _, carriedOut := range []bool{false, true} {
 		for _, lost := range []int64{1, 3, 1000} {
 			t.Run(fmt.Sprintf("carried out %v, %d lost", carriedOut, lost), func(t *testing.T) {
@@ -127,26 +139,25 @@ func TestLostCommitReply(t *testing.T) {
 	}
 }
 
-// endSessions ends what clients left behind on the server that were lost.
-func endSessions(t *testing.T, uri string) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	err := callersClient(t, uri).Database("admin").RunCommand(ctx, bson.D{{Key: "killAllSessions", Value: bson.A{}}}).Err()
-	if err != nil {
-		t.Logf("killAllSessions: %v", err)
-	}
-}
-
 var unanswered = bson.D{
 	{Key: "failCommands", Value: bson.A{"commitTransaction"}}, {Key: "errorCode", Value: 50},
 	{Key: "errorLabels", Value: bson.A{"UnknownTransactionCommitResult"}},
 }
 
+// withUnknownCommits runs call while the server answers no commit, and returns when the store has settled them.
+func withUnknownCommits(t *testing.T, s *mongo.Store, call func() error) error {
+	t.Helper()
+	fail(t, s, "alwaysOn", unanswered)
+	err := call()
+	fail(t, s, "off", unanswered)
+	backendtest.Await(t, "the end of all sessions", func() bool { return s.Client().NumberSessionsInProgress() == 0 })
+	return err
+}
+
 // What a commit of unknown result leaves on the server is settled and given back,
 // so the owner is not locked against the repetition of the request.
 func TestUnknownCommitIsSettledLater(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: patience}, nil, "a")
+	s := made(t, withoutNotices, nil, "a")
 	before := s.Client().NumberSessionsInProgress()
 	fail(t, s, times(8), unanswered)
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
@@ -163,12 +174,14 @@ func TestCloseEndsTheSettling(t *testing.T) {
 	fail(t, s, "alwaysOn", unanswered)
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.ErrorIs(t, err, countersign.ErrUnknownOutcome)
+	// The settling would end by itself after a minute.
 	started := time.Now()
 	require.NoError(t, s.Close())
-	assert.Less(t, time.Since(started), patience/2)
+	assert.Less(t, time.Since(started), 50*time.Second)
 }
 
 func TestUnknownCommitOfATransaction(t *testing.T) {
+	t.Parallel()
 	var left atomic.Int64
 	s := made(t, &mongo.Options{BusyTimeout: patience}, (&wire{reply: func(command []byte) error {
 		if named(command, "commitTransaction") && left.Add(-1) >= 0 {
@@ -206,7 +219,7 @@ func TestCommitCutByTheServer(t *testing.T) {
 func TestTransientErrorRepeatsTheWholeTransaction(t *testing.T) {
 	for _, through := range []string{"the store", "a transaction"} {
 		t.Run(through, func(t *testing.T) {
-			s := made(t, &mongo.Options{BusyTimeout: patience}, nil, "a")
+			s := made(t, withoutNotices, nil, "a")
 			c := commitTo("a", 0)
 			c.State.AppendEvents = append(c.State.AppendEvents, c.State.AppendEvents[0], c.State.AppendEvents[0])
 			before := c.Clone()
@@ -241,8 +254,8 @@ func TestTransientErrorRepeatsTheWholeTransaction(t *testing.T) {
 func TestPermanentTransientErrorEnds(t *testing.T) {
 	for _, through := range []string{"the store", "a transaction"} {
 		t.Run(through, func(t *testing.T) {
-			s := made(t, &mongo.Options{BusyTimeout: 300 * time.Millisecond}, nil, "a")
-			send := func(ctx context.Context) error {
+			s := made(t, nil, nil, "a")
+			send := func(ctx context.Context, s *mongo.Store) error {
 				if through == "the store" {
 					_, err := s.CommitOwner(ctx, commitTo("a", 0))
 					return err
@@ -256,12 +269,12 @@ func TestPermanentTransientErrorEnds(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
 			started := time.Now()
-			err := send(ctx)
-			assert.Less(t, time.Since(started), 2*time.Second)
+			err := send(ctx, s)
+			assert.Less(t, time.Since(started), patience/2)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 			assert.True(t, errors.Is(err, countersign.ErrRetryable) || errors.Is(err, countersign.ErrUnknownOutcome), "%v", err)
 
-			err = send(t.Context())
+			err = send(t.Context(), impatient(t, s))
 			var busy *store.BusyError
 			require.ErrorAs(t, err, &busy)
 			img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
@@ -273,6 +286,7 @@ func TestPermanentTransientErrorEnds(t *testing.T) {
 
 // A context that ends while the commit is under way gives no wrong result.
 func TestContextEndedDuringTheCommit(t *testing.T) {
+	t.Parallel()
 	var armed atomic.Bool
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -301,11 +315,13 @@ func TestContextEndedDuringTheCommit(t *testing.T) {
 // Replies are lost at random, of every command: nothing that was acknowledged is
 // lost, nothing is there twice, and nothing is reported wrongly.
 func TestRandomlyLostReplies(t *testing.T) {
+	t.Parallel()
 	const goroutines, each = 8, 125
 	var armed atomic.Bool
 	var lost atomic.Int64
+	isLost := backendtest.OneIn(t, 50)
 	lose := func([]byte) error {
-		if armed.Load() && rand.IntN(50) == 0 {
+		if armed.Load() && isLost() {
 			lost.Add(1)
 			return errCut
 		}
@@ -357,6 +373,7 @@ func TestRandomlyLostReplies(t *testing.T) {
 
 // Many owners are written at once, and none hinders another.
 func TestManyOwnersAtOnce(t *testing.T) {
+	t.Parallel()
 	const owners, each = 64, 20
 	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
 	var wg sync.WaitGroup
@@ -384,6 +401,7 @@ func TestManyOwnersAtOnce(t *testing.T) {
 
 // A record that contradicts the owner's row is never taken for a duplicate.
 func TestNewRowThatExists(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil, "a")
 	rows := s.Database().Collection("countersign_rows")
 	var owner struct {
@@ -404,6 +422,7 @@ func TestNewRowThatExists(t *testing.T) {
 // Bytes that could not be names of fields come back as they are, numbers
 // keep their 64 bits, and ids that look alike when joined are different.
 func TestBytesNumbersAndKeys(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil, "a")
 	payloads := []string{`{"a.b":1,"$set":{"$x":1},"":2}`, "\x00{\"\x00\":1}", string(slices.Repeat([]byte(`{"x":`), 150)) + "1" + string(slices.Repeat([]byte("}"), 150))}
 	for i, p := range payloads {

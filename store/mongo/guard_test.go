@@ -29,10 +29,11 @@ func countDocuments(t *testing.T, c *driver.Collection, filter bson.M) int {
 }
 
 func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil)
 	own := ownCollection(t, s.Database())
 	// It has other sessions, so it notices if the first delivery leaves its locks behind.
-	other, err := mongo.Open(t.Context(), server(t), &mongo.Options{Database: s.Database().Name()})
+	other, err := mongo.Open(t.Context(), server(t), &mongo.Options{Database: s.Database().Name(), BusyTimeout: patience})
 	require.NoError(t, err)
 	defer other.Close()
 	type ending struct {
@@ -96,6 +97,7 @@ func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
 }
 
 func TestTxDoesNotJoinTheNextTransaction(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil, "a")
 	ctx, session := session(t, s)
 	require.NoError(t, session.StartTransaction(mongo.TransactionOptions()))

@@ -3,122 +3,29 @@ package mongo_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
-	"math/rand/v2"
 	"net"
-	"os"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/storetest"
-	"go.mongodb.org/mongo-driver/v2/bson"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	driver "go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // patience is the busy timeout of tests with many writers on a slow machine.
-const patience = time.Minute
-
-// server returns the connection string of the server to test on. It is this
-// package's own where one can be started: tests let all its commands fail, and end
-// all its sessions. A child process uses its parent's.
-func server(t testing.TB) string {
-	t.Helper()
-	otherwise := serverenv.Mongo.Address(t)
-	ownServer.Do(func() {
-		ownServer.uri, ownServer.err = os.Getenv(mine), nil
-		if ownServer.uri != "" {
-			return
-		}
-		ownServer.uri, _, ownServer.stop, ownServer.err = serverenv.Mongo.Start(otherwise)
-		if ownServer.err == nil {
-			ownServer.err = os.Setenv(mine, ownServer.uri)
-		}
-	})
-	if ownServer.err != nil {
-		t.Fatalf("start a server: %v", ownServer.err)
-	}
-	return ownServer.uri
-}
-
-// mine is how a child process learns its parent's server.
-const mine = "COUNTERSIGN_TEST_MONGO_MINE"
-
-var ownServer struct {
-	sync.Once
-	uri  string
-	stop func() error
-	err  error
-}
-
-// TestMain draws fewer random histories than usual, unless the command line says
-// how many: the server that tests start by themselves takes a second for each. In
-// the end it stops this package's server.
-func TestMain(m *testing.M) {
-	flag.Parse()
-	const checks = "rapid.checks"
-	given := false
-	flag.Visit(func(f *flag.Flag) { given = given || f.Name == checks })
-	if !given {
-		if err := flag.Set(checks, "25"); err != nil {
-			panic(err)
-		}
-	}
-	code := m.Run()
-	if ownServer.stop != nil {
-		if err := ownServer.stop(); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-		}
-	}
-	os.Exit(code)
-}
-
-// cleaner is what a fresh database needs of a test.
-type cleaner interface {
-	Helper()
-	Cleanup(func())
-	Fatalf(format string, args ...any)
-	Errorf(format string, args ...any)
-}
-
-// freshDatabase returns a name that nobody else has. The database is dropped at
-// the end.
-func freshDatabase(t cleaner, uri string) string {
-	t.Helper()
-	name := fmt.Sprintf("countersign_test_%d_%016x", os.Getpid(), rand.Uint64())
-	within := patience
-	if _, large := t.(*testing.B); large {
-		within *= 10
-	}
-	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), within)
-		defer cancel()
-		client, err := driver.Connect(options.Client().ApplyURI(uri))
-		if err != nil {
-			t.Errorf("connect: %v", err)
-			return
-		}
-		defer func() { _ = client.Disconnect(ctx) }()
-		if uri != os.Getenv("COUNTERSIGN_TEST_MONGO_URI") { // it is of this process, and nobody else uses it
-			// SecantusDB waits for ever for a transaction that a lost client has left
-			// open in a database that is dropped. Not every server has the command.
-			_ = client.Database("admin").RunCommand(ctx, bson.D{{Key: "killAllSessions", Value: bson.A{}}}).Err()
-		}
-		if err := client.Database(name).Drop(ctx); err != nil {
-			t.Errorf("drop: %v", err)
-		}
-	})
-	return name
-}
+// It is longer than the server keeps the transaction of a lost client.
+const patience = 3 * time.Minute
 
 // callersClient is a client as a caller would make it. It is disconnected with
 // the test.
@@ -140,30 +47,48 @@ func callersClient(t cleaner, uri string, opts ...func(*options.ClientOptions)) 
 	return client
 }
 
-// TestConformance runs on a server of its own, which it kills.
 func TestConformance(t *testing.T) {
-	uri, kill := serverenv.Mongo.Own(t)
-	h := storetest.Harness{
+	backendtest.RunOtherGroups(t, harness(serverDatabases(t)))
+}
+
+func TestConcurrentConformance(t *testing.T) {
+	storetest.RunGroups(t, harness(serverDatabases(t)), backendtest.ConcurrentGroups...)
+}
+
+// TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
+// recover, so it is soon back.
+func TestConformanceWithOutages(t *testing.T) {
+	t.Parallel()
+	own, err := startDatabases(serverenv.Mongo.Address(t))
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, own.close()) })
+	h := harness(own)
+	if own.kill != nil {
+		h.Kill = func(ctx context.Context, _ storetest.Backend) error { return own.kill(ctx) }
+	}
+	storetest.RunGroups(t, h, backendtest.OutageGroups...)
+}
+
+func harness(d *databases) storetest.Harness {
+	return storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
-			name := freshDatabase(t, uri)
+			name := d.take(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 				opts := &mongo.Options{Database: name, Clock: o.Clock, Faults: o.Faults, BusyTimeout: patience}
 				if o.Dial != nil {
-					return openThrough(ctx, uri, opts, o.Dial)
+					return openThrough(ctx, d.uri, opts, o.Dial)
 				}
-				return mongo.Open(ctx, uri, opts)
+				return mongo.Open(ctx, d.uri, opts)
 			}
 		},
 		Plant: func(ctx context.Context, b storetest.Backend, img durable.Image) error {
 			return plant(ctx, b.(*mongo.Store), img)
 		},
-		Wire:   true,
-		Faults: true,
+		Wire:     true,
+		Faults:   true,
+		Parallel: true,
+		Rounds:   backendtest.Limit(10),
 	}
-	if kill != nil {
-		h.Kill = func(ctx context.Context, _ storetest.Backend) error { return kill(ctx) }
-	}
-	storetest.Run(t, h)
 }
 
 // plant writes an image as it is. No row can have a NUL in its key: it separates the parts.
@@ -176,9 +101,10 @@ func plant(ctx context.Context, s *mongo.Store, img durable.Image) error {
 
 // TestDriver checks what the engine needs of the database.
 func TestDriver(t *testing.T) {
+	t.Parallel()
 	uri := server(t)
 	storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
-		name := freshDatabase(t, uri)
+		name := serverDatabases(t).take(t)
 		return func(ctx context.Context) (rowdriver.Driver, error) {
 			s, err := mongo.Open(ctx, uri, &mongo.Options{Database: name, BusyTimeout: patience})
 			if err != nil {
@@ -188,17 +114,6 @@ func TestDriver(t *testing.T) {
 			return engine.DriverOf(s.Store), nil
 		}
 	})
-}
-
-// runMode runs the group that sends all kinds of requests, or the whole suite with
-// COUNTERSIGN_TEST_THOROUGH=1.
-func runMode(t *testing.T, h storetest.Harness) {
-	t.Helper()
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
-		storetest.Run(t, h)
-		return
-	}
-	storetest.RunGroups(t, h, "random")
 }
 
 // owningStore disconnects the client, which was given to the store, with it.
@@ -240,11 +155,13 @@ func (s *owningStore) Close() error {
 // TestConformanceThroughTx sends the suite's transactions in transactions of the caller's, on a client
 // that outlives the store.
 func TestConformanceThroughTx(t *testing.T) {
-	uri := server(t)
-	runMode(t, storetest.Harness{
+	d := serverDatabases(t)
+	backendtest.RunMode(t, storetest.Harness{
+		Parallel: true,
+		Rounds:   backendtest.Limit(10),
 		New: func(t storetest.T) storetest.Opener {
-			name := freshDatabase(t, uri)
-			client := callersClient(t, uri)
+			name := d.take(t)
+			client := callersClient(t, d.uri)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 				opts := &mongo.Options{Database: name, Clock: o.Clock, BusyTimeout: patience}
 				if err := mongo.Migrate(ctx, client, opts); err != nil {
@@ -254,27 +171,29 @@ func TestConformanceThroughTx(t *testing.T) {
 				return callersTx{s}, err
 			}
 		},
-	})
+	}, backendtest.RandomTransactions)
 }
 
 // TestConformanceOnCallersClient runs on a client that the store was given, whose own concerns are
 // weak, with another prefix: one that looks like the names of other collections.
 func TestConformanceOnCallersClient(t *testing.T) {
-	uri := server(t)
+	d := serverDatabases(t)
 	const prefix = "inbox_receipts_"
-	runMode(t, storetest.Harness{
+	backendtest.RunMode(t, storetest.Harness{
+		Parallel: true,
+		Rounds:   backendtest.Limit(3),
 		New: func(t storetest.T) storetest.Opener {
-			opts := mongo.Options{Database: freshDatabase(t, uri), Prefix: prefix, BusyTimeout: patience}
-			if err := mongo.Migrate(t.Context(), callersClient(t, uri, weak), &opts); err != nil {
+			opts := mongo.Options{Database: d.newName(), Prefix: prefix, BusyTimeout: patience}
+			if err := mongo.Migrate(t.Context(), callersClient(t, d.uri, weak), &opts); err != nil {
 				t.Fatalf("migrate: %v", err)
 			}
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 				opts := opts
 				opts.Clock = o.Clock
-				return mongo.New(ctx, callersClient(t, uri, weak), &opts)
+				return mongo.New(ctx, callersClient(t, d.uri, weak), &opts)
 			}
 		},
-	})
+	}, "random")
 }
 
 // callersTx is a store whose transactions are the caller's.

@@ -14,7 +14,7 @@ func TestRoleWithoutListIndexes(t *testing.T) {
 	const unauthorised = 13
 	uri := server(t)
 	client := callersClient(t, uri, func(o *options.ClientOptions) { o.SetAppName(t.Name()) })
-	opts := &mongo.Options{Database: freshDatabase(t, uri)}
+	opts := &mongo.Options{Database: freshDatabase(t)}
 	s, err := mongo.Open(t.Context(), uri, opts)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })

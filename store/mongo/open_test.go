@@ -61,8 +61,9 @@ func TestDatabaseOfTheConnectionString(t *testing.T) {
 // Eight clients open one empty database at once, and each commits to an owner of
 // its own.
 func TestManyClientsOpenOneEmptyDatabase(t *testing.T) {
+	t.Parallel()
 	uri := server(t)
-	name := freshDatabase(t, uri)
+	name := freshDatabase(t)
 	var wg sync.WaitGroup
 	for i := range 8 {
 		wg.Go(func() {
@@ -88,10 +89,11 @@ func TestManyClientsOpenOneEmptyDatabase(t *testing.T) {
 }
 
 func TestNewVerifiesTheSchema(t *testing.T) {
+	t.Parallel()
 	uri := server(t)
 	client := callersClient(t, uri)
 	at := time.Date(2026, 1, 2, 3, 4, 5, 120_000_000, time.FixedZone("", 5*3600+1800))
-	opts := &mongo.Options{Database: freshDatabase(t, uri), Clock: fixedClock(at)}
+	opts := &mongo.Options{Database: freshDatabase(t), Clock: fixedClock(at)}
 	_, err := mongo.New(t.Context(), client, opts)
 	var schema *store.SchemaVersionError
 	require.ErrorAs(t, err, &schema)
@@ -130,9 +132,10 @@ func (c fixedClock) Now() time.Time { return time.Time(c) }
 
 // Ids are compared byte by byte, so a collection with a collation is refused.
 func TestCollationIsRefused(t *testing.T) {
+	t.Parallel()
 	uri := server(t)
 	client := callersClient(t, uri)
-	opts := &mongo.Options{Database: freshDatabase(t, uri)}
+	opts := &mongo.Options{Database: freshDatabase(t)}
 	err := client.Database(opts.Database).CreateCollection(t.Context(), "countersign_rows",
 		options.CreateCollection().SetCollation(&options.Collation{Locale: "en", Strength: 1}))
 	require.NoError(t, err)
@@ -143,6 +146,7 @@ func TestCollationIsRefused(t *testing.T) {
 // A transaction of the caller's commits its own documents and the owner's
 // together.
 func TestTxJoinsTheCallersTransaction(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil, "a")
 	accounts := s.Database().Collection("accounts")
 	require.NoError(t, s.Database().CreateCollection(t.Context(), "accounts"))
@@ -202,6 +206,7 @@ func TestTxJoinsTheCallersTransaction(t *testing.T) {
 // The body's context carries the session, so its own documents commit with the
 // owner; and a conflict that it does not return fails the transaction.
 func TestBodysOwnDocuments(t *testing.T) {
+	t.Parallel()
 	s := made(t, &mongo.Options{BusyTimeout: patience}, nil, "a")
 	require.NoError(t, s.Database().CreateCollection(t.Context(), "mine"))
 	mine := s.Database().Collection("mine")

@@ -3,57 +3,75 @@ package mongo_test
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/assert"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	driver "go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // TestCrashLadder kills a child process before each command that it sends and
 // before each reply that it reads, in turn.
-func TestCrashLadder(t *testing.T) { storetest.CrashLadder(t, ladder(t)) }
+func TestCrashLadder(t *testing.T) {
+	t.Parallel()
+	storetest.CrashLadder(t, ladder(t))
+}
 
 // TestCrashAppends kills child processes there at random.
-func TestCrashAppends(t *testing.T) { storetest.CrashAppends(t, ladder(t)) }
+func TestCrashAppends(t *testing.T) {
+	t.Parallel()
+	storetest.CrashAppends(t, ladder(t))
+}
 
 // ladder reaches a fresh database, and steps around what passes the network.
 func ladder(t *testing.T) storetest.Ladder {
-	uri := server(t)
-	effects := 400 // as the server that tests start does in some seconds
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
-		effects = 0
-	}
+	serverenv.Mongo.Address(t) // skips here, and not inside of a step
 	return storetest.Ladder{
-		Effects: effects,
-		New: func(storetest.T) string { // a drop ends all sessions, so it waits for the end of the whole test
-			name := freshDatabase(t, uri)
-			t.Cleanup(func() { _ = os.Remove(sessionsOf(name)) })
-			return name
+		Effects: backendtest.Limit(400),
+		New: func(step storetest.T) string { // only the parent process calls it, and so starts a server
+			d := serverDatabases(t)
+			name := d.take(step)
+			step.Cleanup(func() { _ = os.Remove(sessionsOf(name)) })
+			assert.NoError(step, mongo.Migrate(step.Context(), d.client, &mongo.Options{Database: name, BusyTimeout: patience}))
+			return name + " " + d.uri
 		},
-		Open: func(ctx context.Context, location string, step func()) (storetest.Backend, error) {
-			opts := &mongo.Options{Database: location, BusyTimeout: patience}
-			admin := callersClient(t, uri).Database("admin")
-			if err := endSessionsOf(location, func(id bson.Raw) error {
-				return admin.RunCommand(ctx, bson.D{{Key: "killSessions", Value: bson.A{id}}}).Err()
-			}); err != nil {
-				return nil, err
-			}
-			if err := mongo.Migrate(ctx, admin.Client(), opts); err != nil {
-				return nil, err
-			}
-			send := func(command []byte) error {
-				step()
-				return remember(location, command)
-			}
-			reply := func([]byte) error { step(); return nil }
-			return mongo.New(ctx, callersClient(t, uri, (&wire{send: send, reply: reply}).dial), opts)
-		},
+		Open: openWithSteps,
 	}
+}
+
+// openWithSteps opens a location, which is a database's name and its server.
+func openWithSteps(ctx context.Context, location string, step func()) (storetest.Backend, error) {
+	name, uri, _ := strings.Cut(location, " ")
+	stepAt := func(command []byte) error {
+		if !named(command, "killSessions") { // that one is the test's
+			step()
+		}
+		return nil
+	}
+	send := func(command []byte) error { return errors.Join(stepAt(command), remember(name, command)) }
+	client, err := driver.Connect(options.Client().ApplyURI(uri).SetDialer(wireDialer{&wire{send: send, reply: stepAt}}))
+	if err != nil {
+		return nil, err
+	}
+	s := &owningStore{client: client}
+	err = endSessionsOf(ctx, client, name)
+	if err == nil {
+		s.Store, err = mongo.New(ctx, client, &mongo.Options{Database: name, BusyTimeout: patience})
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
 }
 
 // A server ends the transaction of a client that is gone after a minute, which
@@ -79,19 +97,18 @@ func remember(database string, command []byte) error {
 	return err
 }
 
-func endSessionsOf(database string, end func(bson.Raw) error) error {
+func endSessionsOf(ctx context.Context, client *driver.Client, database string) error {
 	noted, err := os.ReadFile(sessionsOf(database))
-	if err != nil {
-		return nil // nobody was here before
+	if err != nil || len(noted) == 0 {
+		return nil // nobody was here before; an empty list would end everybody's sessions
 	}
+	var ids []bson.Raw
 	for line := range strings.Lines(string(noted)) {
 		id, err := hex.DecodeString(strings.TrimSpace(line))
 		if err != nil {
 			return err
 		}
-		if err := end(id); err != nil {
-			return err
-		}
+		ids = append(ids, id)
 	}
-	return nil
+	return client.Database("admin").RunCommand(ctx, bson.D{{Key: "killSessions", Value: ids}}).Err()
 }

@@ -28,6 +28,7 @@ func hold(t *testing.T, s *mongo.Store) (tx *mongo.Tx, release func()) {
 }
 
 func TestLockedOwnersArePassedOver(t *testing.T) {
+	t.Parallel()
 	const owners = 9
 	locked := []string{"0", "4", "5"}
 	// Each function returns for how many owners it has done its work.
@@ -49,12 +50,16 @@ func TestLockedOwnersArePassedOver(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
+			// The records are older than the policy, however far the store's time lags behind the server's.
+			writer := made(t, &mongo.Options{Clock: fixedClock(time.Now().Add(-time.Minute))}, nil)
+			s, err := mongo.New(t.Context(), writer.Client(), &mongo.Options{Database: writer.Database().Name(), BusyTimeout: patience})
+			require.NoError(t, err)
+			defer func() { assert.NoError(t, s.Close()) }()
 			for n := range owners {
 				c := commitTo(fmt.Sprint(n), 0)
 				c.Create = true
 				c.Inbox.PublishedAt = time.Now().Add(-time.Hour)
-				_, err := s.CommitOwner(t.Context(), c)
+				_, err := writer.CommitOwner(t.Context(), c)
 				require.NoError(t, err)
 			}
 			tx, release := hold(t, s)
@@ -74,6 +79,7 @@ func TestLockedOwnersArePassedOver(t *testing.T) {
 }
 
 func TestLockedJobsAndTriggersArePassedOver(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	scope := countersign.DefaultScope()
 	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)
@@ -92,7 +98,7 @@ func TestLockedJobsAndTriggersArePassedOver(t *testing.T) {
 	_, err = tx.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: scope, Worker: "frozen", Triggers: []string{"letter"}})
 	require.NoError(t, err)
 
-	claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 10, Wait: time.Second})
+	claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 10, Wait: time.Minute})
 	require.NoError(t, err)
 	var got []string
 	for _, job := range claimed {

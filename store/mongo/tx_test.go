@@ -73,6 +73,7 @@ func untouched(t *testing.T, s *mongo.Store) {
 // After the caller's transaction has ended, the driver would send everything in
 // its session by itself, outside any transaction.
 func TestTxEndsWithTheCallersTransaction(t *testing.T) {
+	t.Parallel()
 	abort := func(s *driver.Session) error { return s.AbortTransaction(context.Background()) }
 	commit := func(s *driver.Session) error { return s.CommitTransaction(context.Background()) }
 	end := func(s *driver.Session) error { s.EndSession(context.Background()); return nil }
@@ -99,6 +100,7 @@ func TestTxEndsWithTheCallersTransaction(t *testing.T) {
 
 // The same of a body that ends the transaction of its own store.
 func TestBodyThatAbortsWritesNothingMore(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil, "a")
 	own := assert.AnError
 	err := s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
@@ -114,6 +116,7 @@ func TestBodyThatAbortsWritesNothingMore(t *testing.T) {
 
 // Some sessions can't have a transaction at all.
 func TestTxNeedsATransactionUnderWay(t *testing.T) {
+	t.Parallel()
 	unacknowledged := options.Transaction().SetWriteConcern(writeconcern.Unacknowledged())
 	for name, opts := range map[string]*options.SessionOptionsBuilder{
 		"not started":    options.Session(),
@@ -121,7 +124,7 @@ func TestTxNeedsATransactionUnderWay(t *testing.T) {
 		"unacknowledged": options.Session().SetCausalConsistency(false).SetDefaultTransactionOptions(unacknowledged),
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := made(t, &mongo.Options{BusyTimeout: time.Second}, nil, "a")
+			s := made(t, nil, nil, "a")
 			ctx, session := session(t, s, opts)
 			for request, err := range requests(ctx, s.Tx(ctx)) {
 				require.ErrorIs(t, err, countersign.ErrMalformed, request)
@@ -142,6 +145,7 @@ func TestTxNeedsATransactionUnderWay(t *testing.T) {
 // A body that aborts and returns nil has not committed anything, and nobody need
 // wonder.
 func TestBodyThatAborts(t *testing.T) {
+	t.Parallel()
 	s := made(t, nil, nil, "a")
 	for _, used := range []bool{true, false} {
 		err := s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
@@ -159,6 +163,7 @@ func TestBodyThatAborts(t *testing.T) {
 // What a body returns does not make it run again, whatever lies underneath, unless
 // it is the driver's error of a command in the session.
 func TestBodysOwnErrors(t *testing.T) {
+	t.Parallel()
 	labelled := driver.CommandError{Code: 251, Labels: []string{"TransientTransactionError"}}
 	s := made(t, nil, nil, "a")
 	for name, test := range map[string]struct {
@@ -185,7 +190,7 @@ func TestBodysOwnErrors(t *testing.T) {
 
 // A conflict makes the body run again also if the body returns another error for it.
 func TestConflictThatTheBodyTranslates(t *testing.T) {
-	s := made(t, &mongo.Options{BusyTimeout: patience}, nil, "a")
+	s := made(t, withoutNotices, nil, "a")
 	fail(t, s, times(2), transientError)
 	runs := 0
 	require.NoError(t, s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {

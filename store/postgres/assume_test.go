@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -15,6 +16,7 @@ import (
 // An owner that was made anew in the other mode, under the key and at the position
 // that this store has seen, is not taken for the one that it was.
 func TestAssumedCommitChecksTheMode(t *testing.T) {
+	parallel(t)
 	for _, grouped := range []bool{false, true} {
 		t.Run(fmt.Sprintf("grouped %v", grouped), func(t *testing.T) {
 			owners := []string{"a", "b", "c"}
@@ -22,7 +24,7 @@ func TestAssumedCommitChecksTheMode(t *testing.T) {
 			hold := func() {} // the first write of a group
 			w := &wire{before: func([]byte) bool { once.Do(hold); return false }}
 			once.Do(hold)
-			s := wired(t, w, "cache_statement", nil, owners...)
+			s := wired(t, w, "cache_statement", &postgres.Options{PollOnly: true}, owners...)
 			_, err := s.Pool().Exec(t.Context(), "TRUNCATE countersign.owners RESTART IDENTITY")
 			require.NoError(t, err)
 			other, err := open(t.Context(), s.Pool().Config().ConnString())

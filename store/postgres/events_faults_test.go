@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -67,6 +68,7 @@ func allEvents(t testing.TB, s store.EventStore, sequence string) []eventlog.Rec
 // An append that loses its connection at any of its writes, before or after the
 // server got it, is told truly, and its repetition learns what happened.
 func TestConnectionLostDuringAnAppend(t *testing.T) {
+	parallel(t)
 	for _, mode := range []string{"cache_statement", "simple_protocol"} {
 		for _, reached := range []bool{false, true} {
 			for nth := int64(1); nth <= 3; nth++ {
@@ -114,24 +116,18 @@ func TestConnectionLostDuringAnAppend(t *testing.T) {
 // Backends that are terminated in the middle of groups: no event is lost or there
 // twice, and no answer is wrong.
 func TestBackendsTerminatedUnderGroups(t *testing.T) {
+	parallel(t)
 	const callers, each = 8, 40
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
 	register(t, s)
-	done := make(chan struct{})
-	var killer, wg sync.WaitGroup
-	killer.Go(func() {
-		for {
-			select {
-			case <-done:
-				return
-			case <-time.After(15 * time.Millisecond):
-				assert.NoError(t, adminExec(serverDSN(t), "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '"+s.Pool().Config().ConnConfig.Database+"'"))
-			}
-		}
-	})
+	var appends atomic.Int64
+	var wg sync.WaitGroup
 	for caller := range callers {
 		wg.Go(func() {
 			for i := range each {
+				if appends.Add(1)%10 == 0 { // the other callers are in the middle of theirs
+					assert.NoError(t, adminExec(serverDSN(t), "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '"+s.Pool().Config().ConnConfig.Database+"'"))
+				}
 				req := withReceipt(fmt.Sprint("log ", caller%2), fmt.Sprint(caller, " ", i), fmt.Sprint(caller))
 				for sure := true; ; {
 					res, err := s.AppendWithReceipt(context.Background(), req)
@@ -149,8 +145,6 @@ func TestBackendsTerminatedUnderGroups(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	close(done)
-	killer.Wait()
 	for i := range 2 {
 		assert.Len(t, allEvents(t, s, fmt.Sprint("log ", i)), callers/2*each)
 	}
@@ -161,7 +155,7 @@ func struck(t *testing.T, f *netfault.Fault) {
 	t.Helper()
 	select {
 	case <-f.Struck():
-	case <-time.After(10 * time.Second):
+	case <-time.After(patience):
 		require.Fail(t, "nothing was sent that the fault waits for")
 	}
 }
@@ -169,16 +163,17 @@ func struck(t *testing.T, f *netfault.Fault) {
 // A COMMIT whose answer is lost is an unknown outcome: without a receipt with the
 // number to look from, with one with its key.
 func TestLostAnswerToTheCommitOfAnAppend(t *testing.T) {
+	parallel(t)
 	proxy, err := netfault.Listen("")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, proxy.Close()) }()
-	config, err := pgxpool.ParseConfig(inMode(migratedDatabase(t, serverDSN(t)), "simple_protocol"))
+	config, err := pgxpool.ParseConfig(inMode(suiteDatabase(t, serverDSN(t)), "simple_protocol"))
 	require.NoError(t, err)
 	config.ConnConfig.DialFunc = proxy.DialContext
 	pool, err := pgxpool.NewWithConfig(t.Context(), config)
 	require.NoError(t, err)
 	defer pool.Close()
-	s, err := postgres.New(t.Context(), pool, nil)
+	s, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	register(t, s)
@@ -232,7 +227,8 @@ func TestLostAnswerToTheCommitOfAnAppend(t *testing.T) {
 // A new row that exists already, although the transaction can't see it, is told with its
 // table. Nothing is written.
 func TestNewRowThatExists(t *testing.T) {
-	s := wired(t, &wire{}, "cache_statement", nil)
+	parallel(t)
+	s := wiredTo(t, migratedDatabase(t, serverDSN(t)), &wire{}, "cache_statement", nil)
 	register(t, s)
 	_, err := s.AppendWithReceipt(t.Context(), withReceipt("log", "o", "a"))
 	require.NoError(t, err)
@@ -274,6 +270,7 @@ func TestNewRowThatExists(t *testing.T) {
 // Appends to several sequences that race for one receipt: one is first, and all learn
 // of it.
 func TestSequencesRaceForOneReceipt(t *testing.T) {
+	parallel(t)
 	const callers, rounds = 8, 25
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
 	other, err := postgres.New(t.Context(), s.Pool(), &postgres.Options{BusyTimeout: patience})
@@ -338,6 +335,7 @@ func countTo(n int) []int {
 // Bodies that append to the same sequences, and write to the same owner, in opposite
 // orders all succeed.
 func TestBodiesAppendInOppositeOrders(t *testing.T) {
+	parallel(t)
 	const rounds = 40
 	sequences := []string{"a", "b", "c", "d"}
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, "owner")
@@ -378,9 +376,11 @@ func TestBodiesAppendInOppositeOrders(t *testing.T) {
 // A namespace that is dropped while others append to it: each append is there with
 // its receipt, or neither is.
 func TestNamespaceDroppedUnderAppends(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
 	register(t, s)
 	var stop atomic.Bool
+	var appends atomic.Int64
 	var wg sync.WaitGroup
 	for caller := range 6 {
 		wg.Go(func() {
@@ -389,6 +389,7 @@ func TestNamespaceDroppedUnderAppends(t *testing.T) {
 				if _, err := s.AppendWithReceipt(context.Background(), req); !assert.NoError(t, err) {
 					return
 				}
+				appends.Add(1)
 			}
 		})
 	}
@@ -398,7 +399,8 @@ func TestNamespaceDroppedUnderAppends(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, one.Events, one.Receipts)
 		dropped.Events += one.Events
-		time.Sleep(10 * time.Millisecond)
+		before := appends.Load()
+		backendtest.Await(t, "another append", func() bool { return appends.Load() > before })
 	}
 	stop.Store(true)
 	wg.Wait()
@@ -416,6 +418,7 @@ func TestNamespaceDroppedUnderAppends(t *testing.T) {
 
 // Work that is recorded while its namespace is dropped is deleted, too, or it can be claimed.
 func TestNamespaceDroppedUnderARecord(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience})
 	for i := range 2 {
 		work := occurrence.RecordOccurrences{Scope: shop.Scope(), Records: []occurrence.Record{{Trigger: "send", IdempotencyID: fmt.Sprint(i), Payload: []byte("1")}}}
@@ -442,6 +445,7 @@ func TestNamespaceDroppedUnderARecord(t *testing.T) {
 // A caller's transaction that reads from an old snapshot is told so, and not given a
 // number, or a verdict on a scope, that is no longer true.
 func TestAppendFromAnOldSnapshot(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	register(t, s)
 	_, err := s.AppendEvents(t.Context(), noted("log", "a"))
@@ -478,8 +482,9 @@ func TestAppendFromAnOldSnapshot(t *testing.T) {
 // A sequence that a caller's transaction holds keeps nobody else waiting, and its own
 // appends give up after the busy timeout.
 func TestHeldSequence(t *testing.T) {
-	dsn := setting(migratedDatabase(t, serverDSN(t)), "pool_max_conns", "4")
-	s, err := postgres.Open(t.Context(), dsn, &postgres.Options{BusyTimeout: 300 * time.Millisecond})
+	parallel(t)
+	dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "4")
+	s, err := open(t.Context(), dsn)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	register(t, s)
@@ -495,24 +500,23 @@ func TestHeldSequence(t *testing.T) {
 		require.NoError(t, err)
 	}
 	var wg sync.WaitGroup
-	for _, sequence := range held {
-		wg.Go(func() {
-			_, err := s.AppendEvents(context.Background(), noted(sequence, "a"))
-			var busy *store.BusyError
-			assert.ErrorAs(t, err, &busy)
-		})
-		wg.Go(func() {
-			_, err := s.RecordEffect(context.Background(), receipt.RecordEffect{Effect: receipt.Effect{Key: withReceipt("", sequence).Key()}})
-			var busy *store.BusyError
-			assert.ErrorAs(t, err, &busy)
-		})
+	writeToHeld := func(s *postgres.Store, check func(error)) {
+		for _, sequence := range held {
+			effect := receipt.RecordEffect{Effect: receipt.Effect{Key: withReceipt("", sequence).Key()}}
+			wg.Go(func() { check(errorOf(s.AppendEvents(t.Context(), noted(sequence, "a")))) })
+			wg.Go(func() { check(errorOf(s.RecordEffect(t.Context(), effect))) })
+		}
 	}
+	writeToHeld(impatient(t, s), func(err error) { assert.ErrorAs(t, err, new(*store.BusyError)) })
+	wg.Wait()
+	writeToHeld(s, func(err error) { assert.NoError(t, err) })
+	awaitLockWaits(t, dsn, 2)
 	for i := range 50 {
 		_, err := s.AppendWithReceipt(t.Context(), withReceipt("free", fmt.Sprint("free ", i), "a"))
 		require.NoError(t, err)
 	}
-	wg.Wait()
 	require.NoError(t, tx.Rollback(t.Context()))
+	wg.Wait()
 	for _, sequence := range held {
 		_, err := s.AppendWithReceipt(t.Context(), withReceipt(sequence, sequence, "a"))
 		require.NoError(t, err)

@@ -3,10 +3,10 @@ package postgres_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -17,11 +17,12 @@ import (
 )
 
 // TestEventLogInEveryMode uses definitions, constraints, appends, receipts and a drop in
-// each of pgx's modes, beyond the groups that runMode runs.
+// each of pgx's modes.
 func TestEventLogInEveryMode(t *testing.T) {
+	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
-			db, err := open(t.Context(), inMode(migratedDatabase(t, serverDSN(t)), mode))
+			db, err := open(t.Context(), inMode(suiteDatabase(t, serverDSN(t)), mode))
 			require.NoError(t, err)
 			defer func() { require.NoError(t, db.Close()) }()
 			useEventLog(t, db)
@@ -31,7 +32,8 @@ func TestEventLogInEveryMode(t *testing.T) {
 
 // Jobs that are pruned while somebody drops their namespace are not there again.
 func TestJobsArePrunedDuringADrop(t *testing.T) {
-	db, err := open(t.Context(), migratedDatabase(t, serverDSN(t)))
+	parallel(t)
+	db, err := open(t.Context(), suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
 	ns := countersign.Namespace{EventStore: "shop", Name: "eu"}
@@ -49,7 +51,8 @@ func TestJobsArePrunedDuringADrop(t *testing.T) {
 			_, err := db.PruneOccurrences(t.Context(), occurrence.PruneOccurrences{Scope: ns.Scope(), State: occurrence.Completed})
 			pruned <- err
 		}()
-		time.Sleep(300 * time.Millisecond) // it reads the job, which is still there for others
+		// It reads the job, which is still there for others.
+		backendtest.Await(t, "the pruning", func() bool { return len(pruned) > 0 || lockWaits(t, dsnOf(db)) > 0 })
 		return err
 	}))
 	require.NoError(t, <-pruned)

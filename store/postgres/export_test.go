@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"time"
 
 	"github.com/countersign/countersign/store/engine"
@@ -36,3 +37,8 @@ var ControlsTransaction = controlsTransaction
 
 // ForgetStandby makes the store behave as if the standby had just been configured.
 func (s *Store) ForgetStandby() { s.expectsStandby.Store(false) }
+
+// SeesAnotherPrimary is the check of a long transaction, whose server has started at a time in microseconds.
+func (s *Store) SeesAnotherPrimary(ctx context.Context, started int64) bool {
+	return s.isReplaced(ctx, serverID(started))
+}

@@ -36,12 +36,16 @@ func kindsOfPools(t *testing.T, pair clusters.Postgres) map[string]func(id strin
 			return err
 		},
 	}
-	awaitSuccess(t, calls, "before", patience)
+	awaitSuccess(t, calls, "before")
 	return calls
 }
 
-// awaitSuccess repeats the calls until each succeeds. One that fails after the limit fails the test.
-func awaitSuccess(t *testing.T, calls map[string]func(string) error, id string, limit time.Duration) {
+// failoverGuard ends the wait for a store that stays with its old server. It is shorter than the
+// two minutes after which pgxpool gives up a silent host by itself.
+const failoverGuard = 110 * time.Second
+
+// awaitSuccess repeats the calls until each succeeds, and logs how long that took.
+func awaitSuccess(t *testing.T, calls map[string]func(string) error, id string) {
 	t.Helper()
 	started := time.Now()
 	var wg sync.WaitGroup
@@ -49,7 +53,7 @@ func awaitSuccess(t *testing.T, calls map[string]func(string) error, id string, 
 		wg.Go(func() {
 			for range time.Tick(100 * time.Millisecond) {
 				err := call(id)
-				if err == nil || time.Since(started) > limit {
+				if err == nil || time.Since(started) > failoverGuard {
 					assert.NoError(t, err, name)
 					t.Logf("%s %s: %v", name, id, time.Since(started))
 					return
@@ -65,8 +69,9 @@ func TestClusterLeavesAReadOnlyPrimary(t *testing.T) {
 	pair := clusters.StartPostgres(t)
 	calls := kindsOfPools(t, pair)
 	pair.Primary.Set("default_transaction_read_only = on")
+	pair.Primary.Await("current_setting('default_transaction_read_only') AS setting WHERE setting = 'on'", 1)
 	pair.Promote()
-	awaitSuccess(t, calls, "after", 5*time.Second)
+	awaitSuccess(t, calls, "after")
 	assert.Equal(t, 6, pair.Standby.Count("countersign.sales"))
 }
 
@@ -81,9 +86,9 @@ func TestClusterLeavesAFrozenPrimary(t *testing.T) {
 	failOver := sync.OnceFunc(func() {
 		pair.Primary.Freeze()
 		pair.Promote()
-		others.Go(func() { awaitSuccess(t, calls, "after", time.Minute) })
+		others.Go(func() { awaitSuccess(t, calls, "after") })
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), failoverGuard)
 	defer cancel()
 	_, err := once.Do(ctx, app.Store, sale("during"), func(ctx context.Context, tx *postgres.Tx) (int, error) {
 		failOver()

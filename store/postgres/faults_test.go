@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres"
@@ -37,11 +37,20 @@ func commitTo(owner string, at uint64) durable.Commit {
 }
 
 // wired is a store on a fresh database whose connections go through w, and which
-// has the owners.
+// has the owners. Its busy timeout is patience.
 func wired(t *testing.T, w *wire, mode string, opts *postgres.Options, owners ...string) *postgres.Store {
 	t.Helper()
-	dsn := inMode(migratedDatabase(t, serverDSN(t)), mode)
-	s, err := postgres.New(t.Context(), w.pool(t, dsn), opts)
+	return wiredTo(t, suiteDatabase(t, serverDSN(t)), w, mode, opts, owners...)
+}
+
+func wiredTo(t *testing.T, dsn string, w *wire, mode string, opts *postgres.Options, owners ...string) *postgres.Store {
+	t.Helper()
+	var all postgres.Options
+	if opts != nil {
+		all = *opts
+	}
+	all.BusyTimeout = patience
+	s, err := postgres.New(t.Context(), w.pool(t, inMode(dsn, mode)), &all)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	for _, owner := range owners {
@@ -49,6 +58,29 @@ func wired(t *testing.T, w *wire, mode string, opts *postgres.Options, owners ..
 		require.NoError(t, err)
 	}
 	return s
+}
+
+// impatient returns a store with a short busy timeout on the pool of s. It is for calls that must give up.
+func impatient(t *testing.T, s *postgres.Store) (short *postgres.Store) {
+	t.Helper()
+	require.NoError(t, backendtest.WhileBusy(func() (err error) {
+		short, err = postgres.New(t.Context(), s.Pool(), &postgres.Options{BusyTimeout: 100 * time.Millisecond})
+		return err
+	}))
+	t.Cleanup(func() { _ = short.Close() })
+	return short
+}
+
+// cancelInLockWait runs call, and cancels its context when it waits for a lock.
+func cancelInLockWait(t *testing.T, s *postgres.Store, call func(context.Context) error) error {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- call(ctx) }()
+	awaitLockWaits(t, dsnOf(s), 1)
+	cancel()
+	return <-result
 }
 
 func mustRecover(t *testing.T, s durable.Store, owner string) durable.Image {
@@ -61,6 +93,7 @@ func mustRecover(t *testing.T, s durable.Store, owner string) durable.Image {
 // A commit that loses its connection at any of its writes, before or after the
 // server got it, is told truly, and its repetition learns what happened.
 func TestConnectionLostDuringACommit(t *testing.T) {
+	parallel(t)
 	for _, mode := range []string{"cache_statement", "simple_protocol"} {
 		for _, reached := range []bool{false, true} {
 			for nth := int64(1); nth <= 3; nth++ {
@@ -119,6 +152,7 @@ func TestConnectionLostDuringACommit(t *testing.T) {
 // A COMMIT whose reply is lost is an unknown outcome, in a commit as in a
 // transaction.
 func TestLostCommitReplyIsUnknown(t *testing.T) {
+	parallel(t)
 	var armed atomic.Bool
 	w := &wire{after: func(sent []byte) bool {
 		return regexp.MustCompile(`\bCOMMIT\b`).Match(sent) && armed.CompareAndSwap(true, false)
@@ -152,9 +186,11 @@ func TestLostCommitReplyIsUnknown(t *testing.T) {
 // A thousand commits over connections that are cut at random: none is lost, none
 // is done twice, and no answer is wrong.
 func TestConnectionsCutAtRandom(t *testing.T) {
+	parallel(t)
 	const callers, each = 8, 125
 	var armed atomic.Bool
-	cut := func([]byte) bool { return armed.Load() && rand.IntN(40) == 0 }
+	isCut := backendtest.OneIn(t, 40)
+	cut := func([]byte) bool { return armed.Load() && isCut() }
 	owners := make([]string, callers)
 	for i := range owners {
 		owners[i] = fmt.Sprint("owner ", i)
@@ -199,11 +235,10 @@ func TestConnectionsCutAtRandom(t *testing.T) {
 
 // Backends that are terminated under a store are no more than a retry.
 func TestTerminatedBackends(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil, "a")
 	for at := range uint64(5) {
-		var dsn string
-		require.NoError(t, s.Pool().QueryRow(t.Context(), "SELECT current_database()").Scan(&dsn))
-		require.NoError(t, adminExec(serverDSN(t), "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '"+dsn+"'"))
+		require.NoError(t, adminExec(dsnOf(s), "SELECT pg_terminate_backend(pid) "+otherSessions))
 		for {
 			_, err := s.CommitOwner(t.Context(), commitTo("a", at))
 			if err == nil {
@@ -218,28 +253,29 @@ func TestTerminatedBackends(t *testing.T) {
 // A connection that the server has ended since nobody used it is no more than a
 // retry inside.
 func TestSessionThatTheServerEndedForIdleness(t *testing.T) {
-	dsn := setting(setting(migratedDatabase(t, serverDSN(t)), "idle_session_timeout", "100ms"), "idle_in_transaction_session_timeout", "100ms")
-	s, err := open(t.Context(), dsn)
-	require.NoError(t, err)
-	defer func() { require.NoError(t, s.Close()) }()
-	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
-	require.NoError(t, err)
-	ended := func() { // waits until the server has none of the store's sessions
-		for n := 1; n > 0; {
-			require.NoError(t, adminQuery(serverDSN(t), &n, "SELECT count(*) FROM pg_stat_activity WHERE datname = $1", s.Pool().Config().ConnConfig.Database))
-		}
+	parallel(t)
+	dsn := suiteDatabase(t, serverDSN(t))
+	s := wiredTo(t, setting(dsn, "pool_max_conns", "1"), &wire{}, "cache_statement", &postgres.Options{PollOnly: true}, "a")
+	// Only the session that is to end gets a timeout, so that a pause of the machine ends no other.
+	idleOut := func() {
+		_, err := s.Pool().Exec(t.Context(), "SET idle_session_timeout = 1")
+		require.NoError(t, err)
+		require.NoError(t, awaitAlone(dsn))
 	}
 	for at := range uint64(3) {
-		ended()
-		_, err = s.CommitOwner(t.Context(), commitTo("a", at))
+		idleOut()
+		_, err := s.CommitOwner(t.Context(), commitTo("a", at))
 		require.NoError(t, err)
 	}
-	ended()
+	idleOut()
 	assert.EqualValues(t, 3, mustRecover(t, s, "a").Position)
-	err = s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
+	err := s.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
 		_, err := tx.CommitOwner(ctx, commitTo("a", 3))
-		ended()
-		return err
+		require.NoError(t, err)
+		var pid int
+		err = tx.PGX.QueryRow(ctx, "SELECT pg_backend_pid() FROM set_config('idle_in_transaction_session_timeout', '1', true)").Scan(&pid)
+		require.NoError(t, err)
+		return adminExec(dsn, untilNone(fmt.Sprint(otherSessions, " AND pid = ", pid)))
 	})
 	require.ErrorIs(t, err, countersign.ErrRetryable, "nothing is written")
 	assert.EqualValues(t, 3, mustRecover(t, s, "a").Position)
@@ -248,86 +284,83 @@ func TestSessionThatTheServerEndedForIdleness(t *testing.T) {
 // A server that never answers keeps no caller for ever, whatever its context.
 func TestServerThatNeverAnswers(t *testing.T) {
 	w := &wire{}
-	s := wired(t, w, "cache_statement", &postgres.Options{BusyTimeout: 50 * time.Millisecond}, "a")
+	patient := wired(t, w, "cache_statement", &postgres.Options{PollOnly: true}, "a")
+	s := impatient(t, patient)
 	defer postgres.AnswerIn(100 * time.Millisecond)()
 	ctx := context.Background()
-	silent := func() { w.deaf.Store(true) }
 	for name, call := range map[string]func() error{
 		"create": func() error {
-			silent()
+			w.deafen()
 			_, err := s.CreateOwner(ctx, durable.CreateOwner{Owner: "b", Mode: durable.EventHistory})
 			return err
 		},
 		"read": func() error {
-			silent()
+			w.deafen()
 			_, err := s.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
 			return err
 		},
 		"body": func() error {
-			silent()
+			w.deafen()
 			return s.Atomically(ctx, func(context.Context, store.Backend) error { return nil })
 		},
 		"in a body": func() error {
 			return s.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-				silent()
+				w.deafen()
 				_, err := tx.CommitOwner(ctx, commitTo("a", 0))
 				return err
 			})
 		},
 		"read in a body": func() error {
 			return s.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-				silent()
+				w.deafen()
 				_, err := tx.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
 				return err
 			})
 		},
 	} {
 		require.ErrorIs(t, call(), countersign.ErrRetryable, name)
-		w.deaf.Store(false)
+		w.mend()
 		s.Pool().Reset()
-		var img durable.Image
-		err := error(&store.BusyError{})
-		for errors.Is(err, countersign.ErrRetryable) { // connecting can take longer than the store waits here
-			require.NoError(t, t.Context().Err())
-			img, err = durable.Recover(t.Context(), s, "a")
-		}
-		require.NoError(t, err)
-		assert.Zero(t, img.Position)
+		assert.Zero(t, mustRecover(t, patient, "a").Position)
 	}
 }
 
 // One owner's row that another process holds does not keep the others waiting,
 // and its own requests give up after the busy timeout.
 func TestHeldRowKeepsOnlyThoseWaitingWhoNeedIt(t *testing.T) {
-	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: 300 * time.Millisecond}, "held", "free")
+	parallel(t)
+	s := wired(t, &wire{}, "cache_statement", nil, "held", "free")
 	tx, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SELECT 1 FROM countersign.owners WHERE owner_id = 'held' FOR UPDATE")
 	require.NoError(t, err)
+	defer func() { _ = tx.Rollback(context.Background()) }() // if a check fails
+	advance := durable.AdvanceFence{Owner: "held", Next: true}
+	short := impatient(t, s)
 	var wg sync.WaitGroup
-	for i := range 8 {
-		wg.Go(func() {
-			_, err := s.AdvanceFence(context.Background(), durable.AdvanceFence{Owner: "held", Fence: uint64(i + 1)})
-			var busy *store.BusyError
-			assert.ErrorAs(t, err, &busy)
-		})
+	for range 8 {
+		wg.Go(func() { assert.ErrorAs(t, errorOf(short.AdvanceFence(t.Context(), advance)), new(*store.BusyError)) })
 	}
+	wg.Wait()
+	for range 8 {
+		wg.Go(func() { assert.NoError(t, errorOf(s.AdvanceFence(t.Context(), advance))) })
+	}
+	awaitLockWaits(t, dsnOf(s), 1)
 	for at := range uint64(50) {
 		_, err := s.CommitOwner(t.Context(), commitTo("free", at))
 		require.NoError(t, err)
 	}
-	wg.Wait()
 	require.NoError(t, tx.Rollback(t.Context()))
-	_, err = s.CommitOwner(t.Context(), commitTo("held", 0))
-	require.NoError(t, err)
+	wg.Wait()
 }
 
 // Creations that wait, for a row that is held or for another creation, leave
 // connections for the others.
 func TestWaitingCreationsLeaveConnections(t *testing.T) {
+	parallel(t)
 	for _, creating := range []bool{false, true} {
 		t.Run(fmt.Sprintf("being created %v", creating), func(t *testing.T) {
-			dsn := setting(migratedDatabase(t, serverDSN(t)), "pool_max_conns", "4")
+			dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "4")
 			s, err := open(t.Context(), dsn)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, s.Close()) }()
@@ -350,12 +383,7 @@ func TestWaitingCreationsLeaveConnections(t *testing.T) {
 					assert.NoError(t, err)
 				}()
 			}
-			for waiting := 0; waiting < 1; { // the others wait for that one
-				require.NoError(t, tx.QueryRow(t.Context(), `SELECT count(*) FROM pg_stat_activity
-					WHERE datname = current_database() AND wait_event_type = 'Lock'`).Scan(&waiting))
-				_, err = tx.Exec(t.Context(), "SELECT pg_stat_clear_snapshot()")
-				require.NoError(t, err)
-			}
+			awaitLockWaits(t, dsn, 1) // the others wait for that one
 			for i := range 20 {
 				_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: fmt.Sprint("free ", i), Mode: durable.EventHistory})
 				require.NoError(t, err)
@@ -371,7 +399,8 @@ func TestWaitingCreationsLeaveConnections(t *testing.T) {
 
 // Many callers that wait for one owner leave room for somebody who waits for another one.
 func TestWaitingForOneOwnerLeavesRoomToWaitForAnother(t *testing.T) {
-	dsn := setting(migratedDatabase(t, serverDSN(t)), "pool_max_conns", "4")
+	parallel(t)
+	dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "4")
 	s, err := open(t.Context(), dsn)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
@@ -390,48 +419,37 @@ func TestWaitingForOneOwnerLeavesRoomToWaitForAnother(t *testing.T) {
 		_, err := s.AdvanceFence(context.Background(), durable.AdvanceFence{Owner: owner, Next: true})
 		return err
 	}
-	waitFor := func(waiting int) {
-		for n := 0; n < waiting; {
-			require.NoError(t, x.QueryRow(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'").Scan(&n))
-			_, err := x.Exec(t.Context(), "SELECT pg_stat_clear_snapshot()")
-			require.NoError(t, err)
-		}
-	}
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() { assert.NoError(t, advance("x")) })
 	}
-	waitFor(1)
+	awaitLockWaits(t, dsn, 1)
 	got := make(chan error, 1)
 	go func() { got <- advance("y") }()
-	waitFor(2)
-	time.Sleep(200 * time.Millisecond) // nothing tells that it has met the lock of y
+	awaitLockWaits(t, dsn, 2)
 	require.NoError(t, y.Rollback(t.Context()))
-	select {
-	case err := <-got:
-		assert.NoError(t, err)
-	case <-time.After(soon):
-		assert.Fail(t, "who waits for y has no connection")
-	}
+	assert.NoError(t, <-got)
 	require.NoError(t, x.Rollback(t.Context()))
 	wg.Wait()
 }
 
 // Close waits for the calls under way, also on a caller's pool, but not for ever.
 func TestCloseWaitsForTheCallsUnderWay(t *testing.T) {
+	parallel(t)
 	for _, ends := range []bool{true, false} {
 		t.Run(fmt.Sprintf("the call ends %v", ends), func(t *testing.T) {
-			busy := patience
+			s := wired(t, &wire{}, "cache_statement", nil)
 			if !ends {
-				busy = 100 * time.Millisecond
+				s = impatient(t, s)
 			}
-			s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: busy})
 			inside, end, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 			go func() {
-				ended <- s.Atomically(context.Background(), func(context.Context, store.Backend) error {
-					close(inside)
-					<-end
-					return nil
+				ended <- backendtest.WhileBusy(func() error {
+					return s.Atomically(context.Background(), func(context.Context, store.Backend) error {
+						close(inside)
+						<-end
+						return nil
+					})
 				})
 			}()
 			<-inside
@@ -459,15 +477,14 @@ func TestCloseWaitsForTheCallsUnderWay(t *testing.T) {
 
 // A waiting caller's context ends its wait, and leaves nothing behind.
 func TestContextEndsTheWaitForARow(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, "a")
 	tx, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	_, err = s.Tx(tx).AdvanceFence(t.Context(), durable.AdvanceFence{Owner: "a", Fence: 1})
 	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	_, err = s.CommitOwner(ctx, commitTo("a", 0))
-	require.ErrorIs(t, err, context.DeadlineExceeded)
+	err = cancelInLockWait(t, s, func(ctx context.Context) error { return errorOf(s.CommitOwner(ctx, commitTo("a", 0))) })
+	require.ErrorIs(t, err, context.Canceled)
 	require.NoError(t, tx.Rollback(t.Context()))
 	res, err := s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.NoError(t, err)
@@ -476,6 +493,7 @@ func TestContextEndsTheWaitForARow(t *testing.T) {
 
 // A request that the database refuses fails alone, and leaves no trace.
 func TestFailingRequestFailsAlone(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil, "bad", "good")
 	_, err := s.Pool().Exec(t.Context(), "INSERT INTO countersign.history SELECT owner_key, 1, 1, 1, '', 0 FROM countersign.owners WHERE owner_id = 'bad'")
 	require.NoError(t, err)
@@ -493,6 +511,7 @@ func TestFailingRequestFailsAlone(t *testing.T) {
 
 // A savepoint that a body rolls back takes the requests back that were made since, and no others.
 func TestSavepointOfABodyTakesRequestsBack(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	savepoints := map[string]func(ctx context.Context, tx *postgres.Tx) (rollback func() error, err error){
 		"pgx": func(ctx context.Context, tx *postgres.Tx) (func() error, error) {
@@ -537,6 +556,7 @@ func TestSavepointOfABodyTakesRequestsBack(t *testing.T) {
 // An error inside that is swallowed makes the server answer COMMIT by ROLLBACK:
 // nothing of it is told as committed.
 func TestSwallowedErrorFailsTheTransaction(t *testing.T) {
+	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
 			s := wired(t, &wire{}, mode, nil, "a")
@@ -569,7 +589,8 @@ func TestSwallowedErrorFailsTheTransaction(t *testing.T) {
 // A failure in a caller's transaction leaves no half request, and the caller's own
 // rows.
 func TestFailureInACallersTransactionLeavesNoHalfRequest(t *testing.T) {
-	s := wired(t, &wire{}, "cache_statement", nil, "a", "b")
+	parallel(t)
+	s := wiredTo(t, migratedDatabase(t, serverDSN(t)), &wire{}, "cache_statement", nil, "a", "b")
 	for _, statement := range []string{"CREATE TABLE mine (x int)", "INSERT INTO countersign.history SELECT owner_key, 1, 1, 1, '', 0 FROM countersign.owners WHERE owner_id = 'a'"} {
 		_, err := s.Pool().Exec(t.Context(), statement)
 		require.NoError(t, err)
@@ -593,6 +614,7 @@ func TestFailureInACallersTransactionLeavesNoHalfRequest(t *testing.T) {
 // A caller's transaction that had failed before, and that the caller takes back to
 // a savepoint, is as good as new.
 func TestCallersTransactionGoesOnFromItsOwnSavepoint(t *testing.T) {
+	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
 			s := wired(t, &wire{}, mode, nil, "a")
@@ -619,6 +641,7 @@ func TestCallersTransactionGoesOnFromItsOwnSavepoint(t *testing.T) {
 // A request whose context ends breaks a caller's transaction, and the next caller
 // is not told of a context that is not its own.
 func TestEndedContextIsToldToItsCallerOnly(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil, "a")
 	holder, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
@@ -627,13 +650,11 @@ func TestEndedContextIsToldToItsCallerOnly(t *testing.T) {
 	tx, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	bound := s.Tx(tx)
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	_, err = bound.CommitOwner(ctx, commitTo("a", 0))
-	require.ErrorIs(t, err, context.DeadlineExceeded)
+	err = cancelInLockWait(t, s, func(ctx context.Context) error { return errorOf(bound.CommitOwner(ctx, commitTo("a", 0))) })
+	require.ErrorIs(t, err, context.Canceled)
 	_, err = bound.CommitOwner(t.Context(), commitTo("a", 0))
 	require.ErrorIs(t, err, countersign.ErrRetryable)
-	require.NotErrorIs(t, err, context.DeadlineExceeded)
+	require.NotErrorIs(t, err, context.Canceled)
 	_ = tx.Rollback(t.Context())
 	require.NoError(t, holder.Rollback(t.Context()))
 }
@@ -641,6 +662,7 @@ func TestEndedContextIsToldToItsCallerOnly(t *testing.T) {
 // A caller's transaction that reads from an old snapshot is told so, and not given
 // a verdict on what is no longer true.
 func TestOldSnapshotOfACallersTransaction(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil, "a")
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.NoError(t, err)
@@ -663,6 +685,7 @@ func TestOldSnapshotOfACallersTransaction(t *testing.T) {
 // Bodies that write to the same owners in opposite orders all succeed, and no
 // deadlock reaches their callers.
 func TestBodiesInOppositeOrders(t *testing.T) {
+	parallel(t)
 	const rounds = 200
 	owners := strings.Split("abcdefgh", "")
 	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: patience}, owners...)
@@ -710,13 +733,10 @@ func TestBodiesInOppositeOrders(t *testing.T) {
 // A write that waits for its own transaction is refused; reading is possible, and
 // a body in a pool of one connection does not hang for ever.
 func TestCallsInsideABodyDoNotHang(t *testing.T) {
-	dsn := setting(migratedDatabase(t, serverDSN(t)), "pool_max_conns", "1")
-	s, err := postgres.Open(t.Context(), dsn, &postgres.Options{BusyTimeout: 100 * time.Millisecond})
-	require.NoError(t, err)
-	defer func() { require.NoError(t, s.Close()) }()
-	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
-	require.NoError(t, err)
-	err = s.Atomically(t.Context(), func(ctx context.Context, _ store.Backend) error {
+	parallel(t)
+	dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "1")
+	s := impatient(t, wiredTo(t, dsn, &wire{}, "cache_statement", nil, "a"))
+	body := func(ctx context.Context, _ store.Backend) error {
 		_, err := s.CommitOwner(ctx, commitTo("a", 0))
 		assert.ErrorIs(t, err, store.ErrNestedTransaction)
 		_, err = s.CommitOwner(context.Background(), commitTo("a", 0))
@@ -724,8 +744,8 @@ func TestCallsInsideABodyDoNotHang(t *testing.T) {
 		_, err = s.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
 		assert.ErrorIs(t, err, countersign.ErrRetryable)
 		return nil
-	})
-	require.NoError(t, err)
+	}
+	require.NoError(t, backendtest.WhileBusy(func() error { return s.Atomically(t.Context(), body) }))
 }
 
 // No session lock, and no setting that outlives its transaction.
@@ -755,9 +775,10 @@ func TestNoSessionState(t *testing.T) {
 
 // A table that gets a column under a warm pool does not disturb the next call.
 func TestColumnAddedUnderAWarmPool(t *testing.T) {
+	parallel(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
-			s := wired(t, &wire{}, mode, nil, "a")
+			s := wiredTo(t, migratedDatabase(t, serverDSN(t)), &wire{}, mode, nil, "a")
 			for at := range uint64(8) {
 				_, err := s.CommitOwner(t.Context(), commitTo("a", at))
 				require.NoError(t, err)
@@ -778,6 +799,7 @@ func TestColumnAddedUnderAWarmPool(t *testing.T) {
 
 // What is wrong with the database refuses no request: once it is mended, the same request succeeds.
 func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
+	parallel(t)
 	config, err := pgxpool.ParseConfig(setting(inMode(migratedDatabase(t, serverDSN(t)), "cache_describe"), "pool_max_conns", "1"))
 	require.NoError(t, err)
 	var session atomic.Value // settings of the only connection, and of the one that replaces it if it breaks
@@ -789,7 +811,7 @@ func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
 	pool, err := pgxpool.NewWithConfig(t.Context(), config)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	s, err := postgres.New(t.Context(), pool, nil)
+	s, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
@@ -847,12 +869,19 @@ func TestStateOfTheDatabaseRefusesNothing(t *testing.T) {
 
 // Whoever locks a whole table is waited for as long as anybody else, in every call.
 func TestLockedTable(t *testing.T) {
-	const busy = 400 * time.Millisecond
-	s := wired(t, &wire{}, "cache_statement", &postgres.Options{BusyTimeout: busy}, "a")
-	_, err := s.CommitOwner(t.Context(), commitTo("a", 0)) // from now on the store guesses
-	require.NoError(t, err)
+	parallel(t)
+	testLockedTable(t, wired(t, &wire{}, "cache_statement", nil, "a"))
+}
+
+func testLockedTable(t *testing.T, patient *postgres.Store) {
+	s := impatient(t, patient)
+	commit := func(at uint64) error {
+		return backendtest.WhileBusy(func() error { return errorOf(s.CommitOwner(t.Context(), commitTo("a", at))) })
+	}
+	require.NoError(t, commit(0)) // from now on the store guesses
 	tx, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
+	defer func() { _ = tx.Rollback(context.Background()) }() // if a check fails
 	_, err = tx.Exec(t.Context(), "LOCK TABLE countersign.inbox IN ACCESS EXCLUSIVE MODE")
 	require.NoError(t, err)
 	for name, call := range map[string]func() error{
@@ -866,10 +895,8 @@ func TestLockedTable(t *testing.T) {
 		},
 	} {
 		for range 2 { // then on a new connection, which must prepare the statements first
-			started := time.Now()
-			var isBusy *store.BusyError
-			require.ErrorAs(t, call(), &isBusy, name)
-			assert.Less(t, time.Since(started), 20*busy, name) // not the 30 seconds in which a server must answer
+			// A call that waits for as long as a server may take to answer gets another error.
+			require.ErrorAs(t, call(), new(*store.BusyError), name)
 			for _, idle := range s.Pool().AcquireAllIdle(t.Context()) {
 				require.NoError(t, idle.Conn().Close(t.Context()))
 				idle.Release()
@@ -877,6 +904,5 @@ func TestLockedTable(t *testing.T) {
 		}
 	}
 	require.NoError(t, tx.Rollback(t.Context()))
-	_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
-	require.NoError(t, err)
+	require.NoError(t, commit(1))
 }

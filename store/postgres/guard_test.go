@@ -63,8 +63,12 @@ var endings = []string{"COMMIT", "ROLLBACK", "SELECT 1; END", "COMMIT AND CHAIN"
 
 // The handlers ignore all errors, and write before and after the end.
 func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
-	dsn := migratedDatabase(t, serverDSN(t))
-	for _, mode := range []string{"cache_statement", "simple_protocol"} {
+	parallel(t)
+	testEndingHandlers(t, suiteDatabase(t, serverDSN(t)), "cache_statement", "simple_protocol")
+}
+
+func testEndingHandlers(t *testing.T, dsn string, modes ...string) {
+	for _, mode := range modes {
 		app := openApplication(t, inMode(dsn, mode), postgres.Options{BusyTimeout: patience})
 		ends := map[string]func(*sql.Tx) error{"Commit": (*sql.Tx).Commit, "Rollback": (*sql.Tx).Rollback}
 		for _, text := range endings {
@@ -97,7 +101,8 @@ func TestHandlerThatEndsItsTransactionWritesNothing(t *testing.T) {
 }
 
 func TestPanicAndEndedContextWriteNothing(t *testing.T) {
-	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	parallel(t)
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
 	var kept *postgres.Tx
 	for _, inTx := range []func(context.Context, func(context.Context, *postgres.Tx) error) error{
 		app.InTx,
@@ -123,7 +128,8 @@ func TestPanicAndEndedContextWriteNothing(t *testing.T) {
 }
 
 func TestPGXRefusesToEndTheTransaction(t *testing.T) {
-	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	parallel(t)
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
 	require.NoError(t, app.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
 		for _, text := range endings {
 			_, err := tx.PGX.Exec(ctx, insertSale+";"+text, pgx.QueryExecModeSimpleProtocol)
@@ -152,7 +158,8 @@ func TestControlsTransaction(t *testing.T) {
 }
 
 func TestCallersTransactionEndedByText(t *testing.T) {
-	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	parallel(t)
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
 	ctx := t.Context()
 	_, err := app.CreateOwner(ctx, durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
 	require.NoError(t, err)

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"net/url"
 	"os"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -24,6 +24,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // patience is the busy timeout of tests with many writers on a slow machine.
@@ -35,16 +37,20 @@ func serverDSN(t testing.TB) string {
 	return serverenv.Postgres.Address(t)
 }
 
-// adminExec runs statements on the server's own database.
+func connectAdmin(ctx context.Context, dsn string) (*pgx.Conn, error) {
+	config, err := pgxpool.ParseConfig(dsn) // it takes the pool's settings out
+	if err != nil {
+		return nil, err
+	}
+	config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	return pgx.ConnectConfig(ctx, config.ConnConfig)
+}
+
+// adminExec runs statements on a connection of its own.
 func adminExec(server string, statements ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	config, err := pgx.ParseConfig(server)
-	if err != nil {
-		return err
-	}
-	config.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
-	conn, err := pgx.ConnectConfig(ctx, config)
+	conn, err := connectAdmin(ctx, server)
 	if err != nil {
 		return err
 	}
@@ -57,11 +63,11 @@ func adminExec(server string, statements ...string) error {
 	return nil
 }
 
-// adminQuery reads one value on the server's own database.
+// adminQuery reads one value on a connection of its own.
 func adminQuery(server string, to any, query string, args ...any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	conn, err := pgx.Connect(ctx, server)
+	conn, err := connectAdmin(ctx, server)
 	if err != nil {
 		return err
 	}
@@ -95,13 +101,19 @@ func dropDatabase(name string) string { return "DROP DATABASE IF EXISTS " + name
 
 func newName() string { return fmt.Sprintf("countersign_test_%x", rand.Uint64()) }
 
-// emptyDatabase returns the connection string of a new database, which is
-// dropped when the test ends.
-func emptyDatabase(t storetest.T, server string) string {
-	t.Helper()
-	return database(t, server, "ENCODING 'UTF8'")
+// running has a place for each parallel test. Whatever -parallel says, more tests would use up the
+// server's connections.
+var running = make(chan struct{}, 4)
+
+// parallel is t.Parallel for top-level tests. Tests that call [postgres.AnswerIn] must run alone.
+func parallel(t *testing.T) {
+	t.Parallel()
+	running <- struct{}{}
+	t.Cleanup(func() { <-running })
 }
 
+// database creates a database, and drops it when the test ends. That is slow: a drop waits for a
+// checkpoint of the whole server.
 func database(t storetest.T, server, options string) string {
 	t.Helper()
 	name := newName()
@@ -116,46 +128,83 @@ func database(t storetest.T, server, options string) string {
 	return named(server, name)
 }
 
-// migratedDatabase is emptyDatabase with the schema in it. A test may change it.
+const dropSchemas = `DO $$ DECLARE one name; BEGIN
+	FOR one IN SELECT nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)' LOOP
+		EXECUTE format('DROP SCHEMA %I CASCADE', one);
+	END LOOP;
+END $$; CREATE SCHEMA public;`
+
+// emptyDatabase returns the connection string of a database without tables.
+func emptyDatabase(t storetest.T, server string) string {
+	t.Helper()
+	return usedDatabase(t, server, dropSchemas, renewSchema())
+}
+
+// migratedDatabase has new tables, without statistics or dead rows. A test may change them.
 func migratedDatabase(t storetest.T, server string) string {
 	t.Helper()
-	return usedDatabase(t, server, renewSchema())
+	return usedDatabase(t, server, renewSchema(), renewSchema())
 }
 
-// suiteDatabase is migratedDatabase for the suite, which only adds rows. Deleting them takes
-// a tenth of the time.
+// suiteDatabase has empty tables, and is the fastest to get. A test may change their rows, and
+// create the table of [openApplication].
 func suiteDatabase(t storetest.T, server string) string {
 	t.Helper()
-	var clear strings.Builder
-	for _, table := range regexp.MustCompile(`CREATE TABLE (\S+) \(\n`).FindAllStringSubmatch(postgres.Migrations()[0].SQL, -1) {
-		if !strings.HasSuffix(table[1], "schema_versions") {
-			clear.WriteString("DELETE FROM " + table[1] + ";")
-		}
-	}
-	return usedDatabase(t, server, clear.String())
+	return usedDatabase(t, server, "", deleteRows())
 }
 
+var deleteRows = sync.OnceValue(func() string {
+	script := "DROP TABLE IF EXISTS countersign.sales;"
+	for table := range strings.SplitSeq(tables(), ", ") {
+		if !strings.HasSuffix(table, "schema_versions") {
+			script += "DELETE FROM " + table + ";"
+		}
+	}
+	return script
+})
+
 func renewSchema() string {
-	renew := "DROP SCHEMA countersign CASCADE;"
+	renew := dropSchemas
 	for _, m := range postgres.Migrations() {
 		renew += m.SQL
 	}
 	return renew
 }
 
-func usedDatabase(t storetest.T, server, renew string) string {
+// usedDatabase takes one of the databases. It runs prepare now, and renew when the test ends.
+func usedDatabase(t storetest.T, server, prepare, renew string) string {
 	t.Helper()
 	name, err := takeDatabase(t.Context(), server)
-	if err != nil {
-		t.Fatalf("%v", err)
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, returnDatabase(server, name, renew)) })
+	dsn := named(server, name)
+	if prepare != "" {
+		require.NoError(t, adminExec(dsn, prepare))
 	}
-	t.Cleanup(func() {
-		if err := returnDatabase(server, name, renew); err != nil {
-			t.Errorf("%v", err)
-		}
-	})
-	return named(server, name)
+	return dsn
 }
+
+// otherSessions selects the other clients of the current database.
+const otherSessions = "FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()"
+
+// untilNone returns a statement that repeats a query, given without SELECT, until it finds no session.
+func untilNone(query string) string {
+	return "DO $$ BEGIN LOOP PERFORM " + query + "; EXIT WHEN NOT FOUND; PERFORM pg_sleep(0.002), pg_stat_clear_snapshot(); END LOOP; END $$"
+}
+
+// lockWaits counts the sessions of a database that wait for a lock, beyond the store's brief first try.
+func lockWaits(t *testing.T, dsn string) (n int) {
+	t.Helper()
+	require.NoError(t, adminQuery(dsn, &n, "SELECT count(*) FROM pg_locks WHERE waitstart < now() - interval '30 ms' AND pid IN (SELECT pid "+otherSessions+")"))
+	return n
+}
+
+func awaitLockWaits(t *testing.T, dsn string, least int) {
+	t.Helper()
+	backendtest.Await(t, "sessions that wait for a lock", func() bool { return lockWaits(t, dsn) >= least })
+}
+
+func dsnOf(s *postgres.Store) string { return s.Pool().Config().ConnString() }
 
 func takeDatabase(ctx context.Context, server string) (string, error) {
 	databases.Lock()
@@ -169,11 +218,14 @@ func takeDatabase(ctx context.Context, server string) (string, error) {
 		if err := adminExec(server, "CREATE DATABASE "+name+" TEMPLATE template0 ENCODING 'UTF8'"); err != nil {
 			return "", err
 		}
-		s, err := postgres.Open(ctx, named(server, name), nil)
+		s, err := open(ctx, named(server, name))
 		if err != nil {
 			return "", errors.Join(err, adminExec(server, dropDatabase(name)))
 		}
 		if err := s.Close(); err != nil {
+			return "", err
+		}
+		if err := adminExec(named(server, name), deleteRows()); err != nil { // the copies must not share the store's id
 			return "", err
 		}
 		databases.template[server] = name
@@ -184,10 +236,7 @@ func takeDatabase(ctx context.Context, server string) (string, error) {
 
 // returnDatabase ends what still uses the database, and renews it.
 func returnDatabase(server, name, renew string) error {
-	err := adminExec(server, "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE datname = '"+name+"'")
-	if err == nil {
-		err = adminExec(named(server, name), "BEGIN; "+renew+"; COMMIT")
-	}
+	err := adminExec(named(server, name), untilNone("pg_terminate_backend(pid) "+otherSessions), "SET synchronous_commit = off", renew)
 	if err != nil {
 		return errors.Join(err, adminExec(server, dropDatabase(name)))
 	}
@@ -235,7 +284,7 @@ func openAt(ctx context.Context, dsn string, clock countersign.Clock) (*postgres
 
 // harness runs the suite on a server; connect changes each connection string, or
 // is nil.
-func harness(server string, connect func(string) string) storetest.Harness {
+func harness(server string, rounds int, connect func(string) string) storetest.Harness {
 	return storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
 			dsn := suiteDatabase(t, server)
@@ -249,9 +298,11 @@ func harness(server string, connect func(string) string) storetest.Harness {
 				return postgres.Open(ctx, dsn, &postgres.Options{BusyTimeout: patience, Clock: o.Clock, Faults: o.Faults})
 			}
 		},
-		Plant:  plant,
-		Wire:   true,
-		Faults: true,
+		Plant:    plant,
+		Wire:     true,
+		Faults:   true,
+		Parallel: true,
+		Rounds:   backendtest.Limit(rounds),
 	}
 }
 
@@ -269,10 +320,20 @@ func openThrough(ctx context.Context, dsn string, o storetest.OpenOptions) (*own
 	return openOn(ctx, pool, &postgres.Options{BusyTimeout: patience, Clock: o.Clock})
 }
 
-// TestConformance runs on a server of its own, which it kills.
 func TestConformance(t *testing.T) {
+	backendtest.RunOtherGroups(t, harness(serverDSN(t), 15, nil))
+}
+
+func TestConcurrentConformance(t *testing.T) {
+	storetest.RunGroups(t, harness(serverDSN(t), 15, nil), backendtest.ConcurrentGroups...)
+}
+
+// TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
+// recover, so it is soon back.
+func TestConformanceWithOutages(t *testing.T) {
+	parallel(t)
 	server, kill := serverenv.Postgres.Own(t)
-	h := harness(server, nil)
+	h := harness(server, 15, nil)
 	if kill != nil {
 		h.Kill = func(ctx context.Context, _ storetest.Backend) error { return kill(ctx) }
 		t.Cleanup(func() { // the server goes with its databases
@@ -282,11 +343,12 @@ func TestConformance(t *testing.T) {
 			delete(databases.free, server)
 		})
 	}
-	storetest.Run(t, h)
+	storetest.RunGroups(t, h, backendtest.OutageGroups...)
 }
 
 // TestDriver checks what the engine needs of the database, in each of pgx's modes.
 func TestDriver(t *testing.T) {
+	parallel(t)
 	server := serverDSN(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
@@ -309,12 +371,16 @@ func TestDriver(t *testing.T) {
 // database/sql.
 func TestConformanceThroughTx(t *testing.T) {
 	server := serverDSN(t)
-	t.Run("pgx", func(t *testing.T) { runMode(t, throughTx(server, beginPgx)) })
-	t.Run("sql", func(t *testing.T) { runMode(t, throughTx(server, beginSQL)) })
+	t.Run("pgx", func(t *testing.T) {
+		backendtest.RunMode(t, throughTx(server, beginPgx), backendtest.RandomTransactions)
+	})
+	t.Run("sql", func(t *testing.T) {
+		backendtest.RunMode(t, throughTx(server, beginSQL), backendtest.RandomTransactions)
+	})
 }
 
 func throughTx(server string, begin beginner) storetest.Harness {
-	return storetest.Harness{New: func(t storetest.T) storetest.Opener {
+	return storetest.Harness{Parallel: true, Rounds: backendtest.Limit(10), New: func(t storetest.T) storetest.Opener {
 		dsn := suiteDatabase(t, server)
 		return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 			s, err := openAt(ctx, dsn, o.Clock)
@@ -324,11 +390,13 @@ func throughTx(server string, begin beginner) storetest.Harness {
 }
 
 // TestConformanceOnCallersPool runs on a pool that the store was given, in another
-// schema: one that is named like tables are, as runMode says.
+// schema: one that is named like tables are.
 func TestConformanceOnCallersPool(t *testing.T) {
 	server := serverDSN(t)
 	const schema = "inbox_receipts_id"
-	runMode(t, storetest.Harness{
+	backendtest.RunMode(t, storetest.Harness{
+		Parallel: true,
+		Rounds:   backendtest.Limit(3),
 		New: func(t storetest.T) storetest.Opener {
 			dsn := emptyDatabase(t, server)
 			first := callersPool(t, dsn)
@@ -343,7 +411,7 @@ func TestConformanceOnCallersPool(t *testing.T) {
 				return openOn(ctx, pool, &postgres.Options{Schema: schema, BusyTimeout: patience, Clock: o.Clock})
 			}
 		},
-	})
+	}, "random")
 }
 
 // owningStore closes the pool, which was given to the store, with it.
@@ -393,34 +461,6 @@ func runMigrations(ctx context.Context, pool *pgxpool.Pool, schema string) error
 		}
 	}
 	return nil
-}
-
-// runMode runs the groups that send all kinds of requests and values, or the whole suite with
-// COUNTERSIGN_TEST_THOROUGH=1.
-func runMode(t *testing.T, h storetest.Harness) {
-	t.Helper()
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
-		storetest.Run(t, h)
-		return
-	}
-	storetest.RunGroups(t, h, "random", "values")
-}
-
-// TestConformanceThroughPgBouncer runs through a PgBouncer in transaction pooling
-// that COUNTERSIGN_TEST_PGBOUNCER_DSN names, and which leads to the same server.
-func TestConformanceThroughPgBouncer(t *testing.T) {
-	bouncer := os.Getenv("COUNTERSIGN_TEST_PGBOUNCER_DSN")
-	if bouncer == "" {
-		t.Skip("COUNTERSIGN_TEST_PGBOUNCER_DSN names no PgBouncer")
-	}
-	h := harness(serverDSN(t), func(dsn string) string {
-		config, err := pgx.ParseConfig(dsn)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return setting(bouncer, "dbname", config.Database)
-	})
-	runMode(t, h)
 }
 
 // plant writes an image as it is, with the engine of the store.

@@ -3,7 +3,6 @@ package postgres_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -11,10 +10,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/postgres"
-	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -31,16 +30,12 @@ func atLevel(dsn string, level pgx.TxIsoLevel) string {
 	return strings.Replace(setting(dsn, "default_transaction_isolation", "LEVEL"), "LEVEL", value, 1)
 }
 
-// TestConformance runs the same groups at READ COMMITTED.
+// TestConcurrentConformance runs the same groups at READ COMMITTED.
 func TestConformanceAtHigherLevels(t *testing.T) {
 	for _, level := range levels[1:] {
 		t.Run(string(level), func(t *testing.T) {
-			h := harness(serverDSN(t), func(dsn string) string { return atLevel(dsn, level) })
-			if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
-				storetest.Run(t, h)
-				return
-			}
-			storetest.RunGroups(t, h, "concurrency", "once", "transactions")
+			h := harness(serverDSN(t), 5, func(dsn string) string { return atLevel(dsn, level) })
+			backendtest.RunMode(t, h, "concurrency", "once", "transactions")
 		})
 	}
 }
@@ -64,7 +59,8 @@ func (a application) levelsOf(t *testing.T, first string) (both [2]pgx.TxIsoLeve
 }
 
 func TestBodyRunsAtTheHigherOfDefaultAndOption(t *testing.T) {
-	dsn := migratedDatabase(t, serverDSN(t))
+	parallel(t)
+	dsn := suiteDatabase(t, serverDSN(t))
 	for i, byDefault := range levels {
 		for j, option := range append([]pgx.TxIsoLevel{""}, levels...) {
 			t.Run(string(byDefault+"/"+option), func(t *testing.T) {
@@ -80,10 +76,11 @@ func TestBodyRunsAtTheHigherOfDefaultAndOption(t *testing.T) {
 }
 
 func TestHandlersShareASequenceAtEveryLevel(t *testing.T) {
+	parallel(t)
 	const callers, each = 8, 8
 	for _, level := range levels {
 		t.Run(string(level), func(t *testing.T) {
-			app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience, Isolation: level})
+			app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience, Isolation: level})
 			register(t, app.Store)
 			var wg sync.WaitGroup
 			for caller := range callers {
@@ -111,7 +108,8 @@ func TestHandlersShareASequenceAtEveryLevel(t *testing.T) {
 
 // Another message is handled during each run of the handler, which could then never commit.
 func TestUnrelatedSerializableHandlersDoNotConflict(t *testing.T) {
-	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{Isolation: pgx.Serializable})
+	parallel(t)
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience, Isolation: pgx.Serializable})
 	runs := 0
 	_, err := once.Do(t.Context(), app.Store, sale("slow"), func(context.Context, *postgres.Tx) (int, error) {
 		runs++
@@ -128,9 +126,10 @@ func (c *dayClock) Now() time.Time {
 }
 
 func TestOldSnapshotDoesNotHideAPrunedAnswer(t *testing.T) {
+	parallel(t)
 	ctx := t.Context()
 	clock := &dayClock{}
-	app := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience, Clock: clock})
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience, Clock: clock})
 	for _, level := range levels[1:] { // the first pruning creates the handler's watermark, and the second moves it
 		tx, err := app.Pool().BeginTx(ctx, pgx.TxOptions{IsoLevel: level})
 		require.NoError(t, err)

@@ -96,6 +96,7 @@ func TestNoPasswordInAnError(t *testing.T) {
 }
 
 func TestSchemaVersions(t *testing.T) {
+	parallel(t)
 	server := serverDSN(t)
 	t.Run("a newer schema that this library can't use", func(t *testing.T) {
 		dsn := migratedDatabase(t, server)
@@ -111,7 +112,7 @@ func TestSchemaVersions(t *testing.T) {
 	t.Run("a newer schema that lets old libraries go on", func(t *testing.T) {
 		dsn := migratedDatabase(t, server)
 		require.NoError(t, adminExec(dsn, "INSERT INTO countersign.schema_versions VALUES (99, 1)"))
-		s, err := postgres.Open(t.Context(), dsn, nil)
+		s, err := postgres.Open(t.Context(), dsn, &postgres.Options{BusyTimeout: patience})
 		require.NoError(t, err)
 		require.NoError(t, s.Close())
 	})
@@ -132,7 +133,7 @@ func TestSchemaVersions(t *testing.T) {
 		assert.Contains(t, err.Error(), "LATIN1")
 	})
 	t.Run("read only", func(t *testing.T) {
-		s, err := postgres.Open(t.Context(), setting(migratedDatabase(t, server), "default_transaction_read_only", "on"), nil)
+		s, err := postgres.Open(t.Context(), setting(migratedDatabase(t, server), "default_transaction_read_only", "on"), &postgres.Options{BusyTimeout: patience})
 		require.NoError(t, err)
 		defer func() { require.NoError(t, s.Close()) }()
 		var readOnly *store.ReadOnlyError
@@ -145,6 +146,7 @@ func TestSchemaVersions(t *testing.T) {
 
 // Eight processes open one empty database at once, and commit.
 func TestManyOpenOneEmptyDatabase(t *testing.T) {
+	parallel(t)
 	for _, schema := range []string{postgres.DefaultSchema, "user"} {
 		dsn := emptyDatabase(t, serverDSN(t))
 		var wg sync.WaitGroup
@@ -172,7 +174,8 @@ func TestManyOpenOneEmptyDatabase(t *testing.T) {
 
 // A transaction of the caller's commits its own rows and the owner's together.
 func TestTxJoinsTheCallersTransaction(t *testing.T) {
-	s := wired(t, &wire{}, "cache_statement", nil, "a")
+	parallel(t)
+	s := wiredTo(t, migratedDatabase(t, serverDSN(t)), &wire{}, "cache_statement", nil, "a")
 	_, err := s.Pool().Exec(t.Context(), "CREATE TABLE accounts (id text PRIMARY KEY, cents bigint)")
 	require.NoError(t, err)
 	for at, end := range []func(pgx.Tx) error{
@@ -216,7 +219,8 @@ func TestTxJoinsTheCallersTransaction(t *testing.T) {
 // An id is the same bytes in the database whatever the connection's encoding was
 // meant to be: a store's own connections are UTF8, others are refused.
 func TestClientEncodingIsUTF8(t *testing.T) {
-	dsn := migratedDatabase(t, serverDSN(t))
+	parallel(t)
+	dsn := suiteDatabase(t, serverDSN(t))
 	latin := setting(dsn, "client_encoding", "LATIN1")
 	create := durable.CreateOwner{Owner: "é", Mode: durable.EventHistory}
 	for _, dsn := range []string{dsn, latin} {
@@ -248,6 +252,7 @@ func TestClientEncodingIsUTF8(t *testing.T) {
 
 // A busy timeout may be longer than a lock_timeout can be.
 func TestLongBusyTimeout(t *testing.T) {
+	parallel(t)
 	dsn := emptyDatabase(t, serverDSN(t))
 	for _, busy := range []time.Duration{30 * 24 * time.Hour, math.MaxInt64} {
 		s, err := postgres.Open(t.Context(), dsn, &postgres.Options{BusyTimeout: busy})
@@ -261,7 +266,8 @@ func TestLongBusyTimeout(t *testing.T) {
 
 // What no repetition changes is not told as a connection that was lost.
 func TestPermanentErrorsAreRefusals(t *testing.T) {
-	dsn := migratedDatabase(t, serverDSN(t))
+	parallel(t)
+	dsn := suiteDatabase(t, serverDSN(t))
 	for mode, cache := range map[string]string{"cache_statement": "statement_cache_capacity", "cache_describe": "description_cache_capacity"} {
 		without := inMode(setting(dsn, cache, "0"), mode)
 		_, err := postgres.Open(t.Context(), without, nil)
@@ -281,7 +287,7 @@ func TestPermanentErrorsAreRefusals(t *testing.T) {
 	assert.Equal(t, "event", string(mustRecover(t, own, "a").History[0].Payload.Bytes))
 
 	pool := callersPool(t, escape)
-	callers, err := postgres.New(t.Context(), pool, nil)
+	callers, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	var unusable *store.UnusableError
 	_, err = callers.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
@@ -294,8 +300,9 @@ func TestPermanentErrorsAreRefusals(t *testing.T) {
 
 // Close leaves the caller's pool open, and the pool's connections as they were.
 func TestNewLeavesTheCallersPoolAlone(t *testing.T) {
-	pool := callersPool(t, migratedDatabase(t, serverDSN(t)))
-	s, err := postgres.New(t.Context(), pool, nil)
+	parallel(t)
+	pool := callersPool(t, suiteDatabase(t, serverDSN(t)))
+	s, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})
 	require.NoError(t, err)
@@ -310,7 +317,7 @@ func TestNewLeavesTheCallersPoolAlone(t *testing.T) {
 
 // An answer is written in a transaction of the caller's, also when nothing else is sent.
 func TestAnswerInACallersTransaction(t *testing.T) {
-	s, err := open(t.Context(), emptyDatabase(t, serverDSN(t)))
+	s, err := open(t.Context(), suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	for n := range 3 { // later ones know the server's time already

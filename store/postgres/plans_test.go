@@ -27,7 +27,8 @@ func tables() string {
 // Every statement walks along an index, also in tables that the server has not analysed yet: what a
 // statement costs does not grow with the tables.
 func TestStatementsWalkAlongAnIndex(t *testing.T) {
-	s := wired(t, &wire{}, "cache_describe", nil)
+	parallel(t)
+	s := wiredTo(t, migratedDatabase(t, serverDSN(t)), &wire{}, "cache_describe", nil)
 	tour.Take(t, s)
 	statements := s.Statements()
 	assert.Greater(t, len(statements), 50)
@@ -88,9 +89,10 @@ func planOf(t *testing.T, conn *pgx.Conn, statement string) string {
 
 // Plans that were made while the server knew that the tables are empty are given up.
 func TestPlansOfEmptyTablesAreGivenUp(t *testing.T) {
+	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	require.NoError(t, adminExec(dsn, "VACUUM ANALYSE "+tables()))
-	s, err := postgres.Open(t.Context(), setting(dsn, "pool_max_conns", "1"), nil)
+	s, err := postgres.Open(t.Context(), setting(dsn, "pool_max_conns", "1"), &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	register(t, s)

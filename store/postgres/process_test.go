@@ -4,17 +4,23 @@ import (
 	"context"
 	"testing"
 
+	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/storetest"
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 // TestCrashLadder kills a child process at every read and write of its work in
 // turn.
-func TestCrashLadder(t *testing.T) { storetest.CrashLadder(t, ladder(t)) }
+func TestCrashLadder(t *testing.T) {
+	parallel(t)
+	storetest.CrashLadder(t, ladder(t))
+}
 
 // TestCrashAppends kills child processes there at random.
-func TestCrashAppends(t *testing.T) { storetest.CrashAppends(t, ladder(t)) }
+func TestCrashAppends(t *testing.T) {
+	parallel(t)
+	storetest.CrashAppends(t, ladder(t))
+}
 
 // ladder reaches a fresh database, and steps around what passes the network.
 func ladder(t *testing.T) storetest.Ladder {
@@ -22,7 +28,7 @@ func ladder(t *testing.T) storetest.Ladder {
 	return storetest.Ladder{
 		New: func(t storetest.T) string { return suiteDatabase(t, server) },
 		Open: func(ctx context.Context, location string, step func()) (storetest.Backend, error) {
-			if err := alone(ctx, location); err != nil {
+			if err := awaitAlone(location); err != nil {
 				return nil, err
 			}
 			config, err := (&wire{step: step}).config(location)
@@ -33,24 +39,11 @@ func ladder(t *testing.T) storetest.Ladder {
 			if err != nil {
 				return nil, err
 			}
-			return openOn(ctx, pool, nil)
+			return openOn(ctx, pool, &postgres.Options{BusyTimeout: patience})
 		},
 	}
 }
 
-// alone waits until the server has done what a process that is gone had sent: its
-// COMMIT may still be on the way.
-func alone(ctx context.Context, dsn string) error {
-	conn, err := pgx.Connect(ctx, dsn)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = conn.Close(ctx) }()
-	for others := true; others; {
-		if err := conn.QueryRow(ctx, `SELECT EXISTS (SELECT 1 FROM pg_stat_activity
-			WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid())`).Scan(&others); err != nil {
-			return err
-		}
-	}
-	return nil
-}
+// awaitAlone waits until a database has no sessions. By then the server has done what a process
+// that is gone had sent: its COMMIT may still have been on the way.
+func awaitAlone(dsn string) error { return adminExec(dsn, untilNone(otherSessions)) }

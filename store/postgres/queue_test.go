@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -37,6 +39,7 @@ func claimJobs(t testing.TB, q occurrence.Queue, most int, wait time.Duration) [
 
 // A worker hangs in the transaction that completes its job. After its lease, the next jobs run.
 func TestLockedJobHoldsUpNobody(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 2, 1)
 	first := claimJobs(t, s, 1, 0)[0]
@@ -47,13 +50,14 @@ func TestLockedJobHoldsUpNobody(t *testing.T) {
 	defer tx.Rollback(t.Context())
 	require.NoError(t, first.Complete(t.Context(), s.Tx(tx)))
 
-	next := claimJobs(t, s, 1, 10*time.Second)
+	next := claimJobs(t, s, 1, patience)
 	require.Len(t, next, 1)
 	assert.Equal(t, "1", next[0].IdempotencyID)
 }
 
 // While a transaction has locked many jobs, a claim finds the next one in a few rounds.
 func TestClaimPassesOverLockedBacklog(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 150, 1)
 	tx, err := s.Pool().Begin(t.Context())
@@ -101,14 +105,21 @@ func (t hookedTx) DeleteAll(ctx context.Context, table *driver.Table, key ...any
 func TestFrozenClaimReleasesItsTrigger(t *testing.T) {
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 1, 1)
-	defer postgres.AnswerIn(time.Second)()
-	var second []occurrence.Claimed
+	restore := sync.OnceFunc(postgres.AnswerIn(300 * time.Millisecond))
+	defer restore()
+	var first, second []occurrence.Claimed
+	hasFrozen := false
 	frozen := hooked(s, func() {
-		if second == nil {
-			second = claimJobs(t, s, 1, 10*time.Second)
+		if !hasFrozen {
+			hasFrozen = true
+			restore() // only the frozen transaction has the short timeout
+			second = claimJobs(t, s, 1, patience)
 		}
 	})
-	first, _ := frozen.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: jobs, Worker: "frozen"})
+	backendtest.Await(t, "a claim that gets to its write", func() bool { // a pause of the machine ends it earlier
+		first, _ = frozen.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: jobs, Worker: "frozen"})
+		return hasFrozen
+	})
 	assert.Empty(t, first)
 	assert.Len(t, second, 1)
 }
@@ -116,6 +127,7 @@ func TestFrozenClaimReleasesItsTrigger(t *testing.T) {
 // A job that is recorded while its namespace is dropped stays or is deleted, together with its id.
 // An id without its job would answer AlreadyRecorded for a job that never runs.
 func TestDropLeavesNoIDWithoutItsJob(t *testing.T) {
+	parallel(t)
 	s := wired(t, &wire{}, "cache_statement", nil)
 	recordJobs(t, s, 0, 1)
 	ns := countersign.Namespace{EventStore: jobs.EventStore, Name: "eu"}
@@ -140,6 +152,7 @@ func TestDropLeavesNoIDWithoutItsJob(t *testing.T) {
 
 // With nested loops, the usual UPDATE … WHERE id IN (SELECT … LIMIT n) changes more than n rows.
 func TestClaimKeepsItsLimitWithAnyPlan(t *testing.T) {
+	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	for _, method := range []string{"hashjoin", "mergejoin", "hashagg", "material", "sort", "bitmapscan"} {
 		dsn = setting(dsn, "enable_"+method, "off")
@@ -161,8 +174,20 @@ func TestClaimKeepsItsLimitWithAnyPlan(t *testing.T) {
 	assert.Greater(t, control.RowsAffected(), int64(2), "the settings must provoke the fault")
 }
 
+// waitingDriver calls a function when a claim has found nothing, and is about to wait.
+type waitingDriver struct {
+	driver.Driver
+	hook func()
+}
+
+func (d waitingDriver) Watch(ctx context.Context, heard func(string)) (time.Duration, error) {
+	d.hook()
+	return d.Driver.Watch(ctx, heard)
+}
+
 // With PollOnly, a worker finds the job of another process without LISTEN or NOTIFY.
 func TestPollOnly(t *testing.T) {
+	parallel(t)
 	var notifications atomic.Int64
 	w := &wire{before: func(sent []byte) bool {
 		if bytes.Contains(sent, []byte("LISTEN")) || bytes.Contains(sent, []byte("pg_notify")) {
@@ -175,14 +200,16 @@ func TestPollOnly(t *testing.T) {
 	tx, err := s.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, s.Tx(tx).Record(t.Context(), "send", "0", 0))
-	time.AfterFunc(200*time.Millisecond, func() { assert.NoError(t, tx.Commit(context.Background())) }) // wakes nobody
-	assert.Len(t, claimJobs(t, s, 1, patience), 1)
+	commit := sync.OnceFunc(func() { assert.NoError(t, tx.Commit(t.Context())) }) // wakes nobody
+	worker := engine.New(waitingDriver{engine.DriverOf(s.Store), commit}, engine.Options{BusyTimeout: patience})
+	assert.Len(t, claimJobs(t, worker, 1, patience), 1)
 	require.NoError(t, s.Close())
 	assert.Zero(t, notifications.Load())
 }
 
 // A large update sends equal values once. Texts keep what has a meaning in the text of an array.
 func TestLargeUpdatesKeepTheirValues(t *testing.T) {
+	parallel(t)
 	for _, mode := range modes {
 		s := wired(t, &wire{}, mode, nil)
 		recordJobs(t, s, 0, 100)

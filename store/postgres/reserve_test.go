@@ -9,13 +9,42 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
+// cancellingTracer ends a context when its call begins to wait for the pool. It is also the context
+// key of the function that does that.
+type cancellingTracer struct{}
+
+func (key cancellingTracer) TraceAcquireStart(ctx context.Context, _ *pgxpool.Pool, _ pgxpool.TraceAcquireStartData) context.Context {
+	if cancel, ok := ctx.Value(key).(context.CancelFunc); ok {
+		cancel()
+	}
+	return ctx
+}
+
+func (cancellingTracer) TraceAcquireEnd(context.Context, *pgxpool.Pool, pgxpool.TraceAcquireEndData) {
+}
+
+func (cancellingTracer) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+	return ctx
+}
+
+func (cancellingTracer) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
 func TestExhaustedPoolCostsNoLeaseAndNoAttempt(t *testing.T) {
-	dsn := setting(migratedDatabase(t, serverDSN(t)), "pool_max_conns", "1")
-	s, err := postgres.Open(t.Context(), dsn, &postgres.Options{BusyTimeout: time.Minute})
+	parallel(t)
+	dsn := setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "1")
+	config, err := pgxpool.ParseConfig(dsn)
+	require.NoError(t, err)
+	config.ConnConfig.Tracer = cancellingTracer{}
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	defer pool.Close()
+	s, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, s.Close()) }()
 	recordJobs(t, s, 2, 2)
@@ -36,9 +65,9 @@ func TestExhaustedPoolCostsNoLeaseAndNoAttempt(t *testing.T) {
 		_, err = s.RenewLease(runner.Urgent(ctx), occurrence.RenewLease{Scope: jobs, Lease: job.Lease})
 		require.NoError(t, err)
 
-		brief, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		brief, cancel := context.WithCancel(ctx)
 		defer cancel()
-		return s.InTx(brief, func(context.Context, *postgres.Tx) error { return nil })
+		return s.InTx(context.WithValue(brief, cancellingTracer{}, cancel), func(context.Context, *postgres.Tx) error { return nil })
 	})
 	handled, err := w.RunDue(t.Context())
 	require.NoError(t, err)

@@ -15,8 +15,9 @@ import (
 // Two processes with different policies delete the first answers of a handler at the same time, in different places. The time up to which
 // answers are deleted must be the later one, or the second message is handled again.
 func TestPruningWithTwoPolicies(t *testing.T) {
+	parallel(t)
 	ctx := t.Context()
-	db, err := open(ctx, migratedDatabase(t, serverDSN(t)))
+	db, err := open(ctx, suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
 	deliver := func(id string, age time.Duration) error {
@@ -37,7 +38,7 @@ func TestPruningWithTwoPolicies(t *testing.T) {
 	_, err = blocker.Exec(ctx, "INSERT INTO countersign.answers (handler, message_id, body_sum, refused, answer, answered_at) VALUES ('h', '', '', 0, '', 0)")
 	require.NoError(t, err)
 	done := make(chan error)
-	for _, p := range []struct {
+	for i, p := range []struct {
 		place string
 		age   time.Duration
 	}{{`{"pass":1,"name":"h","second":"a"}`, time.Hour}, {`{"pass":1}`, 24 * time.Hour}} {
@@ -46,7 +47,7 @@ func TestPruningWithTwoPolicies(t *testing.T) {
 			_, err := db.Prune(ctx, retention.Policy{Answers: p.age})
 			done <- err
 		}()
-		time.Sleep(300 * time.Millisecond) // until it waits for the blocker
+		awaitLockWaits(t, dsnOf(db), i+1)
 	}
 	require.NoError(t, blocker.Rollback(ctx))
 	require.NoError(t, <-done)

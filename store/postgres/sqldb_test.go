@@ -16,7 +16,8 @@ import (
 
 // An application that uses database/sql gets a *sql.Tx, and the same promises.
 func TestOnceOnSQL(t *testing.T) {
-	s, err := postgres.Open(t.Context(), migratedDatabase(t, serverDSN(t)), nil)
+	parallel(t)
+	s, err := postgres.Open(t.Context(), migratedDatabase(t, serverDSN(t)), &postgres.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	app := stdlib.OpenDBFromPool(s.Pool())

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,7 +22,38 @@ type wire struct {
 	before func(sent []byte) bool // true: the connection is lost, and nothing is sent
 	after  func(sent []byte) bool // true: the server carries out what was sent, and the connection is lost
 	step   func()                 // called before and after each read and write
-	deaf   atomic.Bool            // nothing reaches the server, and nobody is told
+
+	mu      sync.Mutex
+	isDeaf  bool       // nothing reaches the server, and nobody is told
+	unheard []net.Conn // the connections that have written since then
+}
+
+func (w *wire) deafen() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isDeaf = true
+}
+
+// mend ends the deafness. It closes the connections that have lost a write, on which pgx would wait
+// for 15 seconds.
+func (w *wire) mend() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isDeaf = false
+	for _, conn := range w.unheard {
+		_ = conn.Close()
+	}
+	w.unheard = nil
+}
+
+// dropWrite reports whether a write of the connection gets lost.
+func (w *wire) dropWrite(conn net.Conn) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.isDeaf {
+		w.unheard = append(w.unheard, conn)
+	}
+	return w.isDeaf
 }
 
 // pool returns a pool whose connections go through the wire.
@@ -62,7 +94,7 @@ func (c *wiredConn) Write(b []byte) (int, error) {
 		w.step()
 		defer w.step()
 	}
-	if w.deaf.Load() {
+	if w.dropWrite(c) {
 		return len(b), nil
 	}
 	if w.before != nil && w.before(b) {
@@ -79,7 +111,7 @@ func (c *wiredConn) Write(b []byte) (int, error) {
 // swallow waits until the server has answered, and cuts the connection.
 func (c *wiredConn) swallow() {
 	c.lost.Store(true)
-	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
+	_ = c.SetReadDeadline(time.Now().Add(patience))
 	buf := make([]byte, 1<<16)
 	for {
 		n, err := c.Conn.Read(buf)

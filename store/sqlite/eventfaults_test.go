@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -264,85 +265,89 @@ func TestContradictingRowsAreUnusable(t *testing.T) {
 // An append is withdrawn without a trace while it waits, and is unknown once it was
 // taken: its caller's memory is its own again.
 func TestContextOfAnAppend(t *testing.T) {
-	atCommit, goOn := make(chan struct{}), make(chan struct{})
-	l := &losing{}
-	s := faultyLog(t, &faults{before: func(query string) error {
-		if l.lose(query) != nil {
-			close(atCommit)
-			<-goOn
-		}
-		return nil
-	}}, nil)
-	release := hold(t, s)
-	ctx, cancel := context.WithCancel(t.Context())
-	var err error
-	wait := queued(t, s, func() { _, err = s.AppendEvents(ctx, noted(orders, "withdrawn")) })
-	cancel()
-	wait()
-	var notTaken *store.NotTakenError
-	require.ErrorAs(t, err, &notTaken)
-	require.ErrorIs(t, err, context.Canceled)
+	synctest.Test(t, func(t *testing.T) {
+		atCommit, goOn := make(chan struct{}), make(chan struct{})
+		l := &losing{}
+		s := faultyLog(t, &faults{before: func(query string) error {
+			if l.lose(query) != nil {
+				close(atCommit)
+				<-goOn
+			}
+			return nil
+		}}, nil)
+		release := hold(t, s)
+		ctx, cancel := context.WithCancel(t.Context())
+		var err error
+		wait := queued(t, s, func() { _, err = s.AppendEvents(ctx, noted(orders, "withdrawn")) })
+		cancel()
+		wait()
+		var notTaken *store.NotTakenError
+		require.ErrorAs(t, err, &notTaken)
+		require.ErrorIs(t, err, context.Canceled)
 
-	ctx, cancel = context.WithCancel(t.Context())
-	req := noted(orders, "taken")
-	first := make(chan error, 1)
-	wait = queued(t, s,
-		func() {
-			_, e := s.AppendEvents(context.Background(), noted(invoices, "neighbour"))
-			first <- e
-		},
-		func() { _, err = s.AppendEvents(ctx, req) })
-	l.arm(2)
-	release()
-	<-atCommit
-	cancel()
-	done := make(chan struct{})
-	go func() { wait(); close(done) }()
-	time.Sleep(10 * time.Millisecond)
-	copy(req.Events[0].Content, `"other`)
-	close(goOn)
-	<-done
-	require.NoError(t, <-first)
-	if err != nil { // the caller that wrote the group itself saw the result
-		var unknown *eventlog.UnknownOutcomeError
-		require.ErrorAs(t, err, &unknown)
-		assert.LessOrEqual(t, unknown.From, uint64(1))
-	}
-	assert.Equal(t, []string{"first", "taken"}, contents(t, s, orders))
+		ctx, cancel = context.WithCancel(t.Context())
+		req := noted(orders, "taken")
+		first := make(chan error, 1)
+		wait = queued(t, s,
+			func() {
+				_, e := s.AppendEvents(context.Background(), noted(invoices, "neighbour"))
+				first <- e
+			},
+			func() { _, err = s.AppendEvents(ctx, req) })
+		l.arm(2)
+		release()
+		<-atCommit
+		cancel()
+		done := make(chan struct{})
+		go func() { wait(); close(done) }()
+		synctest.Wait()
+		copy(req.Events[0].Content, `"other`)
+		close(goOn)
+		<-done
+		require.NoError(t, <-first)
+		if err != nil { // the caller that wrote the group itself saw the result
+			var unknown *eventlog.UnknownOutcomeError
+			require.ErrorAs(t, err, &unknown)
+			assert.LessOrEqual(t, unknown.From, uint64(1))
+		}
+		assert.Equal(t, []string{"first", "taken"}, contents(t, s, orders))
+	})
 }
 
 // What would wait for its own transaction is refused; reading is possible.
 func TestEventCallsInsideABody(t *testing.T) {
-	s := faultyLog(t, &faults{}, &sqlite.Options{BusyTimeout: 50 * time.Millisecond})
-	key := eventlog.ObserverKey{Sequence: orders, Name: "observer"}
-	err := s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
-		_, err := tx.AppendEvents(ctx, noted(orders, "second"))
+	synctest.Test(t, func(t *testing.T) {
+		s := faultyLog(t, &faults{}, &sqlite.Options{BusyTimeout: 50 * time.Millisecond})
+		key := eventlog.ObserverKey{Sequence: orders, Name: "observer"}
+		err := s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
+			_, err := tx.AppendEvents(ctx, noted(orders, "second"))
+			require.NoError(t, err)
+			for name, call := range map[string]func(ctx context.Context) error{
+				"append": func(ctx context.Context) error { _, err := s.AppendEvents(ctx, noted(orders, "never")); return err },
+				"define": func(ctx context.Context) error {
+					_, err := s.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "x", Schema: []byte("true")}}})
+					return err
+				},
+				"claim": func(ctx context.Context) error {
+					_, err := s.ClaimObserver(ctx, eventlog.ClaimObserver{Key: key, Holder: "h"})
+					return err
+				},
+				"drop": func(ctx context.Context) error { _, err := s.DropNamespace(ctx, faultyShop); return err },
+			} {
+				assert.ErrorIs(t, call(ctx), store.ErrNestedTransaction, name)
+				var busy *store.BusyError
+				assert.ErrorAs(t, call(context.Background()), &busy, name)
+			}
+			assert.ErrorIs(t, s.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 1}), store.ErrNestedTransaction)
+			assert.ErrorIs(t, tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 2}), store.ErrNestedTransaction)
+			require.NoError(t, tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 1}), "it is there")
+			assert.Equal(t, []string{"first"}, contents(t, s, orders))
+			assert.Equal(t, []string{"first", "second"}, contents(t, tx, orders))
+			return nil
+		})
 		require.NoError(t, err)
-		for name, call := range map[string]func(ctx context.Context) error{
-			"append": func(ctx context.Context) error { _, err := s.AppendEvents(ctx, noted(orders, "never")); return err },
-			"define": func(ctx context.Context) error {
-				_, err := s.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "x", Schema: []byte("true")}}})
-				return err
-			},
-			"claim": func(ctx context.Context) error {
-				_, err := s.ClaimObserver(ctx, eventlog.ClaimObserver{Key: key, Holder: "h"})
-				return err
-			},
-			"drop": func(ctx context.Context) error { _, err := s.DropNamespace(ctx, faultyShop); return err },
-		} {
-			assert.ErrorIs(t, call(ctx), store.ErrNestedTransaction, name)
-			var busy *store.BusyError
-			assert.ErrorAs(t, call(context.Background()), &busy, name)
-		}
-		assert.ErrorIs(t, s.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 1}), store.ErrNestedTransaction)
-		assert.ErrorIs(t, tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 2}), store.ErrNestedTransaction)
-		require.NoError(t, tx.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: 1}), "it is there")
-		assert.Equal(t, []string{"first"}, contents(t, s, orders))
-		assert.Equal(t, []string{"first", "second"}, contents(t, tx, orders))
-		return nil
+		assert.Equal(t, []string{"first", "second"}, contents(t, s, orders))
 	})
-	require.NoError(t, err)
-	assert.Equal(t, []string{"first", "second"}, contents(t, s, orders))
 }
 
 // A caller who commits in spite of an error does not commit half an append, and the
@@ -372,48 +377,47 @@ func TestFailureInACallersTransactionLeavesNoHalfAppend(t *testing.T) {
 // Those who wait are woken by a commit of the same store, by one of a transaction,
 // and after a while by one of another store on the file.
 func TestWaitersAreWoken(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "woken.db")
-	open := func() *sqlite.Store {
-		s, err := sqlite.Open(t.Context(), path, nil)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = s.Close() })
-		return s
-	}
-	s, other := open(), open()
-	_, err := s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "noted", Schema: []byte("true")}}})
-	require.NoError(t, err)
-	for i, add := range []func() error{
-		func() error { _, err := s.AppendEvents(t.Context(), noted(orders, "own")); return err },
-		func() error {
-			return s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
-				_, err := tx.AppendEvents(ctx, noted(orders, "own transaction"))
-				return err
-			})
-		},
-		func() error {
-			tx, err := s.DB().BeginTx(t.Context(), nil)
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "woken.db")
+		open := func() *sqlite.Store {
+			s, err := sqlite.Open(t.Context(), path, nil)
 			require.NoError(t, err)
-			bound := s.Tx(tx)
-			_, err = bound.AppendEvents(t.Context(), noted(orders, "caller's transaction"))
-			require.NoError(t, err)
-			require.NoError(t, tx.Commit())
-			bound.Committed()
-			return nil
-		},
-		func() error { _, err := other.AppendEvents(t.Context(), noted(orders, "other store")); return err },
-	} {
-		woken := make(chan error, 1)
-		go func() {
-			woken <- s.AwaitEvents(t.Context(), eventlog.AwaitEvents{Sequence: orders, From: uint64(i)})
-		}()
-		select {
-		case err := <-woken:
-			t.Fatalf("it did not wait: %v", err)
-		case <-time.After(20 * time.Millisecond):
+			t.Cleanup(func() { _ = s.Close() })
+			return s
 		}
-		require.NoError(t, add())
-		require.NoError(t, <-woken)
-	}
+		s, other := open(), open()
+		_, err := s.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "noted", Schema: []byte("true")}}})
+		require.NoError(t, err)
+		for i, add := range []func() error{
+			func() error { _, err := s.AppendEvents(t.Context(), noted(orders, "own")); return err },
+			func() error {
+				return s.Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
+					_, err := tx.AppendEvents(ctx, noted(orders, "own transaction"))
+					return err
+				})
+			},
+			func() error {
+				tx, err := s.DB().BeginTx(t.Context(), nil)
+				require.NoError(t, err)
+				bound := s.Tx(tx)
+				_, err = bound.AppendEvents(t.Context(), noted(orders, "caller's transaction"))
+				require.NoError(t, err)
+				require.NoError(t, tx.Commit())
+				bound.Committed()
+				return nil
+			},
+			func() error { _, err := other.AppendEvents(t.Context(), noted(orders, "other store")); return err },
+		} {
+			woken := make(chan error, 1)
+			go func() {
+				woken <- s.AwaitEvents(t.Context(), eventlog.AwaitEvents{Sequence: orders, From: uint64(i)})
+			}()
+			synctest.Wait()
+			require.Empty(t, woken, "it did not wait")
+			require.NoError(t, add())
+			require.NoError(t, <-woken)
+		}
+	})
 }
 
 // Numbers of 64 bits: a sequence is used up to its last number.

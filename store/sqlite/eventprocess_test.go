@@ -20,6 +20,7 @@ import (
 // by two of them, and under a scope. Meanwhile another process follows the sequence:
 // it sees every number once and in order, and hears of those of others.
 func TestManyProcessesAppendToOneSequence(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shared.db")
 	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
@@ -32,7 +33,7 @@ func TestManyProcessesAppendToOneSequence(t *testing.T) {
 	}
 	const plain, effects, counted = processes * appendsOfAChild, processes / 2 * appendsOfAChild, processes * appendsOfAChild
 	const all = plain + effects + counted
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
 	defer cancel()
 	numbers, counts, byKind := uint64(0), 0, map[string]int{}
 	for e, err := range eventlog.Follow(ctx, s, eventlog.ReadEvents{Sequence: orders}) {

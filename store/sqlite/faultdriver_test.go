@@ -34,7 +34,7 @@ func (f *faults) around(query string, call func() error) error {
 // faultyDB is a handle on the file at path whose statements go through f.
 func faultyDB(t testing.TB, path string, f *faults, pragmas ...string) *sql.DB {
 	t.Helper()
-	q := url.Values{"_pragma": append([]string{"busy_timeout(5000)"}, pragmas...)}
+	q := url.Values{"_pragma": append([]string{"busy_timeout(60000)"}, pragmas...)}
 	name := (&url.URL{Scheme: "file", Path: path, RawQuery: q.Encode()}).String()
 	plain, err := sql.Open("sqlite", name)
 	if err != nil {

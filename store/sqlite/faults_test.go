@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -24,14 +25,17 @@ import (
 // owners a, b, c … created before f is looked at.
 func faultyStore(t *testing.T, f *faults, opts *sqlite.Options, owners ...string) *sqlite.Store {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "faulty.db")
-	made, err := sqlite.Open(t.Context(), path, nil)
+	path := migratedFile(t)
+	made, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	for _, owner := range owners {
 		_, err := made.CreateOwner(t.Context(), durable.CreateOwner{Owner: owner, Mode: durable.EventHistory})
 		require.NoError(t, err)
 	}
 	require.NoError(t, made.Close())
+	if opts == nil {
+		opts = &sqlite.Options{BusyTimeout: patience}
+	}
 	s, err := sqlite.New(t.Context(), faultyDB(t, path, f), opts)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
@@ -197,7 +201,7 @@ func TestGroupSharesOneTransaction(t *testing.T) {
 // A request that the database refuses fails alone, and leaves no trace.
 func TestFailingRequestIsWrittenApartFromItsNeighbours(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "a.db")
-	s, err := sqlite.Open(t.Context(), path, nil)
+	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.Close() })
 	for _, owner := range []string{"good", "bad", "fine"} {
@@ -291,20 +295,22 @@ func TestContextEndedAfterTheRequestIsTaken(t *testing.T) {
 // A write that waits for its own transaction is refused, with any other context
 // it gives up after the busy timeout; reading is possible.
 func TestCallsInsideABodyDoNotHang(t *testing.T) {
-	s := faultyStore(t, &faults{}, &sqlite.Options{BusyTimeout: 50 * time.Millisecond}, "a")
-	err := s.Atomically(t.Context(), func(ctx context.Context, _ store.Backend) error {
-		_, err := s.CommitOwner(ctx, commitTo("a", 0))
-		assert.ErrorIs(t, err, store.ErrNestedTransaction)
-		assert.ErrorIs(t, s.Atomically(ctx, func(context.Context, store.Backend) error { return nil }), store.ErrNestedTransaction)
-		_, err = s.CommitOwner(context.Background(), commitTo("a", 0))
-		var busy *store.BusyError
-		assert.ErrorAs(t, err, &busy)
-		img, err := s.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
-		assert.NoError(t, err)
-		assert.Zero(t, img.Position)
-		return nil
+	synctest.Test(t, func(t *testing.T) {
+		s := faultyStore(t, &faults{}, &sqlite.Options{BusyTimeout: 50 * time.Millisecond}, "a")
+		err := s.Atomically(t.Context(), func(ctx context.Context, _ store.Backend) error {
+			_, err := s.CommitOwner(ctx, commitTo("a", 0))
+			assert.ErrorIs(t, err, store.ErrNestedTransaction)
+			assert.ErrorIs(t, s.Atomically(ctx, func(context.Context, store.Backend) error { return nil }), store.ErrNestedTransaction)
+			_, err = s.CommitOwner(context.Background(), commitTo("a", 0))
+			var busy *store.BusyError
+			assert.ErrorAs(t, err, &busy)
+			img, err := s.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})
+			assert.NoError(t, err)
+			assert.Zero(t, img.Position)
+			return nil
+		})
+		require.NoError(t, err)
 	})
-	require.NoError(t, err)
 }
 
 // A failure that the body swallows fails the transaction all the same.
@@ -364,38 +370,41 @@ func TestFailureInACallersTransactionLeavesNoHalfRequest(t *testing.T) {
 // gives up with a typed error and without a trace; one whose context ends gives
 // up then.
 func TestBusyFile(t *testing.T) {
-	path := made(t)
-	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: 100 * time.Millisecond})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = s.Close() })
-	rival, err := callersDB(t, path).Conn(t.Context())
-	require.NoError(t, err)
-	_, err = rival.ExecContext(t.Context(), "BEGIN IMMEDIATE")
-	require.NoError(t, err)
+	synctest.Test(t, func(t *testing.T) {
+		path := made(t)
+		s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: 100 * time.Millisecond})
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = s.Close() })
+		rival, err := callersDB(t, path).Conn(t.Context())
+		require.NoError(t, err)
+		defer func() { _ = rival.Close() }()
+		_, err = rival.ExecContext(t.Context(), "BEGIN IMMEDIATE")
+		require.NoError(t, err)
 
-	var wg sync.WaitGroup
-	for range 8 {
-		wg.Go(func() {
-			_, err := s.CommitOwner(t.Context(), commitTo("a", 1))
-			var busy *store.BusyError
-			assert.ErrorAs(t, err, &busy)
-			assert.ErrorIs(t, err, countersign.ErrRetryable)
-		})
-	}
-	wg.Wait()
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	_, err = s.CommitOwner(ctx, commitTo("a", 1))
-	require.ErrorIs(t, err, context.Canceled)
-	require.ErrorIs(t, err, countersign.ErrRetryable)
-	img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"}) // reading is possible
-	require.NoError(t, err)
-	require.EqualValues(t, 1, img.Position)
+		var wg sync.WaitGroup
+		for range 8 {
+			wg.Go(func() {
+				_, err := s.CommitOwner(t.Context(), commitTo("a", 1))
+				var busy *store.BusyError
+				assert.ErrorAs(t, err, &busy)
+				assert.ErrorIs(t, err, countersign.ErrRetryable)
+			})
+		}
+		wg.Wait()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, err = s.CommitOwner(ctx, commitTo("a", 1))
+		require.ErrorIs(t, err, context.Canceled)
+		require.ErrorIs(t, err, countersign.ErrRetryable)
+		img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"}) // reading is possible
+		require.NoError(t, err)
+		require.EqualValues(t, 1, img.Position)
 
-	_, err = rival.ExecContext(t.Context(), "ROLLBACK")
-	require.NoError(t, err)
-	_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
-	require.NoError(t, err)
+		_, err = rival.ExecContext(t.Context(), "ROLLBACK")
+		require.NoError(t, err)
+		_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
+		require.NoError(t, err)
+	})
 }
 
 // What is wrong with the database refuses no request: once it is mended, the same request succeeds.

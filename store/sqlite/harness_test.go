@@ -5,22 +5,34 @@ import (
 	"database/sql"
 	"errors"
 	"net/url"
+	"os"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/require"
 )
 
 func TestConformance(t *testing.T) {
-	storetest.Run(t, storetest.Harness{
+	backendtest.RunOtherGroups(t, harness())
+}
+
+func TestConcurrentConformance(t *testing.T) {
+	storetest.RunGroups(t, harness(), backendtest.ConcurrentGroups...)
+}
+
+func harness() storetest.Harness {
+	return storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
-			path := filepath.Join(t.TempDir(), "countersign.db")
+			path := migratedFile(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 				return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock, Faults: o.Faults, BusyTimeout: patience})
 			}
@@ -28,8 +40,10 @@ func TestConformance(t *testing.T) {
 		Plant: func(ctx context.Context, b storetest.Backend, img durable.Image) error {
 			return engine.Plant(ctx, b.(*sqlite.Store).Store, img)
 		},
-		Faults: true,
-	})
+		Faults:   true,
+		Parallel: true,
+		Rounds:   backendtest.Limit(20),
+	}
 }
 
 // patience is the busy timeout of tests with many writers on a slow machine.
@@ -37,24 +51,26 @@ const patience = time.Minute
 
 // TestConformanceThroughTx sends the suite's transactions in transactions of the caller's.
 func TestConformanceThroughTx(t *testing.T) {
-	t.Parallel()
-	runMode(t, storetest.Harness{
+	backendtest.RunMode(t, storetest.Harness{
+		Parallel: true,
+		Rounds:   backendtest.Limit(20),
 		New: func(t storetest.T) storetest.Opener {
-			path := filepath.Join(t.TempDir(), "countersign.db")
+			path := migratedFile(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 				s, err := sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock, BusyTimeout: patience})
 				return callersTx{s}, err
 			}
 		},
-	})
+	}, backendtest.RandomTransactions)
 }
 
 // TestConformanceOnCallersHandle runs on a handle that the store was given, with
 // another prefix: one that looks like the names of other tables.
 func TestConformanceOnCallersHandle(t *testing.T) {
-	t.Parallel()
 	const prefix = "inbox_receipts_"
-	runMode(t, storetest.Harness{
+	backendtest.RunMode(t, storetest.Harness{
+		Parallel: true,
+		Rounds:   backendtest.Limit(5),
 		New: func(t storetest.T) storetest.Opener {
 			path := filepath.Join(t.TempDir(), "app.db")
 			first := callersDB(t, path)
@@ -65,13 +81,29 @@ func TestConformanceOnCallersHandle(t *testing.T) {
 				return sqlite.New(ctx, callersDB(t, path), &sqlite.Options{Clock: o.Clock, Prefix: prefix, BusyTimeout: patience})
 			}
 		},
-	})
+	}, "random")
 }
 
-// runMode runs the groups that send all kinds of requests and values. TestConformance runs all.
-func runMode(t *testing.T, h storetest.Harness) {
+// template is a file with the tables, and without the id of a store.
+var template struct {
+	sync.Once
+	content []byte
+}
+
+// migratedFile returns the path of a copy of the template. That is faster than the migrations.
+func migratedFile(t storetest.T) string {
 	t.Helper()
-	storetest.RunGroups(t, h, "random", "values")
+	path := filepath.Join(t.TempDir(), "countersign.db")
+	template.Do(func() {
+		db := callersDB(t, path)
+		require.NoError(t, runMigrations(db, sqlite.DefaultPrefix))
+		require.NoError(t, db.Close())
+		content, err := os.ReadFile(path)
+		require.NoError(t, err)
+		template.content = content
+	})
+	require.NoError(t, os.WriteFile(path, template.content, 0o600))
+	return path
 }
 
 // callersDB is a handle as a caller would open it. It is closed with the test.
@@ -109,7 +141,7 @@ func runMigrations(db *sql.DB, prefix string) error {
 // TestDriver checks what the engine needs of the database.
 func TestDriver(t *testing.T) {
 	storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
-		path := filepath.Join(t.TempDir(), "rows.db")
+		path := migratedFile(t)
 		return func(ctx context.Context) (driver.Driver, error) {
 			s, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: patience})
 			if err != nil {

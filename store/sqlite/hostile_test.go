@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign/durable"
@@ -35,34 +36,38 @@ func (o *failOnce) before(query string) error {
 // Where the pool has no connection to give, a write gives up after the busy
 // timeout.
 func TestExhaustedPoolIsBusy(t *testing.T) {
-	db := callersDB(t, made(t))
-	db.SetMaxOpenConns(2)
-	s, err := sqlite.New(t.Context(), db, &sqlite.Options{BusyTimeout: 50 * time.Millisecond})
-	require.NoError(t, err)
-	for range 2 {
-		conn, err := db.Conn(t.Context())
+	synctest.Test(t, func(t *testing.T) {
+		db := callersDB(t, made(t))
+		db.SetMaxOpenConns(2)
+		s, err := sqlite.New(t.Context(), db, &sqlite.Options{BusyTimeout: 50 * time.Millisecond})
 		require.NoError(t, err)
-		defer func() { require.NoError(t, conn.Close()) }()
-	}
-	_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
-	var busy *store.BusyError
-	require.ErrorAs(t, err, &busy)
+		for range 2 {
+			conn, err := db.Conn(t.Context())
+			require.NoError(t, err)
+			defer func() { require.NoError(t, conn.Close()) }()
+		}
+		_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
+		var busy *store.BusyError
+		require.ErrorAs(t, err, &busy)
+	})
 }
 
 // A transaction that outlives Close gives its connection back when it ends.
 func TestCloseDuringATransaction(t *testing.T) {
-	db := callersDB(t, made(t))
-	s, err := sqlite.New(t.Context(), db, &sqlite.Options{BusyTimeout: 20 * time.Millisecond})
-	require.NoError(t, err)
-	err = s.Atomically(t.Context(), func(context.Context, store.Backend) error {
-		var busy *store.BusyError
-		assert.ErrorAs(t, s.Close(), &busy, "it does not wait for ever")
-		return nil
+	synctest.Test(t, func(t *testing.T) {
+		db := callersDB(t, made(t))
+		s, err := sqlite.New(t.Context(), db, &sqlite.Options{BusyTimeout: 20 * time.Millisecond})
+		require.NoError(t, err)
+		err = s.Atomically(t.Context(), func(context.Context, store.Backend) error {
+			var busy *store.BusyError
+			assert.ErrorAs(t, s.Close(), &busy, "it does not wait for ever")
+			return nil
+		})
+		require.NoError(t, err)
+		assert.Zero(t, db.Stats().InUse)
+		_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
+		require.ErrorIs(t, err, store.ErrClosed)
 	})
-	require.NoError(t, err)
-	assert.Zero(t, db.Stats().InUse)
-	_, err = s.CommitOwner(t.Context(), commitTo("a", 1))
-	require.ErrorIs(t, err, store.ErrClosed)
 }
 
 // SQLite ends a transaction by itself after some errors, also of the caller's own
@@ -139,7 +144,7 @@ func TestLostConnectionLeavesNoLock(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			path := made(t)
 			failing := &failOnce{text: "INTO countersign_outbox", err: err}
-			s, err := sqlite.New(t.Context(), faultyDB(t, path, &faults{before: failing.before}), &sqlite.Options{BusyTimeout: time.Second})
+			s, err := sqlite.New(t.Context(), faultyDB(t, path, &faults{before: failing.before}), &sqlite.Options{BusyTimeout: patience})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, s.Close()) }()
 			failing.armed.Store(true)

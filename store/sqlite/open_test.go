@@ -22,7 +22,7 @@ import (
 // made is the path of a fresh file with an owner "a" that has one commit.
 func made(t *testing.T) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "made.db")
+	path := migratedFile(t)
 	s, err := sqlite.Open(t.Context(), path, nil)
 	require.NoError(t, err)
 	_, err = s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "a", Mode: durable.EventHistory})

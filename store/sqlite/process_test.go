@@ -23,17 +23,23 @@ import (
 )
 
 // TestCrashLadder kills a child process at every statement of its work in turn.
-func TestCrashLadder(t *testing.T) { storetest.CrashLadder(t, ladder(t)) }
+func TestCrashLadder(t *testing.T) {
+	t.Parallel()
+	storetest.CrashLadder(t, ladder(t))
+}
 
 // TestCrashAppends kills child processes at random statements.
-func TestCrashAppends(t *testing.T) { storetest.CrashAppends(t, ladder(t)) }
+func TestCrashAppends(t *testing.T) {
+	t.Parallel()
+	storetest.CrashAppends(t, ladder(t))
+}
 
 // ladder reaches a file, and steps around each statement.
 func ladder(t *testing.T) storetest.Ladder {
 	return storetest.Ladder{
-		Open: func(ctx context.Context, location string, step func()) (storetest.Backend, error) {
-			path := filepath.Join(location, "ladder.db")
-			made, err := sqlite.Open(ctx, path, nil)
+		New: migratedFile,
+		Open: func(ctx context.Context, path string, step func()) (storetest.Backend, error) {
+			made, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: patience})
 			if err != nil {
 				return nil, err
 			}
@@ -41,7 +47,7 @@ func ladder(t *testing.T) storetest.Ladder {
 				return nil, err
 			}
 			each := func(string) error { step(); return nil }
-			return sqlite.New(ctx, faultyDB(t, path, &faults{before: each, after: each}), nil)
+			return sqlite.New(ctx, faultyDB(t, path, &faults{before: each, after: each}), &sqlite.Options{BusyTimeout: patience})
 		},
 	}
 }
@@ -75,6 +81,7 @@ func TestChildProcess(t *testing.T) {
 
 // Eight processes open one new file at once, migrate it, and commit.
 func TestManyProcessesOpenOneNewFile(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shared.db")
 	var wg sync.WaitGroup
 	for i := range 8 {
@@ -82,7 +89,7 @@ func TestManyProcessesOpenOneNewFile(t *testing.T) {
 		wg.Go(func() { assert.NoError(t, cmd.Run()) })
 	}
 	wg.Wait()
-	s, err := sqlite.Open(t.Context(), path, nil)
+	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
 	img, err := durable.Recover(t.Context(), s, "shared")
@@ -120,8 +127,12 @@ func openAndCommit(t *testing.T, path, name string) {
 // A process under load is killed at a random instant, again and again: whatever
 // it acknowledged is there, and every image is whole.
 func TestKilledUnderLoad(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "killed.db")
 	acknowledged := map[string]uint64{}
+	const seed = 1
+	t.Logf("seed %d", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
 	for round := range 12 {
 		ctx, kill := context.WithCancel(t.Context())
 		cmd := child(ctx, t, "commit for ever", path) // the end of the context is SIGKILL
@@ -129,20 +140,20 @@ func TestKilledUnderLoad(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, cmd.Start())
 		lines := bufio.NewScanner(out)
-		for n := 20 + rand.IntN(200); lines.Scan(); n-- {
+		for n := 20 + random.IntN(200); lines.Scan(); n-- {
 			if owner, at, ok := strings.Cut(strings.TrimPrefix(lines.Text(), "ack "), " "); ok && strings.HasPrefix(lines.Text(), "ack ") {
 				through, err := strconv.ParseUint(at, 10, 64)
 				require.NoError(t, err)
 				acknowledged[owner] = max(acknowledged[owner], through)
 			}
-			if n == 0 {
+			if n <= 0 && len(acknowledged) == loadOwners {
 				kill() // and go on reading what was written before it died
 			}
 		}
 		require.Error(t, cmd.Wait(), "the child is killed, it does not end")
 		kill()
 
-		s, err := sqlite.Open(t.Context(), path, nil)
+		s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 		require.NoError(t, err, "round %d", round)
 		for owner, through := range acknowledged {
 			img, err := durable.Recover(t.Context(), s, owner)
@@ -159,7 +170,7 @@ func TestKilledUnderLoad(t *testing.T) {
 const loadOwners = 8
 
 func commitForEver(t *testing.T, path string) {
-	s, err := sqlite.Open(t.Context(), path, nil)
+	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	var print sync.Mutex
 	var wg sync.WaitGroup

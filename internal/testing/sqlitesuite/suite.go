@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
@@ -69,7 +70,8 @@ func (d Driver) harness() storetest.Harness {
 		Plant: func(ctx context.Context, b storetest.Backend, img durable.Image) error {
 			return engine.Plant(ctx, b.(*sqlitedb.Store).Store, img)
 		},
-		Faults: true,
+		Faults:   true,
+		Parallel: true,
 	}
 }
 
@@ -88,7 +90,7 @@ func (d Driver) migrated(t storetest.T) *sql.DB {
 		t.Fatalf("open: %v", err)
 	}
 	t.Cleanup(func() { _ = db.Close() })
-	if err := sqlitedb.Migrate(t.Context(), db, nil); err != nil {
+	if err := sqlitedb.Migrate(t.Context(), db, &sqlitedb.Options{BusyTimeout: patience}); err != nil {
 		t.Fatalf("migrate: %v", err)
 	}
 	return db
@@ -96,8 +98,11 @@ func (d Driver) migrated(t storetest.T) *sql.DB {
 
 func newStore(t *testing.T, db *sql.DB, busyTimeout time.Duration) *sqlitedb.Store {
 	t.Helper()
-	s, err := sqlitedb.New(t.Context(), db, &sqlitedb.Options{BusyTimeout: busyTimeout})
-	require.NoError(t, err)
+	var s *sqlitedb.Store
+	require.NoError(t, backendtest.WhileBusy(func() (err error) {
+		s, err = sqlitedb.New(t.Context(), db, &sqlitedb.Options{BusyTimeout: busyTimeout})
+		return err
+	}))
 	t.Cleanup(func() { _ = s.Close() })
 	return s
 }

@@ -1,0 +1,85 @@
+// Package backendtest has what the tests of the SQLite, Postgres and MongoDB stores share: which
+// cases of package storetest they run, and ways to wait that work on a machine of any speed.
+package backendtest
+
+import (
+	"math/rand/v2"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/countersign/countersign/storetest"
+)
+
+// OutageGroups are the groups whose cases cut connections or kill the server.
+var OutageGroups = []string{"wire", "kill"}
+
+// ConcurrentGroups have a test of their own, which make test runs under the race detector. That
+// test must not be parallel: one case counts the goroutines of the process.
+var ConcurrentGroups = []string{"concurrency", "transactions", "once", "handle"}
+
+// RandomTransactions is the case that sends all kinds of requests inside of transactions.
+const RandomTransactions = "random/transactions_follow_the_contract"
+
+func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" }
+
+// Limit returns n as a count for package storetest. Under make thorough it returns 0, which means
+// the full count.
+func Limit(n int) int {
+	if isThorough() {
+		return 0
+	}
+	return n
+}
+
+// RunOtherGroups runs all groups but [OutageGroups] and [ConcurrentGroups].
+func RunOtherGroups(t *testing.T, h storetest.Harness) {
+	t.Helper()
+	var groups []string
+	for _, c := range storetest.Cases() {
+		if !slices.Contains(OutageGroups, c.Group) && !slices.Contains(ConcurrentGroups, c.Group) {
+			groups = append(groups, c.Group)
+		}
+	}
+	storetest.RunGroups(t, h, groups...)
+}
+
+// RunMode tests another way to open a store. It runs what this mode changes: groups, and cases
+// given as group/name. An unknown name fails the test. Under make thorough it runs the whole
+// suite, so t must not be parallel.
+func RunMode(t *testing.T, h storetest.Harness, changed ...string) {
+	t.Helper()
+	if isThorough() {
+		storetest.Run(t, h)
+		return
+	}
+	cases := storetest.Cases()
+	var groups []string
+	for _, name := range changed {
+		at := slices.IndexFunc(cases, func(c storetest.Case) bool { return c.String() == name })
+		if at < 0 {
+			groups = append(groups, name)
+			continue
+		}
+		t.Run(name, func(t *testing.T) { cases[at].Run(t, h) })
+	}
+	if len(groups) > 0 {
+		storetest.RunGroups(t, h, groups...)
+	}
+}
+
+// OneIn returns a function that reports true for one call in n, at random with a fixed seed. It is
+// safe for concurrent use.
+func OneIn(t testing.TB, n int) func() bool {
+	t.Helper()
+	const seed = 1
+	t.Logf("seed %d", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	var mu sync.Mutex
+	return func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return random.IntN(n) == 0
+	}
+}
