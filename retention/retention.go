@@ -1,6 +1,6 @@
 // Package retention deletes old records, so that a store does not grow for ever.
 //
-//	err := retention.Run(ctx, db, retention.Policy{Answers: 7 * 24 * time.Hour, Inbox: 7 * 24 * time.Hour}) // until ctx ends
+//	err := retention.Run(ctx, db, retention.Policy{Answers: 7 * 24 * time.Hour, Inbox: 7 * 24 * time.Hour}, logger) // until ctx ends
 //
 // Keep a record longer than its message can still be delivered: count retries, outages and dead-letter queues that somebody
 // replays. A message that comes later is refused with a [*countersign.RetentionGapError], and your handler does not run: without the
