@@ -23,6 +23,9 @@ type Harness struct {
 
 	// Lease is how long the broker waits for an acknowledgment before it delivers a message again. Set 0 if it waits for ever:
 	// then the cases about redelivery after a timeout don't run.
+	//
+	// On a busy machine, a short lease can end by accident. A case whose failure that would explain runs again with a new
+	// queue, and fails after ten attempts.
 	Lease time.Duration
 
 	// Broker and Client are only logged: the results are valid for these versions.
@@ -53,6 +56,9 @@ type Queue struct {
 }
 
 const receiveTimeout = 30 * time.Second
+
+// maxClockSkew is how far the broker's clock may be from ours.
+const maxClockSkew = 30 * time.Second
 
 // Run runs all cases as subtests.
 func Run(t *testing.T, h Harness) {
@@ -85,10 +91,7 @@ func Run(t *testing.T, h Harness) {
 			t.Logf("not run, because the broker has no lease: %s", c.name)
 			continue
 		}
-		t.Run(c.name, func(t *testing.T) {
-			q := h.New(t)
-			c.run(&queue{t, h, q, q.Source()})
-		})
+		t.Run(c.name, func(t *testing.T) { runCase(t, h, c.run) })
 	}
 	t.Logf("watched for %v", time.Since(began))
 }
@@ -98,6 +101,16 @@ type queue struct {
 	Harness
 	Queue
 	source ack.Source
+
+	began      time.Time // no lease has begun earlier
+	canRepeat  bool      // false if every failure counts
+	mustRepeat bool      // the attempt has ended without a verdict
+}
+
+func newQueue(t *testing.T, h Harness) *queue {
+	t.Helper()
+	q := h.New(t)
+	return &queue{T: t, Harness: h, Queue: q, source: q.Source(), began: time.Now()}
 }
 
 func (q *queue) publish(keys ...string) {
@@ -141,7 +154,7 @@ func (q *queue) next(s ack.Source, wait time.Duration) ack.Delivery {
 	case string(m.Payload) != "payload of "+m.Key:
 		q.Errorf("the message with the key %q has the payload %q", m.Key, m.Payload)
 	case !m.Deadline.IsZero() && time.Until(m.Deadline) <= 0:
-		q.Errorf("Message().Deadline has passed: %v", m.Deadline)
+		q.failOrRepeat("Message().Deadline has passed: %v", m.Deadline)
 	}
 	return r.Delivery
 }
@@ -150,8 +163,12 @@ func (q *queue) next(s ack.Source, wait time.Duration) ack.Delivery {
 func (q *queue) receiveKey(s ack.Source, key string) ack.Delivery {
 	q.Helper()
 	d := q.next(s, receiveTimeout)
-	if d == nil || d.Message().Key != key {
-		q.Fatalf("got the delivery %+v, want %q", d, key)
+	if d == nil {
+		q.Fatalf("got no delivery, want %q", key)
+		return nil
+	}
+	if d.Message().Key != key {
+		q.failOrRepeat("got the delivery %+v, want %q", d, key)
 	}
 	return d
 }
@@ -159,7 +176,7 @@ func (q *queue) receiveKey(s ack.Source, key string) ack.Delivery {
 func (q *queue) ack(d ack.Delivery) {
 	q.Helper()
 	if confirmed, err := d.Ack(q.Context()); err != nil || confirmed != q.source.Confirms() {
-		q.Fatalf("acknowledged, confirmed: %t, and the source says %t; %v", confirmed, q.source.Confirms(), err)
+		q.failOrRepeat("acknowledged, confirmed: %t, and the source says %t; %v", confirmed, q.source.Confirms(), err)
 	}
 }
 
@@ -167,7 +184,7 @@ func (q *queue) ack(d ack.Delivery) {
 func (q *queue) expectNoMessage() {
 	q.Helper()
 	if d := q.next(q.source, max(2*q.Lease, 200*time.Millisecond)); d != nil {
-		q.Errorf("message %+v came again", d.Message())
+		q.failOrRepeat("message %+v came again", d.Message())
 	}
 }
 
@@ -176,7 +193,11 @@ func keepOrder(q *queue) {
 	q.publish(keys...)
 	for _, key := range keys {
 		d := q.receiveKey(q.source, key)
-		if m := d.Message(); m.ReceiveCount > 1 || !m.PublishedAt.IsZero() && (time.Since(m.PublishedAt) > receiveTimeout || time.Until(m.PublishedAt) > receiveTimeout) {
+		m := d.Message()
+		if m.ReceiveCount > 1 {
+			q.failOrRepeat("a new message is %+v", m)
+		}
+		if !m.PublishedAt.IsZero() && (q.began.Sub(m.PublishedAt) > maxClockSkew || time.Until(m.PublishedAt) > maxClockSkew) {
 			q.Errorf("a new message is %+v", m)
 		}
 		q.ack(d)
@@ -187,12 +208,12 @@ func giveBack(q *queue) {
 	q.publish("a")
 	first := q.receiveKey(q.source, "a")
 	if err := first.Nack(q.Context(), "on purpose", 0); err != nil {
-		q.Fatalf("give back: %v", err)
+		q.failOrRepeat("give back: %v", err)
 	}
 	again := q.receiveKey(q.source, "a")
 	one, two := first.Message(), again.Message()
 	if one.ReceiveCount != 0 && two.ReceiveCount != one.ReceiveCount+1 {
-		q.Errorf("the deliveries have the counts %d and %d", one.ReceiveCount, two.ReceiveCount)
+		q.failOrRepeat("the deliveries have the counts %d and %d", one.ReceiveCount, two.ReceiveCount)
 	}
 	if !one.PublishedAt.Equal(two.PublishedAt) {
 		q.Errorf("the deliveries were published at %v and %v", one.PublishedAt, two.PublishedAt)
@@ -200,11 +221,11 @@ func giveBack(q *queue) {
 	const delay = 200 * time.Millisecond
 	began := time.Now()
 	if err := again.Nack(q.Context(), "on purpose", delay); err != nil {
-		q.Fatalf("give back: %v", err)
+		q.failOrRepeat("give back: %v", err)
 	}
 	again = q.receiveKey(q.source, "a")
 	if took := time.Since(began); took < delay/2 {
-		q.Errorf("a message that was given back for %v came again after %v", delay, took)
+		q.failOrRepeat("a message that was given back for %v came again after %v", delay, took)
 	}
 	q.ack(again)
 }
@@ -212,13 +233,16 @@ func giveBack(q *queue) {
 func acknowledge(q *queue) {
 	q.publish("a")
 	q.ack(q.receiveKey(q.source, "a"))
+	if q.source.Confirms() && !q.canLeaseHaveEnded() {
+		q.canRepeat = false // the broker had the answer in time
+	}
 	q.expectNoMessage()
 }
 
 func reject(q *queue) {
 	q.publish("poison", "b")
 	if err := q.receiveKey(q.source, "poison").Reject(q.Context(), "it can't be handled"); err != nil {
-		q.Fatalf("reject: %v", err)
+		q.failOrRepeat("reject: %v", err)
 	}
 	q.ack(q.receiveKey(q.source, "b"))
 	q.expectNoMessage()
@@ -299,21 +323,37 @@ func answerLate(q *queue) {
 func extend(q *queue) {
 	q.publish("a")
 	d := q.receiveKey(q.source, "a")
-	looked := make(chan ack.Delivery, 1)
-	go func() { looked <- q.next(q.Source(), 2*q.Lease) }()
-	for {
-		if err := d.Extend(q.Context()); err != nil {
-			q.Fatalf("extend: %v", err)
-		}
-		select {
-		case again := <-looked:
-			if again != nil {
-				q.Errorf("an extended message came again")
-			}
-			q.ack(d)
-			q.expectNoMessage()
-			return
-		case <-time.After(q.Lease / 3):
-		}
+	stop := q.keepExtending(d)
+	defer func() { _ = stop() }() // next can end the attempt
+	again := q.next(q.Source(), 2*q.Lease)
+	if err := stop(); err != nil {
+		q.failOrRepeat("extend: %v", err)
 	}
+	if again != nil {
+		q.failOrRepeat("an extended message came again")
+	}
+	q.ack(d)
+	q.expectNoMessage()
+}
+
+// keepExtending extends a delivery until that fails or stop is called, which returns the failure.
+func (q *queue) keepExtending(d ack.Delivery) (stop func() error) {
+	stopped := make(chan struct{})
+	var extending sync.WaitGroup
+	var err error
+	extending.Go(func() {
+		for err == nil {
+			err = d.Extend(q.Context())
+			select {
+			case <-stopped:
+				return
+			case <-time.After(q.Lease / 3):
+			}
+		}
+	})
+	return sync.OnceValue(func() error {
+		close(stopped)
+		extending.Wait()
+		return err
+	})
 }

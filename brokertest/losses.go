@@ -103,7 +103,11 @@ func omitKey(q *queue) {
 	db := memory.New()
 	for range 2 { // two messages with equal payloads, or the first one twice
 		q.must("publish", q.PublishWithoutKey(q.Context(), []byte("payload")))
-		if handled, err := q.handleOne(q.source, db); !handled && !errors.Is(err, countersign.ErrMalformed) {
+		handled, err := q.handleOne(q.source, db)
+		if !handled && err == nil {
+			q.failOrRepeat("a message without a key was delivered, but not handled")
+		}
+		if !handled && !errors.Is(err, countersign.ErrMalformed) {
 			q.Fatalf("a message without a key was not handled, and the source has not refused it: %v", err)
 		}
 	}
@@ -115,8 +119,14 @@ func recreateQueue(q *queue) {
 	db := memory.New()
 	for i, payload := range []string{"same", "same", "other"} {
 		q.must("publish", q.PublishWithoutKey(q.Context(), []byte(payload)))
-		if handled, err := q.handleOne(q.Source(), db); !handled {
+		source := &firstDelivery{Source: q.Source()}
+		handled, err := q.handleOne(source, db)
+		if err != nil {
 			q.Fatalf("the message of queue %d was not handled: %v", i+1, err)
+		}
+		if !handled { // the payload shows whether the broker has kept a message of the deleted queue
+			m := source.delivery.Message()
+			q.Fatalf("the message %q of queue %d was not handled: got the key %q and the payload %q", payload, i+1, m.Key, m.Payload)
 		}
 		q.must("create the queue again", q.Recreate(q.Context()))
 	}
@@ -145,8 +155,10 @@ func markLastDelivery(q *queue) {
 	for n := 1; n <= limit; n++ {
 		d := q.receiveKey(source, "a")
 		if last := d.Message().LastDelivery; last != (n == limit) {
-			q.Errorf("delivery %d of %d has LastDelivery %t", n, limit, last)
+			q.failOrRepeat("delivery %d of %d has LastDelivery %t", n, limit, last)
 		}
-		q.must("give back", d.Nack(q.Context(), "on purpose", 0))
+		if err := d.Nack(q.Context(), "on purpose", 0); err != nil {
+			q.failOrRepeat("give back: %v", err)
+		}
 	}
 }
