@@ -22,6 +22,9 @@ import (
 
 const maxPayload = 2000 // of the server, with the headers
 
+// patience only ends a test that hangs.
+const patience = 2 * time.Minute
+
 // startServer starts a server with JetStream in this process. Port -1 is any free port.
 func startServer(folder string, port int) *server.Server {
 	s, err := server.NewServer(&server.Options{Host: "127.0.0.1", Port: port, JetStream: true, StoreDir: folder, MaxPayload: maxPayload, NoLog: true, NoSigs: true})
@@ -29,7 +32,7 @@ func startServer(folder string, port int) *server.Server {
 		panic(err)
 	}
 	s.Start()
-	if !s.ReadyForConnections(10 * time.Second) {
+	if !s.ReadyForConnections(patience) {
 		panic("the server did not start")
 	}
 	return s
@@ -37,10 +40,10 @@ func startServer(folder string, port int) *server.Server {
 
 func connect(t *testing.T, s *server.Server) (jetstream.JetStream, jetstream.Stream) {
 	t.Helper()
-	nc, err := nats.Connect(s.ClientURL(), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	nc, err := nats.Connect(s.ClientURL(), nats.Timeout(patience), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
 	require.NoError(t, err)
 	t.Cleanup(nc.Close)
-	js, err := jetstream.New(nc)
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(patience))
 	require.NoError(t, err)
 	stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}, MaxMsgSize: maxPayload / 2})
 	require.NoError(t, err)
@@ -65,25 +68,26 @@ func intent(id, kind, text string) durable.Intent {
 }
 
 // runRelay commits effects, and publishes them until none is pending or parked.
-func runRelay(t *testing.T, p relay.Publisher, o relay.Options, effects ...durable.Intent) *memory.Store {
+func runRelay(t *testing.T, p relay.Publisher, effects ...durable.Intent) *memory.Store {
 	t.Helper()
 	db := memory.New()
 	_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: "order-42", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(effects[0].Payload), Effects: effects})
 	require.NoError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- relay.New(db, p, o).Run(ctx) }()
+	go func() { done <- relay.New(db, p, relay.Options{Timeout: patience, Lease: patience}).Run(ctx) }()
 	require.Eventually(t, func() bool {
 		img, err := durable.Recover(ctx, db, "order-42")
 		page, err2 := db.ListParked(ctx, relay.ListParked{})
 		return err == nil && err2 == nil && len(img.Receipts)+len(page.Parked) == len(effects)
-	}, 20*time.Second, 5*time.Millisecond)
+	}, patience, 5*time.Millisecond)
 	stop()
 	require.ErrorIs(t, <-done, context.Canceled)
 	return db
 }
 
 func TestPublisherKeepsTheOrder(t *testing.T) {
+	t.Parallel()
 	s := startServer(t.TempDir(), -1)
 	defer s.Shutdown()
 	js, stream := connect(t, s)
@@ -96,7 +100,7 @@ func TestPublisherKeepsTheOrder(t *testing.T) {
 	runRelay(t, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
 		last = p
 		return publisher.Publish(ctx, p)
-	}), relay.Options{}, effects...)
+	}), effects...)
 	require.NoError(t, publisher.Publish(t.Context(), last), "a repetition is removed")
 	all := messages(t, stream)
 	require.Len(t, all, len(effects))
@@ -123,11 +127,15 @@ func TestPublisherWaitsForTheServer(t *testing.T) {
 	var attempts atomic.Int32
 	publisher := natsjetstream.New(js, natsjetstream.Options{})
 	runRelay(t, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
-		if attempts.Add(1) == 2 {
+		attempt := attempts.Add(1)
+		if attempt == 2 {
 			s = startServer(folder, port)
 		}
+		// The timeout grows until it is long enough for this machine.
+		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond<<attempt)
+		defer cancel()
 		return publisher.Publish(ctx, p)
-	}), relay.Options{Timeout: time.Second}, intent("1", "orders.placed", "first"), intent("2", "orders.placed", "second"))
+	}), intent("1", "orders.placed", "first"), intent("2", "orders.placed", "second"))
 	defer s.Shutdown()
 	all := messages(t, stream)
 	require.Len(t, all, 2)
@@ -136,11 +144,12 @@ func TestPublisherWaitsForTheServer(t *testing.T) {
 }
 
 func TestPublisherParksWhatNoRetryCanHelp(t *testing.T) {
+	t.Parallel()
 	s := startServer(t.TempDir(), -1)
 	defer s.Shutdown()
 	js, stream := connect(t, s)
 	subject := func(p relay.Publication) string { return "orders." + p.Effect.Kind }
-	db := runRelay(t, natsjetstream.New(js, natsjetstream.Options{Subject: subject}), relay.Options{},
+	db := runRelay(t, natsjetstream.New(js, natsjetstream.Options{Subject: subject}),
 		intent("1", "placed", strings.Repeat("x", maxPayload)),   // the server refuses it
 		intent("2", "placed", strings.Repeat("x", maxPayload/2)), // the stream refuses it
 		intent("3", "a b", ""), intent("4", "*", ""), intent("5", "", ""),

@@ -44,11 +44,14 @@ func (in *inbox) limit(ctx context.Context, deliveries int) error {
 	return in.configure(ctx)
 }
 
+// recreate replaces the stream by one in memory. To delete a stream on disk, the server renames its
+// folder to ".orders", and removes that in the background. If it is still there at the next deletion,
+// the renaming fails without a report, and the next stream begins with the old messages.
 func (in *inbox) recreate(ctx context.Context) error {
 	if err := in.js.DeleteStream(ctx, "orders"); err != nil {
 		return err
 	}
-	if _, err := in.js.CreateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}}); err != nil {
+	if _, err := in.js.CreateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}, Storage: jetstream.MemoryStorage}); err != nil {
 		return err
 	}
 	return in.configure(ctx)
@@ -56,6 +59,17 @@ func (in *inbox) recreate(ctx context.Context) error {
 
 func (in *inbox) source() ack.Source {
 	return natsjetstream.Source(in.consumer, natsjetstream.SourceOptions{})
+}
+
+func (in *inbox) patientSource() ack.Source {
+	return natsjetstream.Source(patientConsumer{in.consumer}, natsjetstream.SourceOptions{})
+}
+
+// A patientConsumer waits for the server's information. A source goes on without it after a second.
+type patientConsumer struct{ jetstream.Consumer }
+
+func (c patientConsumer) Info(ctx context.Context) (*jetstream.ConsumerInfo, error) {
+	return c.Consumer.Info(context.WithoutCancel(ctx))
 }
 
 func (in *inbox) publish(ctx context.Context, key string, payload []byte, version uint32) error {
@@ -74,6 +88,7 @@ func (in *inbox) deliver(t *testing.T, source ack.Source) ack.Delivery {
 }
 
 func TestSource(t *testing.T) {
+	t.Parallel()
 	const lease = 300 * time.Millisecond
 	brokertest.Run(t, brokertest.Harness{
 		Lease: lease, Broker: "nats-server " + server.VERSION + ", one server, file storage, explicit acknowledgments", Client: "nats.go " + nats.Version,
@@ -94,6 +109,7 @@ func TestSource(t *testing.T) {
 }
 
 func TestOwnKeyIsNoPosition(t *testing.T) {
+	t.Parallel()
 	in := newInbox(t, jetstream.ConsumerConfig{})
 	m := in.deliver(t, natsjetstream.Source(in.consumer, natsjetstream.SourceOptions{Key: jetstream.Msg.Subject})).Message()
 	require.Equal(t, "orders.new", m.Key)
@@ -101,6 +117,7 @@ func TestOwnKeyIsNoPosition(t *testing.T) {
 }
 
 func TestLossyAckPolicyIsRefused(t *testing.T) {
+	t.Parallel()
 	for _, policy := range []jetstream.AckPolicy{jetstream.AckAllPolicy, jetstream.AckNonePolicy} {
 		in := newInbox(t, jetstream.ConsumerConfig{AckPolicy: policy})
 		require.NoError(t, in.publish(t.Context(), "a", nil, 0))
@@ -115,13 +132,15 @@ func TestLossyAckPolicyIsRefused(t *testing.T) {
 }
 
 func TestLimitOfAnotherClientIsNoticed(t *testing.T) {
+	t.Parallel()
 	in := newInbox(t, jetstream.ConsumerConfig{})
-	stale := in.source()
+	stale := in.patientSource()
 	require.NoError(t, in.limit(t.Context(), 1))
 	require.True(t, in.deliver(t, stale).Message().LastDelivery)
 }
 
 func TestDeadlineFollowsBackOff(t *testing.T) {
+	t.Parallel()
 	in := newInbox(t, jetstream.ConsumerConfig{BackOff: []time.Duration{time.Hour, 5 * time.Hour}})
 	source := in.source()
 	require.NoError(t, in.deliver(t, source).Nack(t.Context(), "", 0))
@@ -131,8 +150,9 @@ func TestDeadlineFollowsBackOff(t *testing.T) {
 }
 
 func TestDeletedConsumerEndsItsSourceAndItsDeliveries(t *testing.T) {
+	t.Parallel()
 	in := newInbox(t, jetstream.ConsumerConfig{})
-	source := in.source()
+	source := in.patientSource()
 	late := in.deliver(t, source)
 	require.NoError(t, in.js.DeleteConsumer(t.Context(), "orders", "inbox"))
 	_, err := source.Receive(t.Context())

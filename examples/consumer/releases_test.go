@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/nats-io/nats-server/v2/server"
@@ -38,11 +37,11 @@ func TestRedeliveryBetweenReleases(t *testing.T) {
 	require.NoError(t, err)
 	s.Start()
 	defer s.Shutdown()
-	require.True(t, s.ReadyForConnections(time.Minute))
-	nc, err := nats.Connect(s.ClientURL())
+	require.True(t, s.ReadyForConnections(patience))
+	nc, err := nats.Connect(s.ClientURL(), nats.Timeout(patience))
 	require.NoError(t, err)
 	defer nc.Close()
-	js, err := jetstream.New(nc)
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(patience))
 	require.NoError(t, err)
 
 	type delivery struct{ release, want string }
@@ -67,7 +66,7 @@ func TestRedeliveryBetweenReleases(t *testing.T) {
 	for name, streams := range histories {
 		for _, kind := range []string{"once", "gate"} {
 			t.Run(fmt.Sprint(kind, "/", name), func(t *testing.T) {
-				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
 				defer cancel()
 				file := filepath.Join(t.TempDir(), "shop.db")
 				for i, stream := range streams {
@@ -90,7 +89,8 @@ func publishInNewStream(t *testing.T, js jetstream.JetStream, payload string) {
 	if err := js.DeleteStream(t.Context(), "orders"); err != nil {
 		require.ErrorIs(t, err, jetstream.ErrStreamNotFound)
 	}
-	stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders"})
+	// On disk, a stream that is deleted twice in quick succession can keep its messages.
+	stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders", Storage: jetstream.MemoryStorage})
 	require.NoError(t, err)
 	_, err = stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "place"})
 	require.NoError(t, err)

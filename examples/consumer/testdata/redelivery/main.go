@@ -71,8 +71,8 @@ func must[T any](v T, err error) T {
 
 func main() {
 	ctx := context.Background()
-	nc := must(nats.Connect(os.Args[1]))
-	consumer := must(must(jetstream.New(nc)).Consumer(ctx, "orders", "place"))
+	nc := must(nats.Connect(os.Args[1], nats.Timeout(time.Minute)))
+	consumer := must(must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))).Consumer(ctx, "orders", "place"))
 	db := must(sqlite.Open(ctx, os.Args[2], nil))
 	must(db.DB().ExecContext(ctx, "CREATE TABLE IF NOT EXISTS orders (key TEXT)"))
 	source := &lossy{Source: natsjetstream.Source(consumer, natsjetstream.SourceOptions{})}
@@ -80,7 +80,7 @@ func main() {
 		log.Fatal(err)
 	}
 	var rows int
-	if err := errors.Join(db.DB().QueryRowContext(ctx, "SELECT count(*) FROM orders").Scan(&rows), nc.Flush()); err != nil {
+	if err := errors.Join(db.DB().QueryRowContext(ctx, "SELECT count(*) FROM orders").Scan(&rows), nc.FlushTimeout(time.Minute)); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Print(rows)
