@@ -113,13 +113,16 @@ func TestDiagramIsInTheGuide(t *testing.T) {
 // A broker delivers messages until each is acknowledged or rejected. Their delays are not waited for.
 type broker struct {
 	confirms bool
-	once     bool // it delivers nothing again
+	once     bool // a run gets only the messages that were queued at its start
 	mu       sync.Mutex
 	queue    []ack.Message
 	left     int
 	done     chan struct{}
 	told     map[string][]string
 	fails    int // so many acknowledgments
+
+	isRunning bool // with once: a run has begun, and has not been told of the end
+	due       int  // with once: how many messages this run still gets
 }
 
 func newBroker(messages ...ack.Message) *broker {
@@ -133,6 +136,9 @@ func message(key, payload string) ack.Message {
 func (b *broker) Confirms() bool { return b.confirms }
 
 func (b *broker) Receive(ctx context.Context) (ack.Delivery, error) {
+	if b.once && !b.takeDue() {
+		return nil, countersign.ErrClosed
+	}
 	for {
 		b.mu.Lock()
 		if len(b.queue) > 0 {
@@ -142,9 +148,6 @@ func (b *broker) Receive(ctx context.Context) (ack.Delivery, error) {
 			return &delivery{b, m}, nil
 		}
 		b.mu.Unlock()
-		if b.once {
-			return nil, countersign.ErrClosed
-		}
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -153,6 +156,19 @@ func (b *broker) Receive(ctx context.Context) (ack.Delivery, error) {
 		case <-time.After(time.Millisecond):
 		}
 	}
+}
+
+// takeDue reports whether the current run gets another message. One that is given back waits for
+// the next run, however soon that happens.
+func (b *broker) takeDue() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.isRunning {
+		b.due = len(b.queue)
+	}
+	b.isRunning = b.due > 0
+	b.due--
+	return b.isRunning
 }
 
 type delivery struct {
@@ -292,145 +308,153 @@ func TestStuckHandler(t *testing.T) {
 
 // Nothing that a message or an error says gets into the database's files or the log.
 func TestNothingSecretIsStored(t *testing.T) {
-	const secret = "s3cr3t-t0ken"
-	folder, log := t.TempDir(), &bytes.Buffer{}
-	db, err := sqlite.Open(t.Context(), filepath.Join(folder, "a.db"), nil)
-	require.NoError(t, err)
-	c := payments()
-	c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{}, errors.New(secret) }
-	c.DeadLetter = func(context.Context, ack.Message, string) (string, error) { return "letter", nil }
-	b := newBroker(message("a", secret), message("b", secret), message("c", secret))
-	g, err := ack.NewGate(db, c, ack.Options{Logger: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))})
-	require.NoError(t, err)
-	ctx, stop := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer stop()
-	_ = g.Run(ctx, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-		switch a.Key {
-		case "a":
-			return ack.Evidence{}, ack.Never(errors.New(secret))
-		case "b":
-			return ack.Evidence{}, errors.New(secret)
-		}
-		panic(secret)
-	})
-	require.NoError(t, db.Close())
-	assert.Contains(t, log.String(), "given up")
-	assert.NotContains(t, log.String(), secret)
-	files, err := filepath.Glob(folder + "/*")
-	require.NoError(t, err)
-	require.NotEmpty(t, files)
-	for _, name := range files {
-		data, err := os.ReadFile(name)
+	synctest.Test(t, func(t *testing.T) {
+		const secret = "s3cr3t-t0ken"
+		folder, log := t.TempDir(), &bytes.Buffer{}
+		db, err := sqlite.Open(t.Context(), filepath.Join(folder, "a.db"), nil)
 		require.NoError(t, err)
-		assert.NotContains(t, string(data), secret, name)
-	}
+		c := payments()
+		c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{}, errors.New(secret) }
+		c.DeadLetter = func(context.Context, ack.Message, string) (string, error) { return "letter", nil }
+		b := newBroker(message("a", secret), message("b", secret), message("c", secret))
+		g, err := ack.NewGate(db, c, ack.Options{Logger: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))})
+		require.NoError(t, err)
+		ctx, stop := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer stop()
+		_ = g.Run(ctx, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+			switch a.Key {
+			case "a":
+				return ack.Evidence{}, ack.Never(errors.New(secret))
+			case "b":
+				return ack.Evidence{}, errors.New(secret)
+			}
+			panic(secret)
+		})
+		require.NoError(t, db.Close())
+		assert.Contains(t, log.String(), "given up")
+		assert.NotContains(t, log.String(), secret)
+		files, err := filepath.Glob(folder + "/*")
+		require.NoError(t, err)
+		require.NotEmpty(t, files)
+		for _, name := range files {
+			data, err := os.ReadFile(name)
+			require.NoError(t, err)
+			assert.NotContains(t, string(data), secret, name)
+		}
+	})
 }
 
 // Effects that nobody knows about are looked up without a delivery, or decided by a person.
 func TestReconcileAndResolve(t *testing.T) {
-	db := memory.New()
-	c := payments()
-	c.Retry.RepeatLost = false
-	var answer ack.Finding
-	c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return answer, nil }
-	b := newBroker(message("a", ""), message("b", ""), message("c", ""))
-	g, err := ack.NewGate(db, c, ack.Options{})
-	require.NoError(t, err)
-	ctx, stop := context.WithCancel(t.Context())
-	lost := 0
-	var mu sync.Mutex
-	_ = g.Run(ctx, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		if lost++; lost == 3 {
-			stop()
-		}
-		return ack.Evidence{}, errors.New("timeout")
-	})
-	reconciled, err := g.Reconcile(t.Context())
-	require.NoError(t, err)
-	assert.Equal(t, ack.Reconciled{Unknown: 3}, reconciled)
-
-	seen := func(key string) ack.Record {
-		r, err := db.GetEvidence(t.Context(), "shop/payments:"+key)
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		c := payments()
+		c.Retry.RepeatLost = false
+		var answer ack.Finding
+		c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return answer, nil }
+		b := newBroker(message("a", ""), message("b", ""), message("c", ""))
+		g, err := ack.NewGate(db, c, ack.Options{})
 		require.NoError(t, err)
-		return r
-	}
-	r, err := ack.Resolve(t.Context(), db, ack.Resolution{Record: seen("a"), Operator: "ann", Reason: "seen in the provider's list", Evidence: "charge"})
-	require.NoError(t, err)
-	assert.Equal(t, []any{ack.EffectConfirmed, "charge", "ann", ""}, []any{r.State, r.Evidence, r.Operator, r.Owner})
-	_, err = ack.Resolve(t.Context(), db, ack.Resolution{Record: seen("a"), Operator: "ann", Absent: true})
-	require.ErrorIs(t, err, countersign.ErrRefused)
-	r, err = ack.Resolve(t.Context(), db, ack.Resolution{Record: seen("b"), Operator: "ann", Reason: "too late", GiveUp: true})
-	require.NoError(t, err)
-	assert.Equal(t, ack.TerminalFailure, r.State)
-	for _, wrong := range []ack.Resolution{{}, {Record: seen("c"), Operator: "ann"}, {Record: seen("c"), Operator: "ann", Absent: true, GiveUp: true}, {Record: seen("c"), Absent: true}} {
-		_, err = ack.Resolve(t.Context(), db, wrong)
-		require.ErrorIs(t, err, countersign.ErrMalformed)
-	}
+		ctx, stop := context.WithCancel(t.Context())
+		lost := 0
+		var mu sync.Mutex
+		_ = g.Run(ctx, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			if lost++; lost == 3 {
+				stop()
+			}
+			return ack.Evidence{}, errors.New("timeout")
+		})
+		reconciled, err := g.Reconcile(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, ack.Reconciled{Unknown: 3}, reconciled)
 
-	answer = ack.Finding{Evidence: "found"}
-	reconciled, err = g.Reconcile(t.Context())
-	require.NoError(t, err)
-	assert.Equal(t, ack.Reconciled{Found: 1}, reconciled)
+		seen := func(key string) ack.Record {
+			r, err := db.GetEvidence(t.Context(), "shop/payments:"+key)
+			require.NoError(t, err)
+			return r
+		}
+		r, err := ack.Resolve(t.Context(), db, ack.Resolution{Record: seen("a"), Operator: "ann", Reason: "seen in the provider's list", Evidence: "charge"})
+		require.NoError(t, err)
+		assert.Equal(t, []any{ack.EffectConfirmed, "charge", "ann", ""}, []any{r.State, r.Evidence, r.Operator, r.Owner})
+		_, err = ack.Resolve(t.Context(), db, ack.Resolution{Record: seen("a"), Operator: "ann", Absent: true})
+		require.ErrorIs(t, err, countersign.ErrRefused)
+		r, err = ack.Resolve(t.Context(), db, ack.Resolution{Record: seen("b"), Operator: "ann", Reason: "too late", GiveUp: true})
+		require.NoError(t, err)
+		assert.Equal(t, ack.TerminalFailure, r.State)
+		for _, wrong := range []ack.Resolution{{}, {Record: seen("c"), Operator: "ann"}, {Record: seen("c"), Operator: "ann", Absent: true, GiveUp: true}, {Record: seen("c"), Absent: true}} {
+			_, err = ack.Resolve(t.Context(), db, wrong)
+			require.ErrorIs(t, err, countersign.ErrMalformed)
+		}
+
+		answer = ack.Finding{Evidence: "found"}
+		reconciled, err = g.Reconcile(t.Context())
+		require.NoError(t, err)
+		assert.Equal(t, ack.Reconciled{Found: 1}, reconciled)
+	})
 }
 
 // With Once, each message is handled once, whatever the broker does.
 func TestOnce(t *testing.T) {
-	db := memory.New()
-	b := newBroker(message("a", "1"), message("b", "1"), message("a", "2"), message("refused", ""), message("fails", ""), message("a", "1"))
-	b.fails = 1
-	handled := map[string]int{}
-	var mu sync.Mutex
-	err := ack.Once(t.Context(), b, db, "count", func(_ context.Context, _ *memory.Tx, m ack.Message) (int, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		handled[m.Key]++
-		switch {
-		case m.Key == "refused":
-			return 0, once.Refuse(errors.New("no"))
-		case m.Key == "fails" && m.ReceiveCount == 1:
-			panic("the first time")
-		}
-		return len(handled), nil
-	}, ack.Options{Concurrency: 1})
-	require.ErrorIs(t, err, countersign.ErrClosed)
-	assert.Equal(t, map[string]int{"a": 1, "b": 1, "refused": 1, "fails": 2}, handled)
-	assert.Equal(t, map[string][]string{"a": {"lost", "reject", "ack", "ack"}, "b": {"ack"}, "refused": {"ack"}, "fails": {"nack", "ack"}}, b.told)
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		b := newBroker(message("a", "1"), message("b", "1"), message("a", "2"), message("refused", ""), message("fails", ""), message("a", "1"))
+		b.fails = 1
+		handled := map[string]int{}
+		var mu sync.Mutex
+		err := ack.Once(t.Context(), b, db, "count", func(_ context.Context, _ *memory.Tx, m ack.Message) (int, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			handled[m.Key]++
+			switch {
+			case m.Key == "refused":
+				return 0, once.Refuse(errors.New("no"))
+			case m.Key == "fails" && m.ReceiveCount == 1:
+				panic("the first time")
+			}
+			return len(handled), nil
+		}, ack.Options{Concurrency: 1})
+		require.ErrorIs(t, err, countersign.ErrClosed)
+		assert.Equal(t, map[string]int{"a": 1, "b": 1, "refused": 1, "fails": 2}, handled)
+		assert.Equal(t, map[string][]string{"a": {"lost", "reject", "ack", "ack"}, "b": {"ack"}, "refused": {"ack"}, "fails": {"nack", "ack"}}, b.told)
+	})
 }
 
 // The library's own queue is a source: a job is completed when its evidence is durable.
 func TestJobs(t *testing.T) {
-	db, scope := memory.New(), countersign.DefaultScope()
-	_, err := db.RegisterTriggers(t.Context(), trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{{ID: "charge", Schema: []byte("true")}}})
-	require.NoError(t, err)
-	client := occurrence.NewClient(db, scope)
-	ids := map[string]occurrence.State{}
-	for _, n := range []string{`"good"`, `"bad"`} {
-		res, err := client.Record(t.Context(), occurrence.Record{Trigger: "charge", IdempotencyID: n, Payload: []byte(n)})
+	synctest.Test(t, func(t *testing.T) {
+		db, scope := memory.New(), countersign.DefaultScope()
+		_, err := db.RegisterTriggers(t.Context(), trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{{ID: "charge", Schema: []byte("true")}}})
 		require.NoError(t, err)
-		ids[res.ID] = map[string]occurrence.State{`"good"`: occurrence.Completed, `"bad"`: occurrence.Quarantined}[n]
-	}
-	g, err := ack.NewGate(db, payments(), ack.Options{})
-	require.NoError(t, err)
-	ctx, stop := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() {
-		ended <- g.Run(ctx, ack.Jobs(db, scope), func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-			if string(a.Payload) == `"bad"` {
-				return ack.Evidence{}, ack.Never(errors.New("it is bad"))
-			}
-			return ack.Evidence{ID: "charge"}, nil
-		})
-	}()
-	for id, want := range ids {
-		require.Eventually(t, func() bool {
-			o, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: scope, ID: id})
-			return err == nil && o.State == want
-		}, 10*time.Second, time.Millisecond, want)
-	}
-	stop()
-	require.ErrorIs(t, <-ended, context.Canceled)
+		client := occurrence.NewClient(db, scope)
+		ids := map[string]occurrence.State{}
+		for _, n := range []string{`"good"`, `"bad"`} {
+			res, err := client.Record(t.Context(), occurrence.Record{Trigger: "charge", IdempotencyID: n, Payload: []byte(n)})
+			require.NoError(t, err)
+			ids[res.ID] = map[string]occurrence.State{`"good"`: occurrence.Completed, `"bad"`: occurrence.Quarantined}[n]
+		}
+		g, err := ack.NewGate(db, payments(), ack.Options{})
+		require.NoError(t, err)
+		ctx, stop := context.WithCancel(t.Context())
+		ended := make(chan error, 1)
+		go func() {
+			ended <- g.Run(ctx, ack.Jobs(db, scope), func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+				if string(a.Payload) == `"bad"` {
+					return ack.Evidence{}, ack.Never(errors.New("it is bad"))
+				}
+				return ack.Evidence{ID: "charge"}, nil
+			})
+		}()
+		for id, want := range ids {
+			require.Eventually(t, func() bool {
+				o, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: scope, ID: id})
+				return err == nil && o.State == want
+			}, 10*time.Second, time.Millisecond, want)
+		}
+		stop()
+		require.ErrorIs(t, <-ended, context.Canceled)
+	})
 }
 
 // A job that was recorded long before it is due is not old when it comes.

@@ -20,24 +20,11 @@ import (
 func deliverOnce(t *testing.T, l ack.Ledger, c ack.Contract, handle ack.Handler) string {
 	t.Helper()
 	b := newBroker(message("a", ""))
+	b.once = true
 	g, err := ack.NewGate(l, c, ack.Options{})
 	require.NoError(t, err)
-	require.ErrorIs(t, g.Run(t.Context(), &firstOnly{broker: b}, handle), countersign.ErrClosed)
+	require.ErrorIs(t, g.Run(t.Context(), b, handle), countersign.ErrClosed)
 	return strings.Join(b.told["a"], " ")
-}
-
-// firstOnly ends after the first delivery, however soon that is given back.
-type firstOnly struct {
-	*broker
-	ended bool
-}
-
-func (s *firstOnly) Receive(ctx context.Context) (ack.Delivery, error) {
-	if s.ended {
-		return nil, countersign.ErrClosed
-	}
-	s.ended = true
-	return s.broker.Receive(ctx)
 }
 
 func recordOfA(t *testing.T, l ack.Ledger) ack.Record {

@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// soon runs a gate for a moment only.
+// soon runs a gate for a moment of virtual time. Call it inside [synctest.Test].
 func soon(t *testing.T, l ack.Ledger, c ack.Contract, b *broker, d time.Duration, handle ack.Handler) {
 	t.Helper()
 	g, err := ack.NewGate(l, c, ack.Options{})
@@ -95,58 +95,64 @@ func TestAtomicCommitsOnce(t *testing.T) {
 
 // A gate looks up only effects of its own contract.
 func TestReconcileKeepsToItsScope(t *testing.T) {
-	db := memory.New()
-	c := payments()
-	c.Retry.RepeatLost = false
-	c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{}, errors.New("down") }
-	b := newBroker(message("a", ""))
-	b.once = true
-	charged := 0
-	charge := func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-		charged++
-		if charged == 1 {
-			return ack.Evidence{}, errors.New("timeout")
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		c := payments()
+		c.Retry.RepeatLost = false
+		c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{}, errors.New("down") }
+		b := newBroker(message("a", ""))
+		b.once = true
+		charged := 0
+		charge := func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			charged++
+			if charged == 1 {
+				return ack.Evidence{}, errors.New("timeout")
+			}
+			return ack.Evidence{ID: "e"}, nil
 		}
-		return ack.Evidence{ID: "e"}, nil
-	}
-	run(t, db, c, b, charge)
-	other := c
-	other.OperationScope, other.EvidenceSource = "shop", "parcels"
-	other.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{Absent: true}, nil }
-	g, err := ack.NewGate(db, other, ack.Options{})
-	require.NoError(t, err)
-	_, err = g.Reconcile(t.Context())
-	require.NoError(t, err)
-	b.once = false
-	soon(t, db, c, b, 100*time.Millisecond, charge)
-	assert.Equal(t, 1, charged)
+		run(t, db, c, b, charge)
+		other := c
+		other.OperationScope, other.EvidenceSource = "shop", "parcels"
+		other.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{Absent: true}, nil }
+		g, err := ack.NewGate(db, other, ack.Options{})
+		require.NoError(t, err)
+		_, err = g.Reconcile(t.Context())
+		require.NoError(t, err)
+		b.once = false
+		soon(t, db, c, b, 100*time.Millisecond, charge)
+		assert.Equal(t, 1, charged)
+	})
 }
 
 func TestDeniedOutboxIsHandledAgain(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	c := orders()
-	c.Effect, c.HandoffIsComplete, c.AcknowledgeOnHandoff = ack.LocalWithOutbox, true, true
-	calls := 0
-	soon(t, db, c, b, 200*time.Millisecond, ack.Atomic(db, func(_ context.Context, _ *memory.Tx, _ *ack.Attempt) (ack.Evidence, error) {
-		if calls++; calls == 1 {
-			return ack.Evidence{}, ack.NotDone(errors.New("busy"))
-		}
-		return ack.Evidence{Handoff: "mail"}, nil
-	}))
-	r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
-	assert.Equal(t, 2, calls, "%d deliveries, %s", r.Deliveries, r.State)
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		c := orders()
+		c.Effect, c.HandoffIsComplete, c.AcknowledgeOnHandoff = ack.LocalWithOutbox, true, true
+		calls := 0
+		soon(t, db, c, b, 200*time.Millisecond, ack.Atomic(db, func(_ context.Context, _ *memory.Tx, _ *ack.Attempt) (ack.Evidence, error) {
+			if calls++; calls == 1 {
+				return ack.Evidence{}, ack.NotDone(errors.New("busy"))
+			}
+			return ack.Evidence{Handoff: "mail"}, nil
+		}))
+		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
+		assert.Equal(t, 2, calls, "%d deliveries, %s", r.Deliveries, r.State)
+	})
 }
 
 func TestAbsentAfterTheLastAttempt(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	c := payments()
-	c.Retry = ack.RetryPolicy{AttemptLimit: 1}
-	c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{Absent: true}, nil }
-	soon(t, db, c, b, 200*time.Millisecond, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{}, errors.New("timeout")
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		c := payments()
+		c.Retry = ack.RetryPolicy{AttemptLimit: 1}
+		c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{Absent: true}, nil }
+		soon(t, db, c, b, 200*time.Millisecond, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{}, errors.New("timeout")
+		})
+		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
+		assert.Equal(t, ack.TerminalFailure, r.State, "%d deliveries", r.Deliveries)
 	})
-	r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
-	assert.Equal(t, ack.TerminalFailure, r.State, "%d deliveries", r.Deliveries)
 }
 
 // A message that comes again under a new contract, with nothing open, is handled by its terms.
@@ -198,18 +204,20 @@ func TestEffectBecomesOneWithoutLookup(t *testing.T) {
 }
 
 func TestEffectGetsAnOutbox(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	b.once = true
-	run(t, db, orders(), b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{}, ack.NotDone(errors.New("busy"))
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		b.once = true
+		run(t, db, orders(), b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{}, ack.NotDone(errors.New("busy"))
+		})
+		b.once = false
+		c := orders()
+		c.Version, c.Effect, c.HandoffIsComplete, c.AcknowledgeOnHandoff = 2, ack.LocalWithOutbox, true, true
+		soon(t, db, c, b, 200*time.Millisecond, ack.Atomic(db, func(_ context.Context, _ *memory.Tx, _ *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{Handoff: "mail"}, nil
+		}))
+		assert.Contains(t, b.told["a"], "ack", "%d times", len(b.told["a"]))
 	})
-	b.once = false
-	c := orders()
-	c.Version, c.Effect, c.HandoffIsComplete, c.AcknowledgeOnHandoff = 2, ack.LocalWithOutbox, true, true
-	soon(t, db, c, b, 200*time.Millisecond, ack.Atomic(db, func(_ context.Context, _ *memory.Tx, _ *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{Handoff: "mail"}, nil
-	}))
-	assert.Contains(t, b.told["a"], "ack", "%d times", len(b.told["a"]))
 }
 
 type broken struct {
@@ -241,13 +249,17 @@ func TestStopsWithoutTheLedger(t *testing.T) {
 }
 
 func TestRenewalBesideTheHandler(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	c := payments()
-	c.Lease = ack.LeasePolicy{Length: 150 * time.Millisecond, Extend: true, Cap: 5 * time.Second}
-	run(t, db, c, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-		a.Progress()
-		time.Sleep(80 * time.Millisecond)
-		return ack.Evidence{ID: "e"}, nil
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		c := payments()
+		c.Lease = ack.LeasePolicy{Length: 150 * time.Millisecond, Extend: true, Cap: 5 * time.Second}
+		run(t, db, c, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+			a.Progress()
+			time.Sleep(80 * time.Millisecond)
+			return ack.Evidence{ID: "e"}, nil
+		})
+		assert.Equal(t, []string{"ack"}, b.told["a"])
+		assert.EqualValues(t, 1, recordOfA(t, db).Renewals)
 	})
 }
 
@@ -337,45 +349,51 @@ func TestRepeatedDecisionIsRefused(t *testing.T) {
 
 // A handler that makes progress in its own transaction, which blocks all other writers, keeps the message.
 func TestLongTransaction(t *testing.T) {
-	db := memory.New()
-	m := message("a", "")
-	m.ReceiveCount = 2
-	b := newBroker(m)
-	c := orders()
-	c.Lease = ack.LeasePolicy{Length: 200 * time.Millisecond, Extend: true, Cap: 10 * time.Second}
-	soon(t, db, c, b, 3*time.Second, ack.Atomic(db, func(ctx context.Context, _ *memory.Tx, a *ack.Attempt) (ack.Evidence, error) {
-		for range 40 {
-			a.Progress()
-			time.Sleep(10 * time.Millisecond)
-		}
-		return ack.Evidence{ID: "e"}, ctx.Err()
-	}))
-	assert.Equal(t, []string{"ack"}, b.told["a"])
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		m := message("a", "")
+		m.ReceiveCount = 2
+		b := newBroker(m)
+		c := orders()
+		c.Lease = ack.LeasePolicy{Length: 200 * time.Millisecond, Extend: true, Cap: 10 * time.Second}
+		soon(t, db, c, b, 3*time.Second, ack.Atomic(db, func(ctx context.Context, _ *memory.Tx, a *ack.Attempt) (ack.Evidence, error) {
+			for range 40 {
+				a.Progress()
+				time.Sleep(10 * time.Millisecond)
+			}
+			return ack.Evidence{ID: "e"}, ctx.Err()
+		}))
+		assert.Equal(t, []string{"ack"}, b.told["a"])
+	})
 }
 
 func TestPublishedInTheFarFuture(t *testing.T) {
-	m := message("a", "")
-	m.PublishedAt = time.UnixMilli(time.Now().UnixMicro()) // a producer's mistake
-	db, b := memory.New(), newBroker(m)
-	soon(t, db, payments(), b, 200*time.Millisecond, func(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{ID: "e"}, nil })
-	assert.Less(t, len(b.told["a"]), 3)
-	refused, _ := db.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
-	t.Log(len(refused.Deliveries), len(b.told["a"]))
+	synctest.Test(t, func(t *testing.T) {
+		m := message("a", "")
+		m.PublishedAt = time.UnixMilli(time.Now().UnixMicro()) // a producer's mistake
+		db, b := memory.New(), newBroker(m)
+		soon(t, db, payments(), b, 200*time.Millisecond, func(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{ID: "e"}, nil })
+		assert.Less(t, len(b.told["a"]), 3)
+		refused, _ := db.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
+		t.Log(len(refused.Deliveries), len(b.told["a"]))
+	})
 }
 
 func TestReasonOfALookupIsRedacted(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	c := orders()
-	c.Effect = ack.LocalWithOutbox
-	c.Redact = func(string) string { return "redacted" }
-	c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) {
-		return ack.Finding{Absent: true, Reason: "card 4111111111111111 refused"}, nil
-	}
-	soon(t, db, c, b, 50*time.Millisecond, ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{Handoff: "mail"}, nil
-	}))
-	r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
-	assert.NotContains(t, r.Reason, "4111")
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		c := orders()
+		c.Effect = ack.LocalWithOutbox
+		c.Redact = func(string) string { return "redacted" }
+		c.Lookup = func(context.Context, ack.Record) (ack.Finding, error) {
+			return ack.Finding{Absent: true, Reason: "card 4111111111111111 refused"}, nil
+		}
+		soon(t, db, c, b, 50*time.Millisecond, ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{Handoff: "mail"}, nil
+		}))
+		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
+		assert.NotContains(t, r.Reason, "4111")
+	})
 }
 
 // The effect is confirmed, and only the local commit is missing.
@@ -431,48 +449,54 @@ func TestNilErrorWithAType(t *testing.T) {
 
 // The handler returns the evidence of another message, which it has kept.
 func TestEvidenceOfAnotherMessage(t *testing.T) {
-	db := memory.New()
-	m, n := message("a", ""), message("b", "")
-	n.ReceiveCount = 2
-	b := newBroker(m, n)
-	b.once = true
-	atomically := ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{ID: "e"}, nil
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		m, n := message("a", ""), message("b", "")
+		n.ReceiveCount = 2
+		b := newBroker(m, n)
+		atomically := ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{ID: "e"}, nil
+		})
+		g, err := ack.NewGate(db, orders(), ack.Options{StopTimeout: time.Millisecond, Concurrency: 1})
+		require.NoError(t, err)
+		const endless = 1000
+		calls := 0
+		var kept ack.Evidence
+		ctx, stop := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer stop()
+		_ = g.Run(ctx, b, func(ctx context.Context, a *ack.Attempt) (e ack.Evidence, err error) {
+			if a.Key == "a" {
+				kept, err = atomically(ctx, a)
+				return kept, err
+			}
+			calls++
+			if calls >= endless {
+				return e, errors.New("the test ends")
+			}
+			return kept, nil
+		})
+		assert.Equal(t, orders().Retry.AttemptLimit, calls)
+		assert.NotContains(t, b.told["b"], "ack")
 	})
-	g, err := ack.NewGate(db, orders(), ack.Options{StopTimeout: time.Millisecond, Concurrency: 1})
-	require.NoError(t, err)
-	began, calls := time.Now(), 0
-	var kept ack.Evidence
-	ctx, stop := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer stop()
-	_ = g.Run(ctx, b, func(ctx context.Context, a *ack.Attempt) (e ack.Evidence, err error) {
-		if a.Key == "a" {
-			kept, err = atomically(ctx, a)
-			return kept, err
-		}
-		if calls++; time.Since(began) > 3*time.Second {
-			return e, errors.New("the test ends")
-		}
-		return kept, nil
-	})
-	assert.Less(t, time.Since(began), 2*time.Second, "%d calls", calls)
 }
 
 func TestGivenUpWithoutAWorker(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	b.once = true
-	c := payments()
-	c.DeadLetter = func(context.Context, ack.Message, string) (string, error) { return "letter", nil }
-	run(t, db, c, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{}, ack.NotDone(errors.New("busy"))
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		b.once = true
+		c := payments()
+		c.DeadLetter = func(context.Context, ack.Message, string) (string, error) { return "letter", nil }
+		run(t, db, c, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{}, ack.NotDone(errors.New("busy"))
+		})
+		r, err := db.GetEvidence(t.Context(), "shop/payments:a")
+		require.NoError(t, err)
+		_, err = db.RecordEvidence(t.Context(), ack.RecordEvidence{Key: r.Key, FencingVersion: r.FencingVersion, Steps: []ack.Step{{Event: ack.GiveUp, Value: "policy"}}})
+		require.NoError(t, err)
+		b.once = false
+		soon(t, db, c, b, 100*time.Millisecond, nil2)
+		assert.Less(t, len(b.told["a"]), 4)
 	})
-	r, err := db.GetEvidence(t.Context(), "shop/payments:a")
-	require.NoError(t, err)
-	_, err = db.RecordEvidence(t.Context(), ack.RecordEvidence{Key: r.Key, FencingVersion: r.FencingVersion, Steps: []ack.Step{{Event: ack.GiveUp, Value: "policy"}}})
-	require.NoError(t, err)
-	b.once = false
-	soon(t, db, c, b, 100*time.Millisecond, nil2)
-	assert.Less(t, len(b.told["a"]), 4)
 }
 
 func nil2(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{}, nil }
@@ -495,47 +519,53 @@ func TestScopesShareNoKeys(t *testing.T) {
 }
 
 func TestNeverAfterALostCall(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	calls := 0
-	soon(t, db, payments(), b, 100*time.Millisecond, func(_ context.Context, _ *ack.Attempt) (ack.Evidence, error) {
-		if calls++; calls == 1 {
-			return ack.Evidence{}, errors.New("timeout") // but it was charged
-		}
-		return ack.Evidence{}, ack.Never(errors.New("unknown host"))
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		calls := 0
+		soon(t, db, payments(), b, 100*time.Millisecond, func(_ context.Context, _ *ack.Attempt) (ack.Evidence, error) {
+			if calls++; calls == 1 {
+				return ack.Evidence{}, errors.New("timeout") // but it was charged
+			}
+			return ack.Evidence{}, ack.Never(errors.New("unknown host"))
+		})
+		assert.NotContains(t, b.told["a"], "reject")
 	})
-	assert.NotContains(t, b.told["a"], "reject")
 }
 
 // A repeated call must end before the provider forgets its key.
 func TestWindowEndsDuringTheCall(t *testing.T) {
-	const left = time.Second
-	clock := &tomorrow{time.Now()}
-	db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock})
-	b, calls := newBroker(message("a", "")), 0
-	run(t, db, payments(), b, func(ctx context.Context, _ *ack.Attempt) (ack.Evidence, error) {
-		if calls++; calls == 1 {
-			clock.now = clock.now.Add(day - left)
-			return ack.Evidence{}, errors.New("timeout")
-		}
-		deadline, _ := ctx.Deadline()
-		assert.LessOrEqual(t, time.Until(deadline), left)
-		return ack.Evidence{ID: "e"}, nil
+	synctest.Test(t, func(t *testing.T) {
+		const left = time.Second
+		clock := &tomorrow{time.Now()}
+		db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock})
+		b, calls := newBroker(message("a", "")), 0
+		run(t, db, payments(), b, func(ctx context.Context, _ *ack.Attempt) (ack.Evidence, error) {
+			if calls++; calls == 1 {
+				clock.now = clock.now.Add(day - left)
+				return ack.Evidence{}, errors.New("timeout")
+			}
+			deadline, _ := ctx.Deadline()
+			assert.LessOrEqual(t, time.Until(deadline), left)
+			return ack.Evidence{ID: "e"}, nil
+		})
+		assert.Equal(t, 2, calls)
 	})
-	assert.Equal(t, 2, calls)
 }
 
 // A message whose handler is always too slow, or dies, comes for ever.
 func TestSlowOutboxHasALimit(t *testing.T) {
-	db, b := memory.New(), newBroker(message("a", ""))
-	c := orders()
-	c.Effect, c.HandoffIsComplete, c.AcknowledgeOnHandoff, c.Lease.Length = ack.LocalWithOutbox, true, true, 8*time.Millisecond
-	calls := 0
-	soon(t, db, c, b, 300*time.Millisecond, ack.Atomic(db, func(ctx context.Context, _ *memory.Tx, _ *ack.Attempt) (ack.Evidence, error) {
-		calls++
-		<-ctx.Done()
-		return ack.Evidence{}, ctx.Err()
-	}))
-	assert.LessOrEqual(t, calls, 3)
+	synctest.Test(t, func(t *testing.T) {
+		db, b := memory.New(), newBroker(message("a", ""))
+		c := orders()
+		c.Effect, c.HandoffIsComplete, c.AcknowledgeOnHandoff, c.Lease.Length = ack.LocalWithOutbox, true, true, 8*time.Millisecond
+		calls := 0
+		soon(t, db, c, b, 300*time.Millisecond, ack.Atomic(db, func(ctx context.Context, _ *memory.Tx, _ *ack.Attempt) (ack.Evidence, error) {
+			calls++
+			<-ctx.Done()
+			return ack.Evidence{}, ctx.Err()
+		}))
+		assert.LessOrEqual(t, calls, 3)
+	})
 }
 
 // Three commits fail for the database's reasons, and the message is thrown away.
@@ -562,68 +592,78 @@ func (s *busyTx) InTx(ctx context.Context, body func(ctx context.Context, tx *me
 }
 
 func TestLongTransactionOnSQLite(t *testing.T) {
-	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "a.db"), nil)
-	require.NoError(t, err)
-	defer db.Close()
-	m := message("a", "")
-	m.ReceiveCount = 2
-	b, c := newBroker(m), orders()
-	c.Lease = ack.LeasePolicy{Length: 200 * time.Millisecond, Extend: true, Cap: 10 * time.Second}
-	soon(t, db, c, b, 3*time.Second, ack.Atomic(db, func(ctx context.Context, _ *sqlite.Tx, a *ack.Attempt) (ack.Evidence, error) {
-		for range 40 {
-			a.Progress()
-			time.Sleep(10 * time.Millisecond)
-		}
-		return ack.Evidence{ID: "e"}, ctx.Err()
-	}))
-	assert.Equal(t, []string{"ack"}, b.told["a"])
+	synctest.Test(t, func(t *testing.T) {
+		db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "a.db"), nil)
+		require.NoError(t, err)
+		defer db.Close()
+		m := message("a", "")
+		m.ReceiveCount = 2
+		b, c := newBroker(m), orders()
+		c.Lease = ack.LeasePolicy{Length: 200 * time.Millisecond, Extend: true, Cap: 10 * time.Second}
+		soon(t, db, c, b, 3*time.Second, ack.Atomic(db, func(ctx context.Context, _ *sqlite.Tx, a *ack.Attempt) (ack.Evidence, error) {
+			for range 40 {
+				a.Progress()
+				time.Sleep(10 * time.Millisecond)
+			}
+			return ack.Evidence{ID: "e"}, ctx.Err()
+		}))
+		assert.Equal(t, []string{"ack"}, b.told["a"])
+	})
 }
 
-// A slow ledger answers renewals late.
-type slow struct{ *memory.Store }
+// A slow ledger answers renewals only after the handler has returned.
+type slow struct {
+	*memory.Store
+	returned chan struct{}
+}
 
 func (l slow) RecordEvidence(ctx context.Context, r ack.RecordEvidence) (ack.Recorded, error) {
 	res, err := l.Store.RecordEvidence(ctx, r)
 	if r.Steps[0].Event == ack.Renew {
-		time.Sleep(50 * time.Millisecond)
+		<-l.returned
 	}
 	return res, err
 }
 
 func TestLateRenewal(t *testing.T) {
-	c := payments()
-	c.Lease = ack.LeasePolicy{Length: 300 * time.Millisecond, Extend: true, Cap: 5 * time.Second}
-	db := memory.New()
-	defer func() { r, _ := db.GetEvidence(t.Context(), "shop/payments:a"); t.Log(r.Renewals) }()
-	g, _ := ack.NewGate(slow{db}, c, ack.Options{})
-	_ = g.Run(t.Context(), newBroker(message("a", "")), func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-		a.Progress()
-		for began := time.Now(); time.Since(began) < 120*time.Millisecond; { // works
-		}
-		return ack.Evidence{ID: "e"}, nil
+	synctest.Test(t, func(t *testing.T) {
+		c := payments()
+		c.Lease = ack.LeasePolicy{Length: 300 * time.Millisecond, Extend: true, Cap: 5 * time.Second}
+		db := memory.New()
+		b := newBroker(message("a", ""))
+		returned := make(chan struct{})
+		run(t, slow{db, returned}, c, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+			defer close(returned)
+			a.Progress()
+			time.Sleep(120 * time.Millisecond) // ends while the renewal waits for its answer
+			return ack.Evidence{ID: "e"}, nil
+		})
+		assert.Equal(t, []string{"ack"}, b.told["a"])
+		assert.EqualValues(t, 1, recordOfA(t, db).Renewals)
 	})
 }
 
 func TestHandlerThatReturnsLate(t *testing.T) {
-	c := payments()
-	c.Effect, c.Retry, c.Retention.ProviderWindow = ack.LocalAtomic, ack.RetryPolicy{AttemptLimit: 3}, 0
-	c.Lease = ack.LeasePolicy{Length: 100 * time.Millisecond}
-	db := memory.New()
-	g, _ := ack.NewGate(db, c, ack.Options{})
-	b := newBroker(message("a", ""))
-	b.once = true
-	done := make(chan struct{})
-	atomically := ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
-		return ack.Evidence{ID: "e"}, nil
+	synctest.Test(t, func(t *testing.T) {
+		c := payments()
+		c.Effect, c.Retry, c.Retention.ProviderWindow = ack.LocalAtomic, ack.RetryPolicy{AttemptLimit: 3}, 0
+		c.Lease = ack.LeasePolicy{Length: 100 * time.Millisecond}
+		db := memory.New()
+		g, _ := ack.NewGate(db, c, ack.Options{})
+		b := newBroker(message("a", ""))
+		b.once = true
+		done := make(chan struct{})
+		atomically := ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{ID: "e"}, nil
+		})
+		_ = g.Run(t.Context(), b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+			defer close(done)
+			time.Sleep(1500 * time.Millisecond)
+			return atomically(context.Background(), a)
+		})
+		<-done
+		assert.Empty(t, b.told, "the message is left to the broker")
 	})
-	_ = g.Run(t.Context(), b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
-		defer close(done)
-		time.Sleep(1500 * time.Millisecond)
-		return atomically(context.Background(), a)
-	})
-	<-done
-	r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
-	t.Log(r.State, b.told)
 }
 
 // outbox is a contract for effects that a relay publishes. lookUp says what it finds.

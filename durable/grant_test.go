@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -114,32 +115,34 @@ func TestAcquireRepeatsACreationOfUnknownOutcome(t *testing.T) {
 
 // Eight goroutines over two hosts get eight fences, and the greatest one writes.
 func TestAcquireRaces(t *testing.T) {
-	medium := memory.NewMedium()
-	hosts := make([]*durable.Host[*int, int, int], 2)
-	for i := range hosts {
-		hosts[i] = durable.NewHost(opened(medium), (&tally{}).machine(durable.EventHistory), &durable.HostOptions{Attempts: 100})
-	}
-	auths := make([]durable.Grant, 8)
-	var wg sync.WaitGroup
-	for i := range auths {
-		wg.Go(func() {
-			var err error
-			if auths[i], err = hosts[i%2].Acquire(t.Context(), "o"); err != nil {
-				t.Error(err)
+	synctest.Test(t, func(t *testing.T) {
+		medium := memory.NewMedium()
+		hosts := make([]*durable.Host[*int, int, int], 2)
+		for i := range hosts {
+			hosts[i] = durable.NewHost(opened(medium), (&tally{}).machine(durable.EventHistory), &durable.HostOptions{Attempts: 100})
+		}
+		auths := make([]durable.Grant, 8)
+		var wg sync.WaitGroup
+		for i := range auths {
+			wg.Go(func() {
+				var err error
+				if auths[i], err = hosts[i%2].Acquire(t.Context(), "o"); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		slices.SortFunc(auths, func(a, b durable.Grant) int { return int(a.Fence) - int(b.Fence) })
+		for i, auth := range auths {
+			if auth.Fence != uint64(i)+1 {
+				t.Fatalf("fences %v", auths)
 			}
-		})
-	}
-	wg.Wait()
-	slices.SortFunc(auths, func(a, b durable.Grant) int { return int(a.Fence) - int(b.Fence) })
-	for i, auth := range auths {
-		if auth.Fence != uint64(i)+1 {
-			t.Fatalf("fences %v", auths)
+			_, err := hosts[i%2].Handle(t.Context(), auth, delivery(fmt.Sprint("m", i)), 1)
+			if last := i == len(auths)-1; last && err != nil || !last && !errors.Is(err, countersign.ErrRefused) {
+				t.Fatalf("fence %d: %v", auth.Fence, err)
+			}
 		}
-		_, err := hosts[i%2].Handle(t.Context(), auth, delivery(fmt.Sprint("m", i)), 1)
-		if last := i == len(auths)-1; last && err != nil || !last && !errors.Is(err, countersign.ErrRefused) {
-			t.Fatalf("fence %d: %v", auth.Fence, err)
-		}
-	}
+	})
 }
 
 // With a fence from somewhere else, an owner can be created by its first commit, but not by a

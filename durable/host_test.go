@@ -802,30 +802,32 @@ func TestWaitingForTheOwnersTurnEndsWithTheContext(t *testing.T) {
 }
 
 func TestConcurrentDeliveriesAreCommittedOnceEach(t *testing.T) {
-	const goroutines, inputs = 8, 25
-	h := newTallyHost(t, durable.EventHistory, &durable.HostOptions{Attempts: 1000})
-	second := durable.NewHost(opened(h.medium), h.tally.machine(durable.EventHistory), &durable.HostOptions{Attempts: 1000})
-	var fresh atomic.Int64
-	var wg sync.WaitGroup
-	for g := range goroutines {
-		host := []*durable.Host[*int, int, int]{h.Host, second}[g%2]
-		wg.Go(func() {
-			for i := range inputs { // every goroutine delivers every input
-				res, err := host.Handle(t.Context(), h.auth, delivery(fmt.Sprint("m", (i+g)%inputs)), 1)
-				if err != nil || !res.AckSafe() {
-					t.Errorf("got %+v, %v", res, err)
+	synctest.Test(t, func(t *testing.T) {
+		const goroutines, inputs = 8, 25
+		h := newTallyHost(t, durable.EventHistory, &durable.HostOptions{Attempts: 1000})
+		second := durable.NewHost(opened(h.medium), h.tally.machine(durable.EventHistory), &durable.HostOptions{Attempts: 1000})
+		var fresh atomic.Int64
+		var wg sync.WaitGroup
+		for g := range goroutines {
+			host := []*durable.Host[*int, int, int]{h.Host, second}[g%2]
+			wg.Go(func() {
+				for i := range inputs { // every goroutine delivers every input
+					res, err := host.Handle(t.Context(), h.auth, delivery(fmt.Sprint("m", (i+g)%inputs)), 1)
+					if err != nil || !res.AckSafe() {
+						t.Errorf("got %+v, %v", res, err)
+					}
+					if !res.Duplicate {
+						fresh.Add(1)
+					}
 				}
-				if !res.Duplicate {
-					fresh.Add(1)
-				}
-			}
-		})
-	}
-	wg.Wait()
-	img := h.image(t)
-	if fresh.Load() != inputs || len(img.History) != inputs || len(img.Inbox) != inputs || len(img.Outbox) != inputs {
-		t.Fatalf("%d fresh, %d events, %d inbox records, %d effects", fresh.Load(), len(img.History), len(img.Inbox), len(img.Outbox))
-	}
+			})
+		}
+		wg.Wait()
+		img := h.image(t)
+		if fresh.Load() != inputs || len(img.History) != inputs || len(img.Inbox) != inputs || len(img.Outbox) != inputs {
+			t.Fatalf("%d fresh, %d events, %d inbox records, %d effects", fresh.Load(), len(img.History), len(img.Inbox), len(img.Outbox))
+		}
+	})
 }
 
 // The cost of one event does not depend on the length of the history before it.

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -49,6 +50,7 @@ type world struct {
 	fail map[string]error
 }
 
+// newWorld returns a world whose store has a clock of its own. Observers have timers, too, so run them inside [synctest.Test].
 func newWorld(t *testing.T) *world {
 	clock := &testClock{now: time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)}
 	return newWorldOn(t, memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock}), clock)
@@ -115,129 +117,143 @@ func (w *world) partition(source string) eventlog.Partition {
 }
 
 func TestObserverSeesEachEventOnceInOrder(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "b", "a", "c", "a")
-	w.catchUp("a@0", "b@1", "a@2", "c@3", "a@4")
-	w.catchUp()
-	w.append("b")
-	w.catchUp("b@5")
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "b", "a", "c", "a")
+		w.catchUp("a@0", "b@1", "a@2", "c@3", "a@4")
+		w.catchUp()
+		w.append("b")
+		w.catchUp("b@5")
+	})
 }
 
 func TestObserverPassesWhatItsFilterLeavesOut(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "b", "a", "b", "b", "b")
-	var seen []uint64
-	o := w.observer(func(_ context.Context, d eventlog.Delivery) error { seen = append(seen, d.Number); return nil },
-		func(o *eventlog.ObserverOptions) { o.Filter.Source = "a" })
-	require.NoError(t, o.CatchUp(t.Context()))
-	assert.Equal(t, []uint64{0, 2}, seen)
-	state, err := w.store.ReadObserver(t.Context(), w.key)
-	require.NoError(t, err)
-	assert.EqualValues(t, 6, state.Next)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "b", "a", "b", "b", "b")
+		var seen []uint64
+		o := w.observer(func(_ context.Context, d eventlog.Delivery) error { seen = append(seen, d.Number); return nil },
+			func(o *eventlog.ObserverOptions) { o.Filter.Source = "a" })
+		require.NoError(t, o.CatchUp(t.Context()))
+		assert.Equal(t, []uint64{0, 2}, seen)
+		state, err := w.store.ReadObserver(t.Context(), w.key)
+		require.NoError(t, err)
+		assert.EqualValues(t, 6, state.Next)
+	})
 }
 
 func TestFailedPartitionStopsAlone(t *testing.T) {
-	w := newWorld(t)
-	w.fail["a"] = errors.New("no\x00 \xff")
-	w.append("a", "b", "a", "b")
-	w.catchUp("b@1", "b@3")
-	p := w.partition("a")
-	assert.EqualValues(t, 0, p.From)
-	assert.Equal(t, 1, p.Attempts)
-	assert.Equal(t, "no\uFFFD \uFFFD", p.LastError)
-	w.append("a", "b")
-	w.catchUp("b@5")
-	w.clock.move(999 * time.Millisecond)
-	delete(w.fail, "a")
-	w.catchUp() // not due
-	w.clock.move(time.Millisecond)
-	w.catchUp("a@0", "a@2", "a@4")
-	assert.Zero(t, w.partition("a"))
-	w.append("a")
-	w.catchUp("a@6")
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.fail["a"] = errors.New("no\x00 \xff")
+		w.append("a", "b", "a", "b")
+		w.catchUp("b@1", "b@3")
+		p := w.partition("a")
+		assert.EqualValues(t, 0, p.From)
+		assert.Equal(t, 1, p.Attempts)
+		assert.Equal(t, "no\uFFFD \uFFFD", p.LastError)
+		w.append("a", "b")
+		w.catchUp("b@5")
+		w.clock.move(999 * time.Millisecond)
+		delete(w.fail, "a")
+		w.catchUp() // not due
+		w.clock.move(time.Millisecond)
+		w.catchUp("a@0", "a@2", "a@4")
+		assert.Zero(t, w.partition("a"))
+		w.append("a")
+		w.catchUp("a@6")
+	})
 }
 
 func TestPartitionIsQuarantinedAfterItsRetries(t *testing.T) {
-	w := newWorld(t)
-	w.fail["a"] = errors.New("broken")
-	w.append("a", "b")
-	w.catchUp("b@1")
-	delay := time.Second
-	for retry := 1; retry <= eventlog.MaxRetries; retry++ {
-		p := w.partition("a")
-		require.False(t, p.Quarantined)
-		require.Equal(t, delay, p.RetryAt.Sub(w.clock.Now()))
-		w.clock.move(delay - time.Microsecond)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.fail["a"] = errors.New("broken")
+		w.append("a", "b")
+		w.catchUp("b@1")
+		delay := time.Second
+		for retry := 1; retry <= eventlog.MaxRetries; retry++ {
+			p := w.partition("a")
+			require.False(t, p.Quarantined)
+			require.Equal(t, delay, p.RetryAt.Sub(w.clock.Now()))
+			w.clock.move(delay - time.Microsecond)
+			w.catchUp()
+			require.Equal(t, retry, w.partition("a").Attempts, "too early")
+			w.clock.move(time.Microsecond)
+			w.catchUp()
+			delay = min(2*delay, eventlog.LongestRetry)
+		}
+		require.True(t, w.partition("a").Quarantined)
+		delete(w.fail, "a")
+		w.clock.move(time.Hour)
 		w.catchUp()
-		require.Equal(t, retry, w.partition("a").Attempts, "too early")
-		w.clock.move(time.Microsecond)
-		w.catchUp()
-		delay = min(2*delay, eventlog.LongestRetry)
-	}
-	require.True(t, w.partition("a").Quarantined)
-	delete(w.fail, "a")
-	w.clock.move(time.Hour)
-	w.catchUp()
 
-	_, err := w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "a"})
-	require.ErrorIs(t, err, countersign.ErrMalformed, "without an operator")
-	_, err = w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "b", Operator: "ops"})
-	var not *eventlog.NotFailedError
-	require.ErrorAs(t, err, &not)
-	p, err := w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "a", Operator: "ops"})
-	require.NoError(t, err)
-	assert.Equal(t, "ops", p.Operator)
-	assert.Equal(t, w.clock.Now(), p.OperatorAt)
-	w.catchUp("a@0")
+		_, err := w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "a"})
+		require.ErrorIs(t, err, countersign.ErrMalformed, "without an operator")
+		_, err = w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "b", Operator: "ops"})
+		var not *eventlog.NotFailedError
+		require.ErrorAs(t, err, &not)
+		p, err := w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "a", Operator: "ops"})
+		require.NoError(t, err)
+		assert.Equal(t, "ops", p.Operator)
+		assert.Equal(t, w.clock.Now(), p.OperatorAt)
+		w.catchUp("a@0")
+	})
 }
 
 func TestReplayIsMarked(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "b", "a", "b")
-	w.catchUp("a@0", "b@1", "a@2", "b@3")
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 2})
-	require.NoError(t, err)
-	w.append("a")
-	w.catchUp("a@2 again", "b@3 again", "a@4")
-	_, err = w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, Source: "b", From: 0})
-	require.NoError(t, err)
-	w.append("b")
-	w.catchUp("b@1 again", "b@3 again", "b@5")
-	_, err = w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 7})
-	require.ErrorIs(t, err, countersign.ErrMalformed, "events would be left out")
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "b", "a", "b")
+		w.catchUp("a@0", "b@1", "a@2", "b@3")
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 2})
+		require.NoError(t, err)
+		w.append("a")
+		w.catchUp("a@2 again", "b@3 again", "a@4")
+		_, err = w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, Source: "b", From: 0})
+		require.NoError(t, err)
+		w.append("b")
+		w.catchUp("b@1 again", "b@3 again", "b@5")
+		_, err = w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 7})
+		require.ErrorIs(t, err, countersign.ErrMalformed, "events would be left out")
+	})
 }
 
 // A replay of all events can begin after the event at which a partition has failed. That
 // event must still be retried.
 func TestReplayKeepsWhatWasNotHandled(t *testing.T) {
-	w := newWorld(t)
-	w.fail["a"] = errors.New("broken")
-	w.append("a", "b", "a", "b")
-	w.catchUp("b@1", "b@3")
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 1})
-	require.NoError(t, err)
-	delete(w.fail, "a")
-	w.clock.move(time.Second)
-	w.seen = nil
-	require.NoError(t, w.observer(w.handle).CatchUp(t.Context()))
-	assert.ElementsMatch(t, []string{"a@0", "b@1 again", "b@3 again", "a@2"}, w.seen)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.fail["a"] = errors.New("broken")
+		w.append("a", "b", "a", "b")
+		w.catchUp("b@1", "b@3")
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 1})
+		require.NoError(t, err)
+		delete(w.fail, "a")
+		w.clock.move(time.Second)
+		w.seen = nil
+		require.NoError(t, w.observer(w.handle).CatchUp(t.Context()))
+		assert.ElementsMatch(t, []string{"a@0", "b@1 again", "b@3 again", "a@2"}, w.seen)
+	})
 }
 
 // The events that a failed partition has not handled yet are not marked as a replay, even
 // if other events are replayed at the same time.
 func TestReplayPassesAFailedPartition(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "b")
-	w.catchUp("a@0", "b@1")
-	w.fail["a"] = errors.New("broken")
-	w.append("a", "b", "a")
-	w.catchUp("b@3")
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 0})
-	require.NoError(t, err)
-	delete(w.fail, "a")
-	w.catchUp("a@0 again", "b@1 again", "b@3 again")
-	w.clock.move(time.Second)
-	w.catchUp("a@2", "a@4")
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "b")
+		w.catchUp("a@0", "b@1")
+		w.fail["a"] = errors.New("broken")
+		w.append("a", "b", "a")
+		w.catchUp("b@3")
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, From: 0})
+		require.NoError(t, err)
+		delete(w.fail, "a")
+		w.catchUp("a@0 again", "b@1 again", "b@3 again")
+		w.clock.move(time.Second)
+		w.catchUp("a@2", "a@4")
+	})
 }
 
 func TestHandlerThatPanicsOrEndsItsGoroutineFails(t *testing.T) {
@@ -245,60 +261,64 @@ func TestHandlerThatPanicsOrEndsItsGoroutineFails(t *testing.T) {
 		"panic": func() { panic("x") }, "goexit": runtime.Goexit, "nil error": func() { panic(error(nil)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
-			w.append("a", "b")
-			o := w.observer(func(_ context.Context, d eventlog.Delivery) error {
-				if d.Source == "a" {
-					f()
-				}
-				return nil
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				w.append("a", "b")
+				o := w.observer(func(_ context.Context, d eventlog.Delivery) error {
+					if d.Source == "a" {
+						f()
+					}
+					return nil
+				})
+				require.NoError(t, o.CatchUp(t.Context()))
+				assert.Equal(t, 1, w.partition("a").Attempts)
+				assert.NotEmpty(t, w.partition("a").LastError)
+				assert.Zero(t, w.partition("b"))
 			})
-			require.NoError(t, o.CatchUp(t.Context()))
-			assert.Equal(t, 1, w.partition("a").Attempts)
-			assert.NotEmpty(t, w.partition("a").LastError)
-			assert.Zero(t, w.partition("b"))
 		})
 	}
 }
 
 func TestRunnersShareAnObserver(t *testing.T) {
-	w := newWorld(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	var counts [2]atomic.Int64
-	var wg sync.WaitGroup
-	all := make(chan struct{})
-	var total atomic.Int64
-	stops := make([]context.CancelFunc, 2)
-	const events = 60
-	for i := range 2 {
-		o := w.observer(func(context.Context, eventlog.Delivery) error {
-			counts[i].Add(1)
-			if total.Add(1) == events {
-				close(all)
-			}
-			return nil
-		}, func(o *eventlog.ObserverOptions) { o.Lease = 30 * time.Millisecond })
-		run, stop := context.WithCancel(ctx)
-		stops[i] = stop
-		wg.Go(func() { assert.ErrorIs(t, o.Run(run), context.Canceled) })
-	}
-	w.append(make30("a")...)
-	for total.Load() < 30 {
-		runtime.Gosched()
-	}
-	for i := range 2 { // stop the current holder; the other runner takes over
-		if counts[i].Load() > 0 {
-			stops[i]()
-			break
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		ctx, cancel := context.WithCancel(t.Context())
+		var counts [2]atomic.Int64
+		var wg sync.WaitGroup
+		all := make(chan struct{})
+		var total atomic.Int64
+		stops := make([]context.CancelFunc, 2)
+		const events = 60
+		for i := range 2 {
+			o := w.observer(func(context.Context, eventlog.Delivery) error {
+				counts[i].Add(1)
+				if total.Add(1) == events {
+					close(all)
+				}
+				return nil
+			}, func(o *eventlog.ObserverOptions) { o.Lease = 30 * time.Millisecond })
+			run, stop := context.WithCancel(ctx)
+			stops[i] = stop
+			wg.Go(func() { assert.ErrorIs(t, o.Run(run), context.Canceled) })
 		}
-	}
-	w.append(make30("b")...)
-	<-all
-	cancel()
-	wg.Wait()
-	assert.EqualValues(t, events, total.Load(), "each event once")
-	stops[0]()
-	stops[1]()
+		w.append(make30("a")...)
+		for total.Load() < 30 {
+			time.Sleep(time.Millisecond)
+		}
+		for i := range 2 { // stop the current holder; the other runner takes over
+			if counts[i].Load() > 0 {
+				stops[i]()
+				break
+			}
+		}
+		w.append(make30("b")...)
+		<-all
+		cancel()
+		wg.Wait()
+		assert.EqualValues(t, events, total.Load(), "each event once")
+		stops[0]()
+		stops[1]()
+	})
 }
 
 func make30(source string) []string {
@@ -331,47 +351,51 @@ func TestLateHolderIsRefused(t *testing.T) {
 }
 
 func TestStoppedRunnerSavesWhatItHasDone(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "b", "c")
-	ctx, cancel := context.WithCancel(t.Context())
-	o := w.observer(func(_ context.Context, d eventlog.Delivery) error {
-		if d.Number == 1 {
-			cancel()
-			return ctx.Err()
-		}
-		return nil
-	}, func(o *eventlog.ObserverOptions) { o.PageSize = 10 })
-	require.ErrorIs(t, o.Run(ctx), context.Canceled)
-	state, err := w.store.ReadObserver(t.Context(), w.key)
-	require.NoError(t, err)
-	assert.EqualValues(t, 1, state.Next)
-	assert.Empty(t, state.Holder, "the claim is given back")
-	assert.Zero(t, w.partition("b"), "to be stopped is no failure")
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "b", "c")
+		ctx, cancel := context.WithCancel(t.Context())
+		o := w.observer(func(_ context.Context, d eventlog.Delivery) error {
+			if d.Number == 1 {
+				cancel()
+				return ctx.Err()
+			}
+			return nil
+		}, func(o *eventlog.ObserverOptions) { o.PageSize = 10 })
+		require.ErrorIs(t, o.Run(ctx), context.Canceled)
+		state, err := w.store.ReadObserver(t.Context(), w.key)
+		require.NoError(t, err)
+		assert.EqualValues(t, 1, state.Next)
+		assert.Empty(t, state.Holder, "the claim is given back")
+		assert.Zero(t, w.partition("b"), "to be stopped is no failure")
+	})
 }
 
 func TestPartitionsAreHandledAtTheSameTime(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "b", "a", "b", "c")
-	both := make(chan struct{}, 2)
-	last := map[string]uint64{}
-	var mu sync.Mutex
-	o := w.observer(func(ctx context.Context, d eventlog.Delivery) error {
-		if d.Number < 2 { // the first of a and the first of b wait for each other
-			both <- struct{}{}
-			for len(both) < 2 && ctx.Err() == nil {
-				runtime.Gosched()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "b", "a", "b", "c")
+		both := make(chan struct{}, 2)
+		last := map[string]uint64{}
+		var mu sync.Mutex
+		o := w.observer(func(ctx context.Context, d eventlog.Delivery) error {
+			if d.Number < 2 { // the first of a and the first of b wait for each other
+				both <- struct{}{}
+				for len(both) < 2 && ctx.Err() == nil {
+					time.Sleep(time.Millisecond)
+				}
 			}
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		if old, ok := last[d.Source]; ok && old > d.Number {
-			t.Errorf("%s out of order", d.Source)
-		}
-		last[d.Source] = d.Number
-		return nil
-	}, func(o *eventlog.ObserverOptions) { o.Concurrency, o.PageSize = 2, 10 })
-	require.NoError(t, o.CatchUp(t.Context()))
-	assert.Equal(t, map[string]uint64{"a": 2, "b": 3, "c": 4}, last)
+			mu.Lock()
+			defer mu.Unlock()
+			if old, ok := last[d.Source]; ok && old > d.Number {
+				t.Errorf("%s out of order", d.Source)
+			}
+			last[d.Source] = d.Number
+			return nil
+		}, func(o *eventlog.ObserverOptions) { o.Concurrency, o.PageSize = 2, 10 })
+		require.NoError(t, o.CatchUp(t.Context()))
+		assert.Equal(t, map[string]uint64{"a": 2, "b": 3, "c": 4}, last)
+	})
 }
 
 func TestFollowWaitsForMore(t *testing.T) {
@@ -400,120 +424,132 @@ func TestFollowWaitsForMore(t *testing.T) {
 
 // An idle runner notices a replay long before its lease expires.
 func TestIdleRunnerNoticesAReplay(t *testing.T) {
-	w := newWorld(t)
-	w.append("a")
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	deliveries := make(chan eventlog.Delivery, 2)
-	o := w.observer(func(_ context.Context, d eventlog.Delivery) error { deliveries <- d; return nil },
-		func(o *eventlog.ObserverOptions) { o.Lease = eventlog.MaxLease })
-	ended := make(chan error, 1)
-	go func() { ended <- o.Run(ctx) }()
-	assert.False(t, (<-deliveries).Replay)
-	for state := (eventlog.ObserverState{}); state.Next == 0; { // it is idle once the cursor is saved
-		var err error
-		state, err = w.store.ReadObserver(t.Context(), w.key)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		deliveries := make(chan eventlog.Delivery, 2)
+		o := w.observer(func(_ context.Context, d eventlog.Delivery) error { deliveries <- d; return nil },
+			func(o *eventlog.ObserverOptions) { o.Lease = eventlog.MaxLease })
+		ended := make(chan error, 1)
+		go func() { ended <- o.Run(ctx) }()
+		assert.False(t, (<-deliveries).Replay)
+		for state := (eventlog.ObserverState{}); state.Next == 0; { // it is idle once the cursor is saved
+			var err error
+			state, err = w.store.ReadObserver(t.Context(), w.key)
+			require.NoError(t, err)
+			time.Sleep(time.Millisecond)
+		}
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key})
 		require.NoError(t, err)
-		runtime.Gosched()
-	}
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key})
-	require.NoError(t, err)
-	select {
-	case d := <-deliveries:
-		assert.True(t, d.Replay)
-	case <-ctx.Done():
-		t.Fatal("the replay was not noticed")
-	}
-	cancel()
-	require.ErrorIs(t, <-ended, context.Canceled)
+		select {
+		case d := <-deliveries:
+			assert.True(t, d.Replay)
+		case <-ctx.Done():
+			t.Fatal("the replay was not noticed")
+		}
+		cancel()
+		require.ErrorIs(t, <-ended, context.Canceled)
+	})
 }
 
 func TestReplayOfAQuarantinedPartitionKeepsIt(t *testing.T) {
-	w := newWorld(t)
-	w.fail["a"] = errors.New("broken")
-	w.append("a", "a")
-	w.catchUp()
-	for range eventlog.MaxRetries {
-		w.clock.move(eventlog.LongestRetry)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.fail["a"] = errors.New("broken")
+		w.append("a", "a")
 		w.catchUp()
-	}
-	require.True(t, w.partition("a").Quarantined)
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, Source: "a"})
-	require.NoError(t, err)
-	assert.True(t, w.partition("a").Quarantined)
-	assert.NotEmpty(t, w.partition("a").LastError)
+		for range eventlog.MaxRetries {
+			w.clock.move(eventlog.LongestRetry)
+			w.catchUp()
+		}
+		require.True(t, w.partition("a").Quarantined)
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, Source: "a"})
+		require.NoError(t, err)
+		assert.True(t, w.partition("a").Quarantined)
+		assert.NotEmpty(t, w.partition("a").LastError)
+	})
 }
 
 // A replay of all events in which it fails at an earlier event doesn't end it either.
 func TestFailureInAReplayKeepsTheQuarantine(t *testing.T) {
-	w := newWorld(t)
-	w.append("a")
-	w.catchUp("a@0")
-	w.fail["a"] = errors.New("broken")
-	w.append("a")
-	w.catchUp()
-	for range eventlog.MaxRetries {
-		w.clock.move(eventlog.LongestRetry)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a")
+		w.catchUp("a@0")
+		w.fail["a"] = errors.New("broken")
+		w.append("a")
 		w.catchUp()
-	}
-	require.True(t, w.partition("a").Quarantined)
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key})
-	require.NoError(t, err)
-	w.catchUp()
-	assert.EqualValues(t, 0, w.partition("a").From)
-	assert.True(t, w.partition("a").Quarantined)
-	_, err = w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "a", Operator: "ops"})
-	require.NoError(t, err)
-	delete(w.fail, "a")
-	w.catchUp("a@0 again", "a@1")
+		for range eventlog.MaxRetries {
+			w.clock.move(eventlog.LongestRetry)
+			w.catchUp()
+		}
+		require.True(t, w.partition("a").Quarantined)
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key})
+		require.NoError(t, err)
+		w.catchUp()
+		assert.EqualValues(t, 0, w.partition("a").From)
+		assert.True(t, w.partition("a").Quarantined)
+		_, err = w.store.RetryPartition(t.Context(), eventlog.RetryPartition{Key: w.key, Source: "a", Operator: "ops"})
+		require.NoError(t, err)
+		delete(w.fail, "a")
+		w.catchUp("a@0 again", "a@1")
+	})
 }
 
 // A failed partition can fail at an earlier event during a replay. The events in between
 // were handled before, so they are marked as a replay. The retries are counted from 0.
 func TestFailureInAReplayKeepsTheMark(t *testing.T) {
-	w := newWorld(t)
-	w.append("a", "a", "a")
-	w.catchUp("a@0", "a@1", "a@2")
-	w.fail["a"] = errors.New("broken")
-	w.append("a", "a")
-	w.catchUp()
-	for range eventlog.MaxRetries - 1 {
-		w.clock.move(eventlog.LongestRetry)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("a", "a", "a")
+		w.catchUp("a@0", "a@1", "a@2")
+		w.fail["a"] = errors.New("broken")
+		w.append("a", "a")
 		w.catchUp()
-	}
-	require.Equal(t, eventlog.MaxRetries, w.partition("a").Attempts)
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key})
-	require.NoError(t, err)
-	w.catchUp()
-	p := w.partition("a")
-	assert.Equal(t, 1, p.Attempts)
-	assert.False(t, p.Quarantined)
-	delete(w.fail, "a")
-	w.clock.move(time.Second)
-	w.catchUp("a@0 again", "a@1 again", "a@2 again", "a@3", "a@4")
+		for range eventlog.MaxRetries - 1 {
+			w.clock.move(eventlog.LongestRetry)
+			w.catchUp()
+		}
+		require.Equal(t, eventlog.MaxRetries, w.partition("a").Attempts)
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key})
+		require.NoError(t, err)
+		w.catchUp()
+		p := w.partition("a")
+		assert.Equal(t, 1, p.Attempts)
+		assert.False(t, p.Quarantined)
+		delete(w.fail, "a")
+		w.clock.move(time.Second)
+		w.catchUp("a@0 again", "a@1 again", "a@2 again", "a@3", "a@4")
+	})
 }
 
 // Events that the observer's filter excludes are not delivered, even in a replay of their
 // source.
 func TestReplayOfASourceKeepsTheFilter(t *testing.T) {
-	w := newWorld(t)
-	w.append("mine", "other")
-	var seen []string
-	o := w.observer(func(_ context.Context, d eventlog.Delivery) error { seen = append(seen, d.Source); return nil },
-		func(o *eventlog.ObserverOptions) { o.Filter.Source = "mine" })
-	require.NoError(t, o.CatchUp(t.Context()))
-	_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, Source: "other"})
-	require.NoError(t, err)
-	require.NoError(t, o.CatchUp(t.Context()))
-	assert.Equal(t, []string{"mine"}, seen)
-	assert.Zero(t, w.partition("other"))
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.append("mine", "other")
+		var seen []string
+		o := w.observer(func(_ context.Context, d eventlog.Delivery) error { seen = append(seen, d.Source); return nil },
+			func(o *eventlog.ObserverOptions) { o.Filter.Source = "mine" })
+		require.NoError(t, o.CatchUp(t.Context()))
+		_, err := w.store.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: w.key, Source: "other"})
+		require.NoError(t, err)
+		require.NoError(t, o.CatchUp(t.Context()))
+		assert.Equal(t, []string{"mine"}, seen)
+		assert.Zero(t, w.partition("other"))
+	})
 }
 
 func TestNilContextIsRefused(t *testing.T) {
-	w := newWorld(t)
-	o := w.observer(w.handle)
-	require.ErrorIs(t, o.Run(nil), countersign.ErrMalformed)     //nolint:staticcheck // on purpose
-	require.ErrorIs(t, o.CatchUp(nil), countersign.ErrMalformed) //nolint:staticcheck // on purpose
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		o := w.observer(w.handle)
+		require.ErrorIs(t, o.Run(nil), countersign.ErrMalformed)     //nolint:staticcheck // on purpose
+		require.ErrorIs(t, o.CatchUp(nil), countersign.ErrMalformed) //nolint:staticcheck // on purpose
+	})
 }
 
 // A partition that has handled more than the replay fails in the replay. What the runner has read

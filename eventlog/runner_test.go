@@ -262,14 +262,16 @@ func TestHandlersRunAlone(t *testing.T) {
 }
 
 func TestFailureIsLogged(t *testing.T) {
-	var log bytes.Buffer
-	w := newWorld(t)
-	w.append("a", "b")
-	w.fail["b"] = errors.New("on purpose")
-	require.NoError(t, w.observer(w.handle, func(o *eventlog.ObserverOptions) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) }).CatchUp(t.Context()))
-	for _, part := range []string{"observer=reader", "event_store=shop", "namespace=eu", "sequence=log", "subject=partition/shop/eu/log/reader/b", "number=1", "attempt=1", `error="on purpose"`} {
-		assert.Contains(t, log.String(), part)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		w := newWorld(t)
+		w.append("a", "b")
+		w.fail["b"] = errors.New("on purpose")
+		require.NoError(t, w.observer(w.handle, func(o *eventlog.ObserverOptions) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) }).CatchUp(t.Context()))
+		for _, part := range []string{"observer=reader", "event_store=shop", "namespace=eu", "sequence=log", "subject=partition/shop/eu/log/reader/b", "number=1", "attempt=1", `error="on purpose"`} {
+			assert.Contains(t, log.String(), part)
+		}
+	})
 }
 
 // An operator can retry a partition that only waits, and skip the event that fails.
@@ -309,20 +311,22 @@ func TestOperatorsRetryAndSkip(t *testing.T) {
 
 	for name, req := range map[string]eventlog.ReadPartitions{"all": {}, "of a source": {Source: "a"}} {
 		t.Run(name, func(t *testing.T) {
-			req.Key, req.Skipped, req.Limit = w.key, true, 1
-			for _, number := range []uint64{0, 2} {
+			synctest.Test(t, func(t *testing.T) {
+				req.Key, req.Skipped, req.Limit = w.key, true, 1
+				for _, number := range []uint64{0, 2} {
+					skipped, err := w.store.ReadPartitions(t.Context(), req)
+					require.NoError(t, err)
+					require.Len(t, skipped, 1)
+					s := skipped[0]
+					assert.Equal(t, number, s.From)
+					assert.Equal(t, []string{"a", "ann", "the order was a test", "broken"}, []string{s.Source, s.Operator, s.Reason, s.LastError})
+					assert.Equal(t, w.clock.Now(), s.OperatorAt)
+					req.After, req.AfterEvent = s.Source, s.From
+				}
 				skipped, err := w.store.ReadPartitions(t.Context(), req)
 				require.NoError(t, err)
-				require.Len(t, skipped, 1)
-				s := skipped[0]
-				assert.Equal(t, number, s.From)
-				assert.Equal(t, []string{"a", "ann", "the order was a test", "broken"}, []string{s.Source, s.Operator, s.Reason, s.LastError})
-				assert.Equal(t, w.clock.Now(), s.OperatorAt)
-				req.After, req.AfterEvent = s.Source, s.From
-			}
-			skipped, err := w.store.ReadPartitions(t.Context(), req)
-			require.NoError(t, err)
-			require.Empty(t, skipped)
+				require.Empty(t, skipped)
+			})
 		})
 	}
 }
@@ -511,9 +515,11 @@ func TestNumbersAheadAreTold(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var ahead *eventlog.AheadError
-			require.ErrorAs(t, f(), &ahead)
-			assert.Equal(t, eventlog.AheadError{Sequence: shop, From: 3, Next: 2}, *ahead)
+			synctest.Test(t, func(t *testing.T) {
+				var ahead *eventlog.AheadError
+				require.ErrorAs(t, f(), &ahead)
+				assert.Equal(t, eventlog.AheadError{Sequence: shop, From: 3, Next: 2}, *ahead)
+			})
 		})
 	}
 	_, err := w.store.AppendEvents(t.Context(), eventlog.AppendEvents{Sequence: shop, Scopes: []eventlog.Scope{{Expected: eventlog.Seen(9)}}})

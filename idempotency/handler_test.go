@@ -212,22 +212,24 @@ func TestKeyOfAnotherRequest(t *testing.T) {
 }
 
 func TestKeyInUse(t *testing.T) {
-	started, finish := make(chan bool), make(chan bool)
-	h := route(memory.New(), func(w http.ResponseWriter, _ *http.Request, _ *memory.Tx) error {
-		started <- true
-		<-finish
-		w.WriteHeader(http.StatusCreated)
-		return nil
-	}, quiet)
-	first := make(chan *httptest.ResponseRecorder)
-	go func() { first <- post(h, "key", "") }()
-	<-started
-	assertProblem(t, post(h, "key", ""), http.StatusConflict, "key-in-use")
-	close(finish)
-	assert.Equal(t, http.StatusCreated, (<-first).Code)
-	retry := post(h, "key", "")
-	assert.Equal(t, http.StatusCreated, retry.Code)
-	assert.Equal(t, "true", retry.Header().Get(replayed))
+	synctest.Test(t, func(t *testing.T) {
+		started, finish := make(chan bool), make(chan bool)
+		h := route(memory.New(), func(w http.ResponseWriter, _ *http.Request, _ *memory.Tx) error {
+			started <- true
+			<-finish
+			w.WriteHeader(http.StatusCreated)
+			return nil
+		}, quiet)
+		first := make(chan *httptest.ResponseRecorder)
+		go func() { first <- post(h, "key", "") }()
+		<-started
+		assertProblem(t, post(h, "key", ""), http.StatusConflict, "key-in-use")
+		close(finish)
+		assert.Equal(t, http.StatusCreated, (<-first).Code)
+		retry := post(h, "key", "")
+		assert.Equal(t, http.StatusCreated, retry.Code)
+		assert.Equal(t, "true", retry.Header().Get(replayed))
+	})
 }
 
 func TestBody(t *testing.T) {

@@ -148,8 +148,10 @@ func TestHealth(t *testing.T) {
 
 // The error of a store can have names of hosts and users.
 func TestHealthHidesErrors(t *testing.T) {
-	s := &slowStore{Store: memory.New(), err: errors.New("private")}
-	code, body := get(t, observe.New(s, observe.Options{}).Handler(observe.Limits{}))
-	assert.Equal(t, http.StatusServiceUnavailable, code)
-	assert.JSONEq(t, `{"healthy": false, "problems": ["the store does not answer"]}`, body)
+	synctest.Test(t, func(t *testing.T) {
+		s := &slowStore{Store: memory.New(), err: errors.New("private")}
+		code, body := get(t, observe.New(s, observe.Options{}).Handler(observe.Limits{}))
+		assert.Equal(t, http.StatusServiceUnavailable, code)
+		assert.JSONEq(t, `{"healthy": false, "problems": ["the store does not answer"]}`, body)
+	})
 }

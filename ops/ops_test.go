@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -87,43 +88,45 @@ func TestStoryGoesAlongTheCauses(t *testing.T) {
 }
 
 func TestStoryOfAnOwner(t *testing.T) {
-	db := memory.New()
-	ctx := t.Context()
-	_, err := db.CommitOwner(ctx, durable.Commit{
-		Owner: "o", Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload), Effects: []durable.Intent{{ID: "a", Kind: "k", Payload: payload}, {ID: "b", Kind: "k", Payload: payload}},
-	})
-	require.NoError(t, err)
-	claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r"})
-	require.NoError(t, err)
-	_, err = db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Failed: "a", Error: "refused"})
-	require.NoError(t, err)
-
-	items, _ := outline(show(t, db, "effect/o/b")) // it waits for the other one
-	assert.Equal(t, []string{"k pending:", "k pending: refused"}, items)
-	all, err := ops.Status(ctx, db)
-	require.NoError(t, err)
-	require.Len(t, all, 1)
-	assert.Equal(t, "effect/o/a is tried again: refused", all[0].Note)
-
-	erase := ops.Decision{Action: ops.Erase, Subject: "owner/o", Operator: "ann", Reason: "asked for"}
-	_, err = ops.Do(ctx, db, erase)
-	require.ErrorIs(t, err, countersign.ErrRetryable) // an effect is pending
-	s := show(t, db, "owner/o")
-	items, entries := outline(s)
-	assert.Equal(t, []string{"event_history at position 1 open:", "k pending: refused", "k pending:"}, items)
-	assert.Equal(t, []string{"handled", "requested", "requested", "due"}, entries)
-	for _, id := range []string{"a", "b"} {
-		_, err = db.RecordReceipt(ctx, durable.RecordReceipt{Owner: "o", Receipt: durable.TerminalReceipt{ID: id, EffectID: id, Outcome: durable.Applied, Payload: payload}})
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		ctx := t.Context()
+		_, err := db.CommitOwner(ctx, durable.Commit{
+			Owner: "o", Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload), Effects: []durable.Intent{{ID: "a", Kind: "k", Payload: payload}, {ID: "b", Kind: "k", Payload: payload}},
+		})
 		require.NoError(t, err)
-	}
-	item, err := ops.Do(ctx, db, erase)
-	require.NoError(t, err)
-	assert.Equal(t, "erased", item.State)
-	for _, d := range []ops.Decision{{Action: ops.Erase, Reason: "once more"}, {Action: ops.Close, Reason: "asked for"}} {
-		d.Subject, d.Operator = "owner/o", "bob"
-		_, err := ops.Do(ctx, db, d)
-		require.ErrorContains(t, err, `by "ann": asked for`, "otherwise bob thinks that he has done it")
-	}
+		claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r"})
+		require.NoError(t, err)
+		_, err = db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Failed: "a", Error: "refused"})
+		require.NoError(t, err)
+
+		items, _ := outline(show(t, db, "effect/o/b")) // it waits for the other one
+		assert.Equal(t, []string{"k pending:", "k pending: refused"}, items)
+		all, err := ops.Status(ctx, db)
+		require.NoError(t, err)
+		require.Len(t, all, 1)
+		assert.Equal(t, "effect/o/a is tried again: refused", all[0].Note)
+
+		erase := ops.Decision{Action: ops.Erase, Subject: "owner/o", Operator: "ann", Reason: "asked for"}
+		_, err = ops.Do(ctx, db, erase)
+		require.ErrorIs(t, err, countersign.ErrRetryable) // an effect is pending
+		s := show(t, db, "owner/o")
+		items, entries := outline(s)
+		assert.Equal(t, []string{"event_history at position 1 open:", "k pending: refused", "k pending:"}, items)
+		assert.Equal(t, []string{"handled", "requested", "requested", "due"}, entries)
+		for _, id := range []string{"a", "b"} {
+			_, err = db.RecordReceipt(ctx, durable.RecordReceipt{Owner: "o", Receipt: durable.TerminalReceipt{ID: id, EffectID: id, Outcome: durable.Applied, Payload: payload}})
+			require.NoError(t, err)
+		}
+		item, err := ops.Do(ctx, db, erase)
+		require.NoError(t, err)
+		assert.Equal(t, "erased", item.State)
+		for _, d := range []ops.Decision{{Action: ops.Erase, Reason: "once more"}, {Action: ops.Close, Reason: "asked for"}} {
+			d.Subject, d.Operator = "owner/o", "bob"
+			_, err := ops.Do(ctx, db, d)
+			require.ErrorContains(t, err, `by "ann": asked for`, "otherwise bob thinks that he has done it")
+		}
+	})
 }
 
 // stuck returns a store with something of each kind that needs somebody, several times.
@@ -184,68 +187,72 @@ func (r *racing) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 }
 
 func TestPagesHaveEachItemOnce(t *testing.T) {
-	db := &racing{Store: stuck(t)}
-	whole, err := ops.List(t.Context(), db, ops.Filter{})
-	require.NoError(t, err)
-	require.Len(t, whole.Items, 12)
-	require.Empty(t, whole.Next)
-	for limit := 1; limit <= 13; limit++ {
-		var all []ops.Item
-		for f := (ops.Filter{Limit: limit}); ; {
+	synctest.Test(t, func(t *testing.T) {
+		db := &racing{Store: stuck(t)}
+		whole, err := ops.List(t.Context(), db, ops.Filter{})
+		require.NoError(t, err)
+		require.Len(t, whole.Items, 12)
+		require.Empty(t, whole.Next)
+		for limit := 1; limit <= 13; limit++ {
+			var all []ops.Item
+			for f := (ops.Filter{Limit: limit}); ; {
+				page, err := ops.List(t.Context(), db, f)
+				require.NoError(t, err)
+				require.LessOrEqual(t, len(page.Items), limit)
+				all = append(all, page.Items...)
+				if f.After = page.Next; f.After == "" {
+					break
+				}
+			}
+			require.Equal(t, whole.Items, all, "limit %d", limit)
+		}
+		parts := 0
+		for _, f := range []ops.Filter{{Kind: "job"}, {Kind: "effect"}, {Kind: "partition"}, {Kind: "delivery"}, {Trigger: "trigger/shop/eu/t"}, {State: occurrence.Waiting}} {
 			page, err := ops.List(t.Context(), db, f)
 			require.NoError(t, err)
-			require.LessOrEqual(t, len(page.Items), limit)
-			all = append(all, page.Items...)
-			if f.After = page.Next; f.After == "" {
-				break
+			parts += len(page.Items)
+			for _, i := range page.Items {
+				assert.True(t, strings.HasPrefix(string(i.Subject), f.Kind))
+				s := show(t, db.Store, i.Subject)
+				assert.Equal(t, i.Subject, s.Items[0].Subject)
+				assert.Equal(t, i.State, s.Items[0].State)
 			}
 		}
-		require.Equal(t, whole.Items, all, "limit %d", limit)
-	}
-	parts := 0
-	for _, f := range []ops.Filter{{Kind: "job"}, {Kind: "effect"}, {Kind: "partition"}, {Kind: "delivery"}, {Trigger: "trigger/shop/eu/t"}, {State: occurrence.Waiting}} {
-		page, err := ops.List(t.Context(), db, f)
-		require.NoError(t, err)
-		parts += len(page.Items)
-		for _, i := range page.Items {
-			assert.True(t, strings.HasPrefix(string(i.Subject), f.Kind))
-			s := show(t, db.Store, i.Subject)
-			assert.Equal(t, i.Subject, s.Items[0].Subject)
-			assert.Equal(t, i.State, s.Items[0].State)
+		assert.Equal(t, 3+3+3+3+2, parts)
+		for _, f := range []ops.Filter{{Kind: "owner"}, {Kind: "effect", State: occurrence.Waiting}, {Trigger: "job/1"}, {After: "x"}, {Limit: -1}} {
+			_, err := ops.List(t.Context(), db, f)
+			assert.ErrorIs(t, err, countersign.ErrMalformed, "%+v", f)
 		}
-	}
-	assert.Equal(t, 3+3+3+3+2, parts)
-	for _, f := range []ops.Filter{{Kind: "owner"}, {Kind: "effect", State: occurrence.Waiting}, {Trigger: "job/1"}, {After: "x"}, {Limit: -1}} {
-		_, err := ops.List(t.Context(), db, f)
-		assert.ErrorIs(t, err, countersign.ErrMalformed, "%+v", f)
-	}
+	})
 }
 
 // An operator decides about what they have seen, and not about what it has become since.
 func TestDecisionsAreAboutWhatWasSeen(t *testing.T) {
-	db := stuck(t)
-	ctx := t.Context()
-	page, err := ops.List(ctx, db, ops.Filter{Kind: "delivery"})
-	require.NoError(t, err)
-	d := ops.Decision{Action: ops.GiveUp, Subject: page.Items[0].Subject, Operator: "ann", Reason: "r"}
-	_, err = ops.Do(ctx, db, d)
-	require.ErrorIs(t, err, countersign.ErrMalformed)
-	d.Seen = page.Items[0].Seen
-	_, err = ops.Do(ctx, db, d)
-	require.ErrorIs(t, err, countersign.ErrRetryable) // a worker has it
-	key := "a b/0"
-	r, err := db.GetEvidence(ctx, key)
-	require.NoError(t, err)
-	_, err = db.RecordEvidence(ctx, ack.RecordEvidence{Key: key, Owner: "w", FencingVersion: r.FencingVersion, Steps: []ack.Step{{Event: ack.Absent}, {Event: ack.AttemptBegun, Value: "b"}, {Event: ack.ResponseLost}, {Event: ack.GiveBack}}})
-	require.NoError(t, err)
-	_, err = ops.Do(ctx, db, d)
-	changed, ok := errors.AsType[*ops.ChangedError](err)
-	require.True(t, ok, "%v", err)
-	assert.Equal(t, d.Subject, changed.Subject)
-	d.Seen = show(t, db, d.Subject).Items[0].Seen
-	item, err := ops.Do(ctx, db, d)
-	require.NoError(t, err)
-	assert.Equal(t, "terminal_failure", item.State)
+	synctest.Test(t, func(t *testing.T) {
+		db := stuck(t)
+		ctx := t.Context()
+		page, err := ops.List(ctx, db, ops.Filter{Kind: "delivery"})
+		require.NoError(t, err)
+		d := ops.Decision{Action: ops.GiveUp, Subject: page.Items[0].Subject, Operator: "ann", Reason: "r"}
+		_, err = ops.Do(ctx, db, d)
+		require.ErrorIs(t, err, countersign.ErrMalformed)
+		d.Seen = page.Items[0].Seen
+		_, err = ops.Do(ctx, db, d)
+		require.ErrorIs(t, err, countersign.ErrRetryable) // a worker has it
+		key := "a b/0"
+		r, err := db.GetEvidence(ctx, key)
+		require.NoError(t, err)
+		_, err = db.RecordEvidence(ctx, ack.RecordEvidence{Key: key, Owner: "w", FencingVersion: r.FencingVersion, Steps: []ack.Step{{Event: ack.Absent}, {Event: ack.AttemptBegun, Value: "b"}, {Event: ack.ResponseLost}, {Event: ack.GiveBack}}})
+		require.NoError(t, err)
+		_, err = ops.Do(ctx, db, d)
+		changed, ok := errors.AsType[*ops.ChangedError](err)
+		require.True(t, ok, "%v", err)
+		assert.Equal(t, d.Subject, changed.Subject)
+		d.Seen = show(t, db, d.Subject).Items[0].Seen
+		item, err := ops.Do(ctx, db, d)
+		require.NoError(t, err)
+		assert.Equal(t, "terminal_failure", item.State)
+	})
 }
 
 func TestUnknownSubjects(t *testing.T) {
@@ -272,26 +279,28 @@ func TestUnknownSubjects(t *testing.T) {
 }
 
 func TestStatus(t *testing.T) {
-	db := stuck(t)
-	ctx := t.Context()
-	_, err := ops.Do(ctx, db, ops.Decision{Action: ops.Pause, Subject: "trigger/shop/eu/t", Operator: "ann", Reason: "it is broken"})
-	require.NoError(t, err)
-	all, err := ops.Status(ctx, db)
-	require.NoError(t, err)
-	notes, stuck := map[string]string{}, 0
-	for _, b := range all {
-		notes[b.Kind+" "+b.Name] = b.Note
-		stuck += b.Stuck
-	}
-	assert.Equal(t, map[string]string{
-		"job trigger/shop/eu/t": "paused by ann: it is broken", "job trigger/shop//t": "", "effect ": "",
-		"partition shop/eu/log/observer 0": "2 partitions are tried again", "partition shop/eu/log/observer 1": "1 partition is tried again", "delivery deliveries": "1 were given up",
-	}, notes)
-	assert.Equal(t, 3+3+2, stuck)
-	for _, b := range all {
-		if b.Kind == "partition" {
-			assert.Equal(t, 3, b.Waiting)
-			assert.WithinDuration(t, time.Now(), b.Since, time.Minute)
+	synctest.Test(t, func(t *testing.T) {
+		db := stuck(t)
+		ctx := t.Context()
+		_, err := ops.Do(ctx, db, ops.Decision{Action: ops.Pause, Subject: "trigger/shop/eu/t", Operator: "ann", Reason: "it is broken"})
+		require.NoError(t, err)
+		all, err := ops.Status(ctx, db)
+		require.NoError(t, err)
+		notes, stuck := map[string]string{}, 0
+		for _, b := range all {
+			notes[b.Kind+" "+b.Name] = b.Note
+			stuck += b.Stuck
 		}
-	}
+		assert.Equal(t, map[string]string{
+			"job trigger/shop/eu/t": "paused by ann: it is broken", "job trigger/shop//t": "", "effect ": "",
+			"partition shop/eu/log/observer 0": "2 partitions are tried again", "partition shop/eu/log/observer 1": "1 partition is tried again", "delivery deliveries": "1 were given up",
+		}, notes)
+		assert.Equal(t, 3+3+2, stuck)
+		for _, b := range all {
+			if b.Kind == "partition" {
+				assert.Equal(t, 3, b.Waiting)
+				assert.WithinDuration(t, time.Now(), b.Since, time.Minute)
+			}
+		}
+	})
 }

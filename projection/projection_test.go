@@ -71,20 +71,22 @@ func TestTxProjectionAppliesEachRecordOnce(t *testing.T) {
 
 // Only the newest value is published, if several were committed since the last time.
 func TestLatestValuesReplaceOlderOnes(t *testing.T) {
-	db := memory.New()
-	var published []string
-	latest := projection.NewLatest(db, "shop window", func(_ context.Context, v durable.LatestValue) error {
-		published = append(published, string(v.Payload.Bytes))
-		assert.Equal(t, durable.LatestStateOnly, v.Completeness())
-		return nil
-	}, projection.Options{})
-	commit(t, db, "a", 0, "1")
-	commit(t, db, "a", 1, "2")
-	require.NoError(t, latest.CatchUp(t.Context()))
-	require.NoError(t, latest.CatchUp(t.Context()))
-	commit(t, db, "a", 2, "3")
-	require.NoError(t, latest.CatchUp(t.Context()))
-	assert.Equal(t, []string{"2", "3"}, published)
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		var published []string
+		latest := projection.NewLatest(db, "shop window", func(_ context.Context, v durable.LatestValue) error {
+			published = append(published, string(v.Payload.Bytes))
+			assert.Equal(t, durable.LatestStateOnly, v.Completeness())
+			return nil
+		}, projection.Options{})
+		commit(t, db, "a", 0, "1")
+		commit(t, db, "a", 1, "2")
+		require.NoError(t, latest.CatchUp(t.Context()))
+		require.NoError(t, latest.CatchUp(t.Context()))
+		commit(t, db, "a", 2, "3")
+		require.NoError(t, latest.CatchUp(t.Context()))
+		assert.Equal(t, []string{"2", "3"}, published)
+	})
 }
 
 // An owner whose records can't be applied holds up no others. Operators find it as a partition.
@@ -110,85 +112,91 @@ func TestProjectionSetsABadOwnerAside(t *testing.T) {
 
 // An owner without a history has nothing to apply. Its checkpoint follows anyway, so that nobody waits for it.
 func TestCheckpointFollowsAnOwnerWithASnapshot(t *testing.T) {
-	db := memory.New()
-	_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: "a", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Replace(durable.Payload{SchemaVersion: 1, CodecVersion: 1})})
-	require.NoError(t, err)
-	require.NoError(t, projection.New(db, "stock", stock, projection.Options{}).CatchUp(t.Context()))
-	lines := projection.NewTx(db, "lines", func(context.Context, *memory.Tx, string, []durable.Record) error { return errors.New("no record") }, projection.Options{})
-	require.NoError(t, lines.CatchUp(t.Context()))
-	for _, name := range []string{"stock", "lines"} {
-		c, err := projection.Read(t.Context(), db, name, "a")
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: "a", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Replace(durable.Payload{SchemaVersion: 1, CodecVersion: 1})})
 		require.NoError(t, err)
-		assert.EqualValues(t, 1, c.Through, name)
-	}
+		require.NoError(t, projection.New(db, "stock", stock, projection.Options{}).CatchUp(t.Context()))
+		lines := projection.NewTx(db, "lines", func(context.Context, *memory.Tx, string, []durable.Record) error { return errors.New("no record") }, projection.Options{})
+		require.NoError(t, lines.CatchUp(t.Context()))
+		for _, name := range []string{"stock", "lines"} {
+			c, err := projection.Read(t.Context(), db, name, "a")
+			require.NoError(t, err)
+			assert.EqualValues(t, 1, c.Through, name)
+		}
+	})
 }
 
 // A projection that has given up an owner still learns that it was erased.
 func TestErasedOwnerThatWasSetAside(t *testing.T) {
-	test := countersigntest.Memory(t)
-	db := test.Open()
-	written := 0
-	lines := projection.NewTx(db, "lines", func(_ context.Context, _ *memory.Tx, _ string, records []durable.Record) error {
-		if written = len(records); written > 1 {
-			return errors.New("ann@example.org is in two records")
+	synctest.Test(t, func(t *testing.T) {
+		test := countersigntest.Memory(t)
+		db := test.Open()
+		written := 0
+		lines := projection.NewTx(db, "lines", func(_ context.Context, _ *memory.Tx, _ string, records []durable.Record) error {
+			if written = len(records); written > 1 {
+				return errors.New("ann@example.org is in two records")
+			}
+			return nil
+		}, projection.Options{})
+		partition := func() []eventlog.Partition {
+			aside, err := db.ReadPartitions(t.Context(), eventlog.ReadPartitions{Key: projection.Key("lines")})
+			require.NoError(t, err)
+			return aside
 		}
-		return nil
-	}, projection.Options{})
-	partition := func() []eventlog.Partition {
-		aside, err := db.ReadPartitions(t.Context(), eventlog.ReadPartitions{Key: projection.Key("lines")})
+		commit(t, db, "a", 0, "ann", "anna")
+		for len(partition()) == 0 || !partition()[0].Quarantined {
+			require.NoError(t, lines.CatchUp(t.Context()))
+			test.Advance(time.Hour)
+		}
+		_, err := db.EraseOwner(t.Context(), durable.EndOwner{Owner: "a", Operator: "eve", Reason: "she asked for it"})
 		require.NoError(t, err)
-		return aside
-	}
-	commit(t, db, "a", 0, "ann", "anna")
-	for len(partition()) == 0 || !partition()[0].Quarantined {
+		assert.Empty(t, partition()[0].LastError)
 		require.NoError(t, lines.CatchUp(t.Context()))
-		test.Advance(time.Hour)
-	}
-	_, err := db.EraseOwner(t.Context(), durable.EndOwner{Owner: "a", Operator: "eve", Reason: "she asked for it"})
-	require.NoError(t, err)
-	assert.Empty(t, partition()[0].LastError)
-	require.NoError(t, lines.CatchUp(t.Context()))
-	assert.Zero(t, written)
-	assert.Empty(t, partition())
+		assert.Zero(t, written)
+		assert.Empty(t, partition())
+	})
 }
 
 // A projection forgets an owner that was erased, and is told so once.
 func TestErasedOwnerIsForgotten(t *testing.T) {
-	db := memory.New()
-	rows := map[string]int{}
-	own := projection.NewTx(db, "own rows", func(_ context.Context, _ *memory.Tx, owner string, records []durable.Record) error {
-		if len(records) == 0 {
-			rows["erased "+owner]++
-			delete(rows, owner)
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		rows := map[string]int{}
+		own := projection.NewTx(db, "own rows", func(_ context.Context, _ *memory.Tx, owner string, records []durable.Record) error {
+			if len(records) == 0 {
+				rows["erased "+owner]++
+				delete(rows, owner)
+				return nil
+			}
+			rows[owner] += len(records)
 			return nil
+		}, projection.Options{Concurrency: 1})
+		names := projection.New(db, "names", func(_ string, r durable.Record) (*proof.Fact, error) {
+			return &proof.Fact{Type: proof.Create, EntityID: fmt.Sprint(r.Position), Value: string(r.Payload.Bytes)}, nil
+		}, projection.Options{})
+		commit(t, db, "a", 0, "ann", "anna")
+		commit(t, db, "b", 0, "bob")
+		catchUp := func() {
+			require.NoError(t, own.CatchUp(t.Context()))
+			require.NoError(t, names.CatchUp(t.Context()))
 		}
-		rows[owner] += len(records)
-		return nil
-	}, projection.Options{Concurrency: 1})
-	names := projection.New(db, "names", func(_ string, r durable.Record) (*proof.Fact, error) {
-		return &proof.Fact{Type: proof.Create, EntityID: fmt.Sprint(r.Position), Value: string(r.Payload.Bytes)}, nil
-	}, projection.Options{})
-	commit(t, db, "a", 0, "ann", "anna")
-	commit(t, db, "b", 0, "bob")
-	catchUp := func() {
-		require.NoError(t, own.CatchUp(t.Context()))
-		require.NoError(t, names.CatchUp(t.Context()))
-	}
-	catchUp()
-	assert.Equal(t, map[string]int{"a": 2, "b": 1}, rows)
-	_, err := db.EraseOwner(t.Context(), durable.EndOwner{Owner: "a", Operator: "eve", Reason: "she asked for it"})
-	require.NoError(t, err)
-	catchUp()
-	catchUp()
-	assert.Equal(t, map[string]int{"b": 1, "erased a": 1}, rows)
-	for owner, entries := range map[string]int{"a": 0, "b": 1} {
-		c, err := projection.Read(t.Context(), db, "names", owner)
+		catchUp()
+		assert.Equal(t, map[string]int{"a": 2, "b": 1}, rows)
+		_, err := db.EraseOwner(t.Context(), durable.EndOwner{Owner: "a", Operator: "eve", Reason: "she asked for it"})
 		require.NoError(t, err)
-		assert.Len(t, c.Entries, entries, owner)
-		require.NoError(t, projection.Wait(t.Context(), db, "names", owner, 1))
-	}
-	for r, err := range projection.ReconcileAll(t.Context(), db, "names", func(string, durable.Record) (*proof.Fact, error) { return nil, nil }) {
-		require.NoError(t, err)
-		assert.Equal(t, "b", r.Owner)
-	}
+		catchUp()
+		catchUp()
+		assert.Equal(t, map[string]int{"b": 1, "erased a": 1}, rows)
+		for owner, entries := range map[string]int{"a": 0, "b": 1} {
+			c, err := projection.Read(t.Context(), db, "names", owner)
+			require.NoError(t, err)
+			assert.Len(t, c.Entries, entries, owner)
+			require.NoError(t, projection.Wait(t.Context(), db, "names", owner, 1))
+		}
+		for r, err := range projection.ReconcileAll(t.Context(), db, "names", func(string, durable.Record) (*proof.Fact, error) { return nil, nil }) {
+			require.NoError(t, err)
+			assert.Equal(t, "b", r.Owner)
+		}
+	})
 }

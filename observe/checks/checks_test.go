@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/observe"
@@ -86,67 +87,71 @@ func check(t *testing.T, exported map[string][]string, expr string) (metrics []s
 }
 
 func TestAlerts(t *testing.T) {
-	var file struct {
-		Groups []struct {
-			Rules []struct {
-				Alert, Expr string
-				Annotations struct{ Summary, Description string }
-			}
-		}
-	}
-	content, err := os.ReadFile("../alerts.yml")
-	require.NoError(t, err)
-	require.NoError(t, yaml.Unmarshal(content, &file))
-	guide, err := os.ReadFile("../../docs/observing.md")
-	require.NoError(t, err)
-	command, label := regexp.MustCompile("`countersign (status|list|show SUBJECT)`"), regexp.MustCompile(`\$labels\.(\w+)`)
-	known := exported(t)
-	for _, r := range file.Groups[0].Rules {
-		for _, metric := range check(t, known, r.Expr) {
-			for _, l := range label.FindAllStringSubmatch(r.Annotations.Summary+r.Annotations.Description, -1) {
-				assert.Contains(t, known[metric], l[1], r.Alert)
-				if strings.Contains(r.Expr, " by (") {
-					assert.Regexp(t, `by \([^)]*\b`+l[1]+`\b`, r.Expr, r.Alert)
+	synctest.Test(t, func(t *testing.T) {
+		var file struct {
+			Groups []struct {
+				Rules []struct {
+					Alert, Expr string
+					Annotations struct{ Summary, Description string }
 				}
 			}
 		}
-		assert.NotEmpty(t, r.Annotations.Summary, r.Alert)
-		assert.Regexp(t, command, r.Annotations.Description, r.Alert)
-		assert.Contains(t, string(guide), "`"+r.Alert+"`")
-	}
-	for metric := range known {
-		if name := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(metric, "_count"), "_bucket"), "_sum"); strings.HasPrefix(metric, "countersign_") {
-			assert.Contains(t, string(guide), "`"+name+"`")
+		content, err := os.ReadFile("../alerts.yml")
+		require.NoError(t, err)
+		require.NoError(t, yaml.Unmarshal(content, &file))
+		guide, err := os.ReadFile("../../docs/observing.md")
+		require.NoError(t, err)
+		command, label := regexp.MustCompile("`countersign (status|list|show SUBJECT)`"), regexp.MustCompile(`\$labels\.(\w+)`)
+		known := exported(t)
+		for _, r := range file.Groups[0].Rules {
+			for _, metric := range check(t, known, r.Expr) {
+				for _, l := range label.FindAllStringSubmatch(r.Annotations.Summary+r.Annotations.Description, -1) {
+					assert.Contains(t, known[metric], l[1], r.Alert)
+					if strings.Contains(r.Expr, " by (") {
+						assert.Regexp(t, `by \([^)]*\b`+l[1]+`\b`, r.Expr, r.Alert)
+					}
+				}
+			}
+			assert.NotEmpty(t, r.Annotations.Summary, r.Alert)
+			assert.Regexp(t, command, r.Annotations.Description, r.Alert)
+			assert.Contains(t, string(guide), "`"+r.Alert+"`")
 		}
-	}
+		for metric := range known {
+			if name := strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(metric, "_count"), "_bucket"), "_sum"); strings.HasPrefix(metric, "countersign_") {
+				assert.Contains(t, string(guide), "`"+name+"`")
+			}
+		}
+	})
 }
 
 func TestDashboard(t *testing.T) {
-	var file struct {
-		Panels []struct {
-			Title, Description string
-			Targets            []struct{ Expr, LegendFormat string }
-		}
-	}
-	content, err := os.ReadFile("../dashboard.json")
-	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(content, &file))
-	known, shown := exported(t), map[string]bool{}
-	for _, p := range file.Panels {
-		require.NotEmpty(t, p.Targets, p.Title)
-		assert.NotEmpty(t, p.Description, p.Title)
-		for _, target := range p.Targets {
-			for _, metric := range check(t, known, target.Expr) {
-				shown[metric] = true
-			}
-			for _, l := range regexp.MustCompile(`{{(\w+)}}`).FindAllStringSubmatch(target.LegendFormat, -1) {
-				assert.Regexp(t, `by \([^)]*\b`+l[1]+`\b`, target.Expr, p.Title)
+	synctest.Test(t, func(t *testing.T) {
+		var file struct {
+			Panels []struct {
+				Title, Description string
+				Targets            []struct{ Expr, LegendFormat string }
 			}
 		}
-	}
-	for metric := range known {
-		if strings.HasPrefix(metric, "countersign_") && !strings.HasSuffix(metric, "_sum") {
-			assert.True(t, shown[metric], "%s is not shown", metric)
+		content, err := os.ReadFile("../dashboard.json")
+		require.NoError(t, err)
+		require.NoError(t, json.Unmarshal(content, &file))
+		known, shown := exported(t), map[string]bool{}
+		for _, p := range file.Panels {
+			require.NotEmpty(t, p.Targets, p.Title)
+			assert.NotEmpty(t, p.Description, p.Title)
+			for _, target := range p.Targets {
+				for _, metric := range check(t, known, target.Expr) {
+					shown[metric] = true
+				}
+				for _, l := range regexp.MustCompile(`{{(\w+)}}`).FindAllStringSubmatch(target.LegendFormat, -1) {
+					assert.Regexp(t, `by \([^)]*\b`+l[1]+`\b`, target.Expr, p.Title)
+				}
+			}
 		}
-	}
+		for metric := range known {
+			if strings.HasPrefix(metric, "countersign_") && !strings.HasSuffix(metric, "_sum") {
+				assert.True(t, shown[metric], "%s is not shown", metric)
+			}
+		}
+	})
 }

@@ -42,11 +42,13 @@ func TestGauges(t *testing.T) {
 
 // A store with many queues does not get series for each. The rest is counted together.
 func TestGaugesAreLimited(t *testing.T) {
-	r := newRecorder(sdktrace.NeverSample())
-	require.NoError(t, otel.RegisterGauges(observe.New(&waiting.Store{Namespaces: 999}, observe.Options{}), r.options))
-	for range 2 {
-		all := r.metrics(t)
-		assert.Equal(t, 3*201+9, len(all)) // Len would print them all
-		assert.Contains(t, all, "countersign.jobs.waiting queue=_OTHER,trigger=_OTHER: 2400")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		r := newRecorder(sdktrace.NeverSample())
+		require.NoError(t, otel.RegisterGauges(observe.New(&waiting.Store{Namespaces: 999}, observe.Options{}), r.options))
+		for range 2 {
+			all := r.metrics(t)
+			assert.Equal(t, 3*201+9, len(all)) // Len would print them all
+			assert.Contains(t, all, "countersign.jobs.waiting queue=_OTHER,trigger=_OTHER: 2400")
+		}
+	})
 }
