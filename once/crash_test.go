@@ -43,8 +43,8 @@ func sell[T once.Tx](db once.Database[T], insert func(ctx context.Context, tx T,
 	}
 }
 
-func openSQLite(ctx context.Context, path string) (*shop, error) {
-	db, err := sqlite.Open(ctx, path, nil)
+func openSQLite(ctx context.Context, path string, busyTimeout time.Duration) (*shop, error) {
+	db, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: busyTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -74,8 +74,8 @@ func openSQLite(ctx context.Context, path string) (*shop, error) {
 	}, err
 }
 
-func openPostgres(ctx context.Context, schema string) (*shop, error) {
-	db, err := postgres.Open(ctx, os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), &postgres.Options{Schema: schema})
+func openPostgres(ctx context.Context, schema string, busyTimeout time.Duration) (*shop, error) {
+	db, err := postgres.Open(ctx, os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), &postgres.Options{Schema: schema, BusyTimeout: busyTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -108,8 +108,8 @@ func openPostgres(ctx context.Context, schema string) (*shop, error) {
 	}, nil
 }
 
-func openMongo(ctx context.Context, database string) (*shop, error) {
-	db, err := mongo.Open(ctx, os.Getenv("COUNTERSIGN_TEST_MONGO_URI"), &mongo.Options{Database: database})
+func openMongo(ctx context.Context, database string, busyTimeout time.Duration) (*shop, error) {
+	db, err := mongo.Open(ctx, os.Getenv("COUNTERSIGN_TEST_MONGO_URI"), &mongo.Options{Database: database, BusyTimeout: busyTimeout})
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +136,7 @@ func openMongo(ctx context.Context, database string) (*shop, error) {
 	}, nil
 }
 
-var backends = map[string]func(ctx context.Context, location string) (*shop, error){
+var backends = map[string]func(ctx context.Context, location string, busyTimeout time.Duration) (*shop, error){
 	"sqlite": openSQLite, "postgres": openPostgres, "mongo": openMongo,
 }
 
@@ -146,19 +146,26 @@ const (
 	deliveries = 4   // of each
 	processes  = 4
 	workers    = 8 // of each process
+	seed       = 1 // of the order of deliveries, and of the kills
 )
 
 // Four processes handle 10,000 deliveries of 2,500 messages, and are killed at random.
 // Each message leaves one row, and everybody who was answered got the answer that is in
 // that row.
 func TestKilledProcessesHandleEachMessageOnce(t *testing.T) {
+	t.Parallel()
 	name := fmt.Sprintf("once_%x", rand.Uint64())
-	t.Run("sqlite", func(t *testing.T) { killProcesses(t, "sqlite", filepath.Join(t.TempDir(), "shop.db"), messages) })
+	t.Run("sqlite", func(t *testing.T) {
+		t.Parallel()
+		killProcesses(t, "sqlite", filepath.Join(t.TempDir(), "shop.db"), messages)
+	})
 	t.Run("postgres", func(t *testing.T) {
+		t.Parallel()
 		serverenv.Postgres.Address(t)
 		killProcesses(t, "postgres", name, messages)
 	})
 	t.Run("mongo", func(t *testing.T) {
+		t.Parallel()
 		serverenv.Mongo.Address(t)
 		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
 			killProcesses(t, "mongo", name, fewer)
@@ -169,7 +176,7 @@ func TestKilledProcessesHandleEachMessageOnce(t *testing.T) {
 }
 
 func killProcesses(t *testing.T, backend, location string, messages int) {
-	s, err := backends[backend](t.Context(), location)
+	s, err := backends[backend](t.Context(), location, patience)
 	require.NoError(t, err)
 	defer func() {
 		require.NoError(t, s.drop(context.Background()))
@@ -179,8 +186,9 @@ func killProcesses(t *testing.T, backend, location string, messages int) {
 		createSales(t, location)
 	}
 	queue := make(chan string, messages*deliveries) // of the broker
+	order := rand.New(rand.NewPCG(seed, processes))
 	for range deliveries {
-		for _, n := range rand.Perm(messages) {
+		for _, n := range order.Perm(messages) {
 			queue <- strconv.Itoa(n)
 		}
 	}
@@ -198,14 +206,16 @@ func killProcesses(t *testing.T, backend, location string, messages int) {
 		}
 	}
 	var wg sync.WaitGroup
-	for range processes {
+	for process := range uint64(processes) {
+		random := rand.New(rand.NewPCG(seed, process))
 		wg.Go(func() {
 			for !t.Failed() {
 				select {
 				case <-done:
 					return
 				default:
-					if runConsumer(t, backend, location, queue, done, answered) {
+					killAfter := 20 + random.IntN(cap(queue)/16)
+					if runConsumer(t, backend, location, killAfter, queue, done, answered) {
 						kills.Add(1)
 					}
 				}
@@ -225,11 +235,11 @@ func killProcesses(t *testing.T, backend, location string, messages int) {
 		require.Equal(t, answers, all, "message %s: its rows, and what was answered", message)
 	}
 	assert.Greater(t, kills.Load(), int64(processes))
-	t.Logf("%d deliveries, %d processes killed", messages*deliveries, kills.Load())
+	t.Logf("seed %d: %d deliveries, %d processes killed", seed, messages*deliveries, kills.Load())
 }
 
 func createSales(t *testing.T, schema string) {
-	db, err := postgres.Open(t.Context(), os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), &postgres.Options{Schema: schema})
+	db, err := postgres.Open(t.Context(), os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), &postgres.Options{Schema: schema, BusyTimeout: patience})
 	require.NoError(t, err)
 	_, err = db.Pool().Exec(t.Context(), "CREATE TABLE "+schema+".sales (message text, answer text)")
 	require.NoError(t, err)
@@ -237,10 +247,9 @@ func createSales(t *testing.T, schema string) {
 }
 
 // runConsumer delivers messages to a process until everything is answered, or until it
-// kills the process after a random number of answers, at most a sixteenth of all. What the process had and did not
+// kills the process after killAfter answers. What the process had and did not
 // answer goes back to the queue.
-func runConsumer(t *testing.T, backend, location string, queue chan string, done <-chan struct{}, answered func(message, answer string)) (killed bool) {
-	const patience = 5 * time.Minute
+func runConsumer(t *testing.T, backend, location string, killAfter int, queue chan string, done <-chan struct{}, answered func(message, answer string)) (killed bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestConsumer$", "-test.count=1")
@@ -287,7 +296,7 @@ func runConsumer(t *testing.T, backend, location string, queue chan string, done
 		return held[message] >= 0
 	}
 	lines := bufio.NewScanner(out)
-	for n := 20 + rand.IntN(cap(queue)/16); lines.Scan(); n-- {
+	for lines.Scan() {
 		message, answer, ok := strings.Cut(lines.Text(), " answer: ")
 		if !ok || !takeBack(message) {
 			continue // of package testing
@@ -296,9 +305,10 @@ func runConsumer(t *testing.T, backend, location string, queue chan string, done
 			queue <- message
 		} else {
 			answered(message, answer)
+			killAfter--
 		}
 		<-slots
-		if n == 0 {
+		if killAfter == 0 && !killed {
 			killed = cmd.Process.Kill() == nil // and what it said before is still read
 		}
 	}
@@ -320,7 +330,13 @@ func TestConsumer(t *testing.T) {
 	if !ok {
 		return
 	}
-	s, err := backends[backend](t.Context(), location)
+	busyTimeout := patience
+	if backend == "mongo" {
+		// The server keeps the locks of a killed process for many seconds. A worker gives such a
+		// message back soon, and handles others meanwhile.
+		busyTimeout = 200 * time.Millisecond
+	}
+	s, err := backends[backend](t.Context(), location, busyTimeout)
 	require.NoError(t, err)
 	received := make(chan string)
 	var wg sync.WaitGroup

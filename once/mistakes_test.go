@@ -3,6 +3,7 @@ package once_test
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -26,14 +27,18 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	modernc "modernc.org/sqlite"
 )
 
 // What handlers do by mistake must not leave a part of their rows, nor rows without an
 // answer. Each store has a table (or collection) "rows" with a unique key.
 
+// patience only ends a test that hangs.
+const patience = 5 * time.Minute
+
 func onSQLite(t *testing.T) *sqlite.Store {
 	t.Helper()
-	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), nil)
+	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), &sqlite.Options{BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	_, err = db.DB().ExecContext(t.Context(), "CREATE TABLE rows (v TEXT PRIMARY KEY)")
@@ -43,6 +48,11 @@ func onSQLite(t *testing.T) *sqlite.Store {
 
 func onPostgres(t *testing.T, connections int) *postgres.Store {
 	t.Helper()
+	return onPostgresWithTimeout(t, connections, patience)
+}
+
+func onPostgresWithTimeout(t *testing.T, connections int, busyTimeout time.Duration) *postgres.Store {
+	t.Helper()
 	dsn, err := url.Parse(serverenv.Postgres.Address(t))
 	require.NoError(t, err)
 	schema := fmt.Sprintf("once_%x", rand.Uint64())
@@ -50,7 +60,7 @@ func onPostgres(t *testing.T, connections int) *postgres.Store {
 	q.Set("pool_max_conns", fmt.Sprint(connections))
 	q.Set("search_path", schema)
 	dsn.RawQuery = q.Encode()
-	db, err := postgres.Open(t.Context(), dsn.String(), &postgres.Options{Schema: schema})
+	db, err := postgres.Open(t.Context(), dsn.String(), &postgres.Options{Schema: schema, BusyTimeout: busyTimeout})
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		_, err := db.Pool().Exec(context.Background(), "DROP SCHEMA "+schema+" CASCADE")
@@ -63,7 +73,7 @@ func onPostgres(t *testing.T, connections int) *postgres.Store {
 
 func onMongo(t *testing.T) *mongo.Store {
 	t.Helper()
-	db, err := mongo.Open(t.Context(), serverenv.Mongo.Address(t), &mongo.Options{Database: fmt.Sprintf("once_%x", rand.Uint64())})
+	db, err := mongo.Open(t.Context(), serverenv.Mongo.Address(t), &mongo.Options{Database: fmt.Sprintf("once_%x", rand.Uint64()), BusyTimeout: patience})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, errors.Join(db.Database().Drop(context.Background()), db.Close())) })
 	require.NoError(t, db.Database().CreateCollection(t.Context(), "rows"))
@@ -84,16 +94,29 @@ func countPostgres(t *testing.T, db *postgres.Store) (n int) {
 
 func id(n int) once.Message { return once.Message{Handler: "handler", ID: fmt.Sprint(n)} }
 
+// cancelInsert ends the context of the running slowInsert. The statement calls it, because a timer
+// could fire before the statement has begun.
+var cancelInsert context.CancelFunc
+
+func init() {
+	modernc.MustRegisterScalarFunction("cancel_insert", 0, func(*modernc.FunctionContext, []driver.Value) (driver.Value, error) {
+		cancelInsert()
+		return int64(1), nil
+	})
+}
+
 // slowInsert is a write that its context interrupts, after which SQLite rolls the whole
 // transaction back.
 func slowInsert(ctx context.Context, tx *sqlite.Tx) error {
-	short, cancel := context.WithTimeout(ctx, 20*time.Millisecond)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	_, err := tx.SQL.ExecContext(short, "WITH RECURSIVE c (x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 1e9) INSERT INTO rows SELECT x FROM c")
+	cancelInsert = cancel
+	_, err := tx.SQL.ExecContext(ctx, "WITH RECURSIVE c (x) AS (SELECT cancel_insert() UNION ALL SELECT x + 1 FROM c WHERE x < 1e9) INSERT INTO rows SELECT x FROM c")
 	return err
 }
 
 func TestSQLiteCommitsNoPartOfABody(t *testing.T) {
+	t.Parallel()
 	insert := func(ctx context.Context, tx *sqlite.Tx, v string) error {
 		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO rows VALUES (?)", v)
 		return err
@@ -137,6 +160,7 @@ func TestSQLiteCommitsNoPartOfABody(t *testing.T) {
 }
 
 func TestPostgresCommitsNoPartOfABody(t *testing.T) {
+	t.Parallel()
 	db := onPostgres(t, 1)
 	mine := errors.New("roll back")
 	var kept pgx.Tx
@@ -184,6 +208,7 @@ func TestPostgresCommitsNoPartOfABody(t *testing.T) {
 
 // What fails by itself is not repeated.
 func TestPostgresRunsABodyThatFailsByItselfOnce(t *testing.T) {
+	t.Parallel()
 	db := onPostgres(t, 2)
 	for name, body := range map[string]func(ctx context.Context, tx *postgres.Tx) error{
 		"a timeout of its own": func(ctx context.Context, tx *postgres.Tx) error {
@@ -212,6 +237,7 @@ func TestPostgresRunsABodyThatFailsByItselfOnce(t *testing.T) {
 
 // Deliveries that wait for another one of their message hold no connections.
 func TestPostgresWaitingDeliveriesLeaveThePoolAlone(t *testing.T) {
+	t.Parallel()
 	db := onPostgres(t, 2)
 	var wg sync.WaitGroup
 	handled := make(chan struct{})
@@ -231,6 +257,7 @@ func TestPostgresWaitingDeliveriesLeaveThePoolAlone(t *testing.T) {
 }
 
 func TestClassify(t *testing.T) {
+	t.Parallel()
 	p, s := onPostgres(t, 1), onSQLite(t)
 	onP := func(text string, args ...any) error {
 		_, err := p.Pool().Exec(t.Context(), text, args...)
@@ -241,8 +268,9 @@ func TestClassify(t *testing.T) {
 		return sqlite.Classify(err)
 	}
 	var incompressible strings.Builder
+	random := rand.New(rand.NewPCG(1, 2))
 	for range 500 {
-		fmt.Fprintf(&incompressible, "%016x", rand.Uint64())
+		fmt.Fprintf(&incompressible, "%016x", random.Uint64())
 	}
 	_, err := p.Pool().Exec(t.Context(), "INSERT INTO rows VALUES ('x')")
 	require.NoError(t, err)
@@ -271,6 +299,7 @@ var errNotTheirs = errors.New("mine")
 
 // After a table has changed, a prepared statement fails once. That is repeated.
 func TestPostgresRepeatsAfterATableHasChanged(t *testing.T) {
+	t.Parallel()
 	db := onPostgres(t, 1)
 	for n := range 3 {
 		_, err := once.Do(t.Context(), db, id(n), func(ctx context.Context, tx *postgres.Tx) (string, error) {
@@ -288,6 +317,7 @@ func TestPostgresRepeatsAfterATableHasChanged(t *testing.T) {
 }
 
 func TestMongoConflictIsRepeated(t *testing.T) {
+	t.Parallel()
 	db := onMongo(t)
 	rows := db.Database().Collection("rows")
 	_, err := rows.InsertOne(t.Context(), bson.M{"_id": "stock", "n": 0})
@@ -326,6 +356,7 @@ func TestMongoConflictIsRepeated(t *testing.T) {
 // A deferred constraint of the application's says that its rows are wrong, not that the
 // database is.
 func TestDeferredConstraint(t *testing.T) {
+	t.Parallel()
 	const schema = "CREATE TABLE parent (id INTEGER PRIMARY KEY); CREATE TABLE child (p INTEGER REFERENCES parent DEFERRABLE INITIALLY DEFERRED)"
 	const orphan = "INSERT INTO child VALUES (7)"
 	s, p := onSQLite(t), onPostgres(t, 1)
@@ -344,6 +375,7 @@ func TestDeferredConstraint(t *testing.T) {
 
 // The settings of an application's own handle hold in its handlers.
 func TestForeignKeysAreAsTheHandleHasThem(t *testing.T) {
+	t.Parallel()
 	app, err := sql.Open("sqlite", filepath.Join(t.TempDir(), "app.db"))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, app.Close()) }()
@@ -365,6 +397,7 @@ func TestForeignKeysAreAsTheHandleHasThem(t *testing.T) {
 
 // A file that was moved or removed under a running process keeps nothing.
 func TestSQLiteFileThatIsGoneIsNoticed(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shop.db")
 	db, err := sqlite.Open(t.Context(), path, nil)
 	require.NoError(t, err)
@@ -386,6 +419,7 @@ func TestSQLiteFileThatIsGoneIsNoticed(t *testing.T) {
 
 // Every backend refuses a second answer, and keeps one that is recorded without a look-up.
 func TestAnswersAreRecordedOnce(t *testing.T) {
+	t.Parallel()
 	t.Run("memory", func(t *testing.T) { recordTwice(t, memory.New()) })
 	t.Run("sqlite", func(t *testing.T) { recordTwice(t, onSQLite(t)) })
 	t.Run("postgres", func(t *testing.T) { recordTwice(t, onPostgres(t, 1)) })

@@ -22,16 +22,21 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-func onSQL(t *testing.T, connections int) (*postgres.Store, postgres.SQLStore, *sql.DB) {
+func onSQL(t *testing.T, connections int) (*postgres.Store, postgres.SQLStore) {
 	db := onPostgres(t, connections+1)
+	return db, db.OnSQL(openSQL(t, db, connections))
+}
+
+func openSQL(t *testing.T, db *postgres.Store, connections int) *sql.DB {
 	app := stdlib.OpenDBFromPool(db.Pool())
 	app.SetMaxOpenConns(connections)
 	t.Cleanup(func() { _ = app.Close() })
-	return db, db.OnSQL(app), app
+	return app
 }
 
 // Savepoints of a body must not get the names of others: a commit of one would undo another.
 func TestPostgresSavepointsHaveNamesOfTheirOwn(t *testing.T) {
+	t.Parallel()
 	t.Run("lost", func(t *testing.T) {
 		db := onPostgres(t, 1)
 		_, err := once.Do(t.Context(), db, id(1), func(ctx context.Context, tx *postgres.Tx) (string, error) {
@@ -64,6 +69,7 @@ func TestPostgresSavepointsHaveNamesOfTheirOwn(t *testing.T) {
 // After a statement that failed before it was sent, nothing may run on the connection outside
 // of the transaction.
 func TestPostgresConnectionIsNeverOutsideTheTransaction(t *testing.T) {
+	t.Parallel()
 	db := onPostgres(t, 1)
 	require.Error(t, db.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
 		ended, cancel := context.WithCancel(ctx)
@@ -77,6 +83,7 @@ func TestPostgresConnectionIsNeverOutsideTheTransaction(t *testing.T) {
 
 // A handle that is nil is a mistake of the program, and says nothing about the message.
 func TestWrongSetupIsNoDeadLetter(t *testing.T) {
+	t.Parallel()
 	_, err := once.Do(t.Context(), onPostgres(t, 1).OnSQL(nil), id(1), func(context.Context, *postgres.SQLTx) (string, error) { return "", nil })
 	require.Error(t, err)
 	assert.False(t, once.IsDeadLetter(err))
@@ -84,6 +91,7 @@ func TestWrongSetupIsNoDeadLetter(t *testing.T) {
 
 // If the WAL file was deleted, a commit would be in no file that anybody opens later.
 func TestSQLiteNoticesThatItsLogIsGone(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shop.db")
 	db, err := sqlite.Open(t.Context(), path, nil)
 	require.NoError(t, err)
@@ -100,6 +108,7 @@ func TestSQLiteNoticesThatItsLogIsGone(t *testing.T) {
 
 // If a link to the database's folder was changed, other processes open another file.
 func TestSQLiteNoticesThatALinkLeadsElsewhere(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	link := filepath.Join(dir, "current")
 	require.NoError(t, errors.Join(os.Mkdir(dir+"/a", 0o700), os.Mkdir(dir+"/b", 0o700), os.Symlink("a", link)))
@@ -113,6 +122,7 @@ func TestSQLiteNoticesThatALinkLeadsElsewhere(t *testing.T) {
 
 // A body that ends its transaction by itself gets an error, also if it hides the statement.
 func TestPostgresBodyThatRollsBack(t *testing.T) {
+	t.Parallel()
 	const insert, chain = "INSERT INTO rows VALUES ('x')", "/* give up */ ROLLBACK AND CHAIN"
 	t.Run("pgx", func(t *testing.T) {
 		db := onPostgres(t, 1)
@@ -124,7 +134,7 @@ func TestPostgresBodyThatRollsBack(t *testing.T) {
 		require.ErrorIs(t, err, store.ErrTxDone)
 	})
 	t.Run("sql, plain ROLLBACK", func(t *testing.T) {
-		_, db, _ := onSQL(t, 1)
+		_, db := onSQL(t, 1)
 		err := db.InTx(t.Context(), func(ctx context.Context, tx *postgres.SQLTx) error {
 			_, e1 := tx.SQL.ExecContext(ctx, insert)
 			_, e2 := tx.SQL.ExecContext(ctx, "ROLLBACK")
@@ -137,8 +147,9 @@ func TestPostgresBodyThatRollsBack(t *testing.T) {
 // With OnSQL, deliveries that wait for each other must not use up the pool, and a full pool
 // must not block for ever.
 func TestOnSQLWaitsAsInTxDoes(t *testing.T) {
+	t.Parallel()
 	t.Run("without a connection for another delivery", func(t *testing.T) {
-		_, db, _ := onSQL(t, 2)
+		_, db := onSQL(t, 2)
 		handled := make(chan struct{})
 		var wg sync.WaitGroup
 		for range 4 {
@@ -156,11 +167,13 @@ func TestOnSQLWaitsAsInTxDoes(t *testing.T) {
 		wg.Wait()
 	})
 	t.Run("not for ever for a connection", func(t *testing.T) {
-		_, db, app := onSQL(t, 1)
+		p := onPostgresWithTimeout(t, 2, postgres.DefaultBusyTimeout)
+		app := openSQL(t, p, 1)
+		db := p.OnSQL(app)
 		held, err := app.Conn(t.Context())
 		require.NoError(t, err)
 		defer func() { _ = held.Close() }()
-		ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second) // the busy timeout is 5 s
+		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
 		var busy *store.BusyError
 		require.ErrorAs(t, db.InTx(ctx, func(context.Context, *postgres.SQLTx) error { return nil }), &busy)
@@ -169,8 +182,9 @@ func TestOnSQLWaitsAsInTxDoes(t *testing.T) {
 
 // OnSQL repeats and reports errors like InTx.
 func TestOnSQLRepeatsAndClassifiesAsInTxDoes(t *testing.T) {
+	t.Parallel()
 	t.Run("lost connection", func(t *testing.T) {
-		_, db, _ := onSQL(t, 1)
+		_, db := onSQL(t, 1)
 		runs := 0
 		require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *postgres.SQLTx) error {
 			if runs++; runs > 1 {
@@ -181,7 +195,7 @@ func TestOnSQLRepeatsAndClassifiesAsInTxDoes(t *testing.T) {
 		}))
 	})
 	t.Run("changed table", func(t *testing.T) {
-		p, db, _ := onSQL(t, 1)
+		p, db := onSQL(t, 1)
 		for n := range 2 {
 			require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *postgres.SQLTx) error {
 				rows, err := tx.SQL.QueryContext(ctx, "SELECT * FROM rows WHERE v = $1", "x")
@@ -197,7 +211,7 @@ func TestOnSQLRepeatsAndClassifiesAsInTxDoes(t *testing.T) {
 		}
 	})
 	t.Run("deferred constraint", func(t *testing.T) {
-		p, db, _ := onSQL(t, 1)
+		p, db := onSQL(t, 1)
 		_, err := p.Pool().Exec(t.Context(), "CREATE TABLE child (p text REFERENCES rows DEFERRABLE INITIALLY DEFERRED)")
 		require.NoError(t, err)
 		var statement *store.StatementError
@@ -210,6 +224,7 @@ func TestOnSQLRepeatsAndClassifiesAsInTxDoes(t *testing.T) {
 
 // If other transactions win several times, the message is handled in the end.
 func TestMongoRepeatsWhileOthersAreFaster(t *testing.T) {
+	t.Parallel()
 	db := onMongo(t)
 	rows := db.Database().Collection("rows")
 	_, err := rows.InsertOne(t.Context(), bson.M{"_id": "stock", "n": 0})
@@ -233,6 +248,7 @@ func TestMongoRepeatsWhileOthersAreFaster(t *testing.T) {
 // A connection that goes back to the application's pool has no hooks: its own transactions
 // can commit and roll back.
 func TestSQLiteLeavesNoHooksInThePool(t *testing.T) {
+	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shop.db")
 	app, err := sql.Open("sqlite", path)
 	require.NoError(t, err)
@@ -255,6 +271,7 @@ func TestSQLiteLeavesNoHooksInThePool(t *testing.T) {
 // A timeout that the handler sets for itself is no lost connection. So the handler does not
 // run again.
 func TestPostgresRunsABodyOnceThatDecidesAfterATimeout(t *testing.T) {
+	t.Parallel()
 	runs := 0
 	_, err := once.Do(t.Context(), onPostgres(t, 1), id(1), func(ctx context.Context, tx *postgres.Tx) (string, error) {
 		runs++

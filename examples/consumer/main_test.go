@@ -26,7 +26,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const patience = time.Minute
+// patience only ends a test that hangs.
+const patience = 5 * time.Minute
 
 func TestMain(m *testing.M) {
 	switch {
@@ -46,7 +47,7 @@ func startServer(folder string, port int) *server.Server {
 		panic(err)
 	}
 	s.Start()
-	if !s.ReadyForConnections(30 * time.Second) {
+	if !s.ReadyForConnections(patience) {
 		panic("the server did not start")
 	}
 	return s
@@ -55,10 +56,10 @@ func startServer(folder string, port int) *server.Server {
 // connect returns a client that survives restarts, with a stream for orders.
 func connect(t *testing.T, s *server.Server) (*nats.Conn, jetstream.JetStream, jetstream.Stream) {
 	t.Helper()
-	nc, err := nats.Connect(s.ClientURL(), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	nc, err := nats.Connect(s.ClientURL(), nats.Timeout(patience), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
 	require.NoError(t, err)
 	t.Cleanup(nc.Close)
-	js, err := jetstream.New(nc)
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(patience))
 	require.NoError(t, err)
 	stream, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}})
 	require.NoError(t, err)
@@ -70,35 +71,45 @@ func connect(t *testing.T, s *server.Server) (*nats.Conn, jetstream.JetStream, j
 func rounds(t *testing.T, total int, publish func(n int), handled func() int, args ...string) {
 	t.Helper()
 	const count = 8
-	began := time.Now()
-	for round := range count + 1 {
+	// Late evidence can reopen a message just before the last kill. Then another round follows.
+	for round := 0; !t.Failed() && (round <= count || handled() < total); round++ {
+		began := time.Now()
 		before := handled()
 		want := before + 1
-		if round == count {
+		if round >= count {
 			want = total
 		}
 		for n := total * round / count; n < total*min(round+1, count)/count; n++ {
 			publish(n)
 		}
-		var processes []*exec.Cmd
+		ctx, kill := context.WithCancel(t.Context())
+		var processes sync.WaitGroup
 		for range 2 {
-			cmd := exec.CommandContext(t.Context(), os.Args[0], args...) //nolint:gosec // this program
-			cmd.Stderr = os.Stderr
-			require.NoError(t, cmd.Start())
-			processes = append(processes, cmd)
+			processes.Go(func() { runUntilKilled(ctx, t, args) })
 		}
-		for handled() < min(want, total) && assert.Less(t, time.Since(began), patience, "the processes are not done") {
+		for !t.Failed() && handled() < min(want, total) && assert.Less(t, time.Since(began), patience, "the processes are not done") {
 			time.Sleep(5 * time.Millisecond)
 		}
-		for _, cmd := range processes {
-			assert.NoError(t, cmd.Process.Kill(), "it ended by itself")
-			_ = cmd.Wait()
+		kill()
+		processes.Wait()
+	}
+}
+
+// runUntilKilled runs this program until ctx ends. If the broker or the database is slow at its
+// start, the program gives up. Then it is started again, as a supervisor would do.
+func runUntilKilled(ctx context.Context, t *testing.T, args []string) {
+	t.Helper()
+	for ctx.Err() == nil {
+		out, err := exec.CommandContext(ctx, os.Args[0], args...).CombinedOutput() //nolint:gosec // this program
+		if ctx.Err() == nil && !assert.Regexp(t, "i/o timeout|deadline exceeded|busy", string(out), "it ended by itself: %v", err) {
+			return
 		}
 	}
 }
 
 // However often the consumer is killed, each order is placed once, and announced.
 func TestKilledConsumersPlaceEachOrderOnce(t *testing.T) {
+	t.Parallel()
 	const orders = 300
 	s := startServer(t.TempDir(), -1)
 	defer s.Shutdown()
@@ -130,11 +141,12 @@ type provider struct {
 	mu      sync.Mutex
 	keys    map[string]bool // idempotency keys of charges
 	effects map[string]int  // by message
+	random  *rand.Rand
 	http    *httptest.Server
 }
 
 func newProvider() *provider {
-	p := &provider{keys: map[string]bool{}, effects: map[string]int{}}
+	p := &provider{keys: map[string]bool{}, effects: map[string]int{}, random: rand.New(rand.NewPCG(1, 2))}
 	p.http = httptest.NewServer(p)
 	return p
 }
@@ -149,7 +161,7 @@ func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.keys[key] = key != ""
 	}
 	switch {
-	case rand.N(10) == 0:
+	case p.random.IntN(10) == 0:
 		panic(http.ErrAbortHandler) // the connection is lost
 	case p.effects[r.URL.Path] == 0:
 		w.WriteHeader(http.StatusNotFound)
@@ -208,12 +220,10 @@ func gates(ctx context.Context, place, file string) error {
 			}
 		}
 		go func() {
-			var consumer jetstream.Consumer
-			for {
-				if consumer, err = js.Consumer(ctx, "orders", kind); err == nil {
-					break
-				}
+			consumer, err := js.Consumer(ctx, "orders", kind)
+			for err != nil {
 				time.Sleep(50 * time.Millisecond) // the server is being started again
+				consumer, err = js.Consumer(ctx, "orders", kind)
 			}
 			gate, err := ack.NewGate(db, c, ack.Options{Concurrency: 32})
 			if err != nil {
@@ -242,6 +252,7 @@ func isProved(r ack.Record) bool {
 // Gates are killed at random, the broker is restarted twice, and the provider drops replies. No effect is lost. None is doubled.
 // What nobody can know stays indeterminate. The server's own samples show that no message was acknowledged before its effect.
 func TestKilledGatesTellTheTruth(t *testing.T) {
+	t.Parallel()
 	total := 1000
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
 		total = 5000
@@ -302,7 +313,9 @@ func TestKilledGatesTellTheTruth(t *testing.T) {
 		}
 		id := fmt.Sprint("m", n)
 		require.Eventually(t, func() bool { // the client connects again
-			res, err := js.Publish(t.Context(), "orders."+kind, []byte(id), jetstream.WithMsgID(id))
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // a request can be lost with the old connection
+			defer cancel()
+			res, err := js.Publish(ctx, "orders."+kind, []byte(id), jetstream.WithMsgID(id))
 			if err != nil {
 				return false
 			}

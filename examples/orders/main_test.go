@@ -84,10 +84,11 @@ func TestKilledConsumers(t *testing.T) {
 		b.queue <- fmt.Sprintf(`message-%d {"item":"book","quantity":%d}`, n, 1+n%3)
 	}
 	var wg sync.WaitGroup
-	for range consumers {
+	for consumer := range uint64(consumers) {
+		random := rand.New(rand.NewPCG(1, consumer))
 		wg.Go(func() {
 			for b.unacknowledged.Load() > 0 && !t.Failed() {
-				b.deliverAndKill(t, path)
+				b.deliverAndKill(t, path, random)
 			}
 		})
 	}
@@ -113,7 +114,7 @@ type broker struct {
 
 // deliverAndKill starts a consumer process, delivers messages to it, and kills it
 // during one of them.
-func (b *broker) deliverAndKill(t *testing.T, path string) {
+func (b *broker) deliverAndKill(t *testing.T, path string, random *rand.Rand) {
 	self, err := os.Executable()
 	if !assert.NoError(t, err) {
 		return
@@ -128,21 +129,19 @@ func (b *broker) deliverAndKill(t *testing.T, path string) {
 	if !assert.NoError(t, cmd.Start()) {
 		return
 	}
-	var killed atomic.Bool
+	killed := false
 	answers := bufio.NewScanner(out)
-	last := 1 + rand.IntN(60)
+	last := 1 + random.IntN(60)
 	for n := 1; ; n++ {
 		message, open := <-b.queue
 		if !open {
 			break
 		}
-		if n == last {
-			time.AfterFunc(rand.N(2*time.Millisecond), func() {
-				killed.Store(true)
-				_ = cmd.Process.Kill()
-			})
-		}
 		_, _ = fmt.Fprintln(in, message) // if the process is dead, there is no answer
+		if n == last {
+			time.Sleep(time.Duration(random.Int64N(int64(time.Millisecond)))) // varies the step at which it dies
+			killed = cmd.Process.Kill() == nil
+		}
 		if !answers.Scan() {
 			b.queue <- message
 			break
@@ -150,7 +149,7 @@ func (b *broker) deliverAndKill(t *testing.T, path string) {
 		b.settle(t, message, answers.Text())
 	}
 	_ = in.Close()
-	if err := cmd.Wait(); killed.Load() {
+	if err := cmd.Wait(); killed {
 		b.kills.Add(1)
 	} else {
 		assert.NoError(t, err)
@@ -187,7 +186,7 @@ func TestMain(m *testing.M) {
 
 // consume handles the messages on the standard input, a line each.
 func consume(ctx context.Context, path string) {
-	db, err := sqlite.Open(ctx, path, nil)
+	db, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: time.Minute})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -42,17 +42,20 @@ func TestTheTableIsTheSameOnEveryStoreHoweverOftenTheServiceIsKilled(t *testing.
 		{"memory", "memory", []string{"6"}},
 	} {
 		t.Run(on.name, func(t *testing.T) {
+			t.Parallel()
 			for _, kills := range on.kills {
 				assert.Equal(t, first, table(t, on.store, kills))
 			}
 		})
 	}
 	t.Run("postgres", func(t *testing.T) {
+		t.Parallel()
 		for _, kills := range []string{"0", "6"} {
 			assert.Equal(t, first, table(t, serverenv.Postgres.Address(t), kills))
 		}
 	})
 	t.Run("mongo", func(t *testing.T) {
+		t.Parallel()
 		for _, kills := range []string{"0", "1"} {
 			assert.Equal(t, first, table(t, serverenv.Mongo.Address(t), kills))
 		}

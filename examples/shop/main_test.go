@@ -131,7 +131,7 @@ func TestKilledShop(t *testing.T) {
 	require.NoError(t, err)
 	defer socket.Close()
 
-	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	ctx, stop := context.WithTimeout(t.Context(), 10*time.Minute) // only ends a test that hangs
 	defer stop()
 	var shopping sync.WaitGroup
 	for c := range customers {
@@ -150,7 +150,11 @@ func TestKilledShop(t *testing.T) {
 	for ; ctx.Err() == nil; processes++ {
 		process := exec.CommandContext(ctx, os.Args[0], "serve", folder, strconv.Itoa(processes)) //nolint:gosec // the test itself
 		process.ExtraFiles, process.Stderr = []*os.File{socket}, os.Stderr
-		if err := process.Run(); !assert.ErrorContains(t, err, "killed") {
+		err := process.Run()
+		if errors.Is(err, context.Canceled) { // the customers were done before it could start
+			continue
+		}
+		if !assert.ErrorContains(t, err, "killed") {
 			stop()
 		}
 	}
@@ -192,7 +196,7 @@ func send(r *http.Request) (o Order) {
 
 // openLater opens the shop for the n-th process. Its clock is n hours ahead, so the leases of the killed processes have ended.
 func openLater(ctx context.Context, folder string, n int, t countersign.Telemetry) (*shop, error) {
-	db, err := sqlite.Open(ctx, filepath.Join(folder, "shop.db"), &sqlite.Options{Clock: ahead(n) * ahead(time.Hour), Telemetry: t})
+	db, err := sqlite.Open(ctx, filepath.Join(folder, "shop.db"), &sqlite.Options{Clock: ahead(n) * ahead(time.Hour), Telemetry: t, BusyTimeout: time.Minute})
 	if err == nil { // each kill costs an attempt, so there must be more than usual
 		err = occurrence.Configure(ctx, db, occurrence.ConfigureTrigger{Trigger: "charge", AttemptLimit: 1000})
 	}
@@ -229,7 +233,8 @@ func TestMain(m *testing.M) {
 	if len(os.Args) == 4 && os.Args[1] == "serve" {
 		n, _ := strconv.Atoi(os.Args[3])
 		k := &killer{}
-		k.steps.Store(1 + rand.Int64N(100))
+		random := rand.New(rand.NewPCG(1, uint64(n)))
+		k.steps.Store(1 + random.Int64N(100))
 		s, err := openLater(context.Background(), os.Args[2], n, k)
 		if err != nil {
 			log.Fatal(err)

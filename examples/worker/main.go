@@ -49,7 +49,7 @@ func main() {
 
 // work is a worker process. It handles orders until it is killed.
 func work(ctx context.Context, path string) error {
-	db, err := sqlite.Open(ctx, path, nil)
+	db, err := sqlite.Open(ctx, path, &sqlite.Options{BusyTimeout: time.Minute})
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,10 @@ func supervise(ctx context.Context, out io.Writer) error {
 		workers.Go(func() {
 			done, err := false, error(nil)
 			for err == nil && !done {
-				if err = startAndKill(ctx, path); err == nil {
+				// Later workers live longer, so that the work ends on a slow machine too.
+				lifetime := 100*time.Millisecond + rand.N(400*time.Millisecond) + time.Duration(kills.Load())*10*time.Millisecond
+				err = startAndKill(ctx, path, lifetime)
+				if err == nil {
 					kills.Add(1)
 					done, err = isDone(ctx, db)
 				}
@@ -148,8 +151,8 @@ func prepare(ctx context.Context, db *sqlite.Store) error {
 	})
 }
 
-// startAndKill starts a worker process, and kills it when it has worked for a moment.
-func startAndKill(ctx context.Context, path string) error {
+// startAndKill starts a worker process, and kills it when it has worked for its lifetime.
+func startAndKill(ctx context.Context, path string, lifetime time.Duration) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -166,7 +169,7 @@ func startAndKill(ctx context.Context, path string) error {
 	if _, err := bufio.NewReader(out).ReadString('\n'); err != nil {
 		return errors.Join(fmt.Errorf("the worker does not start: %w", err), worker.Wait())
 	}
-	time.Sleep(100*time.Millisecond + rand.N(400*time.Millisecond))
+	time.Sleep(lifetime)
 	_ = worker.Process.Kill()
 	_ = worker.Wait() // says that it was killed
 	return nil
