@@ -333,8 +333,8 @@ func TestConsumer(t *testing.T) {
 	busyTimeout := patience
 	if backend == "mongo" {
 		// The server keeps the locks of a killed process for many seconds. A worker gives such a
-		// message back soon, and handles others meanwhile.
-		busyTimeout = 200 * time.Millisecond
+		// message back, and handles others meanwhile.
+		busyTimeout = mongo.DefaultBusyTimeout
 	}
 	s, err := backends[backend](t.Context(), location, busyTimeout)
 	require.NoError(t, err)
