@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5"
+	"github.com/stretchr/testify/require"
 	driver "go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
@@ -27,6 +28,10 @@ import (
 // Run the same random histories on the embedded stores, and then on all four, and
 // compare what they hold. The flag -rapid.checks sets the number of histories.
 func TestStoresHoldTheSame(t *testing.T) {
+	checks := flag.Lookup("rapid.checks")
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" && checks.Value.String() == checks.DefValue {
+		require.NoError(t, checks.Value.Set("10000"))
+	}
 	t.Run("embedded", func(t *testing.T) {
 		storetest.Differ(t, map[string]storetest.Harness{"memory": memoryHarness(), "sqlite": sqliteHarness()})
 	})

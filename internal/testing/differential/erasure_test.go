@@ -22,6 +22,7 @@ import (
 
 // The data of a person can't be read after the key was destroyed, and everything else stays.
 func TestPersonalDataIsErased(t *testing.T) {
+	t.Parallel()
 	medium := memory.NewMedium()
 	onEachStore(t, "memory", func(keys countersign.KeyStore) (store.Backend, engine.Store) {
 		db := memory.OpenWith(medium, &memory.Options{Keys: keys})

@@ -109,6 +109,7 @@ func interruptDrop(t *testing.T, db storetest.Backend) engine.Store {
 }
 
 func TestInterruptedErasureShowsNothingOfTheOwner(t *testing.T) {
+	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		s := interruptErasure(t, db)
 		finishByRetention(t, s, func() {
@@ -126,6 +127,7 @@ func TestInterruptedErasureShowsNothingOfTheOwner(t *testing.T) {
 }
 
 func TestInterruptedDropShowsNothingOfTheNamespace(t *testing.T) {
+	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		ctx := t.Context()
 		s := interruptDrop(t, db)
@@ -150,6 +152,7 @@ func TestInterruptedDropShowsNothingOfTheNamespace(t *testing.T) {
 }
 
 func TestRepeatedCallFinishesAnErasure(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		s := interruptErasure(t, db)
@@ -165,6 +168,7 @@ func TestRepeatedCallFinishesAnErasure(t *testing.T) {
 }
 
 func TestDropOfMoreSequencesThanOneStepTakes(t *testing.T) {
+	t.Parallel()
 	s := anotherProcess(memory.New(), smallSteps)
 	fillTenant(t, s, 1, 1)
 	for n := 1; n < 30; n++ {
@@ -179,6 +183,7 @@ func TestDropOfMoreSequencesThanOneStepTakes(t *testing.T) {
 }
 
 func TestErasureLeavesNothingThatWaitsForATimer(t *testing.T) {
+	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		s := engineOf(db)
 		for n := range 2 {
@@ -203,6 +208,7 @@ func (tomorrow) Now() time.Time { return time.Now().Add(24 * time.Hour) }
 
 // A transaction that is open during the whole drop adds a job to the dropped queue.
 func TestLateJobOfADroppedQueueIsDeleted(t *testing.T) {
+	t.Parallel()
 	open := mongoHarness(serverenv.Mongo.Address(t)).New(t)
 	db, err := open(t.Context(), storetest.OpenOptions{})
 	require.NoError(t, err)
@@ -221,6 +227,7 @@ func TestLateJobOfADroppedQueueIsDeleted(t *testing.T) {
 }
 
 func TestMongoErasesManyRecords(t *testing.T) {
+	t.Parallel()
 	const batch = 750
 	batches := 3
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {

@@ -27,6 +27,7 @@ func exportWithNotes(t *testing.T, n int) string {
 }
 
 func TestUnfinishedImportIsRefusedAndRepeated(t *testing.T) {
+	t.Parallel()
 	large := exportWithNotes(t, 600)
 	small := exportWithNotes(t, 3)
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
@@ -60,6 +61,7 @@ func (f pauseReader) Read([]byte) (int, error) {
 }
 
 func TestLaterImportStopsAnEarlierOne(t *testing.T) {
+	t.Parallel()
 	db := memory.New().Store
 	first, rest, _ := strings.Cut(exportWithNotes(t, 2), "\n")
 	later := exportWithNotes(t, 3)

@@ -37,6 +37,7 @@ func unbind(t *testing.T, db storetest.Backend) {
 }
 
 func TestOnlyTheBoundKeyStoreIsAccepted(t *testing.T) {
+	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		ctx := t.Context()
 		keys := memory.New()
@@ -70,6 +71,7 @@ func TestOnlyTheBoundKeyStoreIsAccepted(t *testing.T) {
 }
 
 func TestExistingDatabaseIsBoundByItsDataOrByAnOperator(t *testing.T) {
+	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		ctx := t.Context()
 		keys := memory.New()
@@ -110,6 +112,7 @@ func TestExistingDatabaseIsBoundByItsDataOrByAnOperator(t *testing.T) {
 }
 
 func TestBindingThatWasRolledBackIsMadeAgain(t *testing.T) {
+	t.Parallel()
 	medium := memory.NewMedium()
 	db := memory.OpenWith(medium, &memory.Options{Keys: memory.New()})
 	registerNote(t, db.Store)

@@ -20,6 +20,7 @@ import (
 // On a server, a record that an open transaction has written holds up only those who need it,
 // although requests share transactions.
 func TestHeldRecordsHoldUpNobodyElse(t *testing.T) {
+	t.Parallel()
 	shop := countersign.Namespace{EventStore: "shop", Name: "eu"}
 	event := func(sequence string) eventlog.AppendEvents {
 		return eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: shop, Name: sequence}, Events: []eventlog.Event{{Type: "noted", Source: "s", Content: []byte("1")}}}
@@ -94,6 +95,7 @@ func TestHeldRecordsHoldUpNobodyElse(t *testing.T) {
 			t.Run(name+" "+what, func(t *testing.T) {
 				require.NoError(t, c.neighbour(t.Context(), db, -1)) // from now on the store guesses
 				held, release := make(chan struct{}), make(chan struct{})
+				markHeld := sync.OnceFunc(func() { close(held) }) // the body runs again if the server ends a slow transaction
 				var wg sync.WaitGroup
 				wg.Go(func() {
 					assert.NoError(t, store.Atomically(t.Context(), other, func(ctx context.Context, tx store.Backend) error {
@@ -101,7 +103,7 @@ func TestHeldRecordsHoldUpNobodyElse(t *testing.T) {
 							return err
 						}
 						_, err := tx.ReadDefinitions(ctx, "shop") // it sends what was to be written
-						close(held)
+						markHeld()
 						<-release
 						return err
 					}))

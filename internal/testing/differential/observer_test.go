@@ -22,6 +22,7 @@ import (
 // On every store, a handler's rows and the observer's progress commit together: each event is
 // written once, although many deliveries fail after they have written, and runners change.
 func TestTxObserver(t *testing.T) {
+	t.Parallel()
 	open := func(t *testing.T, h storetest.Harness) storetest.Backend {
 		db, err := h.New(t)(t.Context(), storetest.OpenOptions{})
 		require.NoError(t, err)
@@ -47,6 +48,7 @@ func observeInTx[T tx](t *testing.T, db interface {
 	eventlog.TxLog[T]
 	eventlog.Store
 }) {
+	t.Parallel() // most of the time, it waits for retries
 	const events = 40
 	log := eventlog.Log(countersign.Namespace{EventStore: "shop", Name: "eu"})
 	copies := eventlog.Sequence{Namespace: log.Namespace, Name: "copies"}

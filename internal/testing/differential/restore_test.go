@@ -5,7 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -28,11 +30,16 @@ import (
 // Restores an older copy of the database while hosts, appenders and observers are at work. Whoever
 // knows what is gone must get an error and read again, so in the end every record builds on the one
 // before it, no fence was given twice, and observers have seen every event that there is.
+//
+// A caller can only notice a restore while the log is shorter than it remembers (docs/guarantees.md).
+// So an appender that has noticed waits for the other one and for the observer.
 func TestOlderCopyIsRestoredUnderRunningCallers(t *testing.T) {
+	t.Parallel()
 	for name, h := range map[string]storetest.Harness{
 		"sqlite": sqliteHarness(), "postgres": postgresHarness(serverenv.Postgres.Address(t)), "mongo": mongoHarness(serverenv.Mongo.Address(t)),
 	} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			b, err := h.New(t)(t.Context(), storetest.OpenOptions{})
 			require.NoError(t, err)
 			t.Cleanup(func() { assert.NoError(t, b.Close()) })
@@ -83,9 +90,8 @@ func (g *gate) copyAll(ctx context.Context) (all []*driver.Read, err error) {
 	return all, g.Driver.Read(ctx, all...)
 }
 
+// restore replaces all rows. The caller holds the lock.
 func (g *gate) restore(ctx context.Context, older []*driver.Read) error {
-	g.Lock()
-	defer g.Unlock()
 	all, err := g.copyAll(ctx)
 	if err != nil {
 		return err
@@ -104,6 +110,14 @@ func (g *gate) restore(ctx context.Context, older []*driver.Read) error {
 	})
 }
 
+// The names of the callers. The hosts count as one, because they take the owner from each other.
+const (
+	hosts        = "hosts"
+	observerName = "mailer"
+)
+
+var appenders = []string{"appender 0", "appender 1"}
+
 // restored are the callers of a store that is restored, and what they have seen.
 type restored struct {
 	t      *testing.T
@@ -111,12 +125,13 @@ type restored struct {
 	db     engine.Store
 	orders eventlog.Sequence
 
-	mu     sync.Mutex
-	fences map[uint64]bool
-	seen   map[uint64]string // the last content that the observer got under this number
-	done   int               // requests that were carried out
-	grown  chan struct{}     // gets a value with each of them
-	errors map[string]int
+	mu       sync.Mutex
+	fences   map[uint64]bool
+	seen     map[uint64]string // the last content that the observer got under this number
+	observed uint64            // the highest number that the observer got since it last started
+	done     map[string]int    // requests that were carried out, by caller
+	unaware  []string          // readers of the log that have had no error since the last restore
+	errors   map[string]int
 }
 
 func newRestored(t *testing.T, db engine.Store) *restored {
@@ -124,7 +139,7 @@ func newRestored(t *testing.T, db engine.Store) *restored {
 	r := &restored{
 		t: t, gate: g, db: engine.New(g, engine.Options{BusyTimeout: time.Minute, Remote: true}),
 		orders: eventlog.Sequence{Namespace: countersign.Namespace{EventStore: "shop", Name: "eu"}, Name: "orders"},
-		fences: map[uint64]bool{}, seen: map[uint64]string{}, grown: make(chan struct{}, 1), errors: map[string]int{},
+		fences: map[uint64]bool{}, seen: map[uint64]string{}, done: map[string]int{}, errors: map[string]int{},
 	}
 	_, err := r.db.CreateOwner(t.Context(), durable.CreateOwner{Owner: "counter", Mode: durable.EventHistory})
 	require.NoError(t, err)
@@ -134,32 +149,37 @@ func newRestored(t *testing.T, db engine.Store) *restored {
 }
 
 func (r *restored) run() {
-	ctx, stop := context.WithCancel(r.t.Context())
+	ctx, stop := context.WithTimeout(r.t.Context(), 15*time.Minute) // against a hang
 	var wg sync.WaitGroup
-	for i := range 2 {
+	defer wg.Wait()
+	defer stop()
+	for i, appender := range appenders {
 		wg.Go(func() { r.count(ctx, fmt.Sprint("host ", i)) })
-		wg.Go(func() { r.append(ctx, fmt.Sprint("appender ", i)) })
+		wg.Go(func() { r.append(ctx, appender) })
 	}
 	observer, err := eventlog.NewObserver(r.db, func(_ context.Context, d eventlog.Delivery) error {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.seen[d.Number] = d.Source + string(d.Content)
+		r.observed = max(r.observed, d.Number)
 		return nil
-	}, eventlog.ObserverOptions{Sequence: r.orders, Name: "mailer"})
+	}, eventlog.ObserverOptions{Sequence: r.orders, Name: observerName})
 	require.NoError(r.t, err)
 	wg.Go(func() { // as a process manager would start it again
 		for ctx.Err() == nil {
-			r.note(observer.Run(ctx))
+			r.note(observerName, observer.Run(ctx))
+			r.markAware(observerName)
 		}
 	})
 	for range 3 {
-		r.await(20)
+		r.awaitProgress(ctx, 5)
 		older, err := r.gate.copyAll(ctx)
 		require.NoError(r.t, err)
-		r.await(200) // so many that nobody's number exists again before its first request
-		require.NoError(r.t, r.gate.restore(ctx, older))
+		r.awaitProgress(ctx, 20) // each caller now knows something that the copy lacks
+		r.restore(ctx, older)
+		require.True(r.t, r.await(ctx, r.areAllAware), "a caller has not noticed the restore")
 	}
-	r.await(20)
+	r.awaitProgress(ctx, 5)
 	stop()
 	wg.Wait()
 	require.NoError(r.t, observer.CatchUp(r.t.Context()))
@@ -167,24 +187,57 @@ func (r *restored) run() {
 	r.t.Logf("errors that the callers got: %v", r.errors)
 }
 
-// await waits for more requests of the callers.
-func (r *restored) await(more int) {
+func (r *restored) restore(ctx context.Context, older []*driver.Read) {
+	r.gate.Lock()
+	defer r.gate.Unlock()
+	require.NoError(r.t, r.gate.restore(ctx, older))
 	r.mu.Lock()
-	until := r.done + more
-	r.mu.Unlock()
-	for done := 0; done < until; {
-		select {
-		case <-r.grown:
-		case <-r.t.Context().Done():
-			r.t.Fatal("the callers have stopped")
-		}
-		r.mu.Lock()
-		done = r.done
-		r.mu.Unlock()
-	}
+	defer r.mu.Unlock()
+	r.unaware = append([]string{observerName}, appenders...)
 }
 
-func (r *restored) note(err error) {
+// markAware records that a caller got an error. It returns true for its first one after a restore.
+func (r *restored) markAware(caller string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if caller == observerName {
+		r.observed = 0
+	}
+	wasUnaware := slices.Contains(r.unaware, caller)
+	r.unaware = slices.DeleteFunc(r.unaware, func(name string) bool { return name == caller })
+	return wasUnaware
+}
+
+func (r *restored) areAllAware() bool { return len(r.unaware) == 0 }
+
+// await polls a condition under the lock. It returns false if ctx ends first.
+func (r *restored) await(ctx context.Context, condition func() bool) bool {
+	for ctx.Err() == nil {
+		r.mu.Lock()
+		holds := condition()
+		r.mu.Unlock()
+		if holds {
+			return true
+		}
+		time.Sleep(5 * time.Millisecond)
+	}
+	return false
+}
+
+// awaitProgress waits until each caller has done so many more requests, and the observer has got a new event.
+func (r *restored) awaitProgress(ctx context.Context, requests int) {
+	tail, err := r.db.ReadTail(ctx, eventlog.ReadTail{Sequence: r.orders})
+	require.NoError(r.t, err)
+	r.mu.Lock()
+	before := maps.Clone(r.done)
+	r.mu.Unlock()
+	for _, caller := range append([]string{hosts}, appenders...) {
+		require.True(r.t, r.await(ctx, func() bool { return r.done[caller] >= before[caller]+requests }), "no progress of %s", caller)
+	}
+	require.True(r.t, r.await(ctx, func() bool { return r.observed > tail.Next }), "no progress of the observer")
+}
+
+func (r *restored) note(caller string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
@@ -194,11 +247,7 @@ func (r *restored) note(err error) {
 		r.errors[fmt.Sprintf("%T", err)]++
 		return
 	}
-	r.done++
-	select {
-	case r.grown <- struct{}{}:
-	default:
-	}
+	r.done[caller]++
 }
 
 // count counts messages. Each event has the number that follows the last one.
@@ -212,7 +261,7 @@ func (r *restored) count(ctx context.Context, name string) {
 	for n := 0; ctx.Err() == nil; {
 		grant, err := host.Acquire(ctx, "counter")
 		if err != nil {
-			r.note(err)
+			r.note(hosts, err)
 			continue
 		}
 		r.mu.Lock()
@@ -224,10 +273,10 @@ func (r *restored) count(ctx context.Context, name string) {
 			if _, err = host.Handle(ctx, grant, durable.Inbox{ID: fmt.Sprint(name, n), Fingerprint: []byte(name)}, ""); err != nil {
 				break
 			}
-			r.note(nil)
+			r.note(hosts, nil)
 		}
 		if err != nil {
-			r.note(err)
+			r.note(hosts, err)
 		}
 	}
 }
@@ -240,20 +289,31 @@ func (r *restored) append(ctx context.Context, source string) {
 			Sequence: r.orders, Events: []eventlog.Event{{Type: "noted", Source: source, Content: fmt.Append(nil, last+1)}},
 			Scopes: []eventlog.Scope{{Source: source, Expected: expected}},
 		})
-		r.note(err)
+		r.note(source, err)
 		if err == nil {
 			last, expected = last+1, eventlog.Tail{Next: a.Last + 1, Last: a.Last, Found: true}.Expected()
 			continue
 		}
-		last, expected = 0, eventlog.NoneYet()
-		for e, err := range eventlog.Events(ctx, r.db, eventlog.ReadEvents{Sequence: r.orders, Filter: eventlog.Filter{Source: source}}) {
-			if err != nil {
-				break // the next append fails
-			}
-			require.NoError(r.t, json.Unmarshal(e.Content, &last))
-			expected = eventlog.Tail{Next: e.Number + 1, Last: e.Number, Found: true}.Expected()
+		last, expected = r.readLast(ctx, source)
+		if r.markAware(source) {
+			r.await(ctx, r.areAllAware)
+			last, expected = r.readLast(ctx, source) // the first read can be older than the restore
 		}
 	}
+}
+
+// readLast returns the content of a source's last event, and what the next append expects.
+func (r *restored) readLast(ctx context.Context, source string) (int, eventlog.Expected) {
+	last := 0
+	expected := eventlog.NoneYet()
+	for e, err := range eventlog.Events(ctx, r.db, eventlog.ReadEvents{Sequence: r.orders, Filter: eventlog.Filter{Source: source}}) {
+		if err != nil {
+			break // the next append fails
+		}
+		assert.NoError(r.t, json.Unmarshal(e.Content, &last))
+		expected = eventlog.Tail{Next: e.Number + 1, Last: e.Number, Found: true}.Expected()
+	}
+	return last, expected
 }
 
 func (r *restored) check() {

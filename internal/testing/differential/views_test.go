@@ -173,7 +173,7 @@ func prepare(t *testing.T, db store.Backend) {
 		_, err = db.AppendEvents(ctx, eventlog.AppendEvents{Sequence: orders, Events: []eventlog.Event{{Type: "paid", Source: source, Content: []byte(`{"by":"Zoë"}`), CausedBy: "ann"}}})
 		require.NoError(t, err)
 	}
-	state, err := db.ClaimObserver(ctx, eventlog.ClaimObserver{Key: mailer, Holder: "h", Lease: time.Minute})
+	state, err := db.ClaimObserver(ctx, eventlog.ClaimObserver{Key: mailer, Holder: "h", Lease: eventlog.MaxLease})
 	require.NoError(t, err)
 	tail, err := db.ReadTail(ctx, eventlog.ReadTail{Sequence: orders})
 	require.NoError(t, err)
@@ -204,7 +204,7 @@ func prepareJobs(t *testing.T, db store.Backend) {
 		}
 	}
 	claim := func() occurrence.Lease {
-		claimed, err := db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: shop, Worker: "w", Triggers: []string{"ship"}})
+		claimed, err := db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: shop, Worker: "w", Triggers: []string{"ship"}, Lease: occurrence.MaxLease})
 		require.NoError(t, err)
 		require.Len(t, claimed, 1)
 		return claimed[0].Lease
@@ -241,7 +241,9 @@ func prepareJobs(t *testing.T, db store.Backend) {
 	fail(true)
 	record(shop, ship("order-43"))
 	fail(false)
-	record(shop, ship("order-44"))
+	urgent := ship("order-44")
+	urgent.Priority = 1 // the claim takes it even if the retry of order-43 is due
+	record(shop, urgent)
 	claim()
 	tomorrow := ship("order-45")
 	tomorrow.NotBefore, tomorrow.Priority, tomorrow.OrderKey = time.Now().Add(24*time.Hour), 3, "k"
@@ -269,7 +271,7 @@ func prepareOwners(t *testing.T, db store.Backend) {
 		_, err := db.CommitOwner(ctx, c)
 		require.NoError(t, err)
 	}
-	claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r", Owners: 10})
+	claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r", Owners: 10, Lease: relay.MaxLease})
 	require.NoError(t, err)
 	require.Len(t, claimed, 2)
 	for _, c := range claimed {
@@ -304,7 +306,7 @@ func prepareMessages(t *testing.T, db store.Backend) {
 		"payments:payment-44": nil,
 	} {
 		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
-			Key: key, Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute, KeepFor: time.Hour},
+			Key: key, Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: 10 * time.Minute, KeepFor: time.Hour},
 		})
 		require.NoError(t, err)
 		if steps != nil {
@@ -316,11 +318,13 @@ func prepareMessages(t *testing.T, db store.Backend) {
 
 // The views of each database show what the Go API returns.
 func TestViewsShowWhatTheAPIReturns(t *testing.T) {
+	t.Parallel()
 	for name, c := range consoles(t) {
 		t.Run(name, func(t *testing.T) {
+			started := time.Now()
 			prepare(t, c.db)
 			c.compareJobs(t)
-			c.compareOwners(t)
+			c.compareOwners(t, started)
 			c.compareEffects(t)
 			c.compareMessages(t)
 			c.compareEvents(t)
@@ -350,7 +354,7 @@ func (c console) compareJobs(t *testing.T) {
 	assert.Equal(t, want, c.view(t, "jobs", "id"))
 }
 
-func (c console) compareOwners(t *testing.T) {
+func (c console) compareOwners(t *testing.T, started time.Time) {
 	t.Helper()
 	var want, history []map[string]string
 	for _, id := range []string{"order-42", "order-43", "order-44", "order-45"} {
@@ -377,7 +381,8 @@ func (c console) compareOwners(t *testing.T) {
 	drop := func(rows []map[string]string, column string) []map[string]string {
 		for _, row := range rows {
 			if at, err := time.Parse("2006-01-02 15:04:05.000", row[column]); row["state"] != "erased" && assert.NoError(t, err) {
-				assert.WithinDuration(t, now, at, time.Minute)
+				// The margin is for a server with another clock.
+				assert.WithinRange(t, at, started.Add(-time.Minute), now.Add(time.Minute))
 			}
 			delete(row, column) // the API does not return it
 		}
@@ -512,6 +517,7 @@ func (c console) compareEvents(t *testing.T) {
 
 // Each subject in a view is that of the Go API, or null.
 func TestSubjectsInViews(t *testing.T) {
+	t.Parallel()
 	for name, c := range consoles(t) {
 		t.Run(name, func(t *testing.T) {
 			prepareJobs(t, c.db)
@@ -527,7 +533,7 @@ func TestSubjectsInViews(t *testing.T) {
 				id := "x" + string(r)
 				_, err := c.db.CommitOwner(t.Context(), durable.Commit{Owner: id, Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payloadOf("1")), Effects: []durable.Intent{{ID: id, Payload: payloadOf("1")}}})
 				require.NoError(t, err)
-				_, err = c.db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: id, Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute}})
+				_, err = c.db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: id, Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: 10 * time.Minute}})
 				require.NoError(t, err)
 				needsEscape := url.PathEscape(id) != id
 				expect("effect "+id+"/"+id, countersign.NewSubject(countersign.EffectSubject, id, id), needsEscape)
@@ -558,6 +564,7 @@ func TestSubjectsInViews(t *testing.T) {
 
 // Postgres fails if it makes a text of other bytes than UTF-8, so the views must know them.
 func TestOnlyTextIsShownAsText(t *testing.T) {
+	t.Parallel()
 	c := consoles(t)["postgres"]
 	edges := []byte("a\t\x00\x01\x7f\x80\x8f\x90\x9f\xa0\xbf\xc0\xc1\xc2\xdf\xe0\xe1\xec\xed\xee\xef\xf0\xf1\xf3\xf4\xf5\xff")
 	var values []string
@@ -584,6 +591,7 @@ func TestOnlyTextIsShownAsText(t *testing.T) {
 
 // Each query of the guide finds what it promises, on both databases.
 func TestQueriesOfTheGuide(t *testing.T) {
+	t.Parallel()
 	guide, err := os.ReadFile("../../../docs/queries.md")
 	require.NoError(t, err)
 	finds := map[string][]string{ // parts of the rows
@@ -638,6 +646,7 @@ func TestQueriesOfTheGuide(t *testing.T) {
 
 // Every table and view has a comment, and the comments of both databases are the same.
 func TestTablesAreExplained(t *testing.T) {
+	t.Parallel()
 	all := consoles(t)
 	schema := strings.TrimSuffix(all["postgres"].tables, ".")
 	server := map[string]string{}

@@ -5,7 +5,9 @@ package processes
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -29,8 +31,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Patience is how long a test waits for its processes.
-const Patience = 5 * time.Minute
+// Patience is how long a test waits for its processes. It only guards against a hang.
+const Patience = 20 * time.Minute
 
 // variable names the database of a process that [Start] has started.
 const variable = "COUNTERSIGN_TEST_PROCESS"
@@ -169,12 +171,18 @@ type Kills struct {
 // steps is the environment variable with the number of steps after which a process is killed.
 const steps = "COUNTERSIGN_TEST_STEPS"
 
+// killDelay is the environment variable with the time between a process's last step and its kill.
+const killDelay = "COUNTERSIGN_TEST_KILL_DELAY"
+
+var killSeed = flag.Uint64("kill-seed", 0, "the seed that chooses when processes are killed, or 0 for a new one")
+
 var left atomic.Int64
 
 // Step is called by a process of [KillAtRandom] for each message, effect or job that it handles.
 func Step() {
 	if left.Add(-1) == 0 {
-		time.AfterFunc(rand.N(10*time.Millisecond), func() { _ = syscall.Kill(os.Getpid(), syscall.SIGKILL) })
+		delay, _ := time.ParseDuration(os.Getenv(killDelay))
+		time.AfterFunc(delay, func() { _ = syscall.Kill(os.Getpid(), syscall.SIGKILL) })
 	}
 }
 
@@ -185,14 +193,18 @@ func KillAtRandom(t *testing.T, test string, at Place, k Kills, done func() bool
 	var kills atomic.Int64
 	var wg sync.WaitGroup
 	ended := make(chan struct{})
-	for range k.Processes {
+	seed := cmp.Or(*killSeed, rand.Uint64())
+	t.Logf("to kill at the same steps again: -kill-seed=%d", seed)
+	for process := range k.Processes {
+		random := rand.New(rand.NewPCG(seed, uint64(process)))
 		wg.Go(func() {
 			for {
 				n := 0
 				if kills.Load() < int64(k.Most) {
-					n = 1 + rand.N(k.Steps)
+					n = 1 + random.IntN(k.Steps)
 				}
-				cmd, _ := Start(t, test, at, fmt.Sprint(steps, "=", n))
+				delay := time.Duration(random.Int64N(int64(10 * time.Millisecond)))
+				cmd, _ := Start(t, test, at, fmt.Sprint(steps, "=", n), fmt.Sprint(killDelay, "=", delay))
 				died := make(chan struct{})
 				go func() {
 					_ = cmd.Wait()

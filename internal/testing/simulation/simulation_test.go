@@ -101,7 +101,7 @@ func TestSimulation(t *testing.T) {
 			})
 		}
 	})
-	t.Logf("%d histories with %d steps in %v", *seeds, steps.Load(), time.Since(started).Round(time.Millisecond))
+	t.Logf("%d histories, from seed %d, with %d steps in %v", *seeds, *after+1, steps.Load(), time.Since(started).Round(time.Millisecond))
 }
 
 // A seed gives the same history again, so that a failure can be looked at. Seldom it does not:

@@ -43,7 +43,7 @@ func takeQueue(t testing.TB, s store.Backend, ns countersign.Namespace) {
 	_, err = s.RecordOccurrences(ctx, occurrence.RecordOccurrences{Scope: scope, Records: all})
 	require.NoError(t, err)
 	for _, where := range []countersign.Scope{scope, {EventStore: "shop"}} {
-		claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: where, Worker: "w", Max: 2})
+		claimed, err := s.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: where, Worker: "w", Max: 2, Lease: occurrence.MaxLease})
 		require.NoError(t, err)
 		require.Len(t, claimed, 2)
 		_, err = s.CompleteOccurrence(ctx, occurrence.CompleteOccurrence{Scope: scope, Lease: claimed[0].Lease})
@@ -85,12 +85,12 @@ func takeEffects(t testing.TB, s store.Backend) {
 		Owner: "effects", Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload), Effects: effects, Latest: []durable.Latest{{Name: "l", Payload: payload}},
 	})
 	require.NoError(t, err)
-	claimed, err := s.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r", Owners: 10})
+	claimed, err := s.ClaimEffects(ctx, relay.ClaimEffects{Relay: "r", Owners: 10, Lease: relay.MaxLease})
 	require.NoError(t, err)
 	require.NotEmpty(t, claimed)
 	for _, c := range claimed {
 		id := c.Publications[0].Effect.ID
-		_, err = s.SettleEffects(ctx, relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: id, Outcome: durable.Applied}}, Renew: time.Minute})
+		_, err = s.SettleEffects(ctx, relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: id, Outcome: durable.Applied}}, Renew: relay.MaxLease})
 		require.NoError(t, err)
 		if len(c.Publications) == 1 {
 			continue
@@ -182,7 +182,7 @@ func takeEvidence(t testing.TB, s store.Backend) {
 	ctx := t.Context()
 	for _, key := range []string{"a", "b", "a"} {
 		for _, malformed := range []string{"", "yes"} {
-			_, err := s.AdmitDelivery(ctx, ack.AdmitDelivery{Key: key, Delivery: "d", Owner: "w", Malformed: malformed, Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute, KeepFor: time.Hour}})
+			_, err := s.AdmitDelivery(ctx, ack.AdmitDelivery{Key: key, Delivery: "d", Owner: "w", Malformed: malformed, Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.LocalAtomic, Lease: 10 * time.Minute, KeepFor: time.Hour}})
 			require.NoError(t, err)
 		}
 	}
@@ -265,7 +265,7 @@ func Take(t testing.TB, s store.Backend) {
 		require.NoError(t, err)
 	}
 	observer := eventlog.ObserverKey{Sequence: log, Name: "o"}
-	state, err := s.ClaimObserver(ctx, eventlog.ClaimObserver{Key: observer, Holder: "h", Lease: time.Minute})
+	state, err := s.ClaimObserver(ctx, eventlog.ClaimObserver{Key: observer, Holder: "h", Lease: eventlog.MaxLease})
 	require.NoError(t, err)
 	_, err = s.SaveObserver(ctx, eventlog.SaveObserver{Key: observer, Fence: state.Fence, Next: 1, Partitions: []eventlog.PartitionProgress{{Source: "x", Error: "no"}}})
 	require.NoError(t, err)
