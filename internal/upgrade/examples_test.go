@@ -18,23 +18,29 @@ import (
 
 // The release's programs in examples/ and its Example functions pass, unchanged, with the current library.
 func TestExamplesOfTheRelease(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })
 	copyFiles(t, dir, release.Checkout(t, release.Second), isExample)
-	test := func(module, tests, packages string) {
-		// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
-		cmd := exec.CommandContext(t.Context(), "go", "test", "-mod=mod", "-vet=off", "-run", tests, packages)
-		cmd.Dir = filepath.Join(dir, module)
-		out, err := cmd.CombinedOutput()
-		require.NoError(t, err, "%s", out)
-		require.Contains(t, string(out), "ok ", module)
+	for _, run := range []struct{ module, tests, packages string }{
+		{".", "^Test", "./examples/..."},
+		{".", "^Example", "./..."},
+		{"examples/bbolt", "", "."},
+		{"examples/consumer", "", "."},
+		{"brokers/natsjetstream", "^Example", "./..."},
+		{"brokers/watermill", "^Example", "./..."},
+		{"observe/otel", "^Example", "./..."},
+	} {
+		t.Run(path.Join(run.module, run.packages), func(t *testing.T) {
+			t.Parallel()
+			// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
+			cmd := exec.CommandContext(t.Context(), "go", "test", "-mod=mod", "-vet=off", "-timeout=1h", "-run", run.tests, run.packages)
+			cmd.Dir = filepath.Join(dir, run.module)
+			out, err := cmd.CombinedOutput()
+			require.NoError(t, err, "%s", out)
+			require.Contains(t, string(out), "ok ")
+		})
 	}
-	for _, module := range []string{".", "brokers/natsjetstream", "brokers/watermill", "observe/otel"} {
-		test(module, "^Example", "./...")
-	}
-	test(".", "^Test", "./examples/...")
-	test("examples/bbolt", "", ".")
-	test("examples/consumer", "", ".")
 }
 
 // usedByExamples are the release's test files with functions that its Examples call.

@@ -222,6 +222,7 @@ func fixture(t *testing.T, version, name string) []byte {
 
 // The store of each release is migrated, has the same content, and can be written to. Its export can be imported.
 func TestStoresOfReleases(t *testing.T) {
+	t.Parallel()
 	for _, version := range releases(t) {
 		for _, kind := range append([]string{"export"}, kinds...) {
 			t.Run(version+"/"+kind, func(t *testing.T) {

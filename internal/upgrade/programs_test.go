@@ -76,7 +76,7 @@ func buildNext(t *testing.T) string {
 // build compiles this package in a copy of the module.
 func build(t *testing.T, module string, flags ...string) string {
 	program := filepath.Join(t.TempDir(), "upgrade.test")
-	cmd := exec.CommandContext(t.Context(), "go", append(append([]string{"test", "-c", "-vet=off", "-o", program}, flags...), "./internal/upgrade")...) //nolint:gosec // constants
+	cmd := exec.CommandContext(t.Context(), "go", append(append([]string{"test", "-c", "-vet=off", "-ldflags=-s", "-o", program}, flags...), "./internal/upgrade")...) //nolint:gosec // constants
 	cmd.Dir = module
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)

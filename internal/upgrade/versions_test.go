@@ -108,6 +108,7 @@ func (v *version) stop(t *testing.T) int {
 
 // Processes of this version work on a store while one of the next version migrates it, and with it after that.
 func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
+	t.Parallel()
 	next := buildNext(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, noted := sideBySide(t, at, os.Args[0], next, notesVariable+"=yes")
@@ -121,6 +122,7 @@ func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 
 // Processes of the newest release work on a store while this version migrates it, and with it after that.
 func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
+	t.Parallel()
 	released := build(t, release.Checkout(t, release.Second))
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, _ := sideBySide(t, at, released, os.Args[0])
@@ -261,12 +263,12 @@ func (w worker) write(owner, id string) bool {
 // settle handles jobs, and publishes effects, of any process.
 func (w worker) settle() bool {
 	ctx := context.Background()
-	jobs, err := w.db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: workPlace.Scope(), Worker: w.name, Max: 2})
+	jobs, err := w.db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: workPlace.Scope(), Worker: w.name, Max: 2, Lease: occurrence.MaxLease})
 	for _, job := range jobs {
 		_, e := w.db.CompleteOccurrence(ctx, occurrence.CompleteOccurrence{Scope: workPlace.Scope(), Lease: job.Lease})
 		err = errors.Join(err, e)
 	}
-	owners, e := w.db.ClaimEffects(ctx, relay.ClaimEffects{Relay: w.name})
+	owners, e := w.db.ClaimEffects(ctx, relay.ClaimEffects{Relay: w.name, Lease: relay.MaxLease})
 	err = errors.Join(err, e)
 	for _, owner := range owners {
 		published := relay.SettleEffects{Lease: owner.Lease}

@@ -32,6 +32,7 @@ func requireRefused(t *testing.T, at processes.Place, run func(statement string)
 }
 
 func TestSQLiteRefusesToLoseColumns(t *testing.T) {
+	t.Parallel()
 	at := newPlace(t, "sqlite")
 	handle := connectSQLite(t, at)
 	handle.SetMaxIdleConns(0)
@@ -44,6 +45,7 @@ func TestSQLiteRefusesToLoseColumns(t *testing.T) {
 }
 
 func TestPostgresRefusesToLoseAdditions(t *testing.T) {
+	t.Parallel()
 	at := newPlace(t, "postgres")
 	pool := connectPostgres(t, func(c *pgxpool.Config) { c.ConnConfig.RuntimeParams["search_path"] = at.Name })
 	run := func(statement string) { scenario.Must(pool.Exec(context.Background(), statement)) }

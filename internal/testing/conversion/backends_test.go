@@ -21,6 +21,7 @@ import (
 )
 
 func TestSQLiteKeepsTheUsersObjects(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "sqlite")
 	written := askOld(t, at, "fill")
@@ -47,6 +48,7 @@ func TestSQLiteKeepsTheUsersObjects(t *testing.T) {
 }
 
 func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
+	t.Parallel()
 	for _, converter := range []string{"superuser", "owner"} {
 		t.Run(converter, func(t *testing.T) {
 			ctx := context.Background()
@@ -108,6 +110,7 @@ func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
 }
 
 func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
 	askOld(t, at, "fill")
@@ -131,6 +134,7 @@ func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
 }
 
 func TestMongoWithRecordsOfBothFormats(t *testing.T) {
+	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
 	written := askOld(t, at, "fill")

@@ -31,6 +31,7 @@ import (
 )
 
 func TestWorkGoesOnAfterTheConversion(t *testing.T) {
+	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		ctx := t.Context()
 		written := askOld(t, at, "fill")
@@ -101,6 +102,7 @@ func requireUnconverted(t *testing.T, at processes.Place) {
 }
 
 func TestOldProcessesCannotWrite(t *testing.T) {
+	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		running := startOld(t, at)
 		written := running.ask(t, "fill")
@@ -132,6 +134,7 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 
 // Nothing in a SQLite file can stop this process. docs/converting.md says what it can do.
 func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
+	t.Parallel()
 	at := newPlace(t, "sqlite")
 	running := startOld(t, at)
 	written := running.ask(t, "fill")
@@ -155,6 +158,7 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 func TestCommandConverts(t *testing.T) {
+	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		written := askOld(t, at, "fill")
 		where := []string{"-tables", scenario.Prefix, at.Name}
@@ -177,6 +181,7 @@ func TestCommandConverts(t *testing.T) {
 }
 
 func TestFileOfTheOldQuickstart(t *testing.T) {
+	t.Parallel()
 	at := newPlace(t, "sqlite")
 	output(t, command(t, "quickstart", "-store", at.Name))
 	db := scenario.Must(at.Open(t.Context()))

@@ -78,6 +78,7 @@ func TestConvertingProcess(t *testing.T) {
 }
 
 func TestKilledConversionRunsAgain(t *testing.T) {
+	t.Parallel()
 	points := map[string][]string{
 		"sqlite":   {"index"},
 		"postgres": {"SELECT clock_timestamp", "WITH renamed"}, // before and after the copy
@@ -106,6 +107,7 @@ func TestKilledConversionRunsAgain(t *testing.T) {
 }
 
 func TestManyProcessesConvertAtOnce(t *testing.T) {
+	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		written := askOld(t, at, "fill")
 		var wg sync.WaitGroup

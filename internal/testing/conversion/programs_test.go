@@ -52,8 +52,8 @@ var buildPrograms = sync.OnceValue(func() (err error) {
 	}
 	for _, args := range [][]string{
 		// With -trimpath, the build cache also serves a checkout in another folder.
-		{"build", "-C", source, "-trimpath", "-o", programs, "./internal/testing/conversion/testdata/first", "./examples/quickstart"},
-		{"build", "-o", programs, "../../../cmd/countersign"},
+		{"build", "-C", source, "-trimpath", "-ldflags=-s", "-o", programs, "./internal/testing/conversion/testdata/first", "./examples/quickstart"},
+		{"build", "-ldflags=-s", "-o", programs, "../../../cmd/countersign"},
 	} {
 		if out, err := exec.CommandContext(ctx, "go", args...).CombinedOutput(); err != nil { //nolint:gosec // our own folders
 			return fmt.Errorf("%w: %s", err, out)
@@ -117,7 +117,10 @@ func askOld(t *testing.T, at processes.Place, request string) string {
 
 func onEachBackend(t *testing.T, test func(t *testing.T, at processes.Place)) {
 	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
-		t.Run(kind, func(t *testing.T) { test(t, newPlace(t, kind)) })
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			test(t, newPlace(t, kind))
+		})
 	}
 }
 

@@ -27,17 +27,48 @@ func newMachine(t *testing.T) *machine {
 	setting := func(name string) string { return strings.TrimSpace(m.run(t, ".", "go env "+name)) }
 	// The developer's download cache is a proxy, too. It saves most downloads.
 	m.proxies = "file://" + setting("GOMODCACHE") + "/cache/download," + setting("GOPROXY")
+	m.linkDependencies(t, setting("GOMODCACHE"))
 	m.env = []string{
 		"PATH=" + filepath.Join(setting("GOROOT"), "bin") + ":" + os.Getenv("PATH"),
 		"GOCACHE=" + setting("GOCACHE"),
-		"GOFLAGS=" + setting("GOFLAGS") + " -modcacherw -trimpath", // -trimpath lets later runs use the build cache
+		"GOFLAGS=" + setting("GOFLAGS") + " -modcacherw -ldflags=-s -trimpath", // -trimpath lets later runs use the build cache
 		"GOPROXY=" + m.proxies,
 		"GOMODCACHE=" + m.path("modules"),
 		"GOENV=" + m.path("go.env"),
 		"GIT_CONFIG_GLOBAL=" + m.path("gitconfig"),
+		"GODEBUG=goindex=0", // the index of a module cache only pays off in later runs
 		"GOPRIVATE=", "GONOPROXY=", "GOSUMDB=off", "GOWORK=off",
 	}
 	return m
+}
+
+// linkDependencies gives the machine the modules of other projects that the developer's cache has
+// unpacked. Go never changes such a folder, and takes it as complete if its hash file exists.
+func (m *machine) linkDependencies(t *testing.T, cache string) {
+	const downloads = "cache/download"
+	link := func(name string) {
+		to := filepath.Join(m.path("modules"), name)
+		require.NoError(t, os.MkdirAll(filepath.Dir(to), 0o700))
+		require.NoError(t, os.Symlink(filepath.Join(cache, name), to))
+	}
+	exists := func(name string) bool {
+		_, err := os.Stat(filepath.Join(cache, name))
+		return err == nil
+	}
+	require.NoError(t, fs.WalkDir(os.DirFS(filepath.Join(cache, downloads)), ".", func(name string, _ fs.DirEntry, err error) error {
+		stem, isHash := strings.CutSuffix(name, ".ziphash")
+		if err != nil || !isHash || strings.HasPrefix(name, rootModule+"/") {
+			return err
+		}
+		unpacked := strings.Replace(stem, "/@v/", "@", 1)
+		download := filepath.Join(downloads, stem)
+		if exists(unpacked) && exists(download+".zip") && !exists(download+".partial") {
+			link(unpacked)
+			link(download + ".zip")
+			link(download + ".ziphash")
+		}
+		return nil
+	}))
 }
 
 func (m *machine) path(name string) string { return filepath.Join(m.home, name) }

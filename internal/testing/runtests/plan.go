@@ -9,7 +9,7 @@ import (
 const (
 	allTests = "."
 	// longBackendTests leaves TestConcurrentConformance and the backend's own tests to the detector.
-	longBackendTests = "^Test(Conformance|Crash|Killed|Driver|ManyProcesses|Plans|Statements)"
+	longBackendTests = "^Test(Conformance|Crash|Killed|Driver|ManyProcesses|PageOf|Plans|Statements)"
 )
 
 // withoutRace names the tests of each folder that run without the race detector, as a pattern of
