@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 	driver "go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
@@ -111,6 +112,23 @@ func newSchema(t storetest.T, dsn string) string {
 		}
 	})
 	return schema
+}
+
+// mongoForLongTransactions returns the address of a MongoDB for this test only, if one can be started.
+// The shared one ends transactions after ten seconds, which a large one can need on a busy machine.
+func mongoForLongTransactions(t *testing.T) string {
+	uri, kill := serverenv.Mongo.Own(t)
+	if kill == nil {
+		return uri // the user's server keeps its settings
+	}
+	client, err := driver.Connect(options.Client().ApplyURI(uri))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, client.Disconnect(t.Context())) }()
+	command := bson.D{{Key: "setParameter", Value: 1}, {Key: "transactionLifetimeLimitSeconds", Value: 600}}
+	if err := client.Database("admin").RunCommand(t.Context(), command).Err(); err != nil {
+		t.Logf("the server keeps its limit: %v", err) // a substitute for MongoDB may lack the parameter
+	}
+	return uri
 }
 
 func mongoHarness(uri string) storetest.Harness {

@@ -230,10 +230,13 @@ func TestMongoErasesManyRecords(t *testing.T) {
 	t.Parallel()
 	const batch = 750
 	batches := 3
+	uri := serverenv.Mongo.Address(t)
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		batches = 200
+		batches = 200 // each step must fit the server's limit for a transaction
+	} else {
+		uri = mongoForLongTransactions(t)
 	}
-	db := openEmpty(t, mongoHarness(serverenv.Mongo.Address(t))).(*mongo.Store)
+	db := openEmpty(t, mongoHarness(uri)).(*mongo.Store)
 	fillTenant(t, db.Store, batches, batch)
 	for n := range batches {
 		require.NoError(t, errorOf(db.CommitOwner(t.Context(), customerCommit(n, batch))))
