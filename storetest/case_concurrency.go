@@ -3,7 +3,6 @@ package storetest
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"time"
@@ -138,11 +137,13 @@ func triggerRivals(suffix string) (before, all []any) {
 // dropDuringAppends drops a namespace while others append to new sequences in it. An append is deleted
 // or stays, but always together with its receipt.
 func dropDuringAppends(t T, h Harness) {
-	const rounds, clients, each = 20, 3, 6
+	const clients, each = 3, 6
+	rounds := h.rounds(20)
 	s := newSession(t, h)
 	s.send(accepted, register(standardTypes...))
 	pool := s.db.pool()
-	for round, first := 0, time.Now(); !isEnough(round, rounds, first) && !t.Failed(); round++ {
+	first := time.Now()
+	for round := range rounds {
 		ns := countersign.Namespace{EventStore: shop.EventStore, Name: fmt.Sprint("round ", round)}
 		var wg sync.WaitGroup
 		var occurrences []string
@@ -176,10 +177,11 @@ func dropDuringAppends(t T, h Harness) {
 		for _, name := range occurrences {
 			tail, err := s.store.ReadTail(t.Context(), eventlog.ReadTail{Sequence: eventlog.Sequence{Namespace: ns, Name: name}})
 			if err != nil || (tail.Next > 0) != receipts[name] {
-				t.Errorf("sequence %s has %d events, and its receipt exists: %t; %v", name, tail.Next, receipts[name], err)
+				t.Fatalf("sequence %s has %d events, and its receipt exists: %t; %v", name, tail.Next, receipts[name], err)
 			}
 		}
 	}
+	t.Logf("ran %d rounds", rounds)
 }
 
 // transactionRivals write to owners and sequences in both orders. Some are rolled back.
@@ -204,17 +206,19 @@ func transactionRivals(suffix string) (before, all []any) {
 // each between its call and its return, in which the model gives the same answers. In the end the
 // clients read everything, so the order also explains what was written.
 func race(t T, h Harness, rivals rivals) {
-	const rounds, clients, each = 40, 4, 5
+	const clients, each = 4, 5
+	rounds := h.rounds(40)
+	seed := newSeed(t)
 	s := newSession(t, h)
 	pool := s.db.pool()
-	for round, first := 0, time.Now(); !isEnough(round, rounds, first); round++ {
+	for round := range rounds {
 		suffix := fmt.Sprintf(" %d", round)
 		before, all := rivals(suffix)
 		one := s.apart(s.store)
 		for _, req := range before {
 			one.send(accepted, req)
 		}
-		r := rand.New(rand.NewPCG(uint64(round), rand.Uint64()))
+		r := newRand(seed, round)
 		r.Shuffle(len(all), func(i, k int) { all[i], all[k] = all[k], all[i] })
 		named := one.model.clone()
 		for _, req := range all[:each] {
@@ -245,10 +249,11 @@ func race(t T, h Harness, rivals rivals) {
 		for _, some := range operations {
 			ops = append(ops, some...)
 		}
-		if res := porcupine.CheckOperationsTimeout(linearModel(one.model), ops, time.Minute); res != porcupine.Ok {
-			t.Fatalf("round %d: the answers are not linearizable (%s):%s", round, res, showOperations(ops))
+		if !porcupine.CheckOperations(linearModel(one.model), ops) {
+			t.Fatalf("round %d: the answers are not linearizable:%s", round, showOperations(ops))
 		}
 	}
+	t.Logf("ran %d rounds", rounds)
 }
 
 // operate sends a request and repeats it after a transient error, as every caller under load must.

@@ -27,7 +27,7 @@ func awaitEvents(t T, h Harness) {
 			t.Errorf("there is no event %d, and AwaitEvents must end with its context, got %v", n, err)
 		}
 		cancel()
-		ctx, cancel = context.WithTimeout(t.Context(), patience)
+		ctx, cancel = context.WithTimeout(t.Context(), patience(t))
 		woken := make(chan error, 1)
 		go func() { woken <- other.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: n}) }()
 		select {

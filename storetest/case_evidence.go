@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -34,13 +33,12 @@ func admission(key string, version uint32, content string) ack.AdmitDelivery {
 
 // followEvidence makes random requests, and compares every record with what the rules say.
 func followEvidence(t T, h Harness) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	g := rand.New(rand.NewPCG(seed, 4))
+	steps := 20 * h.rounds(25)
+	g := newRand(newSeed(t), 0)
 	s := newSession(t, h)
 	known := map[string]*ack.Record{}
 	var last any
-	for begin, step := time.Now(), 0; !isEnough(step/20, 25, begin); step++ {
+	for step := range steps {
 		key := fmt.Sprint("message ", g.IntN(3))
 		r := ack.Record{}
 		if known[key] != nil {
@@ -103,6 +101,7 @@ func followEvidence(t T, h Harness) {
 		}
 	}
 	compareEvidence(s, known)
+	t.Logf("ran %d steps", steps)
 }
 
 // withRequestID gives a request an id, unless it has one.

@@ -118,7 +118,7 @@ func (s *session) prepareWrites() {
 
 // cancelDuringCalls cancels contexts at different times while requests are under way.
 func cancelDuringCalls(t T, h Harness) {
-	const rounds = 30
+	rounds := h.rounds(30)
 	s := newSession(t, h)
 	s.prepareWrites()
 	began := time.Now()
@@ -127,7 +127,7 @@ func cancelDuringCalls(t T, h Harness) {
 	}
 	usual := time.Since(began) / 3
 	outcomes := map[string]int{}
-	for round, first := 0, time.Now(); !isEnough(round, rounds, first); round++ {
+	for round := range rounds {
 		all := s.writes(fmt.Sprint("message ", round))
 		req := all[round%len(all)]
 		ctx, cancel := context.WithCancel(t.Context())
@@ -135,7 +135,7 @@ func cancelDuringCalls(t T, h Harness) {
 		go func() {
 			defer close(cancelled)
 			defer cancel()
-			until := time.Now().Add(usual * time.Duration(round) * 2 / rounds) // a little later each time
+			until := time.Now().Add(usual * time.Duration(round) * 2 / time.Duration(rounds)) // a little later each time
 			for time.Now().Before(until) {
 				runtime.Gosched()
 			}
@@ -169,7 +169,7 @@ func closeDuringCalls(t T, h Harness) {
 		s.closeDuringCalls(1 + round)
 	}
 	left := inUse()
-	for begin := time.Now(); left.above(before, rounds) && time.Since(begin) < 10*time.Second; left = inUse() {
+	for begin := time.Now(); left.above(before, rounds) && time.Since(begin) < patience(t); left = inUse() {
 		time.Sleep(10 * time.Millisecond) // connections may end a little later
 	}
 	if left.above(before, rounds) {

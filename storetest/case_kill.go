@@ -23,14 +23,13 @@ var killCases = []Case{
 func killBetweenRequests(t T, h Harness) {
 	s := newSession(t, h)
 	s.prepareWrites()
-	if h.Wire {
-		s.checkKill()
-	}
 	for round := range 2 {
 		for _, req := range s.writes(fmt.Sprint("before kill ", round)) {
 			s.send(accepted, req)
 		}
-		if err := h.Kill(t.Context(), s.store.backend); err != nil {
+		if round == 0 && h.Wire {
+			s.checkKill()
+		} else if err := h.Kill(t.Context(), s.store.backend); err != nil {
 			t.Fatalf("Harness.Kill: %v", err)
 		}
 		req := s.commit("orders", fmt.Sprint("after kill ", round))
@@ -42,7 +41,7 @@ func killBetweenRequests(t T, h Harness) {
 	}
 }
 
-// checkKill checks that Kill really kills the server: a connection to it must end.
+// checkKill kills the server, and checks that Kill really does: a connection to it must end.
 func (s *session) checkKill() {
 	s.Helper()
 	var ended atomic.Bool
@@ -94,7 +93,8 @@ func (c *watchedConn) watch(err error) error {
 // killUnderLoad kills the server while callers write. Each caller opens another handle after an error.
 func killUnderLoad(t T, h Harness) {
 	s := newSession(t, h)
-	const kills, between = 2, 40 // requests between kills
+	const between = 40 // requests between kills
+	kills := h.rounds(2)
 	var sent atomic.Int64
 	var over atomic.Bool
 	due, gone := make(chan struct{}, kills), make(chan struct{})

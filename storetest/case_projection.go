@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"time"
@@ -106,10 +105,17 @@ func followFeed(t T, h Harness) {
 		close(release)
 		<-ended
 	}
-	for range 100 { // an owner that was locked a moment ago comes later
-		if look(); len(seen) == writers+1 {
-			break
+	isBehind := func() bool {
+		var positions uint64
+		for _, position := range seen {
+			positions += position
 		}
+		return positions < writers*commits+1
+	}
+	// An owner that was locked a moment ago comes later.
+	for begin := time.Now(); isBehind() && !t.Failed() && time.Since(begin) < patience(t); {
+		time.Sleep(time.Millisecond)
+		look()
 	}
 	for n := range writers {
 		if owner := fmt.Sprint("owner ", n); seen[owner] != commits {
@@ -163,14 +169,13 @@ func factOf(_ string, r durable.Record) (*proof.Fact, error) {
 // process. It must have what a projection of the whole history has.
 func followHistories(t T, h Harness) {
 	const owners = 3
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	r := rand.New(rand.NewPCG(seed, 4))
+	rounds := h.rounds(12)
+	r := newRand(newSeed(t), 0)
 	s := newSession(t, h)
 	entities := make([]map[string]bool, owners)
 	positions := make([]uint64, owners)
 	ids := 0
-	for begin, round := time.Now(), 0; !isEnough(round, 12, begin); round++ {
+	for round := range rounds {
 		n := r.IntN(owners)
 		c := durable.Commit{Owner: fmt.Sprint("owner ", n), Create: true, ExpectedPosition: positions[n], Inbox: durable.Inbox{ID: fmt.Sprint(round)}}
 		for range 1 + r.IntN(900) {
@@ -193,7 +198,7 @@ func followHistories(t T, h Harness) {
 			t.Fatalf("commit: %v", err)
 		}
 		positions[n] = done.Through
-		if r.IntN(2) == 0 {
+		if r.IntN(2) == 0 && round < rounds-1 {
 			continue
 		}
 		hd := s.db.handle()
@@ -212,6 +217,7 @@ func followHistories(t T, h Harness) {
 			}
 		}
 	}
+	t.Logf("ran %d rounds", rounds)
 }
 
 func saveCheckpoints(t T, h Harness) {

@@ -184,14 +184,13 @@ func recordLifecycle(t T, h Harness) {
 // waitForWork claims before there is anything to claim. The worker gets the work as soon as it is recorded,
 // also by another process, and when it is due.
 func waitForWork(t T, h Harness) {
-	const patience = 30 * time.Second
 	s := newSession(t, h)
 	other := s.db.handle()
 	s.send(accepted, registerTriggers(anyPayload("a")))
 	for i, hd := range []*handle{s.store, other, other} {
 		r := workOf(work1, "a", fmt.Sprint(i))
 		// The last one is delayed. A worker that looks before the clock is moved waits that long in real time.
-		r.Records[0].NotBefore = s.model.now().Add(time.Duration(i/2) * time.Second)
+		r.Records[0].NotBefore = s.model.now().Add(time.Duration(i/2) * 100 * time.Millisecond)
 		type result struct {
 			all []occurrence.Claimed
 			err error
@@ -199,13 +198,13 @@ func waitForWork(t T, h Harness) {
 		got := make(chan result, 1)
 		began := time.Now()
 		go func() {
-			all, err := hd.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Wait: patience})
+			all, err := hd.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Wait: patience(t)})
 			got <- result{all, err}
 		}()
 		s.send(accepted, r)
 		s.db.clock.pass(time.Minute)
 		g := <-got
-		if g.err != nil || len(g.all) != 1 || g.all[0].IdempotencyID != fmt.Sprint(i) || time.Since(began) >= patience {
+		if g.err != nil || len(g.all) != 1 || g.all[0].IdempotencyID != fmt.Sprint(i) || time.Since(began) >= patience(t) {
 			t.Fatalf("work %d: claimed %+v after %v; %v", i, g.all, time.Since(began), g.err)
 		}
 		if _, err := s.store.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: work1, Lease: g.all[0].Lease}); err != nil {

@@ -80,14 +80,13 @@ const attemptLimit = 3
 // followClaims makes random commits, claims, settlements and decisions of operators, and compares every claim with
 // what the contract says.
 func followClaims(t T, h Harness) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	r := &relayHistory{session: newSession(t, h), Rand: rand.New(rand.NewPCG(seed, 3))}
+	steps := 10 * h.rounds(25)
+	r := &relayHistory{session: newSession(t, h), Rand: newRand(newSeed(t), 0)}
 	r.db.clock.pass(time.Hour) // times before 1970 are not what this is about
 	for n := range 4 {
 		r.owners = append(r.owners, &outbox{owner: fmt.Sprint("owner ", n), fence: uint64(n)})
 	}
-	for begin, step := time.Now(), 0; !isEnough(step/10, 25, begin); step++ {
+	for range steps {
 		o := r.owners[r.IntN(len(r.owners))]
 		switch r.IntN(12) {
 		case 0, 1, 2:
@@ -107,6 +106,7 @@ func followClaims(t T, h Harness) {
 	r.db.clock.pass(24 * time.Hour)
 	r.claim()
 	r.compareOutboxes()
+	t.Logf("ran %d steps", steps)
 }
 
 func (r *relayHistory) commitEffects(o *outbox) {
@@ -461,7 +461,7 @@ func publishAtOnce(t T, h Harness) {
 // waitForEffects claims before there is anything to publish. The relay gets the effect as soon as it is committed,
 // also by another process.
 func waitForEffects(t T, h Harness) {
-	const patience, moment = 30 * time.Second, 20 * time.Millisecond
+	const moment = 20 * time.Millisecond
 	s := newSession(t, h)
 	other := s.db.handle()
 	began := time.Now()
@@ -472,12 +472,12 @@ func waitForEffects(t T, h Harness) {
 		got := make(chan answer, 1)
 		began := time.Now()
 		go func() {
-			got <- answered(hd.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Wait: patience}))
+			got <- answered(hd.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Wait: patience(t)}))
 		}()
 		s.commitOf(fmt.Sprint("owner ", i), "1")
 		g := <-got
 		all, _ := g.value.([]relay.Claimed)
-		if g.err != nil || len(all) != 1 || time.Since(began) >= patience {
+		if g.err != nil || len(all) != 1 || time.Since(began) >= patience(t) {
 			t.Fatalf("handle %d claimed %+v after %v; %v", i, all, time.Since(began), g.err)
 		}
 	}

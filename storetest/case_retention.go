@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -162,11 +161,13 @@ func pruneDuringDeliveries(t T, h Harness) {
 		defer mu.Unlock()
 		handled[n] = handled[n] || err == nil
 	}
+	seed := newSeed(t)
 	for caller := range callers {
+		r := newRand(seed, caller)
 		wg.Go(func() {
 			for n := range messages {
 				deliverOne(caller, n)
-				deliverOne(caller, rand.IntN(n+1))
+				deliverOne(caller, r.IntN(n+1))
 			}
 		})
 	}

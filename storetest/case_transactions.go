@@ -165,8 +165,17 @@ func panicInside(t T, h Harness) {
 	}
 }
 
-// patience is how long a case waits for a call that must return soon.
-var patience = 20 * time.Second
+// patienceKey is the context key with which tests shorten the wait for a store that is known to hang.
+type patienceKey struct{}
+
+// patience returns how long a case waits for something that must happen soon. It only guards
+// against a hang, so it is far longer than a busy machine pauses.
+func patience(t T) time.Duration {
+	if short, ok := t.Context().Value(patienceKey{}).(time.Duration); ok {
+		return short
+	}
+	return time.Minute
+}
 
 // requireReturn calls f and fails the case if f does not return in time.
 func requireReturn(t T, what string, f func() answer) answer {
@@ -176,8 +185,8 @@ func requireReturn(t T, what string, f func() answer) answer {
 	select {
 	case a := <-done:
 		return a
-	case <-time.After(patience):
-		t.Fatalf("%s did not return within %v", what, patience)
+	case <-time.After(patience(t)):
+		t.Fatalf("%s did not return within %v", what, patience(t))
 		return answer{}
 	}
 }

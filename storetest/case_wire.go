@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"net"
 	"strings"
@@ -136,10 +137,10 @@ type lost struct {
 // reply. send sends a request that contains the name.
 func (w *wireSession) loseEach(kind string, send func(name string, fault *netfault.Fault) error) {
 	w.Helper()
-	for _, lose := range []func([]byte, int) *netfault.Fault{w.proxy.LoseMessageAfter, w.proxy.LoseReplyAfter} {
+	for side, lose := range []func([]byte, int) *netfault.Fault{w.proxy.LoseMessageAfter, w.proxy.LoseReplyAfter} {
 		const tooMany = 100
 		for n := 0; ; n++ {
-			name := fmt.Sprintf("%s-%x-wire", kind, rand.Uint64())
+			name := fmt.Sprintf("%s-%d-%d-wire", kind, side, n)
 			fault := lose([]byte(name), n)
 			err := send(name, fault)
 			if struck := !fault.Disarm(); struck && n < tooMany {
@@ -277,7 +278,7 @@ func silenceNetwork(w *wireSession) {
 			req := prepare(one, fmt.Sprintf("silence-%d-%t-wire", i, silent))
 			w.proxy.Silence(silent)
 			w.proxy.Delay(2 * time.Millisecond)
-			ctx, cancel := context.WithTimeout(w.Context(), time.Duration(10+rand.IntN(10))*time.Millisecond)
+			ctx, cancel := context.WithTimeout(w.Context(), time.Duration(10+i)*time.Millisecond)
 			got := requireReturn(w, "a call on a silent network, whose context had ended,", func() answer { return ask(ctx, w.proxied, clone(req)) })
 			cancel()
 			if silent && got.err == nil {
@@ -291,29 +292,38 @@ func silenceNetwork(w *wireSession) {
 			all = append(all, lost{one, req, got})
 		}
 	}
-	settleAll(w, all)
 	direct := w.store
 	w.store = w.proxied
 	w.create("after-the-silence", durable.Snapshot)
 	w.store = direct
+	// A request of unknown outcome may still be running, and must not overtake its repetition.
+	if err := w.proxied.backend.Close(); err != nil {
+		w.Errorf("close: %v", err)
+	}
+	settleAll(w, all)
 	w.compareAll()
 }
 
 // faultsAtRandom lets several callers write over a network that fails again and again.
 func faultsAtRandom(w *wireSession) {
-	const each = 40
+	each := w.db.h.rounds(40)
+	seed := newSeed(w)
+	var streams sync.Map // by request, so that its faults don't depend on the order of the callers
 	w.underLoad(func(n int) bool { return n < each }, func() *handle { return w.proxied }, func(name string) (disarm func()) {
+		stream, _ := streams.LoadOrStore(name, newRand(seed, int(crc32.ChecksumIEEE([]byte(name)))))
+		r := stream.(*rand.Rand)
 		fault := w.proxy.LoseMessageAfter([]byte("nothing"), 0)
-		switch n := rand.IntN(3); rand.IntN(16) {
+		switch n := r.IntN(3); r.IntN(16) {
 		case 0, 1:
 			fault = w.proxy.LoseReplyAfter([]byte(name), n)
 		case 2, 3:
 			fault = w.proxy.LoseMessageAfter([]byte(name), n)
 		case 4:
-			fault = w.proxy.CutAfter(netfault.ToServer, rand.Int64N(2048))
+			fault = w.proxy.CutAfter(netfault.ToServer, r.Int64N(2048))
 		case 5:
 			w.proxy.Cut()
 		}
 		return func() { fault.Disarm() }
 	})
+	w.Logf("%d requests for each caller", each)
 }

@@ -451,9 +451,7 @@ type rowModel map[*driver.Table][][]any
 // followTheModel writes random rows to all tables, and compares what random queries find.
 func followTheModel(s *driverSession) {
 	const rounds = 30
-	seed := rand.Uint64()
-	s.Logf("seed %d", seed)
-	r := rand.New(rand.NewPCG(seed, 1))
+	r := newRand(newSeed(s), 0)
 	deleteStoreID(s)
 	model := rowModel{}
 	queries, changes := map[*driver.Table][]*driver.Query{}, map[*driver.Table][]*driver.Change{}

@@ -91,11 +91,12 @@ func crashAppends(t T, l Ladder) {
 	location := newLocation(t)
 	responses := map[int]string{} // by effect, the response that a child received
 	kills, effects := 0, l.effects()
+	seed := newSeed(t)
 	for attempt := 1; len(responses) < effects; attempt++ {
 		if attempt > maxCrashChildren {
 			t.Fatalf("after %d child processes, only %d of %d effects are done", maxCrashChildren, len(responses), effects)
 		}
-		killed, err := spawnAppends(t, location, attempt, effects, responses)
+		killed, err := spawnAppends(t, newRand(seed, attempt), location, attempt, effects, responses)
 		if err != nil {
 			t.Fatalf("child %d: %v", attempt, err)
 		}
@@ -119,15 +120,16 @@ func crashAppends(t T, l Ladder) {
 
 // spawnAppends runs a child until it is killed or has appended all effects, and adds the
 // responses that it received. It fails if an effect had another response before.
-func spawnAppends(t T, location string, attempt, effects int, responses map[int]string) (killed bool, err error) {
+func spawnAppends(t T, r *rand.Rand, location string, attempt, effects int, responses map[int]string) (killed bool, err error) {
 	var finished []string
 	for n := range effects {
-		if _, done := responses[n]; done && rand.IntN(20) > 0 { // some finished effects are sent again
+		if _, done := responses[n]; done && r.IntN(20) > 0 { // some finished effects are sent again
 			finished = append(finished, strconv.Itoa(n))
 		}
 	}
 	const patience = 5 * time.Minute
-	unharmed, err := runChild(t, location, strconv.Itoa(attempt), strings.Join(finished, " "), patience, func(line string) error {
+	input := fmt.Sprintf("%d %s", r.Uint64(), strings.Join(finished, " ")) // the child's seed comes first
+	unharmed, err := runChild(t, location, strconv.Itoa(attempt), input, patience, func(line string) error {
 		number, response, _ := strings.Cut(line, " ")
 		n, err := strconv.Atoi(number)
 		if err != nil {
@@ -152,13 +154,19 @@ func appendUntilKilled(l Ladder) int {
 		fmt.Println(err)
 		return 1
 	}
-	finished := strings.Fields(string(in))
+	var seed uint64
+	if _, err := fmt.Sscan(string(in), &seed); err != nil {
+		fmt.Println("read the seed:", err)
+		return 1
+	}
+	r := newRand(seed, 0)
+	finished := strings.Fields(string(in))[1:]
 	effects := l.effects()
 	// The child kills itself some steps after a random number of answers. So the number
 	// of kills does not depend on how many steps the store makes.
 	var answers, left atomic.Int64
-	minAnswers := rand.Int64N(200)
-	left.Store(1 + rand.Int64N(40))
+	minAnswers := r.Int64N(200)
+	left.Store(1 + r.Int64N(40))
 	var output sync.Mutex
 	s, err := openAppends(ctx, l, os.Getenv(ladderLocation), func() {
 		if answers.Load() >= minAnswers && left.Add(-1) == 0 {

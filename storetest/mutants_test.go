@@ -18,6 +18,13 @@ type mutant struct {
 // mutants are all mutants. To add one, look for the file of the requests that it answers wrongly.
 var mutants = slices.Concat(ownerMutants, eventMutants, constraintMutants, receiptMutants, observerMutants, queueMutants, relayMutants, projectionMutants, ackMutants, handleMutants, raceMutants, transactionMutants, onceMutants, answerMutants, retentionMutants, operationsMutants, wireMutants)
 
+// hangingMutants are found only when a case gives up waiting.
+var hangingMutants = []string{
+	"leaves a goroutine behind when it is closed",
+	"leaves a file open when it is closed",
+	"waits for the server whatever the context says",
+}
+
 // The cases that find most mutants.
 const (
 	inOwners       = "random/owners_follow_the_contract"
@@ -67,6 +74,9 @@ func TestMutantsAreKilled(t *testing.T) {
 		t.Run(strings.ReplaceAll(m.name, " ", "_"), func(t *testing.T) {
 			for _, name := range strings.Fields(m.found) {
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+				if slices.Contains(hangingMutants, m.name) {
+					ctx = context.WithValue(ctx, patienceKey{}, 300*time.Millisecond)
+				}
 				if !finds(ctx, caseNamed(t, name), m.fault.harness()) {
 					t.Errorf("%s does not find the fault (context: %v)", name, ctx.Err())
 				}

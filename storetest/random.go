@@ -1,9 +1,9 @@
 package storetest
 
 import (
-	"flag"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -17,7 +17,6 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/trigger"
-	"pgregory.net/rapid"
 )
 
 var randomCases = []Case{
@@ -44,8 +43,8 @@ var randomCases = []Case{
 // [github.com/countersign/countersign/store.Transactor]. If all of them have events, receipts and
 // observers, the histories have requests to these too.
 //
-// The flag -rapid.checks sets the number of histories. Differ logs the seed; pass it as -rapid.seed
-// to repeat a run. Do not run Differ in parallel tests, because it may set flags.
+// The flag -rapid.checks sets the number of histories, and [Harness.Rounds] of any store limits it.
+// Differ logs the seed; pass it as -rapid.seed to repeat a run.
 func Differ(t *testing.T, stores map[string]Harness) {
 	t.Helper()
 	differ(t, stores)
@@ -56,16 +55,18 @@ func differ(t T, stores map[string]Harness) {
 	if len(stores) < 2 {
 		t.Fatalf("Differ needs at least two stores, got %d; add store/memory to compare yours with", len(stores))
 	}
-	randomHistories(t, stores, noLimit, store.Capabilities{Owners: true, Transactions: true})
+	randomHistories(t, stores, mostHistories(), store.Capabilities{Owners: true, Transactions: true})
 }
 
-// randomHistories sends the same random histories to one or more stores. rapid shortens a history
+// randomHistories sends the same random histories to one or more stores. It shortens a history
 // that fails. most limits their number, kinds says of what requests they consist.
 func randomHistories(t T, stores map[string]Harness, most int, kinds store.Capabilities) {
 	t.Helper()
 	sessions := map[string]*session{}
 	events, queues := true, true
+	histories := min(most, mostHistories())
 	for name, h := range stores {
+		histories = h.rounds(histories)
 		sessions[name] = newSession(t, h)
 		events = events && sessions[name].has.Events && sessions[name].has.Receipts && sessions[name].has.Observers
 		queues = queues && sessions[name].has.Queues
@@ -75,46 +76,65 @@ func randomHistories(t T, stores map[string]Harness, most int, kinds store.Capab
 	}
 	kinds.Events = kinds.Events || events && len(stores) > 1
 	kinds.Queues = kinds.Queues || queues && len(stores) > 1
-	quietRapid()
-	seed, repeat := seedRapid()
-	defer repeat()
-	histories, failed, begin := 0, false, time.Now()
-	rapid.Check(rapidTB{t}, func(rt *rapid.T) {
-		if isEnough(histories, most, begin) && !failed {
-			return
+	seed := newSeed(t)
+	steps := 0
+	for n := range histories {
+		draw := func(try int) history {
+			return drawHistory(newRand(seed, n), fmt.Sprintf(" of history %d.%d", n+1, try), kinds)
 		}
-		histories++
-		suffix := fmt.Sprintf(" of history %d", histories)
-		h := rapid.Custom(func(rt *rapid.T) history { return drawHistory(rt, suffix, kinds) }).Draw(rt, "history")
-		var wg sync.WaitGroup
-		verdicts := map[string]*Verdict{}
-		for name, s := range sessions {
-			v := &Verdict{}
-			verdicts[name] = v
-			wg.Go(func() {
-				*v = Case{Run: func(t T, _ Harness) { s.run(t, h) }}.Try(t.Context(), Harness{})
-			})
+		h := draw(0)
+		steps += len(h)
+		if failure := runEverywhere(t, sessions, h); failure != "" {
+			t.Errorf("history %d of %d: %s", n+1, histories, failure)
+			logShortened(t, sessions, draw)
+			t.FailNow()
 		}
-		wg.Wait()
-		for _, name := range slices.Sorted(maps.Keys(verdicts)) {
-			if v := verdicts[name]; v.Failed() {
-				failed = true
-				// rapid compares messages, so each history must have the same ones.
-				rt.Fatalf("%s", strings.ReplaceAll(strings.TrimPrefix(name+": "+v.Failures[0], ": "), suffix, ""))
-			}
-		}
-	})
-	t.Logf("%d histories, -rapid.seed=%s", histories, seed)
+	}
+	t.Logf("ran %d histories with %d steps", histories, steps)
 }
 
-// noLimit lets a case go on however long it takes.
-const noLimit = 1 << 30
+// runEverywhere runs a history on all stores at once. It returns the first failure, or "".
+func runEverywhere(t T, sessions map[string]*session, h history) string {
+	names := slices.Sorted(maps.Keys(sessions))
+	verdicts := make([]Verdict, len(names))
+	var wg sync.WaitGroup
+	for i, name := range names {
+		wg.Go(func() {
+			verdicts[i] = Case{Run: func(t T, _ Harness) { sessions[name].run(t, h) }}.Try(t.Context(), Harness{})
+		})
+	}
+	wg.Wait()
+	for i, v := range verdicts {
+		if v.Failed() {
+			return strings.TrimPrefix(names[i]+": "+v.Failures[0], ": ")
+		}
+	}
+	return ""
+}
 
-// isEnough reports whether a case that leaves something to chance can stop: after most rounds, or on a
-// slow server after some seconds.
-func isEnough(rounds, most int, begin time.Time) bool {
-	const least, slow = 5, 8 * time.Second
-	return rounds >= most || most < noLimit && rounds >= least && time.Since(begin) > slow
+// logShortened logs a failing history without the steps that it does not need to fail. It tries
+// once to leave out each step. draw returns the history with other names for each try, because
+// the stores still hold what the tries before have written.
+func logShortened(t T, sessions map[string]*session, draw func(try int) history) {
+	shortest := draw(0)
+	failure := "see above"
+	needless := map[int]bool{}
+	// Those who call Case.Try want a verdict, and need not pay for a run of each step.
+	_, isTried := t.(*recorder)
+	for step := len(shortest) - 1; step >= 0 && !isTried; step-- {
+		var shorter history
+		for i, one := range draw(step + 1) {
+			if i != step && !needless[i] {
+				shorter = append(shorter, one)
+			}
+		}
+		if again := runEverywhere(t, sessions, shorter); again != "" {
+			needless[step] = true
+			shortest = shorter
+			failure = again
+		}
+	}
+	t.Logf("a history of %d steps that fails:%s\nits failure: %s", len(shortest), shortest, failure)
 }
 
 // A history consists of requests and of these steps:
@@ -124,8 +144,8 @@ type (
 	reopen  struct{}      // all handles are closed, and another one is opened
 )
 
-// GoString returns a line for each step. rapid prints it for a history that has failed.
-func (h history) GoString() string {
+// String returns a line for each step.
+func (h history) String() string {
 	var b strings.Builder
 	for i, step := range h {
 		fmt.Fprintf(&b, "\nstep %d: %s", i+1, describe(step))
@@ -156,14 +176,14 @@ func (s *session) run(t T, h history) {
 // A generator draws requests. There are few names, positions and values, so that requests often use
 // the same ones. It knows the model, so that many requests are valid.
 type generator struct {
-	*rapid.T
+	rand   *rand.Rand
 	model  *model
 	suffix string // of all names, so that each history has its own
 	kinds  store.Capabilities
 }
 
-func drawHistory(t *rapid.T, suffix string, kinds store.Capabilities) (h history) {
-	g := &generator{t, newModel(newClock()), suffix, kinds}
+func drawHistory(r *rand.Rand, suffix string, kinds store.Capabilities) (h history) {
+	g := &generator{r, newModel(newClock()), suffix, kinds}
 	var sent []any
 	add := func(req any) {
 		h, sent = append(h, req), append(sent, req)
@@ -224,9 +244,8 @@ func (g *generator) transaction() transaction {
 	return t
 }
 
-// number returns a number below n. The ranges of package rapid prefer small numbers, and this one
-// hardly does.
-func (g *generator) number(n int) int { return int(rapid.Uint64().Draw(g.T, "number") % uint64(n)) }
+// number returns a number below n.
+func (g *generator) number(n int) int { return g.rand.IntN(n) }
 
 func pick[V any](g *generator, of ...V) V { return of[g.number(len(of))] }
 
@@ -455,43 +474,3 @@ func (g *generator) save(key eventlog.ObserverKey) eventlog.SaveObserver {
 	}
 	return req
 }
-
-// quietRapid sets flags of package rapid, which are flags of the test binary. rapid must not write
-// files next to the backend's tests, and must not shorten a failure for too long. A flag that was set
-// on the command line keeps its value.
-var quietRapid = sync.OnceFunc(func() {
-	set := map[string]bool{}
-	flag.Visit(func(f *flag.Flag) { set[f.Name] = true })
-	for name, value := range map[string]string{"rapid.nofailfile": "true", "rapid.shrinktime": "3s"} {
-		if flag.Lookup(name) != nil && !set[name] {
-			_ = flag.Set(name, value) // can't fail: the flag exists and the value is valid
-		}
-	}
-})
-
-// seedRapid sets a random seed unless the command line has one. It returns the seed, and a function
-// that restores the flag.
-func seedRapid() (seed string, restore func()) {
-	f := flag.Lookup("rapid.seed")
-	if f == nil {
-		return "unknown", func() {}
-	}
-	before := f.Value.String()
-	if before == "" || before == "0" {
-		_ = f.Value.Set(fmt.Sprint(time.Now().UnixNano()))
-	}
-	return f.Value.String(), func() { _ = f.Value.Set(before) }
-}
-
-// rapidTB implements rapid's TB interface with a T.
-type rapidTB struct{ T }
-
-var _ rapid.TB = rapidTB{}
-
-func (c rapidTB) Log(args ...any)             { c.Helper(); c.Logf("%s", fmt.Sprint(args...)) }
-func (c rapidTB) Error(args ...any)           { c.Helper(); c.Errorf("%s", fmt.Sprint(args...)) }
-func (c rapidTB) Fatal(args ...any)           { c.Helper(); c.Fatalf("%s", fmt.Sprint(args...)) }
-func (c rapidTB) Fail()                       { c.Helper(); c.Errorf("failed") }
-func (c rapidTB) Skip(args ...any)            { c.Fatal(append([]any{"no case skips: "}, args...)...) }
-func (c rapidTB) Skipf(f string, args ...any) { c.Skip(fmt.Sprintf(f, args...)) }
-func (c rapidTB) SkipNow()                    { c.Skip() }
