@@ -22,9 +22,13 @@ func NewMedium() *Medium {
 }
 
 // Store is a handle on a medium. The zero Store is closed.
+//
+// Package [github.com/countersign/countersign/store] lists its methods under "Methods".
 type Store = kv.Backend
 
 // Tx is a backend in one transaction of [kv.Backend.InTx].
+//
+// Package [github.com/countersign/countersign/store] lists its methods under "Methods".
 type Tx = kv.Tx
 
 // New returns a store on a medium of its own.

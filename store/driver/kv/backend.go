@@ -14,6 +14,9 @@ import (
 
 // A Backend is a handle on a [Database]. It has everything that a user needs. The zero Backend
 // is closed.
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Backend struct {
 	engine.Store
 	handle *handle
@@ -80,6 +83,9 @@ func (b *Backend) Atomically(ctx context.Context, body func(ctx context.Context,
 }
 
 // A Tx is a backend in one transaction of [Backend.InTx].
+//
+// It also has the methods of [store.Backend] and some more, which go doc does not show here.
+// The documentation of package [store] lists them under "Methods".
 type Tx struct{ engine.Tx }
 
 var (
