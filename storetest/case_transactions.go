@@ -1,6 +1,7 @@
 package storetest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,6 +102,9 @@ func failCommits(t T, h Harness) {
 		}
 	}
 
+	s.failOptimisticCommits(faulty, &faults, refused, nil)
+	s.failOptimisticCommits(faulty, &faults, nil, lost)
+
 	dead := fmt.Errorf("the case has killed the process: %w", countersign.ErrClosed)
 	faults.set(nil, nil, dead)
 	for _, req := range append(s.model.reads(), s.writes("dead")...) {
@@ -109,6 +113,31 @@ func failCommits(t T, h Harness) {
 		}
 	}
 	s.compareAll()
+}
+
+// failOptimisticCommits lets a commit fail after the handle has written to the same rows. A store
+// on a server then writes without reading first.
+func (s *session) failOptimisticCommits(faulty *handle, faults *commitFaults, refused, lost error) {
+	s.Helper()
+	on := *s
+	on.store = faulty
+	fault := cmp.Or(refused, lost)
+	for kind := range s.writes("count") {
+		faults.set(nil, nil, nil)
+		for n := range 3 { // after a wrong guess, the engine reads twice before it guesses again
+			on.send(accepted, on.writes(fmt.Sprint(n, " before ", fault))[kind])
+		}
+		faults.set(refused, lost, nil)
+		req := on.writes(fault.Error())[kind]
+		got := ask(s.Context(), faulty, clone(req))
+		if !errors.Is(got.err, fault) {
+			s.failf(req, "want the error %q, got %s", fault, got)
+		}
+		faults.set(nil, nil, nil)
+		on.settle(req, got)
+	}
+	on.store = s.store
+	*s = on
 }
 
 // readOutside reads through another handle while a transaction is open.

@@ -82,6 +82,7 @@ var driverCases = []driverCase{
 	{"reads_are_one_state", readOneState},
 	{"columns_of_later_releases_are_kept", keepLaterColumns},
 	{"guess_is_checked", guess},
+	{"guess_meets_the_faults_of_its_commit", guessWithFaults},
 }
 
 // The table of event stores has one key column and three numbers. Most cases use two of them.

@@ -339,6 +339,8 @@ var brokenDrivers = []struct {
 		guesses: func(ctx context.Context, tx driver.Tx, _ []driver.Same, writes []driver.Write) (bool, error) {
 			return true, tx.Write(ctx, replacing(driver.Insert, driver.Put)(writes)...)
 		}}},
+	{"commits a guess without its writes", "guess_meets_the_faults_of_its_commit", brokenDriver{
+		guesses: func(context.Context, driver.Tx, []driver.Same, []driver.Write) (bool, error) { return true, nil }}},
 	{"writes what it has not guessed", "guess_is_checked", brokenDriver{
 		guesses: func(ctx context.Context, tx driver.Tx, _ []driver.Same, writes []driver.Write) (bool, error) {
 			return false, tx.Write(ctx, replacing(driver.Insert, driver.Put)(writes)...)

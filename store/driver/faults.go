@@ -29,8 +29,12 @@ func (f Faults) Commit() (refused, lost error) {
 	return f(true)
 }
 
-// Wrap returns the driver with faults in its transactions. They are never guessed, because a guess commits
-// by itself: see [Guesser].
+// Wrap returns the driver with faults in its transactions. The transaction of a [Guesser] stays one, so
+// the store takes the same optimistic path as without faults.
+//
+// A guess commits by itself, so Commit is asked before it. If the guess is wrong and the request
+// then writes nothing, that has used up a fault. To prevent this, a Guesser can have a method
+// RehearseGuess, with the signature of Guess. It does what Guess does, but rolls back.
 //
 // A backend passes the result to engine.New. It asks Call itself, in each method of its driver that
 // returns an error, and Commit in its InTx.
@@ -48,19 +52,65 @@ type faulty struct {
 
 // Transact implements [Driver].
 func (d *faulty) Transact(ctx context.Context, body func(context.Context, Tx) error) error {
-	var lost error
-	err := d.Driver.Transact(ctx, func(ctx context.Context, tx Tx) (err error) {
-		lost = nil
+	commit := &commitFault{faults: d.faults}
+	err := d.Driver.Transact(ctx, func(ctx context.Context, tx Tx) error {
 		observed := &writingTx{Tx: tx}
-		if err = body(ctx, observed); err == nil && observed.wrote {
-			err, lost = d.faults.Commit()
+		var wrapped Tx = observed
+		if guesser, ok := tx.(Guesser); ok {
+			wrapped = &faultyGuesser{writingTx: observed, guesser: guesser, commit: commit}
 		}
-		return err
+		if err := body(ctx, wrapped); err != nil || !observed.wrote {
+			return err
+		}
+		return commit.ask()
 	})
-	if err == nil && lost != nil {
-		return &UnknownOutcomeError{Err: lost}
+	if err == nil && commit.lost != nil {
+		return &UnknownOutcomeError{Err: commit.lost}
 	}
 	return err
+}
+
+// A commitFault is the fault of one transaction. It holds if a guess is wrong or the body runs
+// again, so that a test's faults don't depend on how often the driver tries.
+type commitFault struct {
+	faults  Faults
+	isAsked bool
+	refused error
+	lost    error
+}
+
+// ask returns the error with which the commit is refused, or nil.
+func (c *commitFault) ask() error {
+	if !c.isAsked {
+		c.isAsked = true
+		c.refused, c.lost = c.faults.Commit()
+	}
+	return c.refused
+}
+
+// A rehearser is a [Guesser] that can tell whether a guess would commit: see [Faults.Wrap].
+type rehearser interface {
+	RehearseGuess(ctx context.Context, same []Same, writes ...Write) (bool, error)
+}
+
+type faultyGuesser struct {
+	*writingTx
+	guesser Guesser
+	commit  *commitFault
+}
+
+// Guess implements [Guesser].
+func (g *faultyGuesser) Guess(ctx context.Context, same []Same, writes ...Write) (bool, error) {
+	if r, ok := g.guesser.(rehearser); ok {
+		isRight, err := r.RehearseGuess(ctx, same, writes...)
+		if err != nil || !isRight {
+			return false, err
+		}
+	}
+	if err := g.commit.ask(); err != nil {
+		return false, err
+	}
+	return g.guesser.Guess(ctx, same, writes...)
 }
 
 // A writingTx knows whether it has written something.

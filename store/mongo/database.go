@@ -393,9 +393,32 @@ func (t *transaction) commit(ctx context.Context) error {
 	return t.store.commit(ctx, t.session)
 }
 
-// Guess implements [driver.Guesser]: one command, and the commit. Rows that must be unchanged
-// are written if they are locked, and read before if they are not.
+// Guess implements [driver.Guesser]: one command, and the commit.
 func (t *transaction) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
+	isRight, err := t.sendGuess(ctx, same, writes)
+	if !isRight {
+		return false, err
+	}
+	t.committing = true
+	if err := t.store.commit(ctx, t.session); err != nil {
+		t.failed = err
+		return false, err
+	}
+	return true, nil
+}
+
+// RehearseGuess reports whether Guess would commit, and writes nothing. Only [driver.Faults.Wrap] calls it.
+func (t *transaction) RehearseGuess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
+	isRight, err := t.sendGuess(ctx, same, writes)
+	if isRight {
+		t.beginAgain(ctx)
+	}
+	return isRight, err
+}
+
+// sendGuess sends the writes of a guess, and aborts the transaction if it is wrong. Rows that must be
+// unchanged are written if they are locked, and read before if they are not.
+func (t *transaction) sendGuess(ctx context.Context, same []driver.Same, writes []driver.Write) (bool, error) {
 	b := t.store.newBulk()
 	for _, s := range same {
 		if s.Lock {
@@ -410,15 +433,7 @@ func (t *transaction) Guess(ctx context.Context, same []driver.Same, writes ...d
 	b.checkUnchanged()
 	err := t.send(ctx, b)
 	if err == nil {
-		t.committing = true
-		err = t.store.commit(ctx, t.session)
-	}
-	if err == nil {
 		return true, nil
-	}
-	if t.committing {
-		t.failed = err
-		return false, err
 	}
 	if transient(err) || hasCode(err, codeDuplicateKey) {
 		t.beginAgain(ctx)

@@ -274,15 +274,41 @@ func (g *guesser) DeleteAll(ctx context.Context, table *driver.Table, key ...any
 	return g.transaction.DeleteAll(ctx, table, key...)
 }
 
-// Guess implements [driver.Guesser].
-func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
-	if len(same)+len(writes) > maxShapes {
-		return false, nil
-	}
+// fitsOneStatement reports whether a guess can be sent as a single statement.
+func fitsOneStatement(same []driver.Same, writes []driver.Write) bool {
 	for i, w := range writes {
 		if slices.ContainsFunc(writes[:i], func(o driver.Write) bool { return o.Table == w.Table && o.Kind != w.Kind }) {
-			return false, nil
+			return false
 		}
+	}
+	return len(same)+len(writes) <= maxShapes
+}
+
+// RehearseGuess reports whether Guess would commit, and writes nothing. Only [driver.Faults.Wrap] calls it.
+func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
+	if !fitsOneStatement(same, writes) {
+		return false, nil
+	}
+	defer rollback(g.conn)
+	st := g.store.texts.write(same, writes)
+	var err error
+	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
+		err = (pgxSession{g.conn}).run(ctx, &statement{text: beginReadCommitted}, lockTimeout(briefly), st)
+	})
+	switch {
+	case err == nil:
+		return st.number() == 1, nil
+	case answer(err) != nil && !idledOut(err): // as in Guess
+		return false, nil
+	}
+	g.failed = err
+	return false, err
+}
+
+// Guess implements [driver.Guesser].
+func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...driver.Write) (bool, error) {
+	if !fitsOneStatement(same, writes) {
+		return false, nil
 	}
 	st := g.store.texts.write(same, writes)
 	var err error
