@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -298,7 +299,7 @@ func dieAfterPublication(t T, h Harness) {
 		return nil
 	})
 	asked := 0
-	o := relay.Options{Lease: time.Second, Lookup: func(_ context.Context, p relay.Publication) (durable.Outcome, error) {
+	o := relay.Options{Lease: relay.MaxLease, Lookup: func(_ context.Context, p relay.Publication) (durable.Outcome, error) {
 		asked++
 		if published[p.ID] == 0 {
 			return "", nil
@@ -330,18 +331,27 @@ func expireEvidence(t T, h Harness) {
 }
 
 func exhaustLease(t T, h Harness) {
-	// A gate counts its lease on the real clock. A busy server can miss the only renewal of a short one.
-	for _, length := range []time.Duration{600 * time.Millisecond, 6 * time.Second} {
-		if outlastLease(t, h, length).Renewals > 0 {
+	// A gate counts its lease on the real clock. If the machine pauses for longer than the lease, the
+	// attempt proves nothing. So only the failure with the longest lease counts.
+	for length := 300 * time.Millisecond; ; length *= 4 {
+		g := newGated(t, h, ack.ExternalWithoutLookup)
+		verdict := Case{Run: func(t T, _ Harness) {
+			g.T = t
+			if g.outlastLease(length).Renewals == 0 {
+				t.Errorf("the reservation was never extended")
+			}
+		}}.Try(t.Context(), h)
+		if !verdict.Failed() {
 			return
 		}
+		if 4*length > patience(t) {
+			t.Fatalf("with a lease of %v: %s", length, strings.Join(verdict.Failures, "\n"))
+		}
 	}
-	t.Errorf("the reservation was never extended")
 }
 
 // outlastLease returns the record of a handler that reports progress until its time is over.
-func outlastLease(t T, h Harness, length time.Duration) ack.Record {
-	g := newGated(t, h, ack.ExternalWithoutLookup)
+func (g *gateSession) outlastLease(length time.Duration) ack.Record {
 	g.contract.Reviewer = "ann"
 	g.contract.Lease = ack.LeasePolicy{Length: length, Extend: true, Cap: length * 5 / 3}
 	g.deliver(g.message(), func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {

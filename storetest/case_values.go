@@ -210,6 +210,10 @@ func sendContents(t T, h Harness) {
 			with.Response, without.Response = []byte(oddJSON[i]), []byte(oddJSON[i])
 			s.send(accepted, with)
 			s.send(accepted, without)
+			s.send(duplicate, with)
+			s.send(duplicate, without)
+			s.send(duplicate, with.Key())
+			s.send(duplicate, without.Key)
 		}
 	}
 	if s.has.Observers {

@@ -58,6 +58,13 @@
 // queue it has rules of its own, and keeps a list of everything that was accepted. At the end of a case, the suite
 // reads everything that the store holds, usually with a new handle.
 //
+// The group "results" calls the methods of all interfaces, also of the optional ones, on two handles
+// and in transactions. It uses the longest names, the largest values, and JSON with unusual white
+// space and key order. Every field, order and page must equal that of package store/memory.
+//
+// Cases that leave something to chance have fixed counts: see [Harness.Rounds]. They log what they
+// ran, and a seed. The flag -rapid.seed repeats their choices, but not the order of goroutines.
+//
 // With every request the suite also checks that the store does not change the request, keeps none
 // of the caller's memory, and does not change a result that it returned before.
 //
@@ -76,7 +83,8 @@
 //     [github.com/countersign/countersign/storetest/netfault].
 //   - If there are several ways to open one store (the caller's own pool or driver,
 //     a mode of the driver), call [Run] for one of them and [RunGroups] for the others.
-//     The groups "random" and "values" send all kinds of requests and values.
+//     The groups "random", "values" and "results" send all kinds of requests and values.
+//   - If the store is slow, set [Harness.Parallel] and [Harness.Rounds].
 //   - Read the log of the subtest suite/not_implemented. It lists the cases that did
 //     not run.
 //   - Run the suite with the race detector, and once with GOMAXPROCS=1, which
@@ -101,7 +109,10 @@
 //
 // # Where a new case goes
 //
-// First see whether a random history can find the fault: add the missing value or request to
+// A new method, or a new field of a result, goes into a script in case_results_*.go.
+// TestEveryDamageIsNoticed fails until it is there.
+//
+// For a rule, first see whether a random history can find the fault: add the missing value or request to
 // random.go, to random_queue.go for the work queue, to case_relay.go for effects, or to case_evidence.go for the evidence of messages. If the fault needs a certain value, add it to a list in case_values.go or
 // case_constraints.go. A test of callers that disturb each other goes into the case file of its
 // subject. In each case, add a store with the fault to mutants_*_test.go.

@@ -35,6 +35,10 @@ type OpenOptions struct {
 	// Faults, if set, make commits and calls of the handle fail. It is set only if the harness
 	// has Faults.
 	Faults driver.Faults
+
+	// Telemetry, if set, is the telemetry of the handle. An opener may ignore it. Then the suite
+	// does not compare the traces that are stored with jobs and effects.
+	Telemetry countersign.Telemetry
 }
 
 // An Opener opens another handle on a database. Each call stands for another

@@ -204,6 +204,8 @@ func (m *model) reads() []any {
 		}
 	}
 	for ns, ids := range occurrences {
+		slices.Sort(ids)
+		slices.Reverse(ids) // the store must sort them itself
 		for some := range slices.Chunk(ids, receipt.MaxOccurrences) {
 			all = append(all, receipt.ListReceipts{Namespace: ns, Occurrences: some})
 		}
@@ -222,8 +224,21 @@ func (m *model) reads() []any {
 	for scope := range m.queues {
 		all = append(all, scope, occurrence.ListOccurrences{Scope: scope, Limit: occurrence.MaxPageLimit})
 	}
-	slices.SortStableFunc(all, func(a, b any) int { return cmp.Compare(describe(a), describe(b)) })
-	return all
+	return sortedByText(all)
+}
+
+// sortedByText gives requests an order that does not depend on that of a map.
+func sortedByText(requests []any) []any {
+	byText := map[string][]any{}
+	for _, req := range requests {
+		key := describe(req)
+		byText[key] = append(byText[key], req)
+	}
+	var sorted []any
+	for _, key := range slices.Sorted(maps.Keys(byText)) {
+		sorted = append(sorted, byText[key]...)
+	}
+	return sorted
 }
 
 func (m *model) appendWithReceipt(r receipt.AppendWithReceipt) answer {

@@ -16,10 +16,13 @@ type mutant struct {
 }
 
 // mutants are all mutants. To add one, look for the file of the requests that it answers wrongly.
-var mutants = slices.Concat(ownerMutants, eventMutants, constraintMutants, receiptMutants, observerMutants, queueMutants, relayMutants, projectionMutants, ackMutants, handleMutants, raceMutants, transactionMutants, onceMutants, answerMutants, retentionMutants, operationsMutants, wireMutants)
+var mutants = slices.Concat(ownerMutants, eventMutants, constraintMutants, receiptMutants, observerMutants, queueMutants, relayMutants, projectionMutants, ackMutants, handleMutants, raceMutants, transactionMutants, onceMutants, answerMutants, retentionMutants, operationsMutants, resultMutants, wireMutants)
 
 // hangingMutants are found only when a case gives up waiting.
 var hangingMutants = []string{
+	"doesn't renew",
+	"the feed misses an owner",
+	"the feed has an owner twice",
 	"leaves a goroutine behind when it is closed",
 	"leaves a file open when it is closed",
 	"waits for the server whatever the context says",

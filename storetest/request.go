@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"go/token"
 	"reflect"
 	"regexp"
 	"slices"
@@ -363,18 +364,24 @@ func outcomeOf(err error) string {
 }
 
 // typed returns the first error in err's tree that the packages of the contract define, as a value.
-func typed(err error) any {
-	contract := []string{reflect.TypeFor[durable.Head]().PkgPath(), reflect.TypeFor[eventlog.Event]().PkgPath(), reflect.TypeFor[receipt.Key]().PkgPath(),
-		reflect.TypeFor[trigger.Trigger]().PkgPath(), reflect.TypeFor[occurrence.Lease]().PkgPath()}
-	if v := reflect.ValueOf(err); v.Kind() == reflect.Pointer && slices.Contains(contract, v.Type().Elem().PkgPath()) {
+func typed(err error) any { return typedIn(err, modelledPackages) }
+
+var modelledPackages = []string{
+	reflect.TypeFor[durable.Head]().PkgPath(), reflect.TypeFor[eventlog.Event]().PkgPath(), reflect.TypeFor[receipt.Key]().PkgPath(),
+	reflect.TypeFor[trigger.Trigger]().PkgPath(), reflect.TypeFor[occurrence.Lease]().PkgPath(),
+}
+
+// typedIn returns the first error in err's tree that one of the packages exports, as a value.
+func typedIn(err error, packages []string) any {
+	if v := reflect.ValueOf(err); v.Kind() == reflect.Pointer && slices.Contains(packages, v.Type().Elem().PkgPath()) && token.IsExported(v.Type().Elem().Name()) {
 		return v.Elem().Interface()
 	}
 	switch e := any(err).(type) { // not errors.As: this function walks the tree itself
 	case interface{ Unwrap() error }:
-		return typed(e.Unwrap())
+		return typedIn(e.Unwrap(), packages)
 	case interface{ Unwrap() []error }:
 		for _, err := range e.Unwrap() {
-			if found := typed(err); found != nil {
+			if found := typedIn(err, packages); found != nil {
 				return found
 			}
 		}

@@ -1,12 +1,14 @@
 package storetest
 
 import (
+	"crypto/subtle"
 	"fmt"
 	"hash/maphash"
 	"reflect"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
@@ -25,7 +27,7 @@ func show(v reflect.Value, newline string) string {
 	if !v.IsValid() {
 		return ""
 	}
-	if v.CanInterface() {
+	if v.CanInterface() && hasOwnText(v.Type()) {
 		switch x := v.Interface().(type) {
 		case time.Time:
 			if x.IsZero() {
@@ -74,6 +76,35 @@ func show(v reflect.Value, newline string) string {
 	return fmt.Sprint(v)
 }
 
+// hasOwnText reports whether show may print a type in a special way. It spares all other values
+// the copy that a type switch needs.
+func hasOwnText(t reflect.Type) bool {
+	isReference := t.Kind() == reflect.Pointer || t.Kind() == reflect.Interface // it may be an error
+	return isReference || t == reflect.TypeFor[time.Time]() || t == reflect.TypeFor[eventlog.Expected]()
+}
+
+type structField struct {
+	index int
+	name  string
+}
+
+// fieldsByType caches exportedFields, because package reflect describes a field anew in each call.
+var fieldsByType sync.Map
+
+func exportedFields(t reflect.Type) []structField {
+	if known, ok := fieldsByType.Load(t); ok {
+		return known.([]structField)
+	}
+	var all []structField
+	for i := range t.NumField() {
+		if f := t.Field(i); f.IsExported() {
+			all = append(all, structField{i, f.Name})
+		}
+	}
+	fieldsByType.Store(t, all)
+	return all
+}
+
 func orEmpty(s string) string {
 	if s == "" {
 		return "{}"
@@ -83,17 +114,18 @@ func orEmpty(s string) string {
 
 func showStruct(v reflect.Value, newline string) string {
 	var parts []string
-	for i := range v.NumField() {
-		f := v.Type().Field(i)
-		if !f.IsExported() || f.Name == "Message" {
+	indented := newline + "  "
+	for _, f := range exportedFields(v.Type()) {
+		field := v.Field(f.index)
+		if f.name == "Message" || field.IsZero() {
 			continue
 		}
-		value := show(v.Field(i), newline+"  ")
-		if r, ok := v.Interface().(receipt.Receipt); ok && f.Name == "Response" && r.Response != nil {
-			value = quote(string(r.Response)) // no response is nil
+		value := show(field, indented)
+		if f.name == "Response" && v.Type() == reflect.TypeFor[receipt.Receipt]() {
+			value = quoteBytes(field.Bytes()) // no response is nil, and not empty
 		}
 		if value != "" {
-			parts = append(parts, f.Name+": "+value)
+			parts = append(parts, f.name+": "+value)
 		}
 	}
 	if parts == nil {
@@ -107,7 +139,7 @@ func showSlice(v reflect.Value, newline string) string {
 		return ""
 	}
 	if v.Type().Elem().Kind() == reflect.Uint8 {
-		return quote(string(v.Bytes()))
+		return quoteBytes(v.Bytes())
 	}
 	parts := make([]string, v.Len())
 	for i := range parts {
@@ -122,12 +154,14 @@ func showSlice(v reflect.Value, newline string) string {
 var seed = maphash.MakeSeed()
 
 // quote returns a quoted string. A long one becomes its beginning, length and hash.
-func quote(s string) string {
+func quote(s string) string { return quoteBytes([]byte(s)) }
+
+func quoteBytes(b []byte) string {
 	const longest = 120
-	if len(s) <= longest {
-		return strconv.Quote(s)
+	if len(b) <= longest {
+		return strconv.Quote(string(b))
 	}
-	return fmt.Sprintf("%q… (%d bytes, hash %x)", s[:24], len(s), maphash.String(seed, s))
+	return fmt.Sprintf("%q… (%d bytes, hash %x)", string(b[:24]), len(b), maphash.Bytes(seed, b))
 }
 
 // clone returns a deep copy.
@@ -139,35 +173,38 @@ func clone[V any](v V) V {
 func copyOf(v reflect.Value) reflect.Value {
 	c := reflect.New(v.Type()).Elem()
 	c.Set(v)
+	unshare(c)
+	return c
+}
+
+// unshare replaces all memory that a settable value leads to by copies.
+func unshare(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:
 		if !v.IsNil() {
-			c.Set(reflect.New(v.Type().Elem()))
-			c.Elem().Set(copyOf(v.Elem()))
+			v.Set(copyOf(v.Elem()).Addr())
 		}
 	case reflect.Interface:
 		if !v.IsNil() {
-			c.Set(copyOf(v.Elem()))
+			v.Set(copyOf(v.Elem()))
 		}
 	case reflect.Slice:
 		if v.IsNil() {
-			return c
+			return
 		}
-		c.Set(reflect.MakeSlice(v.Type(), v.Len(), v.Len()))
+		c := reflect.MakeSlice(v.Type(), v.Len(), v.Len())
 		reflect.Copy(c, v)
+		v.Set(c)
 		if v.Type().Elem().Kind() != reflect.Uint8 {
 			for i := range v.Len() {
-				c.Index(i).Set(copyOf(v.Index(i)))
+				unshare(v.Index(i))
 			}
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			if v.Type().Field(i).IsExported() {
-				c.Field(i).Set(copyOf(v.Field(i)))
-			}
+		for _, field := range exportedFields(v.Type()) {
+			unshare(v.Field(field.index))
 		}
 	}
-	return c
 }
 
 // eachSlice calls f with every slice that a value leads to.
@@ -178,10 +215,8 @@ func eachSlice(v reflect.Value, f func(slice reflect.Value)) {
 			eachSlice(v.Elem(), f)
 		}
 	case reflect.Struct:
-		for i := range v.NumField() {
-			if v.Type().Field(i).IsExported() {
-				eachSlice(v.Field(i), f)
-			}
+		for _, field := range exportedFields(v.Type()) {
+			eachSlice(v.Field(field.index), f)
 		}
 	case reflect.Slice:
 		if v.Type().Elem().Kind() != reflect.Uint8 {
@@ -193,12 +228,14 @@ func eachSlice(v reflect.Value, f func(slice reflect.Value)) {
 	}
 }
 
+// flippedBits lets overwrite change megabytes in blocks.
+var flippedBits = slices.Repeat([]byte{0x55}, 4096)
+
 // overwrite changes every element of a slice.
 func overwrite(slice reflect.Value) {
 	if slice.Type().Elem().Kind() == reflect.Uint8 {
-		b := slice.Bytes()
-		for i := range b {
-			b[i] ^= 0x55
+		for chunk := range slices.Chunk(slice.Bytes(), len(flippedBits)) {
+			subtle.XORBytes(chunk, chunk, flippedBits)
 		}
 		return
 	}

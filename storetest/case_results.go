@@ -1,0 +1,98 @@
+package storetest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+)
+
+// A resultScript makes methods return every field of their results and errors with a value that a
+// store could damage. A pair compares them. TestEveryDamageIsNoticed says what the scripts leave out.
+type resultScript struct {
+	name  string
+	needs []Need
+	run   func(p *pair)
+
+	// isHeavy says that the script runs once. Others run again, with each call in a transaction.
+	isHeavy bool
+}
+
+var resultScripts = []resultScript{
+	{name: "owners", needs: []Need{NeedOwners}, run: compareOwners},
+	{name: "closed_owners", needs: []Need{NeedOwners, NeedClosing, NeedProjections, NeedRetention}, run: compareClosedOwners},
+	{name: "effects", needs: []Need{NeedOwners, NeedRelays, NeedAudit}, run: compareEffects},
+	{name: "events", needs: []Need{NeedEvents}, run: compareEvents},
+	{name: "receipts", needs: []Need{NeedReceipts}, run: compareReceipts},
+	{name: "observers", needs: []Need{NeedObservers}, run: compareObservers},
+	{name: "jobs", needs: []Need{NeedQueues, NeedReceipts, NeedAudit, NeedRetention}, run: compareJobs},
+	{name: "schedules", needs: []Need{NeedQueues}, run: compareSchedules},
+	{name: "evidence", needs: []Need{NeedEvidence, NeedOwners, NeedClosing, NeedAudit, NeedRetention}, run: compareLedger},
+	{name: "answers", needs: []Need{NeedAnswers, NeedAudit, NeedRetention}, run: compareAnswers},
+	{name: "largest_payloads", needs: []Need{NeedOwners, NeedRelays, NeedProjections}, run: compareLargestPayloads, isHeavy: true},
+	{name: "largest_json", needs: []Need{NeedEvents, NeedQueues, NeedAnswers, NeedAudit}, run: compareLargestJSON, isHeavy: true},
+	{name: "long_lists", needs: slices.Concat(operationsNeeds, []Need{NeedReceipts, NeedProjections, NeedAnswers}), run: compareLongLists, isHeavy: true},
+}
+
+func resultCases() []Case {
+	var all []Case
+	for _, s := range resultScripts {
+		all = append(all, Case{Group: "results", Name: s.name, Needs: s.needs, Run: func(t T, h Harness) { s.eachPair(t, h, s.run) }})
+	}
+	return all
+}
+
+// eachPair calls run with the pairs that together take all routes.
+func (s resultScript) eachPair(t T, h Harness, run func(p *pair)) {
+	if s.isHeavy {
+		run(newPair(t, h, onHandle, onHandle, inTransaction))
+		return
+	}
+	direct := newPair(t, h, onHandle, onHandle, onOtherHandle)
+	run(direct)
+	if hasMethod(direct.tested.handle, "Atomically") {
+		run(newPair(t, h, inTransaction, inTransaction))
+	}
+}
+
+// The values that all scripts use.
+var (
+	scriptStart    = time.Date(2040, 1, 2, 3, 4, 5, 6_000, time.UTC) // its seconds need more than 31 bits
+	scriptCause    = countersign.NewSubject(countersign.MessageSubject, "handler", randomLetters(400))
+	scriptOperator = longName("operator")
+	scriptReason   = longText("reason", durable.MaxReasonBytes)
+	scriptSpace    = countersign.Namespace{EventStore: longName("shop"), Name: longName("eu")}
+)
+
+// inexact is the least integer that a float64 can't hold.
+const inexact = 1<<53 + 1
+
+// longText returns size bytes that begin with the label. Trimming, folding the case and
+// normalising all change them.
+func longText(label string, size int) string {
+	head := label + " Zz e\u0301\u00e9 <'%_\\\"> "
+	return head + randomLetters(size-len(head)-1) + " "
+}
+
+func longName(label string) string  { return longText(label, countersign.MaxIdentityBytes) }
+func longOwner(label string) string { return longText(label, durable.MaxOwnerBytes) }
+
+// oddKey is in each result of oddObject.
+const oddKey = "$odd.key"
+
+// oddObject returns a JSON object that changes if a store compacts it, sorts its keys, or encodes
+// its strings or numbers again. It is padded to size bytes. It is also a schema that allows everything.
+func oddObject(label string, size int) []byte {
+	head := fmt.Sprintf(" {\"z\" : %q,\r\n\t%q: [1.0, 1E2, \"<\\u00e9\\/\u00e9\"], \"a\":\"", label, oddKey)
+	const tail = "\" }\n"
+	return []byte(head + strings.Repeat("x", max(0, size-len(head)-len(tail))) + tail)
+}
+
+func oddPayload(label string, size int) durable.Payload {
+	return durable.Payload{SchemaVersion: durable.MaxVersion, CodecVersion: durable.MaxVersion - 1, Bytes: oddObject(label, size)}
+}
+
+func binaryPayload() durable.Payload { return payload(string(everyByte())) }

@@ -1,0 +1,154 @@
+package storetest
+
+import (
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/trigger"
+)
+
+var (
+	scriptQueue    = scriptSpace.Scope()
+	scriptTrigger  = longName("send")
+	scriptTriggers = trigger.RegisterTriggers{EventStore: scriptSpace.EventStore, Triggers: []trigger.Trigger{
+		{ID: scriptTrigger, Name: longText("name", trigger.MaxNameBytes), Schema: oddObject("schema", 5000)},
+		{ID: longName("check"), Schema: []byte(`{"properties":{"a":{"type":"null"},"z":{"type":"null"}}}`)},
+	}}
+)
+
+// fullJobs returns a request with a job for each label. Later ones have a greater priority.
+func fullJobs(scope countersign.Scope, labels ...string) occurrence.RecordOccurrences {
+	req := occurrence.RecordOccurrences{Scope: scope}
+	for i, l := range labels {
+		req.Records = append(req.Records, occurrence.Record{
+			Trigger: scriptTrigger, IdempotencyID: longName(l), Payload: oddObject("job "+l, 0), Kind: occurrence.Startup,
+			NotBefore: scriptStart, Priority: i - occurrence.MaxPriority, OrderKey: longName("key " + l),
+		})
+	}
+	return req
+}
+
+func (p *pair) claimAll(scope countersign.Scope) []occurrence.Claimed {
+	p.Helper()
+	req := occurrence.ClaimOccurrences{Scope: scope, Worker: longName("worker"), Max: occurrence.MaxClaims, Lease: occurrence.MaxLease}
+	return p.write("ClaimOccurrences", req).([]occurrence.Claimed)
+}
+
+// compareJobs brings two jobs into each state, in another order than that of their recording.
+func compareJobs(p *pair) {
+	scope := scriptQueue
+	p.recordJobs()
+	jobs := p.claimAll(scope)
+	p.write("RegisterEventTypes", scriptTypes)
+	receipts := p.writeReceipts(jobs[0].ID)
+	for i, job := range jobs[:6] {
+		p.writeTwice("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: job.Lease, Error: longText("error", occurrence.MaxErrorBytes), Never: i < 3})
+	}
+	p.writeTwice("RetryQuarantined", occurrence.RetryQuarantined{Scope: scope, ID: jobs[0].ID, Operator: scriptOperator, Reason: scriptReason})
+	for i := range 2 {
+		p.writeTwice("CancelOccurrence", occurrence.CancelOccurrence{Scope: scope, ID: jobs[3+i].ID, Operator: longName("canceller"), Reason: scriptReason})
+		p.writeTwice("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: scope, Lease: jobs[6+i].Lease})
+		p.write("RenewLease", occurrence.RenewLease{Scope: scope, Lease: jobs[8+i].Lease, Length: 5 * time.Minute})
+	}
+	p.writeTwice("ReleaseOccurrence", occurrence.ReleaseOccurrence{Scope: scope, Lease: jobs[10].Lease, Delay: time.Hour})
+	for _, lost := range []occurrence.Lease{jobs[3].Lease, {ID: occurrence.ID(scope, "no", "job"), Epoch: 1}} {
+		p.refuse("RenewLease", occurrence.RenewLease{Scope: scope, Lease: lost})
+		p.refuse("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: scope, Lease: lost})
+		p.refuse("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: lost})
+		p.refuse("ReleaseOccurrence", occurrence.ReleaseOccurrence{Scope: scope, Lease: lost})
+	}
+	p.reopen()
+	p.readJobs(scope, jobs)
+	p.writeTwice("ExpireWorker", occurrence.ExpireWorker{Scope: scope, Worker: longName("worker")})
+	p.claimAll(scope)
+
+	application := countersign.Application(scope.EventStore)
+	p.write("RecordOccurrences", fullJobs(application, "a"))
+	p.readJobs(application, p.claimAll(application))
+	p.read("ListQueues")
+
+	if p.has("EraseOccurrence") {
+		p.writeTwice("EraseOccurrence", occurrence.EraseOccurrence{Scope: scope, ID: jobs[0].ID, Operator: scriptOperator, Reason: scriptReason})
+		p.readReceipts(receipts[:2])
+		p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: jobs[0].ID})
+	}
+	p.write("PruneOccurrences", occurrence.PruneOccurrences{Scope: scope, State: occurrence.Completed, Age: time.Second, Limit: 1})
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope})
+	p.read("ListActs", audit.ListActs{})
+	p.prune()
+	p.write("DropNamespace", scriptSpace)
+	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: jobs[0].ID})
+	p.read("ListQueues")
+}
+
+// recordJobs records eleven jobs, and some that are refused.
+func (p *pair) recordJobs() {
+	p.Helper()
+	configure := occurrence.ConfigureTrigger{Scope: scriptQueue, Trigger: scriptTrigger, AttemptLimit: 7, LiveLeases: 20}
+	p.refuse("ConfigureTrigger", configure)
+	p.write("RegisterTriggers", scriptTriggers)
+	p.write("ConfigureTrigger", configure)
+	p.writeTwice("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: scriptQueue, Trigger: longName("check"), Pause: true, Operator: scriptOperator, Reason: scriptReason})
+	p.write("RecordOccurrences", fullJobs(scriptQueue, "k", "a", "j", "b", "i", "c", "h", "d", "g", "e"))
+	mixed := fullJobs(scriptQueue, "f", "a", "b", "invalid", "unknown")
+	mixed.Records[2].Payload = []byte(`"another"`)
+	mixed.Records[3].Trigger = longName("check")
+	mixed.Records[4].Trigger = longName("unknown")
+	p.write("RecordOccurrences", mixed)
+}
+
+func (p *pair) readJobs(scope countersign.Scope, jobs []occurrence.Claimed) {
+	p.Helper()
+	for _, job := range jobs {
+		p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
+	}
+	for _, state := range []occurrence.State{"", occurrence.Waiting, occurrence.InProgress, occurrence.Completed, occurrence.Quarantined, occurrence.Cancelled} {
+		p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope, State: state})
+		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: scope, State: state, Trigger: scriptTrigger, Limit: 2})
+	}
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope, Trigger: longName("check")})
+	p.read("ReadQueue", scope)
+	p.read("FindOccurrences", occurrence.FindOccurrences{ID: jobs[0].ID})
+	for _, limit := range []int{0, 2} {
+		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scope, Limit: limit})
+		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.clock.Now(), Limit: limit})
+	}
+}
+
+func fullSchedule(label string, size int) occurrence.SetSchedule {
+	const longestID = countersign.MaxIdentityBytes - len("schedule//2006-01-02T15:04:05Z")
+	return occurrence.SetSchedule{Scope: scriptQueue, Schedule: occurrence.Schedule{
+		ID: longText(label, longestID), Trigger: scriptTrigger, Cron: "30  * * * *", TimeZone: "UTC", Payload: oddObject("tick "+label, size), Missed: occurrence.MissedAll,
+	}}
+}
+
+// compareSchedules lets schedules tick until a new revision of their trigger refuses their payloads.
+func compareSchedules(p *pair) {
+	withSchema := func(schema string) trigger.RegisterTriggers {
+		return edited(scriptTriggers, func(r *trigger.RegisterTriggers) { r.Triggers[0].Schema = []byte(schema) })
+	}
+	tick := func() {
+		p.db.clock.pass(2 * time.Hour)
+		p.writeTwice("TickSchedules", scriptQueue)
+		p.read("ListSchedules", scriptQueue)
+		p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scriptQueue})
+		p.read("ReadTriggers", trigger.ReadTriggers{EventStore: scriptSpace.EventStore})
+		p.read("ReadTriggers", trigger.ReadTriggers{EventStore: scriptSpace.EventStore, ID: scriptTrigger})
+	}
+	p.refuse("SetSchedule", fullSchedule("a", 0))
+	p.writeTwice("RegisterTriggers", scriptTriggers)
+	p.refuse("RegisterTriggers", withSchema(`{"type":1}`))
+	p.refuse("RegisterTriggers", withSchema(`{"properties":{"a":{"compliance":[]}}}`))
+	for _, label := range []string{"c", "a", "b"} {
+		p.write("SetSchedule", fullSchedule(label, 0))
+	}
+	p.write("SetSchedule", fullSchedule("a", 1000))
+	tick()
+	p.writeTwice("RemoveSchedule", occurrence.RemoveSchedule{Scope: scriptQueue, ID: fullSchedule("b", 0).Schedule.ID})
+	p.writeTwice("RegisterTriggers", withSchema(string(scriptTriggers.Triggers[1].Schema)))
+	p.refuse("SetSchedule", edited(fullSchedule("d", 0), func(r *occurrence.SetSchedule) { r.Schedule.Trigger = longName("check") }))
+	p.reopen()
+	tick()
+}

@@ -1,0 +1,158 @@
+package storetest
+
+import (
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/trigger"
+)
+
+// claimOnBothRoutes calls claim with writes in a transaction, and after the leases have ended on the handle.
+func (p *pair) claimOnBothRoutes(claim func()) {
+	p.writeRoute = inTransaction
+	claim()
+	p.db.clock.pass(time.Hour)
+	p.writeRoute = onHandle
+	claim()
+}
+
+// compareLargestPayloads reads the largest payload of each kind of an owner's records in every way.
+func compareLargestPayloads(p *pair) {
+	largest := oddPayload("largest", durable.MaxPayloadBytes)
+	parts := &durable.Parts{State: true, Pending: true, Receipts: []string{longName("receipt a1")}}
+
+	c := fullCommit("orders", 0, "a")
+	c.State.AppendEvents[0] = largest
+	c.Effects[1].Payload = largest
+	p.write("CommitOwner", c)
+	p.read("LoadOwner", durable.LoadOwner{Owner: c.Owner})
+	p.read("LoadOwner", durable.LoadOwner{Owner: c.Owner, Parts: parts})
+	p.read("ReadHistory", durable.ReadHistory{Owner: c.Owner})
+	p.read("ReadPending", durable.ReadPending{Owner: c.Owner})
+	p.read("ListEffects", relay.ListEffects{Owner: c.Owner, ID: longName("a1")})
+	var claimed []relay.Claimed
+	p.claimOnBothRoutes(func() { claimed = p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) })
+	p.write("SettleEffects", relay.SettleEffects{Lease: claimed[0].Lease, Failed: longName("a1"), Park: true})
+	p.read("ListParked", relay.ListParked{})
+
+	c = fullCommit("basket", 0, "a")
+	c.State = durable.Replace(largest)
+	c.Latest = []durable.Latest{{Name: "latest", Payload: largest}}
+	p.write("CommitOwner", c)
+	p.write("RecordReceipt", edited(fullReceipt(c.Owner, "a1"), func(r *durable.RecordReceipt) { r.Receipt.Payload = largest }))
+	p.read("LoadOwner", durable.LoadOwner{Owner: c.Owner})
+	p.read("LoadOwner", durable.LoadOwner{Owner: c.Owner, Parts: parts})
+	p.read("ReadLatest", projection.ReadLatest{Owner: c.Owner})
+
+	entries := []proof.Entry{{EntityID: "e", Value: strings.Repeat("x", projection.MaxCheckpointBytes-1)}}
+	p.write("SaveCheckpoint", projection.SaveCheckpoint{Projection: "p", Owner: "orders", Checkpoint: proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: entries}})
+	p.read("ReadProgress", projection.ReadProgress{Projection: "p", Owner: "orders"})
+}
+
+// compareLargestJSON reads the largest event, job, schedule and answer in every way.
+func compareLargestJSON(p *pair) {
+	p.write("RegisterEventTypes", scriptTypes)
+	events := fullAppend("a")
+	e := &events.Events[0]
+	e.Content = oddObject("event", eventlog.MaxEventBytes-e.Size()+len(e.Content))
+	p.write("AppendEvents", events)
+	for _, f := range []eventlog.Filter{{}, {Source: e.Source}, {Tags: e.Tags}} {
+		p.read("ReadEvents", eventlog.ReadEvents{Sequence: scriptSequence, Filter: f})
+	}
+
+	p.write("RegisterTriggers", scriptTriggers)
+	jobs := fullJobs(scriptQueue, "a")
+	jobs.Records[0].Payload = oddObject("job", occurrence.MaxPayloadBytes)
+	p.writeTwice("RecordOccurrences", jobs)
+	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scriptQueue, ID: occurrence.ID(scriptQueue, scriptTrigger, longName("a"))})
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scriptQueue})
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scriptQueue, State: occurrence.Waiting})
+	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scriptQueue})
+	p.claimOnBothRoutes(func() { p.claimAll(scriptQueue) })
+	p.write("SetSchedule", fullSchedule("a", occurrence.MaxPayloadBytes))
+	p.read("ListSchedules", scriptQueue)
+
+	largest := fullAnswer("a", "1", once.MaxAnswerBytes)
+	p.write("RecordAnswer", largest)
+	p.readAnswers(largest)
+}
+
+// longList is more than a default page of most lists, and more than MongoDB's first batch of 101.
+const longList = 102
+
+// compareLongLists reads lists with the default limit, and with a greater one.
+func compareLongLists(p *pair) {
+	ids := numbered("id", longList)
+	p.fillOwner(ids)
+	p.fillQueue(ids)
+	for _, id := range ids {
+		p.write("RecordAct", audit.Act{Operator: "ann", Action: id, Subject: "person/1"})
+		p.write("RecordAnswer", once.Record{Key: once.Key{Handler: "h", ID: id}})
+		p.write("AdmitDelivery", admission(ledgerScope+id, 1, "content"))
+		p.write("AdmitDelivery", admission(ledgerScope+id, 1, "another content"))
+	}
+	for _, limit := range []int{0, 1000} {
+		p.read("ReadHistory", durable.ReadHistory{Owner: "orders", Limit: limit})
+		p.read("ReadPending", durable.ReadPending{Owner: "orders", Limit: limit})
+		p.read("ListMessages", durable.ListMessages{Owner: "orders", Limit: limit})
+		p.read("ListEffects", relay.ListEffects{Owner: "orders", Limit: limit})
+		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: work1, Limit: limit})
+		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.clock.Now(), Limit: limit})
+		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, Limit: limit})
+		p.readPages("ListParked", relay.ListParked{Limit: limit})
+		p.readPages("ListActs", audit.ListActs{Limit: limit})
+		p.readPages("ListEvidence", ack.ListEvidence{Limit: limit})
+		p.readPages("ListRefusedDeliveries", ack.ListRefusedDeliveries{Limit: limit})
+	}
+	p.read("LoadOwner", durable.LoadOwner{Owner: "orders"})
+	p.read("ReadLatest", projection.ReadLatest{Owner: "orders"})
+	p.read("ReadBacklog")
+	p.read("FindAnswers", ids)
+	p.read("FindEvidence", ids)
+	p.read("ReadTriggers", trigger.ReadTriggers{EventStore: shop.EventStore})
+	p.read("ReadQueue", work1)
+	p.claimOnBothRoutes(func() { p.claimAll(work1) })
+
+	most := refusal("o", ids[:receipt.MaxReasons]...)
+	p.writeTwice("RecordEffect", most)
+	p.read("ReadReceipt", most.Key)
+	p.read("ListReceipts", receipt.ListReceipts{Namespace: shop, Occurrences: append(numbered("a", receipt.MaxOccurrences-1), "o")})
+}
+
+// fillOwner gives an owner a message, an event, a latest value and a parked effect for each id.
+func (p *pair) fillOwner(ids []string) {
+	p.Helper()
+	for i, id := range ids {
+		p.write("CommitOwner", durable.Commit{
+			Owner: "orders", Create: true, ExpectedPosition: uint64(i), Inbox: durable.Inbox{ID: id}, State: durable.Append(payload(id)),
+			Effects: intents(id), Latest: []durable.Latest{{Name: id, Payload: payload(id)}},
+		})
+	}
+	claim := relay.ClaimEffects{Relay: "r", AttemptLimit: 1, Lease: time.Second}
+	for range len(ids) + 1 { // each claim parks the effect whose lease has ended
+		p.write("ClaimEffects", claim)
+		claim.Effects = 1
+	}
+}
+
+// fillQueue registers a trigger and records a job for each id.
+func (p *pair) fillQueue(ids []string) {
+	p.Helper()
+	var triggers []trigger.Trigger
+	for _, id := range ids {
+		triggers = append(triggers, anyPayload(id))
+	}
+	p.write("RegisterTriggers", registerTriggers(triggers...))
+	p.write("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: work1, Trigger: ids[0], LiveLeases: len(ids)})
+	p.write("RecordOccurrences", workOf(work1, ids[0], ids...))
+}

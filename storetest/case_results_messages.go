@@ -1,0 +1,178 @@
+package storetest
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/once"
+)
+
+// ledgerScope begins the keys of a gate. FindEvidence takes the rest of a key.
+const ledgerScope = "shop:"
+
+func ledgerID(label string) string {
+	return longText(label, countersign.MaxIdentityBytes-len(ledgerScope))
+}
+
+// fullAdmission returns a delivery that reserves nothing.
+func fullAdmission(label string) ack.AdmitDelivery {
+	return ack.AdmitDelivery{
+		Key: ledgerScope + ledgerID(label), Fingerprints: []ack.Fingerprint{ack.FingerprintOf(3, label)}, SchemaVersion: 4,
+		Delivery: longName("delivery " + label), ReceiveCount: 5, DeliveryEnds: scriptStart.Add(time.Minute), PublishedAt: scriptStart, KeyIsPosition: true,
+		Terms: ack.Terms{
+			Version: 2, Effect: ack.ExternalWithKey, HandoffIsComplete: true, AttemptLimit: 9, Lease: time.Minute, ProviderWindow: 12 * time.Hour, KeepFor: 24 * time.Hour,
+		},
+	}
+}
+
+func withOtherContent(req ack.AdmitDelivery) ack.AdmitDelivery {
+	req.Fingerprints = []ack.Fingerprint{ack.FingerprintOf(3, "another content")}
+	return req
+}
+
+// compareLedger leads a record through its life, and reads it in every way after each stage.
+func compareLedger(p *pair) {
+	worker := longName("worker")
+	admit := fullAdmission("b")
+	request := func(steps ...ack.Step) ack.RecordEvidence {
+		record := p.read("GetEvidence", admit.Key).(ack.Record)
+		return ack.RecordEvidence{Request: longName(record.AsOf.String()), Key: admit.Key, Owner: worker, FencingVersion: record.FencingVersion, Steps: steps}
+	}
+	advance := func(req ack.RecordEvidence) {
+		p.writeTwice("RecordEvidence", req)
+		admit.Request = longName(p.db.clock.Now().String())
+		p.write("AdmitDelivery", admit)
+		p.read("FindEvidence", []string{ledgerID("a"), ledgerID("b"), "unknown"})
+		p.read("ListEvidence", ack.ListEvidence{})
+	}
+	step := func(e ack.Event) ack.Step { return ack.Step{Event: e, Value: longName(string(e))} }
+	reserve := ack.Step{Event: ack.Reserve}
+	attempt := ack.Step{Event: ack.AttemptBegun, Value: longName("attempt"), ProviderKey: longName("provider")}
+
+	p.refuse("RecordEvidence", request(reserve))
+	p.admitOthers()
+	p.write("AdmitDelivery", admit)
+	p.writeTwice("AdmitDelivery", withOtherContent(admit))
+	advance(request(reserve, ack.Step{Event: ack.Renew}, attempt, step(ack.Denied)))
+	p.refuse("RecordEvidence", request(reserve))
+	p.refuse("RecordEvidence", request(ack.Step{Event: ack.Acknowledging}))
+	p.db.clock.pass(time.Hour)
+	advance(request(reserve, attempt, attempt))
+
+	// Erasing an owner copies the outcome of its effect into the record that waits for it.
+	handoff := fullCommit("orders", 0, "a")
+	handoff.Effects = intents(randomLetters(400))
+	handoff.Receipts = []durable.TerminalReceipt{applied("receipt", handoff.Effects[0].ID)}
+	p.write("CommitOwner", handoff)
+	advance(request(ack.Step{Event: ack.Intent, Value: ack.EffectID(handoff.Owner, handoff.Effects[0].ID)}, step(ack.ResponseLost)))
+	p.write("CloseOwner", durable.EndOwner{Owner: handoff.Owner, Operator: scriptOperator})
+	p.write("EraseOwner", durable.EndOwner{Owner: handoff.Owner, Operator: scriptOperator})
+	p.reopen()
+	p.listLedger()
+
+	found := request(step(ack.Found))
+	found.Operator = scriptOperator
+	found.Reason = longText("seen", ack.MaxReasonBytes)
+	advance(found)
+	advance(request(step(ack.LocalCommitted), ack.Step{Event: ack.Acknowledging}, ack.Step{Event: ack.AcknowledgmentConfirmed}))
+	p.refuse("RecordEvidence", request(reserve))
+	p.read("ListActs", audit.ListActs{})
+	p.prune()
+	p.listLedger()
+	p.write("AdmitDelivery", admit)
+	p.db.clock.pass(1000 * time.Hour)
+	p.writeTwice("PruneEvidence", 0)
+}
+
+// admitOthers leaves two records in each list for operators, and a malformed delivery.
+func (p *pair) admitOthers() {
+	p.Helper()
+	for i, label := range []string{"g", "f", "e", "d", "c", "a"} {
+		req := fullAdmission(label)
+		req.Owner = longName("worker " + label)
+		req.Attempt = longName("attempt " + label)
+		req.Steps = [][]ack.Step{nil, {{Event: ack.GiveUp, Value: longName("why")}}, {{Event: ack.ResponseLost}}}[i%3]
+		p.write("AdmitDelivery", req)
+	}
+	p.write("AdmitDelivery", withOtherContent(fullAdmission("c")))
+	p.writeTwice("AdmitDelivery", edited(fullAdmission("a"), func(r *ack.AdmitDelivery) { r.Malformed = longText("malformed", ack.MaxReasonBytes) }))
+}
+
+func (p *pair) listLedger() {
+	p.Helper()
+	p.read("CountEvidence")
+	for _, req := range []ack.ListEvidence{{}, {State: ack.EffectIndeterminate}, {State: ack.TerminalFailure}, {Overdue: true}} {
+		req.Limit = 2
+		p.readPages("ListEvidence", req)
+	}
+	p.readPages("ListRefusedDeliveries", ack.ListRefusedDeliveries{Limit: 2})
+	p.read("ListRefusedDeliveries", ack.ListRefusedDeliveries{Key: fullAdmission("a").Key})
+}
+
+func fullAnswer(handler, id string, size int) once.Record {
+	key := once.Key{Handler: longName(handler), ID: longName(id), BodySum: sha256.Sum256([]byte(id)), PublishedAt: scriptStart}
+	return once.Record{Key: key, Answer: oddObject(handler+id, size)}
+}
+
+func (p *pair) readAnswers(all ...once.Record) {
+	p.Helper()
+	for _, r := range all {
+		p.change(call{"LockMessage", []any{r.Key}})
+		p.read("ReadAnswer", r.Handler, r.ID)
+	}
+	p.read("FindAnswers", []string{longName("1"), longName("2")})
+}
+
+// compareAnswers also compares the acts of operators, and the keys of persons.
+func compareAnswers(p *pair) {
+	all := []once.Record{fullAnswer("b", "2", 0), fullAnswer("b", "1", 0), fullAnswer("a", "1", 0)}
+	all[1].Refused = true
+	all[1].Answer = everyByte()
+	for _, r := range all {
+		p.write("RecordAnswer", r)
+		p.write("RecordAct", audit.Act{Operator: scriptOperator, Action: r.Handler, Subject: scriptCause, Reason: scriptReason})
+	}
+	p.readAnswers(all...)
+	if p.has("EraseAnswer") {
+		p.writeTwice("EraseAnswer", once.EraseAnswer{Handler: all[0].Handler, ID: all[0].ID, Operator: scriptOperator, Reason: scriptReason})
+		p.write("EraseAnswer", once.EraseAnswer{Handler: "no", ID: "answer", Operator: scriptOperator})
+	}
+	p.reopen()
+	p.readAnswers(all...)
+	p.readPages("ListActs", audit.ListActs{Limit: 2})
+	p.readPages("ListActs", audit.ListActs{Limit: 2, Since: scriptStart.Add(2 * time.Second)})
+	p.prune()
+	p.readAnswers(all...)
+	if p.has("SubjectKey") {
+		p.checkSubjectKeys()
+	}
+}
+
+// checkSubjectKeys needs no reference, because keys are random.
+func (p *pair) checkSubjectKeys() {
+	const keyBytes = 32
+	key := func(b Backend, subject string, create bool) []byte {
+		k, err := b.(countersign.KeyStore).SubjectKey(p.Context(), longName(subject), create)
+		if err != nil || create && len(k) != keyBytes {
+			p.Fatalf("SubjectKey: got %d bytes, %v", len(k), err)
+		}
+		return k
+	}
+	ann := key(p.tested.handle, "ann", true)
+	bob := key(p.tested.handle, "bob", true)
+	if bytes.Equal(ann, bob) || !bytes.Equal(key(p.tested.other, "ann", true), ann) {
+		p.Errorf("each subject must have one key of its own")
+	}
+	p.writeTwice("DestroySubjectKey", longName("ann"))
+	if key(p.tested.other, "ann", false) != nil || !bytes.Equal(key(p.tested.other, "bob", false), bob) {
+		p.Errorf("DestroySubjectKey must destroy the key of its subject, and no other")
+	}
+	if bytes.Equal(key(p.tested.handle, "ann", true), ann) {
+		p.Errorf("a destroyed key has come back")
+	}
+}

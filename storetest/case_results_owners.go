@@ -1,0 +1,203 @@
+package storetest
+
+import (
+	"time"
+
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/retention"
+)
+
+// fullCommit returns a commit of two events, with the effects label+"1" and label+"2" in reverse order.
+func fullCommit(owner string, position uint64, label string) durable.Commit {
+	return durable.Commit{
+		Owner: owner, Create: true, ExpectedPosition: position, Fence: inexact,
+		Inbox: durable.Inbox{ID: longName(label), Fingerprint: oddObject(label, 256), PublishedAt: scriptStart},
+		State: durable.Append(oddPayload("event "+label, 0), binaryPayload()),
+		Effects: []durable.Intent{
+			{ID: longName(label + "2"), Payload: binaryPayload(), Kind: longName(label)},
+			{ID: longName(label + "1"), Payload: oddPayload("effect "+label, 0), Kind: longName(label), NotBefore: scriptStart},
+		},
+	}
+}
+
+func fullReceipt(owner, effect string) durable.RecordReceipt {
+	return durable.RecordReceipt{Owner: owner, Fence: inexact, Receipt: durable.TerminalReceipt{
+		ID: longName("receipt " + effect), EffectID: longName(effect), Outcome: durable.Rejected, Payload: oddPayload("receipt "+effect, 0),
+	}}
+}
+
+// edited returns a changed copy of a request.
+func edited[R any](req R, change func(*R)) R {
+	req = clone(req)
+	change(&req)
+	return req
+}
+
+func compareOwners(p *pair) {
+	owner := longOwner("orders")
+	create := durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: inexact}
+	p.readOwner(owner)
+	p.refuse("AdvanceFence", durable.AdvanceFence{Owner: owner, Next: true})
+	p.refuse("RecordReceipt", fullReceipt(owner, "a1"))
+	p.write("CreateOwner", create)
+	for i, label := range []string{"c", "a", "b"} {
+		p.writeTwice("CommitOwner", fullCommit(owner, uint64(2*i), label))
+	}
+	p.write("CreateOwner", create)
+	p.writeTwice("RecordReceipt", fullReceipt(owner, "c2"))
+	p.write("RecordReceipt", edited(fullReceipt(owner, "a2"), func(r *durable.RecordReceipt) { r.Receipt.Payload = binaryPayload() }))
+
+	next := fullCommit(owner, 6, "d")
+	p.refuse("CreateOwner", durable.CreateOwner{Owner: owner, Mode: durable.Snapshot})
+	p.refuse("CommitOwner", fullCommit(owner, inexact, "d"))
+	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Inbox.ID = longName("a") }))
+	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Effects[1].ID = longName("a1") }))
+	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.State = durable.Replace(binaryPayload()) }))
+	for _, wrong := range []durable.RecordReceipt{
+		fullReceipt(owner, "unknown"),
+		edited(fullReceipt(owner, "c2"), func(r *durable.RecordReceipt) { r.Receipt.ID = longName("second") }),
+		edited(fullReceipt(owner, "c2"), func(r *durable.RecordReceipt) { r.Receipt.Outcome = durable.Applied }),
+	} {
+		p.refuse("RecordReceipt", wrong)
+		p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Receipts = []durable.TerminalReceipt{wrong.Receipt} }))
+	}
+	p.writeTwice("AdvanceFence", durable.AdvanceFence{Owner: owner, Fence: inexact + 2})
+	p.refuse("CommitOwner", next)
+	p.refuse("RecordReceipt", fullReceipt(owner, "a1"))
+
+	basket := fullCommit(longOwner("basket"), 0, "a")
+	basket.State = durable.Replace(oddPayload("snapshot", 0))
+	p.write("CommitOwner", basket)
+	p.readOwner(owner)
+	p.reopen()
+	p.readOwner(owner)
+	p.readOwner(basket.Owner)
+	p.write("CommitOwner", fullCommit(owner, 0, "c"))
+}
+
+func (p *pair) readOwner(owner string) {
+	p.Helper()
+	p.read("LoadOwner", durable.LoadOwner{Owner: owner})
+	for _, limit := range []int{0, 2} {
+		p.read("LoadOwner", durable.LoadOwner{Owner: owner, Parts: &durable.Parts{
+			Inbox: []string{longName("c"), longName("a")}, Receipts: []string{longName("receipt c2"), longName("receipt a2")},
+			State: true, StateAfter: uint64(limit), HistoryLimit: limit, Pending: true, PendingLimit: limit,
+		}})
+		p.read("ReadHistory", durable.ReadHistory{Owner: owner, After: uint64(limit), Limit: limit})
+		p.read("ReadPending", durable.ReadPending{Owner: owner, AfterAccepted: uint64(limit), AfterID: longName("c1"), Limit: limit})
+	}
+}
+
+// compareClosedOwners follows an owner and its read models while it is pruned, closed and erased.
+func compareClosedOwners(p *pair) {
+	owner := longOwner("orders")
+	name := longText("projection", 400)
+	readAll := func() {
+		p.read("LoadOwner", durable.LoadOwner{Owner: owner})
+		p.read("LoadOwner", durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
+		p.read("ReadClosing", owner)
+		p.read("ListMessages", durable.ListMessages{Owner: owner})
+		p.read("ListMessages", durable.ListMessages{Owner: owner, After: longName("a"), Limit: 1})
+		p.read("ReadLatest", projection.ReadLatest{Owner: owner})
+		p.read("ReadLatest", projection.ReadLatest{Owner: owner, After: 2})
+		p.read("ReadProgress", projection.ReadProgress{Projection: name, Owner: owner})
+		p.change(call{"AdvanceFence", []any{durable.AdvanceFence{Owner: owner, Next: true}}})
+		p.write("CreateOwner", durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: inexact})
+	}
+	end := durable.EndOwner{Owner: owner, Operator: scriptOperator, Reason: scriptReason}
+	p.refuse("CloseOwner", end)
+	p.refuse("EraseOwner", end)
+	readAll()
+	for i, label := range []string{"c", "a", "b"} {
+		c := fullCommit(owner, uint64(2*i), label)
+		c.Effects = c.Effects[1:]
+		c.Latest = []durable.Latest{{Name: longName(label), Payload: oddPayload("latest "+label, 0)}, {Name: "always", Payload: binaryPayload()}}
+		p.write("CommitOwner", c)
+		p.refuse("EraseOwner", end)
+		p.write("RecordReceipt", fullReceipt(owner, label+"1"))
+	}
+	save := projection.SaveCheckpoint{Projection: name, Owner: owner, Checkpoint: proof.Checkpoint{Through: 5, ProjectionVersion: 4, Entries: []proof.Entry{
+		{EntityID: longName("a"), Value: string(oddObject("entry", 5000))}, {EntityID: longName("b"), Value: string(everyByte())},
+	}}}
+	p.write("SaveCheckpoint", save)
+	save.From = 1
+	p.refuse("SaveCheckpoint", save)
+	readAll()
+
+	p.prune()
+	p.refuse("CommitOwner", edited(fullCommit(owner, 6, "old"), func(c *durable.Commit) { c.Fence++ }))
+	p.writeTwice("DropProjection", name)
+	readAll()
+	p.writeTwice("CloseOwner", end)
+	readAll()
+	p.writeTwice("EraseOwner", durable.EndOwner{Owner: owner, Operator: longName("eraser"), Reason: longText("law", durable.MaxReasonBytes)})
+	p.reopen()
+	p.write("CloseOwner", end)
+	p.refuse("CommitOwner", fullCommit(owner, 6, "late"))
+	readAll()
+	if p.has("ListErasures") {
+		p.read("ListErasures")
+	}
+}
+
+// prune lets a month pass, and deletes what is old then.
+func (p *pair) prune() {
+	p.Helper()
+	const day = 24 * time.Hour
+	p.db.clock.pass(30 * day)
+	for {
+		if p.write("Prune", retention.Policy{Answers: day, Inbox: day, Jobs: day, Effects: day}).(retention.Pruned).Ends {
+			return
+		}
+	}
+}
+
+// compareEffects follows effects that fail, are parked, are retried, and end.
+func compareEffects(p *pair) {
+	labels := []string{"c", "a", "b"}
+	for _, label := range labels {
+		p.write("CommitOwner", fullCommit(longOwner(label), 0, label))
+	}
+	readAll := func() {
+		owner := longOwner("a")
+		p.read("ReadBacklog")
+		p.read("ListEffects", relay.ListEffects{Owner: owner})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, Limit: 1})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, After: longName("a1")})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, ID: longName("a1")})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, ID: longName("a2")})
+		p.readPages("ListParked", relay.ListParked{Limit: 2})
+	}
+	claim := func() []relay.Claimed {
+		p.db.clock.pass(time.Hour)
+		return p.write("ClaimEffects", relay.ClaimEffects{Relay: longName("relay"), Owners: 10}).([]relay.Claimed)
+	}
+	failAll := func(park bool) {
+		for _, c := range claim() {
+			p.write("SettleEffects", relay.SettleEffects{
+				Lease: c.Lease, Failed: c.Publications[0].Effect.ID, Error: longText(c.Owner[:1], relay.MaxErrorBytes), Park: park, RetryAfter: time.Minute,
+			})
+		}
+		readAll()
+	}
+	resolve := func(label string) relay.ResolveParked {
+		return relay.ResolveParked{Owner: longOwner(label), EffectID: longName(label + "1"), Operator: scriptOperator, Reason: scriptReason}
+	}
+	failAll(false)
+	failAll(true)
+	p.writeTwice("RetryParked", resolve("a"))
+	p.reopen()
+	failAll(true)
+	p.writeTwice("SkipParked", resolve("b"))
+	p.write("RecordReceipt", fullReceipt(longOwner("a"), "a1"))
+	for _, c := range claim() {
+		p.writeTwice("SettleEffects", relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: c.Publications[0].Effect.ID, Outcome: durable.Applied}}})
+	}
+	readAll()
+	p.read("LoadOwner", durable.LoadOwner{Owner: longOwner("b")})
+	p.read("ListActs", audit.ListActs{})
+}

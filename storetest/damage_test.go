@@ -1,0 +1,259 @@
+package storetest
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/memory"
+)
+
+// A harm is a way to damage one part of a result. It returns the damaged value and leaves v as it is.
+type harm func(v reflect.Value) any
+
+// largestBytes are the limits of user bytes, by the name of their field.
+var largestBytes = map[string]int{
+	"Bytes":       durable.MaxPayloadBytes,
+	"Content":     eventlog.MaxEventBytes - 8<<10, // the other fields count too
+	"Payload":     occurrence.MaxPayloadBytes,
+	"Response":    receipt.MaxResponseBytes,
+	"Answer":      once.MaxAnswerBytes,
+	"Fingerprint": 256,
+	"Schema":      5000,
+	"Body":        5000,
+}
+
+func cutAt(n int) harm {
+	return func(v reflect.Value) any { return v.Slice(0, min(v.Len(), n)).Interface() }
+}
+
+func compacted(v reflect.Value) any {
+	var out bytes.Buffer
+	if v.Len() == 0 || json.Compact(&out, v.Bytes()) != nil {
+		return v.Interface()
+	}
+	return out.Bytes()
+}
+
+func reversed(v reflect.Value) any {
+	c := copyOf(v)
+	swap := reflect.Swapper(c.Interface())
+	for i := range c.Len() / 2 {
+		swap(i, c.Len()-1-i)
+	}
+	return c.Interface()
+}
+
+// harmsOf returns the ways to damage the part of a result at a path, by their names.
+func harmsOf(path string, t reflect.Type) map[string]harm {
+	all := map[string]harm{"zeroed": func(reflect.Value) any { return reflect.Zero(t).Interface() }}
+	switch {
+	case t == reflect.TypeFor[time.Time]():
+		all["rounded"] = func(v reflect.Value) any { return v.Interface().(time.Time).Truncate(time.Millisecond) }
+	case t == reflect.TypeFor[string]():
+		all["cut"] = cutAt(255)
+	case t == reflect.TypeFor[[]byte]():
+		all["compacted"] = compacted
+		all["cut"] = cutAt(max(0, largestBytes[path[strings.LastIndex(path, ".")+1:]]-1))
+	case t.Kind() == reflect.Slice:
+		all["reversed"] = reversed
+		all["without its last"] = func(v reflect.Value) any { return cutAt(max(1, v.Len()-1))(v) }
+	case t.Kind() == reflect.Interface, t.Kind() == reflect.Struct && exportedFields(t) != nil:
+		return nil
+	}
+	return all
+}
+
+// eachPart calls f with a settable value and all its parts. Elements have the path of their list and "[]".
+func eachPart(path string, v reflect.Value, f func(path string, part reflect.Value)) {
+	f(path, v)
+	switch v.Kind() {
+	case reflect.Pointer:
+		if !v.IsNil() {
+			eachPart(path, v.Elem(), f)
+		}
+	case reflect.Slice:
+		for i := 0; i < v.Len() && v.Type() != reflect.TypeFor[[]byte](); i++ {
+			eachPart(path+"[]", v.Index(i), f)
+		}
+	case reflect.Struct:
+		for _, field := range exportedFields(v.Type()) {
+			if field.name != "Settlement" && field.name != "Message" { // see reply.Settled and text
+				eachPart(path+"."+field.name, v.Field(field.index), f)
+			}
+		}
+	}
+}
+
+func settable(v any) reflect.Value {
+	s := reflect.New(reflect.TypeOf(v)).Elem()
+	s.Set(reflect.ValueOf(v))
+	return s
+}
+
+// damages has the harms that no comparison has noticed yet, by path.
+type damages struct {
+	open    map[string]map[string]harm
+	noticed int
+}
+
+// require adds all harms to all parts that a type can have.
+func (d *damages) require(root string, t reflect.Type) {
+	eachPart(root, reflect.New(t).Elem(), func(path string, part reflect.Value) {
+		if _, known := d.open[path]; !known {
+			d.open[path] = harmsOf(path, part.Type())
+		}
+		switch part.Kind() {
+		case reflect.Pointer:
+			part.Set(reflect.New(part.Type().Elem()))
+		case reflect.Slice:
+			part.Set(reflect.MakeSlice(part.Type(), 1, 1))
+		}
+	})
+}
+
+// try applies each open harm that changes the value to a copy, and asks whether that is noticed.
+func (d *damages) try(root string, value any, isNoticed func(damaged any) bool) {
+	eachPart(root, settable(value), func(path string, part reflect.Value) {
+		for name, apply := range d.open[path] {
+			if part.IsZero() || reflect.DeepEqual(apply(part), part.Interface()) {
+				continue
+			}
+			broken := settable(clone(value))
+			eachPart(root, broken, func(at string, v reflect.Value) {
+				if at == path {
+					v.Set(reflect.ValueOf(apply(v)))
+				}
+			})
+			if isNoticed(broken.Interface()) {
+				delete(d.open[path], name)
+				d.noticed++
+			}
+		}
+	})
+}
+
+// The scripts of group "results" must notice each single damage to each field of each method's
+// result, on a handle and in a transaction, and to each field of the errors that they provoke. The
+// methods and fields come from the types, so a new one fails here until a script fills it.
+func TestEveryDamageIsNoticed(t *testing.T) {
+	d := damages{open: map[string]map[string]harm{}}
+	uncalled := map[string]bool{}
+	for prefix, receiver := range map[string]reflect.Type{"db.": reflect.TypeFor[*memory.Store](), "tx.": reflect.TypeFor[*memory.Tx]()} {
+		for m := range receiver.Methods() {
+			uncalled[prefix+m.Name] = true
+			if m.Type.NumOut() == 2 {
+				d.require(prefix+m.Name, m.Type.Out(0))
+			}
+		}
+	}
+	d.require("db.ObserveOccurrences", reflect.TypeFor[occurrence.Snapshot]())
+
+	inspect := func(c call, via route, got reply, differs func(reply) string) {
+		root := "db." + c.method
+		if via == inTransaction {
+			root = "tx." + c.method
+		}
+		delete(uncalled, root)
+		if got.Value != nil {
+			d.try(root, got.Value, func(damaged any) bool {
+				r := clone(got)
+				r.Value = damaged
+				return differs(r) != ""
+			})
+		}
+		for i, e := range got.Errors {
+			if e.Fields == nil {
+				continue
+			}
+			d.require(root+"!"+e.Type, reflect.TypeOf(e.Fields))
+			d.try(root+"!"+e.Type, e.Fields, func(damaged any) bool {
+				r := clone(got)
+				r.Errors[i].Fields = damaged
+				return differs(r) != ""
+			})
+		}
+	}
+	for _, s := range resultScripts {
+		s.eachPair(t, memoryHarness(), func(p *pair) {
+			p.inspect = inspect
+			s.run(p)
+		})
+	}
+
+	missed := slices.Collect(maps.Keys(uncalled))
+	for path, harms := range d.open {
+		for name := range harms {
+			missed = append(missed, path+" "+name)
+		}
+	}
+	t.Logf("%d damages are noticed, %d need an excuse", d.noticed, len(missed))
+	for _, pattern := range excusedDamages {
+		before := len(missed)
+		missed = slices.DeleteFunc(missed, regexp.MustCompile(pattern).MatchString)
+		if len(missed) == before {
+			t.Errorf("nothing needs the excuse %s", pattern)
+		}
+	}
+	slices.Sort(missed)
+	for _, one := range missed {
+		t.Errorf("not noticed: %s", one)
+	}
+}
+
+// memoryHarness opens package memory itself, with all its optional interfaces.
+func memoryHarness() Harness {
+	return Harness{New: func(T) Opener {
+		medium := memory.NewMedium()
+		return func(_ context.Context, o OpenOptions) (Backend, error) {
+			return memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Telemetry: o.Telemetry}), nil
+		}
+	}}
+}
+
+// excusedDamages match what the scripts can't or need not notice.
+var excusedDamages = []string{
+	// Other cases call these. Record is RecordOccurrences for one job, and a transaction can't observe.
+	`\.(Atomically|InTx|Close|Telemetry|Record|SubjectKey.*)$`,
+	`^tx\.ObserveOccurrences$`,
+
+	// A backend's transactions need not have its optional interfaces.
+	`^tx\.(BuildIndex|EraseAnswer|EraseOccurrence)`,
+
+	// A harness can't give a store a key store, or interrupt an erasure.
+	`\.ConfirmKeyStore$`,
+	`(Receipt|Receipts\[]|Events\[])\.Erased zeroed`,
+	`\.ListErasures.`,
+
+	// The contract promises no order.
+	`\.(ClaimEffects|ListQueues) reversed`,
+
+	// These texts are short, and most are chosen by the store.
+	`(Occurrences?|Lease|Quarantined)\b.*\.(ID|GlobalID|Key\.Occurrence) cut`,
+	`\.(Publications\[]\.ID|Next|Keyword|Pointer|Cron|TimeZone|All\[]\.Kind) cut`,
+
+	// These methods share a type with others, and leave these fields of it empty.
+	`\.(Cancel|Complete|Erase)Occurrence\.(DueAt|LeaseUntil) `,
+	`\.(FailOccurrence|ReleaseOccurrence|RetryQuarantined)\.LeaseUntil `,
+	`\.(CancelOccurrence|ReleaseOccurrence|RenewLease|RetryQuarantined)\.Already `,
+	`\.RenewLease\.DueAt `,
+	`\.AdvanceFence\.(Closed|Erased) `,
+	`\.RetryPartition\.(Attempts|Quarantined) `,
+	`\.ListEffects\[]\.Receipt\.Payload\.`,
+	`\.ListOccurrences\.Occurrences\[]\.Receipts`,
+	`\.ObserveOccurrences\.Occurrences\[]\.(CancelledBy|EndedAt)`,
+	`\.RecordEvidence\.Record\.Anomalies `,
+	`\.Key\.PublishedNow `,
+}

@@ -1,0 +1,53 @@
+package storetest
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/trigger"
+)
+
+// harms returns a fault that damages one field in the results of requests of one type.
+func harms[R any](field string, apply harm) fault {
+	return returns(func(_ *broken, _ R, res *any, _ *error) {
+		v := settable(*res)
+		eachPart("", v, func(path string, part reflect.Value) {
+			if strings.HasSuffix(path, "."+field) {
+				part.Set(reflect.ValueOf(apply(part)))
+			}
+		})
+		*res = v.Interface()
+	})
+}
+
+// resultMutants show with whole stores what TestEveryDamageIsNoticed shows for each field.
+var resultMutants = []mutant{
+	{"compacts a page of the history", "results/owners", harms[durable.ReadHistory]("Bytes", compacted)},
+	{"cuts the reason of a closing", "results/closed_owners", harms[durable.EndOwner]("Reason", cutAt(1024))},
+	{"lists the latest parked effect first", "results/effects", harms[relay.ListParked]("Parked", reversed)},
+	{"ignores the subject of a filter", "results/events", sends(func(_ *broken, r *eventlog.ReadEvents) { r.Filter.Subject = "" })},
+	{"compacts the response of a single receipt", "results/receipts", harms[receipt.Key]("Response", compacted)},
+	{"compacts the responses of a job's receipts", "results/jobs", harms[occurrence.ReadOccurrence]("Response", compacted)},
+	{"sorts the reasons of a repeated append in a transaction", "results/receipts", returns(func(b *broken, _ receipt.AppendWithReceipt, res *receipt.Result, _ *error) {
+		if b.outside != nil {
+			slices.Sort(res.Receipt.Reasons)
+		}
+	})},
+	{"cuts the operator of a partition", "results/observers", harms[eventlog.ReadPartitions]("Operator", cutAt(255))},
+	{"observes jobs in reverse", "results/jobs", harms[occurrence.ObserveOccurrences]("Occurrences", reversed)},
+	{"cuts the name of a trigger", "results/schedules", harms[trigger.ReadTriggers]("Name", cutAt(512))},
+	{"cuts the reason of a refused delivery", "results/evidence", harms[ack.ListRefusedDeliveries]("Reason", cutAt(255))},
+	{"compacts the answers that it finds", "results/answers", harms[findAnswers]("Answer", compacted)},
+	{"cuts the largest pending effect", "results/largest_payloads", harms[durable.ReadPending]("Bytes", cutAt(durable.MaxPayloadBytes-1))},
+	{"cuts the largest answer that it finds", "results/largest_json", harms[findAnswers]("Answer", cutAt(once.MaxAnswerBytes-1))},
+	{"lists at most a hundred acts", "results/long_lists", harms[audit.ListActs]("Acts", cutAt(100))},
+}
