@@ -66,4 +66,17 @@ func waitForRetryAfter(t T, h Harness) {
 	s.mustClaimKind("mail")
 	s.db.clock.pass(time.Second)
 	s.mustClaimKind("mail", "mail:1")
+
+	// Without a failure, the owner is only postponed, and the attempt does not count.
+	s.commitOf("b", "text:1")
+	postponed := relay.SettleEffects{Lease: s.mustClaimKind("text", "text:1"), RetryAfter: time.Hour}
+	if _, err := s.store.SettleEffects(t.Context(), postponed); err != nil {
+		t.Fatalf("postpone: %v", err)
+	}
+	s.mustClaimKind("text")
+	s.db.clock.pass(time.Hour)
+	all, err := s.store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Kinds: []string{"text"}})
+	if err != nil || len(all) != 1 || all[0].Publications[0].Attempt != 1 || all[0].Publications[0].Repeated {
+		t.Errorf("want the first attempt of a postponed effect, got %+v, %v", all, err)
+	}
 }
