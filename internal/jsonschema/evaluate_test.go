@@ -2,18 +2,17 @@ package jsonschema_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/testing/cputime"
 )
 
 // problems requires that a document has exactly these, each as pointer and
@@ -251,12 +250,12 @@ func TestValidateBoundsTheWork(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := compile(t, c.schema)
-			start := time.Now()
-			found, err := s.Validate([]byte(c.doc))
-			took := time.Since(start)
-			t.Logf("%v: %d problems, %v", took, len(found), err)
+			var found []jsonschema.Problem
+			var err error
+			work := cputime.Units(func() { found, err = s.Validate([]byte(c.doc)) })
+			t.Logf("%.1f units: %d problems, %v", work, len(found), err)
 			require.NotErrorAs(t, err, new(*jsonschema.PanicError))
-			assert.Less(t, took, 5*time.Second) // a tenth of it on a machine that has nothing else to do
+			assert.Less(t, work, 30.0)
 			total := 0
 			for _, p := range found {
 				total += len(p.Pointer) + len(p.Message)
@@ -271,8 +270,8 @@ func TestSchemaIsSafeForConcurrentUse(t *testing.T) {
 	var group sync.WaitGroup
 	for range 8 {
 		group.Go(func() {
-			for range 200 {
-				if rand.N(2) == 0 {
+			for i := range 200 {
+				if i%2 == 0 {
 					problems(t, s, `{"a":"x","b":1}`)
 				} else {
 					problems(t, s, `{"a":"\u0079","b":3}`, "/a pattern", "/b enum")

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -21,6 +20,7 @@ import (
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/testing/cost"
+	"github.com/countersign/countersign/internal/testing/cputime"
 )
 
 const (
@@ -37,13 +37,14 @@ func compile(t require.TestingT, schema string) *jsonschema.Schema {
 
 func refused(t *testing.T, schema string) *jsonschema.SchemaError {
 	t.Helper()
-	start := time.Now()
-	s, err := jsonschema.Compile([]byte(schema))
+	var s *jsonschema.Schema
+	var err error
+	work := cputime.Units(func() { s, err = jsonschema.Compile([]byte(schema)) })
 	var refusal *jsonschema.SchemaError
 	require.ErrorAs(t, err, &refusal, shorten(schema))
 	require.Nil(t, s)
 	require.NotErrorAs(t, err, new(*jsonschema.PanicError), shorten(schema))
-	require.Less(t, time.Since(start), 3*time.Second, shorten(schema))
+	require.Less(t, work, 30.0, shorten(schema))
 	return refusal
 }
 
@@ -336,13 +337,12 @@ func TestCompileBoundsTheWork(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			require.LessOrEqual(t, len(schema), jsonschema.MaxSchemaBytes)
-			start := time.Now()
-			_, err := jsonschema.Compile([]byte(schema))
-			took := time.Since(start)
+			var err error
+			work := cputime.Units(func() { _, err = jsonschema.Compile([]byte(schema)) })
 			text := fmt.Sprint(err)
-			t.Logf("%v: %s", took, shorten(text))
+			t.Logf("%.1f units: %s", work, shorten(text))
 			require.NotErrorAs(t, err, new(*jsonschema.PanicError))
-			assert.Less(t, took, 10*time.Second) // a tenth of it on a machine that has nothing else to do
+			assert.Less(t, work, 30.0)
 			assert.Less(t, len(text), 100_000)
 		})
 	}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 	"unicode/utf8"
 
 	"github.com/stretchr/testify/assert"
@@ -16,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/testing/cputime"
 )
 
 func identity(value string) string { return string(jsonvalue.Identity(nil, []byte(value), false)) }
@@ -76,13 +76,14 @@ func TestIdentityFoldsCaseOfStringsAndOfNothingElse(t *testing.T) {
 
 func TestIdentityOfHugeNumbersTakesLinearTime(t *testing.T) {
 	const digits = 1_000_000
-	start := time.Now()
-	nines := strings.Repeat("9", digits)
-	assert.Equal(t, identity("10e"+nines), identity("1e1"+strings.Repeat("0", digits)))
-	assert.Equal(t, identity("0.1e-"+nines), identity("1e-1"+strings.Repeat("0", digits)))
-	assert.Equal(t, identity("1"+strings.Repeat("0", digits)), identity("1e1000000"))
-	assert.Equal(t, identity("0."+strings.Repeat("0", digits-1)+"1"), identity("1e-1000000"))
-	assert.Less(t, time.Since(start), 5*time.Second)
+	work := cputime.Units(func() {
+		nines := strings.Repeat("9", digits)
+		assert.Equal(t, identity("10e"+nines), identity("1e1"+strings.Repeat("0", digits)))
+		assert.Equal(t, identity("0.1e-"+nines), identity("1e-1"+strings.Repeat("0", digits)))
+		assert.Equal(t, identity("1"+strings.Repeat("0", digits)), identity("1e1000000"))
+		assert.Equal(t, identity("0."+strings.Repeat("0", digits-1)+"1"), identity("1e-1000000"))
+	})
+	assert.Less(t, work, 30.0)
 }
 
 func TestIdentityAppends(t *testing.T) {
