@@ -12,7 +12,7 @@ import (
 // floors are the rooms of ARCHITECTURE.md, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/digest", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
+	{"", "internal/digest", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
 	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/operator"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
@@ -36,7 +36,8 @@ var floors = [][]string{
 	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/testing/clusters", "internal/testing/tour"},
 	{"internal/testing/processes", "brokertest", "countersigntest"},
 	{"storetest", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
-	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testing/runtests", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},
+	{"internal/testing/backendtest"},
+	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testing/runtests", "internal/snippets", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},
 }
 
 func TestArrowsPointDown(t *testing.T) {

@@ -52,7 +52,7 @@ var withoutRace = map[string]string{
 	"store/mongo":                             longBackendTests,
 	"store/postgres":                          longBackendTests,
 	"store/sqlite":                            longBackendTests,
-	"storetest":                               "^Test(.*Mutant|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder)",
+	"storetest":                               "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder)",
 }
 
 // longest are the folders whose tests take longest, in that order. They start first, so that no

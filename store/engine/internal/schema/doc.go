@@ -4,7 +4,10 @@
 // indexes. MongoDB chooses the collection of a table by that number.
 //
 //   - Rows refer to their owner, sequence, observer or queue by a number, so the rows of one parent are neighbours.
-//   - There are no foreign keys and no checks. The rules have seen each record in the same transaction.
+//   - There are no foreign keys and no checks. The rules have seen each record in the same transaction, and with
+//     foreign keys SQLite would keep a journal for each statement.
+//   - A commit dirties a page in each of history, inbox, outbox and the index of pending effects. Owners share none of these
+//     pages, which bounds what group commit can gain on SQLite.
 //   - Erasure and cancellation use columns that older releases can read. An erased answer is empty, an erased job has a payload_sum
 //     of zeros, and a cancelled job that still runs has the end of its lease in the column at.
 package schema
