@@ -24,8 +24,8 @@ type Harness struct {
 	// Lease is how long the broker waits for an acknowledgment before it delivers a message again. Set 0 if it waits for ever:
 	// then the cases about redelivery after a timeout don't run.
 	//
-	// On a busy machine, a short lease can end by accident. A case whose failure that would explain runs again with a new
-	// queue, and fails after ten attempts.
+	// On a busy machine, a short lease can end by accident. If that would explain a failure, and the test has noticed pauses,
+	// the case runs again with a new queue. It fails after ten attempts.
 	Lease time.Duration
 
 	// Broker and Client are only logged: the results are valid for these versions.
@@ -102,9 +102,10 @@ type queue struct {
 	Queue
 	source ack.Source
 
-	began      time.Time // no lease has begun earlier
-	canRepeat  bool      // false if every failure counts
-	mustRepeat bool      // the attempt has ended without a verdict
+	began      time.Time            // no lease has begun earlier
+	paused     func() time.Duration // see measurePauses
+	canRepeat  bool                 // false if every failure counts
+	mustRepeat bool                 // the attempt has ended without a verdict
 }
 
 func newQueue(t *testing.T, h Harness) *queue {

@@ -2,13 +2,14 @@ package brokertest
 
 import (
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 )
 
 // If the test or the broker pauses for longer than the lease, a correct source delivers a message
-// again. Most answers have no confirmation, so a case can't tell that from a broken source. But a
-// broken source fails in every attempt.
+// again. Most answers have no confirmation, so a case can't tell that from a broken source. It runs
+// again only if this process has noticed pauses, so on a quiet machine every failure counts.
 
 // maxAttempts is how often a case runs before a failure counts that a pause could explain.
 const maxAttempts = 10
@@ -28,6 +29,7 @@ func runCase(t *testing.T, h Harness, run func(*queue)) {
 			defer func() { skipped = t.Skipped() }()
 			q = newQueue(t, h)
 			q.canRepeat = attempt < maxAttempts
+			q.paused = measurePauses(t)
 			run(q)
 		})
 		if !passed || !skipped {
@@ -39,6 +41,30 @@ func runCase(t *testing.T, h Harness, run func(*queue)) {
 	}
 }
 
+// measurePauses returns a function that tells how long a goroutine has been kept from running so far.
+func measurePauses(t *testing.T) (total func() time.Duration) {
+	const tick = 5 * time.Millisecond
+	totals := make(chan time.Duration)
+	var watching sync.WaitGroup
+	t.Cleanup(watching.Wait)
+	watching.Go(func() {
+		var paused time.Duration
+		for last := time.Now(); t.Context().Err() == nil; {
+			time.Sleep(tick)
+			now := time.Now()
+			if late := now.Sub(last) - tick; late > tick {
+				paused += late
+			}
+			last = now
+			select {
+			case totals <- paused:
+			default:
+			}
+		}
+	})
+	return func() time.Duration { return <-totals }
+}
+
 // canLeaseHaveEnded reports whether the case has run for long enough to lose a delivery.
 func (q *queue) canLeaseHaveEnded() bool { return time.Since(q.began) >= q.Lease }
 
@@ -46,7 +72,7 @@ func (q *queue) canLeaseHaveEnded() bool { return time.Since(q.began) >= q.Lease
 func (q *queue) failOrRepeat(format string, args ...any) {
 	q.Helper()
 	failure := fmt.Sprintf(format, args...)
-	if !q.canRepeat || !q.canLeaseHaveEnded() {
+	if !q.canRepeat || !q.canLeaseHaveEnded() || q.paused() < q.Lease/10 {
 		q.Fatal(failure)
 	}
 	q.mustRepeat = true

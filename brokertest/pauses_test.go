@@ -22,10 +22,10 @@ func TestOnlyWhatAPauseExplainsIsRepeated(t *testing.T) {
 		wantVerdict  string
 	}
 	histories := map[string]history{
-		"one pause":        {time.Hour, time.Hour, 1, 1, "PASS"},
-		"broken source":    {time.Hour, time.Hour, maxAttempts, maxAttempts, "FAIL"},
-		"within the lease": {time.Hour, 0, 1, 1, "FAIL"},
-		"no lease":         {0, time.Hour, 1, 1, "FAIL"},
+		"one pause":       {time.Hour, time.Hour, 1, 1, "PASS"},
+		"broken source":   {time.Hour, time.Hour, maxAttempts, maxAttempts, "FAIL"},
+		"without a pause": {time.Hour, 0, 1, 1, "FAIL"},
+		"no lease":        {0, time.Hour, 1, 1, "FAIL"},
 	}
 	if h, isChild := histories[os.Getenv(variable)]; isChild {
 		queues := 0
@@ -34,7 +34,10 @@ func TestOnlyWhatAPauseExplainsIsRepeated(t *testing.T) {
 			return Queue{Source: func() ack.Source { return nil }}
 		}}
 		runCase(t, harness, func(q *queue) {
-			q.began = q.began.Add(-h.pause)
+			q.began = q.began.Add(-h.lease)
+			if h.pause > 0 {
+				q.paused = func() time.Duration { return h.pause }
+			}
 			if queues <= h.failures {
 				q.failOrRepeat(cameAgain)
 			}
