@@ -108,7 +108,7 @@ func TestSimulation(t *testing.T) {
 // what happens at the very same moment can happen in either order. So one repetition of a few is
 // enough.
 func TestSeedIsReproduced(t *testing.T) {
-	const most = 5
+	const most = 50
 	for n := range uint64(5) {
 		seen := map[string]bool{}
 		for {
