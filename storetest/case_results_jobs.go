@@ -148,7 +148,7 @@ func compareSchedules(p *pair) {
 	tick()
 	p.writeTwice("RemoveSchedule", occurrence.RemoveSchedule{Scope: scriptQueue, ID: fullSchedule("b", 0).Schedule.ID})
 	p.writeTwice("RegisterTriggers", withSchema(string(scriptTriggers.Triggers[1].Schema)))
-	p.refuse("SetSchedule", edited(fullSchedule("d", 0), func(r *occurrence.SetSchedule) { r.Schedule.Trigger = longName("check") }))
+	p.refuse("SetSchedule", fullSchedule("d", 0))
 	p.reopen()
 	tick()
 }
