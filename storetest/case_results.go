@@ -35,6 +35,14 @@ var resultScripts = []resultScript{
 	{name: "largest_payloads", needs: []Need{NeedOwners, NeedRelays, NeedProjections}, run: compareLargestPayloads, isHeavy: true},
 	{name: "largest_json", needs: []Need{NeedEvents, NeedQueues, NeedAnswers, NeedAudit}, run: compareLargestJSON, isHeavy: true},
 	{name: "long_lists", needs: slices.Concat(operationsNeeds, []Need{NeedReceipts, NeedProjections, NeedAnswers}), run: compareLongLists, isHeavy: true},
+	{name: "large_pages", needs: []Need{NeedOwners, NeedRelays, NeedProjections, NeedEvents, NeedObservers, NeedQueues}, run: compareLargePages, isHeavy: true},
+	{name: "owner_pages", needs: []Need{NeedOwners, NeedClosing, NeedRelays, NeedProjections}, run: compareOwnerPages, isHeavy: true},
+	{name: "event_pages", needs: []Need{NeedEvents}, run: compareEventPages, isHeavy: true},
+	{name: "partition_pages", needs: []Need{NeedObservers}, run: comparePartitionPages, isHeavy: true},
+	{name: "job_pages", needs: []Need{NeedQueues}, run: compareJobPages, isHeavy: true},
+	{name: "ledger_pages", needs: []Need{NeedEvidence}, run: compareLedgerPages, isHeavy: true},
+	{name: "time_ranges", needs: []Need{NeedQueues, NeedAudit}, run: compareTimeRanges, isHeavy: true},
+	{name: "deadlines", needs: []Need{NeedOwners, NeedRelays, NeedProjections, NeedQueues, NeedAnswers, NeedRetention}, run: compareDeadlines},
 }
 
 func resultCases() []Case {

@@ -145,6 +145,10 @@ func compareSchedules(p *pair) {
 		p.write("SetSchedule", fullSchedule(label, 0))
 	}
 	p.write("SetSchedule", fullSchedule("a", 1000))
+	shared := fullSchedule("shared", 0)
+	shared.Scope = countersign.Application(scriptSpace.EventStore)
+	p.write("SetSchedule", shared)
+	p.read("ListSchedules", shared.Scope)
 	tick()
 	p.writeTwice("RemoveSchedule", occurrence.RemoveSchedule{Scope: scriptQueue, ID: fullSchedule("b", 0).Schedule.ID})
 	p.writeTwice("RegisterTriggers", withSchema(string(scriptTriggers.Triggers[1].Schema)))

@@ -1,6 +1,8 @@
 package storetest
 
 import (
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -133,10 +135,7 @@ func compareLongLists(p *pair) {
 func (p *pair) fillOwner(ids []string) {
 	p.Helper()
 	for i, id := range ids {
-		p.write("CommitOwner", durable.Commit{
-			Owner: "orders", Create: true, ExpectedPosition: uint64(i), Inbox: durable.Inbox{ID: id}, State: durable.Append(payload(id)),
-			Effects: intents(id), Latest: []durable.Latest{{Name: id, Payload: payload(id)}},
-		})
+		p.write("CommitOwner", commitOf("orders", i, id))
 	}
 	claim := relay.ClaimEffects{Relay: "r", AttemptLimit: 1, Lease: time.Second}
 	for range len(ids) + 1 { // each claim parks the effect whose lease has ended
@@ -155,4 +154,54 @@ func (p *pair) fillQueue(ids []string) {
 	p.write("RegisterTriggers", registerTriggers(triggers...))
 	p.write("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: work1, Trigger: ids[0], LiveLeases: len(ids)})
 	p.write("RecordOccurrences", workOf(work1, ids[0], ids...))
+}
+
+// largePage is more than the 1,000 or 1,024 records at which databases and their clients often stop.
+const largePage = 1_030
+
+// compareLargePages reads the lists that a few batches can fill beyond largePage. The history is
+// cheap enough to fill beyond its greatest limit.
+func compareLargePages(p *pair) {
+	ids := numbered("id", largePage+2)
+	position := 0
+	for batch := range slices.Chunk(ids, durable.MaxCommitItems/2) {
+		p.write("CommitOwner", batchCommit(position, len(batch), batch...))
+		position += len(batch)
+	}
+	p.appendOneEach(ids)
+	observer := p.failPartitions("mailer", 0, ids...)
+	p.write("RegisterTriggers", registerTriggers(anyPayload("send")))
+	for batch := range slices.Chunk(ids, occurrence.MaxRecords) {
+		p.write("RecordOccurrences", workOf(work1, "send", batch...))
+	}
+
+	p.read("ReadHistory", durable.ReadHistory{Owner: "orders", After: 1, Limit: largePage})
+	p.read("LoadOwner", durable.LoadOwner{Owner: "orders"})
+	p.read("LoadOwner", durable.LoadOwner{Owner: "orders", Parts: &durable.Parts{State: true, HistoryLimit: largePage, Pending: true, PendingLimit: largePage}})
+	p.read("LoadOwner", durable.LoadOwner{Owner: "orders", Parts: &durable.Parts{State: true, Pending: true}})
+	for i, after := range []string{"", ids[0]} {
+		p.read("ReadPending", durable.ReadPending{Owner: "orders", AfterAccepted: uint64(i) * durable.MaxCommitItems / 2, AfterID: after, Limit: largePage})
+		p.read("ListEffects", relay.ListEffects{Owner: "orders", After: after, Limit: relay.MaxPageLimit})
+		p.read("ReadEvents", eventlog.ReadEvents{Sequence: scriptSequence, From: uint64(i), Limit: largePage})
+		p.read("ReadPartitions", eventlog.ReadPartitions{Key: observer, After: after, Limit: largePage})
+	}
+	p.read("ReadEvents", eventlog.ReadEvents{Sequence: scriptSequence})
+	p.read("ReadPartitions", eventlog.ReadPartitions{Key: observer})
+	p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, Limit: largePage})
+	p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, State: occurrence.Waiting, Limit: largePage})
+	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: work1, Limit: largePage})
+	p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.clock.Now(), Limit: largePage})
+
+	for ; position <= durable.MaxPageLimit; position += durable.MaxCommitItems {
+		p.write("CommitOwner", batchCommit(position, durable.MaxCommitItems))
+	}
+	p.read("ReadHistory", durable.ReadHistory{Owner: "orders", Limit: durable.MaxPageLimit})
+}
+
+// batchCommit returns a commit of many small events and effects.
+func batchCommit(position, events int, effects ...string) durable.Commit {
+	c := commitOf("orders", position, strconv.Itoa(position))
+	c.State.AppendEvents = slices.Repeat(c.State.AppendEvents, events)
+	c.Effects = intents(effects...)
+	return c
 }

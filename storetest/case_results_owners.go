@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/retention"
 )
 
 // fullCommit returns a commit of two events, with the effects label+"1" and label+"2" in reverse order.
@@ -149,11 +148,7 @@ func (p *pair) prune() {
 	p.Helper()
 	const day = 24 * time.Hour
 	p.db.clock.pass(30 * day)
-	for {
-		if p.write("Prune", retention.Policy{Answers: day, Inbox: day, Jobs: day, Effects: day}).(retention.Pruned).Ends {
-			return
-		}
-	}
+	p.pruneOlderThan(day)
 }
 
 // compareEffects follows effects that fail, are parked, are retried, and end.

@@ -111,10 +111,17 @@ type damages struct {
 
 // require adds all harms to all parts that a type can have.
 func (d *damages) require(root string, t reflect.Type) {
-	eachPart(root, reflect.New(t).Elem(), func(path string, part reflect.Value) {
+	eachPossiblePart(root, t, func(path string, part reflect.Value) {
 		if _, known := d.open[path]; !known {
 			d.open[path] = harmsOf(path, part.Type())
 		}
+	})
+}
+
+// eachPossiblePart is like eachPart for a value of a type in which no pointer or list is empty.
+func eachPossiblePart(root string, t reflect.Type, f func(path string, part reflect.Value)) {
+	eachPart(root, reflect.New(t).Elem(), func(path string, part reflect.Value) {
+		f(path, part)
 		switch part.Kind() {
 		case reflect.Pointer:
 			part.Set(reflect.New(part.Type().Elem()))
@@ -146,7 +153,8 @@ func (d *damages) try(root string, value any, isNoticed func(damaged any) bool) 
 }
 
 // The scripts of group "results" must notice each single damage to each field of each method's
-// result, on a handle and in a transaction, and to each field of the errors that they provoke. The
+// result, on a handle and in a transaction, and to each field of the errors that they provoke. They
+// must also notice a store that ignores a field of a read's request, or misses a bound by one. The
 // methods and fields come from the types, so a new one fails here until a script fills it.
 func TestEveryDamageIsNoticed(t *testing.T) {
 	d := damages{open: map[string]map[string]harm{}}
@@ -157,16 +165,24 @@ func TestEveryDamageIsNoticed(t *testing.T) {
 			if m.Type.NumOut() == 2 {
 				d.require(prefix+m.Name, m.Type.Out(0))
 			}
+			if readMethod.MatchString(m.Name) && m.Type.NumIn() == 3 {
+				d.requireRequest(prefix+m.Name, m.Type.In(2))
+			}
 		}
 	}
 	d.require("db.ObserveOccurrences", reflect.TypeFor[occurrence.Snapshot]())
 
-	inspect := func(c call, via route, got reply, differs func(reply) string) {
+	inspect := func(p *pair, c call, via route, got reply, differs func(reply) string) {
 		root := "db." + c.method
 		if via == inTransaction {
 			root = "tx." + c.method
 		}
 		delete(uncalled, root)
+		if readMethod.MatchString(c.method) && len(c.args) == 1 {
+			d.tryRequest(root, c.args[0], func(misread any) bool {
+				return differs(p.tested.send(p.Context(), call{c.method, []any{misread}}, via)) != ""
+			})
+		}
 		if got.Value != nil {
 			d.try(root, got.Value, func(damaged any) bool {
 				r := clone(got)
@@ -187,8 +203,11 @@ func TestEveryDamageIsNoticed(t *testing.T) {
 		}
 	}
 	for _, s := range resultScripts {
+		if s.name == "large_pages" { // it has no fields of its own, and its replies are slow to damage
+			continue
+		}
 		s.eachPair(t, memoryHarness(), func(p *pair) {
-			p.inspect = inspect
+			p.inspect = func(c call, via route, got reply, differs func(reply) string) { inspect(p, c, via, got, differs) }
 			s.run(p)
 		})
 	}
@@ -227,7 +246,7 @@ func memoryHarness() Harness {
 var excusedDamages = []string{
 	// Other cases call these. Record is RecordOccurrences for one job, and a transaction can't observe.
 	`\.(Atomically|InTx|Close|Telemetry|Record|SubjectKey.*)$`,
-	`^tx\.ObserveOccurrences$`,
+	`\btx\.ObserveOccurrences\b`,
 
 	// A backend's transactions need not have its optional interfaces.
 	`^tx\.(BuildIndex|EraseAnswer|EraseOccurrence)`,
@@ -236,6 +255,10 @@ var excusedDamages = []string{
 	`\.ConfirmKeyStore$`,
 	`(Receipt|Receipts\[]|Events\[])\.Erased zeroed`,
 	`\.ListErasures.`,
+
+	// These fields of requests don't change the reply. A cursor already lies after Since.
+	`\.ObserveOccurrences\.Period `,
+	`^later page: .*\.ListActs\.Since `,
 
 	// The contract promises no order.
 	`\.(ClaimEffects|ListQueues) reversed`,

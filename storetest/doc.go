@@ -61,6 +61,7 @@
 // The group "results" calls the methods of all interfaces, also of the optional ones, on two handles
 // and in transactions. It uses the longest names, the largest values, and JSON with unusual white
 // space and key order. Every field, order and page must equal that of package store/memory.
+// It also sends filters with cursors, puts bounds at their edges, and reads pages of over 1,000 records.
 //
 // Cases that leave something to chance have fixed counts: see [Harness.Rounds]. They log what they
 // ran, and a seed. The flag -rapid.seed repeats their choices, but not the order of goroutines.
@@ -109,7 +110,7 @@
 //
 // # Where a new case goes
 //
-// A new method, or a new field of a result, goes into a script in case_results_*.go.
+// A new method, or a new field of a result or of a read's request, goes into a script in case_results_*.go.
 // TestEveryDamageIsNoticed fails until it is there.
 //
 // For a rule, first see whether a random history can find the fault: add the missing value or request to

@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -50,4 +52,44 @@ var resultMutants = []mutant{
 	{"cuts the largest pending effect", "results/largest_payloads", harms[durable.ReadPending]("Bytes", cutAt(durable.MaxPayloadBytes-1))},
 	{"cuts the largest answer that it finds", "results/largest_json", harms[findAnswers]("Answer", cutAt(once.MaxAnswerBytes-1))},
 	{"lists at most a hundred acts", "results/long_lists", harms[audit.ListActs]("Acts", cutAt(100))},
+	{"reads at most a thousand records of a history", "results/large_pages", sends(func(_ *broken, r *durable.ReadHistory) {
+		r.Limit = min(r.Limit, 1000)
+	})},
+	{"ignores the limit on later pages of parked effects", "results/owner_pages", sends(func(_ *broken, r *relay.ListParked) {
+		if r.After != "" {
+			r.Limit = 0
+		}
+	})},
+	{"ignores the event types on later pages", "results/event_pages", sends(func(_ *broken, r *eventlog.ReadEvents) {
+		if r.From > 0 {
+			r.Filter.EventTypes = nil
+		}
+	})},
+	{"ignores what is due on later pages", "results/partition_pages", sends(func(_ *broken, r *eventlog.ReadPartitions) {
+		if r.After != "" {
+			r.Due = false
+		}
+	})},
+	{"ignores the trigger on later pages", "results/job_pages", sends(func(_ *broken, r *occurrence.ListOccurrences) {
+		if r.After != "" {
+			r.Trigger = ""
+		}
+	})},
+	{"ignores the key on later pages", "results/ledger_pages", sends(func(_ *broken, r *ack.ListRefusedDeliveries) {
+		if r.After != "" {
+			r.Key = ""
+		}
+	})},
+	{"searches a microsecond too far", "results/time_ranges", sends(func(_ *broken, r *occurrence.FindOccurrences) {
+		r.Until = r.Until.Add(time.Microsecond)
+	})},
+	{"prunes jobs a microsecond early", "results/deadlines", sends(func(_ *broken, r *occurrence.PruneOccurrences) {
+		r.Age -= time.Microsecond
+	})},
+	{"prunes answers a microsecond early", "results/deadlines", sends(func(_ *broken, r *retention.Policy) {
+		r.Answers -= time.Microsecond
+	})},
+	{"leases effects a microsecond too briefly", "results/deadlines", sends(func(_ *broken, r *relay.ClaimEffects) {
+		r.Lease -= time.Microsecond
+	})},
 }

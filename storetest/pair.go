@@ -42,6 +42,8 @@ type pair struct {
 	writeRoute route
 	readRoutes []route
 
+	isClockStopped bool // writes don't move the clock
+
 	called map[string]bool // methods
 	sent   map[uint64]bool // hashes of the bytes in all requests
 
@@ -139,7 +141,9 @@ func (p *pair) change(c call) reply {
 	p.abandonFirst(c, via)
 	want := p.expect(c, via)
 	p.compare(c, via, want)
-	p.db.clock.pass(time.Second + time.Microsecond)
+	if !p.isClockStopped {
+		p.db.clock.pass(time.Second + time.Microsecond)
+	}
 	return want
 }
 
