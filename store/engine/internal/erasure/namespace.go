@@ -20,7 +20,7 @@ var (
 // A large namespace is dropped as an erasure. Deleting the rows of its sequences, its observers and its queue hides all that begins
 // with their keys. Effect receipts begin with the namespace's name instead, so a new one can't be told from an old one. That is why
 // the namespace takes no appends and no requests for receipts until the drop has ended.
-var namespaceReceipts = childOf(schema.EffectReceiptTable, 2)
+var namespaceReceipts = childOf(&schema.EffectReceiptTable.Table, 2)
 
 // lateJobsTime is longer than a transaction lasts on a database that limits their duration.
 const lateJobsTime = time.Hour

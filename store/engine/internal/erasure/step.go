@@ -6,7 +6,6 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // A childTable is a table whose rows are deleted by the beginning of their key.
@@ -17,24 +16,26 @@ type childTable struct {
 	deletes *driver.Change
 }
 
-func childOf[R any](t *table.Table[R], prefix int) childTable {
+func childOf(t *driver.Table, prefix int) childTable {
 	return childTable{
-		Table:   &t.Table,
-		keys:    &driver.Query{Table: &t.Table, Equal: prefix, Columns: t.PrimaryKey()},
-		rows:    &driver.Query{Table: &t.Table, Equal: prefix, MaxBytes: eventlog.MaxPageBytes},
-		deletes: &t.Deletes,
+		Table:   t,
+		keys:    &driver.Query{Table: t, Equal: prefix, Columns: t.PrimaryKey()},
+		rows:    &driver.Query{Table: t, Equal: prefix, MaxBytes: eventlog.MaxPageBytes},
+		deletes: &driver.Change{Kind: driver.Delete, Table: t},
 	}
 }
 
 // childTables are by the name of the parent's table. Their order is stored, in [Parent.Done].
-var childTables = map[string][]childTable{
-	schema.OwnerTable.Name: {
-		childOf(schema.OutboxTable, 1), childOf(schema.HistoryTable, 1), childOf(schema.SnapshotTable, 1), childOf(schema.InboxTable, 1),
-		childOf(schema.ReceiptTable, 1), childOf(schema.LatestTable, 1), childOf(schema.RelayLeaseTable, 1), childOf(schema.ParkedTable, 1),
-	},
-	schema.SequenceTable.Name: {childOf(schema.EventTable, 1), childOf(schema.TagTable, 1), childOf(schema.ClaimTable, 1)},
-	schema.ObserverTable.Name: {childOf(schema.PartitionTable, 1), childOf(schema.SkipTable, 1)},
-	schema.QueueTable.Name:    {childOf(schema.OccurrenceTable, 1), childOf(schema.IDTable, 1), childOf(schema.ScheduleTable, 1), childOf(schema.QueueTriggerTable, 1)},
+var childTables = describeChildren()
+
+func describeChildren() map[string][]childTable {
+	all := map[string][]childTable{}
+	for parent, children := range schema.Children {
+		for _, child := range children {
+			all[parent] = append(all[parent], childOf(child, 1))
+		}
+	}
+	return all
 }
 
 func readPrefix(q *driver.Query, limit int, prefix ...any) driver.Read {

@@ -1,15 +1,31 @@
 package schema
 
-import "github.com/countersign/countersign/store/driver"
+import (
+	"slices"
+
+	"github.com/countersign/countersign/store/driver"
+)
 
 // Tables returns all tables, in the order of an export.
-func Tables() []*driver.Table {
-	return []*driver.Table{
-		&OwnerTable.Table, &HistoryTable.Table, &SnapshotTable.Table, &InboxTable.Table, &OutboxTable.Table, &ReceiptTable.Table,
-		&EventStoreTable.Table, &DefinitionTable.Table, &SequenceTable.Table, &EventTable.Table, &TagTable.Table, &ClaimTable.Table,
-		&EffectReceiptTable.Table, &ObserverTable.Table, &PartitionTable.Table, &SkipTable.Table, &AnswerTable.Table,
-		&TriggerTable.Table, &QueueTable.Table, &QueueTriggerTable.Table, &OccurrenceTable.Table, &IDTable.Table, &ScheduleTable.Table,
-		&MarkTable.Table, &RelayLeaseTable.Table, &ParkedTable.Table, &PropertyTable.Table, &CheckpointTable.Table, &LatestTable.Table,
-		&EvidenceTable.Table, &RefusedTable.Table, &ClosingTable.Table, &ActTable.Table, &KeyTable.Table,
-	}
+func Tables() []*driver.Table { return slices.Clone(tables) }
+
+var tables = []*driver.Table{
+	&OwnerTable.Table, &HistoryTable.Table, &SnapshotTable.Table, &InboxTable.Table, &OutboxTable.Table, &ReceiptTable.Table,
+	&EventStoreTable.Table, &DefinitionTable.Table, &SequenceTable.Table, &EventTable.Table, &TagTable.Table, &ClaimTable.Table,
+	&EffectReceiptTable.Table, &ObserverTable.Table, &PartitionTable.Table, &SkipTable.Table, &AnswerTable.Table,
+	&TriggerTable.Table, &QueueTable.Table, &QueueTriggerTable.Table, &OccurrenceTable.Table, &IDTable.Table, &ScheduleTable.Table,
+	&MarkTable.Table, &RelayLeaseTable.Table, &ParkedTable.Table, &PropertyTable.Table, &CheckpointTable.Table, &LatestTable.Table,
+	&EvidenceTable.Table, &RefusedTable.Table, &ClosingTable.Table, &ActTable.Table, &KeyTable.Table,
+}
+
+// Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished erasure stores
+// a position in these lists.
+var Children = map[string][]*driver.Table{
+	OwnerTable.Name: {
+		&OutboxTable.Table, &HistoryTable.Table, &SnapshotTable.Table, &InboxTable.Table,
+		&ReceiptTable.Table, &LatestTable.Table, &RelayLeaseTable.Table, &ParkedTable.Table,
+	},
+	SequenceTable.Name: {&EventTable.Table, &TagTable.Table, &ClaimTable.Table},
+	ObserverTable.Name: {&PartitionTable.Table, &SkipTable.Table},
+	QueueTable.Name:    {&OccurrenceTable.Table, &IDTable.Table, &ScheduleTable.Table, &QueueTriggerTable.Table},
 }

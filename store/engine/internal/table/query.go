@@ -10,30 +10,35 @@ import (
 // A Query finds rows of a table.
 type Query[R any] struct {
 	driver.Query
-	table *Table[R]
+	codec *codec
 	given []int // the columns that a look-up has values for
 }
 
 // Query finds the rows that equal a given row in the first columns and are greater in
 // the others. There must be an index of these columns, in this order.
 func (t *Table[R]) Query(equal, after string) *Query[R] {
-	q := &Query[R]{table: t}
-	equals := t.Positions(equal)
-	afters := t.Positions(after)
-	q.Table = &t.Table
+	q, given := planQuery(&t.Table, equal, after)
+	return &Query[R]{Query: q, codec: &t.codec, given: given}
+}
+
+// planQuery chooses the index of a query.
+func planQuery(t *driver.Table, equal, after string) (q driver.Query, given []int) {
+	equals := positions(t, equal)
+	afters := positions(t, after)
+	q.Table = t
 	q.Equal = len(equals)
 	q.After = len(afters)
-	q.given = slices.Concat(equals, afters)
+	given = slices.Concat(equals, afters)
 	begins := func(columns []int) bool {
-		return len(columns) >= len(q.given) && slices.Equal(columns[:len(q.given)], q.given)
+		return len(columns) >= len(given) && slices.Equal(columns[:len(given)], given)
 	}
 	if begins(q.Order()) {
-		return q
+		return q, given
 	}
 	for _, x := range t.Indexes {
 		if begins(x.Columns) {
 			q.Index = x
-			return q
+			return q, given
 		}
 	}
 	panic(fmt.Sprintf("engine: table %s has no index of %s %s", t.Name, equal, after))
@@ -49,7 +54,7 @@ func (q *Query[R]) With(change func(*driver.Query)) *Query[R] {
 
 // Show returns the same query, which returns only these columns.
 func (q *Query[R]) Show(columns string) *Query[R] {
-	return q.With(func(c *driver.Query) { c.Columns = q.table.Positions(columns) })
+	return q.With(func(c *driver.Query) { c.Columns = positions(q.Table, columns) })
 }
 
 // Reversed returns the same query with the greatest row first.
@@ -67,7 +72,7 @@ func (q *Query[R]) Confirmed() *Query[R] {
 // LookUp returns the values that the query takes from a row.
 func (q *Query[R]) LookUp(row R) []any {
 	values := driver.Rows{Width: len(q.given)}
-	q.table.encode(&values, q.given, &row)
+	q.codec.encode(&values, q.given, fill(q.codec, &row))
 	return values.Values
 }
 

@@ -24,13 +24,15 @@ func (t *Table[R]) Typed(read driver.Read) *Read[R] {
 }
 
 // Add adds a look-up.
-func (r *Read[R]) Add(row R) { r.query.table.encode(&r.LookUps, r.query.given, &row) }
+func (r *Read[R]) Add(row R) {
+	r.query.codec.encode(&r.LookUps, r.query.given, fill(r.query.codec, &row))
+}
 
 // Rows returns what was found.
 func (r *Read[R]) Rows() []R {
-	all := make([]R, 0, r.Found.Len())
-	for row := range r.Each {
-		all = append(all, row)
+	all := make([]R, r.Found.Len())
+	for i := range all {
+		all[i] = r.Row(i)
 	}
 	return all
 }
@@ -46,16 +48,10 @@ func (r *Read[R]) Each(yield func(R) bool) {
 
 // Row returns one of the rows that were found.
 func (r *Read[R]) Row(n int) (row R) {
-	b := r.query.table.buffer()
-	values := r.Found.Row(n)
-	defer r.query.table.buffers.Put(b)
-	b.row = row
-	for i, column := range r.Shown() {
-		if values[i] != nil {
-			setField(b.fields[column], values[i])
-		} else if f, ok := b.fields[column].(*[]byte); ok && !r.Table.Columns[column].Optional {
-			*f = []byte{} // some databases return nil for no bytes
-		}
-	}
-	return b.row
+	c := r.query.codec
+	b := fill(c, &row)
+	c.decode(&r.Read, n, b)
+	row = *b.row.(*R)
+	c.buffers.Put(b)
+	return row
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/countersign/countersign/store/driver"
 )
@@ -12,17 +11,31 @@ import (
 // A Table holds rows that are Go structs of type R.
 type Table[R any] struct {
 	driver.Table
-	bind                   func(*R) []Column
-	inserts, puts, Deletes driver.Change
-	AllRows                *Query[R] // all rows: see scan
-	buffers                sync.Pool // of *rowBuffer[R]
+	AllRows *Query[R] // for scans
+
+	codec                  codec
+	inserts, puts, deletes driver.Change
 }
 
 // New describes a table. columns binds each column to a field of the row that it is given, with those of the key first.
 // Tables are declared when the program starts, so a mistake panics in every test.
 func New[R any](name string, columns func(*R) []Column, indexes ...Index) *Table[R] {
-	t := &Table[R]{Table: driver.Table{Name: name}, bind: columns}
-	for i, c := range columns(new(R)) {
+	t := &Table[R]{Table: describe(name, columns(new(R)), indexes)}
+	t.codec.columns = t.Columns
+	t.codec.buffers.New = func() any {
+		row := new(R)
+		return newRowBuffer(row, columns(row))
+	}
+	t.inserts = driver.Change{Kind: driver.Insert, Table: &t.Table}
+	t.puts = driver.Change{Kind: driver.Put, Table: &t.Table}
+	t.deletes = driver.Change{Kind: driver.Delete, Table: &t.Table}
+	t.AllRows = &Query[R]{Query: *ScanOf(&t.Table), codec: &t.codec, given: t.PrimaryKey()}
+	return t
+}
+
+func describe(name string, columns []Column, indexes []Index) driver.Table {
+	t := driver.Table{Name: name}
+	for i, c := range columns {
 		if c.inKey && i != t.Key || !c.inKey && i == 0 {
 			panic(fmt.Sprintf("engine: table %s does not begin with its key", name))
 		}
@@ -32,16 +45,12 @@ func New[R any](name string, columns func(*R) []Column, indexes ...Index) *Table
 		t.Columns = append(t.Columns, driver.Column{Name: c.name, Type: typeOf(c.field), Optional: c.optional})
 	}
 	for _, x := range indexes {
-		i := &driver.Index{Name: x.Name, Columns: t.Positions(x.Columns), Unique: x.Unique}
+		i := &driver.Index{Name: x.Name, Columns: positions(&t, x.Columns), Unique: x.Unique}
 		if x.Without != "" {
-			i.Without = t.Positions(x.Without)[0]
+			i.Without = positions(&t, x.Without)[0]
 		}
 		t.Indexes = append(t.Indexes, i)
 	}
-	t.inserts = driver.Change{Kind: driver.Insert, Table: &t.Table}
-	t.puts = driver.Change{Kind: driver.Put, Table: &t.Table}
-	t.Deletes = driver.Change{Kind: driver.Delete, Table: &t.Table}
-	t.AllRows = &Query[R]{Query: *ScanOf(&t.Table), table: t, given: t.PrimaryKey()}
 	return t
 }
 
@@ -52,7 +61,9 @@ type Index struct {
 }
 
 // Positions returns the positions of columns.
-func (t *Table[R]) Positions(columns string) []int {
+func (t *Table[R]) Positions(columns string) []int { return positions(&t.Table, columns) }
+
+func positions(t *driver.Table, columns string) []int {
 	var all []int
 	for _, name := range strings.Fields(columns) {
 		at := slices.IndexFunc(t.Columns, func(c driver.Column) bool { return c.Name == name })
@@ -66,8 +77,7 @@ func (t *Table[R]) Positions(columns string) []int {
 
 // FirstKey returns the first column of a row, whose field must be an int64.
 func (t *Table[R]) FirstKey(row *R) int64 {
-	b := t.buffer()
-	defer t.buffers.Put(b)
-	b.row = *row
+	b := fill(&t.codec, row)
+	defer t.codec.buffers.Put(b)
 	return *b.fields[0].(*int64)
 }

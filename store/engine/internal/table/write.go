@@ -9,7 +9,7 @@ import (
 // A Write is a [driver.Write] with typed rows.
 type Write[R any] struct {
 	driver.Write
-	table *Table[R]
+	codec *codec
 	given []int // see [driver.Change]
 }
 
@@ -18,7 +18,7 @@ func (t *Table[R]) Update(c *driver.Change) *Write[R] { return t.write(c) }
 
 func (t *Table[R]) write(c *driver.Change) *Write[R] {
 	given := c.Given()
-	return &Write[R]{table: t, given: given, Write: driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}}
+	return &Write[R]{codec: &t.codec, given: given, Write: driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}}
 }
 
 // Insert adds new rows.
@@ -28,7 +28,7 @@ func (t *Table[R]) Insert(rows ...R) *Write[R] { return t.write(&t.inserts).With
 func (t *Table[R]) Put(rows ...R) *Write[R] { return t.write(&t.puts).With(rows) }
 
 // Delete deletes the rows with the same keys.
-func (t *Table[R]) Delete(rows ...R) *Write[R] { return t.write(&t.Deletes).With(rows) }
+func (t *Table[R]) Delete(rows ...R) *Write[R] { return t.write(&t.deletes).With(rows) }
 
 // Setting is a change that sets columns of rows that exist.
 func (t *Table[R]) Setting(columns string) *driver.Change {
@@ -47,4 +47,4 @@ func (w *Write[R]) With(rows []R) *Write[R] {
 func (w *Write[R]) Grow(n int) { w.Values = slices.Grow(w.Values, n*w.Width) }
 
 // Add adds a row.
-func (w *Write[R]) Add(row R) { w.table.encode(&w.Rows, w.given, &row) }
+func (w *Write[R]) Add(row R) { w.codec.encode(&w.Rows, w.given, fill(w.codec, &row)) }
