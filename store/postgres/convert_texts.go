@@ -78,7 +78,8 @@ const reattachQuery = withFirstTables + `SELECT statement FROM (
 	FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid JOIN pg_class v ON v.oid = r.ev_class
 	WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid IN (SELECT oid FROM tables) AND v.relkind = 'v'
 	UNION
-	SELECT 4, pg_get_triggerdef(oid) || CASE WHEN tgenabled = 'D' THEN format('; ALTER TABLE %s DISABLE TRIGGER %I', tgrelid::regclass, tgname) ELSE '' END
+	SELECT 4, pg_get_triggerdef(oid) || format('; ALTER TABLE %s %s TRIGGER %I', tgrelid::regclass,
+		CASE tgenabled WHEN 'D' THEN 'DISABLE' WHEN 'R' THEN 'ENABLE REPLICA' WHEN 'A' THEN 'ENABLE ALWAYS' ELSE 'ENABLE' END, tgname)
 	FROM pg_trigger WHERE tgrelid IN (SELECT oid FROM tables) AND NOT tgisinternal
 ) generated (stage, statement) ORDER BY stage`
 

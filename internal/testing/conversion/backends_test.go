@@ -67,6 +67,9 @@ func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
 				CREATE MATERIALIZED VIEW frozen AS SELECT owner_id FROM owners;
 				CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO {s}.notes VALUES (new.owner_id); RETURN new; END';
 				CREATE TRIGGER note AFTER INSERT ON owners FOR EACH ROW EXECUTE FUNCTION note();
+				CREATE TRIGGER on_replica AFTER INSERT ON owners FOR EACH ROW EXECUTE FUNCTION note();
+				CREATE TRIGGER turned_off AFTER INSERT ON owners FOR EACH ROW EXECUTE FUNCTION note();
+				ALTER TABLE owners ENABLE ALWAYS TRIGGER note, ENABLE REPLICA TRIGGER on_replica, DISABLE TRIGGER turned_off;
 				ALTER SCHEMA {s} OWNER TO {s}_owner;
 				DO $$ DECLARE t regclass; BEGIN
 					FOR t IN SELECT oid FROM pg_class WHERE relnamespace = '{s}'::regnamespace AND relkind IN ('r', 'v') LOOP
@@ -94,6 +97,7 @@ func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
 			scenario.Must(openWhole(t, at, written).CreateOwner(ctx, durable.CreateOwner{Owner: "new", Mode: durable.Snapshot}))
 			for _, condition := range []string{
 				"count(*) = 2 FROM noted",
+				"string_agg(tgenabled::text, '' ORDER BY tgname) = 'ARD' FROM pg_trigger WHERE tgrelid = 'owners'::regclass AND NOT tgisinternal",
 				"to_regclass('mine') IS NOT NULL",
 				"count(*) = 1 FROM pg_constraint WHERE confrelid = 'owners'::regclass",
 				"bool_and(tableowner = '{s}_owner') FROM pg_tables WHERE schemaname = '{s}'",
