@@ -253,7 +253,7 @@ type FindOccurrences struct {
 	// Cause is as in [Occurrence]. There is no index for it: everything that was recorded between From and Until is looked at. So
 	// choose a short time.
 	Cause       countersign.Subject
-	From, Until time.Time
+	From, Until time.Time // both are included
 
 	Limit int // at most so many, the first ones; 0 is DefaultPageLimit
 }
