@@ -116,6 +116,7 @@ bench: ## run the benchmarks with servers, and print a table of ratios
 
 .PHONY: bench-here
 bench-here:
+	@cd bench && $(GO) test -run '^$$' -bench Message -benchtime 5000x -timeout 60m .
 	@$(GO) test -run '^$$' -bench 'Commit|Once|AppendWithReceipt|AppendToMany' -benchtime $(BENCHTIME) -timeout 60m ./store/sqlite ./store/postgres
 	@$(GO) test -run '^$$' -bench AppendBatch -benchtime 300x -timeout 60m ./store/sqlite ./store/postgres
 	@$(GO) test -run '^$$' -bench 'Behind(Log|Events)' -benchtime 4000x -timeout 60m ./store/sqlite ./store/postgres

@@ -135,6 +135,11 @@ func compare(b *testing.B, unit, ratio string, ours, theirs func(caller int) err
 }
 
 func timeCalls(b *testing.B, n int, call func(caller int) error) time.Duration {
+	return timeCallers(b, callers, n, call)
+}
+
+// timeCallers returns how long some callers take to make n calls together.
+func timeCallers(b *testing.B, callers, n int, call func(caller int) error) time.Duration {
 	var next atomic.Int64
 	var wg sync.WaitGroup
 	started := time.Now()

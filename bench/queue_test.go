@@ -2,11 +2,9 @@ package bench
 
 import (
 	"context"
-	"database/sql"
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -16,7 +14,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	ours "github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
-	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/trigger"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/riverqueue/river"
@@ -153,17 +150,7 @@ func (c counting) CompleteOccurrence(ctx context.Context, r occurrence.CompleteO
 func queues(b *testing.B, kind string) (this, peer queue) {
 	b.Helper()
 	if kind == "sqlite" {
-		db, err := sqlite.Open(b.Context(), filepath.Join(b.TempDir(), "ours.db"), nil)
-		if err != nil {
-			b.Fatal(err)
-		}
-		b.Cleanup(func() { _ = db.Close() })
-		theirs, err := sql.Open("sqlite", filepath.Join(b.TempDir(), "theirs.db")+"?_pragma=journal_mode(WAL)&_pragma=synchronous(FULL)&_pragma=busy_timeout(5000)&_txlock=immediate")
-		if err != nil {
-			b.Fatal(err)
-		}
-		theirs.SetMaxOpenConns(1) // as its documentation says
-		b.Cleanup(func() { _ = theirs.Close() })
+		db, theirs := sqliteFiles(b)
 		return newQueue(b, db), newRiver(b, riversqlite.New(theirs), "")
 	}
 	dsn := os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN")
