@@ -54,11 +54,12 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		MaxDeletes: base.handle.MaxDeletes,
 	}
 	sealer := seal.NewSealer(h, base.keyring)
+	queues := jobs.New(h, &process.jobs, sealer)
 	tx = Tx{
 		Owners:       owners.New(h),
 		Events:       events.New(h, &process.events, sealer),
 		Answers:      answers.New(h),
-		Queues:       jobs.New(h, &process.jobs, sealer),
+		Queues:       queues,
 		Relays:       owners.NewRelays(h),
 		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
@@ -69,6 +70,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	return tx, func() {
 		settlement.Commit()
 		sealer.Committed()
+		jobs.Committed(queues)
 		for notice := range pending.All() {
 			process.shared.Signals.Wake(notice)
 		}

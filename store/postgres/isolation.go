@@ -67,6 +67,7 @@ func (s *snapshot) noteChange(table *driver.Table, deletes bool) {
 	s.changes[table] = s.changes[table] || deletes
 }
 
+// noteShown counts reads without look-ups, too: the engine sends one in place of a read that its cache has saved.
 func (s *snapshot) noteShown(reads []*driver.Read) {
 	if s.shown == nil {
 		s.shown = map[*driver.Table]bool{}

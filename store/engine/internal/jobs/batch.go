@@ -30,6 +30,8 @@ type queueRequest struct {
 	records []queuerules.Prepared
 	results []occurrence.Recorded
 
+	triggers map[string]compiledTrigger // that the records were checked with
+
 	id     [32]byte // of the occurrence to settle
 	number uint64   // of that occurrence, if it is known
 	op     string
@@ -87,7 +89,7 @@ type queueBatch struct {
 	rows      *txn.RowCache
 	requests  []*queueRequest
 	queues    map[countersign.Scope]*openQueue
-	revisions map[triggerKey]uint32
+	revisions map[triggerKey]trigger.Definition // with the columns of revisionQuery
 }
 
 // An openQueue is a queue that requests are about to change.
@@ -153,11 +155,11 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	last := lastOccurrence.Find()
 	settled := lockOccurrence.Find()
 	ids := numberByID.Find()
-	revisions := newestRevision.Find()
+	revisions := b.revisionQuery().Find()
 	last.Limit = 1
 	revisions.Limit = 1 // of each look-up
 	b.queues = map[countersign.Scope]*openQueue{}
-	b.revisions = map[triggerKey]uint32{}
+	b.revisions = map[triggerKey]trigger.Definition{}
 	scopes := map[int64]countersign.Scope{}
 	type idKey struct {
 		queue int64
@@ -226,7 +228,7 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 		b.queues[scopes[row.Queue]].last = row.Number
 	}
 	for row := range revisions.Each {
-		b.revisions[triggerKey{row.EventStore, row.ID}] = row.Revision
+		b.revisions[triggerKey{row.EventStore, row.ID}] = row.Definition
 	}
 	for row := range ids.Each {
 		b.queues[scopes[row.Queue]].known[row.ID] = row
@@ -245,6 +247,17 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 		b.queues[scopes[row.Queue]].queueTriggers[row.Trigger] = &openTrigger{row, true}
 	}
 	return true, b.readSettings(ctx, tx)
+}
+
+// revisionQuery returns the query that tells whether the records were checked with the newest revisions. Schemas can be
+// large, so it leaves them out if it can.
+func (b *queueBatch) revisionQuery() *table.Query[schema.TriggerRow] {
+	for _, r := range b.requests {
+		if hasProvisional(r.triggers) {
+			return newestSchema
+		}
+	}
+	return newestRevision
 }
 
 // byID returns the look-ups for occurrences to settle of which only the id was known.

@@ -5,6 +5,7 @@
 // reads no finished ones.
 //
 //   - A job's id is unique in its queue, and its first payload stays. Recording locks nothing.
+//   - Cached triggers and keys of queues decide nothing: the read that looks for a job's id checks them, too.
 //   - Two claims from one trigger never run at the same time. A worker does not wait for that lock, but tries again.
 //   - Only the newest epoch can settle a job.
 //   - The row of a trigger has an upper bound of its leases. A claim counts them only near the limit.

@@ -28,11 +28,14 @@ type Queues struct {
 	shared     *txn.Shared
 	cache      *Cache
 	host       jobhost.Host // the jobs that workers run on this handle
+
+	rows        *txn.RowCache
+	uncommitted *Cache // the triggers that a user's transaction has read; nil outside of one
 }
 
 // New returns the job queues of a handle.
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
-	return &Queues{
+	q := &Queues{
 		db:         h.DB,
 		batcher:    txn.NewBatcher(h, executeQueues(h.Rows)),
 		settlement: h.Settlement,
@@ -41,7 +44,12 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		sealer:     sealer,
 		shared:     h.Shared,
 		cache:      cache,
+		rows:       h.Rows,
 	}
+	if h.Joined {
+		q.uncommitted = &Cache{}
+	}
+	return q
 }
 
 func (q *Queues) check(ctx context.Context, err error) error {

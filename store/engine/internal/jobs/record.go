@@ -46,9 +46,7 @@ func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids [
 		if slices.Contains(ids, record.Trigger) {
 			continue
 		}
-		q.cache.mu.Lock()
-		_, cached := q.cache.triggers[triggerKey{req.Scope.EventStore, record.Trigger}]
-		q.cache.mu.Unlock()
+		_, cached := q.cachedTrigger(triggerKey{req.Scope.EventStore, record.Trigger})
 		if cached || ticks || record.Check() == nil {
 			ids = append(ids, record.Trigger)
 		}
@@ -58,14 +56,15 @@ func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids [
 
 // recordAll records occurrences, also those of schedules.
 func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences, ticks bool) ([]occurrence.Recorded, error) {
+	findTriggers := q.compiled
 	for n := 1; ; n++ {
 		ids := q.triggersOf(req, ticks)
-		triggers, err := q.compiled(ctx, req.Scope.EventStore, ids)
+		triggers, err := findTriggers(ctx, req.Scope.EventStore, ids)
 		if err != nil {
 			return nil, err
 		}
 		results := make([]occurrence.Recorded, len(req.Records))
-		r := &queueRequest{scope: req.Scope, op: "record", cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
+		r := &queueRequest{scope: req.Scope, op: "record", triggers: triggers, cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
 		var batch jsonschema.Batch // the records share its limits
 		var places []int           // of what is sent to the database
 		for i, record := range req.Records {
@@ -98,14 +97,14 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		case n == txn.DefinitionAttempts:
 			return nil, &store.UnavailableError{Reason: "the triggers keep changing", Err: err}
 		}
-		q.cache.forgetTriggers(req.Scope.EventStore, ids)
+		findTriggers = q.reloadTriggers
 	}
 }
 
 func (b *queueBatch) record(r *queueRequest, now time.Time) {
 	queue := b.queues[r.scope]
 	for _, p := range r.records {
-		if b.revisions[triggerKey{r.scope.EventStore, p.Trigger}] != p.Revision {
+		if !r.triggers[p.Trigger].matches(b.revisions[triggerKey{r.scope.EventStore, p.Trigger}]) {
 			r.Err = errTriggerChanged
 			return
 		}

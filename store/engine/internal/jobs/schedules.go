@@ -27,8 +27,7 @@ func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) er
 	}
 	s := req.Schedule
 	// Unlike a record, a schedule is not compared with the newest revision in its transaction.
-	q.cache.forgetTriggers(req.Scope.EventStore, []string{s.Trigger})
-	triggers, err := q.compiled(ctx, req.Scope.EventStore, []string{s.Trigger})
+	triggers, err := q.reloadTriggers(ctx, req.Scope.EventStore, []string{s.Trigger})
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ var (
 	triggerByID    = schema.TriggerTable.Query("event_store trigger_id", "")
 	newestTrigger  = triggerByID.Reversed()
 	newestRevision = newestTrigger.Show("event_store trigger_id revision")
+	newestSchema   = newestTrigger.Show("event_store trigger_id revision schema")
 )
 
 // RegisterTriggers implements [trigger.Store].

@@ -26,8 +26,20 @@ type RowCache struct {
 	known map[cacheKey][]any // nil instead of a row: an optimistic write has failed, so read next time
 }
 
-// Child returns the cache of a caller's transaction. It finds the rows of r, and never adds to them.
+// Child returns the cache of a caller's transaction. It finds the rows of r, and adds to them only in [RowCache.Publish].
 func (r *RowCache) Child() *RowCache { return &RowCache{parent: r} }
+
+// Publish gives the rows that a query has found to the parent. Call it after the child's transaction has committed.
+func (r *RowCache) Publish(q *driver.Query) {
+	along := lookUpKey(q).along
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for at, row := range r.known {
+		if at.along == along && row != nil {
+			r.parent.Keep(CachedRow{q, row})
+		}
+	}
+}
 
 // maxCachedRows is how many a process remembers, with a few hundred bytes for each.
 const maxCachedRows = 20_000

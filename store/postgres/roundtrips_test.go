@@ -1,0 +1,125 @@
+package postgres_test
+
+import (
+	"context"
+	"math"
+	"strconv"
+	"sync/atomic"
+	"testing"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const countedCalls = 12
+
+// A countedStore counts the writes to its connections. pgx makes one for each round trip.
+type countedStore struct {
+	*postgres.Store
+	writes atomic.Int64
+}
+
+func openCounted(t *testing.T, dsn string, level pgx.TxIsoLevel) *countedStore {
+	t.Helper()
+	s := &countedStore{}
+	w := &wire{before: func([]byte) bool {
+		s.writes.Add(1)
+		return false
+	}}
+	// No caller waits for notices, so they are left out. The clock stands still, so no lease ends.
+	opened, err := openOn(t.Context(), w.pool(t, dsn), &postgres.Options{BusyTimeout: patience, Isolation: level, PollOnly: true, Clock: &dayClock{}})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = opened.Close() })
+	s.Store = opened.Store
+	_, err = s.Pool().Exec(t.Context(), "CREATE TABLE countersign.sales (n int)")
+	require.NoError(t, err)
+	return s
+}
+
+// roundTrips returns the fewest that a call takes. The first calls prepare statements, and any call can
+// meet the ping of an idle connection.
+func (s *countedStore) roundTrips(t *testing.T, call func(n int) error) int {
+	t.Helper()
+	fewest := math.MaxInt
+	for n := range countedCalls {
+		s.writes.Store(0)
+		require.NoError(t, call(n))
+		fewest = min(fewest, int(s.writes.Load()))
+	}
+	return fewest
+}
+
+func (s *countedStore) roundTripsOfMessage(t *testing.T) int {
+	t.Helper()
+	return s.roundTrips(t, func(n int) error {
+		id := strconv.Itoa(n)
+		_, err := once.Do(t.Context(), s.Store, sale(id), func(ctx context.Context, tx *postgres.Tx) (int, error) {
+			if _, err := tx.PGX.Exec(ctx, insertSale); err != nil {
+				return 0, err
+			}
+			return n, tx.Record(ctx, "ship", id, n)
+		})
+		return err
+	})
+}
+
+// docs/once.md lists these numbers.
+func TestRoundTripsOfAMessage(t *testing.T) {
+	parallel(t)
+	for level, want := range map[pgx.TxIsoLevel]int{pgx.ReadCommitted: 4, pgx.RepeatableRead: 6, pgx.Serializable: 5} {
+		t.Run(string(level), func(t *testing.T) {
+			s := openCounted(t, suiteDatabase(t, serverDSN(t)), level)
+			assert.Equal(t, want, s.roundTripsOfMessage(t))
+		})
+	}
+}
+
+func TestPgBouncerAddsNoRoundTrips(t *testing.T) {
+	s := openCounted(t, pooledDatabase(t), "")
+	assert.Equal(t, 4, s.roundTripsOfMessage(t))
+}
+
+func TestRoundTripsOnSQL(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
+	db := stdlib.OpenDBFromPool(s.Pool())
+	t.Cleanup(func() { _ = db.Close() })
+	assert.Equal(t, 9, s.roundTrips(t, func(n int) error {
+		id := strconv.Itoa(n)
+		_, err := once.Do(t.Context(), s.OnSQL(db), sale(id), func(ctx context.Context, tx *postgres.SQLTx) (int, error) {
+			if _, err := tx.SQL.ExecContext(ctx, insertSale); err != nil {
+				return 0, err
+			}
+			return n, tx.Record(ctx, "ship", id, n)
+		})
+		return err
+	}))
+}
+
+func TestRoundTripsOfACompletion(t *testing.T) {
+	parallel(t)
+	dsn := suiteDatabase(t, serverDSN(t))
+	s := openCounted(t, dsn, "")
+	producer := openApplication(t, dsn, postgres.Options{BusyTimeout: patience, Clock: &dayClock{}})
+	require.NoError(t, occurrence.Configure(t.Context(), producer, occurrence.ConfigureTrigger{Trigger: "ship", LiveLeases: countedCalls}))
+	for n := range countedCalls {
+		require.NoError(t, occurrence.RecordFollowUp(t.Context(), producer, "ship", strconv.Itoa(n), n))
+	}
+	jobs, err := s.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Worker: "w", Max: countedCalls})
+	require.NoError(t, err)
+	require.Len(t, jobs, countedCalls)
+	assert.Equal(t, 4, s.roundTrips(t, func(n int) error {
+		return s.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
+			if _, err := tx.PGX.Exec(ctx, insertSale); err != nil {
+				return err
+			}
+			return jobs[n].Complete(ctx, tx)
+		})
+	}))
+}
