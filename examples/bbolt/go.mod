@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261225065435-16898764610a
+	github.com/countersign/countersign v0.0.0-20261225114422-597cb65f793c
 	go.etcd.io/bbolt v1.4.3
 )
 

@@ -3,8 +3,8 @@ module github.com/countersign/countersign/observe/checks
 go 1.26.7
 
 require (
-	github.com/countersign/countersign v0.0.0-20261225065435-16898764610a
-	github.com/countersign/countersign/observe/otel v0.0.0-20261225065435-16898764610a
+	github.com/countersign/countersign v0.0.0-20261225114422-597cb65f793c
+	github.com/countersign/countersign/observe/otel v0.0.0-20261225114422-597cb65f793c
 	github.com/prometheus/client_golang v1.25.0
 	github.com/prometheus/prometheus v0.316.0
 	github.com/stretchr/testify v1.12.1
