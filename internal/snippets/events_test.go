@@ -222,7 +222,7 @@ func TestEventsReceipt(t *testing.T) {
 		out, err := receipt.GetOrPropose(ctx, db, receipt.Effect{
 			Key:   receipt.Key{Namespace: ns, Occurrence: "order-42", Effect: "invoice-created"},
 			Epoch: epoch, // of the lease under which this attempt works, or 0
-		}, func(ctx context.Context) (receipt.Proposal, error) {
+		}, func(context.Context) (receipt.Proposal, error) {
 			return receipt.Proposal{Events: events, Response: response}, nil
 		})
 		// out.Receipt is the same on every attempt, byte for byte

@@ -60,7 +60,7 @@ func (c *ownerCheck) head() {
 	if c.rest {
 		return
 	}
-	head, err := c.OwnerRow.Head()
+	head, err := c.Head()
 	if c.isSnapshot = head.Mode == durable.Snapshot; err != nil {
 		c.wrong("owner_mode", "", "%v", err)
 	}
