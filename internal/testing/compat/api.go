@@ -25,7 +25,7 @@ func compareModules(released, current, module string) ([]string, error) {
 	}
 	var breaks []string
 	for _, change := range apidiff.ModuleChanges(before, after).Changes {
-		if !change.Compatible {
+		if !change.Compatible && !isOnlyAlias(change.Message) {
 			breaks = append(breaks, before.Path+": "+change.Message)
 		}
 	}
