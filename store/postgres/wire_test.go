@@ -86,6 +86,9 @@ type wiredConn struct {
 	net.Conn
 	wire *wire
 	lost atomic.Bool
+
+	// sending is held until it is known whether the reply gets lost. During a slow write, pgx reads in the background.
+	sending sync.Mutex
 }
 
 func (c *wiredConn) Write(b []byte) (int, error) {
@@ -101,24 +104,35 @@ func (c *wiredConn) Write(b []byte) (int, error) {
 		_ = c.Close()
 		return 0, errLost
 	}
+	if w.after == nil {
+		return c.Conn.Write(b)
+	}
+	c.sending.Lock()
+	defer c.sending.Unlock()
 	n, err := c.Conn.Write(b)
-	if err == nil && w.after != nil && w.after(b) {
-		c.swallow()
+	if err == nil && w.after(b) {
+		c.lost.Store(true)
 	}
 	return n, err
 }
 
-// swallow waits until the server has answered, and cuts the connection.
-func (c *wiredConn) swallow() {
-	c.lost.Store(true)
+func (c *wiredConn) isReplyLost() bool {
+	c.sending.Lock()
+	defer c.sending.Unlock()
+	return c.lost.Load()
+}
+
+// swallow waits for the rest of the server's reply, and cuts the connection.
+func (c *wiredConn) swallow(reply []byte) {
 	_ = c.SetReadDeadline(time.Now().Add(patience))
 	buf := make([]byte, 1<<16)
-	for {
+	// The last message is ReadyForQuery: Z, its length 5, and the state.
+	for len(reply) == 0 || !bytes.HasSuffix(reply[:len(reply)-1], []byte{'Z', 0, 0, 0, 5}) {
 		n, err := c.Conn.Read(buf)
-		// The last message is ReadyForQuery: Z, its length 5, and the state.
-		if err != nil || n >= 6 && bytes.Equal(buf[n-6:n-1], []byte{'Z', 0, 0, 0, 5}) {
+		if err != nil {
 			break
 		}
+		reply = append(reply, buf[:n]...)
 	}
 	_ = c.Close()
 }
@@ -128,8 +142,10 @@ func (c *wiredConn) Read(b []byte) (int, error) {
 		c.wire.step()
 		defer c.wire.step()
 	}
-	if c.lost.Load() {
+	n, err := c.Conn.Read(b)
+	if c.isReplyLost() {
+		c.swallow(bytes.Clone(b[:n]))
 		return 0, errLost
 	}
-	return c.Conn.Read(b)
+	return n, err
 }
