@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// floors are the rooms of ARCHITECTURE.md, from the ground up. A package may
+// floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
 	{"", "internal/digest", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
@@ -53,7 +53,7 @@ func TestArrowsPointDown(t *testing.T) {
 	for line := range strings.Lines(string(out)) {
 		packages := strings.Fields(line)
 		from, known := floor[packages[0]]
-		if !assert.True(t, known, "%s has no floor: add it here and to ARCHITECTURE.md", packages[0]) {
+		if !assert.True(t, known, "%s has no floor: add it here", packages[0]) {
 			continue
 		}
 		for _, imported := range packages[1:] {
