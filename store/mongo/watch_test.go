@@ -1,6 +1,7 @@
 package mongo_test
 
 import (
+	"bytes"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -76,8 +77,9 @@ func TestWaitingWithoutAChangeStream(t *testing.T) {
 	t.Parallel()
 	s := made(t, nil, func(o *options.ClientOptions) {
 		(&wire{send: func(command []byte) error {
-			if named(command, "$changeStream") {
-				return errCut
+			// The server refuses an unknown stage. A cut connection would clear the pool, and fail other calls too.
+			if at := bytes.Index(command, []byte("$changeStream")); at >= 0 {
+				copy(command[at:], "$unknownStage")
 			}
 			return nil
 		}}).dial(o)
