@@ -67,10 +67,16 @@ func fillOutbox(t *testing.T, db durable.Store, owners, commits int) {
 		var committing sync.WaitGroup
 		for n := range owners {
 			committing.Go(func() {
-				_, errs[n] = db.CommitOwner(t.Context(), durable.Commit{
+				commit := durable.Commit{
 					Owner: fmt.Sprint("owner-", n), Create: true, ExpectedPosition: uint64(m),
 					Inbox: durable.Inbox{ID: fmt.Sprint(m)}, State: durable.Append(payload("event")), Effects: effects,
-				})
+				}
+				for range 10 { // on a busy machine, a transaction can outlast the server's limit
+					_, errs[n] = db.CommitOwner(t.Context(), commit)
+					if errs[n] == nil {
+						return
+					}
+				}
 			})
 		}
 		committing.Wait()

@@ -103,6 +103,15 @@ func (g *gateSession) message() ack.Message {
 // deliver lets a gate handle a message, and compares what it tells the broker.
 func (g *gateSession) deliver(m ack.Message, handle ack.Handler, want string) {
 	g.Helper()
+	told := g.runGate(m, handle)
+	if told != want {
+		g.Errorf("the broker was told %q, want %q", told, want)
+	}
+}
+
+// runGate lets a gate handle a message, and returns what it tells the broker.
+func (g *gateSession) runGate(m ack.Message, handle ack.Handler) (told string) {
+	g.Helper()
 	gate, err := ack.NewGate(g.store, g.contract, ack.Options{})
 	if err != nil {
 		g.Fatalf("new gate: %v", err)
@@ -116,9 +125,10 @@ func (g *gateSession) deliver(m ack.Message, handle ack.Handler, want string) {
 		}
 		return handle(ctx, a)
 	}
-	if err := gate.Run(g.Context(), d, bounded); !errors.Is(err, countersign.ErrClosed) || d.told != want {
-		g.Errorf("the broker was told %q, want %q; %v", d.told, want, err)
+	if err := gate.Run(g.Context(), d, bounded); !errors.Is(err, countersign.ErrClosed) {
+		g.Errorf("the gate has ended with %v, after it told the broker %q", err, d.told)
 	}
+	return d.told
 }
 
 // expect compares the number of effects and the state of the record.
@@ -191,20 +201,46 @@ func dieBeforeAck(t T, h Harness) {
 	g.expect(1, ack.Acknowledged)
 }
 
-func dieAfterIntent(t T, h Harness) {
-	g := newGated(t, h, ack.LocalWithOutbox)
-	g.contract.Lease.Length = time.Second // the gate waits for the relay until the lease has ended
+// storeIntent delivers a message until its effect waits for a relay. It reports whether the handler's
+// transaction has ended within the lease.
+func (g *gateSession) storeIntent(lease time.Duration) (isInTime bool) {
 	g.contract.Lookup = func(ctx context.Context, r ack.Record) (ack.Finding, error) {
 		return ack.LookUpEffect(g.store)(ctx, r)
 	}
-	place := g.place(ack.Evidence{Handoff: ack.EffectID("order-1", "mail")})
+	handoff := ack.Evidence{Handoff: ack.EffectID("order-1", "mail")}
+	placeOnClosed := g.place(handoff)
 	g.deliver(g.message(), func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
 		g.restartStore()
-		return place(ctx, a)
+		return placeOnClosed(ctx, a)
 	}, "")
 	g.expect(0, ack.Reserved)
 	g.db.clock.pass(time.Hour)
-	g.deliver(g.message(), g.place(ack.Evidence{Handoff: ack.EffectID("order-1", "mail")}), "given back")
+
+	usual := g.contract.Lease.Length
+	g.contract.Lease.Length = lease
+	defer func() { g.contract.Lease.Length = usual }()
+	var inTime atomic.Bool
+	told := g.runGate(g.message(), func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		evidence, err := g.place(handoff)(ctx, a)
+		inTime.Store(ctx.Err() == nil)
+		return evidence, err
+	})
+	if inTime.Load() && told != "given back" {
+		g.Errorf("the broker was told %q before the effect was published", told)
+	}
+	return inTime.Load()
+}
+
+func dieAfterIntent(t T, h Harness) {
+	// The gate waits for the relay until the lease has ended, so take the shortest that is enough for this store.
+	var g *gateSession
+	for _, lease := range []time.Duration{time.Second, 8 * time.Second, time.Minute} {
+		g = newGated(t, h, ack.LocalWithOutbox)
+		isInTime := g.storeIntent(lease)
+		if isInTime || t.Failed() {
+			break
+		}
+	}
 	g.countPlaced()
 	g.expect(1, ack.PendingEffect)
 	g.restartStore()

@@ -51,7 +51,7 @@ func followFeed(t T, h Harness) {
 		}
 	}()
 	<-held
-	exclusive := s.writesWait(t) // a database with one writer
+	exclusive := s.writesWait(h) // a database with one writer
 	if exclusive {
 		close(release)
 		<-ended
@@ -127,11 +127,19 @@ func followFeed(t T, h Harness) {
 	}
 }
 
-// writesWait reports whether a write waits for the transaction that is open.
-func (s *session) writesWait(t T) bool {
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+// writesWait reports whether a write waits for the transaction that is open. Only time can tell that. A
+// server hardly ever has a single writer, so it gets long enough that a slow one is not taken for such.
+func (s *session) writesWait(h Harness) bool {
+	limit := 300 * time.Millisecond
+	if h.Wire {
+		limit = 20 * time.Second
+	}
+	ctx, cancel := context.WithTimeout(s.Context(), limit)
 	defer cancel()
 	_, err := s.store.CreateOwner(ctx, durable.CreateOwner{Owner: "another", Mode: durable.EventHistory})
+	if err != nil {
+		s.Logf("not checked: commits beside an open transaction, because the store seems to have one writer: %v", err)
+	}
 	return err != nil
 }
 
