@@ -27,6 +27,7 @@ var resultScripts = []resultScript{
 	{name: "effects", needs: []Need{NeedOwners, NeedRelays, NeedAudit}, run: compareEffects},
 	{name: "events", needs: []Need{NeedEvents}, run: compareEvents},
 	{name: "receipts", needs: []Need{NeedReceipts}, run: compareReceipts},
+	{name: "personal_data", needs: []Need{NeedReceipts, NeedQueues}, run: comparePersonalData},
 	{name: "observers", needs: []Need{NeedObservers}, run: compareObservers},
 	{name: "jobs", needs: []Need{NeedQueues, NeedReceipts, NeedAudit, NeedRetention}, run: compareJobs},
 	{name: "schedules", needs: []Need{NeedQueues}, run: compareSchedules},

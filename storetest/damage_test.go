@@ -237,7 +237,7 @@ func memoryHarness() Harness {
 	return Harness{New: func(T) Opener {
 		medium := memory.NewMedium()
 		return func(_ context.Context, o OpenOptions) (Backend, error) {
-			return memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Telemetry: o.Telemetry}), nil
+			return memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Telemetry: o.Telemetry, Keys: o.Keys}), nil
 		}
 	}}
 }
@@ -251,9 +251,10 @@ var excusedDamages = []string{
 	// A backend's transactions need not have its optional interfaces.
 	`^tx\.(BuildIndex|EraseAnswer|EraseOccurrence)`,
 
-	// A harness can't give a store a key store, or interrupt an erasure.
+	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,
-	`(Receipt|Receipts\[]|Events\[])\.Erased zeroed`,
+
+	// Each store chooses the steps of an erasure, so the reference can't tell what is unfinished.
 	`\.ListErasures.`,
 
 	// These fields of requests don't change the reply. A cursor already lies after Since.

@@ -39,6 +39,10 @@ type OpenOptions struct {
 	// Telemetry, if set, is the telemetry of the handle. An opener may ignore it. Then the suite
 	// does not compare the traces that are stored with jobs and effects.
 	Telemetry countersign.Telemetry
+
+	// Keys, if set, is the key store of the handle. An opener may ignore it. Then the suite does
+	// not compare what is left of events and receipts whose keys are destroyed.
+	Keys countersign.KeyStore
 }
 
 // An Opener opens another handle on a database. Each call stands for another

@@ -38,6 +38,8 @@ type pair struct {
 	db        *database
 	tested    side
 	reference side
+	medium    *memory.Medium       // of the reference
+	keys      countersign.KeyStore // for the handles that the store under test opens next; can be nil
 
 	writeRoute route
 	readRoutes []route
@@ -72,16 +74,22 @@ func newPair(t T, h Harness, writeRoute route, readRoutes ...route) *pair {
 	p.db.clock.pass(time.Duration(scriptStart.UnixNano()))
 	p.tested.ordinals = ordinals{}
 	p.reopen()
+	p.medium = memory.NewMedium()
+	p.reference.ordinals = ordinals{}
+	p.openReference(nil)
+	return p
+}
 
-	options := memory.Options{Clock: p.db.clock}
+// openReference gives the reference a new handle, with these keys or none.
+func (p *pair) openReference(keys countersign.KeyStore) {
+	options := memory.Options{Clock: p.db.clock, Keys: keys}
 	traced, ok := p.tested.handle.(interface{ Telemetry() countersign.Telemetry })
 	if ok {
 		options.Telemetry = traced.Telemetry()
 	}
-	reference := memory.OpenWith(memory.NewMedium(), &options)
-	t.Cleanup(func() { _ = reference.Close() })
-	p.reference = side{handle: reference, ordinals: ordinals{}}
-	return p
+	reference := memory.OpenWith(p.medium, &options)
+	p.Cleanup(func() { _ = reference.Close() })
+	p.reference.handle = reference
 }
 
 // reopen closes the handles of the store under test, and opens new ones.
@@ -90,7 +98,7 @@ func (p *pair) reopen() {
 	if err := p.db.close(); err != nil {
 		p.Errorf("close: %v", err)
 	}
-	options := OpenOptions{Telemetry: constantTrace{}}
+	options := OpenOptions{Telemetry: constantTrace{}, Keys: p.keys}
 	p.tested.handle = p.db.handleWith(options).backend
 	p.tested.other = p.db.handleWith(options).backend
 }

@@ -53,7 +53,7 @@ func (s *shared) open(_ context.Context, o storetest.OpenOptions) (storetest.Bac
 		s.file = f
 	}
 	s.handles++
-	return &handle{Backend: s.file.OpenWith(&kv.OpenOptions{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry}), shared: s}, nil
+	return &handle{Backend: s.file.OpenWith(&kv.OpenOptions{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, Keys: o.Keys}), shared: s}, nil
 }
 
 func (h *handle) Close() (err error) {

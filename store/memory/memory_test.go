@@ -26,7 +26,7 @@ func TestConformance(t *testing.T) {
 		New: func(storetest.T) storetest.Opener {
 			medium := memory.NewMedium()
 			return func(_ context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
-				return handle{memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry}), medium}, nil
+				return handle{memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, Keys: o.Keys}), medium}, nil
 			}
 		},
 		Plant: func(_ context.Context, b storetest.Backend, img durable.Image) error {

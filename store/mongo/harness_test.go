@@ -74,7 +74,7 @@ func harness(d *databases) storetest.Harness {
 		New: func(t storetest.T) storetest.Opener {
 			name := d.take(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
-				opts := &mongo.Options{Database: name, Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, BusyTimeout: patience}
+				opts := &mongo.Options{Database: name, Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, Keys: o.Keys, BusyTimeout: patience}
 				if o.Dial != nil {
 					return openThrough(ctx, d.uri, opts, o.Dial)
 				}

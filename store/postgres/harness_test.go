@@ -295,7 +295,7 @@ func harness(server string, rounds int, connect func(string) string) storetest.H
 				if o.Dial != nil {
 					return openThrough(ctx, dsn, o)
 				}
-				return postgres.Open(ctx, dsn, &postgres.Options{BusyTimeout: patience, Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry})
+				return postgres.Open(ctx, dsn, &postgres.Options{BusyTimeout: patience, Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, Keys: o.Keys})
 			}
 		},
 		Plant:    plant,

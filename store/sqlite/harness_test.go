@@ -34,7 +34,7 @@ func harness() storetest.Harness {
 		New: func(t storetest.T) storetest.Opener {
 			path := migratedFile(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
-				return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, BusyTimeout: patience})
+				return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, Keys: o.Keys, BusyTimeout: patience})
 			}
 		},
 		Plant: func(ctx context.Context, b storetest.Backend, img durable.Image) error {

@@ -64,7 +64,7 @@ func (d Driver) harness() storetest.Harness {
 		New: func(t storetest.T) storetest.Opener {
 			db := d.migrated(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
-				return sqlitedb.New(ctx, db, &sqlitedb.Options{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, BusyTimeout: patience})
+				return sqlitedb.New(ctx, db, &sqlitedb.Options{Clock: o.Clock, Faults: o.Faults, Telemetry: o.Telemetry, Keys: o.Keys, BusyTimeout: patience})
 			}
 		},
 		Plant: func(ctx context.Context, b storetest.Backend, img durable.Image) error {

@@ -1,0 +1,59 @@
+package storetest
+
+import (
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/memory"
+)
+
+// comparePersonalData reads encrypted events and receipts, before and after a key is destroyed.
+func comparePersonalData(p *pair) {
+	testedKeys := p.newKeyStore()
+	referenceKeys := p.newKeyStore()
+	p.keys = testedKeys
+	p.reopen()
+	p.openReference(referenceKeys)
+
+	p.write("RegisterEventTypes", scriptTypes)
+	p.write("RegisterTriggers", scriptTriggers)
+	p.write("RecordOccurrences", fullJobs(scriptQueue, "a"))
+	job := p.claimAll(scriptQueue)[0]
+	events := fullAppend("erased", "kept")
+	subject := events.Events[0].Subject
+	appended := receipt.AppendWithReceipt{
+		AppendEvents: events, Occurrence: job.ID, Effect: "append", Response: oddObject("personal", 0), ResponseSubject: subject,
+	}
+	p.write("AppendWithReceipt", appended)
+
+	key, err := testedKeys.SubjectKey(p.Context(), subject, false)
+	if err != nil {
+		p.Fatalf("read a key: %v", err)
+	}
+	if key == nil {
+		p.Logf("not compared: the opener ignores OpenOptions.Keys")
+		return
+	}
+
+	readAll := func() {
+		p.read("ReadEvents", eventlog.ReadEvents{Sequence: scriptSequence})
+		p.readReceipts([]receipt.Key{appended.Key()})
+		p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scriptQueue, ID: job.ID})
+		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scriptQueue})
+	}
+	readAll()
+	for _, keys := range []*memory.Store{testedKeys, referenceKeys} {
+		if err := keys.DestroySubjectKey(p.Context(), subject); err != nil {
+			p.Fatalf("destroy a key: %v", err)
+		}
+	}
+	p.reopen() // a handle remembers keys for a while
+	p.openReference(referenceKeys)
+	readAll()
+}
+
+func (p *pair) newKeyStore() *memory.Store {
+	keys := memory.OpenWith(memory.NewMedium(), nil)
+	p.Cleanup(func() { _ = keys.Close() })
+	return keys
+}
