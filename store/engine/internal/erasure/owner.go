@@ -9,8 +9,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// effectHeads are the effects of an owner, without their payloads.
-var effectHeads = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
+// EffectHeads are the effects of an owner, without their payloads.
+var EffectHeads = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
 
 // BeginOwner deletes the rows that begin with the key of an owner. The transaction must mark the owner as erased.
 //
@@ -35,7 +35,7 @@ func (e *Eraser) FinishOwner(ctx context.Context, owner string) error {
 }
 
 func deleteOwnerAtOnce(ctx context.Context, tx driver.Tx, key int64) error {
-	err := table.EachPage(ctx, tx, effectHeads, schema.EffectRow{Owner: key}, func(page *table.Read[schema.EffectRow]) error {
+	err := table.EachPage(ctx, tx, EffectHeads, schema.EffectRow{Owner: key}, func(page *table.Read[schema.EffectRow]) error {
 		return tx.Write(ctx, deleteTimerMarks(page))
 	})
 	if err != nil {

@@ -3,21 +3,26 @@ package verify
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/trigger"
 )
+
+var triggerByID = schema.TriggerTable.Query("event_store trigger_id", "").Show("event_store trigger_id")
 
 // queues verifies the work queue.
 func (v *verifier) queues(ctx context.Context, first, last int64) error {
-	lanes, occurrences, ids, schedules := table.NewScan(schema.QueueTriggerTable, first), table.NewScan(schema.OccurrenceTable, first), table.NewScan(schema.IDTable, first), table.NewScan(schema.ScheduleTable, first)
+	queueTriggers := table.NewScan(schema.QueueTriggerTable, first)
+	occurrences := table.NewScan(schema.OccurrenceTable, first)
+	ids := table.NewScan(schema.IDTable, first)
+	schedules := table.NewScan(schema.ScheduleTable, first)
 	return parents(ctx, v, schema.QueueTable, first, last, func(key int64, q *schema.QueueRow) error {
 		leases := map[string]int{}
 		known := map[string]int{}
 		recorded := 0
-		err := together(ctx, v, lanes, key, func(l *schema.QueueTriggerRow) { known[l.Trigger] = l.Leases })
+		err := together(ctx, v, queueTriggers, key, func(t *schema.QueueTriggerRow) { known[t.Trigger] = t.Leases })
 		if err == nil {
 			err = together(ctx, v, occurrences, key, func(o *schema.OccurrenceRow) {
 				if recorded++; o.Phase == schema.Leased {
@@ -26,24 +31,17 @@ func (v *verifier) queues(ctx context.Context, first, last int64) error {
 				v.occurrence(key, q.Scope, o, known)
 			})
 		}
-		var some []schema.IDRow
 		if err == nil {
-			err = together(ctx, v, ids, key, func(r *schema.IDRow) { recorded, some = recorded-1, append(some, *r) })
-		}
-		for page := range slices.Chunk(some, table.PageRows) {
-			if err == nil {
-				err = v.ids(ctx, q.Scope, page)
-			}
+			err = together(ctx, v, ids, key, func(r *schema.IDRow) {
+				recorded--
+				v.id(q.Scope, *r)
+			})
 		}
 		if recorded != 0 {
 			v.wrong(key, "occurrence_ids", fmt.Sprintf("queue %+v", q.Scope), "%d ids are missing", recorded)
 		}
 		if err == nil {
-			err = together(ctx, v, schedules, key, func(s *schema.ScheduleRow) {
-				if !v.types["trigger/"+q.EventStore+"\x00"+s.Trigger] {
-					v.wrong(key, "schedule_trigger", fmt.Sprintf("schedule %q of %+v", s.ID, q.Scope), "trigger %q is not registered", s.Trigger)
-				}
-			})
+			err = together(ctx, v, schedules, key, func(s *schema.ScheduleRow) { v.schedule(q.Scope, s) })
 		}
 		for trigger, n := range leases {
 			if n > known[trigger] {
@@ -54,29 +52,34 @@ func (v *verifier) queues(ctx context.Context, first, last int64) error {
 	})
 }
 
-// ids verifies that the ids of occurrences lead to them.
-func (v *verifier) ids(ctx context.Context, scope countersign.Scope, some []schema.IDRow) error {
-	read := schema.OccurrenceNames.Find()
-	want := map[uint64]schema.IDRow{}
-	for _, r := range some {
-		want[r.Number] = r
-		read.Add(schema.OccurrenceRowAt(r.Queue, r.Number))
-	}
-	if err := v.db.Read(ctx, &read.Read); err != nil {
-		return err
-	}
-	for o := range read.Each {
-		if schema.IDOf(o.ToItem(scope).ID) != want[o.Number].ID {
+// id verifies that the id of an occurrence leads to it.
+func (v *verifier) id(scope countersign.Scope, r schema.IDRow) {
+	refer(v, schema.OccurrenceNames, schema.OccurrenceRowAt(r.Queue, r.Number), func(o *schema.OccurrenceRow) {
+		if o != nil && schema.IDOf(o.ToItem(scope).ID) != r.ID {
 			v.wrong(o.Queue, "occurrence_id", fmt.Sprintf("occurrence %q of trigger %q", o.IdempotencyID, o.Trigger), "its id is not that of its names")
 		}
-	}
-	return nil
+	})
 }
 
-func (v *verifier) occurrence(key int64, scope countersign.Scope, o *schema.OccurrenceRow, lanes map[string]int) {
+func (v *verifier) schedule(scope countersign.Scope, s *schema.ScheduleRow) {
+	what := fmt.Sprintf("schedule %q of %+v", s.ID, scope)
+	v.requireTrigger(s.Queue, scope, s.Trigger, violation{"schedule_trigger", what, fmt.Sprintf("trigger %q is not registered", s.Trigger)})
+}
+
+// requireTrigger reports the violation unless the trigger is registered.
+func (v *verifier) requireTrigger(key int64, scope countersign.Scope, id string, missing violation) {
+	wanted := schema.TriggerRow{EventStore: scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: id}}}
+	refer(v, triggerByID, wanted, func(found *schema.TriggerRow) {
+		if found == nil {
+			v.wrong(key, missing.Rule, missing.Record, "%s", missing.Detail)
+		}
+	})
+}
+
+func (v *verifier) occurrence(key int64, scope countersign.Scope, o *schema.OccurrenceRow, queueTriggers map[string]int) {
 	what := fmt.Sprintf("occurrence %q of trigger %q", o.IdempotencyID, o.Trigger)
 	ended := o.Phase >= schema.Completed
-	if _, ok := lanes[o.Trigger]; !ok {
+	if _, ok := queueTriggers[o.Trigger]; !ok {
 		v.wrong(key, "occurrence_without_trigger", what, "no worker finds it, because the queue does not know its trigger")
 	}
 	switch {
@@ -88,7 +91,7 @@ func (v *verifier) occurrence(key int64, scope countersign.Scope, o *schema.Occu
 		v.wrong(key, "occurrence_end", what, "phase %d does not fit the time of its end", o.Phase)
 	case o.Phase == schema.Leased && o.Worker == "":
 		v.wrong(key, "occurrence_worker", what, "it is leased to nobody")
-	case !v.types["trigger/"+scope.EventStore+"\x00"+o.Trigger]:
-		v.wrong(key, "occurrence_trigger", what, "the trigger is not registered")
+	default:
+		v.requireTrigger(key, scope, o.Trigger, violation{"occurrence_trigger", what, "the trigger is not registered"})
 	}
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -17,7 +16,7 @@ func (v *verifier) owners(ctx context.Context, first, last int64) error {
 	outbox, receipts, latest := table.NewScan(schema.OutboxTable, first), table.NewScan(schema.ReceiptTable, first), table.NewScan(schema.LatestTable, first)
 	leases, parked, closings := table.NewScan(schema.RelayLeaseTable, first), table.NewScan(schema.ParkedTable, first), table.NewScan(schema.ClosingTable, first)
 	return parents(ctx, v, schema.OwnerTable, first, last, func(key int64, o *schema.OwnerRow) error {
-		c := &ownerCheck{verifier: v, OwnerRow: *o, key: key, effects: map[string]schema.EffectRow{}, parked: map[string]bool{}}
+		c := &ownerCheck{verifier: v, OwnerRow: *o, key: key}
 		c.head()
 		for _, err := range []error{
 			together(ctx, v, history, key, c.record), together(ctx, v, snapshots, key, c.snapshot), together(ctx, v, inbox, key, c.inbox),
@@ -32,6 +31,9 @@ func (v *verifier) owners(ctx context.Context, first, last int64) error {
 		if !v.rest {
 			c.end()
 		}
+		if len(v.unmarked) >= table.PageRows {
+			return v.findMarks(ctx)
+		}
 		return nil
 	})
 }
@@ -43,13 +45,14 @@ type ownerCheck struct {
 	key        int64
 	through    uint64 // the last position of its history
 	snapshots  int
-	effects    map[string]schema.EffectRow // without their payloads
-	received   int                         // effects that have a receipt
+	effects    int
+	received   int // effects that have a receipt
 	receipts   int
 	lease      schema.RelayLeaseRow
-	parked     map[string]bool // effects that an operator must decide about
 	closing    durable.Closing
 	isSnapshot bool
+
+	firstQueued schema.EffectRow // without its payload
 }
 
 func (c *ownerCheck) wrong(rule, what, format string, args ...any) {
@@ -67,7 +70,7 @@ func (c *ownerCheck) head() {
 	if c.Position > countersign.MaxInteger || c.Fence > countersign.MaxInteger {
 		c.wrong("owner_integer", "", "position %d and fence %d are not both below 2^63", c.Position, c.Fence)
 	}
-	isListed := c.Number > 0 && uint64(c.Number) <= c.tails[events.Feed]
+	isListed := c.Number > 0 && uint64(c.Number) <= c.feedTail
 	if c.Listed > c.Position || c.Moved == 0 && (c.Listed != c.Position || c.Position > 0 && !isListed) {
 		c.wrong("owner_in_feed", "", "the feed has position %d, and the owner is at %d", c.Listed, c.Position)
 	}
@@ -115,54 +118,10 @@ func (c *ownerCheck) inbox(r *schema.InboxRow) {
 	c.position("inbox_position", fmt.Sprintf(", inbox record %q", r.ID), r.CommittedThrough)
 }
 
-func (c *ownerCheck) effect(r *schema.EffectRow) {
-	what := fmt.Sprintf(", effect %q", r.ID)
-	c.position("effect_position", what, r.AcceptedAt)
-	c.version(what, r.Payload)
-	r.Payload.Bytes = nil
-	if c.effects[r.ID] = *r; r.ReceiptID != "" {
-		c.received++
-	}
-	switch {
-	case r.ReceiptID != "" && r.Phase != 0, r.ReceiptID == "" && (r.Phase < schema.EffectQueued || r.Phase > schema.EffectParked):
-		c.wrong("effect_phase", what, "phase %d does not fit the receipt %q", r.Phase, r.ReceiptID)
-	case r.Phase == schema.EffectDelayed && c.marks[schema.EffectKey{Owner: c.key, ID: r.ID}] != r.NotBefore.UnixMicro():
-		c.wrong("timer_without_mark", what, "no relay will publish it")
-	}
-}
-
-func (c *ownerCheck) receipt(r *schema.ReceiptRow) {
-	what := fmt.Sprintf(", receipt %q", r.ID)
-	c.receipts++
-	c.position("receipt_position", what, r.RecordedAt)
-	c.version(what, r.Payload)
-	e, known := c.effects[r.EffectID]
-	switch {
-	case r.Outcome != durable.Applied && r.Outcome != durable.Rejected:
-		c.wrong("receipt_outcome", what, "%q is neither applied nor rejected", r.Outcome)
-	case r.Fence > c.Fence:
-		c.wrong("receipt_fence", what, "it has fence %d, and the owner has %d", r.Fence, c.Fence)
-	case !known:
-		c.wrong("receipt_without_effect", what, "there is no effect %q", r.EffectID)
-	case e.ReceiptID != r.ID:
-		c.wrong("second_receipt", what, "effect %q has the receipt %q", r.EffectID, e.ReceiptID)
-	}
-}
-
 func (c *ownerCheck) latest(r *schema.LatestRow) {
 	what := fmt.Sprintf(", latest value %q", r.Name)
 	c.position("latest_position", what, r.Position)
 	c.version(what, r.Payload)
-}
-
-func (c *ownerCheck) parkedEffect(r *schema.ParkedRow) {
-	e, known := c.effects[r.Effect]
-	if !known {
-		c.wrong("parked_without_effect", fmt.Sprintf(", parked effect %q", r.Effect), "there is no such effect")
-	}
-	if r.ResolvedAt.IsZero() && e.Phase == schema.EffectParked {
-		c.parked[r.Effect] = true
-	}
 }
 
 // end checks what must be there, when everything was seen.
@@ -171,7 +130,7 @@ func (c *ownerCheck) end() {
 		c.wrong("owner_closing", "", "its state is %d, and it was closed by %q and erased by %q", c.Closed, c.closing.Operator, c.closing.ErasedBy)
 	}
 	if c.Closed == schema.OwnerErased {
-		if c.through > 0 || c.snapshots+c.receipts+len(c.effects) > 0 {
+		if c.through > 0 || c.snapshots+c.receipts+c.effects > 0 {
 			c.wrong("erased_owner", "", "it was erased, and still has records")
 		}
 		return
@@ -185,20 +144,5 @@ func (c *ownerCheck) end() {
 	if c.received > c.receipts {
 		c.wrong("receipt_missing", "", "%d effects have receipts, and there are only %d", c.received, c.receipts)
 	}
-	_, marked := c.marks[schema.EffectKey{Owner: c.key, ID: ""}]
-	first := schema.EffectRow{}
-	for id, e := range c.effects {
-		if e.Phase == schema.EffectQueued && (first.ID == "" || durable.ComparePending(e.Effect, first.Effect) < 0) {
-			first = e
-		}
-		if e.Phase == schema.EffectParked && !c.parked[id] {
-			c.wrong("parked_without_reason", fmt.Sprintf(", effect %q", id), "no operator can find it")
-		}
-		if e.Phase == schema.EffectQueued && c.lease.At.IsZero() && !marked {
-			c.wrong("effect_without_lease", fmt.Sprintf(", effect %q", id), "no relay will publish it")
-		}
-	}
-	if first.ID != "" && !marked && c.lease.Relay == "" && c.lease.Kind != first.Kind {
-		c.wrong("lease_kind", fmt.Sprintf(", effect %q", first.ID), "it is of kind %q, and relays for kind %q look for it", first.Kind, c.lease.Kind)
-	}
+	c.routing()
 }

@@ -3,6 +3,7 @@ package verify
 import (
 	"context"
 	"fmt"
+	"math"
 
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -24,6 +25,9 @@ func together[R any](ctx context.Context, v *verifier, s *table.Scan[R], key int
 			f(row)
 		}
 		s.Take()
+		if err := v.resolveIfFull(ctx); err != nil {
+			return err
+		}
 	}
 }
 
@@ -42,8 +46,25 @@ func parents[R any](ctx context.Context, v *verifier, t *table.Table[R], first, 
 		if err := f(key, row); err != nil || key == last {
 			return err
 		}
+		if err := v.resolveIfFull(ctx); err != nil {
+			return err
+		}
 	}
 	v.rest = true
 	defer func() { v.rest = false }()
 	return f(last, new(R))
+}
+
+// each calls f for all rows of a table. Unlike with [table.Each], f can call [refer].
+func each[R any](ctx context.Context, v *verifier, t *table.Table[R], f func(row R)) error {
+	for s := table.NewScan(t, math.MinInt64); ; s.Take() {
+		row, err := s.Next(ctx, v.db)
+		if row == nil || err != nil {
+			return err
+		}
+		f(*row)
+		if err := v.resolveIfFull(ctx); err != nil {
+			return err
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,11 +9,9 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/durable/proof"
-	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/transfer"
@@ -27,7 +26,7 @@ type violation struct {
 
 // Run returns the violations that are still there at a second look. progress can be nil.
 func Run(ctx context.Context, db driver.Driver, progress func(records int64)) ([]violation, error) {
-	v := &verifier{db: db, progress: progress}
+	v := &verifier{db: db, progress: progress, unmarked: map[int64]string{}}
 	if progress == nil {
 		v.progress = func(int64) {}
 	}
@@ -39,11 +38,7 @@ func Run(ctx context.Context, db driver.Driver, progress func(records int64)) ([
 	}
 	var all []violation
 	for _, part := range []func(ctx context.Context, first, last int64) error{v.owners, v.sequences, v.queues, v.observers, v.others} {
-		if err := v.prepare(ctx); err != nil {
-			return nil, err
-		}
-		v.found = nil
-		if err := part(ctx, math.MinInt64, math.MaxInt64); err != nil {
+		if err := v.check(ctx, part, math.MinInt64, math.MaxInt64); err != nil {
 			return nil, err
 		}
 		lasting, err := v.again(ctx, part)
@@ -71,9 +66,9 @@ type verifier struct {
 	found    []suspect
 	rest     bool // no parent has the rows that are looked at
 
-	marks map[schema.EffectKey]int64   // the times of owners, and of effects with a time
-	tails map[eventlog.Sequence]uint64 // the next numbers
-	types map[string]bool              // event types and triggers that are registered
+	references []reference      // checks that wait for a look-up
+	unmarked   map[int64]string // the ids of owners whose marks must be searched for, by their keys
+	feedTail   uint64           // the next number of the feed
 
 	// The rows of unfinished erasures are incomplete, and are not checked.
 	erasing  map[int64]bool // by the key of their parent
@@ -102,6 +97,25 @@ func (v *verifier) looked() {
 	}
 }
 
+// check sets found to the suspects of a part, ordered by their keys.
+func (v *verifier) check(ctx context.Context, part func(ctx context.Context, first, last int64) error, first, last int64) error {
+	if err := v.prepare(ctx); err != nil {
+		return err
+	}
+	v.found = nil
+	if err := part(ctx, first, last); err != nil {
+		return err
+	}
+	if err := v.resolve(ctx); err != nil {
+		return err
+	}
+	if err := v.findMarks(ctx); err != nil {
+		return err
+	}
+	slices.SortStableFunc(v.found, func(a, b suspect) int { return cmp.Compare(a.key, b.key) })
+	return nil
+}
+
 // again returns the violations that are found each time.
 func (v *verifier) again(ctx context.Context, part func(ctx context.Context, first, last int64) error) (lasting []violation, err error) {
 	const times = 3
@@ -114,11 +128,7 @@ func (v *verifier) again(ctx context.Context, part func(ctx context.Context, fir
 		}
 		same, found = found[:n], found[n:]
 		for range times {
-			if err := v.prepare(ctx); err != nil {
-				return nil, err
-			}
-			v.found = nil
-			if err := part(ctx, key, key); err != nil {
+			if err := v.check(ctx, part, key, key); err != nil {
 				return nil, err
 			}
 			same = slices.DeleteFunc(slices.Clone(same), func(s suspect) bool {
@@ -137,7 +147,6 @@ func (v *verifier) again(ctx context.Context, part func(ctx context.Context, fir
 
 // prepare reads what is small, and what the checks of other records need.
 func (v *verifier) prepare(ctx context.Context) error {
-	v.marks, v.tails, v.types = map[schema.EffectKey]int64{}, map[eventlog.Sequence]uint64{}, map[string]bool{}
 	v.erasing = map[int64]bool{}
 	v.dropping = map[countersign.Namespace]bool{}
 	err := erasure.Each(ctx, v.db, func(_ string, e *erasure.Erasure) {
@@ -149,39 +158,17 @@ func (v *verifier) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := table.Each(ctx, v.db, schema.MarkTable, func(m schema.MarkRow) { v.marks[schema.EffectKey{Owner: m.Owner, ID: m.Effect}] = m.At }); err != nil {
-		return err
-	}
-	if err := table.Each(ctx, v.db, schema.SequenceTable, func(s schema.SequenceRow) { v.tails[s.Sequence] = s.Next }); err != nil {
-		return err
-	}
-	if err := table.Each(ctx, v.db, schema.TriggerTable, func(t schema.TriggerRow) { v.types["trigger/"+t.EventStore+"\x00"+t.ID] = true }); err != nil {
-		return err
-	}
-	return table.Each(ctx, v.db, schema.DefinitionTable, func(d schema.DefinitionRow) {
-		v.types[fmt.Sprintf("type/%s\x00%s\x00%d", d.EventStore, d.Name, d.Generation)] = d.Kind == eventlog.EventTypeDefinition
-	})
+	v.referToTail(events.Feed, func(tail uint64) { v.feedTail = tail })
+	return v.resolve(ctx)
 }
 
 // others verifies the tables that stand alone. Their violations have the key 0.
 func (v *verifier) others(ctx context.Context, _, _ int64) error {
-	if err := table.Each(ctx, v.db, schema.EffectReceiptTable, func(r receipt.Receipt) {
-		v.looked()
-		next := v.tails[eventlog.Sequence{Namespace: r.Key.Namespace, Name: r.Sequence}]
-		if r.Outcome == receipt.Appended && (r.First > r.Last || r.Last >= next) && !v.dropping[r.Key.Namespace] {
-			v.wrong(0, "effect_receipt_events", fmt.Sprintf("receipt of effect %q of occurrence %q", r.Key.Effect, r.Key.Occurrence), "it names the events %d to %d, and the next number is %d", r.First, r.Last, next)
-		}
-	}); err != nil {
+	if err := each(ctx, v, schema.EffectReceiptTable, v.effectReceipt); err != nil {
 		return err
 	}
-	var saved []schema.CheckpointRow
-	if err := table.Each(ctx, v.db, schema.CheckpointTable, func(c schema.CheckpointRow) { saved = append(saved, c) }); err != nil {
+	if err := v.checkpoints(ctx); err != nil {
 		return err
-	}
-	for some := range slices.Chunk(saved, table.PageRows) {
-		if err := v.checkpoints(ctx, some); err != nil {
-			return err
-		}
 	}
 	if err := table.Each(ctx, v.db, schema.EvidenceTable, v.evidence); err != nil {
 		return err
@@ -190,29 +177,4 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 		return err
 	}
 	return v.definitions(ctx)
-}
-
-func (v *verifier) checkpoints(ctx context.Context, some []schema.CheckpointRow) error {
-	owners := schema.OwnerByID.Find()
-	for _, c := range some {
-		owners.Add(schema.OwnerRow{ID: c.Owner})
-	}
-	if err := v.db.Read(ctx, &owners.Read); err != nil {
-		return err
-	}
-	positions := map[string]uint64{}
-	for o := range owners.Each {
-		positions[o.ID] = o.Position
-	}
-	for _, c := range some {
-		v.looked()
-		what := fmt.Sprintf("checkpoint of projection %q for owner %q", c.Projection, c.Owner)
-		if at, known := positions[c.Owner]; !known || c.Through > at {
-			v.wrong(0, "checkpoint_past_owner", what, "it is at position %d, and the owner at %d", c.Through, at)
-		}
-		if err := (proof.Checkpoint{Through: c.Through, ProjectionVersion: c.Version, Entries: schema.DecodeEntries(c.Entries)}).Validate(); err != nil {
-			v.wrong(0, "checkpoint", what, "%v", err)
-		}
-	}
-	return nil
 }
