@@ -1,0 +1,95 @@
+package csgorm
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+	"sync/atomic"
+
+	"github.com/countersign/countersign/store"
+	"gorm.io/gorm"
+)
+
+// A connection runs GORM's statements in the transaction of one run of a handler.
+type connection struct {
+	*sql.Tx
+	handle     *sql.DB
+	statements gorm.ConnPool // Tx, or GORM's prepared statements on it
+
+	begun   atomic.Int64          // savepoints so far
+	open    atomic.Int64          // savepoints that have not ended
+	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
+}
+
+func newConnection(orm *gorm.DB, handle *sql.DB, tx *sql.Tx) *connection {
+	c := &connection{Tx: tx, handle: handle, statements: tx}
+	if prepared, ok := orm.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
+		c.statements = &gorm.PreparedStmtTX{Tx: tx, PreparedStmtDB: prepared}
+	}
+	return c
+}
+
+// session returns a copy of orm that works on the connection.
+func (c *connection) session(ctx context.Context, orm *gorm.DB) *gorm.DB {
+	db := orm.WithContext(ctx) // it has its own Config and Statement
+	db.Statement.ConnPool = &outermost{c}
+	db.ConnPool = db.Statement.ConnPool // GORM goes back to this one after each write
+	db.DisableNestedTransaction = false // to the handler, its Transaction is not a nested one
+	return db
+}
+
+var errLeftOpen = &store.StatementError{Err: errors.New("csgorm: the handler has called Begin, and neither Commit nor Rollback")}
+
+// outcome returns the error of a run whose handler has returned err.
+func (c *connection) outcome(err error) error {
+	if failure := c.failure.Load(); failure != nil && (err == nil || isConflict(*failure)) {
+		return *failure
+	}
+	if err == nil && c.open.Load() > 0 {
+		return errLeftOpen
+	}
+	return err
+}
+
+// isConflict reports whether err is a deadlock or a serialization failure of Postgres.
+func isConflict(err error) bool {
+	var server interface{ SQLState() string }
+	return errors.As(err, &server) && (server.SQLState() == "40P01" || server.SQLState() == "40001")
+}
+
+// noteConflict remembers err if it is a conflict, and returns it.
+func (c *connection) noteConflict(err error) error {
+	if isConflict(err) {
+		c.failure.CompareAndSwap(nil, &err)
+	}
+	return err
+}
+
+// GetDBConn implements [gorm.GetDBConnector].
+func (c *connection) GetDBConn() (*sql.DB, error) { return c.handle, nil }
+
+// ExecContext implements [gorm.ConnPool].
+func (c *connection) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	switch {
+	case strings.HasPrefix(query, rollbackTo):
+		return c.undo(ctx, query)
+	case strings.HasPrefix(query, setSavepoint): // its random name would fill the cache of prepared statements
+		return c.Tx.ExecContext(ctx, query, args...)
+	}
+	result, err := c.statements.ExecContext(ctx, query, args...)
+	return result, c.noteConflict(err)
+}
+
+// QueryContext implements [gorm.ConnPool].
+func (c *connection) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	rows, err := c.statements.QueryContext(ctx, query, args...)
+	return rows, c.noteConflict(err)
+}
+
+// QueryRowContext implements [gorm.ConnPool].
+func (c *connection) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	row := c.statements.QueryRowContext(ctx, query, args...)
+	_ = c.noteConflict(row.Err())
+	return row
+}

@@ -1,0 +1,167 @@
+// Package csgorm gives the handlers of [once.Do] and of package idempotency a *gorm.DB. What they
+// write with it commits together with their answer, once.
+//
+// It works on Postgres, and on SQLite with gorm.io/driver/sqlite or github.com/glebarez/sqlite. It
+// registers no SQLite driver. The guide is docs/stack.md.
+package csgorm
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"reflect"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/postgres"
+	"gorm.io/gorm"
+)
+
+// A Database runs transactions of a store on GORM's connections. It is safe for concurrent use.
+type Database struct {
+	store store.Transactor
+	orm   *gorm.DB
+}
+
+// A Tx is a handler's transaction. It also has the methods of the store's own transactions, such as
+// Record: the documentation of package [store] lists them under "Methods".
+type Tx struct {
+	// DB has your configuration, plugins and hooks, and the handler's context. Use it in one goroutine
+	// at a time, and only until the handler returns.
+	//
+	// Its Transaction and Begin set a savepoint, and ignore their options. So does GORM's default
+	// transaction around each write. If you call Commit or Rollback on DB itself, also deferred,
+	// nothing is written, and InTx returns an error.
+	DB *gorm.DB
+
+	engine.Tx
+}
+
+var (
+	_ once.Database[*Tx] = Database{}
+	_ store.Backend      = (*Tx)(nil)
+)
+
+// On returns the database to pass to [once.Do]. db is one of these:
+//
+//   - a [*postgres.Store] on the same database as orm;
+//   - a SQLite store on the same *sql.DB as orm: pass the result of orm.DB() to Migrate and New of
+//     package [github.com/countersign/countersign/store/sqlite/sqlitedb].
+//
+// With anything else, InTx returns a [*countersign.MalformedError].
+func On(db store.Transactor, orm *gorm.DB) Database { return Database{store: db, orm: orm} }
+
+// Telemetry returns that of the store, or nil.
+func (d Database) Telemetry() countersign.Telemetry {
+	observed, ok := d.store.(interface{ Telemetry() countersign.Telemetry })
+	if !ok || reflect.ValueOf(observed).IsZero() {
+		return nil
+	}
+	return observed.Telemetry()
+}
+
+// InTx runs body in a transaction, and commits it if body returns nil. Its guarantees and errors are
+// those of the store's InTx. On Postgres, body runs again after a deadlock, also one in a nested
+// transaction. If body leaves a transaction of tx.DB.Begin open, nothing is written, and the error is
+// a [*store.StatementError].
+func (d Database) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx) error) error {
+	if body == nil {
+		return &countersign.MalformedError{Field: "body", Reason: "is nil"}
+	}
+	handle, err := handleOf(d.orm)
+	if err != nil {
+		return err
+	}
+	run := func(ctx context.Context, tx *sql.Tx, records engine.Tx) error {
+		conn := newConnection(d.orm, handle, tx)
+		return conn.outcome(body(ctx, &Tx{DB: conn.session(ctx, d.orm), Tx: records}))
+	}
+	switch db := d.store.(type) {
+	case postgresStore:
+		return db.OnSQL(handle).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error { return run(ctx, tx.SQL, tx.Tx.Tx) })
+	case sqliteStore:
+		if reflect.ValueOf(db).IsZero() {
+			return store.ErrClosed
+		}
+		if db.DB() != handle { // it may be another file, or another copy of SQLite, which loses commits
+			return &countersign.MalformedError{Field: "store", Reason: "has another *sql.DB than GORM: pass the result of GORM's DB() to sqlitedb.Migrate and sqlitedb.New"}
+		}
+		return d.store.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+			own, hasOwn := fieldOf[*sql.Tx](tx)
+			records, hasRecords := fieldOf[engine.Tx](tx)
+			if !hasOwn || !hasRecords {
+				return d.unsupported()
+			}
+			return run(ctx, own, records)
+		})
+	}
+	return d.unsupported()
+}
+
+type postgresStore interface {
+	OnSQL(*sql.DB) postgres.SQLStore
+}
+
+type sqliteStore interface{ DB() *sql.DB }
+
+func (d Database) unsupported() error {
+	return &countersign.MalformedError{Field: "store", Reason: fmt.Sprintf("is a %T, not a store on Postgres or SQLite", d.store)}
+}
+
+// fieldOf returns the exported field of type T of a SQLite store's transaction. To name the
+// transaction's type would import package sqlite, whose driver can't be linked beside glebarez'.
+func fieldOf[T any](tx store.Backend) (value T, ok bool) {
+	fields := reflect.Indirect(reflect.ValueOf(tx))
+	if fields.Kind() != reflect.Struct {
+		return value, false
+	}
+	for field, v := range fields.Fields() {
+		if field.IsExported() && field.Type == reflect.TypeFor[T]() {
+			return reflect.TypeAssert[T](v)
+		}
+	}
+	return value, false
+}
+
+func handleOf(orm *gorm.DB) (*sql.DB, error) {
+	const field = "GORM handle"
+	if orm == nil || orm.Config == nil || orm.Statement == nil {
+		return nil, &countersign.MalformedError{Field: field, Reason: "is not from gorm.Open"}
+	}
+	if orm.DryRun {
+		return nil, &countersign.MalformedError{Field: field, Reason: "has DryRun set, so answers would be stored without their rows"}
+	}
+	if _, isTx := orm.Statement.ConnPool.(gorm.TxCommitter); isTx {
+		return nil, &countersign.MalformedError{Field: field, Reason: "is a transaction: use once.In with csgorm.SQLTx"}
+	}
+	handle, err := orm.DB()
+	if err != nil {
+		return nil, &countersign.MalformedError{Field: field, Reason: "has no *sql.DB: " + err.Error()}
+	}
+	return handle, nil
+}
+
+// SQLTx returns the *sql.Tx of a transaction of GORM, or nil if tx is none. Pass it to the store's
+// TxSQL on Postgres, or Tx on SQLite, to work in a transaction that you have begun yourself.
+func SQLTx(tx *gorm.DB) *sql.Tx {
+	if tx == nil || tx.Statement == nil {
+		return nil
+	}
+	return unwrap(tx.Statement.ConnPool)
+}
+
+func unwrap(pool gorm.ConnPool) *sql.Tx {
+	switch pool := pool.(type) {
+	case *sql.Tx:
+		return pool
+	case *gorm.PreparedStmtTX:
+		return unwrap(pool.Tx)
+	case *outermost:
+		return pool.Tx
+	case *savepoint:
+		return pool.Tx
+	}
+	return nil
+}

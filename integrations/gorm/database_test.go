@@ -1,0 +1,255 @@
+package csgorm_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	csgorm "github.com/countersign/countersign/integrations/gorm"
+	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/sqlite/sqlitedb"
+	glebarez "github.com/glebarez/sqlite"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	gormpostgres "gorm.io/driver/postgres"
+	"gorm.io/gorm"
+	"gorm.io/gorm/logger"
+)
+
+// A setup is a driver and a configuration of GORM.
+type setup struct {
+	kind       acceptance.Kind
+	dialect    func(dsn string) gorm.Dialector
+	isPrepared bool
+}
+
+var setups = map[string]setup{
+	"postgres": {kind: acceptance.Postgres, dialect: gormpostgres.Open},
+	"glebarez": {kind: acceptance.SQLite, dialect: glebarez.Open},
+}
+
+func onEachSetup(t *testing.T, test func(*testing.T, setup)) {
+	for name, s := range setups {
+		t.Run(name, func(t *testing.T) { test(t, s) })
+		s.isPrepared = true
+		t.Run(name+" prepared", func(t *testing.T) { test(t, s) })
+	}
+}
+
+type anyStore interface {
+	store.Transactor
+	Close() error
+}
+
+func (s setup) open(t *testing.T, at acceptance.Place) (db anyStore, orm *gorm.DB) {
+	orm, err := gorm.Open(s.dialect(at.DSN), &gorm.Config{PrepareStmt: s.isPrepared, Logger: logger.Discard})
+	require.NoError(t, err)
+	handle, err := orm.DB()
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, handle.Close()) })
+	if s.kind == acceptance.Postgres {
+		db, err = postgres.Open(t.Context(), at.DSN, &postgres.Options{Schema: at.Schema, BusyTimeout: time.Minute, Telemetry: marking{}})
+	} else {
+		require.NoError(t, sqlitedb.Migrate(t.Context(), handle, nil))
+		db, err = sqlitedb.New(t.Context(), handle, &sqlitedb.Options{BusyTimeout: time.Minute, Telemetry: marking{}})
+	}
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	return db, orm
+}
+
+// marking puts the name of each operation into its context.
+type marking struct{}
+
+func (marking) Trace(context.Context) string { return "" }
+
+func (marking) Begin(ctx context.Context, op countersign.Operation) (context.Context, func(countersign.Result)) {
+	return context.WithValue(ctx, marking{}, op.Name), nil
+}
+
+type Order struct{ ID string }
+
+func TestAcceptance(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		acceptance.Run(t, s.kind, func(t *testing.T, at acceptance.Place) acceptance.Service {
+			db, orm := s.open(t, at)
+			handle, err := orm.DB()
+			require.NoError(t, err)
+			return acceptance.Service{DB: handle, Deliver: func(ctx context.Context, id string, handle acceptance.Handler) (string, error) {
+				return once.Do(ctx, csgorm.On(db, orm), once.Message{Handler: "place", ID: id}, func(ctx context.Context, tx *csgorm.Tx) (string, error) {
+					assert.EqualValues(t, countersign.HandleMessage, tx.DB.Statement.Context.Value(marking{}))
+					return handle(ctx, acceptance.Tx{
+						Insert:   func(_ context.Context, id string) error { return tx.DB.Create(&Order{ID: id}).Error },
+						Exec:     func(_ context.Context, statement string) error { return tx.DB.Exec(statement).Error },
+						Rollback: func() { tx.DB.Rollback() },
+					})
+				})
+			}}
+		})
+	})
+}
+
+var errMine = errors.New("mine")
+
+// A hookedOrder writes a second row in a hook.
+type hookedOrder struct {
+	ID      string
+	failure error
+}
+
+func (hookedOrder) TableName() string { return "orders" }
+
+func (o *hookedOrder) AfterCreate(tx *gorm.DB) error {
+	return errors.Join(create(tx, o.ID+" hook"), o.failure)
+}
+
+func create(db *gorm.DB, id string) error { return db.Create(&Order{ID: id}).Error }
+
+// takeOrders returns the ids of all orders, and deletes them.
+func takeOrders(t *testing.T, orm *gorm.DB) (ids []string) {
+	require.NoError(t, orm.Model(&Order{}).Order("id").Pluck("id", &ids).Error)
+	require.NoError(t, orm.Exec("DELETE FROM orders").Error)
+	return ids
+}
+
+// habits are handlers that were written for a plain *gorm.DB.
+var habits = map[string]func(db *gorm.DB) error{
+	"hook": func(db *gorm.DB) error { return db.Create(&hookedOrder{ID: "a"}).Error },
+	"hook that fails": func(db *gorm.DB) error {
+		db.Create(&hookedOrder{ID: "a", failure: errMine})
+		return create(db, "b")
+	},
+	"unique violation": func(db *gorm.DB) error {
+		_ = create(db, "a")
+		_ = create(db, "a")
+		return create(db, "b")
+	},
+	"nested transactions": func(db *gorm.DB) error {
+		return db.Transaction(func(tx *gorm.DB) error {
+			_ = tx.Transaction(func(tx *gorm.DB) error { return errors.Join(create(tx, "a"), errMine) })
+			return tx.Transaction(func(tx *gorm.DB) error { return create(tx, "b") })
+		})
+	},
+	"transaction whose context ends": func(db *gorm.DB) error {
+		ctx, cancel := context.WithCancel(db.Statement.Context)
+		defer cancel()
+		_ = db.WithContext(ctx).Transaction(func(tx *gorm.DB) error {
+			defer cancel()
+			return errors.Join(create(tx, "a"), errMine)
+		})
+		return create(db, "b")
+	},
+	"begin and commit": func(db *gorm.DB) error {
+		tx := db.Begin()
+		defer tx.Rollback()
+		return errors.Join(create(tx, "a"), tx.Commit().Error)
+	},
+	"begin and rollback": func(db *gorm.DB) error {
+		tx := db.Begin()
+		return errors.Join(create(tx, "a"), tx.Rollback().Error, create(db, "b"))
+	},
+	"write after a write": func(db *gorm.DB) error {
+		return db.Create(&Order{ID: "a"}).Exec("INSERT INTO orders VALUES ('b')").Error
+	},
+	"save":             func(db *gorm.DB) error { return db.Save(&Order{ID: "a"}).Error },
+	"batches":          func(db *gorm.DB) error { return db.CreateInBatches([]Order{{"a"}, {"b"}, {"c"}}, 2).Error },
+	"prepared session": func(db *gorm.DB) error { return create(db.Session(&gorm.Session{PrepareStmt: true}), "a") },
+	"generics":         func(db *gorm.DB) error { return gorm.G[Order](db).Create(db.Statement.Context, &Order{ID: "a"}) },
+}
+
+// GORM without this package is the oracle.
+func TestHandlersKeepTheirMeaning(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+		require.NoError(t, orm.AutoMigrate(&Order{}))
+		inTx := func(body func(*gorm.DB) error) error {
+			return csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error { return body(tx.DB) })
+		}
+		for name, habit := range habits {
+			require.NoError(t, habit(orm), name)
+			want := takeOrders(t, orm)
+			require.NotEmpty(t, want, name)
+			require.NoError(t, inTx(habit), name)
+			assert.Equal(t, want, takeOrders(t, orm), name)
+			require.ErrorIs(t, inTx(func(db *gorm.DB) error { return errors.Join(habit(db), errMine) }), errMine, name)
+			assert.Empty(t, takeOrders(t, orm), name)
+		}
+
+		require.ErrorContains(t, inTx(func(db *gorm.DB) error { return create(db.Begin(), "a") }), "neither Commit nor Rollback")
+		require.Error(t, inTx(func(db *gorm.DB) error {
+			defer db.Commit()
+			return create(db, "a")
+		}))
+		assert.Empty(t, takeOrders(t, orm))
+
+		if prepared, ok := orm.ConnPool.(*gorm.PreparedStmtDB); ok {
+			require.NoError(t, inTx(func(db *gorm.DB) error { return db.Exec("SELECT 42").Error }))
+			assert.Contains(t, prepared.Stmts.Keys(), "SELECT 42")
+			assert.NotContains(t, fmt.Sprint(prepared.Stmts.Keys()), "SAVEPOINT")
+		}
+	})
+}
+
+func TestNestedTransactionTakesItsJobsAlong(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+		require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, tx *csgorm.Tx) error {
+			err := tx.DB.Transaction(func(*gorm.DB) error {
+				require.NoError(t, tx.Record(ctx, "ship", "undone", 1))
+				return errMine
+			})
+			require.ErrorIs(t, err, errMine)
+			return tx.Record(ctx, "ship", "kept", 1)
+		}))
+		table := "occurrences"
+		if s.kind == acceptance.SQLite {
+			table = sqlitedb.DefaultPrefix + table
+		}
+		var jobs int64
+		require.NoError(t, orm.Table(table).Count(&jobs).Error)
+		assert.EqualValues(t, 1, jobs)
+	})
+}
+
+// The handler takes the deadlock for a reason to refuse its message.
+func TestDeadlockInNestedTransactionRunsTheHandlerAgain(t *testing.T) {
+	db, orm := setups["postgres"].open(t, acceptance.NewPlace(t, acceptance.Postgres))
+	runs := 0
+	answer, err := once.Do(t.Context(), csgorm.On(db, orm), once.Message{Handler: "place", ID: "1"}, func(_ context.Context, tx *csgorm.Tx) (int, error) {
+		runs++
+		if runs > 1 {
+			return runs, nil
+		}
+		return runs, once.Refuse(tx.DB.Transaction(func(tx *gorm.DB) error {
+			return tx.Exec("DO $$ BEGIN RAISE deadlock_detected; END $$").Error
+		}))
+	})
+	require.NoError(t, err)
+	assert.Equal(t, 2, answer)
+}
+
+func TestWrongHandlesAreRefused(t *testing.T) {
+	db, orm := setups["glebarez"].open(t, acceptance.NewPlace(t, acceptance.SQLite))
+	_, other := setups["glebarez"].open(t, acceptance.NewPlace(t, acceptance.SQLite))
+	tx := orm.Begin()
+	defer tx.Rollback()
+	for reason, wrong := range map[string]csgorm.Database{
+		"not from gorm.Open": {},
+		"another *sql.DB":    csgorm.On(db, other),
+		"is a transaction":   csgorm.On(db, tx),
+		"DryRun":             csgorm.On(db, orm.Session(&gorm.Session{DryRun: true})),
+		"Postgres or SQLite": csgorm.On(memory.New(), orm),
+		"<nil>":              csgorm.On(nil, orm),
+	} {
+		_, err := once.Do(t.Context(), wrong, once.Message{Handler: "place", ID: "1"}, func(context.Context, *csgorm.Tx) (int, error) { return 0, nil })
+		assert.ErrorAs(t, err, new(*once.UsageError))
+		assert.ErrorContains(t, err, reason)
+	}
+}
