@@ -13,7 +13,7 @@ import (
 // import those on lower floors only.
 var floors = [][]string{
 	{"", "internal/digest", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
-	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/operator"},
+	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/operator"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
@@ -34,7 +34,7 @@ var floors = [][]string{
 	{"store/engine"},
 	{"store/driver/kv", "store/sqlite/sqlitedb"},
 	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/testing/clusters", "internal/testing/tour"},
-	{"internal/testing/processes", "brokertest", "countersigntest"},
+	{"internal/testing/acceptance", "internal/testing/processes", "brokertest", "countersigntest"},
 	{"storetest", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
 	{"internal/testing/backendtest"},
 	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testing/runtests", "internal/snippets", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},

@@ -130,7 +130,7 @@ func AckSafe(err error) bool {
 	}
 	_, refused := errors.AsType[*RefusedError](err)
 	_, unreadable := errors.AsType[*UnreadableAnswerError](err)
-	return refused || unreadable
+	return (refused || unreadable) && !isUncommitted(err)
 }
 
 // IsDeadLetter reports whether an error of [Do] says that this message was not handled

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -16,6 +17,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
+// savepoints keeps the embedded field unexported.
+type savepoints = savepoint.Carrier
+
 // A Tx is what a [Store] can do in one transaction.
 type Tx struct {
 	*Owners
@@ -27,6 +31,7 @@ type Tx struct {
 	*Ledger
 	*Acts
 	*AnswerReader
+	savepoints
 
 	telemetry countersign.Telemetry
 }
@@ -64,6 +69,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
+		savepoints:   savepoint.Carry(db, settlement),
 		telemetry:    h.Telemetry,
 	}
 	tx.Projections = owners.NewProjections(h, tx.Owners)

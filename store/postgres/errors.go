@@ -113,7 +113,7 @@ func Classify(err error) error {
 	switch {
 	case errors.Is(err, pgx.ErrTxClosed), errors.Is(err, sql.ErrTxDone):
 		return store.ErrTxDone
-	case errors.Is(err, pgx.ErrTxCommitRollback):
+	case isCommitOfFailedTx(err):
 		return errWentOn
 	case pgconn.SafeToRetry(err), errors.As(err, new(*pgconn.ConnectError)):
 		return &store.UnavailableError{Reason: "the statement was not sent", Err: err}
@@ -163,7 +163,10 @@ func wrap(err error, waited time.Duration) error {
 // answer returns the server's error in err, or nil: then the connection failed,
 // or the request did not get as far as the server.
 func answer(err error) *pgconn.PgError {
-	e, _ := errors.AsType[*pgconn.PgError](err)
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		return answerOfOtherDriver(err)
+	}
 	return e
 }
 
@@ -230,5 +233,5 @@ func planChanged(e *pgconn.PgError) bool { return e.Routine == "RevalidateCached
 // driver waited for an answer.
 func isConnectionError(err error) bool {
 	return errors.As(err, new(net.Error)) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) ||
-		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || isBadConn(err)
 }

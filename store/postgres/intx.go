@@ -148,7 +148,7 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 	t.PGX = own
 	defer own.end()
 	defer rollback(conn) // if it is not committed: the body failed or panicked
-	return s.runBody(ctx, conn, t, bodySteps{
+	return s.runBody(ctx, pgxConn{s, conn}, t, bodySteps{
 		body: func(ctx context.Context) error {
 			defer t.body.fuse.disarm(conn)
 			defer t.end()
@@ -191,10 +191,10 @@ type bodySteps struct {
 }
 
 // runBody runs a body in a transaction on the connection, commits it, and keeps what the next run must know.
-func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, steps bodySteps) (repeat bool, err error) {
+func (s *Store) runBody(ctx context.Context, conn bodyConn, t *Tx, steps bodySteps) (repeat bool, err error) {
 	run := t.body
 	run.server.CompareAndSwap(0, s.failover.lastServer.Load())
-	stop := s.watchServer(conn, watchPeriod, func() serverID { return serverID(run.server.Load()) })
+	stop := conn.watch(func() serverID { return serverID(run.server.Load()) })
 	defer stop()
 	err = steps.body(context.WithValue(ctx, inBody{s}, true))
 	repeat, err = s.finishBody(ctx, conn, t, err, steps.commit)
@@ -207,12 +207,11 @@ func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, steps bodySt
 	case cameTooLate(err) && run.guard == cursorGuard && !t.isUsed:
 		run.guard = settingGuard
 		return true, err
-	case wasDemoted(conn, err):
-		_ = conn.Close(ctx) // it may belong to a *sql.DB, which can't be reset
+	case conn.closeIfDemoted(ctx, err):
 		return s.leaveServer(), err
 	case errors.Is(err, countersign.ErrRefused) && !errors.Is(err, store.ErrTxDone) && t.isUsed && t.snapshot.hasStandby:
 		// The caller may drop its message because of a record that the body has found.
-		if !steps.rollback() || s.confirm(ctx, conn, t.snapshot.sessionState) != nil {
+		if !steps.rollback() || conn.confirm(ctx, t.snapshot.sessionState) != nil {
 			return false, &durable.UnknownOutcomeError{Op: durable.OpTransaction, Err: standby.ErrUnconfirmed}
 		}
 	}
@@ -220,17 +219,17 @@ func (s *Store) runBody(ctx context.Context, conn *pgx.Conn, t *Tx, steps bodySt
 }
 
 // finishBody commits after the body has returned err, unless something has failed.
-func (s *Store) finishBody(ctx context.Context, conn *pgx.Conn, t *Tx, err error, commit func(release *statement) error) (repeat bool, _ error) {
+func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error, commit func(release *statement) error) (repeat bool, _ error) {
 	run := t.body
 	begin, own := t.s.(*beginningSession)
 	begun := !own || begin.sent
-	status := conn.PgConn().TxStatus()
+	status := conn.txStatus()
 	switch {
 	case errors.Is(run.failed, errMessageLocked):
 		return false, errMessageLocked
-	case run.fuse.blown.Load() && (err == nil || conn.IsClosed() || isRefusedCommit(err)):
+	case run.fuse.blown.Load() && (err == nil || conn.isClosed() || isRefusedCommit(err)):
 		return false, errEndedByBody
-	case err == nil && conn.PgConn().IsBusy():
+	case err == nil && conn.isBusy():
 		return false, errOpenRows
 	case again(run.failed) || errors.Is(run.failed, errOutOfOrder):
 		return true, t.broken
@@ -276,13 +275,13 @@ var errEndedByBody = fmt.Errorf("postgres: the transaction's body has ended it; 
 // failedInBody says what an error means that a body returned. It may be that of a
 // statement of the body's own, which the server did not carry out for a passing
 // reason. Only the connection tells whether that was in this transaction.
-func failedInBody(ctx context.Context, conn *pgx.Conn, err error) (repeat bool, _ error) {
+func failedInBody(ctx context.Context, conn bodyConn, err error) (repeat bool, _ error) {
 	switch e := answer(err); {
 	case ctx.Err() != nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded): // the body's own, too
 		return false, err
-	case conn.IsClosed() && (idledOut(err) || e == nil && isConnectionError(err) || e != nil && e.SeverityUnlocalized == "FATAL"):
+	case conn.isClosed() && (idledOut(err) || e == nil && isConnectionError(err) || e != nil && e.SeverityUnlocalized == "FATAL"):
 		return true, &store.UnavailableError{Reason: connectionLost, Err: err}
-	case e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected || planChanged(e)) && conn.PgConn().TxStatus() == 'E':
+	case e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected || planChanged(e)) && conn.txStatus() == 'E':
 		return true, &store.BusyError{Err: err}
 	}
 	return false, err

@@ -2,10 +2,8 @@ package postgres
 
 import (
 	"context"
-	"database/sql"
 	"encoding/binary"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -165,42 +163,4 @@ func (s boundSession) run(ctx context.Context, statements ...*statement) (err er
 		return &store.BusyError{Waited: time.Since(started), Err: err}
 	}
 	return err
-}
-
-// sqlSession is a session on a transaction of database/sql, a statement at a time.
-type sqlSession struct{ tx *sql.Tx }
-
-func (s sqlSession) run(ctx context.Context, statements ...*statement) error {
-	for _, st := range statements {
-		if st.types == nil {
-			if _, err := s.tx.ExecContext(ctx, st.text, st.args...); err != nil {
-				return err
-			}
-		} else if err := s.query(ctx, st); err != nil {
-			return err
-		}
-		st.done = true
-	}
-	return nil
-}
-
-func (s sqlSession) query(ctx context.Context, st *statement) (err error) {
-	rows, err := s.tx.QueryContext(ctx, st.text, st.args...)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, rows.Close()) }()
-	values, targets := make([]any, len(st.types)), make([]any, len(st.types))
-	for i := range values {
-		targets[i] = &values[i]
-	}
-	for rows.Next() {
-		if err := rows.Scan(targets...); err != nil {
-			return err
-		}
-		if st.row = values; st.onRow != nil {
-			st.onRow(values)
-		}
-	}
-	return rows.Err()
 }

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"database/sql"
+	sqldriver "database/sql/driver"
 	"errors"
 	"time"
 
@@ -28,9 +29,21 @@ type SQLTx struct {
 }
 
 // OnSQL is for applications that use Postgres through database/sql. Its InTx, and so
-// package once, gives the body a *sql.Tx of your db. The db must use pgx's driver (package
-// github.com/jackc/pgx/v5/stdlib) and lead to the database of the store.
+// package once, gives the body a *sql.Tx of your db, which must lead to the database of the store.
+//
+// Any driver works. pgx's (package github.com/jackc/pgx/v5/stdlib) needs the fewest round trips, also inside a
+// wrapper with a method Raw, such as github.com/XSAM/otelsql. With other drivers, two things are not prevented.
+// If a body sends ROLLBACK as SQL text and goes on, its later statements commit on their own; InTx still fails. And a
+// wait for a frozen server ends only when the driver gives up.
 func (s *Store) OnSQL(db *sql.DB) SQLStore { return SQLStore{s, db} }
+
+// Telemetry returns that of the store, or nil.
+func (d SQLStore) Telemetry() countersign.Telemetry {
+	if d.store == nil {
+		return nil
+	}
+	return d.store.Telemetry()
+}
 
 // InTx is [Store.InTx] with a transaction of database/sql. Each statement is a round trip.
 func (d SQLStore) InTx(ctx context.Context, body func(ctx context.Context, tx *SQLTx) error) error {
@@ -55,39 +68,26 @@ func (d SQLStore) attempt(ctx context.Context, runs *bodyRuns, body func(ctx con
 		return lost(err), err
 	}
 	defer func() { _ = pooled.Close() }()
+	if conn == nil {
+		return d.attemptOnAnyDriver(ctx, pooled, runs, body)
+	}
 	level, err := s.bodyLevel(ctx, conn)
 	if err != nil {
 		err = s.readError(ctx, lostConnection(err), time.Now())
 		return lost(err), err
 	}
-	// database/sql rolls back when the transaction's context ends. That must not happen
-	// while the commit is under way.
-	txCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
-	hangs := time.AfterFunc(answerTimeout, cancel)
-	tx, err := pooled.BeginTx(txCtx, &sql.TxOptions{Isolation: sqlLevels[level]})
-	hangs.Stop()
+	tx, err := beginSQL(ctx, pooled, level)
 	if err != nil {
-		err = wrap(lostConnection(err), 0)
 		return lost(err), err
 	}
-	rollback := func() bool {
-		defer time.AfterFunc(rollbackTimeout, cancel).Stop()
-		err := tx.Rollback()
-		return err == nil || errors.Is(err, sql.ErrTxDone)
-	}
-	defer rollback() // if it is not committed
+	defer tx.end()
 	t, begin := s.newBody(conn, runs)
 	t.s = begin.session // the body's statements do not pass through this package, so nothing can wait for them
-	if err := t.s.run(ctx, t.setUp()...); err != nil {
-		err = s.readError(ctx, lostConnection(err), time.Now())
-		if again(err) && t.snapshot.hasSnapshot {
-			runs.losses++
-		}
-		return lost(err) || again(err), err
+	if repeat, err := d.setUp(ctx, t); err != nil {
+		return repeat, err
 	}
 	t.body.fuse.arm(conn)
-	return s.runBody(ctx, conn, t, bodySteps{
+	return s.runBody(ctx, pgxConn{s, conn}, t, bodySteps{
 		body: func(ctx context.Context) error {
 			defer func() {
 				t.end()
@@ -96,22 +96,58 @@ func (d SQLStore) attempt(ctx context.Context, runs *bodyRuns, body func(ctx con
 					return nil
 				})
 			}()
-			return body(ctx, &SQLTx{t, tx})
+			return body(ctx, &SQLTx{t, tx.Tx})
 		},
 		commit: func(release *statement) error {
 			late, done := patient(ctx)
 			defer done()
-			err := d.commit(late, conn, release, t.neededWAL(), func() error {
-				defer context.AfterFunc(late, cancel)()
-				return tx.Commit()
-			})
+			err := d.commit(late, conn, release, t.neededWAL(), tx)
 			if err == nil {
 				s.tell(t.told)
 			}
 			return err
 		},
-		rollback: rollback,
+		rollback: tx.rollback,
 	})
+}
+
+// setUp runs what follows a body's BEGIN.
+func (d SQLStore) setUp(ctx context.Context, t *Tx, more ...*statement) (repeat bool, err error) {
+	asking, cancel := d.store.bounded(ctx)
+	defer cancel()
+	err = t.s.run(asking, append(t.setUp(), more...)...)
+	if err == nil {
+		return false, nil
+	}
+	err = d.store.readError(ctx, lostConnection(err), time.Now())
+	if again(err) && t.snapshot.hasSnapshot {
+		t.body.losses++
+	}
+	return lost(err) || again(err), err
+}
+
+// commit is [Store.commit] for a transaction that database/sql must end itself.
+func (d SQLStore) commit(ctx context.Context, conn *pgx.Conn, release *statement, wal walWrite, tx *sqlTransaction) error {
+	var state sessionState
+	if err := (pgxSession{conn}).run(ctx, release, d.store.askState(&state)); err != nil {
+		return lostConnection(err)
+	}
+	if !state.hasStandby {
+		return tx.commit(ctx)
+	}
+	// The chain leaves an empty transaction for database/sql.
+	_, err := d.store.commitOnStandby(ctx, conn, state.server, string(wal)+"; COMMIT AND CHAIN")
+	if err == nil {
+		_ = tx.commit(ctx)
+	}
+	return err
+}
+
+// A sqlTransaction has a context of its own. database/sql rolls back when that ends, which must not happen
+// while the commit is under way.
+type sqlTransaction struct {
+	*sql.Tx
+	cancel context.CancelFunc
 }
 
 var sqlLevels = map[pgx.TxIsoLevel]sql.IsolationLevel{
@@ -120,32 +156,43 @@ var sqlLevels = map[pgx.TxIsoLevel]sql.IsolationLevel{
 	pgx.Serializable:   sql.LevelSerializable,
 }
 
-// commit is [Store.commit] for a transaction that database/sql must end itself, with commitSQL.
-func (d SQLStore) commit(ctx context.Context, conn *pgx.Conn, release *statement, wal walWrite, commitSQL func() error) error {
-	var state sessionState
-	if err := (pgxSession{conn}).run(ctx, release, d.store.askState(&state)); err != nil {
-		return lostConnection(err)
+func beginSQL(ctx context.Context, pooled *sql.Conn, level pgx.TxIsoLevel) (*sqlTransaction, error) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer time.AfterFunc(answerTimeout, cancel).Stop()
+	tx, err := pooled.BeginTx(ctx, &sql.TxOptions{Isolation: sqlLevels[level]})
+	if err != nil {
+		cancel()
+		return nil, wrap(lostConnection(err), 0)
 	}
-	if state.hasStandby {
-		// The chain leaves an empty transaction for database/sql.
-		_, err := d.store.commitOnStandby(ctx, conn, state.server, string(wal)+"; COMMIT AND CHAIN")
-		if err == nil {
-			_ = commitSQL()
-		}
-		return err
-	}
-	err := commitSQL()
+	return &sqlTransaction{Tx: tx, cancel: cancel}, nil
+}
+
+func (tx *sqlTransaction) commit(ctx context.Context) error {
+	defer context.AfterFunc(ctx, tx.cancel)()
+	err := tx.Commit()
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, sql.ErrTxDone):
 		return errEndedByBody
-	case errors.Is(err, pgx.ErrTxCommitRollback):
+	case isCommitOfFailedTx(err):
 		return errRolledBack
 	case surelyNotCommitted(err):
 		return lostConnection(err)
 	}
 	return &unknownError{err}
+}
+
+func (tx *sqlTransaction) rollback() (isUsable bool) {
+	defer time.AfterFunc(rollbackTimeout, tx.cancel).Stop()
+	err := tx.Rollback()
+	return err == nil || errors.Is(err, sql.ErrTxDone)
+}
+
+// end rolls back unless the transaction is committed.
+func (tx *sqlTransaction) end() {
+	tx.rollback()
+	tx.cancel()
 }
 
 // acquirePrimary is [Store.acquirePrimary] for a handle, which can't be reset. It closes read-only
@@ -154,7 +201,7 @@ func (d SQLStore) acquirePrimary(ctx context.Context) (*sql.Conn, *pgx.Conn, err
 	const key = "countersign/kept"
 	for left := d.db.Stats().Idle + 1; ; left-- {
 		pooled, conn, err := d.acquire(ctx)
-		if err != nil || !d.store.isStillReadOnly(ctx, conn) {
+		if conn == nil || !d.store.isStillReadOnly(ctx, conn) {
 			return pooled, conn, err
 		}
 		data := conn.PgConn().CustomData()
@@ -169,7 +216,8 @@ func (d SQLStore) acquirePrimary(ctx context.Context) (*sql.Conn, *pgx.Conn, err
 	}
 }
 
-// acquire takes a connection out of the caller's pool. It does not wait for ever.
+// acquire takes a connection out of the caller's pool. It does not wait for ever. The
+// *pgx.Conn is nil for other drivers.
 func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, *pgx.Conn, error) {
 	wait, cancel := context.WithTimeout(ctx, d.store.options.BusyTimeout)
 	defer cancel()
@@ -189,15 +237,25 @@ func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, *pgx.Conn, error) {
 	}
 	var conn *pgx.Conn
 	err = pooled.Raw(func(c any) error {
-		own, ok := c.(*stdlib.Conn)
-		if !ok {
-			return &countersign.MalformedError{Field: "database handle", Reason: "does not use pgx's driver, package github.com/jackc/pgx/v5/stdlib"}
+		conn = unwrapPGX(c)
+		if conn == nil {
+			return nil
 		}
-		conn = own.Conn()
 		return checkEncoding(conn)
 	})
 	if err != nil {
 		return nil, nil, errors.Join(err, pooled.Close())
 	}
 	return pooled, conn, nil
+}
+
+// unwrapPGX returns pgx's connection inside a driver's, or nil.
+func unwrapPGX(c any) *pgx.Conn {
+	switch c := c.(type) {
+	case *stdlib.Conn:
+		return c.Conn()
+	case interface{ Raw() sqldriver.Conn }:
+		return unwrapPGX(c.Raw())
+	}
+	return nil
 }

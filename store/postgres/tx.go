@@ -74,8 +74,7 @@ func (s *Store) Tx(tx pgx.Tx) *Tx {
 	return t
 }
 
-// TxSQL is [Store.Tx] for users of database/sql with pgx's driver (package
-// github.com/jackc/pgx/v5/stdlib). Each statement is a round trip there.
+// TxSQL is [Store.Tx] for users of database/sql, with any driver. Each statement is a round trip there.
 func (s *Store) TxSQL(tx *sql.Tx) *Tx {
 	t := s.join(tx == nil)
 	if t.broken == nil {

@@ -1,0 +1,172 @@
+package postgres
+
+import (
+	"context"
+	"database/sql"
+	sqldriver "database/sql/driver"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/jackc/pgx/v5"
+)
+
+// A sqlConn is a connection of a driver other than pgx, with a transaction. database/sql shows nothing of
+// its state, so it asks the server.
+type sqlConn struct {
+	store *Store
+	tx    *sql.Tx
+	fuse  *fuse // never armed: inspect blows it
+
+	status        byte
+	hasOpenRows   bool
+	hasDisconnect bool
+}
+
+// The mark is a setting that ends with the transaction. Neither statement takes a snapshot, so a body can
+// still begin with SET TRANSACTION.
+const (
+	setMark  = "SET LOCAL countersign.transaction = 'open'"
+	showMark = "SHOW countersign.transaction"
+)
+
+// attemptOnAnyDriver is [SQLStore.attempt] with nothing but database/sql.
+func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs *bodyRuns, body func(context.Context, *SQLTx) error) (repeat bool, err error) {
+	s := d.store
+	level, err := d.checkSession(ctx, pooled)
+	if _, isReadOnly := errors.AsType[*store.ReadOnlyError](err); isReadOnly {
+		_ = pooled.Raw(func(any) error { return sqldriver.ErrBadConn }) // a new connection may lead to the primary
+		return true, err
+	}
+	if err != nil {
+		return lost(err), err
+	}
+	tx, err := beginSQL(ctx, pooled, level)
+	if err != nil {
+		return lost(err), err
+	}
+	defer tx.end()
+	t, _ := s.newBody(nil, runs)
+	t.s = sqlSession{tx.Tx}
+	if repeat, err := d.setUp(ctx, t, &statement{text: setMark}); err != nil {
+		return repeat, err
+	}
+	conn := &sqlConn{store: s, tx: tx.Tx, fuse: &t.body.fuse}
+	t.s = conn
+	return s.runBody(ctx, conn, t, bodySteps{
+		body: func(ctx context.Context) error {
+			defer t.end()
+			err := body(ctx, &SQLTx{t, tx.Tx})
+			t.end()
+			_ = conn.inspect(ctx) // runBody asks for what it has found
+			return err
+		},
+		commit: func(release *statement) error {
+			late, done := patient(ctx)
+			defer done()
+			err := conn.commit(late, release, tx)
+			if err == nil {
+				s.tell(t.told)
+			}
+			return err
+		},
+		rollback: tx.rollback,
+	})
+}
+
+// checkSession asks for what pgx knows of its connections. It returns the level for the body, as [Store.bodyLevel] does.
+func (d SQLStore) checkSession(ctx context.Context, pooled *sql.Conn) (pgx.TxIsoLevel, error) {
+	const query = `SELECT pg_catalog.current_setting('default_transaction_isolation'),
+pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting('client_encoding')`
+	asking, cancel := d.store.bounded(ctx)
+	defer cancel()
+	var level, readOnly, encoding string
+	err := pooled.QueryRowContext(asking, query).Scan(&level, &readOnly, &encoding)
+	switch wanted := d.store.options.Isolation; {
+	case err != nil && answer(err) == nil && !isConnectionError(err):
+		return "", &countersign.MalformedError{Field: "database handle", Reason: "does not lead to Postgres: " + err.Error()}
+	case err != nil:
+		return "", d.store.readError(ctx, lostConnection(err), time.Now())
+	case readOnly == "on": // lib/pq begins with READ WRITE, and so would write to a former primary
+		return "", &store.ReadOnlyError{Err: errors.New("postgres: the connection's server takes no writes")}
+	case encoding != "UTF8":
+		return "", &store.UnusableError{Reason: fmt.Sprintf("the connection's client_encoding is %q; ids are compared byte by byte, so it must be UTF8", encoding)}
+	case wanted == pgx.Serializable, wanted == pgx.RepeatableRead && level != string(pgx.Serializable):
+		return wanted, nil
+	}
+	return "", nil
+}
+
+// inspect returns nil if the body's transaction is open and usable. Otherwise it notes why not.
+func (c *sqlConn) inspect(ctx context.Context) error {
+	ctx, cancel := c.store.bounded(ctx)
+	defer cancel()
+	mark := &statement{text: showMark, types: []driver.Type{driver.Text}}
+	err := sqlSession{c.tx}.run(ctx, mark)
+	e := answer(err)
+	switch {
+	case err == nil && len(mark.row) == 1 && mark.row[0] == "open":
+		c.status = 'T'
+	case err == nil, errors.Is(err, sql.ErrTxDone), e != nil && e.Code == undefinedObject: // a pooler's next session has no mark
+		c.status = 'I'
+		c.fuse.blown.Store(true)
+		return errEndedByBody
+	case e != nil && e.Code == failedTransaction:
+		c.status = 'E'
+	case e != nil, isConnectionError(err):
+		c.hasDisconnect = true
+	default:
+		c.hasOpenRows = true
+	}
+	return err
+}
+
+const undefinedObject = "42704"
+
+// run implements [session]. If the body has sent ROLLBACK, the statements would commit on their own.
+func (c *sqlConn) run(ctx context.Context, statements ...*statement) error {
+	if len(statements) == 0 {
+		return nil
+	}
+	if !strings.HasPrefix(statements[0].text, rollbackToSavepoint) { // that is for a failed transaction, and fails outside of one
+		if err := c.inspect(ctx); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := c.store.bounded(ctx)
+	defer cancel()
+	return sqlSession{c.tx}.run(ctx, statements...)
+}
+
+// commit can't see whether the server's wait for the standby was cancelled, so it confirms that afterwards.
+func (c *sqlConn) commit(ctx context.Context, release *statement, tx *sqlTransaction) error {
+	var state sessionState
+	if err := (sqlSession{c.tx}).run(ctx, release, c.store.askState(&state)); err != nil {
+		return lostConnection(err)
+	}
+	if err := tx.commit(ctx); err != nil {
+		return err
+	}
+	if err := c.confirm(ctx, state); err != nil {
+		return unconfirmed(err.Error())
+	}
+	return nil
+}
+
+func (c *sqlConn) txStatus() byte { return c.status }
+func (c *sqlConn) isBusy() bool   { return c.hasOpenRows }
+func (c *sqlConn) isClosed() bool { return c.hasDisconnect }
+
+// watch does nothing: database/sql can't break a connection that waits.
+func (*sqlConn) watch(func() serverID) func() bool { return func() bool { return false } }
+
+// closeIfDemoted leaves that to the next call of checkSession.
+func (*sqlConn) closeIfDemoted(context.Context, error) bool { return false }
+
+func (c *sqlConn) confirm(_ context.Context, state sessionState) error {
+	return c.store.confirmBeside(state)
+}
