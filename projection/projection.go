@@ -21,6 +21,9 @@ const observerPrefix = "projection/"
 // recordsAtOnce is how many records are read and applied together.
 const recordsAtOnce = 500
 
+// recordsPerSave is after how many records of a long history a checkpoint is saved.
+const recordsPerSave = 10_000
+
 // Backend is the part of a backend that a [Projection] needs. Every backend is one.
 type Backend interface {
 	Store
@@ -251,6 +254,13 @@ func next(ctx context.Context, s durable.Store, head durable.Head, after uint64)
 // project applies the records after an owner's checkpoint. It saves some checkpoints on the way, so that a long history
 // needn't begin anew.
 func (p *Projection) project(ctx context.Context, owner string, fence uint64, facts FactFunc) error {
+	paged, err := readPagedProgress(ctx, p.store, p.name, owner)
+	if err != nil {
+		return err
+	}
+	if paged.Through > 0 {
+		return p.projectPages(ctx, p.store.(PageStore), paged, fence, facts)
+	}
 	checkpoints := fencedStore{p.store, fence}
 	progress, err := p.store.ReadProgress(ctx, ReadProgress{Projection: p.name, Owner: owner})
 	if err != nil {
@@ -266,7 +276,6 @@ func (p *Projection) project(ctx context.Context, owner string, fence uint64, fa
 	if err != nil {
 		return err
 	}
-	const often = 10_000
 	for saved := steps.Through(); ; {
 		records, err := next(ctx, p.store, progress.Head, steps.Through())
 		if err != nil {
@@ -275,7 +284,7 @@ func (p *Projection) project(ctx context.Context, owner string, fence uint64, fa
 		if err := apply(steps, owner, records, facts); err != nil {
 			return err
 		}
-		if through := steps.Through(); through > saved && (len(records) == 0 || through-saved >= often) {
+		if through := steps.Through(); through > saved && (len(records) == 0 || through-saved >= recordsPerSave) {
 			if err := checkpoints.SaveCheckpoint(ctx, SaveCheckpoint{Projection: p.name, Owner: owner, From: saved, Checkpoint: steps.Checkpoint()}); err != nil {
 				return err
 			}
@@ -289,15 +298,23 @@ func (p *Projection) project(ctx context.Context, owner string, fence uint64, fa
 
 func apply(steps *proof.Projector, owner string, records []durable.Record, facts FactFunc) error {
 	for _, r := range records {
-		fact, err := facts(owner, r)
+		step, err := stepOf(owner, r, facts)
 		if err != nil {
-			return fmt.Errorf("projection: owner %q: the record at position %d: %w", owner, r.Position, err)
+			return err
 		}
-		if err := steps.Apply(proof.Step{Position: r.Position, Fact: fact}); err != nil {
+		if err := steps.Apply(step); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func stepOf(owner string, r durable.Record, facts FactFunc) (proof.Step, error) {
+	fact, err := facts(owner, r)
+	if err != nil {
+		return proof.Step{}, fmt.Errorf("projection: owner %q: the record at position %d: %w", owner, r.Position, err)
+	}
+	return proof.Step{Position: r.Position, Fact: fact}, nil
 }
 
 // Read returns the entities of an owner in a projection that [New] has made, and the position up to which they are
@@ -319,9 +336,9 @@ func Wait(ctx context.Context, s Backend, name, owner string, position uint64) e
 	}
 	const longest = 100 * time.Millisecond
 	for pause := time.Millisecond; ; pause = min(2*pause, longest) {
-		c, err := Read(ctx, s, name, owner)
+		through, err := readThrough(ctx, s, name, owner, pause == longest)
 		_, unknown := errors.AsType[*durable.UnknownOwnerError](err)
-		if err != nil && !unknown || err == nil && c.Through >= position {
+		if err != nil && !unknown || err == nil && through >= position {
 			return err
 		}
 		if pause == longest {

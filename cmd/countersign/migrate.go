@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/firstformat"
+	"github.com/countersign/countersign/internal/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -24,6 +25,8 @@ type schemaState struct {
 	version       int  // otherwise the last step that was recorded, or 0
 	isHalfApplied bool // see stepsql.KeepExisting
 	isFirstFormat bool // the tables must be converted
+
+	columns string // of a half-applied file: see stepsql.ColumnsQuery
 }
 
 func migrate(ctx context.Context, c *call) (bool, error) {
@@ -103,6 +106,9 @@ func readFileState(ctx context.Context, name, prefix string) (state schemaState,
 	}
 	err = db.QueryRowContext(ctx, `SELECT coalesce(max(version), 0) FROM "`+prefix+`schema" WHERE version <> ?`, firstformat.LockoutVersion).Scan(&state.version) // the prefix was checked
 	state.isHalfApplied = state.version == 0
+	if err == nil && state.isHalfApplied {
+		err = db.QueryRowContext(ctx, stepsql.ColumnsQuery).Scan(&state.columns)
+	}
 	return state, err
 }
 

@@ -41,7 +41,7 @@ func sqliteScript(prefix string, state schemaState) (string, error) {
 		return setWAL, nil
 	}
 	if state.isHalfApplied {
-		script = stepsql.KeepExisting(script)
+		script = stepsql.KeepExisting(script, state.columns)
 	}
 	const note = "-- Keep the comments between the statements: they make the sqlite3 shell stop at the first error.\n"
 	return note + chainStatements(setWAL+"BEGIN IMMEDIATE;\n"+script) + "COMMIT;\n", nil

@@ -162,3 +162,21 @@ func TestOwnerOfOnlyTheSchemaMigrates(t *testing.T) {
 		require.NoError(t, db.Close())
 	}
 }
+
+// An administrator migrates, and has granted the application its privileges once, before the upgrade.
+func TestNewTablesGetThePrivilegesOfOldOnes(t *testing.T) {
+	schema, admin := newSchema(t)
+	steps, err := postgres.MigrationsInSchema(schema)
+	require.NoError(t, err)
+	execPostgres(t, admin, steps[0].SQL+steps[1].SQL)
+	execPostgres(t, admin, fmt.Sprintf("CREATE ROLE %[1]s; GRANT SELECT, DELETE ON ALL TABLES IN SCHEMA %[1]s TO %[1]s", schema))
+	t.Cleanup(func() { execPostgres(t, admin, fmt.Sprintf("DROP OWNED BY %[1]s; DROP ROLE %[1]s", schema)) })
+	succeed(t, "migrate", "-tables", schema, serverenv.Postgres.Address(t))
+
+	var differing []string
+	require.NoError(t, admin.QueryRow(t.Context(), `SELECT coalesce(array_agg(relname::text), '{}') FROM pg_class
+		WHERE relnamespace = $1::text::regnamespace AND relkind = 'r'
+		AND (NOT has_table_privilege($1::text, oid, 'SELECT') OR NOT has_table_privilege($1::text, oid, 'DELETE') OR has_table_privilege($1::text, oid, 'INSERT'))`,
+		schema).Scan(&differing))
+	assert.Empty(t, differing)
+}

@@ -5,6 +5,7 @@ package stepsql
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -16,11 +17,25 @@ func ForOldSQLite(step string) string {
 
 var createStatement = regexp.MustCompile(`(?m)^(CREATE (?:TABLE|INDEX|UNIQUE INDEX|VIEW)) (?:IF NOT EXISTS )?`)
 
-// KeepExisting makes a SQLite step keep the tables, indexes and views that exist already.
+var addColumnStatement = regexp.MustCompile(`(?m)^ALTER TABLE (\w+) ADD COLUMN (\w+) .*;$`)
+
+// ColumnsQuery returns one text for [KeepExisting]: the columns of a SQLite file as table.column, with spaces between them.
+const ColumnsQuery = `SELECT coalesce(group_concat(t.name || '.' || c.name, ' '), '')
+FROM (SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0) t, pragma_table_info(t.name) c`
+
+// KeepExisting makes a SQLite step keep the tables, columns, indexes and views that exist already. columns is the result
+// of [ColumnsQuery]. Each ADD COLUMN must be one line.
 //
 // It is for a half-applied schema, whose table of versions exists and is empty. That is what a
 // sqlite3 shell before 3.42 makes of the SQL that release 1c69713 prints.
-func KeepExisting(step string) string {
+func KeepExisting(step, columns string) string {
+	existing := strings.Fields(columns)
+	step = addColumnStatement.ReplaceAllStringFunc(step, func(statement string) string {
+		if slices.Contains(existing, addColumnStatement.ReplaceAllString(statement, "${1}.${2}")) {
+			return ""
+		}
+		return statement
+	})
 	return createStatement.ReplaceAllString(step, "$1 IF NOT EXISTS ")
 }
 

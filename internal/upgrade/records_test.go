@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -77,6 +78,7 @@ func fill(t *testing.T, db processes.Database, clock *manualClock) {
 	f := &filling{t, db, clock, countersign.WithCause(t.Context(), countersign.NewSubject(countersign.MessageSubject, "orders", "message-1"))}
 	f.prune()
 	f.owners()
+	f.pages()
 	f.effects()
 	f.answer("refused", true)
 	f.answer("answered", false)
@@ -139,6 +141,19 @@ func (f *filling) owners() {
 	_, err = f.db.AdvanceFence(f.ctx, durable.AdvanceFence{Owner: "order-1", Fence: 7})
 	require.NoError(f, err)
 	f.commit(durable.Commit{Owner: "order-1", ExpectedPosition: 2, Fence: 7, Inbox: durable.Inbox{ID: "m2"}})
+}
+
+// pages leaves a large checkpoint whose pages are ahead of the whole one.
+func (f *filling) pages() {
+	f.commit(durable.Commit{Owner: "shelf", Inbox: durable.Inbox{ID: "m1"}})
+	state, err := f.db.ClaimObserver(f.ctx, eventlog.ClaimObserver{Key: projection.Key("stock"), Holder: "process-1", Lease: time.Minute})
+	require.NoError(f, err)
+	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "lamp", Value: strings.Repeat("3", 17<<10)}}}
+	require.NoError(f, f.db.SaveCheckpoint(f.ctx, projection.SaveCheckpoint{Projection: "stock", Owner: "shelf", Checkpoint: large, Fence: state.Fence}))
+	require.NoError(f, f.db.(projection.PageStore).SaveSteps(f.ctx, projection.SaveSteps{
+		Projection: "stock", Owner: "shelf", Fence: state.Fence,
+		Steps: []proof.Step{{Position: 2, Fact: &proof.Fact{Type: proof.Create, EntityID: "desk", Value: "1"}}},
+	}))
 }
 
 // effects leaves each state of an effect.

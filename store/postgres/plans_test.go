@@ -18,8 +18,10 @@ import (
 
 func tables() string {
 	var all []string
-	for _, found := range regexp.MustCompile(`CREATE TABLE (\S+) \(\n`).FindAllStringSubmatch(postgres.Migrations()[0].SQL, -1) {
-		all = append(all, found[1])
+	for _, step := range postgres.Migrations() {
+		for _, found := range regexp.MustCompile(`CREATE TABLE (\S+) \(\n`).FindAllStringSubmatch(step.SQL, -1) {
+			all = append(all, found[1])
+		}
 	}
 	return strings.Join(all, ", ")
 }
@@ -56,6 +58,8 @@ func TestStatementsWalkAlongAnIndex(t *testing.T) {
 		"INSERT INTO countersign.relay_marks SELECT '', i, i, p::text FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.relay_leases SELECT i, '', i, 0, NULL, NULL, 0, NULL, 0, 0 FROM generate_series(1, 5000) i",
 		"INSERT INTO countersign.parked_effects SELECT i, p::text, i, '', NULL, NULL, NULL FROM generate_series(1, 5000) i, generate_series(1, 3) p",
+		"INSERT INTO countersign.paged_checkpoints SELECT i::text, p::text, 1, 1, 1, 1, 1, 0 FROM generate_series(1, 5000) i, generate_series(1, 3) p",
+		"INSERT INTO countersign.checkpoint_pages SELECT i::text, p::text, p, '' FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.evidence SELECT i::text, NULL, i, '' FROM generate_series(1, 5000) i",
 		"INSERT INTO countersign.refused_deliveries SELECT i::text, p::text, '', NULL, 0, '', 0, 0, 0, i FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 	} {
@@ -67,7 +71,7 @@ func TestStatementsWalkAlongAnIndex(t *testing.T) {
 		require.NoError(t, err)
 		for _, statement := range statements {
 			// The others have few rows.
-			assert.NotRegexp(t, `Seq Scan on (owners|history|snapshots|inbox|outbox|receipts|sequences|events|event_tags|claims|effect_receipts|queues|queue_triggers|triggers|occurrences|occurrence_ids|schedules|relay_marks|relay_leases|parked_effects|evidence|refused_deliveries)\b`,
+			assert.NotRegexp(t, `Seq Scan on (owners|history|snapshots|inbox|outbox|receipts|sequences|events|event_tags|claims|effect_receipts|queues|queue_triggers|triggers|occurrences|occurrence_ids|schedules|relay_marks|relay_leases|parked_effects|evidence|refused_deliveries|paged_checkpoints|checkpoint_pages)\b`,
 				planOf(t, conn, statement), "%s: %s", state, statement)
 		}
 	}

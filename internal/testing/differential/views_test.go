@@ -661,7 +661,10 @@ func TestTablesAreExplained(t *testing.T) {
 	file := map[string]string{}
 	for _, row := range all["sqlite"].rows(t, "SELECT name, sql FROM sqlite_schema WHERE type IN ('table', 'view') AND name LIKE 'app\\_%' ESCAPE '\\'") {
 		table := strings.TrimPrefix(row["name"], "app_")
-		for line := range strings.Lines(row["sql"]) {
+		for _, added := range addedColumn.FindAllStringSubmatch(row["sql"], -1) {
+			file[table+"."+added[1]] = added[2]
+		}
+		for line := range strings.Lines(addedColumn.ReplaceAllString(row["sql"], "")) {
 			before, comment, found := strings.Cut(strings.TrimRight(line, "\n"), "-- ")
 			column, _, _ := strings.Cut(strings.TrimSpace(before), " ")
 			switch name := table + "." + column; {
@@ -680,3 +683,6 @@ func TestTablesAreExplained(t *testing.T) {
 	}
 	assert.Len(t, server, len(file))
 }
+
+// addedColumn matches what ALTER TABLE ADD COLUMN puts into the text of a SQLite table: the column, and its comment.
+var addedColumn = regexp.MustCompile(`, (\w+) \w+ /\* (.*?) \*/`)

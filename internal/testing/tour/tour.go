@@ -115,6 +115,24 @@ func takeEffects(t testing.TB, s store.Backend) {
 	require.NoError(t, err)
 	_, err = s.ReadLatest(ctx, projection.ReadLatest{Owner: "effects"})
 	require.NoError(t, err)
+	takePages(t, s, "effects")
+}
+
+// takePages makes requests of all kinds about a large checkpoint.
+func takePages(t testing.TB, s store.Backend, owner string) {
+	t.Helper()
+	ctx := t.Context()
+	claim, err := s.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("large"), Holder: "h"})
+	require.NoError(t, err)
+	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "a", Value: strings.Repeat("v", 17<<10)}}}
+	require.NoError(t, s.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "large", Owner: owner, Checkpoint: large, Fence: claim.Fence}))
+	steps := []proof.Step{{Position: 2, Fact: &proof.Fact{Type: proof.Create, EntityID: "b"}}, {Position: 3, Fact: &proof.Fact{Type: proof.Retract, EntityID: "a"}}}
+	require.NoError(t, s.(projection.PageStore).SaveSteps(ctx, projection.SaveSteps{Projection: "large", Owner: owner, Steps: steps, Fence: claim.Fence}))
+	_, err = s.ReadProgress(ctx, projection.ReadProgress{Projection: "large", Owner: owner})
+	require.NoError(t, err)
+	_, err = s.SaveObserver(ctx, eventlog.SaveObserver{Key: claim.Key, Fence: claim.Fence, Release: true})
+	require.NoError(t, err)
+	require.NoError(t, s.DropProjection(ctx, "large"))
 }
 
 // takeRetention deletes old records, and closes and erases owners.

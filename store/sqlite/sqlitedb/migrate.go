@@ -72,13 +72,24 @@ func (s *Store) runSteps(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	isHalfApplied := existed && found.Found == 0
+	var columns string
+	if isHalfApplied {
+		err := sess.query(ctx, stepsql.ColumnsQuery, nil, func(row []driver.Value) error {
+			columns = fmt.Sprintf("%s", row[0])
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
 	for _, step := range steps {
 		if step.Version <= found.Found {
 			continue
 		}
 		script := stepsql.ForOldSQLite(step.SQL)
-		if existed && found.Found == 0 {
-			script = stepsql.KeepExisting(script)
+		if isHalfApplied {
+			script = stepsql.KeepExisting(script, columns)
 		}
 		if err := execScript(ctx, sess.conn, script); err != nil {
 			return fmt.Errorf("migration %d: %w", step.Version, err)

@@ -111,6 +111,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			return err
 		}
 		if row != nil {
+			row.State.Next = row.PagedCursor()
 			slice.State = &row.State
 			partitions := partitionOf.Find()
 			for _, source := range sources {
@@ -146,8 +147,15 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			row = &schema.ObserverRow{Key: txn.NewKey(now)}
 			write = schema.ObserverTable.Insert
 		}
+		fenceBefore := row.State.Fence
 		row.State = plan.State
 		row.State.Key = key
+		if projection.IsKey(key) {
+			notePaging(row, fenceBefore, op == eventlog.OpClaimObserver, slice.Now)
+		}
+		if row.PagedNext > 0 {
+			*row = row.WithPagedCursor()
+		}
 		gone := schema.PartitionTable.Delete()
 		put := schema.PartitionTable.Put()
 		skipped := schema.SkipTable.Put()

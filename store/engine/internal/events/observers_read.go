@@ -46,6 +46,7 @@ func (e *Events) ReadObserver(ctx context.Context, key eventlog.ObserverKey) (ev
 	if row == nil {
 		return eventlog.ObserverState{}, &eventlog.UnknownObserverError{Observer: key.Named()}
 	}
+	row.State.Next = row.Cursor()
 	return row.State, nil
 }
 
@@ -80,7 +81,7 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 		next[s.Sequence] = s.Next
 	}
 	for i, o := range observers {
-		all[i].Lag = max(next[o.State.Key.Sequence], o.State.Next) - o.State.Next
+		all[i].Lag = max(next[o.State.Key.Sequence], o.Cursor()) - o.Cursor()
 	}
 	for p := range partitions.Each {
 		if status := &all[places[p.Observer]]; p.Quarantined {

@@ -19,6 +19,7 @@ import (
 
 var (
 	checkpointsAfter = schema.CheckpointTable.Query("", "projection").Show("projection")
+	pagedAfter       = schema.PagedTable.Query("", "projection").Show("projection")
 	anyPending       = schema.OutboxTable.Query("owner_key phase", "").Show("effect_id")
 )
 
@@ -90,6 +91,9 @@ func (o *Owners) eraseRecords(ctx context.Context, tx driver.Tx, owner schema.Ow
 	if err := events.RetryProjections(ctx, tx, owner.ID, now); err != nil {
 		return err
 	}
+	if err := erasePages(ctx, tx, owner); err != nil {
+		return err
+	}
 	if err := eraseCheckpoints(ctx, tx, owner); err != nil {
 		return err
 	}
@@ -153,6 +157,21 @@ func eraseCheckpoints(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) 
 		}
 		after = next.Row(0).Projection
 		if err := tx.Write(ctx, schema.CheckpointTable.Delete(schema.CheckpointRow{Projection: after, Owner: owner.ID}).Write); err != nil {
+			return err
+		}
+	}
+}
+
+// erasePages deletes the owner's pages in all projections.
+func erasePages(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	for after := ""; ; {
+		next := pagedAfter.Find(schema.PagedRow{Projection: after})
+		next.Limit = 1
+		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
+			return err
+		}
+		after = next.Row(0).Projection
+		if err := DeletePages(ctx, tx, after, owner.ID); err != nil {
 			return err
 		}
 	}

@@ -5,8 +5,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/durable/proof"
-	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/events"
@@ -16,12 +14,13 @@ import (
 )
 
 var (
-	checkpointOf   = schema.CheckpointTable.Query("projection owner_id", "")
-	lockCheckpoint = checkpointOf.Locked().Show("projection owner_id through")
-	latestOf       = schema.LatestTable.Query("owner_key", "").Confirmed()
+	latestOf = schema.LatestTable.Query("owner_key", "").Confirmed()
+
+	readUnpaged = checkpointQueries{paged: schema.PagedOf, whole: checkpointOf, owner: schema.OwnerByID}
+	readAllRows = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, whole: checkpointOf, pages: schema.PagesOf, owner: schema.OwnerByID}
 )
 
-// Projections implements [projection.Store]. A nil *Projections behaves like a closed store.
+// Projections implements [projection.Store] and [projection.PageStore]. A nil *Projections behaves like a closed store.
 type Projections struct {
 	db     driver.Driver
 	owners *Owners
@@ -41,20 +40,18 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 	if err := p.check(ctx, req.Check()); err != nil {
 		return projection.Progress{}, err
 	}
-	owner := schema.OwnerByID.Find(schema.OwnerRow{ID: req.Owner})
-	saved := checkpointOf.Find(schema.CheckpointRow{Projection: req.Projection, Owner: req.Owner})
-	if err := p.db.Read(ctx, &owner.Read, &saved.Read); err != nil {
+	stored, err := readUnpaged.read(ctx, p.db, req.Projection, req.Owner)
+	if err == nil && stored.paged.Through > stored.whole.Through {
+		stored, err = readAllRows.read(ctx, p.db, req.Projection, req.Owner)
+	}
+	if err != nil {
 		return projection.Progress{}, err
 	}
-	if owner.Found.Len() == 0 {
+	if stored.owner.ID == "" {
 		return projection.Progress{}, &durable.UnknownOwnerError{Owner: req.Owner}
 	}
-	head, err := owner.Row(0).Head()
-	progress := projection.Progress{Head: head}
-	for row := range saved.Each {
-		progress.Checkpoint = proof.Checkpoint{Through: row.Through, ProjectionVersion: row.Version, Entries: schema.DecodeEntries(row.Entries)}
-	}
-	return progress, err
+	head, err := stored.owner.Head()
+	return projection.Progress{Head: head, Checkpoint: stored.newest()}, err
 }
 
 // SaveCheckpoint implements [projection.Store].
@@ -62,47 +59,34 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 	if err := p.check(ctx, req.Check()); err != nil {
 		return err
 	}
+	// The observer is not locked, or the checkpoints of all owners would wait for each other. Only new pages need that.
+	queries := checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, whole: lockCheckpointHead}
+	if req.Fence != 0 && schema.SizeOfEntries(req.Checkpoint.Entries) > maxUnpagedBytes {
+		queries.observer = schema.LockObserver
+		queries.owner = schema.OwnerByID
+	}
 	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
-		row := schema.CheckpointRow{Projection: req.Projection, Owner: req.Owner, Through: req.Checkpoint.Through, Version: req.Checkpoint.ProjectionVersion, Entries: schema.EncodeEntries(req.Checkpoint.Entries)}
-		saved := lockCheckpoint.Find(row)
-		// The observer is not locked, or the checkpoints of all owners would wait for each other.
-		observer := schema.ObserverByName.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: projection.Key(req.Projection)}})
-		if err := tx.Read(ctx, &saved.Read, &observer.Read); err != nil {
+		stored, err := queries.read(ctx, tx, req.Projection, req.Owner)
+		if err == nil && queries.owner == nil && stored.arePagesAhead() { // they don't count if the owner is erased
+			withOwner := queries
+			withOwner.owner = schema.OwnerByID
+			stored, err = withOwner.read(ctx, tx, req.Projection, req.Owner)
+		}
+		if err != nil {
 			return err
 		}
-		if err := checkProjectionFence(req, observer); err != nil {
+		if err := stored.checkFence(req.Fence); err != nil {
 			return err
 		}
-		current := uint64(0)
-		write := schema.CheckpointTable.Insert
-		for known := range saved.Each {
-			current = known.Through
-			write = schema.CheckpointTable.Put
-		}
-		if current != req.From {
-			return &projection.CheckpointConflictError{Projection: req.Projection, Owner: req.Owner, From: req.From, Current: current}
+		if stored.through() != req.From {
+			return stored.conflict(req.From)
 		}
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
 		}
-		row.SavedAt = now
-		return tx.Write(ctx, write(row).Write)
+		return stored.replace(ctx, tx, req.Checkpoint, req.Fence, now)
 	})
-}
-
-// checkProjectionFence refuses the checkpoint of a runner whose claim is no longer the current one.
-func checkProjectionFence(req projection.SaveCheckpoint, observer *table.Read[schema.ObserverRow]) error {
-	if req.Fence == 0 {
-		return nil
-	}
-	if observer.Found.Len() == 0 {
-		return &eventlog.UnknownObserverError{Observer: projection.Key(req.Projection)}
-	}
-	if state := observer.Row(0).State; state.Fence != req.Fence {
-		return &eventlog.StaleObserverError{Observer: state.Key, Fence: req.Fence, Current: state.Fence}
-	}
-	return nil
 }
 
 // DropProjection implements [projection.Store].
@@ -112,6 +96,9 @@ func (p *Projections) DropProjection(ctx context.Context, name string) error {
 	}
 	return p.change(ctx, name, func(ctx context.Context, tx driver.Tx) error {
 		return events.DropProjection(ctx, tx, name, func() error {
+			if err := DeletePages(ctx, tx, name); err != nil {
+				return err
+			}
 			_, err := tx.DeleteAll(ctx, &schema.CheckpointTable.Table, name)
 			return err
 		})

@@ -1,6 +1,8 @@
 package schema
 
 import (
+	"time"
+
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -11,6 +13,15 @@ type (
 	ObserverRow struct {
 		Key   int64
 		State eventlog.ObserverState
+
+		// The other fields are for projections. Release 1c69713 knows neither them nor pages: see [PagedRow].
+
+		// PagedNext is the cursor plus one, once any owner has pages. State.Next is then stored as 0. So if a runner of 1c69713 takes
+		// over, it looks at every owner, and brings the whole checkpoints up to date.
+		PagedNext int64
+
+		PagingFence int64     // the last fence of a release that knows pages; if State.Fence differs, 1c69713 has run since
+		PagingFrom  time.Time // before this time, no pages are written
 	}
 
 	// A PartitionRow is a partition that is set aside, or an event that was skipped.
@@ -36,6 +47,9 @@ var (
 			table.Required("fence", &s.Fence),
 			table.Optional("holder", &s.Holder),
 			table.Required("lease_until", &s.LeaseUntil),
+			table.Optional("paged_next", &r.PagedNext),
+			table.Optional("paging_fence", &r.PagingFence),
+			table.Optional("paging_from", &r.PagingFrom),
 		}
 	},
 		table.Index{Name: "observers_name", Columns: "event_store namespace sequence name", Unique: true})
@@ -78,4 +92,22 @@ var (
 // ObserverIn returns the look-up of [ObserversIn].
 func ObserverIn(ns countersign.Namespace) ObserverRow {
 	return ObserverRow{State: eventlog.ObserverState{Key: eventlog.ObserverKey{Sequence: eventlog.Sequence{Namespace: ns}}}}
+}
+
+// PagedCursor returns the cursor from which runners of this release go on.
+func (r ObserverRow) PagedCursor() uint64 {
+	if r.PagedNext > 0 {
+		return uint64(r.PagedNext) - 1
+	}
+	return r.State.Next
+}
+
+// Cursor returns how far the observer has come, with runners of any release.
+func (r ObserverRow) Cursor() uint64 { return max(r.State.Next, r.PagedCursor()) }
+
+// WithPagedCursor returns the row with its cursor moved from State.Next to PagedNext.
+func (r ObserverRow) WithPagedCursor() ObserverRow {
+	r.PagedNext = int64(r.State.Next) + 1 //nolint:gosec // a number of the feed
+	r.State.Next = 0
+	return r
 }

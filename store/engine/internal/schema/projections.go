@@ -82,3 +82,11 @@ func DecodeEntries(b []byte) []proof.Entry {
 	}
 	return all
 }
+
+// SizeOfEntries returns the bytes of all ids and values.
+func SizeOfEntries(all []proof.Entry) (size int) {
+	for _, e := range all {
+		size += len(e.EntityID) + len(e.Value)
+	}
+	return size
+}

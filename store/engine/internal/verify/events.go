@@ -110,7 +110,7 @@ func (v *verifier) observers(ctx context.Context, first, last int64) error {
 	partitions, skips := table.NewScan(schema.PartitionTable, first), table.NewScan(schema.SkipTable, first)
 	return parents(ctx, v, schema.ObserverTable, first, last, func(key int64, o *schema.ObserverRow) error {
 		name := fmt.Sprintf("observer %q of %+v", o.State.Key.Name, o.State.Key.Sequence)
-		cursor := o.State.Next
+		cursor := o.Cursor()
 		v.referToTail(o.State.Key.Sequence, func(tail uint64) {
 			if cursor > tail {
 				v.wrong(key, "observer_past_end", name, "its cursor is at %d, and the next number is %d", cursor, tail)

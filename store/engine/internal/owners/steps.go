@@ -1,0 +1,134 @@
+package owners
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// The first two leave the whole checkpoint alone: SQLite and MongoDB load all of a row to find or lock it.
+var (
+	readPagedHead = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, owner: schema.OwnerByID}
+	lockPagedHead = checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, owner: schema.OwnerByID}
+	lockAllRows   = checkpointQueries{observer: schema.LockObserver, paged: lockPaged, whole: lockCheckpoint, pages: schema.PagesOf, owner: schema.OwnerByID}
+)
+
+// ReadPagedProgress implements [projection.PageStore].
+func (p *Projections) ReadPagedProgress(ctx context.Context, req projection.ReadProgress) (projection.PagedProgress, error) {
+	if err := p.check(ctx, req.Check()); err != nil {
+		return projection.PagedProgress{}, err
+	}
+	stored, err := readPagedHead.read(ctx, p.db, req.Projection, req.Owner)
+	if err != nil {
+		return projection.PagedProgress{}, err
+	}
+	if stored.owner.ID == "" {
+		return projection.PagedProgress{}, &durable.UnknownOwnerError{Owner: req.Owner}
+	}
+	head, err := stored.owner.Head()
+	progress := projection.PagedProgress{Head: head}
+	if stored.paged.Observer == stored.observer.Key {
+		progress.Through = stored.paged.Through
+	}
+	return progress, err
+}
+
+// SaveSteps implements [projection.PageStore].
+func (p *Projections) SaveSteps(ctx context.Context, req projection.SaveSteps) error {
+	if err := p.check(ctx, req.Check()); err != nil {
+		return err
+	}
+	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
+		stored, err := lockPagedHead.read(ctx, tx, req.Projection, req.Owner)
+		if err != nil {
+			return err
+		}
+		if err := stored.checkFence(req.Fence); err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		if stored.hasPages() && stored.paged.Through == req.Steps[0].Position-1 && stored.mayPage(req.Fence, now) {
+			saved, err := stored.changePages(ctx, tx, req.Steps, now)
+			if saved || err != nil {
+				return err
+			}
+		}
+		return rewriteWithSteps(ctx, tx, req, now)
+	})
+}
+
+// changePages applies steps to the pages of their entities. It writes nothing and returns false if the checkpoint outgrows its pages.
+func (c *storedCheckpoint) changePages(ctx context.Context, tx driver.Tx, steps []proof.Step, now time.Time) (saved bool, err error) {
+	read := pageByNumber.Find()
+	isTouched := map[int]bool{}
+	for _, step := range steps {
+		if step.Fact == nil {
+			continue
+		}
+		number := c.paged.PageOf(step.Fact.EntityID)
+		if !isTouched[number] {
+			isTouched[number] = true
+			read.Add(schema.PageRow{Projection: c.projection, Owner: c.ownerID, Page: number})
+		}
+	}
+	if err := tx.Read(ctx, &read.Read); err != nil {
+		return false, err
+	}
+	oldPages := read.Rows()
+	before := c.joinPages(oldPages)
+	after, err := proof.Project(before, steps)
+	if err != nil {
+		return false, err
+	}
+	paged := c.paged
+	paged.Through = after.Through
+	paged.Version = after.ProjectionVersion
+	paged.Size += schema.SizeOfEntries(after.Entries) - schema.SizeOfEntries(before.Entries)
+	paged.SavedAt = now
+	if paged.Size > min(maxPageGrowth*paged.Pages*pageBytes, projection.MaxCheckpointBytes) {
+		return false, nil
+	}
+	newPages := splitIntoPages(paged, after.Entries)
+	isFilled := map[int]bool{}
+	for _, page := range newPages {
+		isFilled[page.Page] = true
+	}
+	emptied := schema.PageTable.Delete()
+	for _, page := range oldPages {
+		if !isFilled[page.Page] {
+			emptied.Add(page)
+		}
+	}
+	return true, tx.Write(ctx, schema.PagedTable.Put(paged).Write, schema.PageTable.Put(newPages...).Write, emptied.Write)
+}
+
+// rewriteWithSteps applies steps to all entries, and replaces the checkpoint.
+func rewriteWithSteps(ctx context.Context, tx driver.Tx, req projection.SaveSteps, now time.Time) error {
+	stored, err := lockAllRows.read(ctx, tx, req.Projection, req.Owner)
+	if err != nil {
+		return err
+	}
+	from := req.Steps[0].Position - 1
+	continuesPages := stored.hasPages() && stored.paged.Through == from
+	if from != stored.through() && !continuesPages {
+		return stored.conflict(from)
+	}
+	// A runner of release 1c69713 may have taken the whole checkpoint past the pages.
+	done := min(stored.through()-from, uint64(len(req.Steps)))
+	next, err := proof.Project(stored.newest(), req.Steps[done:])
+	if err != nil {
+		return err
+	}
+	if err := (projection.SaveCheckpoint{Projection: req.Projection, Owner: req.Owner, Checkpoint: next}).Check(); err != nil {
+		return err
+	}
+	return stored.replace(ctx, tx, next, req.Fence, now)
+}
