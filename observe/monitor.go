@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 )
@@ -73,7 +74,8 @@ type Status struct {
 	Observers []eventlog.ObserverStatus
 }
 
-// Jobs are the jobs of a trigger in one queue.
+// Jobs are the jobs of a trigger in one queue. The backends of this module leave completed and cancelled jobs out of Counts, because
+// counting them takes long. [occurrence.Operations.ReadQueue] has these counts.
 type Jobs struct {
 	Queue countersign.Scope
 	occurrence.TriggerStatus
@@ -128,6 +130,7 @@ func (m *Monitor) read(done chan struct{}) {
 
 func readStatus(s Store) (Status, error) {
 	status := Status{ReadAt: time.Now()}
+	survey := operator.WithSurvey(context.Background())
 	var queues []countersign.Scope
 	var err error
 	for _, read := range []func(ctx context.Context) error{
@@ -136,12 +139,12 @@ func readStatus(s Store) (Status, error) {
 		func(ctx context.Context) error { status.Observers, err = s.ListObservers(ctx); return err },
 		func(ctx context.Context) error { queues, err = s.ListQueues(ctx); return err },
 	} {
-		if err := ask(read); err != nil {
+		if err := ask(survey, read); err != nil {
 			return Status{}, err
 		}
 	}
 	for _, queue := range queues {
-		err := ask(func(ctx context.Context) error {
+		err := ask(survey, func(ctx context.Context) error {
 			triggers, err := s.ReadQueue(ctx, queue)
 			for _, t := range triggers {
 				status.Jobs = append(status.Jobs, Jobs{queue, t})
@@ -155,8 +158,8 @@ func readStatus(s Store) (Status, error) {
 	return status, nil
 }
 
-func ask(read func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
+func ask(ctx context.Context, read func(ctx context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	return read(ctx)
 }

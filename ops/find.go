@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -20,6 +21,7 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
 	}
+	ctx = operator.WithSearch(ctx, id)
 	all := []Item{}
 	for _, find := range []func(context.Context, store.Backend, string) ([]Item, error){findJobs, findMessages, findOwner, findDeliveries, findPartitions} {
 		some, err := find(ctx, db, id)

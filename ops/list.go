@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -42,6 +43,7 @@ func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if f.Limit = cmp.Or(f.Limit, 100); f.Limit < 0 || f.Limit > occurrence.MaxPageLimit {
 		return Page{}, &countersign.MalformedError{Field: "limit", Reason: fmt.Sprint("is not between 0 and ", occurrence.MaxPageLimit)}
 	}
+	ctx = operator.WithSurvey(ctx)
 	parts, err := partsOf(ctx, db, f)
 	if err != nil {
 		return Page{}, err

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/retention"
@@ -32,6 +33,7 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 	if err := check(ctx, db); err != nil {
 		return nil, err
 	}
+	ctx = operator.WithSurvey(ctx)
 	all := []Backlog{}
 	for _, read := range []func(context.Context, store.Backend) ([]Backlog, error){jobBacklogs, effectBacklogs, observerBacklogs, deliveryBacklogs, erasureBacklogs} {
 		some, err := read(ctx, db)

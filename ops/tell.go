@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
@@ -204,7 +205,7 @@ func receiptText(r receipt.Receipt) string {
 }
 
 func (t *teller) tellTrigger(ctx context.Context, s countersign.Subject, scope countersign.Scope, id string) error {
-	all, err := t.db.ReadQueue(ctx, scope)
+	all, err := t.db.ReadQueue(operator.WithSurvey(ctx), scope) // it counts no finished jobs
 	if err != nil {
 		return err
 	}

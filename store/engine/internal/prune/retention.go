@@ -10,12 +10,9 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
-	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
-
-var queueAfter = schema.QueueTable.Query("", "queue_key")
 
 const (
 	pagesAtOnce  = 20  // the pages that a step reads, at most
@@ -128,22 +125,22 @@ func findOld[R any](ctx context.Context, db driver.Reader, q *table.Query[R], af
 // cut returns the time up to which records of this age are old. It is in microseconds, like the times that are stored.
 func (p *pruning) cut(age time.Duration) time.Time { return eventrules.Microseconds(p.now.Add(-age)) }
 
-// jobs deletes from one queue after another. The index by time finds what is old.
+// jobs deletes from the next queue that has old jobs. The index by time finds them.
 func (p *pruning) jobs(ctx context.Context) (end bool, err error) {
 	if p.policy.Jobs == 0 {
 		return true, nil
 	}
-	next := queueAfter.Find(schema.QueueRow{Key: p.next.Key})
-	next.Limit = 1
-	if err := p.db.Read(ctx, &next.Read); err != nil {
+	found, err := jobs.FindPrunable(ctx, p.queues, p.next.Key, p.cut(p.policy.Jobs))
+	if err != nil {
 		return false, err
 	}
-	if next.Found.Len() == 0 {
-		return true, nil
+	p.next.Key = found.Passed
+	if len(found.States) == 0 {
+		return found.End, nil
 	}
-	queue := next.Row(0)
+	queue := found.Queue
 	full := false
-	for _, state := range []occurrence.State{occurrence.Completed, occurrence.Cancelled} {
+	for _, state := range found.States {
 		n, err := p.queues.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: queue.Scope, State: state, Age: p.policy.Jobs, Limit: prunedAtOnce})
 		if err != nil {
 			return false, err

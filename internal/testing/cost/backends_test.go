@@ -1,0 +1,210 @@
+package cost_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/countersigntest/postgrestest"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/countersign/countersign/trigger"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	mongodriver "go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+)
+
+var allBackends = []string{"memory", "sqlite", "postgres", "mongo"}
+
+// A meteredDB is a driver that counts what the engine reads. Its clock stands still.
+type meteredDB struct {
+	driver.Driver
+	clock interface {
+		countersign.Clock
+		Advance(time.Duration)
+	}
+	statements, rows, bytes atomic.Int64
+
+	countsCommands bool                   // the client counts the statements, because one read can send many
+	afterRead      atomic.Pointer[func()] // is called while the rows of a read are in memory
+}
+
+// openMetered returns an empty database of a backend.
+func openMetered(t testing.TB, backend string) *meteredDB {
+	t.Helper()
+	m := &meteredDB{}
+	var s engine.Store
+	switch backend {
+	case "memory":
+		d := countersigntest.Memory(t)
+		s = d.Open().Store
+		m.clock = d
+	case "sqlite":
+		path := filepath.Join(t.TempDir(), "db")
+		d := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (*sqlite.Store, error) {
+			return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock})
+		})
+		s = d.Open().Store
+		m.clock = d
+	case "postgres":
+		d := postgrestest.New(t, "")
+		s = d.Open().Store
+		m.clock = d
+	case "mongo":
+		database := m.connectMongo(t)
+		d := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (*mongo.Store, error) {
+			opts := &mongo.Options{Database: database.Name(), Clock: o.Clock, BusyTimeout: time.Minute}
+			if err := mongo.Migrate(ctx, database.Client(), opts); err != nil {
+				return nil, err
+			}
+			return mongo.New(ctx, database.Client(), opts)
+		})
+		s = d.Open().Store
+		m.clock = d
+	}
+	m.Driver = engine.DriverOf(s)
+	return m
+}
+
+func (m *meteredDB) connectMongo(t testing.TB) *mongodriver.Database {
+	t.Helper()
+	m.countsCommands = true
+	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+		if e.CommandName == "find" || e.CommandName == "getMore" {
+			m.statements.Add(1)
+		}
+	}}
+	client, err := mongodriver.Connect(options.Client().ApplyURI(serverenv.Mongo.Address(t)).SetMonitor(monitor))
+	require.NoError(t, err)
+	database := client.Database(fmt.Sprintf("countersign_test_%x", rand.Uint64()))
+	t.Cleanup(func() {
+		assert.NoError(t, database.Drop(context.Background()))
+		assert.NoError(t, client.Disconnect(context.Background()))
+	})
+	return database
+}
+
+// newProcess returns a store whose caches are empty.
+func (m *meteredDB) newProcess() engine.Store {
+	return engine.New(m, engine.Options{BusyTimeout: time.Minute})
+}
+
+func (m *meteredDB) Read(ctx context.Context, reads ...*driver.Read) error {
+	return m.read(ctx, m.Driver, reads)
+}
+
+func (m *meteredDB) read(ctx context.Context, from driver.Reader, reads []*driver.Read) error {
+	err := from.Read(ctx, reads...)
+	if !m.countsCommands {
+		m.statements.Add(1)
+	}
+	for _, r := range reads {
+		m.rows.Add(int64(r.Found.Len()))
+		m.bytes.Add(int64(driver.BytesOf(r.Found.Values...)))
+	}
+	if f := m.afterRead.Load(); f != nil {
+		(*f)()
+	}
+	runtime.KeepAlive(reads)
+	return err
+}
+
+func (m *meteredDB) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	return m.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return body(ctx, meteredTx{tx, m}) })
+}
+
+type meteredTx struct {
+	driver.Tx
+	db *meteredDB
+}
+
+func (t meteredTx) Read(ctx context.Context, reads ...*driver.Read) error {
+	return t.db.read(ctx, t.Tx, reads)
+}
+
+// A readCost is what was read. On MongoDB, statements are the queries that the client has sent. Otherwise they are calls of the driver,
+// for each of which Postgres gets one statement.
+type readCost struct{ statements, rows, bytes int64 }
+
+func (m *meteredDB) costOf(f func()) readCost {
+	m.statements.Store(0)
+	m.rows.Store(0)
+	m.bytes.Store(0)
+	f()
+	return readCost{m.statements.Load(), m.rows.Load(), m.bytes.Load()}
+}
+
+func onEachBackend(t *testing.T, test func(t *testing.T, db *meteredDB)) {
+	for _, backend := range allBackends {
+		t.Run(backend, func(t *testing.T) { test(t, openMetered(t, backend)) })
+	}
+}
+
+// concurrently calls f for the numbers from first to before end, so that their writes share transactions.
+func concurrently(t testing.TB, first, end int, f func(i int) error) {
+	t.Helper()
+	const callers = 64
+	errs := make([]error, callers)
+	var group sync.WaitGroup
+	for caller := range callers {
+		group.Go(func() {
+			for i := first + caller; i < end && errs[caller] == nil; i += callers {
+				errs[caller] = f(i)
+			}
+		})
+	}
+	group.Wait()
+	for _, err := range errs {
+		require.NoError(t, err)
+	}
+}
+
+func tenant(i int) countersign.Namespace {
+	return countersign.Namespace{EventStore: shop.EventStore, Name: fmt.Sprint("tenant-", i)}
+}
+
+func registerTriggers(t testing.TB, s trigger.Store, ids ...string) {
+	t.Helper()
+	req := trigger.RegisterTriggers{EventStore: shop.EventStore}
+	for _, id := range ids {
+		req.Triggers = append(req.Triggers, trigger.Trigger{ID: id, Schema: []byte("true")})
+	}
+	require.NoError(t, errorOf(s.RegisterTriggers(t.Context(), req)))
+}
+
+// jobsOf returns the records of a trigger whose ids are the numbers from first to before end.
+func jobsOf(trigger string, first, end int) (records []occurrence.Record) {
+	for i := first; i < end; i++ {
+		records = append(records, occurrence.Record{Trigger: trigger, IdempotencyID: fmt.Sprint(i), Payload: []byte("{}")})
+	}
+	return records
+}
+
+func record(ctx context.Context, s occurrence.Queue, scope countersign.Scope, records ...occurrence.Record) error {
+	for some := range slices.Chunk(records, 1000) {
+		results, err := s.RecordOccurrences(ctx, occurrence.RecordOccurrences{Scope: scope, Records: some})
+		for _, r := range results {
+			err = errors.Join(err, r.Err)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var queuesAfterKey = schema.QueueTable.Query("", "queue_key")
+
+// A PruneSearch is the result of [FindPrunable].
+type PruneSearch struct {
+	Passed int64           // the key of the last queue that has nothing to prune, or where the search began
+	End    bool            // there are no queues after it
+	Queue  schema.QueueRow // the next one, if States is not empty
+	States []occurrence.State
+}
+
+// FindPrunable looks for the first queue after a key that has jobs to prune which ended no later than cut. It gives up after about
+// a page of queues. It begins with one queue, because that is often the one that the caller has not finished.
+func FindPrunable(ctx context.Context, q *Queues, after int64, cut time.Time) (PruneSearch, error) {
+	search := PruneSearch{Passed: after}
+	stateOf := map[schema.Phase]occurrence.State{schema.Completed: occurrence.Completed, schema.Cancelled: occurrence.Cancelled}
+	for limit := 1; limit <= table.PageRows && !search.End; limit *= 10 {
+		page := queuesAfterKey.Find(schema.QueueRow{Key: search.Passed})
+		page.Limit = limit
+		if err := q.db.Read(ctx, &page.Read); err != nil {
+			return PruneSearch{}, err
+		}
+		queues := page.Rows()
+		firsts, err := readFirstJobs(ctx, q.db, queues, []schema.Phase{schema.Completed, schema.Cancelled})
+		if err != nil {
+			return PruneSearch{}, err
+		}
+		old := map[int64][]occurrence.State{}
+		for row := range firsts.Each {
+			if row.At <= cut.UnixMicro() && !slices.Contains(old[row.Queue], stateOf[row.Phase]) {
+				old[row.Queue] = append(old[row.Queue], stateOf[row.Phase])
+			}
+		}
+		for _, queue := range queues {
+			if len(old[queue.Key]) > 0 {
+				search.Queue = queue
+				search.States = old[queue.Key]
+				return search, nil
+			}
+			search.Passed = queue.Key
+		}
+		search.End = len(queues) < limit
+	}
+	return search, nil
+}

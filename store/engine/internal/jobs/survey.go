@@ -1,0 +1,224 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A survey answers requests about single queues from batches: see [operator.WithSurvey]. The first request about a queue reads the
+// answers for its whole batch. Queues that ListQueues has not returned are read as usual.
+type survey struct {
+	mu     sync.Mutex
+	groups map[countersign.Scope]*queueGroup
+}
+
+// A queueGroup is a batch of queues, with the answers that were read for it. A map is nil until then.
+type queueGroup struct {
+	queues []schema.QueueRow
+
+	// These are removed when they are returned, so that no two callers share them.
+	statuses  map[countersign.Scope][]occurrence.TriggerStatus
+	schedules map[countersign.Scope][]occurrence.ScheduleStatus
+
+	missing  map[occurrence.ReadOccurrence]bool              // jobs that the survey searches, and that don't exist
+	occupied map[occurrence.State]map[countersign.Scope]bool // the queues that have jobs in a state
+}
+
+// surveyOf returns nil outside of a survey.
+func surveyOf(ctx context.Context, q *Queues) *survey { return operator.SurveyState[survey](ctx, q) }
+
+// begin divides the queues of the store into batches.
+func (s *survey) begin(queues []schema.QueueRow) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.groups = make(map[countersign.Scope]*queueGroup, len(queues))
+	for some := range slices.Chunk(queues, table.PageRows) {
+		group := &queueGroup{queues: some, occupied: map[occurrence.State]map[countersign.Scope]bool{}}
+		for _, queue := range some {
+			s.groups[queue.Scope] = group
+		}
+	}
+}
+
+// with calls f with the batch of a queue, if it has one. s can be nil.
+func (s *survey) with(scope countersign.Scope, f func(*queueGroup) error) error {
+	if s == nil {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	group := s.groups[scope]
+	if group == nil {
+		return nil
+	}
+	return f(group)
+}
+
+// takeStatuses returns the result of ReadQueue, if the survey has it.
+func (s *survey) takeStatuses(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []occurrence.TriggerStatus, ok bool, err error) {
+	err = s.with(scope, func(g *queueGroup) error {
+		if g.statuses == nil {
+			triggers, err := readTriggersOf(ctx, db, g.queues)
+			if err != nil {
+				return err
+			}
+			byKey, err := readStatuses(ctx, db, triggers, openStates)
+			if err != nil {
+				return err
+			}
+			g.statuses = listsByScope(g.queues, byKey)
+		}
+		found, ok = g.statuses[scope]
+		delete(g.statuses, scope)
+		return nil
+	})
+	return found, ok, err
+}
+
+// takeSchedules returns the result of ListSchedules, if the survey has it.
+func (s *survey) takeSchedules(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []occurrence.ScheduleStatus, ok bool, err error) {
+	err = s.with(scope, func(g *queueGroup) error {
+		if g.schedules == nil {
+			read := schedulesOf.Find()
+			for _, queue := range g.queues {
+				read.Add(schema.ScheduleRow{Queue: queue.Key})
+			}
+			if err := db.Read(ctx, &read.Read); err != nil {
+				return err
+			}
+			byKey := map[int64][]occurrence.ScheduleStatus{}
+			for row := range read.Each {
+				byKey[row.Queue] = append(byKey[row.Queue], row.ScheduleStatus)
+			}
+			g.schedules = listsByScope(g.queues, byKey)
+		}
+		found, ok = g.schedules[scope]
+		delete(g.schedules, scope)
+		return nil
+	})
+	return found, ok, err
+}
+
+// isMissing reports whether the survey knows that there is no such job.
+func (s *survey) isMissing(ctx context.Context, db driver.Reader, job occurrence.ReadOccurrence) (missing bool, err error) {
+	err = s.with(job.Scope, func(g *queueGroup) (err error) {
+		if id := operator.SearchedID(ctx); g.missing == nil && id != "" {
+			g.missing, err = findMissingJobs(ctx, db, g.queues, id)
+		}
+		missing = g.missing[job]
+		return err
+	})
+	return missing, err
+}
+
+// findMissingJobs returns those jobs with this id or idempotency id that the queues don't have.
+func findMissingJobs(ctx context.Context, db driver.Reader, queues []schema.QueueRow, id string) (map[occurrence.ReadOccurrence]bool, error) {
+	triggers, err := readTriggersOf(ctx, db, queues)
+	if err != nil {
+		return nil, err
+	}
+	scopes := scopesOfQueues(queues)
+	candidates := map[schema.IDRow]occurrence.ReadOccurrence{}
+	read := numberByID.Find()
+	add := func(queue int64, id string) {
+		job := occurrence.ReadOccurrence{Scope: scopes[queue], ID: id}
+		if job.Check() == nil {
+			key := schema.IDRow{Queue: queue, ID: schema.IDOf(id)}
+			candidates[key] = job
+			read.Add(key)
+		}
+	}
+	for _, queue := range queues {
+		add(queue.Key, id)
+	}
+	for _, t := range triggers {
+		add(t.Queue, occurrence.ID(scopes[t.Queue], t.Trigger, id))
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	for row := range read.Each {
+		delete(candidates, schema.IDRow{Queue: row.Queue, ID: row.ID})
+	}
+	missing := make(map[occurrence.ReadOccurrence]bool, len(candidates))
+	for _, job := range candidates {
+		missing[job] = true
+	}
+	return missing, nil
+}
+
+// hasNone reports whether the survey knows that a queue has no jobs in a state.
+func (s *survey) hasNone(ctx context.Context, db driver.Reader, scope countersign.Scope, state occurrence.State) (none bool, err error) {
+	if state == "" {
+		return false, nil
+	}
+	err = s.with(scope, func(g *queueGroup) error {
+		if g.occupied[state] == nil {
+			firsts, err := readFirstJobs(ctx, db, g.queues, phasesOf[state])
+			if err != nil {
+				return err
+			}
+			scopes := scopesOfQueues(g.queues)
+			g.occupied[state] = map[countersign.Scope]bool{}
+			for row := range firsts.Each {
+				g.occupied[state][scopes[row.Queue]] = true
+			}
+		}
+		none = !g.occupied[state][scope]
+		return nil
+	})
+	return none, err
+}
+
+// readTriggersOf returns the triggers of some queues. Unlike readQueueTriggers, it adds nothing to the cache.
+func readTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
+	read := queueTriggersOf.Find()
+	for _, queue := range queues {
+		read.Add(schema.QueueTriggerRow{Queue: queue.Key})
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.Rows(), nil
+}
+
+// readFirstJobs reads the place of the first job in each of the phases, for all triggers of some queues.
+func readFirstJobs(ctx context.Context, db driver.Reader, queues []schema.QueueRow, phases []schema.Phase) (*table.Read[schema.OccurrenceRow], error) {
+	triggers, err := readTriggersOf(ctx, db, queues)
+	if err != nil {
+		return nil, err
+	}
+	firsts := placesInPhase.Find()
+	firsts.Limit = 1
+	for _, t := range triggers {
+		for _, p := range phases {
+			firsts.Add(t.In(p))
+		}
+	}
+	return firsts, db.Read(ctx, &firsts.Read)
+}
+
+func scopesOfQueues(queues []schema.QueueRow) map[int64]countersign.Scope {
+	scopes := make(map[int64]countersign.Scope, len(queues))
+	for _, queue := range queues {
+		scopes[queue.Key] = queue.Scope
+	}
+	return scopes
+}
+
+// listsByScope has a list for each of the queues, which is not nil.
+func listsByScope[V any](queues []schema.QueueRow, byKey map[int64][]V) map[countersign.Scope][]V {
+	lists := make(map[countersign.Scope][]V, len(queues))
+	for _, queue := range queues {
+		lists[queue.Scope] = append([]V{}, byKey[queue.Key]...)
+	}
+	return lists
+}
