@@ -1,5 +1,6 @@
 // Package cost lets tests check how much memory a verdict on some input takes. Its own tests send the most
-// expensive inputs that we know through the public API.
+// expensive inputs that we know through the public API. They also count what operations read, and
+// measure the heap, on a store and on one that is ten times as large.
 package cost
 
 import (
