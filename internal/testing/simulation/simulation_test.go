@@ -252,6 +252,14 @@ func (w *world) prepare(t *testing.T) {
 		_, err = w.db.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Scope: jobs, Trigger: id, LiveLeases: s.LiveLeases, AttemptLimit: s.AttemptLimit})
 		require.NoError(t, err)
 	}
+	// In a queue with many triggers, claims use the wake index.
+	for i := 0; i < 33 && w.seed%5 == 0; i++ {
+		idle := fmt.Sprint("idle ", i)
+		_, err = w.db.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: "shop", Triggers: []trigger.Trigger{{ID: idle, Schema: anything}}})
+		require.NoError(t, err)
+		_, err = w.db.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Scope: jobs, Trigger: idle, LiveLeases: 1})
+		require.NoError(t, err)
+	}
 	_, err = occurrence.NewClient(w.db, jobs).Record(ctx, occurrence.Record{Trigger: "poison", IdempotencyID: "poison", Payload: anything})
 	require.NoError(t, err)
 }

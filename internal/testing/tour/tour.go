@@ -69,6 +69,7 @@ func takeQueue(t testing.TB, s store.Backend, ns countersign.Namespace) {
 	require.NoError(t, s.RemoveSchedule(ctx, occurrence.RemoveSchedule{Scope: scope, ID: "s"}))
 	_, err = s.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: "shop"})
 	require.NoError(t, err)
+	takeManyQueues(t, s)
 	_, err = s.ExpireWorker(ctx, occurrence.ExpireWorker{Scope: scope, Worker: "w"})
 	require.NoError(t, err)
 	_, err = s.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: scope, State: occurrence.Completed})

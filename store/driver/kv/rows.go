@@ -107,13 +107,16 @@ func (s *search) lookUp(values []any) error {
 // add adds a row, or the row of an index entry. It reports whether more are wanted.
 func (s *search) add(key, value []byte) bool {
 	r := s.read
-	if s.merges {
-		s.places = append(s.places, bytes.Clone(key[s.prefix:]))
-	}
 	if r.Index != nil {
 		if value, s.err = s.reader.Get(value); s.err != nil {
 			return false
 		}
+		if value == nil { // a release that does not know this index has deleted the row
+			return true
+		}
+	}
+	if s.merges {
+		s.places = append(s.places, bytes.Clone(key[s.prefix:]))
 	}
 	if len(s.row) < len(r.Table.Columns) {
 		s.row = make([]any, len(r.Table.Columns))

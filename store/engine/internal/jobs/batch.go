@@ -31,6 +31,7 @@ type queueRequest struct {
 	results []occurrence.Recorded
 
 	triggers map[string]compiledTrigger // that the records were checked with
+	isJoined bool                       // it runs in a user's transaction
 
 	id     [32]byte // of the occurrence to settle
 	number uint64   // of that occurrence, if it is known
@@ -68,6 +69,7 @@ const manyRecords = 100
 
 // execute carries out a request. If ctx can end, the request must share no memory with the caller.
 func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
+	r.isJoined = q.uncommitted != nil
 	execute := q.batcher.Execute
 	if len(r.records) > manyRecords && q.batcher.IsRemote() {
 		execute = q.batcher.ExecuteAlone // a server writes several of these at the same time
@@ -99,6 +101,7 @@ type openQueue struct {
 	queueTriggers map[string]*openTrigger
 	items         map[[32]byte]*openItem
 	known         map[[32]byte]schema.IDRow // of those that records ask for
+	backlogs      map[orderKey][]uint64     // the numbers of the last ready jobs of the order keys that records have
 }
 
 type openTrigger struct {
@@ -110,6 +113,8 @@ type openItem struct {
 	queuerules.Item
 	exists bool // in the database
 	dirty  bool
+
+	isBlocked bool // a new job: see blockRecords
 }
 
 func executeQueues(known *txn.RowCache) txn.ExecuteFunc[*queueRequest] {
@@ -143,7 +148,13 @@ func executeQueues(known *txn.RowCache) txn.ExecuteFunc[*queueRequest] {
 				b.settle(r, now)
 			}
 		}
-		return b.write(ctx, tx, now)
+		if err := b.blockRecords(ctx, tx, now); err != nil {
+			return err
+		}
+		if err := b.write(ctx, tx, now); err != nil {
+			return err
+		}
+		return b.unblockSuccessors(ctx, tx)
 	}
 }
 
@@ -206,7 +217,8 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 			}
 		}
 	}
-	if err := tx.Read(ctx, &settled.Read, &queues.Read, &queueTriggers.Read, &last.Read, &ids.Read, &revisions.Read); err != nil {
+	backlogs := b.findBacklogs()
+	if err := tx.Read(ctx, &settled.Read, &queues.Read, &queueTriggers.Read, &last.Read, &ids.Read, &revisions.Read, &backlogs.Read); err != nil {
 		return false, err
 	}
 	txn.Remember(b.rows, queues)
@@ -226,6 +238,9 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 	}
 	for row := range last.Each {
 		b.queues[scopes[row.Queue]].last = row.Number
+	}
+	for row := range backlogs.Each {
+		b.queues[scopes[row.Queue]].addToBacklog(row)
 	}
 	for row := range revisions.Each {
 		b.revisions[triggerKey{row.EventStore, row.ID}] = row.Definition
@@ -332,7 +347,11 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 				ids.Add(schema.IDRow{Queue: queue.key, ID: schema.IDOf(i.ID), Number: i.Number, Sum: i.Sum, Kind: string(i.Kind)})
 			}
 			write.Grow(len(dirty) - n)
-			write.Add(schema.NewOccurrenceRow(queue.key, i.Item, now))
+			row := schema.NewOccurrenceRow(queue.key, i.Item, now)
+			if i.isBlocked {
+				row.SetReady(scope.EventStore, true)
+			}
+			write.Add(row)
 		}
 		for name, queueTrigger := range queue.queueTriggers {
 			if !queueTrigger.exists {

@@ -15,9 +15,9 @@ import (
 
 // A Cache has the triggers that were read last, for all handles of a process on one database. The zero value is empty.
 type Cache struct {
-	mu            sync.Mutex
-	triggers      map[triggerKey]compiledTrigger
-	queueTriggers map[countersign.Scope]queueView
+	mu       sync.Mutex
+	triggers map[triggerKey]compiledTrigger
+	scopes   scopeStates
 }
 
 type triggerKey struct{ eventStore, id string }

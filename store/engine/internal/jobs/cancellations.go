@@ -8,9 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // A job that is cancelled while it runs holds its order key and its place among the leases. Until
@@ -18,6 +16,9 @@ import (
 // The due index finds such rows without reading other cancelled ones, and older releases see an
 // ordinary cancelled job.
 var heldPlaces = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at").Show("queue_key number trigger_id phase at order_key worker ended_at acts")
+
+// heldJobs finds these jobs in all queues of an event store.
+var heldJobs = schema.OccurrenceTable.Query("event_store", "wake_at").Show("queue_key number trigger_id phase at worker ended_at")
 
 // addHeld counts a cancelled job whose handler may still run. counted says that the trigger's
 // leases were just counted. Otherwise their upper bound includes this one.
@@ -60,23 +61,25 @@ func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, 
 	if err != nil {
 		return nil, 0, err
 	}
-	var held *table.Read[schema.OccurrenceRow]
-	known, err := q.readQueueTriggers(ctx, c.claim.Scope, func(known queueView) []*driver.Read {
-		held = heldPlaces.Find()
-		for _, queueTrigger := range known.queueTriggers {
-			if len(c.claim.Triggers) == 0 || slices.Contains(c.claim.Triggers, queueTrigger.Trigger) {
-				held.Add(queueTrigger.HeldAt(now))
-			}
-		}
-		return []*driver.Read{&held.Read}
+	held := heldJobs.Find(schema.OccurrenceRow{Wake: schema.HeldWake(c.claim.Scope.EventStore, now.UnixMicro())})
+	if err := q.db.Read(ctx, &held.Read); err != nil {
+		return nil, 0, err
+	}
+	own := slices.DeleteFunc(held.Rows(), func(row schema.OccurrenceRow) bool {
+		return !row.IsHeld() || row.Worker != c.claim.Worker || !wantsTrigger(c.claim, row.Trigger)
 	})
+	var queues []int64
+	for _, row := range own {
+		queues = append(queues, row.Queue)
+	}
+	scopes, err := q.scopesOf(ctx, c.claim.Scope, queues)
 	if err != nil {
 		return nil, 0, err
 	}
 	var found []jobhost.Job
-	for row := range held.Each {
-		if row.Worker == c.claim.Worker {
-			found = append(found, jobhost.Job{Scope: known.scopes[row.Queue], Number: row.Number})
+	for _, row := range own {
+		if scope, ok := scopes[row.Queue]; ok {
+			found = append(found, jobhost.Job{Scope: scope, Number: row.Number})
 		}
 	}
 	return found, pause, nil

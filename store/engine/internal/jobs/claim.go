@@ -10,11 +10,9 @@ import (
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/occurrence"
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -25,8 +23,8 @@ var (
 	firstOfOrder          = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")
 	countLeases           = schema.QueueTriggerTable.Setting("leases")
 	queueTriggerIfNotHeld = lockQueueTrigger.With(func(q *driver.Query) { q.Skip = true })
-	lockPlace             = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true }).Show("queue_key number trigger_id phase at priority order_key")
-	movePlace             = schema.OccurrenceTable.Setting("trigger_id phase at order_key")
+	lockPlace             = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true }).Show("queue_key number trigger_id phase at priority order_key event_store wake_at")
+	movePlace             = schema.OccurrenceTable.Setting("trigger_id phase at order_key event_store wake_at")
 	takeIfNotHeld         = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true })
 )
 
@@ -71,107 +69,99 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 // errTriggerLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
 var errTriggerLocked = errors.New("engine: the trigger is locked")
 
-// dueTriggers returns the triggers that have something to claim, without a transaction. next is how
-// long it takes until another occurrence is due, or a lease ends.
-func (q *Queues) dueTriggers(ctx context.Context, req occurrence.ClaimOccurrences) (due []dueTrigger, next time.Duration, err error) {
-	var heads, leases *table.Read[schema.OccurrenceRow]
-	known, err := q.readQueueTriggers(ctx, req.Scope, func(known queueView) []*driver.Read {
-		heads = dueIndex.Find()
-		leases = latestLeases.Find()
-		heads.Limit = 1
-		for _, queueTrigger := range known.queueTriggers {
-			if len(req.Triggers) > 0 && !slices.Contains(req.Triggers, queueTrigger.Trigger) {
-				continue
-			}
-			for _, p := range unfinished {
-				heads.Add(queueTrigger.In(p))
-			}
-			// A worker that polls a trigger at its limit needs no transaction to learn that.
-			if limit := queuerules.WithDefaults(queueTrigger.Settings).LiveLeases; req.Wait > 0 && queueTrigger.Leases >= limit {
-				leases.Limit = max(leases.Limit, limit)
-				leases.Add(queueTrigger.In(schema.Leased))
-			}
-		}
-		return []*driver.Read{&heads.Read, &leases.Read}
-	})
-	if err != nil {
-		return nil, 0, err
-	}
-	now, err := q.db.Now(ctx)
-	if err != nil {
-		return nil, 0, err
-	}
-	next = time.Hour
-	phases := map[schema.QueueTriggerKey][]schema.Phase{}
-	live := map[schema.QueueTriggerKey]int{}
-	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
-	for row := range heads.Each {
-		if wait := time.UnixMicro(row.At).Sub(now); row.Phase == schema.Ready || wait <= 0 {
-			phases[row.QueueTrigger()] = append(phases[row.QueueTrigger()], row.Phase)
-			attempts[row.QueueTrigger()] = max(attempts[row.QueueTrigger()], row.Attempt)
-		} else {
-			next = min(next, wait)
-		}
-	}
-	for row := range leases.Each {
-		if row.At > now.UnixMicro() {
-			live[row.QueueTrigger()]++
-		}
-	}
-	for _, queueTrigger := range known.queueTriggers {
-		rule := queuerules.Lane{Settings: queuerules.WithDefaults(queueTrigger.Settings), Live: live[queueTrigger.Key()]}
-		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
-		mayQuarantine := attempts[queueTrigger.Key()] >= rule.Settings.AttemptLimit || slices.Contains(phases[queueTrigger.Key()], schema.Leased) || queueTrigger.Leases == countAgain
-		if phases[queueTrigger.Key()] != nil && (rule.HasRoom() || mayQuarantine && queueTrigger.Paused.At.IsZero()) {
-			due = append(due, dueTrigger{queueTrigger, known.scopes[queueTrigger.Queue], phases[queueTrigger.Key()]})
-		}
-	}
-	return due, next, nil
-}
-
 // globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
 const globalIDTag = "countersign/occurrence-global/v1"
 
-// claim begins a transaction only if there is something to claim. next is that of dueTriggers.
+// claim looks for due jobs until it has leased some, or has looked everywhere. It begins a transaction only if something is due.
+// next is how long it takes until another job is due, or a lease ends.
 func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link) (claimed []occurrence.Claimed, next time.Duration, err error) {
-	queueTriggers, next, err := q.dueTriggers(ctx, req)
-	if err != nil || len(queueTriggers) == 0 {
-		return nil, next, err
-	}
-	storeID, err := q.shared.StoreID(ctx, q.db, q.settlement != nil)
-	if err != nil {
+	state := q.cache.scopes.of(req.Scope)
+	if err := q.sweepWhileBusy(ctx, state); err != nil {
 		return nil, 0, err
 	}
-	most := len(queueTriggers)
-	if queueTriggers[0].Queue != queueTriggers[most-1].Queue { // triggers of many queues are taken in turns
-		first := int(rand.Uint32() % uint32(len(queueTriggers)))
-		queueTriggers = slices.Concat(queueTriggers[first:], queueTriggers[:first])
-		most = 64
+	for {
+		claimed, next, err = q.claimDue(ctx, req, link, state)
+		if len(claimed) > 0 || err != nil && !errors.Is(err, errTriggerLocked) {
+			return claimed, next, err
+		}
+		lookAgain, sweepErr := q.sweepWhileIdle(ctx, state)
+		if sweepErr != nil {
+			return nil, 0, sweepErr
+		}
+		if !lookAgain {
+			return nil, next, err
+		}
 	}
-	asked := time.Now()
+}
+
+// claimDue is claim without the sweep.
+func (q *Queues) claimDue(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, time.Duration, error) {
+	search := newSearch(q, req, state)
 	var locked error
-	for some := range slices.Chunk(queueTriggers, most) {
-		slices.SortFunc(some, func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) })
+	for !search.isDone {
+		due, err := search.nextTriggers(ctx)
+		if err != nil {
+			return nil, 0, err
+		}
+		for _, some := range inTurns(due) {
+			c, err := q.lease(ctx, req, link, some)
+			switch _, busy := errors.AsType[*store.BusyError](err); {
+			case busy && req.Wait > 0:
+				return nil, search.next, errTriggerLocked
+			case err != nil:
+				return nil, 0, err
+			case len(c.claimed) > 0:
+				return c.claimed, search.next, nil
+			case c.skipped:
+				locked = errTriggerLocked
+			}
+			search.next = min(search.next, c.retry)
+		}
+	}
+	return nil, search.next, locked
+}
+
+// inTurns divides triggers among transactions. Those of one queue stay together, so that priorities hold between them. Those
+// of many queues are taken in turns.
+func inTurns(due []dueTrigger) [][]dueTrigger {
+	if len(due) == 0 {
+		return nil
+	}
+	byKey := func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) }
+	slices.SortFunc(due, byKey)
+	if due[0].Queue == due[len(due)-1].Queue {
+		return [][]dueTrigger{due}
+	}
+	first := int(rand.Uint32() % uint32(len(due)))
+	turns := slices.Collect(slices.Chunk(slices.Concat(due[first:], due[:first]), triggersPerClaim))
+	for _, some := range turns {
+		slices.SortFunc(some, byKey)
+	}
+	return turns
+}
+
+// lease leases jobs of some triggers, which are in the order of their keys. It needs more than one transaction only to block a backlog.
+func (q *Queues) lease(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, due []dueTrigger) (*claim, error) {
+	storeID, err := q.shared.StoreID(ctx, q.db, q.settlement != nil)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		asked := time.Now()
 		var c *claim
 		err := q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
-			c = newClaim(req, link, some)
+			c = newClaim(req, link, due)
 			return c.execute(ctx, tx)
 		})
-		switch _, busy := errors.AsType[*store.BusyError](err); {
-		case busy && req.Wait > 0:
-			return nil, next, errTriggerLocked
-		case err != nil:
-			return nil, 0, err
-		case len(c.claimed) > 0:
-			for i := range c.claimed {
-				c.claimed[i].AskedAt = asked
-				c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
-			}
-			return c.claimed, next, nil
-		case c.skipped:
-			locked = errTriggerLocked
+		if err != nil {
+			return nil, err
 		}
-		next = min(next, c.retry)
+		for i := range c.claimed {
+			c.claimed[i].AskedAt = asked
+			c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
+		}
+		if len(c.claimed) > 0 || c.blocked < mostBlocked {
+			return c, nil
+		}
 	}
-	return nil, next, locked
 }

@@ -34,6 +34,7 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 		if err != nil {
 			return err
 		}
+		before := row
 		row = erasedJob(row, req, eventrules.Microseconds(now))
 		result.State = row.ToItem(req.Scope).State
 		result.Already = id.Sum == [32]byte{} && receipts.Len() == 0
@@ -44,7 +45,11 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 		tx.Notify(cancelNotice(req.Scope.EventStore))
 		tx.Notify(queueNotice(req.Scope.EventStore))
 		act := acts.Record(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
-		return tx.Write(ctx, schema.OccurrenceTable.Put(row).Write, schema.IDTable.Put(id).Write, receipts, act)
+		err = tx.Write(ctx, schema.OccurrenceTable.Put(row).Write, schema.IDTable.Put(id).Write, receipts, act)
+		if err != nil || !before.EndedAt.IsZero() {
+			return err
+		}
+		return unblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
 	})
 	if err != nil {
 		return occurrence.Settled{}, err

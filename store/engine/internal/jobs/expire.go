@@ -17,7 +17,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	known, err := q.readQueueTriggers(ctx, req.Scope, nil)
+	known, err := q.readQueueTriggers(ctx, req.Scope)
 	if err != nil {
 		return 0, err
 	}

@@ -21,6 +21,10 @@ const (
 	greatestWindow = 100_000 // at most, otherwise
 	mostPasses     = 8       // how often a claim picks again because others have locked its picks
 	mostMoved      = 2_000   // how many delayed occurrences that are due a claim moves to the ready ones
+
+	// A backlog that was not blocked when it was recorded is blocked in steps of about these sizes.
+	mostBlocked           = 2_000 // in one transaction, so that other writers get their turn
+	mostBlockedBesideWork = 200   // by a claim that has found a job
 )
 
 // A claim is a transaction that leases occurrences to a worker.
@@ -30,6 +34,7 @@ type claim struct {
 	now           time.Time
 	claimed       []occurrence.Claimed
 	skipped       bool // other transactions have locked a trigger, or many of its occurrences
+	blocked       int  // how many jobs it has blocked
 
 	link  *jobhost.Link // to the worker, or nil
 	retry time.Duration // after which something that was passed over can be free without a notice
@@ -49,6 +54,10 @@ type claimTrigger struct {
 	window int                             // how many occurrences are read in each phase
 	seen   map[uint64]schema.DueIndexEntry // the candidates, by number
 	passed map[uint64]bool                 // candidates that another transaction has locked or changed
+	stored int                             // the bound of the leases, as the trigger's row has it
+
+	// firstWaiting has the number of the first waiting job with each order key of the candidates.
+	firstWaiting map[string]uint64
 
 	// cut has the last candidate of each phase that has filled the window.
 	cut map[schema.Phase]queuerules.Candidate
@@ -93,7 +102,11 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 		}
 		c.withdrawUnclaimed()
 		picks := queuerules.DecideClaim(rules, c.request.Max-len(c.claimed), after)
-		if !c.link.IsExclusive() && c.widen(picks) {
+		lookAgain, err := c.lookFurther(ctx, tx, picks)
+		if err != nil {
+			return err
+		}
+		if lookAgain {
 			continue
 		}
 		before := len(c.claimed)
@@ -139,25 +152,43 @@ func (c *claim) withdrawUnclaimed() {
 	c.link.Withdraw(keep)
 }
 
-// widen widens the window of each trigger that has room, and whose unread occurrences could be
-// among the picks. It reports whether there was one.
-func (c *claim) widen(picks []queuerules.Pick) (widened bool) {
+// lookFurther prepares another look at each trigger that has room, and whose unread occurrences could be among the picks. It
+// reports whether there is one. It blocks the jobs that are in the way, so that no later claim reads them. If there are none,
+// it widens the window.
+func (c *claim) lookFurther(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (bool, error) {
+	hasWork := len(picks) > 0 || len(c.claimed) > 0
+	if c.link.IsExclusive() || c.blocked >= mostBlocked || hasWork && c.blocked >= mostBlockedBesideWork {
+		return false, nil
+	}
 	n := len(picks)
 	enough := n >= c.request.Max-len(c.claimed) || n > 0 && picks[n-1].Quarantine
 	most := greatestWindow
 	if enough {
 		most = fullWindow
 	}
+	lookAgain := false
 	for _, l := range c.queueTriggers {
-		if len(l.cut) == 0 || !l.rule.HasRoom() || l.window >= most {
+		last, isCut := l.cut[schema.Ready]
+		needsMore := len(l.cut) > 0 && l.rule.HasRoom() && (!enough || isCut && last.Compare(picks[n-1].Candidate) < 0)
+		isRestOfBacklog := c.blocked > 0 && len(l.cut) == 0
+		if !needsMore && !isRestOfBacklog {
 			continue
 		}
-		if last, cut := l.cut[schema.Ready]; !enough || cut && last.Compare(picks[n-1].Candidate) < 0 {
-			l.window = min(8*l.window, most)
-			widened = true
+		blocked, err := blockCandidates(ctx, tx, l)
+		if err != nil {
+			return false, err
 		}
+		c.blocked += blocked
+		if !needsMore {
+			continue
+		}
+		canWiden := l.window < most && (blocked < l.window/2 || !hasWork && l.window < fullWindow)
+		if canWiden {
+			l.window = min(8*l.window, most)
+		}
+		lookAgain = lookAgain || canWiden || blocked > 0
 	}
-	return widened
+	return lookAgain, nil
 }
 
 func (l *claimTrigger) hasManyDelayed() bool {
@@ -186,8 +217,7 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	}
 	for row := range held.Each {
 		if row.Phase == schema.Delayed && row.At <= c.now.UnixMicro() {
-			row.Phase = schema.Ready
-			row.At = -int64(row.Priority)
+			row.SetReady(c.request.Scope.EventStore, false)
 			moved.Add(row)
 		}
 	}
@@ -221,6 +251,8 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for row := range locked.Each {
 		l := c.queueTrigger(row.Key())
 		l.QueueTriggerRow = row
+		l.stored = row.Leases
+		l.firstWaiting = map[string]uint64{}
 		l.seen = map[uint64]schema.DueIndexEntry{}
 		l.cut = map[schema.Phase]queuerules.Candidate{}
 		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
@@ -243,7 +275,7 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 	found := map[lookUp]int{}
 	for row := range read.Each {
 		l := c.queueTrigger(row.QueueTrigger())
-		if l == nil || row.Phase != schema.Ready && row.At > c.now.UnixMicro() {
+		if l == nil || row.IsBlocked() || row.Phase != schema.Ready && row.At > c.now.UnixMicro() {
 			continue
 		}
 		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.Attempt}
@@ -310,7 +342,11 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 		}
 	}
 	for row := range firsts.Each {
-		rule := &c.queueTrigger(row.QueueTrigger()).rule
+		l := c.queueTrigger(row.QueueTrigger())
+		if first, ok := l.firstWaiting[row.OrderKey]; row.Phase != schema.Leased && (!ok || row.Number < first) {
+			l.firstWaiting[row.OrderKey] = row.Number
+		}
+		rule := &l.rule
 		if first, ok := rule.FirstOf[row.OrderKey]; !ok || row.Number < first {
 			rule.FirstOf[row.OrderKey] = row.Number
 		}
@@ -348,6 +384,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	counts := schema.QueueTriggerTable.Update(countLeases)
 	moved.Grow(len(found))
 	added := map[*claimTrigger]int{}
+	var ended []schema.OccurrenceRow
 	c.claimed = slices.Grow(c.claimed, len(found))
 	for _, p := range picks {
 		l := queueTriggers[p.Lane]
@@ -361,6 +398,8 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			passed = true
 		case p.Quarantine:
 			moved.Add(schema.NewOccurrenceRow(l.Queue, queuerules.Exhaust(row.ToItem(l.scope), c.now), c.now))
+			ended = append(ended, row)
+			l.phases = unfinished // its successor becomes ready
 		default:
 			i := queuerules.Claim(row.ToItem(l.scope), c.request, c.now)
 			moved.Add(schema.NewOccurrenceRow(l.Queue, i, c.now))
@@ -370,11 +409,14 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	}
 	for _, l := range c.queueTriggers {
 		l.Leases += added[l]
-		if added[l] > 0 {
+		if added[l] > 0 && l.Leases != l.stored { // each write leaves a version of the row that later claims may have to pass
 			counts.Add(l.QueueTriggerRow)
 		}
 	}
-	return passed, tx.Write(ctx, moved.Write, counts.Write)
+	if err := tx.Write(ctx, moved.Write, counts.Write); err != nil {
+		return false, err
+	}
+	return passed, unblockSuccessors(ctx, tx, c.request.Scope.EventStore, ended)
 }
 
 // passOverLocked finds out with one read which of the next candidates are locked, too. Otherwise

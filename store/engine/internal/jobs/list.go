@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
@@ -39,7 +41,7 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 			return occurrence.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 		}
 	}
-	known, err := q.readQueueTriggers(ctx, req.Scope, nil)
+	known, err := q.readQueueTriggers(ctx, req.Scope)
 	if err != nil {
 		return occurrence.Page{}, err
 	}
@@ -48,28 +50,76 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 	if req.State == "" {
 		return q.listAll(ctx, req, known, after.Number, limit)
 	}
+	triggers := slices.DeleteFunc(slices.Clone(known.queueTriggers), func(t schema.QueueTriggerRow) bool {
+		return req.Trigger != "" && req.Trigger != t.Trigger
+	})
 	for n := first; n < len(phases); n++ {
-		read := dueIndexPage.Find()
-		read.Limit = limit - len(page.Occurrences)
-		for _, queueTrigger := range known.queueTriggers {
-			if req.Trigger == "" || req.Trigger == queueTrigger.Trigger {
-				read.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Phase: phases[n], At: after.At, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Trigger: queueTrigger.Trigger, Number: after.Number}}})
-			}
-		}
-		if err := q.db.Read(ctx, &read.Read); err != nil {
+		rows, isCut, err := q.listPhase(ctx, triggers, phases[n], after, limit-len(page.Occurrences))
+		if err != nil {
 			return occurrence.Page{}, err
 		}
-		for row := range read.Each {
+		for _, row := range rows {
 			page.Occurrences = append(page.Occurrences, row.ToItem(req.Scope).Public())
 			after = row
 		}
-		if len(page.Occurrences) == limit || read.Cut() {
+		if len(page.Occurrences) == limit || isCut {
 			page.Next = fmt.Sprintf("%d.%d.%d", n, after.At, after.Number)
 			return page, nil
 		}
 		after = schema.OccurrenceRow{At: -1 << 63}
 	}
 	return page, nil
+}
+
+// listPhase returns a page of the jobs in one phase. isCut says that their size has ended it. Blocked jobs have the place and
+// the column at that they would have without the block.
+func (q *Queues) listPhase(ctx context.Context, triggers []schema.QueueTriggerRow, phase schema.Phase, after schema.OccurrenceRow, limit int) (rows []schema.OccurrenceRow, isCut bool, err error) {
+	free := dueIndexPage.Find()
+	blocked := dueIndexPage.Find()
+	free.Limit = limit
+	blocked.Limit = limit
+	for _, t := range triggers {
+		from := t.In(phase)
+		from.At = after.At
+		from.Number = after.Number
+		free.Add(from)
+		if phase == schema.Ready {
+			from.At = max(from.At, -schema.BlockedOffset/2) + schema.BlockedOffset
+			blocked.Add(from)
+		}
+	}
+	if err := q.db.Read(ctx, &free.Read, &blocked.Read); err != nil {
+		return nil, false, err
+	}
+	rows = slices.DeleteFunc(free.Rows(), func(row schema.OccurrenceRow) bool { return row.IsBlocked() })
+	for row := range blocked.Each {
+		row.At -= schema.BlockedOffset
+		rows = append(rows, row)
+	}
+	slices.SortFunc(rows, func(a, b schema.OccurrenceRow) int {
+		return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.Number, b.Number))
+	})
+	// A read that was cut has more than the size of a page by itself. So the page ends before any row that it has left out.
+	sizes := rowSizes(free, blocked)
+	size := 0
+	for i, row := range rows[:min(limit, len(rows))] {
+		size += sizes[row.Number]
+		if size > occurrence.MaxPageBytes {
+			return rows[:i+1], true, nil
+		}
+	}
+	return rows[:min(limit, len(rows))], false, nil
+}
+
+// rowSizes returns the sizes of jobs of one queue by their numbers, as [driver.Query].MaxBytes counts them.
+func rowSizes(reads ...*table.Read[schema.OccurrenceRow]) map[uint64]int {
+	sizes := map[uint64]int{}
+	for _, read := range reads {
+		for i := range read.Found.Len() {
+			sizes[read.Row(i).Number] = driver.BytesOf(read.Found.Row(i)...)
+		}
+	}
+	return sizes
 }
 
 // listAll returns a page of a queue in the order of the numbers.

@@ -11,7 +11,7 @@ import (
 
 var (
 	lockEnded       = lockNumber.Show("queue_key number trigger_id phase at order_key ended_at")
-	pruneOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key payload last_error ended_at")
+	pruneOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key payload last_error ended_at event_store wake_at")
 )
 
 // PruneOccurrences implements [occurrence.Operations].
@@ -19,7 +19,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	known, err := q.readQueueTriggers(ctx, req.Scope, nil)
+	known, err := q.readQueueTriggers(ctx, req.Scope)
 	if err != nil {
 		return 0, err
 	}

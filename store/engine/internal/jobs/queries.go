@@ -4,6 +4,7 @@ import "github.com/countersign/countersign/store/engine/internal/schema"
 
 var (
 	queuesIn           = schema.QueueTable.Query("event_store", "")
+	queueByKey         = schema.QueueTable.Query("queue_key", "")
 	queueTriggerByID   = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
 	lockQueueTrigger   = queueTriggerByID.Locked()
 	queueTriggersOf    = schema.QueueTriggerTable.Query("queue_key", "")
@@ -11,8 +12,8 @@ var (
 	numberByID         = schema.IDTable.Query("queue_key occurrence_id", "")
 	lockOccurrence     = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts")
 	lastOccurrence     = schema.OccurrenceTable.Query("queue_key", "").Reversed().Show("queue_key number")
-	moveOccurrence     = schema.OccurrenceTable.Setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts")
-	completeOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key ended_at") // a completion changes no other columns
+	moveOccurrence     = schema.OccurrenceTable.Setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
+	completeOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
 )
 
 var lockNumber = schema.OccurrenceAt.Locked()

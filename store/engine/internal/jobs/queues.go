@@ -2,8 +2,6 @@ package jobs
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -73,54 +71,4 @@ func (q *Queues) keyOf(queue *table.Read[schema.QueueRow], scope countersign.Sco
 	key = txn.NewKey(now)
 	created.Add(schema.QueueRow{Key: key, Scope: scope})
 	return key, created
-}
-
-// A queueView is what a process knows of the triggers in some queues.
-type queueView struct {
-	scopes        map[int64]countersign.Scope // of the queues
-	queueTriggers []schema.QueueTriggerRow
-}
-
-// readQueueTriggers returns the triggers in a queue, or in all queues of an event store. In the same query it reads
-// what else the caller wants to know of them: add gets the triggers that are known, and returns the
-// reads. If they are not the right ones, it reads again.
-func (q *Queues) readQueueTriggers(ctx context.Context, scope countersign.Scope, add func(queueView) []*driver.Read) (queueView, error) {
-	q.cache.mu.Lock()
-	known := q.cache.queueTriggers[scope]
-	q.cache.mu.Unlock()
-	for {
-		queues := schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
-		queueTriggers := queueTriggersOf.Find()
-		if !scope.Application && scope.Namespace == "" {
-			queues = queuesIn.Find(schema.QueueRow{Scope: scope})
-		}
-		for _, key := range slices.Sorted(maps.Keys(known.scopes)) {
-			queueTriggers.Add(schema.QueueTriggerRow{Queue: key})
-		}
-		reads := []*driver.Read{&queues.Read, &queueTriggers.Read}
-		if add != nil {
-			reads = append(reads, add(known)...)
-		}
-		if err := q.db.Read(ctx, reads...); err != nil {
-			return queueView{}, err
-		}
-		found := queueView{scopes: map[int64]countersign.Scope{}, queueTriggers: queueTriggers.Rows()}
-		for row := range queues.Each {
-			found.scopes[row.Key] = row.Scope
-		}
-		same := maps.Equal(found.scopes, known.scopes) && slices.EqualFunc(found.queueTriggers, known.queueTriggers, func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() })
-		known = found
-		if same {
-			break
-		}
-	}
-	if q.settlement == nil { // what a transaction has read may be rolled back
-		q.cache.mu.Lock()
-		defer q.cache.mu.Unlock()
-		if len(q.cache.queueTriggers) >= maxTriggers {
-			clear(q.cache.queueTriggers)
-		}
-		txn.Put(&q.cache.queueTriggers, scope, known)
-	}
-	return known, nil
 }

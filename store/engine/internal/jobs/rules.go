@@ -32,6 +32,7 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 	row.OrderKey = ""
 	row.Cause = ""
 	row.Trace = ""
+	row.SetWake(req.Scope.EventStore)
 	return row
 }
 

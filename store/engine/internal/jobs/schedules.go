@@ -2,8 +2,6 @@ package jobs
 
 import (
 	"context"
-	"errors"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -12,7 +10,6 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
@@ -60,6 +57,11 @@ func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) er
 				row.Through = old.Through
 			}
 		}
+		_, nextTick, err := s.Ticks(row.Through, row.Through)
+		if err != nil {
+			return err
+		}
+		row.Wake = scheduleWake(req.Scope.EventStore, nextTick)
 		return tx.Write(ctx, created.Write, write(row).Write)
 	})
 }
@@ -87,118 +89,20 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}
-	all := []occurrence.ScheduleStatus{}
-	_, rows, err := q.schedules(ctx, scope)
-	if err != nil {
+	queue := findQueues(scope)
+	if err := q.db.Read(ctx, &queue.Read); err != nil {
 		return nil, err
 	}
-	for _, row := range rows {
+	schedules := schedulesOf.Find()
+	for row := range queue.Each {
+		schedules.Add(schema.ScheduleRow{Queue: row.Key})
+	}
+	if err := q.db.Read(ctx, &schedules.Read); err != nil {
+		return nil, err
+	}
+	all := []occurrence.ScheduleStatus{}
+	for row := range schedules.Each {
 		all = append(all, row.ScheduleStatus)
 	}
 	return all, nil
-}
-
-// schedules returns the schedules of a queue, or of all queues of an event store.
-func (q *Queues) schedules(ctx context.Context, scope countersign.Scope) (map[int64]countersign.Scope, []schema.ScheduleRow, error) {
-	var schedules *table.Read[schema.ScheduleRow]
-	known, err := q.readQueueTriggers(ctx, scope, func(known queueView) []*driver.Read {
-		schedules = schedulesOf.Find()
-		for key := range known.scopes {
-			schedules.Add(schema.ScheduleRow{Queue: key})
-		}
-		return []*driver.Read{&schedules.Read}
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	return known.scopes, schedules.Rows(), nil
-}
-
-// TickSchedules implements [occurrence.Schedules]. A tick is recorded before the schedule moves on. If that
-// is not done, the tick is recorded again, which changes nothing.
-func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
-	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
-		return 0, err
-	}
-	scopes, rows, err := q.schedules(ctx, scope)
-	if err != nil {
-		return 0, err
-	}
-	now, err := q.db.Now(ctx)
-	if err != nil {
-		return 0, err
-	}
-	next := time.Hour
-	for _, row := range rows {
-		through := row.Through
-		if through.After(now) { // the clock was set back
-			through = now
-		}
-		ticks, following, err := row.Ticks(through, now)
-		if err != nil { // as on a machine that does not know the time zone: others may
-			next = min(next, time.Minute)
-			if row.LastError == "" {
-				row.LastError = err.Error()
-				if err := q.moveSchedule(ctx, row, row.Through); err != nil {
-					return 0, err
-				}
-			}
-			continue
-		}
-		if !following.IsZero() {
-			next = min(next, max(following.Sub(now), time.Millisecond))
-		}
-		if len(ticks) > 0 {
-			row.LastError = ""
-			err = q.recordTicks(ctx, scopes[row.Queue], row, ticks)
-		}
-		if errors.Is(err, countersign.ErrRefused) {
-			row.LastError = err.Error()
-		} else if err != nil {
-			return 0, err
-		}
-		if len(ticks) > 0 || err != nil {
-			if err := q.moveSchedule(ctx, row, now); err != nil {
-				return 0, err
-			}
-		}
-	}
-	return next, nil
-}
-
-func (q *Queues) recordTicks(ctx context.Context, scope countersign.Scope, row schema.ScheduleRow, ticks []time.Time) error {
-	const most = 8 << 20 // bytes in a transaction
-	for some := range slices.Chunk(ticks, most/(len(row.Payload)+most/occurrence.MaxMissedTicks)) {
-		req := occurrence.RecordOccurrences{Scope: scope}
-		for _, at := range some {
-			req.Records = append(req.Records, row.Tick(at))
-		}
-		results, err := q.recordAll(ctx, req, true)
-		for _, r := range results {
-			err = errors.Join(err, r.Err)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// moveSchedule says up to when ticks were recorded, unless the schedule was changed meanwhile.
-func (q *Queues) moveSchedule(ctx context.Context, row schema.ScheduleRow, now time.Time) error {
-	return q.change(ctx, "tick", func(ctx context.Context, tx driver.Tx) error {
-		current := lockSchedule.Find(row)
-		if err := tx.Read(ctx, &current.Read); err != nil {
-			return err
-		}
-		moved := schema.ScheduleTable.Put()
-		for found := range current.Each {
-			if found.Through.Equal(row.Through) && found.Cron == row.Cron && found.TimeZone == row.TimeZone {
-				found.Through = eventrules.Microseconds(now)
-				found.LastError = row.LastError
-				moved.Add(found)
-			}
-		}
-		return tx.Write(ctx, moved.Write)
-	})
 }

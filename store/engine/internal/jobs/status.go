@@ -53,7 +53,7 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 			return found, err
 		}
 	}
-	known, err := q.readQueueTriggers(ctx, scope, nil)
+	known, err := q.readQueueTriggers(ctx, scope)
 	if err != nil {
 		return nil, err
 	}

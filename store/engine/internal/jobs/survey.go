@@ -178,7 +178,7 @@ func (s *survey) hasNone(ctx context.Context, db driver.Reader, scope countersig
 	return none, err
 }
 
-// readTriggersOf returns the triggers of some queues. Unlike readQueueTriggers, it adds nothing to the cache.
+// readTriggersOf returns the triggers of some queues.
 func readTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
 	read := queueTriggersOf.Find()
 	for _, queue := range queues {

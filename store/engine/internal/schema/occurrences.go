@@ -19,6 +19,7 @@ type (
 		Phase Phase
 		At    int64
 		Acts  []byte // RetriedBy and CancelledBy, in JSON
+		Wake  Wake
 	}
 
 	// A Phase is the state of a job as the due index has it.
@@ -37,7 +38,7 @@ type (
 
 // The phases of an occurrence. at is what its occurrences are ordered by.
 const (
-	Ready       Phase = 1  // at is the negative priority
+	Ready       Phase = 1  // at is the negative priority, but see [OccurrenceRow.IsBlocked]
 	Delayed     Phase = 2  // at is the time when it is due
 	Leased      Phase = 3  // at is the time when the lease ends
 	Completed   Phase = 4  // at is the time when it ended, also for the next ones
@@ -74,10 +75,13 @@ var (
 			table.Optional("acts", &r.Acts),
 			table.Optional("cause", (*string)(&r.Cause)),
 			table.Optional("trace", &r.Trace),
+			table.Optional("event_store", &r.Wake.EventStore),
+			table.Optional("wake_at", &r.Wake.At),
 		}
 	},
 		table.Index{Name: "occurrences_agenda", Columns: "queue_key trigger_id phase at number"},
-		table.Index{Name: "occurrences_order", Columns: "queue_key trigger_id order_key phase number", Without: "ended_at"})
+		table.Index{Name: "occurrences_order", Columns: "queue_key trigger_id order_key phase number", Without: "ended_at"},
+		table.Index{Name: "occurrences_wake", Columns: "event_store wake_at trigger_id queue_key number"})
 	IDTable = table.New("occurrence_ids", func(r *IDRow) []table.Column {
 		return []table.Column{
 			table.Key("queue_key", &r.Queue),
@@ -127,6 +131,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	if done := (OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy}); done != (OccurrenceActs{}) {
 		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
 	}
+	r.SetWake(i.Scope.EventStore)
 	return r
 }
 
@@ -162,6 +167,23 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 // IsHeld reports whether the job was cancelled while it ran, and was not given back.
 func (r *OccurrenceRow) IsHeld() bool {
 	return r.Phase == Cancelled && !r.EndedAt.IsZero() && r.At > r.EndedAt.UnixMicro()
+}
+
+// BlockedOffset is added to the column at of a blocked job. It is far above every priority.
+const BlockedOffset = 1 << 40
+
+// IsBlocked reports whether a ready job was moved out of the way of claims, because an earlier job with its order key is unfinished.
+// It comes after all other ready jobs in the due index. Older releases see an ordinary ready job.
+func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
+
+// SetReady makes a waiting job ready, and says whether it is blocked.
+func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
+	r.Phase = Ready
+	r.At = -int64(r.Priority)
+	if isBlocked {
+		r.At += BlockedOffset
+	}
+	r.SetWake(eventStore)
 }
 
 // DecodeActs returns what the column acts has.

@@ -9,6 +9,7 @@ import (
 type ScheduleRow struct {
 	Queue int64
 	occurrence.ScheduleStatus
+	Wake Wake // at its first tick after Through
 }
 
 // ScheduleTable has the rows of schedules.
@@ -23,5 +24,8 @@ var ScheduleTable = table.New("schedules", func(r *ScheduleRow) []table.Column {
 		table.Required("payload", &r.Payload),
 		table.Required("through", &r.Through),
 		table.Optional("last_error", &r.LastError),
+		table.Optional("event_store", &r.Wake.EventStore),
+		table.Optional("wake_at", &r.Wake.At),
 	}
-})
+},
+	table.Index{Name: "schedules_wake", Columns: "event_store wake_at queue_key schedule_id"})

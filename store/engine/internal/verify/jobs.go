@@ -89,6 +89,8 @@ func (v *verifier) occurrence(key int64, scope countersign.Scope, o *schema.Occu
 		v.wrong(key, "occurrence_attempt", what, "attempt %d came with epoch %d", o.Attempt, o.Epoch)
 	case ended == o.EndedAt.IsZero():
 		v.wrong(key, "occurrence_end", what, "phase %d does not fit the time of its end", o.Phase)
+	case o.IsBlocked() && o.OrderKey == "":
+		v.wrong(key, "occurrence_blocked", what, "it waits for an earlier job, and has no order key")
 	case o.Phase == schema.Leased && o.Worker == "":
 		v.wrong(key, "occurrence_worker", what, "it is leased to nobody")
 	default:

@@ -1,0 +1,154 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// triggersPerClaim is how many triggers of different queues one transaction of a claim looks at.
+const triggersPerClaim = 64
+
+var firstInPhase = dueIndex.Show("queue_key number trigger_id phase at attempt event_store wake_at")
+
+// A search finds the triggers that have something to claim, without a transaction. In a small scope it looks at all triggers.
+// In a large one it takes them from the wake index, a few at a time.
+type search struct {
+	queues  *Queues
+	request occurrence.ClaimOccurrences
+	state   *scopeState
+	index   *wakeScan // nil in a small scope
+
+	isDone bool          // it has returned all due triggers
+	next   time.Duration // until another job is due, or a lease ends
+}
+
+func newSearch(q *Queues, req occurrence.ClaimOccurrences, state *scopeState) *search {
+	return &search{queues: q, request: req, state: state, next: time.Hour}
+}
+
+func wantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
+	return len(req.Triggers) == 0 || slices.Contains(req.Triggers, trigger)
+}
+
+// nextTriggers returns the next due triggers. There can be none although the search is not done.
+func (s *search) nextTriggers(ctx context.Context) ([]dueTrigger, error) {
+	if s.index != nil {
+		return s.nextIndexed(ctx)
+	}
+	var p probe
+	view, err := s.queues.readSmallScope(ctx, s.state, func(known queueView) []*driver.Read {
+		p = s.newProbe(known)
+		return []*driver.Read{&p.heads.Read, &p.leases.Read}
+	})
+	if err != nil {
+		return nil, err
+	}
+	now, err := s.queues.db.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if view.isLarge() {
+		s.index = newWakeScan(s.queues, s.request, s.state, view, now)
+		return s.nextIndexed(ctx)
+	}
+	s.isDone = true
+	s.state.noteOrdered(p.heads.Rows())
+	return s.dueTriggers(view, p, now), nil
+}
+
+func (s *search) nextIndexed(ctx context.Context) ([]dueTrigger, error) {
+	keys, err := s.index.nextKeys(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.isDone = s.index.isDone()
+	s.next = min(s.next, s.index.next)
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	view, err := s.queues.readView(ctx, s.request.Scope, keys)
+	if err != nil {
+		return nil, err
+	}
+	p := s.newProbe(view)
+	if err := s.queues.db.Read(ctx, &p.heads.Read, &p.leases.Read); err != nil {
+		return nil, err
+	}
+	now, err := s.queues.db.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.state.noteUnindexed(keys, p.heads.Rows(), now)
+	return s.dueTriggers(view, p, now), nil
+}
+
+// A probe is the reads that tell whether triggers are due.
+type probe struct {
+	heads  *table.Read[schema.OccurrenceRow] // the first job in each unfinished phase
+	leases *table.Read[schema.OccurrenceRow] // of the triggers that may be at their limit
+}
+
+func findHeads(triggers []schema.QueueTriggerRow) *table.Read[schema.OccurrenceRow] {
+	heads := firstInPhase.Find()
+	heads.Limit = 1
+	for _, t := range triggers {
+		for _, phase := range unfinished {
+			heads.Add(t.In(phase))
+		}
+	}
+	return heads
+}
+
+func (s *search) newProbe(view queueView) probe {
+	wanted := slices.DeleteFunc(slices.Clone(view.queueTriggers), func(t schema.QueueTriggerRow) bool {
+		return !wantsTrigger(s.request, t.Trigger)
+	})
+	p := probe{heads: findHeads(wanted), leases: latestLeases.Find()}
+	for _, t := range wanted {
+		// A worker that polls a trigger at its limit needs no transaction to learn that.
+		if limit := queuerules.WithDefaults(t.Settings).LiveLeases; s.request.Wait > 0 && t.Leases >= limit {
+			p.leases.Limit = max(p.leases.Limit, limit)
+			p.leases.Add(t.In(schema.Leased))
+		}
+	}
+	return p
+}
+
+// dueTriggers evaluates a probe.
+func (s *search) dueTriggers(view queueView, p probe, now time.Time) (due []dueTrigger) {
+	phases := map[schema.QueueTriggerKey][]schema.Phase{}
+	live := map[schema.QueueTriggerKey]int{}
+	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
+	for row := range p.heads.Each {
+		key := row.QueueTrigger()
+		switch {
+		case row.IsDue(now):
+			phases[key] = append(phases[key], row.Phase)
+			attempts[key] = max(attempts[key], row.Attempt)
+		case !row.IsBlocked():
+			s.next = min(s.next, time.UnixMicro(row.At).Sub(now))
+		}
+	}
+	for row := range p.leases.Each {
+		if row.At > now.UnixMicro() {
+			live[row.QueueTrigger()]++
+		}
+	}
+	for _, t := range view.queueTriggers {
+		key := t.Key()
+		rule := queuerules.Lane{Settings: queuerules.WithDefaults(t.Settings), Live: live[key]}
+		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
+		mayQuarantine := attempts[key] >= rule.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == countAgain
+		if phases[key] != nil && (rule.HasRoom() || mayQuarantine && t.Paused.At.IsZero()) {
+			due = append(due, dueTrigger{t, view.scopes[t.Queue], phases[key]})
+		}
+	}
+	return due
+}

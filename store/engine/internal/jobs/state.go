@@ -1,0 +1,171 @@
+package jobs
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// A scopeState is what a process remembers between its polls of one scope. Losing it costs time, and no work.
+type scopeState struct {
+	scope     countersign.Scope
+	jobs      jobSweep
+	schedules scheduleSweep
+
+	mu        sync.Mutex
+	view      queueView
+	rotations map[string]rotation // by the triggers that claims ask for
+
+	// unindexed are the triggers whose first jobs are missing from the wake index, with the Unix time in µs when one is due.
+	unindexed map[schema.QueueTriggerKey]int64
+	// ordered are the triggers whose order keys the sweep will check in its next round, each with an empty key.
+	ordered map[schema.QueueTriggerKey]string
+	// hasStranded says that all unfinished jobs of one of them are blocked, so the sweep must not wait.
+	hasStranded bool
+}
+
+// maxScopes and maxRotations bound the memory of programs whose claims keep changing.
+const (
+	maxScopes    = 10_000
+	maxRotations = 100
+)
+
+// scopeStates has the state of each scope. The zero value is empty.
+type scopeStates struct {
+	mu     sync.Mutex
+	states map[countersign.Scope]*scopeState
+}
+
+func (s *scopeStates) of(scope countersign.Scope) *scopeState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := s.states[scope]
+	if state != nil {
+		return state
+	}
+	if len(s.states) >= maxScopes {
+		clear(s.states)
+	}
+	state = &scopeState{scope: scope}
+	txn.Put(&s.states, scope, state)
+	return state
+}
+
+func (s *scopeState) lastView() queueView {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.view
+}
+
+func (s *scopeState) keepView(view queueView) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.view = view
+}
+
+func rotationName(triggers []string) string { return strings.Join(triggers, "\x00") }
+
+func (s *scopeState) lastRotation(triggers []string) rotation {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.rotations[rotationName(triggers)]
+}
+
+func (s *scopeState) keepRotation(triggers []string, r rotation) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.rotations) >= maxRotations {
+		clear(s.rotations)
+	}
+	txn.Put(&s.rotations, rotationName(triggers), r)
+}
+
+// dueUnindexed returns the wanted triggers among the unindexed ones that are due, and how long it takes until the next one is.
+func (s *scopeState) dueUnindexed(isWanted func(trigger string) bool, now time.Time) (due []schema.QueueTriggerKey, next time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	next = time.Hour
+	for key, at := range s.unindexed {
+		switch {
+		case !isWanted(key.Trigger):
+		case at <= now.UnixMicro():
+			due = append(due, key)
+		default:
+			next = min(next, time.UnixMicro(at).Sub(now))
+		}
+	}
+	return due, next
+}
+
+// noteUnindexed takes the first jobs of some triggers, and notes which triggers the wake index would miss. It reports whether one
+// of them is due, and was not known to be.
+func (s *scopeState) noteUnindexed(keys []schema.QueueTriggerKey, heads []schema.OccurrenceRow, now time.Time) (hasFound bool) {
+	missing := map[schema.QueueTriggerKey]int64{}
+	for _, row := range heads {
+		if row.IsBlocked() || row.HasRightWake(s.scope.EventStore, now) {
+			continue
+		}
+		at := row.At
+		if row.Phase == schema.Ready {
+			at = 0
+		}
+		if earlier, ok := missing[row.QueueTrigger()]; !ok || at < earlier {
+			missing[row.QueueTrigger()] = at
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, key := range keys {
+		at, isMissing := missing[key]
+		if !isMissing {
+			delete(s.unindexed, key)
+			continue
+		}
+		before, wasKnown := s.unindexed[key]
+		hasFound = hasFound || at <= now.UnixMicro() && (!wasKnown || before > now.UnixMicro())
+		txn.Put(&s.unindexed, key, at)
+	}
+	return hasFound
+}
+
+// noteOrdered takes the first jobs of some triggers, and notes the triggers that can have blocked jobs.
+func (s *scopeState) noteOrdered(heads []schema.OccurrenceRow) {
+	phases := map[schema.QueueTriggerKey]int{}
+	for _, row := range heads {
+		phases[row.QueueTrigger()]++
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, row := range heads {
+		if row.Phase == schema.Ready {
+			txn.Put(&s.ordered, row.QueueTrigger(), "")
+			s.hasStranded = s.hasStranded || row.IsBlocked() && phases[row.QueueTrigger()] == 1
+		}
+	}
+}
+
+func (s *scopeState) hasOrdered() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.ordered) > 0
+}
+
+func (s *scopeState) takeOrdered() map[schema.QueueTriggerKey]string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ordered := s.ordered
+	s.ordered = nil
+	return ordered
+}
+
+func (s *scopeState) takeStranded() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	hasStranded := s.hasStranded
+	s.hasStranded = false
+	return hasStranded
+}

@@ -1,0 +1,219 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	lockProgress = lockSchedule.Show("queue_key schedule_id cron time_zone through")
+	setProgress  = schema.ScheduleTable.Setting("through last_error event_store wake_at")
+)
+
+// tickBytes is how many bytes of payloads one transaction records, about.
+const tickBytes = 8 << 20
+
+// A tickPlan is what becomes of a schedule at a time.
+type tickPlan struct {
+	before, after schema.ScheduleRow
+	ticks         []time.Time
+	next          time.Duration // until it needs another look
+}
+
+// planTicks decides about a schedule.
+func planTicks(row schema.ScheduleRow, eventStore string, now time.Time) tickPlan {
+	plan := tickPlan{before: row, after: row, next: time.Hour}
+	through := row.Through
+	if through.After(now) { // the clock was set back
+		through = now
+	}
+	ticks, following, err := row.Ticks(through, now)
+	if err != nil { // as on a machine that does not know the time zone: others may
+		plan.next = time.Minute
+		plan.after.LastError = cmp.Or(row.LastError, err.Error())
+		return plan
+	}
+	plan.after.Wake = scheduleWake(eventStore, following)
+	if !following.IsZero() {
+		plan.next = min(plan.next, max(following.Sub(now), time.Millisecond))
+	}
+	if len(ticks) > 0 {
+		plan.ticks = ticks
+		plan.after.Through = eventrules.Microseconds(now)
+		plan.after.LastError = ""
+	}
+	return plan
+}
+
+// scheduleWake returns no entry for a schedule that never ticks.
+func scheduleWake(eventStore string, nextTick time.Time) schema.Wake {
+	if nextTick.IsZero() {
+		return schema.Wake{}
+	}
+	return schema.TimedWake(eventStore, nextTick.UnixMicro())
+}
+
+func (p *tickPlan) changesRow() bool {
+	return len(p.ticks) > 0 || p.after.Wake != p.before.Wake || p.after.LastError != p.before.LastError
+}
+
+// tick records the due ticks of those schedules whose queues are among the scopes, and returns how long it takes until the next
+// one. A tick is recorded before its schedule moves on. If that is not done, the tick is recorded again, which changes nothing.
+func (q *Queues) tick(ctx context.Context, scopes map[int64]countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
+	next := time.Hour
+	var plans []*tickPlan
+	for _, row := range rows {
+		scope, ok := scopes[row.Queue]
+		if !ok {
+			continue
+		}
+		plan := planTicks(row, scope.EventStore, now)
+		next = min(next, plan.next)
+		if plan.changesRow() {
+			plans = append(plans, &plan)
+		}
+	}
+	if len(plans) == 0 {
+		return next, nil
+	}
+	// All workers write in the same order, so they meet no deadlock.
+	slices.SortFunc(plans, func(a, b *tickPlan) int {
+		return cmp.Or(cmp.Compare(a.before.Queue, b.before.Queue), cmp.Compare(a.before.ID, b.before.ID))
+	})
+	for _, batch := range tickBatches(plans, scopes) {
+		if err := q.recordTicks(ctx, batch); err != nil {
+			return 0, err
+		}
+	}
+	return next, q.moveSchedules(ctx, plans)
+}
+
+// A tickRun is some ticks of one schedule.
+type tickRun struct {
+	plan  *tickPlan
+	scope countersign.Scope
+	ticks []time.Time
+}
+
+// tickBatches divides the ticks among transactions.
+func tickBatches(plans []*tickPlan, scopes map[int64]countersign.Scope) (batches [][]tickRun) {
+	const overhead = tickBytes / occurrence.MaxRecords // of a tick, so that small ones have a limit too
+	room := 0
+	for _, plan := range plans {
+		size := len(plan.before.Payload) + overhead
+		for ticks := range slices.Chunk(plan.ticks, max(1, tickBytes/size)) {
+			if room < len(ticks)*size {
+				batches = append(batches, nil)
+				room = tickBytes
+			}
+			room -= len(ticks) * size
+			last := &batches[len(batches)-1]
+			*last = append(*last, tickRun{plan, scopes[plan.before.Queue], ticks})
+		}
+	}
+	return batches
+}
+
+// recordTicks records ticks of one event store in one transaction. A refusal becomes the error of its schedule.
+func (q *Queues) recordTicks(ctx context.Context, runs []tickRun) error {
+	eventStore := runs[0].scope.EventStore
+	var ids []string
+	for _, run := range runs {
+		ids = append(ids, run.plan.before.Trigger)
+	}
+	slices.Sort(ids)
+	ids = slices.Compact(ids)
+	findTriggers := q.compiled
+	for range txn.DefinitionAttempts {
+		triggers, err := findTriggers(ctx, eventStore, ids)
+		if err != nil {
+			return err
+		}
+		requests := make([]*queueRequest, len(runs))
+		for i, run := range runs {
+			requests[i] = q.prepareTicks(ctx, run, triggers)
+		}
+		wellFormed := slices.DeleteFunc(slices.Clone(requests), func(r *queueRequest) bool { return r.Err != nil })
+		err = q.change(ctx, "record", func(ctx context.Context, tx driver.Tx) error { return executeQueues(q.rows)(ctx, tx, wellFormed) })
+		if err != nil {
+			return err
+		}
+		q.changed(queueNotice(eventStore))
+		if !slices.ContainsFunc(requests, func(r *queueRequest) bool { return errors.Is(r.Err, errTriggerChanged) }) {
+			noteRefusals(runs, requests)
+			return nil
+		}
+		findTriggers = q.reloadTriggers
+	}
+	return &store.UnavailableError{Reason: "the triggers keep changing", Err: errTriggerChanged}
+}
+
+// prepareTicks returns the request for a run. It has an error if the ticks are malformed.
+func (q *Queues) prepareTicks(ctx context.Context, run tickRun, triggers map[string]compiledTrigger) *queueRequest {
+	r := &queueRequest{scope: run.scope, op: "record", triggers: triggers, cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
+	t := triggers[run.plan.before.Trigger]
+	var batch jsonschema.Batch // the ticks share its limits
+	for _, at := range run.ticks {
+		p := queuerules.Prepare(run.scope, run.plan.before.Tick(at), batch.Bind(t.schema), t.revision, true)
+		if p.Malformed() {
+			r.Err = p.Err
+		}
+		r.records = append(r.records, p)
+	}
+	return r
+}
+
+func noteRefusals(runs []tickRun, requests []*queueRequest) {
+	for i, r := range requests {
+		refusal := r.Err
+		for _, result := range r.results {
+			refusal = errors.Join(refusal, result.Err)
+		}
+		if refusal != nil {
+			runs[i].plan.after.LastError = refusal.Error()
+		}
+	}
+}
+
+// moveSchedules says up to when ticks were recorded, except for schedules that were changed meanwhile.
+func (q *Queues) moveSchedules(ctx context.Context, plans []*tickPlan) error {
+	type scheduleKey struct {
+		queue int64
+		id    string
+	}
+	byKey := map[scheduleKey]*tickPlan{}
+	for _, plan := range plans {
+		byKey[scheduleKey{plan.before.Queue, plan.before.ID}] = plan
+	}
+	return q.change(ctx, "tick", func(ctx context.Context, tx driver.Tx) error {
+		current := lockProgress.Find()
+		for _, plan := range plans {
+			current.Add(plan.before)
+		}
+		if err := tx.Read(ctx, &current.Read); err != nil {
+			return err
+		}
+		moved := schema.ScheduleTable.Update(setProgress)
+		for found := range current.Each {
+			plan := byKey[scheduleKey{found.Queue, found.ID}]
+			if found.Through.Equal(plan.before.Through) && found.Cron == plan.before.Cron && found.TimeZone == plan.before.TimeZone {
+				moved.Add(plan.after)
+			}
+		}
+		return tx.Write(ctx, moved.Write)
+	})
+}

@@ -1,0 +1,165 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	schedulesByWake = schema.ScheduleTable.Query("event_store", "wake_at queue_key schedule_id").With(limitBytes)
+	schedulesAfter  = schema.ScheduleTable.Query("", "queue_key schedule_id").With(limitBytes)
+)
+
+func limitBytes(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes }
+
+const (
+	sweptSchedules = 256         // in one step of the sweep
+	scheduleRounds = time.Minute // between the end of one round of the sweep and the next
+)
+
+// A scheduleSweep looks at all schedules of a large scope in turn, and so finds those that older releases have written or changed.
+// The first round of a process has no pauses.
+type scheduleSweep struct {
+	isNeeded atomic.Bool // the scope has too many schedules for a look at each
+
+	mu             sync.Mutex // is held during a step; nobody waits for it
+	pace           pace
+	last           schema.ScheduleRow // the next step goes on behind its key; zero between rounds
+	isPastFirstRun bool
+}
+
+// TickSchedules implements [occurrence.Schedules].
+func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
+	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
+		return 0, err
+	}
+	state := q.cache.scopes.of(scope)
+	var schedules *table.Read[schema.ScheduleRow]
+	view, err := q.readSmallScope(ctx, state, func(known queueView) []*driver.Read {
+		schedules = schedulesOf.Find()
+		schedules.Limit = smallScope + 1
+		if !state.schedules.isNeeded.Load() {
+			for key := range known.scopes {
+				schedules.Add(schema.ScheduleRow{Queue: key})
+			}
+		}
+		return []*driver.Read{&schedules.Read}
+	})
+	if err != nil {
+		return 0, err
+	}
+	now, err := q.db.Now(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if view.isLarge() || schedules.Found.Len() > smallScope {
+		state.schedules.isNeeded.Store(true)
+	}
+	if !state.schedules.isNeeded.Load() {
+		return q.tick(ctx, view.scopes, schedules.Rows(), now)
+	}
+	nextTick, err := q.tickIndexed(ctx, scope, view.onlyQueue(scope), now)
+	if err != nil {
+		return 0, err
+	}
+	nextStep, err := q.sweepSchedules(ctx, state, view.onlyQueue(scope), now)
+	return min(nextTick, nextStep), err
+}
+
+// tickIndexed takes the due schedules from the wake index. queue is the only one to look at, or 0.
+func (q *Queues) tickIndexed(ctx context.Context, scope countersign.Scope, queue int64, now time.Time) (time.Duration, error) {
+	next := time.Hour
+	last := schema.ScheduleRow{Wake: schema.TimedWake(scope.EventStore, 0)}
+	for limit := 1; ; limit = min(32*limit, table.PageRows) {
+		read := schedulesByWake.Find(last)
+		read.Limit = limit
+		if err := q.db.Read(ctx, &read.Read); err != nil {
+			return 0, err
+		}
+		due := read.Rows()
+		isLast := len(due) < limit && !read.Cut()
+		if i := slices.IndexFunc(due, func(row schema.ScheduleRow) bool { return row.Wake.At > now.UnixMicro() }); i >= 0 {
+			next = min(next, max(time.UnixMicro(due[i].Wake.At).Sub(now), time.Millisecond))
+			due = due[:i]
+			isLast = true
+		}
+		if !isLast {
+			last = due[len(due)-1]
+		}
+		nextOfPage, err := q.tickPage(ctx, scope, inQueue(due, queue), now)
+		if err != nil {
+			return 0, err
+		}
+		next = min(next, nextOfPage)
+		if isLast {
+			return next, nil
+		}
+	}
+}
+
+// inQueue leaves out the schedules of other queues, unless queue is 0.
+func inQueue(rows []schema.ScheduleRow, queue int64) []schema.ScheduleRow {
+	return slices.DeleteFunc(rows, func(row schema.ScheduleRow) bool { return queue != 0 && row.Queue != queue })
+}
+
+func (q *Queues) tickPage(ctx context.Context, scope countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
+	var queues []int64
+	for _, row := range rows {
+		queues = append(queues, row.Queue)
+	}
+	scopes, err := q.scopesOf(ctx, scope, queues)
+	if err != nil {
+		return 0, err
+	}
+	return q.tick(ctx, scopes, rows, now)
+}
+
+// sweepSchedules carries out a step if one is due, and returns how long it takes until the next step or tick.
+func (q *Queues) sweepSchedules(ctx context.Context, state *scopeState, queue int64, now time.Time) (time.Duration, error) {
+	s := &state.schedules
+	if !s.mu.TryLock() {
+		return scheduleRounds, nil
+	}
+	defer s.mu.Unlock()
+	if s.isPastFirstRun && !s.pace.hasWaited(s.pace.pause, now) {
+		return s.pace.pause, nil
+	}
+	next := time.Hour
+	for {
+		began := time.Now()
+		from := s.last
+		from.Queue = max(from.Queue, queue)
+		read := schedulesAfter.Find(from)
+		read.Limit = sweptSchedules
+		if err := q.db.Read(ctx, &read.Read); err != nil {
+			return 0, err
+		}
+		rows := inQueue(read.Rows(), queue)
+		nextTick, err := q.tickPage(ctx, state.scope, rows, now)
+		if err != nil {
+			return 0, err
+		}
+		next = min(next, nextTick)
+		s.pace = paceAfter(began, now)
+		if len(rows) < read.Found.Len() || len(rows) < sweptSchedules && !read.Cut() {
+			s.last = schema.ScheduleRow{}
+			s.pace.pause = max(s.pace.pause, scheduleRounds)
+			s.isPastFirstRun = true
+		} else {
+			s.last = rows[len(rows)-1]
+			s.last.Payload = nil
+		}
+		if s.isPastFirstRun {
+			return min(next, s.pace.pause), nil
+		}
+	}
+}

@@ -1,0 +1,230 @@
+package engine_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// withoutHints writes like release 1c69713: it leaves the entries of the wake indexes as they are, and unblocks no job.
+type withoutHints struct{ driver.Driver }
+
+func (d withoutHints) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	return d.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return body(ctx, &withoutHintsTx{Tx: tx}) })
+}
+
+type withoutHintsTx struct {
+	driver.Tx
+	hasEndedJob bool
+}
+
+func (t *withoutHintsTx) Write(ctx context.Context, writes ...driver.Write) error {
+	for _, w := range writes {
+		isEnd := func(column int) bool { return w.Table.Columns[column].Name == "ended_at" }
+		if w.Table.Name == "occurrences" && w.Kind == driver.Update && w.Len() > 0 {
+			setsEnd := slices.ContainsFunc(w.Set, isEnd)
+			if t.hasEndedJob && !setsEnd {
+				continue
+			}
+			t.hasEndedJob = setsEnd
+		}
+		if w.Table.Name == "occurrences" || w.Table.Name == "schedules" {
+			w = dropHints(w)
+		}
+		if err := t.Tx.Write(ctx, w); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dropHints relies on the entry being the last two columns of a table, and of each update.
+func dropHints(w driver.Write) driver.Write {
+	if w.Kind == driver.Delete {
+		return w
+	}
+	kept := driver.Write{Change: w.Change, Rows: driver.Rows{Width: w.Width}}
+	if w.Kind != driver.Insert {
+		set := w.Given()[w.Table.Key : w.Width-2]
+		kept = driver.Write{Change: &driver.Change{Kind: driver.Update, Table: w.Table, Set: set}, Rows: driver.Rows{Width: w.Width - 2}}
+	}
+	for i := range w.Len() {
+		copy(kept.Add(), w.Row(i)[:w.Width-2])
+	}
+	return kept
+}
+
+func (s *jobShop) oldProcess() *jobShop { return s.on(withoutHints{s.meter.Driver}) }
+
+// A program that ends when nothing is due must have seen everything.
+func TestNewProcessFindsOldJobsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		old := s.oldProcess()
+		old.addIdleTenants(300)
+		old.record(tenant(0), jobs(3, occurrence.Record{Trigger: "a"}))
+		for range 3 {
+			claimed := s.claim(wholeShop, 10)
+			require.Len(t, claimed, 1)
+			s.complete(claimed)
+		}
+		assert.Empty(t, s.claim(wholeShop, 10))
+		time.Sleep(367 * 24 * time.Hour)
+		assert.Len(t, s.claim(wholeShop, 10), 10, "the timers are remembered")
+	})
+}
+
+func TestBusyProcessFindsOldJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		s.addIdleTenants(300)
+		s.record(tenant(0), jobs(100, occurrence.Record{Trigger: "a"}))
+		s.oldProcess().record(tenant(1), jobs(1, occurrence.Record{Trigger: "a"}))
+		isFound := false
+		for range 60 {
+			time.Sleep(time.Second)
+			claimed := s.claim(wholeShop, 10)
+			require.NotEmpty(t, claimed)
+			isFound = isFound || len(claimed) == 2
+			s.complete(claimed)
+		}
+		assert.True(t, isFound)
+	})
+}
+
+func TestEntriesOfFinishedJobsAreRemoved(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		s.addIdleTenants(40)
+		require.Empty(t, s.claim(wholeShop, 10))
+		s.meter.calls = 0
+		require.Empty(t, s.claim(wholeShop, 10))
+		clean := s.meter.calls
+		s.configure(occurrence.ConfigureTrigger{Scope: tenant(0), Trigger: "a", LiveLeases: 100})
+		s.record(tenant(0), jobs(50, occurrence.Record{Trigger: "a"}))
+		old := s.oldProcess()
+		old.complete(old.claim(tenant(0), 100))
+		require.Empty(t, s.claim(wholeShop, 10))
+		s.meter.calls = 0
+		require.Empty(t, s.claim(wholeShop, 10))
+		assert.Equal(t, clean, s.meter.calls)
+	})
+}
+
+func TestOrderKeyGoesOnAtOnceIfNothingElseWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		require.Empty(t, s.claim(tenant(0), 1))
+		s.record(tenant(0), jobs(3, occurrence.Record{Trigger: "a", OrderKey: "\x01"}))
+		old := s.oldProcess()
+		old.complete(old.claim(tenant(0), 1))
+		assert.Len(t, s.claim(tenant(0), 1), 1)
+	})
+}
+
+func TestSchedulesOfOldProcessesTick(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		for i := range 300 {
+			s.schedule(tenant(i), "s", "0 0 1 6 *")
+		}
+		s.tick(wholeShop)
+		old := s.oldProcess()
+		old.schedule(tenant(299), "s", "30 * * * *")
+		old.schedule(tenant(300), "s", "30 * * * *")
+		for end := time.Now().Add(30 * time.Minute); !time.Now().After(end); {
+			time.Sleep(s.tick(wholeShop))
+		}
+		assert.Len(t, s.claim(wholeShop, 10), 2)
+	})
+}
+
+// Old and new processes record, claim, fail, cancel and complete at random. Then the new one alone finishes all, in each key's order.
+func TestNoJobIsHiddenForGood(t *testing.T) {
+	for seed := range uint64(40) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newJobShop(t)
+				s.addIdleTenants(int(seed%2) * 40)
+				h := &mixedHistory{jobShop: s, random: rand.New(rand.NewPCG(seed, 0)), waiting: map[string][]string{}}
+				processes := []*jobShop{s, s.oldProcess()}
+				for step := range 150 {
+					h.step(processes[h.random.IntN(2)], step)
+				}
+				for range 400 {
+					time.Sleep(5 * time.Second)
+					h.work(s, 0)
+				}
+				for key, ids := range h.waiting {
+					assert.Empty(t, ids, key)
+				}
+			})
+		})
+	}
+}
+
+type mixedHistory struct {
+	*jobShop
+	random  *rand.Rand
+	waiting map[string][]string // the ids of unfinished jobs, by namespace and order key
+}
+
+func (h *mixedHistory) step(process *jobShop, step int) {
+	scope := tenant(h.random.IntN(3))
+	key := fmt.Sprint(h.random.IntN(3))
+	name := scope.Namespace + "/" + key
+	switch h.random.IntN(6) {
+	case 0, 1:
+		pattern := occurrence.Record{Trigger: "a", IdempotencyID: fmt.Sprint(key, "/", step, "/"), OrderKey: key, Priority: h.random.IntN(2)}
+		pattern.NotBefore = time.Now().Add(time.Duration(h.random.IntN(30)-20) * time.Second)
+		all := jobs(1+h.random.IntN(3), pattern)
+		process.record(scope, all)
+		process.configure(occurrence.ConfigureTrigger{Scope: scope, Trigger: "a", LiveLeases: 2, AttemptLimit: 100})
+		for _, job := range all {
+			h.waiting[name] = append(h.waiting[name], job.IdempotencyID)
+		}
+	case 2:
+		h.cancel(process, scope, name)
+	case 3:
+		time.Sleep(time.Duration(h.random.IntN(30)) * time.Second)
+	default:
+		h.work(process, 3)
+	}
+}
+
+func (h *mixedHistory) cancel(process *jobShop, scope countersign.Scope, name string) {
+	ids := h.waiting[name]
+	if len(ids) == 0 {
+		return
+	}
+	i := h.random.IntN(len(ids))
+	_, err := process.CancelOccurrence(h.Context(), occurrence.CancelOccurrence{Scope: scope, ID: occurrence.ID(scope, "a", ids[i]), Operator: "ann"})
+	require.NoError(h, err)
+	h.waiting[name] = slices.Delete(ids, i, i+1)
+}
+
+// work claims jobs. Of ten, so many fail or are abandoned.
+func (h *mixedHistory) work(process *jobShop, failures int) {
+	for _, job := range process.claim(wholeShop, 5) {
+		name := job.Scope.Namespace + "/" + job.IdempotencyID[:1]
+		require.Equal(h, h.waiting[name][0], job.IdempotencyID, "the order of %s", name)
+		switch n := h.random.IntN(10); {
+		case n >= failures:
+			process.complete([]occurrence.Claimed{job})
+			h.waiting[name] = h.waiting[name][1:]
+		case n > 0:
+			_, err := process.FailOccurrence(h.Context(), occurrence.FailOccurrence{Scope: job.Scope, Lease: job.Lease})
+			require.NoError(h, err)
+		}
+	}
+}
