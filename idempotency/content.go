@@ -2,6 +2,7 @@ package idempotency
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"crypto/sha256"
 	"encoding/json"
@@ -22,6 +23,7 @@ import (
 type content struct {
 	body     []byte // for the handler
 	identity []byte // for the fingerprint: the body, or the form that it was parsed into
+	hasParts bool   // identity is a multipart form that middleware has parsed
 	// uncertain says that the body may have been read before. The request can run, but it never gets a
 	// stored response.
 	uncertain bool
@@ -44,6 +46,7 @@ func identifyContent(r *http.Request, body []byte) (content, error) {
 	switch {
 	case len(body) > 0 && int64(len(body)) == r.ContentLength:
 	case hasParts && !bytes.Contains(body, []byte("--"+parameters["boundary"])):
+		c.hasParts = true
 		c.identity, err = multipartIdentity(form)
 	case len(body) == 0 && len(r.PostForm) > 0:
 		c.identity = []byte(r.PostForm.Encode())
@@ -68,8 +71,11 @@ func isRewritten(r *http.Request, mediaType string, body []byte) bool {
 		return true
 	}
 	// The tail of a JSON document is never a whole object or array.
-	isJSON := mediaType == "application/json" || strings.HasSuffix(mediaType, "+json")
-	return isJSON && (body[0] == '{' || body[0] == '[') && json.Valid(body)
+	return isJSON(mediaType) && (body[0] == '{' || body[0] == '[') && json.Valid(body)
+}
+
+func isJSON(mediaType string) bool {
+	return mediaType == "application/json" || strings.HasSuffix(mediaType, "+json")
 }
 
 // multipartIdentity encodes the fields and files of a form. Its hash is stored, so it must never change.
@@ -95,4 +101,22 @@ func hashFile(header *multipart.FileHeader) ([]byte, error) {
 	hash := sha256.New()
 	_, err = io.Copy(hash, file)
 	return hash.Sum(nil), errors.Join(err, file.Close())
+}
+
+func readBody(from io.Reader) ([]byte, *problem) {
+	body, err := io.ReadAll(from)
+	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
+		return nil, &bodyTooLarge
+	}
+	if err != nil {
+		return nil, &bodyUnreadable
+	}
+	return body, nil
+}
+
+// fingerprint returns all that has to be the same in a retry. The URL is the one that the client
+// has sent, before http.StripPrefix and the like.
+func fingerprint(r *http.Request, contentType string, body []byte) []byte {
+	url := cmp.Or(r.RequestURI, r.URL.RequestURI())
+	return append(fmt.Appendf(nil, "%q %q\n", url, contentType), body...)
 }

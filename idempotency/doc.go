@@ -3,9 +3,10 @@
 // database and its response commit in one transaction, once. Every retry gets that response,
 // and the handler does not run again.
 //
-// Wrap your handler with [Handler], once for each route. It follows the IETF draft
-// draft-ietf-httpapi-idempotency-key-header, and stores the responses with [once.Do]. The guide
-// is docs/once.md.
+// Put [Middleware] in front of the handlers that you have, and get the transaction with [Tx]. Or write
+// a handler that takes the transaction and returns an error, and wrap it with [Handler]. Both follow the
+// IETF draft draft-ietf-httpapi-idempotency-key-header, and store the responses with [once.Do]. The
+// guide is docs/http.md.
 //
 // # Keys
 //
@@ -14,7 +15,7 @@
 //
 // A key belongs to the caller ([Options].Caller), the method and the route's pattern
 // ([http.Request].Pattern, or the path if there is none). So if you rename a route, all old keys
-// are new to it. A retry must have the same URL, Content-Type and body, byte for byte.
+// are new to it. A retry must have the same URL and body: see [Comparison].
 //
 // Responses are stored for ever. To delete old ones, set [github.com/countersign/countersign/retention.Policy].Answers. A retry that
 // comes after that is handled like a new request, so tell your clients how long a key is valid.
@@ -46,9 +47,10 @@
 //   - body-too-large (413): see [Options].MaxBodyBytes.
 //   - key-reused (422): the key was used with another request.
 //   - response-too-large (500): the response can't be stored. Nothing was written.
-//   - failed (500): the server is set up wrongly, or the database refuses the transaction.
-//   - unavailable (503): the handler or the database has failed, or it is unknown whether the
-//     transaction was committed. Send the same request again.
+//   - failed (500): the server is set up wrongly, the database refuses the transaction, or the
+//     handler has reported a success after [Rollback].
+//   - unavailable (503): the handler or the database has failed, the router can't run the
+//     transaction again, or it is unknown whether it was committed. Send the same request again.
 //
 // The problems key-in-use and unavailable have a header Retry-After.
 package idempotency

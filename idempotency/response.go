@@ -1,9 +1,7 @@
 package idempotency
 
 import (
-	"crypto/rand"
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"slices"
 )
@@ -16,11 +14,15 @@ type response struct {
 	Status int         `json:"status"`
 	Header http.Header `json:"header"`
 	Body   []byte      `json:"body"`
+	// Content is the request's hash for [CompareContent], if it has one. The record's own hash stays that
+	// of the bytes, which processes of every release compare.
+	Content string `json:"content,omitempty"`
 }
 
 // storable returns the response without the headers that are not replayed: secrets, and those that
 // belong to one connection or message.
-func (r response) storable() response {
+func (r response) storable(content string) response {
+	r.Content = content
 	r.Header = r.Header.Clone()
 	for _, name := range []string{
 		"Set-Cookie", "Date", "Content-Length",
@@ -31,42 +33,23 @@ func (r response) storable() response {
 	return r
 }
 
-// send writes the response. Headers that were set around this handler stay, unless the response has
-// the same ones.
+// send writes the response. If it has no status, only its headers are set.
 func (r response) send(w http.ResponseWriter) {
-	for name, values := range r.Header {
-		if name == "Set-Cookie" || name == "Vary" { // these add up
+	for name, values := range r.Header { // those that were set around this handler stay, unless the response has the same ones
+		if addsUp(name) {
 			values = slices.Concat(w.Header()[name], values)
 		}
 		w.Header()[name] = values
+	}
+	if r.Status == 0 {
+		return
 	}
 	w.WriteHeader(r.Status)
 	_, _ = w.Write(r.Body) // if the client is gone, it can send the request again
 }
 
-// A recorder is the [http.ResponseWriter] of one run of the handler.
-type recorder struct {
-	header http.Header
-	sent   response // its header is a copy from the time of WriteHeader; later changes are not sent
-	err    error    // of the handler
-}
-
-func (w *recorder) Header() http.Header { return w.header }
-
-func (w *recorder) WriteHeader(status int) {
-	if status < 100 || status > 999 {
-		panic(fmt.Sprintf("idempotency: invalid WriteHeader code %d", status)) // as net/http does, but before the commit
-	}
-	if w.sent.Status == 0 && status >= 200 { // a status below 200 is not the response yet
-		w.sent = response{Run: rand.Text(), Status: status, Header: w.header.Clone()}
-	}
-}
-
-func (w *recorder) Write(p []byte) (int, error) {
-	w.WriteHeader(http.StatusOK)
-	w.sent.Body = append(w.sent.Body, p...)
-	return len(p), nil
-}
+// addsUp reports whether a handler's values of a header are sent after those of outer middleware.
+func addsUp(name string) bool { return name == "Set-Cookie" || name == "Vary" }
 
 // A problem is an error as in RFC 9457. The names of the types are listed in the package's
 // documentation. They never change, because clients compare them.

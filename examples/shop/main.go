@@ -8,7 +8,7 @@
 // Start it, and send it an order. If you send the order again with the same key, you get the first response:
 //
 //	go run ./examples/shop
-//	curl -H 'X-Forwarded-User: ann' -H 'Idempotency-Key: 1' -d '{"item":"book","quantity":2}' localhost:8080/orders
+//	curl -H 'X-Forwarded-User: ann' -H 'Idempotency-Key: 1' -H 'Content-Type: application/json' -d '{"item":"book","quantity":2}' localhost:8080/orders
 //	curl localhost:8080/sales
 package main
 
@@ -124,7 +124,8 @@ func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc) (*shop, e
 		return nil, err
 	}
 	s := &shop{db: db, charge: charge, routes: http.NewServeMux()}
-	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customer}))
+	retries := idempotency.Options{Caller: customer, Compare: idempotency.CompareContent} // see docs/http.md
+	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
 	s.routes.HandleFunc("GET /sales", s.showSales)
 	s.worker = occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.Default()})
 	occurrence.Handle(s.worker, "charge", s.handleCharge)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log"
 	"math/rand/v2"
 	"net"
@@ -49,6 +50,7 @@ func open(t *testing.T, db *sqlite.Store, charge chargeFunc) *shop {
 func orderBooks(ctx context.Context, url, key string, quantity int) *http.Request {
 	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, url+"/orders", strings.NewReader(fmt.Sprintf(`{"item":"book","quantity":%d}`, quantity)))
 	r.Header.Set("Idempotency-Key", key)
+	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("X-Forwarded-User", "ann")
 	return r
 }
@@ -77,6 +79,15 @@ func TestOrders(t *testing.T) {
 	}
 	assert.Len(t, countersigntest.Work(t, s.worker).Done, 2)
 	s.checkSold(t, 2) // the three books that were not paid are back in stock
+}
+
+func TestRetryInAnotherOrder(t *testing.T) {
+	s := open(t, sqlitetest.New(t).Open(), bank(t.TempDir()))
+	_, first := s.answer(orderBooks(t.Context(), "", "key", 2))
+	retry := orderBooks(t.Context(), "", "key", 2)
+	retry.Body = io.NopCloser(strings.NewReader(`{"quantity":2,"item":"book"}`))
+	_, again := s.answer(retry)
+	assert.Equal(t, first, again)
 }
 
 func TestFailedCommits(t *testing.T) {

@@ -1,0 +1,77 @@
+package idempotency
+
+import (
+	"context"
+	"encoding/json"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/once"
+)
+
+// answers is the database as [once.Do] sees it for one request. It adds what Do lacks: a second hash
+// that can match, and a refusal with a whole response.
+type answers[T once.Tx] struct {
+	db      once.Database[T]
+	content string // see [response.Content]
+	// responseTo returns the response to store in place of a refusal, or nil.
+	responseTo func(reason string) *response
+	// refusal is the response that the last transaction has stored in that way, or nil.
+	refusal *response
+}
+
+// Telemetry returns that of the store.
+func (a *answers[T]) Telemetry() countersign.Telemetry { return telemetry.Of(a.db) }
+
+// InTx implements [once.Database].
+func (a *answers[T]) InTx(ctx context.Context, body func(context.Context, answerTx[T]) error) error {
+	if a.db == nil {
+		return &once.UsageError{Reason: "the database is nil"}
+	}
+	return a.db.InTx(ctx, func(ctx context.Context, tx T) error {
+		a.refusal = nil
+		return body(ctx, answerTx[T]{answers: a, tx: tx})
+	})
+}
+
+type answerTx[T once.Tx] struct {
+	answers *answers[T]
+	tx      T
+}
+
+// LockMessage implements [once.Tx]. A record with the request's content gets the request's BodySum.
+func (t answerTx[T]) LockMessage(ctx context.Context, key once.Key) (*once.Record, error) {
+	record, err := t.tx.LockMessage(ctx, key)
+	if err != nil || record == nil || record.BodySum == key.BodySum || !t.answers.matches(*record) {
+		return record, err
+	}
+	matched := *record
+	matched.BodySum = key.BodySum
+	return &matched, nil
+}
+
+func (a *answers[T]) matches(record once.Record) bool {
+	if a.content == "" || record.Refused {
+		return false
+	}
+	if len(record.Answer) == 0 { // erased with its hash; "key-reused" would ask the client for a new key
+		return true
+	}
+	var stored response
+	return json.Unmarshal(record.Answer, &stored) == nil && stored.Content == a.content
+}
+
+// RecordAnswer implements [once.Tx].
+func (t answerTx[T]) RecordAnswer(ctx context.Context, record once.Record) error {
+	if record.Refused {
+		t.answers.refusal = t.answers.responseTo(string(record.Answer))
+	}
+	if t.answers.refusal == nil {
+		return t.tx.RecordAnswer(ctx, record)
+	}
+	text, err := json.Marshal(t.answers.refusal.storable(t.answers.content))
+	if err != nil {
+		return err
+	}
+	return t.tx.RecordAnswer(ctx, once.Record{Key: record.Key, Answer: text})
+}

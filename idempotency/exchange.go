@@ -1,0 +1,223 @@
+package idempotency
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net/http"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/httpchain"
+	"github.com/countersign/countersign/once"
+)
+
+// An exchange is one request on its way to a response.
+type exchange[T once.Tx] struct {
+	*service[T]
+	w      http.ResponseWriter
+	r      *http.Request
+	handle func(w http.ResponseWriter, r *http.Request, tx T) error
+	chain  *httpchain.Chain // what handle runs; nil in a [Handler]
+
+	id      messageID
+	content content
+	answers answers[T]
+	last    *run // nil if the handler has not run
+}
+
+var (
+	errNested       = errors.New("the request is in a transaction already: a route must have only one of Handler and Middleware")
+	errCannotRepeat = errors.New("the transaction must run again, and the router can't repeat its handlers")
+)
+
+func (x *exchange[T]) serve() {
+	var p *problem
+	x.id, p = x.o.messageID(x.r)
+	var body []byte
+	if p == nil && x.r.Body != nil { // http.NewRequest leaves it nil
+		body, p = readBody(http.MaxBytesReader(x.w, x.r.Body, x.o.MaxBodyBytes))
+	}
+	if p != nil {
+		p.response(x.o.DocsURL).send(x.w)
+		return
+	}
+	var err error
+	x.content, err = identifyContent(x.r, body)
+	if x.isNested() {
+		err = errNested
+	}
+	if err != nil {
+		x.refuseSetup(err)
+		return
+	}
+	x.respond().send(x.w)
+}
+
+// refuseSetup responds to a request that the server is set up wrongly for.
+func (x *exchange[T]) refuseSetup(err error) {
+	x.logFailure(err)
+	failed.response(x.o.DocsURL).send(x.w)
+}
+
+// isNested reports whether a middleware meets another transaction of the request. One would wait for
+// the other, or commit without it.
+func (x *exchange[T]) isNested() bool {
+	outer := runOf(x.r.Context())
+	return outer != nil && outer.state.Load() != ended && (outer.isChain || x.chain != nil)
+}
+
+// respond returns the response to the request. When it returns, the key is not in use any more, so
+// a client that has a response can send the request again at once.
+func (x *exchange[T]) respond() response {
+	if _, inUse := x.inUse.LoadOrStore(x.id, true); inUse {
+		return keyInUse.response(x.o.DocsURL)
+	}
+	defer x.inUse.Delete(x.id)
+
+	x.answers = answers[T]{db: x.db, responseTo: x.responseToRefusal}
+	if x.o.Compare == CompareContent {
+		x.answers.content = hashContent(x.r, x.content)
+	}
+	body := fingerprint(x.r, x.r.Header.Get("Content-Type"), x.content.identity)
+	message := once.Message{Handler: x.id.handler, ID: x.id.id, Body: body, PublishedNow: true}
+	stored, err := once.Do(x.r.Context(), &x.answers, message, x.runHandler)
+	ran := x.last != nil && x.last.sent.Run == stored.Run
+	_, isRefusal := errors.AsType[*once.RefusedError](err)
+	isReplay := err == nil && !ran || isRefusal && x.last == nil
+	switch {
+	case isReplay && x.content.uncertain:
+		x.logFailure(errors.New("a retry has no length and no body: middleware that reads the body must put it back"))
+		return lengthRequired.response(x.o.DocsURL)
+	case isRefusal && x.answers.refusal != nil:
+		return *x.answers.refusal
+	case err != nil:
+		return x.failure(err)
+	case ran:
+		return x.last.sent // with the headers that are not stored
+	}
+	stored.Header.Set(replayedHeader, "true")
+	return stored
+}
+
+// runHandler gives the handler a copy of the request, and returns the response to store.
+func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (response, error) {
+	var outer http.Header
+	if x.chain != nil {
+		if x.last != nil && (!x.chain.CanRepeat || x.last.hasRouted()) {
+			return response{}, errCannotRepeat
+		}
+		outer = x.w.Header().Clone()
+	}
+	current := &run{recorder: newRecorder(outer), o: &x.o, tx: tx.tx, isChain: x.chain != nil}
+	x.last = current
+	r := x.r.Clone(runContext{Context: ctx, run: current})
+	r.Body = io.NopCloser(bytes.NewReader(x.content.body))
+	if r.MultipartForm == nil { // otherwise the files belong to whoever has parsed the form
+		defer removeUploads(r)
+	}
+	current.call(func(w http.ResponseWriter) error { return x.handle(w, r, tx.tx) })
+	x.warnIfTxIsUnused(r)
+	return current.sent.storable(x.answers.content), current.verdict()
+}
+
+// removeUploads deletes the temporary files of a request's copy. net/http knows only those of the original.
+func removeUploads(r *http.Request) {
+	if r.MultipartForm != nil {
+		_ = r.MultipartForm.RemoveAll() // as in net/http, the response does not depend on it
+	}
+}
+
+// warnIfTxIsUnused tells once for each route that its handler may still write through another handle.
+// Failing the request would be worse: those rows are committed, and each retry would add more.
+func (x *exchange[T]) warnIfTxIsUnused(r *http.Request) {
+	if x.chain == nil || x.last.isTxUsed.Load() || x.last.err != nil || x.last.sent.Status >= 400 {
+		return
+	}
+	if _, hasWarned := x.warned.LoadOrStore(r.Pattern, true); !hasWarned {
+		x.o.logger().WarnContext(x.r.Context(), "idempotency: a handler has not used its transaction, so what it writes can be written twice: call Tx",
+			"handler", routeName(r))
+	}
+}
+
+// responseToRefusal returns nil for a refusal whose reason is all that has to be stored.
+func (x *exchange[T]) responseToRefusal(reason string) *response {
+	switch {
+	case x.last.err == nil: // it has called Rollback
+		return &x.last.sent
+	case x.answers.content != "":
+		return new(refusal(reason).response(x.o.DocsURL))
+	}
+	return nil
+}
+
+func refusal(reason string) problem {
+	p := refused
+	p.Detail = reason
+	return p
+}
+
+// failure returns the response for an error of once.Do.
+func (x *exchange[T]) failure(err error) response {
+	if _, reused := errors.AsType[*once.IDConflictError](err); reused {
+		return keyReused.response(x.o.DocsURL)
+	}
+	if stored, ok := errors.AsType[*once.RefusedError](err); ok {
+		res := refusal(stored.Reason).response(x.o.DocsURL)
+		if x.last == nil {
+			res.Header.Set(replayedHeader, "true")
+		}
+		return res
+	}
+	if failure, ok := errors.AsType[*once.HandlerError](err); ok {
+		return x.handlerFailure(failure)
+	}
+	if errors.Is(err, once.ErrErased) {
+		return responseErased.response(x.o.DocsURL)
+	}
+	x.logFailure(err)
+	if errors.Is(err, countersign.ErrRefused) {
+		return failed.response(x.o.DocsURL)
+	}
+	return unavailable.response(x.o.DocsURL)
+}
+
+// handlerFailure returns the response after the last run was rolled back.
+func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
+	switch {
+	case errors.Is(failure.Err, errCannotRepeat):
+		x.logFailure(errors.Join(failure, x.last.err))
+		return unavailable.response(x.o.DocsURL)
+	case errors.Is(failure.Err, errNotFinal):
+		return x.last.sent
+	case x.chain != nil && x.last.err != nil:
+		return x.leaveToFramework()
+	}
+	x.logFailure(failure)
+	switch {
+	case x.last.verdict() == nil: // the handler has succeeded, and once.Do can't store its response
+		return responseTooLarge.response(x.o.DocsURL)
+	case x.last.hasErrorResponse():
+		return x.last.sent
+	case errors.Is(failure.Err, errSuccessRolledBack):
+		return failed.response(x.o.DocsURL)
+	}
+	return unavailable.response(x.o.DocsURL)
+}
+
+// leaveToFramework hands the error of a chain back to gin or echo, which log it and respond as usual.
+func (x *exchange[T]) leaveToFramework() response {
+	x.chain.Failure = x.last.err
+	switch {
+	case x.last.hasErrorResponse():
+		return x.last.sent
+	case x.last.isSilent:
+		return response{Header: x.last.sent.Header}
+	}
+	return response{} // the headers are those of a success
+}
+
+func (x *exchange[T]) logFailure(err error) {
+	x.o.logger().WarnContext(x.r.Context(), "idempotency: a request failed", "handler", cmp.Or(x.id.handler, routeName(x.r)), "error", err)
+}

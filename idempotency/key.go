@@ -1,0 +1,62 @@
+package idempotency
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/countersign/countersign"
+)
+
+type messageID struct{ handler, id string }
+
+const maxKeyBytes = 255
+
+// validKey matches a String of RFC 9651, or a key without quotes. Such a key has no comma, because
+// a proxy joins two headers with one.
+var validKey = regexp.MustCompile(`^(?:"((?:[ !#-\[\]-~]|\\["\\])+)"|([!#-+\--~]+))$`)
+
+// messageID returns the identity of the request: its route, its caller, and the caller's key.
+func (o *Options) messageID(r *http.Request) (messageID, *problem) {
+	var caller, key string
+	if o.Caller != nil {
+		if caller = o.Caller(r); caller == "" {
+			return messageID{}, &callerUnknown
+		}
+	}
+	switch fields := r.Header.Values("Idempotency-Key"); {
+	case len(fields) == 0 && o.KeyOptional:
+		key = rand.Text() // so the request can be repeated if the outcome of its commit is unknown
+	case len(fields) == 0:
+		return messageID{}, &keyMissing
+	default:
+		if match := validKey.FindStringSubmatch(fields[0]); match != nil && len(fields) == 1 {
+			key = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(match[1]) + match[2]
+		}
+		if key == "" || len(key) > maxKeyBytes {
+			return messageID{}, &keyMalformed
+		}
+	}
+	// The quotes show where the caller ends, whatever the caller and the key contain.
+	id := strconv.Quote(caller) + " " + key
+	if r.Pattern == "" { // then there can be any number of paths: too many for the names of handlers
+		return messageID{r.Method, shorten(id + " " + r.URL.EscapedPath())}, nil
+	}
+	return messageID{shorten(routeName(r)), shorten(id)}, nil
+}
+
+func routeName(r *http.Request) string {
+	return r.Method + " " + strings.TrimPrefix(r.Pattern, r.Method+" ")
+}
+
+// shorten replaces what is too long for an identity by its hash.
+func shorten(identity string) string {
+	if len(identity) <= countersign.MaxIdentityBytes {
+		return identity
+	}
+	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(identity)))
+}

@@ -1,0 +1,68 @@
+package idempotency
+
+import (
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"slices"
+)
+
+// A recorder is the [http.ResponseWriter] of one run of the handler.
+type recorder struct {
+	outer  http.Header // what header had when the run began
+	header http.Header
+	sent   response // its header has the changes up to WriteHeader; later ones are not sent
+	// hasFailedLate says that a status of 500 or more came after the response had begun, as from
+	// middleware that has recovered from a panic.
+	hasFailedLate bool
+}
+
+func newRecorder(outer http.Header) *recorder {
+	if outer == nil {
+		outer = http.Header{}
+	}
+	return &recorder{outer: outer, header: outer.Clone()}
+}
+
+func (w *recorder) Header() http.Header { return w.header }
+
+func (w *recorder) WriteHeader(status int) {
+	switch {
+	case status < 100 || status > 999:
+		panic(fmt.Sprintf("idempotency: invalid WriteHeader code %d", status)) // as net/http does, but before the commit
+	case w.sent.Status == 0 && status >= 200: // a status below 200 is not the response yet
+		w.sent = response{Run: rand.Text(), Status: status, Header: w.changedHeaders()}
+	case status >= 500:
+		w.hasFailedLate = true
+	}
+}
+
+func (w *recorder) Write(p []byte) (int, error) {
+	w.WriteHeader(http.StatusOK)
+	w.sent.Body = append(w.sent.Body, p...)
+	return len(p), nil
+}
+
+// changedHeaders returns what the run has set, added or deleted. Outer middleware sets its own
+// headers anew for each retry.
+func (w *recorder) changedHeaders() http.Header {
+	changed := w.header.Clone()
+	for name, before := range w.outer {
+		now := changed[name]
+		switch {
+		case slices.Equal(now, before):
+			delete(changed, name)
+		case addsUp(name):
+			changed[name] = slices.DeleteFunc(now, func(value string) bool { return slices.Contains(before, value) })
+		case now == nil:
+			changed[name] = nil // net/http does not send such a header
+		}
+	}
+	return changed
+}
+
+// A flushRecorder is for handlers that expect an [http.Flusher].
+type flushRecorder struct{ *recorder }
+
+// Flush fixes the status and the headers. Nothing is sent before the commit.
+func (w flushRecorder) Flush() { w.WriteHeader(http.StatusOK) }

@@ -1,0 +1,173 @@
+package idempotency
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"reflect"
+	"sync/atomic"
+
+	"github.com/countersign/countersign/internal/httpchain"
+	"github.com/countersign/countersign/once"
+)
+
+// Tx returns the transaction of the request whose context is ctx. A *gin.Context will do as well. T is
+// the type of the database's transactions, such as *sqlite.Tx, or an interface that it implements.
+// Use the transaction only until the handler returns.
+//
+// Tx returns nil if the request has no transaction, as with GET. It also does if T is another type, and
+// logs that.
+func Tx[T any](ctx context.Context) (tx T) {
+	current := runOf(ctx)
+	if current == nil {
+		return tx
+	}
+	tx, ok := current.tx.(T)
+	if !ok {
+		current.o.logger().WarnContext(ctx, "idempotency: Tx was called with the wrong type",
+			"error", fmt.Errorf("the transaction is a %T, not a %v", current.tx, reflect.TypeFor[T]()))
+		return tx
+	}
+	current.isTxUsed.Store(true)
+	return tx
+}
+
+// Rollback makes the request's transaction roll back when the handler returns, with all that it writes
+// before and after the call. It also works after a failed statement has aborted the transaction, as a
+// unique violation does on Postgres and MongoDB.
+//
+// Respond with a status from 400 to 499. That response is stored in a second transaction, and every
+// retry gets it, unless its status is one of [Options].RetryStatuses. A status below 400 would report a
+// success without its rows: then nothing is stored, and the client gets status 500.
+//
+// Rollback reports whether ctx belongs to a running handler of [Handler] or [Middleware]. If not, it
+// does nothing.
+func Rollback(ctx context.Context) bool {
+	current := runOf(ctx)
+	if current == nil {
+		return false
+	}
+	return current.state.CompareAndSwap(running, rollingBack) || current.state.Load() == rollingBack
+}
+
+// The states of a run.
+const (
+	running int32 = iota
+	rollingBack
+	ended
+)
+
+// A run is one call of the handler, in one transaction.
+type run struct {
+	*recorder
+	o       *Options
+	tx      any
+	isChain bool // it is of [Middleware]
+
+	// The handler's goroutines change these.
+	state    atomic.Int32
+	isTxUsed atomic.Bool
+	route    atomic.Pointer[routeSnapshot]
+
+	// These are set when the handler has returned.
+	err          error // of the handler
+	isRolledBack bool
+	isSilent     bool // the handler has written no status
+}
+
+func runOf(ctx context.Context) *run {
+	if ctx == nil {
+		return nil
+	}
+	current, ok := ctx.Value(httpchain.RunKey).(*run)
+	if !ok {
+		current, _ = ctx.Value(string(httpchain.RunKey)).(*run)
+	}
+	return current
+}
+
+// call runs the handler.
+func (r *run) call(handle func(http.ResponseWriter) error) {
+	defer func() { r.isRolledBack = r.state.Swap(ended) == rollingBack }()
+	var w http.ResponseWriter = r.recorder
+	if r.isChain {
+		w = flushRecorder{r.recorder}
+	}
+	r.err = handle(w)
+	r.isSilent = r.sent.Status == 0
+	r.WriteHeader(http.StatusOK)
+}
+
+var (
+	errRolledBack        = errors.New("the handler has called Rollback")
+	errSuccessRolledBack = errors.New("the handler has called Rollback, and has not responded with an error")
+	errNotFinal          = errors.New("the response's status is not final")
+	errFailedLate        = errors.New("the handler has failed after it began its response")
+)
+
+// verdict returns nil if the run is to be committed.
+func (r *run) verdict() error {
+	status := r.sent.Status
+	switch {
+	case r.err != nil:
+		return r.err
+	case status >= 500:
+		return fmt.Errorf("the response has status %d", status)
+	case r.isChain && r.hasFailedLate:
+		return errFailedLate
+	case r.o.isRetryStatus(status):
+		return errNotFinal
+	case r.isRolledBack && status < 400:
+		return errSuccessRolledBack
+	case r.isRolledBack:
+		return once.Refuse(errRolledBack) // see [answerTx.RecordAnswer]
+	}
+	return nil
+}
+
+// hasErrorResponse reports whether the client gets the response of this run although it has failed.
+func (r *run) hasErrorResponse() bool {
+	status := r.sent.Status
+	return status >= 500 || r.o.isRetryStatus(status) || status >= 400 && (r.isChain || r.isRolledBack)
+}
+
+// hasRouted reports whether the run has changed the state of a router. chi would go on from there in
+// another run, and could find another handler.
+func (r *run) hasRouted() bool {
+	before := r.route.Load()
+	return before != nil && before.router.RoutePattern() != before.pattern
+}
+
+// A routerState is chi's context.
+type routerState interface{ RoutePattern() string }
+
+type routeSnapshot struct {
+	router  routerState
+	pattern string
+}
+
+// A mongoSession is how MongoDB's driver finds the transaction.
+type mongoSession interface{ AbortTransaction(context.Context) error }
+
+// A runContext carries a run, and tells it what the handlers take from their context.
+type runContext struct {
+	context.Context
+	run *run
+}
+
+func (c runContext) Value(key any) any {
+	if key == httpchain.RunKey {
+		return c.run
+	}
+	value := c.Context.Value(key)
+	switch value := value.(type) {
+	case routerState:
+		if c.run.route.Load() == nil {
+			c.run.route.CompareAndSwap(nil, &routeSnapshot{router: value, pattern: value.RoutePattern()})
+		}
+	case mongoSession:
+		c.run.isTxUsed.Store(true)
+	}
+	return value
+}
