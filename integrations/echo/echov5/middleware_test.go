@@ -1,0 +1,161 @@
+package csecho_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+
+	"github.com/countersign/countersign/idempotency"
+	csecho "github.com/countersign/countersign/integrations/echo/echov5"
+	"github.com/countersign/countersign/internal/testing/routers"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/memory"
+	_ "github.com/countersign/countersign/store/sqlite" // registers the driver
+	"github.com/labstack/echo/v5"
+	"github.com/labstack/echo/v5/middleware"
+	"github.com/stretchr/testify/assert"
+)
+
+var errMine = errors.New("mine")
+
+// route serves POST /orders/:id.
+func route(handle echo.HandlerFunc, around ...echo.MiddlewareFunc) *echo.Echo {
+	e := echo.New()
+	e.Logger = routers.Quiet.Logger
+	e.Use(around...)
+	e.POST("/orders/:id", handle)
+	return e
+}
+
+func TestAcceptance(t *testing.T) {
+	routers.Run(t, func(db routers.Database, place func(context.Context, string) (string, error)) http.Handler {
+		return route(func(c *echo.Context) error {
+			answer, err := place(c.Request().Context(), c.Param("id"))
+			if err != nil {
+				return err
+			}
+			return c.String(http.StatusCreated, answer)
+		}, middleware.Recover(), csecho.Idempotent(db, routers.Quiet))
+	}, true)
+}
+
+func TestHandlersDecideWhatIsKept(t *testing.T) {
+	kept := func(response string) routers.Outcome {
+		return routers.Outcome{Response: response, IsStored: true, Orders: 1}
+	}
+	failed := routers.Outcome{Response: `500 {"message":"Internal Server Error"}`}
+	notFound := routers.Outcome{Response: `404 {"message":"Not Found"}`}
+	for name, c := range map[string]struct {
+		handle echo.HandlerFunc
+		want   routers.Outcome
+	}{
+		"path parameter":        {func(c *echo.Context) error { return c.JSON(201, c.Param("id")) }, kept(`201 "1"`)},
+		"nothing":               {func(*echo.Context) error { return nil }, kept("200")},
+		"no content":            {func(c *echo.Context) error { return c.NoContent(204) }, kept("204")},
+		"status 404":            {func(c *echo.Context) error { return c.String(404, "no") }, kept("404 no")},
+		"status 429":            {func(c *echo.Context) error { return c.NoContent(429) }, routers.Outcome{Response: "429"}},
+		"error":                 {func(*echo.Context) error { return errMine }, failed},
+		"HTTP error":            {func(*echo.Context) error { return echo.ErrNotFound }, notFound},
+		"failed render":         {func(c *echo.Context) error { return c.JSON(201, make(chan int)) }, failed},
+		"error after a success": {func(c *echo.Context) error { return errors.Join(c.String(201, "ok"), errMine) }, failed},
+		"error after a 400":     {func(c *echo.Context) error { return errors.Join(c.String(400, "no"), errMine) }, routers.Outcome{Response: "400 no"}},
+		"panic":                 {func(*echo.Context) error { panic("bug") }, failed},
+		"panic after a success": {func(c *echo.Context) error { panic(fmt.Sprint(c.String(201, "ok"))) }, failed},
+		"refusal":               {func(*echo.Context) error { return once.Refuse(errMine) }, routers.Outcome{Response: "409…", IsStored: true}},
+		"flush":                 {func(c *echo.Context) error { c.Response().(http.Flusher).Flush(); return c.String(200, "late") }, kept("200 late")},
+		"flush, fail":           {func(c *echo.Context) error { c.Response().(http.Flusher).Flush(); return errMine }, failed},
+		"rollback": {func(c *echo.Context) error {
+			idempotency.Rollback(c.Request().Context())
+			return c.String(402, "pay")
+		}, routers.Outcome{Response: "402 pay", IsStored: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			shop := routers.NewShop(t)
+			handle := func(e *echo.Context) error {
+				assert.NoError(t, shop.Insert(e.Request().Context()))
+				return c.handle(e)
+			}
+			shop.Expect(t, route(handle, middleware.Recover(), csecho.Idempotent(shop.DB, routers.Quiet)), c.want)
+			shop = routers.NewShop(t)
+			shop.Expect(t, route(handle, csecho.Idempotent(shop.DB, routers.Quiet), middleware.Recover()), c.want)
+		})
+	}
+}
+
+func TestErrorHandlerGetsTheError(t *testing.T) {
+	e := route(func(c *echo.Context) error {
+		c.Response().Header().Set("Retry-After", "5")
+		return errMine
+	}, csecho.Idempotent(memory.New(), routers.Quiet))
+	var got []error
+	e.HTTPErrorHandler = func(c *echo.Context, err error) {
+		got = append(got, err)
+		assert.NoError(t, c.String(http.StatusOK, "an error in an envelope"))
+	}
+	for range 2 {
+		w := routers.Post(e, "/orders/1")
+		assert.Equal(t, "200 an error in an envelope", routers.Summary(w))
+		assert.Equal(t, "5", w.Header().Get("Retry-After"))
+	}
+	assert.Equal(t, []error{errMine, errMine}, got)
+}
+
+func TestOuterMiddleware(t *testing.T) {
+	requests := 0
+	outer := func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c *echo.Context) error {
+			requests++
+			c.Response().Header().Set("Request-Id", fmt.Sprint(requests))
+			c.Set("user", c.QueryParam("user"))
+			err := next(c)
+			assert.Nil(t, idempotency.Tx[*memory.Tx](c.Request().Context()))
+			return err
+		}
+	}
+	user := func(c *echo.Context) string { return c.Get("user").(string) }
+	e := route(func(c *echo.Context) error {
+		assert.NotNil(t, idempotency.Tx[*memory.Tx](c.Request().Context()))
+		assert.NoError(t, c.Bind(new(struct{})))
+		return c.String(http.StatusCreated, user(c)+c.Response().Header().Get("Request-Id"))
+	}, middleware.Gzip(), outer, csecho.Idempotent(memory.New(), idempotency.Options{Caller: csecho.Caller(user)}))
+	for i, want := range []struct{ user, response string }{{"ann", "201 ann1"}, {"ann", "201 ann1"}, {"bob", "201 bob3"}} {
+		w := routers.Post(e, "/orders/1?user="+want.user)
+		assert.Equal(t, want.response, routers.Summary(w))
+		assert.Equal(t, fmt.Sprint(i+1), w.Header().Get("Request-Id"))
+		assert.Equal(t, []string{"Accept-Encoding"}, w.Header()["Vary"])
+	}
+}
+
+func TestRequestsWithoutKey(t *testing.T) {
+	e := route(func(*echo.Context) error { return errMine }, csecho.Idempotent(memory.New(), routers.Quiet))
+	e.GET("/orders/:id", func(c *echo.Context) error { return c.NoContent(http.StatusAccepted) })
+	for _, c := range []struct {
+		method, target string
+		want           int
+	}{{"GET", "/orders/1", 202}, {"POST", "/orders/1", 400}, {"POST", "/missing", 404}} {
+		w := httptest.NewRecorder()
+		e.ServeHTTP(w, httptest.NewRequest(c.method, c.target, nil))
+		assert.Equal(t, c.want, w.Code, c)
+	}
+}
+
+func TestBeforeTheRouter(t *testing.T) {
+	shop := routers.NewShop(t)
+	e := route(func(c *echo.Context) error {
+		return errors.Join(shop.Insert(c.Request().Context()), c.String(http.StatusCreated, c.Param("id")))
+	})
+	e.Pre(csecho.Idempotent(routers.Conflicting{Database: shop.DB}, routers.Quiet))
+	shop.Expect(t, e, routers.Outcome{Response: "201 1", IsStored: true, Orders: 1})
+}
+
+// WrapMiddleware would hide the error, and an empty 200 would be stored.
+func TestPlainMiddlewareIsRefused(t *testing.T) {
+	shop := routers.NewShop(t)
+	e := route(func(c *echo.Context) error {
+		return errors.Join(shop.Insert(c.Request().Context()), errMine)
+	}, echo.WrapMiddleware(idempotency.Middleware(shop.DB, routers.Quiet)))
+	shop.Expect(t, e, routers.Outcome{Response: "500…"})
+}

@@ -1,0 +1,99 @@
+package csgin
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"net/http"
+
+	"github.com/gin-gonic/gin"
+)
+
+// A writer is the [gin.ResponseWriter] of the handlers in the transaction. Like gin's own, it holds the
+// status back until the body begins.
+type writer struct {
+	http.ResponseWriter // keeps the response until the commit
+
+	ctx       context.Context
+	status    int
+	hasStatus bool // a handler has set it
+	size      int  // of the body; -1 until the status is written
+}
+
+var _ gin.ResponseWriter = (*writer)(nil)
+
+func newWriter(ctx context.Context, w http.ResponseWriter, status int) *writer {
+	return &writer{ResponseWriter: w, ctx: ctx, status: status, size: -1}
+}
+
+var errNoResponse = errors.New("csgin: the handlers have called Abort or Set, and have sent no response: " +
+	"set a status, or put the middleware that responds after Idempotent")
+
+// finish completes the response after the handlers, or returns why they have failed. Then outer
+// middleware may still have to respond.
+func (w *writer) finish(attached []*gin.Error, isAborted, hasSetKeys bool) error {
+	hasSucceeded := w.Written() && w.status < http.StatusBadRequest && !isAborted
+	if len(attached) > 0 && !hasSucceeded {
+		errs := make([]error, len(attached))
+		for i, err := range attached {
+			errs[i] = err
+		}
+		return errors.Join(errs...)
+	}
+	if (isAborted || hasSetKeys) && !w.hasStatus && !w.Written() {
+		return errNoResponse
+	}
+	w.WriteHeaderNow()
+	return nil
+}
+
+// failureStatus returns the status of a run that has failed.
+func (w *writer) failureStatus() int {
+	if w.status < http.StatusBadRequest {
+		return http.StatusInternalServerError
+	}
+	return w.status
+}
+
+func (w *writer) WriteHeader(status int) {
+	switch {
+	case status <= 0: // as in c.JSON(-1, …)
+	case w.Written():
+		w.ResponseWriter.WriteHeader(status) // a late 500 rolls back
+	default:
+		w.status = status
+		w.hasStatus = true
+	}
+}
+
+func (w *writer) WriteHeaderNow() {
+	if !w.Written() {
+		w.size = 0
+		w.ResponseWriter.WriteHeader(w.status)
+	}
+}
+
+func (w *writer) Write(p []byte) (int, error) {
+	w.WriteHeaderNow()
+	n, err := w.ResponseWriter.Write(p)
+	w.size += n
+	return n, err
+}
+
+func (w *writer) WriteString(s string) (int, error) { return w.Write([]byte(s)) }
+
+func (w *writer) Status() int         { return w.status }
+func (w *writer) Size() int           { return w.size }
+func (w *writer) Written() bool       { return w.size >= 0 }
+func (w *writer) Flush()              { w.WriteHeaderNow() }
+func (w *writer) Pusher() http.Pusher { return nil }
+
+func (w *writer) Hijack() (net.Conn, *bufio.ReadWriter, error) { return nil, nil, http.ErrNotSupported }
+
+// CloseNotify is for c.Stream.
+func (w *writer) CloseNotify() <-chan bool {
+	closed := make(chan bool, 1)
+	context.AfterFunc(w.ctx, func() { closed <- true })
+	return closed
+}
