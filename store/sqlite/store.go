@@ -59,6 +59,10 @@ var (
 // Open opens the file at path, and creates it and the library's tables if they are missing.
 // Several processes can do so at the same time.
 //
+// path can also be what you give to sql.Open, such as "shop.db?_txlock=immediate" or
+// "file:shop.db?_busy_timeout=5000". docs/database.md lists the parameters. If a file has that whole
+// text as its name, Open takes that file.
+//
 // If this process opens the file with another SQLite driver too, use [New]: two copies of SQLite
 // don't see each other's locks, and lose commits. Open logs a warning to [log/slog.Default] if such
 // a driver is registered.
@@ -66,7 +70,7 @@ var (
 // The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
 // newer version of the library has changed the tables; [*countersign.MalformedError] for
-// wrong options and for in-memory databases: use package store/memory.
+// wrong options or parameters, and for in-memory databases: use package store/memory.
 //
 // If a table, a column or an index of the library was dropped or changed, Open and [New] return a
 // [*store.UnusableError] that names it.
@@ -115,7 +119,8 @@ func (s *Store) unwrap() *sqlitedb.Store {
 
 // DB returns the store's database handle, for your own tables and for transactions that you
 // pass to [Store.Tx]. Do not close it while the store is open. If the store comes from
-// [Open], transactions of this handle take the write lock when they begin.
+// [Open], transactions of this handle take the write lock when they begin, unless its
+// path has _txlock=deferred.
 func (s *Store) DB() *sql.DB {
 	return s.unwrap().DB()
 }

@@ -1,17 +1,22 @@
 package sqlitedb
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
+	"maps"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/sqlitename"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -93,6 +98,10 @@ var (
 // Open opens the file at path, and creates it and the library's tables if they are missing.
 // Several processes can do so at the same time.
 //
+// path can also be what you give to sql.Open, such as "shop.db?_txlock=immediate" or
+// "file:shop.db?_busy_timeout=5000". docs/database.md lists the parameters. If a file has that whole
+// text as its name, Open takes that file.
+//
 // It uses the driver that your program has registered as "sqlite", which must be modernc's or
 // glebarez'. Without one, the error is a [*countersign.MalformedError].
 //
@@ -103,46 +112,50 @@ var (
 // The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
 // newer version of the library has changed the tables; [*countersign.MalformedError] for
-// wrong options and for in-memory databases: use package store/memory.
+// wrong options or parameters, and for in-memory databases: use package store/memory.
 //
 // If a table, a column or an index of the library was dropped or changed, Open and [New] return a
 // [*store.UnusableError] that names it.
 //
 // Open converts a store of release 72a88a7: see docs/converting.md.
 func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
-	options, err := checkOpen(ctx, path, opts)
+	name, options, err := checkOpen(ctx, path, opts)
 	if err != nil {
 		return nil, err
 	}
-	db, err := sql.Open(driverName, dsn(path, options, false))
-	if err != nil {
-		return nil, wrap(err, 0)
-	}
-	s := newStore(db, options)
-	s.ownsDB = true
-	if s.writer.path, err = filepath.Abs(path); err != nil {
-		return nil, errors.Join(wrap(err, 0), db.Close())
-	}
-	if err := s.migrate(ctx); err != nil {
-		return nil, errors.Join(err, s.Close())
-	}
-	return s, nil
+	return open(ctx, name, options)
 }
 
 // OpenReadOnly opens a file that [Open] has made, for inspection. Requests that write get a
 // [*store.ReadOnlyError]. The errors are those of Open.
 func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, error) {
-	options, err := checkOpen(ctx, path, opts)
+	name, options, err := checkOpen(ctx, path, opts)
 	if err != nil {
 		return nil, err
 	}
-	db, err := sql.Open(driverName, dsn(path, options, true))
+	name.IsReadOnly = true
+	return open(ctx, name, options)
+}
+
+func open(ctx context.Context, name sqlitename.Name, options Options) (*Store, error) {
+	path, err := filepath.Abs(name.Path)
+	if err != nil {
+		return nil, wrap(err, 0)
+	}
+	db, err := sql.Open(driverName, dsn(path, name, options))
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
 	s := newStore(db, options)
-	s.ownsDB, s.readOnly = true, true
-	if err := s.verify(ctx); err != nil {
+	s.ownsDB = true
+	s.readOnly = name.IsReadOnly
+	if s.readOnly {
+		err = s.verify(ctx)
+	} else {
+		s.writer.path = path
+		err = s.migrate(ctx)
+	}
+	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
@@ -201,21 +214,26 @@ func Migrate(ctx context.Context, db *sql.DB, opts *Options) error {
 	return errors.Join(s.migrate(ctx), s.Close())
 }
 
-func checkOpen(ctx context.Context, path string, opts *Options) (Options, error) {
-	options, err := opts.withDefaults()
+func checkOpen(ctx context.Context, path string, opts *Options) (name sqlitename.Name, options Options, err error) {
+	options, err = opts.withDefaults()
 	if err != nil {
-		return options, err
+		return name, options, err
 	}
 	if err := store.CheckContext(ctx); err != nil {
-		return options, err
+		return name, options, err
 	}
-	switch {
-	case path == "" || path == ":memory:" || strings.HasPrefix(path, "file:"):
-		return options, &countersign.MalformedError{Field: "path", Reason: fmt.Sprintf("is %.80q, not the path of a file; for a store in memory use package store/memory", path)}
-	case strings.ContainsRune(path, 0):
-		return options, &countersign.MalformedError{Field: "path", Reason: "contains a NUL byte"}
+	name, err = sqlitename.Parse(path)
+	if err != nil {
+		return name, options, err
 	}
-	return options, checkRegisteredDrivers(ctx)
+	if opts == nil || opts.BusyTimeout == 0 {
+		options.BusyTimeout = cmp.Or(name.BusyTimeout, options.BusyTimeout)
+	}
+	if name.Shadows != "" {
+		slog.WarnContext(ctx, "countersign: the store is in a file whose name includes the parameters. sql.Open takes the same name for another file, "+name.Shadows+
+			". Stop all processes, and rename the store's file together with its -wal file.")
+	}
+	return name, options, checkRegisteredDrivers(ctx)
 }
 
 func newStore(db *sql.DB, options Options) *Store {
@@ -231,33 +249,43 @@ func newStore(db *sql.DB, options Options) *Store {
 	return s
 }
 
-// dsn returns the driver's name for a file. The pragmas are set on every
+// durablePragmas win over those of a name: every commit is synced, and what is erased is overwritten.
+var durablePragmas = map[string]string{"synchronous": "FULL", "fullfsync": "1", "checkpoint_fullfsync": "1", "secure_delete": "1"}
+
+// dsn returns the driver's name for the file at an absolute path. The pragmas are set on every
 // connection of the pool.
-func dsn(path string, options Options, readOnly bool) string {
-	if abs, err := filepath.Abs(path); err == nil {
-		path = abs
-	}
+func dsn(path string, name sqlitename.Name, options Options) string {
 	path = filepath.ToSlash(path)
 	if !strings.HasPrefix(path, "/") {
 		path = "/" + path // a drive letter
 	}
 	q := url.Values{"_txlock": {"immediate"}}
+	maps.Copy(q, name.Driver)
 	q.Add("_pragma", fmt.Sprintf("busy_timeout(%d)", max(options.BusyTimeout.Milliseconds(), 1)))
-	q.Add("_pragma", "foreign_keys(1)")
-	q.Add("_pragma", "synchronous(FULL)")
-	q.Add("_pragma", "fullfsync(1)")
-	q.Add("_pragma", "checkpoint_fullfsync(1)")
-	q.Add("_pragma", "secure_delete(1)")
-	if readOnly {
+	pragmas := map[string]string{"foreign_keys": "1"}
+	maps.Copy(pragmas, name.Pragmas)
+	maps.Copy(pragmas, durablePragmas)
+	switch {
+	case name.IsReadOnly:
 		q.Set("mode", "ro")
-		q.Add("_pragma", "query_only(1)")
+		pragmas["query_only"] = "1"
+		delete(pragmas, "auto_vacuum") // it writes to the file
+	case name.MustExist:
+		q.Set("mode", "rw")
+	}
+	for _, pragma := range slices.Sorted(maps.Keys(pragmas)) {
+		if value := pragmas[pragma]; value != "" {
+			pragma += "(" + value + ")"
+		}
+		q.Add("_pragma", pragma)
 	}
 	return (&url.URL{Scheme: "file", Path: path, RawQuery: q.Encode()}).String()
 }
 
 // DB returns the store's database handle, for your own tables and for transactions that you
 // pass to [Store.Tx]. Do not close it while the store is open. If the store comes from
-// [Open], transactions of this handle take the write lock when they begin.
+// [Open], transactions of this handle take the write lock when they begin, unless its
+// path has _txlock=deferred.
 func (s *Store) DB() *sql.DB { return s.db }
 
 // Close waits for the transaction that is under way, at most [Options.BusyTimeout], and closes
