@@ -14,7 +14,6 @@ import (
 // A connection runs GORM's statements in the transaction of one run of a handler.
 type connection struct {
 	*sql.Tx
-	handle     *sql.DB
 	statements gorm.ConnPool // Tx, or GORM's prepared statements on it
 
 	begun   atomic.Int64          // savepoints so far
@@ -22,8 +21,8 @@ type connection struct {
 	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
 }
 
-func newConnection(orm *gorm.DB, handle *sql.DB, tx *sql.Tx) *connection {
-	c := &connection{Tx: tx, handle: handle, statements: tx}
+func newConnection(orm *gorm.DB, tx *sql.Tx) *connection {
+	c := &connection{Tx: tx, statements: tx}
 	if prepared, ok := orm.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
 		c.statements = &gorm.PreparedStmtTX{Tx: tx, PreparedStmtDB: prepared}
 	}
@@ -66,8 +65,11 @@ func (c *connection) noteConflict(err error) error {
 	return err
 }
 
-// GetDBConn implements [gorm.GetDBConnector].
-func (c *connection) GetDBConn() (*sql.DB, error) { return c.handle, nil }
+var errOutside = &store.StatementError{Err: errors.New("csgorm: DB and Connection lead out of the handler's transaction: use csgorm.SQLTx")}
+
+// GetDBConn implements [gorm.GetDBConnector]. What a handler wrote on another connection would be written
+// again with each delivery.
+func (*connection) GetDBConn() (*sql.DB, error) { return nil, errOutside }
 
 // ExecContext implements [gorm.ConnPool].
 func (c *connection) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {

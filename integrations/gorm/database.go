@@ -33,7 +33,8 @@ type Tx struct {
 	//
 	// Its Transaction and Begin set a savepoint, and ignore their options. So does GORM's default
 	// transaction around each write. If you call Commit or Rollback on DB itself, also deferred,
-	// nothing is written, and InTx returns an error.
+	// nothing is written, and InTx returns an error. Its methods DB and Connection would lead out of the
+	// transaction, and return a [*store.StatementError]: use [SQLTx].
 	DB *gorm.DB
 
 	engine.Tx
@@ -75,7 +76,7 @@ func (d Database) InTx(ctx context.Context, body func(ctx context.Context, tx *T
 		return err
 	}
 	run := func(ctx context.Context, tx *sql.Tx, records engine.Tx) error {
-		conn := newConnection(d.orm, handle, tx)
+		conn := newConnection(d.orm, tx)
 		return conn.outcome(body(ctx, &Tx{DB: conn.session(ctx, d.orm), Tx: records}))
 	}
 	switch db := d.store.(type) {

@@ -76,6 +76,14 @@ func (marking) Begin(ctx context.Context, op countersign.Operation) (context.Con
 
 type Order struct{ ID string }
 
+func onGORM(tx *gorm.DB) acceptance.Tx {
+	return acceptance.Tx{
+		Insert:   func(_ context.Context, id string) error { return create(tx, id) },
+		Exec:     func(_ context.Context, statement string) error { return tx.Exec(statement).Error },
+		Rollback: func() { tx.Rollback() },
+	}
+}
+
 func TestAcceptance(t *testing.T) {
 	onEachSetup(t, func(t *testing.T, s setup) {
 		acceptance.Run(t, s.kind, func(t *testing.T, at acceptance.Place) acceptance.Service {
@@ -85,15 +93,54 @@ func TestAcceptance(t *testing.T) {
 			return acceptance.Service{DB: handle, Deliver: func(ctx context.Context, id string, handle acceptance.Handler) (string, error) {
 				return once.Do(ctx, csgorm.On(db, orm), once.Message{Handler: "place", ID: id}, func(ctx context.Context, tx *csgorm.Tx) (string, error) {
 					assert.EqualValues(t, countersign.HandleMessage, tx.DB.Statement.Context.Value(marking{}))
-					return handle(ctx, acceptance.Tx{
-						Insert:   func(_ context.Context, id string) error { return tx.DB.Create(&Order{ID: id}).Error },
-						Exec:     func(_ context.Context, statement string) error { return tx.DB.Exec(statement).Error },
-						Rollback: func() { tx.DB.Rollback() },
-					})
+					return handle(ctx, onGORM(tx.DB))
 				})
 			}}
 		})
 	})
+}
+
+type joinedTx interface {
+	once.Tx
+	Committed()
+}
+
+func join(db anyStore, tx *gorm.DB) joinedTx {
+	if db, ok := db.(*postgres.Store); ok {
+		return db.TxSQL(csgorm.SQLTx(tx))
+	}
+	return db.(*sqlitedb.Store).Tx(csgorm.SQLTx(tx))
+}
+
+// The caller commits whatever the handler has done.
+func TestAcceptanceInTransactionOfGORM(t *testing.T) {
+	for name, s := range setups {
+		s.isPrepared = s.kind == acceptance.Postgres // SQLTx must unwrap both kinds of transaction
+		t.Run(name, func(t *testing.T) {
+			acceptance.Run(t, s.kind, func(t *testing.T, at acceptance.Place) acceptance.Service {
+				if at.Kind == acceptance.SQLite {
+					at.DSN += "?_txlock=immediate&_busy_timeout=60000&_pragma=busy_timeout(60000)"
+				}
+				db, orm := s.open(t, at)
+				handle, err := orm.DB()
+				require.NoError(t, err)
+				return acceptance.Service{DB: handle, Deliver: func(ctx context.Context, id string, handle acceptance.Handler) (string, error) {
+					tx := orm.WithContext(ctx).Begin()
+					defer tx.Rollback()
+					joined := join(db, tx)
+					result, failure := once.In(ctx, joined, once.Message{Handler: "place", ID: id}, func(ctx context.Context) (string, error) {
+						return handle(ctx, onGORM(tx))
+					})
+					if err := tx.Commit().Error; err != nil {
+						return "", err
+					}
+					joined.Committed()
+					assert.Equal(t, failure == nil, result.AckSafe())
+					return result.Answer, failure
+				}}
+			})
+		})
+	}
 }
 
 var errMine = errors.New("mine")
@@ -187,6 +234,14 @@ func TestHandlersKeepTheirMeaning(t *testing.T) {
 			defer db.Commit()
 			return create(db, "a")
 		}))
+		require.ErrorAs(t, inTx(func(db *gorm.DB) error {
+			return db.Connection(func(db *gorm.DB) error { return create(db, "a") })
+		}), new(*store.StatementError))
+		require.ErrorIs(t, inTx(func(db *gorm.DB) error {
+			_, err := csgorm.SQLTx(db).ExecContext(t.Context(), "INSERT INTO orders VALUES ('a')")
+			require.NoError(t, err)
+			return errMine
+		}), errMine)
 		assert.Empty(t, takeOrders(t, orm))
 
 		if prepared, ok := orm.ConnPool.(*gorm.PreparedStmtDB); ok {
