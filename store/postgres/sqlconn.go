@@ -39,7 +39,7 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 	s := d.store
 	level, err := d.checkSession(ctx, pooled)
 	if _, isReadOnly := errors.AsType[*store.ReadOnlyError](err); isReadOnly {
-		_ = pooled.Raw(func(any) error { return sqldriver.ErrBadConn }) // a new connection may lead to the primary
+		discard(pooled) // a new connection may lead to the primary
 		return true, err
 	}
 	if err != nil {
@@ -49,20 +49,28 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 	if err != nil {
 		return lost(err), err
 	}
-	defer tx.end()
 	t, _ := s.newBody(nil, runs)
+	conn := &sqlConn{store: s, tx: tx.Tx, fuse: &t.body.fuse}
+	defer func() {
+		tx.end()
+		if conn.hasOpenRows || conn.status == 'I' { // some drivers take the rest of open rows for the next answer
+			discard(pooled)
+		}
+	}()
 	t.s = sqlSession{tx.Tx}
 	if repeat, err := d.setUp(ctx, t, &statement{text: setMark}); err != nil {
 		return repeat, err
 	}
-	conn := &sqlConn{store: s, tx: tx.Tx, fuse: &t.body.fuse}
 	t.s = conn
 	return s.runBody(ctx, conn, t, bodySteps{
 		body: func(ctx context.Context) error {
 			defer t.end()
 			err := body(ctx, &SQLTx{t, tx.Tx})
 			t.end()
-			_ = conn.inspect(ctx) // runBody asks for what it has found
+			found := conn.inspect(ctx) // runBody asks for what it has noted
+			if err == nil && isBadConn(found) {
+				conn.hasOpenRows = tx.rollback() // pgx calls a busy connection bad, too, but can still roll back
+			}
 			return err
 		},
 		commit: func(release *statement) error {
@@ -77,6 +85,9 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 		rollback: tx.rollback,
 	})
 }
+
+// discard closes a connection, so that it does not go back to its pool.
+func discard(pooled *sql.Conn) { _ = pooled.Raw(func(any) error { return sqldriver.ErrBadConn }) }
 
 // checkSession asks for what pgx knows of its connections. It returns the level for the body, as [Store.bodyLevel] does.
 func (d SQLStore) checkSession(ctx context.Context, pooled *sql.Conn) (pgx.TxIsoLevel, error) {
