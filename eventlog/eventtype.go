@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/registration"
 )
 
 // maxRegistrationBytes is the maximum size of all schemas in one registration.
@@ -16,8 +17,10 @@ const maxRegistrationBytes = 12 << 20
 type EventType struct {
 	ID         string
 	Generation uint32 // starts at 1; 0 means 1
-	// Schema is a JSON schema of draft 4, 6 or 7. References to other documents are
-	// refused; nothing is ever fetched. The schema `true` accepts any JSON.
+	// Schema is a JSON schema of the draft that its $schema names: 4, 6, 7 (the default), 2019-09
+	// or 2020-12. References to other documents are refused; nothing is ever fetched. The schema
+	// `true` accepts any JSON. Registration warns in [log/slog.Default] about keywords and
+	// formats that are not checked.
 	Schema []byte
 }
 
@@ -30,13 +33,23 @@ type RegisterEventTypes struct {
 // Check returns the first error in the request: a [*countersign.MalformedError], a
 // [*countersign.LimitError] or a [*SchemaError]. It needs no stored data.
 func (r RegisterEventTypes) Check() error {
+	_, err := r.compile()
+	return err
+}
+
+func init() {
+	registration.CheckEventTypes = func(r any) ([]*jsonschema.Source, error) { return r.(RegisterEventTypes).compile() }
+}
+
+// compile checks the request, and returns its schemas.
+func (r RegisterEventTypes) compile() ([]*jsonschema.Source, error) {
 	if err := countersign.CheckIdentity("event store", r.EventStore); err != nil {
-		return err
+		return nil, err
 	}
 	if n := len(r.Types); n == 0 {
-		return &countersign.MalformedError{Field: "event types", Reason: "are none"}
+		return nil, &countersign.MalformedError{Field: "event types", Reason: "are none"}
 	} else if n > MaxDefinitions {
-		return &countersign.LimitError{Field: "event types", Unit: "items", Limit: MaxDefinitions, Actual: int64(n)}
+		return nil, &countersign.LimitError{Field: "event types", Unit: "items", Limit: MaxDefinitions, Actual: int64(n)}
 	}
 	type key struct {
 		id         string
@@ -48,27 +61,30 @@ func (r RegisterEventTypes) Check() error {
 		total += len(t.Schema)
 	}
 	compiler := jsonschema.NewCompiler(min(total, maxRegistrationBytes))
+	var sources []*jsonschema.Source
 	size := 0
 	for _, t := range r.Types {
 		t.Generation = max(t.Generation, 1)
 		if err := countersign.CheckIdentity("event type", t.ID); err != nil {
-			return err
+			return nil, err
 		}
 		if t.Generation > MaxGeneration {
-			return &countersign.MalformedError{Field: "generation", Reason: "is above 2^31-1"}
+			return nil, &countersign.MalformedError{Field: "generation", Reason: "is above 2^31-1"}
 		}
 		if known[key{t.ID, t.Generation}] {
-			return &countersign.MalformedError{Field: "event types", Reason: fmt.Sprintf("name %q, generation %d, twice", t.ID, t.Generation)}
+			return nil, &countersign.MalformedError{Field: "event types", Reason: fmt.Sprintf("name %q, generation %d, twice", t.ID, t.Generation)}
 		}
 		known[key{t.ID, t.Generation}] = true
 		if size += len(t.Schema); size > maxRegistrationBytes {
-			return &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
+			return nil, &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
 		}
-		if _, err := compiler.Compile(t.Schema); err != nil {
-			return &SchemaError{Type: t.ID, Generation: t.Generation, Err: err}
+		source, err := compiler.Compile(t.Schema)
+		if err != nil {
+			return nil, &SchemaError{Type: t.ID, Generation: t.Generation, Err: err}
 		}
+		sources = append(sources, source)
 	}
-	return nil
+	return sources, nil
 }
 
 // Registered is the result of a registration.

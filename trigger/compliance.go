@@ -11,14 +11,16 @@ import (
 var (
 	schemaKeywords = []string{ // a schema, or a list of schemas
 		"additionalProperties", "items", "contains", "allOf", "anyOf", "oneOf", "not", "if", "then", "else", "propertyNames", "additionalItems", "prefixItems",
+		"unevaluatedProperties", "unevaluatedItems", "contentSchema",
 	}
 	mapKeywords = []string{ // schemas by name
 		"properties", "patternProperties", "dependencies", "dependentSchemas", "definitions", "$defs",
 	}
+	referenceKeywords = []string{"$ref", "$dynamicRef", "$recursiveRef"}
 )
 
 // findCompliance returns the JSON pointer of a keyword "compliance" that is not null, in any schema of
-// the document. places are the schemas that draft 7 knows. Those in keywords of later drafts are found
+// the document. places are the schemas that its draft knows. Those in keywords of other drafts are found
 // here.
 func findCompliance(schema []byte, places []int32) (pointer string, found bool) {
 	var tree jsonvalue.Tree
@@ -48,7 +50,9 @@ func findCompliance(schema []byte, places []int32) (pointer string, found bool) 
 				w.addChildren(child)
 			}
 		}
-		w.follow(node)
+		for _, name := range referenceKeywords {
+			w.follow(node, name)
+		}
 	}
 	return "", false
 }
@@ -74,9 +78,9 @@ func (w *complianceWalk) addChildren(node int32) {
 	}
 }
 
-// follow adds the schema that a $ref names with a JSON pointer, wherever that stands.
-func (w *complianceWalk) follow(node int32) {
-	ref, ok := w.tree.Member(node, "$ref")
+// follow adds the schema that a reference names with a JSON pointer, wherever that stands.
+func (w *complianceWalk) follow(node int32, keyword string) {
+	ref, ok := w.tree.Member(node, keyword)
 	if !ok || w.tree.Nodes[ref].Kind != jsonvalue.String {
 		return
 	}

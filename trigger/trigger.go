@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/registration"
 )
 
 // Limits of one registration.
@@ -21,8 +22,10 @@ const (
 type Trigger struct {
 	ID   string // stable, as in "send-invoice"
 	Name string // for people; optional
-	// Schema is a JSON schema of draft 4, 6 or 7 for the payloads. References to other documents
-	// are refused; nothing is ever fetched. The schema `true` accepts any JSON.
+	// Schema is a JSON schema for the payloads, of the draft that its $schema names: 4, 6, 7 (the
+	// default), 2019-09 or 2020-12. References to other documents are refused; nothing is ever
+	// fetched. The schema `true` accepts any JSON. Registration warns in [log/slog.Default] about
+	// keywords and formats that are not checked.
 	Schema []byte
 }
 
@@ -66,13 +69,23 @@ type Registered struct {
 // Check returns the first error in the request: a [*countersign.MalformedError], a
 // [*countersign.LimitError], a [*SchemaError] or a [*ComplianceError].
 func (r RegisterTriggers) Check() error {
+	_, err := r.compile()
+	return err
+}
+
+func init() {
+	registration.CheckTriggers = func(r any) ([]*jsonschema.Source, error) { return r.(RegisterTriggers).compile() }
+}
+
+// compile checks the request, and returns its schemas.
+func (r RegisterTriggers) compile() ([]*jsonschema.Source, error) {
 	if err := countersign.CheckIdentity("event store", r.EventStore); err != nil {
-		return err
+		return nil, err
 	}
 	if n := len(r.Triggers); n == 0 {
-		return &countersign.MalformedError{Field: "triggers", Reason: "are none"}
+		return nil, &countersign.MalformedError{Field: "triggers", Reason: "are none"}
 	} else if n > MaxTriggers {
-		return &countersign.LimitError{Field: "triggers", Unit: "items", Limit: MaxTriggers, Actual: int64(n)}
+		return nil, &countersign.LimitError{Field: "triggers", Unit: "items", Limit: MaxTriggers, Actual: int64(n)}
 	}
 	known := map[string]bool{}
 	total := 0
@@ -80,30 +93,32 @@ func (r RegisterTriggers) Check() error {
 		total += len(t.Schema)
 	}
 	compiler := jsonschema.NewCompiler(min(total, maxRegistrationBytes))
+	var sources []*jsonschema.Source
 	size := 0
 	for _, t := range r.Triggers {
 		if err := countersign.CheckIdentity("trigger", t.ID); err != nil {
-			return err
+			return nil, err
 		}
 		if known[t.ID] {
-			return &countersign.MalformedError{Field: "triggers", Reason: fmt.Sprintf("name %.80q twice", t.ID)}
+			return nil, &countersign.MalformedError{Field: "triggers", Reason: fmt.Sprintf("name %.80q twice", t.ID)}
 		}
 		known[t.ID] = true
 		if err := countersign.CheckIdentityWithin("trigger's name", cmp.Or(t.Name, "-"), MaxNameBytes); err != nil {
-			return err
+			return nil, err
 		}
 		if size += len(t.Schema); size > maxRegistrationBytes {
-			return &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
+			return nil, &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
 		}
-		compiled, err := compiler.Compile(t.Schema)
+		source, err := compiler.Compile(t.Schema)
 		if err != nil {
-			return &SchemaError{Trigger: t.ID, Err: err}
+			return nil, &SchemaError{Trigger: t.ID, Err: err}
 		}
-		if pointer, found := findCompliance(t.Schema, compiled.Places()); found {
-			return &ComplianceError{Trigger: t.ID, Pointer: pointer}
+		if pointer, found := findCompliance(t.Schema, source.Places()); found {
+			return nil, &ComplianceError{Trigger: t.ID, Pointer: pointer}
 		}
+		sources = append(sources, source)
 	}
-	return nil
+	return sources, nil
 }
 
 // ReadTriggers is the request of [Store.ReadTriggers].

@@ -53,6 +53,29 @@ func TestComplianceMetadataIsRefused(t *testing.T) {
 	}
 }
 
+func TestComplianceMetadataIsFoundInEachDraft(t *testing.T) {
+	const metadata = `{"compliance":[]}`
+	for _, draft := range []string{"draft-07", "draft/2019-09", "draft/2020-12"} {
+		for keywords, pointer := range map[string]string{
+			`"unevaluatedProperties":` + metadata:                                 "/unevaluatedProperties",
+			`"unevaluatedItems":` + metadata:                                      "/unevaluatedItems",
+			`"contentSchema":` + metadata:                                         "/contentSchema",
+			`"additionalItems":` + metadata:                                       "/additionalItems",
+			`"prefixItems":[` + metadata + `]`:                                    "/prefixItems/0",
+			`"dependentSchemas":{"a":` + metadata + `}`:                           "/dependentSchemas/a",
+			`"$ref":"#/$defs/a","$defs":{"a":{}},"items":` + metadata:             "/items",
+			`"$dynamicRef":"#/x","x":` + metadata:                                 "/x",
+			`"items":{"$id":"inner","items":{"$ref":"#/x"},"x":` + metadata + `}`: "/items/x",
+		} {
+			schema := `{"$schema":"https://json-schema.org/` + draft + `/schema",` + keywords + `}`
+			var refused *trigger.ComplianceError
+			if assert.ErrorAs(t, check(schema), &refused, schema) {
+				assert.Equal(t, pointer+"/compliance", refused.Pointer, schema)
+			}
+		}
+	}
+}
+
 func TestRegistrationIsChecked(t *testing.T) {
 	assert.ErrorAs(t, check(`{"$ref":"https://example.com/schema.json"}`), new(*trigger.SchemaError))
 	assert.ErrorAs(t, check(`{"type":7}`), new(*trigger.SchemaError))

@@ -30,6 +30,7 @@ func (o *evaluation) array(n *node) bool {
 			if schema == none {
 				break // no later element has a schema either
 			}
+			o.mark(index - 1)
 			if o.element(n, schema, c, index > len(n.tuple)) {
 				return true
 			}
@@ -38,17 +39,18 @@ func (o *evaluation) array(n *node) bool {
 	if n.unique && size > 1 && !o.unique() && o.fail("uniqueItems", "must not have equal elements") {
 		return true
 	}
-	if n.contains != none && !o.contains(n.contains) {
-		return o.fail("contains", "must have an element that matches the schema under contains")
-	}
-	return false
+	return n.contains != none && o.contains(n)
 }
 
 // element checks one element. If the schema allows no more elements, it says so, which
 // is a better message than "nothing is allowed here".
 func (o *evaluation) element(n *node, schema, c int32, additional bool) bool {
 	if additional && n.items == none && o.e.nodes[schema].never {
-		return o.failAt(instance{node: c}, "additionalItems", "must not be there: the schema has %s", count(len(n.tuple), "element", "elements"))
+		keyword := "additionalItems"
+		if n.draft >= draft2020 {
+			keyword = "items"
+		}
+		return o.failAt(instance{node: c}, keyword, "must not be there: the schema has %s", count(len(n.tuple), "element", "elements"))
 	}
 	return o.check(schema, instance{node: c})
 }
@@ -97,12 +99,35 @@ func (e *evaluator) insertElement(node int32) bool {
 	}
 }
 
-func (o *evaluation) contains(schema int32) bool {
-	t := &o.e.tree
-	for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
-		if o.e.evaluate(schema, instance{node: c}, nil) {
-			return true
-		}
+// contains checks contains, minContains and maxContains.
+func (o *evaluation) contains(n *node) bool {
+	switch matched := o.countContained(n); {
+	case matched < n.minContains && n.minContains == 1:
+		return o.fail("contains", "must have an element that matches the schema under contains")
+	case matched < n.minContains:
+		return o.fail("minContains", "must have at least %s the schema under contains", count(n.minContains, "element that matches", "elements that match"))
+	case n.maxContains >= 0 && matched > n.maxContains:
+		return o.fail("maxContains", "must have at most %s the schema under contains", count(n.maxContains, "element that matches", "elements that match"))
+	default:
+		return false
 	}
-	return false
+}
+
+// countContained counts the elements that match contains, as far as the verdict needs it.
+func (o *evaluation) countContained(n *node) int {
+	t := &o.e.tree
+	marks := o.x.marks.isKept() && n.draft >= draft2020 // in 2019-09, unevaluatedItems ignores contains
+	needsAll := marks || n.maxContains >= 0
+	matched := 0
+	index := 0
+	for c := o.x.node + 1; c < t.Nodes[o.x.node].Next && (needsAll || matched < n.minContains); c = t.Nodes[c].Next {
+		if o.e.evaluate(n.contains, instance{node: c}, nil) {
+			matched++
+			if marks {
+				o.mark(index)
+			}
+		}
+		index++
+	}
+	return matched
 }

@@ -8,6 +8,7 @@ type Compiler struct {
 	memory   int64               // the bytes that may still be allocated, by the estimates below
 	work     int64               // what checkVisits may still do, in its units
 	patterns map[string]*pattern // by source: schemas often repeat them
+	listed   int                 // the results of Source.Unchecked so far
 }
 
 // What a Compiler may spend for each MiB of schemas. Less than a MiB counts as one.
@@ -19,12 +20,13 @@ const (
 // Estimates from above of allocated bytes. Counting real allocations would make a verdict depend
 // on the machine. TestCostOfSchemas in internal/testing/cost checks them against the runtime's count.
 const (
-	valueMemory    = 160 // a JSON value in trees, and in the map of an enum or of properties
-	schemaMemory   = 800 // a node, and what the parser notes about it
-	urlMemory      = 600 // resolving an id or a reference
-	urlByteMemory  = 40  // and each byte of it
-	baseByteMemory = 20  // and of its base
-	stateMemory    = 200 // a multiset that checkVisits remembers, without its key
+	valueMemory      = 160 // a JSON value in trees, and in the map of an enum or of properties
+	schemaMemory     = 800 // a node, and what the parser notes about it
+	urlMemory        = 600 // resolving an id or a reference
+	urlByteMemory    = 40  // and each byte of it
+	baseByteMemory   = 20  // and of its base
+	stateMemory      = 200 // a multiset that checkVisits remembers, without its key
+	dependencyMemory = 128 // a copy of a dependency
 )
 
 // NewCompiler returns a compiler for schemas that have so many bytes together.
@@ -35,8 +37,13 @@ func NewCompiler(size int) *Compiler {
 }
 
 // Compile is like the function [Compile], within what earlier schemas have left of the limits.
-func (c *Compiler) Compile(schema []byte) (*Schema, error) {
-	return c.compile(schema, (*parser).checkMetaschema, (*parser).checkInPlace, (*parser).checkVisits)
+func (c *Compiler) Compile(schema []byte) (*Source, error) {
+	p, err := c.compile(schema, (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
+		(*parser).findDiscriminators, (*parser).checkVisits, (*parser).checkEnvelope)
+	if err != nil {
+		return nil, err
+	}
+	return &Source{p}, nil
 }
 
 // spend counts memory. It returns a [*SchemaError] if the limit is exceeded, now or since an earlier call.
@@ -56,5 +63,10 @@ type Loader struct{ compiler Compiler }
 // Load compiles a stored schema. The error is a [*SchemaError], and means that the text is damaged.
 func (l *Loader) Load(schema []byte) (*Schema, error) {
 	l.compiler.memory = math.MaxInt64
-	return l.compiler.compile(schema, (*parser).checkMetaschema, (*parser).checkInPlace)
+	p, err := l.compiler.compile(Original(schema), (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
+		(*parser).findDiscriminators)
+	if err != nil {
+		return nil, err
+	}
+	return p.result(), nil
 }

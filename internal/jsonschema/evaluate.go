@@ -46,6 +46,8 @@ type evaluator struct {
 	present  []uint64        // a stack of bit sets: which names the open objects have
 	table    []hashedElement // for uniqueItems
 	division division
+	marks    []uint64 // a stack of bit sets; see markSet
+	matcher  matcher
 }
 
 var evaluators = sync.Pool{New: func() any { return new(evaluator) }}
@@ -55,7 +57,8 @@ var evaluators = sync.Pool{New: func() any { return new(evaluator) }}
 const keptNodes = 1 << 14
 
 func (e *evaluator) release() {
-	if cap(e.tree.Nodes) > keptNodes || cap(e.scratch) > keptNodes || cap(e.other) > keptNodes {
+	if cap(e.tree.Nodes) > keptNodes || cap(e.scratch) > keptNodes || cap(e.other) > keptNodes ||
+		cap(e.marks) > keptNodes || cap(e.matcher.matches) > keptNodes {
 		return
 	}
 	e.nodes, e.tree.Doc = nil, nil
@@ -85,6 +88,16 @@ func (e *evaluator) evaluate(schema int32, x instance, found *findings) bool {
 		o.fail("type", "must be %s", argument{types: n.types})
 		return false
 	}
+	if x.marks.isKept() || n.unevaluated(kind) != none {
+		o.markedKeywords(n, kind)
+	} else {
+		o.keywords(n, kind)
+	}
+	return o.ok
+}
+
+// keywords checks all keywords but type, unevaluatedProperties and unevaluatedItems.
+func (o *evaluation) keywords(n *node, kind jsonvalue.Kind) bool {
 	over := false
 	switch kind {
 	case jsonvalue.String:
@@ -96,8 +109,5 @@ func (e *evaluator) evaluate(schema int32, x instance, found *findings) bool {
 	case jsonvalue.Object:
 		over = o.object(n)
 	}
-	if !over {
-		_ = o.equality(n) || o.combination(n)
-	}
-	return o.ok
+	return over || o.equality(n) || o.combination(n)
 }

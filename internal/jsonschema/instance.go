@@ -9,8 +9,9 @@ import (
 // An instance is what a schema is applied to: a value of the document, or the name of a
 // member.
 type instance struct {
-	node int32
-	name bool
+	node  int32
+	name  bool
+	marks markSet // where a schema notes which members or elements it has evaluated
 }
 
 func (e *evaluator) kind(x instance) jsonvalue.Kind {

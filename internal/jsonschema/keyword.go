@@ -2,22 +2,22 @@ package jsonschema
 
 import (
 	"bytes"
+	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
-// parseKeyword reads one keyword of a schema into its node. schema is the place of the
-// schema, and place that of the keyword's value.
-func (p *parser) parseKeyword(n *node, schema, place int32, name string) error {
+// parseKeyword reads one keyword of a schema into its node, if the draft checks it. place is that
+// of the keyword's value.
+func (p *parser) parseKeyword(n *node, place int32, name string) error {
+	if !p.draft.asserts(name) {
+		return nil
+	}
 	t := p.tree
 	kind, raw := t.Nodes[place].Kind, t.Raw(place)
 	switch name {
-	case "$schema":
-		text, ok := p.text(place)
-		if d, known := draftOf(text); schema != 0 && ok && (!known || d != p.draft) {
-			return p.errorAt(place, "a subschema is of another draft")
-		}
 	case "type":
 		n.types = p.parseTypes(place)
 	case "minimum":
@@ -80,8 +80,10 @@ func (p *parser) parseKeyword(n *node, schema, place int32, name string) error {
 				n.required = append(n.required, n.addName(text))
 			}
 		}
-	case "dependencies":
-		p.parseDependencies(n, place)
+	case "dependencies", "dependentRequired", "dependentSchemas":
+		p.parseDependencies(n, place, name)
+	case "prefixItems":
+		n.tuple = p.list(place)
 	case "items":
 		if kind == jsonvalue.Array {
 			n.tuple = p.list(place)
@@ -100,31 +102,32 @@ func (p *parser) parseKeyword(n *node, schema, place int32, name string) error {
 		n.oneOf = p.list(place)
 	case "not":
 		n.not = p.subschema(place)
-	}
-	if p.draft >= draft6 {
-		switch name {
-		case "const":
-			identity, err := p.identity(place)
-			if err != nil {
-				return err
-			}
-			n.constant = bytes.Clone(identity)
-			n.constantText = p.showable(place)
-		case "contains":
-			n.contains = p.subschema(place)
-		case "propertyNames":
-			n.propertyNames = p.subschema(place)
+	case "const":
+		identity, err := p.identity(place)
+		if err != nil {
+			return err
 		}
-	}
-	if p.draft >= draft7 {
-		switch name {
-		case "if":
-			n.condition = p.subschema(place)
-		case "then":
-			n.then = p.subschema(place)
-		case "else":
-			n.otherwise = p.subschema(place)
-		}
+		n.constant = bytes.Clone(identity)
+		n.constantText = p.showable(place)
+		n.listsCompound = n.listsCompound || isCompound(kind)
+	case "contains":
+		n.contains = p.subschema(place)
+	case "minContains":
+		n.minContains = p.count(place)
+	case "maxContains":
+		n.maxContains = p.count(place)
+	case "propertyNames":
+		n.propertyNames = p.subschema(place)
+	case "if":
+		n.condition = p.subschema(place)
+	case "then":
+		n.then = p.subschema(place)
+	case "else":
+		n.otherwise = p.subschema(place)
+	case "unevaluatedProperties":
+		n.unevaluatedProperties = p.subschema(place)
+	case "unevaluatedItems":
+		n.unevaluatedItems = p.subschema(place)
 	}
 	return nil
 }
@@ -215,13 +218,14 @@ func (n *node) addName(name string) int32 {
 	return i
 }
 
-func (p *parser) parseDependencies(n *node, place int32) {
+func (p *parser) parseDependencies(n *node, place int32, keyword string) {
 	if p.tree.Nodes[place].Kind != jsonvalue.Object {
 		return
 	}
+	n.dependencies = slices.Grow(n.dependencies, int(p.tree.Nodes[place].Size))
 	for c := range p.children(place) {
 		name := string(p.tree.Name(c, nil))
-		d := dependency{name: name, schema: p.subschema(c), cost: 2 + len(name)/2}
+		d := dependency{keyword: keyword, place: c, name: name, schema: p.subschema(c), cost: 2 + len(name)/2}
 		if d.schema == none {
 			for r := range p.children(c) {
 				if text, ok := p.text(r); ok {
@@ -245,15 +249,16 @@ func (p *parser) parseEnum(n *node, place int32) error {
 		if err != nil {
 			return err
 		}
-		if _, twice := n.enum[string(identity)]; twice {
+		if _, twice := n.enum[string(identity)]; twice && p.draft < draft2019 {
 			return p.errorAt(c, "a value is repeated in an enum")
 		}
+		n.listsCompound = n.listsCompound || isCompound(p.tree.Nodes[c].Kind)
 		n.enum[string(identity)] = struct{}{}
 		if len(texts) < longDetail/2 { // with more, the text is too long to show anyway
 			texts = append(texts, p.showable(c))
 		}
 	}
-	n.enumText = strings.Join(texts, ", ")
+	n.enumText = cmp.Or(strings.Join(texts, ", "), "no values")
 	return nil
 }
 

@@ -12,7 +12,8 @@ const (
 	// paths through the schema that lead to the value: references, allOf, anyOf, oneOf,
 	// not, if, then, else, dependencies, and overlapping properties and items. If a
 	// recursive schema reaches a value on two paths, the number doubles with each
-	// level, so such a schema is always refused.
+	// level, so such a schema is always refused. Alternatives that a discriminator
+	// rules out are no paths.
 	MaxVisits = 2_000
 	// MaxInPlaceDepth is how many schemas may be nested for the same value, through
 	// references, allOf and so on.

@@ -1,7 +1,9 @@
 package jsonschema
 
 import (
+	"bytes"
 	"cmp"
+	_ "embed"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -14,21 +16,35 @@ import (
 )
 
 // metaschemas has the compiled metaschemas. Each is compiled when it is first needed.
-// gojsonschema contains their texts, so nothing is fetched.
+// Nothing is fetched.
 var metaschemas = map[draft]func() (*Schema, error){
-	draft4: sync.OnceValues(draft4.metaschema),
-	draft6: sync.OnceValues(draft6.metaschema),
-	draft7: sync.OnceValues(draft7.metaschema),
+	draft4:    sync.OnceValues(draft4.metaschema),
+	draft6:    sync.OnceValues(draft6.metaschema),
+	draft7:    sync.OnceValues(draft7.metaschema),
+	draft2019: sync.OnceValues(draft2019.metaschema),
+	draft2020: sync.OnceValues(draft2020.metaschema),
+}
+
+// laterMetaschema describes 2019-09 and 2020-12. The definition "own" stands for one of the two.
+//
+//go:embed metaschema.json
+var laterMetaschema []byte
+
+func (d draft) metaschemaText() ([]byte, error) {
+	if d >= draft2019 {
+		return bytes.Replace(laterMetaschema, []byte("#/definitions/own"), []byte("#/definitions/"+d.String()), 1), nil
+	}
+	value, err := gojsonschema.NewReferenceLoader(d.url()).LoadJSON() // from its memory
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(value)
 }
 
 // metaschema returns the draft's metaschema without its recursion: of a subschema it checks only
 // the type. The parser knows all subschemas, so each is checked once, however deep it is.
 func (d draft) metaschema() (*Schema, error) {
-	value, err := gojsonschema.NewReferenceLoader(d.url()).LoadJSON()
-	if err != nil {
-		return nil, err
-	}
-	text, err := json.Marshal(value)
+	text, err := d.metaschemaText()
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +58,7 @@ func (d draft) metaschema() (*Schema, error) {
 			n.types = meta.nodes[0].types
 		}
 	}
-	return meta, nil
+	return &Schema{nodes: meta.nodes}, nil
 }
 
 // checkMetaschema returns an error for the first schema that doesn't match the metaschema of its
@@ -68,7 +84,7 @@ func (p *parser) checkMetaschema() error {
 		}
 		if len(found.problems) > 0 {
 			problem := slices.MaxFunc(found.problems, func(a, b Problem) int { return cmp.Compare(precision(a), precision(b)) })
-			return &SchemaError{Pointer: problem.Pointer, Reason: fmt.Sprintf("not a schema of draft %d: it %s", p.draft, problem.Message)}
+			return &SchemaError{Pointer: problem.Pointer, Reason: fmt.Sprintf("not a schema of draft %s: it %s", p.draft, problem.Message)}
 		}
 	}
 	return nil

@@ -1,16 +1,19 @@
 package jsonschema
 
+import "slices"
+
 // none is the index of a subschema that doesn't exist.
 const none = int32(-1)
 
 // A node is a compiled schema or subschema. It refers to its subschemas by their
 // indexes in [Schema].nodes.
 type node struct {
-	place int32 // see parser
-	never bool  // the schema is false: nothing matches
-
-	ref   int32
-	types kinds // 0 means all types
+	place    int32 // see parser
+	resource int32 // the place of the nearest schema with an id, or of the root
+	ref      int32 // if it is not none, the node has no other keywords
+	draft    draft
+	never    bool  // the schema is false: nothing matches
+	types    kinds // 0 means all types
 
 	minimum, maximum, exclusiveMinimum, exclusiveMaximum *bound
 	multipleOf                                           *divisor
@@ -28,20 +31,27 @@ type node struct {
 	propertyNames int32
 	dependencies  []dependency
 
+	discriminators        []discriminator
+	unevaluatedProperties int32
+
 	minProperties, maxProperties int
 
-	items           int32   // the schema of every element
-	tuple           []int32 // the schemas of the first elements
-	additionalItems int32
-	contains        int32
+	tuple            []int32 // the schemas of the first elements
+	items            int32   // the schema of every element
+	additionalItems  int32   // the schema of the elements after tuple
+	contains         int32
+	unevaluatedItems int32
+
+	minContains, maxContains int
 
 	minItems, maxItems int
 	unique             bool
 
-	constant     []byte // see jsonvalue.Identity
-	constantText string
-	enum         map[string]struct{} // see jsonvalue.Identity
-	enumText     string
+	listsCompound bool   // const or enum has an array or an object
+	constant      []byte // see jsonvalue.Identity
+	constantText  string
+	enum          map[string]struct{} // see jsonvalue.Identity
+	enumText      string
 
 	allOf, anyOf, oneOf             []int32
 	not, condition, then, otherwise int32
@@ -59,6 +69,8 @@ type patternProperty struct {
 }
 
 type dependency struct {
+	keyword  string
+	place    int32
 	name     string
 	required []string
 	schema   int32
@@ -70,6 +82,7 @@ func newNode(place int32) *node {
 		place: place, ref: none, minLength: -1, maxLength: -1, additional: none, propertyNames: none,
 		minProperties: -1, maxProperties: -1, items: none, additionalItems: none, contains: none,
 		minItems: -1, maxItems: -1, not: none, condition: none, then: none, otherwise: none,
+		unevaluatedProperties: none, unevaluatedItems: none, minContains: 1, maxContains: -1,
 	}
 }
 
@@ -114,12 +127,55 @@ func (n *node) inPlace(visit func(int32)) {
 	}
 }
 
+// subschemas calls visit for each link from n to a subschema.
+func (n *node) subschemas(visit func(*int32)) {
+	one := func(link *int32) {
+		if *link != none {
+			visit(link)
+		}
+	}
+	for _, link := range []*int32{
+		&n.ref, &n.additional, &n.propertyNames, &n.unevaluatedProperties, &n.items, &n.additionalItems,
+		&n.contains, &n.unevaluatedItems, &n.not, &n.condition, &n.then, &n.otherwise,
+	} {
+		one(link)
+	}
+	for _, list := range [][]int32{n.properties, n.tuple, n.allOf, n.anyOf, n.oneOf} {
+		for i := range list {
+			one(&list[i])
+		}
+	}
+	for i := range n.patterns {
+		one(&n.patterns[i].schema)
+	}
+	for i := range n.dependencies {
+		one(&n.dependencies[i].schema)
+	}
+}
+
+// cloneLists gives a copy of a node its own links to subschemas.
+func (n *node) cloneLists() {
+	for _, list := range []*[]int32{&n.properties, &n.tuple, &n.allOf, &n.anyOf, &n.oneOf} {
+		*list = slices.Clone(*list)
+	}
+	n.patterns = slices.Clone(n.patterns)
+	n.dependencies = slices.Clone(n.dependencies)
+}
+
+// followRefs returns the first node on a chain of references that is no reference.
+func followRefs(nodes []*node, index int32) int32 {
+	for nodes[index].ref != none {
+		index = nodes[index].ref
+	}
+	return index
+}
+
 // looksIntoObjects reports whether n has schemas for the members of an object.
 func (n *node) looksIntoObjects() bool {
-	return len(n.properties) > 0 || len(n.patterns) > 0 || n.additional != none
+	return len(n.properties) > 0 || len(n.patterns) > 0 || n.additional != none || n.unevaluatedProperties != none
 }
 
 // looksIntoArrays reports whether n has schemas for the elements of an array.
 func (n *node) looksIntoArrays() bool {
-	return n.items != none || len(n.tuple) > 0 || n.contains != none
+	return n.items != none || len(n.tuple) > 0 || n.contains != none || n.unevaluatedItems != none
 }

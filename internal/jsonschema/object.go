@@ -3,6 +3,10 @@ package jsonschema
 import "slices"
 
 func (o *evaluation) object(n *node) bool {
+	if o.found == nil && o.isRuledOut(n) {
+		o.ok = false
+		return true
+	}
 	t := &o.e.tree
 	size := int(t.Nodes[o.x.node].Size)
 	if size < n.minProperties && o.fail("minProperties", "must have at least %s", count(n.minProperties, "member", "members")) {
@@ -26,7 +30,7 @@ func (o *evaluation) object(n *node) bool {
 	o.e.steps -= written - size
 	if n.propertyNames != none {
 		for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
-			if !t.Nodes[c].Shadowed && !o.e.evaluate(n.propertyNames, instance{c, true}, nil) &&
+			if !t.Nodes[c].Shadowed && !o.e.evaluate(n.propertyNames, instance{node: c, name: true}, nil) &&
 				o.failAt(instance{node: c}, "propertyNames", "must have a name that matches the schema under propertyNames") {
 				return true
 			}
@@ -55,6 +59,7 @@ func (o *evaluation) members(n *node) bool {
 		clear(seen)
 		o.e.steps -= len(seen)
 	}
+	index := -1
 	for c := o.x.node + 1; c < t.Nodes[o.x.node].Next; c = t.Nodes[c].Next {
 		m := &t.Nodes[c]
 		if o.e.steps -= 4 + int(m.NameEnd-m.NameStart)/4; o.e.steps < 0 {
@@ -63,6 +68,7 @@ func (o *evaluation) members(n *node) bool {
 		if m.Shadowed {
 			continue
 		}
+		index++
 		name := t.Name(c, o.e.other)
 		if m.NameEscaped {
 			o.e.other = name
@@ -79,16 +85,19 @@ func (o *evaluation) members(n *node) bool {
 		}
 		for i := range n.patterns {
 			p := &n.patterns[i]
-			text := o.e.text(instance{c, true})
+			text := o.e.text(instance{node: c, name: true})
 			if o.e.steps -= p.pattern.cost(len(text)); o.e.steps < 0 {
 				return true
 			}
-			if p.pattern.regexp.Match(text) {
+			if o.e.matcher.match(p.pattern, text) {
 				described = true
 				if o.check(p.schema, instance{node: c}) {
 					return true
 				}
 			}
+		}
+		if described || n.additional != none {
+			o.mark(index)
 		}
 		if described || n.additional == none {
 			continue
@@ -120,7 +129,7 @@ func (o *evaluation) dependency(d *dependency, members int) bool {
 	}
 	for _, name := range d.required {
 		if _, ok := t.Member(o.x.node, name); !ok &&
-			o.fail("dependencies", "must have the member %q because it has %q", detail(name), detail(d.name)) {
+			o.fail(d.keyword, "must have the member %q because it has %q", detail(name), detail(d.name)) {
 			return true
 		}
 	}

@@ -17,6 +17,9 @@ type parser struct {
 	draft draft
 	nodes []*node
 
+	parsed        []*node // the nodes before bindDynamic, also those that nothing refers to
+	needsEnvelope bool    // release 1c69713 can't compile the schema; see envelopeStart
+
 	compiler *Compiler
 	scratch  []byte
 
@@ -30,6 +33,11 @@ type parser struct {
 	named  map[string]int32   // places of schemas, by their absolute id
 	hasRef map[int32]bool     // places of schemas with a $ref, whose other keywords are ignored
 
+	resource       int32                     // of the schema that is being parsed; see node
+	resourceBases  map[int32]*url.URL        // by the place of a resource
+	dynamicAnchors map[int32][]dynamicAnchor // by the place of a resource
+	dynamicRefs    map[int32]string          // from a node that is a dynamic reference to the anchor's name
+
 	detached     map[int32]bool // places of schemas where the metaschema expects none
 	patternSize  int            // the total size of all compiled patterns
 	patternSteps int            // see Schema
@@ -41,11 +49,18 @@ func (p *parser) schema(place int32) int32 {
 	if n, ok := p.at[place]; ok {
 		return n
 	}
-	n := int32(len(p.nodes))
+	n := p.addNode(place)
 	p.at[place], p.bases[place] = n, p.base
-	p.nodes = append(p.nodes, newNode(place))
 	p.queue = append(p.queue, place)
 	return n
+}
+
+func (p *parser) addNode(place int32) int32 {
+	n := newNode(place)
+	n.resource = p.resource
+	n.draft = p.draft
+	p.nodes = append(p.nodes, n)
+	return int32(len(p.nodes) - 1)
 }
 
 // parse parses all schemas of the document, including those that nothing refers to.
@@ -60,6 +75,7 @@ func (p *parser) parse() error {
 			}
 		}
 		if len(p.refs) == 0 {
+			p.parsed = p.nodes
 			return nil
 		}
 		if err := p.resolve(); err != nil { // may find more schemas
@@ -85,36 +101,58 @@ func (p *parser) parseSchema(place int32) error {
 	default:
 		return p.errorAt(place, "a schema is neither an object nor a boolean")
 	}
+	n := p.nodes[self]
 	p.base = p.bases[place]
-	ref, isRef := t.Member(place, "$ref")
-	if isRef {
-		if t.Nodes[ref].Kind != jsonvalue.String {
-			return p.errorAt(ref, "a $ref is not a string")
-		}
+	p.resource = n.resource
+	if ref, ok := t.Member(place, "$ref"); ok && p.draft < draft2019 {
 		p.hasRef[place] = true
-		p.refs = append(p.refs, reference{from: self, place: ref, base: p.base})
+		if err := p.addReference(self, ref, false); err != nil {
+			return err
+		}
 	} else if err := p.parseID(place); err != nil {
 		return err
 	}
-	n := p.nodes[self]
+	n.resource = p.resource
 	for c := range p.children(place) {
-		name := string(t.Name(c, nil))
-		switch {
-		case name == "definitions":
-			for s := range p.children(c) {
-				p.schema(s)
-			}
-		case name == "$defs":
-			p.parseDefs(c)
-		case isRef:
-		default:
-			if err := p.parseKeyword(n, place, c, name); err != nil {
-				return err
-			}
+		if err := p.parseMember(n, c); err != nil {
+			return err
 		}
 	}
 	if p.draft == draft4 {
 		n.exclusiveOfDraft4(t, place)
+	}
+	if p.draft == draft2020 && len(n.tuple) > 0 { // items is what additionalItems was
+		n.additionalItems = n.items
+		n.items = none
+	}
+	if p.draft < draft2019 {
+		return nil
+	}
+	if err := p.parseAnchors(self); err != nil {
+		return err
+	}
+	return p.parseReferences(self)
+}
+
+// parseMember reads the member of a schema that is at a place.
+func (p *parser) parseMember(n *node, place int32) error {
+	switch name := string(p.tree.Name(place, nil)); {
+	case name == "definitions":
+		for s := range p.children(place) {
+			p.schema(s)
+		}
+	case name == "$defs":
+		p.parseDefs(place)
+	case p.hasRef[n.place]:
+	case name == "$schema":
+		text, ok := p.text(place)
+		if d, _ := draftOf(text); ok && d != p.draft {
+			return p.errorAt(place, "a subschema is of another draft")
+		}
+	case name == "contentSchema" && p.draft >= draft2019: // it is never evaluated, but can have ids
+		p.subschema(place)
+	default:
+		return p.parseKeyword(n, place, name)
 	}
 	return nil
 }
@@ -148,6 +186,8 @@ func (p *parser) parseID(place int32) error {
 	if base := *absolute; text[0] != '#' {
 		base.Fragment, base.RawFragment = "", ""
 		p.base = &base
+		p.resource = place
+		p.resourceBases[place] = p.base
 	}
 	return nil
 }
@@ -173,8 +213,8 @@ func (p *parser) children(place int32) func(func(int32) bool) {
 	}
 }
 
-// parseDefs parses $defs, the new name of definitions. The supported drafts don't
-// define it, but many schemas use it.
+// parseDefs parses $defs, the new name of definitions. Drafts before 2019-09 don't
+// define it, but many of their schemas use it.
 func (p *parser) parseDefs(place int32) {
 	if p.tree.Nodes[place].Kind != jsonvalue.Object {
 		return

@@ -11,9 +11,12 @@ import (
 // proportional to the text's length times the size.
 type pattern struct {
 	source string
-	regexp *regexp.Regexp
+	regexp *regexp.Regexp // nil if it has lookarounds
+	passes []pass         // only if it has
 	size   int
 }
+
+func (p *pattern) hasLookarounds() bool { return p != nil && p.regexp == nil }
 
 // pattern returns the regular expression at a place.
 func (p *parser) pattern(place int32, source string) (*pattern, error) {
@@ -23,6 +26,7 @@ func (p *parser) pattern(place int32, source string) (*pattern, error) {
 	}
 	p.patternSteps = max(p.patternSteps, compiled.stepsPerByte())
 	p.patternSize += compiled.size
+	p.needsEnvelope = p.needsEnvelope || compiled.hasLookarounds()
 	if p.patternSize > 10*MaxPatternSize {
 		return nil, p.errorAt(place, "the patterns are too large together")
 	}
@@ -32,7 +36,7 @@ func (p *parser) pattern(place int32, source string) (*pattern, error) {
 // compilePattern estimates the cost of each stage before it runs: x{1000} has only seven bytes, but
 // a thousand instructions.
 func (p *parser) compilePattern(place int32, source string) (*pattern, error) {
-	const malformed = "the pattern is not a regular expression of Go"
+	const malformed = "the pattern is not a regular expression of Go, with or without lookarounds"
 	c := p.compiler
 	if known := c.patterns[source]; known != nil {
 		return known, nil
@@ -41,21 +45,26 @@ func (p *parser) compilePattern(place int32, source string) (*pattern, error) {
 		return nil, err
 	}
 	parsed, err := syntax.Parse(source, syntax.Perl)
+	lookarounds := 0
 	if err != nil {
-		return nil, p.errorAt(place, malformed)
+		var ok bool
+		parsed, lookarounds, ok = parseLookarounds(source)
+		if !ok {
+			return nil, p.errorAt(place, malformed)
+		}
 	}
-	size := programSize(parsed)
+	size := programSize(parsed) + lookaroundSize*lookarounds
 	if size > MaxPatternSize {
 		return nil, p.errorAt(place, "the pattern is too large")
 	}
 	if err := c.spend(programMemory(parsed)); err != nil {
 		return nil, err
 	}
-	// The empty group changes no match. It keeps package regexp from building a one-pass program,
-	// which takes memory in the third power of the size for patterns like ^a?b?c?$.
-	compiled, err := regexp.Compile("()" + source)
-	if err != nil {
-		compiled, err = regexp.Compile(source) // at the limit of nesting, there is no room for the group
+	compiled := &pattern{source: source, size: size}
+	if lookarounds > 0 {
+		compiled.passes, err = compilePasses(parsed)
+	} else {
+		compiled.regexp, err = compileRegexp(source)
 	}
 	if err != nil {
 		return nil, p.errorAt(place, malformed)
@@ -63,8 +72,18 @@ func (p *parser) compilePattern(place int32, source string) (*pattern, error) {
 	if c.patterns == nil {
 		c.patterns = map[string]*pattern{}
 	}
-	c.patterns[source] = &pattern{source: source, regexp: compiled, size: size}
-	return c.patterns[source], nil
+	c.patterns[source] = compiled
+	return compiled, nil
+}
+
+func compileRegexp(source string) (*regexp.Regexp, error) {
+	// The empty group changes no match. It keeps package regexp from building a one-pass program,
+	// which takes memory in the third power of the size for patterns like ^a?b?c?$.
+	compiled, err := regexp.Compile("()" + source)
+	if err != nil {
+		return regexp.Compile(source) // at the limit of nesting, there is no room for the group
+	}
+	return compiled, nil
 }
 
 // caseFlag matches where a pattern may begin to ignore case.
@@ -183,4 +202,9 @@ func programSize(re *syntax.Regexp) int {
 // cost returns the steps for matching a text with the given length in bytes.
 func (p *pattern) cost(length int) int { return (length + 4) * p.stepsPerByte() }
 
-func (p *pattern) stepsPerByte() int { return p.size/4 + 2 }
+func (p *pattern) stepsPerByte() int {
+	if p.hasLookarounds() {
+		return p.size // its matcher has none of the shortcuts of package regexp
+	}
+	return p.size/4 + 2
+}

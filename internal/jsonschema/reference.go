@@ -7,11 +7,93 @@ import (
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
-// A reference is a $ref that must be resolved.
+// A reference is a $ref, $dynamicRef or $recursiveRef that must be resolved.
 type reference struct {
-	from  int32 // the node of the schema with the $ref
-	place int32 // the place of the $ref's value
-	base  *url.URL
+	from    int32 // the node of the schema with the $ref
+	place   int32 // the place of the $ref's value
+	base    *url.URL
+	dynamic bool
+}
+
+// addReference makes a node a reference to what the value at a place names.
+func (p *parser) addReference(from, place int32, dynamic bool) error {
+	if p.tree.Nodes[place].Kind != jsonvalue.String {
+		return p.errorAt(place, "a $ref is not a string")
+	}
+	p.refs = append(p.refs, reference{from: from, place: place, base: p.base, dynamic: dynamic})
+	return nil
+}
+
+// parseReferences reads the references of a schema of 2019-09 or later, where the keywords next to
+// them count too. If there are any, each reference gets a node of its own in allOf.
+func (p *parser) parseReferences(self int32) error {
+	n := p.nodes[self]
+	keywords := 0
+	for c := range p.children(n.place) {
+		if p.draft.asserts(string(p.tree.Name(c, nil))) {
+			keywords++
+		}
+	}
+	for _, keyword := range []string{"$ref", p.draft.dynamicKeyword()} {
+		place, ok := p.tree.Member(n.place, keyword)
+		if !ok {
+			continue
+		}
+		from := self
+		if keywords > 1 {
+			if err := p.compiler.spend(schemaMemory); err != nil {
+				return err
+			}
+			from = p.addNode(place)
+			n.allOf = append(n.allOf, from)
+		}
+		if err := p.addReference(from, place, keyword != "$ref"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// parseAnchors notes the names that a schema of 2019-09 or later has within its resource.
+func (p *parser) parseAnchors(self int32) error {
+	place := p.nodes[self].place
+	if name := p.dynamicAnchorAt(place); name != "" {
+		p.dynamicAnchors[p.resource] = append(p.dynamicAnchors[p.resource], dynamicAnchor{name, self})
+	}
+	for _, keyword := range []string{"$anchor", "$dynamicAnchor"} {
+		anchor, ok := p.tree.Member(place, keyword)
+		if !ok || keyword == "$dynamicAnchor" && p.draft < draft2020 {
+			continue
+		}
+		text, _ := p.text(anchor)
+		absolute, err := p.absoluteURL(anchor, p.base, "#"+text, "an anchor is malformed")
+		if err != nil {
+			return err
+		}
+		name := withoutFragment(absolute) + "#" + absolute.Fragment
+		if other, taken := p.named[name]; taken && other != place {
+			return p.errorAt(anchor, "an anchor is used twice")
+		}
+		p.named[name] = place
+	}
+	return nil
+}
+
+// dynamicAnchorAt returns the name of the dynamic anchor of the schema at a place, or "".
+func (p *parser) dynamicAnchorAt(place int32) string {
+	if p.draft == draft2019 {
+		anchor, ok := p.tree.Member(place, "$recursiveAnchor")
+		if ok && p.resourceBases[place] != nil && string(p.tree.Raw(anchor)) == "true" {
+			return recursiveAnchor
+		}
+		return ""
+	}
+	anchor, ok := p.tree.Member(place, "$dynamicAnchor")
+	if !ok {
+		return ""
+	}
+	name, _ := p.text(anchor)
+	return name
 }
 
 // resolve finds the schema for each $ref. It refuses references to other documents.
@@ -28,10 +110,46 @@ func (p *parser) resolve() error {
 			}
 			p.targets[key] = target
 		}
-		p.base = r.base
-		p.nodes[r.from].ref = p.detach(p.targets[key])
+		target := p.targets[key]
+		p.base = r.base // stored schemas of the drafts before 2019-09 depend on this
+		if _, known := p.at[target]; !known && p.draft >= draft2019 {
+			p.resource = p.resourceAround(target)
+			p.base = p.resourceBases[p.resource]
+		}
+		p.nodes[r.from].ref = p.detach(target)
+		if r.dynamic {
+			p.noteDynamic(r.from, text, target)
+		}
 	}
 	return nil
+}
+
+// noteDynamic notes a dynamic reference for bindDynamic. Unless it names the dynamic anchor of its
+// first target, it is an ordinary reference.
+func (p *parser) noteDynamic(from int32, text string, target int32) {
+	name := recursiveAnchor
+	if p.draft >= draft2020 {
+		_, fragment, _ := strings.Cut(text, "#")
+		name, _ = url.PathUnescape(fragment) // findTarget has parsed it
+	}
+	if name != "" && name == p.dynamicAnchorAt(target) {
+		p.dynamicRefs[from] = name
+	}
+}
+
+// resourceAround returns the innermost resource that contains a place.
+func (p *parser) resourceAround(place int32) int32 {
+	resource := int32(0)
+	for at := int32(0); at != place; {
+		if p.resourceBases[at] != nil {
+			resource = at
+		}
+		at++
+		for p.tree.Nodes[at].Next <= place {
+			at = p.tree.Nodes[at].Next
+		}
+	}
+	return resource
 }
 
 // A referenceKey is all that the target of a reference depends on.
@@ -48,14 +166,14 @@ func (p *parser) findTarget(r reference, text string) (int32, error) {
 	}
 	document := withoutFragment(absolute)
 	target, found := p.named[document]
+	anchored, isAnchor := p.named[document+"#"+absolute.Fragment]
 	switch fragment := absolute.Fragment; {
-	case fragment != "" && fragment[0] != '/':
-		target, found = p.named[document+"#"+fragment]
-		if !found {
-			return 0, p.errorAt(r.place, "a $ref is neither a JSON pointer nor the id of a schema")
-		}
+	case isAnchor && fragment != "" && fragment[0] != '/':
+		target = anchored
 	case !found:
-		return 0, p.errorAt(r.place, "a $ref leaves the document")
+		return 0, p.errorAt(r.place, "a $ref leaves the document, and nothing is fetched: put that schema into $defs")
+	case fragment != "" && fragment[0] != '/':
+		return 0, p.errorAt(r.place, "a $ref is neither a JSON pointer nor the id of a schema")
 	default:
 		path, err := jsonvalue.ParsePointer(fragment)
 		if err != nil {

@@ -50,7 +50,7 @@ func (o *evaluation) string(n *node) bool {
 		if o.e.steps -= n.pattern.cost(len(text)); o.e.steps < 0 {
 			return true
 		}
-		if !n.pattern.regexp.Match(text) && o.fail("pattern", "must match the pattern %s", detail(n.pattern.source)) {
+		if !o.e.matcher.match(n.pattern, text) && o.fail("pattern", "must match the pattern %s", detail(n.pattern.source)) {
 			return true
 		}
 	}

@@ -15,33 +15,45 @@ type Schema struct {
 	batch        *Batch  // or nil
 }
 
-// Compile compiles a schema. $schema selects draft 4, 6 or 7; the default is draft 7.
+// A Source is a schema that is being registered, with what was found out about its text. It belongs to
+// its [Compiler], and is not safe for concurrent use.
+type Source struct{ parser *parser }
+
+// Compile compiles a schema. $schema selects draft 4, 6, 7, 2019-09 or 2020-12; the default is draft 7.
 // Every error is a [*SchemaError]. Compile refuses a schema if
 //
 //   - it is not JSON, repeats a member name, or doesn't match the metaschema of its draft,
 //   - a $ref refers to another document, to nothing, or back to itself for the same value,
-//   - an id is used twice,
-//   - a pattern is not a regular expression of Go,
+//   - an id or an anchor is used twice,
+//   - a pattern is not a regular expression of Go, apart from lookahead and lookbehind,
 //   - it exceeds the limits of this package.
 //
-// Keywords next to a $ref are ignored, as the drafts say. Compile keeps no reference to
-// the text.
-func Compile(schema []byte) (*Schema, error) { return NewCompiler(len(schema)).Compile(schema) }
+// Up to draft 7, keywords next to a $ref are ignored, as these drafts say. Compile keeps no reference
+// to the text.
+func Compile(schema []byte) (*Schema, error) {
+	source, err := NewCompiler(len(schema)).Compile(schema)
+	if err != nil {
+		return nil, err
+	}
+	return source.parser.result(), nil
+}
 
-// compile parses a schema, and runs the checks in their order.
-func (c *Compiler) compile(schema []byte, checks ...func(*parser) error) (compiled *Schema, err error) {
+// compile parses a schema, and runs the stages in their order.
+func (c *Compiler) compile(schema []byte, stages ...func(*parser) error) (p *parser, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			compiled, err = nil, &SchemaError{Reason: "it cannot be compiled", Err: &PanicError{Value: r}}
+			p, err = nil, &SchemaError{Reason: "it cannot be compiled", Err: &PanicError{Value: r}}
 		}
 	}()
 	if len(schema) > MaxSchemaBytes {
 		return nil, &SchemaError{Reason: "longer than 1 MiB"}
 	}
-	p := &parser{
+	base := &url.URL{}
+	p = &parser{
 		tree: new(jsonvalue.Tree), draft: defaultDraft, at: map[int32]int32{}, hasRef: map[int32]bool{},
-		base: &url.URL{}, bases: map[int32]*url.URL{}, named: map[string]int32{"": 0},
+		base: base, bases: map[int32]*url.URL{}, named: map[string]int32{"": 0},
 		compiler: c, detached: map[int32]bool{}, targets: map[referenceKey]int32{},
+		resourceBases: map[int32]*url.URL{0: base}, dynamicAnchors: map[int32][]dynamicAnchor{}, dynamicRefs: map[int32]string{},
 	}
 	if err := p.tree.Parse(bytes.Clone(schema), jsonvalue.Limits{Depth: MaxDepth, Values: MaxSchemaValues}); err != nil {
 		if len(schema) == 0 {
@@ -58,20 +70,24 @@ func (c *Compiler) compile(schema []byte, checks ...func(*parser) error) (compil
 	if err := p.parse(); err != nil {
 		return nil, err
 	}
-	for _, check := range checks {
-		if err := check(p); err != nil {
+	for _, stage := range stages {
+		if err := stage(p); err != nil {
 			return nil, err
 		}
 	}
-	return &Schema{nodes: p.nodes, patternSteps: p.patternSteps}, nil
+	return p, nil
 }
+
+func (p *parser) result() *Schema { return &Schema{nodes: p.nodes, patternSteps: p.patternSteps} }
 
 // Places returns where the document has schemas, also those that only a $ref makes one: the
 // indexes of their nodes in a [jsonvalue.Tree] of the text.
-func (s *Schema) Places() []int32 {
-	all := make([]int32, len(s.nodes))
-	for i, n := range s.nodes {
-		all[i] = n.place
+func (s *Source) Places() []int32 {
+	var all []int32
+	for _, n := range s.parser.parsed {
+		if s.parser.isSchema(n.place) { // a reference can have a node of its own
+			all = append(all, n.place)
+		}
 	}
 	return all
 }
@@ -93,14 +109,18 @@ func (p *parser) checkDocument() error {
 	if place, ok := t.Member(0, "$schema"); ok {
 		name, _ := p.text(place)
 		if p.draft, ok = draftOf(name); !ok {
-			return p.errorAt(place, "$schema is not that of draft 4, 6 or 7")
+			return p.errorAt(place, "$schema is not that of draft 4, 6, 7, 2019-09 or 2020-12")
 		}
 	}
+	p.needsEnvelope = p.draft >= draft2019
 	return nil
 }
 
 // Equal reports whether two schemas are the same JSON value. Then they accept the same
-// documents. A text that is not valid JSON is equal only to the same text.
+// documents. A text that is not valid JSON is equal only to the same text. Each can be a
+// registered text or a stored one.
 func Equal(a, b []byte) bool {
+	a = Original(a)
+	b = Original(b)
 	return bytes.Equal(a, b) || bytes.Equal(jsonvalue.Identity(nil, a, false), jsonvalue.Identity(nil, b, false))
 }

@@ -27,6 +27,9 @@ const (
 	inDraft4 = `"$schema":"http://json-schema.org/draft-04/schema#"`
 	inDraft6 = `"$schema":"http://json-schema.org/draft-06/schema#"`
 	inDraft7 = `"$schema":"http://json-schema.org/draft-07/schema#"`
+
+	inDraft2019 = `"$schema":"https://json-schema.org/draft/2019-09/schema"`
+	inDraft2020 = `"$schema":"https://json-schema.org/draft/2020-12/schema"`
 )
 
 func compile(t require.TestingT, schema string) *jsonschema.Schema {
@@ -50,7 +53,7 @@ func refused(t *testing.T, schema string) *jsonschema.SchemaError {
 
 func shorten(s string) string { return s[:min(len(s), 200)] }
 
-func TestCompileAcceptsSchemasOfThreeDrafts(t *testing.T) {
+func TestCompileAcceptsSchemasOfDrafts4To7(t *testing.T) {
 	for _, schema := range []string{
 		`{}`, `true`, `false`, `{"type":"string"}`,
 		`{` + inDraft4 + `,"id":"http://example.com/s","minimum":1,"exclusiveMinimum":true}`,
@@ -92,7 +95,7 @@ func TestCompileRefusesWhatIsNoSchema(t *testing.T) {
 		`{"a":{"b":1,"b":1}}`:                                        "/a/b",
 		`{"const":{"b":1,"\u0062":1}}`:                               "/const/b",
 		`{"$schema":"http://json-schema.org/schema"}`:                "/$schema",
-		`{"$schema":"https://json-schema.org/draft/2020-12/schema"}`: "/$schema",
+		`{"$schema":"https://json-schema.org/draft/2099-12/schema"}`: "/$schema",
 		`{"$schema":"http://json-schema.org/draft-03/schema#"}`:      "/$schema",
 		`{"$schema":7}`:                                              "/$schema",
 		`{"definitions":{"a":{` + inDraft4 + `}}}`:                   "/definitions/a/$schema",
@@ -213,7 +216,7 @@ func TestCompileRefusesReferencesThatConsumeNothing(t *testing.T) {
 
 func TestCompileRefusesPatternsThatDoNotCompile(t *testing.T) {
 	assert.Equal(t, "/pattern", refused(t, `{"pattern":"("}`).Pointer)
-	assert.Equal(t, "/items/pattern", refused(t, `{"items":{"pattern":"(?=a)"}}`).Pointer)
+	assert.Equal(t, "/items/pattern", refused(t, `{"items":{"pattern":"(a)\\1"}}`).Pointer)
 	assert.Equal(t, "/patternProperties/a~1(", refused(t, `{"patternProperties":{"a/(":{}}}`).Pointer)
 	assert.Equal(t, "/pattern", refused(t, `{"pattern":"`+strings.Repeat("x{1000}", 1000)+`"}`).Pointer)
 	assert.Equal(t, "/pattern", refused(t, `{"pattern":"((x{10}){10}){1000}"}`).Pointer)
@@ -408,6 +411,13 @@ func FuzzCompile(f *testing.F) {
 	f.Add(`{"$schema":"http://json-schema.org/draft-04/schema#","minimum":1e3,"exclusiveMinimum":true}`, `1e3`)
 	f.Add(`{"patternProperties":{"^a":{"uniqueItems":true}},"not":{"enum":[1e400]}}`, `{"a":[1,1.0]}`)
 	f.Add(`{"pattern":"^(?i)\\pL{1,99}(?:a?b?){99}$","multipleOf":1e-999,"format":"date-time"}`, `"a"`)
+	for _, c := range laterCases {
+		for doc := range c.docs {
+			f.Add(`{`+c.draft+`,`+c.keywords+`}`, doc)
+		}
+	}
+	f.Add(expressions(`"op"`), `{"of":[{"op":"or","of":[]}],"op":"and"}`)
+	f.Add(`{"pattern":"^(?!.*x)(?=(?<!a)b{1,9})"}`, `"bb"`)
 	f.Fuzz(func(t *testing.T, schema, doc string) {
 		var s *jsonschema.Schema
 		var err error
@@ -417,6 +427,11 @@ func FuzzCompile(f *testing.F) {
 			require.NotErrorAs(t, err, new(*jsonschema.PanicError))
 			return
 		}
+		cost.Check(t, max(len(schema), cost.MiB), func() {
+			registered := source(t, schema)
+			registered.Unchecked()
+			require.Equal(t, schema, string(jsonschema.Original(registered.Stored(jsonschema.CheckLess))))
+		})
 		var first []jsonschema.Problem
 		cost.Check(t, max(len(doc), cost.MiB), func() { first, err = s.Validate([]byte(doc)) })
 		require.NotErrorAs(t, err, new(*jsonschema.PanicError))

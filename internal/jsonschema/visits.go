@@ -7,16 +7,27 @@ const maxVisitWork = 200_000_000
 
 // checkVisits refuses a schema that may evaluate one value of a document more than
 // MaxVisits times.
-//
-// It considers all possible documents at once. It starts with the nodes that are
+func (p *parser) checkVisits() error {
+	err := p.checkAllVisits()
+	if err == nil || !slices.ContainsFunc(p.nodes, func(n *node) bool { return len(n.discriminators) > 0 }) {
+		return err
+	}
+	p.needsEnvelope = true
+	return p.searchVisits(true)
+}
+
+// checkAllVisits counts as release 1c69713 does: also the alternatives that a discriminator rules out.
+func (p *parser) checkAllVisits() error { return p.searchVisits(false) }
+
+// searchVisits considers all possible documents at once. It starts with the nodes that are
 // evaluated for the root value. From those it computes the nodes for the member "a",
 // for any other member, for the element 0 and so on, each as a multiset. It continues
 // until there are no new multisets. For a simple recursive tree, there is only one. If
 // a recursion reaches a value on two paths, the counts double with each level. A chain
 // of definitions that each use the next one twice does the same without a recursion.
-func (p *parser) checkVisits() error {
+func (p *parser) searchVisits(discriminates bool) error {
 	s := visitSearch{
-		parser: p, here: newMultiset(len(p.nodes)), next: newMultiset(len(p.nodes)),
+		parser: p, discriminates: discriminates, here: newMultiset(len(p.nodes)), next: newMultiset(len(p.nodes)),
 		seen: map[string]bool{}, lastRound: map[string]int{}, limit: min(maxVisitWork, p.compiler.work),
 	}
 	defer func() { p.compiler.work -= s.work }()
@@ -44,20 +55,23 @@ func (p *parser) checkVisits() error {
 
 // A visitSearch is the state of checkVisits. It allocates only for multisets that are new.
 type visitSearch struct {
-	parser      *parser
-	work, limit int64
+	parser        *parser
+	work, limit   int64
+	discriminates bool // see splitObjects
 
 	here   multiset        // the nodes for the current value
 	next   multiset        // the nodes for one of its members or elements
 	seen   map[string]bool // the keys of all multisets so far
 	deeper []string        // those for the next level of the document
 
-	round     int            // counts the calls of descend
+	round     int            // counts the calls of members
 	lastRound map[string]int // in which a member name was considered
 
 	objects, arrays []int32 // the nodes in here that look into them
 	stack           []visit
-	key             []byte
+	key, name       []byte
+	group           []int32 // reused for objects
+	matcher         matcher
 }
 
 // enqueue keeps s.next for the next level if it is new, and empties it.
@@ -101,7 +115,6 @@ func (s *visitSearch) expand(key string) error {
 // descend enqueues the multisets one level deeper in the document. If a schema may or may not
 // apply, it is counted.
 func (s *visitSearch) descend() error {
-	s.round++
 	s.objects = s.objects[:0]
 	s.arrays = s.arrays[:0]
 	longestTuple := 0
@@ -120,17 +133,39 @@ func (s *visitSearch) descend() error {
 	if err := s.enqueue(); err != nil {
 		return err
 	}
+	for index := range longestTuple + 1 {
+		if err := s.element(index); err != nil {
+			return err
+		}
+	}
+	if !s.discriminates {
+		return s.members()
+	}
+	common, groups, err := s.splitObjects()
+	if err != nil {
+		return err
+	}
+	all := s.objects
+	for _, group := range groups {
+		s.group = append(append(s.group[:0], common...), group...)
+		s.objects = s.group
+		if err := s.members(); err != nil {
+			return err
+		}
+	}
+	s.objects = all
+	return nil
+}
+
+// members enqueues the multisets for the members of an object into which s.objects look.
+func (s *visitSearch) members() error {
+	s.round++
 	for _, i := range s.objects {
 		n := s.parser.nodes[i]
 		for _, name := range n.names[:len(n.properties)] {
 			if err := s.member(name); err != nil {
 				return err
 			}
-		}
-	}
-	for index := range longestTuple + 1 {
-		if err := s.element(index); err != nil {
-			return err
 		}
 	}
 	return s.otherMember()
@@ -155,16 +190,29 @@ func (s *visitSearch) member(name string) error {
 		}
 		for _, p := range n.patterns {
 			s.work += int64(p.pattern.cost(len(name)))
-			if s.work <= s.limit && p.pattern.regexp.MatchString(name) { // beyond the limit, enqueue fails
+			if s.work <= s.limit && s.matches(p.pattern, name) { // beyond the limit, enqueue fails
 				s.next.add(p.schema, times)
 				found = true
 			}
 		}
 		if !found {
-			s.next.add(n.additional, times)
+			s.next.add(n.otherMembers(), times)
 		}
 	}
 	return s.enqueue()
+}
+
+func (s *visitSearch) matches(p *pattern, name string) bool {
+	s.name = append(s.name[:0], name...)
+	return s.matcher.match(p, s.name)
+}
+
+// otherMembers returns the schema that may apply to a member that n neither names nor matches, or none.
+func (n *node) otherMembers() int32 {
+	if n.additional != none {
+		return n.additional
+	}
+	return n.unevaluatedProperties
 }
 
 // otherMember enqueues the nodes for a member whose name is in no schema. Such a name
@@ -177,7 +225,7 @@ func (s *visitSearch) otherMember() error {
 		for _, p := range n.patterns {
 			s.next.add(p.schema, s.here.times[i])
 		}
-		s.next.add(n.additional, s.here.times[i])
+		s.next.add(n.otherMembers(), s.here.times[i])
 	}
 	return s.enqueue()
 }
@@ -193,8 +241,10 @@ func (s *visitSearch) element(index int) error {
 			s.next.add(n.items, times)
 		case index < len(n.tuple):
 			s.next.add(n.tuple[index], times)
-		case len(n.tuple) > 0:
+		case len(n.tuple) > 0 && n.additionalItems != none:
 			s.next.add(n.additionalItems, times)
+		default:
+			s.next.add(n.unevaluatedItems, times)
 		}
 		s.next.add(n.contains, times)
 	}

@@ -2,11 +2,14 @@ package events
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/registration"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -38,12 +41,25 @@ func readDefinitions(ctx context.Context, r driver.Reader, q *table.Query[schema
 
 // RegisterEventTypes implements [eventlog.Store].
 func (e *Events) RegisterEventTypes(ctx context.Context, req eventlog.RegisterEventTypes) (eventlog.Registered, error) {
-	if err := e.check(ctx, req.Check()); err != nil {
+	sources, err := registration.CheckEventTypes(req)
+	if err := e.check(ctx, err); err != nil {
 		return eventlog.Registered{}, err
 	}
-	return e.register(ctx, eventlog.OpRegisterEventTypes, req.EventStore, func(before eventlog.Definitions) (eventrules.DefinitionPlan, error) {
+	req.Types = slices.Clone(req.Types)
+	for i, source := range sources {
+		// An older process loses nothing if it refuses a generation that it doesn't know.
+		req.Types[i].Schema = source.Stored(jsonschema.RefuseAll)
+	}
+	registered, err := e.register(ctx, eventlog.OpRegisterEventTypes, req.EventStore, func(before eventlog.Definitions) (eventrules.DefinitionPlan, error) {
 		return eventrules.DecideEventTypes(before, req)
 	})
+	if err != nil {
+		return eventlog.Registered{}, err
+	}
+	for i, t := range req.Types {
+		registration.Warn(ctx, sources[i], "event_store", req.EventStore, "event_type", t.ID, "generation", max(t.Generation, 1))
+	}
+	return registered, nil
 }
 
 // RegisterConstraints implements [eventlog.Store].
@@ -94,5 +110,8 @@ func (e *Events) ReadDefinitions(ctx context.Context, eventStore string) (eventl
 		return eventlog.Definitions{}, err
 	}
 	d, _, err := readDefinitions(ctx, e.db, schema.EventStoreByName, eventStore)
+	for i := range d.All {
+		d.All[i].Body = jsonschema.Original(d.All[i].Body)
+	}
 	return d, err
 }

@@ -3,8 +3,11 @@ package jobs
 import (
 	"context"
 	"errors"
+	"slices"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/registration"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -22,11 +25,17 @@ var (
 
 // RegisterTriggers implements [trigger.Store].
 func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error) {
-	if err := q.check(ctx, req.Check()); err != nil {
+	sources, err := registration.CheckTriggers(req)
+	if err := q.check(ctx, err); err != nil {
 		return trigger.Registered{}, err
 	}
+	req.Triggers = slices.Clone(req.Triggers)
+	for i, source := range sources {
+		// Older processes go on recording jobs, and must not lose valid ones.
+		req.Triggers[i].Schema = source.Stored(jsonschema.CheckLess)
+	}
 	var r trigger.Registered
-	err := q.change(ctx, "register triggers", func(ctx context.Context, tx driver.Tx) error {
+	err = q.change(ctx, "register triggers", func(ctx context.Context, tx driver.Tx) error {
 		r = trigger.Registered{Settlement: q.settlement}
 		read := newestTrigger.Find()
 		read.Limit = 1
@@ -65,6 +74,9 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 	if err != nil {
 		return trigger.Registered{}, err
 	}
+	for i, t := range req.Triggers {
+		registration.Warn(ctx, sources[i], "event_store", req.EventStore, "trigger", t.ID)
+	}
 	return r, nil
 }
 
@@ -82,6 +94,7 @@ func (q *Queues) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]
 	}
 	found := []trigger.Definition{}
 	for row := range all.Each {
+		row.Schema = jsonschema.Original(row.Schema)
 		if n := len(found); req.ID == "" && n > 0 && found[n-1].ID == row.ID {
 			found[n-1] = row.Definition // a newer revision
 		} else {
