@@ -20,6 +20,7 @@ type discriminator struct {
 const (
 	maxDiscriminators      = 4 // of a node
 	maxDiscriminatorValues = 16
+	maxDiscriminatorBytes  = 256 // of the identity of a value
 )
 
 // findDiscriminators follows references, so it must run after checkInPlace.
@@ -50,15 +51,15 @@ func (p *parser) findDiscriminators() error {
 
 // addDiscriminator keeps those with the fewest values.
 func (n *node) addDiscriminator(d discriminator) {
-	all := append(n.discriminators, d)
-	slices.SortStableFunc(all, func(a, b discriminator) int { return cmp.Compare(len(a.values), len(b.values)) })
-	n.discriminators = all[:min(len(all), maxDiscriminators)]
+	n.discriminators = append(n.discriminators, d)
+	slices.SortStableFunc(n.discriminators, func(a, b discriminator) int { return cmp.Compare(len(a.values), len(b.values)) })
+	n.discriminators = n.discriminators[:min(len(n.discriminators), maxDiscriminators)]
 }
 
 // fewValues returns the identities of the values that n allows, if it is fit for a discriminator.
 func (n *node) fewValues() []string {
 	switch {
-	case n.listsCompound:
+	case n.listsUnfit:
 		return nil
 	case n.constant != nil:
 		return []string{string(n.constant)}
@@ -67,6 +68,11 @@ func (n *node) fewValues() []string {
 	default:
 		return nil
 	}
+}
+
+// noteListed notes a value of const or enum.
+func (n *node) noteListed(kind jsonvalue.Kind, identity []byte) {
+	n.listsUnfit = n.listsUnfit || isCompound(kind) || len(identity) > maxDiscriminatorBytes
 }
 
 // isRuledOut reports whether a discriminator of the object is missing or has another value.
@@ -125,7 +131,6 @@ func (s *visitSearch) splitObjects() (common []int32, groups [][]int32, err erro
 			p := partitions[d.name]
 			p.nodes++
 			for _, value := range d.values {
-				s.work += int64(len(value) / 16)
 				p.byValue[value] = append(p.byValue[value], i)
 				p.largest = max(p.largest, len(p.byValue[value]))
 			}

@@ -109,7 +109,7 @@ func (p *parser) parseKeyword(n *node, place int32, name string) error {
 		}
 		n.constant = bytes.Clone(identity)
 		n.constantText = p.showable(place)
-		n.listsCompound = n.listsCompound || isCompound(kind)
+		n.noteListed(kind, identity)
 	case "contains":
 		n.contains = p.subschema(place)
 	case "minContains":
@@ -252,7 +252,7 @@ func (p *parser) parseEnum(n *node, place int32) error {
 		if _, twice := n.enum[string(identity)]; twice && p.draft < draft2019 {
 			return p.errorAt(c, "a value is repeated in an enum")
 		}
-		n.listsCompound = n.listsCompound || isCompound(p.tree.Nodes[c].Kind)
+		n.noteListed(p.tree.Nodes[c].Kind, identity)
 		n.enum[string(identity)] = struct{}{}
 		if len(texts) < longDetail/2 { // with more, the text is too long to show anyway
 			texts = append(texts, p.showable(c))

@@ -47,11 +47,11 @@ type node struct {
 	minItems, maxItems int
 	unique             bool
 
-	listsCompound bool   // const or enum has an array or an object
-	constant      []byte // see jsonvalue.Identity
-	constantText  string
-	enum          map[string]struct{} // see jsonvalue.Identity
-	enumText      string
+	listsUnfit   bool   // const or enum has a value that a discriminator can't have
+	constant     []byte // see jsonvalue.Identity
+	constantText string
+	enum         map[string]struct{} // see jsonvalue.Identity
+	enumText     string
 
 	allOf, anyOf, oneOf             []int32
 	not, condition, then, otherwise int32

@@ -36,6 +36,7 @@ type parser struct {
 	resource       int32                     // of the schema that is being parsed; see node
 	resourceBases  map[int32]*url.URL        // by the place of a resource
 	dynamicAnchors map[int32][]dynamicAnchor // by the place of a resource
+	anchorNames    map[int32]string          // of the dynamic anchors, by the place of their schema
 	dynamicRefs    map[int32]string          // from a node that is a dynamic reference to the anchor's name
 
 	detached     map[int32]bool // places of schemas where the metaschema expects none

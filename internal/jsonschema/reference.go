@@ -59,6 +59,7 @@ func (p *parser) parseAnchors(self int32) error {
 	place := p.nodes[self].place
 	if name := p.dynamicAnchorAt(place); name != "" {
 		p.dynamicAnchors[p.resource] = append(p.dynamicAnchors[p.resource], dynamicAnchor{name, self})
+		p.anchorNames[place] = name
 	}
 	for _, keyword := range []string{"$anchor", "$dynamicAnchor"} {
 		anchor, ok := p.tree.Member(place, keyword)
@@ -132,7 +133,7 @@ func (p *parser) noteDynamic(from int32, text string, target int32) {
 		_, fragment, _ := strings.Cut(text, "#")
 		name, _ = url.PathUnescape(fragment) // findTarget has parsed it
 	}
-	if name != "" && name == p.dynamicAnchorAt(target) {
+	if name != "" && name == p.anchorNames[target] {
 		p.dynamicRefs[from] = name
 	}
 }

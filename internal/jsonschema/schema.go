@@ -53,7 +53,8 @@ func (c *Compiler) compile(schema []byte, stages ...func(*parser) error) (p *par
 		tree: new(jsonvalue.Tree), draft: defaultDraft, at: map[int32]int32{}, hasRef: map[int32]bool{},
 		base: base, bases: map[int32]*url.URL{}, named: map[string]int32{"": 0},
 		compiler: c, detached: map[int32]bool{}, targets: map[referenceKey]int32{},
-		resourceBases: map[int32]*url.URL{0: base}, dynamicAnchors: map[int32][]dynamicAnchor{}, dynamicRefs: map[int32]string{},
+		resourceBases: map[int32]*url.URL{0: base}, dynamicAnchors: map[int32][]dynamicAnchor{},
+		anchorNames: map[int32]string{}, dynamicRefs: map[int32]string{},
 	}
 	if err := p.tree.Parse(bytes.Clone(schema), jsonvalue.Limits{Depth: MaxDepth, Values: MaxSchemaValues}); err != nil {
 		if len(schema) == 0 {

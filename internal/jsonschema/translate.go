@@ -22,12 +22,15 @@ func (n *node) hasLookaroundNames() bool {
 // result accepts more documents, and never fewer. It returns false if the result is too long.
 func (p *parser) translate(start []byte) ([]byte, bool) {
 	limit := min(3*len(start)+1024, MaxSchemaBytes)
-	if p.compiler.spend(8*int64(limit)+valueMemory*int64(len(p.nodes))) != nil {
+	if p.compiler.spend(8*int64(limit)+valueMemory*int64(len(p.nodes)+len(p.parsed))) != nil {
 		return nil, false
 	}
 	t := translator{
 		parser: p, out: slices.Clone(start), limit: limit, exact: p.isTranslatable(),
-		uses: make([]int, len(p.nodes)), isDefined: make([]bool, len(p.nodes)),
+		uses: make([]int, len(p.nodes)), isDefined: make([]bool, len(p.nodes)), verbatim: map[int32][]int32{},
+	}
+	for _, n := range p.parsed {
+		t.verbatim[n.place] = p.verbatimKeywords(n)
 	}
 	t.uses[0]++
 	for _, n := range p.nodes {
@@ -50,6 +53,8 @@ type translator struct {
 	out    []byte
 	limit  int  // of out; a longer text is incomplete
 	exact  bool // false if keywords are left out
+
+	verbatim map[int32][]int32 // by the place of a schema, which can have many nodes
 
 	uses      []int // by node
 	isDefined []bool
@@ -149,21 +154,29 @@ func (t *translator) body(n *node) {
 	}
 }
 
-// scalarKeywords writes the keywords that have no subschemas.
-func (t *translator) scalarKeywords(n *node) {
-	p := t.parser
+// verbatimKeywords returns the places of the keywords that are the same in draft 7.
+func (p *parser) verbatimKeywords(n *node) []int32 {
+	var places []int32
 	for c := range p.children(n.place) {
 		switch keyword := string(p.tree.Name(c, nil)); keyword {
 		case "type", "enum", "const", "required", "multipleOf", "format", "uniqueItems",
 			"minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties":
 			if p.draft.asserts(keyword) {
-				t.copyMember(c)
+				places = append(places, c)
 			}
 		case "pattern":
 			if !n.pattern.hasLookarounds() {
-				t.copyMember(c)
+				places = append(places, c)
 			}
 		}
+	}
+	return places
+}
+
+// scalarKeywords writes the keywords that have no subschemas.
+func (t *translator) scalarKeywords(n *node) {
+	for _, place := range t.verbatim[n.place] {
+		t.copyMember(place)
 	}
 	// Draft 4 writes these in another way.
 	t.bound("minimum", n.minimum)

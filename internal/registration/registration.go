@@ -15,7 +15,7 @@ import (
 // order. The engine needs them, and compiling them again would double the cost of a registration.
 type Checker func(request any) ([]*jsonschema.Source, error)
 
-// Packages eventlog and trigger set these when they are initialized, so that they export nothing for it.
+// Packages eventlog and trigger set these in their init functions, so that they export nothing for it.
 var (
 	CheckEventTypes Checker // takes an eventlog.RegisterEventTypes
 	CheckTriggers   Checker // takes a trigger.RegisterTriggers

@@ -101,57 +101,58 @@ func TestCostOfSchemas(t *testing.T) {
 	for i := range 30 {
 		states = append(states, fmt.Sprintf(`"%d":{"additionalProperties":{"$ref":"#/$defs/%d"}}`, i, i+1))
 	}
-	var anchors, entries []string // each order of the resources is another scope
-	for i := range 14 {
-		anchors = append(anchors, fmt.Sprintf(`"%d":{"$id":"r%[1]d","$dynamicAnchor":"a%[1]d","items":{"$ref":"root"},"contains":{"$dynamicRef":"#a%[1]d"}}`, i))
-		entries = append(entries, fmt.Sprintf(`{"$ref":"r%d"}`, i))
+	scopes := func(n int) string { // each subset of n resources is another scope
+		return `"$id":"root","prefixItems":` + array(n, `{"$ref":"r@"}`) +
+			`,"$defs":` + object(n, `"@":{"$id":"r@","$dynamicAnchor":"a@","prefixItems":[{"$ref":"root"},{"$dynamicRef":"#a@"}]}`)
 	}
 	later := func(keywords string) string {
 		return `{"$schema":"https://json-schema.org/draft/2020-12/schema",` + keywords + `}`
 	}
 	longNames := `{"properties":{"` + repeat("~", 4000) + `":`
 	for name, schema := range map[string]string{
-		"deep errors":        nest(240, longNames, `{"required":`+array(15_000, "0")+`}`, "}}"),
-		"deep compliance":    nest(240, longNames, `{"compliance":1}`, "}}"),
-		"deep exponent":      nest(240, longNames, `{"minimum":1e99999}`, "}}"),
-		"nested $defs":       nest(240, `{"$defs":{"a":`, `{"examples":`+array(15_000, "0")+`}`, "}}"),
-		"nested constants":   `{"items":[` + strings.Join(levels, ",") + `],"const":` + nest(300, `{"const":`, `"`+repeat("x", 700_000)+`"`, "}") + `}`,
-		"empty schemas":      `{"items":` + array(19_000, "{}") + `}`,
-		"enums":              `{"enum":` + array(300, "@") + `}`,
-		"required":           `{"required":` + array(1000, `"@"`) + `,"properties":{}}`,
-		"dependencies":       `{"dependencies":` + object(5000, `"@":[]`) + `}`,
-		"exponents":          `{"items":` + array(5000, `{"multipleOf":1e-999,"maxItems":1e999}`) + `}`,
-		"long divisors":      `{"multipleOf":` + repeat("7", 1000) + `}`,
-		"long base":          `{"$id":"x://h/` + repeat("a", 2000) + `%2f/","title":"` + repeat(",", 800_000) + `","items":` + array(9000, `{"$id":"@"}`) + `}`,
-		"hidden nesting":     pattern(nest(9000, `(?:[^])]`, "", ")")),
-		"nested classes":     pattern("§" + nest(300, "(?:", `\pL`, "|1)")),
-		"base of refs":       `{"$id":"x://h/` + repeat("a", 2000) + ` /","$defs":` + object(6000, `"@":{}`) + `,"items":` + array(6000, `{"$ref":"#/$defs/@"}`) + `}`,
-		"long reference":     `{"$ref":"` + repeat("ü", 250_000) + "#" + repeat("/", 500_000) + `"}`,
-		"hidden reference":   `{"prefixItems":[{"$ref":"#` + repeat("/", 1_000_000) + `"}]}`,
-		"many states":        `{"additionalProperties":{"$ref":"#"},"properties":{"a":{"allOf":[{"$ref":"#"},{"$ref":"#/$defs/0"}]}},"$defs":{` + strings.Join(states, ",") + `,"30":{}}}`,
-		"long pattern":       pattern(repeat(".", 1_000_000)),
-		"long literal":       pattern(repeat("a", 1_000_000)),
-		"operators":          pattern("§" + repeat("a.", 4000)),
-		"stars":              pattern("§a{999}" + repeat("ab*", 2000)),
-		"repetitions":        pattern("§" + repeat("a{0,999}", 4)),
-		"classes":            pattern("§" + repeat(`\pL`, 100)),
-		"merged classes":     pattern("§(?i)[" + repeat(`\p{Ll}\PC`, 200) + "]"),
-		"folded ranges":      pattern("§(?i)" + repeat(`[B-\x{2000}]`, 50)),
-		"nested groups":      pattern("§" + nest(300, "(?:", repeat(".", 1000), ".)")),
-		"common prefixes":    pattern("§" + strings.ReplaceAll(list(900, "@x"), ",", "|")),
-		"one-pass programs":  pattern("^§" + strings.Join(optional, "") + "$"),
-		"lookarounds":        pattern("§" + repeat("(?=a)", 800)),
-		"nested lookarounds": pattern("§" + nest(300, "(?!", "a{999}", ")")),
-		"dynamic scopes":     later(`"$id":"root","prefixItems":[` + strings.Join(entries, ",") + `],"$defs":{` + strings.Join(anchors, ",") + `}`),
-		"dynamic names":      later(`"prefixItems":` + array(3000, `{"$id":"@","$dynamicAnchor":"a@","items":{"$dynamicRef":"#a@"}}`)),
-		"long anchors":       later(`"$id":"x://h/` + repeat("a", 2000) + `","prefixItems":` + array(9000, `{"$anchor":"a@"}`)),
-		"refs with siblings": later(`"$defs":{"a":{}},"prefixItems":` + array(4000, `{"$ref":"#/$defs/a","$dynamicRef":"#/$defs/a","minimum":0}`)),
-		"translations":       later(`"dependentSchemas":` + object(1000, `"@":{}`) + `,"unevaluatedItems":false`),
-		"small translations": later(`"items":{}`),
-		"unknown keywords":   object(150, `"@":0`),
-		"deep warnings":      nest(240, longNames, object(5000, `"@":0`), "}}"),
-		"discriminators":     `{"anyOf":` + array(300, `{"required":["a"],"properties":{"a":{"enum":[@,"@",null]},"b@":{"$ref":"#"},"c":{"$ref":"#"}}}`) + `}`,
-		"captures":           `{"properties":{"` + repeat("a", 99) + `":{}},"patternProperties":{"` + repeat("(a?)", 3000) + `b":{}}}`,
+		"deep errors":         nest(240, longNames, `{"required":`+array(15_000, "0")+`}`, "}}"),
+		"deep compliance":     nest(240, longNames, `{"compliance":1}`, "}}"),
+		"deep exponent":       nest(240, longNames, `{"minimum":1e99999}`, "}}"),
+		"nested $defs":        nest(240, `{"$defs":{"a":`, `{"examples":`+array(15_000, "0")+`}`, "}}"),
+		"nested constants":    `{"items":[` + strings.Join(levels, ",") + `],"const":` + nest(300, `{"const":`, `"`+repeat("x", 700_000)+`"`, "}") + `}`,
+		"empty schemas":       `{"items":` + array(19_000, "{}") + `}`,
+		"enums":               `{"enum":` + array(300, "@") + `}`,
+		"required":            `{"required":` + array(1000, `"@"`) + `,"properties":{}}`,
+		"dependencies":        `{"dependencies":` + object(5000, `"@":[]`) + `}`,
+		"exponents":           `{"items":` + array(5000, `{"multipleOf":1e-999,"maxItems":1e999}`) + `}`,
+		"long divisors":       `{"multipleOf":` + repeat("7", 1000) + `}`,
+		"long base":           `{"$id":"x://h/` + repeat("a", 2000) + `%2f/","title":"` + repeat(",", 800_000) + `","items":` + array(9000, `{"$id":"@"}`) + `}`,
+		"hidden nesting":      pattern(nest(9000, `(?:[^])]`, "", ")")),
+		"nested classes":      pattern("§" + nest(300, "(?:", `\pL`, "|1)")),
+		"base of refs":        `{"$id":"x://h/` + repeat("a", 2000) + ` /","$defs":` + object(6000, `"@":{}`) + `,"items":` + array(6000, `{"$ref":"#/$defs/@"}`) + `}`,
+		"long reference":      `{"$ref":"` + repeat("ü", 250_000) + "#" + repeat("/", 500_000) + `"}`,
+		"hidden reference":    `{"prefixItems":[{"$ref":"#` + repeat("/", 1_000_000) + `"}]}`,
+		"many states":         `{"additionalProperties":{"$ref":"#"},"properties":{"a":{"allOf":[{"$ref":"#"},{"$ref":"#/$defs/0"}]}},"$defs":{` + strings.Join(states, ",") + `,"30":{}}}`,
+		"long pattern":        pattern(repeat(".", 1_000_000)),
+		"long literal":        pattern(repeat("a", 1_000_000)),
+		"operators":           pattern("§" + repeat("a.", 4000)),
+		"stars":               pattern("§a{999}" + repeat("ab*", 2000)),
+		"repetitions":         pattern("§" + repeat("a{0,999}", 4)),
+		"classes":             pattern("§" + repeat(`\pL`, 100)),
+		"merged classes":      pattern("§(?i)[" + repeat(`\p{Ll}\PC`, 200) + "]"),
+		"folded ranges":       pattern("§(?i)" + repeat(`[B-\x{2000}]`, 50)),
+		"nested groups":       pattern("§" + nest(300, "(?:", repeat(".", 1000), ".)")),
+		"common prefixes":     pattern("§" + strings.ReplaceAll(list(900, "@x"), ",", "|")),
+		"one-pass programs":   pattern("^§" + strings.Join(optional, "") + "$"),
+		"lookarounds":         pattern("§" + repeat("(?=a)", 800)),
+		"nested lookarounds":  pattern("§" + nest(300, "(?!", "a{999}", ")")),
+		"dynamic scopes":      later(scopes(14)),
+		"copied keywords":     later(scopes(8) + `,"` + repeat("k", 900_000) + `":0`),
+		"long dynamic anchor": later(`"$anchor":"a","$dynamicAnchor":"` + repeat("b", 500_000) + `","prefixItems":` + array(1000, `{"$dynamicRef":"#a"}`)),
+		"dynamic names":       later(`"prefixItems":` + array(3000, `{"$id":"@","$dynamicAnchor":"a@","items":{"$dynamicRef":"#a@"}}`)),
+		"long anchors":        later(`"$id":"x://h/` + repeat("a", 2000) + `","prefixItems":` + array(9000, `{"$anchor":"a@"}`)),
+		"refs with siblings":  later(`"$defs":{"a":{}},"prefixItems":` + array(4000, `{"$ref":"#/$defs/a","$dynamicRef":"#/$defs/a","minimum":0}`)),
+		"translations":        later(`"dependentSchemas":` + object(1000, `"@":{}`) + `,"unevaluatedItems":false`),
+		"small translations":  later(`"items":{}`),
+		"unknown keywords":    object(150, `"@":0`),
+		"deep warnings":       nest(240, longNames, object(5000, `"@":0`), "}}"),
+		"discriminators":      `{"anyOf":` + array(300, `{"required":["a"],"properties":{"a":{"enum":[@,"@"]},"b@":{"$ref":"#"},"c":{"$ref":"#"}}}`) + `}`,
+		"captures":            `{"properties":{"` + repeat("a", 99) + `":{}},"patternProperties":{"` + repeat("(a?)", 3000) + `b":{}}}`,
 	} {
 		t.Run(name, func(t *testing.T) { _ = register(t, schema) })
 	}
