@@ -44,6 +44,8 @@ var laterCases = map[string]struct {
 		docs{`{"a":1,"p1":1}`: nil, `{"a":1,"a":2,"x":1,"p":1}`: {"/x unevaluatedProperties"}, `{"a":""}`: {"/a type"}}},
 	"each matching alternative evaluates": {inDraft2020, `"anyOf":[{"properties":{"a":true}},{"properties":{"b":{"const":1}}}],"unevaluatedProperties":false`,
 		docs{`{"a":1,"b":1}`: nil, `{"a":1,"b":2}`: {"/b unevaluatedProperties"}}},
+	"a failed alternative evaluates nothing": {inDraft2020, `"anyOf":[true,{"properties":{"a":true},"required":["b"]}],"unevaluatedProperties":false`,
+		docs{`{"a":1}`: {"/a unevaluatedProperties"}}},
 	"if evaluates, and not does not": {inDraft2019, `"if":{"properties":{"a":{"const":1}}},"not":{"not":{"properties":{"b":true}}},"unevaluatedProperties":false`,
 		docs{`{"a":1}`: nil, `{"a":2}`: {"/a unevaluatedProperties"}, `{"b":1}`: {"/b unevaluatedProperties"}}},
 	"a schema does not see its neighbours": {inDraft2020, `"properties":{"a":true},"allOf":[{"properties":{"a":true}},{"unevaluatedProperties":false}]`,
