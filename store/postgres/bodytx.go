@@ -29,6 +29,17 @@ func (s *beginningSession) run(ctx context.Context, statements ...*statement) er
 	return s.session.run(ctx, append(first, statements...)...)
 }
 
+// hold keeps a statement for the next run. Writes that follow each other become one statement.
+func (s *beginningSession) hold(texts *texts, st *statement) {
+	if last := len(s.first) - 1; last >= 0 {
+		if merged := texts.merge(s.first[last], st); merged != nil {
+			s.first[last] = merged
+			return
+		}
+	}
+	s.first = append(s.first, st)
+}
+
 // bodyTx is the [pgx.Tx] of a body. [Store.InTx] begins and ends the transaction, so
 // it is one of pgx's own transactions that is never begun or ended by pgx. (Package pgx
 // may add methods to the interface: those of the embedded one are there, too.)
@@ -50,6 +61,8 @@ func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	if b, ok := kept[key].(*bodyTx); ok {
 		return &bodyTx{Tx: b.Tx, ended: b.ended, tx: t}, nil
 	}
+	ctx, cancel := t.store.bounded(ctx)
+	defer cancel()
 	ended, err := conn.BeginTx(ctx, nothing)
 	if err != nil {
 		return nil, err
@@ -84,6 +97,9 @@ func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
 
 // end ends what the body may have kept, when the transaction is over.
 func (b *bodyTx) end() {
+	if len(b.nested) == 0 {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	for _, tx := range b.nested {

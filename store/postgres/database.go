@@ -290,7 +290,7 @@ func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes 
 		return false, nil
 	}
 	defer rollback(g.conn)
-	st := g.store.texts.write(same, writes)
+	st := g.store.texts.guess(same, writes)
 	var err error
 	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
 		err = (pgxSession{g.conn}).run(ctx, &statement{text: beginReadCommitted}, lockTimeout(briefly), st)
@@ -310,7 +310,7 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	if !fitsOneStatement(same, writes) {
 		return false, nil
 	}
-	st := g.store.texts.write(same, writes)
+	st := g.store.texts.guess(same, writes)
 	var err error
 	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
 		if !belong(writes, same) || g.store.expectsStandby.Load() {

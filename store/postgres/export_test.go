@@ -23,12 +23,13 @@ func (s *Store) Hearing() bool { return s.listener.hearing.Load() }
 // Statements returns the statements that the store has made.
 func (s *Store) Statements() []string {
 	var all []string
-	s.texts.made.Range(func(_, made any) bool {
-		if t, ok := made.(*text); ok {
-			all = append(all, t.sql)
+	s.texts.mu.RLock()
+	defer s.texts.mu.RUnlock()
+	for _, node := range s.texts.nodes {
+		if node.made != nil {
+			all = append(all, node.made.sql)
 		}
-		return true
-	})
+	}
 	return all
 }
 

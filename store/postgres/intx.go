@@ -133,13 +133,11 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 	defer pooled.Release()
 	conn := pooled.Conn()
 	t, begin := s.newBody(conn, runs)
-	made, cancel := s.bounded(ctx)
 	var level pgx.TxIsoLevel
-	own, err := newBodyTx(made, conn, t)
+	own, err := newBodyTx(ctx, conn, t)
 	if err == nil {
-		level, err = s.bodyLevel(made, conn)
+		level, err = s.bodyLevel(ctx, conn)
 	}
-	cancel()
 	if err != nil {
 		err = s.readError(ctx, lostConnection(err), time.Now())
 		return lost(err), err
@@ -291,14 +289,15 @@ func failedInBody(ctx context.Context, conn bodyConn, err error) (repeat bool, _
 // refusal breaks such a Tx, since the body can run again.
 type bodyRun struct {
 	*bodyRuns
-	store    *Store
-	fuse     fuse
-	server   atomic.Int64    // the [serverID], for the goroutine that watches it
-	held     map[string]bool // what this run has locked
-	last     string          // the greatest of them
-	hurried  bool            // a lock that is out of order is not waited for
-	reserved *statement      // of the last reservation
-	failed   error           // why the transaction can't go on
+	store     *Store
+	fuse      fuse
+	server    atomic.Int64    // the [serverID], for the goroutine that watches it
+	held      map[string]bool // what this run has locked
+	last      string          // the greatest of them
+	hurried   bool            // a lock that is out of order is not waited for
+	opening   *statement      // see newOpening
+	isRefused bool            // another transaction has a name that this one tried to reserve
+	failed    error           // why the transaction can't go on
 }
 
 // locks are the look-ups of rows that the runs of a body have locked, by a text that has the
@@ -355,33 +354,30 @@ func (run *bodyRun) explain(err error) error {
 	if run.hurried && waited(err) {
 		return errOutOfOrder
 	}
-	if r := run.reserved; err == nil && r != nil && r.done {
-		if run.reserved = nil; r.number() == 0 {
-			return errMessageLocked
-		}
+	if err == nil && run.isRefused {
+		return errMessageLocked
 	}
 	return err
 }
 
 // askBodyState returns the statement that fills in the state of a body's transaction.
 func (t *Tx) askBodyState() *statement {
-	ask := t.store.askState(&t.snapshot.sessionState)
-	fill := ask.onRow
-	ask.onRow = func(row []any) {
-		fill(row)
-		t.body.server.Store(int64(t.snapshot.server))
-	}
-	return ask
+	return &statement{text: selectState, types: stateTypes, onRow: t.noteBodyState}
+}
+
+func (t *Tx) noteBodyState(row []any) {
+	t.snapshot.sessionState = t.store.noteState(row)
+	t.body.server.Store(int64(t.snapshot.server))
 }
 
 // setUp returns what follows a body's BEGIN. It locks what earlier runs have locked.
 func (t *Tx) setUp() []*statement {
 	run := t.body
-	first := []*statement{lockTimeout(run.store.options.BusyTimeout), {text: run.guard.set}}
-	if run.guard == settingGuard {
-		return first // all else would take a snapshot
+	guard := &statement{text: run.guard.set}
+	if run.guard == settingGuard { // all else would take a snapshot
+		return []*statement{lockTimeout(run.store.options.BusyTimeout), guard}
 	}
-	first = append(first, t.askBodyState())
+	first := []*statement{guard, t.newOpening()}
 	for _, name := range slices.Sorted(maps.Keys(run.known)) {
 		r := run.known[name]
 		first = append(first, run.store.texts.find(r))

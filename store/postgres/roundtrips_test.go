@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -78,6 +79,45 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 			assert.Equal(t, want, s.roundTripsOfMessage(t))
 		})
 	}
+}
+
+// A statementCounter is a tracer that counts the statements of batches.
+type statementCounter struct{ n atomic.Int64 }
+
+func (*statementCounter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
+	return ctx
+}
+
+func (c *statementCounter) TraceBatchStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceBatchStartData) context.Context {
+	c.n.Add(int64(data.Batch.Len()))
+	return ctx
+}
+
+func (*statementCounter) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData)     {}
+func (*statementCounter) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQueryData) {}
+func (*statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData)     {}
+
+// Each statement costs the server about as much as a look-up, also if it shares its round trip.
+func TestStatementsOfAMessage(t *testing.T) {
+	parallel(t)
+	config, err := pgxpool.ParseConfig(suiteDatabase(t, serverDSN(t)))
+	require.NoError(t, err)
+	var counter statementCounter
+	config.ConnConfig.Tracer = &counter
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	s, err := postgres.New(t.Context(), pool, &postgres.Options{BusyTimeout: patience, PollOnly: true, Clock: &dayClock{}})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = s.Close() })
+	for _, id := range []string{"creates the queue", "finds the queue", "counts"} {
+		counter.n.Store(0)
+		_, err := once.Do(t.Context(), s, sale(id), func(ctx context.Context, tx *postgres.Tx) (int, error) {
+			return 0, tx.Record(ctx, "ship", id, nil)
+		})
+		require.NoError(t, err)
+	}
+	assert.EqualValues(t, 9, counter.n.Load(), "BEGIN, guard, opening, answer; job's id; all writes, guard, state, COMMIT")
 }
 
 func TestPgBouncerAddsNoRoundTrips(t *testing.T) {

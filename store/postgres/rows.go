@@ -34,7 +34,10 @@ func (t *transaction) run(ctx context.Context, statements ...*statement) error {
 	if t.failed != nil {
 		return t.failed
 	}
-	queued := append(t.queued, statements...) //nolint:gocritic // it is not used again
+	queued := statements
+	if len(t.queued) > 0 {
+		queued = append(t.queued, statements...) //nolint:gocritic // it is not used again
+	}
 	t.queued, t.sent = nil, true
 	t.failed = t.body.explain(t.s.run(ctx, queued...))
 	if t.body != nil && t.snapshot != nil && t.failed == nil {
@@ -72,7 +75,8 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 // at READ COMMITTED its snapshot is taken after the locks. For higher levels see isolation.go.
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	var statements []*statement
-	var rest, locks []*driver.Read
+	var locks []*driver.Read
+	rest := make([]*driver.Read, 0, len(reads))
 	for _, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
 		t.brief = t.brief || r.Brief
@@ -129,12 +133,13 @@ func sortLookUps(r *driver.Read) {
 
 // find returns the statement that fills in what the reads find.
 func (t *texts) find(reads ...*driver.Read) *statement {
-	shapes, args := make([]shape, len(reads)), make([]any, 0, 16)
+	shapes := make([]shape, 0, maxShapes) // stays on the stack
+	args := make([]any, 0, 2*len(reads))
 	for i, r := range reads {
 		r.Found = driver.Rows{Width: len(r.Shown())}
-		shapes[i] = shapeOf(r.Query, r.LookUps)
+		shapes = append(shapes, shapeOf(r.Query, r.LookUps))
 		shapes[i].top = r.Limit == 1
-		args = lists(args, columnsOf(r.Table, r.Order()[:r.Equal+r.After]), r.LookUps, shapes[i].scalars)
+		args = lists(args, r.Table, r.Order()[:r.Equal+r.After], r.LookUps, shapes[i].scalars)
 		if !r.Single() && !shapes[i].top {
 			if r.Limit > 0 {
 				args = append(args, int64(r.Limit))
@@ -165,30 +170,65 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 		// The parts of one statement do not see each other: what is written to a table
 		// after something was deleted there takes a statement of its own.
 		if len(together) == maxShapes || slices.ContainsFunc(together, func(o driver.Write) bool { return o.Table == w.Table && o.Kind != w.Kind }) {
-			t.queued = append(t.queued, t.store.texts.write(nil, together))
+			t.queued = append(t.queued, t.store.texts.write(together))
 			together = nil
 		}
 		together = append(together, w)
 	}
 	if len(together) > 0 {
-		t.queued = append(t.queued, t.store.texts.write(nil, together))
+		t.queued = append(t.queued, t.store.texts.write(together))
 	}
 	return nil
 }
 
-// write returns the statement for writes, which returns 0 if a row is not the same.
-func (t *texts) write(same []driver.Same, writes []driver.Write) *statement {
+// write returns the statement for writes.
+func (t *texts) write(writes []driver.Write) *statement {
+	shapes, args := appendWrites(nil, nil, writes)
+	return &statement{text: t.writes(shapes).sql, args: args, changes: shapes}
+}
+
+// merge returns one statement for the writes of two, or nil if they must stay apart: the parts of a
+// statement do not see each other.
+func (t *texts) merge(first, second *statement) *statement {
+	if first.changes == nil || second.changes == nil || len(first.changes)+len(second.changes) > maxShapes {
+		return nil
+	}
+	for _, a := range first.changes {
+		for _, b := range second.changes {
+			if a.of.(*driver.Change).Table == b.of.(*driver.Change).Table {
+				return nil
+			}
+		}
+	}
+	shapes := slices.Concat(first.changes, second.changes)
+	return &statement{text: t.writes(shapes).sql, args: slices.Concat(first.args, second.args), changes: shapes}
+}
+
+// guess returns the statement for writes that returns 0, and writes nothing, if a row is not the same.
+func (t *texts) guess(same []driver.Same, writes []driver.Write) *statement {
 	shapes, args := make([]shape, 0, maxShapes), make([]any, 0, 32)
 	for _, s := range same {
 		shapes = append(shapes, shapeOf(t.same(s), s.Rows))
-		args = lists(args, s.Table.Columns, s.Rows, shapes[len(shapes)-1].scalars)
+		args = lists(args, s.Table, s.Table.All(), s.Rows, shapes[len(shapes)-1].scalars)
 	}
-	for _, w := range writes {
-		shapes = append(shapes, shapeOf(w.Change, w.Rows))
-		args = lists(args, columnsOf(w.Table, w.Given()), w.Rows, shapes[len(shapes)-1].scalars)
-	}
-	made := t.writes(shapes)
+	shapes, args = appendWrites(shapes, args, writes)
+	made := t.guesses(shapes)
 	return &statement{text: made.sql, args: args, types: made.types}
+}
+
+func appendWrites(shapes []shape, args []any, writes []driver.Write) ([]shape, []any) {
+	columns := 0
+	for _, w := range writes {
+		columns += w.Width
+	}
+	shapes = slices.Grow(shapes, len(writes))
+	args = slices.Grow(args, columns)
+	for _, w := range writes {
+		s := shapeOf(w.Change, w.Rows)
+		shapes = append(shapes, s)
+		args = lists(args, w.Table, w.Given(), w.Rows, s.scalars)
+	}
+	return shapes, args
 }
 
 // same returns always the same pointer for a table, by which its text is found again.
@@ -229,7 +269,8 @@ func (t *transaction) Reserve(_ context.Context, name string) error {
 		t.queued = append(t.queued, &statement{text: "SELECT pg_catalog.pg_advisory_xact_lock($1::bigint)", args: []any{number}})
 		return nil
 	}
-	t.body.reserved = &statement{text: "SELECT pg_catalog.pg_try_advisory_xact_lock($1::bigint)::integer::bigint", args: []any{number}, types: []driver.Type{driver.Integer}}
-	t.queued = append(t.queued, t.body.reserved)
+	if try := t.body.reserve(number); try != nil {
+		t.queued = append(t.queued, try)
+	}
 	return nil
 }

@@ -20,6 +20,8 @@ type statement struct {
 	args  []any
 	types []driver.Type // of the columns that it returns; nil: it returns no rows
 
+	changes []shape // of a statement that does nothing but write rows
+
 	onRow func(row []any) // is called for each row, if it is not nil
 
 	row  []any  // the last row that it has returned
@@ -65,9 +67,11 @@ func (s pgxSession) run(ctx context.Context, statements ...*statement) (err erro
 	if len(statements) == 0 {
 		return nil
 	}
-	batch := &pgx.Batch{}
-	for _, st := range statements {
-		batch.Queue(st.text, st.args...)
+	queries := make([]pgx.QueuedQuery, len(statements)) // Batch.Queue would allocate each
+	batch := &pgx.Batch{QueuedQueries: make([]*pgx.QueuedQuery, len(statements))}
+	for i, st := range statements {
+		queries[i] = pgx.QueuedQuery{SQL: st.text, Arguments: st.args}
+		batch.QueuedQueries[i] = &queries[i]
 	}
 	results := s.b.SendBatch(ctx, batch)
 	defer func() {

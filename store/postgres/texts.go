@@ -14,7 +14,7 @@ import (
 // How the statements are written, so that they use the right index whatever the planner
 // thinks of the tables (a plan can be made while they are empty, and kept for months):
 //
-//   - Each look-up is a LATERAL (… LIMIT …) over the list of what is looked for.
+//   - Several look-ups are a LATERAL (… LIMIT …) over the list of what is looked for.
 //   - From the last column that must be equal on, an index is compared as a whole, with row
 //     values, and sorted by. No other index gives that order.
 //   - Rows are updated by INSERT … ON CONFLICT, which always goes through the key.
@@ -24,7 +24,9 @@ import (
 // texts are the statements for the queries and changes of the engine. Each is made once.
 type texts struct {
 	schema string
-	made   sync.Map // textKey → *text
+	mu     sync.RWMutex
+	nodes  map[textKey]*textNode
+	made   sync.Map // see same and locking
 }
 
 // A text is a statement, and where it returns the columns of each read.
@@ -74,24 +76,66 @@ func shapeOf(of any, r driver.Rows) shape {
 
 const maxShapes = 16
 
+// A textKey leads from a list of shapes to the one that is longer by a shape. Hashing a few of these is faster than
+// hashing a key with room for all shapes.
 type textKey struct {
-	how    string
-	shapes [maxShapes]shape
+	how    string // the kind of statement, in the key of the empty list
+	before *textNode
+	shape  shape
 }
 
+// A textNode stands for a list of shapes.
+type textNode struct{ made *text }
+
 func (t *texts) text(how string, shapes []shape, build func(*builder) *text) *text {
-	key := textKey{how: how}
-	copy(key.shapes[:], shapes)
-	if made, ok := t.made.Load(key); ok {
-		return made.(*text)
+	if made := t.cached(how, shapes); made != nil {
+		return made
 	}
 	b := &builder{schema: `"` + t.schema + `".`}
 	made := build(b)
 	if made.sql == "" {
 		made.sql = b.String()
 	}
-	t.made.Store(key, made)
+	t.keep(how, shapes, made)
 	return made
+}
+
+// cached returns nil if the text was not made yet.
+func (t *texts) cached(how string, shapes []shape) *text {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	node := t.nodes[textKey{how: how}]
+	for _, s := range shapes {
+		if node == nil {
+			return nil
+		}
+		node = t.nodes[textKey{before: node, shape: s}]
+	}
+	if node == nil {
+		return nil
+	}
+	return node.made
+}
+
+func (t *texts) keep(how string, shapes []shape, made *text) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	node := t.nodeAt(textKey{how: how})
+	for _, s := range shapes {
+		node = t.nodeAt(textKey{before: node, shape: s})
+	}
+	node.made = made
+}
+
+// nodeAt adds the node if it is missing.
+func (t *texts) nodeAt(key textKey) *textNode {
+	if t.nodes == nil {
+		t.nodes = map[textKey]*textNode{}
+	}
+	if t.nodes[key] == nil {
+		t.nodes[key] = &textNode{}
+	}
+	return t.nodes[key]
 }
 
 // A builder writes a text and numbers its parameters.
@@ -126,29 +170,28 @@ func (b *builder) list(columns []driver.Column, scalars columnSet) string {
 	return "SELECT " + strings.Join(all, ", ")
 }
 
-// find returns what follows FROM: the rows that a query finds, as o.
-func (b *builder) find(s shape) string {
+// scan returns what follows SELECT … FROM for one look-up of a query, whose rows are x. given are the
+// expressions for the values of the look-up. limit is the LIMIT clause at its end, or "" for a single row.
+func (b *builder) scan(s shape, given []string) (text, limit string) {
 	q := s.of.(*driver.Query)
 	t, by := q.Table, q.Order()
-	list := b.list(columnsOf(t, by[:q.Equal+q.After]), s.scalars)
 	where := []string{"true"}
 	order := by
 	switch {
 	case q.Single():
-		where = equals(t, by, 0)
+		where = equals(t, by, given)
 	case q.Equal > 0:
 		order = by[1:]
 		same := max(1, q.Equal-1)
-		where = equals(t, by[:same], 0)
-		if given := by[same : q.Equal+q.After]; len(given) > 0 {
-			where = append(where, fmt.Sprintf("(%s) %s (%s)", names(t, given, "x."), map[bool]string{true: ">", false: ">="}[q.After > 0], listed(same, len(given))))
+		where = equals(t, by[:same], given)
+		if rest := by[same:len(given)]; len(rest) > 0 {
+			where = append(where, fmt.Sprintf("(%s) %s (%s)", names(t, rest, "x."), map[bool]string{true: ">", false: ">="}[q.After > 0], strings.Join(given[same:], ", ")))
 		}
 		if q.Equal > same { // one column only: a scan does not end where the second one of a row is too great
-			where = append(where, fmt.Sprintf("x.%s <= w.c%d", t.Columns[by[same]].Name, same))
+			where = append(where, fmt.Sprintf("x.%s <= %s", t.Columns[by[same]].Name, given[same]))
 		}
-	}
-	if q.Equal == 0 && q.After > 0 {
-		where = []string{fmt.Sprintf("(%s) > (%s)", names(t, by[:q.After], "x."), listed(0, q.After))}
+	case q.After > 0:
+		where = []string{fmt.Sprintf("(%s) > (%s)", names(t, by[:q.After], "x."), strings.Join(given, ", "))}
 	}
 	if x := q.Index; x != nil { // what the condition of the index says
 		for _, c := range x.Columns {
@@ -160,12 +203,15 @@ func (b *builder) find(s shape) string {
 			where = append(where, "x."+t.Columns[x.Without].Name+" IS NULL")
 		}
 	}
-	end, limit := " LIMIT 1", ""
+	end := ""
 	if !q.Single() {
-		if limit = " LIMIT 1"; !s.top {
+		limit = " LIMIT 1"
+		if !s.top {
 			limit = " LIMIT " + b.parameter("bigint")
 		}
 		end = " ORDER BY " + sorted(t, order, "x.", q.Descending) + limit
+	} else if s.scalars != oneRow { // keeps the planner from making a join of the look-ups
+		end = " LIMIT 1"
 	}
 	if q.Lock {
 		end += " FOR UPDATE"
@@ -173,8 +219,28 @@ func (b *builder) find(s shape) string {
 	if q.Skip {
 		end += " SKIP LOCKED"
 	}
-	text := fmt.Sprintf("(%s) w CROSS JOIN LATERAL (SELECT %s FROM %s%s x WHERE %s%s) o",
-		list, names(t, q.Shown(), "x."), b.schema, t.Name, strings.Join(where, " AND "), end)
+	return fmt.Sprintf("%s%s x WHERE %s%s", b.schema, t.Name, strings.Join(where, " AND "), end), limit
+}
+
+// findOne is [builder.find] for one look-up, whose rows are x. Without the list and the subquery, the
+// server has fewer plan nodes to set up, which is most of what such a look-up costs.
+func (b *builder) findOne(s shape) string {
+	q := s.of.(*driver.Query)
+	var given []string
+	for _, c := range columnsOf(q.Table, q.Order()[:q.Equal+q.After]) {
+		given = append(given, b.parameter(typeNames[c.Type]))
+	}
+	text, _ := b.scan(s, given)
+	return text
+}
+
+// find returns what follows FROM: the rows that a query finds, as o.
+func (b *builder) find(s shape) string {
+	q := s.of.(*driver.Query)
+	t, by := q.Table, q.Order()
+	list := b.list(columnsOf(t, by[:q.Equal+q.After]), s.scalars)
+	scan, limit := b.scan(s, listed(q.Equal+q.After))
+	text := fmt.Sprintf("(%s) w CROSS JOIN LATERAL (SELECT %s FROM %s) o", list, names(t, q.Shown(), "x."), scan)
 	if q.Merged && s.scalars != oneRow {
 		text = fmt.Sprintf("(SELECT o.* FROM %s ORDER BY %s%s) o", text, sorted(t, by[q.Equal:], "o.", q.Descending), limit)
 	}
@@ -221,19 +287,23 @@ func (t *texts) reads(shapes []shape) *text {
 				selected[place] = "NULL::" + typeNames[kind]
 			}
 			selected[0] = fmt.Sprintf("%d::bigint", i)
+			find, qualifier := b.find, "o."
+			if s.scalars == oneRow && q.MaxBytes == 0 && (!q.Lock || len(shapes) == 1) { // a union can't lock
+				find, qualifier = b.findOne, "x."
+			}
 			used := map[driver.Type]int{}
 			var places []int
 			for _, c := range columnsOf(q.Table, q.Shown()) {
 				place := starts[c.Type] + used[c.Type]
 				used[c.Type]++
-				selected[place] = "o." + c.Name
+				selected[place] = qualifier + c.Name
 				places = append(places, place)
 			}
 			made.places = append(made.places, places)
 			if i > 0 {
 				b.WriteString("\nUNION ALL ")
 			}
-			fmt.Fprintf(b, "SELECT %s FROM %s", strings.Join(selected, ", "), b.find(s))
+			fmt.Fprintf(b, "(SELECT %s FROM %s)", strings.Join(selected, ", "), find(s))
 		}
 		return made
 	})
@@ -242,10 +312,31 @@ func (t *texts) reads(shapes []shape) *text {
 // zeros are placeholders for columns that an update does not set.
 var zeros = map[driver.Type]string{driver.Integer: "0", driver.Text: "''", driver.Bytes: "''::bytea"}
 
-// writes returns one statement that carries out all changes, if the rows of the tables that
-// come first are the same. It returns whether they are.
+// writes returns one statement that carries out all changes.
 func (t *texts) writes(shapes []shape) *text {
 	return t.text("write", shapes, func(b *builder) *text {
+		last := len(shapes) - 1
+		others := b.with(shapes[:last])
+		return &text{sql: others + b.change(shapes[last].of.(*driver.Change), shapes[last].scalars, "")}
+	})
+}
+
+// with returns the WITH clause that carries out changes, or "" if there are none.
+func (b *builder) with(shapes []shape) string {
+	if len(shapes) == 0 {
+		return ""
+	}
+	parts := make([]string, len(shapes))
+	for i, s := range shapes {
+		parts[i] = fmt.Sprintf("p%d AS (%s)", i, b.change(s.of.(*driver.Change), s.scalars, ""))
+	}
+	return "WITH " + strings.Join(parts, ",\n") + "\n"
+}
+
+// guesses returns one statement that carries out all changes, if the rows of the tables that
+// come first are the same. It returns whether they are.
+func (t *texts) guesses(shapes []shape) *text {
+	return t.text("guess", shapes, func(b *builder) *text {
 		var parts, held []string
 		condition := ""
 		for i, s := range shapes {
@@ -256,7 +347,7 @@ func (t *texts) writes(shapes []shape) *text {
 			condition = "(SELECT every FROM held)"
 			all := table.All()
 			first := b.n + 1
-			where := equals(table.Table, all[:table.Key], 0)
+			where := equals(table.Table, all[:table.Key], listed(table.Key))
 			list := b.list(table.Columns, s.scalars)
 			for j := table.Key; j < len(all); j++ {
 				where = append(where, fmt.Sprintf("x.%s IS NOT DISTINCT FROM w.c%d", table.Columns[j].Name, j))
@@ -301,7 +392,7 @@ func (b *builder) change(c *driver.Change, scalars columnSet, condition string) 
 	if c.Kind == driver.Delete {
 		// By the places of the rows: no plan for this scans the table.
 		return fmt.Sprintf("DELETE FROM %s WHERE ctid = ANY (ARRAY(SELECT o.ctid FROM (%s) w CROSS JOIN LATERAL (SELECT x.ctid FROM %s x WHERE %s LIMIT 1) o))%s",
-			table, list, table, strings.Join(equals(t, t.PrimaryKey(), 0), " AND "), strings.Replace(where, "WHERE", "AND", 1))
+			table, list, table, strings.Join(equals(t, t.PrimaryKey(), listed(t.Key)), " AND "), strings.Replace(where, "WHERE", "AND", 1))
 	}
 	end := ""
 	switch c.Kind {
@@ -339,7 +430,7 @@ func (t *texts) deleteAll(table *driver.Table, n int) *text {
 		key := table.PrimaryKey()[:n]
 		list := b.list(columnsOf(table, key), oneRow)
 		return &text{types: []driver.Type{driver.Integer}, sql: fmt.Sprintf("WITH d AS (DELETE FROM %s%s x USING (%s) w WHERE %s RETURNING 1) SELECT pg_catalog.count(*) FROM d",
-			b.schema, table.Name, list, strings.Join(equals(table, key, 0), " AND "))}
+			b.schema, table.Name, list, strings.Join(equals(table, key, listed(n)), " AND "))}
 	})
 }
 
@@ -367,28 +458,28 @@ func sorted(t *driver.Table, columns []int, qualifier string, descending bool) s
 	return all
 }
 
-// equals compares columns with those of the list, from one on.
-func equals(t *driver.Table, columns []int, from int) []string {
+// equals compares each column with the expression at its position.
+func equals(t *driver.Table, columns []int, given []string) []string {
 	all := make([]string, len(columns))
 	for i, c := range columns {
-		all[i] = fmt.Sprintf("x.%s = w.c%d", t.Columns[c].Name, from+i)
+		all[i] = "x." + t.Columns[c].Name + " = " + given[i]
 	}
 	return all
 }
 
-// listed names columns of the list.
-func listed(from, n int) string {
+// listed names the first n columns of the list.
+func listed(n int) []string {
 	all := make([]string, n)
 	for i := range all {
-		all[i] = fmt.Sprintf("w.c%d", from+i)
+		all[i] = fmt.Sprintf("w.c%d", i)
 	}
-	return strings.Join(all, ", ")
+	return all
 }
 
 // lists appends the parameters for rows: a value or an array for each column.
-func lists(args []any, columns []driver.Column, r driver.Rows, scalars columnSet) []any {
-	for i, c := range columns {
-		switch {
+func lists(args []any, t *driver.Table, columns []int, r driver.Rows, scalars columnSet) []any {
+	for i, column := range columns {
+		switch c := t.Columns[column]; {
 		case scalars.has(i):
 			args = append(args, r.Values[i])
 		case c.Type == driver.Integer:

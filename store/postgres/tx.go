@@ -141,13 +141,12 @@ func (t *Tx) neededWAL() walWrite {
 // that is no longer the transaction of the earlier requests.
 func (t *Tx) askCallersState() *statement {
 	before := t.snapshot.transaction
-	ask := t.store.askState(&t.snapshot.sessionState)
-	fill := ask.onRow
-	ask.onRow = func(row []any) {
-		fill(row)
+	const text = selectState + ", (pg_catalog.date_part('epoch', pg_catalog.now()) * 1000000)::bigint"
+	return &statement{text: text, types: append(slices.Clip(stateTypes), driver.Integer), onRow: func(row []any) {
+		t.snapshot.sessionState = t.store.noteState(row)
+		t.snapshot.transaction = row[len(stateTypes)].(int64)
 		t.wasEnded = before != 0 && before != t.snapshot.transaction
-	}
-	return ask
+	}}
 }
 
 // queueWAL makes the commit of a caller's transaction wait for the standby, also if it only finds duplicates.
@@ -266,8 +265,8 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	if first, ok := t.s.(*beginningSession); ok {
 		for _, st := range x.queued {
 			st.keep() // the caller may use its memory again
+			first.hold(t.store.texts, st)
 		}
-		first.first = append(first.first, x.queued...)
 		first.writes = first.writes || x.wrote
 		return nil
 	}
