@@ -30,6 +30,13 @@ func (a application) ship(t *testing.T, id string, payload any) (err error) {
 	return err
 }
 
+// shipUntilCached records the job that creates the queue, and the one that finds it.
+func (a application) shipUntilCached(t *testing.T) {
+	t.Helper()
+	require.NoError(t, a.ship(t, "creates", 1))
+	require.NoError(t, a.ship(t, "finds", 1))
+}
+
 // shipAndUndo records a job of a new revision for integers, rolls both back to a savepoint, and commits.
 func (a application) shipAndUndo(t *testing.T) {
 	t.Helper()
@@ -51,6 +58,11 @@ var outdatedCacheCases = map[string]func(t *testing.T, app, other application){
 		require.NoError(t, registerShip(t.Context(), other, "integer"))
 		require.NoError(t, app.ship(t, "2", 2))
 	},
+	"new revision in a known queue": func(t *testing.T, app, other application) {
+		app.shipUntilCached(t)
+		require.NoError(t, registerShip(t.Context(), other, "string"))
+		require.ErrorAs(t, app.ship(t, "1", 1), new(*occurrence.PayloadInvalidError))
+	},
 	"duplicate": func(t *testing.T, app, other application) {
 		require.NoError(t, other.ship(t, "1", 1))
 		require.NoError(t, app.ship(t, "1", 1))
@@ -58,6 +70,20 @@ var outdatedCacheCases = map[string]func(t *testing.T, app, other application){
 		require.ErrorAs(t, app.ship(t, "2", 3), new(*occurrence.IDConflictError))
 		require.NoError(t, app.ship(t, "2", 2))
 		require.Equal(t, 2, app.count(t, "occurrences"))
+	},
+	"new trigger in a known queue": func(t *testing.T, app, other application) {
+		app.shipUntilCached(t)
+		_, err := app.db.ExecContext(t.Context(), "DELETE FROM countersign.queue_triggers") // as after a restore
+		require.NoError(t, err)
+		require.NoError(t, app.ship(t, "1", 1))
+		require.Equal(t, 1, app.count(t, "queue_triggers"))
+	},
+	"erased queue": func(t *testing.T, app, other application) {
+		app.shipUntilCached(t)
+		_, err := app.db.ExecContext(t.Context(), "DELETE FROM countersign.queues") // a late transaction can leave a row of its trigger
+		require.NoError(t, err)
+		require.NoError(t, app.ship(t, "1", 1))
+		require.Len(t, claimJobs(t, other, 1, 0), 1)
 	},
 	"undone trigger and queue": func(t *testing.T, app, other application) {
 		app.shipAndUndo(t)

@@ -19,6 +19,9 @@ func New(h *txn.Handle) *Answers {
 	return &Answers{db: h.DB}
 }
 
+// prunedThrough finds the row that says how far the answers of a handler were pruned.
+var prunedThrough = schema.AnswerByID.Show("published_at")
+
 // LockMessage implements [once.Tx].
 func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Record, err error) {
 	if err := key.Check(); err != nil {
@@ -32,15 +35,20 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 		if err := ReserveMessage(ctx, tx, key); err != nil {
 			return err
 		}
-		read, pruned := schema.AnswerByID.Find(schema.AnswerRow{Record: once.Record{Key: key}}, schema.PrunedRow(key.Handler, time.Time{})), time.Time{}
-		if err := tx.Read(ctx, &read.Read); err != nil {
+		answers := schema.AnswerByID.Find(schema.AnswerRow{Record: once.Record{Key: key}})
+		marks := prunedThrough.Find()
+		if !key.PublishedNow {
+			marks.Add(schema.PrunedRow(key.Handler, time.Time{}))
+		}
+		if err := tx.Read(ctx, &answers.Read, &marks.Read); err != nil {
 			return err
 		}
-		for row := range read.Each {
-			if row.ID != "" {
-				found = &row.Record
-				return notePublication(ctx, tx, row, key)
-			}
+		for row := range answers.Each {
+			found = &row.Record
+			return notePublication(ctx, tx, row, key)
+		}
+		var pruned time.Time
+		for row := range marks.Each {
 			pruned = row.PublishedAt
 		}
 		if key.PublishedNow {

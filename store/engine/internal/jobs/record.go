@@ -81,7 +81,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 			places = append(places, i)
 		}
 		if len(places) > 0 {
-			err = q.execute(ctx, r)
+			err = q.executeRecords(ctx, r)
 		}
 		switch {
 		case err == nil:
@@ -114,24 +114,34 @@ func (b *queueBatch) record(r *queueRequest, now time.Time) {
 		id := schema.IDOf(p.ID)
 		var existing *queuerules.Item
 		if known, ok := queue.known[id]; ok {
-			existing = &queuerules.Item{Sum: known.Sum, Occurrence: occurrence.Occurrence{Kind: occurrence.Kind(known.Kind)}}
+			existing = recordedItem(known)
 		}
 		added, result := queuerules.DecideRecord(existing, p.Revision, r.scope, p, now)
 		r.results[n] = result
 		if added == nil {
 			continue
 		}
-		queue.last = max(queue.last+1, numberAt(now))
-		added.Number = queue.last
-		added.Cause = r.cause
-		added.Trace = r.trace
+		queue.known[id] = r.stamp(added, queue.key, queue.last, now)
+		queue.last = added.Number
 		queue.items[id] = &openItem{Item: *added, dirty: true}
-		queue.known[id] = schema.IDRow{Queue: queue.key, ID: id, Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
 		if queue.queueTriggers[p.Trigger] == nil {
 			queue.queueTriggers[p.Trigger] = &openTrigger{}
 		}
 		r.HasWrites = true
 	}
+}
+
+// recordedItem returns as much of a job as the rules need to tell a duplicate from a conflict.
+func recordedItem(row schema.IDRow) *queuerules.Item {
+	return &queuerules.Item{Sum: row.Sum, Occurrence: occurrence.Occurrence{Kind: occurrence.Kind(row.Kind)}}
+}
+
+// stamp gives a new job its origin, and a number after last. It returns the row of its id.
+func (r *queueRequest) stamp(added *queuerules.Item, queue int64, last uint64, now time.Time) schema.IDRow {
+	added.Number = max(last+1, numberAt(now))
+	added.Cause = r.cause
+	added.Trace = r.trace
+	return schema.IDRow{Queue: queue, ID: schema.IDOf(added.ID), Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
 }
 
 // numberAt returns the least number that an occurrence gets at a time. Processes that record at

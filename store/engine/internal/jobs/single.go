@@ -1,0 +1,110 @@
+package jobs
+
+import (
+	"context"
+	"errors"
+
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/trigger"
+)
+
+// A handler's follow-up job is the most common record, and shares its transaction with no other request. It needs none of the
+// bookkeeping of a [queueBatch], and reads only the columns that decide it.
+
+var (
+	queueExists        = schema.QueueTable.Query("queue_key", "").Show("queue_key")
+	queueTriggerExists = queueTriggerByID.Show("queue_key")
+	lastNumber         = lastOccurrence.Show("number")
+	contentByID        = numberByID.Show("payload_sum kind")
+	onlyNewestRevision = newestTrigger.Show("revision")
+	onlyNewestSchema   = newestTrigger.Show("revision schema")
+)
+
+// errNeedsBatch says that a record must create its queue, or its trigger in the queue.
+var errNeedsBatch = errors.New("engine: the record needs a batch")
+
+// executeRecords is [Queues.execute] for a request that records.
+func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
+	isSingle := q.uncommitted != nil && len(r.records) == 1 && r.records[0].OrderKey == ""
+	if !isSingle {
+		return q.execute(ctx, r)
+	}
+	queue, isKnown := txn.RecallKey(q.rows, schema.QueueByScope, schema.QueueRow{Scope: r.scope})
+	if !isKnown {
+		return q.execute(ctx, r)
+	}
+	err := q.change(ctx, r.op, func(ctx context.Context, tx driver.Tx) error { return recordSingle(ctx, tx, queue, r) })
+	switch {
+	case err != nil:
+		return err
+	case errors.Is(r.Err, errNeedsBatch):
+		return q.execute(ctx, r)
+	case r.HasWrites:
+		q.changed(queueNotice(r.scope.EventStore))
+	}
+	return r.Err
+}
+
+// recordSingle decides and writes the only record of a request. queue is the key that its queue had when it was seen last. As in
+// a batch, the request gets the verdict, and an error is the database's.
+func recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueRequest) error {
+	r.Err = nil
+	r.HasWrites = false
+	p := r.records[0]
+	checkedWith := r.triggers[p.Trigger]
+	revisionQuery := onlyNewestRevision
+	if checkedWith.isProvisional() {
+		revisionQuery = onlyNewestSchema
+	}
+	id := schema.IDOf(p.ID)
+	queues := queueExists.Find(schema.QueueRow{Key: queue})
+	queueTriggers := queueTriggerExists.Find(schema.QueueTriggerRow{Queue: queue, Trigger: p.Trigger})
+	last := lastNumber.Find(schema.OccurrenceRow{Queue: queue})
+	last.Limit = 1
+	ids := contentByID.Find(schema.IDRow{Queue: queue, ID: id})
+	revisions := revisionQuery.Find(schema.TriggerRow{EventStore: r.scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: p.Trigger}}})
+	revisions.Limit = 1
+	if err := tx.Read(ctx, &queues.Read, &queueTriggers.Read, &last.Read, &ids.Read, &revisions.Read); err != nil {
+		return err
+	}
+	var stored trigger.Definition
+	for row := range revisions.Each {
+		stored = row.Definition
+	}
+	if !checkedWith.matches(stored) {
+		r.Err = errTriggerChanged
+		return nil
+	}
+	isRegistered := stored.Revision != 0
+	if isRegistered && (queues.Found.Len() == 0 || queueTriggers.Found.Len() == 0) {
+		r.Err = errNeedsBatch
+		return nil
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	now = eventrules.Microseconds(now)
+	var existing *queuerules.Item
+	for row := range ids.Each {
+		existing = recordedItem(row)
+	}
+	added, result := queuerules.DecideRecord(existing, p.Revision, r.scope, p, now)
+	r.results = []occurrence.Recorded{result}
+	if added == nil {
+		return nil
+	}
+	var previous uint64
+	for row := range last.Each {
+		previous = row.Number
+	}
+	idRow := r.stamp(added, queue, previous, now)
+	r.HasWrites = true
+	tx.Notify(queueNotice(r.scope.EventStore))
+	return tx.Write(ctx, schema.OccurrenceTable.Insert(schema.NewOccurrenceRow(queue, *added, now)).Write, schema.IDTable.Insert(idRow).Write)
+}
