@@ -194,6 +194,7 @@ type transaction struct {
 	session    *mongo.Session
 	queued     []driver.Write
 	locked     []lockedRow // that no other transaction may have changed
+	reserved   []string    // names whose reservation waits for the first read: see Reserve
 	told       []string    // notices, which are sent after the commit; those of a caller's transaction, with its last writes
 	skipper    skipper
 	last       bool
@@ -283,7 +284,7 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 			t.skipper.sets = append(t.skipper.sets, lockSet{rows: slices.Clone(t.locked[before:]), canSkip: r.Skip})
 		}
 	}
-	return nil
+	return t.sendReservations(ctx)
 }
 
 // Write implements [driver.Tx].
@@ -312,15 +313,32 @@ func (t *transaction) DeleteAll(ctx context.Context, table *driver.Table, key ..
 
 // Reserve implements [driver.Tx]. It inserts a document and deletes it again: another
 // transaction that does the same meanwhile fails, and begins again.
+//
+// A caller's transaction must begin with a read, so there the reservation follows the request's own. The
+// order makes no difference, because the first command takes the snapshot of all.
 func (t *transaction) Reserve(ctx context.Context, name string) error {
 	if err := t.flush(ctx); err != nil {
 		return err
 	}
-	one := bson.D{{Key: "_id", Value: "reserved\x00" + name}}
+	t.reserved = append(t.reserved, name)
+	if t.joined && !t.read {
+		return nil
+	}
+	return t.sendReservations(ctx)
+}
+
+func (t *transaction) sendReservations(ctx context.Context) error {
+	if len(t.reserved) == 0 {
+		return nil
+	}
 	b := t.store.newBulk()
-	b.matches++
-	b.add(nil, mongo.NewClientUpdateOneModel().SetFilter(one).SetUpdate(bson.D{turn}).SetUpsert(true))
-	b.add(nil, mongo.NewClientDeleteOneModel().SetFilter(one))
+	for _, name := range t.reserved {
+		one := bson.D{{Key: "_id", Value: "reserved\x00" + name}}
+		b.matches++
+		b.add(nil, mongo.NewClientUpdateOneModel().SetFilter(one).SetUpdate(bson.D{turn}).SetUpsert(true))
+		b.add(nil, mongo.NewClientDeleteOneModel().SetFilter(one))
+	}
+	t.reserved = nil
 	return t.send(ctx, b)
 }
 
@@ -505,6 +523,9 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 	x := &transaction{store: t.s, session: t.open.session, joined: true, read: t.read}
 	defer func() { t.read = x.read }()
 	err := body(ctx, struct{ driver.Tx }{x}) // it can't commit, and so it can't guess
+	if err == nil {
+		err = x.sendReservations(ctx) // of a request that has read nothing
+	}
 	if x.last = true; err == nil {
 		err = x.flush(ctx)
 	}

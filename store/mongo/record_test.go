@@ -5,9 +5,11 @@ import (
 	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -27,7 +29,38 @@ func TestQueriesOfARecord(t *testing.T) {
 	record() // creates the trigger and the queue
 	record() // finds the queue
 	queries := slices.DeleteFunc(seen.ofUsual(t, record), func(name string) bool { return name != "find" })
-	assert.Len(t, queries, 4, "the queue, its last job, the job's id and the trigger")
+	assert.Len(t, queries, 3, "the rows that are found by their keys, the queue's last job, and the trigger")
 	_, err := occurrence.NewClient(s, countersign.DefaultScope()).Read(t.Context(), "ship", strconv.Itoa(jobs))
 	require.NoError(t, err)
+}
+
+// docs/once.md lists these numbers. It adds one for a write of the handler's.
+func TestCommandsOfAMessageAndItsCompletion(t *testing.T) {
+	t.Parallel()
+	var seen commands
+	s := made(t, &mongo.Options{PollOnly: true}, seen.monitor, "a")
+	jobs := 0
+	handle := func() {
+		jobs++
+		id := strconv.Itoa(jobs)
+		_, err := once.Do(t.Context(), s, once.Message{Handler: "sell", ID: id}, func(ctx context.Context, tx *mongo.Tx) (int, error) {
+			return 0, tx.Record(ctx, "ship", id, nil)
+		})
+		require.NoError(t, err)
+	}
+	handle() // creates the trigger and the queue
+	handle() // finds the queue
+	assert.Equal(t, []string{
+		"find", "bulkWrite", // the answer, and the message's lock
+		"find", "find", "find", "bulkWrite", // the job
+		"bulkWrite", "commitTransaction", // the answer
+	}, seen.ofUsual(t, handle))
+
+	claimed, err := s.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Worker: "w", Max: 1, Lease: time.Hour})
+	require.NoError(t, err)
+	require.Len(t, claimed, 1)
+	before := len(seen.names())
+	require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *mongo.Tx) error { return claimed[0].Complete(ctx, tx) }))
+	sent := slices.DeleteFunc(seen.names()[before:], func(name string) bool { return name == "hello" }) // asks for the time
+	assert.Equal(t, []string{"find", "find", "bulkWrite", "commitTransaction"}, sent)
 }
