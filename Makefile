@@ -13,6 +13,8 @@ EVENTS    ?=
 SERVERS   := $(GO) run ./internal/testservers
 # Runs the tests of the modules that follow it.
 RUNTESTS   = $(GO) run ./internal/testing/runtests -match '$(value MATCH)' -events '$(EVENTS)'
+# Shows the output of benchmarks, and turns it into a table and a chart.
+BENCHTABLE = tee /dev/stderr | $(GO) run ./internal/testing/benchtable -chart docs/readme-job.svg
 # The folders of this module and of the modules inside it.
 MODULES   := $(sort $(dir $(shell find . -name go.mod -not -path './.*')))
 # All clones share the tools in the user's cache.
@@ -111,12 +113,19 @@ fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
 	done
 
 .PHONY: bench
-bench: ## run the benchmarks with servers, and print a table of ratios
-	@$(SERVERS) -- $(MAKE) --no-print-directory bench-here | tee /dev/stderr | $(GO) run ./internal/testing/benchtable
+bench: ## run the benchmarks with servers, print a table of ratios, and draw the README's chart
+	@$(SERVERS) -- $(MAKE) --no-print-directory bench-here | $(BENCHTABLE)
+
+.PHONY: bench-readme
+bench-readme: ## do so only for the README's job, in a few minutes
+	@$(SERVERS) -- $(MAKE) --no-print-directory bench-readme-here | $(BENCHTABLE)
+
+.PHONY: bench-readme-here
+bench-readme-here:
+	@cd bench && $(GO) test -run '^$$' -bench Message -benchtime 7000x -timeout 60m .
 
 .PHONY: bench-here
-bench-here:
-	@cd bench && $(GO) test -run '^$$' -bench Message -benchtime 5000x -timeout 60m .
+bench-here: bench-readme-here
 	@$(GO) test -run '^$$' -bench 'Commit|Once|AppendWithReceipt|AppendToMany' -benchtime $(BENCHTIME) -timeout 60m ./store/sqlite ./store/postgres
 	@$(GO) test -run '^$$' -bench AppendBatch -benchtime 300x -timeout 60m ./store/sqlite ./store/postgres
 	@$(GO) test -run '^$$' -bench 'Behind(Log|Events)' -benchtime 4000x -timeout 60m ./store/sqlite ./store/postgres

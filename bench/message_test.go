@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	messageTurns    = 5  // of each side; the result is their median
-	invoiceHandlers = 16 // that a worker runs at the same time
-	warmUpMessages  = 10 // of each caller, which open connections and prepare statements
+	messageTurns    = 7   // of each side; the result is their median
+	invoiceHandlers = 16  // that a worker runs at the same time
+	warmUpMessages  = 120 // of each caller, which open connections, and prepare and plan statements
 
 	createShop = `CREATE TABLE orders (id text PRIMARY KEY); CREATE TABLE invoices (id text PRIMARY KEY);
 		CREATE TABLE inbox (id text PRIMARY KEY, answer text)`
@@ -42,12 +42,13 @@ type shopTimer func(b *testing.B, s shop, callers, n int) time.Duration
 
 func compareShops(b *testing.B, timeShop shopTimer) {
 	for _, database := range []struct {
-		name string
-		open func(*testing.B) (this, peer shop)
+		name  string
+		isFar bool
+		open  func(*testing.B) (this, peer shop)
 	}{
-		{"sqlite", sqliteShops},
-		{"postgres", func(b *testing.B) (this, peer shop) { return postgresShops(b, 0) }},
-		{"postgres+1ms", func(b *testing.B) (this, peer shop) { return postgresShops(b, time.Millisecond) }},
+		{"sqlite", false, sqliteShops},
+		{"postgres", false, func(b *testing.B) (this, peer shop) { return postgresShops(b, 0) }},
+		{"postgres+1ms", true, func(b *testing.B) (this, peer shop) { return postgresShops(b, time.Millisecond) }},
 	} {
 		for _, callers := range []int{1, callers} {
 			b.Run(fmt.Sprintf("%s/callers=%d", database.name, callers), func(b *testing.B) {
@@ -56,6 +57,9 @@ func compareShops(b *testing.B, timeShop shopTimer) {
 				timeShop(b, peer, callers, min(b.N, warmUpMessages*callers))
 				turns := min(b.N, messageTurns)
 				n := b.N / turns
+				if database.isFar && callers == 1 { // all its time is waiting, which varies little
+					n = max(n/5, 1)
+				}
 				var rates, peerRates, ratios []float64
 				for range turns {
 					rate := float64(n) / timeShop(b, this, callers, n).Seconds()
