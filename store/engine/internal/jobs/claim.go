@@ -19,6 +19,8 @@ import (
 var (
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	dueIndex              = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at attempt priority order_key")
+	dueBehind             = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at attempt priority order_key")
+	leasesBehind          = dueBehind.Show("queue_key number trigger_id phase at")
 	latestLeases          = dueIndex.Reversed().Show("queue_key number trigger_id phase at")
 	firstOfOrder          = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")
 	countLeases           = schema.QueueTriggerTable.Setting("leases")
@@ -111,6 +113,7 @@ func (q *Queues) claimDue(ctx context.Context, req occurrence.ClaimOccurrences, 
 			case err != nil:
 				return nil, 0, err
 			case len(c.claimed) > 0:
+				state.update(req.Triggers, func(m *claimMemory) { m.times.claimed += len(c.claimed) })
 				return c.claimed, search.next, nil
 			case c.skipped:
 				locked = errTriggerLocked

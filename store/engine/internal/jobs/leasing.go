@@ -45,6 +45,7 @@ type dueTrigger struct {
 	schema.QueueTriggerRow
 	scope  countersign.Scope
 	phases []schema.Phase // in which something is due
+	floors floors
 }
 
 // A claimTrigger is what a claim knows about one trigger.
@@ -235,13 +236,13 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for _, l := range c.queueTriggers {
 		locked.Add(l.QueueTriggerRow)
 		if windows[l.window] == nil {
-			read := dueIndex.Find()
+			read := dueBehind.Find()
 			read.Limit = l.window
 			windows[l.window] = read
 			reads = append(reads, &read.Read)
 		}
 		for _, p := range l.phases {
-			windows[l.window].Add(l.In(p))
+			windows[l.window].Add(l.floors.lookUp(l.QueueTriggerRow, p))
 		}
 	}
 	if err := tx.Read(ctx, reads...); err != nil {
@@ -297,7 +298,7 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 // That read has no limit: ended leases that were passed over count too, and MongoDB then finds
 // the cancelled jobs with the same query.
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
-	leases := latestLeases.Find()
+	leases := leasesBehind.Find()
 	firsts := firstOfOrder.Find()
 	firsts.Limit = 1
 	held := heldPlaces.Find()
@@ -306,7 +307,7 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 		if l.Leases+c.request.Max > l.rule.Settings.LiveLeases {
 			l.Leases = 0
 			l.rule.Live = 0
-			leases.Add(l.In(schema.Leased))
+			leases.Add(l.floors.lookUp(l.QueueTriggerRow, schema.Leased))
 			counted[l] = true
 		}
 		asked := map[string]bool{"": true}

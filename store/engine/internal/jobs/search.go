@@ -15,22 +15,27 @@ import (
 // triggersPerClaim is how many triggers of different queues one transaction of a claim looks at.
 const triggersPerClaim = 64
 
-var firstInPhase = dueIndex.Show("queue_key number trigger_id phase at attempt event_store wake_at")
+var firstInPhase = dueBehind.Show("queue_key number trigger_id phase at attempt event_store wake_at")
 
 // A search finds the triggers that have something to claim, without a transaction. In a small scope it looks at all triggers.
 // In a large one it takes them from the wake index, a few at a time.
 type search struct {
-	queues  *Queues
-	request occurrence.ClaimOccurrences
-	state   *scopeState
-	index   *wakeScan // nil in a small scope
+	queues   *Queues
+	request  occurrence.ClaimOccurrences
+	state    *scopeState
+	index    *wakeScan // nil in a small scope
+	shortcut shortcut  // for the next look at a small scope, or zero
 
 	isDone bool          // it has returned all due triggers
 	next   time.Duration // until another job is due, or a lease ends
 }
 
 func newSearch(q *Queues, req occurrence.ClaimOccurrences, state *scopeState) *search {
-	return &search{queues: q, request: req, state: state, next: time.Hour}
+	s := &search{queues: q, request: req, state: state, next: time.Hour}
+	if cut := state.recall(req.Triggers).shortcut; time.Now().Before(cut.until) {
+		s.shortcut = cut
+	}
+	return s
 }
 
 func wantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
@@ -43,23 +48,33 @@ func (s *search) nextTriggers(ctx context.Context) ([]dueTrigger, error) {
 		return s.nextIndexed(ctx)
 	}
 	var p probe
+	var began time.Time
+	cut := s.shortcut
+	s.shortcut = shortcut{} // if it finds nothing, a full look follows
 	view, err := s.queues.readSmallScope(ctx, s.state, func(known queueView) []*driver.Read {
-		p = s.newProbe(known)
+		p = s.newProbe(known, cut)
+		began = time.Now()
 		return []*driver.Read{&p.heads.Read, &p.leases.Read}
 	})
 	if err != nil {
 		return nil, err
 	}
+	took := time.Since(began)
 	now, err := s.queues.db.Now(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if view.isLarge() {
+	switch {
+	case view.isLarge():
 		s.index = newWakeScan(s.queues, s.request, s.state, view, now)
 		return s.nextIndexed(ctx)
+	case cut.floors == nil:
+		s.isDone = true
+		s.state.noteOrdered(p.heads.Rows())
+		return s.dueTriggers(view, p, now), s.tryShortcut(ctx, view, p, took, now)
+	case now.Before(cut.storeTime): // the clock was set back, so new leases can be below the floors
+		return nil, nil
 	}
-	s.isDone = true
-	s.state.noteOrdered(p.heads.Rows())
 	return s.dueTriggers(view, p, now), nil
 }
 
@@ -77,7 +92,7 @@ func (s *search) nextIndexed(ctx context.Context) ([]dueTrigger, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := s.newProbe(view)
+	p := s.newProbe(view, shortcut{})
 	if err := s.queues.db.Read(ctx, &p.heads.Read, &p.leases.Read); err != nil {
 		return nil, err
 	}
@@ -93,27 +108,34 @@ func (s *search) nextIndexed(ctx context.Context) ([]dueTrigger, error) {
 type probe struct {
 	heads  *table.Read[schema.OccurrenceRow] // the first job in each unfinished phase
 	leases *table.Read[schema.OccurrenceRow] // of the triggers that may be at their limit
+
+	shortcut shortcut // that it takes, or zero
 }
 
-func findHeads(triggers []schema.QueueTriggerRow) *table.Read[schema.OccurrenceRow] {
+func findHeads(triggers []schema.QueueTriggerRow, cut shortcut) *table.Read[schema.OccurrenceRow] {
 	heads := firstInPhase.Find()
 	heads.Limit = 1
 	for _, t := range triggers {
+		floors := cut.floors[t.Key()]
 		for _, phase := range unfinished {
-			heads.Add(t.In(phase))
+			// Finished jobs leave entries among the live leases, which no floor can skip. So ended leases wait for a full look.
+			if floors == nil || phase != schema.Leased {
+				heads.Add(floors.lookUp(t, phase))
+			}
 		}
 	}
 	return heads
 }
 
-func (s *search) newProbe(view queueView) probe {
+func (s *search) newProbe(view queueView, cut shortcut) probe {
 	wanted := slices.DeleteFunc(slices.Clone(view.queueTriggers), func(t schema.QueueTriggerRow) bool {
 		return !wantsTrigger(s.request, t.Trigger)
 	})
-	p := probe{heads: findHeads(wanted), leases: latestLeases.Find()}
+	p := probe{heads: findHeads(wanted, cut), leases: latestLeases.Find(), shortcut: cut}
 	for _, t := range wanted {
 		// A worker that polls a trigger at its limit needs no transaction to learn that.
-		if limit := queuerules.WithDefaults(t.Settings).LiveLeases; s.request.Wait > 0 && t.Leases >= limit {
+		limit := queuerules.WithDefaults(t.Settings).LiveLeases
+		if s.request.Wait > 0 && t.Leases >= limit && cut.floors == nil {
 			p.leases.Limit = max(p.leases.Limit, limit)
 			p.leases.Add(t.In(schema.Leased))
 		}
@@ -147,7 +169,7 @@ func (s *search) dueTriggers(view queueView, p probe, now time.Time) (due []dueT
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
 		mayQuarantine := attempts[key] >= rule.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == countAgain
 		if phases[key] != nil && (rule.HasRoom() || mayQuarantine && t.Paused.At.IsZero()) {
-			due = append(due, dueTrigger{t, view.scopes[t.Queue], phases[key]})
+			due = append(due, dueTrigger{t, view.scopes[t.Queue], phases[key], p.shortcut.floors[key]})
 		}
 	}
 	return due

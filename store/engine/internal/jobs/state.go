@@ -16,9 +16,9 @@ type scopeState struct {
 	jobs      jobSweep
 	schedules scheduleSweep
 
-	mu        sync.Mutex
-	view      queueView
-	rotations map[string]rotation // by the triggers that claims ask for
+	mu       sync.Mutex
+	view     queueView
+	memories map[string]claimMemory // by the triggers that claims ask for
 
 	// unindexed are the triggers whose first jobs are missing from the wake index, with the Unix time in µs when one is due.
 	unindexed map[schema.QueueTriggerKey]int64
@@ -28,10 +28,10 @@ type scopeState struct {
 	hasStranded bool
 }
 
-// maxScopes and maxRotations bound the memory of programs whose claims keep changing.
+// maxScopes and maxMemories bound the memory of programs whose claims keep changing.
 const (
-	maxScopes    = 10_000
-	maxRotations = 100
+	maxScopes   = 10_000
+	maxMemories = 100
 )
 
 // scopeStates has the state of each scope. The zero value is empty.
@@ -67,21 +67,31 @@ func (s *scopeState) keepView(view queueView) {
 	s.view = view
 }
 
-func rotationName(triggers []string) string { return strings.Join(triggers, "\x00") }
-
-func (s *scopeState) lastRotation(triggers []string) rotation {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.rotations[rotationName(triggers)]
+// A claimMemory is what the claims for the same triggers pass on to each other.
+type claimMemory struct {
+	rotation rotation  // in a large scope
+	times    lookTimes // in a small one
+	shortcut shortcut
 }
 
-func (s *scopeState) keepRotation(triggers []string, r rotation) {
+func memoryName(triggers []string) string { return strings.Join(triggers, "\x00") }
+
+func (s *scopeState) recall(triggers []string) claimMemory {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.rotations) >= maxRotations {
-		clear(s.rotations)
+	return s.memories[memoryName(triggers)]
+}
+
+func (s *scopeState) update(triggers []string, change func(*claimMemory)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	name := memoryName(triggers)
+	memory := s.memories[name]
+	change(&memory)
+	if len(s.memories) >= maxMemories {
+		clear(s.memories)
 	}
-	txn.Put(&s.rotations, rotationName(triggers), r)
+	txn.Put(&s.memories, name, memory)
 }
 
 // dueUnindexed returns the wanted triggers among the unindexed ones that are due, and how long it takes until the next one is.

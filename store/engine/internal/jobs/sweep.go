@@ -150,7 +150,7 @@ func (q *Queues) sweepTriggers(ctx context.Context, state *scopeState, queue int
 	if err != nil {
 		return false, err
 	}
-	read := findHeads(viewOf(scopes, rows).queueTriggers)
+	read := findHeads(viewOf(scopes, rows).queueTriggers, shortcut{})
 	if err := q.db.Read(ctx, &read.Read); err != nil {
 		return false, err
 	}

@@ -47,7 +47,7 @@ type wakeScan struct {
 func newWakeScan(q *Queues, req occurrence.ClaimOccurrences, state *scopeState, view queueView, now time.Time) *wakeScan {
 	s := &wakeScan{queues: q, request: req, state: state, now: now, hasMoreTimers: true}
 	s.lastTimer.Wake = schema.TimedWake(req.Scope.EventStore, 0)
-	s.ready = newReadyScan(req, view, state.lastRotation(req.Triggers))
+	s.ready = newReadyScan(req, view, state.recall(req.Triggers).rotation)
 	s.unindexed, s.next = state.dueUnindexed(func(trigger string) bool { return wantsTrigger(req, trigger) }, now)
 	return s
 }
@@ -124,7 +124,7 @@ func (s *wakeScan) nextReady(ctx context.Context) ([]schema.QueueTriggerKey, err
 	if err != nil {
 		return nil, err
 	}
-	s.state.keepRotation(s.request.Triggers, s.ready.rotation)
+	s.state.update(s.request.Triggers, func(m *claimMemory) { m.rotation = s.ready.rotation })
 	var keys []schema.QueueTriggerKey
 	for _, row := range found {
 		keys = append(keys, row.QueueTrigger())
