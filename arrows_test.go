@@ -12,7 +12,7 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/digest", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
+	{"", "internal/digest", "internal/httpchain", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
 	{"audit", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/operator"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
@@ -38,6 +38,7 @@ var floors = [][]string{
 	{"storetest", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
 	{"internal/testing/backendtest"},
 	{"examples/quickstart", "examples/orders", "examples/readmodel", "examples/shop", "examples/worker", "cmd/countersign", "internal/testing/benchtable", "internal/testing/differential", "internal/testing/simulation", "internal/testing/sizes", "internal/testing/runtests", "internal/snippets", "internal/testservers", "internal/upgrade", "internal/testing/install", "internal/testing/conversion", "internal/testing/sqlitesuite"},
+	{"internal/testing/routers"},
 }
 
 func TestArrowsPointDown(t *testing.T) {

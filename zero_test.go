@@ -53,6 +53,7 @@ var functions = []any{
 	eventlog.NewObserver, eventlog.NewTxObserver[*memory.Tx], eventlog.WaitObserved, eventlog.Events, eventlog.Follow,
 	receipt.Append, receipt.Record, receipt.Get, receipt.List, receipt.GetOrPropose, receipt.RefusesDelivery,
 	once.Do[int, *memory.Tx], once.AckSafe, once.IsDeadLetter, once.Refuse, idempotency.Handler[*memory.Tx],
+	idempotency.Middleware[*memory.Tx], idempotency.Tx[*memory.Tx], idempotency.Rollback,
 	ops.Status, ops.List, ops.Show, ops.Do,
 	store.Atomically, store.CapabilitiesOf, store.CheckContext, store.CheckHandle,
 	memory.Open, memory.OpenWith, sqlite.Open, sqlite.OpenReadOnly, sqlite.New, sqlite.Migrate, sqlite.Classify,
