@@ -1,121 +1,292 @@
 package relay
 
 import (
+	"context"
 	"maps"
 	"sync"
 	"time"
 )
 
 const (
-	slowCall          = 3 * time.Second // or a tenth of the relay's timeout, if that is less
-	firstPostponement = time.Minute
+	slowCall   = 3 * time.Second      // or a tenth of the relay's timeout, if that is less
+	timeSlice  = 3 * time.Second      // how long an owner keeps a place that others may need
+	slowMemory = LongestRetry * 3 / 2 // how long slow calls are remembered: until after their retries
+	maxPlaces  = 1 << 24              // so that no product overflows
+
+	heldPerFree     = 9 // a kind leaves one place free for so many that it holds
+	hangingPerFree  = 3 // the same for the slow kinds together, after a slow call has failed
+	guaranteedShare = 4 // the slow kinds together can always have one in so many places
 )
 
-// A bulkhead keeps kinds whose receivers hang from taking all places of a relay. A kind hangs while
-// its slow failures outnumber its other results. Once these failures exceed half of the places,
-// the hanging kinds share a quarter of the places.
+// A bulkhead divides the places of a relay among the kinds of effects, so that a receiver that hangs delays
+// no others. A place is one owner whose effects are being published.
 //
-// A claim can't leave out a kind. So the relay claims their other owners too, and postpones them
-// in the store, which uncovers the owners behind them. It is safe for concurrent use.
+//   - Each claim says how much room each kind has. The store prefers the kinds with the most, wherever they
+//     are in the backlog. Owners without room stay unclaimed, which costs no write.
+//   - A call can't be taken back. So each kind leaves some places free, before anybody knows that it hangs.
+//   - Kinds whose calls are slow on average count as one, or many of them would fill the free places.
+//
+// A relay that has seen only one kind, and no slow failure, leaves no places free.
+//
+// It is safe for concurrent use, but only one goroutine may claim.
 type bulkhead struct {
 	places int
-	slow   time.Duration // a failure that took this long is slow
-	isOff  bool          // the relay has no other kind to protect
+	slow   time.Duration // a call that takes this long is slow
+	freed  chan struct{} // has a value if a place was freed since the last offer
 
-	mu    sync.Mutex
-	kinds map[string]*kindState // only those that run or hang
+	mu              sync.Mutex
+	isOff           bool // the relay is for one kind, or its store ignores the limits
+	held            int
+	kinds           map[string]*kindState // only those that hold places or are slow
+	firstKind       *string               // that the relay has seen
+	hasSeveralKinds bool
+	hangsUntil      time.Time // slowMemory after the last slow failure
 }
 
 // kindState is what a relay has seen of one kind.
 type kindState struct {
-	running  int // calls
-	failures int // one more for a slow failure, one less for another result; from 0 to the number of places
+	held    int
+	mean    time.Duration // a moving average of its calls
+	lastEnd time.Time     // of a call; zero before the first one
+}
 
-	hangsSince time.Time // the first slow failure after the last other result; zero if there is none
-	lastEnd    time.Time // of a call
-	probeEnd   time.Time // until then, the running calls may still show that the receiver is back
-	lastDue    time.Time // when the last postponed owner comes back
+// A place is held by one task. Only the bulkhead uses its fields.
+type place struct {
+	kind  *kindState // nil if it is not held
+	name  string     // of the kind
+	since time.Time
+}
+
+// An offer is what a relay has room for.
+type offer struct {
+	owners int
+	limits map[string]int // see [ClaimEffects].KindLimits
+}
+
+// excludesKind reports whether a place that becomes free can make more owners claimable.
+func (o offer) excludesKind() bool {
+	for _, limit := range o.limits {
+		if limit == 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func newBulkhead(o Options) *bulkhead {
 	return &bulkhead{
-		places: o.Concurrency,
-		slow:   min(slowCall, o.Timeout/10),
-		isOff:  len(o.Kinds) == 1,
-		kinds:  map[string]*kindState{},
+		places:          min(o.Concurrency, maxPlaces),
+		slow:            min(slowCall, o.Timeout/10),
+		freed:           make(chan struct{}, 1),
+		isOff:           len(o.Kinds) == 1,
+		kinds:           map[string]*kindState{},
+		hasSeveralKinds: len(o.Kinds) > 1,
 	}
 }
 
-// enter reports whether a call may begin. If so, leave must follow. If not, postpone is for how long
-// to give the owner back, or 0 if the caller should ask again soon.
-func (b *bulkhead) enter(kind string) (entered bool, postpone time.Duration) {
+// offer returns the terms of the next claim.
+func (b *bulkhead) offer() offer {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	now := time.Now()
-	k := b.kinds[kind]
-	if k == nil || k.isStale(now) {
-		k = &kindState{}
-		b.kinds[kind] = k
+	select {
+	case <-b.freed:
+	default:
 	}
-	if k.running == 0 && now.Sub(k.lastEnd) > b.slow {
-		k.probeEnd = now.Add(b.slow)
+	if b.isOff {
+		return offer{owners: min(b.places-b.held, MaxOwners)}
 	}
-	if b.isOff || k.failures == 0 || k.running < b.share(now) {
-		k.running++
-		return true, 0
+	maps.DeleteFunc(b.kinds, func(_ string, k *kindState) bool { return k.held == 0 && time.Since(k.lastEnd) > slowMemory })
+	o := offer{owners: min(b.room(0), MaxOwners), limits: make(map[string]int, len(b.kinds))}
+	slowKinds, slowHeld := b.countSlow()
+	slowRoom := b.slowRoom(slowHeld)
+	most := slowHeld
+	for _, k := range b.kinds {
+		most = max(most, k.held)
 	}
-	if now.Before(k.probeEnd) {
-		return false, 0
-	}
-	// As with a retry, the delay grows with the outage. So a short one is soon made up for, and a long one costs few writes.
-	postpone = firstPostponement
-	if !k.hangsSince.IsZero() {
-		postpone = min(max(postpone, now.Sub(k.hangsSince)), LongestRetry)
-	}
-	k.lastDue = now.Add(postpone)
-	return false, postpone
-}
-
-// leave records the result of a call.
-func (b *bulkhead) leave(kind string, took time.Duration, err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	now := time.Now()
-	k := b.kinds[kind]
-	k.running--
-	k.lastEnd = now
-	if err != nil && took >= b.slow {
-		k.failures = min(k.failures+1, b.places)
-		if k.hangsSince.IsZero() {
-			k.hangsSince = now
+	for name, k := range b.kinds {
+		switch {
+		case !b.isSlow(k) && k.held < most && b.room(k.held) == o.owners: // without a limit it wins a tie
+		case !b.isSlow(k):
+			o.limits[name] = b.room(k.held)
+		case k.held*slowKinds <= slowHeld: // it holds no more than the average, so its part is rounded up
+			o.limits[name] = (slowRoom + slowKinds - 1) / slowKinds
+		default:
+			o.limits[name] = slowRoom / slowKinds
 		}
-		maps.DeleteFunc(b.kinds, func(_ string, other *kindState) bool { return other.isStale(now) })
+	}
+	return o
+}
+
+// admit returns a place for each claimed owner. It is nil for those that exceed the room of the slow kinds.
+// isFull reports whether a limit of the offer was reached, so that more owners may be due.
+func (b *bulkhead) admit(o offer, claimed []Claimed) (places []*place, isFull bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	isFull = len(claimed) >= o.owners
+	counts := map[string]int{}
+	for _, c := range claimed {
+		counts[c.firstKind()]++
+	}
+	for name, count := range counts {
+		b.note(name)
+		limit, isLimited := o.limits[name]
+		isFull = isFull || isLimited && count >= limit
+		b.isOff = b.isOff || isLimited && count > limit // it would return the same owners again and again
+	}
+	_, slowHeld := b.countSlow()
+	slowRoom := b.slowRoom(slowHeld)
+	places = make([]*place, len(claimed))
+	for i, c := range claimed {
+		if !b.isOff && b.isSlow(b.kinds[c.firstKind()]) {
+			if slowRoom == 0 {
+				continue
+			}
+			slowRoom--
+		}
+		places[i] = &place{since: time.Now()}
+		b.take(places[i], c.firstKind())
+	}
+	return places, isFull
+}
+
+// proceed reports whether a task may begin its next call. If not, it must end its lease: a later claim
+// finds the owner when its kind has room.
+func (b *bulkhead) proceed(p *place, kind string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case b.isOff:
+		return true
+	case time.Since(p.since) >= timeSlice && b.roomOf(p.name) == 0:
+		return false
+	case kind == p.name:
+		return true
+	}
+	b.note(kind)
+	b.drop(p)
+	if b.roomOf(kind) == 0 {
+		return false
+	}
+	b.take(p, kind)
+	return true
+}
+
+// record notes how a call has ended.
+func (b *bulkhead) record(p *place, took time.Duration, err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	k := p.kind
+	if k.lastEnd.IsZero() {
+		k.mean = min(took, 2*b.slow) // a few quick calls make up for a single timeout
+	} else {
+		k.mean += (took - k.mean) / 8
+	}
+	k.lastEnd = time.Now()
+	if err != nil && took >= b.slow {
+		b.hangsUntil = k.lastEnd.Add(slowMemory)
+	}
+}
+
+// release frees a place, unless it is free already.
+func (b *bulkhead) release(p *place) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.drop(p)
+}
+
+// awaitRelease waits until a place was freed since the last offer, but not longer than the limit.
+func (b *bulkhead) awaitRelease(ctx context.Context, limit time.Duration) {
+	timer := time.NewTimer(limit)
+	defer timer.Stop()
+	select {
+	case <-b.freed:
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}
+
+// The caller of the methods below holds b.mu.
+
+func (b *bulkhead) note(kind string) {
+	if b.firstKind == nil {
+		b.firstKind = new(kind)
+	}
+	b.hasSeveralKinds = b.hasSeveralKinds || kind != *b.firstKind
+}
+
+func (b *bulkhead) take(p *place, kind string) {
+	if b.kinds[kind] == nil {
+		b.kinds[kind] = &kindState{}
+	}
+	p.kind = b.kinds[kind]
+	p.name = kind
+	p.kind.held++
+	b.held++
+}
+
+func (b *bulkhead) drop(p *place) {
+	if p == nil || p.kind == nil {
 		return
 	}
-	k.failures = max(k.failures-1, 0)
-	k.hangsSince = time.Time{}
-	k.probeEnd = now.Add(b.slow)
-	if k.running == 0 && k.failures == 0 {
-		delete(b.kinds, kind)
+	p.kind.held--
+	b.held--
+	if p.kind.held == 0 && (b.isOff || !b.isSlow(p.kind)) {
+		delete(b.kinds, p.name)
+	}
+	p.kind = nil
+	select {
+	case b.freed <- struct{}{}:
+	default:
 	}
 }
 
-// share returns how many calls each hanging kind may have. The caller holds b.mu.
-func (b *bulkhead) share(now time.Time) int {
-	var hanging, failures int
+func (b *bulkhead) isSlow(k *kindState) bool { return k != nil && k.mean >= b.slow }
+
+func (b *bulkhead) hangs() bool { return time.Now().Before(b.hangsUntil) }
+
+// countSlow returns how many kinds are slow, and how many places they hold.
+func (b *bulkhead) countSlow() (kinds, held int) {
 	for _, k := range b.kinds {
-		if k.failures > 0 && !k.isStale(now) {
-			hanging++
-			failures += k.failures
+		if b.isSlow(k) {
+			kinds++
+			held += k.held
 		}
 	}
-	if failures <= b.places/2 {
-		return b.places
-	}
-	return max(b.places/4/hanging, 1)
+	return kinds, held
 }
 
-// isStale reports whether the kind has been out of use for so long that its failures say nothing.
-func (k *kindState) isStale(now time.Time) bool {
-	return k.running == 0 && now.Sub(k.lastEnd) > firstPostponement && now.Sub(k.lastDue) > firstPostponement
+// roomOf returns how many more places a kind may take.
+func (b *bulkhead) roomOf(kind string) int {
+	k := b.kinds[kind]
+	switch {
+	case k == nil:
+		return b.room(0)
+	case !b.isSlow(k):
+		return b.room(k.held)
+	}
+	_, slowHeld := b.countSlow()
+	return b.slowRoom(slowHeld)
+}
+
+// room returns how many more places a kind may take that holds so many.
+func (b *bulkhead) room(held int) int {
+	free := b.places - b.held
+	if !b.hasSeveralKinds && !b.hangs() {
+		return free
+	}
+	// The greatest n with (held+n)/heldPerFree <= free-n. The division rounds down, so a few places are never kept free.
+	return max((heldPerFree*(free+1)-1-held)/(heldPerFree+1), 0)
+}
+
+// slowRoom is room for the slow kinds together. It can exceed the free places: then they go first.
+func (b *bulkhead) slowRoom(held int) int {
+	free := b.places - b.held
+	room := free
+	switch { // as in room, but at least one place stays free
+	case b.hangs():
+		room = (hangingPerFree*free - held) / (hangingPerFree + 1)
+	case b.hasSeveralKinds:
+		room = (heldPerFree*free - held) / (heldPerFree + 1)
+	}
+	return max(room, max(b.places/guaranteedShare, 1)-held, 0)
 }

@@ -3,6 +3,8 @@ package relay_test
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,57 +18,100 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// An outage is a publisher whose calls hang, unless their kind is "mail" or the outage is over.
+const (
+	places    = 20
+	quickCall = 100 * time.Millisecond
+)
+
+// An outage is a publisher. Its calls are quick if their kind is "mail", or if the outage is over.
 type outage struct {
-	timeout                      time.Duration // of the publisher's own client
-	isOver                       atomic.Bool
-	running, timeouts, published atomic.Int64
-	calls                        sync.Map // of each publication, as *atomic.Int64
+	hangs   float64       // the share of the other calls that never answer
+	takes   time.Duration // how long the rest of them take
+	timeout time.Duration // of the publisher's own client, or 0
+	isOver  atomic.Bool
+
+	running, mails, hooks atomic.Int64 // calls, and published effects
+
+	mu     sync.Mutex
+	random *rand.Rand
+	calls  map[string]int // by publication
 }
 
 // start runs a relay until the test ends. It checks that only real calls count as attempts.
 func (o *outage) start(t *testing.T, db relay.Store, options relay.Options) {
+	o.random = rand.New(rand.NewPCG(1, 2))
+	o.calls = map[string]int{}
 	r := relay.New(db, relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
-		calls, _ := o.calls.LoadOrStore(p.ID, new(atomic.Int64))
-		call := calls.(*atomic.Int64).Add(1)
-		assert.EqualValues(t, call, p.Attempt)
-		assert.Equal(t, call > 1, p.Repeated)
-		if p.Effect.Kind == "mail" || o.isOver.Load() {
-			time.Sleep(100 * time.Millisecond)
-			o.published.Add(1)
-			return nil
-		}
-		o.running.Add(1)
+		o.mu.Lock()
+		o.calls[p.ID]++
+		assert.Equal(t, o.calls[p.ID], p.Attempt)
+		hangs := o.random.Float64() < o.hangs
+		o.mu.Unlock()
+		assert.LessOrEqual(t, o.running.Add(1), int64(options.Concurrency))
 		defer o.running.Add(-1)
-		ctx, cancel := context.WithTimeout(ctx, o.timeout)
-		defer cancel()
-		<-ctx.Done()
-		o.timeouts.Add(1)
-		return ctx.Err()
+		switch {
+		case p.Effect.Kind == "mail":
+			time.Sleep(quickCall)
+			o.mails.Add(1)
+			return nil
+		case o.isOver.Load():
+			time.Sleep(quickCall)
+		case !hangs:
+			time.Sleep(o.takes)
+		case o.timeout > 0:
+			time.Sleep(o.timeout)
+			return context.DeadlineExceeded
+		default:
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		o.hooks.Add(1)
+		return nil
 	}), options)
 	ended := make(chan error)
 	go func() { ended <- r.Run(t.Context()) }()
-	t.Cleanup(func() { assert.ErrorIs(t, <-ended, context.Canceled) })
+	t.Cleanup(func() {
+		assert.ErrorIs(t, <-ended, context.Canceled)
+		time.Sleep(time.Minute) // for calls that ignore their context
+	})
 }
 
-// timeoutsUntil returns how many calls time out until so many effects are published in all.
-func (o *outage) timeoutsUntil(t *testing.T, published int64) int {
+// await waits until a counter has reached a number.
+func await(t *testing.T, counter *atomic.Int64, want int, within time.Duration) {
 	t.Helper()
-	before := o.timeouts.Load()
-	require.Eventually(t, func() bool { return o.published.Load() == published }, time.Hour, 100*time.Millisecond)
-	return int(o.timeouts.Load() - before)
+	for end := time.Now().Add(within); counter.Load() < int64(want) && time.Now().Before(end); {
+		time.Sleep(quickCall)
+	}
+	require.EqualValues(t, want, counter.Load(), "after %v", within)
 }
 
-func TestHangingKindsLeaveRoomForOthers(t *testing.T) {
-	const places = 20
+// commitRuns commits owners that each have effects of these kinds, in this order.
+func commitRuns(t *testing.T, db durable.Store, owners int, kinds ...string) {
+	for n := range owners {
+		var effects []durable.Intent
+		for i, kind := range kinds {
+			effects = append(effects, durable.Intent{ID: fmt.Sprintf("%03d", i), Kind: kind})
+		}
+		commit(t, db, fmt.Sprint("run", n), 0, effects...)
+	}
+}
+
+func TestTroubledKindsDelayNoOthers(t *testing.T) {
 	const hooks = 300
 	for name, c := range map[string]struct {
-		kinds   int
-		timeout time.Duration
+		kinds  int
+		outage *outage
 	}{
-		"one kind":              {1, time.Hour},
-		"three kinds":           {3, time.Hour},
-		"timeout of the client": {1, 10 * time.Second},
+		"all calls hang":        {1, &outage{hangs: 1}},
+		"half of the calls":     {1, &outage{hangs: 0.5, takes: quickCall}},
+		"a fifth of the calls":  {1, &outage{hangs: 0.2, takes: quickCall}},
+		"timeout of the client": {1, &outage{hangs: 1, timeout: 10 * time.Second}},
+		"slow":                  {1, &outage{takes: 20 * time.Second}},
+		"a little slow":         {1, &outage{takes: 2 * time.Second}},
+		"three kinds":           {3, &outage{hangs: 1}},
+		"three kinds in part":   {3, &outage{hangs: 0.5, takes: quickCall}},
+		"three slow kinds":      {3, &outage{takes: 20 * time.Second}},
+		"more than places":      {30, &outage{hangs: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -76,59 +121,152 @@ func TestHangingKindsLeaveRoomForOthers(t *testing.T) {
 					commitOwners(t, db, kind, kind, hooks/c.kinds)
 				}
 				commitOwners(t, db, "behind", "mail", 10)
-				o := &outage{timeout: c.timeout}
+				o := c.outage
 				o.start(t, db, relay.Options{Concurrency: places})
-				assert.LessOrEqual(t, o.timeoutsUntil(t, 10), c.kinds*places, "one round of calls shows that a kind hangs")
-
-				for n := range int64(5) {
-					time.Sleep(47 * time.Second)
-					commit(t, db, fmt.Sprint("later", n), 0, durable.Intent{ID: "1", Kind: "mail"})
-					assert.LessOrEqual(t, o.timeoutsUntil(t, 11+n), places/4)
-					assert.LessOrEqual(t, o.running.Load(), int64(places/4))
+				if c.kinds == 1 {
+					await(t, &o.mails, 10, time.Second)
+				} else { // one call of each kind shows that it hangs
+					time.Sleep(time.Duration(1+c.kinds/places)*relay.DefaultTimeout + 2*time.Second)
+					await(t, &o.mails, 10, 0)
 				}
 
+				for n := range 5 {
+					time.Sleep(time.Duration(c.kinds%7) * 4700 * time.Millisecond)
+					commitOwners(t, db, fmt.Sprint("later", n, "-"), "mail", 3)
+					await(t, &o.mails, 13+3*n, time.Second)
+				}
+
+				assert.Less(t, o.hooks.Load(), int64(hooks), "the backlog was there all the time")
 				o.isOver.Store(true)
-				time.Sleep(6 * time.Minute) // about as long as the outage
-				assert.EqualValues(t, 15+hooks, o.published.Load())
+				await(t, &o.hooks, hooks, relay.DefaultTimeout+10*time.Second)
 				verified(t, db)
 			})
 		})
 	}
 }
 
-// The owner's effects before the hanging one get their receipts, and those behind it wait.
-func TestPostponedOwnerKeepsItsOrder(t *testing.T) {
+// Nothing has failed yet, so only the free places help.
+func TestKindThatBeginsToHangDelaysNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
-		commitOwners(t, db, "order", "hook", 20)
-		o := &outage{timeout: time.Hour}
-		o.start(t, db, relay.Options{Concurrency: 4})
-		time.Sleep(relay.DefaultTimeout + 10*time.Second)
-		commit(t, db, "mixed", 0, durable.Intent{ID: "1", Kind: "mail"}, durable.Intent{ID: "2", Kind: "hook"}, durable.Intent{ID: "3", Kind: "mail"})
+		o := &outage{hangs: 1}
+		o.start(t, db, relay.Options{Concurrency: places})
+		commitOwners(t, db, "first", "mail", 1)
+		await(t, &o.mails, 1, time.Second)
+		time.Sleep(time.Hour)
+		commitOwners(t, db, "order", "hook", 100)
 		time.Sleep(time.Second)
-		o.isOver.Store(true)
-		time.Sleep(58 * time.Second)
-		assert.Equal(t, map[string]durable.Outcome{"1": durable.Applied}, outcomes(t, db, "mixed"))
-		time.Sleep(5 * time.Second)
-		assert.Len(t, outcomes(t, db, "mixed"), 3)
+		assert.EqualValues(t, places*9/10, o.running.Load())
+		commitOwners(t, db, "later", "mail", 5)
+		await(t, &o.mails, 6, time.Second)
 	})
+}
+
+// The owners are claimed for their mail. They must not take their hooks into the free places.
+func TestOwnersOfSeveralKindsKeepTheirOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		commitRuns(t, db, 60, "mail", "hook", "mail")
+		o := &outage{hangs: 1}
+		o.start(t, db, relay.Options{Concurrency: places})
+		await(t, &o.mails, 60, 10*time.Second)
+		time.Sleep(time.Minute)
+		assert.Equal(t, map[string]durable.Outcome{"000": durable.Applied}, outcomes(t, db, "run59"))
+		o.isOver.Store(true)
+		await(t, &o.mails, 120, relay.DefaultTimeout+5*time.Second)
+	})
+}
+
+func TestOwnersWithManySlowEffectsGiveUpTheirPlaces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		commitRuns(t, db, 4, slices.Repeat([]string{"hook"}, 50)...)
+		o := &outage{takes: 2 * time.Second}
+		o.start(t, db, relay.Options{Concurrency: 4})
+		time.Sleep(time.Second)
+		commitOwners(t, db, "later", "mail", 1)
+		await(t, &o.mails, 1, 5*time.Second)
+		await(t, &o.hooks, 200, 110*time.Second)
+	})
+}
+
+func TestNoKindStarves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		commitOwners(t, db, "order", "hook", 100)
+		o := &outage{takes: 4 * time.Second}
+		o.start(t, db, relay.Options{Concurrency: 4})
+		await(t, &o.hooks, 4, 5*time.Second)
+		commitOwners(t, db, "flood", "mail", 600)
+		time.Sleep(5 * time.Second)
+		hooks := o.hooks.Load()
+		mails := o.mails.Load()
+		time.Sleep(12 * time.Second)
+		assert.GreaterOrEqual(t, o.hooks.Load()-hooks, int64(2))
+		assert.GreaterOrEqual(t, o.mails.Load()-mails, int64(200), "two places' worth")
+	})
+}
+
+func TestFewPlaces(t *testing.T) {
+	for concurrency, within := range map[int]time.Duration{1: relay.DefaultTimeout, 2: 2 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			db := memory.New()
+			commitOwners(t, db, "order", "hook", 50)
+			o := &outage{hangs: 1}
+			o.start(t, db, relay.Options{Concurrency: concurrency})
+			time.Sleep(relay.DefaultTimeout + 5*time.Second)
+			commitOwners(t, db, "later", "mail", 10)
+			await(t, &o.mails, 10, within)
+		})
+	}
 }
 
 func TestKindKeepsAllPlacesIfItHoldsUpNobody(t *testing.T) {
 	for name, c := range map[string]struct {
-		kinds   []string
-		timeout time.Duration
+		kinds  []string
+		outage *outage
 	}{
-		"the relay's only kind": {[]string{"hook"}, 5 * time.Second},
-		"quick failures":        {nil, 2 * time.Second},
+		"the relay's only kind": {[]string{"hook"}, &outage{hangs: 1, timeout: 5 * time.Second}},
+		"quick failures":        {nil, &outage{hangs: 1, timeout: 2 * time.Second}},
+		"slow calls":            {nil, &outage{takes: 5 * time.Second}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			db := memory.New()
 			commitOwners(t, db, "order", "hook", 100)
-			o := &outage{timeout: c.timeout}
-			o.start(t, db, relay.Options{Concurrency: 8, Kinds: c.kinds})
+			c.outage.start(t, db, relay.Options{Concurrency: places, Kinds: c.kinds})
 			time.Sleep(11 * time.Second)
-			assert.EqualValues(t, 8, o.running.Load(), name)
+			assert.EqualValues(t, places, c.outage.running.Load(), name)
+		})
+	}
+}
+
+// A claimCounter counts the owners that a store leases.
+type claimCounter struct {
+	relay.Store
+	ignoresLimits bool // as a store that was written before there were any
+	owners        atomic.Int64
+}
+
+func (s *claimCounter) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]relay.Claimed, error) {
+	if s.ignoresLimits {
+		req.KindLimits = nil
+	}
+	claimed, err := s.Store.ClaimEffects(ctx, req)
+	s.owners.Add(int64(len(claimed)))
+	return claimed, err
+}
+
+func TestOwnersWithoutRoomAreNotClaimed(t *testing.T) {
+	for _, ignoresLimits := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			db := memory.New()
+			commitOwners(t, db, "order", "hook", 200)
+			counter := &claimCounter{Store: db, ignoresLimits: ignoresLimits}
+			o := &outage{hangs: 1}
+			o.start(t, counter, relay.Options{Concurrency: places})
+			time.Sleep(3*relay.DefaultTimeout - time.Second)
+			assert.LessOrEqual(t, counter.owners.Load(), int64(3*places))
+			assert.GreaterOrEqual(t, o.running.Load(), int64(places*3/4))
 		})
 	}
 }

@@ -12,8 +12,8 @@
 //     published again, with the same [Publication].ID, so that the receiver can recognise it.
 //   - The effects of one owner are published in the order in which they were accepted. One that fails is
 //     tried again, and those behind it wait. Other owners go on.
-//   - If the calls of a kind keep timing out, that kind gets only a quarter of [Options].Concurrency, so
-//     that other kinds go on. Its other owners are postponed by one to ten minutes, which costs no attempt.
+//   - Kinds of effects share [Options].Concurrency, and leave a part of it free for each other. So a receiver
+//     that hangs or is slow does not keep other kinds behind its backlog.
 //   - An effect that keeps failing is parked with its reason. Then those behind it go on, and an operator
 //     decides what becomes of it: see [Operations].
 //   - An effect with a time (NotBefore) is published after that time. It holds up no others.

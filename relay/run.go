@@ -18,7 +18,6 @@ type run struct {
 	ctx      context.Context // of the publications: it ends some time after that of Run
 	stopping <-chan struct{}
 	claim    ClaimEffects
-	places   chan struct{} // has a value for each owner whose effects are published
 	bulkhead *bulkhead
 
 	mu       sync.Mutex
@@ -58,7 +57,6 @@ func (r *Relay) prepare(ctx context.Context) (*run, error) {
 		Relay:    &prepared,
 		claim:    claim,
 		stopping: ctx.Done(),
-		places:   make(chan struct{}, o.Concurrency),
 		bulkhead: newBulkhead(*o),
 	}, claim.Check()
 }
@@ -92,37 +90,34 @@ func (r *Relay) Run(ctx context.Context) error {
 // become of effects is stored together in the same rhythm. A transaction costs much more than an effect.
 const gathering = 20 * time.Millisecond
 
-// claimSome claims as many owners as there are free places, and begins to publish their effects.
+// excludedPoll is how often a relay looks for other kinds while one kind has no room. It can't wait in the store, because a
+// free place would not end that wait.
+const excludedPoll = 100 * time.Millisecond
+
+// claimSome claims as many owners as there is room for, and begins to publish their effects.
 func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
-	free := 0
-	for wanted := min(r.o.Concurrency, MaxOwners); free < wanted; free++ {
-		if free == 0 {
-			select {
-			case r.places <- struct{}{}:
-				continue
-			case <-ctx.Done():
-				return nil
-			}
-		}
-		select {
-		case r.places <- struct{}{}:
-			continue
-		default:
-		}
-		break
+	offer := r.bulkhead.offer()
+	if offer.owners == 0 {
+		r.bulkhead.awaitRelease(ctx, r.claim.Wait)
+		return nil
 	}
 	req := r.claim
-	req.Owners = free
+	req.Owners = offer.owners
+	req.KindLimits = offer.limits
+	if offer.excludesKind() {
+		req.Wait = 0
+	}
 	began := time.Now()
 	claimed, err := r.store.ClaimEffects(ctx, req)
-	for range free - len(claimed) {
-		<-r.places
+	places, isFull := r.bulkhead.admit(offer, claimed)
+	for i, c := range claimed {
+		tasks.Go(func() { r.hold(c, places[i]) })
 	}
-	for _, c := range claimed {
-		tasks.Go(func() { r.hold(c) })
-	}
-	if len(claimed) > 0 && len(claimed) < free {
+	switch {
+	case len(claimed) > 0 && !isFull:
 		_ = runner.Sleep(ctx, time.Until(began.Add(gathering)))
+	case len(claimed) == 0 && err == nil && req.Wait == 0:
+		r.bulkhead.awaitRelease(ctx, excludedPoll)
 	}
 	return err
 }

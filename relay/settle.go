@@ -20,7 +20,6 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	_, busy := errors.AsType[*databaseError](failure)
 	switch {
 	case failure == nil:
-		req.RetryAfter = t.postpone
 	case busy:
 		t.log.Warn("relay: a transaction has failed", "subject", t.subject(failed.Effect.ID), "error", failure)
 		_ = runner.Sleep(t.ctx, databasePause)
@@ -39,7 +38,7 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 			t.log.Warn("relay: an effect was rejected", "subject", t.subject(r.EffectID))
 		}
 	}
-	t.free()
+	t.bulkhead.release(t.place)
 	t.gather()
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, time.Second), FinishPause: true}
 	err := retry.Do(t.ctx, func(ctx context.Context) error {

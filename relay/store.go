@@ -87,6 +87,12 @@ type ClaimEffects struct {
 	Owners  int // at most; 0 is 1
 	Effects int // of each owner, at most; 0 is MaxEffects
 
+	// KindLimits has the most owners to lease for some kinds. An owner counts for the kind of its first effect.
+	// If the map is not nil, a backlog of one kind hides no other: the claim takes each owner from the kind
+	// that has the most room left. A kind without an entry has room for Owners, and wins a tie.
+	// With nil, the claim takes owners from among those that have waited longest.
+	KindLimits map[string]int
+
 	// AttemptLimit is after how many attempts an effect is parked. 0 is DefaultAttemptLimit.
 	AttemptLimit int
 
@@ -109,6 +115,11 @@ func (r ClaimEffects) Check() error {
 		}
 		if err := countersign.CheckIdentity("kind", kind); err != nil {
 			return err
+		}
+	}
+	for _, limit := range r.KindLimits {
+		if limit < 0 {
+			return &countersign.MalformedError{Field: "kind's limit", Reason: "is negative"}
 		}
 	}
 	for _, n := range []struct {
@@ -140,6 +151,13 @@ type Claimed struct {
 	Lease
 	Publications []Publication // in their order
 	AskedAt      time.Time     // when the claim was sent, by this process's clock: the lease counts from then
+}
+
+func (c Claimed) firstKind() string {
+	if len(c.Publications) == 0 {
+		return ""
+	}
+	return c.Publications[0].Effect.Kind
 }
 
 // A Publication is an effect that is to be published.
@@ -176,8 +194,7 @@ type SettleEffects struct {
 	Park   bool   // park it now, because another attempt can't help
 
 	// RetryAfter is the shortest pause before Failed is tried again, if its receiver has asked for one. It never shortens
-	// the usual pause. More than 24 hours count as 24 hours. Without Failed and Renew, it postpones the owner: no relay
-	// can claim it for this time, and no attempt counts.
+	// the usual pause. More than 24 hours count as 24 hours.
 	RetryAfter time.Duration
 
 	// Interrupted is the id of the effect whose publication did not end, because the relay was stopped. That is no

@@ -21,25 +21,26 @@ type task struct {
 	Claimed
 	ctx   context.Context // of the publications: it ends with the lease
 	lease *runner.Lease
-	free  func() // gives the task's place to another owner
+	place *place // nil if the relay has no room for the owner
 	log   *slog.Logger
-
-	postpone time.Duration // how long the owner waits after the lease, because the kind of its next effect hangs
 
 	mu      sync.Mutex
 	results []Result // that are not recorded yet
 }
 
-func (r *run) hold(c Claimed) {
-	t := &task{run: r, Claimed: c, log: r.o.Logger.With("owner", c.Owner)}
+func (r *run) hold(c Claimed, p *place) {
+	t := &task{run: r, Claimed: c, place: p, log: r.o.Logger.With("owner", c.Owner)}
 	t.ctx, t.lease = runner.Hold(r.ctx, c.AskedAt, runner.Terms{
 		Length:  r.o.Lease,
 		Renew:   t.renew,
 		Expired: func(err error) error { return &LeaseExpiredError{Owner: c.Owner, Err: err} },
 	})
-	t.free = sync.OnceFunc(func() { <-r.places })
-	defer t.free()
+	defer r.bulkhead.release(p)
 	defer t.lease.Close()
+	if p == nil {
+		t.settle(nil, Publication{}, nil)
+		return
+	}
 	r.publish(t)
 }
 
@@ -71,14 +72,17 @@ func (t *task) renew(ctx context.Context) error {
 func (t *task) publishAll(publish func(ctx context.Context, p Publication) error) {
 	var failed Publication
 	var failure error
-	for _, p := range t.Publications {
-		entered := t.enterBulkhead(p.Effect.Kind)
-		if !entered {
+	for i, p := range t.Publications {
+		if t.isStopped() {
+			break
+		}
+		proceeds := i == 0 || t.bulkhead.proceed(t.place, p.Effect.Kind)
+		if !proceeds {
 			break
 		}
 		began := time.Now()
 		outcome, err := t.attempt(p, publish)
-		t.bulkhead.leave(p.Effect.Kind, time.Since(began), err)
+		t.bulkhead.record(t.place, time.Since(began), err)
 		if err != nil {
 			failed = p
 			failure = err
@@ -92,19 +96,6 @@ func (t *task) publishAll(publish func(ctx context.Context, p Publication) error
 	results := t.results // a renewal can record them, too, which changes nothing
 	t.mu.Unlock()
 	t.settle(results, failed, failure)
-}
-
-// enterBulkhead waits until a publication may begin. It returns false if the task is stopped or postponed.
-func (t *task) enterBulkhead(kind string) bool {
-	for !t.isStopped() {
-		entered, postpone := t.bulkhead.enter(kind)
-		if entered || postpone > 0 {
-			t.postpone = postpone
-			return entered
-		}
-		_ = runner.Sleep(t.ctx, gathering)
-	}
-	return false
 }
 
 // attempt publishes an effect, and returns how that has ended.

@@ -22,6 +22,7 @@ var relayCases = []Case{
 	{Group: "relays", Name: "each_kind_waits_for_its_relay", Needs: []Need{NeedOwners, NeedRelays}, Run: divideKinds},
 	{Group: "relays", Name: "effects_behind_a_users_receipt_are_published", Needs: []Need{NeedOwners, NeedRelays}, Run: publishBehindOwnReceipts},
 	{Group: "relays", Name: "retry_after_delays_the_next_attempt", Needs: []Need{NeedOwners, NeedRelays}, Run: waitForRetryAfter},
+	{Group: "relays", Name: "a_backlog_hides_no_other_kind", Needs: []Need{NeedOwners, NeedRelays}, Run: claimBehindBacklog},
 	{Group: "relays", Name: "effects_have_one_relay_at_a_time", Needs: []Need{NeedOwners, NeedRelays}, Run: publishAtOnce},
 	{Group: "relays", Name: "waiting_relays_are_woken", Needs: []Need{NeedOwners, NeedRelays}, Run: waitForEffects},
 	{Group: "relays", Name: "receipts_commit_with_their_transaction", Needs: []Need{NeedOwners, NeedRelays, NeedTransactions}, Run: settleInTransactions},

@@ -1,6 +1,7 @@
 package storetest
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -66,17 +67,43 @@ func waitForRetryAfter(t T, h Harness) {
 	s.mustClaimKind("mail")
 	s.db.clock.pass(time.Second)
 	s.mustClaimKind("mail", "mail:1")
+}
 
-	// Without a failure, the owner is only postponed, and the attempt does not count.
-	s.commitOf("b", "text:1")
-	postponed := relay.SettleEffects{Lease: s.mustClaimKind("text", "text:1"), RetryAfter: time.Hour}
-	if _, err := s.store.SettleEffects(t.Context(), postponed); err != nil {
-		t.Fatalf("postpone: %v", err)
-	}
-	s.mustClaimKind("text")
+// claimBehindBacklog limits a kind whose backlog is older than all other effects, and longer than a claim looks at.
+func claimBehindBacklog(t T, h Harness) {
+	s := newSession(t, h)
 	s.db.clock.pass(time.Hour)
-	all, err := s.store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Kinds: []string{"text"}})
-	if err != nil || len(all) != 1 || all[0].Publications[0].Attempt != 1 || all[0].Publications[0].Repeated {
-		t.Errorf("want the first attempt of a postponed effect, got %+v, %v", all, err)
+	for n := range 45 {
+		s.commitOf(fmt.Sprint("hook ", n), "hook:1")
 	}
+	s.commitOf("mixed", "hook:1")
+	s.db.clock.pass(time.Hour)
+	_, err := s.store.CommitOwner(t.Context(), durable.Commit{
+		Owner: "mixed", ExpectedPosition: 1, Inbox: durable.Inbox{ID: "next"}, State: durable.Append(payloadOf("event")),
+		Effects: []durable.Intent{{ID: "mail:2", Kind: "mail", Payload: payloadOf("it waits for its owner's hook")}},
+	})
+	if err != nil {
+		t.Fatalf("commit: %v", err)
+	}
+	s.commitOf("before", "chat:1")
+	s.commitOf("after", "mail:1")
+	s.commitOf("without", ":1")
+	mustClaim := func(owners int, limits map[string]int, want ...string) {
+		t.Helper()
+		all, err := s.store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Owners: owners, KindLimits: limits, Lease: time.Second})
+		var got []string
+		for _, claimed := range all {
+			got = append(got, claimed.Publications[0].Effect.Kind)
+		}
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
+			t.Fatalf("a claim of %d owners with the limits %v got the kinds %q, want %q; %v", owners, limits, got, want, err)
+		}
+	}
+	mustClaim(5, map[string]int{"hook": 0}, "", "chat", "mail")
+	mustClaim(5, map[string]int{"hook": 0})
+	mustClaim(5, map[string]int{"hook": 2}, "hook", "hook")
+	s.db.clock.pass(2 * time.Second) // all leases end
+	mustClaim(1, map[string]int{"hook": 1, "chat": 0, "": 0}, "mail")
+	mustClaim(3, map[string]int{}, "", "chat", "hook")
 }

@@ -36,11 +36,7 @@ var relayMutants = []mutant{
 		*res = slices.DeleteFunc(*res, func(c relay.Claimed) bool { return len(r.Kinds) > 0 && b.data.get(c.Owner) != nil })
 	}))},
 	{"ignores RetryAfter", "relays/retry_after_delays_the_next_attempt", sends(func(_ *broken, r *relay.SettleEffects) { r.RetryAfter = 0 })},
-	{"postpones only after a failure", "relays/retry_after_delays_the_next_attempt", sends(func(_ *broken, r *relay.SettleEffects) {
-		if r.Failed == "" {
-			r.RetryAfter = 0
-		}
-	})},
+	{"ignores the limits of kinds", "relays/a_backlog_hides_no_other_kind", sends(func(_ *broken, r *relay.ClaimEffects) { r.KindLimits = nil })},
 	{"never parks", inRelays, sends(func(_ *broken, r *relay.ClaimEffects) { r.AttemptLimit = 1 << 30 })},
 	{"parks after a failure", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Park = r.Failed != "" })},
 	{"a failure is a release", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Failed = "" })},

@@ -112,7 +112,6 @@ func Settle(t *OwnerLease, req relay.SettleEffects, other durable.Effect, now ti
 	next.Through = max(next.Through, other.AcceptedAt)
 	if req.Failed == "" { // the attempt doesn't count
 		next.Attempts = max(next.Attempts-1, 0)
-		next.At = now.Add(min(req.RetryAfter, longestRetryAfter))
 		return next, nil
 	}
 	if next.EffectID != req.Failed {

@@ -33,6 +33,7 @@ type Relays struct {
 	changed    func(notice string)     // called after a change
 	shared     *txn.Shared
 	sweeps     sweeps
+	kinds      kindScanner
 }
 
 // NewRelays returns the outbox of a handle.

@@ -145,8 +145,16 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 		behind = free[n:]
 		free = free[:n]
 	}
+	leased := map[string]int{} // owners, by kind
 	for _, owner := range free {
 		chosen := chooseEffects(c.leases[owner], byOwner[owner], isCut && owner == last, c.request, c.now)
+		if len(chosen.effects) > 0 { // the mark that has led here can have another kind
+			kind := chosen.effects[0].Kind
+			leased[kind]++
+			if leased[kind] > roomOf(c.request.KindLimits, kind, c.request.Owners) {
+				chosen = chosen.declined(c.leases[owner], c.now)
+			}
+		}
 		if chosen.parked != nil {
 			w.park(*chosen.parked, chosen.reason, c.now)
 		}
@@ -159,6 +167,15 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 		w.leases.Add(schema.RelayLeaseRow{Owner: owner, OwnerLease: chosen.lease})
 	}
 	return behind, nil
+}
+
+// declined returns the choice that leaves the chosen effects for another claim. before is the owner's stored lease.
+func (c choice) declined(before relayrules.OwnerLease, now time.Time) choice {
+	c.lease = before.Begin(c.effects[0].Effect)
+	c.lease.At = now
+	c.effects = nil
+	c.wakesRelays = true
+	return c
 }
 
 // consumeMarks returns the write that deletes the marks of the owners that the claim has looked at. The marks of early timers
