@@ -18,6 +18,16 @@ type Telemetry interface {
 	Trace(ctx context.Context) string
 }
 
+// A TracePropagator is a [Telemetry] that knows the headers of W3C Trace Context. It is optional. Without it, effects leave
+// with what Trace returns, if that is a traceparent.
+//
+// If Trace returns the traceparent, the store keeps the tracestate with it, as far as its entries fit into [MaxTraceBytes].
+// Such a text is a traceparent of the version "fe", followed by "-" and the tracestate. [Telemetry.Begin] gets the two parts.
+type TracePropagator interface {
+	// TraceHeaders returns the headers for the span of a context, also if it is not sampled. Both are empty if there is none.
+	TraceHeaders(ctx context.Context) (traceparent, tracestate string)
+}
+
 // MaxTraceBytes is the greatest length of what [Telemetry.Trace] returns.
 const MaxTraceBytes = 512
 
@@ -29,7 +39,9 @@ type Operation struct {
 	// Both depend on Name, and can be empty.
 	Kind, ID string
 
-	Trace string // what [Telemetry].Trace has returned when the job or the effect was recorded
+	// Trace is what [Telemetry].Trace has returned when the job or the effect was recorded, or the W3C traceparent that
+	// has come with a message. TraceState is the W3C tracestate that belongs to it. Both can be empty.
+	Trace, TraceState string
 }
 
 // The names of operations.

@@ -47,6 +47,7 @@ func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 			}
 		}
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, t.key))
+		ctx = telemetry.WithRemote(ctx, t.message.Traceparent, t.message.Tracestate)
 		op := countersign.Operation{Name: countersign.HandleDelivery, Kind: t.c.OperationScope, ID: t.key}
 		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) error {
 			// Only the handler is told, so the gate still waits for its evidence.

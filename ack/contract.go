@@ -44,6 +44,10 @@ type Message struct {
 	// LastDelivery says that the broker won't deliver the message again, whatever the answer. A [Gate] and [Once] then hold it and
 	// try again themselves: see [LimitedSource].
 	LastDelivery bool
+
+	// Traceparent and Tracestate are the message's headers of W3C Trace Context, or empty. The handler continues that
+	// trace if the store has a [countersign.Telemetry]. Malformed values are ignored.
+	Traceparent, Tracestate string
 }
 
 // A Contract says what messages must cause, how that is proved, and what happens if it can't be. Once it is in use, raise Version

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -58,7 +59,11 @@ func (j *job) Message() Message {
 	if j.NotBefore.After(published) { // otherwise a job that was recorded long before it is due would count as old
 		published = j.NotBefore
 	}
-	return Message{ID: j.ID, Key: j.ID, Payload: j.Payload, SchemaVersion: j.Revision, ReceiveCount: int(j.Epoch), PublishedAt: published, Deadline: j.LeaseUntil}
+	trace := telemetry.Stored(j.Trace)
+	return Message{
+		ID: j.ID, Key: j.ID, Payload: j.Payload, SchemaVersion: j.Revision, ReceiveCount: int(j.Epoch), PublishedAt: published, Deadline: j.LeaseUntil,
+		Traceparent: trace.Parent, Tracestate: trace.State,
+	}
 }
 
 func (j *job) Ack(ctx context.Context) (bool, error) {

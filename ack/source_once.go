@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )
 
@@ -107,6 +108,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d Delivery) {
 
 // do calls [once.Do].
 func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message) error {
+	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
 	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
 	if !m.keyIsPosition() {
 		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return c.handler(ctx, tx, m) })

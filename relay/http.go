@@ -12,7 +12,7 @@ import (
 )
 
 // An HTTPPublisher sends each effect as a POST request. The body is the effect's payload, and the header Idempotency-Key
-// has [Publication].ID, so that the receiver can recognise repetitions.
+// has [Publication].ID, so that the receiver can recognise repetitions. The request also has the [TraceHeaders].
 //
 // An answer with a status from 200 to 299 means that the effect was applied, and 422 that it was rejected. The statuses 400,
 // 410, 413 and 415 say that the request itself is wrong, and park the effect. After any other answer it is sent again later,
@@ -73,6 +73,13 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 	req.Header.Set(HeaderKind, url.PathEscape(p.Effect.Kind))
 	req.Header.Set(HeaderSchemaVersion, strconv.FormatUint(uint64(payload.SchemaVersion), 10))
 	req.Header.Set(HeaderCodecVersion, strconv.FormatUint(uint64(payload.CodecVersion), 10))
+	if traceparent, tracestate := TraceHeaders(ctx, p); traceparent != "" {
+		req.Header.Set("Traceparent", traceparent)
+		req.Header.Del("Tracestate")
+		if tracestate != "" {
+			req.Header.Set("Tracestate", tracestate)
+		}
+	}
 	client := http.Client{}
 	if h.Client != nil {
 		client = *h.Client

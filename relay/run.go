@@ -74,7 +74,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer end()
 	publishing, closePool := withHTTPPool(publishing, run.o.Concurrency)
 	defer closePool()
-	run.ctx = publishing
+	run.ctx = withTelemetry(publishing, run.store)
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	claim := func(ctx context.Context) (bool, error) {

@@ -173,7 +173,7 @@ type Publication struct {
 	// Repeated says that the effect may have been published before, for example because a relay has crashed.
 	Repeated bool
 
-	Trace string // of the commit: see [countersign.Telemetry]
+	Trace string // of the commit, as it is stored. Send the [TraceHeaders] instead
 }
 
 // A Result is how the publication of an effect has ended.

@@ -1,7 +1,7 @@
 // Package natsjetstream publishes the effects of durable owners to NATS JetStream. Give a [Publisher] to
 // [relay.New].
 //
-// Each effect becomes one message. Its data are the bytes of the effect's payload.
+// Each effect becomes one message. Its data are the bytes of the effect's payload, and it has the [relay.TraceHeaders].
 //
 //   - Each effect is stored in the stream at least once, and those of one owner in their order. The effect gets
 //     its receipt only after the server has acknowledged the message.
@@ -33,6 +33,12 @@ const (
 	HeaderCodecVersion  = "Countersign-Codec-Version"
 )
 
+// The names of the [relay.TraceHeaders].
+const (
+	headerTraceparent = "traceparent"
+	headerTracestate  = "tracestate"
+)
+
 // Options are the options of a [Publisher]. The zero value is useful.
 type Options struct {
 	// Subject returns the subject for an effect. Nil takes the effect's Kind as the subject.
@@ -62,18 +68,35 @@ func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 		return relay.Never(fmt.Errorf("%w %q", jetstream.ErrInvalidSubject, subject))
 	}
 	payload := pub.Effect.Payload
-	_, err := p.js.PublishMsg(ctx, &nats.Msg{Subject: subject, Data: payload.Bytes, Header: nats.Header{
+	msg := &nats.Msg{Subject: subject, Data: payload.Bytes, Header: nats.Header{
 		jetstream.MsgIDHeader: {pub.ID},
 		HeaderOwner:           {pub.Owner},
 		HeaderEffect:          {pub.Effect.ID},
 		HeaderSchemaVersion:   {strconv.FormatUint(uint64(payload.SchemaVersion), 10)},
 		HeaderCodecVersion:    {strconv.FormatUint(uint64(payload.CodecVersion), 10)},
-	}})
-	refused, _ := errors.AsType[*jetstream.APIError](err)
-	if errors.Is(err, nats.ErrMaxPayload) || refused != nil && refused.ErrorCode == jetstream.JSErrCodeStreamMessageExceedsMaximum {
+	}}
+	traceparent, tracestate := relay.TraceHeaders(ctx, pub)
+	if traceparent != "" {
+		msg.Header.Set(headerTraceparent, traceparent)
+	}
+	if tracestate != "" {
+		msg.Header.Set(headerTracestate, tracestate)
+	}
+	_, err := p.js.PublishMsg(ctx, msg)
+	if isTooLarge(err) && traceparent != "" { // headers count, and a trace is no reason to park an effect
+		msg.Header.Del(headerTraceparent)
+		msg.Header.Del(headerTracestate)
+		_, err = p.js.PublishMsg(ctx, msg)
+	}
+	if isTooLarge(err) {
 		return relay.Never(err)
 	}
 	return err
+}
+
+func isTooLarge(err error) bool {
+	refused, _ := errors.AsType[*jetstream.APIError](err)
+	return errors.Is(err, nats.ErrMaxPayload) || refused != nil && refused.ErrorCode == jetstream.JSErrCodeStreamMessageExceedsMaximum
 }
 
 // isSubject reports whether a message can have this subject. The server closes the connection if a subject is too

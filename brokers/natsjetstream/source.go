@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -159,6 +160,8 @@ func (s *source) delivery(msg jetstream.Msg) (ack.Delivery, error) {
 	if version, err := strconv.ParseUint(msg.Headers().Get(HeaderSchemaVersion), 10, 32); err == nil {
 		m.SchemaVersion = uint32(version)
 	}
+	m.Traceparent = joinHeader(msg.Headers(), headerTraceparent)
+	m.Tracestate = joinHeader(msg.Headers(), headerTracestate)
 	config := s.config()
 	m.LastDelivery = config.MaxDeliver > 0 && m.ReceiveCount >= config.MaxDeliver
 	if wait := ackWait(config, m.ReceiveCount); wait > 0 {
@@ -174,6 +177,20 @@ func (s *source) delivery(msg jetstream.Msg) (ack.Delivery, error) {
 		m.IDIsPosition = true
 	}
 	return &delivery{msg: msg, m: m, source: s, deletions: s.deletions.Load()}, nil
+}
+
+// joinHeader returns the values of a header with commas between them. NATS keeps the case of names, and senders that
+// use a carrier for HTTP write "Traceparent". The name in lower case goes first.
+func joinHeader(header nats.Header, name string) string {
+	if values := header[name]; len(values) > 0 {
+		return strings.Join(values, ",")
+	}
+	for other, values := range header {
+		if strings.EqualFold(other, name) {
+			return strings.Join(values, ",")
+		}
+	}
+	return ""
 }
 
 type delivery struct {

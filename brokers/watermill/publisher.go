@@ -1,7 +1,7 @@
 // Package watermill publishes the effects of durable owners through Watermill, and so to every broker that it
 // has a publisher for. Give a [Publisher] to [relay.New].
 //
-// Each effect becomes one message. Its payload are the bytes of the effect's payload.
+// Each effect becomes one message. Its payload are the bytes of the effect's payload, and its metadata have the [relay.TraceHeaders].
 //
 //   - Each effect is published at least once, and those of one owner in their order. The effect gets its receipt
 //     after the Publish method of Watermill's publisher has returned nil. If that publisher is asynchronous, messages
@@ -26,6 +26,12 @@ const (
 	MetadataKind          = "Countersign-Kind"
 	MetadataSchemaVersion = "Countersign-Schema-Version"
 	MetadataCodecVersion  = "Countersign-Codec-Version"
+)
+
+// The names of the [relay.TraceHeaders].
+const (
+	metadataTraceparent = "traceparent"
+	metadataTracestate  = "tracestate"
 )
 
 // Options are the options of a [Publisher]. The zero value is useful.
@@ -64,6 +70,13 @@ func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 		MetadataKind:          pub.Effect.Kind,
 		MetadataSchemaVersion: strconv.FormatUint(uint64(payload.SchemaVersion), 10),
 		MetadataCodecVersion:  strconv.FormatUint(uint64(payload.CodecVersion), 10),
+	}
+	traceparent, tracestate := relay.TraceHeaders(ctx, pub)
+	if traceparent != "" {
+		msg.Metadata.Set(metadataTraceparent, traceparent)
+	}
+	if tracestate != "" {
+		msg.Metadata.Set(metadataTracestate, tracestate)
 	}
 	return p.to.Publish(topic, msg)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -66,6 +67,8 @@ func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
 		return nil, &countersign.MalformedError{Field: "message's key", Reason: "is empty: set watermill.SourceOptions.Key to a function that finds a key in every message"}
 	}
 	m := ack.Message{ID: cmp.Or(msg.UUID, key), Key: key, Payload: msg.Payload}
+	m.Traceparent = findMetadata(msg, metadataTraceparent)
+	m.Tracestate = findMetadata(msg, metadataTracestate)
 	if version, err := strconv.ParseUint(msg.Metadata.Get(MetadataSchemaVersion), 10, 32); err == nil {
 		m.SchemaVersion = uint32(version)
 	}
@@ -73,6 +76,19 @@ func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
 		m.PublishedAt = s.o.PublishedAt(msg)
 	}
 	return &delivery{msg, m}, nil
+}
+
+// findMetadata ignores the case of the name, which some senders and transports change. The name in lower case goes first.
+func findMetadata(msg *message.Message, name string) string {
+	if value := msg.Metadata.Get(name); value != "" {
+		return value
+	}
+	for other, value := range msg.Metadata {
+		if strings.EqualFold(other, name) {
+			return value
+		}
+	}
+	return ""
 }
 
 type delivery struct {

@@ -22,6 +22,15 @@ func Begin(ctx context.Context, t countersign.Telemetry, op countersign.Operatio
 	if t == nil || ctx == nil {
 		return ctx, func(bool, error) {}
 	}
+	if stored, isPacked := unpack(op.Trace); isPacked {
+		op.Trace = stored.Parent
+		op.TraceState = stored.State
+	}
+	if remote, _ := ctx.Value(remoteKey{}).(Headers); remote.Parent != "" {
+		op.Trace = remote.Parent
+		op.TraceState = remote.State
+		ctx = context.WithValue(ctx, remoteKey{}, Headers{}) // operations inside of this one are its children
+	}
 	begun, told := t.Begin(ctx, op)
 	if begun == nil {
 		begun = ctx
@@ -54,5 +63,33 @@ func Trace(ctx context.Context, t countersign.Telemetry) string {
 	if countersign.CheckText("trace", text, countersign.MaxTraceBytes) != nil {
 		return ""
 	}
+	if propagator, ok := t.(countersign.TracePropagator); ok && text != "" {
+		if h := Parse(propagator.TraceHeaders(ctx)); h.Parent == text {
+			return h.pack()
+		}
+	}
 	return text
+}
+
+// Current returns the headers for the span of a context. They are empty if there is none, or if t does not use W3C's format.
+func Current(ctx context.Context, t countersign.Telemetry) Headers {
+	if t == nil || ctx == nil {
+		return Headers{}
+	}
+	if propagator, ok := t.(countersign.TracePropagator); ok {
+		return Parse(propagator.TraceHeaders(ctx))
+	}
+	return Stored(t.Trace(ctx))
+}
+
+type remoteKey struct{}
+
+// WithRemote returns a context in which the next operation continues the trace of a message's sender. Malformed
+// headers are ignored.
+func WithRemote(ctx context.Context, traceparent, tracestate string) context.Context {
+	h := Parse(traceparent, tracestate)
+	if h.Parent == "" {
+		return ctx
+	}
+	return context.WithValue(ctx, remoteKey{}, h)
 }

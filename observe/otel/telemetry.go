@@ -45,6 +45,8 @@ func (o Options) meter() metric.Meter {
 // followed. If a handler runs inside of another span, the new span has a link to that one. If the trace was not sampled, the store
 // keeps nothing of it, and the job begins a trace of its own.
 //
+// Effects leave with the headers traceparent and tracestate, and the handler of a delivery continues the trace that they name.
+//
 // Spans have the ids of records, and of errors only the type: their texts can have personal data. Metrics have no ids.
 func New(o Options) countersign.Telemetry {
 	if o.TracerProvider == nil {
@@ -147,7 +149,7 @@ func (t *telemetry) Begin(ctx context.Context, op countersign.Operation) (contex
 	start := s.start
 	if op.Trace != "" {
 		outer := trace.SpanContextFromContext(ctx)
-		recorded := carrier(op.Trace)
+		recorded := carrier{parent: op.Trace, state: op.TraceState}
 		ctx = propagation.TraceContext{}.Extract(ctx, &recorded)
 		if outer.IsValid() && !outer.Equal(trace.SpanContextFromContext(ctx)) {
 			start = append(start[:len(start):len(start)], trace.WithLinks(trace.Link{SpanContext: outer}))
@@ -201,27 +203,44 @@ func (t *telemetry) Trace(ctx context.Context) string {
 	if !trace.SpanContextFromContext(ctx).IsSampled() {
 		return ""
 	}
-	var c carrier
-	propagation.TraceContext{}.Inject(ctx, &c)
-	return string(c)
+	parent, _ := t.TraceHeaders(ctx)
+	return parent
 }
 
-// A carrier has a traceparent. It costs less than a [propagation.MapCarrier].
-type carrier string
+var _ countersign.TracePropagator = (*telemetry)(nil)
 
-const traceparent = "traceparent"
+// TraceHeaders implements [countersign.TracePropagator].
+func (*telemetry) TraceHeaders(ctx context.Context) (parent, state string) {
+	var c carrier
+	propagation.TraceContext{}.Inject(ctx, &c)
+	return c.parent, c.state
+}
+
+// A carrier has the two headers of W3C Trace Context. It costs less than a [propagation.MapCarrier].
+type carrier struct{ parent, state string }
+
+const (
+	traceparent = "traceparent"
+	tracestate  = "tracestate"
+)
 
 func (c *carrier) Get(key string) string {
-	if key != traceparent {
-		return ""
+	switch key {
+	case traceparent:
+		return c.parent
+	case tracestate:
+		return c.state
 	}
-	return string(*c)
+	return ""
 }
 
 func (c *carrier) Set(key, value string) {
-	if key == traceparent {
-		*c = carrier(value)
+	switch key {
+	case traceparent:
+		c.parent = value
+	case tracestate:
+		c.state = value
 	}
 }
 
-func (c *carrier) Keys() []string { return []string{traceparent} }
+func (c *carrier) Keys() []string { return []string{traceparent, tracestate} }
