@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -140,7 +141,7 @@ func BenchmarkRelay(b *testing.B) {
 				if kind == "sqlite" {
 					return
 				}
-				peers := []peer{{name: "watermill-sql"}, {name: "watermill-forwarder", forward: true}, {name: "watermill-sql-in-1000s", batch: 1000, poll: 10 * time.Millisecond}}
+				peers := []peer{{name: "watermill-sql"}, {name: "watermill-forwarder", forward: true}, inThousands}
 				if !backlog {
 					peers = []peer{{name: "watermill-sql"}, {name: "watermill-sql-outbox", state: true}, {name: "watermill-forwarder-outbox", state: true, forward: true}}
 				}
@@ -151,6 +152,32 @@ func BenchmarkRelay(b *testing.B) {
 				}
 			})
 		}
+	}
+}
+
+var inThousands = peer{name: "watermill-sql-in-1000s", batch: 1000, poll: 10 * time.Millisecond}
+
+// BenchmarkRelayBacklog compares only a backlog of b.N effects on Postgres with watermill-sql in batches of 1,000. The two
+// take five turns each, and the figures are the medians.
+func BenchmarkRelayBacklog(b *testing.B) {
+	if b.N == 1 { // package testing begins with it
+		return
+	}
+	const turns = 5
+	var rates, theirRates, ratios []float64
+	for range turns {
+		db, pool := openForRelay(b, "postgres")
+		commitEffects(b, db, b.N, 1)
+		took := relayEffects(b, db, b.N, succeed, func() {})
+		theirs := relayWithWatermill(b, pool, inThousands, true)
+		rates = append(rates, float64(b.N)/took.Seconds())
+		theirRates = append(theirRates, float64(b.N)/theirs.Seconds())
+		ratios = append(ratios, theirs.Seconds()/took.Seconds())
+		_ = db.Close()
+	}
+	for unit, values := range map[string][]float64{"msgs/s": rates, inThousands.name + "/s": theirRates, "x-" + inThousands.name: ratios} {
+		slices.Sort(values)
+		b.ReportMetric(values[turns/2], unit)
 	}
 }
 

@@ -23,6 +23,7 @@ var relayCases = []Case{
 	{Group: "relays", Name: "effects_behind_a_users_receipt_are_published", Needs: []Need{NeedOwners, NeedRelays}, Run: publishBehindOwnReceipts},
 	{Group: "relays", Name: "retry_after_delays_the_next_attempt", Needs: []Need{NeedOwners, NeedRelays}, Run: waitForRetryAfter},
 	{Group: "relays", Name: "a_backlog_hides_no_other_kind", Needs: []Need{NeedOwners, NeedRelays}, Run: claimBehindBacklog},
+	{Group: "relays", Name: "a_users_receipts_stay_when_many_effects_are_settled", Needs: []Need{NeedOwners, NeedRelays}, Run: settleOddRun},
 	{Group: "relays", Name: "effects_have_one_relay_at_a_time", Needs: []Need{NeedOwners, NeedRelays}, Run: publishAtOnce},
 	{Group: "relays", Name: "waiting_relays_are_woken", Needs: []Need{NeedOwners, NeedRelays}, Run: waitForEffects},
 	{Group: "relays", Name: "receipts_commit_with_their_transaction", Needs: []Need{NeedOwners, NeedRelays, NeedTransactions}, Run: settleInTransactions},

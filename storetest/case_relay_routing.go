@@ -107,3 +107,37 @@ func claimBehindBacklog(t T, h Harness) {
 	mustClaim(1, map[string]int{"hook": 1, "chat": 0, "": 0}, "mail")
 	mustClaim(3, map[string]int{}, "", "chat", "hook")
 }
+
+// settleOddRun settles many effects at once, of which a user has finished one, and has taken the receipt id of another.
+func settleOddRun(t T, h Harness) {
+	s := newSession(t, h)
+	ids := []string{"k:1", "k:2", "k:3", "k:4", "k:5", "k:6"}
+	s.commitOf("a", ids...)
+	req := relay.SettleEffects{Lease: s.mustClaimKind("k", ids...), Renew: time.Minute}
+	for _, id := range ids {
+		req.Results = append(req.Results, relay.Result{EffectID: id, Outcome: durable.Applied})
+	}
+	receipt := durable.TerminalReceipt{ID: "k:5", EffectID: "k:2", Outcome: durable.Rejected, Payload: payloadOf("by hand")}
+	if _, err := s.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "a", Receipt: receipt}); err != nil {
+		t.Fatalf("record a receipt: %v", err)
+	}
+	for range 2 { // as a renewal, and then the end of the lease
+		if _, err := s.store.SettleEffects(t.Context(), req); err != nil {
+			t.Fatalf("settle: %v", err)
+		}
+		req.Renew = 0
+	}
+	effects, err := s.store.ListEffects(t.Context(), relay.ListEffects{Owner: "a"})
+	var got []string
+	for _, e := range effects {
+		switch {
+		case e.Receipt != nil:
+			got = append(got, string(e.Receipt.Outcome))
+		case !e.ParkedAt.IsZero():
+			got = append(got, "parked")
+		}
+	}
+	if want := []string{"applied", "rejected", "applied", "applied", "parked", "applied"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("the effects are %q, want %q; %v", got, want, err)
+	}
+}

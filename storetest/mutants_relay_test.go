@@ -37,6 +37,9 @@ var relayMutants = []mutant{
 	}))},
 	{"ignores RetryAfter", "relays/retry_after_delays_the_next_attempt", sends(func(_ *broken, r *relay.SettleEffects) { r.RetryAfter = 0 })},
 	{"ignores the limits of kinds", "relays/a_backlog_hides_no_other_kind", sends(func(_ *broken, r *relay.ClaimEffects) { r.KindLimits = nil })},
+	{"settles only the first five effects", "relays/a_users_receipts_stay_when_many_effects_are_settled", sends(func(_ *broken, r *relay.SettleEffects) {
+		r.Results = r.Results[:min(len(r.Results), 5)]
+	})},
 	{"never parks", inRelays, sends(func(_ *broken, r *relay.ClaimEffects) { r.AttemptLimit = 1 << 30 })},
 	{"parks after a failure", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Park = r.Failed != "" })},
 	{"a failure is a release", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Failed = "" })},

@@ -5,7 +5,6 @@ package rules
 
 import (
 	"cmp"
-	"fmt"
 	"time"
 
 	"github.com/countersign/countersign/durable"
@@ -34,7 +33,7 @@ type OwnerLease struct {
 func PublicationID(storeID, owner, effect string) string {
 	sum := []byte(digest.Of("countersign/publication/v1", storeID, owner, effect))
 	sum[12], sum[16] = '8', "89ab"[sum[16]%4] // version and variant
-	return fmt.Sprintf("%s-%s-%s-%s-%s", sum[:8], sum[8:12], sum[12:16], sum[16:20], sum[20:32])
+	return string(sum[:8]) + "-" + string(sum[8:12]) + "-" + string(sum[12:16]) + "-" + string(sum[16:20]) + "-" + string(sum[20:32])
 }
 
 // IsExhausted reports whether the first effect must be parked, because all of its attempts have failed, or

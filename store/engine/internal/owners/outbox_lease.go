@@ -135,8 +135,9 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 	}
 	byOwner := map[int64][]schema.EffectRow{}
 	var last int64 // if the read is cut, it has only some effects of this owner
-	for row := range queued.Each {
-		byOwner[row.Owner] = append(byOwner[row.Owner], row)
+	rows := queued.Rows()
+	for i, row := range rows { // an owner's rows are next to each other
+		byOwner[row.Owner] = rows[i-len(byOwner[row.Owner]) : i+1]
 		last = row.Owner
 	}
 	isCut := queued.Cut()

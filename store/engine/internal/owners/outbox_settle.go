@@ -18,7 +18,7 @@ import (
 	"github.com/countersign/countersign/store/internal/group"
 )
 
-var queuedEffects = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id kind")
+var queuedEffects = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id accepted_at kind")
 
 // SettleEffects implements [relay.Store].
 func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (relay.Settled, error) {
@@ -26,7 +26,7 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 		return relay.Settled{}, err
 	}
 	req.Results = slices.Clone(req.Results)
-	return r.execute(ctx, &relayRequest{op: "settle", owner: req.Owner, settle: req})
+	return r.execute(ctx, &relayRequest{op: "settle", owner: req.Owner, settle: req, isOptimistic: r.batcher.IsRemote()})
 }
 
 func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled, error) {
@@ -47,6 +47,8 @@ type relayRequest struct {
 	settle  relay.SettleEffects
 	resolve *relay.ResolveParked // instead
 	skip    bool
+
+	isOptimistic bool // see touch; only until its first transaction
 
 	txn.Outcome
 	more bool // there are more effects to publish
@@ -89,18 +91,12 @@ func (r *relayRequest) others() []string {
 func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
 		b := &ownerBatch{rows: known}
-		receipts := map[*relayRequest][]*ownerRequest{}
 		for _, r := range requests {
 			r.Err = nil
 			r.HasWrites = false
 			r.more = false
-			// The owner is locked, also if there are no receipts. Those that exist are read, too.
-			b.requests = append(b.requests, &ownerRequest{touch: ownerrules.Touch{Owner: r.owner, Effects: r.others(), Receipts: r.others()}, rule: lockOnly})
-			for _, res := range r.results() {
-				receipt := receiptOf(r.owner, res)
-				receipts[r] = append(receipts[r], receipt)
-				b.requests = append(b.requests, receipt)
-			}
+			b.requests = append(b.requests, &ownerRequest{touch: r.touch(), rule: lockOnly}) // also if there are no receipts
+			r.isOptimistic = false
 		}
 		if err := b.read(ctx, tx); err != nil {
 			return err
@@ -117,7 +113,11 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 				parked.Add(schema.ParkedRow{Owner: b.owners[r.owner].Key, Effect: r.resolve.EffectID})
 			}
 		}
-		if err := tx.Read(ctx, &leases.Read, &parked.Read); err != nil {
+		runs := b.findRuns(requests)
+		if err := tx.Read(ctx, &leases.Read, &parked.Read, &runs.Read); err != nil {
+			return err
+		}
+		if err := b.takeRuns(ctx, tx, requests, runs); err != nil {
 			return err
 		}
 		now, err := tx.Now(ctx)
@@ -137,10 +137,12 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 			d.leases[row.Owner] = &row
 		}
 		for _, r := range requests {
+			receipts := r.receipts()
+			b.requests = append(b.requests, receipts...)
 			if r.resolve != nil {
-				d.resolve(r, receipts[r])
+				d.resolve(r, receipts)
 			} else {
-				d.settle(r, receipts[r])
+				d.settle(r, receipts)
 			}
 		}
 		return d.write(ctx, tx, requests)
@@ -149,17 +151,21 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 
 func lockOnly(ownerrules.Slice) (ownerrules.Plan, error) { return ownerrules.Plan{}, nil }
 
-// receiptOf returns the request for the receipt of a publication. Its fence is the current one.
-func receiptOf(owner string, r relay.Result) *ownerRequest {
-	req := durable.RecordReceipt{Owner: owner, Receipt: durable.TerminalReceipt{
-		ID: r.EffectID, EffectID: r.EffectID, Outcome: r.Outcome, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}},
-	}}
-	return &ownerRequest{touch: ownerrules.TouchReceipt(req), rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
-		if s.Head != nil {
-			req.Fence = s.Head.Fence
-		}
-		return ownerrules.DecideReceipt(s, req)
-	}}
+// receipts returns a request for the receipt of each result. Its fence is the current one.
+func (r *relayRequest) receipts() []*ownerRequest {
+	all := make([]*ownerRequest, len(r.results()))
+	for i, res := range r.results() {
+		all[i] = &ownerRequest{touch: ownerrules.Touch{Owner: r.owner}, rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+			req := durable.RecordReceipt{Owner: r.owner, Receipt: durable.TerminalReceipt{
+				ID: res.EffectID, EffectID: res.EffectID, Outcome: res.Outcome, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}},
+			}}
+			if s.Head != nil {
+				req.Fence = s.Head.Fence
+			}
+			return ownerrules.DecideReceipt(s, req)
+		}}
+	}
+	return all
 }
 
 // relayDecisions are the decisions about the requests of a transaction.
@@ -179,9 +185,9 @@ type relayDecisions struct {
 func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
 	s := &d.owners[r.owner].slice
 	key := d.owners[r.owner].Key
-	for _, receipt := range receipts {
+	for i, receipt := range receipts {
 		receipt.decide(s)
-		if e, isPending := pendingEffect(s, receipt.touch.Effects[0]); isPending && receipt.err != nil {
+		if e, isPending := pendingEffect(s, r.results()[i].EffectID); isPending && receipt.err != nil {
 			d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.err.Error(), d.now)
 		}
 	}
