@@ -117,12 +117,13 @@ func (b *bulkhead) offer() offer {
 	return o
 }
 
-// admit returns a place for each claimed owner. It is nil for those that exceed the room of the slow kinds.
+// admit returns a place for each claimed owner. It is nil for those that the offer could not exclude.
 // isFull reports whether a limit of the offer was reached, so that more owners may be due.
 func (b *bulkhead) admit(o offer, claimed []Claimed) (places []*place, isFull bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	isFull = len(claimed) >= o.owners
+	hadSeveralKinds := b.hasSeveralKinds // if not, the offer has left no place free
 	counts := map[string]int{}
 	for _, c := range claimed {
 		counts[c.firstKind()]++
@@ -137,11 +138,15 @@ func (b *bulkhead) admit(o offer, claimed []Claimed) (places []*place, isFull bo
 	slowRoom := b.slowRoom(slowHeld)
 	places = make([]*place, len(claimed))
 	for i, c := range claimed {
-		if !b.isOff && b.isSlow(b.kinds[c.firstKind()]) {
+		switch {
+		case b.isOff:
+		case b.isSlow(b.kinds[c.firstKind()]): // their parts were rounded up
 			if slowRoom == 0 {
 				continue
 			}
 			slowRoom--
+		case b.hasSeveralKinds && !hadSeveralKinds && b.roomOf(c.firstKind()) == 0:
+			continue
 		}
 		places[i] = &place{since: time.Now()}
 		b.take(places[i], c.firstKind())

@@ -123,12 +123,13 @@ func TestTroubledKindsDelayNoOthers(t *testing.T) {
 				commitOwners(t, db, "behind", "mail", 10)
 				o := c.outage
 				o.start(t, db, relay.Options{Concurrency: places})
-				if c.kinds == 1 {
-					await(t, &o.mails, 10, time.Second)
-				} else { // one call of each kind shows that it hangs
-					time.Sleep(time.Duration(1+c.kinds/places)*relay.DefaultTimeout + 2*time.Second)
-					await(t, &o.mails, 10, 0)
+				switch {
+				case c.kinds > places: // it takes some rounds until each kind has had a call
+					time.Sleep(6 * relay.DefaultTimeout)
+				case c.kinds > 1: // one call of each kind shows that it hangs
+					time.Sleep(relay.DefaultTimeout)
 				}
+				await(t, &o.mails, 10, time.Second)
 
 				for n := range 5 {
 					time.Sleep(time.Duration(c.kinds%7) * 4700 * time.Millisecond)
@@ -154,7 +155,16 @@ func TestKindThatBeginsToHangDelaysNoOthers(t *testing.T) {
 		commitOwners(t, db, "first", "mail", 1)
 		await(t, &o.mails, 1, time.Second)
 		time.Sleep(time.Hour)
-		commitOwners(t, db, "order", "hook", 100)
+		require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
+			for n := range 100 { // one claim finds them all
+				_, err := tx.CommitOwner(ctx, durable.Commit{
+					Owner: fmt.Sprint("order", n), Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload("event")),
+					Effects: []durable.Intent{{ID: "e", Kind: "hook", Payload: payload("hook")}},
+				})
+				require.NoError(t, err)
+			}
+			return nil
+		}))
 		time.Sleep(time.Second)
 		assert.EqualValues(t, places*9/10, o.running.Load())
 		commitOwners(t, db, "later", "mail", 5)

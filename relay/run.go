@@ -19,9 +19,7 @@ type run struct {
 	stopping <-chan struct{}
 	claim    ClaimEffects
 	bulkhead *bulkhead
-
-	mu       sync.Mutex
-	settleAt time.Time // when what has ended lately is stored
+	settling *settling
 }
 
 func (r *Relay) prepare(ctx context.Context) (*run, error) {
@@ -58,6 +56,7 @@ func (r *Relay) prepare(ctx context.Context) (*run, error) {
 		claim:    claim,
 		stopping: ctx.Done(),
 		bulkhead: newBulkhead(*o),
+		settling: newSettling(),
 	}, claim.Check()
 }
 
@@ -96,6 +95,10 @@ const excludedPoll = 100 * time.Millisecond
 
 // claimSome claims as many owners as there is room for, and begins to publish their effects.
 func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
+	hasRoom := r.settling.awaitRoom(ctx)
+	if !hasRoom {
+		return nil
+	}
 	offer := r.bulkhead.offer()
 	if offer.owners == 0 {
 		r.bulkhead.awaitRelease(ctx, r.claim.Wait)

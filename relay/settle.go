@@ -38,8 +38,13 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 			t.log.Warn("relay: an effect was rejected", "subject", t.subject(r.EffectID))
 		}
 	}
+	gathered := t.settling.enter()
+	defer t.settling.leave()
 	t.bulkhead.release(t.place)
-	t.gather()
+	select {
+	case <-gathered:
+	case <-t.stopping:
+	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, time.Second), FinishPause: true}
 	err := retry.Do(t.ctx, func(ctx context.Context) error {
 		_, err := t.store.SettleEffects(ctx, req)
@@ -47,21 +52,5 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	})
 	if err != nil {
 		t.log.Warn("relay: the lease has ended, so what was published may be published again", "error", err)
-	}
-}
-
-// gather waits until others have ended, too, unless the relay stops.
-func (r *run) gather() {
-	r.mu.Lock()
-	if now := time.Now(); r.settleAt.Before(now) {
-		r.settleAt = now.Add(gathering)
-	}
-	pause := time.Until(r.settleAt)
-	r.mu.Unlock()
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-r.stopping:
 	}
 }
