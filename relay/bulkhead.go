@@ -48,6 +48,7 @@ type kindState struct {
 	held    int
 	mean    time.Duration // a moving average of its calls
 	lastEnd time.Time     // of a call; zero before the first one
+	hasHung bool          // a slow call has failed
 }
 
 // A place is held by one task. Only the bulkhead uses its fields.
@@ -105,9 +106,9 @@ func (b *bulkhead) offer() offer {
 	}
 	for name, k := range b.kinds {
 		switch {
-		case !b.isSlow(k) && k.held < most && b.room(k.held) == o.owners: // without a limit it wins a tie
+		case !b.isSlow(k) && k.held < most && b.quickRoom(k) == o.owners: // without a limit it wins a tie
 		case !b.isSlow(k):
-			o.limits[name] = b.room(k.held)
+			o.limits[name] = b.quickRoom(k)
 		case k.held*slowKinds <= slowHeld: // it holds no more than the average, so its part is rounded up
 			o.limits[name] = (slowRoom + slowKinds - 1) / slowKinds
 		default:
@@ -136,16 +137,19 @@ func (b *bulkhead) admit(o offer, claimed []Claimed) (places []*place, isFull bo
 	}
 	_, slowHeld := b.countSlow()
 	slowRoom := b.slowRoom(slowHeld)
+	mayExceed := func(kind string) bool { // its room, if the other kinds of the claim count too
+		return b.hasSeveralKinds && !hadSeveralKinds || b.kinds[kind] != nil && b.kinds[kind].hasHung
+	}
 	places = make([]*place, len(claimed))
 	for i, c := range claimed {
 		switch {
 		case b.isOff:
 		case b.isSlow(b.kinds[c.firstKind()]): // their parts were rounded up
-			if slowRoom == 0 {
+			if slowRoom == 0 || b.roomOf(c.firstKind()) == 0 {
 				continue
 			}
 			slowRoom--
-		case b.hasSeveralKinds && !hadSeveralKinds && b.roomOf(c.firstKind()) == 0:
+		case mayExceed(c.firstKind()) && b.roomOf(c.firstKind()) == 0:
 			continue
 		}
 		places[i] = &place{since: time.Now()}
@@ -188,6 +192,7 @@ func (b *bulkhead) record(p *place, took time.Duration, err error) {
 	}
 	k.lastEnd = time.Now()
 	if err != nil && took >= b.slow {
+		k.hasHung = true
 		b.hangsUntil = k.lastEnd.Add(slowMemory)
 	}
 }
@@ -267,7 +272,7 @@ func (b *bulkhead) roomOf(kind string) int {
 	case k == nil:
 		return b.room(0)
 	case !b.isSlow(k):
-		return b.room(k.held)
+		return b.quickRoom(k)
 	}
 	_, slowHeld := b.countSlow()
 	return b.slowRoom(slowHeld)
@@ -281,6 +286,15 @@ func (b *bulkhead) room(held int) int {
 	}
 	// The greatest n with (held+n)/heldPerFree <= free-n. The division rounds down, so a few places are never kept free.
 	return max((heldPerFree*(free+1)-1-held)/(heldPerFree+1), 0)
+}
+
+// quickRoom is room for a kind that is not slow. If some of its calls hang, it never takes the last place.
+func (b *bulkhead) quickRoom(k *kindState) int {
+	room := b.room(k.held)
+	if k.hasHung && b.hangs() {
+		return max(min(room, b.places-b.held-1), 0)
+	}
+	return room
 }
 
 // slowRoom is room for the slow kinds together. It can exceed the free places: then they go first.
