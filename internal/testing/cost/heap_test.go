@@ -151,7 +151,7 @@ func measureHeap(t testing.TB, db *meteredDB, task string, work int) (peak int64
 		defer mu.Unlock()
 		if rows := db.rows.Load(); rows >= due {
 			due = rows + sampledRows
-			peak = max(peak, liveHeap()-before)
+			peak = max(peak, liveHeap())
 		}
 	}
 	db.afterRead.Store(&sample)
@@ -159,7 +159,7 @@ func measureHeap(t testing.TB, db *meteredDB, task string, work int) (peak int64
 	tasks[task](t, db.newProcess(), work)
 	mu.Lock()
 	defer mu.Unlock()
-	return peak
+	return peak - min(before, liveHeap()) // a connection can free a buffer that earlier writes have left
 }
 
 // measureGrowth returns the heap of each task on a store with n records, and then on one with ten times as many. A runner
