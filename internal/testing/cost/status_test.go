@@ -289,3 +289,29 @@ func TestRetentionPassesOverNoOldJob(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 7, pruned.Jobs)
 }
+
+// The oldest waiting job is behind its order key, and newer ones have more priorities than are looked at.
+func TestWaitingSinceCountsJobsBehindAnOrderKey(t *testing.T) {
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	registerTriggers(t, s, "t")
+	allowLeases(t, s, shop.Scope(), "t")
+	began := db.clock.Now()
+	ordered := jobsOf("t", 0, 200)
+	for i := range ordered {
+		ordered[i].OrderKey = "key"
+	}
+	require.NoError(t, record(t.Context(), s, shop.Scope(), ordered...))
+	claimed, err := s.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: shop.Scope(), Worker: "w", Max: 10})
+	require.NoError(t, err)
+	require.Len(t, claimed, 1)
+	db.clock.Advance(time.Second)
+	newer := jobsOf("t", 200, 230)
+	for i := range newer {
+		newer[i].Priority = i + 1
+	}
+	require.NoError(t, record(t.Context(), s, shop.Scope(), newer...))
+	status := readMonitor(t, s).Jobs[0]
+	assert.Equal(t, began, status.WaitingSince)
+	assert.Equal(t, 229, status.Counts[occurrence.Waiting])
+}
