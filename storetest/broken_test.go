@@ -76,7 +76,7 @@ func (f fault) harness() Harness {
 				if f.opened != nil {
 					f.opened(d)
 				}
-				s := memory.OpenWith(d.medium, &memory.Options{Clock: o.Clock, Faults: o.Faults})
+				s := memory.OpenWith(d.medium, &memory.Options{Clock: o.Clock, Faults: o.Faults, Keys: o.Keys})
 				b := &broken{Backend: s, handle: s, data: d, clock: o.Clock, fault: f}
 				if o.Dial == nil {
 					return b, nil

@@ -132,13 +132,11 @@ func tickManySchedules(t T, h Harness) {
 	s.db.clock.pass(24 * time.Hour)
 	waiting := func() (counts [2]int) {
 		for n := range counts {
-			status, err := s.store.ReadQueue(t.Context(), tenantScope(n))
+			page, err := s.store.ListOccurrences(t.Context(), occurrence.ListOccurrences{Scope: tenantScope(n), Limit: 1000})
 			if err != nil {
-				t.Fatalf("read the queue: %v", err)
+				t.Fatalf("list the jobs: %v", err)
 			}
-			for _, one := range status {
-				counts[n] += one.Counts[occurrence.Waiting]
-			}
+			counts[n] = len(page.Occurrences)
 		}
 		return counts
 	}

@@ -92,8 +92,14 @@ func longOwner(label string) string { return longText(label, durable.MaxOwnerByt
 // oddKey is in each result of oddObject.
 const oddKey = "$odd.key"
 
+// oddSchema returns a schema that allows everything, and has an oddObject where no registration warns about it.
+func oddSchema(size int) []byte {
+	const head, tail = ` {"default" : `, "}\n"
+	return []byte(head + string(oddObject("schema", size-len(head)-len(tail))) + tail)
+}
+
 // oddObject returns a JSON object that changes if a store compacts it, sorts its keys, or encodes
-// its strings or numbers again. It is padded to size bytes. It is also a schema that allows everything.
+// its strings or numbers again. It is padded to size bytes.
 func oddObject(label string, size int) []byte {
 	head := fmt.Sprintf(" {\"z\" : %q,\r\n\t%q: [1.0, 1E2, \"<\\u00e9\\/\u00e9\"], \"a\":\"", label, oddKey)
 	const tail = "\" }\n"

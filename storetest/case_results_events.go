@@ -11,7 +11,7 @@ import (
 var (
 	scriptSequence = eventlog.Sequence{Namespace: scriptSpace, Name: longName("orders")}
 	scriptTypes    = eventlog.RegisterEventTypes{EventStore: scriptSpace.EventStore, Types: []eventlog.EventType{
-		{ID: longName("type"), Generation: eventlog.MaxGeneration, Schema: oddObject("schema", 5000)},
+		{ID: longName("type"), Generation: eventlog.MaxGeneration, Schema: oddSchema(5000)},
 		{ID: opened, Schema: []byte(`{"properties":{"name":{"type":"string"}}}`)},
 	}}
 )

@@ -13,7 +13,7 @@ var (
 	scriptQueue    = scriptSpace.Scope()
 	scriptTrigger  = longName("send")
 	scriptTriggers = trigger.RegisterTriggers{EventStore: scriptSpace.EventStore, Triggers: []trigger.Trigger{
-		{ID: scriptTrigger, Name: longText("name", trigger.MaxNameBytes), Schema: oddObject("schema", 5000)},
+		{ID: scriptTrigger, Name: longText("name", trigger.MaxNameBytes), Schema: oddSchema(5000)},
 		{ID: longName("check"), Schema: []byte(`{"properties":{"a":{"type":"null"},"z":{"type":"null"}}}`)},
 	}}
 )

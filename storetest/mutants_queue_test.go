@@ -3,6 +3,7 @@ package storetest
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
@@ -123,6 +124,23 @@ var queueMutants = []mutant{
 		if r.Scope.Namespace == "" && !r.Scope.Application {
 			r.Scope = shop.Scope()
 		}
+	})},
+	{"has no order keys among many triggers", "queues/queue_with_many_triggers_follows_the_contract", eachRecord(func(r *occurrence.Record) { r.OrderKey = "" })},
+	{"misses the timers of many queues", "queues/due_jobs_are_found_among_many_queues", returns(func(_ *broken, _ claiming, res *[]occurrence.Claimed, _ *error) {
+		*res = slices.DeleteFunc(*res, func(job occurrence.Claimed) bool { return !job.NotBefore.IsZero() })
+	})},
+	{"an order key stops after a quarantine", "queues/order_key_goes_on_however_a_job_ends", returns(func(_ *broken, _ claiming, res *[]occurrence.Claimed, _ *error) {
+		*res = slices.DeleteFunc(*res, func(job occurrence.Claimed) bool { return job.IdempotencyID == "6" })
+	})},
+	{"ignores the order keys of a transaction", "queues/order_key_is_worked_while_it_grows", sends(func(b *broken, r *recordAll) {
+		for i := range r.Records {
+			if b.outside != nil {
+				r.Records[i].OrderKey = ""
+			}
+		}
+	})},
+	{"loses the last ticks of many schedules", "queues/many_schedules_tick_once", returns(func(_ *broken, _ occurrence.ListOccurrences, res *occurrence.Page, _ *error) {
+		res.Occurrences = res.Occurrences[:min(len(res.Occurrences), 32)]
 	})},
 
 	{"a claim that waits quarantines nothing", "queues/waiting_claim_quarantines_on_a_full_trigger", sends(func(_ *broken, r *claiming) {

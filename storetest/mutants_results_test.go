@@ -36,6 +36,7 @@ var resultMutants = []mutant{
 	{"compacts a page of the history", "results/owners", harms[durable.ReadHistory]("Bytes", compacted)},
 	{"cuts the reason of a closing", "results/closed_owners", harms[durable.EndOwner]("Reason", cutAt(1024))},
 	{"lists the latest parked effect first", "results/effects", harms[relay.ListParked]("Parked", reversed)},
+	{"does not say that an event was erased", "results/personal_data", harms[eventlog.ReadEvents]("Erased", func(reflect.Value) any { return false })},
 	{"ignores the subject of a filter", "results/events", sends(func(_ *broken, r *eventlog.ReadEvents) { r.Filter.Subject = "" })},
 	{"compacts the response of a single receipt", "results/receipts", harms[receipt.Key]("Response", compacted)},
 	{"compacts the responses of a job's receipts", "results/jobs", harms[occurrence.ReadOccurrence]("Response", compacted)},
