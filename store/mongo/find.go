@@ -93,7 +93,7 @@ func (f *find) filter() bson.D {
 			any = append(any, bson.D{{Key: f.field, Value: bson.D{{Key: "$in", Value: places}}}})
 		}
 	}
-	for _, s := range f.spans {
+	for _, s := range joinAdjacent(f.spans) {
 		any = append(any, bson.D{{Key: f.field, Value: s.filter()}})
 	}
 	if len(any) == 1 {
@@ -118,6 +118,10 @@ type found struct {
 // find carries the queries out, one after another, and gives each read its rows.
 func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) error {
 	rows := make([][]found, len(reads))
+	finds, err := s.findManyRanges(ctx, finds, reads, rows)
+	if err != nil {
+		return err
+	}
 	for _, f := range finds {
 		if err := s.findSome(ctx, f, reads, rows); err != nil {
 			return err
@@ -175,6 +179,9 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 	}
 	if f.order != 0 {
 		o.SetSort(bson.D{{Key: f.field, Value: f.order}}).SetLimit(int64(f.limit))
+		if len(f.spans) > 1 { // else the server plans each range by itself
+			o.SetHint(bson.D{{Key: f.field, Value: 1}})
+		}
 		if r := reads[f.spans[0].read]; len(r.Shown()) < len(r.Table.Columns) { // a page of whole documents could be very large
 			fields := bson.D{{Key: f.field, Value: 1}}
 			for _, c := range r.Shown() {

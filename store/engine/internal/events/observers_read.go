@@ -83,6 +83,7 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 	for i, o := range observers {
 		all[i].Lag = max(next[o.State.Key.Sequence], o.Cursor()) - o.Cursor()
 	}
+	surveyOf(ctx, e).notePartitions(observers, partitions)
 	for p := range partitions.Each {
 		if status := &all[places[p.Observer]]; p.Quarantined {
 			status.Quarantined++
@@ -101,6 +102,9 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 	}
 	limit := cmp.Or(req.Limit, eventlog.DefaultPageLimit)
 	all := []eventlog.Partition{}
+	if !req.Skipped && surveyOf(ctx, e).hasNoPartitions(req.Key.Named()) {
+		return all, nil
+	}
 	row, err := readObserver(ctx, e.db, schema.ObserverByName, req.Key.Named())
 	if err != nil || row == nil {
 		return all, err

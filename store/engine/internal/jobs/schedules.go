@@ -89,6 +89,10 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}
+	surveyed, ok, err := surveyOf(ctx, q).takeSchedules(ctx, q.db, scope)
+	if ok || err != nil {
+		return surveyed, err
+	}
 	queue := findQueues(scope)
 	if err := q.db.Read(ctx, &queue.Read); err != nil {
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 	"math"
+	"slices"
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store/driver"
@@ -11,6 +12,9 @@ import (
 
 // PageRows is how many rows a scan reads in one call.
 const PageRows = 1_000
+
+// smallPageRows is for the scans of verify and export, so that they need about as much memory for a large store as for a small one.
+const smallPageRows = 250
 
 // ScanOf returns the query for all rows of a table, in the order of the primary key.
 func ScanOf(t *driver.Table) *driver.Query {
@@ -45,27 +49,29 @@ type Scan[R any] struct {
 	Table *Table[R]
 	query *Query[R]
 	after []any // the key of the last row
+	limit int
 	page  []R
 	end   bool
 }
 
 // NewScan starts a scan. If the key begins with a number, it skips the rows below first.
 func NewScan[R any](t *Table[R], first int64) *Scan[R] {
-	return &Scan[R]{Table: t, query: t.AllRows, after: Lowest(&t.Table, first)}
+	return &Scan[R]{Table: t, query: t.AllRows, after: Lowest(&t.Table, first), limit: smallPageRows}
 }
 
 // Next returns the next row, or nil at the end. It is read again by the next call, unless take is called.
 func (s *Scan[R]) Next(ctx context.Context, r driver.Reader) (*R, error) {
 	if len(s.page) == 0 && !s.end {
+		s.page = nil // frees the last page
 		read := s.query.Find()
 		read.LookUps.Values = s.after
-		read.Limit = PageRows
+		read.Limit = s.limit
 		if err := r.Read(ctx, &read.Read); err != nil {
 			return nil, err
 		}
 		s.page = read.Rows()
-		if n := read.Found.Len(); n > 0 {
-			s.after = read.Found.Row(n - 1)[:s.Table.Key]
+		if read.Found.Len() > 0 {
+			s.after = lastKey(&read.Read)
 		}
 		s.end = len(s.page) == 0
 	}
@@ -75,12 +81,18 @@ func (s *Scan[R]) Next(ctx context.Context, r driver.Reader) (*R, error) {
 	return &s.page[0], nil
 }
 
+// lastKey returns a copy of the last row's key. A slice of the row would keep the whole page in memory.
+func lastKey(page *driver.Read) []any {
+	return slices.Clone(page.Found.Row(page.Found.Len() - 1)[:page.Table.Key])
+}
+
 // Take moves past the row that Next has returned.
 func (s *Scan[R]) Take() { s.page = s.page[1:] }
 
 // Each calls f for all rows of a table.
 func Each[R any](ctx context.Context, r driver.Reader, t *Table[R], f func(row R)) error {
 	s := NewScan(t, math.MinInt64)
+	s.limit = PageRows
 	for {
 		row, err := s.Next(ctx, r)
 		if row == nil || err != nil {
@@ -95,7 +107,7 @@ func Each[R any](ctx context.Context, r driver.Reader, t *Table[R], f func(row R
 func Rows(ctx context.Context, db driver.Reader, t *driver.Table) iter.Seq2[[]any, error] {
 	return func(yield func([]any, error) bool) {
 		for after, query := Lowest(t, math.MinInt64), ScanOf(t); ; {
-			read := driver.Read{Query: query, LookUps: driver.Rows{Width: t.Key, Values: after}, Limit: PageRows}
+			read := driver.Read{Query: query, LookUps: driver.Rows{Width: t.Key, Values: after}, Limit: smallPageRows}
 			if err := db.Read(ctx, &read); err != nil {
 				yield(nil, err)
 				return
@@ -109,7 +121,7 @@ func Rows(ctx context.Context, db driver.Reader, t *driver.Table) iter.Seq2[[]an
 			if n == 0 {
 				return
 			}
-			after = read.Found.Row(n - 1)[:t.Key]
+			after = lastKey(&read)
 		}
 	}
 }
