@@ -48,7 +48,7 @@ func TestPageOfMethodsIsComplete(t *testing.T) {
 		assert.ElementsMatch(t, backend.db, slices.Concat(listed["db"], listed[backend.name+".Store"]), "%s.Store", backend.name)
 		assert.ElementsMatch(t, backend.tx, slices.Concat(listed["tx"], listed[backend.name+".Tx"]), "%s.Tx", backend.name)
 	}
-	assert.Equal(t, []string{"InTx"}, methodsOf[postgres.SQLStore]())
+	assert.Equal(t, []string{"InTx", "Telemetry"}, methodsOf[postgres.SQLStore]())
 	assert.Equal(t, methodsOf[*postgres.Tx](), methodsOf[*postgres.SQLTx]())
 }
 

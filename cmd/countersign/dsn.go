@@ -70,7 +70,7 @@ func (c *call) checkConnectionStrings() error {
 	if isPostgres(c.database) || isMongo(c.database) || !isConnectionString(c.database) {
 		return nil
 	}
-	if _, err := os.Stat(c.database); err == nil {
+	if _, err := os.Stat(filePath(c.database)); err == nil {
 		return nil
 	}
 	return c.misused("the connection string is none of postgres://…, mongodb://… and 'host=… dbname=…'")

@@ -64,7 +64,7 @@ func migrate(ctx context.Context, c *call) (bool, error) {
 // readSchemaState changes nothing. Tables that don't match their version are never current.
 func (c *call) readSchemaState(ctx context.Context) (schemaState, error) {
 	isFile := !isPostgres(c.database) && !isMongo(c.database)
-	if _, err := os.Stat(c.database); isFile && errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filePath(c.database)); isFile && errors.Is(err, fs.ErrNotExist) {
 		return schemaState{}, nil
 	}
 	db, err := c.open(ctx, reads)
@@ -77,14 +77,14 @@ func (c *call) readSchemaState(ctx context.Context) (schemaState, error) {
 	prefix := cmp.Or(c.tables, sqlite.DefaultPrefix)
 	if old, ok := errors.AsType[*store.SchemaVersionError](err); ok && old.Found < old.Known {
 		if isFile {
-			return readFileState(ctx, c.database, prefix)
+			return readFileState(ctx, filePath(c.database), prefix)
 		}
 		return schemaState{version: old.Found}, nil
 	}
 	// Printed SQL can mend only the journal mode. Without -dry-run, Open finds out what it can mend.
 	unusable, ok := errors.AsType[*store.UnusableError](err)
 	if ok && isFile && (!c.dryRun || strings.Contains(unusable.Reason, "not WAL")) {
-		if state, readErr := readFileState(ctx, c.database, prefix); readErr == nil {
+		if state, readErr := readFileState(ctx, filePath(c.database), prefix); readErr == nil {
 			return state, nil
 		}
 	}

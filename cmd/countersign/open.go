@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/sqlitename"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -57,9 +58,18 @@ func (c *call) open(ctx context.Context, a access) (*database, error) {
 
 // isDatabase reports whether an argument can only be the database.
 func isDatabase(arg string) bool {
-	_, err := os.Stat(arg)
+	_, err := os.Stat(filePath(arg))
 	hasSeveralKeywords := isPostgres(arg) && strings.Count(arg, "=") > 1 // "user=42" can be an id
 	return isPostgresURL(arg) || hasSeveralKeywords || isMongo(arg) || err == nil
+}
+
+// filePath returns the path in the name of a SQLite database. A name that Open would refuse stays as it is.
+func filePath(name string) string {
+	parsed, err := sqlitename.Parse(name)
+	if err != nil {
+		return name
+	}
+	return parsed.Path
 }
 
 func open(ctx context.Context, name, tables string, a access) (*database, error) {

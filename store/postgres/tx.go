@@ -78,7 +78,7 @@ func (s *Store) Tx(tx pgx.Tx) *Tx {
 func (s *Store) TxSQL(tx *sql.Tx) *Tx {
 	t := s.join(tx == nil)
 	if t.broken == nil {
-		t.s = sqlSession{tx}
+		t.s = callersSession(tx)
 	}
 	return t
 }
@@ -121,7 +121,7 @@ func (t *Tx) Committed() {
 		return
 	}
 	t.end()
-	if t.committed != nil && !t.wasEnded && t.store.confirmBeside(t.snapshot.sessionState) == nil {
+	if t.committed != nil && !t.wasEnded && t.isCommitted() && t.store.confirmBeside(t.snapshot.sessionState) == nil {
 		t.committed()
 	}
 }

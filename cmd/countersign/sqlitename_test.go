@@ -1,0 +1,16 @@
+package main
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+func TestSQLiteNameCanHaveParameters(t *testing.T) {
+	file := migratedFile(t)
+	for _, name := range []string{file + "?_txlock=immediate", "file://" + filepath.ToSlash(file)} {
+		assert.Contains(t, succeed(t, "migrate", "-dry-run", name), "up to date")
+		assert.True(t, isDatabase(name))
+	}
+}

@@ -1,0 +1,71 @@
+package postgres
+
+import (
+	"context"
+	"database/sql"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/store/driver"
+)
+
+// The server answers the COMMIT of a failed transaction with a rollback, and no error. These drivers
+// report that. Others, such as bun's, return nil.
+var reportRollbacks = []string{"github.com/jackc/pgx/v5/stdlib", "github.com/lib/pq"}
+
+// callersSession returns the session for a caller's transaction.
+func callersSession(tx *sql.Tx) session {
+	if slices.Contains(reportRollbacks, driverPackage(tx)) {
+		return sqlSession{tx}
+	}
+	return &identifiedSession{sqlSession: sqlSession{tx}}
+}
+
+// driverPackage returns "" if database/sql has changed its fields.
+func driverPackage(tx *sql.Tx) string {
+	inner := reflect.ValueOf(tx).Elem().FieldByName("txi")
+	if inner.Kind() != reflect.Interface || inner.IsNil() {
+		return ""
+	}
+	t := inner.Elem().Type()
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return t.PkgPath()
+}
+
+// An identifiedSession finds out the id of its transaction, so that the server can be asked for the outcome.
+type identifiedSession struct {
+	sqlSession
+	id int64 // 0 until a request has written
+}
+
+// run implements [session]. Each request that writes ends with the release of its savepoint.
+func (s *identifiedSession) run(ctx context.Context, statements ...*statement) error {
+	last := len(statements) - 1
+	if s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].text, "RELEASE SAVEPOINT ") {
+		return s.sqlSession.run(ctx, statements...)
+	}
+	ask := &statement{text: "SELECT pg_catalog.txid_current_if_assigned()", types: []driver.Type{driver.Integer}}
+	ask.onRow = func(row []any) { s.id, _ = row[0].(int64) }
+	return s.sqlSession.run(ctx, slices.Insert(slices.Clone(statements), last, ask)...)
+}
+
+// isCommitted reports whether a caller's transaction is committed, given that its Commit has returned nil.
+func (t *Tx) isCommitted() bool {
+	s, ok := t.s.(*identifiedSession)
+	if !ok || s.id == 0 {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
+	defer cancel()
+	conn, err := t.store.confirming.acquire(ctx)
+	if err != nil {
+		return false
+	}
+	defer conn.Release()
+	var status string
+	err = conn.QueryRow(ctx, "SELECT pg_catalog.txid_status($1::bigint)", s.id).Scan(&status)
+	return err == nil && status == "committed"
+}
