@@ -173,7 +173,6 @@ func BenchmarkRelayBacklog(b *testing.B) {
 		rates = append(rates, float64(b.N)/took.Seconds())
 		theirRates = append(theirRates, float64(b.N)/theirs.Seconds())
 		ratios = append(ratios, theirs.Seconds()/took.Seconds())
-		_ = db.Close()
 	}
 	for unit, values := range map[string][]float64{"msgs/s": rates, inThousands.name + "/s": theirRates, "x-" + inThousands.name: ratios} {
 		slices.Sort(values)
