@@ -18,6 +18,7 @@ import (
 // Later it does the same with what requests write.
 type beginningSession struct {
 	session
+	conn   *pgx.Conn
 	first  []*statement
 	sent   bool // something was sent
 	writes bool // first has more than the beginning
@@ -107,9 +108,17 @@ func (b *bodyTx) end() {
 	}
 }
 
-// use returns the transaction, begun. After the body has returned, or after a failure
-// that [Store.InTx] knows of, it is the one that is ended.
+// use is begun with the guard set.
 func (b *bodyTx) use(ctx context.Context) pgx.Tx {
+	b.tx.mu.Lock()
+	b.tx.needGuard()
+	b.tx.mu.Unlock()
+	return b.begun(ctx)
+}
+
+// begun returns the transaction, begun. After the body has returned, or after a failure
+// that [Store.InTx] knows of, it is the one that is ended.
+func (b *bodyTx) begun(ctx context.Context) pgx.Tx {
 	t := b.tx
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -169,16 +178,24 @@ func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	return tx.LargeObjects()
 }
 
+// isOption reports whether pgx takes an argument for itself.
+func isOption(arg any) bool {
+	switch arg.(type) {
+	case pgx.QueryExecMode, pgx.QueryRewriter, pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
+		return true
+	}
+	return false
+}
+
+// isPlain reports whether sql is sure to be one statement that neither ends the transaction nor sets a savepoint.
+func isPlain(sql string, args []any) bool {
+	return len(args) > 0 && !slices.ContainsFunc(args, isOption) && !strings.Contains(sql, ";") && !controlsTransaction(sql)
+}
+
 // isForbidden reports whether a body may not run sql. A single statement with parameters controls no
 // transaction, but it can be the name of a prepared one, such as "start".
 func isForbidden(sql string, args []any) bool {
-	hasParameters := slices.ContainsFunc(args, func(arg any) bool {
-		switch arg.(type) {
-		case pgx.QueryExecMode, pgx.QueryRewriter, pgx.QueryResultFormats, pgx.QueryResultFormatsByOID:
-			return false
-		}
-		return true
-	})
+	hasParameters := slices.ContainsFunc(args, func(arg any) bool { return !isOption(arg) })
 	return (!hasParameters || strings.Contains(sql, ";")) && controlsTransaction(sql)
 }
 
@@ -191,6 +208,9 @@ func (b *bodyTx) useFor(ctx context.Context, sql string, args []any) pgx.Tx {
 }
 
 func (b *bodyTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	if isPlain(sql, args) { // unlike rows, the result gives no access to the connection
+		return b.begun(ctx).Exec(ctx, sql, args...)
+	}
 	if isForbidden(sql, args) {
 		return pgconn.CommandTag{}, errNotYours
 	}

@@ -36,6 +36,9 @@ func (s *Store) Statements() []string {
 // ControlsTransaction reports whether a body is refused this text.
 var ControlsTransaction = controlsTransaction
 
+// ForgetGuardNeed makes the next body begin without the guard.
+func (s *Store) ForgetGuardNeed() { s.guardsLeft.Store(0) }
+
 // ForgetStandby makes the store behave as if the standby had just been configured.
 func (s *Store) ForgetStandby() { s.expectsStandby.Store(false) }
 

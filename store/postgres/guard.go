@@ -39,6 +39,30 @@ var (
 	}
 )
 
+// The cursor is the most expensive statement of a small transaction, because the server plans it each time. A body of
+// [Store.InTx] that only makes requests and passes plain statements to Exec can't end its transaction, and needs
+// none. All else that it does sets the guard first, which can take a round trip. So after such a body, the next
+// ones begin with the guard.
+const guardedAfterNeed = 1000
+
+// expectsGuardNeed reports whether a new body should begin with the guard.
+func (s *Store) expectsGuardNeed() bool {
+	return s.guardsLeft.Load() > 0 && s.guardsLeft.Add(-1) >= 0
+}
+
+// needGuard makes the guard precede the body's next statement. The caller holds t.mu.
+func (t *Tx) needGuard() {
+	t.store.guardsLeft.Store(guardedAfterNeed)
+	held, ok := t.s.(*beginningSession)
+	if !ok || !t.body.lacksGuard || t.done {
+		return
+	}
+	t.body.lacksGuard = false
+	if held.conn.PgConn().TxStatus() != 'E' { // a failed transaction can't commit, and the release still fails in a later one
+		held.first = append(held.first, &statement{text: t.body.guard.set})
+	}
+}
+
 func isRefusedCommit(err error) bool {
 	e := answer(err)
 	return e != nil && strings.Contains(e.Message, commitRefusal)

@@ -100,6 +100,71 @@ func testEndingHandlers(t *testing.T, dsn string, modes ...string) {
 	}
 }
 
+// A rewriter replaces a statement with its own text.
+type rewriter string
+
+func (r rewriter) RewriteQuery(context.Context, *pgx.Conn, string, []any) (string, []any, error) {
+	return string(r), nil, nil
+}
+
+const insertSaleOf = "INSERT INTO countersign.sales VALUES ($1)"
+
+// The handlers begin without the guard, and have written before they need it.
+func TestLateGuardKeepsAHandlerFromCommitting(t *testing.T) {
+	parallel(t)
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	commitOnRows := func(ctx context.Context, rows pgx.Rows) {
+		rows.Close()
+		_, _ = rows.Conn().Exec(ctx, "COMMIT")
+	}
+	for name, end := range map[string]func(context.Context, pgx.Tx){
+		"connection": func(ctx context.Context, tx pgx.Tx) { _, _ = tx.Conn().Exec(ctx, "COMMIT") },
+		"rewriter":   func(ctx context.Context, tx pgx.Tx) { _, _ = tx.Exec(ctx, "SELECT $1", rewriter("COMMIT"), 1) },
+		"rows": func(ctx context.Context, tx pgx.Tx) {
+			rows, _ := tx.Query(ctx, "SELECT $1::int", 1)
+			commitOnRows(ctx, rows)
+		},
+		"batch": func(ctx context.Context, tx pgx.Tx) {
+			batch := &pgx.Batch{}
+			batch.Queue("SELECT $1::int", 1)
+			results := tx.SendBatch(ctx, batch)
+			rows, _ := results.Query()
+			_ = results.Close()
+			commitOnRows(ctx, rows)
+		},
+		"after a failure": func(ctx context.Context, tx pgx.Tx) {
+			_, _ = tx.Exec(ctx, "SELECT 1 / $1", 0)
+			_, _ = tx.Conn().Exec(ctx, "ROLLBACK AND CHAIN")
+		},
+	} {
+		app.ForgetGuardNeed()
+		_, err := once.Do(t.Context(), app.Store, sale("1"), func(ctx context.Context, tx *postgres.Tx) (int, error) {
+			_, err := tx.PGX.Exec(ctx, insertSaleOf, 1)
+			require.NoError(t, err)
+			end(ctx, tx.PGX)
+			return 0, nil
+		})
+		require.ErrorIs(t, err, store.ErrTxDone, name)
+		require.Zero(t, app.count(t, "sales")+app.count(t, "answers"), name)
+	}
+}
+
+func TestLateGuardSurvivesARollbackToASavepoint(t *testing.T) {
+	parallel(t)
+	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	require.NoError(t, app.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
+		_, err := once.In(ctx, tx, sale("1"), func(ctx context.Context) (int, error) {
+			_, err := tx.PGX.Exec(ctx, insertSale)
+			require.NoError(t, err)
+			return 0, assert.AnError
+		})
+		require.ErrorIs(t, err, assert.AnError)
+		_, err = tx.PGX.Exec(ctx, insertSaleOf, 2)
+		return err
+	}))
+	assert.Equal(t, 1, app.count(t, "sales"))
+}
+
 func TestPanicAndEndedContextWriteNothing(t *testing.T) {
 	parallel(t)
 	app := openApplication(t, suiteDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})

@@ -142,6 +142,7 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 		err = s.readError(ctx, lostConnection(err), time.Now())
 		return lost(err), err
 	}
+	t.body.lacksGuard = runs.guard == cursorGuard && !s.expectsGuardNeed()
 	begin.first = append([]*statement{beginAt(level)}, t.setUp()...)
 	t.PGX = own
 	defer own.end()
@@ -156,7 +157,11 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 			if !begin.sent && !begin.writes {
 				return nil // there is nothing to commit
 			}
-			return s.commit(ctx, conn, append(begin.first, release), t.neededWAL(), t.told)
+			last := begin.first
+			if !t.body.lacksGuard {
+				last = append(last, release)
+			}
+			return s.commit(ctx, conn, last, t.neededWAL(), t.told)
 		},
 		rollback: func() bool {
 			rollback(conn)
@@ -174,7 +179,7 @@ func beginAt(level pgx.TxIsoLevel) *statement {
 
 func (s *Store) newBody(conn *pgx.Conn, runs *bodyRuns) (*Tx, *beginningSession) {
 	t := s.newTx(&countersign.Settlement{})
-	begin := &beginningSession{session: boundSession{pgxSession{conn}, s, conn}}
+	begin := &beginningSession{session: boundSession{pgxSession{conn}, s, conn}, conn: conn}
 	t.s = begin
 	t.body = &bodyRun{store: s, bodyRuns: runs, held: map[string]bool{}}
 	t.snapshot.began = time.Now()
@@ -289,15 +294,16 @@ func failedInBody(ctx context.Context, conn bodyConn, err error) (repeat bool, _
 // refusal breaks such a Tx, since the body can run again.
 type bodyRun struct {
 	*bodyRuns
-	store     *Store
-	fuse      fuse
-	server    atomic.Int64    // the [serverID], for the goroutine that watches it
-	held      map[string]bool // what this run has locked
-	last      string          // the greatest of them
-	hurried   bool            // a lock that is out of order is not waited for
-	opening   *statement      // see newOpening
-	isRefused bool            // another transaction has a name that this one tried to reserve
-	failed    error           // why the transaction can't go on
+	store      *Store
+	fuse       fuse
+	server     atomic.Int64    // the [serverID], for the goroutine that watches it
+	held       map[string]bool // what this run has locked
+	last       string          // the greatest of them
+	hurried    bool            // a lock that is out of order is not waited for
+	opening    *statement      // see newOpening
+	lacksGuard bool            // see needGuard
+	isRefused  bool            // another transaction has a name that this one tried to reserve
+	failed     error           // why the transaction can't go on
 }
 
 // locks are the look-ups of rows that the runs of a body have locked, by a text that has the
@@ -377,7 +383,10 @@ func (t *Tx) setUp() []*statement {
 	if run.guard == settingGuard { // all else would take a snapshot
 		return []*statement{lockTimeout(run.store.options.BusyTimeout), guard}
 	}
-	first := []*statement{guard, t.newOpening()}
+	first := []*statement{t.newOpening()}
+	if !run.lacksGuard {
+		first = append(first, guard)
+	}
 	for _, name := range slices.Sorted(maps.Keys(run.known)) {
 		r := run.known[name]
 		first = append(first, run.store.texts.find(r))

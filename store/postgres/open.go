@@ -109,6 +109,8 @@ type Store struct {
 
 	// What the last [sessionState] has said. A wrong expectation only costs round trips.
 	expectsStandby, expectsSnapshot atomic.Bool
+
+	guardsLeft atomic.Int64 // how many more bodies begin with the guard: see guardedAfterNeed
 }
 
 var (

@@ -71,7 +71,7 @@ var outdatedCacheCases = map[string]func(t *testing.T, app, other application){
 		require.NoError(t, app.ship(t, "2", 2))
 		require.Equal(t, 2, app.count(t, "occurrences"))
 	},
-	"new trigger in a known queue": func(t *testing.T, app, other application) {
+	"new trigger in a known queue": func(t *testing.T, app, _ application) {
 		app.shipUntilCached(t)
 		_, err := app.db.ExecContext(t.Context(), "DELETE FROM countersign.queue_triggers") // as after a restore
 		require.NoError(t, err)

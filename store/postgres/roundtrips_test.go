@@ -117,7 +117,7 @@ func TestStatementsOfAMessage(t *testing.T) {
 		})
 		require.NoError(t, err)
 	}
-	assert.EqualValues(t, 9, counter.n.Load(), "BEGIN, guard, opening, answer; job's id; all writes, guard, state, COMMIT")
+	assert.EqualValues(t, 7, counter.n.Load(), "BEGIN, opening, answer; job's id; all writes, state, COMMIT")
 }
 
 func TestPgBouncerAddsNoRoundTrips(t *testing.T) {

@@ -34,6 +34,7 @@ func (j joined) Savepoint(ctx context.Context) (context.Context, savepoint.Point
 	p := handlerSavepoint{t: t, name: "countersign_handler"}
 	var err error
 	if t.body != nil {
+		t.needGuard() // a rollback would close a cursor that is declared after the savepoint
 		err = p.run(ctx, "SAVEPOINT "+p.name)
 	} else {
 		p.name += fmt.Sprint("_", savepoints.Add(1))
