@@ -37,6 +37,8 @@ const (
 )
 
 // chartStyle paints a background, because a page can be dark while the browser prefers light.
+//
+//nolint:misspell // CSS
 const chartStyle = `<style>
 text { font: 13px -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .title { font-size: 15px; font-weight: 600 }
