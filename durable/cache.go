@@ -15,7 +15,13 @@ type cachedState[S any] struct {
 	state    S
 	last     Record            // the record at the position, until it is put into the cache
 	sum      [sha256.Size]byte // of the last record
-	size     int               // of all records, in bytes
+	size     int               // of all records, or of a checkpoint and the records after it, in bytes
+
+	// For hosts with checkpoints: see [Host.stateAt].
+	checkpointDue uint64           // the position from which the next checkpoint is due
+	refoldedAt    uint64           // the owner's position when its whole history was applied last
+	isUnfinished  bool             // an error has ended the fold for a checkpoint, so Decide has not seen the state
+	unsaved       *StateCheckpoint // set only during a call of Handle
 }
 
 // before returns the position before that of the state's last record.
@@ -32,11 +38,19 @@ func (f *cachedState[S]) continues(img *Image) bool {
 	if f.position == 0 {
 		return true
 	}
-	if len(img.History) == 0 || img.History[0].Position != f.position || sumOf(img.History[0]) != f.sum {
+	if len(img.History) == 0 || img.History[0].Position != f.position || sumOf(img.History[0]) != f.lastSum() {
 		return false
 	}
 	f.last, img.History = img.History[0], img.History[1:]
 	return true
+}
+
+// lastSum returns the sum of the record at the state's position.
+func (f *cachedState[S]) lastSum() [sha256.Size]byte {
+	if f.last.Position > 0 {
+		return sumOf(f.last)
+	}
+	return f.sum
 }
 
 func sumOf(r Record) (sum [sha256.Size]byte) {

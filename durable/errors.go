@@ -162,6 +162,8 @@ const (
 	OpEraseOwner    = "erase owner"
 	OpTransaction   = "transaction"
 	OpStatement     = "statement"
+
+	OpSaveStateCheckpoint = "save state checkpoint"
 )
 
 // UnknownOutcomeError says that a request was sent, but its result is not known: the
@@ -170,6 +172,7 @@ const (
 //
 //   - [OpCommit] and [OpRecordReceipt]: repeat the same request. If the first one was
 //     committed, the result is a Duplicate. Otherwise the request is carried out now.
+//   - [OpSaveStateCheckpoint]: repeat it, or leave it.
 //   - [OpCreateOwner]: repeat it. An existing owner is returned unchanged.
 //   - [OpCloseOwner] and [OpEraseOwner]: repeat it. What was done is returned unchanged.
 //   - [OpAdvanceFence]: do not repeat it with the same fence, because another process

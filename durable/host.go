@@ -32,13 +32,17 @@ type HostOptions struct {
 	CachedOwners int
 
 	// CachedBytes limits the size of the events that the cached states were computed
-	// from, all together. The default is 64 MiB.
+	// from, all together. A checkpoint counts in place of the events before it. The default is 64 MiB.
 	CachedBytes int
 
 	// Create lets Handle create an owner with its first commit. Set it if you don't call [Host.Acquire], which
 	// creates the owner itself: because your fences come from somewhere else, or because any process may handle
 	// any owner. In the second case, the fence of each [Grant] is 0.
 	Create bool
+
+	// Checkpoints, if set, keeps the cost of a call low for an owner that is not cached, however long its history is.
+	// The store must be a [StateStore], as every backend and its transactions are.
+	Checkpoints *CheckpointOptions
 }
 
 // A Host runs a state machine on a store: it loads the owner, decides on the command
@@ -47,7 +51,8 @@ type HostOptions struct {
 //
 // A Host caches the states of the owners that were used last. It still reads the
 // owner's position and fence and the new events from the store in each call. So the
-// cost of a call for a cached owner doesn't depend on the length of its history.
+// cost of a call for a cached owner doesn't depend on the length of its history. With
+// [HostOptions].Checkpoints, neither does that for any other owner.
 //
 // The store is either a backend, or one transaction of yours. It must not change
 // between the two. For a transaction, create a Host inside it and drop the Host when
@@ -65,6 +70,8 @@ type Host[State, Command, Event any] struct {
 
 	turns turns.Turns // of the calls for one owner
 	cache stateCache[State]
+
+	checkpoints *checkpoints[State] // or nil
 
 	// What the results of commits have shown so far: see isDurable.
 	durable     atomic.Bool // a result had no settlement
@@ -95,6 +102,9 @@ func NewHost[State, Command, Event any](s Store, m Machine[State, Command, Event
 	h.repeats = limit("Repeats", opts.Repeats, 3)
 	h.cache.limit = limit("CachedOwners", opts.CachedOwners, 1000)
 	h.cache.maxBytes = limit("CachedBytes", opts.CachedBytes, 64<<20)
+	if opts.Checkpoints != nil && h.configErr == nil {
+		h.checkpoints, h.configErr = newCheckpoints(s, h.machine, *opts.Checkpoints)
+	}
 	return h
 }
 
@@ -167,6 +177,7 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 	defer unlock()
 	err = telemetry.ErrNotReturned // after a panic
 	res, known, err := h.handleDurably(ctx, auth, in, command, h.takeCached(auth))
+	h.saveCheckpoint(ctx, known, err)
 	// Don't defer this: after a panic, the state must not go back to the cache.
 	h.putCached(known)
 	return res, err
@@ -222,10 +233,11 @@ func (h *Host[State, Command, Event]) handle(ctx context.Context, auth Grant, in
 		if img.Mode != h.machine.Mode {
 			return Committed{}, nil, &StateModeMismatchError{Owner: auth.Owner, Mode: img.Mode}
 		}
-		if known == nil {
-			known = &cachedState[State]{auth: auth, state: h.machine.Initial()}
+		known, err = h.stateAt(ctx, auth, known, img, attempt < h.attempts)
+		if errors.Is(err, errOwnerMoved) {
+			continue
 		}
-		if known, err = h.fold(ctx, known, img); err != nil {
+		if err != nil {
 			return Committed{}, known, err
 		}
 		c := Commit{Owner: auth.Owner, ExpectedPosition: known.position, Fence: auth.Fence, Inbox: in, Create: h.creates && known.position == 0}

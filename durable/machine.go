@@ -15,8 +15,8 @@ import (
 // runs the machine. Version, Apply and Decide are required. The other fields have
 // defaults.
 //
-// Only events are stored. The state exists only in memory and is computed from the
-// events. So an Event must be unchanged after it was encoded and decoded: with JSON,
+// The state is computed from the stored events; [CheckpointOptions] only make that
+// faster. So an Event must be unchanged after it was encoded and decoded: with JSON,
 // use a struct with exported fields and not an interface. If there are several kinds of
 // event, add a field for the kind, or a pointer field for each kind.
 //

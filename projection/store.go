@@ -47,7 +47,13 @@ func (r ReadProgress) Check() error {
 	return durable.CheckOwner(r.Owner)
 }
 
+// reservedName is the name under which the store keeps the state checkpoints of hosts.
+const reservedName = "countersign:states"
+
 func checkName(name string) error {
+	if name == reservedName {
+		return &countersign.MalformedError{Field: "projection", Reason: "has a name that the store uses itself"}
+	}
 	return countersign.CheckIdentityWithin("projection", name, countersign.MaxIdentityBytes-len(observerPrefix))
 }
 

@@ -27,6 +27,7 @@
 //   - [occurrence.Eraser]: EraseOccurrence
 //   - [durable.Store]: CreateOwner, LoadOwner, CommitOwner, AdvanceFence, RecordReceipt,
 //     ReadHistory, ReadPending
+//   - [durable.StateStore]: ReadStateCheckpoint, SaveStateCheckpoint
 //   - [durable.Operations]: CloseOwner, EraseOwner, ReadClosing, ListMessages
 //   - [relay.Store]: ClaimEffects, SettleEffects
 //   - [relay.Operations]: ReadBacklog, ListEffects, ListParked, RetryParked, SkipParked

@@ -24,6 +24,8 @@ var projectionCases = []Case{
 	{Group: "projections", Name: "feed_belongs_to_the_store", Needs: []Need{NeedOwners, NeedEvents}, Run: keepFeed},
 	{Group: "projections", Name: "drop_never_restarts_a_runner", Needs: []Need{NeedOwners, NeedObservers, NeedProjections}, Run: dropBesideRunner},
 	{Group: "projections", Name: "failing_owner_is_not_hidden_by_a_skip", Needs: []Need{NeedOwners, NeedEvents, NeedObservers, NeedProjections}, Run: skipFailingOwner},
+	{Group: "projections", Name: "pages_hold_what_the_whole_checkpoint_would", Needs: []Need{NeedOwners, NeedClosing, NeedEvents, NeedObservers, NeedProjections}, Run: followInPages},
+	{Group: "projections", Name: "state_checkpoints_end_with_their_owner", Needs: []Need{NeedOwners, NeedClosing, NeedTransactions}, Run: keepStateCheckpoints},
 }
 
 // followFeed reads the feed while many processes commit, and while a transaction is held open. No move is missed, and

@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 )
@@ -95,6 +96,7 @@ func (p *pair) readOwner(owner string) {
 func compareClosedOwners(p *pair) {
 	owner := longOwner("orders")
 	name := longText("projection", 400)
+	pagedName := longText("paged", 400)
 	readAll := func() {
 		p.read("LoadOwner", durable.LoadOwner{Owner: owner})
 		p.read("LoadOwner", durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
@@ -104,6 +106,13 @@ func compareClosedOwners(p *pair) {
 		p.read("ReadLatest", projection.ReadLatest{Owner: owner})
 		p.read("ReadLatest", projection.ReadLatest{Owner: owner, After: 2})
 		p.read("ReadProgress", projection.ReadProgress{Projection: name, Owner: owner})
+		if p.has("ReadPagedProgress") {
+			p.read("ReadPagedProgress", projection.ReadProgress{Projection: pagedName, Owner: owner})
+			p.read("ReadProgress", projection.ReadProgress{Projection: pagedName, Owner: owner})
+		}
+		if p.has("ReadStateCheckpoint") {
+			p.read("ReadStateCheckpoint", owner)
+		}
 		p.change(call{"AdvanceFence", []any{durable.AdvanceFence{Owner: owner, Next: true}}})
 		p.write("CreateOwner", durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: inexact})
 	}
@@ -125,6 +134,11 @@ func compareClosedOwners(p *pair) {
 	p.write("SaveCheckpoint", save)
 	save.From = 1
 	p.refuse("SaveCheckpoint", save)
+	p.savePages(pagedName, owner)
+	if p.has("SaveStateCheckpoint") {
+		p.refuse("SaveStateCheckpoint", durable.StateCheckpoint{Owner: owner, Position: inexact})
+		p.writeTwice("SaveStateCheckpoint", durable.StateCheckpoint{Owner: owner, Position: 5, Data: oddObject("state", 5000)})
+	}
 	readAll()
 
 	p.prune()
@@ -141,6 +155,21 @@ func compareClosedOwners(p *pair) {
 	if p.has("ListErasures") {
 		p.read("ListErasures")
 	}
+}
+
+// savePages gives an owner a large checkpoint at position 3.
+func (p *pair) savePages(name, owner string) {
+	p.Helper()
+	if !p.has("SaveSteps") || !p.has("ClaimObserver") {
+		return
+	}
+	claim := p.write("ClaimObserver", eventlog.ClaimObserver{Key: projection.Key(name), Holder: "runner"}).(eventlog.ObserverState)
+	save := func(position uint64, fact proof.Fact) projection.SaveSteps {
+		return projection.SaveSteps{Projection: name, Owner: owner, Fence: claim.Fence, Steps: []proof.Step{{Position: position, Fact: &fact}}}
+	}
+	p.write("SaveSteps", save(1, proof.Fact{Type: proof.Create, EntityID: longName("a"), Value: string(oddObject("entry", 20_000))}))
+	p.write("SaveSteps", save(2, proof.Fact{Type: proof.Create, EntityID: string(everyByte()), Value: string(everyByte())}))
+	p.writeTwice("SaveSteps", save(3, proof.Fact{Type: proof.Create, EntityID: longName("b")}))
 }
 
 // prune lets a month pass, and deletes what is old then.

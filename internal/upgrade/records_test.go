@@ -143,7 +143,7 @@ func (f *filling) owners() {
 	f.commit(durable.Commit{Owner: "order-1", ExpectedPosition: 2, Fence: 7, Inbox: durable.Inbox{ID: "m2"}})
 }
 
-// pages leaves a large checkpoint whose pages are ahead of the whole one.
+// pages leaves a large checkpoint whose pages are ahead of the whole one, and a state checkpoint.
 func (f *filling) pages() {
 	f.commit(durable.Commit{Owner: "shelf", Inbox: durable.Inbox{ID: "m1"}})
 	state, err := f.db.ClaimObserver(f.ctx, eventlog.ClaimObserver{Key: projection.Key("stock"), Holder: "process-1", Lease: time.Minute})
@@ -154,6 +154,7 @@ func (f *filling) pages() {
 		Projection: "stock", Owner: "shelf", Fence: state.Fence,
 		Steps: []proof.Step{{Position: 2, Fact: &proof.Fact{Type: proof.Create, EntityID: "desk", Value: "1"}}},
 	}))
+	require.NoError(f, f.db.(durable.StateStore).SaveStateCheckpoint(f.ctx, durable.StateCheckpoint{Owner: "shelf", Position: 2, Data: payload.Bytes}))
 }
 
 // effects leaves each state of an effect.
@@ -348,6 +349,7 @@ func read(t *testing.T, db processes.Database) content {
 		keep("pending effects of " + m.Owner)(db.ReadPending(ctx, durable.ReadPending{Owner: m.Owner}))
 		keep("closing of " + m.Owner)(db.ReadClosing(ctx, m.Owner))
 		keep("latest values of " + m.Owner)(db.ReadLatest(ctx, projection.ReadLatest{Owner: m.Owner}))
+		keep("state of " + m.Owner)(db.(durable.StateStore).ReadStateCheckpoint(ctx, m.Owner))
 		keep("projection of " + m.Owner)(db.ReadProgress(ctx, projection.ReadProgress{Projection: "stock", Owner: m.Owner}))
 	}
 	slices.SortFunc(moves, func(a, b projection.Move) int { return cmp.Compare(a.Owner, b.Owner) })

@@ -25,7 +25,7 @@ import (
 
 // The domains are aliases, for which go doc shows no methods. The interfaces in their comments have them.
 
-// Owners implements [durable.Store] and [durable.Operations].
+// Owners implements [durable.Store], [durable.StateStore] and [durable.Operations].
 type Owners = owners.Owners
 
 // Relays implements [relay.Store] and [relay.Operations].
@@ -65,6 +65,7 @@ var (
 	_ audit.Store           = (*Acts)(nil)
 	_ countersign.KeyStore  = (*Keys)(nil)
 	_ durable.Operations    = (*Owners)(nil)
+	_ durable.StateStore    = (*Owners)(nil)
 	_ durable.Store         = (*Owners)(nil)
 	_ eventlog.Indexer      = (*Events)(nil)
 	_ eventlog.Observers    = (*Events)(nil)

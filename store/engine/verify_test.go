@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,6 +49,9 @@ func full(t *testing.T) *memory.Store {
 	_, err = db.SettleEffects(ctx, relay.SettleEffects{Lease: claimed[0].Lease, Results: []relay.Result{{EffectID: "a0", Outcome: durable.Applied}}, Failed: "a1", Error: "no", Park: true})
 	require.NoError(t, err)
 	require.NoError(t, projection.New(db, "p", func(string, durable.Record) (*proof.Fact, error) { return nil, nil }, projection.Options{}).CatchUp(ctx))
+	require.NoError(t, projection.New(db, "large", func(_ string, r durable.Record) (*proof.Fact, error) {
+		return &proof.Fact{Type: proof.Create, EntityID: fmt.Sprint(r.Position), Value: strings.Repeat("v", 6<<10)}, nil
+	}, projection.Options{}).CatchUp(ctx))
 
 	_, err = db.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "a", Schema: []byte("true")}}})
 	require.NoError(t, err)
@@ -152,6 +156,12 @@ func TestVerifyFindsDamage(t *testing.T) {
 		{"second_receipt", "receipts", nil, values{"effect_id": "a2"}},
 		{"receipt_missing", "receipts", nil, nil},
 		{"latest_position", "latest_values", nil, values{"position": int64(4)}},
+		{"checkpoint_past_owner", "paged_checkpoints", nil, values{"through": int64(4)}},
+		{"checkpoint_pages", "paged_checkpoints", nil, values{"pages": int64(0)}},
+		{"checkpoint_pages", "paged_checkpoints", nil, values{"version": int64(4)}},
+		{"checkpoint_pages", "checkpoint_pages", nil, nil},
+		{"checkpoint_pages", "checkpoint_pages", nil, values{"page": large}},
+		{"row_without_parent", "paged_checkpoints", nil, nil},
 		{"parked_without_effect", "parked_effects", nil, values{"effect_id": "none"}},
 		{"parked_without_reason", "parked_effects", nil, nil},
 		{"effect_without_lease", "relay_leases", nil, nil},

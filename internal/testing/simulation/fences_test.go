@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
@@ -26,6 +27,11 @@ func (s fencedStore) AdvanceFence(ctx context.Context, req durable.AdvanceFence)
 }
 
 func (s fencedStore) CommitOwner(ctx context.Context, c durable.Commit) (durable.Committed, error) {
+	for _, state := range c.Latest {
+		if string(state.Payload.Bytes) != fmt.Sprint(c.ExpectedPosition) {
+			s.world.fail("a host has decided on a state of %s events, and %s has %d", state.Payload.Bytes, c.Owner, c.ExpectedPosition)
+		}
+	}
 	res, err := s.Store.CommitOwner(ctx, c)
 	s.world.mu.Lock()
 	takeover := s.world.takeovers[c.Owner]

@@ -4,13 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 )
 
-const projectionName = "rows"
+const (
+	projectionName = "rows"
+	entitiesName   = "entities"
+)
 
 // project keeps a row in the user's tables for each record of each owner.
 func (w *world) project(ctx context.Context, p *process) error {
@@ -25,6 +30,39 @@ func (w *world) project(ctx context.Context, p *process) error {
 			return err
 		}
 	}
+}
+
+// largeValue makes two entities so large that their checkpoint has pages.
+var largeValue = strings.Repeat("v", 9<<10)
+
+// entityFacts creates two entities, and amends them in turn.
+func entityFacts(_ string, r durable.Record) (*proof.Fact, error) {
+	fact := &proof.Fact{Type: proof.Amend, EntityID: fmt.Sprint(r.Position % 2), Value: string(r.Payload.Bytes) + largeValue}
+	if r.Position <= 2 {
+		fact.Type = proof.Create
+	}
+	return fact, nil
+}
+
+// projectEntities runs a projection that keeps its entities in the store.
+func (w *world) projectEntities(ctx context.Context, p *process) error {
+	return projection.New(p, entitiesName, entityFacts, projection.Options{Concurrency: 1, Lease: lease, Logger: silent}).Run(ctx)
+}
+
+// wrongEntities says how the entities of an owner differ from its history, or returns "".
+func (w *world) wrongEntities(ctx context.Context, head durable.Head) string {
+	if head.Erased {
+		left, err := projection.Read(ctx, w.db, entitiesName, head.Owner)
+		if err != nil || len(left.Entries) > 0 {
+			return fmt.Sprintf("the erased %s has %d entities (error: %v)", head.Owner, len(left.Entries), err)
+		}
+		return ""
+	}
+	report, err := projection.Reconcile(ctx, w.db, entitiesName, entityFacts, head.Owner)
+	if err != nil || report.Health != proof.Healthy {
+		return fmt.Sprintf("the entities of %s are %s (error: %v)", head.Owner, report.Health, err)
+	}
+	return ""
 }
 
 // dropProjection tries to drop the projection and its rows, although runners are alive.
@@ -77,6 +115,9 @@ func (w *world) unfinishedOwner(ctx context.Context) string {
 		w.mu.Unlock()
 		if err != nil || rows != want {
 			return fmt.Sprintf("the projection has %d rows of %s, want %d (error: %v)", rows, owner, want, err)
+		}
+		if wrong := w.wrongEntities(ctx, progress.Head); wrong != "" {
+			return wrong
 		}
 		pending, _ := w.db.ReadPending(ctx, durable.ReadPending{Owner: owner})
 		if len(pending) > 0 {

@@ -98,6 +98,7 @@ func (w *world) serve(ctx context.Context, wg *sync.WaitGroup, p *process, numbe
 		start("retention", w.prune)
 	} else {
 		start("projection", w.project)
+		start("entities", w.projectEntities)
 	}
 	if number == 0 {
 		start("operator", w.operate)

@@ -313,7 +313,7 @@ func (w *world) live(ctx context.Context, number int) {
 		wg.Go(func() { _ = publisher.Run(relaying) })
 	}
 	ctx = w.named(ctx, name+" host")
-	host := durable.NewHost(fencedStore{db, w}, machine, nil)
+	host := durable.NewHost(fencedStore{db, w}, machine, w.hostOptions())
 	grants := map[string]durable.Grant{}
 	for delivery := 0; ctx.Err() == nil && !n.isDead(); delivery++ {
 		if len(*queue) == 0 {
@@ -359,13 +359,25 @@ func (w *world) wayOf(message int) way {
 	return of
 }
 
-// The machine notes each message, and asks for one effect.
+// The machine notes each message, and asks for one effect. Its state counts the events, and each decision shows it as a latest value.
 var machine = durable.Machine[int, int, int]{
 	Version: 1,
 	Apply:   func(n, _ int) int { return n + 1 },
-	Decide: func(_, message int) (durable.Decision[int], error) {
-		return durable.Decision[int]{Events: []int{message}, Effects: []durable.EffectRequest{{ID: fmt.Sprint("effect ", message), Payload: message}}}, nil
+	Decide: func(n, message int) (durable.Decision[int], error) {
+		return durable.Decision[int]{
+			Events:  []int{message},
+			Effects: []durable.EffectRequest{{ID: fmt.Sprint("effect ", message), Payload: message}},
+			Latest:  []durable.LatestState{{Name: "state", Value: n}},
+		}, nil
 	},
+}
+
+// hostOptions gives the hosts of every third history checkpoints.
+func (w *world) hostOptions() *durable.HostOptions {
+	if w.seed%3 != 0 {
+		return nil
+	}
+	return &durable.HostOptions{Checkpoints: &durable.CheckpointOptions{Every: 1, Version: 1, Logger: silent}}
 }
 
 func (w *world) commit(ctx context.Context, host *durable.Host[int, int, int], grants map[string]durable.Grant, message int) error {

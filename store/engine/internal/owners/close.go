@@ -99,5 +99,5 @@ func writeLifecycle(ctx context.Context, tx driver.Tx, l lifecycle, action strin
 	owner.Add(l.owner)
 	closing := schema.ClosingTable.Put(schema.ClosingRow{Owner: l.owner.Key, Closing: l.closing})
 	act := acts.Record(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.OwnerSubject, req.Owner))
-	return tx.Write(ctx, owner.Write, closing.Write, act)
+	return tx.Write(ctx, owner.Write, closing.Write, deleteState(l.owner.ID), act)
 }

@@ -12,7 +12,7 @@ import (
 
 var ownerIfNotHeld = schema.OwnerTable.Query("owner_key", "").Locked().With(func(q *driver.Query) { q.Skip = true })
 
-// Owners implements [durable.Store] and [durable.Operations]. A nil *Owners behaves like a closed store.
+// Owners implements [durable.Store], [durable.StateStore] and [durable.Operations]. A nil *Owners behaves like a closed store.
 type Owners struct {
 	db         driver.Driver
 	rows       *txn.RowCache

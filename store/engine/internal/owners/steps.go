@@ -32,7 +32,7 @@ func (p *Projections) ReadPagedProgress(ctx context.Context, req projection.Read
 	}
 	head, err := stored.owner.Head()
 	progress := projection.PagedProgress{Head: head}
-	if stored.paged.Observer == stored.observer.Key {
+	if stored.paged.Pages > 0 && stored.paged.Observer == stored.observer.Key { // also of an erased owner, so that the runner deletes them
 		progress.Through = stored.paged.Through
 	}
 	return progress, err

@@ -3,28 +3,107 @@ package verify
 import (
 	"context"
 	"fmt"
+	"math"
+	"slices"
 
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// checkpoints verifies the checkpoints of projections.
+// checkpoints verifies the whole checkpoints of projections, and the state checkpoints of hosts.
 func (v *verifier) checkpoints(ctx context.Context) error {
 	return each(ctx, v, schema.CheckpointTable, func(c schema.CheckpointRow) {
 		v.looked()
-		what := fmt.Sprintf("checkpoint of projection %q for owner %q", c.Projection, c.Owner)
-		through := c.Through
-		refer(v, schema.OwnerByID, schema.OwnerRow{ID: c.Owner}, func(owner *schema.OwnerRow) {
-			var at uint64
-			if owner != nil {
-				at = owner.Position
-			}
-			if owner == nil || through > at {
-				v.wrong(0, "checkpoint_past_owner", what, "it is at position %d, and the owner at %d", through, at)
-			}
-		})
+		what := describeCheckpoint(c.Projection, c.Owner)
+		v.referToPosition(what, c.Owner, c.Through)
 		if err := (proof.Checkpoint{Through: c.Through, ProjectionVersion: c.Version, Entries: schema.DecodeEntries(c.Entries)}).Validate(); err != nil {
 			v.wrong(0, "checkpoint", what, "%v", err)
 		}
+	})
+}
+
+func describeCheckpoint(projection, owner string) string {
+	if projection == schema.StateProjection {
+		return fmt.Sprintf("state checkpoint of owner %q", owner)
+	}
+	return fmt.Sprintf("checkpoint of projection %q for owner %q", projection, owner)
+}
+
+// referToPosition checks that the owner of a checkpoint has reached its position.
+func (v *verifier) referToPosition(what, ownerID string, through uint64) {
+	refer(v, schema.OwnerByID, schema.OwnerRow{ID: ownerID}, func(owner *schema.OwnerRow) {
+		var at uint64
+		if owner != nil {
+			at = owner.Position
+		}
+		if owner == nil || through > at {
+			v.wrong(0, "checkpoint_past_owner", what, "it is at position %d, and the owner at %d", through, at)
+		}
+	})
+}
+
+// pagedCheckpoints verifies the large checkpoints of projections. Each is read in one call, because a runner can be changing it.
+func (v *verifier) pagedCheckpoints(ctx context.Context) error {
+	for s := table.NewScan(schema.PagedTable, math.MinInt64); ; s.Take() {
+		listed, err := s.Next(ctx, v.db)
+		if listed == nil || err != nil {
+			return err
+		}
+		paged := schema.PagedOf.Find(*listed)
+		pages := schema.PagesOf.Find(schema.PageRow{Projection: listed.Projection, Owner: listed.Owner})
+		if err := v.db.Read(ctx, &paged.Read, &pages.Read); err != nil {
+			return err
+		}
+		for row := range paged.Each {
+			v.looked()
+			what := describeCheckpoint(row.Projection, row.Owner)
+			v.referToPosition(what, row.Owner, row.Through)
+			if err := checkPages(row, pages.Rows()); err != nil {
+				v.wrong(0, "checkpoint_pages", what, "%v", err)
+			}
+		}
+		if err := v.resolveIfFull(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+func checkPages(paged schema.PagedRow, pages []schema.PageRow) error {
+	if paged.Pages < 1 {
+		return fmt.Errorf("it has %d pages", paged.Pages)
+	}
+	size := 0
+	for _, page := range pages {
+		entries := schema.DecodeEntries(page.Entries)
+		if err := (proof.Checkpoint{Through: paged.Through, ProjectionVersion: paged.Version, Entries: entries}).Validate(); err != nil {
+			return fmt.Errorf("page %d: %w", page.Page, err)
+		}
+		if slices.ContainsFunc(entries, func(e proof.Entry) bool { return paged.PageOf(e.EntityID) != page.Page }) {
+			return fmt.Errorf("page %d has an entry of another page", page.Page)
+		}
+		size += schema.SizeOfEntries(entries)
+	}
+	if size != paged.Size {
+		return fmt.Errorf("its pages have %d bytes instead of %d", size, paged.Size)
+	}
+	return nil
+}
+
+// strayPages finds pages without their checkpoint.
+func (v *verifier) strayPages(ctx context.Context) error {
+	var last schema.PagedRow
+	return each(ctx, v, schema.PageTable, func(page schema.PageRow) {
+		v.looked()
+		key := schema.PagedRow{Projection: page.Projection, Owner: page.Owner}
+		if key == last {
+			return
+		}
+		last = key
+		refer(v, schema.PagedOf, key, func(paged *schema.PagedRow) {
+			if paged == nil {
+				v.wrong(0, "row_without_parent", "pages of the "+describeCheckpoint(key.Projection, key.Owner), "there is no such checkpoint")
+			}
+		})
 	})
 }

@@ -167,8 +167,10 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 	if err := each(ctx, v, schema.EffectReceiptTable, v.effectReceipt); err != nil {
 		return err
 	}
-	if err := v.checkpoints(ctx); err != nil {
-		return err
+	for _, check := range []func(context.Context) error{v.checkpoints, v.pagedCheckpoints, v.strayPages} {
+		if err := check(ctx); err != nil {
+			return err
+		}
 	}
 	if err := table.Each(ctx, v.db, schema.EvidenceTable, v.evidence); err != nil {
 		return err

@@ -1,0 +1,189 @@
+package durable
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"reflect"
+	"slices"
+	"time"
+)
+
+// errSharedMemory is the error for a state in which a change of one part would show in another. A decoded copy would
+// look equal, and behave differently.
+var errSharedMemory = errors.New("two of its pointers, maps or slices share memory")
+
+// digestState returns a hash of all that a machine can see of its state, with the unexported fields. It is the same
+// in every process.
+func digestState[State any](state *State) ([sha256.Size]byte, error) {
+	w := stateWalker{starts: map[uintptr]bool{}}
+	data := w.appendValue(nil, reflect.ValueOf(state).Elem())
+	slices.SortFunc(w.spans, func(a, b span) int { return cmp.Compare(a.start, b.start) })
+	for i := 1; i < len(w.spans); i++ {
+		if w.spans[i].start < w.spans[i-1].end {
+			return [sha256.Size]byte{}, errSharedMemory
+		}
+	}
+	return sha256.Sum256(data), w.err
+}
+
+// A span is the memory behind a pointer, a map or a slice.
+type span struct{ start, end uintptr }
+
+// A stateWalker encodes a value, and notes its memory.
+type stateWalker struct {
+	spans  []span
+	starts map[uintptr]bool // of the spans; they end a cycle
+	err    error
+}
+
+// enter notes the memory behind v, and reports whether the walk can go on there.
+func (w *stateWalker) enter(v reflect.Value, size uintptr) bool {
+	if size == 0 {
+		return true
+	}
+	start := v.Pointer()
+	if w.starts[start] {
+		w.err = errSharedMemory
+		return false
+	}
+	w.starts[start] = true
+	w.spans = append(w.spans, span{start, start + size})
+	return true
+}
+
+func (w *stateWalker) appendValue(b []byte, v reflect.Value) []byte {
+	switch {
+	case v.CanInt():
+		return binary.AppendVarint(b, v.Int())
+	case v.CanUint():
+		return binary.AppendUvarint(b, v.Uint())
+	case v.CanFloat():
+		return appendFloat(b, v.Float())
+	case v.CanComplex():
+		return appendFloat(appendFloat(b, real(v.Complex())), imag(v.Complex()))
+	}
+	switch v.Kind() {
+	case reflect.Bool:
+		return appendBool(b, v.Bool())
+	case reflect.String:
+		return appendText(b, v.String())
+	case reflect.Array:
+		return w.appendElements(b, v)
+	case reflect.Struct:
+		for i := range v.NumField() {
+			b = w.appendValue(b, v.Field(i))
+		}
+		return b
+	}
+	b = appendBool(b, v.IsNil())
+	if v.IsNil() {
+		return b
+	}
+	return w.appendReferenced(b, v)
+}
+
+// appendReferenced appends what a value that is not nil refers to.
+func (w *stateWalker) appendReferenced(b []byte, v reflect.Value) []byte {
+	switch v.Kind() {
+	case reflect.Interface:
+		return w.appendValue(appendText(b, v.Elem().Type().String()), v.Elem())
+	case reflect.Pointer:
+		if v.Type() == reflect.TypeFor[*time.Location]() {
+			return appendLocation(b, v)
+		}
+		if w.enter(v, v.Type().Elem().Size()) {
+			return w.appendValue(b, v.Elem())
+		}
+	case reflect.Slice:
+		if w.enter(v, uintptr(v.Cap())*v.Type().Elem().Size()) { //nolint:gosec // a capacity is not negative
+			return w.appendElements(b, v)
+		}
+	case reflect.Map:
+		if w.enter(v, 1) {
+			return w.appendMap(b, v)
+		}
+	default:
+		w.err = fmt.Errorf("it has a value of type %s", v.Type())
+	}
+	return b
+}
+
+func (w *stateWalker) appendElements(b []byte, v reflect.Value) []byte {
+	b = binary.AppendVarint(b, int64(v.Len()))
+	if v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8 {
+		return append(b, v.Bytes()...)
+	}
+	for i := range v.Len() {
+		b = w.appendValue(b, v.Index(i))
+	}
+	return b
+}
+
+func (w *stateWalker) appendMap(b []byte, v reflect.Value) []byte {
+	entries := make([][]byte, 0, v.Len())
+	for entry := v.MapRange(); entry.Next(); {
+		entries = append(entries, w.appendValue(w.appendValue(nil, entry.Key()), entry.Value()))
+	}
+	slices.SortFunc(entries, bytes.Compare)
+	b = binary.AppendVarint(b, int64(len(entries)))
+	for _, entry := range entries {
+		b = append(b, entry...)
+	}
+	return b
+}
+
+// appendLocation appends a time zone. Times may share one, because it never changes. Only the local one does: it
+// is loaded when it is used first.
+func appendLocation(b []byte, v reflect.Value) []byte {
+	isLocal := v.Pointer() == reflect.ValueOf(time.Local).Pointer()
+	b = appendBool(b, isLocal)
+	if isLocal {
+		return b
+	}
+	apart := stateWalker{starts: map[uintptr]bool{}}
+	return apart.appendValue(b, v.Elem())
+}
+
+func appendBool(b []byte, v bool) []byte {
+	if v {
+		return append(b, 1)
+	}
+	return append(b, 0)
+}
+
+func appendFloat(b []byte, v float64) []byte {
+	return binary.BigEndian.AppendUint64(b, math.Float64bits(v))
+}
+
+func appendText(b []byte, s string) []byte {
+	return append(binary.AppendVarint(b, int64(len(s))), s...)
+}
+
+// describeType writes the structure of a type: its name, and the names, tags and types of all its parts.
+func describeType(w io.Writer, t reflect.Type, described map[reflect.Type]bool) {
+	fmt.Fprintf(w, "%q %s;", t, t.Kind())
+	if described[t] || t == reflect.TypeFor[time.Time]() { // its fields are those of a Go release
+		return
+	}
+	described[t] = true
+	switch t.Kind() {
+	case reflect.Struct:
+		for field := range t.Fields() {
+			fmt.Fprintf(w, "%s %q ", field.Name, field.Tag)
+			describeType(w, field.Type, described)
+		}
+		fmt.Fprint(w, "end;")
+	case reflect.Map:
+		describeType(w, t.Key(), described)
+		describeType(w, t.Elem(), described)
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		describeType(w, t.Elem(), described)
+	default:
+	}
+}

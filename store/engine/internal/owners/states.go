@@ -1,0 +1,62 @@
+package owners
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// ReadStateCheckpoint implements [durable.StateStore].
+func (o *Owners) ReadStateCheckpoint(ctx context.Context, owner string) (durable.StateCheckpoint, error) {
+	if err := o.check(ctx, durable.CheckOwner(owner)); err != nil {
+		return durable.StateCheckpoint{}, err
+	}
+	head := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
+	saved := checkpointOf.Find(schema.StateKey(owner))
+	if err := o.db.Read(ctx, &head.Read, &saved.Read); err != nil {
+		return durable.StateCheckpoint{}, err
+	}
+	if head.Found.Len() == 0 {
+		return durable.StateCheckpoint{}, &durable.UnknownOwnerError{Owner: owner}
+	}
+	row := firstRow(saved)
+	if current := head.Row(0); row.Through == 0 || row.Through > current.Position || current.Closed != 0 {
+		return durable.StateCheckpoint{Owner: owner}, nil
+	}
+	return row.State(), nil
+}
+
+// SaveStateCheckpoint implements [durable.StateStore].
+func (o *Owners) SaveStateCheckpoint(ctx context.Context, c durable.StateCheckpoint) error {
+	if err := o.check(ctx, c.Check()); err != nil {
+		return err
+	}
+	return txn.Run(ctx, o.db, func(ctx context.Context, tx driver.Tx) error {
+		head := schema.LockOwner.Find(schema.OwnerRow{ID: c.Owner}) // so that no checkpoint comes after an erasure
+		if err := tx.Read(ctx, &head.Read); err != nil {
+			return err
+		}
+		switch owner := firstRow(head); {
+		case owner.ID == "":
+			return &durable.UnknownOwnerError{Owner: c.Owner}
+		case c.Position > owner.Position:
+			return &durable.PositionConflictError{Owner: c.Owner, Expected: c.Position, Actual: owner.Position}
+		case c.Position == 0 || owner.Closed != 0:
+			return tx.Write(ctx, deleteState(c.Owner))
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx, schema.CheckpointTable.Put(schema.NewStateRow(c, now)).Write)
+	}, func(err error) error {
+		return &durable.UnknownOutcomeError{Op: durable.OpSaveStateCheckpoint, Owner: c.Owner, Err: err}
+	})
+}
+
+func deleteState(owner string) driver.Write {
+	return schema.CheckpointTable.Delete(schema.StateKey(owner)).Write
+}

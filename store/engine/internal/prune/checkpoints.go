@@ -1,0 +1,114 @@
+package prune
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// Release 1c69713 leaves some checkpoints behind when it closes or erases an owner, or drops a projection. These parts delete them,
+// whatever the policy is.
+
+var (
+	statesAfter = schema.CheckpointTable.Query("projection", "owner_id").Show("projection owner_id")
+	pagedAfter  = schema.PagedTable.Query("", "projection owner_id")
+	lockPaged   = schema.PagedOf.Locked()
+)
+
+// states deletes the state checkpoints of closed owners.
+func (p *pruning) states(ctx context.Context) (end bool, err error) {
+	page := statesAfter.Find(schema.StateKey(p.next.Name))
+	page.Limit = prunedAtOnce
+	if err := p.db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+		return true, err
+	}
+	heads := schema.OwnerByID.Find()
+	for row := range page.Each {
+		heads.Add(schema.OwnerRow{ID: row.Owner})
+		p.next.Name = row.Owner
+	}
+	if err := p.db.Read(ctx, &heads.Read); err != nil {
+		return false, err
+	}
+	gone := schema.CheckpointTable.Delete()
+	for owner := range heads.Each {
+		if owner.Closed != 0 { // it stays closed
+			gone.Add(schema.StateKey(owner.ID))
+		}
+	}
+	if gone.Len() > 0 {
+		err = p.change(ctx, func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, gone.Write) })
+	}
+	return page.Found.Len() < prunedAtOnce, err
+}
+
+// pages deletes the pages of erased owners and dropped projections. A step ends with the first checkpoint that it deletes,
+// because that can have thousands of pages.
+func (p *pruning) pages(ctx context.Context) (end bool, err error) {
+	page := pagedAfter.Find(schema.PagedRow{Projection: p.next.Name, Owner: p.next.Second})
+	page.Limit = prunedAtOnce
+	if err := p.db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+		return true, err
+	}
+	rows := page.Rows()
+	orphan, err := findOrphan(ctx, p.db, rows)
+	if err != nil {
+		return false, err
+	}
+	if orphan == nil {
+		p.next.Name = rows[len(rows)-1].Projection
+		p.next.Second = rows[len(rows)-1].Owner
+		return len(rows) < prunedAtOnce, nil
+	}
+	p.next.Name = orphan.Projection
+	p.next.Second = orphan.Owner
+	return false, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		current := lockPaged.Find(*orphan)
+		if err := tx.Read(ctx, &current.Read); err != nil {
+			return err
+		}
+		still, err := findOrphan(ctx, tx, current.Rows())
+		if still == nil || err != nil {
+			return err
+		}
+		return owners.DeletePages(ctx, tx, still.Projection, still.Owner)
+	})
+}
+
+// findOrphan returns the first of the checkpoints that is an orphan, or nil.
+func findOrphan(ctx context.Context, db driver.Reader, rows []schema.PagedRow) (*schema.PagedRow, error) {
+	ownerByID := map[string]schema.OwnerRow{}
+	observerByKey := map[eventlog.ObserverKey]schema.ObserverRow{}
+	heads := schema.OwnerByID.Find()
+	observers := schema.ObserverByName.Find()
+	for _, row := range rows {
+		if _, isAsked := ownerByID[row.Owner]; !isAsked {
+			ownerByID[row.Owner] = schema.OwnerRow{}
+			heads.Add(schema.OwnerRow{ID: row.Owner})
+		}
+		key := projection.Key(row.Projection)
+		if _, isAsked := observerByKey[key]; !isAsked {
+			observerByKey[key] = schema.ObserverRow{}
+			observers.Add(schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
+		}
+	}
+	if err := db.Read(ctx, &heads.Read, &observers.Read); err != nil {
+		return nil, err
+	}
+	for owner := range heads.Each {
+		ownerByID[owner.ID] = owner
+	}
+	for observer := range observers.Each {
+		observerByKey[observer.State.Key] = observer
+	}
+	for _, row := range rows {
+		if row.IsOrphan(ownerByID[row.Owner], observerByKey[projection.Key(row.Projection)]) {
+			return &row, nil
+		}
+	}
+	return nil, nil
+}
