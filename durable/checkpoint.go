@@ -71,7 +71,7 @@ func newCheckpoints[State, Command, Event any](s Store, m Machine[State, Command
 	case m.Mode == Snapshot:
 		return nil, nil
 	case !hasStates:
-		return nil, malformed("needs a store that implements durable.StateStore")
+		return nil, malformed("needs a store that implements durable.StateStore: if you wrap a backend, pass on its two methods")
 	}
 	every := uint64(cmp.Or(o.Every, defaultCheckpointEvery)) //nolint:gosec // it is not negative
 	return &checkpoints[State]{store: store, codec: newStateCodec(m, o), every: every, logger: cmp.Or(o.Logger, slog.Default())}, nil

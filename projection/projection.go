@@ -254,17 +254,13 @@ func next(ctx context.Context, s durable.Store, head durable.Head, after uint64)
 // project applies the records after an owner's checkpoint. It saves some checkpoints on the way, so that a long history
 // needn't begin anew.
 func (p *Projection) project(ctx context.Context, owner string, fence uint64, facts FactFunc) error {
-	paged, err := readPagedProgress(ctx, p.store, p.name, owner)
-	if err != nil {
-		return err
-	}
-	if paged.Through > 0 {
-		return p.projectPages(ctx, p.store.(PageStore), paged, fence, facts)
-	}
 	checkpoints := fencedStore{p.store, fence}
-	progress, err := p.store.ReadProgress(ctx, ReadProgress{Projection: p.name, Owner: owner})
+	progress, err := p.store.ReadProgress(ctx, ReadProgress{Projection: p.name, Owner: owner, SkipPages: true})
 	if err != nil {
 		return err
+	}
+	if progress.Paged {
+		return p.projectPages(ctx, progress, fence, facts)
 	}
 	if progress.Head.Erased {
 		return forget(ctx, checkpoints, p.name, progress, 0, func() error { return nil })

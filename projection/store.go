@@ -36,6 +36,10 @@ type Store interface {
 type ReadProgress struct {
 	Projection string
 	Owner      string
+
+	// SkipPages leaves out the entries of a checkpoint that the store keeps in pages, as it does with large ones: see
+	// [Progress].Paged. Without it, you get the same whether there are pages or not.
+	SkipPages bool
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a
@@ -61,6 +65,11 @@ func checkName(name string) error {
 type Progress struct {
 	Head       durable.Head
 	Checkpoint proof.Checkpoint
+
+	// Paged says that [ReadProgress].SkipPages has left out the entries. Checkpoint then has only Through, which is that of
+	// the pages. Continue it with [SaveCheckpoint].Steps. The checkpoint with its entries can be further, after a process
+	// of release 1c69713 has run the projection.
+	Paged bool
 }
 
 // SaveCheckpoint is the request of [Store.SaveCheckpoint].
@@ -74,6 +83,11 @@ type SaveCheckpoint struct {
 	// dropped since, the error is an [*eventlog.UnknownObserverError]. If it has another fence, the error is an
 	// [*eventlog.StaleObserverError].
 	Fence uint64
+
+	// Steps take the place of Checkpoint, which must then be zero. They begin at From+1. The store applies them to its
+	// checkpoint as [proof.Project] does, all or none, and usually reads and writes only the pages of their entities. If
+	// one can't be applied, the error is a [*proof.ProjectionError].
+	Steps []proof.Step
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError], a
@@ -84,6 +98,9 @@ func (r SaveCheckpoint) Check() error {
 	}
 	if err := countersign.CheckInteger("fence", r.Fence); err != nil {
 		return err
+	}
+	if len(r.Steps) > 0 {
+		return r.checkSteps()
 	}
 	if c := r.Checkpoint; c.Through < r.From || c.Through == r.From && len(c.Entries) > 0 {
 		return &countersign.MalformedError{Field: "checkpoint", Reason: "does not continue the last one"}
@@ -97,6 +114,16 @@ func (r SaveCheckpoint) Check() error {
 	}
 	if size > MaxCheckpointBytes {
 		return &countersign.LimitError{Field: "checkpoint", Unit: "bytes", Limit: MaxCheckpointBytes, Actual: int64(size)}
+	}
+	return nil
+}
+
+func (r SaveCheckpoint) checkSteps() error {
+	if err := countersign.CheckInteger("position", r.From); err != nil {
+		return err
+	}
+	if r.Steps[0].Position != r.From+1 || !r.Checkpoint.Equal(proof.Checkpoint{}) {
+		return &countersign.MalformedError{Field: "steps", Reason: "don't begin after From, or come with a checkpoint"}
 	}
 	return nil
 }

@@ -32,7 +32,6 @@
 //   - [relay.Store]: ClaimEffects, SettleEffects
 //   - [relay.Operations]: ReadBacklog, ListEffects, ListParked, RetryParked, SkipParked
 //   - [projection.Store]: ReadProgress, SaveCheckpoint, DropProjection, ReadLatest
-//   - [projection.PageStore]: ReadPagedProgress, SaveSteps
 //   - [eventlog.Store]: RegisterEventTypes, RegisterConstraints, ReadDefinitions, AppendEvents,
 //     ReadEvents, ReadTail, AwaitEvents, DropNamespace
 //   - [eventlog.Indexer]: BuildIndex

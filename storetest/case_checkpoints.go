@@ -82,9 +82,7 @@ func followInPages(t T, h Harness) {
 		s.catchUp()
 		s.compare(fmt.Sprintf("after %+v", round))
 	}
-	if pages, ok := s.store.backend.(projection.PageStore); ok {
-		s.refuseSteps(pages)
-	}
+	s.refuseSteps()
 
 	if err := s.store.DropProjection(ctx, "p"); err != nil {
 		t.Fatalf("drop: %v", err)
@@ -116,11 +114,15 @@ func followInPages(t T, h Harness) {
 }
 
 // refuseSteps sends steps that must change nothing.
-func (s *stock) refuseSteps(pages projection.PageStore) {
+func (s *stock) refuseSteps() {
 	ctx := s.Context()
 	claim, err := s.store.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("p"), Holder: "runner"})
 	if err != nil {
 		s.Fatalf("claim: %v", err)
+	}
+	paged, err := s.store.ReadProgress(ctx, projection.ReadProgress{Projection: "p", Owner: "a", SkipPages: true})
+	if err != nil || paged.Checkpoint.Through != s.want.Through || paged.Paged != (len(paged.Checkpoint.Entries) == 0) {
+		s.Errorf("without its pages: got %d entities at %d, paged: %t (error: %v)", len(paged.Checkpoint.Entries), paged.Checkpoint.Through, paged.Paged, err)
 	}
 	next := s.want.Through + 1
 	create := &proof.Fact{Type: proof.Create, EntityID: "new"}
@@ -135,9 +137,9 @@ func (s *stock) refuseSteps(pages projection.PageStore) {
 		{"*projection.CheckpointConflictError", claim.Fence, []proof.Step{{Position: next + 1}}},
 		{"*proof.ProjectionError", claim.Fence, []proof.Step{{Position: next, Fact: create}, {Position: next + 1, Fact: create}}},
 		{"*countersign.LimitError", claim.Fence, []proof.Step{{Position: next, Fact: tooLarge}}},
-		{"*countersign.MalformedError", claim.Fence, nil},
+		{"*countersign.MalformedError", claim.Fence, []proof.Step{{Position: 0}}},
 	} {
-		err := pages.SaveSteps(ctx, projection.SaveSteps{Projection: "p", Owner: "a", Steps: c.steps, Fence: c.fence})
+		err := s.store.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "p", Owner: "a", From: c.steps[0].Position - 1, Steps: c.steps, Fence: c.fence})
 		for err != nil && fmt.Sprintf("%T", err) != c.want {
 			err = errors.Unwrap(err)
 		}

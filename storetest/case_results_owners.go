@@ -106,10 +106,8 @@ func compareClosedOwners(p *pair) {
 		p.read("ReadLatest", projection.ReadLatest{Owner: owner})
 		p.read("ReadLatest", projection.ReadLatest{Owner: owner, After: 2})
 		p.read("ReadProgress", projection.ReadProgress{Projection: name, Owner: owner})
-		if p.has("ReadPagedProgress") {
-			p.read("ReadPagedProgress", projection.ReadProgress{Projection: pagedName, Owner: owner})
-			p.read("ReadProgress", projection.ReadProgress{Projection: pagedName, Owner: owner})
-		}
+		p.read("ReadProgress", projection.ReadProgress{Projection: pagedName, Owner: owner})
+		p.read("ReadProgress", projection.ReadProgress{Projection: pagedName, Owner: owner, SkipPages: true})
 		if p.has("ReadStateCheckpoint") {
 			p.read("ReadStateCheckpoint", owner)
 		}
@@ -160,16 +158,16 @@ func compareClosedOwners(p *pair) {
 // savePages gives an owner a large checkpoint at position 3.
 func (p *pair) savePages(name, owner string) {
 	p.Helper()
-	if !p.has("SaveSteps") || !p.has("ClaimObserver") {
+	if !p.has("ClaimObserver") {
 		return
 	}
 	claim := p.write("ClaimObserver", eventlog.ClaimObserver{Key: projection.Key(name), Holder: "runner"}).(eventlog.ObserverState)
-	save := func(position uint64, fact proof.Fact) projection.SaveSteps {
-		return projection.SaveSteps{Projection: name, Owner: owner, Fence: claim.Fence, Steps: []proof.Step{{Position: position, Fact: &fact}}}
+	save := func(position uint64, fact proof.Fact) projection.SaveCheckpoint {
+		return projection.SaveCheckpoint{Projection: name, Owner: owner, From: position - 1, Fence: claim.Fence, Steps: []proof.Step{{Position: position, Fact: &fact}}}
 	}
-	p.write("SaveSteps", save(1, proof.Fact{Type: proof.Create, EntityID: longName("a"), Value: string(oddObject("entry", 20_000))}))
-	p.write("SaveSteps", save(2, proof.Fact{Type: proof.Create, EntityID: string(everyByte()), Value: string(everyByte())}))
-	p.writeTwice("SaveSteps", save(3, proof.Fact{Type: proof.Create, EntityID: longName("b")}))
+	p.write("SaveCheckpoint", save(1, proof.Fact{Type: proof.Create, EntityID: longName("a"), Value: string(oddObject("entry", 20_000))}))
+	p.write("SaveCheckpoint", save(2, proof.Fact{Type: proof.Create, EntityID: string(everyByte()), Value: string(everyByte())}))
+	p.writeTwice("SaveCheckpoint", save(3, proof.Fact{Type: proof.Create, EntityID: longName("b")}))
 }
 
 // prune lets a month pass, and deletes what is old then.

@@ -250,7 +250,7 @@ var excusedDamages = []string{
 
 	// A backend's transactions need not have its optional interfaces.
 	`^tx\.(BuildIndex|EraseAnswer|EraseOccurrence)`,
-	`\btx\.(ReadPagedProgress|SaveSteps|(Read|Save)StateCheckpoint)`,
+	`\btx\.(Read|Save)StateCheckpoint`,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,

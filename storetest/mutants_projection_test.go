@@ -17,24 +17,8 @@ const (
 	inStateCheckpoints = "projections/state_checkpoints_end_with_their_owner"
 )
 
-// The requests whose types other methods have, too.
-type (
-	readPagedProgress   projection.ReadProgress
-	readStateCheckpoint string
-)
-
-func (b *broken) ReadPagedProgress(ctx context.Context, r projection.ReadProgress) (projection.PagedProgress, error) {
-	return through(ctx, b, readPagedProgress(r), func(ctx context.Context, r readPagedProgress) (projection.PagedProgress, error) {
-		return b.Backend.(projection.PageStore).ReadPagedProgress(ctx, projection.ReadProgress(r))
-	})
-}
-
-func (b *broken) SaveSteps(ctx context.Context, r projection.SaveSteps) error {
-	_, err := through(ctx, b, r, func(ctx context.Context, r projection.SaveSteps) (any, error) {
-		return nil, b.Backend.(projection.PageStore).SaveSteps(ctx, r)
-	})
-	return err
-}
+// readStateCheckpoint is the request of the method with this name.
+type readStateCheckpoint string
 
 func (b *broken) ReadStateCheckpoint(ctx context.Context, owner string) (durable.StateCheckpoint, error) {
 	return through(ctx, b, readStateCheckpoint(owner), func(ctx context.Context, owner readStateCheckpoint) (durable.StateCheckpoint, error) {
@@ -72,7 +56,7 @@ var projectionMutants = []mutant{
 	{"saves the checkpoint of a dropped projection", "projections/drop_never_restarts_a_runner", sends(func(_ *broken, r *projection.SaveCheckpoint) { r.Fence = 0 })},
 	{"creates a dropped projection again", "projections/drop_never_restarts_a_runner", sends(func(_ *broken, r *eventlog.ClaimObserver) { r.MustExist = false })},
 	{"accepts a skip in a projection", "projections/failing_owner_is_not_hidden_by_a_skip", sends(func(_ *broken, r *eventlog.RetryPartition) { r.Skip = false })},
-	{"leaves retracted entities in their pages", inPages, sends(func(_ *broken, r *projection.SaveSteps) {
+	{"leaves retracted entities in their pages", inPages, sends(func(_ *broken, r *projection.SaveCheckpoint) {
 		r.Steps = slices.Clone(r.Steps)
 		for i, step := range r.Steps {
 			if step.Fact != nil && step.Fact.Type == proof.Retract {
@@ -80,8 +64,8 @@ var projectionMutants = []mutant{
 			}
 		}
 	})},
-	{"saves the steps of a replaced runner", inPages, sends(func(_ *broken, r *projection.SaveSteps) { r.Fence = 0 })},
-	{"says that steps are saved twice", inPages, returns(func(_ *broken, _ projection.SaveSteps, _ *any, err *error) { *err = nil })},
+	{"saves the steps of a replaced runner", inPages, sends(func(_ *broken, r *projection.SaveCheckpoint) { r.Fence = 0 })},
+	{"says that steps are saved twice", inPages, returns(func(_ *broken, _ projection.SaveCheckpoint, _ *any, err *error) { *err = nil })},
 	{"keeps the state of a closed owner", inStateCheckpoints, returns(func(_ *broken, _ readStateCheckpoint, res *durable.StateCheckpoint, _ *error) {
 		res.Position = max(res.Position, 1)
 	})},

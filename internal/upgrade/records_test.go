@@ -150,8 +150,8 @@ func (f *filling) pages() {
 	require.NoError(f, err)
 	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "lamp", Value: strings.Repeat("3", 17<<10)}}}
 	require.NoError(f, f.db.SaveCheckpoint(f.ctx, projection.SaveCheckpoint{Projection: "stock", Owner: "shelf", Checkpoint: large, Fence: state.Fence}))
-	require.NoError(f, f.db.(projection.PageStore).SaveSteps(f.ctx, projection.SaveSteps{
-		Projection: "stock", Owner: "shelf", Fence: state.Fence,
+	require.NoError(f, f.db.SaveCheckpoint(f.ctx, projection.SaveCheckpoint{
+		Projection: "stock", Owner: "shelf", From: 1, Fence: state.Fence,
 		Steps: []proof.Step{{Position: 2, Fact: &proof.Fact{Type: proof.Create, EntityID: "desk", Value: "1"}}},
 	}))
 	require.NoError(f, f.db.(durable.StateStore).SaveStateCheckpoint(f.ctx, durable.StateCheckpoint{Owner: "shelf", Position: 2, Data: payload.Bytes}))

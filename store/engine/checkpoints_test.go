@@ -88,7 +88,8 @@ func (s *shelf) grow(events int) {
 		require.NoError(s, err)
 		s.position = res.Through
 	}
-	require.NoError(s, projection.New(s.db, "stock", shelfFacts, projection.Options{}).CatchUp(s.Context()))
+	wrapped := struct{ projection.Backend }{s.db} // as users have it: only the methods of the interface pass
+	require.NoError(s, projection.New(wrapped, "stock", shelfFacts, projection.Options{}).CatchUp(s.Context()))
 }
 
 func (s *shelf) requireHealthy() {

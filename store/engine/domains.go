@@ -31,7 +31,7 @@ type Owners = owners.Owners
 // Relays implements [relay.Store] and [relay.Operations].
 type Relays = owners.Relays
 
-// Projections implements [projection.Store] and [projection.PageStore].
+// Projections implements [projection.Store].
 type Projections = owners.Projections
 
 // Events implements [eventlog.Store], [eventlog.Indexer], [eventlog.Observers] and [receipt.Store].
@@ -77,7 +77,6 @@ var (
 	_ once.Answers          = (*AnswerReader)(nil)
 	_ once.Eraser           = (*Retention)(nil)
 	_ once.Tx               = (*Answers)(nil)
-	_ projection.PageStore  = (*Projections)(nil)
 	_ projection.Store      = (*Projections)(nil)
 	_ receipt.Store         = (*Events)(nil)
 	_ relay.Operations      = (*Relays)(nil)

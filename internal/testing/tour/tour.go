@@ -128,7 +128,7 @@ func takePages(t testing.TB, s store.Backend, owner string) {
 	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "a", Value: strings.Repeat("v", 17<<10)}}}
 	require.NoError(t, s.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "large", Owner: owner, Checkpoint: large, Fence: claim.Fence}))
 	steps := []proof.Step{{Position: 2, Fact: &proof.Fact{Type: proof.Create, EntityID: "b"}}, {Position: 3, Fact: &proof.Fact{Type: proof.Retract, EntityID: "a"}}}
-	require.NoError(t, s.(projection.PageStore).SaveSteps(ctx, projection.SaveSteps{Projection: "large", Owner: owner, Steps: steps, Fence: claim.Fence}))
+	require.NoError(t, s.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "large", Owner: owner, From: 1, Steps: steps, Fence: claim.Fence}))
 	_, err = s.ReadProgress(ctx, projection.ReadProgress{Projection: "large", Owner: owner})
 	require.NoError(t, err)
 	_, err = s.SaveObserver(ctx, eventlog.SaveObserver{Key: claim.Key, Fence: claim.Fence, Release: true})

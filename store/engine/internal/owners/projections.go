@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/events"
@@ -20,7 +21,7 @@ var (
 	readAllRows = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, whole: checkpointOf, pages: schema.PagesOf, owner: schema.OwnerByID}
 )
 
-// Projections implements [projection.Store] and [projection.PageStore]. A nil *Projections behaves like a closed store.
+// Projections implements [projection.Store]. A nil *Projections behaves like a closed store.
 type Projections struct {
 	db     driver.Driver
 	owners *Owners
@@ -40,10 +41,7 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 	if err := p.check(ctx, req.Check()); err != nil {
 		return projection.Progress{}, err
 	}
-	stored, err := readUnpaged.read(ctx, p.db, req.Projection, req.Owner)
-	if err == nil && stored.paged.Through > stored.whole.Through {
-		stored, err = readAllRows.read(ctx, p.db, req.Projection, req.Owner)
-	}
+	stored, isPaged, err := p.readCheckpoint(ctx, req)
 	if err != nil {
 		return projection.Progress{}, err
 	}
@@ -51,13 +49,37 @@ func (p *Projections) ReadProgress(ctx context.Context, req projection.ReadProgr
 		return projection.Progress{}, &durable.UnknownOwnerError{Owner: req.Owner}
 	}
 	head, err := stored.owner.Head()
+	if isPaged {
+		return projection.Progress{Head: head, Checkpoint: proof.Checkpoint{Through: stored.paged.Through}, Paged: true}, err
+	}
 	return projection.Progress{Head: head, Checkpoint: stored.newest()}, err
+}
+
+// readCheckpoint reads no more rows than the request needs. All that it returns are of its last read.
+func (p *Projections) readCheckpoint(ctx context.Context, req projection.ReadProgress) (stored *storedCheckpoint, isPaged bool, err error) {
+	if req.SkipPages {
+		stored, err = readPagedHead.read(ctx, p.db, req.Projection, req.Owner)
+		if err != nil {
+			return nil, false, err
+		}
+		if stored.paged.Pages > 0 && stored.paged.Observer == stored.observer.Key { // also of an erased owner, so that the runner deletes them
+			return stored, true, nil
+		}
+	}
+	stored, err = readUnpaged.read(ctx, p.db, req.Projection, req.Owner)
+	if err == nil && stored.paged.Through > stored.whole.Through {
+		stored, err = readAllRows.read(ctx, p.db, req.Projection, req.Owner)
+	}
+	return stored, false, err
 }
 
 // SaveCheckpoint implements [projection.Store].
 func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveCheckpoint) error {
 	if err := p.check(ctx, req.Check()); err != nil {
 		return err
+	}
+	if len(req.Steps) > 0 {
+		return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error { return saveSteps(ctx, tx, req) })
 	}
 	// The observer is not locked, or the checkpoints of all owners would wait for each other. Only new pages need that.
 	queries := checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, whole: lockCheckpointHead}

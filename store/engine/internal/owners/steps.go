@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
@@ -18,51 +17,26 @@ var (
 	lockAllRows   = checkpointQueries{observer: schema.LockObserver, paged: lockPaged, whole: lockCheckpoint, pages: schema.PagesOf, owner: schema.OwnerByID}
 )
 
-// ReadPagedProgress implements [projection.PageStore].
-func (p *Projections) ReadPagedProgress(ctx context.Context, req projection.ReadProgress) (projection.PagedProgress, error) {
-	if err := p.check(ctx, req.Check()); err != nil {
-		return projection.PagedProgress{}, err
-	}
-	stored, err := readPagedHead.read(ctx, p.db, req.Projection, req.Owner)
+// saveSteps is [Projections.SaveCheckpoint] for a request with steps.
+func saveSteps(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint) error {
+	stored, err := lockPagedHead.read(ctx, tx, req.Projection, req.Owner)
 	if err != nil {
-		return projection.PagedProgress{}, err
-	}
-	if stored.owner.ID == "" {
-		return projection.PagedProgress{}, &durable.UnknownOwnerError{Owner: req.Owner}
-	}
-	head, err := stored.owner.Head()
-	progress := projection.PagedProgress{Head: head}
-	if stored.paged.Pages > 0 && stored.paged.Observer == stored.observer.Key { // also of an erased owner, so that the runner deletes them
-		progress.Through = stored.paged.Through
-	}
-	return progress, err
-}
-
-// SaveSteps implements [projection.PageStore].
-func (p *Projections) SaveSteps(ctx context.Context, req projection.SaveSteps) error {
-	if err := p.check(ctx, req.Check()); err != nil {
 		return err
 	}
-	return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error {
-		stored, err := lockPagedHead.read(ctx, tx, req.Projection, req.Owner)
-		if err != nil {
+	if err := stored.checkFence(req.Fence); err != nil {
+		return err
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	if stored.hasPages() && stored.paged.Through == req.From && stored.mayPage(req.Fence, now) {
+		saved, err := stored.changePages(ctx, tx, req.Steps, now)
+		if saved || err != nil {
 			return err
 		}
-		if err := stored.checkFence(req.Fence); err != nil {
-			return err
-		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		if stored.hasPages() && stored.paged.Through == req.Steps[0].Position-1 && stored.mayPage(req.Fence, now) {
-			saved, err := stored.changePages(ctx, tx, req.Steps, now)
-			if saved || err != nil {
-				return err
-			}
-		}
-		return rewriteWithSteps(ctx, tx, req, now)
-	})
+	}
+	return rewriteWithSteps(ctx, tx, req, now)
 }
 
 // changePages applies steps to the pages of their entities. It writes nothing and returns false if the checkpoint outgrows its pages.
@@ -111,12 +85,12 @@ func (c *storedCheckpoint) changePages(ctx context.Context, tx driver.Tx, steps 
 }
 
 // rewriteWithSteps applies steps to all entries, and replaces the checkpoint.
-func rewriteWithSteps(ctx context.Context, tx driver.Tx, req projection.SaveSteps, now time.Time) error {
+func rewriteWithSteps(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint, now time.Time) error {
 	stored, err := lockAllRows.read(ctx, tx, req.Projection, req.Owner)
 	if err != nil {
 		return err
 	}
-	from := req.Steps[0].Position - 1
+	from := req.From
 	continuesPages := stored.hasPages() && stored.paged.Through == from
 	if from != stored.through() && !continuesPages {
 		return stored.conflict(from)
