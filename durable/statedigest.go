@@ -7,7 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
+	"hash"
 	"math"
 	"reflect"
 	"slices"
@@ -166,7 +166,7 @@ func appendText(b []byte, s string) []byte {
 }
 
 // describeType writes the structure of a type: its name, and the names, tags and types of all its parts.
-func describeType(w io.Writer, t reflect.Type, described map[reflect.Type]bool) {
+func describeType(w hash.Hash, t reflect.Type, described map[reflect.Type]bool) {
 	fmt.Fprintf(w, "%q %s;", t, t.Kind())
 	if described[t] || t == reflect.TypeFor[time.Time]() { // its fields are those of a Go release
 		return
@@ -178,7 +178,7 @@ func describeType(w io.Writer, t reflect.Type, described map[reflect.Type]bool) 
 			fmt.Fprintf(w, "%s %q ", field.Name, field.Tag)
 			describeType(w, field.Type, described)
 		}
-		fmt.Fprint(w, "end;")
+		fmt.Fprintf(w, "end of %q;", t)
 	case reflect.Map:
 		describeType(w, t.Key(), described)
 		describeType(w, t.Elem(), described)
