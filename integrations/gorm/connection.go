@@ -19,10 +19,19 @@ type connection struct {
 	begun   atomic.Int64          // savepoints so far
 	open    atomic.Int64          // savepoints that have not ended
 	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
+	ledger  ledger
+}
+
+// A handle is the connection as one *gorm.DB and its sessions use it.
+type handle struct {
+	*connection
+	owner *savepoint // nil for the outermost handle
 }
 
 func newConnection(orm *gorm.DB, tx *sql.Tx) *connection {
 	c := &connection{Tx: tx, statements: tx}
+	c.ledger.marks = map[string]mark{}
+	c.ledger.outer = map[*gorm.Config]bool{}
 	if prepared, ok := orm.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
 		c.statements = &gorm.PreparedStmtTX{Tx: tx, PreparedStmtDB: prepared}
 	}
@@ -32,9 +41,11 @@ func newConnection(orm *gorm.DB, tx *sql.Tx) *connection {
 // session returns a copy of orm that works on the connection.
 func (c *connection) session(ctx context.Context, orm *gorm.DB) *gorm.DB {
 	db := orm.WithContext(ctx) // it has its own Config and Statement
-	db.Statement.ConnPool = &outermost{c}
+	db.Statement.ConnPool = &outermost{handle{connection: c}}
 	db.ConnPool = db.Statement.ConnPool // GORM goes back to this one after each write
 	db.DisableNestedTransaction = false // to the handler, its Transaction is not a nested one
+	db = db.Scopes(c.ledger.tag).Session(&gorm.Session{})
+	c.ledger.outer[db.Config] = true
 	return db
 }
 
@@ -45,10 +56,13 @@ func (c *connection) outcome(err error) error {
 	if failure := c.failure.Load(); failure != nil && (err == nil || isConflict(*failure)) {
 		return *failure
 	}
-	if err == nil && c.open.Load() > 0 {
+	if err != nil {
+		return err
+	}
+	if c.open.Load() > 0 {
 		return errLeftOpen
 	}
-	return err
+	return c.ledger.err()
 }
 
 // isConflict reports whether err is a deadlock or a serialization failure of Postgres.
@@ -72,26 +86,37 @@ var errOutside = &store.StatementError{Err: errors.New("csgorm: DB and Connectio
 func (*connection) GetDBConn() (*sql.DB, error) { return nil, errOutside }
 
 // ExecContext implements [gorm.ConnPool].
-func (c *connection) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	switch {
-	case strings.HasPrefix(query, rollbackTo):
-		return c.undo(ctx, query)
-	case strings.HasPrefix(query, setSavepoint): // its random name would fill the cache of prepared statements
-		return c.Tx.ExecContext(ctx, query, args...)
+func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	if name, ok := strings.CutPrefix(query, rollbackTo); ok {
+		h.ledger.noteRollback(name)
+		return h.undo(ctx, query)
 	}
-	result, err := c.statements.ExecContext(ctx, query, args...)
-	return result, c.noteConflict(err)
+	if name, ok := strings.CutPrefix(query, setSavepoint); ok {
+		h.ledger.noteSavepoint(name, h.owner)
+		return h.Tx.ExecContext(ctx, query, args...) // its random name would fill the cache of prepared statements
+	}
+	result, err := h.statements.ExecContext(ctx, query, args...)
+	if err == nil {
+		h.ledger.noteWrite(ctx, h.owner)
+	}
+	return result, h.noteConflict(err)
 }
 
 // QueryContext implements [gorm.ConnPool].
-func (c *connection) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	rows, err := c.statements.QueryContext(ctx, query, args...)
-	return rows, c.noteConflict(err)
+func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	rows, err := h.statements.QueryContext(ctx, query, args...)
+	if err == nil && mayWrite(query) {
+		h.ledger.noteWrite(ctx, h.owner)
+	}
+	return rows, h.noteConflict(err)
 }
 
 // QueryRowContext implements [gorm.ConnPool].
-func (c *connection) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
-	row := c.statements.QueryRowContext(ctx, query, args...)
-	_ = c.noteConflict(row.Err())
+func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	row := h.statements.QueryRowContext(ctx, query, args...)
+	if row.Err() == nil && mayWrite(query) {
+		h.ledger.noteWrite(ctx, h.owner)
+	}
+	_ = h.noteConflict(row.Err())
 	return row
 }

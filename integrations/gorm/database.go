@@ -35,6 +35,10 @@ type Tx struct {
 	// transaction around each write. If you call Commit or Rollback on DB itself, also deferred,
 	// nothing is written, and InTx returns an error. Its methods DB and Connection would lead out of the
 	// transaction, and return a [*store.StatementError]: use [SQLTx].
+	//
+	// Inside Transaction, and after Begin, write through the handle that they give you. If their rollback
+	// also undoes a write through DB, nothing is written, and InTx returns a [*store.StatementError].
+	// docs/stack.md says which writes it can't see.
 	DB *gorm.DB
 
 	engine.Tx
@@ -51,7 +55,8 @@ var (
 //   - a SQLite store on the same *sql.DB as orm: pass the result of orm.DB() to Migrate and New of
 //     package [github.com/countersign/countersign/store/sqlite/sqlitedb].
 //
-// With anything else, InTx returns a [*countersign.MalformedError].
+// With anything else, InTx returns a [*countersign.MalformedError]. On Postgres, it can't tell a copy of
+// the store's database from the original, and one without the library's tables fails at the first request.
 func On(db store.Transactor, orm *gorm.DB) Database { return Database{store: db, orm: orm} }
 
 // Telemetry returns that of the store, or nil.

@@ -205,6 +205,29 @@ var habits = map[string]func(db *gorm.DB) error{
 	"write after a write": func(db *gorm.DB) error {
 		return db.Create(&Order{ID: "a"}).Exec("INSERT INTO orders VALUES ('b')").Error
 	},
+	"outer write in a transaction that commits": func(db *gorm.DB) error {
+		return db.Transaction(func(*gorm.DB) error { return create(db, "a") })
+	},
+	"outer read in a transaction that fails": func(db *gorm.DB) error {
+		_ = create(db, "a")
+		_ = db.Transaction(func(tx *gorm.DB) error { return errors.Join(create(tx, "b"), db.Find(&[]Order{}).Error, errMine) })
+		tx := db.Begin()
+		return errors.Join(db.Find(&[]Order{}).Error, tx.Rollback().Error)
+	},
+	"write of the enclosing transaction": func(db *gorm.DB) error {
+		return db.Transaction(func(tx *gorm.DB) error {
+			_ = tx.Transaction(func(*gorm.DB) error { return errors.Join(create(tx, "a"), errMine) })
+			return create(tx, "b")
+		})
+	},
+	"batches that fail": func(db *gorm.DB) error {
+		db.CreateInBatches([]Order{{"a"}, {"b"}, {"a"}}, 2)
+		return create(db, "c")
+	},
+	"grouped conditions": func(db *gorm.DB) error {
+		_ = db.Create([]Order{{"a"}, {"b"}, {"c"}})
+		return db.Where(db.Where("id = 'a'").Or("id = 'b'")).Where("id <> 'a'").Delete(&Order{}).Error
+	},
 	"save":             func(db *gorm.DB) error { return db.Save(&Order{ID: "a"}).Error },
 	"batches":          func(db *gorm.DB) error { return db.CreateInBatches([]Order{{"a"}, {"b"}, {"c"}}, 2).Error },
 	"prepared session": func(db *gorm.DB) error { return create(db.Session(&gorm.Session{PrepareStmt: true}), "a") },
@@ -248,6 +271,55 @@ func TestHandlersKeepTheirMeaning(t *testing.T) {
 			require.NoError(t, inTx(func(db *gorm.DB) error { return db.Exec("SELECT 42").Error }))
 			assert.Contains(t, prepared.Stmts.Keys(), "SELECT 42")
 			assert.NotContains(t, fmt.Sprint(prepared.Stmts.Keys()), "SAVEPOINT")
+		}
+	})
+}
+
+func TestRollbackThatUndoesAnotherHandlesWriteCommitsNothing(t *testing.T) {
+	fail := func(db *gorm.DB, write func() error) {
+		_ = db.Transaction(func(*gorm.DB) error { return errors.Join(write(), errMine) })
+	}
+	handlers := map[string]func(db *gorm.DB){
+		"create": func(db *gorm.DB) { fail(db, func() error { return create(db, "audit") }) },
+		"exec":   func(db *gorm.DB) { fail(db, func() error { return db.Exec("DELETE FROM orders").Error }) },
+		"returning": func(db *gorm.DB) {
+			fail(db, func() error {
+				return db.Raw("INSERT INTO orders VALUES ('audit') RETURNING id").Find(&[]Order{}).Error
+			})
+		},
+		"session": func(db *gorm.DB) {
+			db = db.WithContext(db.Statement.Context)
+			fail(db, func() error { return create(db, "audit") })
+		},
+		"inner transaction": func(db *gorm.DB) {
+			_ = db.Transaction(func(tx *gorm.DB) error {
+				fail(tx, func() error { return create(db, "audit") })
+				return nil
+			})
+		},
+		"begin": func(db *gorm.DB) {
+			defer db.Begin().Rollback()
+			_ = create(db.WithContext(db.Statement.Context), "audit")
+		},
+		"sibling": func(db *gorm.DB) {
+			sibling := db.Begin()
+			defer sibling.Commit()
+			defer db.Begin().Rollback()
+			_ = create(sibling, "audit")
+		},
+	}
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+		require.NoError(t, orm.AutoMigrate(&Order{}))
+		for name, handler := range handlers {
+			err := csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+				require.NoError(t, create(tx.DB, "first"))
+				handler(tx.DB)
+				return nil
+			})
+			assert.ErrorAs(t, err, new(*store.StatementError), name)
+			assert.ErrorContains(t, err, "another handle", name)
+			assert.Empty(t, takeOrders(t, orm), name)
 		}
 	})
 }

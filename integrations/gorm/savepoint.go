@@ -24,7 +24,7 @@ const undoTimeout = 30 * time.Second
 
 // outermost is the connection as the handler gets it. Handlers are written for a *gorm.DB that is no
 // transaction, so it can begin one.
-type outermost struct{ *connection }
+type outermost struct{ handle }
 
 var (
 	_ gorm.ConnPoolBeginner = (*outermost)(nil)
@@ -34,18 +34,20 @@ var (
 
 // BeginTx implements [gorm.ConnPoolBeginner].
 func (o *outermost) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
-	s := &savepoint{connection: o.connection, ctx: ctx, name: fmt.Sprint("countersign_gorm_", o.begun.Add(1))}
+	s := &savepoint{ctx: ctx, name: fmt.Sprint("countersign_gorm_", o.begun.Add(1))}
+	s.handle = handle{connection: o.connection, owner: s}
 	if err := s.exec(setSavepoint); err != nil {
 		s.hasEnded.Store(true)
 		return s, err
 	}
 	o.open.Add(1)
+	o.ledger.noteSavepoint(s.name, s)
 	return s, nil
 }
 
 // A savepoint is a transaction that the handler or GORM has begun.
 type savepoint struct {
-	*connection
+	handle
 	ctx      context.Context // of BeginTx
 	name     string
 	hasEnded atomic.Bool
@@ -76,6 +78,7 @@ func (s *savepoint) Rollback() error {
 		return sql.ErrTxDone
 	}
 	s.open.Add(-1)
+	s.ledger.noteRollback(s.name)
 	_, err := s.undo(s.ctx, rollbackTo+s.name+"; "+release+s.name)
 	return err
 }
