@@ -219,5 +219,17 @@ func (x *exchange[T]) leaveToFramework() response {
 }
 
 func (x *exchange[T]) logFailure(err error) {
-	x.o.logger().WarnContext(x.r.Context(), "idempotency: a request failed", "handler", cmp.Or(x.id.handler, routeName(x.r)), "error", err)
+	x.o.logger().WarnContext(x.r.Context(), "idempotency: a request failed", "handler", x.routeForLog(), "error", err)
+}
+
+// routeForLog returns the method and the route, or the path if no router has told its pattern.
+func (x *exchange[T]) routeForLog() string {
+	if x.r.Pattern != "" {
+		return routeName(x.r)
+	}
+	var route string
+	if x.chain != nil {
+		route = x.chain.Route
+	}
+	return x.r.Method + " " + cmp.Or(route, x.r.URL.EscapedPath())
 }

@@ -56,21 +56,23 @@ func TestResponseDecidesWhatIsKept(t *testing.T) {
 		retry  []int
 		want   routers.Outcome
 	}{
-		"nothing":            {respond(), nil, routers.Outcome{Response: "200", IsStored: true, Orders: 1}},
-		"404":                {respond(404), nil, routers.Outcome{Response: "404", IsStored: true, Orders: 1}},
-		"408":                {respond(408), nil, routers.Outcome{Response: "408"}},
-		"425":                {respond(425), nil, routers.Outcome{Response: "425"}},
-		"429":                {respond(429), nil, routers.Outcome{Response: "429"}},
-		"final 429":          {respond(429), []int{}, routers.Outcome{Response: "429", IsStored: true, Orders: 1}},
-		"own retry status":   {respond(423), []int{423}, routers.Outcome{Response: "423"}},
-		"success is final":   {respond(202), []int{202}, routers.Outcome{Response: "202", IsStored: true, Orders: 1}},
-		"502":                {respond(502), nil, routers.Outcome{Response: "502"}},
-		"500 after 201":      {respond(201, 500), nil, routers.Outcome{Response: "503 " + problem + "unavailable…"}},
-		"rollback, 402":      {rollBack(respond(402)), nil, routers.Outcome{Response: "402", IsStored: true}},
-		"rollback, 429":      {rollBack(respond(429)), nil, routers.Outcome{Response: "429"}},
-		"rollback, 303":      {rollBack(respond(303)), nil, routers.Outcome{Response: "500 " + problem + "failed…"}},
-		"rollback, nothing":  {rollBack(respond()), nil, routers.Outcome{Response: "500 " + problem + "failed…"}},
-		"rollback, too long": {rollBack(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, strings.Repeat("a", 1<<20), http.StatusBadRequest) }), nil, routers.Outcome{Response: "500 " + problem + "failed…"}},
+		"nothing":           {respond(), nil, routers.Outcome{Response: "200", IsStored: true, Orders: 1}},
+		"404":               {respond(404), nil, routers.Outcome{Response: "404", IsStored: true, Orders: 1}},
+		"408":               {respond(408), nil, routers.Outcome{Response: "408"}},
+		"425":               {respond(425), nil, routers.Outcome{Response: "425"}},
+		"429":               {respond(429), nil, routers.Outcome{Response: "429"}},
+		"final 429":         {respond(429), []int{}, routers.Outcome{Response: "429", IsStored: true, Orders: 1}},
+		"own retry status":  {respond(423), []int{423}, routers.Outcome{Response: "423"}},
+		"success is final":  {respond(202), []int{202}, routers.Outcome{Response: "202", IsStored: true, Orders: 1}},
+		"502":               {respond(502), nil, routers.Outcome{Response: "502"}},
+		"500 after 201":     {respond(201, 500), nil, routers.Outcome{Response: "503 " + problem + "unavailable…"}},
+		"rollback, 402":     {rollBack(respond(402)), nil, routers.Outcome{Response: "402", IsStored: true}},
+		"rollback, 429":     {rollBack(respond(429)), nil, routers.Outcome{Response: "429"}},
+		"rollback, 303":     {rollBack(respond(303)), nil, routers.Outcome{Response: "500 " + problem + "failed…"}},
+		"rollback, nothing": {rollBack(respond()), nil, routers.Outcome{Response: "500 " + problem + "failed…"}},
+		"rollback, too long": {rollBack(func(w http.ResponseWriter, _ *http.Request) {
+			http.Error(w, strings.Repeat("a", 1<<20), http.StatusBadRequest)
+		}), nil, routers.Outcome{Response: "500 " + problem + "failed…"}},
 		"flush": {func(w http.ResponseWriter, _ *http.Request) {
 			w.(http.Flusher).Flush()
 			w.WriteHeader(http.StatusCreated)
@@ -207,4 +209,29 @@ func TestUnusedTransactionIsLoggedOnce(t *testing.T) {
 	assert.Contains(t, log.String(), `has not used its transaction, so what it writes can be written twice: call Tx" handler="POST /unused/{id}"`)
 	routers.Post(h, "/wrong")
 	assert.Contains(t, log.String(), "not a *sqlite.Tx")
+}
+
+func TestRollbackWithoutTransactionIsLogged(t *testing.T) {
+	var log bytes.Buffer
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(logTo(&log).Logger)
+	var late context.Context
+	post(behind(memory.New(), func(w http.ResponseWriter, r *http.Request) {
+		late = r.Context()
+		assert.True(t, idempotency.Rollback(late))
+		w.WriteHeader(http.StatusConflict)
+	}, quiet), "key", "")
+	assert.Empty(t, log.String())
+	assert.False(t, idempotency.Rollback(late))
+	assert.False(t, idempotency.Rollback(t.Context()))
+	assert.Nil(t, idempotency.Tx[*memory.Tx](t.Context()))
+	assert.Equal(t, 2, strings.Count(log.String(), "Rollback has no effect"))
+}
+
+func TestFailureWithoutPatternIsLoggedWithItsPath(t *testing.T) {
+	var log bytes.Buffer
+	post(idempotency.Middleware(memory.New(), logTo(&log))(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusBadGateway)
+	})), "key", "")
+	assert.Contains(t, log.String(), `handler="POST /orders"`)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"reflect"
 	"sync/atomic"
@@ -16,8 +17,8 @@ import (
 // the type of the database's transactions, such as *sqlite.Tx, or an interface that it implements.
 // Use the transaction only until the handler returns.
 //
-// Tx returns nil if the request has no transaction, as with GET. It also does if T is another type, and
-// logs that.
+// Tx returns nil if ctx has no transaction: with GET, or if ctx is not derived from the request's. It
+// also does if T is another type. Only that is logged.
 func Tx[T any](ctx context.Context) (tx T) {
 	current := runOf(ctx)
 	if current == nil {
@@ -42,13 +43,14 @@ func Tx[T any](ctx context.Context) (tx T) {
 // success without its rows: then nothing is stored, and the client gets status 500.
 //
 // Rollback reports whether ctx belongs to a running handler of [Handler] or [Middleware]. If not, it
-// does nothing.
+// rolls nothing back, and logs a warning to [log/slog.Default].
 func Rollback(ctx context.Context) bool {
 	current := runOf(ctx)
-	if current == nil {
-		return false
+	isRollingBack := current != nil && (current.state.CompareAndSwap(running, rollingBack) || current.state.Load() == rollingBack)
+	if !isRollingBack {
+		slog.WarnContext(ctx, "idempotency: Rollback has no effect, because its context has no open transaction: pass the request's context, before the handler returns")
 	}
-	return current.state.CompareAndSwap(running, rollingBack) || current.state.Load() == rollingBack
+	return isRollingBack
 }
 
 // The states of a run.

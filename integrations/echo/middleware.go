@@ -37,7 +37,7 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 			// Handlers assert the type of a custom context. So does the router, if it has not run yet.
 			canWatch := reflect.TypeOf(c) == plainContext && c.Path() != ""
 			var returned error
-			chain := &httpchain.Chain{CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
+			chain := &httpchain.Chain{Route: c.Path(), CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
 				defer c.SetRequest(request)
 				defer c.SetResponse(response)
 				r.Pattern = c.Path() // for the log

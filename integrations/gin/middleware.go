@@ -4,8 +4,10 @@ package csgin
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"io"
+	"log/slog"
 	"net/http"
 
 	"github.com/countersign/countersign/idempotency"
@@ -24,7 +26,7 @@ import (
 //   - c.Error, also through c.AbortWithError or c.Bind. The exception is a handler that sends a success
 //     and does not abort: its errors are only for the log.
 //   - c.Abort or c.Set without a status or a body. Outer middleware may be meant to respond then, with
-//     an outcome that is not known here. Put such middleware after this one.
+//     an outcome that is not known here. Put such middleware after this one. The reason is logged.
 //
 // gin can't run its handlers twice. If the transaction must run again, as after a deadlock, nothing is
 // stored, and the client gets status 503.
@@ -39,8 +41,12 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) gin.Handl
 		}
 		x := exchange{c: c, outerErrors: len(c.Errors)}
 		defer x.abortIfUnfinished()
-		chain := &httpchain.Chain{Serve: x.run}
+		chain := &httpchain.Chain{Route: c.FullPath(), Serve: x.run}
 		middleware(chain).ServeHTTP(c.Writer, requestOf(c))
+		if errors.Is(chain.Failure, errNoResponse) { // without gin's Logger, nobody would see it
+			cmp.Or(o.Logger, slog.Default()).WarnContext(c.Request.Context(), "idempotency: a request failed",
+				"handler", c.Request.Method+" "+chain.Route, "error", chain.Failure)
+		}
 		x.respond(chain.Failure)
 	}
 }

@@ -1,10 +1,12 @@
 package csgin_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -219,4 +221,18 @@ func TestPlainMiddlewareIsRefused(t *testing.T) {
 			c.Next()
 		})).ServeHTTP(c.Writer, c.Request)
 	}), routers.Outcome{Response: "500…"})
+}
+
+func TestFailureIsLoggedWithItsRoute(t *testing.T) {
+	for reason, handle := range map[string]gin.HandlerFunc{
+		"called Abort or Set": func(c *gin.Context) { c.Set("user", "alice") },
+		"status 500":          func(c *gin.Context) { c.Status(500) },
+	} {
+		var log bytes.Buffer
+		options := idempotency.Options{KeyOptional: true, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		w := httptest.NewRecorder()
+		route(csgin.Idempotent(memory.New(), options), handle).ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/orders/1", nil))
+		assert.Equal(t, http.StatusInternalServerError, w.Code)
+		assert.Regexp(t, `handler="POST /orders/:id" error=.*`+reason, log.String())
+	}
 }

@@ -16,6 +16,8 @@ type key string
 type Chain struct {
 	// Serve runs the handlers in a transaction, which an error rolls back.
 	Serve func(w http.ResponseWriter, r *http.Request) error
+	// Route is the framework's pattern, or "". It is for the log, and no part of a key.
+	Route string
 	// CanRepeat says that Serve may be called again after a rollback.
 	CanRepeat bool
 	// Failure is set by the middleware if the request ends with an error of Serve. The middleware has

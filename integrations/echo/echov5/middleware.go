@@ -30,7 +30,7 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 			if httpchain.PassesThrough(request, c.Path()) {
 				return next(c)
 			}
-			chain := &httpchain.Chain{CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
+			chain := &httpchain.Chain{Route: c.Path(), CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
 				defer c.SetRequest(request)
 				defer c.SetResponse(response)
 				own := echo.NewResponse(w, c.Logger())
