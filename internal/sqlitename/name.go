@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -34,6 +35,9 @@ func Parse(text string) (Name, error) {
 		return Name{}, malformed("contains a NUL byte")
 	}
 	path, query, err := split(text)
+	if scheme.MatchString(text) && existing(text) == "" && existing(path) == "" {
+		return Name{}, malformed("begins with %q: leave that out, as in shop.db or /folder/shop.db", scheme.FindString(text))
+	}
 	if text != path && isFileName(text) {
 		return Name{Path: text, Shadows: existing(path)}, nil
 	}
@@ -50,6 +54,9 @@ func Parse(text string) (Name, error) {
 	name := Name{Path: path, Pragmas: map[string]string{}, Driver: url.Values{}}
 	return name, name.setAll(parameters)
 }
+
+// scheme matches the URLs of ORMs and migration tools. They disagree on whether sqlite:///shop.db is in the root folder.
+var scheme = regexp.MustCompile(`^(?i:sqlite3?):/{0,2}`)
 
 var errInMemory = malformed("is not that of a file; for a store in memory use package store/memory")
 

@@ -108,6 +108,9 @@ func TestOpenRefusesParametersThatItCannotFollow(t *testing.T) {
 		"shop.db?mode=memory":                      "store/memory",
 		"file:/shop.db?vfs=memdb":                  "store/memory",
 		"file://shop.db":                           "host",
+		"sqlite://shop.db":                         "leave that out",
+		"sqlite:shop.db?_key=hunter2":              "leave that out",
+		"sqlite3:///shop.db":                       "leave that out",
 		"file:50%.db":                              "escape",
 		"file:shop%00.db":                          "escape",
 		"shop.db?_journal_mode=DELETE":             "WAL",
@@ -134,7 +137,7 @@ func TestOpenRefusesParametersThatItCannotFollow(t *testing.T) {
 
 // Earlier releases made such files.
 func TestFileWithParametersInItsNameStillOpens(t *testing.T) {
-	for _, name := range []string{"shop.db?_txlock=immediate", "shop.db?_journal=DELETE&unknown=1"} {
+	for _, name := range []string{"shop.db?_txlock=immediate", "shop.db?_journal=DELETE&unknown=1", "sqlite:shop.db"} {
 		moveHere(t, name)
 		execOn(t, "shop.db", "CREATE TABLE orders (id)")
 		s, err := sqlite.Open(t.Context(), name, nil)
@@ -151,4 +154,14 @@ func TestFolderCanHaveAQuestionMark(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, s.Close())
 	assert.FileExists(t, "a?b=c/shop")
+}
+
+func TestErrorNamesTheFileThatCannotBeOpened(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, name := range []string{"missing/shop.db", "file:missing/shop.db?_pragma=token(hunter2)", "missing/shop.db?hunter2"} {
+		_, err := sqlite.Open(t.Context(), name, nil)
+		require.ErrorAs(t, err, new(*store.UnusableError), name)
+		assert.ErrorContains(t, err, filepath.Join("missing", "shop.db"))
+		assert.NotContains(t, err.Error(), "hunter2")
+	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/internal/group"
+	lib "modernc.org/sqlite/lib"
 )
 
 // DefaultBusyTimeout is used when [Options.BusyTimeout] is 0.
@@ -156,9 +157,19 @@ func open(ctx context.Context, name sqlitename.Name, options Options) (*Store, e
 		err = s.migrate(ctx)
 	}
 	if err != nil {
-		return nil, errors.Join(err, s.Close())
+		return nil, errors.Join(withPath(err, path), s.Close())
 	}
 	return s, nil
+}
+
+// withPath names the file that can't be opened, which SQLite's own text does not.
+func withPath(err error, path string) error {
+	unusable, ok := errors.AsType[*store.UnusableError](err)
+	if !ok || unusable.Err == nil || code(unusable.Err)&0xff != lib.SQLITE_CANTOPEN {
+		return err
+	}
+	path, _, _ = strings.Cut(path, "?") // what was taken for a part of the name may be a key
+	return &store.UnusableError{Reason: unusable.Reason, Err: fmt.Errorf("%s: %w", path, unusable.Err)}
 }
 
 // New returns a store on your database handle. The database must be a file in WAL mode
