@@ -30,6 +30,8 @@ type SQLTx struct {
 
 // OnSQL is for applications that use Postgres through database/sql. Its InTx, and so
 // package once, gives the body a *sql.Tx of your db, which must lead to the database of the store.
+// The first InTx on a handle compares the store's id, and returns a [*countersign.MalformedError] if the
+// handle leads to another store's tables. A copy of the database has the same id, and passes.
 //
 // Any driver works. pgx's (package github.com/jackc/pgx/v5/stdlib) needs the fewest round trips, also inside a
 // wrapper with a method Raw, such as github.com/XSAM/otelsql. With other drivers, two things are not prevented.
@@ -68,6 +70,9 @@ func (d SQLStore) attempt(ctx context.Context, runs *bodyRuns, body func(ctx con
 		return lost(err), err
 	}
 	defer func() { _ = pooled.Close() }()
+	if err := d.checkDatabase(ctx, pooled); err != nil {
+		return lost(err), err
+	}
 	if conn == nil {
 		return d.attemptOnAnyDriver(ctx, pooled, runs, body)
 	}

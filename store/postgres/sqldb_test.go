@@ -71,3 +71,22 @@ func TestOnceOnSQL(t *testing.T) {
 }
 
 var _ once.Database[*postgres.SQLTx] = postgres.SQLStore{}
+
+func TestOnSQLRefusesAnotherDatabase(t *testing.T) {
+	parallel(t)
+	own := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	other := openApplication(t, migratedDatabase(t, serverDSN(t)), postgres.Options{BusyTimeout: patience})
+	runs := 0
+	body := func(context.Context, *postgres.SQLTx) error {
+		runs++
+		return nil
+	}
+	require.NoError(t, own.OnSQL(own.db).InTx(t.Context(), body))
+	require.NoError(t, other.OnSQL(other.db).InTx(t.Context(), body))
+	for range 2 {
+		err := own.OnSQL(other.db).InTx(t.Context(), body)
+		assert.ErrorAs(t, err, new(*countersign.MalformedError))
+		assert.ErrorContains(t, err, "another database")
+	}
+	assert.Equal(t, 2, runs)
+}
