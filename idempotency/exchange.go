@@ -82,7 +82,7 @@ func (x *exchange[T]) respond() response {
 	}
 	body := fingerprint(x.r, x.r.Header.Get("Content-Type"), x.content.identity)
 	message := once.Message{Handler: x.id.handler, ID: x.id.id, Body: body, PublishedNow: true}
-	stored, err := once.Do(x.r.Context(), &x.answers, message, x.runHandler)
+	stored, err := once.Do(tracedContext(x.r, x.answers.Telemetry()), &x.answers, message, x.runHandler)
 	ran := x.last != nil && x.last.sent.Run == stored.Run
 	_, isRefusal := errors.AsType[*once.RefusedError](err)
 	isReplay := err == nil && !ran || isRefusal && x.last == nil

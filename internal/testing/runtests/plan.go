@@ -38,6 +38,7 @@ var withoutRace = map[string]string{
 	"internal/testing/install":           allTests,
 	"internal/upgrade":                   allTests,
 	"observe/checks":                     allTests,
+	"observe/checks/traces":              allTests,
 	"occurrence":                         "^TestKilled",
 	"once":                               "^TestKilled",
 	"relay":                              "^TestKilled",
