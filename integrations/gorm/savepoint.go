@@ -91,7 +91,7 @@ func (c *connection) undo(ctx context.Context, statement string) (sql.Result, er
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	result, err := c.Tx.ExecContext(ctx, statement)
+	result, err := c.ExecContext(ctx, statement)
 	if err != nil { // GORM and most handlers ignore it
 		var failure error = &store.UnavailableError{Reason: "not committed: a nested transaction could not be rolled back", Err: err}
 		c.failure.CompareAndSwap(nil, &failure)
