@@ -125,6 +125,7 @@ var limits = map[string]any{
 	"once.MaxAnswerBytes":             once.MaxAnswerBytes,
 	"postgres.DefaultBusyTimeout":     postgres.DefaultBusyTimeout,
 	"postgres.DefaultSchema":          postgres.DefaultSchema,
+	"durable.MaxStateBytes":           durable.MaxStateBytes,
 	"projection.MaxCheckpointBytes":   projection.MaxCheckpointBytes,
 	"receipt.MaxOccurrences":          receipt.MaxOccurrences,
 	"receipt.MaxReasons":              receipt.MaxReasons,
