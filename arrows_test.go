@@ -21,7 +21,7 @@ var floors = [][]string{
 	{"occurrence/rules", "ack"},
 	{"store", "conformance", "ack/rules"},
 	{"ops", "store/driver", "store/internal/group", "store/internal/remote", "internal/firstformat"},
-	{"observe", "observe/internal/waiting", "store/internal/migrate"},
+	{"observe", "observe/internal/waiting", "store/internal/deferred", "store/internal/migrate"},
 	{"store/engine/internal/table"},
 	{"store/engine/internal/schema"},
 	{"store/engine/internal/txn"},

@@ -164,7 +164,7 @@ func (e *SchemaVersionError) Error() string {
 	case e.Found == 0:
 		return fmt.Sprintf("store: no schema of this library: call Migrate, which makes version %d", e.Known)
 	case e.Found < e.Known:
-		return fmt.Sprintf("store: the schema has version %d: call Migrate, which makes version %d", e.Found, e.Known)
+		return fmt.Sprintf("store: the schema has version %d: call Migrate or run countersign migrate, which makes version %d", e.Found, e.Known)
 	default:
 		return fmt.Sprintf("store: the schema has version %d and needs a library that knows version %d, this one knows %d", e.Found, e.Oldest, e.Known)
 	}

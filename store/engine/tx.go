@@ -86,5 +86,5 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 // Record records work for a worker, in this transaction: it begins only after the commit. See
 // [occurrence.RecordFollowUp].
 func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
-	return occurrence.RecordFollowUp(ctx, t.Queues, trigger, id, payload)
+	return occurrence.RecordFollowUp(ctx, jobs.FollowUps{Queues: t.Queues}, trigger, id, payload)
 }

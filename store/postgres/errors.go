@@ -180,7 +180,7 @@ func met(err error) bool {
 // when it is repeated as a whole. Nothing of it was written.
 func again(err error) bool {
 	e := answer(err)
-	return e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected) || met(err) || errors.Is(err, errOldSnapshot)
+	return e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected) || met(err) || wasAssumedWrongly(err) || errors.Is(err, errOldSnapshot)
 }
 
 // lostConnection wraps an error before anything was committed, if it is the

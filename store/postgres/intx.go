@@ -39,7 +39,8 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // tx: they commit together, or not at all.
 //
 // After a deadlock, a serialization failure or a lost connection body runs again, also
-// if one of your own statements met it. So reset your variables in each run. After ten
+// if one of your own statements met it. It also runs again if Record has returned nil for a job that
+// it should have refused: the server checks that later. So reset your variables in each run. After ten
 // runs the error is a [*store.BusyError] or a [*store.UnavailableError]. Above READ COMMITTED,
 // conflicts are repeated at least until [Options.BusyTimeout] is over. Any other error
 // of body rolls everything back and is returned as it is.
@@ -74,6 +75,8 @@ type bodyRuns struct {
 	known  locks
 	guard  guard
 	losses int // of conflicts above READ COMMITTED
+
+	isRepeated bool // this is not the first run
 }
 
 // repeatBody runs attempts until one says that another would not help. There are ten at
@@ -107,6 +110,7 @@ func (s *Store) repeatBody(ctx context.Context, attempt func(*bodyRuns) (repeat 
 			return err
 		default:
 			n++
+			runs.isRepeated = true
 			pause = min(time.Duration(n)*5*time.Millisecond, longestPause)
 		}
 		select {

@@ -28,13 +28,18 @@ type countedStore struct {
 
 func openCounted(t *testing.T, dsn string, level pgx.TxIsoLevel) *countedStore {
 	t.Helper()
+	return openCountedWith(t, dsn, level, nil)
+}
+
+func openCountedWith(t *testing.T, dsn string, level pgx.TxIsoLevel, clock countersign.Clock) *countedStore {
+	t.Helper()
 	s := &countedStore{}
 	w := &wire{before: func([]byte) bool {
 		s.writes.Add(1)
 		return false
 	}}
-	// No caller waits for notices, so they are left out. The clock stands still, so no lease ends.
-	opened, err := openOn(t.Context(), w.pool(t, dsn), &postgres.Options{BusyTimeout: patience, Isolation: level, PollOnly: true, Clock: &dayClock{}})
+	// No caller waits for notices, so they are left out.
+	opened, err := openOn(t.Context(), w.pool(t, dsn), &postgres.Options{BusyTimeout: patience, Isolation: level, PollOnly: true, Clock: clock})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = opened.Close() })
 	s.Store = opened.Store
@@ -73,7 +78,7 @@ func (s *countedStore) roundTripsOfMessage(t *testing.T) int {
 // docs/once.md lists these numbers.
 func TestRoundTripsOfAMessage(t *testing.T) {
 	parallel(t)
-	for level, want := range map[pgx.TxIsoLevel]int{pgx.ReadCommitted: 4, pgx.RepeatableRead: 6, pgx.Serializable: 5} {
+	for level, want := range map[pgx.TxIsoLevel]int{pgx.ReadCommitted: 3, pgx.RepeatableRead: 6, pgx.Serializable: 5} {
 		t.Run(string(level), func(t *testing.T) {
 			s := openCounted(t, suiteDatabase(t, serverDSN(t)), level)
 			assert.Equal(t, want, s.roundTripsOfMessage(t))
@@ -122,7 +127,7 @@ func TestStatementsOfAMessage(t *testing.T) {
 
 func TestPgBouncerAddsNoRoundTrips(t *testing.T) {
 	s := openCounted(t, pooledDatabase(t), "")
-	assert.Equal(t, 4, s.roundTripsOfMessage(t))
+	assert.Equal(t, 3, s.roundTripsOfMessage(t))
 }
 
 func TestRoundTripsOnSQL(t *testing.T) {
@@ -145,7 +150,7 @@ func TestRoundTripsOnSQL(t *testing.T) {
 func TestRoundTripsOfACompletion(t *testing.T) {
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
-	s := openCounted(t, dsn, "")
+	s := openCountedWith(t, dsn, "", &dayClock{}) // it stands still, so no lease ends
 	producer := openApplication(t, dsn, postgres.Options{BusyTimeout: patience, Clock: &dayClock{}})
 	require.NoError(t, occurrence.Configure(t.Context(), producer, occurrence.ConfigureTrigger{Trigger: "ship", LiveLeases: countedCalls}))
 	for n := range countedCalls {

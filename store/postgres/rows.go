@@ -195,7 +195,7 @@ func (t *texts) merge(first, second *statement) *statement {
 	}
 	for _, a := range first.changes {
 		for _, b := range second.changes {
-			if a.of.(*driver.Change).Table == b.of.(*driver.Change).Table {
+			if a.table() == b.table() {
 				return nil
 			}
 		}

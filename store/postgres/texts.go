@@ -41,6 +41,15 @@ type shape struct {
 	of      any       // a *driver.Query, *driver.Change or *driver.Table
 	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
 	top     bool      // only the first row is wanted
+	role    role      // or 0
+}
+
+// table returns that of a query or a change.
+func (s shape) table() *driver.Table {
+	if q, ok := s.of.(*driver.Query); ok {
+		return q.Table
+	}
+	return s.of.(*driver.Change).Table
 }
 
 // A columnSet has a bit for each column.
@@ -312,25 +321,34 @@ func (t *texts) reads(shapes []shape) *text {
 // zeros are placeholders for columns that an update does not set.
 var zeros = map[driver.Type]string{driver.Integer: "0", driver.Text: "''", driver.Bytes: "''::bytea"}
 
-// writes returns one statement that carries out all changes.
+// writes returns one statement that carries out all changes. Those of one deferred insert can be among them.
 func (t *texts) writes(shapes []shape) *text {
 	return t.text("write", shapes, func(b *builder) *text {
-		last := len(shapes) - 1
-		others := b.with(shapes[:last])
-		return &text{sql: others + b.change(shapes[last].of.(*driver.Change), shapes[last].scalars, "")}
+		var parts, expectations []string
+		for i, s := range shapes {
+			condition := ""
+			switch s.role {
+			case expected:
+				expectations = append(expectations, b.check(s))
+				continue
+			case unless:
+				parts = append(parts, verdict(expectations, b.check(s)))
+				continue
+			case conditional:
+				condition = isWanted
+			}
+			part := b.change(s.of.(*driver.Change), s.scalars, condition)
+			if i < len(shapes)-1 {
+				part = fmt.Sprintf("p%d AS (%s)", i, part)
+			}
+			parts = append(parts, part)
+		}
+		last := len(parts) - 1
+		if last == 0 {
+			return &text{sql: parts[0]}
+		}
+		return &text{sql: "WITH " + strings.Join(parts[:last], ",\n") + "\n" + parts[last]}
 	})
-}
-
-// with returns the WITH clause that carries out changes, or "" if there are none.
-func (b *builder) with(shapes []shape) string {
-	if len(shapes) == 0 {
-		return ""
-	}
-	parts := make([]string, len(shapes))
-	for i, s := range shapes {
-		parts[i] = fmt.Sprintf("p%d AS (%s)", i, b.change(s.of.(*driver.Change), s.scalars, ""))
-	}
-	return "WITH " + strings.Join(parts, ",\n") + "\n"
 }
 
 // guesses returns one statement that carries out all changes, if the rows of the tables that

@@ -31,6 +31,7 @@ type queueRequest struct {
 	results []occurrence.Recorded
 
 	triggers map[string]compiledTrigger // that the records were checked with
+	mayDefer bool                       // see FollowUps
 	isJoined bool                       // it runs in a user's transaction
 
 	id     [32]byte // of the occurrence to settle

@@ -15,9 +15,11 @@ import (
 
 // A Cache has the triggers that were read last, for all handles of a process on one database. The zero value is empty.
 type Cache struct {
-	mu       sync.Mutex
-	triggers map[triggerKey]compiledTrigger
-	scopes   scopeStates
+	mu         sync.Mutex
+	triggers   map[triggerKey]compiledTrigger
+	seen       map[schema.QueueTriggerKey]bool // see hasSeen
+	lastNumber uint64                          // see nextNumber
+	scopes     scopeStates
 }
 
 type triggerKey struct{ eventStore, id string }

@@ -41,35 +41,35 @@ func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOcc
 
 // triggersOf returns the triggers that records need. A malformed record causes no read. To find that
 // out parses its payload, so it is done only if the trigger is not cached.
-func (q *Queues) triggersOf(req occurrence.RecordOccurrences, ticks bool) (ids []string) {
+func (q *Queues) triggersOf(req occurrence.RecordOccurrences) (ids []string) {
 	for _, record := range req.Records {
 		if slices.Contains(ids, record.Trigger) {
 			continue
 		}
 		_, cached := q.cachedTrigger(triggerKey{req.Scope.EventStore, record.Trigger})
-		if cached || ticks || record.Check() == nil {
+		if cached || record.Check() == nil {
 			ids = append(ids, record.Trigger)
 		}
 	}
 	return ids
 }
 
-// recordAll records occurrences, also those of schedules.
-func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences, ticks bool) ([]occurrence.Recorded, error) {
+// recordAll records occurrences. For mayDefer see [FollowUps].
+func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences, mayDefer bool) ([]occurrence.Recorded, error) {
 	findTriggers := q.compiled
 	for n := 1; ; n++ {
-		ids := q.triggersOf(req, ticks)
+		ids := q.triggersOf(req)
 		triggers, err := findTriggers(ctx, req.Scope.EventStore, ids)
 		if err != nil {
 			return nil, err
 		}
 		results := make([]occurrence.Recorded, len(req.Records))
-		r := &queueRequest{scope: req.Scope, op: "record", triggers: triggers, cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
+		r := &queueRequest{scope: req.Scope, op: "record", mayDefer: mayDefer, triggers: triggers, cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
 		var batch jsonschema.Batch // the records share its limits
 		var places []int           // of what is sent to the database
 		for i, record := range req.Records {
 			t := triggers[record.Trigger]
-			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.schema), t.revision, ticks)
+			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.schema), t.revision, false)
 			if p.Malformed() {
 				results[i].Err = p.Err
 				continue

@@ -9,6 +9,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/trigger"
 )
@@ -38,7 +39,7 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 	if !isKnown {
 		return q.execute(ctx, r)
 	}
-	err := q.change(ctx, r.op, func(ctx context.Context, tx driver.Tx) error { return recordSingle(ctx, tx, queue, r) })
+	err := q.change(ctx, r.op, func(ctx context.Context, tx driver.Tx) error { return q.recordSingle(ctx, tx, queue, r) })
 	switch {
 	case err != nil:
 		return err
@@ -50,30 +51,52 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 	return r.Err
 }
 
+// singleReads are what a single record depends on, except for its number.
+type singleReads struct {
+	key           schema.QueueTriggerKey
+	queues        *table.Read[schema.QueueRow]
+	queueTriggers *table.Read[schema.QueueTriggerRow]
+	ids           *table.Read[schema.IDRow]
+	revisions     *table.Read[schema.TriggerRow]
+}
+
+func findSingle(queue int64, r *queueRequest) singleReads {
+	p := r.records[0]
+	revisionQuery := onlyNewestRevision
+	if r.triggers[p.Trigger].isProvisional() {
+		revisionQuery = onlyNewestSchema
+	}
+	revisions := revisionQuery.Find(schema.TriggerRow{EventStore: r.scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: p.Trigger}}})
+	revisions.Limit = 1
+	return singleReads{
+		key:           schema.QueueTriggerKey{Queue: queue, Trigger: p.Trigger},
+		queues:        queueExists.Find(schema.QueueRow{Key: queue}),
+		queueTriggers: queueTriggerExists.Find(schema.QueueTriggerRow{Queue: queue, Trigger: p.Trigger}),
+		ids:           contentByID.Find(schema.IDRow{Queue: queue, ID: schema.IDOf(p.ID)}),
+		revisions:     revisions,
+	}
+}
+
 // recordSingle decides and writes the only record of a request. queue is the key that its queue had when it was seen last. As in
 // a batch, the request gets the verdict, and an error is the database's.
-func recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueRequest) error {
+func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueRequest) error {
 	r.Err = nil
 	r.HasWrites = false
 	p := r.records[0]
 	checkedWith := r.triggers[p.Trigger]
-	revisionQuery := onlyNewestRevision
-	if checkedWith.isProvisional() {
-		revisionQuery = onlyNewestSchema
-	}
-	id := schema.IDOf(p.ID)
-	queues := queueExists.Find(schema.QueueRow{Key: queue})
-	queueTriggers := queueTriggerExists.Find(schema.QueueTriggerRow{Queue: queue, Trigger: p.Trigger})
-	last := lastNumber.Find(schema.OccurrenceRow{Queue: queue})
-	last.Limit = 1
-	ids := contentByID.Find(schema.IDRow{Queue: queue, ID: id})
-	revisions := revisionQuery.Find(schema.TriggerRow{EventStore: r.scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: p.Trigger}}})
-	revisions.Limit = 1
-	if err := tx.Read(ctx, &queues.Read, &queueTriggers.Read, &last.Read, &ids.Read, &revisions.Read); err != nil {
+	reads := findSingle(queue, r)
+	if isDeferred, err := q.deferRecord(ctx, tx, r, reads); isDeferred || err != nil {
 		return err
 	}
+	last := lastNumber.Find(schema.OccurrenceRow{Queue: queue})
+	last.Limit = 1
+	if err := tx.Read(ctx, &reads.queues.Read, &reads.queueTriggers.Read, &last.Read, &reads.ids.Read, &reads.revisions.Read); err != nil {
+		return err
+	}
+	hasRows := reads.queues.Found.Len() > 0 && reads.queueTriggers.Found.Len() > 0
+	q.cache.noteSeen(reads.key, hasRows)
 	var stored trigger.Definition
-	for row := range revisions.Each {
+	for row := range reads.revisions.Each {
 		stored = row.Definition
 	}
 	if !checkedWith.matches(stored) {
@@ -81,7 +104,7 @@ func recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueReques
 		return nil
 	}
 	isRegistered := stored.Revision != 0
-	if isRegistered && (queues.Found.Len() == 0 || queueTriggers.Found.Len() == 0) {
+	if isRegistered && !hasRows {
 		r.Err = errNeedsBatch
 		return nil
 	}
@@ -91,7 +114,7 @@ func recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueReques
 	}
 	now = eventrules.Microseconds(now)
 	var existing *queuerules.Item
-	for row := range ids.Each {
+	for row := range reads.ids.Each {
 		existing = recordedItem(row)
 	}
 	added, result := queuerules.DecideRecord(existing, p.Revision, r.scope, p, now)
@@ -104,6 +127,7 @@ func recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueReques
 		previous = row.Number
 	}
 	idRow := r.stamp(added, queue, previous, now)
+	q.cache.noteNumber(added.Number)
 	r.HasWrites = true
 	tx.Notify(queueNotice(r.scope.EventStore))
 	return tx.Write(ctx, schema.OccurrenceTable.Insert(schema.NewOccurrenceRow(queue, *added, now)).Write, schema.IDTable.Insert(idRow).Write)

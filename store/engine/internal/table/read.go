@@ -28,6 +28,12 @@ func (r *Read[R]) Add(row R) {
 	r.query.codec.encode(&r.LookUps, r.query.given, fill(r.query.codec, &row))
 }
 
+// Expect adds a row to what was found, for a read that is not carried out but checked.
+func (r *Read[R]) Expect(row R) {
+	r.Found.Width = len(r.Shown())
+	r.query.codec.encode(&r.Found, r.Shown(), fill(r.query.codec, &row))
+}
+
 // Rows returns what was found.
 func (r *Read[R]) Rows() []R {
 	all := make([]R, r.Found.Len())

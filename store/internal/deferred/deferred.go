@@ -1,0 +1,21 @@
+// Package deferred lets a request in a handler's transaction save its read. The driver sends the request's writes later,
+// together with a check of what the request has assumed.
+package deferred
+
+import "github.com/countersign/countersign/store/driver"
+
+// An Insert is new rows, and what their request would have read. Each read has one look-up, and in Found the one row that it
+// is expected to find.
+type Insert struct {
+	Expected []*driver.Read // if one of these finds anything else, the handler runs again
+	Unless   *driver.Read   // if this finds its row, nothing is inserted
+	Rows     []driver.Write // if one exists, the handler runs again
+}
+
+// A Tx is a [driver.Tx] that can defer inserts.
+type Tx interface {
+	// CanDefer reports whether Defer may be called. It is false when a handler runs again.
+	CanDefer() bool
+	// Defer keeps the insert for the next read or the commit.
+	Defer(Insert)
+}
