@@ -31,7 +31,7 @@ func (t *transaction) CanDefer() bool {
 // Defer implements [deferred.Tx]. It notes no change: it may insert nothing, and then the commit must still wait for a standby.
 func (t *transaction) Defer(insert deferred.Insert) {
 	checks := len(insert.Expected) + 1
-	args := len(insert.Unless.Found.Values)+len(insert.Unless.LookUps.Values)
+	args := len(insert.Unless.Found.Values) + len(insert.Unless.LookUps.Values)
 	for _, r := range insert.Expected {
 		args += len(r.Found.Values) + len(r.LookUps.Values)
 	}
