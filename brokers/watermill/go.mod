@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.1
-	github.com/countersign/countersign v0.0.0-20261225114422-597cb65f793c
+	github.com/countersign/countersign v0.0.0-20261225195442-9d568cd337dc
 	github.com/stretchr/testify v1.12.1
 )
 

@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261225114422-597cb65f793c
+	github.com/countersign/countersign v0.0.0-20261225195442-9d568cd337dc
 	go.etcd.io/bbolt v1.4.3
 )
 
