@@ -152,7 +152,7 @@ func TestSchemaVersions(t *testing.T) {
 	})
 	t.Run("a newer schema that lets old libraries go on", func(t *testing.T) {
 		path := made(t)
-		execOn(t, path, "INSERT INTO countersign_schema VALUES (4, 1, 0)")
+		execOn(t, path, "INSERT INTO countersign_schema VALUES (99, 1, 0)")
 		s, err := sqlite.Open(t.Context(), path, nil)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, s.Close()) }()
