@@ -167,7 +167,8 @@ type Schedules interface {
 	ListSchedules(ctx context.Context, scope countersign.Scope) ([]ScheduleStatus, error)
 
 	// TickSchedules records the ticks that are due, and returns how long it takes until the next one. A
-	// [Worker] calls it for you. The scope can be an event store, with all its queues.
+	// [Worker] calls it for you. The scope can be an event store, with all its queues. With many
+	// queues, triggers or schedules, next can be shorter than that.
 	TickSchedules(ctx context.Context, scope countersign.Scope) (next time.Duration, err error)
 }
 
