@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -22,17 +23,36 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// releasedProgram is built once for all tests.
+var releasedProgram struct {
+	sync.Once
+	dir, path string
+}
+
+func TestMain(m *testing.M) {
+	defer func() { _ = os.RemoveAll(releasedProgram.dir) }()
+	m.Run()
+}
+
+// buildReleasedProgram returns released_program.go as release 1c69713 builds it.
 func buildReleasedProgram(t *testing.T) string {
-	dir := release.Checkout(t, release.Second)
-	source, err := os.ReadFile("released_program.go")
-	require.NoError(t, err)
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "program"), 0o700))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "program", "main.go"), source, 0o600)) //nolint:gosec // a temporary folder
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", "released", "program/main.go")
-	cmd.Dir = dir
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s", out)
-	return filepath.Join(dir, "released")
+	releasedProgram.Do(func() {
+		dir, err := os.MkdirTemp("", "countersign-release-")
+		require.NoError(t, err)
+		releasedProgram.dir = dir
+		require.NoError(t, release.Extract(t.Context(), release.Second, dir))
+		source, err := os.ReadFile("released_program.go")
+		require.NoError(t, err)
+		require.NoError(t, os.Mkdir(filepath.Join(dir, "program"), 0o700))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "program", "main.go"), source, 0o600)) //nolint:gosec // a temporary folder
+		cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", "released", "program/main.go")
+		cmd.Dir = dir
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		releasedProgram.path = filepath.Join(dir, "released")
+	})
+	require.NotEmpty(t, releasedProgram.path, "another test has failed to build the program")
+	return releasedProgram.path
 }
 
 // stockFacts are those of released_program.go.
@@ -104,7 +124,7 @@ func (d *deployment) prune() {
 	require.NoError(d, err)
 }
 
-// The release knows neither pages nor state checkpoints. It runs, reads, drops, closes and erases beside this version.
+// Release 1c69713 knows neither pages nor state checkpoints. It runs, reads, drops, closes and erases beside this version.
 func TestCheckpointsBesideTheRelease(t *testing.T) {
 	t.Parallel()
 	program := buildReleasedProgram(t)

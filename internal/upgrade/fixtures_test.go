@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/clusters"
 	"github.com/countersign/countersign/internal/testing/processes"
 	"github.com/countersign/countersign/internal/testing/tour"
 	"github.com/countersign/countersign/store/engine"
@@ -41,17 +42,38 @@ import (
 var newRelease = flag.String("release", "", "write the fixtures of this release, named by its commit")
 
 // Each release has a folder with these files, which are made by TestPrepareRelease and never change after the release.
-// The folder is named after the commit, except for 0.1.0, which has the format of 1c69713.
+// The folder is named after the commit, except for that of 1c69713.
 const (
 	stepsFile    = "steps.txt"        // a hash of each step of the schemas
-	contentFile  = "content.json"     // what the release has read from its store, which is the same on each database
-	exportFile   = "export.jsonl.gz"  // the records as countersign export writes them
+	contentFile  = "content.json"     // what the release has read from its SQLite file; see contentFileOf
+	exportFile   = "export.jsonl.gz"  // the records of that file, as countersign export writes them
 	sqliteFile   = "sqlite.db.gz"     // the file
 	postgresFile = "postgres.copy.gz" // the rows as COPY writes them, as in a dump of pg_dump
 	mongoFile    = "mongo.bson.gz"    // the documents and the indexes
+	shardedFile  = "sharded.bson.gz"  // the same of a store with the sharded layout
 )
 
-var kinds = []string{"sqlite", "postgres", "mongo"}
+// folderOf1c69713 has no sharded store, and nothing of [filling.secondPart].
+const folderOf1c69713 = "0.1.0"
+
+// sharded is the name of the store with the sharded layout. Each other store is named after its kind of database.
+const sharded = "sharded"
+
+func storesOf(version string) []string {
+	if version == folderOf1c69713 {
+		return []string{"sqlite", "postgres", "mongo"}
+	}
+	return []string{"sqlite", "postgres", "mongo", sharded}
+}
+
+// contentFileOf names the file with what a release has read from one of its stores. The stores of 1c69713 are all the same. Later
+// ones differ in the keys of calls, which depend on the store's random id.
+func contentFileOf(version, name string) string {
+	if version == folderOf1c69713 || name == "sqlite" {
+		return contentFile
+	}
+	return name + "." + contentFile + ".gz"
+}
 
 // A recordedContent is the content of a store at a time.
 type recordedContent struct {
@@ -145,6 +167,7 @@ func TestPrepareRelease(t *testing.T) {
 	if *newRelease == "" {
 		t.Skip("make prepare-release runs it")
 	}
+	require.NotEmpty(t, os.Getenv("COUNTERSIGN_TEST_CLUSTERS"), "the sharded store needs testservers -clusters")
 	dir := filepath.Join("testdata", *newRelease)
 	require.NoDirExists(t, dir, "the files of a release never change")
 	require.NoError(t, os.MkdirAll(dir, 0o755)) //nolint:gosec // as git does
@@ -159,42 +182,52 @@ func TestPrepareRelease(t *testing.T) {
 		}
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), data, 0o644)) //nolint:gosec // as git does
 	}
-	var first any
-	for _, kind := range kinds {
+	for _, name := range storesOf(*newRelease) {
 		clock := newClock(time.Date(2026, 12, 22, 9, 0, 0, 0, time.UTC))
-		at := newPlace(t, kind)
-		use(t, at, clock, func(db processes.Database) {
-			fill(t, db, clock)
-			checkRecords(t, db)
-			if kind == "sqlite" {
-				var export bytes.Buffer
-				require.NoError(t, engine.Export(t.Context(), processes.EngineOf(db), &export))
-				write(exportFile, export.Bytes())
-			}
-		})
-		switch kind {
+		var at processes.Place
+		if name == sharded {
+			at = fillOnShards(t, clock)
+		} else {
+			at = newPlace(t, name)
+			use(t, at, clock, func(db processes.Database) { fill(t, db, clock) })
+		}
+		switch name {
 		case "sqlite":
 			file, err := os.ReadFile(at.Name)
 			require.NoError(t, err)
 			write(sqliteFile, file)
+			use(t, at, clock, func(db processes.Database) { write(exportFile, exportOf(t, processes.EngineOf(db))) })
 		case "postgres":
 			write(postgresFile, dumpPostgres(t, at))
-		default:
+		case "mongo":
 			write(mongoFile, dumpMongo(t, at))
+		case sharded:
+			write(shardedFile, dumpMongo(t, at))
 		}
-		var found []byte
-		var decoded recordedContent
 		use(t, at, clock, func(db processes.Database) { // which has no key in memory
-			found = recordedContent{clock.Now(), read(t, db)}.encode(t)
+			checkRecords(t, db)
+			write(contentFileOf(*newRelease, name), recordedContent{clock.Now(), read(t, db)}.encode(t))
 		})
-		require.NoError(t, json.Unmarshal(found, &decoded))
-		if first == nil {
-			first = map[string]any(decoded.Content)
-			write(contentFile, found)
-		}
-		assert.Empty(t, missing("", first, map[string]any(decoded.Content)), kind)
 	}
 	write(stepsFile, []byte(strings.Join(steps(), "\n")+"\n"))
+}
+
+// fillOnShards fills a store on two shards, and converts it halfway through. For the rest of the test, that cluster is the MongoDB.
+func fillOnShards(t *testing.T, clock *manualClock) processes.Place {
+	t.Setenv("COUNTERSIGN_TEST_MONGO_URI", clusters.StartSharded(t).URI())
+	at := processes.Place{Kind: "mongo", Name: sharded}
+	use(t, at, clock, func(db processes.Database) {
+		newFilling(t, db, clock).firstPart()
+		require.NoError(t, mongo.Shard(t.Context(), db.(*mongo.Store).Client(), &mongo.Options{Database: at.Name}, nil))
+	})
+	use(t, at, clock, func(db processes.Database) { newFilling(t, db, clock).secondPart() })
+	return at
+}
+
+func exportOf(t *testing.T, s engine.Store) []byte {
+	var export bytes.Buffer
+	require.NoError(t, engine.Export(t.Context(), s, &export))
+	return export.Bytes()
 }
 
 // releases returns the folders of the releases.
@@ -220,57 +253,86 @@ func fixture(t *testing.T, version, name string) []byte {
 	return data
 }
 
+// restore returns a place with a store as a release has left it.
+func restore(t *testing.T, version, name string) processes.Place {
+	at := newPlace(t, strings.Replace(name, sharded, "mongo", 1))
+	switch name {
+	case "sqlite":
+		require.NoError(t, os.WriteFile(at.Name, fixture(t, version, sqliteFile), 0o600))
+	case "postgres":
+		restorePostgres(t, at, fixture(t, version, postgresFile), countSteps(t, version, name))
+	case "mongo":
+		restoreMongo(t, at, fixture(t, version, mongoFile))
+	case sharded: // the layout needs no router
+		restoreMongo(t, at, fixture(t, version, shardedFile))
+	}
+	return at
+}
+
+// importInto returns a place with a new store that has imported an export.
+func importInto(t *testing.T, kind string, export []byte) processes.Place {
+	at := newPlace(t, kind)
+	db, err := at.Open(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, engine.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(export)))
+	require.NoError(t, db.Close())
+	return at
+}
+
+func contentOf(t *testing.T, version, name string) (written recordedContent) {
+	require.NoError(t, json.Unmarshal(fixture(t, version, contentFileOf(version, name)), &written))
+	if version == folderOf1c69713 {
+		written.addOverdueTimer()
+	}
+	return written
+}
+
 // The store of each release is migrated, has the same content, and can be written to. Its export can be imported.
 func TestStoresOfReleases(t *testing.T) {
 	t.Parallel()
 	for _, version := range releases(t) {
-		for _, kind := range append([]string{"export"}, kinds...) {
-			t.Run(version+"/"+kind, func(t *testing.T) {
-				at := newPlace(t, strings.Replace(kind, "export", "sqlite", 1))
-				switch kind {
-				case "export":
-					db, err := at.Open(t.Context())
-					require.NoError(t, err)
-					require.NoError(t, engine.Import(t.Context(), processes.EngineOf(db), bytes.NewReader(fixture(t, version, exportFile))))
-					require.NoError(t, db.Close())
-				case "sqlite":
-					require.NoError(t, os.WriteFile(at.Name, fixture(t, version, sqliteFile), 0o600))
-				case "postgres":
-					restorePostgres(t, at, fixture(t, version, postgresFile), countSteps(t, version, kind))
-				default:
-					restoreMongo(t, at, fixture(t, version, mongoFile))
-				}
-				var written recordedContent
-				require.NoError(t, json.Unmarshal(fixture(t, version, contentFile), &written))
-				if version == "0.1.0" {
-					written.addOverdueTimer()
-				}
-				use(t, at, newClock(written.Now), func(db processes.Database) {
-					checkRecords(t, db)
-					found, err := json.Marshal(read(t, db))
-					require.NoError(t, err)
-					var all any
-					require.NoError(t, json.Unmarshal(found, &all))
-					assert.Empty(t, missing("", map[string]any(written.Content), all))
-				})
-				if kind == "mongo" {
+		t.Run(version+"/export", func(t *testing.T) {
+			checkStore(t, version, importInto(t, "sqlite", fixture(t, version, exportFile)), contentOf(t, version, "sqlite"))
+		})
+		for _, name := range storesOf(version) {
+			t.Run(version+"/"+name, func(t *testing.T) {
+				at := restore(t, version, name)
+				checkStore(t, version, at, contentOf(t, version, name))
+				if name == "mongo" {
 					assertSameIndexes(t, at)
 				}
-				use(t, at, newClock(time.Now()), func(db processes.Database) {
-					goOn(t, db)
-					checkRecords(t, db)
-				})
-				db, err := at.Open(t.Context())
-				require.NoError(t, err)
-				defer func() { require.NoError(t, db.Close()) }()
-				tour.Take(t, db)
-				checkRecords(t, db)
 			})
 		}
 	}
 }
 
-// addOverdueTimer adds what release 0.1.0 had stored, and left out of its backlog.
+// checkStore compares a store with what its release has read, and finishes the work that the release has left.
+func checkStore(t *testing.T, version string, at processes.Place, written recordedContent) {
+	use(t, at, newClock(written.Now), func(db processes.Database) {
+		checkRecords(t, db)
+		found, err := json.Marshal(read(t, db))
+		require.NoError(t, err)
+		var all any
+		require.NoError(t, json.Unmarshal(found, &all))
+		assert.Empty(t, missing("", map[string]any(written.Content), all))
+	})
+	clock := newClock(time.Now())
+	use(t, at, clock, func(db processes.Database) {
+		if version != folderOf1c69713 {
+			finishShopJobs(t, db, clock)
+			finishOutbox(t, db)
+		}
+		goOn(t, db)
+		checkRecords(t, db)
+	})
+	db, err := at.Open(t.Context())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, db.Close()) }()
+	tour.Take(t, db)
+	checkRecords(t, db)
+}
+
+// addOverdueTimer adds what release 1c69713 had stored, and left out of its backlog.
 func (c recordedContent) addOverdueTimer() {
 	const name = "backlog of effects"
 	timer := map[string]any{"Kind": "mail", "Owners": 1.0, "Since": "2026-12-22T12:00:00Z"}
@@ -366,6 +428,7 @@ type mongoDump struct {
 
 type mongoCollection struct {
 	Name      string     `bson:"name"`
+	Options   bson.D     `bson:"options"` // such as its validator
 	Indexes   []bson.D   `bson:"indexes"` // as listIndexes returns them, without that of the _id
 	Documents []bson.Raw `bson:"documents"`
 }
@@ -375,18 +438,19 @@ func readMongo(t *testing.T, at processes.Place) (dump mongoDump) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, opened.Close()) }()
 	db := opened.(*mongo.Store).Database()
-	names, err := db.ListCollectionNames(t.Context(), bson.D{})
+	listed, err := db.ListCollections(t.Context(), bson.D{})
 	require.NoError(t, err)
-	slices.Sort(names)
-	for _, name := range names {
-		c := mongoCollection{Name: name}
-		indexes, err := db.Collection(name).Indexes().List(t.Context())
+	var collections []mongoCollection
+	require.NoError(t, listed.All(t.Context(), &collections))
+	slices.SortFunc(collections, func(a, b mongoCollection) int { return strings.Compare(a.Name, b.Name) })
+	for _, c := range collections {
+		indexes, err := db.Collection(c.Name).Indexes().List(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, indexes.All(t.Context(), &c.Indexes))
 		c.Indexes = slices.DeleteFunc(c.Indexes, func(index bson.D) bool {
 			return slices.ContainsFunc(index, func(e bson.E) bool { return e.Key == "name" && e.Value == "_id_" })
 		})
-		documents, err := db.Collection(name).Find(t.Context(), bson.D{})
+		documents, err := db.Collection(c.Name).Find(t.Context(), bson.D{})
 		require.NoError(t, err)
 		require.NoError(t, documents.All(t.Context(), &c.Documents))
 		dump.Collections = append(dump.Collections, c)
@@ -408,12 +472,14 @@ func restoreMongo(t *testing.T, at processes.Place, data []byte) {
 	defer func() { require.NoError(t, client.Disconnect(context.Background())) }()
 	db := client.Database(at.Name)
 	for _, c := range dump.Collections {
-		require.NoError(t, db.CreateCollection(t.Context(), c.Name))
+		require.NoError(t, db.RunCommand(t.Context(), append(bson.D{{Key: "create", Value: c.Name}}, c.Options...)).Err())
 		if len(c.Indexes) > 0 {
 			require.NoError(t, db.RunCommand(t.Context(), bson.D{{Key: "createIndexes", Value: c.Name}, {Key: "indexes", Value: c.Indexes}}).Err())
 		}
-		_, err := db.Collection(c.Name).InsertMany(t.Context(), c.Documents)
-		require.NoError(t, err)
+		if len(c.Documents) > 0 {
+			_, err := db.Collection(c.Name).InsertMany(t.Context(), c.Documents)
+			require.NoError(t, err)
+		}
 	}
 }
 

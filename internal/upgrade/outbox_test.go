@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The release knows neither relay.Send nor the newer syntax of schedules.
+// Release 1c69713 knows neither relay.Send nor the newer syntax of schedules.
 func TestMessagesAndSchedulesBesideTheRelease(t *testing.T) {
 	t.Parallel()
 	program := buildReleasedProgram(t)

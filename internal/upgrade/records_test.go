@@ -72,10 +72,20 @@ type filling struct {
 	ctx   context.Context
 }
 
+func newFilling(t *testing.T, db processes.Database, clock *manualClock) *filling {
+	return &filling{t, db, clock, countersign.WithCause(t.Context(), countersign.NewSubject(countersign.MessageSubject, "orders", "message-1"))}
+}
+
 // fill leaves records of all kinds in an empty store. When there are new ones, add them here: TestEveryColumnHasAValue finds what is
 // missing. Releases keep the records that their own fill has left.
 func fill(t *testing.T, db processes.Database, clock *manualClock) {
-	f := &filling{t, db, clock, countersign.WithCause(t.Context(), countersign.NewSubject(countersign.MessageSubject, "orders", "message-1"))}
+	f := newFilling(t, db, clock)
+	f.firstPart()
+	f.secondPart()
+}
+
+// firstPart comes before the conversion of a store that gets the sharded layout.
+func (f *filling) firstPart() {
 	f.prune()
 	f.owners()
 	f.pages()
@@ -87,6 +97,13 @@ func fill(t *testing.T, db processes.Database, clock *manualClock) {
 	f.jobs()
 	f.typedJobs()
 	f.messages()
+}
+
+// secondPart comes after it. So that store has converted keys and new ones.
+func (f *filling) secondPart() {
+	f.orders()
+	f.debouncedJobs()
+	f.outbox()
 }
 
 func (f *filling) commit(c durable.Commit) {
@@ -397,6 +414,17 @@ func read(t *testing.T, db processes.Database) content {
 		return cmp.Or(a.At.Compare(b.At), cmp.Compare(a.Subject, b.Subject), cmp.Compare(a.Action, b.Action))
 	})
 	keep("acts of operators")(acts.Acts, err)
+	jobs, err := db.ListOccurrences(ctx, occurrence.ListOccurrences{Scope: shopQueue})
+	require.NoError(t, err)
+	for _, o := range jobs.Occurrences {
+		keep("job " + o.Trigger + "/" + o.IdempotencyID)(db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: shopQueue, ID: o.ID}))
+	}
+	for _, key := range outboxKeys {
+		pending, err := db.ReadPending(ctx, durable.ReadPending{Owner: relay.OwnerOfKey(key)})
+		if !errors.As(err, new(*durable.UnknownOwnerError)) { // release 1c69713 has no outbox
+			keep("outbox messages of "+key)(pending, err)
+		}
+	}
 	return all
 }
 

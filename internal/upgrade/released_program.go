@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
@@ -69,6 +70,13 @@ func run(ctx context.Context, db processes.Database, command string) (err error)
 		var page eventlog.Page
 		page, err = db.ReadEvents(ctx, eventlog.ReadEvents{Sequence: projection.Feed()})
 		fmt.Printf("%d owners have moved;", len(page.Events))
+	case "admit": // a call whose worker dies
+		_, err = db.AdmitDelivery(ctx, ack.AdmitDelivery{
+			Key: owner, Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}},
+			Terms: ack.Terms{Effect: ack.ExternalWithKey, Lease: time.Minute},
+		})
+	case "export":
+		err = engine.Export(ctx, processes.EngineOf(db), os.Stdout)
 	case "verify":
 		var found []engine.Violation
 		found, err = engine.Verify(ctx, processes.EngineOf(db), nil)
