@@ -48,11 +48,11 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 		defer func() { _ = file.Close() }() // it was only read
 		in = file
 	}
-	in, err = decompressed(in)
-	if err != nil {
+	if file, ok := in.(*os.File); ok && isRegular(file) && !c.dryRun {
+		in = &exportFile{file: file, open: c.openExport}
+	} else if in, err = c.openExport(in); err != nil {
 		return false, err
 	}
-	in = &meter{Reader: in, progress: c.progress()}
 	if c.dryRun {
 		if err := engine.Import(ctx, memory.New().Store, in); err != nil {
 			return false, err
@@ -68,6 +68,45 @@ func importAll(ctx context.Context, c *call) (_ bool, err error) {
 		return false, err
 	}
 	return false, c.printJSON(result{Result: "imported"})
+}
+
+// openExport returns the content of r, and prints how much of it was read.
+func (c *call) openExport(r io.Reader) (io.Reader, error) {
+	content, err := decompressed(r)
+	if err != nil {
+		return nil, err
+	}
+	return &meter{Reader: content, progress: c.progress()}, nil
+}
+
+func isRegular(file *os.File) bool {
+	info, err := file.Stat()
+	return err == nil && info.Mode().IsRegular()
+}
+
+// An exportFile lets [engine.Import] read a file twice, also one that is compressed.
+type exportFile struct {
+	file    *os.File
+	open    func(io.Reader) (io.Reader, error)
+	content io.Reader // nil until the first Read after a Seek
+}
+
+// Read implements [io.Reader].
+func (f *exportFile) Read(b []byte) (int, error) {
+	if f.content == nil {
+		content, err := f.open(f.file)
+		if err != nil {
+			return 0, err
+		}
+		f.content = content
+	}
+	return f.content.Read(b)
+}
+
+// Seek implements [io.Seeker]. Positions are those of the file, so only the one at which the export begins is of use.
+func (f *exportFile) Seek(offset int64, whence int) (int64, error) {
+	f.content = nil
+	return f.file.Seek(offset, whence)
 }
 
 // decompressed returns the content of r, which can be compressed with gzip.

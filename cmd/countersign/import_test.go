@@ -99,3 +99,23 @@ func TestArgumentsOfImport(t *testing.T) {
 	_, after, _ := runCommand(t, "", "export", "source.db")
 	assert.Equal(t, export, after)
 }
+
+func TestDamagedFileChangesNothing(t *testing.T) {
+	inEmptyFolder(t)
+	export := oddExport(t)
+	var zipped bytes.Buffer
+	zip := gzip.NewWriter(&zipped)
+	_, err := zip.Write([]byte(export))
+	require.NoError(t, errors.Join(err, zip.Close()))
+	code, _, errs := runCommand(t, "", "migrate", "copy.db")
+	require.Zero(t, code, errs)
+	_, before, _ := runCommand(t, "", "export", "copy.db")
+	for name, content := range map[string][]byte{"cut off": []byte(export[:len(export)-5]), "half zipped": zipped.Bytes()[:zipped.Len()-4]} {
+		require.NoError(t, os.WriteFile("damaged", content, 0o600))
+		code, _, _ := runCommand(t, "", "import", "copy.db", "damaged")
+		assert.Equal(t, exitError, code, name)
+		code, after, errs := runCommand(t, "", "export", "copy.db")
+		require.Zero(t, code, errs)
+		assert.Equal(t, before, after, name)
+	}
+}

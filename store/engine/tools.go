@@ -16,7 +16,9 @@ import (
 )
 
 // Import reads what [Export] has written into an empty store, which can be of another kind. The store gets the id of the exported one.
-// Nobody may write to it meanwhile.
+// Nobody may write to it meanwhile. An export of an older release gives the same records as the migration of its store.
+//
+// If r is an [io.Seeker], such as a file, Import reads it twice. Then an export that is cut off or can't be read changes nothing.
 //
 // From the first record until Import has succeeded, the store answers requests with a [*store.UnusableError]. After a failure or a
 // crash, call Import again: it deletes what the unfinished import has written, and starts over. If that one still runs, it fails.

@@ -24,6 +24,9 @@ const (
 
 // Import reads an export into an empty store, or into one whose import is unfinished.
 func Import(ctx context.Context, s *Target, r io.Reader) error {
+	if err := precheck(ctx, s.DB, r); err != nil {
+		return err
+	}
 	export := newExportReader(r)
 	table, row, err := export.next() // first, so that a file that is no export changes nothing
 	if err != nil {
@@ -153,6 +156,7 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 		r.id = []schema.PropertyRow{{Name: row[0].(string), Value: row[1].(string)}}
 		return nil
 	}
+	backfill(t, row)
 	at := slices.IndexFunc(r.batch, func(w driver.Write) bool { return w.Table == t })
 	if at < 0 {
 		at = len(r.batch)

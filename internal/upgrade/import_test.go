@@ -1,0 +1,101 @@
+//go:build unix
+
+package upgrade
+
+import (
+	"bytes"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// An operatorView is what status, the overview and all lists show.
+type operatorView struct {
+	Status   []ops.Backlog
+	Overview ops.Overview
+	Lists    map[string][]ops.Item
+}
+
+func viewOf(t *testing.T, db store.Backend) operatorView {
+	status, err := ops.Status(t.Context(), db)
+	require.NoError(t, err)
+	overview, err := ops.ReadOverview(t.Context(), db)
+	require.NoError(t, err)
+	view := operatorView{Status: status, Overview: overview, Lists: map[string][]ops.Item{}}
+	for _, kind := range []string{"job", "effect", "partition", "delivery", "schedule", "trigger"} {
+		for _, state := range append(ops.States(kind), "") {
+			view.Lists[kind+" "+state] = listAll(t, db, ops.Filter{Kind: kind, State: occurrence.State(state)})
+		}
+	}
+	return view
+}
+
+func listAll(t *testing.T, db store.Backend, f ops.Filter) (items []ops.Item) {
+	for {
+		page, err := ops.List(t.Context(), db, f)
+		require.NoError(t, err)
+		items = append(items, page.Items...)
+		if page.Next == "" {
+			return items
+		}
+		f.After = page.Next
+	}
+}
+
+// An import of a release's export leaves the same rows as the migration of the store that was exported. So a new step of the schema
+// that fills a column fails here until the import fills it, too.
+func TestImportIsTheSameAsMigration(t *testing.T) {
+	t.Parallel()
+	for _, version := range releases(t) {
+		t.Run(version, func(t *testing.T) {
+			clock := newClock(contentOf(t, version, "sqlite").Now)
+			compareWithImports(t, restore(t, version, "sqlite"), fixture(t, version, exportFile), clock)
+		})
+	}
+	t.Run("a call that 1c69713 has left in doubt", func(t *testing.T) {
+		at := newPlace(t, "sqlite")
+		require.NoError(t, os.WriteFile(at.Name, fixture(t, folderOf1c69713, sqliteFile), 0o600))
+		d := &deployment{T: t, program: buildReleasedProgram(t), at: at}
+		export := d.released("admit payment:3", "export")
+		view := compareWithImports(t, at, []byte(export), newClock(time.Now().Add(time.Hour)))
+		isTheCall := func(item ops.Item) bool {
+			return item.Subject == countersign.NewSubject(countersign.DeliverySubject, "payment:3")
+		}
+		assert.True(t, slices.ContainsFunc(view.Lists["delivery "], isTheCall))
+	})
+}
+
+// compareWithImports migrates a store, and imports its earlier export into each backend. It returns what operators see.
+func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *manualClock) (view operatorView) {
+	var rows []byte
+	use(t, at, clock, func(db processes.Database) {
+		rows = exportOf(t, processes.EngineOf(db))
+		view = viewOf(t, db)
+	})
+	compare := func(t *testing.T, db store.Backend, s engine.Store) {
+		assert.Equal(t, string(rows), string(exportOf(t, s)))
+		assert.Equal(t, view, viewOf(t, db))
+	}
+	t.Run("memory", func(t *testing.T) {
+		db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock})
+		require.NoError(t, engine.Import(t.Context(), db.Store, bytes.NewReader(export)))
+		compare(t, db, db.Store)
+	})
+	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
+		t.Run(kind, func(t *testing.T) {
+			use(t, importInto(t, kind, export), clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
+		})
+	}
+	return view
+}
