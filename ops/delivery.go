@@ -2,6 +2,8 @@ package ops
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"regexp"
 	"slices"
@@ -42,11 +44,17 @@ func deliveryItem(r ack.Record) Item {
 	if job, name, isCall := flow.ParseCallKey(r.Key); isCall {
 		i.describeCall(r, job, name)
 	}
+	i.explainTypeName()
+	return i
+}
+
+func (i *Item) explainTypeName() {
 	if isTypeName(i.Error) {
 		i.addNote("Only the type of the error is stored, because it was not marked with ack.Safe.")
 	}
-	return i
 }
+
+const silentNote = "The message has not come for more than an hour: the broker may have given it up."
 
 // isTypeName matches what is stored of an error whose text is not safe, such as *errors.errorString.
 var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
@@ -72,7 +80,7 @@ func messageDeliveryItem(r ack.Record) Item {
 	if r.IsOverdue() {
 		i.addNote("The message has not come for longer than its contract keeps evidence.")
 	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, Found) {
-		i.addNote("The message has not come for more than an hour: the broker may have given it up.")
+		i.addNote(silentNote)
 	}
 	if r.Handoff != "" && (state == ack.TerminalFailure || state == ack.EffectIndeterminate) {
 		i.Note += " Its local transaction is committed, and is neither undone nor repeated."
@@ -117,8 +125,14 @@ func deliveryParts(_ context.Context, l *look, f Filter) (all []part, err error)
 	if isListed := waitingFilters[string(f.State)]; isListed != nil {
 		all = append(all, waitingDeliveries(l.db, f, isListed))
 	}
+	if f.State == "" || f.State == stateWaiting || f.State == stateFailing {
+		all = append(all, failingMessages(l, f))
+	}
 	if f.State == "" || f.State == stateRefused {
 		all = append(all, refusedDeliveries(l.db, f))
+	}
+	if f.State == stateDeadLetter {
+		all = append(all, deadLetters(l, f))
 	}
 	return all, nil
 }
@@ -198,6 +212,15 @@ func refusedDeliveries(db store.Backend, f Filter) part {
 
 func deliverySubject(key string) countersign.Subject {
 	return countersign.NewSubject(countersign.DeliverySubject, key)
+}
+
+// storedKey returns the key of a message as package ack puts it into the key of a delivery.
+func storedKey(key string) string {
+	if len(key) <= countersign.MaxIdentityBytes/2 {
+		return key
+	}
+	sum := sha256.Sum256([]byte(key))
+	return hex.EncodeToString(sum[:])
 }
 
 // gateOf returns the OperationScope in the key of a delivery, or "".

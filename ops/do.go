@@ -150,7 +150,7 @@ var acts = map[string]map[Action]act{
 	countersign.MessageSubject:   {Erase: eraseMessage},
 	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect},
 	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition},
-	countersign.DeliverySubject:  {Found: resolveDelivery, Absent: resolveDelivery, GiveUp: resolveDelivery},
+	countersign.DeliverySubject:  {Found: resolveDelivery, Absent: resolveDelivery, GiveUp: resolveDelivery, Erase: eraseDelivery},
 	countersign.TriggerSubject:   {Pause: configureTrigger, Resume: configureTrigger},
 	countersign.OwnerSubject:     {Close: endOwner, Erase: endOwner},
 }

@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -39,6 +40,31 @@ func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
 
 func eraseMessage(ctx context.Context, l *look, d Decision, names []string) error {
 	found, err := eraseAnswer(ctx, l.db, d, names[0], names[1])
+	if err != nil || found {
+		return err
+	}
+	letters, err := l.letters(ctx)
+	if letters != nil {
+		found, err = letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
+	}
+	return d.requireFound(found, err)
+}
+
+// eraseDelivery erases the dead letters of a delivery, its refusals, and the reason in its evidence.
+func eraseDelivery(ctx context.Context, l *look, d Decision, names []string) error {
+	letters, err := l.requireLetters(ctx)
+	if err != nil {
+		return err
+	}
+	return d.requireFound(letters.EraseDelivery(ctx, names[0], d.operator()))
+}
+
+func (d Decision) operator() deadletter.Operator {
+	return deadletter.Operator{Name: d.Operator, Reason: d.Reason}
+}
+
+// requireFound returns the error of an erasure that has failed, or has found no record.
+func (d Decision) requireFound(found bool, err error) error {
 	if err == nil && !found {
 		return &UnknownSubjectError{Subject: d.Subject}
 	}

@@ -9,9 +9,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
 
@@ -82,7 +84,11 @@ func (l *look) findMessages(ctx context.Context, id string) (items []Item, err e
 	for _, a := range found {
 		items = append(items, messageItem(a))
 	}
-	return items, err
+	if err != nil {
+		return nil, err
+	}
+	failing, err := l.findFailing(ctx, deadletter.Match{ID: id, Limit: mostOfOneRead})
+	return append(items, failing...), err
 }
 
 func (l *look) findOwners(ctx context.Context, id string) (items []Item, err error) {
@@ -103,20 +109,37 @@ func (l *look) findOwners(ctx context.Context, id string) (items []Item, err err
 }
 
 func (l *look) findDeliveries(ctx context.Context, id string) (items []Item, err error) {
-	found, err := l.db.FindEvidence(ctx, []string{id})
+	keys := slices.Compact([]string{id, storedKey(id)})
+	found, err := l.db.FindEvidence(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range found {
 		items = append(items, deliveryItem(r))
 	}
-	refused, err := l.reader.FindRefused(ctx, id)
+	refused, err := l.reader.FindRefused(ctx, storedKey(id))
+	if err != nil {
+		return nil, err
+	}
 	for _, d := range refused {
 		if !slices.ContainsFunc(found, func(r ack.Record) bool { return r.Key == d.Key }) {
 			items = append(items, refusedItem(d))
 		}
 	}
-	return items, err
+	letters, err := l.findLetters(ctx, deadletter.Match{ID: id, Limit: occurrence.MaxPageLimit})
+	return withLetters(items, letters), err
+}
+
+// withLetters notes the letters in the items of their deliveries, and adds those that have none.
+func withLetters(items, letters []Item) []Item {
+	for _, letter := range letters {
+		if at := slices.IndexFunc(items, func(i Item) bool { return i.Subject == letter.Subject }); at >= 0 {
+			items[at].noteLetter()
+		} else {
+			items = append(items, letter)
+		}
+	}
+	return items
 }
 
 const (
@@ -231,6 +254,17 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 	for _, r := range found.Deliveries {
 		byKind[countersign.DeliverySubject] = append(byKind[countersign.DeliverySubject], deliveryItem(r))
 	}
+	match := deadletter.Match{ID: prefix, IsPrefix: true, Limit: mostOfKind + 1}
+	failing, err := s.findFailing(ctx, match)
+	if err != nil {
+		return err
+	}
+	byKind[countersign.MessageSubject] = append(failing, byKind[countersign.MessageSubject]...)
+	letters, err := s.findLetters(ctx, match)
+	if err != nil {
+		return err
+	}
+	byKind[countersign.DeliverySubject] = withLetters(byKind[countersign.DeliverySubject], letters)
 	for _, k := range []string{countersign.MessageSubject, countersign.OwnerSubject, countersign.DeliverySubject} {
 		if kind == "" || kind == k {
 			s.addSome(byKind[k])

@@ -67,7 +67,7 @@ var listers = []lister{
 	{countersign.JobSubject, []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled"}, true, jobParts},
 	{countersign.EffectSubject, []string{stateParked, stateRetrying, statePending}, false, effectParts},
 	{countersign.PartitionSubject, []string{stateQuarantined, stateRetrying}, true, partitionParts},
-	{countersign.DeliverySubject, []string{string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting}, false, deliveryParts},
+	{countersign.DeliverySubject, []string{string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting, stateFailing, stateDeadLetter}, false, deliveryParts},
 	{countersign.ScheduleSubject, []string{stateActive, stateFailing}, true, scheduleParts},
 	{countersign.TriggerSubject, []string{stateActive, statePaused}, true, triggerParts},
 }
@@ -76,7 +76,8 @@ var listers = []lister{
 //
 // Most are an [Item].State. Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
 // attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
-// calls whose worker has died.
+// calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
+// of the kind message. "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
 func States(kind string) []string {
 	for _, k := range listers {
 		if k.kind == kind {
@@ -100,6 +101,7 @@ const (
 //   - quarantined jobs, parked effects, and partitions whose events fail;
 //   - deliveries whose outcome is unknown, that were given up or refused, that have had their effect but must come again to be
 //     acknowledged, and unfinished ones whose messages have stopped coming;
+//   - messages of ack.Once that have failed ten times, or first more than an hour ago;
 //   - schedules that record no jobs because of an error.
 //
 // The jobs of all queues are in one order: waiting ones in that of their claims, with delayed ones at the end; claimed ones by the end of

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -18,6 +19,9 @@ type look struct {
 
 	queues []countersign.Scope                  // nil until they are read
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
+
+	letterStore        deadletter.Store // see [look.letters]
+	hasAskedForLetters bool
 }
 
 func newLook(ctx context.Context, db store.Backend) (*look, error) {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -35,10 +36,14 @@ func (l *look) read(ctx context.Context, s countersign.Subject) (Item, error) {
 		return l.readJob(ctx, names[0])
 	case countersign.MessageSubject:
 		a, err := l.db.ReadAnswer(ctx, names[0], names[1])
-		if err != nil || a == nil {
-			return Item{Subject: s, State: stateNotAnswered, Name: names[0]}, err
+		if err != nil {
+			return Item{}, err
 		}
-		return messageItem(*a), nil
+		if a != nil {
+			return messageItem(*a), nil
+		}
+		i, _, err := l.readUnanswered(ctx, names[0], names[1])
+		return i, err
 	case countersign.EffectSubject:
 		e, err := l.readEffect(ctx, names[0], names[1])
 		return effectItem(names[0], e), err
@@ -139,6 +144,7 @@ type delivery struct {
 	item    Item
 	record  ack.Record
 	refused []ack.RefusedDelivery
+	letters []deadletter.Head
 }
 
 func (l *look) readDelivery(ctx context.Context, key string) (d delivery, err error) {
@@ -147,17 +153,28 @@ func (l *look) readDelivery(ctx context.Context, key string) (d delivery, err er
 		return d, err
 	}
 	page, err := l.db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{Key: key})
+	if err != nil {
+		return d, err
+	}
 	d.refused = page.Deliveries
+	d.letters, err = l.readLetters(ctx, key)
 	switch {
 	case err != nil:
+		return d, err
 	case d.record.Key != "":
 		d.item = deliveryItem(d.record)
 	case len(d.refused) > 0:
 		d.item = refusedItem(d.refused[0])
+	case len(d.letters) > 0:
+		d.item = letterItem(d.letters[0])
+		return d, nil
 	default:
-		err = &UnknownSubjectError{Subject: deliverySubject(key)}
+		return d, &UnknownSubjectError{Subject: deliverySubject(key)}
 	}
-	return d, err
+	if len(d.letters) > 0 {
+		d.item.noteLetter()
+	}
+	return d, nil
 }
 
 // readPartition returns no partition if the observer has caught up after it has skipped an event.

@@ -152,7 +152,7 @@ func (t *teller) item(i Item) {
 
 // add adds an entry, unless it has no time.
 func (t *teller) add(e Entry) {
-	e.HasPayload = len(e.Payload) > 0
+	e.HasPayload = e.HasPayload || len(e.Payload) > 0
 	if !t.payloads {
 		e.Payload = nil
 	}

@@ -51,9 +51,7 @@ func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives
 		return relatives{}, err
 	}
 	if a == nil {
-		t.item(Item{Subject: s, State: stateNotAnswered, Name: handler})
-		t.unknown("%s has no answer: it was never delivered, it is being handled, its handler has failed each time and so wrote nothing, or its answer was deleted because of its age.", s)
-		return relatives{}, nil
+		return t.tellUnanswered(ctx, handler, id)
 	}
 	job, err := t.findJob(ctx, id)
 	if err != nil {
@@ -101,6 +99,9 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 			At: refused.LastAt, Subject: s, Stage: stageRequest, What: "refused", By: refused.Delivery,
 			Detail: fmt.Sprintf("%s, %s", refused.Refusal, plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
 		})
+	}
+	if err := t.addLetters(ctx, d.letters); err != nil {
+		return relatives{}, err
 	}
 	r := d.record
 	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", plural(r.Deliveries, "time"), r.Delivery)})

@@ -45,7 +45,7 @@ func (c Case) String() string { return c.Group + "/" + c.Name }
 // package conformance.
 func Cases() []Case {
 	return slices.Concat(
-		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, projectionCases, evidenceCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
+		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
 		recoverCases, onceCases, stepCases, callCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases,
 	)
 }

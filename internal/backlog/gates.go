@@ -2,11 +2,13 @@ package backlog
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
 )
 
 const (
@@ -27,6 +29,9 @@ type deliveryLister interface {
 type gateTally struct {
 	Place
 	confirmed, unknown, silent, givenUp int
+
+	failing, poisoned int // messages of ack.Once, and those of them that are stuck
+	letters           int
 }
 
 // gateTallies are the tallies by the gates' scopes.
@@ -44,6 +49,11 @@ func (g *gateTallies) of(key string) []*gateTally {
 	if !isOfGate {
 		scope = ""
 	}
+	return g.named(scope)
+}
+
+// named returns the tally of a gate, and the sum.
+func (g *gateTallies) named(scope string) []*gateTally {
 	if g.byScope[scope] == nil {
 		g.byScope[scope] = &gateTally{Place: Place{Name: scope}}
 	}
@@ -51,11 +61,23 @@ func (g *gateTallies) of(key string) []*gateTally {
 }
 
 func (r *reader) readGates(ctx context.Context) error {
-	counts, err := ask(ctx, r, r.store.CountEvidence)
-	if err != nil {
+	var counts map[ack.State]int
+	letters, err := deadletter.Reach(ctx, func(ctx context.Context) (err error) {
+		counts, err = ask(ctx, r, r.store.CountEvidence)
+		return err
+	})
+	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
 		return err
 	}
 	gates := &gateTallies{byScope: map[string]*gateTally{}}
+	if letters != nil {
+		if err := r.readFailures(ctx, letters, gates); err != nil {
+			return err
+		}
+		if err := r.readLetters(ctx, letters, gates); err != nil {
+			return err
+		}
+	}
 	if lister, ok := r.store.(deliveryLister); ok {
 		if err := r.readDeliveries(ctx, lister, counts, gates); err != nil {
 			return err
@@ -195,7 +217,7 @@ func (t *gateTally) addUnlisted(counts map[ack.State]int) {
 func (t *gateTally) place(isCut bool) Place {
 	p := t.Place
 	p.Kind = Gate
-	p.Stuck = t.unknown + t.silent
+	p.Stuck = t.unknown + t.silent + t.poisoned
 	p.Failed = t.givenUp + t.Refused
 	p.AtLeast = isCut
 	if t.confirmed > 0 {
@@ -204,11 +226,17 @@ func (t *gateTally) place(isCut bool) Place {
 	if t.silent > 0 {
 		p.addNote("%s stopped coming", counted(t.silent, "message has", "messages have"))
 	}
+	if t.failing > 0 {
+		p.addNote("%s failing", counted(t.failing, "message is", "messages are"))
+	}
 	if t.givenUp > 0 {
 		p.addNote("%s given up", counted(t.givenUp, "was", "were"))
 	}
 	if t.Refused > 0 {
 		p.addNote("%s refused", counted(t.Refused, "delivery was", "deliveries were"))
+	}
+	if t.letters > 0 {
+		p.addNote("%s kept", counted(t.letters, "dead letter is", "dead letters are"))
 	}
 	return p
 }

@@ -1,4 +1,5 @@
-// Package ledger owns the evidence of messages, and the deliveries that were refused. Package ack/rules decides their changes.
+// Package ledger owns the evidence of messages, the deliveries that were refused, dead letters, and the counts of failed attempts.
+// Package ack/rules decides the changes of evidence.
 //
 // Each message has one row, with its record as JSON, because nobody searches by the other fields. A gate needs two transactions: one
 // admits and reserves the message, and one stores the evidence. If the effect is in the same database, a first delivery does both in
@@ -7,5 +8,6 @@
 //   - A record changes only under the lock of its row.
 //   - The record of a job's call changes in one transaction with the job and its steps, and is deleted with them.
 //   - Pruning raises a watermark in the transaction that deletes, so a pruned message is not taken for a new one.
+//   - Only the parts of dead letters have bodies and headers. They change only under the lock of their letter's row.
 //   - Open calls and waiting handoffs have no index, because older releases would not maintain one.
 package ledger

@@ -59,7 +59,12 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 		over.Limit = limit
 	}
 	keys = keys[:min(len(keys), limit-len(deliveries))]
-	return len(keys) + len(deliveries), l.prune(ctx, keys, deliveries, now)
+	pruned := len(keys) + len(deliveries)
+	if err := l.prune(ctx, keys, deliveries, now); err != nil {
+		return pruned, err
+	}
+	prunedLetters, err := l.pruneLetters(ctx, limit-pruned, now)
+	return pruned + prunedLetters, err
 }
 
 // prune deletes rows, except records that are needed again since they were read.

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -21,6 +22,9 @@ var (
 func (l *Ledger) GetEvidence(ctx context.Context, key string) (ack.Record, error) {
 	if err := l.check(ctx, countersign.CheckIdentity("key", key)); err != nil {
 		return ack.Record{}, err
+	}
+	if deadletter.Offer(ctx, letters{l}) {
+		return ack.Record{}, nil
 	}
 	records, err := l.read(ctx, evidenceOf.Find(schema.EvidenceRow{Key: key}))
 	if err != nil || len(records) == 0 {
@@ -53,6 +57,7 @@ func (l *Ledger) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
 	if err := l.check(ctx, nil); err != nil {
 		return nil, err
 	}
+	deadletter.Offer(ctx, letters{l})
 	counts := map[ack.State]int{}
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.EffectConfirmed, ack.TerminalFailure} {
 		read := countListed.Find(schema.EvidenceRow{Listed: string(state)})

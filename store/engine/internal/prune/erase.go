@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -37,6 +39,9 @@ func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (foun
 		found = read.Found.Len() > 0
 		if !found {
 			return nil
+		}
+		if _, err := ledger.DeleteFailureOf(ctx, tx, deadletter.Message{Handler: req.Handler, ID: req.ID}); err != nil {
+			return err
 		}
 		row := read.Row(0)
 		if len(row.Answer) == 0 {

@@ -9,9 +9,12 @@ import "github.com/countersign/countersign/store/driver"
 func init() {
 	AnswerTable.PartitionBy("handler message_id")
 	AnswerTable.Partition.EmptyIsCommon = true // see PrunedRow
+	FailureTable.PartitionBy("handler message_id")
 
 	EvidenceTable.PartitionBy("message_key")
 	RefusedTable.PartitionBy("message_key")
+	LetterTable.PartitionBy("message_key")
+	LetterPartTable.PartitionBy("message_key")
 
 	OwnerTable.PartitionBy("owner_id")
 	CheckpointTable.PartitionBy("owner_id")

@@ -17,6 +17,7 @@ var tables = []*driver.Table{
 	&MarkTable.Table, &RelayLeaseTable.Table, &ParkedTable.Table, &PropertyTable.Table, &CheckpointTable.Table, &LatestTable.Table,
 	&EvidenceTable.Table, &RefusedTable.Table, &ClosingTable.Table, &ActTable.Table, &KeyTable.Table,
 	&PagedTable.Table, &PageTable.Table, &UniqueKeyTable.Table,
+	&LetterTable.Table, &LetterPartTable.Table, &FailureTable.Table,
 }
 
 // Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished erasure stores

@@ -1,0 +1,120 @@
+// Package deadletter declares what a store keeps of messages that could not be handled: their bodies as dead letters, and the number of
+// their failed attempts. Package ack writes both, and package ops reads and erases them.
+//
+// The interfaces of package store are frozen, and a user's wrapper would hide an optional one. So [Reach] gets the [Store] through the
+// context of an ordinary call.
+package deadletter
+
+import (
+	"context"
+	"time"
+)
+
+// A Store keeps dead letters and failed attempts. Only ReadLetter returns a part of a message.
+type Store interface {
+	// KeepLetter stores a letter of any size, and returns its id. The same content under the same key is one letter, so the request can
+	// be repeated after any error. A large letter takes several transactions, and is partial until the last one.
+	KeepLetter(ctx context.Context, l Letter) (id string, err error)
+
+	// ListLetters returns a page of letters in the order of their keys. The page's Name is a whole key of the ledger.
+	ListLetters(ctx context.Context, p Page) (heads []Head, next string, err error)
+
+	// FindLetters returns letters by their MessageID.
+	FindLetters(ctx context.Context, m Match) ([]Head, error)
+
+	// ReadLetter returns the content of a letter. It is not found if the letter is partial, or has been deleted.
+	ReadLetter(ctx context.Context, h Head) (c Content, found bool, err error)
+
+	// EraseDelivery deletes the letters and the refused deliveries with a key, and the reason in its evidence. It reports whether
+	// the key has any record.
+	EraseDelivery(ctx context.Context, key string, by Operator) (found bool, err error)
+
+	// CountFailure adds a failed attempt, and returns how many the message has had. If it has an answer, that is 0.
+	CountFailure(ctx context.Context, m Message, reason string) (attempts int, err error)
+
+	// DeleteFailure deletes the count of a message, and reports whether there was one. With an operator, the audit log gets an erasure.
+	DeleteFailure(ctx context.Context, m Message, by Operator) (found bool, err error)
+
+	// SweepFailures looks at a page of counts, and deletes those of messages that have an answer. It returns how many it has left.
+	SweepFailures(ctx context.Context, p Page) (left int, next string, err error)
+
+	// ListFailures returns a page of the failing messages, in the order of their handlers and ids. The page's Name is a handler. A page
+	// before the last can be empty.
+	ListFailures(ctx context.Context, p Page) (failures []Failure, next string, err error)
+
+	// FindFailures returns failing messages by their ID.
+	FindFailures(ctx context.Context, m Match) ([]Failure, error)
+}
+
+// A Letter is a message that is about to leave its broker without having been handled.
+type Letter struct {
+	Origin
+	Content Content
+	KeepFor time.Duration // 0 is for ever
+}
+
+// An Origin says where a letter comes from. It has no part of the message's content.
+type Origin struct {
+	Key           string // in the ledger
+	MessageID     string // the part of Key that operators search for
+	Delivery      string // the broker's id
+	Reason        string // redacted
+	SchemaVersion uint32
+	PublishedAt   time.Time
+}
+
+// Content is what is needed to publish a message again. All of its fields can have any bytes.
+type Content struct {
+	Subject  string // or the topic, or the queue
+	Key      string // of the message, whole
+	OrderKey []byte // by which the broker routes or orders it
+	Headers  []Header
+	Body     []byte
+}
+
+// A Header of a message. Names can repeat.
+type Header struct {
+	Name  string
+	Value []byte
+}
+
+// A Head is a stored letter without its content.
+type Head struct {
+	Origin
+	ID        string // a hash of the content
+	Size      int    // of the encoded content, in bytes
+	Stored    int    // how many of these bytes are stored
+	KeptAt    time.Time
+	ExpiresAt time.Time // zero is never
+}
+
+// IsPartial reports whether some of the content is not stored yet. The broker then still has the message.
+func (h Head) IsPartial() bool { return h.Stored < h.Size }
+
+// A Message is named like its answer.
+type Message struct{ Handler, ID string }
+
+// A Failure is a message whose handler has failed, and that has no answer.
+type Failure struct {
+	Message
+	Attempts        int
+	Reason          string // of the latest one, redacted
+	FirstAt, LastAt time.Time
+}
+
+// A Page is a part of a list.
+type Page struct {
+	Name  string // narrows the list; empty is all
+	After string // the cursor of the page before
+	Limit int    // must be positive
+}
+
+// A Match is a search for an id.
+type Match struct {
+	ID       string
+	IsPrefix bool // find the longer ids that begin with it instead
+	Limit    int  // must be positive
+}
+
+// An Operator is who erases something, and why. The zero Operator is the library itself.
+type Operator struct{ Name, Reason string }

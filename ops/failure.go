@@ -1,0 +1,89 @@
+package ops
+
+import (
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/deadletter"
+)
+
+// failureItem returns a message of ack.Once whose handler has failed, and that has no answer.
+func (l *look) failureItem(f deadletter.Failure) Item {
+	i := Item{
+		Subject: countersign.NewSubject(countersign.MessageSubject, f.Handler, f.ID), State: stateFailing, Since: f.FirstAt, Error: f.Reason,
+		Name: f.Handler, Attempts: f.Attempts, Note: "Its handler has failed. It is tried again when the message comes again.",
+	}
+	if l.now.Sub(f.LastAt) > backlog.LongestSilence {
+		i.addNote(silentNote)
+	}
+	i.explainTypeName()
+	return i
+}
+
+func (l *look) findFailures(ctx context.Context, m deadletter.Match) (failures []deadletter.Failure, err error) {
+	letters, err := l.letters(ctx)
+	if err != nil || letters == nil {
+		return nil, err
+	}
+	return letters.FindFailures(ctx, m)
+}
+
+func (l *look) findFailing(ctx context.Context, m deadletter.Match) (items []Item, err error) {
+	failures, err := l.findFailures(ctx, m)
+	for _, f := range failures {
+		items = append(items, l.failureItem(f))
+	}
+	return items, err
+}
+
+// readUnanswered returns a message that has no answer. Its failure has no Attempts if none was counted.
+func (l *look) readUnanswered(ctx context.Context, handler, id string) (Item, deadletter.Failure, error) {
+	failures, err := l.findFailures(ctx, deadletter.Match{ID: id, Limit: mostOfOneRead})
+	at := slices.IndexFunc(failures, func(f deadletter.Failure) bool { return f.Handler == handler })
+	if at < 0 {
+		return Item{Subject: countersign.NewSubject(countersign.MessageSubject, handler, id), State: stateNotAnswered, Name: handler}, deadletter.Failure{}, err
+	}
+	return l.failureItem(failures[at]), failures[at], nil
+}
+
+// failingMessages lists all failing messages, or without a state in the filter, those that are stuck.
+func failingMessages(l *look, f Filter) part {
+	return part{"delivery/" + stateFailing, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		letters, err := l.letters(ctx)
+		if err != nil || letters == nil {
+			return nil, "", err
+		}
+		failures, next, err := letters.ListFailures(ctx, deadletter.Page{Name: f.Name, After: after, Limit: limit})
+		for _, failure := range failures {
+			if f.State != "" || backlog.IsStuckFailure(failure, l.now) {
+				items = append(items, l.failureItem(failure))
+			}
+		}
+		return f.keep(items), next, err
+	}}
+}
+
+// tellUnanswered adds a message that has no answer.
+func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relatives, error) {
+	i, f, err := t.readUnanswered(ctx, handler, id)
+	if err != nil {
+		return relatives{}, err
+	}
+	t.item(i)
+	if f.Attempts == 0 {
+		t.unknown("%s has no answer: it was never delivered, it is being handled, its handler has failed each time and so wrote nothing, or its answer was deleted because of its age.", i.Subject)
+		return relatives{others: refusalsOf(handler, id)}, nil
+	}
+	if f.Attempts > 1 {
+		t.add(Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
+	}
+	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
+	return relatives{others: refusalsOf(handler, id)}, nil
+}
+
+// refusalsOf returns the subject under which ack.Once stores the refusals and the dead letters of a message.
+func refusalsOf(handler, id string) []countersign.Subject {
+	return []countersign.Subject{deliverySubject(handler + ":" + storedKey(id))}
+}

@@ -1,0 +1,109 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// erasedReason replaces the reason in a record, because a terminal failure must have one.
+const erasedReason = "erased"
+
+// lettersErasedAtOnce limits a transaction. A sender can use one key for any number of messages.
+const lettersErasedAtOnce = 20
+
+var lockLettersOfKey = lettersOfKey.Locked()
+
+// EraseDelivery implements [deadletter.Store]. The evidence stays, so the message is not handled again.
+func (l letters) EraseDelivery(ctx context.Context, key string, by deadletter.Operator) (found bool, err error) {
+	if err := cmp.Or(countersign.CheckIdentity("key", key), checkOperator(by)); err != nil {
+		return false, err
+	}
+	var step deliveryErasure
+	for isLogged := false; ; isLogged = true {
+		err := l.change(ctx, key, func(ctx context.Context, tx driver.Tx) (err error) {
+			step, err = eraseSome(ctx, tx, key)
+			if err != nil || !step.hasErased || isLogged {
+				return err
+			}
+			return recordErasure(ctx, tx, countersign.NewSubject(countersign.DeliverySubject, key), by)
+		})
+		if err != nil {
+			return false, err
+		}
+		found = found || step.hasErased || step.hasEvidence
+		if !step.hasMore || operator.IsDryRun(ctx) {
+			return found, nil
+		}
+	}
+}
+
+// A deliveryErasure is what one transaction has found under a key.
+type deliveryErasure struct{ hasEvidence, hasErased, hasMore bool }
+
+// eraseSome erases all that a key has, except for letters beyond the first ones.
+func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, error) {
+	evidence := lockEvidence.Find(schema.EvidenceRow{Key: key})
+	heads := lockLettersOfKey.Find(deadletter.Head{Origin: deadletter.Origin{Key: key}})
+	heads.Limit = lettersErasedAtOnce
+	if err := tx.Read(ctx, &evidence.Read, &heads.Read); err != nil {
+		return deliveryErasure{}, err
+	}
+	cleared, err := withoutReasons(evidence.Rows())
+	if err != nil {
+		return deliveryErasure{}, err
+	}
+	if err := deleteLetters(ctx, tx, heads.Rows()); err != nil {
+		return deliveryErasure{}, err
+	}
+	refused, err := tx.DeleteAll(ctx, &schema.RefusedTable.Table, key)
+	if err != nil {
+		return deliveryErasure{}, err
+	}
+	step := deliveryErasure{
+		hasEvidence: evidence.Found.Len() > 0,
+		hasErased:   len(cleared)+heads.Found.Len()+refused > 0,
+		hasMore:     heads.Found.Len() == lettersErasedAtOnce,
+	}
+	return step, tx.Write(ctx, schema.EvidenceTable.Put(cleared...).Write)
+}
+
+// withoutReasons returns those of the rows that have a reason, without it.
+func withoutReasons(rows []schema.EvidenceRow) (cleared []schema.EvidenceRow, err error) {
+	for _, row := range rows {
+		record, err := row.Decode(time.Time{})
+		if err != nil {
+			return nil, err
+		}
+		if record.Reason == "" || record.Reason == erasedReason {
+			continue
+		}
+		record.Reason = erasedReason
+		row, err = schema.NewEvidenceRow(record)
+		if err != nil {
+			return nil, err
+		}
+		cleared = append(cleared, row)
+	}
+	return cleared, nil
+}
+
+func checkOperator(by deadletter.Operator) error {
+	return cmp.Or(countersign.CheckIdentity("operator", by.Name), countersign.CheckText("reason", by.Reason, audit.MaxReasonBytes))
+}
+
+func recordErasure(ctx context.Context, tx driver.Tx, subject countersign.Subject, by deadletter.Operator) error {
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	return tx.Write(ctx, acts.Record(now, by.Name, by.Reason, "erase", subject))
+}

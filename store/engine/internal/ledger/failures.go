@@ -1,0 +1,217 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// Whoever answers a message knows nothing of its failed attempts, so that a success costs nothing, also in an older release. Instead, a
+// count is obsolete if its message has an answer, or if that answer can have been pruned. Reads leave those out, and sweeps delete them.
+
+var (
+	lockFailure       = schema.FailureTable.Query("handler message_id", "").Locked()
+	failuresAfter     = schema.FailureTable.Query("", "handler message_id")
+	failuresOfHandler = schema.FailureTable.Query("handler", "message_id")
+	failuresOfMessage = schema.FailureTable.Query("message_id", "")
+	failuresFrom      = schema.FailureTable.Query("", "message_id")
+	answerHeads       = schema.AnswerByID.Show("handler message_id published_at")
+)
+
+func answerOf(m deadletter.Message) schema.AnswerRow {
+	return schema.AnswerRow{Record: once.Record{Key: once.Key{Handler: m.Handler, ID: m.ID}}}
+}
+
+func checkMessage(m deadletter.Message) error { return answerOf(m).Key.Check() }
+
+// CountFailure implements [deadletter.Store].
+func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason string) (attempts int, err error) {
+	if err := cmp.Or(checkMessage(m), countersign.CheckText("reason", reason, ack.MaxReasonBytes)); err != nil {
+		return 0, err
+	}
+	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error {
+		attempts = 0
+		known := lockFailure.Find(deadletter.Failure{Message: m})
+		answer := answerHeads.Find(answerOf(m))
+		if err := tx.Read(ctx, &known.Read, &answer.Read); err != nil || answer.Found.Len() > 0 {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		now = eventrules.Microseconds(now)
+		row := deadletter.Failure{Message: m, FirstAt: now}
+		write := schema.FailureTable.Insert() // if another process creates it meanwhile, the transaction is repeated
+		for row = range known.Each {
+			write = schema.FailureTable.Put()
+		}
+		row.Attempts++
+		row.Reason = reason
+		row.LastAt = now
+		write.Add(row)
+		attempts = row.Attempts
+		return tx.Write(ctx, write.Write)
+	})
+	if err != nil {
+		return 0, err
+	}
+	return attempts, nil
+}
+
+// DeleteFailure implements [deadletter.Store].
+func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by deadletter.Operator) (found bool, err error) {
+	isErasure := by != deadletter.Operator{}
+	if err := checkMessage(m); err != nil {
+		return false, err
+	}
+	if err := checkOperator(by); isErasure && err != nil {
+		return false, err
+	}
+	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) (err error) {
+		found, err = DeleteFailureOf(ctx, tx, m)
+		if err != nil || !found || !isErasure {
+			return err
+		}
+		return recordErasure(ctx, tx, countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID), by)
+	})
+	return found && err == nil, err
+}
+
+// DeleteFailureOf deletes the count of a message, and reports whether there was one.
+func DeleteFailureOf(ctx context.Context, tx driver.Tx, m deadletter.Message) (found bool, err error) {
+	known := lockFailure.Find(deadletter.Failure{Message: m})
+	if err := tx.Read(ctx, &known.Read); err != nil {
+		return false, err
+	}
+	return known.Found.Len() > 0, tx.Write(ctx, schema.FailureTable.Delete(known.Rows()...).Write)
+}
+
+// ListFailures implements [deadletter.Store].
+func (l letters) ListFailures(ctx context.Context, p deadletter.Page) ([]deadletter.Failure, string, error) {
+	rows, next, err := readFailures(ctx, l.db, p)
+	if err != nil {
+		return nil, "", err
+	}
+	failing, _, err := splitFailures(ctx, l.db, rows, time.Time{})
+	return failing, next, err
+}
+
+// FindFailures implements [deadletter.Store].
+func (l letters) FindFailures(ctx context.Context, m deadletter.Match) ([]deadletter.Failure, error) {
+	query := failuresOfMessage
+	if m.IsPrefix {
+		query = failuresFrom
+	}
+	found := query.Find(deadletter.Failure{Message: deadletter.Message{ID: m.ID}})
+	found.Limit = m.Limit
+	if err := l.db.Read(ctx, &found.Read); err != nil {
+		return nil, err
+	}
+	rows := slices.DeleteFunc(found.Rows(), func(f deadletter.Failure) bool { return !strings.HasPrefix(f.ID, m.ID) })
+	failing, _, err := splitFailures(ctx, l.db, rows, time.Time{})
+	return failing, err
+}
+
+// SweepFailures implements [deadletter.Store].
+func (l letters) SweepFailures(ctx context.Context, p deadletter.Page) (left int, next string, err error) {
+	return l.sweep(ctx, p, time.Time{})
+}
+
+// PruneFailures looks at a page of counts after a cursor. It deletes the obsolete ones, and those whose latest attempt is not after
+// cut. next is empty after the last page.
+func PruneFailures(ctx context.Context, l *Ledger, after string, cut time.Time) (next string, err error) {
+	_, next, err = letters{l}.sweep(ctx, deadletter.Page{After: after, Limit: table.PageRows / 2}, cut)
+	return next, err
+}
+
+func (l letters) sweep(ctx context.Context, p deadletter.Page, cut time.Time) (left int, next string, err error) {
+	rows, next, err := readFailures(ctx, l.db, p)
+	if err != nil {
+		return 0, "", err
+	}
+	failing, obsolete, err := splitFailures(ctx, l.db, rows, cut)
+	if err != nil || len(obsolete) == 0 {
+		return len(failing), next, err
+	}
+	return len(failing), next, l.change(ctx, "pruning", func(ctx context.Context, tx driver.Tx) error {
+		held := lockFailure.Find(obsolete...)
+		if err := tx.Read(ctx, &held.Read); err != nil {
+			return err
+		}
+		_, gone, err := splitFailures(ctx, tx, held.Rows(), cut) // one can have failed again since
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx, schema.FailureTable.Delete(gone...).Write)
+	})
+}
+
+func readFailures(ctx context.Context, db driver.Reader, p deadletter.Page) (rows []deadletter.Failure, next string, err error) {
+	var after deadletter.Failure
+	after.Handler, after.ID, err = splitCursor(p.After)
+	if err != nil {
+		return nil, "", err
+	}
+	query := failuresAfter
+	if p.Name != "" {
+		after.Handler = p.Name
+		query = failuresOfHandler
+	}
+	found := query.Find(after)
+	found.Limit = p.Limit
+	if err := db.Read(ctx, &found.Read); err != nil {
+		return nil, "", err
+	}
+	rows = found.Rows()
+	if len(rows) == p.Limit {
+		last := rows[len(rows)-1]
+		next = joinCursor(last.Handler, last.ID)
+	}
+	return rows, next, nil
+}
+
+// splitFailures tells the counts of failing messages from the obsolete ones. Those whose latest attempt is not after cut are obsolete, too.
+func splitFailures(ctx context.Context, db driver.Reader, rows []deadletter.Failure, cut time.Time) (failing, obsolete []deadletter.Failure, err error) {
+	if len(rows) == 0 {
+		return nil, nil, nil
+	}
+	answers := answerHeads.Find()
+	prunedThrough := map[string]time.Time{}
+	for _, f := range rows {
+		answers.Add(answerOf(f.Message))
+		if _, isAsked := prunedThrough[f.Handler]; !isAsked {
+			prunedThrough[f.Handler] = time.Time{}
+			answers.Add(schema.PrunedRow(f.Handler, time.Time{}))
+		}
+	}
+	if err := db.Read(ctx, &answers.Read); err != nil {
+		return nil, nil, err
+	}
+	isAnswered := map[deadletter.Message]bool{}
+	for a := range answers.Each {
+		isAnswered[deadletter.Message{Handler: a.Handler, ID: a.ID}] = true
+		if a.ID == "" {
+			prunedThrough[a.Handler] = a.PublishedAt
+		}
+	}
+	for _, f := range rows {
+		if !isAnswered[f.Message] && f.LastAt.After(prunedThrough[f.Handler]) && f.LastAt.After(cut) {
+			failing = append(failing, f)
+		} else {
+			obsolete = append(obsolete, f)
+		}
+	}
+	return failing, obsolete, nil
+}

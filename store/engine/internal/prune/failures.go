@@ -1,0 +1,18 @@
+package prune
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign/store/engine/internal/ledger"
+)
+
+// failures deletes the counts of failed attempts whose messages have an answer, with any policy. The others are kept as long as answers.
+func (p *pruning) failures(ctx context.Context) (end bool, err error) {
+	var cut time.Time
+	if p.policy.Answers > 0 {
+		cut = p.cut(p.policy.Answers)
+	}
+	p.next.Name, err = ledger.PruneFailures(ctx, p.ledger, p.next.Name, cut)
+	return p.next.Name == "", err
+}

@@ -1,0 +1,56 @@
+package schema
+
+import (
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A LetterPartRow is a piece of a dead letter's content. It is written and deleted only while the letter's row is locked.
+type LetterPartRow struct {
+	Key    string
+	Letter string
+	Start  int // the position of its first byte in the content
+	Bytes  []byte
+}
+
+// The tables and common queries of dead letters and of failed attempts.
+var (
+	LetterTable = table.New("dead_letters", func(r *deadletter.Head) []table.Column {
+		return []table.Column{
+			table.Key("message_key", &r.Key),
+			table.Key("letter_id", &r.ID),
+			table.Required("message_id", &r.MessageID),
+			table.Required("delivery", &r.Delivery),
+			table.Optional("reason", &r.Reason),
+			table.Required("schema_version", &r.SchemaVersion),
+			table.Optional("published_at", &r.PublishedAt),
+			table.Required("size", &r.Size),
+			table.Required("stored_size", &r.Stored),
+			table.Required("kept_at", &r.KeptAt),
+			table.Optional("expires_at", &r.ExpiresAt),
+		}
+	},
+		table.Index{Name: "dead_letters_message", Columns: "message_id message_key letter_id"},
+		table.Index{Name: "dead_letters_expires", Columns: "expires_at message_key letter_id"})
+	LetterPartTable = table.New("dead_letter_parts", func(r *LetterPartRow) []table.Column {
+		return []table.Column{
+			table.Key("message_key", &r.Key),
+			table.Key("letter_id", &r.Letter),
+			table.Key("start", &r.Start),
+			table.Required("bytes", &r.Bytes),
+		}
+	})
+	FailureTable = table.New("failed_attempts", func(r *deadletter.Failure) []table.Column {
+		return []table.Column{
+			table.Key("handler", &r.Handler),
+			table.Key("message_id", &r.ID),
+			table.Required("attempts", &r.Attempts),
+			table.Optional("reason", &r.Reason),
+			table.Required("first_at", &r.FirstAt),
+			table.Required("last_at", &r.LastAt),
+		}
+	},
+		table.Index{Name: "failed_attempts_message", Columns: "message_id handler"})
+
+	LetterByID = LetterTable.Query("message_key letter_id", "")
+)

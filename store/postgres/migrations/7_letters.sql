@@ -1,0 +1,312 @@
+CREATE TABLE {s}.dead_letters (
+  message_key    text COLLATE "C" NOT NULL,
+  letter_id      text COLLATE "C" NOT NULL,
+  message_id     text COLLATE "C" NOT NULL,
+  delivery       text COLLATE "C" NOT NULL,
+  reason         text COLLATE "C",
+  schema_version bigint NOT NULL,
+  published_at   bigint,
+  size           bigint NOT NULL,
+  stored_size    bigint NOT NULL,
+  kept_at        bigint NOT NULL,
+  expires_at     bigint,
+  PRIMARY KEY (message_key, letter_id)
+);
+CREATE INDEX dead_letters_message ON {s}.dead_letters (message_id, message_key, letter_id);
+CREATE INDEX dead_letters_expires ON {s}.dead_letters (expires_at, message_key, letter_id) WHERE expires_at IS NOT NULL;
+COMMENT ON TABLE {s}.dead_letters IS 'Messages that have left their broker without being handled, and had no other dead-letter destination. Their content is in dead_letter_parts.';
+COMMENT ON COLUMN {s}.dead_letters.message_key IS 'as in evidence and refused_deliveries';
+COMMENT ON COLUMN {s}.dead_letters.letter_id IS 'a hash of the content';
+COMMENT ON COLUMN {s}.dead_letters.message_id IS 'the message''s key, or without one the broker''s id';
+COMMENT ON COLUMN {s}.dead_letters.delivery IS 'the broker''s id';
+COMMENT ON COLUMN {s}.dead_letters.reason IS 'why it was given up';
+COMMENT ON COLUMN {s}.dead_letters.schema_version IS 'of the message';
+COMMENT ON COLUMN {s}.dead_letters.published_at IS 'Unix time in µs';
+COMMENT ON COLUMN {s}.dead_letters.size IS 'of the content, in bytes';
+COMMENT ON COLUMN {s}.dead_letters.stored_size IS 'how many of these bytes are stored. If some are missing, the broker has not been told';
+COMMENT ON COLUMN {s}.dead_letters.kept_at IS 'when it came last. Unix time in µs';
+COMMENT ON COLUMN {s}.dead_letters.expires_at IS 'when the letter can be deleted; null is never. Unix time in µs';
+
+CREATE TABLE {s}.dead_letter_parts (
+  message_key text COLLATE "C" NOT NULL,
+  letter_id   text COLLATE "C" NOT NULL,
+  start       bigint NOT NULL,
+  bytes       bytea NOT NULL,
+  PRIMARY KEY (message_key, letter_id, start)
+);
+COMMENT ON TABLE {s}.dead_letter_parts IS 'The content of dead_letters, in pieces: a line of JSON with the subject, the keys and the headers in base64, and then the body. It can have personal data.';
+COMMENT ON COLUMN {s}.dead_letter_parts.message_key IS 'as in dead_letters';
+COMMENT ON COLUMN {s}.dead_letter_parts.start IS 'the position of the first byte in the content, from 0';
+
+CREATE TABLE {s}.failed_attempts (
+  handler    text COLLATE "C" NOT NULL,
+  message_id text COLLATE "C" NOT NULL,
+  attempts   bigint NOT NULL,
+  reason     text COLLATE "C",
+  first_at   bigint NOT NULL,
+  last_at    bigint NOT NULL,
+  PRIMARY KEY (handler, message_id)
+);
+CREATE INDEX failed_attempts_message ON {s}.failed_attempts (message_id, handler);
+COMMENT ON TABLE {s}.failed_attempts IS 'How often the handler of a message has failed. A row does not count once the message has an answer, and is deleted later.';
+COMMENT ON COLUMN {s}.failed_attempts.handler IS 'as in answers';
+COMMENT ON COLUMN {s}.failed_attempts.attempts IS 'how many have failed, in all processes';
+COMMENT ON COLUMN {s}.failed_attempts.reason IS 'of the latest failure';
+COMMENT ON COLUMN {s}.failed_attempts.first_at IS 'Unix time in µs';
+COMMENT ON COLUMN {s}.failed_attempts.last_at IS 'Unix time in µs';
+
+-- The new tables get the privileges of old ones, because the application may have another role than the migration. The content of
+-- letters gets those of answers, and not of the ledger: a role that may read the ledger sees no bodies.
+DO $$
+DECLARE
+  granted record;
+BEGIN
+  FOR granted IN
+    SELECT t.added, a.privilege_type, CASE WHEN a.grantee = 0 THEN 'PUBLIC' ELSE a.grantee::pg_catalog.regrole::text END AS grantee
+    FROM (VALUES
+      ('{s}.dead_letters', '{s}.refused_deliveries'), ('{s}.failed_attempts', '{s}.refused_deliveries'), ('{s}.dead_letter_parts', '{s}.answers')
+    ) AS t (added, model)
+    JOIN pg_catalog.pg_class c ON c.oid = t.model::pg_catalog.regclass
+    CROSS JOIN pg_catalog.aclexplode(COALESCE(c.relacl, pg_catalog.acldefault('r', c.relowner))) a
+    WHERE a.grantee <> (SELECT relowner FROM pg_catalog.pg_class WHERE oid = '{s}.dead_letters'::pg_catalog.regclass)
+  LOOP
+    EXECUTE pg_catalog.format('GRANT %s ON %s TO %s', granted.privilege_type, granted.added, granted.grantee);
+  END LOOP;
+END $$;
+
+CREATE OR REPLACE VIEW {s}.unfinished_work AS
+SELECT
+  'job' AS kind,
+  j.trigger_id || '/' || j.idempotency_id AS name,
+  CASE j.phase WHEN 3 THEN 'claimed' WHEN 5 THEN 'quarantined' ELSE 'waiting' END AS state,
+  pg_catalog.to_timestamp(CASE WHEN j.not_before > j.recorded_at AND pg_catalog.to_timestamp(j.not_before / 1e6) <= pg_catalog.now() THEN j.not_before ELSE j.recorded_at END / 1e6) AS since,
+  pg_catalog.to_timestamp(j.due / 1e6) AS next_attempt_at,
+  pg_catalog.to_timestamp(j.ended_at / 1e6) AS stopped_at,
+  j.attempt AS attempts,
+  j.last_error,
+  CASE
+    WHEN j.phase = 5 AND j.given_up_at IS NOT NULL THEN 'it was given up, and an operator must cancel it'
+    WHEN j.phase = 5 THEN 'an operator must retry or cancel it'
+    WHEN j.phase = 3 AND pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() THEN 'worker ' || j.worker || ' runs it'
+    WHEN j.paused_by IS NOT NULL THEN j.paused_by || ' has paused its trigger'
+    WHEN j.phase = 3 THEN 'its worker has stopped, and no other one has claimed it'
+    WHEN pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() AND j.last_error IS NOT NULL THEN 'it has failed, and is tried again'
+    WHEN pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() THEN 'its time has not come'
+    WHEN j.turn IS NOT NULL THEN 'it waits for an earlier job with its order key'
+    WHEN j.rate_count IS NOT NULL THEN 'no worker has claimed it, and its trigger has a rate limit'
+    ELSE 'no worker has claimed it'
+  END AS why,
+  'job/' || pg_catalog.encode(pg_catalog.sha256(( -- as occurrence.ID
+    SELECT pg_catalog.string_agg(pg_catalog.int4send(pg_catalog.octet_length(b)) || b, '' ORDER BY n)
+    FROM pg_catalog.unnest(ARRAY[
+      'countersign/occurrence/v1', j.event_store, CASE j.application WHEN 0 THEN 'namespace' ELSE 'application' END, j.namespace, j.trigger_id, j.idempotency_id
+    ]) WITH ORDINALITY AS part (name, n), pg_catalog.convert_to(name, 'UTF8') AS b
+  )), 'hex') AS subject,
+  CASE WHEN pg_catalog.to_timestamp(GREATEST(j.due, COALESCE(j.turn, j.due)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(j.due, COALESCE(j.turn, j.due)) / 1e6) END AS waiting_since,
+  j.trigger_id AS place
+FROM (
+  SELECT
+    q.event_store, q.application, q.namespace, t.paused_by, t.rate_count,
+    o.trigger_id, o.idempotency_id, o.phase, o.recorded_at, o.not_before, o.ended_at, o.given_up_at, o.attempt, o.last_error, o.worker,
+    CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
+    -- A job is no older than the unfinished ones before it with its order key.
+    CASE WHEN o.phase IN (1, 2) AND o.order_key IS NOT NULL THEN max(CASE
+      WHEN o.phase <> 3 THEN o.due_at
+      WHEN pg_catalog.to_timestamp(o.at / 1e6) > pg_catalog.now() THEN COALESCE(o.not_before, 0)
+      ELSE o.at
+    END) OVER (PARTITION BY o.queue_key, o.trigger_id, o.order_key ORDER BY o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) END AS turn
+  FROM {s}.queue_triggers t
+  JOIN {s}.queues q ON q.queue_key = t.queue_key
+  JOIN {s}.occurrences o ON o.queue_key = t.queue_key AND o.trigger_id = t.trigger_id AND o.phase IN (1, 2, 3, 5)
+) j
+UNION ALL
+SELECT
+  'effect',
+  p.owner || '/' || p.effect,
+  p.state,
+  CASE WHEN pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) ELSE p.since END,
+  p.next_attempt_at,
+  p.parked_at,
+  p.attempts,
+  p.last_error,
+  CASE
+    WHEN p.state = 'parked' THEN 'an operator must retry or skip it'
+    WHEN p.state = 'delayed' AND p.next_attempt_at > pg_catalog.now() THEN 'its time has not come'
+    WHEN p.waits_for IS NOT NULL THEN 'it waits for effect ' || p.waits_for
+    WHEN p.relay IS NOT NULL AND p.next_attempt_at > pg_catalog.now() THEN 'relay ' || p.relay || ' publishes it'
+    WHEN p.last_error IS NOT NULL THEN 'it has failed, and is tried again'
+    ELSE 'no relay has claimed it'
+  END,
+  p.subject,
+  CASE WHEN p.state <> 'parked' AND p.waits_for IS NULL AND pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) END,
+  p.kind
+FROM {s}.pending_effects p
+JOIN {s}.owners w ON w.owner_id = p.owner
+JOIN {s}.outbox e ON e.owner_key = w.owner_key AND e.effect_id = p.effect
+UNION ALL
+SELECT
+  'delivery',
+  d.message,
+  d.state,
+  d.received_at,
+  NULL::timestamptz,
+  CASE WHEN d.state IN ('effect_indeterminate', 'terminal_failure') THEN COALESCE(d.reserved_at, d.received_at) END,
+  d.attempts,
+  d.reason,
+  CASE
+    WHEN d.state = 'effect_indeterminate' THEN 'nobody knows whether it had its effect'
+    WHEN d.state = 'terminal_failure' THEN 'it was given up'
+    WHEN d.state = 'pending_effect' THEN 'a relay must publish its effect'
+    WHEN d.worker IS NOT NULL AND d.lease_until > pg_catalog.now() THEN 'worker ' || d.worker || ' handles it'
+    WHEN (v.record::json ->> 'unanswered') IS NOT NULL AND (v.record::json -> 'terms' ->> 'effect') IN ('external_with_key', 'external_without_lookup')
+      THEN 'nobody knows whether it had its effect'
+    ELSE 'the broker must deliver it again'
+  END,
+  d.subject,
+  CASE
+    WHEN d.state = 'effect_indeterminate' THEN COALESCE((v.record::json ->> 'attempted_at')::timestamptz, d.received_at)
+    WHEN d.state = 'effect_confirmed' AND d.reference IS NULL THEN d.evidenced_at
+    WHEN d.state = 'terminal_failure' OR d.reference IS NOT NULL OR d.lease_until > pg_catalog.now() THEN NULL
+    ELSE COALESCE(d.lease_until, d.reserved_at, d.received_at)
+  END,
+  pg_catalog.left(d.message, GREATEST(pg_catalog.strpos(d.message, ':') - 1, 0))
+FROM {s}.deliveries d
+JOIN {s}.evidence v ON v.message_key = d.message
+WHERE d.state IN ('received', 'reserved', 'pending_effect', 'effect_indeterminate', 'effect_confirmed', 'terminal_failure')
+  -- A job's call that has certainly failed waits for nothing.
+  AND NOT (pg_catalog.left(d.message, GREATEST(pg_catalog.strpos(d.message, ':') - 1, 0)) = 'countersign.call' AND d.state IN ('received', 'reserved') AND (v.record::json ->> 'unanswered') IS NULL)
+UNION ALL
+SELECT
+  'delivery',
+  r.message_key,
+  'refused',
+  pg_catalog.to_timestamp(r.first_at / 1e6),
+  NULL::timestamptz,
+  pg_catalog.to_timestamp(r.last_at / 1e6),
+  r.count,
+  COALESCE(r.reason, r.refusal),
+  'it was refused',
+  CASE WHEN r.message_key !~ '[^-A-Za-z0-9_.~$&+=:@/]' THEN 'delivery/' || pg_catalog.replace(r.message_key, '/', '%2F') END,
+  NULL::timestamptz,
+  pg_catalog.left(r.message_key, GREATEST(pg_catalog.strpos(r.message_key, ':') - 1, 0))
+FROM {s}.refused_deliveries r
+UNION ALL
+SELECT
+  'delivery',
+  f.handler || ':' || f.message_id,
+  'failing',
+  pg_catalog.to_timestamp(f.first_at / 1e6),
+  NULL::timestamptz,
+  pg_catalog.to_timestamp(f.last_at / 1e6),
+  f.attempts,
+  f.reason,
+  'its handler has failed, and the broker must deliver it again',
+  CASE WHEN f.handler || f.message_id !~ '[^-A-Za-z0-9_.~$&+=:@]' THEN 'message/' || f.handler || '/' || f.message_id END,
+  pg_catalog.to_timestamp(f.last_at / 1e6),
+  f.handler
+FROM {s}.failed_attempts f
+WHERE NOT EXISTS (SELECT 1 FROM {s}.answers a WHERE a.handler = f.handler AND a.message_id = f.message_id)
+  -- This row says up to when answers were pruned.
+  AND NOT EXISTS (SELECT 1 FROM {s}.answers a WHERE a.handler = f.handler AND a.message_id = '' AND a.published_at >= f.last_at)
+UNION ALL
+SELECT
+  'partition',
+  observer || '/' || source,
+  state,
+  since,
+  CASE WHEN state <> 'quarantined' THEN retry_at END,
+  CASE state WHEN 'quarantined' THEN retry_at END,
+  attempts,
+  last_error,
+  CASE state
+    WHEN 'quarantined' THEN 'an operator must retry or skip event ' || event
+    WHEN 'retrying' THEN 'event ' || event || ' has failed, and is tried again'
+    ELSE 'its observer catches up'
+  END,
+  subject,
+  CASE WHEN state <> 'quarantined' AND retry_at <= pg_catalog.now() THEN retry_at END,
+  observer
+FROM {s}.stuck_partitions
+UNION ALL
+SELECT
+  -- The first fence of an observer is the time of its creation.
+  'observer',
+  b.name,
+  'behind',
+  CASE WHEN b.at IS NOT NULL THEN LEAST(pg_catalog.to_timestamp(GREATEST(b.at, b.fence) / 1e6), pg_catalog.now()) END,
+  NULL::timestamptz,
+  NULL::timestamptz,
+  NULL::bigint,
+  NULL::text,
+  CASE WHEN b.holder IS NOT NULL AND pg_catalog.to_timestamp(b.lease_until / 1e6) > pg_catalog.now() THEN 'runner ' || b.holder || ' catches up' ELSE 'no runner holds it' END,
+  NULL::text,
+  CASE WHEN b.at IS NOT NULL THEN LEAST(pg_catalog.to_timestamp(GREATEST(b.at, b.fence) / 1e6), pg_catalog.now()) END,
+  b.name
+FROM (
+  -- The time of a replay is not stored.
+  SELECT o.name, o.holder, o.lease_until, o.fence,
+    CASE WHEN o.next < o.replay_before OR pg_catalog.to_timestamp(e.occurred / 1e6) > pg_catalog.now() THEN o.lease_until ELSE e.occurred END AS at
+  FROM {s}.observers o
+  JOIN {s}.sequences s ON s.event_store = o.event_store AND s.namespace = o.namespace AND s.name = o.sequence
+  JOIN {s}.events e ON e.sequence_key = s.sequence_key AND e.number = o.next
+  UNION ALL
+  -- Readers of the feed: of each owner that has moved, the first record that they have not seen.
+  SELECT m.name, m.holder, m.lease_until, m.fence, min(CASE
+    WHEN m.followed < m.replay_before THEN m.lease_until
+    WHEN m.is_aside THEN NULL
+    WHEN m.through >= m.position OR m.closed = 2 THEN COALESCE(c.erased_at, c.closed_at)
+    WHEN m.mode = 1 THEN h.committed_at
+    WHEN m.position > m.through + 1 AND m.lease_until < n.committed_at THEN m.lease_until
+    ELSE n.committed_at
+  END)
+  FROM (
+    SELECT o.name, o.holder, o.lease_until, o.fence, o.replay_before, o.followed, w.owner_key, w.mode, w.position, w.closed,
+      a.source IS NOT NULL AS is_aside,
+      GREATEST(
+        CASE WHEN COALESCE(w.number, 0) <= o.followed THEN w.listed WHEN o.projection IS NULL THEN GREATEST(w.listed, 1) - 1 ELSE 0 END,
+        COALESCE(k.through, 0),
+        COALESCE(g.through, 0)
+      ) AS through
+    FROM (
+      SELECT observer_key, name, holder, lease_until, fence, replay_before,
+        GREATEST(next, COALESCE(paged_next, 1) - 1) AS followed,
+        CASE WHEN pg_catalog.substr(name, 1, 11) = 'projection/' THEN pg_catalog.substr(name, 12) END AS projection
+      FROM {s}.observers WHERE event_store = 'countersign:feeds' AND namespace = 'owners'
+    ) o
+    -- As in status, the first hundred with a number and without one are looked at.
+    CROSS JOIN LATERAL (
+      SELECT owner_key FROM (SELECT owner_key FROM {s}.owners WHERE moved = 1 ORDER BY owner_key LIMIT 100) unlisted
+      UNION
+      SELECT owner_key FROM (SELECT owner_key FROM {s}.owners WHERE number > o.followed ORDER BY number LIMIT 100) listed
+    ) sampled
+    JOIN {s}.owners w ON w.owner_key = sampled.owner_key
+    LEFT JOIN {s}.checkpoints k ON k.projection = o.projection AND k.owner_id = w.owner_id
+    LEFT JOIN {s}.paged_checkpoints g ON g.projection = o.projection AND g.owner_id = w.owner_id AND g.observer_key = o.observer_key
+    LEFT JOIN {s}.observer_partitions a ON a.observer_key = o.observer_key AND a.source = w.owner_id
+  ) m
+  LEFT JOIN {s}.history h ON h.owner_key = m.owner_key AND h.position = m.through + 1
+  LEFT JOIN {s}.snapshots n ON n.owner_key = m.owner_key
+  LEFT JOIN {s}.closed_owners c ON c.owner_key = m.owner_key
+  GROUP BY m.name, m.holder, m.lease_until, m.fence
+) b
+UNION ALL
+SELECT
+  'schedule',
+  c.schedule_id,
+  CASE WHEN c.last_error IS NULL THEN 'due' ELSE 'failing' END,
+  COALESCE(c.tick, pg_catalog.to_timestamp(c.through / 1e6)),
+  NULL::timestamptz,
+  CASE WHEN c.last_error IS NOT NULL THEN pg_catalog.to_timestamp(c.through / 1e6) END,
+  NULL::bigint,
+  c.last_error,
+  CASE WHEN c.last_error IS NULL THEN 'no worker has recorded its tick' ELSE 'it records no jobs' END,
+  NULL::text,
+  c.tick,
+  c.schedule_id
+FROM (
+  SELECT schedule_id, through, last_error,
+    CASE WHEN wake_at > through AND pg_catalog.to_timestamp(wake_at / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(wake_at / 1e6) END AS tick
+  FROM {s}.schedules
+) c
+WHERE c.tick IS NOT NULL OR c.last_error IS NOT NULL;
+COMMENT ON VIEW {s}.unfinished_work IS 'Everything that waits, is in progress, or needs an operator, and why. stopped_at is about when it failed last. waiting_since is when it could first have run, and null if it is not due. place is its trigger, kind of effects, gate, observer or schedule.';

@@ -1,0 +1,204 @@
+package storetest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+)
+
+var letterCases = []Case{
+	{"evidence", "dead_letters_come_back_byte_by_byte", operationsNeeds, withLetters(readLettersBack)},
+	{"evidence", "dead_letters_are_erased_and_expire", operationsNeeds, withLetters(eraseLetters)},
+	{"evidence", "failed_attempts_count_until_the_answer", append([]Need{NeedAnswers, NeedTransactions, NeedRetention}, operationsNeeds...), withLetters(countFailures)},
+}
+
+// A letterTest has two handles: one writes as a consumer does, and an operator uses the other.
+type letterTest struct {
+	T
+	db       *database
+	consumer deadletter.Store
+	operator *handle
+}
+
+// withLetters runs a case if the backend keeps dead letters, as all do that are built on package engine.
+func withLetters(run func(l letterTest)) func(T, Harness) {
+	return func(t T, h Harness) {
+		l := letterTest{T: t, db: newDatabase(t, h)}
+		l.db.clock.pass(1000 * time.Hour)
+		consumer := l.db.handle()
+		var err error
+		l.consumer, err = deadletter.Reach(t.Context(), func(ctx context.Context) error {
+			_, err := consumer.GetEvidence(ctx, "key")
+			return err
+		})
+		if errors.Is(err, deadletter.ErrUnsupported) {
+			t.Logf("not tested: %v", err)
+			return
+		}
+		l.must("GetEvidence", err)
+		l.operator = l.db.handle()
+		run(l)
+	}
+}
+
+func (l letterTest) must(what string, err error) {
+	l.Helper()
+	if err != nil {
+		l.Fatalf("%s: %v", what, err)
+	}
+}
+
+func (l letterTest) keep(id string, c deadletter.Content, keepFor time.Duration) {
+	l.Helper()
+	l.db.clock.pass(time.Second)
+	origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Delivery: "d", Reason: "no"}
+	_, err := l.consumer.KeepLetter(l.Context(), deadletter.Letter{Origin: origin, Content: c, KeepFor: keepFor})
+	l.must("keep a dead letter", err)
+}
+
+func letterSubject(id string) countersign.Subject {
+	return countersign.NewSubject(countersign.DeliverySubject, "orders:"+id)
+}
+
+// expectListed reads a list of deliveries in pages of one item.
+func (l letterTest) expectListed(f ops.Filter, want ...countersign.Subject) {
+	l.Helper()
+	f.Kind = countersign.DeliverySubject
+	f.Limit = 1
+	var got []countersign.Subject
+	for range 100 {
+		page, err := ops.List(l.Context(), l.operator, f)
+		l.must("List", err)
+		for _, i := range page.Items {
+			got = append(got, i.Subject)
+		}
+		f.After = page.Next
+		if page.Next == "" {
+			break
+		}
+	}
+	if !slices.Equal(want, slices.Compact(got)) {
+		l.Errorf("%s: want %q, got %q", f.State, want, got)
+	}
+}
+
+func readLettersBack(l letterTest) {
+	large := make([]byte, 17<<20) // more than a document of MongoDB
+	for i := range large {
+		large[i] = byte(i % 251)
+	}
+	headers := []deadletter.Header{{Name: "twice", Value: []byte{0, 0xff, '\n'}}, {Name: "twice", Value: []byte("2")}, {Name: "\xff\x00", Value: []byte("3")}}
+	want := []deadletter.Content{
+		{Subject: "orders.\xff", Key: "\x00key", OrderKey: []byte{0}, Headers: headers, Body: []byte("\n\x00\xff")},
+		{Key: "without a body"},
+		{Body: large},
+	}
+	l.keep("a\nb", want[0], 0) // a redelivery makes no second letter
+	for _, c := range want {
+		l.keep("a\nb", c, 0)
+	}
+	l.keep("a", deadletter.Content{Body: []byte("another message")}, 0)
+	got, err := ops.ReadDeadLetters(l.Context(), l.operator, letterSubject("a\nb"))
+	l.must("ReadDeadLetters", err)
+	if len(got) != len(want) {
+		l.Fatalf("want %d letters, got %d", len(want), len(got))
+	}
+	for n, letter := range got {
+		c := deadletter.Content{Subject: letter.Subject, Key: letter.Key, OrderKey: letter.OrderKey}
+		for _, h := range letter.Headers {
+			c.Headers = append(c.Headers, deadletter.Header(h))
+		}
+		if !bytes.Equal(want[n].Body, letter.Body) {
+			l.Errorf("letter %d: want a body of %d bytes, got another one of %d", n, len(want[n].Body), len(letter.Body))
+		}
+		want[n].Body = nil
+		if !reflect.DeepEqual(want[n], c) {
+			l.Errorf("letter %d: want %q, got %q", n, want[n], c)
+		}
+	}
+	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("a"), letterSubject("a\nb"))
+}
+
+func eraseLetters(l letterTest) {
+	for n := range 21 { // more than one transaction erases
+		l.keep("erased", deadletter.Content{Body: fmt.Append(nil, n)}, 0)
+	}
+	l.keep("erased too", deadletter.Content{}, 0)
+	l.keep("expires", deadletter.Content{}, time.Hour)
+	l.keep("comes again", deadletter.Content{}, time.Hour)
+	found, err := ops.Find(l.Context(), l.operator, "erased")
+	if err != nil || len(found) != 1 {
+		l.Fatalf("Find: want one item, got %v, %v", found, err)
+	}
+	_, err = ops.Do(l.Context(), l.operator, ops.Decision{Action: ops.Erase, Subject: found[0].Subject, Operator: "ann", Reason: "asked"})
+	l.must("erase", err)
+	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("comes again"), letterSubject("erased too"), letterSubject("expires"))
+
+	l.db.clock.pass(40 * time.Minute)
+	l.keep("comes again", deadletter.Content{}, time.Hour)
+	l.db.clock.pass(40 * time.Minute)
+	if n, err := l.operator.PruneEvidence(l.Context(), 0); n != 1 || err != nil {
+		l.Errorf("PruneEvidence: want 1, got %d, %v", n, err)
+	}
+	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("comes again"), letterSubject("erased too"))
+}
+
+func countFailures(l letterTest) {
+	ctx := l.Context()
+	subject := func(id string) countersign.Subject {
+		return countersign.NewSubject(countersign.MessageSubject, "orders", id)
+	}
+	fail := func(id string) (int, error) {
+		return l.consumer.CountFailure(ctx, deadletter.Message{Handler: "orders", ID: id}, "no")
+	}
+	ids := []string{"heals", "poison"}
+	counts := make([]int, 6)
+	errs := make([]error, len(counts))
+	var failing sync.WaitGroup
+	for n := range counts {
+		failing.Go(func() { counts[n], errs[n] = fail(ids[n%2]) })
+	}
+	failing.Wait()
+	l.must("count failures", errors.Join(errs...))
+	slices.Sort(counts)
+	if want := []int{1, 1, 2, 2, 3, 3}; !slices.Equal(want, counts) {
+		l.Errorf("want the counts %v, got %v", want, counts)
+	}
+	l.expectListed(ops.Filter{State: "failing"}, subject("heals"), subject("poison"))
+	l.expectListed(ops.Filter{})
+
+	l.db.clock.pass(2 * time.Hour)
+	l.must("answer", l.operator.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+		return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "orders", ID: "heals", PublishedNow: true}, Answer: []byte("1")})
+	}))
+	if n, err := fail("heals"); n != 0 || err != nil {
+		l.Errorf("a failure after the answer: want 0, got %d, %v", n, err)
+	}
+	l.expectListed(ops.Filter{}, subject("poison"))
+	status, err := ops.Status(ctx, l.operator)
+	if err != nil || len(status) != 1 || status[0].Stuck != 1 || status[0].Waiting != 0 {
+		l.Errorf("Status: want one message that is stuck, got %+v, %v", status, err)
+	}
+
+	l.db.clock.pass(2 * time.Hour)
+	_, err = fail("young")
+	l.must("count a failure", err)
+	_, err = retention.PruneAll(ctx, l.operator.backend.(retention.Store), retention.Policy{Answers: time.Hour}, nil)
+	l.must("PruneAll", err)
+	l.expectListed(ops.Filter{State: "failing"}, subject("young"))
+	if n, err := fail("poison"); n != 1 || err != nil {
+		l.Errorf("a failure after pruning: want 1, got %d, %v", n, err)
+	}
+}

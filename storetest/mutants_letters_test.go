@@ -1,0 +1,66 @@
+package storetest
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/deadletter"
+)
+
+const (
+	inLetterBytes   = "evidence/dead_letters_come_back_byte_by_byte"
+	inLetterErasure = "evidence/dead_letters_are_erased_and_expire"
+	inFailures      = "evidence/failed_attempts_count_until_the_answer"
+)
+
+// brokenLetters has the faults whose fields are set.
+type brokenLetters struct {
+	deadletter.Store
+	dropsHeaders, erasesNothing, forgetsFailures bool
+}
+
+// asFault returns a fault that hands out the broken store instead of the sound one.
+func (l brokenLetters) asFault() fault {
+	return fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
+		if _, isGetEvidence := req.(string); !isGetEvidence {
+			return next(ctx, req)
+		}
+		var res any
+		sound, err := deadletter.Reach(ctx, func(ctx context.Context) (err error) {
+			res, err = next(ctx, req)
+			return err
+		})
+		wrong := l
+		wrong.Store = sound
+		if err != nil || !deadletter.Offer(ctx, wrong) {
+			return next(ctx, req)
+		}
+		return res, nil
+	}}
+}
+
+func (l brokenLetters) KeepLetter(ctx context.Context, letter deadletter.Letter) (string, error) {
+	if l.dropsHeaders {
+		letter.Content.Headers = nil
+	}
+	return l.Store.KeepLetter(ctx, letter)
+}
+
+func (l brokenLetters) EraseDelivery(ctx context.Context, key string, by deadletter.Operator) (bool, error) {
+	if l.erasesNothing {
+		return true, nil
+	}
+	return l.Store.EraseDelivery(ctx, key, by)
+}
+
+func (l brokenLetters) CountFailure(ctx context.Context, m deadletter.Message, reason string) (int, error) {
+	if l.forgetsFailures {
+		return 1, nil
+	}
+	return l.Store.CountFailure(ctx, m, reason)
+}
+
+var letterMutants = []mutant{
+	{"a dead letter has no headers", inLetterBytes, brokenLetters{dropsHeaders: true}.asFault()},
+	{"erases no dead letters", inLetterErasure, brokenLetters{erasesNothing: true}.asFault()},
+	{"counts no failed attempts", inFailures, brokenLetters{forgetsFailures: true}.asFault()},
+}
