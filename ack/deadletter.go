@@ -2,6 +2,7 @@ package ack
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -59,6 +60,15 @@ func (s letterStore) keep(ctx context.Context, l deadletter.Letter) (string, err
 		})
 		return id, err
 	})
+}
+
+// dropProvisional deletes the provisional letters of a gate's message that needs none any more.
+func (s letterStore) dropProvisional(ctx context.Context, key string) error {
+	err := s.do(ctx, key, func(ctx context.Context, s deadletter.Store) error { return s.DeleteProvisional(ctx, key) })
+	if errors.Is(err, deadletter.ErrUnsupported) { // then none was kept
+		return nil
+	}
+	return err
 }
 
 // newLetter returns the dead letter of a message that has a key in the ledger. reason must be redacted.

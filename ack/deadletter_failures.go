@@ -10,18 +10,19 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// A failureLog counts the failed attempts of one handler of [Once] in the store.
+// A failureLog keeps what is known about failing messages in the store: the number of attempts for one handler of [Once], and
+// provisional letters. That of a gate has no handler, and keeps only letters.
 //
-// A success costs nothing: readers leave out the count of a message that has an answer, and a sweep deletes it later.
+// A success costs nothing: readers leave out what belongs to a message that was handled, and a sweep deletes it later.
 type failureLog struct {
 	store   letterStore
 	handler string
 	options Options
-	counted chan struct{} // has an element if a failure was counted since the latest sweep began
+	written chan struct{} // has an element if something was written since the latest sweep began
 }
 
 func newFailureLog(s letterStore, handler string, o Options) *failureLog {
-	return &failureLog{store: s, handler: handler, options: o, counted: make(chan struct{}, 1)}
+	return &failureLog{store: s, handler: handler, options: o, written: make(chan struct{}, 1)}
 }
 
 // count records a failed attempt, and returns how many the message has had in all processes. That is 0 if it has an answer by now.
@@ -34,14 +35,32 @@ func (f *failureLog) count(ctx context.Context, id, reason string) (attempts int
 	if err != nil {
 		return 0, err
 	}
-	select {
-	case f.counted <- struct{}{}:
-	default:
-	}
+	f.wakeSweep()
 	return attempts, nil
 }
 
-// forget deletes the count of a message that leaves its broker without an answer.
+// keepProvisional keeps the body of a message that its broker still delivers. id is as for count, and empty for a gate.
+func (f *failureLog) keepProvisional(ctx context.Context, id string, l deadletter.Letter) error {
+	l.Provisional = true
+	if f.handler != "" {
+		l.Handler = f.handler
+		l.MessageID = id
+	}
+	if _, err := f.store.keep(ctx, l); err != nil {
+		return err
+	}
+	f.wakeSweep()
+	return nil
+}
+
+func (f *failureLog) wakeSweep() {
+	select {
+	case f.written <- struct{}{}:
+	default:
+	}
+}
+
+// forget deletes the count and the provisional letters of a message that leaves its broker without an answer.
 func (f *failureLog) forget(ctx context.Context, id string) error {
 	if countersign.CheckIdentity("id", id) != nil { // then no handler has run
 		return nil
@@ -59,12 +78,12 @@ func (f *failureLog) forget(ctx context.Context, id string) error {
 // keyOf returns a key of the ledger for a message.
 func (f *failureLog) keyOf(id string) string { return identity(f.handler + ":" + id) }
 
-// keepSweeping deletes the counts of answered messages until ctx ends. It begins with a failure in this process, and rests when no
-// count is left.
+// keepSweeping deletes the counts and the provisional letters of handled messages until ctx ends. It begins with a failure in this
+// process, and rests when nothing is left.
 func (f *failureLog) keepSweeping(ctx context.Context) {
 	for {
 		select {
-		case <-f.counted:
+		case <-f.written:
 		case <-ctx.Done():
 			return
 		}
@@ -74,21 +93,33 @@ func (f *failureLog) keepSweeping(ctx context.Context) {
 			}
 			left, err := f.sweep(ctx)
 			if err != nil && ctx.Err() == nil {
-				f.options.Logger.WarnContext(ctx, "ack: the counts of answered messages could not be deleted", "error", err)
+				f.options.Logger.WarnContext(ctx, "ack: the failures of handled messages could not be deleted", "error", err)
 			}
 			isClean = err == nil && left == 0
 		}
 	}
 }
 
-// sweep looks at all counts of the handler once, and returns how many it has left.
+// sweep looks once at all provisional letters, and at the counts of the handler. It returns how many it has left.
 func (f *failureLog) sweep(ctx context.Context) (left int, err error) {
-	page := deadletter.Page{Name: f.handler, Limit: DefaultPageLimit}
+	letters, err := f.sweepPages(ctx, "", deadletter.Store.SweepLetters)
+	if err != nil || f.handler == "" {
+		return letters, err
+	}
+	counts, err := f.sweepPages(ctx, f.handler, deadletter.Store.SweepFailures)
+	return letters + counts, err
+}
+
+// A pageSweep is a method of a store that sweeps one page.
+type pageSweep func(s deadletter.Store, ctx context.Context, p deadletter.Page) (left int, next string, err error)
+
+func (f *failureLog) sweepPages(ctx context.Context, name string, sweepPage pageSweep) (left int, err error) {
+	page := deadletter.Page{Name: name, Limit: DefaultPageLimit}
 	for {
 		var some int
 		var next string
 		err := f.store.do(ctx, f.keyOf(""), func(ctx context.Context, s deadletter.Store) (err error) {
-			some, next, err = s.SweepFailures(ctx, page)
+			some, next, err = sweepPage(s, ctx, page)
 			return err
 		})
 		left += some

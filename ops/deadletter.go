@@ -23,6 +23,10 @@ type DeadLetter struct {
 	Reason   string    `json:"reason"`   // why it was given up
 	At       time.Time `json:"at"`       // when it was kept last, by the store's clock
 
+	// Provisional says that the message has failed, and that its broker was asked to deliver it again. The letter disappears when the
+	// message is handled. If it stays, the broker has deleted the message, for example because of its age.
+	Provisional bool `json:"provisional,omitzero"`
+
 	PublishedAt   time.Time `json:"published_at,omitzero"`
 	SchemaVersion uint32    `json:"schema_version,omitzero"`
 
@@ -87,7 +91,7 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 
 func newDeadLetter(h deadletter.Head, c deadletter.Content) DeadLetter {
 	letter := DeadLetter{
-		ID: h.ID, Delivery: h.Delivery, Reason: h.Reason, At: h.KeptAt, PublishedAt: h.PublishedAt, SchemaVersion: h.SchemaVersion,
+		ID: h.ID, Delivery: h.Delivery, Reason: h.Reason, At: h.KeptAt, Provisional: h.Provisional, PublishedAt: h.PublishedAt, SchemaVersion: h.SchemaVersion,
 		Subject: c.Subject, Key: c.Key, OrderKey: c.OrderKey, Body: c.Body,
 	}
 	for _, header := range c.Headers {
@@ -151,14 +155,18 @@ func letterItems(heads []deadletter.Head) (items []Item) {
 
 func letterItem(h deadletter.Head) Item {
 	i := Item{Subject: deliverySubject(h.Key), Title: h.Delivery, State: stateDeadLetter, Since: h.KeptAt, Error: h.Reason, Name: gateOf(h.Key)}
-	i.noteLetter()
+	i.Actions = []Action{Erase}
+	i.Note = "The store keeps the message as a dead letter, until you erase it or it expires."
+	if h.Provisional {
+		i.Note = "The store keeps a copy of the message until it is handled, in case the broker deletes it."
+	}
 	return i
 }
 
-// noteLetter says that the store has the body of a delivery.
-func (i *Item) noteLetter() {
-	i.addNote("The store keeps the message as a dead letter, until you erase it or it expires.")
-	i.Actions = append(i.Actions, Erase)
+// addLetter says that the store has the body of a delivery.
+func (i *Item) addLetter(letter Item) {
+	i.addNote(letter.Note)
+	i.Actions = append(i.Actions, letter.Actions...)
 }
 
 func deadLetters(l *look, f Filter) part {
@@ -181,7 +189,10 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 	for _, h := range heads {
 		kept := Entry{
 			At: h.KeptAt, Subject: deliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
-			Detail: plural(h.Size, "byte") + " with its headers", Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
+			Detail: plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
+		}
+		if h.Provisional {
+			kept.Detail += ", provisional: the broker may deliver it again"
 		}
 		if h.IsPartial() {
 			kept.Detail += ", not all stored: the broker was not told"
@@ -197,7 +208,7 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 		if err != nil {
 			return err
 		}
-		read += h.Size
+		read += h.Stored
 		kept.Payload = content.Body
 		t.add(kept)
 		if headers := formatHeaders(content); len(headers) > 0 {

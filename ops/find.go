@@ -134,7 +134,7 @@ func (l *look) findDeliveries(ctx context.Context, id string) (items []Item, err
 func withLetters(items, letters []Item) []Item {
 	for _, letter := range letters {
 		if at := slices.IndexFunc(items, func(i Item) bool { return i.Subject == letter.Subject }); at >= 0 {
-			items[at].noteLetter()
+			items[at].addLetter(letter)
 		} else {
 			items = append(items, letter)
 		}

@@ -172,7 +172,7 @@ func (l *look) readDelivery(ctx context.Context, key string) (d delivery, err er
 		return d, &UnknownSubjectError{Subject: deliverySubject(key)}
 	}
 	if len(d.letters) > 0 {
-		d.item.noteLetter()
+		d.item.addLetter(letterItem(d.letters[0]))
 	}
 	return d, nil
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -21,6 +22,7 @@ import (
 var letterCases = []Case{
 	{"evidence", "dead_letters_come_back_byte_by_byte", operationsNeeds, withLetters(readLettersBack)},
 	{"evidence", "dead_letters_are_erased_and_expire", operationsNeeds, withLetters(eraseLetters)},
+	{"evidence", "provisional_letters_end_with_their_failure", append([]Need{NeedAnswers, NeedTransactions, NeedRetention}, operationsNeeds...), withLetters(keepProvisionally)},
 	{"evidence", "failed_attempts_count_until_the_answer", append([]Need{NeedAnswers, NeedTransactions, NeedRetention}, operationsNeeds...), withLetters(countFailures)},
 }
 
@@ -68,6 +70,13 @@ func (l letterTest) keep(id string, c deadletter.Content, keepFor time.Duration)
 	l.must("keep a dead letter", err)
 }
 
+func (l letterTest) answer(id string) {
+	l.Helper()
+	l.must("answer", l.operator.backend.(store.Transactor).Atomically(l.Context(), func(ctx context.Context, tx store.Backend) error {
+		return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "orders", ID: id, PublishedNow: true}, Answer: []byte("1")})
+	}))
+}
+
 func letterSubject(id string) countersign.Subject {
 	return countersign.NewSubject(countersign.DeliverySubject, "orders:"+id)
 }
@@ -109,6 +118,9 @@ func readLettersBack(l letterTest) {
 	for _, c := range want {
 		l.keep("a\nb", c, 0)
 	}
+	redelivered := want[2]
+	redelivered.Headers = headers
+	l.keep("a\nb", redelivered, 0)
 	l.keep("a", deadletter.Content{Body: []byte("another message")}, 0)
 	got, err := ops.ReadDeadLetters(l.Context(), l.operator, letterSubject("a\nb"))
 	l.must("ReadDeadLetters", err)
@@ -155,6 +167,43 @@ func eraseLetters(l letterTest) {
 	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("comes again"), letterSubject("erased too"))
 }
 
+func keepProvisionally(l letterTest) {
+	ctx := l.Context()
+	provisional := func(handler, id string) {
+		origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Delivery: "d", Provisional: true, Handler: handler}
+		_, err := l.consumer.KeepLetter(ctx, deadletter.Letter{Origin: origin})
+		l.must("keep a provisional letter", err)
+	}
+	for _, id := range []string{"answered", "failing", "forgotten", "given up"} {
+		provisional("orders", id)
+	}
+	for _, id := range []string{"dropped", "proved", "waiting"} {
+		provisional("", id)
+	}
+	l.keep("given up", deadletter.Content{}, 0)
+	provisional("orders", "given up") // it was published again
+	l.answer("given up")
+	l.answer("answered")
+	_, err := l.consumer.DeleteFailure(ctx, deadletter.Message{Handler: "orders", ID: "forgotten"}, deadletter.Operator{})
+	l.must("forget a failure", err)
+	l.must("drop a letter", l.consumer.DeleteProvisional(ctx, "orders:dropped"))
+	_, err = l.operator.AdmitDelivery(ctx, ack.AdmitDelivery{
+		Key: "orders:proved", Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.Reproducible, Lease: time.Minute},
+		Steps: []ack.Step{{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}, {Event: ack.Acknowledging}},
+	})
+	l.must("AdmitDelivery", err)
+	left := []countersign.Subject{letterSubject("failing"), letterSubject("given up"), letterSubject("waiting")}
+	l.expectListed(ops.Filter{State: "dead_letter"}, left...)
+
+	l.db.clock.pass(2 * time.Hour)
+	_, err = retention.PruneAll(ctx, l.operator.backend.(retention.Store), retention.Policy{Answers: time.Hour}, nil)
+	l.must("PruneAll", err)
+	l.expectListed(ops.Filter{State: "dead_letter"}, left...)
+	if _, next, err := l.consumer.ListLetters(ctx, deadletter.Page{Limit: len(left) + 1}); next != "" || err != nil {
+		l.Errorf("pruning has left the letter of a message that was handled: %q, %v", next, err)
+	}
+}
+
 func countFailures(l letterTest) {
 	ctx := l.Context()
 	subject := func(id string) countersign.Subject {
@@ -180,9 +229,7 @@ func countFailures(l letterTest) {
 	l.expectListed(ops.Filter{})
 
 	l.db.clock.pass(2 * time.Hour)
-	l.must("answer", l.operator.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-		return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "orders", ID: "heals", PublishedNow: true}, Answer: []byte("1")})
-	}))
+	l.answer("heals")
 	if n, err := fail("heals"); n != 0 || err != nil {
 		l.Errorf("a failure after the answer: want 0, got %d, %v", n, err)
 	}

@@ -9,13 +9,14 @@ import (
 const (
 	inLetterBytes   = "evidence/dead_letters_come_back_byte_by_byte"
 	inLetterErasure = "evidence/dead_letters_are_erased_and_expire"
+	inProvisional   = "evidence/provisional_letters_end_with_their_failure"
 	inFailures      = "evidence/failed_attempts_count_until_the_answer"
 )
 
 // brokenLetters has the faults whose fields are set.
 type brokenLetters struct {
 	deadletter.Store
-	dropsHeaders, erasesNothing, forgetsFailures bool
+	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures bool
 }
 
 // asFault returns a fault that hands out the broken store instead of the sound one.
@@ -42,6 +43,9 @@ func (l brokenLetters) KeepLetter(ctx context.Context, letter deadletter.Letter)
 	if l.dropsHeaders {
 		letter.Content.Headers = nil
 	}
+	if l.keepsForGood {
+		letter.Provisional = false
+	}
 	return l.Store.KeepLetter(ctx, letter)
 }
 
@@ -61,6 +65,7 @@ func (l brokenLetters) CountFailure(ctx context.Context, m deadletter.Message, r
 
 var letterMutants = []mutant{
 	{"a dead letter has no headers", inLetterBytes, brokenLetters{dropsHeaders: true}.asFault()},
+	{"no dead letter is provisional", inProvisional, brokenLetters{keepsForGood: true}.asFault()},
 	{"erases no dead letters", inLetterErasure, brokenLetters{erasesNothing: true}.asFault()},
 	{"counts no failed attempts", inFailures, brokenLetters{forgetsFailures: true}.asFault()},
 }

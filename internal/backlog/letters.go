@@ -54,7 +54,8 @@ func (t *gateTally) addFailure(f deadletter.Failure, now time.Time) {
 	}
 }
 
-// readLetters counts the dead letters. They are no further failures: each belongs to a delivery that was refused or given up.
+// readLetters counts the dead letters. They are no further failures: each belongs to a delivery that was refused, was given up,
+// or has stopped coming.
 func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gates *gateTallies) error {
 	page := deadletter.Page{Limit: ack.MaxPageLimit}
 	heads, err := ask(ctx, r, func(ctx context.Context) (heads []deadletter.Head, err error) {
@@ -63,6 +64,9 @@ func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gate
 	})
 	gates.isCut = gates.isCut || page.After != ""
 	for _, h := range heads {
+		if h.Provisional && r.report.Now.Sub(h.KeptAt) <= LongestSilence { // its message still comes
+			continue
+		}
 		for _, t := range gates.of(h.Key) {
 			t.letters++
 		}

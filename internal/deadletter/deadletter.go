@@ -12,11 +12,13 @@ import (
 
 // A Store keeps dead letters and failed attempts. Only ReadLetter returns a part of a message.
 type Store interface {
-	// KeepLetter stores a letter of any size, and returns its id. The same content under the same key is one letter, so the request can
-	// be repeated after any error. A large letter takes several transactions, and is partial until the last one.
+	// KeepLetter stores a letter of any size, and returns its id. Contents under one key that differ only in their headers are one
+	// letter, so the request can be repeated after any error. A letter that is not provisional never becomes so. A large letter takes
+	// several transactions, and is partial until the last one.
 	KeepLetter(ctx context.Context, l Letter) (id string, err error)
 
-	// ListLetters returns a page of letters in the order of their keys. The page's Name is a whole key of the ledger.
+	// ListLetters returns a page of letters in the order of their keys. The page's Name is a whole key of the ledger. A page
+	// before the last can be empty.
 	ListLetters(ctx context.Context, p Page) (heads []Head, next string, err error)
 
 	// FindLetters returns letters by their MessageID.
@@ -25,6 +27,12 @@ type Store interface {
 	// ReadLetter returns the content of a letter. It is not found if the letter is partial, or has been deleted.
 	ReadLetter(ctx context.Context, h Head) (c Content, found bool, err error)
 
+	// DeleteProvisional deletes the provisional letters with a key.
+	DeleteProvisional(ctx context.Context, key string) error
+
+	// SweepLetters looks at a page of provisional letters, and deletes those whose messages were handled. It returns how many it has left.
+	SweepLetters(ctx context.Context, p Page) (left int, next string, err error)
+
 	// EraseDelivery deletes the letters and the refused deliveries with a key, and the reason in its evidence. It reports whether
 	// the key has any record.
 	EraseDelivery(ctx context.Context, key string, by Operator) (found bool, err error)
@@ -32,7 +40,8 @@ type Store interface {
 	// CountFailure adds a failed attempt, and returns how many the message has had. If it has an answer, that is 0.
 	CountFailure(ctx context.Context, m Message, reason string) (attempts int, err error)
 
-	// DeleteFailure deletes the count of a message, and reports whether there was one. With an operator, the audit log gets an erasure.
+	// DeleteFailure deletes the count of a message and its provisional letters, and reports whether there were any. With an operator,
+	// the audit log gets an erasure.
 	DeleteFailure(ctx context.Context, m Message, by Operator) (found bool, err error)
 
 	// SweepFailures looks at a page of counts, and deletes those of messages that have an answer. It returns how many it has left.
@@ -46,7 +55,7 @@ type Store interface {
 	FindFailures(ctx context.Context, m Match) ([]Failure, error)
 }
 
-// A Letter is a message that is about to leave its broker without having been handled.
+// A Letter is a message that can leave its broker without having been handled.
 type Letter struct {
 	Origin
 	Content Content
@@ -61,7 +70,15 @@ type Origin struct {
 	Reason        string // redacted
 	SchemaVersion uint32
 	PublishedAt   time.Time
+
+	// Provisional says that the broker still delivers the message, but can delete it at any time. No read finds such a letter after
+	// the message was handled: it has an answer of Handler under MessageID, or without a Handler, its evidence allows the acknowledgment.
+	Provisional bool
+	Handler     string
 }
+
+// Message returns the name of the answer that makes a provisional letter obsolete.
+func (o Origin) Message() Message { return Message{Handler: o.Handler, ID: o.MessageID} }
 
 // Content is what is needed to publish a message again. All of its fields can have any bytes.
 type Content struct {
@@ -81,15 +98,15 @@ type Header struct {
 // A Head is a stored letter without its content.
 type Head struct {
 	Origin
-	ID        string // a hash of the content
-	Size      int    // of the encoded content, in bytes
-	Stored    int    // how many of these bytes are stored
+	ID        string // a hash of the content without its headers
+	BodySize  int    // in bytes
+	Stored    int    // how many bytes are stored: first the body, and then at once the rest
 	KeptAt    time.Time
 	ExpiresAt time.Time // zero is never
 }
 
 // IsPartial reports whether some of the content is not stored yet. The broker then still has the message.
-func (h Head) IsPartial() bool { return h.Stored < h.Size }
+func (h Head) IsPartial() bool { return h.Stored <= h.BodySize }
 
 // A Message is named like its answer.
 type Message struct{ Handler, ID string }

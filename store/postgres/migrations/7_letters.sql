@@ -6,26 +6,31 @@ CREATE TABLE {s}.dead_letters (
   reason         text COLLATE "C",
   schema_version bigint NOT NULL,
   published_at   bigint,
-  size           bigint NOT NULL,
+  body_size      bigint NOT NULL,
   stored_size    bigint NOT NULL,
   kept_at        bigint NOT NULL,
   expires_at     bigint,
+  provisional    bigint,
+  handler        text COLLATE "C",
   PRIMARY KEY (message_key, letter_id)
 );
 CREATE INDEX dead_letters_message ON {s}.dead_letters (message_id, message_key, letter_id);
 CREATE INDEX dead_letters_expires ON {s}.dead_letters (expires_at, message_key, letter_id) WHERE expires_at IS NOT NULL;
-COMMENT ON TABLE {s}.dead_letters IS 'Messages that have left their broker without being handled, and had no other dead-letter destination. Their content is in dead_letter_parts.';
+CREATE INDEX dead_letters_provisional ON {s}.dead_letters (provisional, message_key, letter_id) WHERE provisional IS NOT NULL;
+COMMENT ON TABLE {s}.dead_letters IS 'Messages that could not be handled, and that their broker does not keep, or may delete. Their content is in dead_letter_parts.';
 COMMENT ON COLUMN {s}.dead_letters.message_key IS 'as in evidence and refused_deliveries';
-COMMENT ON COLUMN {s}.dead_letters.letter_id IS 'a hash of the content';
+COMMENT ON COLUMN {s}.dead_letters.letter_id IS 'a hash of the content without its headers';
 COMMENT ON COLUMN {s}.dead_letters.message_id IS 'the message''s key, or without one the broker''s id';
 COMMENT ON COLUMN {s}.dead_letters.delivery IS 'the broker''s id';
 COMMENT ON COLUMN {s}.dead_letters.reason IS 'why it was given up';
 COMMENT ON COLUMN {s}.dead_letters.schema_version IS 'of the message';
 COMMENT ON COLUMN {s}.dead_letters.published_at IS 'Unix time in µs';
-COMMENT ON COLUMN {s}.dead_letters.size IS 'of the content, in bytes';
-COMMENT ON COLUMN {s}.dead_letters.stored_size IS 'how many of these bytes are stored. If some are missing, the broker has not been told';
+COMMENT ON COLUMN {s}.dead_letters.body_size IS 'in bytes';
+COMMENT ON COLUMN {s}.dead_letters.stored_size IS 'how many bytes of the content are stored. It is whole if that is more than body_size';
 COMMENT ON COLUMN {s}.dead_letters.kept_at IS 'when it came last. Unix time in µs';
 COMMENT ON COLUMN {s}.dead_letters.expires_at IS 'when the letter can be deleted; null is never. Unix time in µs';
+COMMENT ON COLUMN {s}.dead_letters.provisional IS '1 if the broker was asked to deliver it again. Then the row does not count once the message is handled, and is deleted later';
+COMMENT ON COLUMN {s}.dead_letters.handler IS 'of ack.Once, if the letter is provisional';
 
 CREATE TABLE {s}.dead_letter_parts (
   message_key text COLLATE "C" NOT NULL,
@@ -34,7 +39,7 @@ CREATE TABLE {s}.dead_letter_parts (
   bytes       bytea NOT NULL,
   PRIMARY KEY (message_key, letter_id, start)
 );
-COMMENT ON TABLE {s}.dead_letter_parts IS 'The content of dead_letters, in pieces: a line of JSON with the subject, the keys and the headers in base64, and then the body. It can have personal data.';
+COMMENT ON TABLE {s}.dead_letter_parts IS 'The content of dead_letters, in pieces: the body, and then JSON with the subject, the keys and the headers in base64. It can have personal data.';
 COMMENT ON COLUMN {s}.dead_letter_parts.message_key IS 'as in dead_letters';
 COMMENT ON COLUMN {s}.dead_letter_parts.start IS 'the position of the first byte in the content, from 0';
 

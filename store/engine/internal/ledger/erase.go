@@ -17,8 +17,8 @@ import (
 // erasedReason replaces the reason in a record, because a terminal failure must have one.
 const erasedReason = "erased"
 
-// lettersErasedAtOnce limits a transaction. A sender can use one key for any number of messages.
-const lettersErasedAtOnce = 20
+// lettersDeletedAtOnce limits a transaction. A sender can use one key for any number of messages.
+const lettersDeletedAtOnce = 20
 
 var lockLettersOfKey = lettersOfKey.Locked()
 
@@ -53,7 +53,7 @@ type deliveryErasure struct{ hasEvidence, hasErased, hasMore bool }
 func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, error) {
 	evidence := lockEvidence.Find(schema.EvidenceRow{Key: key})
 	heads := lockLettersOfKey.Find(deadletter.Head{Origin: deadletter.Origin{Key: key}})
-	heads.Limit = lettersErasedAtOnce
+	heads.Limit = lettersDeletedAtOnce
 	if err := tx.Read(ctx, &evidence.Read, &heads.Read); err != nil {
 		return deliveryErasure{}, err
 	}
@@ -71,7 +71,7 @@ func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, 
 	step := deliveryErasure{
 		hasEvidence: evidence.Found.Len() > 0,
 		hasErased:   len(cleared)+heads.Found.Len()+refused > 0,
-		hasMore:     heads.Found.Len() == lettersErasedAtOnce,
+		hasMore:     heads.Found.Len() == lettersDeletedAtOnce,
 	}
 	return step, tx.Write(ctx, schema.EvidenceTable.Put(cleared...).Write)
 }

@@ -80,7 +80,7 @@ func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by dea
 		return false, err
 	}
 	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) (err error) {
-		found, err = DeleteFailureOf(ctx, tx, m)
+		found, err = DeleteFailuresOf(ctx, tx, m)
 		if err != nil || !found || !isErasure {
 			return err
 		}
@@ -89,13 +89,20 @@ func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by dea
 	return found && err == nil, err
 }
 
-// DeleteFailureOf deletes the count of a message, and reports whether there was one.
-func DeleteFailureOf(ctx context.Context, tx driver.Tx, m deadletter.Message) (found bool, err error) {
-	known := lockFailure.Find(deadletter.Failure{Message: m})
+// DeleteFailuresOf deletes the counts of messages and their provisional letters, and reports whether there were any.
+func DeleteFailuresOf(ctx context.Context, tx driver.Tx, messages ...deadletter.Message) (found bool, err error) {
+	known := lockFailure.Find()
+	for _, m := range messages {
+		known.Add(deadletter.Failure{Message: m})
+	}
 	if err := tx.Read(ctx, &known.Read); err != nil {
 		return false, err
 	}
-	return known.Found.Len() > 0, tx.Write(ctx, schema.FailureTable.Delete(known.Rows()...).Write)
+	provisional, err := deleteProvisionalOf(ctx, tx, messages)
+	if err != nil {
+		return false, err
+	}
+	return known.Found.Len()+provisional > 0, tx.Write(ctx, schema.FailureTable.Delete(known.Rows()...).Write)
 }
 
 // ListFailures implements [deadletter.Store].

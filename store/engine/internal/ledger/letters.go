@@ -16,13 +16,8 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
-)
-
-// Brokers take larger messages than MongoDB takes documents, or than an import takes lines.
-const (
-	partBytes   = 512 << 10
-	partsAtOnce = 8 // in one transaction or read
 )
 
 var (
@@ -32,7 +27,6 @@ var (
 	lettersOfMessage = schema.LetterTable.Query("message_id", "")
 	lettersFrom      = schema.LetterTable.Query("", "message_id")
 	lettersByExpiry  = schema.LetterTable.Query("", "expires_at message_key letter_id")
-	partsAfter       = schema.LetterPartTable.Query("message_key letter_id", "start")
 )
 
 // letters implements [deadletter.Store]. It is a type of its own, because a method of [Ledger] would be one of every backend.
@@ -44,18 +38,17 @@ func (l letters) KeepLetter(ctx context.Context, letter deadletter.Letter) (stri
 	if err := checkOrigin(letter.Origin); err != nil {
 		return "", err
 	}
-	content := encodeContent(letter.Content)
-	head := deadletter.Head{Origin: letter.Origin, ID: letterID(content), Size: len(content)}
-	for head.IsPartial() {
-		err := l.change(ctx, head.Key, func(ctx context.Context, tx driver.Tx) (err error) {
-			head, err = storeNextParts(ctx, tx, head, content, letter.KeepFor)
+	w := letterWrite{Letter: letter, id: letterID(letter.Content), envelope: encodeEnvelope(letter.Content)}
+	for isWhole := false; !isWhole; {
+		err := l.change(ctx, letter.Key, func(ctx context.Context, tx driver.Tx) (err error) {
+			isWhole, err = w.next(ctx, tx)
 			return err
 		})
 		if err != nil {
 			return "", err
 		}
 	}
-	return head.ID, nil
+	return w.id, nil
 }
 
 func checkOrigin(o deadletter.Origin) error {
@@ -63,6 +56,7 @@ func checkOrigin(o deadletter.Origin) error {
 		countersign.CheckIdentity("key", o.Key),
 		countersign.CheckIdentity("message's id", o.MessageID),
 		countersign.CheckIdentity("delivery", o.Delivery),
+		countersign.CheckText("handler's name", o.Handler, countersign.MaxIdentityBytes),
 		countersign.CheckText("reason", o.Reason, ack.MaxReasonBytes),
 	)
 }
@@ -72,59 +66,84 @@ func (l letters) change(ctx context.Context, key string, body func(ctx context.C
 	return txn.Run(ctx, l.db, body, func(err error) error { return &ack.UnknownOutcomeError{Key: key, Err: err} })
 }
 
-// storeNextParts writes the row of a letter and some of the parts that it lacks, and returns the row.
-func storeNextParts(ctx context.Context, tx driver.Tx, head deadletter.Head, content []byte, keepFor time.Duration) (deadletter.Head, error) {
+// A letterWrite is a letter on its way into the store.
+type letterWrite struct {
+	deadletter.Letter
+	id       string
+	envelope []byte
+}
+
+// next writes the row of the letter and some of the parts that it lacks. The envelope goes with the end of the body, because
+// another delivery of the message can have another one.
+func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err error) {
+	body := w.Content.Body
+	head := deadletter.Head{Origin: w.Origin, ID: w.id, BodySize: len(body)}
 	known := lockLetter.Find(head)
 	if err := tx.Read(ctx, &known.Read); err != nil {
-		return head, err
+		return false, err
 	}
 	now, err := tx.Now(ctx)
 	if err != nil {
-		return head, err
+		return false, err
 	}
 	head.KeptAt = eventrules.Microseconds(now)
-	if keepFor > 0 {
-		head.ExpiresAt = head.KeptAt.Add(keepFor)
+	if w.KeepFor > 0 {
+		head.ExpiresAt = head.KeptAt.Add(w.KeepFor)
 	}
 	row := schema.LetterTable.Insert() // if another process creates it meanwhile, the transaction is repeated
-	head.Stored = 0
 	for before := range known.Each {
 		row = schema.LetterTable.Put()
 		head.Stored = before.Stored
+		head.Provisional = head.Provisional && before.Provisional
 	}
 	parts := schema.LetterPartTable.Put()
-	for head.IsPartial() && parts.Len() < partsAtOnce {
-		end := min(head.Stored+partBytes, head.Size)
-		parts.Add(schema.LetterPartRow{Key: head.Key, Letter: head.ID, Start: head.Stored, Bytes: content[head.Stored:end]})
-		head.Stored = end
+	add := func(bytes []byte) {
+		for part := range slices.Chunk(bytes, partBytes) {
+			parts.Add(schema.LetterPartRow{Key: head.Key, Letter: head.ID, Start: head.Stored, Bytes: slices.Clone(part)})
+			head.Stored += len(part)
+		}
+	}
+	if head.Stored < len(body) {
+		add(body[head.Stored:min(head.Stored+partsAtOnce*partBytes, len(body))])
+	}
+	if head.Stored == len(body) {
+		add(w.envelope)
 	}
 	row.Add(head)
-	return head, tx.Write(ctx, row.Write, parts.Write)
+	return !head.IsPartial(), tx.Write(ctx, row.Write, parts.Write)
 }
 
 // ListLetters implements [deadletter.Store].
 func (l letters) ListLetters(ctx context.Context, p deadletter.Page) ([]deadletter.Head, string, error) {
+	query := lettersAfter
+	if p.Name != "" {
+		query = lettersOfKey
+	}
+	heads, next, err := l.readPage(ctx, query, p)
+	if err != nil {
+		return nil, "", err
+	}
+	kept, _, err := splitLetters(ctx, l.db, heads)
+	return kept, next, err
+}
+
+// readPage reads letters in the order of their keys.
+func (l letters) readPage(ctx context.Context, query *table.Query[deadletter.Head], p deadletter.Page) (heads []deadletter.Head, next string, err error) {
 	key, id, err := splitCursor(p.After)
 	if err := cmp.Or(err, countersign.CheckText("key", p.Name, countersign.MaxIdentityBytes)); err != nil {
 		return nil, "", err
 	}
-	after := deadletter.Head{Origin: deadletter.Origin{Key: key}, ID: id}
-	query := lettersAfter
-	if p.Name != "" {
-		after.Key = p.Name
-		query = lettersOfKey
-	}
-	found := query.Find(after)
+	found := query.Find(deadletter.Head{Origin: deadletter.Origin{Key: cmp.Or(p.Name, key), Provisional: true}, ID: id})
 	found.Limit = p.Limit
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return nil, "", err
 	}
-	heads := found.Rows()
-	if len(heads) < p.Limit {
-		return heads, "", nil
+	heads = found.Rows()
+	if len(heads) == p.Limit {
+		last := heads[len(heads)-1]
+		next = joinCursor(last.Key, last.ID)
 	}
-	last := heads[len(heads)-1]
-	return heads, joinCursor(last.Key, last.ID), nil
+	return heads, next, nil
 }
 
 // joinCursor returns the cursor of a row whose key has two ids. They can have any characters.
@@ -154,7 +173,9 @@ func (l letters) FindLetters(ctx context.Context, m deadletter.Match) ([]deadlet
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !strings.HasPrefix(h.MessageID, m.ID) }), nil
+	heads := slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !strings.HasPrefix(h.MessageID, m.ID) })
+	kept, _, err := splitLetters(ctx, l.db, heads)
+	return kept, err
 }
 
 // ReadLetter implements [deadletter.Store].
@@ -176,30 +197,6 @@ func (l letters) ReadLetter(ctx context.Context, h deadletter.Head) (deadletter.
 		}
 	}
 	return content, false, nil
-}
-
-// ReadContent reads the parts of a letter, and reports whether they are all of its content.
-func ReadContent(ctx context.Context, db driver.Reader, h deadletter.Head) (c deadletter.Content, isIntact bool, err error) {
-	var encoded []byte
-	for after := -1; ; {
-		parts := partsAfter.Find(schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: after})
-		parts.Limit = partsAtOnce
-		if err := db.Read(ctx, &parts.Read); err != nil {
-			return c, false, err
-		}
-		for part := range parts.Each {
-			encoded = append(encoded, part.Bytes...)
-			after = part.Start
-		}
-		if parts.Found.Len() < partsAtOnce {
-			break
-		}
-	}
-	if len(encoded) != h.Size || letterID(encoded) != h.ID {
-		return c, false, nil
-	}
-	c, err = decodeContent(encoded)
-	return c, err == nil, nil
 }
 
 // deleteLetters deletes letters that the transaction has locked.

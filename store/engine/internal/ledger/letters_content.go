@@ -1,16 +1,26 @@
 package ledger
 
 import (
-	"bytes"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"slices"
 
 	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// The content of a letter is stored as its envelope in one line of JSON, and then the body. This and [letterID] are stored format.
+// The content of a letter is stored as its body, and then its envelope in JSON. This and [letterID] are stored format.
+
+// Brokers take larger messages than MongoDB takes documents, or than an import takes lines.
+const (
+	partBytes   = 512 << 10
+	partsAtOnce = 8 // of a body, in one transaction or read
+)
+
+var partsAfter = schema.LetterPartTable.Query("message_key letter_id", "start")
 
 // An envelope has bytes instead of texts, because JSON would change what is not UTF-8.
 type envelope struct {
@@ -20,19 +30,18 @@ type envelope struct {
 	Headers  [][2][]byte `json:"headers,omitempty"` // names and values
 }
 
-func encodeContent(c deadletter.Content) []byte {
+func encodeEnvelope(c deadletter.Content) []byte {
 	e := envelope{Subject: []byte(c.Subject), Key: []byte(c.Key), OrderKey: c.OrderKey}
 	for _, h := range c.Headers {
 		e.Headers = append(e.Headers, [2][]byte{[]byte(h.Name), h.Value})
 	}
-	line, _ := json.Marshal(e) // bytes can always be encoded
-	return slices.Concat(line, []byte("\n"), c.Body)
+	encoded, _ := json.Marshal(e) // bytes can always be encoded
+	return encoded
 }
 
-func decodeContent(encoded []byte) (deadletter.Content, error) {
-	line, body, _ := bytes.Cut(encoded, []byte("\n"))
+func decodeContent(body, encodedEnvelope []byte) (deadletter.Content, error) {
 	var e envelope
-	if err := json.Unmarshal(line, &e); err != nil {
+	if err := json.Unmarshal(encodedEnvelope, &e); err != nil {
 		return deadletter.Content{}, err
 	}
 	c := deadletter.Content{Subject: string(e.Subject), Key: string(e.Key), OrderKey: e.OrderKey, Body: body}
@@ -42,7 +51,32 @@ func decodeContent(encoded []byte) (deadletter.Content, error) {
 	return c, nil
 }
 
-func letterID(encoded []byte) string {
-	sum := sha256.Sum256(encoded)
-	return hex.EncodeToString(sum[:16])
+// letterID leaves out the headers, because brokers change some with each delivery.
+func letterID(c deadletter.Content) string {
+	body := sha256.Sum256(c.Body)
+	return digest.Of("countersign/letter/v1", c.Subject, c.Key, string(c.OrderKey), hex.EncodeToString(body[:]))[:32]
+}
+
+// ReadContent reads the parts of a letter, and reports whether they are all of its content.
+func ReadContent(ctx context.Context, db driver.Reader, h deadletter.Head) (c deadletter.Content, isIntact bool, err error) {
+	var all []byte
+	for after := -1; ; {
+		parts := partsAfter.Find(schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: after})
+		parts.Limit = partsAtOnce
+		if err := db.Read(ctx, &parts.Read); err != nil {
+			return c, false, err
+		}
+		for part := range parts.Each {
+			all = append(all, part.Bytes...)
+			after = part.Start
+		}
+		if parts.Found.Len() < partsAtOnce {
+			break
+		}
+	}
+	if len(all) != h.Stored || h.BodySize < 0 || h.BodySize > len(all) {
+		return c, false, nil
+	}
+	c, damage := decodeContent(all[:h.BodySize:h.BodySize], all[h.BodySize:])
+	return c, damage == nil && letterID(c) == h.ID, nil
 }

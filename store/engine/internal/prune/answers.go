@@ -3,7 +3,9 @@ package prune
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -33,6 +35,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		gone := schema.AnswerTable.Delete()
+		var messages []deadletter.Message
 		through := map[string]schema.AnswerRow{}
 		known := lockAnswer.Find()
 		for row := range found.Each {
@@ -40,10 +43,14 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 				continue
 			}
 			gone.Add(row)
+			messages = append(messages, deadletter.Message{Handler: row.Handler, ID: row.ID})
 			if _, asked := through[row.Handler]; !asked {
 				through[row.Handler] = schema.PrunedRow(row.Handler, cut)
 				known.Add(through[row.Handler])
 			}
+		}
+		if _, err := ledger.DeleteFailuresOf(ctx, tx, messages...); err != nil { // only the answers say that they are obsolete
+			return err
 		}
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err

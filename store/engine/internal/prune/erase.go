@@ -40,7 +40,7 @@ func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (foun
 		if !found {
 			return nil
 		}
-		if _, err := ledger.DeleteFailureOf(ctx, tx, deadletter.Message{Handler: req.Handler, ID: req.ID}); err != nil {
+		if _, err := ledger.DeleteFailuresOf(ctx, tx, deadletter.Message{Handler: req.Handler, ID: req.ID}); err != nil {
 			return err
 		}
 		row := read.Row(0)

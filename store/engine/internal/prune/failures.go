@@ -16,3 +16,9 @@ func (p *pruning) failures(ctx context.Context) (end bool, err error) {
 	p.next.Name, err = ledger.PruneFailures(ctx, p.ledger, p.next.Name, cut)
 	return p.next.Name == "", err
 }
+
+// provisionalLetters deletes the bodies of messages that have failed and were handled later, with any policy.
+func (p *pruning) provisionalLetters(ctx context.Context) (end bool, err error) {
+	p.next.Name, err = ledger.PruneProvisional(ctx, p.ledger, p.next.Name)
+	return p.next.Name == "", err
+}

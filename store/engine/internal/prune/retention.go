@@ -53,7 +53,7 @@ type pruning struct {
 var parts = []func(*pruning, context.Context) (end bool, err error){
 	(*pruning).answers, (*pruning).inbox, (*pruning).effects, (*pruning).jobs, (*pruning).evidence, (*pruning).states, (*pruning).pages,
 	(*pruning).reservedOwners,
-	(*pruning).steps, (*pruning).calls, (*pruning).failures,
+	(*pruning).steps, (*pruning).calls, (*pruning).failures, (*pruning).provisionalLetters,
 }
 
 // Prune implements [retention.Store].

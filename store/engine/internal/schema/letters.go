@@ -24,14 +24,17 @@ var (
 			table.Optional("reason", &r.Reason),
 			table.Required("schema_version", &r.SchemaVersion),
 			table.Optional("published_at", &r.PublishedAt),
-			table.Required("size", &r.Size),
+			table.Required("body_size", &r.BodySize),
 			table.Required("stored_size", &r.Stored),
 			table.Required("kept_at", &r.KeptAt),
 			table.Optional("expires_at", &r.ExpiresAt),
+			table.Optional("provisional", &r.Provisional),
+			table.Optional("handler", &r.Handler),
 		}
 	},
 		table.Index{Name: "dead_letters_message", Columns: "message_id message_key letter_id"},
-		table.Index{Name: "dead_letters_expires", Columns: "expires_at message_key letter_id"})
+		table.Index{Name: "dead_letters_expires", Columns: "expires_at message_key letter_id"},
+		table.Index{Name: "dead_letters_provisional", Columns: "provisional message_key letter_id"})
 	LetterPartTable = table.New("dead_letter_parts", func(r *LetterPartRow) []table.Column {
 		return []table.Column{
 			table.Key("message_key", &r.Key),

@@ -31,7 +31,7 @@ func (v *verifier) letters(ctx context.Context) error {
 			return err
 		}
 		if !isIntact {
-			v.wrong(0, "dead_letter_content", letterName(head.Key, head.ID), "its parts are not the %d bytes that were stored", head.Size)
+			v.wrong(0, "dead_letter_content", letterName(head.Key, head.ID), "its parts are not the %d bytes that were stored", head.Stored)
 		}
 	}
 }

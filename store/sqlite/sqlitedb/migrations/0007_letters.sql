@@ -1,23 +1,26 @@
 CREATE TABLE {p}dead_letters (
-  -- Messages that have left their broker without being handled, and had no other dead-letter destination. Their content is in dead_letter_parts.
+  -- Messages that could not be handled, and that their broker does not keep, or may delete. Their content is in dead_letter_parts.
   message_key    TEXT NOT NULL, -- as in evidence and refused_deliveries
-  letter_id      TEXT NOT NULL, -- a hash of the content
+  letter_id      TEXT NOT NULL, -- a hash of the content without its headers
   message_id     TEXT NOT NULL, -- the message's key, or without one the broker's id
   delivery       TEXT NOT NULL, -- the broker's id
   reason         TEXT, -- why it was given up
   schema_version INTEGER NOT NULL, -- of the message
   published_at   INTEGER, -- Unix time in µs
-  size           INTEGER NOT NULL, -- of the content, in bytes
-  stored_size    INTEGER NOT NULL, -- how many of these bytes are stored. If some are missing, the broker has not been told
+  body_size      INTEGER NOT NULL, -- in bytes
+  stored_size    INTEGER NOT NULL, -- how many bytes of the content are stored. It is whole if that is more than body_size
   kept_at        INTEGER NOT NULL, -- when it came last. Unix time in µs
   expires_at     INTEGER, -- when the letter can be deleted; null is never. Unix time in µs
+  provisional    INTEGER, -- 1 if the broker was asked to deliver it again. Then the row does not count once the message is handled, and is deleted later
+  handler        TEXT, -- of ack.Once, if the letter is provisional
   PRIMARY KEY (message_key, letter_id)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX {p}dead_letters_message ON {p}dead_letters (message_id, message_key, letter_id);
 CREATE INDEX {p}dead_letters_expires ON {p}dead_letters (expires_at, message_key, letter_id) WHERE expires_at IS NOT NULL;
+CREATE INDEX {p}dead_letters_provisional ON {p}dead_letters (provisional, message_key, letter_id) WHERE provisional IS NOT NULL;
 
 CREATE TABLE {p}dead_letter_parts (
-  -- The content of dead_letters, in pieces: a line of JSON with the subject, the keys and the headers in base64, and then the body. It can have personal data.
+  -- The content of dead_letters, in pieces: the body, and then JSON with the subject, the keys and the headers in base64. It can have personal data.
   message_key TEXT NOT NULL, -- as in dead_letters
   letter_id   TEXT NOT NULL,
   start       INTEGER NOT NULL, -- the position of the first byte in the content, from 0

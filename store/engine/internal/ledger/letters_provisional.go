@@ -1,0 +1,130 @@
+package ledger
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// A provisional letter is obsolete once its message has been handled. As with counts of failures, whoever handles it knows nothing of
+// that. Reads leave those letters out, and sweeps delete them. So does whoever deletes or erases an answer.
+
+var provisionalAfter = schema.LetterTable.Query("provisional", "message_key letter_id")
+
+// splitLetters tells the letters that count from the obsolete ones.
+func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head) (kept, obsolete []deadletter.Head, err error) {
+	answers := answerHeads.Find()
+	records := evidenceOf.Find()
+	for _, h := range heads {
+		switch {
+		case !h.Provisional:
+		case h.Handler != "":
+			answers.Add(answerOf(h.Message()))
+		default:
+			records.Add(schema.EvidenceRow{Key: h.Key})
+		}
+	}
+	if answers.LookUps.Len()+records.LookUps.Len() == 0 {
+		return heads, nil, nil
+	}
+	if err := db.Read(ctx, &answers.Read, &records.Read); err != nil {
+		return nil, nil, err
+	}
+	isAnswered := map[deadletter.Message]bool{}
+	for a := range answers.Each {
+		isAnswered[deadletter.Message{Handler: a.Handler, ID: a.ID}] = true
+	}
+	isProved := map[string]bool{}
+	for row := range records.Each {
+		record, damage := row.Decode(time.Time{}) // Verify reports it
+		isProved[row.Key] = damage == nil && (record.State == ack.Acknowledged || ack.Decide(record).Acknowledge)
+	}
+	for _, h := range heads {
+		if h.Provisional && (isAnswered[h.Message()] || h.Handler == "" && isProved[h.Key]) {
+			obsolete = append(obsolete, h)
+		} else {
+			kept = append(kept, h)
+		}
+	}
+	return kept, obsolete, nil
+}
+
+// SweepLetters implements [deadletter.Store].
+func (l letters) SweepLetters(ctx context.Context, p deadletter.Page) (left int, next string, err error) {
+	heads, next, err := l.readPage(ctx, provisionalAfter, p)
+	if err != nil {
+		return 0, "", err
+	}
+	kept, obsolete, err := splitLetters(ctx, l.db, heads)
+	if err != nil {
+		return 0, "", err
+	}
+	for some := range slices.Chunk(obsolete, lettersDeletedAtOnce) {
+		err := l.change(ctx, "pruning", func(ctx context.Context, tx driver.Tx) error {
+			_, err := deleteIfProvisional(ctx, tx, some)
+			return err
+		})
+		if err != nil {
+			return 0, "", err
+		}
+	}
+	return len(kept), next, nil
+}
+
+// PruneProvisional looks at a page of provisional letters after a cursor, and deletes the obsolete ones. next is empty after the last page.
+func PruneProvisional(ctx context.Context, l *Ledger, after string) (next string, err error) {
+	_, next, err = letters{l}.SweepLetters(ctx, deadletter.Page{After: after, Limit: ack.DefaultPageLimit})
+	return next, err
+}
+
+// DeleteProvisional implements [deadletter.Store].
+func (l letters) DeleteProvisional(ctx context.Context, key string) error {
+	if err := countersign.CheckIdentity("key", key); err != nil {
+		return err
+	}
+	found := lettersOfKey.Find(deadletter.Head{Origin: deadletter.Origin{Key: key}})
+	if err := l.db.Read(ctx, &found.Read); err != nil || found.Found.Len() == 0 {
+		return err
+	}
+	return l.change(ctx, key, func(ctx context.Context, tx driver.Tx) error {
+		_, err := deleteIfProvisional(ctx, tx, found.Rows())
+		return err
+	})
+}
+
+// deleteProvisionalOf deletes the provisional letters of messages of ack.Once, and returns how many.
+func deleteProvisionalOf(ctx context.Context, tx driver.Tx, messages []deadletter.Message) (int, error) {
+	found := lettersOfMessage.Find()
+	isWanted := map[deadletter.Message]bool{}
+	isAsked := map[string]bool{}
+	for _, m := range messages {
+		isWanted[m] = true
+		if !isAsked[m.ID] {
+			isAsked[m.ID] = true
+			found.Add(deadletter.Head{Origin: deadletter.Origin{MessageID: m.ID}})
+		}
+	}
+	if err := tx.Read(ctx, &found.Read); err != nil {
+		return 0, err
+	}
+	return deleteIfProvisional(ctx, tx, slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !isWanted[h.Message()] }))
+}
+
+// deleteIfProvisional deletes those of the letters that are still provisional under their locks, and returns how many.
+func deleteIfProvisional(ctx context.Context, tx driver.Tx, heads []deadletter.Head) (int, error) {
+	if len(heads) == 0 {
+		return 0, nil
+	}
+	held := lockLetter.Find(heads...)
+	if err := tx.Read(ctx, &held.Read); err != nil {
+		return 0, err
+	}
+	gone := slices.DeleteFunc(held.Rows(), func(h deadletter.Head) bool { return !h.Provisional })
+	return len(gone), deleteLetters(ctx, tx, gone)
+}
