@@ -17,5 +17,7 @@
 //     that hangs or is slow does not keep other kinds behind its backlog.
 //   - An effect that keeps failing is parked with its reason. Then those behind it go on, and an operator
 //     decides what becomes of it: see [Operations]. A [Message] is tried again for as long as its error may pass.
+//   - An effect that kills its relay's process is soon published alone, so that it uses up only its own attempts.
+//     In the end it is parked, also if it is a [Message].
 //   - An effect with a time (NotBefore) is published after that time. It holds up no others.
 package relay

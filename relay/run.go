@@ -48,7 +48,7 @@ func (r *Relay) prepare(ctx context.Context) (*run, error) {
 		id = o.ID + "/" + id[:8]
 	}
 	o.Logger = o.Logger.With("relay", id)
-	claim := ClaimEffects{Relay: id, Kinds: o.Kinds, Lease: o.Lease, AttemptLimit: o.AttemptLimit, Wait: time.Minute}
+	claim := ClaimEffects{Relay: id, Kinds: o.Kinds, Lease: o.Lease, AttemptLimit: o.AttemptLimit, SeparateSuspects: true, Wait: time.Minute}
 	return &run{
 		Relay:    &prepared,
 		claim:    claim,

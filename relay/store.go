@@ -96,6 +96,16 @@ type ClaimEffects struct {
 	// AttemptLimit is after how many attempts an effect is parked. 0 is DefaultAttemptLimit. It does not count for a [Message].
 	AttemptLimit int
 
+	// SeparateSuspects keeps an effect that kills its process from using up the attempts of others. The claim leaves out
+	// the owners that must not run beside the leases that such claims hold on this store handle:
+	//
+	//   - After two attempts that have ended without any news, an effect begins when the previous one of that sort was
+	//     settled, or has run for a second.
+	//   - After three, or after one if its next attempt is the last, it runs alone.
+	//
+	// A [Relay] sets it.
+	SeparateSuspects bool
+
 	// Wait is how long to wait if there is nothing to publish. 0 does not wait.
 	Wait time.Duration
 }

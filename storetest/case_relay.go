@@ -25,6 +25,7 @@ var relayCases = []Case{
 	{Group: "relays", Name: "a_backlog_hides_no_other_kind", Needs: []Need{NeedOwners, NeedRelays}, Run: claimBehindBacklog},
 	{Group: "relays", Name: "a_users_receipts_stay_when_many_effects_are_settled", Needs: []Need{NeedOwners, NeedRelays}, Run: settleOddRun},
 	{Group: "relays", Name: "effects_have_one_relay_at_a_time", Needs: []Need{NeedOwners, NeedRelays}, Run: publishAtOnce},
+	{Group: "relays", Name: "effects_whose_relays_keep_dying_run_alone", Needs: []Need{NeedOwners, NeedRelays}, Run: separateSuspects},
 	{Group: "relays", Name: "waiting_relays_are_woken", Needs: []Need{NeedOwners, NeedRelays}, Run: waitForEffects},
 	{Group: "relays", Name: "receipts_commit_with_their_transaction", Needs: []Need{NeedOwners, NeedRelays, NeedTransactions}, Run: settleInTransactions},
 	{Group: "relays", Name: "malformed_requests_are_refused", Needs: []Need{NeedRelays}, Run: refuseRelays},

@@ -40,6 +40,7 @@ var relayMutants = []mutant{
 	{"settles only the first five effects", "relays/a_users_receipts_stay_when_many_effects_are_settled", sends(func(_ *broken, r *relay.SettleEffects) {
 		r.Results = r.Results[:min(len(r.Results), 5)]
 	})},
+	{"does not separate suspects", "relays/effects_whose_relays_keep_dying_run_alone", sends(func(_ *broken, r *relay.ClaimEffects) { r.SeparateSuspects = false })},
 	{"never parks", inRelays, sends(func(_ *broken, r *relay.ClaimEffects) { r.AttemptLimit = 1 << 30 })},
 	{"parks after a failure", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Park = r.Failed != "" })},
 	{"a failure is a release", inRelays, sends(func(_ *broken, r *relay.SettleEffects) { r.Failed = "" })},

@@ -51,6 +51,7 @@ func (l OwnerLease) Reason() string {
 func (l OwnerLease) Begin(first durable.Effect) OwnerLease {
 	if l.Relay != "" { // the relay has never said what it has published
 		l.Through, l.Relay = max(l.Through, l.Given), ""
+		l.LastError = countLostAttempt(l.LastError)
 	}
 	l.Kind = first.Kind
 	if l.EffectID != first.ID {

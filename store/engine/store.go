@@ -38,6 +38,7 @@ type Store struct {
 type storeBase struct {
 	handle  txn.Handle
 	process *processState
+	relays  owners.Isolation
 	keyring *seal.Keyring
 	target  transfer.Target
 	newer   func(context.Context) error // see [Options]
@@ -120,7 +121,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		Owners:       owners.New(h),
 		Events:       events.New(h, &process.events, sealer),
 		Queues:       jobs.New(h, &process.jobs, sealer),
-		Relays:       owners.NewRelays(h),
+		Relays:       owners.NewRelays(h, &base.relays),
 		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),

@@ -8,6 +8,7 @@
 //   - Each request of a batch sees what the earlier ones will write. A refused one writes nothing.
 //   - An owner with queued effects has a mark or a lease, by which relays find it: see outbox_routing.go.
 //   - One relay at a time holds an owner, and gets its queued effects in order, whatever their kinds.
+//   - An effect whose relays keep dying gets its lease only when no other is running: see outbox_isolation.go.
 //   - A large checkpoint of a projection is stored twice: whole, and in pages that can be ahead. See checkpoint.go.
 //   - An owner is open, then closed, then erased, and never goes back. Its row and its closing stay. Reads hide what an
 //     unfinished erasure has left.

@@ -15,13 +15,16 @@ import (
 
 var (
 	allMarks       = schema.MarkTable.Query("", "at")
-	allRelayLeases = schema.RelayLeaseTable.Query("", "at").Show("owner_key kind at")
+	allRelayLeases = schema.RelayLeaseTable.Query("", "at").Show(dueLeaseColumns)
 	relayLeaseOf   = schema.RelayLeaseTable.Query("owner_key", "")
 	ownerByKey     = schema.OwnerTable.Query("owner_key", "")
 	delayedByID    = schema.EffectByID.Show("owner_key effect_id accepted_at kind not_before phase")
 	moveEffect     = schema.OutboxTable.Setting("phase accepted_at")
 	firstQueued    = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id kind committed_at")
 )
+
+// dueLeaseColumns tell when an owner is due, and whether attempts of it were lost.
+const dueLeaseColumns = "owner_key kind at relay effect_id attempts last_error"
 
 // effectsNotice wakes relays.
 const effectsNotice = "effects"
@@ -35,12 +38,13 @@ type Relays struct {
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
 	shared     *txn.Shared
+	isolation  *Isolation
 	sweeps     sweeps
 	kinds      kindScanner
 }
 
-// NewRelays returns the outbox of a handle.
-func NewRelays(h *txn.Handle) *Relays {
+// NewRelays returns the outbox of a handle. A store and its transactions have the same isolation.
+func NewRelays(h *txn.Handle, isolation *Isolation) *Relays {
 	return &Relays{
 		db:         h.DB,
 		batcher:    txn.NewBatcher(h, executeRelays(h.Rows)),
@@ -49,6 +53,7 @@ func NewRelays(h *txn.Handle) *Relays {
 		changed:    h.Changed,
 		telemetry:  h.Telemetry,
 		shared:     h.Shared,
+		isolation:  isolation,
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -15,7 +16,7 @@ import (
 
 var (
 	marksOf       = schema.MarkTable.Query("kind", "")
-	relayLeasesOf = schema.RelayLeaseTable.Query("kind", "").Show("owner_key kind at")
+	relayLeasesOf = schema.RelayLeaseTable.Query("kind", "").Show(dueLeaseColumns)
 )
 
 // A candidate is an owner that can have something to publish.
@@ -30,6 +31,10 @@ type dueOwners struct {
 	byKind map[string][]int64         // likewise; an owner can be listed twice, and under several kinds
 	marks  map[int64][]schema.MarkRow // has a key for each owner of all
 
+	takenOver []int64 // those of all whose leases have lost attempts; an owner can be listed twice
+	aside     int     // how many of them were removed from all and byKind
+
+	now     time.Time     // the store's, at the last read
 	next    time.Duration // until others are due
 	hasMore bool          // the last read has found so many due rows that a larger page may find more
 }
@@ -98,6 +103,7 @@ func (d *dueOwners) read(ctx context.Context, db driver.Reader, kinds []string, 
 	if err != nil {
 		return err
 	}
+	d.now = now
 	var dueLeases, dueMarks int
 	for row := range leases.Each {
 		if row.At.After(now) {
@@ -106,6 +112,9 @@ func (d *dueOwners) read(ctx context.Context, db driver.Reader, kinds []string, 
 		}
 		dueLeases++
 		d.add(row.Owner, row.Kind)
+		if row.Begin(durable.Effect{ID: row.EffectID}).LostAttempts() > 0 {
+			d.takenOver = append(d.takenOver, row.Owner)
+		}
 	}
 	for row := range marks.Each {
 		if at := time.UnixMicro(row.At); at.After(now) {
@@ -140,9 +149,13 @@ func (d *dueOwners) choose(req relay.ClaimEffects) []candidate {
 	}
 	found := make([]candidate, len(owners))
 	for i, owner := range owners {
-		found[i] = candidate{owner: owner, marks: distinct(d.marks[owner])} // two pages can overlap
+		found[i] = d.candidate(owner)
 	}
 	return found
+}
+
+func (d *dueOwners) candidate(owner int64) candidate {
+	return candidate{owner: owner, marks: distinct(d.marks[owner])} // two pages can overlap
 }
 
 // spread takes each owner from the kind that has the most room left.

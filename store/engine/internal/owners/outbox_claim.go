@@ -39,7 +39,15 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if err != nil {
 			return nil, 0, err
 		}
-		found := due.choose(req)
+		found, err := r.choose(ctx, due, req)
+		if err != nil {
+			return nil, 0, err
+		}
+		canGrow := due.hasMore && limit < maxCandidates
+		if canGrow && due.aside > limit/2 { // suspects fill the page, and hide other owners
+			limit *= 4
+			continue
+		}
 		if len(found) == 0 {
 			return nil, due.next, nil
 		}
@@ -48,12 +56,14 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 			return nil, 0, err
 		}
 		asked := time.Now()
-		c := &effectClaim{request: req, storeID: id}
+		c := &effectClaim{request: req, storeID: id, isolation: r.isolation}
 		err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
 			return c.execute(ctx, tx, found)
 		})
+		if err != nil {
+			c.withdraw()
+		}
 		if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {
-			c.claimed = nil // what was claimed is rolled back
 			c.held = len(found)
 			err = nil
 		}
@@ -66,10 +76,18 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 			}
 			return c.claimed, due.next, nil
 		case c.held < len(found): // the others had nothing any more
-		case due.hasMore && limit < maxCandidates:
+		case canGrow:
 			limit *= 4
 		default:
 			return nil, lockedPause/2 + time.Duration(rand.Uint32())%lockedPause, nil
 		}
 	}
+}
+
+// choose returns the candidates of a claim.
+func (r *Relays) choose(ctx context.Context, due *dueOwners, req relay.ClaimEffects) ([]candidate, error) {
+	if req.SeparateSuspects {
+		return r.chooseSeparately(ctx, due, req)
+	}
+	return due.choose(req), nil
 }

@@ -19,8 +19,9 @@ var queuedWhole = schema.OutboxTable.Query("owner_key phase", "").With(func(q *d
 
 // An effectClaim is a transaction that leases owners to a relay.
 type effectClaim struct {
-	request relay.ClaimEffects
-	storeID string
+	request   relay.ClaimEffects
+	storeID   string
+	isolation *Isolation
 
 	// What the transaction has read.
 	now    time.Time
@@ -30,12 +31,12 @@ type effectClaim struct {
 
 	// Its result.
 	claimed []relay.Claimed
-	held    int // owners that somebody else has locked, or whose time has not quite come
+	held    int // owners that somebody else has locked, that may not run now, or whose time has not quite come
 }
 
 // execute is the body of the transaction. It begins afresh if the driver repeats it.
 func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candidate) error {
-	c.claimed = nil
+	c.withdraw()
 	c.held = 0
 	timers, err := c.lock(ctx, tx, found)
 	if err != nil {
@@ -145,8 +146,8 @@ func (c *effectClaim) queueTimers(timers []schema.EffectRow) (due driver.Write, 
 	return queued.Write, early
 }
 
-// lease leases the owners that have something for this relay, with their first effects. It returns those that it has not
-// looked at, because the effects of the others are large enough.
+// lease leases the owners that have something for this relay, with their first effects. It returns those that it leaves
+// as they are: because it has enough effects of others, or because theirs may not run now.
 func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, free []int64) (behind []int64, err error) {
 	queued := queuedWhole.Find()
 	queued.Limit = cmp.Or(c.request.Effects, relay.MaxEffects) + 1 // one more, if the first one is parked
@@ -166,21 +167,30 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 	isCut := queued.Cut()
 	if isCut {
 		n := slices.Index(free, last) + 1
-		behind = free[n:]
+		behind = slices.Clone(free[n:])
 		free = free[:n]
 	}
 	leased := map[string]int{} // owners, by kind
-	for _, owner := range free {
+	for i, owner := range free {
+		if len(c.claimed) == c.request.Owners {
+			return append(behind, free[i:]...), nil
+		}
 		req := c.request
-		if c.owners[owner].IsReserved() {
-			req.AttemptLimit = messageAttemptLimit(c.leases[owner], req.AttemptLimit)
+		if effects := byOwner[owner]; len(effects) > 0 && c.owners[owner].IsReserved() {
+			req.AttemptLimit = messageAttemptLimit(c.leases[owner].Begin(effects[0].Effect), req.AttemptLimit)
 		}
 		chosen := chooseEffects(c.leases[owner], byOwner[owner], isCut && owner == last, req, c.now)
 		if len(chosen.effects) > 0 { // the mark that has led here can have another kind
 			kind := chosen.effects[0].Kind
-			leased[kind]++
-			if leased[kind] > roomOf(c.request.KindLimits, kind, c.request.Owners) {
+			switch {
+			case leased[kind] >= roomOf(c.request.KindLimits, kind, c.request.Owners):
 				chosen = chosen.declined(c.leases[owner], c.now)
+			case c.admit(c.owners[owner].ID, chosen):
+				leased[kind]++
+			default:
+				c.held++
+				behind = append(behind, owner)
+				continue
 			}
 		}
 		if chosen.parked != nil {

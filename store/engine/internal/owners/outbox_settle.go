@@ -2,6 +2,7 @@ package owners
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -26,7 +27,18 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 		return relay.Settled{}, err
 	}
 	req.Results = slices.Clone(req.Results)
-	return r.execute(ctx, &relayRequest{op: "settle", owner: req.Owner, settle: req, isOptimistic: r.batcher.IsRemote()})
+	request := &relayRequest{op: "settle", owner: req.Owner, settle: req, isOptimistic: r.batcher.IsRemote()}
+	settled, err := r.execute(ctx, request)
+	_, isLost := errors.AsType[*relay.LeaseLostError](err)
+	switch {
+	case err == nil && req.Renew > 0:
+		r.isolation.renew(req.Lease, request.leaseEnd)
+	case err == nil || isLost:
+		if r.isolation.leave(req.Lease, settled.Settlement) {
+			r.changed(effectsNotice)
+		}
+	}
+	return settled, err
 }
 
 func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled, error) {
@@ -51,7 +63,8 @@ type relayRequest struct {
 	isOptimistic bool // see touch; only until its first transaction
 
 	txn.Outcome
-	more bool // there are more effects to publish
+	more     bool      // there are more effects to publish
+	leaseEnd time.Time // after a renewal
 }
 
 // Partition implements [txn.Request].
@@ -219,6 +232,7 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
 		return
 	}
 	r.HasWrites = true
+	r.leaseEnd = next.At
 	d.receive(r, receipts)
 	if e, isPending := pendingEffect(s, r.settle.Failed); isPending && r.settle.Park {
 		d.writes.park(schema.EffectRow{Owner: key, Effect: e}, next.LastError, d.now)

@@ -1,6 +1,7 @@
 package owners
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -38,6 +39,7 @@ func marksFor(owner int64, effects []schema.EffectRow, now time.Time) (marks []s
 type choice struct {
 	lease       relayrules.OwnerLease // to store
 	effects     []schema.EffectRow    // for the relay to publish, in order; none if it does not get the owner
+	risk        risk                  // of these effects
 	parked      *schema.EffectRow     // the first effect, if it has no attempts left
 	reason      string                // why that is parked
 	wakesRelays bool                  // the owner is left for another claim
@@ -72,6 +74,7 @@ func chooseEffects(lease relayrules.OwnerLease, queued []schema.EffectRow, isCut
 		c.lease.At = now
 		c.wakesRelays = true
 	default:
+		c.risk = riskOf(c.lease, req.AttemptLimit)
 		c.lease = c.lease.Claim(req, effects, now)
 		c.effects = queued[:len(effects)]
 	}
@@ -79,12 +82,36 @@ func chooseEffects(lease relayrules.OwnerLease, queued []schema.EffectRow, isCut
 }
 
 // messageAttemptLimit returns the attempt limit for a reserved owner. A message is never parked for failures of its publisher,
-// but it is if no attempt has ever ended: then it probably kills its relays.
+// but it is if many attempts in a row were lost: then it probably kills its relays. lease is a result of Begin.
 func messageAttemptLimit(lease relayrules.OwnerLease, limit int) int {
-	if lease.LastError != "" {
-		return math.MaxInt
+	notCounted := lease.Attempts - lease.LostAttempts()
+	return notCounted + min(max(limit, relay.DefaultAttemptLimit), math.MaxInt-notCounted)
+}
+
+// A risk says beside which others an effect may be published. When a process dies, all its attempts are lost, and nothing
+// tells which effect is to blame. If they kept running together, they would all be parked.
+type risk int
+
+const (
+	ordinary risk = iota // runs beside any others
+	suspect              // runs beside ordinary effects, so that the next crash takes few suspects with it
+	alone                // runs beside nothing, so that it neither causes lost attempts nor suffers them
+)
+
+// riskOf returns the risk of an owner's first effect. lease is a result of Begin. One crash is usually no effect's
+// fault, so the recovery from it is not slowed down.
+func riskOf(lease relayrules.OwnerLease, attemptLimit int) risk {
+	lost := lease.LostAttempts()
+	isLastAttempt := lease.Attempts+1 == cmp.Or(attemptLimit, relay.DefaultAttemptLimit)
+	switch {
+	case lost == 0 || lease.IsExhausted(attemptLimit): // parking it is harmless
+		return ordinary
+	case lost > 2 || isLastAttempt:
+		return alone
+	case lost == 2:
+		return suspect
 	}
-	return max(limit, relay.DefaultAttemptLimit)
+	return ordinary
 }
 
 func serves(req relay.ClaimEffects, kind string) bool {

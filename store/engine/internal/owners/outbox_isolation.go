@@ -1,0 +1,173 @@
+package owners
+
+import (
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/relay"
+)
+
+// Times of the isolation. They are measured by the process's clock.
+const (
+	// suspectPause is how long a suspect keeps the next one waiting. A receiver that hangs must not stop the recovery.
+	suspectPause = time.Second
+	// headStart is how long a process publishes other effects before it drains for one that runs alone, unless its lease
+	// is shorter. Without it, a killer that is due at each start would end each process before it has done anything.
+	headStart = 3 * time.Second
+	// quietPause is how long the process must have had no other work for its head start to end early.
+	quietPause = 100 * time.Millisecond
+	// drainTime is how long a drain lasts unless a claim asks again. Another process may have taken the effect.
+	drainTime = time.Second
+	// drainPatience is how long a drain waits for a lease. One that lasts longer has not killed the process.
+	drainPatience = relay.DefaultLease
+	// askAgain is how often a claim looks again while it leaves owners out.
+	askAgain = 100 * time.Millisecond
+)
+
+// An Isolation decides which leases may run together in a process, by their risk. It belongs to a store handle, which
+// stands for the process, so it covers all relays on that handle.
+//
+// A claim enters a lease before it commits, so an effect that is refused loses no attempt. The lease leaves when its
+// settlement has committed, because until then a crash would still cost it one. A lease that is never settled leaves
+// when it ends.
+//
+// Workers do the same for jobs in package jobhost. The two are apart because a job can run for hours, and can wait for
+// its own messages.
+//
+// The zero value is ready to use. It is safe for concurrent use.
+type Isolation struct {
+	mu         sync.Mutex
+	running    map[relay.Lease]runningLease
+	aloneLease relay.Lease // the last one that has entered with that risk; it may have left
+	startedAt  time.Time   // of the first claim
+	busyAt     time.Time   // when a lease that does not run alone has last entered or left, or startedAt
+	drainUntil time.Time   // before this, only a lease that runs alone can enter
+	isAwaited  bool        // a claim has left an owner out since the last lease has left
+}
+
+type runningLease struct {
+	risk      risk
+	enteredAt time.Time
+	endsAt    time.Time               // by the store's clock
+	ending    *countersign.Settlement // of a transaction that has settled it, and may not commit; or nil
+}
+
+// beginClaim removes the leases that have ended by now, which is the store's time.
+func (i *Isolation) beginClaim(now time.Time) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.running == nil {
+		i.running = map[relay.Lease]runningLease{}
+		i.startedAt = time.Now()
+		i.busyAt = i.startedAt
+	}
+	maps.DeleteFunc(i.running, func(_ relay.Lease, l runningLease) bool {
+		isCommitted := l.ending != nil && l.ending.Settled()
+		return isCommitted || !l.endsAt.After(now)
+	})
+}
+
+// isWorthLocking reports whether a claim's transaction should look at an owner: it could enter, or begin or extend a drain.
+// length is that of the claim's leases.
+func (i *Isolation) isWorthLocking(r risk, length time.Duration) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	needsDrain := r == alone && time.Until(i.drainUntil) < drainTime/2
+	isWorth := i.fits(r, length) || (needsDrain && i.mayDrain(length))
+	i.isAwaited = i.isAwaited || !isWorth
+	return isWorth
+}
+
+// enter counts a lease as running, if it may run now. Only a transaction that has locked the owner begins a drain, so an
+// owner that stays locked holds up no others.
+func (i *Isolation) enter(lease relay.Lease, r risk, length time.Duration, endsAt time.Time) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	now := time.Now()
+	if !i.fits(r, length) {
+		if r == alone && i.mayDrain(length) {
+			i.drainUntil = now.Add(drainTime)
+		}
+		i.isAwaited = true
+		return false
+	}
+	i.running[lease] = runningLease{risk: r, enteredAt: now, endsAt: endsAt}
+	if r == alone {
+		i.aloneLease = lease
+		i.drainUntil = time.Time{}
+	} else {
+		i.busyAt = now
+	}
+	return true
+}
+
+// renew notes the new end of a lease.
+func (i *Isolation) renew(lease relay.Lease, endsAt time.Time) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if l, isRunning := i.running[lease]; isRunning {
+		l.endsAt = endsAt
+		i.running[lease] = l
+	}
+}
+
+// leave removes a lease: now if ending is nil, or else when that transaction has committed. It reports whether claims
+// should look again.
+func (i *Isolation) leave(lease relay.Lease, ending *countersign.Settlement) (wakesRelays bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	l, isRunning := i.running[lease]
+	if !isRunning {
+		return false
+	}
+	if ending == nil {
+		delete(i.running, lease)
+	} else {
+		l.ending = ending
+		i.running[lease] = l
+	}
+	if l.risk != alone {
+		i.busyAt = time.Now()
+	}
+	wakesRelays = i.isAwaited
+	i.isAwaited = false
+	return wakesRelays
+}
+
+// The caller of the methods below holds i.mu.
+
+func (i *Isolation) fits(r risk, length time.Duration) bool {
+	switch {
+	case i.hasAlone():
+		return false
+	case r == alone:
+		hasOthers := i.hasEntered(ordinary, drainPatience) || i.hasEntered(suspect, drainPatience)
+		return !hasOthers && (i.hadHeadStart(length) || time.Since(i.busyAt) >= quietPause)
+	case time.Now().Before(i.drainUntil):
+		return false
+	}
+	return r == ordinary || !i.hasEntered(suspect, suspectPause)
+}
+
+// mayDrain lets suspects go first: they are more likely to be healthy.
+func (i *Isolation) mayDrain(length time.Duration) bool {
+	return i.hadHeadStart(length) && !i.hasAlone() && !i.hasEntered(suspect, suspectPause)
+}
+
+func (i *Isolation) hadHeadStart(length time.Duration) bool {
+	return time.Since(i.startedAt) >= min(headStart, length)
+}
+
+func (i *Isolation) hasAlone() bool { return i.running[i.aloneLease].risk == alone }
+
+// hasEntered reports whether a running lease with this risk is younger than age.
+func (i *Isolation) hasEntered(r risk, age time.Duration) bool {
+	for _, l := range i.running {
+		if l.risk == r && time.Since(l.enteredAt) < age {
+			return true
+		}
+	}
+	return false
+}
