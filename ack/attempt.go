@@ -140,6 +140,7 @@ func (t *task) answerLocal(err error, reason string) bool {
 	interrupted := []Step{{Event: Interrupted, Value: reason}} // the attempt does not count
 	switch {
 	case t.mayHaveCommitted.Load(): // the record will tell, whatever the handler has made of the error
+		t.excuse()
 		return t.giveBack(reason, t.c.pause(1))
 	case runner.IsNever(err):
 		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
@@ -151,6 +152,7 @@ func (t *task) answerLocal(err error, reason string) bool {
 		t.record = record
 		return true
 	case database && !errors.Is(err, countersign.ErrRefused) && t.ctx.Err() == nil, t.stopped.Err() != nil: // the handler is not to blame
+		t.excuse()
 		return t.giveBack(reason, t.c.pause(1), interrupted...)
 	}
 	return t.recordWithRetry(failed...) == nil

@@ -43,6 +43,15 @@ type Message struct {
 	// LastDelivery says that the broker won't deliver the message again, whatever the answer. A [Gate] and [Once] then hold it and
 	// try again themselves: see [LimitedSource].
 	LastDelivery bool
+	// ExpiresAt is when the broker's retention deletes the message; zero if the source can't tell. If the message still fails shortly
+	// before that, it is listed as [Exhausted] and rejected.
+	ExpiresAt time.Time
+	// Keeper says who keeps the body if the message is rejected or exhausted. By default, the store does.
+	Keeper Keeper
+
+	// OrderKey names the messages that one consumer handles one at a time, in the order of their delivery. A message that fails holds
+	// up the later ones until it succeeds or is rejected. It is empty if the message needs no order, or if the source keeps that itself.
+	OrderKey string
 
 	// Traceparent and Tracestate are the message's headers of W3C Trace Context, or empty. The handler continues that
 	// trace if the store has a [countersign.Telemetry]. Malformed values are ignored.
@@ -85,7 +94,7 @@ type Contract struct {
 	Retry RetryPolicy
 
 	// DeadLetter keeps a message that nobody may try again, and returns the id under which it is found. It can be called again for
-	// the same message. Nil: only the record stays.
+	// the same message. If it is nil or returns no id, the message's [Keeper] keeps the body.
 	DeadLetter func(ctx context.Context, m Message, reason string) (id string, err error)
 
 	// Lookup asks the system that decides what has become of an effect. Nil if it can't be asked.

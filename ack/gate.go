@@ -23,6 +23,8 @@ type Gate struct {
 	ledger Ledger
 	c      Contract
 	o      Options
+
+	failures *failureLog
 }
 
 // NewGate returns a gate. If the contract is wrong, the error has everything that [Contract.Validate] finds.
@@ -34,7 +36,7 @@ func NewGate(l Ledger, c Contract, o Options) (*Gate, error) {
 	if err = errors.Join(c.Validate(), err); err != nil {
 		return nil, err
 	}
-	return &Gate{l, c, o}, nil
+	return &Gate{ledger: l, c: c, o: o, failures: newFailureLog(lettersOfLedger(l), "", o)}, nil
 }
 
 var errZeroGate = &countersign.MalformedError{Field: "gate", Reason: "was not made by NewGate"}
@@ -63,6 +65,7 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	if g.c.Lookup != nil || g.c.Effect.isExternal() || g.c.Version > 1 { // an earlier version may have made calls
 		reconciling.Go(func() { g.keepReconciling(ctx) })
 	}
+	reconciling.Go(func() { g.failures.keepSweeping(ctx) })
 	err := g.receive(ctx, s, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle, stop) })
 	if cause, wrong := errors.AsType[*countersign.MalformedError](context.Cause(ctx)); wrong {
 		return cause
@@ -153,7 +156,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	case decision.Next == KeepTerminal:
 		t.rejectFailed()
 	default:
-		t.nack("another worker has the message", max(t.record.LeaseUntil.Sub(t.record.AsOf), 0)+time.Second)
+		t.postpone(reasonReserved, max(t.record.LeaseUntil.Sub(t.record.AsOf), 0)+time.Second)
 	}
 }
 
@@ -180,51 +183,6 @@ func (t *task) admission() AdmitDelivery {
 
 // repeats is how often a request of unknown outcome is repeated.
 const repeats = 6
-
-// refuse ends a delivery that was not admitted. The ledger knows it.
-func (t *task) refuse(why Refusal, reason string) {
-	t.log.ErrorContext(t.ctx, "ack: a message was refused", "refusal", why, "reason", reason)
-	if _, err := t.storeDeadLetter(reason); err != nil {
-		t.nack(reason, t.c.pause(t.message.ReceiveCount))
-		return
-	}
-	t.reject(reason)
-}
-
-// storeDeadLetter calls the contract's DeadLetter.
-func (t *task) storeDeadLetter(reason string) (id string, err error) {
-	if t.c.DeadLetter == nil {
-		return "", nil
-	}
-	err = runner.CallAside(t.ctx, DefaultTimeout, func(ctx context.Context) (err error) {
-		id, err = t.c.DeadLetter(ctx, t.message, reason)
-		return err
-	})
-	if err != nil {
-		t.log.ErrorContext(t.ctx, "ack: a message could not be kept as a dead letter", "error", t.c.redact(err))
-		return "", err
-	}
-	return id, nil
-}
-
-// rejectFailed ends a delivery that nobody may try again.
-func (t *task) rejectFailed() {
-	reason := t.record.Reason
-	t.log.ErrorContext(t.ctx, "ack: a message is given up", "reason", reason)
-	if t.record.Evidence == "" {
-		id, err := t.storeDeadLetter(reason)
-		if owner := t.record.Owner; err == nil && id != "" && owner != "" { // also if it is gone: nothing can happen any more
-			_, err = repeat.WhileUnknown(t.ctx, repeats, func() (Recorded, error) {
-				return t.ledger.RecordEvidence(t.ctx, RecordEvidence{Key: t.key, Owner: owner, FencingVersion: t.record.FencingVersion, Steps: []Step{{Event: DeadLettered, Value: id}}})
-			})
-		}
-		if err != nil {
-			t.nack(reason, t.c.pause(t.message.ReceiveCount))
-			return
-		}
-	}
-	t.reject(reason)
-}
 
 // tryFirst handles a message that was never delivered before. Its admission, its effect and its evidence commit in one transaction:
 // see [Atomic]. If the handler fails, or if the ledger knows the message already, nothing is written. Then tryFirst returns a function
@@ -349,6 +307,7 @@ func (t *task) commitLocally() bool {
 			reason := repeat.ErrorText("the local commit has failed: "+t.c.redact(err), MaxReasonBytes)
 			t.log.WarnContext(t.ctx, "ack: a message will come again, because its local commit has failed", "error", reason)
 			if t.recordWithRetry(Step{Event: GiveBack, Value: reason}) == nil {
+				t.storeProvisionalLetter(reason)
 				t.nack(reason, t.c.pause(t.record.Deliveries))
 			}
 			return false
@@ -363,17 +322,27 @@ func (t *task) callLimit() time.Duration { return max(t.c.Lease.Cap, t.c.lease()
 func (t *task) giveBack(reason string, delay time.Duration, before ...Step) bool {
 	if t.recordWithRetry(append(before, Step{Event: GiveBack})...) == nil {
 		t.log.InfoContext(t.ctx, "ack: a message will come again", "reason", reason, "delay", delay)
+		t.storeProvisionalLetter(reason)
 		t.nack(reason, delay)
 	}
 	return false
 }
 
-func (t *task) nack(reason string, delay time.Duration) {
-	t.logBrokerError(callBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Nack(ctx, reason, delay) }))
+// postpone gives back a message that is not to blame, unless that would use up one of its deliveries.
+func (t *task) postpone(reason string, delay time.Duration) {
+	t.excuse()
+	t.nack(reason, delay)
 }
 
-func (t *task) reject(reason string) {
-	t.logBrokerError(callBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) }))
+// excuse tells the receiver that the message is not to blame for the end of this try.
+func (t *task) excuse() {
+	if h := heldOf(t.delivery); h != nil {
+		h.isBlameless = true
+	}
+}
+
+func (t *task) nack(reason string, delay time.Duration) {
+	t.logBrokerError(callBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Nack(ctx, reason, delay) }))
 }
 
 func (t *task) logBrokerError(err error) {

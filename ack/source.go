@@ -30,9 +30,11 @@ type Delivery interface {
 	Nack(ctx context.Context, reason string, delay time.Duration) error
 	// Extend asks the broker to wait longer before it gives the message to somebody else, by as much as it waits for a new
 	// delivery. A gate calls it when the handler reports progress, also while another method runs. If the message has a Deadline,
-	// Once calls it while the handler runs, and so does a gate for a [LimitedSource].
+	// Once calls it while the handler runs, and so does a gate if the message is limited, expires or is ordered. Both call it
+	// while a message waits in their process. An error that matches [countersign.ErrRefused] says that the broker has taken it back.
 	Extend(ctx context.Context) error
-	// Reject says that the message must not come again. Its refusal is stored by then. A source that can reject only by
+	// Reject says that the message must not come again. Its refusal is stored by then, and so is its body if the
+	// message is [KeptByStore]. A source that can reject only by
 	// acknowledging must not deliver messages without a key, or a wrong set-up would drop them all. Its Receive gives such a
 	// message back, and returns a [*countersign.MalformedError] that says how to set keys.
 	Reject(ctx context.Context, reason string) error
@@ -41,7 +43,7 @@ type Delivery interface {
 // Options are the options of a [Gate] and of [Once]. The zero value is useful.
 type Options struct {
 	ID          string        // the first part of the worker's id in the ledger; a gate adds a random part for each delivery. Once ignores it
-	Concurrency int           // how many messages are handled at the same time, in no order; 0 is DefaultConcurrency
+	Concurrency int           // how many messages are handled at the same time: see [Message].OrderKey; 0 is DefaultConcurrency
 	StopTimeout time.Duration // how long handlers can finish after ctx has ended; 0 is DefaultStopTimeout
 
 	// Logger gets no payload, and of a handler's error only what Contract.Redact allows: by default, its type. If it is nil,
@@ -51,14 +53,19 @@ type Options struct {
 	// ReconcileEvery is the time between two rounds of the reconciler: see [Gate.Reconcile]; 0 is DefaultReconcileEvery.
 	ReconcileEvery time.Duration
 
-	// KeepRefusals is how long pruning keeps the deliveries that Once has refused; 0 is for ever. A gate ignores it, and
-	// keeps them as long as its evidence.
+	// KeepRefusals is how long pruning keeps the deliveries that Once has refused, and their dead letters; 0 is for ever. A gate
+	// ignores it, and keeps them as long as its evidence.
 	KeepRefusals time.Duration
 
 	// MaxExtension is how long a delivery is extended for a slow handler of Once, or is held while the database is away; 0 is
-	// DefaultMaxExtension. After that, the broker can give the message to somebody else. A gate takes its contract's lease or Cap if
-	// that is longer.
+	// DefaultMaxExtension. After that, the broker can give the message to somebody else. A delivery that may be the last one is held
+	// for as long as the database is away. A gate takes its contract's lease or Cap if that is longer.
 	MaxExtension time.Duration
+
+	// AttemptLimit is how often the handler of Once may fail for a message; 0 is no limit. The message is then listed as
+	// [Exhausted], and becomes a dead letter. The store counts the failures of all processes, but no outages, stops or crashes. A gate
+	// ignores it, and takes the AttemptLimit of its contract.
+	AttemptLimit int
 }
 
 // Defaults of [Options].
@@ -70,7 +77,7 @@ const (
 )
 
 func (o Options) prepare() (Options, error) {
-	if o.Concurrency < 0 || o.StopTimeout < 0 || o.ReconcileEvery < 0 || o.KeepRefusals < 0 || o.MaxExtension < 0 {
+	if o.Concurrency < 0 || o.StopTimeout < 0 || o.ReconcileEvery < 0 || o.KeepRefusals < 0 || o.MaxExtension < 0 || o.AttemptLimit < 0 {
 		return o, &countersign.MalformedError{Field: "option", Reason: "is negative"}
 	}
 	if err := countersign.CheckText("worker's id", o.ID, countersign.MaxIdentityBytes/2); err != nil {

@@ -3,6 +3,7 @@ package ack
 import (
 	"context"
 	"sync"
+	"time"
 )
 
 // A BufferedSource is a [Source] that fetches messages before Receive asks for them, or that sends answers late. A [Gate] and
@@ -11,7 +12,8 @@ type BufferedSource interface {
 	Source
 
 	// StopFetching is called after the last Receive, while handlers may still run. It returns the deliveries that were fetched
-	// and not received. The caller gives them back, or handles those that won't come again.
+	// and not received. They must be in their order. The caller handles them if that saves a delivery of a
+	// [LimitedSource], and otherwise gives them back.
 	StopFetching(ctx context.Context) ([]Delivery, error)
 
 	// Flush is called after the last handler. It sends the answers that the broker doesn't have yet. A message that waits in
@@ -35,7 +37,8 @@ func Capacity(ctx context.Context) int {
 	return 1
 }
 
-// stopFetching gives back what a source has fetched ahead. It hands last deliveries to handle instead.
+// stopFetching gives back what a source has fetched ahead. It hands a delivery to handle instead if the broker counts it against a
+// limit, if it may not come again, or if it must wait for its turn.
 func (r *receiver) stopFetching(ctx context.Context, s BufferedSource, handle func(Delivery)) {
 	var fetched []Delivery
 	r.tell(ctx, func(ctx context.Context) (err error) {
@@ -45,12 +48,14 @@ func (r *receiver) stopFetching(ctx context.Context, s BufferedSource, handle fu
 	var givingBack sync.WaitGroup
 	defer givingBack.Wait()
 	for _, d := range fetched {
-		if d.Message().LastDelivery {
+		m := d.Message()
+		isExpiring := !m.ExpiresAt.IsZero() && time.Until(m.ExpiresAt) < longestExpiryMargin
+		if deliveryLimit(s) != 0 || m.LastDelivery || isExpiring || m.OrderKey != "" {
 			handle(d)
 			continue
 		}
 		givingBack.Go(func() {
-			r.tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, "the consumer has stopped", 0) })
+			r.tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, reasonStop, 0) })
 		})
 	}
 }

@@ -37,9 +37,26 @@ func keepExtending(every time.Duration, extend func() bool) (stop func()) {
 	})
 }
 
-// extend extends a delivery, and reports whether to do that again.
+// keepAlive begins to extend a delivery, unless that has begun. For one without a deadline, it finds out when the broker has taken it back.
+func (r *receiver) keepAlive(ctx context.Context, h *heldDelivery) {
+	if h.lapsed != nil {
+		return
+	}
+	h.lapsed = make(chan struct{})
+	h.stopExtending = keepExtending(h.ackWait/3, func() bool {
+		again := r.extend(ctx, h)
+		if !again {
+			close(h.lapsed)
+		}
+		return again
+	})
+}
+
+// extend extends a delivery, and reports whether to do that again. Only a try can take too long: the receiver decides how long a
+// delivery waits between two.
 func (r *receiver) extend(ctx context.Context, h *heldDelivery) bool {
-	if !h.isLast && time.Since(h.received) >= r.holdFor {
+	began := time.Duration(h.tryBegan.Load())
+	if !h.isLast && began != noTry && time.Since(h.received)-began >= h.holdFor {
 		r.options.Logger.WarnContext(ctx, "ack: a delivery has had all its time, and is not extended any more", "delivery", identity(h.Delivery.Message().ID))
 		return false
 	}

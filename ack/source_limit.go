@@ -10,7 +10,8 @@ import (
 // It sets [Message].LastDelivery if it can tell.
 //
 // A broker also counts the deliveries that fail because the database is away. So a [Gate] and [Once] hold those: they extend
-// them and try again, for up to [Options].MaxExtension. They receive no more messages while all places are taken by such deliveries.
+// them and try again. If the limit is known, they give a delivery back after [Options].MaxExtension. They receive no more messages
+// while all places are taken by such deliveries. When they stop, they handle what the source has fetched instead of giving it back.
 //
 // Giving a last delivery back would lose the message. So they hold it without a limit, and
 // handle it again after the usual delay, with a higher ReceiveCount. If they stop first, they list it as
@@ -41,18 +42,25 @@ func (r *receiver) warnOfLimit(ctx context.Context, s Source) {
 	}
 }
 
-// giveUp records a last delivery when its consumer stops. The handler may have used up the time for
+// giveUp retires a message that may not come again when its consumer stops. The handler may have used up the time for
 // stopping, so the database gets that time once more.
-func (r *receiver) giveUp(ctx context.Context, held *heldDelivery) {
-	const reason = "the consumer has stopped during the last delivery"
+func (r *receiver) giveUp(ctx context.Context, h *heldDelivery) {
+	reason := "the consumer has stopped during the last delivery"
+	if !h.isLast {
+		reason = "the consumer has stopped shortly before the end of the broker's retention"
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.options.StopTimeout)
 	defer cancel()
-	log := r.options.Logger.With("delivery", identity(held.message.ID))
-	err := runner.Retry{}.Do(ctx, func(ctx context.Context) error { return r.storeExhausted(ctx, held, reason) })
-	if err != nil {
-		log.ErrorContext(ctx, "ack: an unfinished message won't come again, and that could not be recorded", "error", err)
+	err := runner.Retry{}.Do(ctx, func(ctx context.Context) error { return r.retire(ctx, h, Exhausted, reason) })
+	if err == nil {
 		return
 	}
-	log.ErrorContext(ctx, "ack: an unfinished message won't come again", "refusal", Exhausted, "reason", reason)
-	r.tell(ctx, func(ctx context.Context) error { return held.release(ctx, reason, 0) })
+	r.options.Logger.ErrorContext(ctx, "ack: an unfinished message may not come again, and that could not be recorded",
+		"delivery", identity(h.message.ID), "error", err)
+	switch {
+	case h.message.Keeper == KeptByBroker: // a body without a record is better than neither
+		r.tell(ctx, func(ctx context.Context) error { return h.Reject(ctx, reason) })
+	case !h.isLast: // another consumer may be in time
+		r.tell(ctx, func(ctx context.Context) error { return h.release(ctx, reason, 0) })
+	}
 }

@@ -3,8 +3,8 @@ package ack
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
+	"sync"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/repeat"
@@ -19,16 +19,19 @@ import (
 //
 //   - To refuse a message for good, return [once.Refuse]: it is then acknowledged.
 //   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
-//     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key".
-//   - After any other error the message comes again, and later each time if the broker counts deliveries.
-//   - If the handler fails on the last delivery of a [LimitedSource], the delivery is stored as [Exhausted] and given back. That
-//     includes a transaction that can't commit, because the handler has ended it or has violated a deferred constraint.
+//     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
+//     its body.
+//   - After any other error the message comes again, and later each time if the broker counts deliveries. Operators see it as
+//     failing until it succeeds. That includes a transaction that can't commit, because the handler has ended it or has violated a
+//     deferred constraint.
+//   - A failing message is stored as [Exhausted], and becomes a dead letter, at [Options].AttemptLimit, at the limit of a
+//     [LimitedSource], or shortly before its ExpiresAt.
 //   - If the database fails, a delivery of a LimitedSource is held, so that the outage uses up no deliveries.
 //
 // A delivery that has a Deadline is extended while its handler runs, for up to [Options].MaxExtension.
 //
 // If neither db nor its transactions are a [Ledger], a refused delivery is stored as a refusal of [once.Do] instead, under the
-// handler's name with "/refused" at its end.
+// handler's name with "/refused" at its end. Its body is stored as an answer, under the name with "/dead-letter".
 func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database[T], handler string, handle func(ctx context.Context, tx T, m Message) (Answer, error), o Options) error {
 	o, err := o.prepare()
 	switch {
@@ -46,13 +49,18 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	if err := countersign.CheckIdentity("handler's name", handler); err != nil {
 		return err
 	}
-	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o}
-	r := receiver{options: o, redact: Contract{}.redact, holdsAll: true, holdFor: o.MaxExtension}
-	r.handle = func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) }
-	r.storeExhausted = func(ctx context.Context, d Delivery, reason string) error {
-		return c.storeRefusal(ctx, d.Message(), Exhausted, reason)
+	letters := lettersOfDatabase(db)
+	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: letters, failures: newFailureLog(letters, handler, o)}
+	c.receiver = &receiver{
+		options: o, redact: Contract{}.redact, recorder: c, subjectOf: c.subjectOf, holdsAll: true, holdFor: o.MaxExtension,
+		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
 	}
-	return r.run(ctx, s)
+	var sweeping sync.WaitGroup
+	defer sweeping.Wait()
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	sweeping.Go(func() { c.failures.keepSweeping(running) })
+	return c.receiver.run(ctx, s)
 }
 
 // A onceConsumer has the arguments of [Once].
@@ -61,66 +69,106 @@ type onceConsumer[Answer any, T once.Tx] struct {
 	name    string
 	handler func(ctx context.Context, tx T, m Message) (Answer, error)
 	options Options
+
+	receiver *receiver
+	letters  letterStore
+	failures *failureLog
 }
 
-// handle brings a delivery to its end.
+// handle makes one try, and answers the delivery.
 func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	m := d.Message()
 	var failure error
 	handlerFailed := true // stays so after a panic
+	wasCancelled := false // by a stop, or with its job
 	runner.Call(ctx, runner.LongestCall, &failure, func(ctx context.Context) error {
 		ctx, stop := withJobCancellation(ctx, d.Delivery)
 		defer stop()
-		err := c.do(ctx, m)
+		err := c.do(ctx, m, &d.handledAs)
 		handlerFailed = isHandlerFailure(err)
+		wasCancelled = errors.Is(ctx.Err(), context.Canceled)
 		return err
 	})
+	if once.AckSafe(failure) {
+		c.acknowledge(ctx, d, failure)
+		return
+	}
+
+	text := Contract{}.redact(failure)
 	why, reason := refusalOf(failure)
-	if d.isLast && handlerFailed {
-		why = Exhausted
-		reason = "the handler has failed on the last delivery"
+	backoff := d.message.ReceiveCount
+	isOwnFailure := handlerFailed && !wasCancelled
+	switch {
+	case isOwnFailure:
+		attempts, err := c.countFailure(ctx, d, text)
+		if err != nil { // the handler has probably met the same outage
+			isOwnFailure = false
+			text += "; " + err.Error()
+		} else if reason = c.whyExhausted(d, attempts); reason != "" {
+			why = Exhausted
+		} else {
+			c.storeProvisionalLetter(ctx, d, text)
+		}
+		if d.isLast {
+			backoff = attempts
+		}
+	case !handlerFailed && why == "": // it comes from the database, and has no text of the handler
+		text = failure.Error()
 	}
-	recorded := why != "" && c.refuse(ctx, m, why, reason)
-	outcome := "given back"
+
+	if why != "" {
+		err := c.receiver.retire(ctx, d, why, reason)
+		if err == nil {
+			c.logger(m).WarnContext(ctx, "ack: a message has failed", "outcome", "rejected", "error", text)
+			return
+		}
+		c.logger(m).WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", err)
+		isOwnFailure = false
+	}
+	reason = reasonOutage
+	if isOwnFailure {
+		reason = "it could not be handled"
+	}
 	told := callBroker(ctx, func(ctx context.Context) error {
-		switch {
-		case once.AckSafe(failure):
-			outcome = "acknowledged"
-			_, err := d.Ack(ctx)
-			return err
-		case recorded && why == Exhausted:
-			return d.release(ctx, reason, 0)
-		case recorded:
-			outcome = "rejected"
-			return d.Reject(ctx, reason)
-		}
-		reason := reasonOutage
-		if handlerFailed {
-			reason = "it could not be handled"
-		}
-		if d.keeps(reason) {
-			outcome = "held"
-		}
-		return d.Nack(ctx, reason, repeat.Delay(max(m.ReceiveCount, 1), FirstRetry, LongestRetry))
+		return d.Nack(ctx, reason, repeat.Delay(max(backoff, 1), FirstRetry, LongestRetry))
 	})
-	if failure != nil {
-		text := Contract{}.redact(failure)
-		if !handlerFailed && !once.AckSafe(failure) && why == "" { // it comes from the database, and has no text of the handler
-			text = failure.Error()
-		}
-		c.logger(m).WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", text)
+	outcome := "held"
+	if d.finished {
+		outcome = "given back"
 	}
-	if told != nil {
-		c.logger(m).WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "outcome", outcome, "error", Contract{}.redact(told))
+	c.logger(m).WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", text)
+	c.logBrokerError(ctx, m, outcome, told)
+}
+
+// acknowledge ends the delivery of a message that has an answer. refusal is not nil if that answer is a refusal.
+func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelivery, refusal error) {
+	const outcome = "acknowledged"
+	told := callBroker(ctx, func(ctx context.Context) error {
+		_, err := d.Ack(ctx)
+		return err
+	})
+	if refusal != nil {
+		c.logger(d.message).WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", Contract{}.redact(refusal))
 	}
+	c.logBrokerError(ctx, d.message, outcome, told)
+}
+
+func (c *onceConsumer[Answer, T]) logBrokerError(ctx context.Context, m Message, outcome string, err error) {
+	if err != nil {
+		c.logger(m).WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "outcome", outcome, "error", Contract{}.redact(err))
+	}
+}
+
+func (c *onceConsumer[Answer, T]) subjectOf(m Message) countersign.Subject {
+	return countersign.NewSubject(countersign.MessageSubject, c.name, m.Key)
 }
 
 func (c *onceConsumer[Answer, T]) logger(m Message) *slog.Logger {
-	return c.options.Logger.With("subject", countersign.NewSubject(countersign.MessageSubject, c.name, m.Key))
+	return c.options.Logger.With("subject", c.subjectOf(m))
 }
 
-// do calls [once.Do].
-func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message) error {
+// do calls [once.Do]. It sets *handledAs if the handler gets another key than that of m.
+func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message, handledAs *string) error {
 	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
 	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
 	if !m.keyIsPosition() {
@@ -129,6 +177,7 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message) error {
 	}
 	_, err := once.Do(ctx, positionDB[T]{c.db}, message, func(ctx context.Context, p *positionTx[T]) (Answer, error) {
 		m.Key = p.id // handlers name their rows and jobs by it
+		*handledAs = p.id
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key))
 		return c.handler(ctx, p.tx, m)
 	})
@@ -156,37 +205,4 @@ func refusalOf(err error) (why Refusal, reason string) {
 		return RetentionGap, "it is older than the answers that are kept"
 	}
 	return Malformed, "its key or its time of publication is malformed"
-}
-
-// refuse stores and logs a refusal, and reports whether it is durable.
-func (c *onceConsumer[Answer, T]) refuse(ctx context.Context, m Message, why Refusal, reason string) bool {
-	log := c.logger(m)
-	if err := c.storeRefusal(ctx, m, why, reason); err != nil {
-		log.WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", err)
-		return false
-	}
-	log.ErrorContext(ctx, "ack: a message was refused", "refusal", why, "reason", reason)
-	return true
-}
-
-func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, m Message, why Refusal, reason string) error {
-	req := newRefusal(c.name, m, why, reason)
-	req.Terms.KeepFor = c.options.KeepRefusals
-	if ledger, ok := c.db.(Ledger); ok {
-		_, err := ledger.AdmitDelivery(ctx, req)
-		return err
-	}
-	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
-		if ledger, ok := any(tx).(Ledger); ok {
-			_, err := ledger.AdmitDelivery(ctx, req)
-			return err
-		}
-		// A user's wrapper can hide the ledger. The answers are then the only durable place.
-		key := once.Key{Handler: identity(c.name) + "/refused", ID: identity(m.Key + "/" + m.ID), PublishedNow: true}
-		known, err := tx.LockMessage(ctx, key)
-		if known != nil || err != nil {
-			return err
-		}
-		return tx.RecordAnswer(ctx, once.Record{Key: key, Refused: true, Answer: fmt.Appendf(nil, "%s: %s", req.Key, reason)})
-	})
 }

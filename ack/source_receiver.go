@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -18,17 +19,24 @@ type receiver struct {
 	options Options
 	redact  func(error) string
 	handle  func(ctx context.Context, d Delivery)
-	// storeExhausted lists a delivery as [Exhausted].
-	storeExhausted func(ctx context.Context, d Delivery, reason string) error
+
+	recorder  recorder
+	subjectOf func(m Message) countersign.Subject // for the log
 
 	holdsAll bool          // handle gets each delivery as a *heldDelivery
-	holdFor  time.Duration // how long a delivery is held, unless it is the last one
+	holdFor  time.Duration // see [Options].MaxExtension
 
 	// places has an element for each delivery that is being received, handled, or held for an outage.
 	places chan struct{}
 	// running has an element for each call of handle. It also counts the tries of held deliveries that have freed their place.
 	running chan struct{}
 	reached atomic.Uint64 // counts the tries of held deliveries that have met no outage
+	lines   lines
+
+	// These contexts only signal the stages of a stop.
+	wanted    context.Context // ends when the consumer is told to stop
+	receiving context.Context // ends then too, or when the source has ended
+	draining  context.Context // ends when no more handlers may begin
 }
 
 var errNoDelivery = errors.New("the source has returned neither a delivery nor an error")
@@ -37,21 +45,26 @@ var errNoDelivery = errors.New("the source has returned neither a delivery nor a
 // handled, whose context ends some time after ctx.
 func (r *receiver) run(ctx context.Context, s Source) error {
 	r.warnOfLimit(ctx, s)
+	ctx = deadletter.WithConsumer(ctx)
 	handling, end := runner.WithGrace(ctx, r.options.StopTimeout)
 	defer end()
-	r.running = make(chan struct{}, r.options.Concurrency)
-	r.places = make(chan struct{}, r.options.Concurrency)
+	draining, endDraining := runner.WithGrace(ctx, max(r.options.StopTimeout/2, 1))
+	defer endDraining()
 	receiving, stop := context.WithCancel(ctx)
 	defer stop()
+	r.wanted, r.receiving, r.draining = ctx, receiving, draining
+	r.running = make(chan struct{}, r.options.Concurrency)
+	r.places = make(chan struct{}, r.options.Concurrency)
+	r.lines.byKey = map[string]*line{}
+
 	tasks := newTaskPool()
 	buffered, isBuffered := s.(BufferedSource)
 	start := func(d Delivery, freePlace func()) {
-		isLimited := deliveryLimit(s) != 0
+		h := r.newHold(d, deliveryLimit(s), isBuffered, freePlace)
 		tasks.start(func() {
 			defer freePlace()
-			m := d.Message()
-			if r.holdsAll || isLimited || m.LastDelivery || isBuffered && m.Deadline.IsZero() {
-				r.hold(handling, receiving, newHeldDelivery(d, m, isLimited), freePlace)
+			if h != nil {
+				r.hold(handling, h)
 			} else {
 				r.try(handling, d)
 			}
@@ -67,6 +80,27 @@ func (r *receiver) run(ctx context.Context, s Source) error {
 		r.tell(ctx, buffered.Flush)
 	}
 	return err
+}
+
+// newHold returns a delivery as the receiver holds it, with its turn. It returns nil if a gate and the broker need no help with it.
+func (r *receiver) newHold(d Delivery, limit int, isBuffered bool, freePlace func()) *heldDelivery {
+	m := d.Message()
+	canBeLost := limit != 0 || m.LastDelivery || !m.ExpiresAt.IsZero()
+	waitsForEver := isBuffered && m.Deadline.IsZero()
+	if !r.holdsAll && !canBeLost && !waitsForEver && m.OrderKey == "" {
+		return nil
+	}
+	h := newHeldDelivery(d, m, limit, r.holdFor, freePlace)
+	if m.OrderKey != "" {
+		h.turn = r.lines.join(m)
+	}
+	return h
+}
+
+// canBegin reports whether a delivery that has waited for its turn is still handled. During a stop, that is worth it only to save a
+// delivery, and only while its handler has the time to finish.
+func (r *receiver) canBegin(h *heldDelivery) bool {
+	return r.wanted.Err() == nil || (h.limit != 0 && r.draining.Err() == nil)
 }
 
 // receiveAll receives a delivery for each free place, until ctx or the source ends. freePlace can be called more than once.
@@ -106,7 +140,10 @@ func (r *receiver) try(ctx context.Context, d Delivery) {
 
 // receive runs the loop of a gate.
 func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Context, d Delivery)) error {
-	r := receiver{options: g.o, redact: g.c.redact, storeExhausted: g.storeExhausted, holdFor: max(g.o.MaxExtension, g.c.Lease.Cap, g.c.lease())}
+	r := receiver{options: g.o, redact: g.c.redact, recorder: g, holdFor: max(g.o.MaxExtension, g.c.Lease.Cap, g.c.lease())}
+	r.subjectOf = func(m Message) countersign.Subject {
+		return countersign.NewSubject(countersign.DeliverySubject, g.c.key(m))
+	}
 	r.handle = func(ctx context.Context, d Delivery) {
 		keyed, err := g.withStoredKey(ctx, d)
 		if err == nil {
@@ -114,26 +151,19 @@ func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Co
 			return
 		}
 		m := d.Message()
-		log := g.o.Logger.With("subject", countersign.NewSubject(countersign.DeliverySubject, g.c.key(m)))
-		log.WarnContext(ctx, "ack: a message was not admitted", "error", err)
+		g.o.Logger.WarnContext(ctx, "ack: a message was not admitted", "subject", r.subjectOf(m), "error", err)
 		r.tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, reasonOutage, g.c.pause(m.ReceiveCount)) })
 	}
 	return r.run(ctx, s)
 }
 
-func (g *Gate) storeExhausted(ctx context.Context, d Delivery, reason string) error {
-	d, err := g.withStoredKey(ctx, d)
-	if err != nil {
-		return err
-	}
-	req := newRefusal(g.c.OperationScope, d.Message(), Exhausted, reason)
-	req.Terms.KeepFor = g.c.Retention.Evidence
-	_, err = g.ledger.AdmitDelivery(ctx, req)
-	return err
-}
-
 // newRefusal returns the request that lists a delivery as refused, and changes no record.
 func newRefusal(scope string, m Message, why Refusal, reason string) AdmitDelivery {
+	return AdmitDelivery{Request: rand.Text(), Key: refusalKey(scope, m), Delivery: identity(m.ID), Malformed: reason, Refusal: why}
+}
+
+// refusalKey returns the key under which the refusals and the dead letters of a message are stored.
+func refusalKey(scope string, m Message) string {
 	key := scope + ":" + identity(m.Key)
 	if m.Key == "" {
 		key = scope + ":?" + identity(m.ID)
@@ -141,5 +171,5 @@ func newRefusal(scope string, m Message, why Refusal, reason string) AdmitDelive
 	if len(key) > countersign.MaxIdentityBytes { // the name of a handler can take all the room
 		key = identity(key)
 	}
-	return AdmitDelivery{Request: rand.Text(), Key: key, Delivery: identity(m.ID), Malformed: reason, Refusal: why}
+	return key
 }

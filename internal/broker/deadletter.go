@@ -2,9 +2,14 @@ package broker
 
 import (
 	"context"
+	"iter"
 	"log/slog"
+	"slices"
+	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/deadletter"
 )
 
 // CheckDeadLetter checks the options of a source whose client can't publish, so that it needs a publisher beside the destination.
@@ -18,7 +23,35 @@ func CheckDeadLetter(module, destination string, hasPublisher bool) error {
 	return nil
 }
 
-// WarnOfDrop is for sources that were released without a dead-letter destination, and so can't demand one.
+// HasStore reports whether a source is called by [ack.Once] or a gate. They keep the body of a rejected message in their store if the
+// source has no place for it.
+func HasStore(ctx context.Context) bool { return deadletter.HasConsumer(ctx) }
+
+// Keeper returns who keeps the rejected messages of a source.
+func Keeper(hasDestination, dropRejected bool) ack.Keeper {
+	switch {
+	case hasDestination:
+		return ack.KeptByBroker
+	case dropRejected:
+		return ack.KeptByNobody
+	}
+	return ack.KeptByStore
+}
+
+// WarnOfDrop is for sources that were released without a dead-letter destination, and so can't demand one. It does nothing if the
+// source [HasStore].
 func WarnOfDrop(ctx context.Context, module string) {
-	slog.WarnContext(ctx, module+": a rejected message was not copied, so the broker may delete it: set SourceOptions.DeadLetter, or DropRejected")
+	if !HasStore(ctx) {
+		slog.WarnContext(ctx, module+": a rejected message was not copied, so the broker may delete it: set SourceOptions.DeadLetter, or DropRejected")
+	}
+}
+
+// EnvelopeHeaders returns headers for an [ack.Envelope], sorted by name so that each delivery of a message has the same.
+func EnvelopeHeaders(headers iter.Seq2[string, string]) []ack.Header {
+	var all []ack.Header
+	for name, value := range headers {
+		all = append(all, ack.Header{Name: name, Value: []byte(value)})
+	}
+	slices.SortStableFunc(all, func(a, b ack.Header) int { return strings.Compare(a.Name, b.Name) })
+	return all
 }

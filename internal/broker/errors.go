@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -17,6 +18,12 @@ func Closed(module string, cause error) error {
 func PublisherClosed(module string) error {
 	cause := errors.New(module + ": the publisher is closed")
 	return &causedError{text: cause.Error(), kind: countersign.ErrClosed, cause: cause}
+}
+
+// Lapsed returns the error of an Extend whose message the broker has taken back. It matches [countersign.ErrRefused].
+func Lapsed(module string) error {
+	cause := errors.New(module + ": the broker has taken the message back")
+	return ack.Safe(&causedError{text: cause.Error(), kind: countersign.ErrRefused, cause: cause})
 }
 
 // DestinationField names where a publisher takes the destination from: an option, or else the message's Kind.

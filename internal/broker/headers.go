@@ -4,6 +4,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -72,8 +74,11 @@ func MessageKey(p relay.Publication) string {
 
 // ReadHeaders returns a message with the Key, the SchemaVersion and the trace that the headers have.
 // It ignores the case of names, which some senders and transports change.
+//
+// The message is [ack.KeptByBroker], because the released modules that call it don't start without a destination or DropRejected.
+// Newer ones set the [Keeper] afterwards.
 func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
-	var m ack.Message
+	m := ack.Message{Keeper: ack.KeptByBroker}
 	var version string
 	for name, value := range headers {
 		readHeader(&m.Key, HeaderID, name, value)
@@ -85,6 +90,16 @@ func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
 		m.SchemaVersion = uint32(parsed)
 	}
 	return m
+}
+
+// ReadOrderKey returns the [OrderKey] with which a message was published, or "". Other senders can set [HeaderKey] to get an order.
+func ReadOrderKey(headers iter.Seq2[string, string]) string {
+	var key, owner string
+	for name, value := range headers {
+		readHeader(&key, HeaderKey, name, value)
+		readHeader(&owner, HeaderOwner, name, value)
+	}
+	return cmp.Or(key, reserved.KeyOf(owner))
 }
 
 // readHeader sets a field if the header is the wanted one. The exact name wins.

@@ -27,7 +27,8 @@ type Broker struct {
 	// ErrorCode returns the broker's code for the error of a request, such as "AccessDenied", or "". It can be nil.
 	ErrorCode func(err error) string
 
-	// FetchSize and DeliveryLimit depend on the queue's settings, but must not ask the broker.
+	// FetchSize and DeliveryLimit depend on the queue's settings, but must not ask the broker. A broker counts a delivery for each
+	// message of a batch, also for those that go back untried with the first of their group. So with groups and a limit, the size must be 1.
 	FetchSize     func() int // the largest size for Fetch
 	DeliveryLimit func() int // see [ack.LimitedSource]
 
@@ -69,6 +70,8 @@ type Message struct {
 
 	// DeadLetter stores a copy before the message is rejected. Nil drops the message.
 	DeadLetter func(ctx context.Context, reason string) error
+	// Envelope returns the message for a dead letter in the store. If it is nil, that has only the payload.
+	Envelope func() ack.Envelope
 }
 
 // Transient marks the error of one handle, so that the request is repeated for that handle.

@@ -26,6 +26,13 @@ type delivery struct {
 
 func (d *delivery) Message() ack.Message { return d.message.Message }
 
+func (d *delivery) Envelope() ack.Envelope {
+	if d.message.Envelope == nil {
+		return ack.Envelope{RoutingKey: []byte(d.message.Group), Body: d.message.Payload}
+	}
+	return d.message.Envelope()
+}
+
 // group returns the delivery and its followers.
 func (d *delivery) group() []*delivery { return append([]*delivery{d}, d.followers...) }
 

@@ -179,6 +179,9 @@ func (s *Source) newDeliveries(batch Batch, began time.Time) []*delivery {
 	groups := map[string]*delivery{}
 	for _, m := range batch.Messages {
 		m.Deadline = leased.Add(batch.Lease)
+		if m.DeadLetter == nil && m.Keeper == ack.KeptByBroker { // a released module that was told to drop rejected messages
+			m.Keeper = ack.KeptByNobody
+		}
 		d := &delivery{source: s, message: m, lease: batch.Lease, fetched: began, deadline: m.Deadline}
 		if head := groups[m.Group]; head != nil {
 			head.followers = append(head.followers, d)

@@ -1,0 +1,146 @@
+package ack
+
+import (
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// refuse ends a delivery that was not admitted. The ledger knows it.
+func (t *task) refuse(why Refusal, reason string) {
+	t.log.ErrorContext(t.ctx, "ack: a message was refused", "refusal", why, "reason", reason)
+	id, err := t.callDeadLetter(reason)
+	if err != nil {
+		t.postpone(reason, t.c.pause(t.message.ReceiveCount))
+		return
+	}
+	t.reject(reason, id != "")
+}
+
+// rejectFailed ends a delivery that nobody may try again.
+func (t *task) rejectFailed() {
+	reason := t.record.Reason
+	t.log.ErrorContext(t.ctx, "ack: a message is given up", "reason", reason)
+	id := t.record.Evidence
+	if id == "" {
+		var err error
+		id, err = t.callDeadLetter(reason)
+		if owner := t.record.Owner; err == nil && id != "" && owner != "" { // also if it is gone: nothing can happen any more
+			_, err = repeat.WhileUnknown(t.ctx, repeats, func() (Recorded, error) {
+				return t.ledger.RecordEvidence(t.ctx, RecordEvidence{Key: t.key, Owner: owner, FencingVersion: t.record.FencingVersion, Steps: []Step{{Event: DeadLettered, Value: id}}})
+			})
+		}
+		if err != nil {
+			t.postpone(reason, t.c.pause(t.message.ReceiveCount))
+			return
+		}
+	}
+	if t.reject(reason, id != "") && t.c.DeadLetter == nil && t.message.Keeper == KeptByBroker {
+		if err := t.failures.store.dropProvisional(t.stopped, t.key); err != nil {
+			t.log.WarnContext(t.ctx, "ack: the records of a refused message are not complete", "error", err)
+		}
+	}
+}
+
+// callDeadLetter calls the contract's DeadLetter.
+func (t *task) callDeadLetter(reason string) (id string, err error) {
+	if t.c.DeadLetter == nil {
+		return "", nil
+	}
+	err = runner.CallAside(t.ctx, DefaultTimeout, func(ctx context.Context) (err error) {
+		id, err = t.c.DeadLetter(ctx, t.message, reason)
+		return err
+	})
+	if err != nil {
+		t.log.ErrorContext(t.ctx, "ack: a message could not be kept as a dead letter", "error", t.c.redact(err))
+		return "", err
+	}
+	return id, nil
+}
+
+// reject tells the broker once the body is safe, and reports whether that has worked. isKept says that the contract's DeadLetter
+// has the body.
+func (t *task) reject(reason string, isKept bool) bool {
+	if !isKept && t.message.Keeper == KeptByStore {
+		err := t.keepLetter(reason)
+		switch {
+		case errors.Is(err, deadletter.ErrUnsupported):
+			t.postpone(reason, LongestRetry)
+			return false
+		case err != nil:
+			t.nack(reasonOutage, t.c.pause(t.message.ReceiveCount))
+			return false
+		}
+	}
+	err := callBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
+	t.logBrokerError(err)
+	isLastChance := heldOf(t.delivery) != nil && heldOf(t.delivery).mayNotComeAgain(0)
+	if err != nil && isLastChance && !isKept && t.message.Keeper == KeptByBroker {
+		_ = t.keepLetter(reason)
+	}
+	return err == nil
+}
+
+// keepLetter stores the message as a dead letter, and logs a failure.
+func (t *task) keepLetter(reason string) error {
+	// The reservation may have ended, and a letter needs none.
+	_, err := t.failures.store.keep(t.stopped, t.newLetter(t.delivery, reason))
+	if errors.Is(err, deadletter.ErrUnsupported) {
+		t.log.ErrorContext(t.ctx, "ack: a message stays at its broker, because nothing can keep its body: "+
+			"set DeadLetter in the contract or the source, or DropRejected", "error", err)
+	} else if err != nil {
+		t.log.ErrorContext(t.ctx, "ack: a message could not be kept as a dead letter", "error", err)
+	}
+	return err
+}
+
+// storeProvisionalLetter keeps the body of a message that will come again, in case its broker deletes it. A contract with a
+// DeadLetter has a place of its own for bodies.
+func (t *task) storeProvisionalLetter(reason string) {
+	if t.c.DeadLetter != nil || !needsProvisionalLetter(t.delivery) {
+		return
+	}
+	err := t.failures.keepProvisional(t.stopped, "", t.newLetter(t.delivery, reason))
+	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
+		t.log.WarnContext(t.ctx, "ack: the body of a failing message was not stored", "error", err)
+	}
+}
+
+func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
+	m := d.Message()
+	return newLetter(refusalKey(g.c.OperationScope, m), m, contentOf(d), reason, g.c.Retention.Evidence)
+}
+
+// The next three methods make a gate a recorder. An exhausted message is not given up, and its effect may be in doubt. So they leave
+// its record alone, and don't call the contract's DeadLetter.
+
+func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+	d, err := g.withStoredKey(ctx, h)
+	if err != nil {
+		return err
+	}
+	req := newRefusal(g.c.OperationScope, d.Message(), why, reason)
+	req.Terms.KeepFor = g.c.Retention.Evidence
+	_, err = g.ledger.AdmitDelivery(ctx, req)
+	return err
+}
+
+func (g *Gate) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
+	d, err := g.withStoredKey(ctx, h)
+	if err != nil {
+		return err
+	}
+	_, err = g.failures.store.keep(ctx, g.newLetter(d, reason))
+	return err
+}
+
+func (g *Gate) forgetFailures(ctx context.Context, h *heldDelivery) error {
+	d, err := g.withStoredKey(ctx, h)
+	if err != nil {
+		return err
+	}
+	return g.failures.store.dropProvisional(ctx, refusalKey(g.c.OperationScope, d.Message()))
+}

@@ -1,0 +1,185 @@
+package ack
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// A Keeper says who keeps the body of a message that leaves its broker unhandled.
+type Keeper uint8
+
+// The keepers of a [Message].
+const (
+	// KeptByStore says that the source has no place for the body. The consumer stores it as a dead letter before it tells the broker.
+	KeptByStore Keeper = iota
+	// KeptByBroker says that the source copies the message to a dead-letter destination before it rejects it.
+	KeptByBroker
+	// KeptByNobody says that the user wants such messages dropped.
+	KeptByNobody
+)
+
+// An Envelope is a message as its broker has it. A dead letter in the store keeps it, so that the message can be published again.
+type Envelope struct {
+	Subject    string // or the topic, or the queue
+	RoutingKey []byte // by which the broker routes or orders the message
+	Headers    []Header
+	Body       []byte
+}
+
+// A Header belongs to an [Envelope]. Names can repeat.
+type Header struct {
+	Name  string
+	Value []byte
+}
+
+// An EnvelopeDelivery is a [Delivery] that knows more of its message than a handler needs. The dead letter of any other delivery has
+// only the Key, the OrderKey and the Payload.
+type EnvelopeDelivery interface {
+	Delivery
+
+	// Envelope is called only for messages that have failed or are rejected. Its caller does not change the result.
+	Envelope() Envelope
+}
+
+// contentOf returns what the dead letter of a delivery keeps.
+func contentOf(d Delivery) deadletter.Content {
+	switch d := d.(type) {
+	case *heldDelivery:
+		return contentOf(d.Delivery)
+	case rekeyedDelivery:
+		return contentOf(d.Delivery)
+	case EnvelopeDelivery:
+		e := d.Envelope()
+		content := deadletter.Content{Subject: e.Subject, OrderKey: e.RoutingKey, Body: e.Body}
+		for _, h := range e.Headers {
+			content.Headers = append(content.Headers, deadletter.Header(h))
+		}
+		return content
+	}
+	m := d.Message()
+	return deadletter.Content{OrderKey: []byte(m.OrderKey), Body: m.Payload}
+}
+
+// A recorder stores what must stay of a message that leaves its broker unhandled.
+type recorder interface {
+	storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error
+	storeLetter(ctx context.Context, h *heldDelivery, reason string) error
+	// forgetFailures stops reporting a message as failing. It is called after the broker has let go of it.
+	forgetFailures(ctx context.Context, h *heldDelivery) error
+}
+
+// retire takes a message out of its broker's hands for good. The steps have this order, so that a crash between any two loses nothing:
+//
+//  1. The refusal is stored.
+//  2. The body is stored, unless somebody else keeps it.
+//  3. The broker is told. A source that has a dead-letter destination copies the message now.
+//  4. The count of its failures is deleted.
+//
+// If one of the first two fails, retire returns the error, and the delivery has no answer yet.
+func (r *receiver) retire(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+	if err := r.recorder.storeRefusal(ctx, h, why, reason); err != nil {
+		return err
+	}
+	keeper := h.keeper(why)
+	if keeper == KeptByStore {
+		if err := r.recorder.storeLetter(ctx, h, reason); err != nil {
+			return err
+		}
+	}
+	log := r.options.Logger.With("subject", r.subjectOf(h.message), "delivery", identity(h.message.ID))
+	log.ErrorContext(ctx, "ack: a message was refused", "refusal", why, "reason", reason)
+
+	h.isSettled = true
+	err := callBroker(ctx, func(ctx context.Context) error {
+		if why == Exhausted && h.isLast { // a broker with dead letters of its own takes it now
+			return h.release(ctx, reason, 0)
+		}
+		return h.Reject(ctx, reason)
+	})
+	if err != nil {
+		log.WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "error", r.redact(err))
+		if keeper == KeptByBroker && h.mayNotComeAgain(0) {
+			r.storeAfterAnswer(ctx, func(ctx context.Context) error { return r.recorder.storeLetter(ctx, h, reason) })
+		}
+		return nil
+	}
+	if why == Exhausted || why == RetentionGap { // under the key of a conflict, the count is that of another message
+		r.storeAfterAnswer(ctx, func(ctx context.Context) error { return r.recorder.forgetFailures(ctx, h) })
+	}
+	return nil
+}
+
+// storeAfterAnswer repeats a write for a delivery that has ended, also after ctx has ended.
+func (r *receiver) storeAfterAnswer(ctx context.Context, write func(ctx context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.options.StopTimeout)
+	defer cancel()
+	if err := (runner.Retry{}).Do(ctx, write); err != nil {
+		r.options.Logger.ErrorContext(ctx, "ack: the records of a refused message are not complete", "error", err)
+	}
+}
+
+// keeper returns who keeps the body of the message if it is refused now.
+func (h *heldDelivery) keeper(why Refusal) Keeper {
+	// A message that has used up the broker's limit in this process is rejected before its last delivery. The broker's own
+	// dead-letter queue, on which its user may rely, does not get it then.
+	missesBrokersQueue := why == Exhausted && h.limit > 0 && !h.isLast
+	if h.message.Keeper == KeptByNobody && missesBrokersQueue {
+		return KeptByStore
+	}
+	return h.message.Keeper
+}
+
+// needsProvisionalLetter reports whether the store must keep the body of a message while that is failing. That is so unless a
+// dead-letter destination gets it in any case: a broker can delete a message for reasons that its source can't see coming.
+func needsProvisionalLetter(d Delivery) bool {
+	m := d.Message()
+	if m.Keeper != KeptByBroker {
+		return m.Keeper == KeptByStore
+	}
+	limit := 0
+	if h := heldOf(d); h != nil {
+		d, limit = h.Delivery, h.limit
+	}
+	if _, isJob := d.(*job); isJob {
+		return false
+	}
+	isEndKnown := limit > 0 || limit == 0 && !m.ExpiresAt.IsZero()
+	return !isEndKnown
+}
+
+// A broker's retention ends a message as a limit of deliveries does. A failing message is retired a margin before that, which
+// allows for clocks that differ, and lets the later messages of its key have their turn.
+const (
+	longestExpiryMargin = 15 * time.Minute
+	// redeliveryMargin is the least time that must be left when a message is due again. With less, it stays in the process.
+	redeliveryMargin = time.Minute
+)
+
+// retiresAt returns when a message is retired if it still fails, or the zero time.
+func retiresAt(m Message, received time.Time) time.Time {
+	if m.ExpiresAt.IsZero() {
+		return time.Time{}
+	}
+	born := m.PublishedAt
+	if born.IsZero() {
+		born = received
+	}
+	margin := min(max(m.ExpiresAt.Sub(born), 0)/4, longestExpiryMargin)
+	return m.ExpiresAt.Add(-margin)
+}
+
+// isExpiring reports whether the broker will delete the message too soon for another try.
+func (h *heldDelivery) isExpiring() bool {
+	return !h.retiresAt.IsZero() && !time.Now().Before(h.retiresAt)
+}
+
+// mayNotComeAgain reports whether giving the message back with this delay could lose it.
+func (h *heldDelivery) mayNotComeAgain(delay time.Duration) bool {
+	if h.isLast || h.retiresAt.IsZero() {
+		return h.isLast
+	}
+	return delay >= time.Until(h.retiresAt) || delay >= time.Until(h.message.ExpiresAt)-redeliveryMargin
+}

@@ -1,0 +1,111 @@
+package ack
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/once"
+)
+
+// This file has what [Once] stores of messages that fail or are refused. A message that succeeds at once touches none of it.
+
+// countFailure records that the handler has failed, and returns how often it has. An error means that the database is away.
+func (c *onceConsumer[Answer, T]) countFailure(ctx context.Context, h *heldDelivery, reason string) (attempts int, err error) {
+	attempts, err = c.failures.count(ctx, h.handledAs, reason)
+	if err != nil && !errors.Is(err, countersign.ErrRefused) {
+		return 0, err
+	}
+	h.failures++
+	if err != nil { // this database will never count, so the broker's count must do
+		return max(h.failures, h.message.ReceiveCount), nil
+	}
+	return attempts, nil
+}
+
+// whyExhausted says why a message that has failed so often gets no more attempts. It returns "" if it does.
+func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) string {
+	if limit := c.options.AttemptLimit; limit > 0 && attempts >= limit {
+		return fmt.Sprintf("the handler has failed %d times, which is the limit", attempts)
+	}
+	// The broker also counts deliveries that have ended with a stop, a crash or a timeout. The message gets those attempts back
+	// while its last delivery is held. One that comes after the broker's limit has had them.
+	isBeyondLimit := h.Delivery.Message().ReceiveCount > h.limit
+	switch {
+	case attempts == 0: // another delivery has succeeded meanwhile
+		return ""
+	case h.isLast && (attempts >= h.limit || isBeyondLimit):
+		return "the handler has failed on the last delivery"
+	case h.turn != nil && h.limit > 0 && attempts >= h.limit: // the broker has not seen its attempts
+		return fmt.Sprintf("the handler has failed %d times, which is the broker's limit", attempts)
+	}
+	return ""
+}
+
+func (c *onceConsumer[Answer, T]) forgetFailures(ctx context.Context, h *heldDelivery) error {
+	return c.failures.forget(ctx, h.handledAs)
+}
+
+func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+	m := h.message
+	req := newRefusal(c.name, m, why, reason)
+	req.Terms.KeepFor = c.options.KeepRefusals
+	if ledger, ok := c.db.(Ledger); ok {
+		_, err := ledger.AdmitDelivery(ctx, req)
+		return err
+	}
+	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
+		if ledger, ok := any(tx).(Ledger); ok {
+			_, err := ledger.AdmitDelivery(ctx, req)
+			return err
+		}
+		key := once.Key{Handler: identity(c.name) + "/refused", ID: identity(m.Key + "/" + m.ID), PublishedNow: true}
+		return storeAsAnswer(ctx, tx, once.Record{Key: key, Refused: true, Answer: fmt.Appendf(nil, "%s: %s", req.Key, reason)})
+	})
+}
+
+func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) deadletter.Letter {
+	return newLetter(refusalKey(c.name, h.message), h.message, contentOf(h), reason, c.options.KeepRefusals)
+}
+
+func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
+	letter := c.newLetter(h, reason)
+	_, err := c.letters.keep(ctx, letter)
+	if !errors.Is(err, deadletter.ErrUnsupported) {
+		return err
+	}
+	content, err := json.Marshal(letter.Content)
+	if err != nil {
+		return err
+	}
+	id := identity(fmt.Sprintf("%s/%x", h.message.Key, sha256.Sum256(letter.Content.Body)))
+	key := once.Key{Handler: identity(c.name) + "/dead-letter", ID: id, PublishedNow: true}
+	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
+		return storeAsAnswer(ctx, tx, once.Record{Key: key, Answer: content})
+	})
+}
+
+// storeAsAnswer is for a database whose wrapper hides the ledger. The answers are then the only durable place.
+func storeAsAnswer(ctx context.Context, tx once.Tx, r once.Record) error {
+	known, err := tx.LockMessage(ctx, r.Key)
+	if known != nil || err != nil {
+		return err
+	}
+	return tx.RecordAnswer(ctx, r)
+}
+
+// storeProvisionalLetter keeps the body of a message that has failed, in case its broker deletes it. The next failure makes up for
+// a write that fails.
+func (c *onceConsumer[Answer, T]) storeProvisionalLetter(ctx context.Context, h *heldDelivery, reason string) {
+	if !needsProvisionalLetter(h) {
+		return
+	}
+	err := c.failures.keepProvisional(ctx, h.handledAs, c.newLetter(h, reason))
+	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
+		c.logger(h.message).WarnContext(ctx, "ack: the body of a failing message was not stored", "error", err)
+	}
+}
