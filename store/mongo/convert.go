@@ -142,7 +142,7 @@ func (c *converter) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := c.checkOverlap(ctx); err != nil {
+	if err := c.checkPages(ctx); err != nil {
 		return err
 	}
 	now, err := database{c.store}.Now(ctx)

@@ -137,20 +137,24 @@ func (c *converter) readPage(ctx context.Context, progress conversionProgress) (
 	return page, cursor.Err()
 }
 
-// checkOverlap refuses a store that has a record in both formats. Release 1c69713 writes beside the
-// old documents, without seeing them, once somebody has created the collection that it misses.
-func (c *converter) checkOverlap(ctx context.Context) error {
+// checkPages converts each page without writing it, so that a damaged document is found before the store is closed. It also refuses a
+// store that has a record in both formats. Release 1c69713 writes beside the old documents, without seeing them, once somebody has
+// created the collection that it misses.
+func (c *converter) checkPages(ctx context.Context) error {
 	names, err := c.store.Database().ListCollectionNames(ctx, bson.M{"name": c.store.rows.Name()})
-	if err != nil || len(names) == 0 {
+	if err != nil {
 		return err
 	}
-	if err := createRows(ctx, c.store); err != nil {
-		return err
+	hasBothFormats := len(names) > 0
+	if hasBothFormats {
+		if err := createRows(ctx, c.store); err != nil {
+			return err
+		}
 	}
 	var progress conversionProgress
-	for progress.Pass < passEvents { // events can overlap only if their sequences do
+	for progress.Pass < passesDone {
 		page, err := c.readPage(ctx, progress)
-		if err == nil {
+		if err == nil && hasBothFormats && progress.Pass < passEvents { // events can overlap only if their sequences do
 			err = page.checkAbsent(ctx)
 		}
 		if err != nil {

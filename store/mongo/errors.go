@@ -21,6 +21,7 @@ const (
 	codeNamespaceExists      = 48
 	codeMaxTimeMSExpired     = 50
 	codeWriteConflict        = 112
+	codeShardHasArbiter      = 148 // ReadConcernMajorityNotEnabled, in answer to a two-phase commit
 	codeLockTimeout          = 24
 	codeSnapshotTooOld       = 239
 	codeSnapshotUnavailable  = 246
@@ -159,6 +160,8 @@ func explain(err error) error {
 		return &store.UnusableError{Reason: "the user may not do this", Err: err}
 	case hasCode(err, codeIllegalOperation, codeNotInTransaction):
 		return &store.UnusableError{Reason: needsReplicaSet, Err: err}
+	case hasCode(err, codeShardHasArbiter):
+		return &store.UnusableError{Reason: "a shard has an arbiter, so no transaction can write to it and another shard: replace the arbiter with a member that has data", Err: err}
 	case hasCode(err, codeOutOfDiskSpace):
 		return &store.UnavailableError{Reason: "disk full", Err: err}
 	case hasCode(err, codeMaxTimeMSExpired):

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"time"
 
 	"github.com/countersign/countersign/store"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -19,6 +21,10 @@ import (
 // Stop the processes that use the store first: from now on their writes fail. Nobody can open the store until the conversion has
 // ended. If it is interrupted, call Shard again, and it goes on. Several processes may call it at once, and it does nothing to a store
 // that has the layout. Releases that don't know the layout refuse to open it.
+//
+// Shard first checks the user's privileges, the documents, and that the cluster commits a transaction on all its shards, which it does
+// not if one has an arbiter. If a check fails, the error is a [*store.UnusableError], and the store stays open. If such a failure comes
+// later, or to a conversion that was interrupted, Shard undoes the conversion, and the store can be opened again.
 //
 // progress is called after each step with the number of documents that were copied, and an estimate of all. It can be nil.
 //
@@ -45,6 +51,7 @@ const (
 	comparing                          // deletes their copies, and counts again
 	emptying                           // replaces the old collections with empty ones
 	shardingDone
+	undoing // in place of the next stage, after a failure: see shard_undo.go
 )
 
 // shardingProgress is the stored state of the conversion.
@@ -54,6 +61,8 @@ type shardingProgress struct {
 	After    string        `bson:"after"`  // the last _id that this stage has dealt with
 	Copied   int64         `bson:"copied"` // the number of documents in the new collection
 	Total    int64         `bson:"total"`  // an estimate of those in the old ones
+
+	Lease time.Duration `bson:"lease,omitempty"` // of the process that is undoing
 }
 
 // nextStage returns the progress at the beginning of a stage.
@@ -70,6 +79,9 @@ type sharder struct {
 	sharded   *mongo.Collection
 	directory directory // of the old collections
 }
+
+// spreadTimeout limits the creation of the empty sharded collection, whose ranges move one after another.
+const spreadTimeout = 10 * time.Minute
 
 // Codes of the server that say that another process does the same, or has just done it.
 const (
@@ -90,15 +102,22 @@ func (s *Store) shard(ctx context.Context, progress func(copied, total int64)) e
 		if err == nil {
 			continue
 		}
-		_, isUnknown := errors.AsType[*unknownCommit](err) // the stored progress tells
-		isRace := hasCode(err, codeLockBusy, codeConflictingOperation, codeIndexBuildRunning) || errors.Is(err, errShardingUnfinished)
 		if refusal, ok := errors.AsType[mongo.CommandError](err); ok && refusal.Code == codeUnauthorized {
 			return &store.UnusableError{Reason: "run countersign migrate -shard as a user with the roles readWrite, dbAdmin and clusterManager", Err: refusal}
 		}
-		if canRepeat := isUnknown || isRace || repeatable(err); !canRepeat || !pause(ctx, conversionPause) {
+		if !isStepRepeatable(err) || !pause(ctx, conversionPause) {
 			return wrap(ctx, fmt.Errorf("converting to the sharded layout: %w", err), 0)
 		}
 	}
+}
+
+func isStepRepeatable(err error) bool {
+	if errors.Is(err, errShardingUnfinished) { // another process has begun
+		return true
+	}
+	_, isUnknown := errors.AsType[*unknownCommit](err) // the stored progress tells
+	isRace := hasCode(err, codeLockBusy, codeConflictingOperation, codeIndexBuildRunning)
+	return !isOurs(err) && (isUnknown || isRace || repeatable(err))
 }
 
 // step does what follows the stored progress.
@@ -108,7 +127,11 @@ func (c *sharder) step(ctx context.Context, report func(copied, total int64)) (i
 		return false, err
 	}
 	if found == nil {
-		return false, c.begin(ctx)
+		err := c.begin(ctx)
+		if begun, _ := c.store.readLayout(ctx); begun != nil { // if another process was faster, its work may have failed a check
+			return false, nil
+		}
+		return false, err
 	}
 	if _, err := c.store.schemaVersion(ctx); err != nil { // a later release may have begun the conversion
 		return false, err
@@ -126,12 +149,31 @@ func (c *sharder) step(ctx context.Context, report func(copied, total int64)) (i
 		err = c.count(ctx, progress)
 	case comparing:
 		err = c.comparePage(ctx, progress)
-	case emptying:
-		err = c.empty(ctx, progress)
+	case emptying: // from here on, there is no way back
+		return false, c.empty(ctx, progress)
+	case undoing:
+		return false, c.awaitUndo(ctx, progress)
 	default:
 		return true, nil
 	}
+	if cause := permanentCause(ctx, err); cause != nil {
+		return false, c.giveUp(ctx, progress, cause)
+	}
 	return false, err
+}
+
+// permanentCause returns why a step would fail again and again, or nil. It returns nil for an outage or a missing privilege, so that
+// the next call keeps what was copied.
+func permanentCause(ctx context.Context, err error) *store.UnusableError {
+	_, isRace := errors.AsType[*racedError](err)
+	if err == nil || isRace || ctx.Err() != nil || hasCode(err, codeUnauthorized, codeAuthenticationFailed) {
+		return nil
+	}
+	if hasCode(err, codeOutOfDiskSpace) {
+		return &store.UnusableError{Reason: "a shard has no space for the copies", Err: err}
+	}
+	cause, _ := errors.AsType[*store.UnusableError](wrap(ctx, err, 0))
+	return cause
 }
 
 // begin first does all that can fail for good, while the store can still be used.
@@ -142,20 +184,51 @@ func (c *sharder) begin(ctx context.Context) error {
 	if err := current.migrate(ctx); err != nil || current.isSharded() {
 		return err
 	}
-	if err := s.modify(ctx, s.rows); err != nil {
+	if err := c.checkPrivileges(ctx); err != nil {
 		return err
 	}
-	if err := createShardedIndexes(ctx, c.sharded); err != nil {
+	if err := c.checkTargetEmpty(ctx); err != nil {
 		return err
 	}
-	if s.isRouted {
-		if err := spread(ctx, c.sharded); err != nil {
+	// A slow process can have frozen a collection after another one had undone the conversion. Then the store is closed anyway, and
+	// only a conversion that has begun can be undone.
+	isFrozen, err := c.isFrozen(ctx)
+	if err != nil {
+		return err
+	}
+	if !isFrozen {
+		if err := c.checkDocuments(ctx); err != nil {
 			return err
 		}
 	}
-	_, err := s.schema.InsertOne(ctx, layout{Version: version{Version: layoutID, OldestLibrary: layoutID, AppliedAt: s.systemTime().UnixMicro()}})
+	if err := c.createTarget(ctx); err != nil {
+		return err
+	}
+	if !isFrozen {
+		if err := c.checkCommit(ctx); err != nil {
+			return err
+		}
+	}
+	_, err = s.schema.InsertOne(ctx, layout{
+		Version:  version{Version: layoutID, OldestLibrary: layoutID, AppliedAt: s.systemTime().UnixMicro()},
+		Progress: shardingProgress{Revision: rand.Int64N(1 << 62)}, //nolint:gosec // only differs from those of a conversion that was undone
+	})
 	if hasCode(err, codeDuplicateKey) {
 		return nil
+	}
+	return err
+}
+
+// createTarget creates the empty sharded collection. A shard without a majority would keep these commands waiting for ever.
+func (c *sharder) createTarget(ctx context.Context) error {
+	limited, cancel := context.WithTimeout(ctx, spreadTimeout)
+	defer cancel()
+	err := createShardedIndexes(limited, c.sharded)
+	if err == nil && c.store.isRouted {
+		err = spread(limited, c.sharded)
+	}
+	if mongo.IsTimeout(err) && ctx.Err() == nil {
+		return &store.UnavailableError{Reason: "the shards have not taken the new collection in time: " + needsMajority, Err: err}
 	}
 	return err
 }
@@ -210,11 +283,7 @@ func (c *sharder) empty(ctx context.Context, progress shardingProgress) error {
 		if err != nil && !hasCode(err, codeNamespaceExists) {
 			return err
 		}
-		err = runOnAdmin(ctx, db.Client(), bson.D{
-			{Key: "renameCollection", Value: db.Name() + "." + name},
-			{Key: "to", Value: db.Name() + "." + collection.Name()},
-			{Key: "dropTarget", Value: true},
-		})
+		err = replaceCollection(ctx, collection, name)
 		if hasCode(err, codeNoCollectionToConvert) {
 			return &racedError{err: err}
 		}
@@ -225,9 +294,24 @@ func (c *sharder) empty(ctx context.Context, progress shardingProgress) error {
 	return c.save(ctx, progress.nextStage(shardingDone))
 }
 
+// replaceCollection drops a collection, and gives its name to another one.
+func replaceCollection(ctx context.Context, collection *mongo.Collection, other string) error {
+	db := collection.Database()
+	return runOnAdmin(ctx, db.Client(), bson.D{
+		{Key: "renameCollection", Value: db.Name() + "." + other},
+		{Key: "to", Value: db.Name() + "." + collection.Name()},
+		{Key: "dropTarget", Value: true},
+	})
+}
+
+// layoutAt is the filter for the layout's document while its progress has this revision.
+func layoutAt(revision int64) bson.M {
+	return bson.M{"_id": int64(layoutID), "sharding.revision": revision}
+}
+
 // save returns a [*racedError] if the stored progress has another revision.
 func (c *sharder) save(ctx context.Context, progress shardingProgress) error {
-	unchanged := bson.M{"_id": int64(layoutID), "sharding.revision": progress.Revision}
+	unchanged := layoutAt(progress.Revision)
 	progress.Revision++
 	result, err := c.store.schema.UpdateOne(ctx, unchanged, bson.M{"$set": bson.M{"sharding": progress}})
 	if err == nil && result.MatchedCount == 0 {

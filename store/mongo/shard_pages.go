@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -50,7 +49,7 @@ func (c *sharder) copiesOf(ctx context.Context, page []bson.Raw) ([]bson.D, erro
 	for i, document := range page {
 		name, _, _ := strings.Cut(idOf(document), "\x00")
 		if tables[name] == nil {
-			return nil, &store.UnusableError{Reason: fmt.Sprintf("this release does not know the document %q: convert with the newest one that has used the store", idOf(document))}
+			return nil, unknownDocument(document)
 		}
 		row, err := fragmentOf(tables[name], document)
 		if err != nil {

@@ -28,7 +28,7 @@ func spread(ctx context.Context, collection *mongo.Collection) error {
 		case len(shards):
 			return bson.M{partitionField: bson.MaxKey{}}
 		}
-		return bson.M{partitionField: int32(i * partitionCount / len(shards))}
+		return bson.M{partitionField: int32(firstPartition(i, len(shards)))}
 	}
 	for i, shard := range shards {
 		err := runOnAdmin(ctx, client, bson.D{
@@ -42,6 +42,11 @@ func spread(ctx context.Context, collection *mongo.Collection) error {
 		}
 	}
 	return nil
+}
+
+// firstPartition returns where spread lets the range of one of so many shards begin.
+func firstPartition(shard, shards int) partition {
+	return partition(shard * partitionCount / shards) //nolint:gosec // less than partitionCount
 }
 
 // listShards returns the sorted names of the shards that take new chunks.

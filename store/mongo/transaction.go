@@ -162,7 +162,7 @@ func (s *Store) commit(ctx context.Context, session *mongo.Session) error {
 
 // rolledBack reports whether a commit was surely not carried out.
 func rolledBack(err error) bool {
-	return hasLabel(err, labelTransient) && !hasLabel(err, labelUnknownCommit)
+	return (hasLabel(err, labelTransient) && !hasLabel(err, labelUnknownCommit)) || hasCode(err, codeShardHasArbiter)
 }
 
 // settleLater repeats a commit of unknown result until the server says what became

@@ -97,7 +97,7 @@ type Settings struct {
 type ReplicaSet struct {
 	Primary     MongoNode
 	Secondaries []MongoNode
-	name        string
+	name, role  string
 	network     *network // nil without proxies
 }
 
@@ -115,7 +115,7 @@ func StartReplicaSetWith(t testing.TB, settings Settings) ReplicaSet {
 
 func startReplicaSet(t testing.TB, name, role string, size int, settings Settings) ReplicaSet {
 	t.Helper()
-	set := ReplicaSet{name: name}
+	set := ReplicaSet{name: name, role: role}
 	if settings.Proxies {
 		set.network = newNetwork(t)
 	}
@@ -143,6 +143,28 @@ func startReplicaSet(t testing.TB, name, role string, size int, settings Setting
 	}
 	elect(t, set.Primary)
 	return set
+}
+
+// AddArbiter starts a member that votes and has no data. Behind a router, the cluster needs a default write concern for that.
+func (r ReplicaSet) AddArbiter() {
+	t := r.Primary.t
+	t.Helper()
+	arbiter := startMongoNode(t, "mongod", url.Values{"set": {r.name}, "role": {r.role}})
+	var current struct {
+		Config bson.D `bson:"config"`
+	}
+	require.NoError(t, bson.Unmarshal(r.Primary.Run("replSetGetConfig", 1, nil), &current))
+	for i, e := range current.Config {
+		switch e.Key {
+		case "version":
+			current.Config[i].Value = e.Value.(int32) + 1
+		case "members":
+			members := e.Value.(bson.A)
+			current.Config[i].Value = append(members, bson.M{"_id": len(members), "host": arbiter.member, "arbiterOnly": true})
+		}
+	}
+	r.Primary.Run("replSetReconfig", current.Config, bson.M{"force": true}) // else a shard refuses to change its implicit write concern
+	Await(t, "an arbiter", func() bool { return arbiter.has("arbiterOnly") })
 }
 
 // Nodes returns the first primary and its secondaries.

@@ -137,6 +137,24 @@ func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
 	assert.EqualValues(t, 3, scenario.Must(database.Collection("app_events").CountDocuments(ctx, bson.M{"content": bson.M{"$exists": true}})))
 }
 
+func TestMongoFindsDamageBeforeItClosesTheStore(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	at := newPlace(t, "mongo")
+	written := askOld(t, at, "fill")
+	owners := connectMongo(t, options.Client()).Database(at.Name).Collection("app_owners")
+	damaged := bson.M{"_id": "zebra\x00unknown\x00"}
+	scenario.Must(owners.InsertOne(ctx, damaged))
+
+	_, err := scenario.Open(ctx, at.Kind, at.Name)
+	require.ErrorAs(t, err, new(*store.UnusableError))
+	require.ErrorContains(t, err, "zebra")
+	require.Equal(t, written, askOld(t, at, "read"))
+
+	scenario.Must(owners.DeleteOne(ctx, damaged))
+	openWhole(t, at, written)
+}
+
 func TestMongoWithRecordsOfBothFormats(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -62,6 +62,7 @@ func TestClusterShards(t *testing.T) {
 		})
 	}
 	t.Run("conversion", c.testConversion)
+	t.Run("arbiter", c.testArbiter)
 }
 
 // name makes the name of a database unique among the sizes of the cluster.
