@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"bytes"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -13,46 +14,90 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/release"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// The release's programs in examples/ and its Example functions pass, unchanged, with the current library.
+// usedByExamples are the test files of each release with functions that its Examples call.
+var usedByExamples = map[release.Commit][]string{
+	release.Second: {"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go"},
+	release.Third: {
+		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
+		"brokers/pubsub/harness_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
+	},
+}
+
+// Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Those of a folder
+// that still has the same files run with the other tests, so only make thorough repeats them here.
 func TestExamplesOfTheRelease(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })
-	copyFiles(t, dir, release.Checkout(t, release.Second), isExample)
-	for _, run := range []struct{ module, tests, packages string }{
-		{".", "^Test", "./examples/..."},
-		{".", "^Example", "./..."},
-		{"examples/bbolt", "", "."},
-		{"examples/consumer", "", "."},
-		{"brokers/natsjetstream", "^Example", "./..."},
-		{"brokers/watermill", "^Example", "./..."},
-		{"observe/otel", "^Example", "./..."},
-	} {
-		t.Run(path.Join(run.module, run.packages), func(t *testing.T) {
+	for commit, helpers := range usedByExamples {
+		t.Run(commit.Short(), func(t *testing.T) {
 			t.Parallel()
-			// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
-			cmd := exec.CommandContext(t.Context(), "go", "test", "-mod=mod", "-vet=off", "-timeout=1h", "-run", run.tests, run.packages)
-			cmd.Dir = filepath.Join(dir, run.module)
-			out, err := cmd.CombinedOutput()
-			require.NoError(t, err, "%s", out)
-			require.Contains(t, string(out), "ok ")
+			released := release.Checkout(t, commit)
+			dir := t.TempDir()
+			copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })
+			copied := copyFiles(t, dir, released, func(name string) bool { return isExample(name) || slices.Contains(helpers, name) })
+			for run, packages := range planRuns(t, dir, copied) {
+				// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
+				args := append([]string{"test", "-mod=mod", "-vet=off", "-timeout=1h", "-run", run.tests}, packages...)
+				cmd := exec.CommandContext(t.Context(), "go", args...) //nolint:gosec // folders of the release
+				cmd.Dir = filepath.Join(dir, run.module)
+				out, err := cmd.CombinedOutput()
+				assert.NoError(t, err, "%s", out)
+				assert.Contains(t, string(out), "ok ", run.module)
+			}
 		})
 	}
 }
 
-// usedByExamples are the release's test files with functions that its Examples call.
-var usedByExamples = []string{"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go"}
-
+// isExample leaves out the test that needs the repository's history.
 func isExample(name string) bool {
 	hasExampleFunctions, _ := path.Match("example*_test.go", path.Base(name))
-	return hasExampleFunctions || slices.Contains(usedByExamples, name) || strings.HasPrefix(name, "examples/")
+	isOfUsers := !strings.HasPrefix(name, "internal/") && name != "examples/consumer/releases_test.go"
+	return isOfUsers && (hasExampleFunctions || strings.HasPrefix(name, "examples/"))
 }
 
-// copyFiles copies the chosen files of a tree. It leaves out hidden folders.
-func copyFiles(t *testing.T, to, from string, isChosen func(name string) bool) {
+// An exampleRun is one call of go test.
+type exampleRun struct{ module, tests string }
+
+// planRuns returns the packages with an example that the current source lacks, or has in another form.
+func planRuns(t *testing.T, dir string, files []string) map[exampleRun][]string {
+	runs := map[exampleRun][]string{}
+	for _, name := range files {
+		if !isExample(name) || path.Ext(name) != ".go" || strings.Contains(name, "/testdata/") {
+			continue
+		}
+		released, err := os.ReadFile(filepath.Join(dir, name))
+		require.NoError(t, err)
+		current, _ := os.ReadFile(filepath.Join(root, name)) // it can be gone
+		if bytes.Equal(released, current) && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
+			continue
+		}
+		run := exampleRun{module: moduleOf(dir, name), tests: "^Example"}
+		if strings.HasPrefix(name, "examples/") {
+			run.tests = "."
+		}
+		folder, err := filepath.Rel(run.module, path.Dir(name))
+		require.NoError(t, err)
+		if !slices.Contains(runs[run], "./"+folder) {
+			runs[run] = append(runs[run], "./"+folder)
+		}
+	}
+	return runs
+}
+
+// moduleOf returns the folder of the module that a file of a tree belongs to.
+func moduleOf(tree, name string) string {
+	folder := path.Dir(name)
+	if _, err := os.Stat(filepath.Join(tree, folder, "go.mod")); err == nil || folder == "." {
+		return folder
+	}
+	return moduleOf(tree, folder)
+}
+
+// copyFiles copies the chosen files of a tree, and returns their names. It leaves out hidden folders.
+func copyFiles(t *testing.T, to, from string, isChosen func(name string) bool) (names []string) {
 	require.NoError(t, fs.WalkDir(os.DirFS(from), ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -68,6 +113,8 @@ func copyFiles(t *testing.T, to, from string, isChosen func(name string) bool) {
 		if err != nil {
 			return err
 		}
+		names = append(names, name)
 		return os.WriteFile(filepath.Join(to, name), data, 0o600)
 	}))
+	return names
 }

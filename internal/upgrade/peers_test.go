@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/testing/peer"
 	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -21,7 +22,7 @@ import (
 )
 
 // manyTenants is more than a claim polls one by one. So this version depends on the wake indexes,
-// which the release doesn't maintain.
+// which release 1c69713 doesn't maintain.
 const manyTenants = 34
 
 // A pair is a process of the release and a worker of this version on one database.
@@ -34,7 +35,13 @@ type pair struct {
 // Both versions get the same messages, commits, appends, jobs and deliveries, and finish each other's work.
 func TestSameRecordsComeToBothVersions(t *testing.T) {
 	t.Parallel()
-	program := peer.Build(t)
+	for _, commit := range []release.Commit{release.Second, release.Third} {
+		t.Run(commit.Short(), func(t *testing.T) { workBeside(t, commit) })
+	}
+}
+
+func workBeside(t *testing.T, commit release.Commit) {
+	program := peer.Build(t, commit)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		addresses := map[string]string{"postgres": os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), "mongo": os.Getenv("COUNTERSIGN_TEST_MONGO_URI")}
 		older, err := program.Start(t, peer.Database{Kind: at.Kind, Address: addresses[at.Kind], Name: at.Name}, "old")
@@ -46,6 +53,10 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		p.do(p.older, peer.Prepare)
 		p.writeTheSame()
 		p.finishDeliveries()
+		if commit != release.Second {
+			p.handOverFlows("a", p.older, p.newer)
+			p.handOverFlows("b", p.newer, p.older)
+		}
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
 		checkIndexes(t, db)
@@ -101,7 +112,7 @@ func (p pair) writeTheSame() {
 	p.collect(slices.Concat(all, peer.Prefixed("after-", all)), func() []string { return p.race(peer.Work) })
 }
 
-// The release leaves a record in the index of waiting deliveries when it finishes it.
+// Release 1c69713 leaves a record in the index of waiting deliveries when it finishes it.
 func (p pair) finishDeliveries() {
 	p.do(p.older, peer.Finish, "n0/new")
 	p.do(p.newer, peer.Finish, peer.IDs("old", 2)...)
@@ -110,6 +121,25 @@ func (p pair) finishDeliveries() {
 	require.NoError(p, err)
 	require.Len(p, waiting.Records, 1)
 	assert.Equal(p, "n1/new", waiting.Records[0].Key)
+}
+
+// handOverFlows lets one version begin steps, calls, debounced jobs and outbox messages, and the other one go on with them.
+func (p pair) handOverFlows(name string, first, second peer.Peer) {
+	for _, failing := range []string{"charge", "ship"} {
+		order := name + "/" + failing
+		p.do(first, peer.Order, order)
+		assert.Equal(p, []string{"reserve " + order, "charge " + order}, p.do(first, peer.Run, failing))
+		p.collect([]string{"ship " + order}, func() []string { return p.do(second, peer.Run) })
+	}
+
+	ids := []string{name + "/1", name + "/2", name + "/3"}
+	p.do(first, peer.Debounce, ids[0])
+	p.do(second, peer.Debounce, ids[1])
+	assert.Equal(p, []string{"reindex " + ids[1]}, p.do(first, peer.Run))
+
+	p.do(first, peer.Send, ids[:2]...)
+	p.do(second, peer.Send, ids[1:]...)
+	assert.Equal(p, ids, p.do(second, peer.Publish))
 }
 
 func (p pair) findJobsOfTheRelease() {

@@ -10,9 +10,6 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// releasedModules are the folders of the release's modules that users import.
-var releasedModules = []string{".", "brokers/natsjetstream", "brokers/watermill", "observe/otel"}
-
 // compareModules returns the incompatible changes of one module between two source trees.
 func compareModules(released, current, module string) ([]string, error) {
 	before, err := loadAPI(filepath.Join(released, module))

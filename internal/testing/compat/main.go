@@ -1,6 +1,6 @@
-// Command compat reports changes that break programs written against the release: in the API of
-// each module that users import, and in the verbs, flags and JSON fields of the command.
-// `make lint` runs it.
+// Command compat reports changes that break programs written against a release: in the API of
+// each module that users import, and in the verbs, flags and JSON fields of the command. It also
+// compiles the nested modules of the newest release with the current library. `make lint` runs it.
 package main
 
 import (
@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 
 	"github.com/countersign/countersign/internal/testing/release"
@@ -21,33 +23,62 @@ func main() {
 	}
 }
 
-func run(ctx context.Context) (err error) {
+func run(ctx context.Context) error {
 	current, err := release.Root(ctx)
 	if err != nil {
 		return err
 	}
+	return errors.Join(compareWith(ctx, release.Third, current), compareWith(ctx, release.Second, current))
+}
+
+func compareWith(ctx context.Context, commit release.Commit, current string) (err error) {
 	released, err := os.MkdirTemp("", "countersign-release-")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(released)) }()
-	if err := release.Extract(ctx, release.Second, released); err != nil {
+	if err := release.Extract(ctx, commit, released); err != nil {
 		return err
 	}
 	breaks, err := compareCommands(released, current)
 	if err != nil {
 		return err
 	}
-	for _, module := range releasedModules {
+	modules, err := release.ImportedModules(released)
+	if err != nil {
+		return err
+	}
+	for _, module := range modules {
+		// Users can upgrade the library alone. A module that does not compile with it fails the comparison.
+		if module != "." && commit == release.Third {
+			if err := useLibrary(ctx, filepath.Join(released, module), current); err != nil {
+				return err
+			}
+		}
 		found, err := compareModules(released, current, module)
 		if err != nil {
-			return err
+			return fmt.Errorf("release %s: %w", commit.Short(), err)
 		}
 		breaks = append(breaks, found...)
 	}
 	if len(breaks) > 0 {
-		return fmt.Errorf("these changes break programs of release %.7s:\n%s", release.Second, strings.Join(breaks, "\n"))
+		return fmt.Errorf("these changes break programs of release %s:\n%s", commit.Short(), strings.Join(breaks, "\n"))
 	}
-	fmt.Printf("%d modules and the command are compatible with release %.7s\n", len(releasedModules), release.Second)
+	fmt.Printf("%d modules and the command are compatible with release %s\n", len(modules), commit.Short())
+	return nil
+}
+
+// useLibrary lets a nested module use the library in another folder, and raises its other requirements to those of that library.
+func useLibrary(ctx context.Context, module, library string) error {
+	for _, args := range [][]string{
+		{"mod", "edit", "-replace", "github.com/countersign/countersign=" + library},
+		{"list", "-mod=mod", "-deps", "./..."},
+	} {
+		cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // constants and a folder
+		cmd.Dir = module
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("go %s in %s: %w\n%s", strings.Join(args, " "), module, err, out)
+		}
+	}
 	return nil
 }

@@ -1,8 +1,9 @@
-// Package peer does the same work in this version and in a process of release 1c69713, so that tests
+// Package peer does the same work in this version and in a process of a release, so that tests
 // can let both write to one database.
 package peer
 
 import (
+	"bytes"
 	"context"
 	_ "embed"
 	"encoding/json"
@@ -22,6 +23,10 @@ import (
 var (
 	//go:embed work.go
 	workSource []byte
+	//go:embed flows.go
+	flowsSource []byte
+	//go:embed testdata/no_flows.go
+	noFlowsSource []byte
 	//go:embed testdata/main.go
 	mainSource []byte
 )
@@ -37,14 +42,20 @@ type Peer interface {
 // A Program is the path of a program that was built inside the release.
 type Program string
 
-// Build builds the program. It is removed when the test ends.
-func Build(t testing.TB) Program {
+// Build builds the program inside a release. It is removed when the test ends.
+func Build(t testing.TB, commit release.Commit) Program {
 	t.Helper()
-	module := release.Checkout(t, release.Second)
-	dir := filepath.Join(module, "internal", "testing", "peer")
+	files := map[string][]byte{"work.go": workSource, "flows.go": flowsSource, "program/main.go": mainSource}
+	if commit == release.Second {
+		files["flows.go"] = noFlowsSource
+		files["program/main.go"] = bytes.ReplaceAll(mainSource, []byte("internal/testing/tour"), []byte("internal/tour"))
+	}
+	dir := filepath.Join(release.Checkout(t, commit), "internal", "testing", "peer")
+	require.NoError(t, os.RemoveAll(dir)) // the release's own
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "program"), 0o700))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "work.go"), workSource, 0o600))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "program", "main.go"), mainSource, 0o600))
+	for name, source := range files {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), source, 0o600))
+	}
 	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", "released", "./program")
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()

@@ -1,6 +1,6 @@
 package peer
 
-// This file is also compiled inside the release, so it uses only what the release has.
+// This file is also compiled inside each release, so it uses only what 1c69713 has.
 
 import (
 	"context"
@@ -72,6 +72,9 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 	write := map[Verb]func(context.Context, string) (bool, error){
 		Handle: w.handle, Commit: w.commit, Append: w.append, Record: w.record, Admit: w.admit, Schedule: w.schedule, Finish: w.finish,
 	}[verb]
+	if write == nil {
+		return w.doFlows(ctx, verb, ids)
+	}
 	for _, id := range ids {
 		isNew, err := write(ctx, id)
 		if err != nil {
@@ -218,7 +221,7 @@ func (w Worker) publish(ctx context.Context) (done []string, err error) {
 			published := relay.SettleEffects{Lease: owner.Lease}
 			for _, p := range owner.Publications {
 				published.Results = append(published.Results, relay.Result{EffectID: p.Effect.ID, Outcome: durable.Applied})
-				done = append(done, p.Effect.ID)
+				done = append(done, string(p.Effect.Payload.Bytes))
 			}
 			if _, err := w.DB.SettleEffects(ctx, published); err != nil {
 				return done, err

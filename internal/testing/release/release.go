@@ -7,8 +7,10 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
+	"path"
 	"strings"
 	"testing"
 )
@@ -22,6 +24,12 @@ const First Commit = "72a88a76aadcb66fa82c943d0f30018f421f8cdf"
 // Second is the release with the second stored format. Programs that were written against it must
 // keep working.
 const Second Commit = "1c6971310abc537522cad0de81be1c9ad1489af0"
+
+// Third is the newest release. Its programs, its nested modules and its processes must work with the current code.
+const Third Commit = "8df87715806701c99b0580468f6d49f468e52638"
+
+// Short returns the name under which the documentation knows the release.
+func (c Commit) Short() string { return string(c[:7]) }
 
 // Extract writes the files of a release into the empty folder dir. The working directory must be
 // inside a clone that has the commit.
@@ -50,6 +58,21 @@ func Checkout(t testing.TB, commit Commit) string {
 		t.Fatal(err)
 	}
 	return dir
+}
+
+// ImportedModules returns the folders of the modules that users import, in a tree of the source. That of the library, ".", is first.
+func ImportedModules(tree string) ([]string, error) {
+	modules := []string{"."}
+	for _, pattern := range []string{"brokers/*", "integrations/*", "observe/otel"} {
+		files, err := fs.Glob(os.DirFS(tree), pattern+"/go.mod")
+		if err != nil {
+			return nil, err
+		}
+		for _, file := range files {
+			modules = append(modules, path.Dir(file))
+		}
+	}
+	return modules, nil
 }
 
 // Root returns the top folder of the clone that contains the working directory.

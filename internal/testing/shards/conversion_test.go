@@ -37,16 +37,17 @@ import (
 // A converter has the programs that the tests of the conversion run.
 type converter struct {
 	cluster
-	command  string // countersign
-	released peer.Program
+	command  string       // countersign
+	released peer.Program // of 1c69713, which does not know the sharded layout
 }
 
 func (c cluster) testConversion(t *testing.T) {
-	v := converter{cluster: c, command: build(t, ".", "../../../cmd/countersign"), released: peer.Build(t)}
+	v := converter{cluster: c, command: build(t, ".", "../../../cmd/countersign"), released: peer.Build(t, release.Second)}
 	for name, test := range map[string]func(*testing.T){
 		"is killed and goes on":       v.testKilled,
 		"mistakes":                    v.testMistakes,
-		"beside the release":          v.testRelease,
+		"beside 1c69713":              v.testRelease,
+		"beside 8df8771":              v.testNewestRelease,
 		"of a store of 72a88a7":       v.testFirstFormat,
 		"by an import from SQLite":    v.testImport,
 		"beside a forgotten instance": v.testForgottenInstance,
@@ -246,7 +247,7 @@ func requireWritesNothing(t *testing.T, forgotten peer.Peer) {
 	}
 }
 
-// The release has written the store, and nobody has stopped its process. Two conversions finish what a killed one has begun.
+// Release 1c69713 has written the store, and nobody has stopped its process. Two conversions finish what a killed one has begun.
 func (v converter) testRelease(t *testing.T) {
 	const database = "release"
 	where := address(v.Routers[0].Host, database)
@@ -266,6 +267,29 @@ func (v converter) testRelease(t *testing.T) {
 	requireWritesNothing(t, running)
 	v.requireSame(t, before, where)
 	v.finishWork(t, database)
+}
+
+// The newest release has written the store. Its forgotten process writes nothing, and a restarted one works beside this version.
+func (v converter) testNewestRelease(t *testing.T) {
+	const database = "newest"
+	program := peer.Build(t, release.Third)
+	at := peer.Database{Kind: "mongo", Address: v.Routers[0].URI(), Name: database}
+	forgotten, err := program.Start(t, at, "forgotten")
+	require.NoError(t, err)
+	beginWork(t, forgotten)
+	v.run(t, "migrate", "-shard", address(v.Routers[0].Host, database))
+	requireWritesNothing(t, forgotten)
+	v.finishWork(t, database)
+
+	restarted, err := program.Start(t, at, "restarted")
+	require.NoError(t, err)
+	latest := peer.IDs("latest", len(earlier))
+	for _, verb := range peer.Writes {
+		assert.Equal(t, latest, do(t, restarted, verb, slices.Concat(earlier, latest)...), verb)
+	}
+	current := peer.Worker{DB: open(t, v.URI(), database), Name: "current"}
+	assert.ElementsMatch(t, latest, do(t, current, peer.Publish))
+	assert.ElementsMatch(t, slices.Concat(latest, peer.Prefixed("after-", latest)), do(t, current, peer.Work))
 }
 
 func (v converter) convertTwiceAtOnce(t *testing.T, database string, flags ...string) {

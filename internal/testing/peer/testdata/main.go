@@ -1,4 +1,4 @@
-// This program is built inside release 1c69713. Its arguments are the kind of a database, its
+// This program is built inside a release. Its arguments are the kind of a database, its
 // address, its name, and the worker's name. It answers the opening, and each line of its input, with
 // one line of JSON.
 package main
@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/peer"
-	"github.com/countersign/countersign/internal/tour"
+	"github.com/countersign/countersign/internal/testing/tour"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
