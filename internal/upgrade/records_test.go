@@ -104,6 +104,7 @@ func (f *filling) secondPart() {
 	f.orders()
 	f.debouncedJobs()
 	f.outbox()
+	f.letters()
 }
 
 func (f *filling) commit(c durable.Commit) {
@@ -425,6 +426,7 @@ func read(t *testing.T, db processes.Database) content {
 			keep("outbox messages of "+key)(pending, err)
 		}
 	}
+	readLetters(t, db, all)
 	return all
 }
 
