@@ -5,15 +5,19 @@ import (
 	"encoding/json"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )
 
 // answers is the database as [once.Do] sees it for one request. It adds what Do lacks: a second hash
-// that can match, and a refusal with a whole response.
+// that can match, a refusal with a whole response, and the earlier names of the route.
 type answers[T once.Tx] struct {
-	db      once.Database[T]
-	content string // see [response.Content]
+	*service[T]
+	route      string   // the name under which the response is stored
+	shape      shape    // of the route
+	firstNames []string // of the shape
+	content    string   // see [response.Content]
 	// responseTo returns the response to store in place of a refusal, or nil.
 	responseTo func(reason string) *response
 	// refusal is the response that the last transaction has stored in that way, or nil.
@@ -28,20 +32,29 @@ func (a *answers[T]) InTx(ctx context.Context, body func(context.Context, answer
 	if a.db == nil {
 		return &once.UsageError{Reason: "the database is nil"}
 	}
-	return a.db.InTx(ctx, func(ctx context.Context, tx T) error {
+	var err error
+	a.firstNames, err = a.firstNamesOf(ctx, a.shape, a.route)
+	if err != nil {
+		return err
+	}
+	endings := new(handlertx.Endings)
+	return a.db.InTx(handlertx.WithEndings(ctx, endings), func(ctx context.Context, tx T) error {
 		a.refusal = nil
-		return body(ctx, answerTx[T]{answers: a, tx: tx})
+		endings.Forget()
+		ctx = handlertx.WithEndings(ctx, nil) // other transactions of the handler are its own business
+		return body(ctx, answerTx[T]{answers: a, tx: tx, endings: endings})
 	})
 }
 
 type answerTx[T once.Tx] struct {
 	answers *answers[T]
 	tx      T
+	endings *handlertx.Endings
 }
 
 // LockMessage implements [once.Tx]. A record with the request's content gets the request's BodySum.
 func (t answerTx[T]) LockMessage(ctx context.Context, key once.Key) (*once.Record, error) {
-	record, err := t.tx.LockMessage(ctx, key)
+	record, err := lockUnderAllNames(ctx, t.tx, key, t.answers.firstNames)
 	if err != nil || record == nil || record.BodySum == key.BodySum || !t.answers.matches(*record) {
 		return record, err
 	}
@@ -66,12 +79,12 @@ func (t answerTx[T]) RecordAnswer(ctx context.Context, record once.Record) error
 	if record.Refused {
 		t.answers.refusal = t.answers.responseTo(string(record.Answer))
 	}
-	if t.answers.refusal == nil {
-		return t.tx.RecordAnswer(ctx, record)
+	if t.answers.refusal != nil {
+		text, err := json.Marshal(t.answers.refusal.storable(t.answers.content))
+		if err != nil {
+			return err
+		}
+		record = once.Record{Key: record.Key, Answer: text}
 	}
-	text, err := json.Marshal(t.answers.refusal.storable(t.answers.content))
-	if err != nil {
-		return err
-	}
-	return t.tx.RecordAnswer(ctx, once.Record{Key: record.Key, Answer: text})
+	return recordUnderAllNames(ctx, t.tx, record, t.answers.firstNames)
 }

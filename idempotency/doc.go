@@ -11,11 +11,12 @@
 // # Keys
 //
 // A key is a structured-field string, as in "8e03978e", or the same without quotes. It has 1 to
-// 255 characters of printable ASCII; without quotes, it has no space and no comma.
+// 255 characters of printable ASCII; without quotes, it has no space and no comma. Parameters after
+// the closing quote, as in "8e03978e";v=1, are ignored.
 //
 // A key belongs to the caller ([Options].Caller), the method and the route's pattern
-// ([http.Request].Pattern, or the path if there is none). So if you rename a route, all old keys
-// are new to it. A retry must have the same URL and body: see [Comparison].
+// ([http.Request].Pattern, or the path if there is none). You can rename the variables of a
+// pattern. After any other change, all old keys are new to the route. A retry must have the same URL and body: see [Comparison].
 //
 // Responses are stored for ever. To delete old ones, set [github.com/countersign/countersign/retention.Policy].Answers. A retry that
 // comes after that is handled like a new request, so tell your clients how long a key is valid.

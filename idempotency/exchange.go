@@ -76,7 +76,7 @@ func (x *exchange[T]) respond() response {
 	}
 	defer x.inUse.Delete(x.id)
 
-	x.answers = answers[T]{db: x.db, responseTo: x.responseToRefusal}
+	x.answers = answers[T]{service: x.service, route: x.id.handler, shape: x.shape(), responseTo: x.responseToRefusal}
 	if x.o.Compare == CompareContent {
 		x.answers.content = hashContent(x.r, x.content)
 	}
@@ -101,6 +101,15 @@ func (x *exchange[T]) respond() response {
 	return stored
 }
 
+// shape returns that of the route in the request's identity.
+func (x *exchange[T]) shape() shape {
+	if x.r.Pattern == "" {
+		return shape{}
+	}
+	isEcho := x.chain != nil && x.chain.Route == x.r.Pattern // gin sets no pattern
+	return shapeOf(routeName(x.r), isEcho)
+}
+
 // runHandler gives the handler a copy of the request, and returns the response to store.
 func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (response, error) {
 	var outer http.Header
@@ -110,7 +119,7 @@ func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (response,
 		}
 		outer = x.w.Header().Clone()
 	}
-	current := &run{recorder: newRecorder(outer), o: &x.o, tx: tx.tx, isChain: x.chain != nil}
+	current := &run{recorder: newRecorder(outer, tx.endings), o: &x.o, tx: tx.tx, path: x.r.URL.Path, isChain: x.chain != nil}
 	x.last = current
 	r := x.r.Clone(runContext{Context: ctx, run: current})
 	r.Body = io.NopCloser(bytes.NewReader(x.content.body))
@@ -132,7 +141,7 @@ func removeUploads(r *http.Request) {
 // warnIfTxIsUnused tells once for each route that its handler may still write through another handle.
 // Failing the request would be worse: those rows are committed, and each retry would add more.
 func (x *exchange[T]) warnIfTxIsUnused(r *http.Request) {
-	if x.chain == nil || x.last.isTxUsed.Load() || x.last.err != nil || x.last.sent.Status >= 400 {
+	if x.chain == nil || x.last.isTxUsed.Load() || x.last.err != nil || x.last.sent.Status >= 400 || x.last.isRouterRedirect() {
 		return
 	}
 	if _, hasWarned := x.warned.LoadOrStore(r.Pattern, true); !hasWarned {
@@ -191,6 +200,10 @@ func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
 		return unavailable.response(x.o.DocsURL)
 	case errors.Is(failure.Err, errNotFinal):
 		return x.last.sent
+	case errors.Is(failure.Err, httpchain.ErrBypassed):
+		x.logFailure(failure)
+		x.chain.Failure = x.last.err
+		return response{}
 	case x.chain != nil && x.last.err != nil:
 		return x.leaveToFramework()
 	}

@@ -44,7 +44,8 @@ type Options struct {
 //
 //   - nil, and a status below 500: the rows and the response are committed, and every retry gets
 //     this response. That includes a status like 404, so check the request before you write,
-//     or call [Rollback]. [Options].RetryStatuses has the exceptions.
+//     or call [Rollback]. [Options].RetryStatuses has the exceptions. So has a 307 or 308 that only
+//     corrects the slashes of the path: the client needs its key for the next URL.
 //   - [once.Refuse]: the rows are rolled back. The refusal is stored, and every retry gets status
 //     409 with the error's text.
 //   - Any other error, a status of 500 or more, or a panic: everything is rolled back, and a retry
@@ -84,6 +85,7 @@ type service[T once.Tx] struct {
 	db     once.Database[T]
 	o      Options
 	inUse  sync.Map // the messages that are being handled, as messageID
+	names  sync.Map // the first names of the routes, by the text of their shape
 	warned sync.Map // the patterns of the routes that have not used their transaction
 }
 

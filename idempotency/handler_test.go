@@ -129,7 +129,8 @@ func TestKeys(t *testing.T) {
 	assertProblem(t, w, http.StatusBadRequest, "key-missing")
 	assert.Equal(t, `<https://example.com/retries>; rel="describedby"; type="text/html"`, w.Header().Get("Link"))
 	for _, key := range []string{
-		" ", `""`, `"a`, `a"`, `a"b`, `"a"b"`, `"a\b"`, `"a", "b"`, "a,b", "a b", "é", `"é"`, "a\x00", "a\n", `"a";b=1`, strings.Repeat("k", 256),
+		" ", `""`, `"a`, `a"`, `a"b`, `"a"b"`, `"a\b"`, `"a", "b"`, "a,b", "a b", "é", `"é"`, "a\x00", "a\n",
+		`"a";`, `"a" ;b`, `"a";B=1`, `"a";b=`, `"a";b=1, "c"`, `"a";b="`, `"a";b=1.2345`, strings.Repeat("k", 256),
 	} {
 		assertProblem(t, post(h, key, ""), http.StatusBadRequest, "key-malformed")
 	}
@@ -138,7 +139,11 @@ func TestKeys(t *testing.T) {
 	assertProblem(t, serve(h, two), http.StatusBadRequest, "key-malformed")
 	assert.Zero(t, runs)
 
-	for i, same := range [][]string{{"a", `"a"`}, {`a\b`, `"a\\b"`}, {`"\"a b, c\""`}, {strings.Repeat("k", 255)}, {"8e03978e-40d5-43e8-bc93-6894a57f9324"}} {
+	for i, same := range [][]string{
+		{"a", `"a"`, `"a";b=1`, `"a"; b;c=?0;d="x, \"y\"";e=-1.5;f=*t/1:2;g=:YQ==:;h=@1;i=%"%c3%a9";j=""`},
+		{"a;b=1", `"a;b=1"`},
+		{`a\b`, `"a\\b"`}, {`"\"a b, c\""`}, {strings.Repeat("k", 255)}, {"8e03978e-40d5-43e8-bc93-6894a57f9324"},
+	} {
 		for _, key := range same {
 			assert.Equal(t, fmt.Sprint(i+1), post(h, key, "").Body.String(), key)
 		}

@@ -16,9 +16,20 @@ type messageID struct{ handler, id string }
 
 const maxKeyBytes = 255
 
-// validKey matches a String of RFC 9651, or a key without quotes. Such a key has no comma, because
-// a proxy joins two headers with one.
-var validKey = regexp.MustCompile(`^(?:"((?:[ !#-\[\]-~]|\\["\\])+)"|([!#-+\--~]+))$`)
+// These are rules of RFC 9651.
+const (
+	stringCharacter = `(?:[ !#-\[\]-~]|\\["\\])`
+	bareItem        = `(?:-?\d{1,12}\.\d{1,3}|@?-?\d{1,15}` + // Decimal, Date, Integer
+		`|"` + stringCharacter + `*"` + // String
+		`|[A-Za-z*][\w!#$%&'*+.^\x60|~:/-]*` + // Token
+		`|:[A-Za-z\d+/=]*:|\?[01]` + // Byte Sequence, Boolean
+		`|%"(?:[ !#$&-~]|%[\da-f]{2})*")` // Display String
+	itemParameters = `(?:; *[a-z*][a-z\d_.*-]*(?:=` + bareItem + `)?)*`
+)
+
+// validKey matches a String with its parameters, which are ignored, or a key without quotes. Such a key has
+// no parameters, so a semicolon is part of it. It has no comma, because a proxy joins two headers with one.
+var validKey = regexp.MustCompile(`^(?:"(` + stringCharacter + `+)"` + itemParameters + `|([!#-+\--~]+))$`)
 
 // messageID returns the identity of the request: its route, its caller, and the caller's key.
 func (o *Options) messageID(r *http.Request) (messageID, *problem) {

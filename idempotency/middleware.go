@@ -23,6 +23,8 @@ import (
 //   - 408, 425 and 429 ([Options].RetryStatuses), a status of 500 or more, or a panic: everything is
 //     rolled back, and a retry runs the handlers again. A status of 500 or more counts even after the
 //     response has begun with a success. The client then gets status 503.
+//   - 307 or 308, if the handlers have not asked for the transaction or only the path's slashes are
+//     corrected: nothing is stored, because the client sends its key to the next URL.
 //
 // It differs from Handler in these ways, too:
 //

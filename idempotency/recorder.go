@@ -5,23 +5,32 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+
+	"github.com/countersign/countersign/internal/handlertx"
 )
 
 // A recorder is the [http.ResponseWriter] of one run of the handler.
 type recorder struct {
-	outer  http.Header // what header had when the run began
-	header http.Header
-	sent   response // its header has the changes up to WriteHeader; later ones are not sent
+	outer    http.Header // what header had when the run began
+	header   http.Header
+	sent     response // its header has the changes up to WriteHeader; later ones are not sent
+	declared []string // the trailers, as of WriteHeader
 	// hasFailedLate says that a status of 500 or more came after the response had begun, as from
 	// middleware that has recovered from a panic.
 	hasFailedLate bool
+
+	endings *handlertx.Endings
+	// followsRollback says that the handler has set its status after it called Rollback on the database's own
+	// handle. A deferred call comes too late for that.
+	followsRollback bool
+	isStatusHeld    bool // followsRollback was decided before WriteHeader
 }
 
-func newRecorder(outer http.Header) *recorder {
+func newRecorder(outer http.Header, endings *handlertx.Endings) *recorder {
 	if outer == nil {
 		outer = http.Header{}
 	}
-	return &recorder{outer: outer, header: outer.Clone()}
+	return &recorder{outer: outer, header: outer.Clone(), endings: endings}
 }
 
 func (w *recorder) Header() http.Header { return w.header }
@@ -32,6 +41,10 @@ func (w *recorder) WriteHeader(status int) {
 		panic(fmt.Sprintf("idempotency: invalid WriteHeader code %d", status)) // as net/http does, but before the commit
 	case w.sent.Status == 0 && status >= 200: // a status below 200 is not the response yet
 		w.sent = response{Run: rand.Text(), Status: status, Header: w.changedHeaders()}
+		w.declared = declaredTrailers(w.header)
+		if !w.isStatusHeld {
+			w.followsRollback = w.endings.WantsRollback()
+		}
 	case status >= 500:
 		w.hasFailedLate = true
 	}
@@ -61,8 +74,14 @@ func (w *recorder) changedHeaders() http.Header {
 	return changed
 }
 
-// A flushRecorder is for handlers that expect an [http.Flusher].
+// A flushRecorder is for the handlers behind [Middleware], which may expect an [http.Flusher].
 type flushRecorder struct{ *recorder }
+
+// HoldStatus implements [httpchain.StatusHolder].
+func (w flushRecorder) HoldStatus() {
+	w.isStatusHeld = true
+	w.followsRollback = w.endings.WantsRollback()
+}
 
 // Flush fixes the status and the headers. Nothing is sent before the commit.
 func (w flushRecorder) Flush() { w.WriteHeader(http.StatusOK) }

@@ -2,6 +2,7 @@ package idempotency
 
 import (
 	"encoding/json"
+	"maps"
 	"net/http"
 	"slices"
 )
@@ -14,6 +15,8 @@ type response struct {
 	Status int         `json:"status"`
 	Header http.Header `json:"header"`
 	Body   []byte      `json:"body"`
+	// Trailer has the keys as the handler has set them, with or without [http.TrailerPrefix].
+	Trailer http.Header `json:"trailer,omitempty"`
 	// Content is the request's hash for [CompareContent], if it has one. The record's own hash stays that
 	// of the bytes, which processes of every release compare.
 	Content string `json:"content,omitempty"`
@@ -24,11 +27,14 @@ type response struct {
 func (r response) storable(content string) response {
 	r.Content = content
 	r.Header = r.Header.Clone()
+	r.Trailer = r.Trailer.Clone()
 	for _, name := range []string{
 		"Set-Cookie", "Date", "Content-Length",
 		"Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Connection", "Trailer", "Transfer-Encoding", "Upgrade",
 	} {
 		r.Header.Del(name)
+		r.Trailer.Del(name)
+		delete(r.Trailer, http.TrailerPrefix+name)
 	}
 	return r
 }
@@ -44,8 +50,10 @@ func (r response) send(w http.ResponseWriter) {
 	if r.Status == 0 {
 		return
 	}
+	r.announceTrailers(w.Header())
 	w.WriteHeader(r.Status)
 	_, _ = w.Write(r.Body) // if the client is gone, it can send the request again
+	maps.Copy(w.Header(), r.Trailer)
 }
 
 // addsUp reports whether a handler's values of a header are sent after those of outer middleware.

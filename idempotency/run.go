@@ -42,6 +42,9 @@ func Tx[T any](ctx context.Context) (tx T) {
 // retry gets it, unless its status is one of [Options].RetryStatuses. A status below 400 would report a
 // success without its rows: then nothing is stored, and the client gets status 500.
 //
+// On Postgres, tx.PGX.Rollback has the same effect if the handler has not called tx.PGX.Commit before, and
+// writes a status of 400 or more afterwards. Other calls of it, such as a deferred one, have no effect.
+//
 // Rollback reports whether ctx belongs to a running handler of [Handler] or [Middleware]. If not, it
 // rolls nothing back, and logs a warning to [log/slog.Default].
 func Rollback(ctx context.Context) bool {
@@ -65,7 +68,8 @@ type run struct {
 	*recorder
 	o       *Options
 	tx      any
-	isChain bool // it is of [Middleware]
+	path    string // of the request
+	isChain bool   // it is of [Middleware]
 
 	// The handler's goroutines change these.
 	state    atomic.Int32
@@ -82,7 +86,7 @@ func runOf(ctx context.Context) *run {
 	if ctx == nil {
 		return nil
 	}
-	current, ok := ctx.Value(httpchain.RunKey).(*run)
+	current, ok := httpchain.Value(ctx, httpchain.RunKey).(*run)
 	if !ok {
 		current, _ = ctx.Value(string(httpchain.RunKey)).(*run)
 	}
@@ -91,7 +95,10 @@ func runOf(ctx context.Context) *run {
 
 // call runs the handler.
 func (r *run) call(handle func(http.ResponseWriter) error) {
-	defer func() { r.isRolledBack = r.state.Swap(ended) == rollingBack }()
+	defer func() {
+		hasCalledRollback := r.state.Swap(ended) == rollingBack
+		r.isRolledBack = hasCalledRollback || (r.followsRollback && r.sent.Status >= 400)
+	}()
 	var w http.ResponseWriter = r.recorder
 	if r.isChain {
 		w = flushRecorder{r.recorder}
@@ -99,6 +106,7 @@ func (r *run) call(handle func(http.ResponseWriter) error) {
 	r.err = handle(w)
 	r.isSilent = r.sent.Status == 0
 	r.WriteHeader(http.StatusOK)
+	r.collectTrailers()
 }
 
 var (
@@ -118,7 +126,7 @@ func (r *run) verdict() error {
 		return fmt.Errorf("the response has status %d", status)
 	case r.isChain && r.hasFailedLate:
 		return errFailedLate
-	case r.o.isRetryStatus(status):
+	case r.o.isRetryStatus(status), r.isRouterRedirect():
 		return errNotFinal
 	case r.isRolledBack && status < 400:
 		return errSuccessRolledBack
@@ -168,7 +176,7 @@ func (c runContext) Value(key any) any {
 		if c.run.route.Load() == nil {
 			c.run.route.CompareAndSwap(nil, &routeSnapshot{router: value, pattern: value.RoutePattern()})
 		}
-	case mongoSession:
+	case mongoSession, httpchain.TxHandle:
 		c.run.isTxUsed.Store(true)
 	}
 	return value

@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
 // A registry is a backend with a table of unique names.
@@ -125,6 +126,37 @@ func TestRollbackAfterUniqueViolation(t *testing.T) {
 	}
 }
 
+func TestRollbackOfPGX(t *testing.T) {
+	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+		return behind(db, func(w http.ResponseWriter, r *http.Request) { handle(r.Context(), w.WriteHeader) }, quiet)
+	})
+	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+		return idempotency.Handler(db, func(w http.ResponseWriter, r *http.Request, _ once.Tx) error {
+			handle(r.Context(), w.WriteHeader)
+			return nil
+		}, quiet)
+	})
+}
+
+// The other handles really end the transaction.
+func TestRollbackOfOtherHandlesKeepsNoRows(t *testing.T) {
+	for name, rollback := range map[string]func(context.Context) error{
+		"sqlite": func(ctx context.Context) error { return idempotency.Tx[*sqlite.Tx](ctx).SQL.Rollback() },
+		"mongo":  func(ctx context.Context) error { return mongo.SessionFromContext(ctx).AbortTransaction(ctx) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			names := registries[name](t)
+			w := routers.Post(behind(names.db, func(w http.ResponseWriter, r *http.Request) {
+				assert.NoError(t, names.add(r.Context(), "ann"))
+				assert.NoError(t, rollback(r.Context()))
+				w.WriteHeader(http.StatusPaymentRequired)
+			}, quiet), "/orders/1")
+			assert.GreaterOrEqual(t, w.Code, http.StatusInternalServerError)
+			assert.Zero(t, names.count())
+		})
+	}
+}
+
 // The error says that the request can succeed later, so nothing is stored.
 func TestRollbackWithAnErrorOfHandler(t *testing.T) {
 	shop := routers.NewShop(t)
@@ -150,7 +182,9 @@ func TestRollbackWithUnknownOutcome(t *testing.T) {
 			idempotency.Rollback(r.Context())
 			w.WriteHeader(http.StatusPaymentRequired)
 		}, quiet)
+		serve(h, newRequest("first", "/orders/1", ""))
 		test.FailCommits(countersigntest.LostReply)
+		runs = 0
 		for range 2 {
 			assert.Equal(t, http.StatusPaymentRequired, routers.Post(h, "/orders/1").Code)
 		}

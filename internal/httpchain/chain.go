@@ -3,7 +3,10 @@
 // Users combine any version of those modules with a newer library, so this package only grows.
 package httpchain
 
-import "net/http"
+import (
+	"errors"
+	"net/http"
+)
 
 // RunKey is the key of a run in the context of its request. A *gin.Context passes on only keys of
 // type string, so the run is also looked for under string(RunKey).
@@ -27,6 +30,13 @@ type Chain struct {
 
 // ServeHTTP runs the handlers without a transaction.
 func (c *Chain) ServeHTTP(w http.ResponseWriter, r *http.Request) { c.Failure = c.Serve(w, r) }
+
+// ErrHandled is the failure of handlers that have called the framework's error handler themselves.
+var ErrHandled = errors.New("idempotency: the handlers have passed an error to the error handler")
+
+// A StatusHolder is the writer that [Chain].Serve gets. A framework that holds the status back until the
+// body begins calls HoldStatus when a handler sets it, because the order of the handler's calls matters.
+type StatusHolder interface{ HoldStatus() }
 
 // IsSafe reports whether a method only reads, by its definition.
 func IsSafe(method string) bool {

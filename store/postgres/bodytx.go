@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -49,6 +50,8 @@ type bodyTx struct {
 	ended  pgx.Tx // one that answers everything by pgx.ErrTxClosed
 	tx     *Tx
 	nested []pgx.Tx // see nest
+
+	endings *handlertx.Endings // nil unless the body handles an HTTP request
 }
 
 // nothing begins and ends a transaction of pgx's that is none.
@@ -58,9 +61,10 @@ var nothing = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 // first time.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
+	endings := handlertx.EndingsOf(ctx)
 	kept := conn.PgConn().CustomData()
 	if b, ok := kept[key].(*bodyTx); ok {
-		return &bodyTx{Tx: b.Tx, ended: b.ended, tx: t}, nil
+		return &bodyTx{Tx: b.Tx, ended: b.ended, tx: t, endings: endings}, nil
 	}
 	ctx, cancel := t.store.bounded(ctx)
 	defer cancel()
@@ -76,7 +80,7 @@ func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 		return nil, err
 	}
 	kept[key] = &bodyTx{Tx: open, ended: ended}
-	return &bodyTx{Tx: open, ended: ended, tx: t}, nil
+	return &bodyTx{Tx: open, ended: ended, tx: t, endings: endings}, nil
 }
 
 // nest returns a transaction of pgx's for savepoints and large objects, which keep it.
@@ -155,9 +159,32 @@ func (b *bodyTx) lend(ctx context.Context) pgx.Tx {
 
 var errNotYours = fmt.Errorf("postgres: InTx ends the transaction when its body returns: %w", store.ErrTxDone)
 
-// Commit and Rollback do nothing: to roll back, return an error from the body.
-func (b *bodyTx) Commit(context.Context) error   { return errNotYours }
-func (b *bodyTx) Rollback(context.Context) error { return errNotYours }
+// Commit and Rollback do nothing: to roll back, return an error from the body. The handler of an HTTP
+// request responds with an error instead, so package idempotency has to know what it has called.
+func (b *bodyTx) Commit(context.Context) error {
+	b.endings.NoteCommit()
+	return errNotYours
+}
+
+func (b *bodyTx) Rollback(context.Context) error {
+	b.endings.NoteRollback()
+	return errNotYours
+}
+
+// refuse returns the error for a text that controls the transaction. COMMIT and ROLLBACK count as the methods do.
+func (b *bodyTx) refuse(ctx context.Context, sql string) error {
+	word, rest := nextToken(sql)
+	if !isControl(word, rest) {
+		return errNotYours
+	}
+	switch strings.ToUpper(word) {
+	case "COMMIT", "END":
+		return b.Commit(ctx)
+	case "ROLLBACK", "ABORT":
+		return b.Rollback(ctx)
+	}
+	return errNotYours
+}
 
 // Conn returns the connection, in the transaction.
 func (b *bodyTx) Conn() *pgx.Conn { return b.lend(context.Background()).Conn() }
@@ -212,7 +239,7 @@ func (b *bodyTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.Comm
 		return b.begun(ctx).Exec(ctx, sql, args...)
 	}
 	if isForbidden(sql, args) {
-		return pgconn.CommandTag{}, errNotYours
+		return pgconn.CommandTag{}, b.refuse(ctx, sql)
 	}
 	return b.use(ctx).Exec(ctx, sql, args...)
 }

@@ -36,7 +36,8 @@ import (
 // The documentation of package [store] lists them under "Methods".
 type Tx struct {
 	// PGX is the database's own transaction, for statements of yours. Inside
-	// [Store.InTx] its Commit and Rollback do nothing and return an error.
+	// [Store.InTx] its Commit and Rollback do nothing and return an error. Package
+	// idempotency rolls back if a Rollback is followed by a status of 400 or more.
 	PGX pgx.Tx
 
 	engine.Tx

@@ -76,9 +76,13 @@ func (s Shop) Expect(t *testing.T, service http.Handler, want Outcome) {
 
 // Post sends an empty JSON object, always with the same key.
 func Post(service http.Handler, target string) *httptest.ResponseRecorder {
+	return postWithKey(service, target, "key")
+}
+
+func postWithKey(service http.Handler, target, key string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(http.MethodPost, target, strings.NewReader("{}"))
 	r.Header.Set("Content-Type", "application/json")
-	r.Header.Set("Idempotency-Key", "key")
+	r.Header.Set("Idempotency-Key", key)
 	w := httptest.NewRecorder()
 	service.ServeHTTP(w, r)
 	return w

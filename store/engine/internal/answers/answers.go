@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -12,11 +13,19 @@ import (
 )
 
 // Answers implements [once.Tx] in a transaction.
-type Answers struct{ db driver.Driver }
+type Answers struct {
+	db driver.Driver
+	handlers
+}
+
+// handlers keeps the embedded field unexported.
+type handlers = handlertx.Carrier
 
 // New returns the answers of a joined handle.
 func New(h *txn.Handle) *Answers {
-	return &Answers{db: h.DB}
+	a := &Answers{db: h.DB}
+	a.handlers = handlertx.Carry(a.listHandlers)
+	return a
 }
 
 // prunedThrough finds the row that says how far the answers of a handler were pruned.

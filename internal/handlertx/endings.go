@@ -1,0 +1,49 @@
+package handlertx
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// Endings notes that a handler has called Commit or Rollback on a handle that ignores them, as tx.PGX does.
+// It is safe for concurrent use, and a nil *Endings notes nothing.
+//
+// It travels in the context of InTx, because a user's wrapper of the transaction would hide a method.
+type Endings struct{ first atomic.Int32 }
+
+const (
+	none int32 = iota
+	commit
+	rollback
+)
+
+type endingsKey struct{}
+
+// WithEndings returns a context whose transactions tell e. With nil, they tell nobody.
+func WithEndings(ctx context.Context, e *Endings) context.Context {
+	return context.WithValue(ctx, endingsKey{}, e)
+}
+
+// EndingsOf returns the Endings of ctx, or nil.
+func EndingsOf(ctx context.Context) *Endings {
+	e, _ := ctx.Value(endingsKey{}).(*Endings)
+	return e
+}
+
+// NoteCommit notes a call of Commit.
+func (e *Endings) NoteCommit() { e.note(commit) }
+
+// NoteRollback notes a call of Rollback.
+func (e *Endings) NoteRollback() { e.note(rollback) }
+
+func (e *Endings) note(call int32) {
+	if e != nil {
+		e.first.CompareAndSwap(none, call) // the first call would have ended an ordinary transaction
+	}
+}
+
+// Forget is called before the handler runs again.
+func (e *Endings) Forget() { e.first.Store(none) }
+
+// WantsRollback reports whether the handler has called Rollback, without a Commit before.
+func (e *Endings) WantsRollback() bool { return e != nil && e.first.Load() == rollback }

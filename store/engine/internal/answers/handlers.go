@@ -1,0 +1,27 @@
+package answers
+
+import (
+	"context"
+	"strings"
+
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// listHandlers is a [handlertx.Lister]. It goes from one handler to the next along the primary key.
+func (a *Answers) listHandlers(ctx context.Context, prefix string) (names []string, _ error) {
+	var after schema.AnswerRow
+	after.Handler = prefix
+	for range maxHandlers {
+		next := handlersAfter.Find(after)
+		next.Limit = 1
+		if err := a.db.Read(ctx, &next.Read); err != nil {
+			return nil, err
+		}
+		if next.Found.Len() == 0 || !strings.HasPrefix(next.Row(0).Handler, prefix) {
+			break
+		}
+		after = next.Row(0)
+		names = append(names, after.Handler)
+	}
+	return names, nil
+}

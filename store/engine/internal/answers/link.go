@@ -1,0 +1,32 @@
+package answers
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/handlertx"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var lockAnswer = schema.AnswerByID.Locked()
+
+// EraseLinked erases the answer that row leads to, if it is a [handlertx.Link]. An operator who erases a
+// request under the first name of its route means its response.
+func EraseLinked(ctx context.Context, tx driver.Tx, row schema.AnswerRow) error {
+	row.Handler = handlertx.Follow(row.Answer)
+	if row.Refused || row.Handler == "" {
+		return nil
+	}
+	if err := ReserveMessage(ctx, tx, row.Key); err != nil {
+		return err
+	}
+	linked := lockAnswer.Find(row)
+	if err := tx.Read(ctx, &linked.Read); err != nil {
+		return err
+	}
+	for target := range linked.Each {
+		target.Answer = nil
+		return tx.Write(ctx, schema.AnswerTable.Put(target).Write)
+	}
+	return nil
+}
