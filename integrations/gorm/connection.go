@@ -1,10 +1,9 @@
 package csgorm
 
 import (
-	"context"
 	"database/sql"
 	"errors"
-	"strings"
+	"fmt"
 	"sync/atomic"
 
 	"github.com/countersign/countersign/store"
@@ -13,41 +12,37 @@ import (
 
 // A connection runs GORM's statements in the transaction of one run of a handler.
 type connection struct {
-	*sql.Tx
-	statements gorm.ConnPool // Tx, or GORM's prepared statements on it
+	tx   *sql.Tx
+	root *outermost
 
 	begun   atomic.Int64          // savepoints so far
 	open    atomic.Int64          // savepoints that have not ended
 	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
 	ledger  ledger
-}
 
-// A handle is the connection as one *gorm.DB and its sessions use it.
-type handle struct {
-	*connection
-	owner *savepoint // nil for the outermost handle
+	hasReturned atomic.Bool   // the handler
+	settled     chan struct{} // is closed when the transaction has ended
+	isCommitted bool          // is set before that
 }
 
 func newConnection(orm *gorm.DB, tx *sql.Tx) *connection {
-	c := &connection{Tx: tx, statements: tx}
+	c := &connection{tx: tx, settled: make(chan struct{})}
 	c.ledger.marks = map[string]mark{}
-	c.ledger.outer = map[*gorm.Config]bool{}
-	if prepared, ok := orm.Statement.ConnPool.(*gorm.PreparedStmtDB); ok {
-		c.statements = &gorm.PreparedStmtTX{Tx: tx, PreparedStmtDB: prepared}
-	}
+	c.root = &outermost{handle{connection: c}}
+	c.root.prepared, _ = orm.Statement.ConnPool.(*gorm.PreparedStmtDB)
 	return c
 }
 
-// session returns a copy of orm that works on the connection.
-func (c *connection) session(ctx context.Context, orm *gorm.DB) *gorm.DB {
-	db := orm.WithContext(ctx) // it has its own Config and Statement
-	db.Statement.ConnPool = &outermost{handle{connection: c}}
-	db.ConnPool = db.Statement.ConnPool // GORM goes back to this one after each write
-	db.DisableNestedTransaction = false // to the handler, its Transaction is not a nested one
-	db = db.Scopes(c.ledger.tag).Session(&gorm.Session{})
-	c.ledger.outer[db.Config] = true
-	return db
+// settle says how the transaction has ended. c can be nil.
+func (c *connection) settle(isCommitted bool) {
+	if c != nil {
+		c.isCommitted = isCommitted
+		close(c.settled)
+	}
 }
+
+// LeadsToTx implements [httpchain.TxHandle].
+func (*connection) LeadsToTx() {}
 
 var errLeftOpen = &store.StatementError{Err: errors.New("csgorm: the handler has called Begin, and neither Commit nor Rollback")}
 
@@ -79,44 +74,11 @@ func (c *connection) noteConflict(err error) error {
 	return err
 }
 
-var errOutside = &store.StatementError{Err: errors.New("csgorm: DB and Connection lead out of the handler's transaction: use csgorm.SQLTx")}
+var errEnded = fmt.Errorf("csgorm: the handler has called Commit or Rollback on its own handle; return from it instead: %w", store.ErrTxDone)
 
-// GetDBConn implements [gorm.GetDBConnector]. What a handler wrote on another connection would be written
-// again with each delivery.
-func (*connection) GetDBConn() (*sql.DB, error) { return nil, errOutside }
-
-// ExecContext implements [gorm.ConnPool].
-func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	if name, ok := strings.CutPrefix(query, rollbackTo); ok {
-		h.ledger.noteRollback(name)
-		return h.undo(ctx, query)
-	}
-	if name, ok := strings.CutPrefix(query, setSavepoint); ok {
-		h.ledger.noteSavepoint(name, h.owner)
-		return h.Tx.ExecContext(ctx, query, args...) // its random name would fill the cache of prepared statements
-	}
-	result, err := h.statements.ExecContext(ctx, query, args...)
-	if err == nil {
-		h.ledger.noteWrite(ctx, h.owner)
-	}
-	return result, h.noteConflict(err)
-}
-
-// QueryContext implements [gorm.ConnPool].
-func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	rows, err := h.statements.QueryContext(ctx, query, args...)
-	if err == nil && mayWrite(query) {
-		h.ledger.noteWrite(ctx, h.owner)
-	}
-	return rows, h.noteConflict(err)
-}
-
-// QueryRowContext implements [gorm.ConnPool].
-func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
-	row := h.statements.QueryRowContext(ctx, query, args...)
-	if row.Err() == nil && mayWrite(query) {
-		h.ledger.noteWrite(ctx, h.owner)
-	}
-	_ = h.noteConflict(row.Err())
-	return row
+// refuseEnding is called for a Commit or a Rollback of the handler's own transaction.
+func (c *connection) refuseEnding() error {
+	failure := errEnded
+	c.failure.CompareAndSwap(nil, &failure)
+	return failure
 }

@@ -1,6 +1,8 @@
 // Package csgorm gives the handlers of [once.Do] and of package idempotency a *gorm.DB. What they
 // write with it commits together with their answer, once.
 //
+// Code that uses a global *gorm.DB with the handler's context joins the transaction through a [JoiningPool].
+//
 // It works on Postgres, and on SQLite with gorm.io/driver/sqlite or github.com/glebarez/sqlite. It
 // registers no SQLite driver. The guide is docs/stack.md.
 package csgorm
@@ -37,8 +39,8 @@ type Tx struct {
 	// transaction, and return a [*store.StatementError]: use [SQLTx].
 	//
 	// Inside Transaction, and after Begin, write through the handle that they give you. If their rollback
-	// also undoes a write through DB, nothing is written, and InTx returns a [*store.StatementError].
-	// docs/stack.md says which writes it can't see.
+	// also undoes a write through DB or a session of it, nothing is written, and InTx returns a
+	// [*store.StatementError]. Writes through [SQLTx], and those of a function in a SELECT, are undone without an error.
 	DB *gorm.DB
 
 	engine.Tx
@@ -76,14 +78,34 @@ func (d Database) InTx(ctx context.Context, body func(ctx context.Context, tx *T
 	if body == nil {
 		return &countersign.MalformedError{Field: "body", Reason: "is nil"}
 	}
-	handle, err := handleOf(d.orm)
+	handle, err := poolOf(d.orm)
 	if err != nil {
 		return err
 	}
-	run := func(ctx context.Context, tx *sql.Tx, records engine.Tx) error {
-		conn := newConnection(d.orm, tx)
-		return conn.outcome(body(ctx, &Tx{DB: conn.session(ctx, d.orm), Tx: records}))
+	if d.orm.DryRun {
+		return &countersign.MalformedError{Field: ormField, Reason: "has DryRun set, so answers would be stored without their rows"}
 	}
+	var last *connection // of the last run
+	isCommitted := false
+	defer func() { last.settle(isCommitted) }()
+	err = d.inSQLTx(ctx, handle, func(ctx context.Context, tx *sql.Tx, records engine.Tx) error {
+		last.settle(false)
+		conn := newConnection(d.orm, tx)
+		last = conn
+		defer conn.hasReturned.Store(true)
+		ctx = context.WithValue(ctx, connectionKey{handle}, conn) // for a [JoiningPool]
+		session, err := conn.session(ctx, d.orm)
+		if err != nil {
+			return err
+		}
+		return conn.outcome(body(ctx, &Tx{DB: session, Tx: records}))
+	})
+	isCommitted = err == nil
+	return err
+}
+
+// inSQLTx runs a transaction of the store on a connection of handle.
+func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.Context, *sql.Tx, engine.Tx) error) error {
 	switch db := d.store.(type) {
 	case postgresStore:
 		return db.OnSQL(handle).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error { return run(ctx, tx.SQL, tx.Tx.Tx) })
@@ -131,20 +153,19 @@ func fieldOf[T any](tx store.Backend) (value T, ok bool) {
 	return value, false
 }
 
-func handleOf(orm *gorm.DB) (*sql.DB, error) {
-	const field = "GORM handle"
+const ormField = "GORM handle"
+
+// poolOf returns the *sql.DB of a handle that is no transaction.
+func poolOf(orm *gorm.DB) (*sql.DB, error) {
 	if orm == nil || orm.Config == nil || orm.Statement == nil {
-		return nil, &countersign.MalformedError{Field: field, Reason: "is not from gorm.Open"}
+		return nil, &countersign.MalformedError{Field: ormField, Reason: "is not from gorm.Open"}
 	}
-	if orm.DryRun {
-		return nil, &countersign.MalformedError{Field: field, Reason: "has DryRun set, so answers would be stored without their rows"}
-	}
-	if _, isTx := orm.Statement.ConnPool.(gorm.TxCommitter); isTx {
-		return nil, &countersign.MalformedError{Field: field, Reason: "is a transaction: use once.In with csgorm.SQLTx"}
+	if _, isTx := orm.Statement.ConnPool.(gorm.TxCommitter); isTx || SQLTx(orm) != nil {
+		return nil, &countersign.MalformedError{Field: ormField, Reason: "is a transaction: use once.In with csgorm.SQLTx"}
 	}
 	handle, err := orm.DB()
 	if err != nil {
-		return nil, &countersign.MalformedError{Field: field, Reason: "has no *sql.DB: " + err.Error()}
+		return nil, &countersign.MalformedError{Field: ormField, Reason: "has no *sql.DB: " + err.Error()}
 	}
 	return handle, nil
 }
@@ -159,15 +180,14 @@ func SQLTx(tx *gorm.DB) *sql.Tx {
 }
 
 func unwrap(pool gorm.ConnPool) *sql.Tx {
+	if h, ok := handleIn(pool); ok {
+		return h.tx
+	}
 	switch pool := pool.(type) {
 	case *sql.Tx:
 		return pool
 	case *gorm.PreparedStmtTX:
 		return unwrap(pool.Tx)
-	case *outermost:
-		return pool.Tx
-	case *savepoint:
-		return pool.Tx
 	}
 	return nil
 }

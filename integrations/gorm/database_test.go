@@ -21,6 +21,7 @@ import (
 	gormpostgres "gorm.io/driver/postgres"
 	"gorm.io/gorm"
 	"gorm.io/gorm/logger"
+	"gorm.io/plugin/dbresolver"
 )
 
 // A setup is a driver and a configuration of GORM.
@@ -166,6 +167,19 @@ func takeOrders(t *testing.T, orm *gorm.DB) (ids []string) {
 	return ids
 }
 
+func prepared(db *gorm.DB) *gorm.DB { return db.Session(&gorm.Session{PrepareStmt: true}) }
+
+// sessions are the ways to derive a handle.
+var sessions = map[string]func(db *gorm.DB) *gorm.DB{
+	"context":  func(db *gorm.DB) *gorm.DB { return db.WithContext(db.Statement.Context) },
+	"new":      func(db *gorm.DB) *gorm.DB { return db.Session(&gorm.Session{NewDB: true}) },
+	"prepared": prepared,
+	"source":   func(db *gorm.DB) *gorm.DB { return db.Clauses(dbresolver.Write) },
+	"no default transaction": func(db *gorm.DB) *gorm.DB {
+		return db.Session(&gorm.Session{NewDB: true, PrepareStmt: true, SkipDefaultTransaction: true})
+	},
+}
+
 // habits are handlers that were written for a plain *gorm.DB.
 var habits = map[string]func(db *gorm.DB) error{
 	"hook": func(db *gorm.DB) error { return db.Create(&hookedOrder{ID: "a"}).Error },
@@ -228,6 +242,35 @@ var habits = map[string]func(db *gorm.DB) error{
 		_ = db.Create([]Order{{"a"}, {"b"}, {"c"}})
 		return db.Where(db.Where("id = 'a'").Or("id = 'b'")).Where("id <> 'a'").Delete(&Order{}).Error
 	},
+	"prepared session whose hook fails": func(db *gorm.DB) error {
+		prepared(db).Create(&hookedOrder{ID: "a", failure: errMine})
+		return create(prepared(db), "b")
+	},
+	"transactions of a prepared session": func(db *gorm.DB) error {
+		_ = prepared(db).Transaction(func(tx *gorm.DB) error { return errors.Join(create(tx, "a"), errMine) })
+		tx := prepared(db).Begin()
+		return errors.Join(create(prepared(tx), "b"), tx.Commit().Error)
+	},
+	"sessions of a transaction that fails": func(db *gorm.DB) error {
+		_ = db.Transaction(func(tx *gorm.DB) error {
+			for name, derive := range sessions {
+				_ = create(derive(tx), name)
+			}
+			return errMine
+		})
+		return create(db, "b")
+	},
+	"sessions": func(db *gorm.DB) (err error) {
+		for name, derive := range sessions {
+			err = errors.Join(err, create(derive(db), name))
+		}
+		return err
+	},
+	"chain that goes on with a transaction": func(db *gorm.DB) error {
+		chain := db.Table("orders").Find(&[]Order{})
+		_ = chain.Transaction(func(tx *gorm.DB) error { return errors.Join(tx.Exec("INSERT INTO orders VALUES ('a')").Error, errMine) })
+		return create(db, "b")
+	},
 	"save":             func(db *gorm.DB) error { return db.Save(&Order{ID: "a"}).Error },
 	"batches":          func(db *gorm.DB) error { return db.CreateInBatches([]Order{{"a"}, {"b"}, {"c"}}, 2).Error },
 	"prepared session": func(db *gorm.DB) error { return create(db.Session(&gorm.Session{PrepareStmt: true}), "a") },
@@ -242,21 +285,19 @@ func TestHandlersKeepTheirMeaning(t *testing.T) {
 		inTx := func(body func(*gorm.DB) error) error {
 			return csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error { return body(tx.DB) })
 		}
-		for name, habit := range habits {
-			require.NoError(t, habit(orm), name)
-			want := takeOrders(t, orm)
-			require.NotEmpty(t, want, name)
-			require.NoError(t, inTx(habit), name)
-			assert.Equal(t, want, takeOrders(t, orm), name)
-			require.ErrorIs(t, inTx(func(db *gorm.DB) error { return errors.Join(habit(db), errMine) }), errMine, name)
-			assert.Empty(t, takeOrders(t, orm), name)
-		}
+		checkHabits(t, db, orm, func(_ context.Context, tx *csgorm.Tx) *gorm.DB { return tx.DB })
 
 		require.ErrorContains(t, inTx(func(db *gorm.DB) error { return create(db.Begin(), "a") }), "neither Commit nor Rollback")
 		require.Error(t, inTx(func(db *gorm.DB) error {
 			defer db.Commit()
 			return create(db, "a")
 		}))
+		for name, derive := range sessions {
+			require.ErrorIs(t, inTx(func(db *gorm.DB) error {
+				defer derive(db).Rollback()
+				return create(db, "a")
+			}), store.ErrTxDone, name)
+		}
 		require.ErrorAs(t, inTx(func(db *gorm.DB) error {
 			return db.Connection(func(db *gorm.DB) error { return create(db, "a") })
 		}), new(*store.StatementError))
@@ -307,6 +348,19 @@ func TestRollbackThatUndoesAnotherHandlesWriteCommitsNothing(t *testing.T) {
 			defer db.Begin().Rollback()
 			_ = create(sibling, "audit")
 		},
+		"generics": func(db *gorm.DB) {
+			fail(db, func() error { return gorm.G[Order](db).Create(db.Statement.Context, &Order{ID: "audit"}) })
+		},
+		"scan": func(db *gorm.DB) {
+			fail(db, func() error { return db.Raw("INSERT INTO orders VALUES ('audit') RETURNING id").Scan(&Order{}).Error })
+		},
+		"transaction in a transaction": func(db *gorm.DB) {
+			fail(db, func() error { return db.Transaction(func(tx *gorm.DB) error { return create(tx, "audit") }) })
+		},
+	}
+	for name, derive := range sessions {
+		handlers[name+" session inside"] = func(db *gorm.DB) { fail(db, func() error { return create(derive(db), "audit") }) }
+		handlers[name+" session outside"] = func(db *gorm.DB) { fail(derive(db), func() error { return create(db, "audit") }) }
 	}
 	onEachSetup(t, func(t *testing.T, s setup) {
 		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
@@ -322,6 +376,40 @@ func TestRollbackThatUndoesAnotherHandlesWriteCommitsNothing(t *testing.T) {
 			assert.Empty(t, takeOrders(t, orm), name)
 		}
 	})
+}
+
+func TestFailedWriteInATransactionIsUndoneAlone(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+		require.NoError(t, orm.AutoMigrate(&Order{}))
+		require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+			return tx.DB.Transaction(habits["unique violation"])
+		}))
+		assert.Equal(t, []string{"a", "b"}, takeOrders(t, orm))
+	})
+}
+
+// printed is a writer for GORM's logger.
+type printed []string
+
+func (p *printed) Printf(format string, args ...any) { *p = append(*p, fmt.Sprintf(format, args...)) }
+
+func TestHandleKeepsItsConfiguration(t *testing.T) {
+	db, orm := setups["glebarez"].open(t, acceptance.NewPlace(t, acceptance.SQLite))
+	require.NoError(t, orm.AutoMigrate(&Order{}))
+	var log printed
+	orm = orm.Session(&gorm.Session{Logger: logger.New(&log, logger.Config{LogLevel: logger.Info})})
+	for _, orm.TranslateError = range []bool{false, true} {
+		log = nil
+		require.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+			require.NoError(t, create(tx.DB, "a"))
+			assert.Equal(t, orm.TranslateError, errors.Is(create(tx.DB, "a"), gorm.ErrDuplicatedKey))
+			assert.ErrorContains(t, csgorm.On(db, tx.DB).InTx(t.Context(), func(context.Context, *csgorm.Tx) error { return nil }), "is a transaction")
+			return errMine
+		}), errMine)
+		require.Len(t, log, 2)
+		assert.Contains(t, log[0], "database_test.go:", "the line that has made the statement")
+	}
 }
 
 func TestNestedTransactionTakesItsJobsAlong(t *testing.T) {

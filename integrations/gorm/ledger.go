@@ -1,14 +1,12 @@
 package csgorm
 
 import (
-	"context"
 	"errors"
 	"regexp"
 	"slices"
 	"sync"
 
 	"github.com/countersign/countersign/store"
-	"gorm.io/gorm"
 )
 
 var errLostWrite = &store.StatementError{Err: errors.New("csgorm: the rollback of a Transaction or Begin has also undone " +
@@ -16,67 +14,36 @@ var errLostWrite = &store.StatementError{Err: errors.New("csgorm: the rollback o
 
 // A ledger notices a rollback that undoes the writes of another handle. Plain GORM keeps those, because
 // they have a connection of their own.
-//
-// The handle of Begin has its own [savepoint]. That of Transaction is only a session of the outer one,
-// and differs from it in nothing but the address of its Config.
 type ledger struct {
 	mu           sync.Mutex
-	now          int             // counts the savepoints
 	marks        map[string]mark // by the savepoint's name
 	writes       []write         // that no rollback has undone, oldest first
-	outer        map[*gorm.Config]bool
-	transactions int // calls of Transaction that may be running: GORM does not tell of a success
+	now          int             // counts the savepoints
 	hasLostWrite bool
 }
 
 // A mark is where a savepoint was set.
 type mark struct {
-	at            int
-	owner         *savepoint // nil for the outermost handle
-	isTransaction bool       // of Transaction on the outermost handle
+	at    int
+	owner *savepoint // nil for SavePoint on the outermost handle, whose rollback is meant to undo everything
 }
 
 type write struct {
 	at      int
 	through *savepoint // nil for the outermost handle
-	outerAt int        // when a call on an outer handle began that has led to the write, or 0
 }
-
-type outerAtKey struct{ *ledger }
-
-// tag is a scope, which GORM calls before each statement. Hooks and associations inherit its context.
-func (l *ledger) tag(db *gorm.DB) *gorm.DB {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.transactions == 0 {
-		l.outer[db.Config] = true
-	}
-	outerAt := 0
-	if l.outer[db.Config] {
-		outerAt = l.now
-	}
-	db.Statement.Context = context.WithValue(db.Statement.Context, outerAtKey{l}, outerAt)
-	return db
-}
-
-var transactionName = regexp.MustCompile(`^sp\d+$`)
 
 func (l *ledger) noteSavepoint(name string, owner *savepoint) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.now++
-	m := mark{at: l.now, owner: owner, isTransaction: owner == nil && transactionName.MatchString(name)}
-	l.marks[name] = m
-	if m.isTransaction {
-		l.transactions++
-	}
+	l.marks[name] = mark{at: l.now, owner: owner}
 }
 
-func (l *ledger) noteWrite(ctx context.Context, through *savepoint) {
+func (l *ledger) noteWrite(through *savepoint) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	outerAt, _ := ctx.Value(outerAtKey{l}).(int)
-	l.writes = append(l.writes, write{at: l.now, through: through, outerAt: outerAt})
+	l.writes = append(l.writes, write{at: l.now, through: through})
 }
 
 func (l *ledger) noteRollback(name string) {
@@ -86,26 +53,15 @@ func (l *ledger) noteRollback(name string) {
 	if !ok {
 		return
 	}
-	if m.isTransaction {
-		l.transactions--
-	}
 	kept := len(l.writes)
 	for kept > 0 && l.writes[kept-1].at >= m.at {
 		kept--
 	}
-	if slices.ContainsFunc(l.writes[kept:], func(w write) bool { return l.isForeign(w, m) }) {
+	isForeign := func(w write) bool { return !w.through.isWithin(m.owner) }
+	if m.owner != nil && slices.ContainsFunc(l.writes[kept:], isForeign) {
 		l.hasLostWrite = true
 	}
 	l.writes = l.writes[:kept]
-}
-
-// isForeign reports whether w, which came after m, belongs to another transaction in plain GORM.
-func (l *ledger) isForeign(w write, m mark) bool {
-	if m.owner != nil {
-		return w.through != m.owner
-	}
-	isOfEarlierBegin := w.through != nil && l.marks[w.through.name].at < m.at
-	return m.isTransaction && (w.outerAt >= m.at || isOfEarlierBegin)
 }
 
 func (l *ledger) err() error {

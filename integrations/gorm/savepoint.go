@@ -22,39 +22,56 @@ const (
 // undoTimeout bounds a rollback, which must also run after its context has ended.
 const undoTimeout = 30 * time.Second
 
-// outermost is the connection as the handler gets it. Handlers are written for a *gorm.DB that is no
-// transaction, so it can begin one.
-type outermost struct{ handle }
+// A savepoint is a transaction that the handler or GORM has begun.
+type savepoint struct {
+	handle
+	parent   *savepoint      // the owner of the handle that has begun it
+	ctx      context.Context // of BeginTx
+	name     string
+	canNest  bool // false for GORM's default transaction, which covers the writes of hooks and associations
+	hasEnded atomic.Bool
+}
 
 var (
-	_ gorm.ConnPoolBeginner = (*outermost)(nil)
-	_ gorm.Tx               = (*outermost)(nil) // or a session with PrepareStmt would not count as a transaction
-	_ gorm.Tx               = (*savepoint)(nil)
+	_ gorm.Tx               = (*savepoint)(nil) // or a session with PrepareStmt would not count as a transaction
+	_ gorm.ConnPoolBeginner = (*savepoint)(nil)
 )
 
-// BeginTx implements [gorm.ConnPoolBeginner].
-func (o *outermost) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
-	s := &savepoint{ctx: ctx, name: fmt.Sprint("countersign_gorm_", o.begun.Add(1))}
-	s.handle = handle{connection: o.connection, owner: s}
+// begin sets a savepoint. GORM keeps the pool that it returns even after an error.
+func (h handle) begin(ctx context.Context, canNest bool) (gorm.ConnPool, error) {
+	s := &savepoint{handle: h, parent: h.owner, ctx: ctx, canNest: canNest}
+	s.owner = s
+	if h.owner != nil && !h.owner.canNest {
+		s.hasEnded.Store(true)
+		return s, gorm.ErrInvalidTransaction // as in any transaction of GORM
+	}
+	s.name = fmt.Sprint("countersign_gorm_", h.begun.Add(1))
 	if err := s.exec(setSavepoint); err != nil {
 		s.hasEnded.Store(true)
 		return s, err
 	}
-	o.open.Add(1)
-	o.ledger.noteSavepoint(s.name, s)
+	h.open.Add(1)
+	h.ledger.noteSavepoint(s.name, s)
 	return s, nil
 }
 
-// A savepoint is a transaction that the handler or GORM has begun.
-type savepoint struct {
-	handle
-	ctx      context.Context // of BeginTx
-	name     string
-	hasEnded atomic.Bool
+// BeginTx implements [gorm.ConnPoolBeginner].
+func (s *savepoint) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
+	return s.begin(ctx, true)
+}
+
+// isWithin reports whether s is outer, or was begun through it. s can be nil.
+func (s *savepoint) isWithin(outer *savepoint) bool {
+	for ; s != nil; s = s.parent {
+		if s == outer {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *savepoint) exec(verb string) error {
-	_, err := s.Tx.ExecContext(s.ctx, verb+s.name)
+	_, err := s.tx.ExecContext(s.ctx, verb+s.name)
 	return cmp.Or(err, s.ctx.Err()) // glebarez' driver can skip a statement whose context ends, and report success
 }
 
@@ -91,7 +108,7 @@ func (c *connection) undo(ctx context.Context, statement string) (sql.Result, er
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	result, err := c.ExecContext(ctx, statement)
+	result, err := c.tx.ExecContext(ctx, statement)
 	if err != nil { // GORM and most handlers ignore it
 		var failure error = &store.UnavailableError{Reason: "not committed: a nested transaction could not be rolled back", Err: err}
 		c.failure.CompareAndSwap(nil, &failure)

@@ -1,0 +1,24 @@
+package csgorm
+
+// This file is written by hand. GORM's log names the line that has made a statement, and skips files whose
+// name ends as this one's does. Otherwise it would name forwardTo for every statement.
+
+import "gorm.io/gorm"
+
+// A processor has GORM's callbacks for one kind of statement.
+type processor interface{ Execute(*gorm.DB) *gorm.DB }
+
+// forwardTo returns a callback that runs those of p, with a [statementPool].
+func forwardTo(p processor) func(*gorm.DB) {
+	return func(db *gorm.DB) {
+		if db.Error != nil { // Execute would report a wrong model twice
+			return
+		}
+		before := db.Statement.ConnPool
+		if h, ok := handleIn(before); ok {
+			db.Statement.ConnPool = &statementPool{h}
+			defer func() { db.Statement.ConnPool = before }()
+		}
+		p.Execute(db)
+	}
+}

@@ -1,0 +1,115 @@
+package csgorm
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"strings"
+
+	"github.com/countersign/countersign/store"
+	"gorm.io/gorm"
+)
+
+// GORM decides what to do by the methods of a pool. So the connection comes as three kinds of pool:
+//
+//   - [outermost] is that of the handler's *gorm.DB. It has no Commit, so Transaction calls Begin, and its
+//     function gets a pool of its own. Every session inherits its pool, which tells whose write a rollback undoes.
+//   - [savepoint] is that of Begin and Transaction.
+//   - [statementPool] replaces either one while a statement runs.
+
+// A handle is the connection as one *gorm.DB and its sessions use it. It is a [gorm.ConnPool].
+type handle struct {
+	*connection
+	owner    *savepoint           // nil for the outermost handle
+	prepared *gorm.PreparedStmtDB // nil without PrepareStmt
+}
+
+// outermost is the connection as the handler gets it. Handlers are written for a *gorm.DB that is no
+// transaction, so it looks like none.
+type outermost struct{ handle }
+
+var _ gorm.ConnPoolBeginner = (*outermost)(nil)
+
+// BeginTx implements [gorm.ConnPoolBeginner].
+func (o *outermost) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
+	return o.begin(ctx, true)
+}
+
+// handleIn returns the handle behind one of our pools, which sessions with PrepareStmt wrap.
+func handleIn(pool gorm.ConnPool) (h handle, ok bool) {
+	switch pool := pool.(type) {
+	case *outermost:
+		return pool.handle, true
+	case *savepoint:
+		return pool.handle, true
+	case *statementPool:
+		return pool.handle, true
+	case *gorm.PreparedStmtDB:
+		h, ok = handleIn(pool.ConnPool)
+		h.prepared = pool
+	case *gorm.PreparedStmtTX:
+		h, ok = handleIn(pool.Tx)
+		h.prepared = pool.PreparedStmtDB
+	}
+	return h, ok
+}
+
+// statements returns what runs the statements of the user.
+func (h handle) statements() gorm.ConnPool {
+	if h.prepared == nil {
+		return h.tx
+	}
+	return &gorm.PreparedStmtTX{Tx: h.tx, PreparedStmtDB: h.prepared}
+}
+
+var errOutside = &store.StatementError{Err: errors.New("csgorm: DB and Connection lead out of the handler's transaction: use csgorm.SQLTx")}
+
+// GetDBConn implements [gorm.GetDBConnector]. What a handler wrote on another connection would be written
+// again with each delivery.
+func (handle) GetDBConn() (*sql.DB, error) { return nil, errOutside }
+
+// PrepareContext implements [gorm.ConnPool].
+func (h handle) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
+	return h.tx.PrepareContext(ctx, query)
+}
+
+// StmtContext is a part of [gorm.Tx].
+func (h handle) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
+	return h.tx.StmtContext(ctx, stmt)
+}
+
+// ExecContext implements [gorm.ConnPool].
+func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	if name, ok := strings.CutPrefix(query, rollbackTo); ok {
+		h.ledger.noteRollback(name)
+		return h.undo(ctx, query)
+	}
+	if name, ok := strings.CutPrefix(query, setSavepoint); ok {
+		h.ledger.noteSavepoint(name, h.owner)
+		return h.tx.ExecContext(ctx, query, args...) // its random name would fill the cache of prepared statements
+	}
+	result, err := h.statements().ExecContext(ctx, query, args...)
+	if err == nil {
+		h.ledger.noteWrite(h.owner)
+	}
+	return result, h.noteConflict(err)
+}
+
+// QueryContext implements [gorm.ConnPool].
+func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	rows, err := h.statements().QueryContext(ctx, query, args...)
+	if err == nil && mayWrite(query) {
+		h.ledger.noteWrite(h.owner)
+	}
+	return rows, h.noteConflict(err)
+}
+
+// QueryRowContext implements [gorm.ConnPool].
+func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	row := h.statements().QueryRowContext(ctx, query, args...)
+	if row.Err() == nil && mayWrite(query) {
+		h.ledger.noteWrite(h.owner)
+	}
+	_ = h.noteConflict(row.Err())
+	return row
+}

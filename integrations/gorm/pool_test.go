@@ -1,0 +1,140 @@
+package csgorm_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"testing"
+
+	"github.com/countersign/countersign"
+	csgorm "github.com/countersign/countersign/integrations/gorm"
+	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+	glebarez "github.com/glebarez/sqlite"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"gorm.io/gorm"
+	"gorm.io/plugin/dbresolver"
+)
+
+// openJoining returns a database with orders, whose handle has a JoiningPool.
+func (s setup) openJoining(t *testing.T) (anyStore, *gorm.DB) {
+	db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+	require.NoError(t, orm.Use(csgorm.JoiningPool{}))
+	require.NoError(t, orm.AutoMigrate(&Order{}))
+	return db, orm
+}
+
+// checkHabits compares each habit in a transaction with the same outside of one. pick chooses the handler's handle.
+func checkHabits(t *testing.T, db anyStore, orm *gorm.DB, pick func(context.Context, *csgorm.Tx) *gorm.DB) {
+	for name, habit := range habits {
+		require.NoError(t, habit(orm), name)
+		want := takeOrders(t, orm)
+		require.NotEmpty(t, want, name)
+		for _, failure := range []error{nil, errMine} {
+			require.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, tx *csgorm.Tx) error {
+				require.NoError(t, habit(pick(ctx, tx)), name)
+				return failure
+			}), failure, name)
+			assert.Equal(t, want, takeOrders(t, orm), name)
+			want = []string{}
+		}
+	}
+}
+
+func TestGlobalHandleJoinsTheTransactionOfItsContext(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.openJoining(t)
+		checkHabits(t, db, orm, func(ctx context.Context, _ *csgorm.Tx) *gorm.DB { return orm.WithContext(ctx) })
+	})
+}
+
+func TestResolverLeavesStatementsInTheTransaction(t *testing.T) {
+	for name, s := range map[string]setup{"plain": setups["glebarez"], "prepared": {acceptance.SQLite, setups["glebarez"].dialect, true}} {
+		t.Run(name, func(t *testing.T) {
+			at := acceptance.NewPlace(t, s.kind)
+			db, orm := s.open(t, at)
+			require.NoError(t, orm.AutoMigrate(&Order{}))
+			replica, err := sql.Open("sqlite", at.DSN) // it does not see what is uncommitted
+			require.NoError(t, err)
+			defer replica.Close()
+			require.NoError(t, orm.Use(dbresolver.Register(dbresolver.Config{Replicas: []gorm.Dialector{glebarez.Dialector{Conn: replica}}})))
+			check := func(pick func(context.Context, *csgorm.Tx) *gorm.DB) {
+				checkHabits(t, db, orm, pick)
+				require.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, tx *csgorm.Tx) error {
+					require.NoError(t, create(tx.DB, "a"))
+					for name, derive := range sessions {
+						assert.NoError(t, derive(pick(ctx, tx)).Take(&Order{}).Error, name)
+					}
+					return errMine
+				}), errMine)
+			}
+			check(func(_ context.Context, tx *csgorm.Tx) *gorm.DB { return tx.DB })
+			require.NoError(t, orm.Use(csgorm.JoiningPool{}))
+			check(func(_ context.Context, tx *csgorm.Tx) *gorm.DB { return tx.DB })
+			check(func(ctx context.Context, _ *csgorm.Tx) *gorm.DB { return orm.WithContext(ctx) })
+		})
+	}
+}
+
+func TestJoiningPoolRefusesWhatWouldBeLostOrDoubled(t *testing.T) {
+	db, orm := setups["postgres"].openJoining(t)
+	for reason, handle := range map[string]func(ctx context.Context) error{
+		"another handle": func(ctx context.Context) error {
+			_ = orm.WithContext(ctx).Transaction(func(*gorm.DB) error { return errors.Join(create(orm.WithContext(ctx), "a"), errMine) })
+			return nil
+		},
+		"call WithContext": func(ctx context.Context) error {
+			return orm.Transaction(func(tx *gorm.DB) error { return create(tx.WithContext(ctx), "a") })
+		},
+	} {
+		err := csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, _ *csgorm.Tx) error { return handle(ctx) })
+		assert.ErrorAs(t, err, new(*store.StatementError))
+		assert.ErrorContains(t, err, reason)
+		assert.Empty(t, takeOrders(t, orm))
+	}
+}
+
+func TestContextThatOutlivesItsHandler(t *testing.T) {
+	db, orm := setups["glebarez"].openJoining(t)
+	for failure, want := range map[error]error{nil: nil, errMine: sql.ErrTxDone} {
+		var late *gorm.DB
+		require.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, _ *csgorm.Tx) error {
+			late = orm.WithContext(context.WithoutCancel(ctx))
+			return failure
+		}), failure)
+		assert.ErrorIs(t, create(late, "a"), want)
+		assert.Equal(t, failure == nil, len(takeOrders(t, orm)) == 1)
+	}
+}
+
+func TestHandleOfAnotherDatabaseDoesNotJoin(t *testing.T) {
+	db, orm := setups["glebarez"].openJoining(t)
+	_, other := setups["glebarez"].openJoining(t)
+	require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, _ *csgorm.Tx) error {
+		return create(other.WithContext(ctx), "a")
+	}))
+	assert.Empty(t, takeOrders(t, orm))
+	assert.Equal(t, []string{"a"}, takeOrders(t, other))
+}
+
+func TestGlobalHandleJoinsAStep(t *testing.T) {
+	opened, orm := setups["postgres"].openJoining(t)
+	db := opened.(store.Backend)
+	flow := occurrence.Define[int]("flow", occurrence.JobOptions{})
+	_, err := flow.Record(t.Context(), db, 1, nil)
+	require.NoError(t, err)
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	flow.Handle(worker, func(ctx context.Context, _ int, job occurrence.Claimed) error {
+		_, err := occurrence.StepTx(ctx, csgorm.On(opened, orm), job, "reserve", func(ctx context.Context, _ *csgorm.Tx) (int, error) {
+			assert.NoError(t, create(orm.WithContext(ctx), "a"))
+			return 0, occurrence.Never(errMine)
+		})
+		return err
+	})
+	handled, err := worker.RunDue(t.Context())
+	require.NoError(t, err)
+	require.Len(t, handled.Failed, 1)
+	assert.Empty(t, takeOrders(t, orm))
+}

@@ -1,0 +1,41 @@
+package csgorm
+
+import (
+	"context"
+	"database/sql"
+
+	"gorm.io/gorm"
+)
+
+// A statementPool is the pool of a statement while it runs, and so of its hooks and associations. It keeps the
+// statement in the transaction:
+//
+//   - It has Commit. dbresolver sends every statement without that to a pool of its own.
+//   - It is not wrapped by a session with PrepareStmt, whose cached statements belong to other connections.
+type statementPool struct{ handle }
+
+var (
+	_ gorm.Tx               = (*statementPool)(nil)
+	_ gorm.ConnPoolBeginner = (*statementPool)(nil)
+)
+
+// BeginTx begins GORM's default transaction around a write.
+func (p *statementPool) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
+	return p.begin(ctx, false)
+}
+
+// Commit implements [gorm.TxCommitter], for a hook that calls it.
+func (p *statementPool) Commit() error {
+	if p.owner == nil {
+		return p.refuseEnding()
+	}
+	return p.owner.Commit()
+}
+
+// Rollback implements [gorm.TxCommitter], for a hook that calls it.
+func (p *statementPool) Rollback() error {
+	if p.owner == nil {
+		return p.refuseEnding()
+	}
+	return p.owner.Rollback()
+}
