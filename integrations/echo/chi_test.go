@@ -73,3 +73,24 @@ type silent struct{}
 func (silent) NewLogEntry(*http.Request) middleware.LogEntry   { return silent{} }
 func (silent) Write(int, int, http.Header, time.Duration, any) {}
 func (silent) Panic(any, []byte)                               {}
+
+func TestChiRollbackOfPGX(t *testing.T) {
+	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+		router := chi.NewRouter()
+		router.Use(idempotency.Middleware(db, routers.Quiet))
+		router.Post("/orders/{id}", func(w http.ResponseWriter, r *http.Request) { handle(r.Context(), w.WriteHeader) })
+		return router
+	})
+}
+
+func TestChiRenamedVariableKeepsItsKeys(t *testing.T) {
+	shop := routers.NewShop(t)
+	for _, name := range []string{"id", "order"} {
+		router := chi.NewRouter()
+		router.Route("/orders/{"+name+":[0-9]{1,3}}", func(router chi.Router) {
+			router.Use(idempotency.Middleware(shop.DB, routers.Quiet))
+			router.Post("/lines", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, name) })
+		})
+		assert.Equal(t, "200 id", routers.Summary(routers.Post(router, "/orders/1/lines")))
+	}
+}

@@ -6,9 +6,9 @@ package csecho
 import (
 	"cmp"
 	"net/http"
-	"reflect"
 
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/callstack"
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/countersign/countersign/once"
 	"github.com/labstack/echo/v4"
@@ -19,14 +19,16 @@ import (
 // [idempotency.Rollback].
 //
 // An error that a handler returns, or passes to c.Error, rolls the transaction back, whatever its
-// status. Nothing is stored. The error reaches outer middleware and your HTTPErrorHandler as it is. A
-// success that the handler has written before is dropped.
+// status. That holds for a custom context, too. Nothing is stored. The error reaches outer middleware and
+// your HTTPErrorHandler as it is. A success that the handler has written before is dropped.
+//
+// Nothing is committed if a response is written to the writer of outer middleware. If that has responded
+// before, the handlers don't run.
 //
 // If the transaction must run again, as after a deadlock, so do the handlers. What they have stored with
 // c.Set stays.
 func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.MiddlewareFunc {
 	middleware := idempotency.Middleware(db, o)
-	plainContext := reflect.TypeOf(echo.New().NewContext(nil, nil))
 	return func(next echo.HandlerFunc) echo.HandlerFunc {
 		return func(c echo.Context) error {
 			request := c.Request()
@@ -34,8 +36,10 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 			if httpchain.PassesThrough(request, c.Path()) {
 				return next(c)
 			}
-			// Handlers assert the type of a custom context. So does the router, if it has not run yet.
-			canWatch := reflect.TypeOf(c) == plainContext && c.Path() != ""
+			if response.Committed {
+				return httpchain.ErrResponded
+			}
+			isRouted := c.Path() != ""
 			var returned error
 			chain := &httpchain.Chain{Route: c.Path(), CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
 				defer c.SetRequest(request)
@@ -44,14 +48,11 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 				c.SetRequest(r)
 				c.SetResponse(echo.NewResponse(w, c.Echo()))
 				c.Response().Status = response.Status
-
-				if !canWatch {
-					returned = next(c)
-					return returned
-				}
-				watched := &watchedContext{Context: c}
-				returned = next(watched)
-				return cmp.Or(returned, watched.err)
+				return guarded(response, func() error {
+					var handled error
+					handled, returned = runWatched(c, next, isRouted)
+					return cmp.Or(returned, handled)
+				})
 			}}
 			middleware(chain).ServeHTTP(response, httpchain.WithFramework(request, c))
 			if response.Committed && returned == nil { // c.Error has responded
@@ -62,15 +63,40 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 	}
 }
 
-// A watchedContext notices c.Error, after which handlers and echo's Recover return nil.
-type watchedContext struct {
-	echo.Context
-	err error
+// runWatched runs the handlers. It also returns the error that they have passed to the error handler themselves.
+func runWatched(c echo.Context, next echo.HandlerFunc, isRouted bool) (handled, returned error) {
+	c.Response().Before(func() { // it sees the calls that no watchedContext sees, but not their error
+		if callstack.Has(c.Echo().HTTPErrorHandler) {
+			handled = httpchain.ErrHandled
+		}
+	})
+	var watched watchedContext
+	inner := c
+	if isRouted { // the router takes only echo's own context
+		var undo func()
+		inner, undo = watched.insertInto(c)
+		defer undo()
+	}
+	returned = next(inner)
+	return cmp.Or(watched.err, handled), returned
 }
 
-func (c *watchedContext) Error(err error) {
-	c.err = err
-	c.Context.Error(err)
+// guarded calls run, and fails if that writes to the response of outer middleware.
+func guarded(outer *echo.Response, run func() error) error {
+	before := *outer
+	guard := &httpchain.Guard{ResponseWriter: outer.Writer}
+	outer.Writer = guard
+	defer func() {
+		outer.Writer = before.Writer
+		if guard.IsBypassed() && !guard.HasSent() {
+			*outer = before
+		}
+	}()
+	err := run()
+	if guard.IsBypassed() {
+		return httpchain.ErrBypassed
+	}
+	return err
 }
 
 // Caller returns a function for [idempotency.Options].Caller that can read what your authentication has

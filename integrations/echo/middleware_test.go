@@ -1,6 +1,7 @@
 package csecho_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -67,6 +68,7 @@ func TestHandlersDecideWhatIsKept(t *testing.T) {
 		"refusal":               {func(echo.Context) error { return once.Refuse(errMine) }, routers.Outcome{Response: "409…", IsStored: true}},
 		"flush":                 {func(c echo.Context) error { c.Response().Flush(); return c.String(200, "late") }, kept("200 late")},
 		"flush, fail":           {func(c echo.Context) error { c.Response().Flush(); return errMine }, failed},
+		"error handler":         {func(c echo.Context) error { c.Echo().HTTPErrorHandler(echo.ErrNotFound, c); return nil }, routers.Outcome{Response: `404 {"message":"Not Found"}`}},
 		"rollback": {func(c echo.Context) error {
 			idempotency.Rollback(c.Request().Context())
 			return c.String(402, "pay")
@@ -169,4 +171,105 @@ func TestCustomContextKeepsItsType(t *testing.T) {
 	}
 	e := route(func(c echo.Context) error { return c.(*customContext).NoContent(http.StatusCreated) }, extend, csecho.Idempotent(memory.New(), routers.Quiet))
 	assert.Equal(t, http.StatusCreated, routers.Post(e, "/orders/1").Code)
+}
+
+func TestRollbackOfPGX(t *testing.T) {
+	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+		return route(func(c echo.Context) error {
+			handle(c.Request().Context(), func(status int) { assert.NoError(t, c.NoContent(status)) })
+			return nil
+		}, csecho.Idempotent(db, routers.Quiet))
+	})
+}
+
+func TestRenamedVariableKeepsItsKeys(t *testing.T) {
+	for target, patterns := range map[string][]string{
+		"/orders/1": {"/orders/:a", "/orders/:b"},
+		"/v1":       {"/v:a", "/v:b"},
+		"/files/1":  {"/files/*a", "/files/*b"},
+	} {
+		db := memory.New()
+		for _, pattern := range patterns {
+			e := echo.New()
+			e.POST(pattern, func(c echo.Context) error { return c.String(http.StatusCreated, pattern) }, csecho.Idempotent(db, routers.Quiet))
+			assert.Equal(t, "201 "+patterns[0], routers.Summary(routers.Post(e, target)))
+		}
+	}
+}
+
+func TestResponsePastTheMiddlewareCommitsNothing(t *testing.T) {
+	for status, want := range map[int]string{http.StatusCreated: "500…", http.StatusRequestTimeout: "408 past"} {
+		shop := routers.NewShop(t)
+		var outer http.ResponseWriter
+		keep := func(next echo.HandlerFunc) echo.HandlerFunc {
+			return func(c echo.Context) error {
+				outer = c.Response()
+				return next(c)
+			}
+		}
+		shop.Expect(t, route(func(c echo.Context) error {
+			outer.WriteHeader(status)
+			_, _ = outer.Write([]byte("past"))
+			return shop.Insert(c.Request().Context())
+		}, keep, csecho.Idempotent(shop.DB, routers.Quiet)), routers.Outcome{Response: want})
+	}
+}
+
+func TestHandlersDoNotRunAfterAResponse(t *testing.T) {
+	shop := routers.NewShop(t)
+	deny := func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) error { return errors.Join(c.NoContent(http.StatusForbidden), next(c)) }
+	}
+	handle := func(c echo.Context) error { return shop.Insert(c.Request().Context()) }
+	shop.Expect(t, route(handle, deny, csecho.Idempotent(shop.DB, routers.Quiet)), routers.Outcome{Response: "403"})
+}
+
+type (
+	valueContext  struct{ echo.Context }
+	nestedContext struct{ *customContext }
+	namedContext  struct {
+		echo.Context
+		user string
+	}
+)
+
+func TestErrorBehindACustomContextRollsBack(t *testing.T) {
+	for name, wrap := range map[string]func(echo.Context) echo.Context{
+		"pointer":  func(c echo.Context) echo.Context { return &customContext{c} },
+		"value":    func(c echo.Context) echo.Context { return valueContext{c} },
+		"embedded": func(c echo.Context) echo.Context { return nestedContext{&customContext{c}} },
+		"stacked":  func(c echo.Context) echo.Context { return &namedContext{valueContext{&customContext{c}}, "ann"} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			shop := routers.NewShop(t)
+			serve := func(handle func(c echo.Context)) http.Handler {
+				extend := func(next echo.HandlerFunc) echo.HandlerFunc {
+					return func(c echo.Context) error {
+						custom := wrap(c)
+						defer func() { assert.Equal(t, wrap(c), custom) }()
+						return next(custom)
+					}
+				}
+				return route(func(c echo.Context) error {
+					assert.IsType(t, wrap(nil), c)
+					assert.NoError(t, shop.Insert(c.Request().Context()))
+					handle(c)
+					return nil
+				}, extend, csecho.Idempotent(shop.DB, routers.Quiet), middleware.Recover())
+			}
+			shop.Expect(t, serve(func(c echo.Context) { c.Error(echo.ErrPaymentRequired) }), routers.Outcome{Response: "402…"})
+			shop.Expect(t, serve(func(c echo.Context) { panic(fmt.Sprint(c.NoContent(201))) }), routers.Outcome{Response: "500…"})
+			shop.Expect(t, serve(func(c echo.Context) { _ = c.NoContent(402) }), routers.Outcome{Response: "402", IsStored: true, Orders: 1})
+		})
+	}
+}
+
+func TestErrorBeforeTheRouterRollsBack(t *testing.T) {
+	shop := routers.NewShop(t)
+	e := route(func(c echo.Context) error {
+		c.Error(echo.ErrPaymentRequired)
+		return shop.Insert(c.Request().Context())
+	})
+	e.Pre(csecho.Idempotent(shop.DB, routers.Quiet))
+	shop.Expect(t, e, routers.Outcome{Response: "402…"})
 }

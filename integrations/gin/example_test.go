@@ -32,14 +32,13 @@ func newShop(db *gorm.DB, records store.Transactor) *gin.Engine {
 	customer := csgin.Caller(func(c *gin.Context) string { return c.GetString(gin.AuthUserKey) })
 	engine.Use(csgin.Idempotent(csgorm.On(records, db), idempotency.Options{Caller: customer}))
 	engine.POST("/orders", func(c *gin.Context) {
-		db := idempotency.Tx[*csgorm.Tx](c).DB
 		var order Order
 		if err := c.ShouldBindJSON(&order); err != nil {
 			c.JSON(http.StatusBadRequest, gin.H{"error": err.Error()})
 			return
 		}
 		order.Customer = c.GetString(gin.AuthUserKey)
-		if err := db.Create(&order).Error; err != nil {
+		if err := db.WithContext(c).Create(&order).Error; err != nil {
 			_ = c.AbortWithError(http.StatusInternalServerError, err)
 			return
 		}
@@ -69,6 +68,7 @@ func ExampleIdempotent() {
 	defer func() { _ = os.RemoveAll(folder) }()
 	db, err := gorm.Open(sqlite.Open(filepath.Join(folder, "shop.db")))
 	must(err)
+	must(db.Use(csgorm.JoiningPool{}))
 	must(db.AutoMigrate(&Order{}))
 	handle, err := db.DB()
 	must(err)

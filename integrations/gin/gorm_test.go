@@ -38,7 +38,7 @@ func oldShop(db *gorm.DB) *gin.Engine {
 			return
 		}
 		order.Customer = c.GetString(gin.AuthUserKey)
-		if err := db.Create(&order).Error; err != nil {
+		if err := db.WithContext(c).Create(&order).Error; err != nil {
 			_ = c.AbortWithError(http.StatusInternalServerError, err)
 			return
 		}
@@ -56,13 +56,13 @@ func linesOf(t *testing.T, file, function string) []string {
 	return strings.Split(body, "\n")
 }
 
-// The signature changes, and three lines are new.
-func TestFourLinesChange(t *testing.T) {
+// The signature changes, and two lines are new. The handler stays as it is.
+func TestThreeLinesChange(t *testing.T) {
 	before := linesOf(t, "gorm_test.go", "oldShop")
 	after := linesOf(t, "example_test.go", "newShop")
 	kept := slices.DeleteFunc(slices.Clone(after), func(line string) bool { return !slices.Contains(before, line) })
 	assert.Equal(t, before[1:], kept)
-	assert.Equal(t, 4, len(after)-len(kept))
+	assert.Equal(t, 3, len(after)-len(kept))
 }
 
 func openGORM(t *testing.T, kind acceptance.Kind) (*gorm.DB, store.Transactor) {
@@ -76,6 +76,7 @@ func openGORM(t *testing.T, kind acceptance.Kind) (*gorm.DB, store.Transactor) {
 	handle, err := db.DB()
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, handle.Close()) })
+	require.NoError(t, db.Use(csgorm.JoiningPool{}))
 	require.NoError(t, db.AutoMigrate(&Order{}))
 	var records interface {
 		store.Transactor
@@ -128,7 +129,30 @@ func TestDeadlockIsStatus503(t *testing.T) {
 	assert.EqualValues(t, 1, countOrders(t, db))
 }
 
-func TestHandlerThatKeepsItsGlobalHandle(t *testing.T) {
+func TestGlobalHandleWithTheContextJoinsTheRequest(t *testing.T) {
+	db, records := openGORM(t, acceptance.Postgres)
+	var log bytes.Buffer
+	status := http.StatusInternalServerError
+	engine := gin.New()
+	idempotent := csgin.Idempotent(csgorm.On(records, db), idempotency.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	write := func(c *gin.Context) {
+		assert.NoError(t, db.WithContext(c).Create(&Order{}).Error)
+		assert.NoError(t, db.WithContext(c.Request.Context()).Create(&Order{}).Error)
+	}
+	engine.POST("/orders", idempotent, write, func(c *gin.Context) {
+		c.Request.URL.Path = "/more"
+		engine.HandleContext(c)
+	})
+	engine.POST("/more", write, func(c *gin.Context) { c.Status(status) })
+	assert.Equal(t, status, routers.Post(engine, "/orders").Code)
+	assert.Zero(t, countOrders(t, db))
+	status = http.StatusCreated
+	assert.Equal(t, status, routers.Post(engine, "/orders").Code)
+	assert.EqualValues(t, 4, countOrders(t, db))
+	assert.NotContains(t, log.String(), "has not used its transaction")
+}
+
+func TestGlobalHandleWithoutTheContext(t *testing.T) {
 	for kind, want := range map[acceptance.Kind]struct {
 		response string
 		orders   int64

@@ -31,24 +31,44 @@ import (
 // gin can't run its handlers twice. If the transaction must run again, as after a deadlock, nothing is
 // stored, and the client gets status 503.
 //
+// The handlers that Engine.HandleContext leads to run in the same transaction, and their response is stored.
+// There, c.Error always rolls back. They can be behind this middleware again, but not behind another
+// result of Idempotent.
+//
+// Nothing is committed if a response is written to the writer of outer middleware. If that has responded
+// before, the handlers don't run.
+//
 // Requests that match no route pass through, without a transaction.
 func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) gin.HandlerFunc {
 	middleware := idempotency.Middleware(db, o)
+	key := new(exchangeKey)
 	return func(c *gin.Context) {
+		if x, ok := c.Request.Context().Value(key).(*exchange); ok && x.c == c && x.isRedirected() {
+			x.resume()
+			return
+		}
 		if httpchain.IsSafe(c.Request.Method) || c.FullPath() == "" {
 			c.Next()
 			return
 		}
-		x := exchange{c: c, outerErrors: len(c.Errors)}
+		x := &exchange{c: c, key: key, outerErrors: len(c.Errors)}
 		defer x.abortIfUnfinished()
+		if c.Writer.Written() {
+			logFailure(c, o, httpchain.ErrResponded)
+			return
+		}
 		chain := &httpchain.Chain{Route: c.FullPath(), Serve: x.run}
 		middleware(chain).ServeHTTP(c.Writer, requestOf(c))
 		if errors.Is(chain.Failure, errNoResponse) { // without gin's Logger, nobody would see it
-			cmp.Or(o.Logger, slog.Default()).WarnContext(c.Request.Context(), "idempotency: a request failed",
-				"handler", c.Request.Method+" "+chain.Route, "error", chain.Failure)
+			logFailure(c, o, chain.Failure)
 		}
 		x.respond(chain.Failure)
 	}
+}
+
+func logFailure(c *gin.Context, o idempotency.Options, err error) {
+	cmp.Or(o.Logger, slog.Default()).WarnContext(c.Request.Context(), "idempotency: a request failed",
+		"handler", c.Request.Method+" "+c.FullPath(), "error", err)
 }
 
 // Caller returns a function for [idempotency.Options].Caller that can read what your authentication has
@@ -63,64 +83,4 @@ func requestOf(c *gin.Context) *http.Request {
 		r.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	return r
-}
-
-// An exchange is one request. Its handlers run at most once.
-type exchange struct {
-	c           *gin.Context
-	outerErrors int     // in c.Errors before the run
-	writer      *writer // of the run
-	hasFinished bool    // the handlers have run and returned
-	failure     error   // of the run
-}
-
-// run runs the rest of the chain with the writer and the request of the transaction.
-func (x *exchange) run(w http.ResponseWriter, r *http.Request) error {
-	c := x.c
-	outerWriter := c.Writer
-	outerRequest := c.Request
-	defer func() {
-		c.Writer = outerWriter
-		c.Request = outerRequest
-		c.Delete(string(httpchain.RunKey))
-	}()
-	x.writer = newWriter(r.Context(), w, outerWriter.Status())
-	r.Pattern = c.FullPath() // for the log
-	c.Writer = x.writer
-	c.Request = r
-	c.Set(string(httpchain.RunKey), r.Context().Value(httpchain.RunKey))
-	outerKeys := countKeys(c)
-
-	c.Next()
-	x.hasFinished = true
-	attached := c.Errors[min(x.outerErrors, len(c.Errors)):]
-	x.failure = x.writer.finish(attached, c.IsAborted(), countKeys(c) > outerKeys)
-	return x.failure
-}
-
-// countKeys counts the values in c, without the body that gin keeps there.
-func countKeys(c *gin.Context) int {
-	keys := c.Copy().Keys // under its lock
-	delete(keys, gin.BodyBytesKey)
-	return len(keys)
-}
-
-// respond does what the middleware has left to gin. failure is the error that the request ends with.
-func (x *exchange) respond(failure error) {
-	c := x.c
-	switch {
-	case errors.Is(failure, errNoResponse): // outer middleware must not turn it into a success
-		_ = c.AbortWithError(x.writer.failureStatus(), failure)
-	case failure != nil && !c.Writer.Written():
-		c.Status(x.writer.failureStatus())
-	case failure == nil && x.failure != nil: // the client has another response, to which nothing must be added
-		c.Errors = c.Errors[:min(x.outerErrors, len(c.Errors))]
-	}
-}
-
-// abortIfUnfinished keeps gin from going on to other handlers after a replay or a panic.
-func (x *exchange) abortIfUnfinished() {
-	if !x.hasFinished {
-		x.c.Abort()
-	}
 }

@@ -236,3 +236,18 @@ func TestFailureIsLoggedWithItsRoute(t *testing.T) {
 		assert.Regexp(t, `handler="POST /orders/:id" error=.*`+reason, log.String())
 	}
 }
+
+func TestRollbackOfPGX(t *testing.T) {
+	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+		return route(csgin.Idempotent(db, routers.Quiet), func(c *gin.Context) { handle(c, c.Status) })
+	})
+}
+
+func TestRenamedVariableKeepsItsKeys(t *testing.T) {
+	db := memory.New()
+	for _, pattern := range []string{"/orders/:id", "/orders/:order", "/orders/*rest"} {
+		engine := gin.New()
+		engine.POST(pattern, csgin.Idempotent(db, routers.Quiet), func(c *gin.Context) { c.String(http.StatusCreated, pattern) })
+		assert.Equal(t, "201 /orders/:id", routers.Summary(routers.Post(engine, "/orders/1")))
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 
+	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/gin-gonic/gin"
 )
 
@@ -64,6 +65,9 @@ func (w *writer) WriteHeader(status int) {
 	default:
 		w.status = status
 		w.hasStatus = true
+		if holder, ok := w.ResponseWriter.(httpchain.StatusHolder); ok {
+			holder.HoldStatus()
+		}
 	}
 }
 

@@ -3,9 +3,12 @@
 package csecho
 
 import (
+	"cmp"
+	"errors"
 	"net/http"
 
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/callstack"
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/countersign/countersign/once"
 	"github.com/labstack/echo/v5"
@@ -17,7 +20,10 @@ import (
 //
 // An error that a handler returns rolls the transaction back, whatever its status. Nothing is stored. The
 // error reaches outer middleware and your HTTPErrorHandler as it is. A success that the handler has
-// written before is dropped.
+// written before is dropped. A response that a handler has left to the HTTPErrorHandler rolls back, too.
+//
+// Nothing is committed if a response is written to the writer of outer middleware. If that has responded
+// before, the handlers don't run.
 //
 // If the transaction must run again, as after a deadlock, so do the handlers. What they have stored with
 // c.Set stays.
@@ -30,19 +36,57 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 			if httpchain.PassesThrough(request, c.Path()) {
 				return next(c)
 			}
+			outer, _ := echo.UnwrapResponse(response) // nil if outer middleware hides it
+			if outer != nil && outer.Committed {
+				return httpchain.ErrResponded
+			}
 			chain := &httpchain.Chain{Route: c.Path(), CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
 				defer c.SetRequest(request)
 				defer c.SetResponse(response)
 				own := echo.NewResponse(w, c.Logger())
 				own.Status = http.StatusOK
+				var handled error
+				own.Before(func() {
+					if callstack.Has(c.Echo().HTTPErrorHandler) {
+						handled = httpchain.ErrHandled
+					}
+				})
 				c.SetRequest(r)
 				c.SetResponse(own)
-				return next(c)
+				return guarded(outer, func() error {
+					returned := next(c)
+					return cmp.Or(returned, handled)
+				})
 			}}
 			middleware(chain).ServeHTTP(response, httpchain.WithFramework(request, c))
+			hasResponded := outer != nil && outer.Committed
+			if hasResponded && errors.Is(chain.Failure, httpchain.ErrHandled) {
+				return nil
+			}
 			return chain.Failure
 		}
 	}
+}
+
+// guarded calls run, and fails if that writes to the response of outer middleware.
+func guarded(outer *echo.Response, run func() error) error {
+	if outer == nil {
+		return run()
+	}
+	before := *outer
+	guard := &httpchain.Guard{ResponseWriter: outer.ResponseWriter}
+	outer.ResponseWriter = guard
+	defer func() {
+		outer.ResponseWriter = before.ResponseWriter
+		if guard.IsBypassed() && !guard.HasSent() {
+			*outer = before
+		}
+	}()
+	err := run()
+	if guard.IsBypassed() {
+		return httpchain.ErrBypassed
+	}
+	return err
 }
 
 // Caller returns a function for [idempotency.Options].Caller that can read what your authentication has

@@ -67,6 +67,7 @@ func TestHandlersDecideWhatIsKept(t *testing.T) {
 		"refusal":               {func(*echo.Context) error { return once.Refuse(errMine) }, routers.Outcome{Response: "409…", IsStored: true}},
 		"flush":                 {func(c *echo.Context) error { c.Response().(http.Flusher).Flush(); return c.String(200, "late") }, kept("200 late")},
 		"flush, fail":           {func(c *echo.Context) error { c.Response().(http.Flusher).Flush(); return errMine }, failed},
+		"error handler":         {func(c *echo.Context) error { c.Echo().HTTPErrorHandler(c, echo.ErrNotFound); return nil }, routers.Outcome{Response: `404 {"message":"Not Found"}`}},
 		"rollback": {func(c *echo.Context) error {
 			idempotency.Rollback(c.Request().Context())
 			return c.String(402, "pay")
@@ -158,4 +159,55 @@ func TestPlainMiddlewareIsRefused(t *testing.T) {
 		return errors.Join(shop.Insert(c.Request().Context()), errMine)
 	}, echo.WrapMiddleware(idempotency.Middleware(shop.DB, routers.Quiet)))
 	shop.Expect(t, e, routers.Outcome{Response: "500…"})
+}
+
+func TestRollbackOfPGX(t *testing.T) {
+	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+		return route(func(c *echo.Context) error {
+			handle(c.Request().Context(), func(status int) { assert.NoError(t, c.NoContent(status)) })
+			return nil
+		}, csecho.Idempotent(db, routers.Quiet))
+	})
+}
+
+func TestRenamedVariableKeepsItsKeys(t *testing.T) {
+	for target, patterns := range map[string][]string{
+		"/orders/1": {"/orders/:a", "/orders/:b"},
+		"/v1":       {"/v:a", "/v:b"},
+		"/files/1":  {"/files/*a", "/files/*b"},
+	} {
+		db := memory.New()
+		for _, pattern := range patterns {
+			e := echo.New()
+			e.POST(pattern, func(c *echo.Context) error { return c.String(http.StatusCreated, pattern) }, csecho.Idempotent(db, routers.Quiet))
+			assert.Equal(t, "201 "+patterns[0], routers.Summary(routers.Post(e, target)))
+		}
+	}
+}
+
+func TestResponsePastTheMiddlewareCommitsNothing(t *testing.T) {
+	for status, want := range map[int]string{http.StatusCreated: "500…", http.StatusRequestTimeout: "408 past"} {
+		shop := routers.NewShop(t)
+		var outer http.ResponseWriter
+		keep := func(next echo.HandlerFunc) echo.HandlerFunc {
+			return func(c *echo.Context) error {
+				outer = c.Response()
+				return next(c)
+			}
+		}
+		shop.Expect(t, route(func(c *echo.Context) error {
+			outer.WriteHeader(status)
+			_, _ = outer.Write([]byte("past"))
+			return shop.Insert(c.Request().Context())
+		}, keep, csecho.Idempotent(shop.DB, routers.Quiet)), routers.Outcome{Response: want})
+	}
+}
+
+func TestHandlersDoNotRunAfterAResponse(t *testing.T) {
+	shop := routers.NewShop(t)
+	deny := func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c *echo.Context) error { return errors.Join(c.NoContent(http.StatusForbidden), next(c)) }
+	}
+	handle := func(c *echo.Context) error { return shop.Insert(c.Request().Context()) }
+	shop.Expect(t, route(handle, deny, csecho.Idempotent(shop.DB, routers.Quiet)), routers.Outcome{Response: "403"})
 }
