@@ -6,6 +6,8 @@ import (
 
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 )
 
 // spread shards an empty collection, and gives each shard an equal range of the partitions. The balancer would move nothing until
@@ -21,27 +23,56 @@ func spread(ctx context.Context, collection *mongo.Collection) error {
 	if err != nil {
 		return err
 	}
-	bound := func(i int) bson.M {
-		switch i {
-		case 0:
-			return bson.M{partitionField: bson.MinKey{}}
-		case len(shards):
-			return bson.M{partitionField: bson.MaxKey{}}
-		}
-		return bson.M{partitionField: int32(firstPartition(i, len(shards)))}
+	splits, err := listSplits(ctx, client, namespace)
+	if err != nil {
+		return err
 	}
 	for i, shard := range shards {
-		err := runOnAdmin(ctx, client, bson.D{
-			{Key: "moveRange", Value: namespace},
-			{Key: "toShard", Value: shard},
-			{Key: "min", Value: bound(i)},
-			{Key: "max", Value: bound(i + 1)},
-		})
-		if err != nil {
-			return err
+		from, end := firstPartition(i, len(shards)), firstPartition(i+1, len(shards))
+		// A move takes a part of one chunk. An earlier call with another number of shards has left chunks with other bounds.
+		for _, split := range append(slices.Clone(splits), end) {
+			if split <= from || split > end {
+				continue
+			}
+			err := runOnAdmin(ctx, client, bson.D{
+				{Key: "moveRange", Value: namespace},
+				{Key: "toShard", Value: shard},
+				{Key: "min", Value: boundAt(from)},
+				{Key: "max", Value: boundAt(split)},
+			})
+			if err != nil {
+				return err
+			}
+			from = split
 		}
 	}
 	return nil
+}
+
+// boundAt returns the bound of a chunk. The first and the last chunk are open.
+func boundAt(p partition) bson.M {
+	switch p {
+	case 0:
+		return bson.M{partitionField: bson.MinKey{}}
+	case partitionCount:
+		return bson.M{partitionField: bson.MaxKey{}}
+	}
+	return bson.M{partitionField: int32(p)}
+}
+
+// listSplits returns the sorted partitions at which the chunks of a collection meet. For a role that may not read them, it returns none.
+func listSplits(ctx context.Context, client *mongo.Client, namespace string) (splits []partition, err error) {
+	config := client.Database("config", options.Database().SetReadPreference(readpref.Primary()))
+	collection, err := config.Collection("collections").FindOne(ctx, bson.M{"_id": namespace}).Raw()
+	if err == nil {
+		chunks := bson.M{"uuid": collection.Lookup("uuid"), "min." + partitionField: bson.M{"$type": "int"}}
+		err = config.Collection("chunks").Distinct(ctx, "min."+partitionField, chunks).Decode(&splits)
+	}
+	if hasCode(err, codeUnauthorized) {
+		return nil, nil
+	}
+	slices.Sort(splits)
+	return splits, err
 }
 
 // firstPartition returns where spread lets the range of one of so many shards begin.

@@ -65,6 +65,21 @@ func TestShardChecksBeforeItClosesTheStore(t *testing.T) {
 	}
 }
 
+func TestShardChecksPrivilegesBeforeItClosesTheStore(t *testing.T) {
+	const unauthorised = 13
+	for _, command := range []string{"collMod", "renameCollection", "delete"} {
+		t.Run(command, func(t *testing.T) {
+			c := newAnswered(t)
+			restricted := callersClient(t, server(t), func(o *options.ClientOptions) { o.SetAppName(t.Name()) })
+			fail(t, c.open(), "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{command}}, {Key: "errorCode", Value: unauthorised}, {Key: "appName", Value: t.Name()}})
+			err := mongo.ShardWithoutRouter(t.Context(), restricted, c.options, func(_, _ int64) { assert.Fail(t, "the store was closed") })
+			require.ErrorAs(t, err, new(*store.UnusableError))
+			assert.ErrorContains(t, err, "roles")
+			c.requireUsable()
+		})
+	}
+}
+
 func TestConversionThatCannotGoOnIsUndone(t *testing.T) {
 	t.Parallel()
 	for name, id := range map[string]any{

@@ -33,6 +33,7 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
 // A converter has the programs that the tests of the conversion run.
@@ -46,6 +47,7 @@ func (c cluster) testConversion(t *testing.T) {
 	v := converter{cluster: c, command: build(t, ".", "../../../cmd/countersign"), released: peer.Build(t, release.Second)}
 	for name, test := range map[string]func(*testing.T){
 		"is killed and goes on":       v.testKilled,
+		"after one for three shards":  v.testOtherChunks,
 		"mistakes":                    v.testMistakes,
 		"beside 1c69713":              v.testRelease,
 		"beside 8df8771":              v.testNewestRelease,
@@ -206,6 +208,23 @@ func (v converter) testMistakes(t *testing.T) {
 		assert.Error(t, err, args)
 		assert.Contains(t, string(out), "mongos")
 	}
+}
+
+// A conversion that was refused leaves the empty collection, with a chunk for each shard that the cluster had then.
+func (v converter) testOtherChunks(t *testing.T) {
+	const database = "other_chunks"
+	beginWork(t, peer.Worker{DB: open(t, v.URI(), database), Name: "unsharded"})
+	admin := connect(t, v.URI()).Database("admin")
+	const namespace = database + "." + shardedCollection
+	for _, command := range []bson.D{
+		{{Key: "shardCollection", Value: namespace}, {Key: "key", Value: bson.M{"p": 1}}},
+		{{Key: "split", Value: namespace}, {Key: "middle", Value: bson.M{"p": int32(21845)}}},
+		{{Key: "split", Value: namespace}, {Key: "middle", Value: bson.M{"p": int32(43690)}}},
+	} {
+		require.NoError(t, admin.RunCommand(t.Context(), command).Err())
+	}
+	v.shard(t, database)
+	v.finishWork(t, database)
 }
 
 func (v converter) testKilled(t *testing.T) {
