@@ -27,7 +27,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// A Policy says how long records are kept. 0 is for ever.
+// A Policy says how long records are kept. 0 is for ever, and [time.Nanosecond] deletes at once.
 type Policy struct {
 	Answers time.Duration // of once.Do, since the message was last published and since it was answered
 	Inbox   time.Duration // the inbox records of owners, in the same way
@@ -39,12 +39,18 @@ type Policy struct {
 	Effects time.Duration
 }
 
-// Check returns a [*countersign.MalformedError] if a time is negative.
+// Check returns a [*countersign.MalformedError] if a time is negative, or so short that it must lack its unit: see
+// [countersign.CheckRetentionPeriod].
 func (p Policy) Check() error {
 	if min(p.Answers, p.Inbox, p.Jobs, p.Effects) < 0 {
 		return &countersign.MalformedError{Field: "retention policy", Reason: "has a negative time"}
 	}
-	return nil
+	return cmp.Or(
+		countersign.CheckRetentionPeriod("retention policy's Answers", p.Answers),
+		countersign.CheckRetentionPeriod("retention policy's Inbox", p.Inbox),
+		countersign.CheckRetentionPeriod("retention policy's Jobs", p.Jobs),
+		countersign.CheckRetentionPeriod("retention policy's Effects", p.Effects),
+	)
 }
 
 // shortest returns the shortest time that records are kept, or 0.

@@ -161,3 +161,21 @@ func TestPassEndsWithADriftingPolicy(t *testing.T) {
 	}
 	t.Fatal("the pass does not end")
 }
+
+func TestTimesWithoutAUnitAreRefused(t *testing.T) {
+	db := memory.New()
+	require.NoError(t, answer(t, db, 0))
+	for _, d := range []time.Duration{2, 30, time.Millisecond - 1} {
+		for _, p := range []retention.Policy{{Answers: d}, {Inbox: d}, {Jobs: d}, {Effects: d}} {
+			_, err := db.Prune(t.Context(), p)
+			require.ErrorIs(t, err, countersign.ErrMalformed, "%+v", p)
+			_, err = retention.PruneAll(t.Context(), db, p, nil)
+			require.ErrorContains(t, err, "unit")
+			require.ErrorIs(t, retention.Run(t.Context(), db, p, nil), countersign.ErrMalformed)
+		}
+	}
+	assert.Equal(t, 1, count(t, db, 1))
+	for _, d := range []time.Duration{0, time.Nanosecond, time.Millisecond} {
+		assert.NoError(t, retention.Policy{Answers: d, Inbox: d, Jobs: d, Effects: d}.Check())
+	}
+}

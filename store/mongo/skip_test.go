@@ -45,7 +45,7 @@ func TestLockedOwnersArePassedOver(t *testing.T) {
 			return int(listed), err
 		},
 		"pruning": func(ctx context.Context, s *mongo.Store) (int, error) {
-			pruned, err := retention.PruneAll(ctx, s, retention.Policy{Inbox: time.Microsecond}, nil)
+			pruned, err := retention.PruneAll(ctx, s, retention.Policy{Inbox: time.Nanosecond}, nil)
 			return pruned.Inbox, err
 		},
 	} {

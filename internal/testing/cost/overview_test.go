@@ -96,7 +96,7 @@ func TestSignalsWriteNothingAndReadNoFinishedRecords(t *testing.T) {
 		require.NoError(t, record(ctx, s, shop.Scope(), jobsOf("t", ids[0], ids[1])...))
 		settleAll(t, s, shop.Scope(), "t", occurrence.Completed)
 		concurrently(t, ids[0], ids[1], func(i int) error {
-			terms := ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute, KeepFor: time.Microsecond}
+			terms := ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute, KeepFor: time.Nanosecond}
 			return errorOf(s.AdmitDelivery(ctx, ack.AdmitDelivery{
 				Key: fmt.Sprint("silent:done ", i), Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms, Steps: finished,
 			}))

@@ -184,7 +184,7 @@ func measure[T recorder](ctx context.Context, db backend[T], rows engine.Store, 
 		}},
 		{"the same job, completed", true, func() error { return complete(ctx, db, scope) }},
 		{"the same job, after `retention.Policy.Jobs`", true, func() error {
-			_, err := retention.PruneAll(ctx, db, retention.Policy{Jobs: time.Microsecond}, nil)
+			_, err := retention.PruneAll(ctx, db, retention.Policy{Jobs: time.Nanosecond}, nil)
 			return err
 		}},
 		{"a message to an owner: its event and inbox record", false, func() error {
