@@ -25,7 +25,7 @@ func TestHundredTenantsShareOneListeningConnection(t *testing.T) {
 			reported = invoices
 			backendtest.Await(t, "one listening connection", func() bool { return count(listens) == 1 })
 			size := int(observer.Config().MaxConns)
-			most := size + 1 + 2*max(2, size/4) // the pool, the listener, and two side pools
+			most := size + 2 + 2*max(2, size/4) // the pool, the listener, one transaction beside the pool, and two side pools
 			backendtest.Await(t, "few connections", func() bool { return count("true") <= most })
 		}))
 		assert.Equal(t, tenants, reported)

@@ -161,7 +161,10 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		if err == nil && t.cause == nil {
 			err, lost = s.options.Faults.Commit()
 		}
-		if (err == nil || errors.Is(err, t.broken)) && hasCode(t.cause, codeNoSuchTransaction) {
+		if hasCode(t.cause, codeNoSuchTransaction) || (t.cause == nil && hasCode(err, codeNoSuchTransaction)) {
+			if hasCode(err, refusingCodes...) && !errors.Is(err, t.broken) {
+				return &bodyError{err} // this write of the body's has ended the transaction, and would do so again
+			}
 			const most = 3
 			if aborted++; aborted == most {
 				return &bodyError{errWentOn}

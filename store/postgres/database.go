@@ -208,11 +208,11 @@ var errWaits = errors.New("postgres: another transaction has locked a row")
 
 func (d database) carryOut(ctx context.Context, wait time.Duration, body func(context.Context, driver.Tx) error) error {
 	return d.repeat(ctx, func(started time.Time) error {
-		conn, err := d.acquire(ctx)
+		conn, release, err := d.acquireFor(ctx, wait)
 		if err != nil {
 			return err
 		}
-		defer d.release(conn)
+		defer release()
 		defer d.watchLastServer(conn.Conn())()
 		t := &transaction{store: d.Store, s: boundSession{pgxSession{conn}, d.Store, conn.Conn()}}
 		err = d.within(ctx, conn.Conn(), t, wait, body)
@@ -229,6 +229,15 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 		}
 		return d.readError(ctx, err, started)
 	})
+}
+
+// acquireFor takes a connection for a transaction that waits so long for a lock.
+func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpool.Conn, release func(), _ error) {
+	if wait != briefly {
+		return d.acquireLong(ctx)
+	}
+	conn, err := d.acquire(ctx)
+	return conn, func() { d.release(conn) }, err
 }
 
 // within carries out a transaction on the connection.
@@ -534,26 +543,39 @@ func (s *Store) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
 	started := time.Now()
-	conn, err := s.acquirePrimary(wait)
-	switch {
-	case err == nil:
-		err := checkEncoding(conn.Conn())
-		if err == nil {
-			err = s.renewPlans(ctx, conn.Conn())
-		}
-		if err != nil {
-			s.release(conn)
-			return nil, err
-		}
-		return conn, nil
-	case s.calls.Closed():
-		return nil, store.ErrClosed
-	case ctx.Err() != nil:
-		return nil, &store.NotTakenError{Err: countersign.ContextError(ctx)}
-	case errors.Is(err, context.DeadlineExceeded):
-		return nil, &store.BusyError{Waited: time.Since(started), Err: err}
+	conn, err := s.acquirePrimary(wait, s.acquireAnswering)
+	if err != nil {
+		return nil, s.acquireError(ctx, err, started)
 	}
-	return nil, wrap(hideSetting(err), time.Since(started))
+	if err := s.prepareConn(ctx, conn); err != nil {
+		return nil, err
+	}
+	return conn, nil
+}
+
+// prepareConn makes a connection ready for a request, or releases it.
+func (s *Store) prepareConn(ctx context.Context, conn *pgxpool.Conn) error {
+	err := checkEncoding(conn.Conn())
+	if err == nil {
+		err = s.renewPlans(ctx, conn.Conn())
+	}
+	if err != nil {
+		s.release(conn)
+	}
+	return err
+}
+
+// acquireError says why a caller has got no connection.
+func (s *Store) acquireError(ctx context.Context, err error, started time.Time) error {
+	switch {
+	case s.calls.Closed():
+		return store.ErrClosed
+	case ctx.Err() != nil:
+		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
+	case errors.Is(err, context.DeadlineExceeded):
+		return &store.BusyError{Waited: time.Since(started), Err: err}
+	}
+	return wrap(hideSetting(err), time.Since(started))
 }
 
 // planAge says how often a connection was used, and when its plans are made anew.

@@ -63,6 +63,8 @@
 // All stores on one pool share these connections, and the last Close closes them:
 //
 //   - one to listen for events
+//   - one for a transaction that runs your code or waits for a lock. Those leave one connection of the
+//     pool free, so that your code can read through the pool, and this one makes up for it
 //   - one for each store to renew leases while the pool is exhausted, up to a quarter of the pool's
 //     size or two, whichever is more
 //   - a quarter of the pool's size, and at least two, for reads beside your transactions, and to

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -14,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/puddle/v2"
@@ -33,6 +35,9 @@ const (
 	lockNotAvailable     = "55P03"
 	idleSession          = "57P05"
 )
+
+// integrityViolations is the class of the SQLSTATEs of constraints.
+const integrityViolations = "23"
 
 // connectionLost is the reason of an error after which the same request may be
 // sent on another connection at once.
@@ -170,10 +175,18 @@ func answer(err error) *pgconn.PgError {
 	return e
 }
 
-// met reports whether a row that was to be new exists: another transaction has inserted it.
+// met reports whether a row that was to be new exists: another transaction has inserted it. A duplicate in a user's table,
+// which a trigger may have written, is no such race. Migrations can meet each other in the server's catalogue.
 func met(err error) bool {
 	e := answer(err)
-	return e != nil && e.Code == uniqueViolation
+	if e == nil || e.Code != uniqueViolation {
+		return false
+	}
+	return e.TableName == "" || e.SchemaName == "pg_catalog" || isOwnTable(e.TableName) // some drivers name no table
+}
+
+func isOwnTable(name string) bool {
+	return name == "schema_versions" || slices.ContainsFunc(engine.Tables(), func(t *driver.Table) bool { return t.Name == name })
 }
 
 // again reports whether the transaction failed for a reason that may not be there

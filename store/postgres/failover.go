@@ -106,10 +106,10 @@ func (s *Store) leaveServer() bool {
 	return true
 }
 
-// acquirePrimary takes a connection, to a server that takes writes if it finds one. Reads need that, too:
+// acquirePrimary takes a connection of source, to a server that takes writes if it finds one. Reads need that, too:
 // a worker that polls a former primary never finds the work on the new one.
-func (s *Store) acquirePrimary(ctx context.Context) (*pgxpool.Conn, error) {
-	conn, err := s.acquireAnswering(ctx)
+func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context) (*pgxpool.Conn, error)) (*pgxpool.Conn, error) {
+	conn, err := source(ctx)
 	switch {
 	case err != nil:
 		return nil, err
@@ -117,7 +117,7 @@ func (s *Store) acquirePrimary(ctx context.Context) (*pgxpool.Conn, error) {
 		s.needsPrimary.Store(true)
 	case s.needsPrimary.Load() && s.isStillReadOnly(ctx, conn.Conn()) && s.leaveServer():
 		s.release(conn)
-		return s.acquireAnswering(ctx)
+		return source(ctx)
 	}
 	return conn, nil
 }

@@ -44,7 +44,11 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // it should have refused: the server checks that later. So reset your variables in each run. After ten
 // runs the error is a [*store.BusyError] or a [*store.UnavailableError]. Above READ COMMITTED,
 // conflicts are repeated at least until [Options.BusyTimeout] is over. Any other error
-// of body rolls everything back and is returned as it is.
+// of body rolls everything back and is returned as it is. If a deferred constraint or trigger of yours
+// fails the commit, the error is a [*store.StatementError].
+//
+// Transactions leave one connection of the pool free, so body can read through [Store.Pool], unless that
+// has only one.
 //
 // No lock is waited for longer than [Options.BusyTimeout]. Bodies that write to the
 // same owners in opposite orders do not deadlock: one of them runs again, with the
@@ -131,11 +135,11 @@ var errWentOn = &store.UnavailableError{Reason: "not committed: a statement fail
 // attempt runs the body once, on a connection of the pool. It reports whether the body is
 // to run again, since another transaction stood in the way; nothing is written then.
 func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx context.Context, tx *Tx) error) (repeat bool, err error) {
-	pooled, err := s.acquire(ctx)
+	pooled, giveBack, err := s.acquireLong(ctx)
 	if err != nil {
 		return false, err
 	}
-	defer s.release(pooled)
+	defer giveBack()
 	conn := pooled.Conn()
 	t, begin := s.newBody(conn, runs)
 	var level pgx.TxIsoLevel
@@ -156,7 +160,7 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 		body: func(ctx context.Context) error {
 			defer t.body.fuse.disarm(conn)
 			defer t.end()
-			return body(ctx, t)
+			return body(s.shared.places.mark(ctx), t)
 		},
 		commit: func(release *statement) error {
 			if !begin.sent && !begin.writes {
@@ -166,7 +170,9 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 			if !t.body.lacksGuard {
 				last = append(last, release)
 			}
-			return s.commit(ctx, conn, last, t.neededWAL(), t.told)
+			err := s.commit(ctx, conn, last, t.neededWAL(), t.told)
+			release.done = len(last) == 0 || last[len(last)-1].done // also if there is no guard to release
+			return err
 		},
 		rollback: func() bool {
 			rollback(conn)
@@ -194,7 +200,7 @@ func (s *Store) newBody(conn *pgx.Conn, runs *bodyRuns) (*Tx, *beginningSession)
 // bodySteps are what differs between a transaction of pgx and one of database/sql.
 type bodySteps struct {
 	body     func(context.Context) error    // ends the Tx and disarms the fuse, also after a panic
-	commit   func(release *statement) error // runs the guard's release first
+	commit   func(release *statement) error // runs the guard's release last before COMMIT, and leaves it done unless a statement fails
 	rollback func() (isUsable bool)         // reports whether the connection is still ours
 }
 
@@ -271,10 +277,25 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 	case isUnknown(err):
 		return false, &durable.UnknownOutcomeError{Op: durable.OpTransaction, Err: remote.Unanswered(ctx, err)}
 	}
-	if e := answer(err); e != nil && e.Code[:min(2, len(e.Code))] == "23" && (e.SchemaName != s.options.Schema || !met(err)) {
-		return false, &store.StatementError{Err: err} // a deferred constraint of the body's own tables
+	if s.isUsersViolation(err, release.done) {
+		return false, &store.StatementError{Err: err}
 	}
 	return again(err) || lost(err), wrap(err, 0)
+}
+
+// isUsersViolation reports whether a constraint or a trigger of the user's has failed the commit of a body. It would do so again.
+// The library defers nothing, so if COMMIT itself is refused for what was written, the rows are the user's. Before that, the
+// library's last writes can fail, and one of those may only have lost a race.
+func (s *Store) isUsersViolation(err error, isOfCommit bool) bool {
+	e := answer(err)
+	switch {
+	case e == nil:
+		return false
+	case isOfCommit:
+		return errors.As(explain(e, err), new(*store.StatementError))
+	}
+	hasLostRace := met(err) && e.SchemaName == s.options.Schema
+	return strings.HasPrefix(e.Code, integrityViolations) && !hasLostRace
 }
 
 // errEndedByBody says that a body has committed or rolled back by itself.

@@ -18,7 +18,9 @@ type sharedPool struct {
 	confirming sidePool // to wait for the standby after a caller's commit
 	reserve    sidePool // for the renewals of leases
 	detour     sidePool // replaces a user's pool while that waits for a silent host
+	overflow   sidePool // for one long transaction: see [places]
 
+	places     *places
 	listener   listener
 	failover   failover
 	waiters    chan struct{} // transactions that wait for a lock
@@ -65,6 +67,8 @@ func newSharedPool(pool *pgxpool.Pool) *sharedPool {
 		confirming: sidePool{of: pool, size: 2},
 		reserve:    sidePool{of: pool, size: quarter},
 		detour:     sidePool{of: pool, size: config.MaxConns},
+		overflow:   sidePool{of: pool, size: 1},
+		places:     placesOf(pool, int(config.MaxConns)),
 		listener:   listener{pool: pool},
 		failover:   failover{canDetour: config.ConnConfig.ConnectTimeout == 0},
 		waiters:    make(chan struct{}, half),
@@ -87,7 +91,7 @@ func (p *sharedPool) leave() {
 }
 
 func (p *sharedPool) sidePools() []*sidePool {
-	return []*sidePool{&p.reading, &p.confirming, &p.reserve, &p.detour}
+	return []*sidePool{&p.reading, &p.confirming, &p.reserve, &p.detour, &p.overflow}
 }
 
 // closePools closes the pools that only this store uses.

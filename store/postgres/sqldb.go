@@ -37,6 +37,9 @@ type SQLTx struct {
 // wrapper with a method Raw, such as github.com/XSAM/otelsql. With other drivers, two things are not prevented.
 // If a body sends ROLLBACK as SQL text and goes on, its later statements commit on their own; InTx still fails. And a
 // wait for a frozen server ends only when the driver gives up.
+//
+// If db has a limit of connections, or takes them from a pool of pgx's, the transactions leave one of them free,
+// so that a body can read through db.
 func (s *Store) OnSQL(db *sql.DB) SQLStore { return SQLStore{s, db} }
 
 // Telemetry returns that of the store, or nil.
@@ -65,6 +68,11 @@ func (d SQLStore) InTx(ctx context.Context, body func(ctx context.Context, tx *S
 // attempt is [Store.attempt] on a connection of the caller's handle.
 func (d SQLStore) attempt(ctx context.Context, runs *bodyRuns, body func(ctx context.Context, tx *SQLTx) error) (repeat bool, err error) {
 	s := d.store
+	ctx, leave, err := d.enterPlaces(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer leave()
 	pooled, conn, err := d.acquirePrimary(ctx)
 	if err != nil {
 		return lost(err), err

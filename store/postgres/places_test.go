@@ -1,0 +1,124 @@
+package postgres_test
+
+import (
+	"context"
+	"database/sql"
+	sqldriver "database/sql/driver"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+type wrappedConnector struct{ sqldriver.Connector }
+
+// crowd begins many transactions. When so many of them are running, each calls read.
+func crowd(t *testing.T, together int, inTx func(ctx context.Context, body func(context.Context) error) error, read func(context.Context) error) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	var running atomic.Int64
+	full := make(chan struct{})
+	fill := sync.OnceFunc(func() { close(full) })
+	var all sync.WaitGroup
+	for range 3 * tenantsPoolSize {
+		all.Go(func() {
+			assert.NoError(t, inTx(ctx, func(ctx context.Context) error {
+				n := int(running.Add(1))
+				defer running.Add(-1)
+				assert.LessOrEqual(t, n, together)
+				if n == together {
+					fill()
+				}
+				select {
+				case <-full:
+					return read(ctx)
+				case <-ctx.Done():
+					return ctx.Err()
+				}
+			}))
+		})
+	}
+	all.Wait()
+}
+
+func inTxOf(stores ...*postgres.Store) func(context.Context, func(context.Context) error) error {
+	var calls atomic.Int64
+	return func(ctx context.Context, body func(context.Context) error) error {
+		s := stores[int(calls.Add(1))%len(stores)]
+		return s.InTx(ctx, func(ctx context.Context, _ *postgres.Tx) error { return body(ctx) })
+	}
+}
+
+func TestTransactionsLeaveAConnectionForReads(t *testing.T) {
+	parallel(t)
+	pool := tenantsPool(t, "b")
+	a, b := openTenant(t, pool, postgres.DefaultSchema), openTenant(t, pool, "b")
+
+	t.Run("pool", func(t *testing.T) { crowd(t, tenantsPoolSize, inTxOf(a, b), pool.Ping) })
+	t.Run("transaction of another store", func(t *testing.T) {
+		crowd(t, tenantsPoolSize, inTxOf(a), func(ctx context.Context) error {
+			return b.InTx(ctx, func(context.Context, *postgres.Tx) error { return nil })
+		})
+	})
+	limited := stdlib.OpenDB(*pool.Config().ConnConfig)
+	limited.SetMaxOpenConns(tenantsPoolSize)
+	wrapped := sql.OpenDB(wrappedConnector{stdlib.GetPoolConnector(pool)})
+	wrapped.SetMaxIdleConns(0)
+	for name, db := range map[string]*sql.DB{"handle with a limit": limited, "handle on the pool": stdlib.OpenDBFromPool(pool), "wrapped handle": wrapped} {
+		t.Run(name, func(t *testing.T) {
+			defer db.Close()
+			crowd(t, tenantsPoolSize-1, func(ctx context.Context, body func(context.Context) error) error {
+				return a.OnSQL(db).InTx(ctx, func(ctx context.Context, _ *postgres.SQLTx) error { return body(ctx) })
+			}, db.PingContext)
+		})
+	}
+}
+
+// The last connection would wait for a body's lock, and the body for that connection.
+func TestWaitForALockLeavesAConnectionForReads(t *testing.T) {
+	parallel(t)
+	pool := callersPool(t, setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "2"))
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	owner := durable.CreateOwner{Owner: "a", Mode: durable.EventHistory}
+	created := make(chan error, 1)
+	require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *postgres.Tx) error {
+		require.NoError(t, errorOf(tx.CreateOwner(ctx, owner)))
+		require.NoError(t, errorOf(tx.PGX.Exec(ctx, "SELECT 1")))
+		go func() { created <- errorOf(s.CreateOwner(t.Context(), owner)) }()
+		backendtest.Await(t, "the wait beside the pool", func() bool {
+			return s.LockWaiters() == 1 && lockWaits(t, dsnOf(s)) == 1 && pool.Stat().AcquiredConns() == 1
+		})
+		return pool.Ping(ctx)
+	}))
+	assert.NoError(t, <-created)
+}
+
+func TestServerThatRefusesTheConnectionBesideThePool(t *testing.T) {
+	parallel(t)
+	config, err := pgxpool.ParseConfig(setting(suiteDatabase(t, serverDSN(t)), "pool_max_conns", "2"))
+	require.NoError(t, err)
+	var isFull atomic.Bool
+	config.BeforeConnect = func(context.Context, *pgx.ConnConfig) error {
+		if isFull.Load() {
+			return errors.New("too many connections")
+		}
+		return nil
+	}
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	s := openTenant(t, pool, postgres.DefaultSchema)
+	exhaust(t, pool)()
+	isFull.Store(true)
+	crowd(t, 1, inTxOf(s), pool.Ping)
+}
