@@ -3,6 +3,7 @@ package occurrence
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -114,11 +115,15 @@ func (s Schedule) Tick(at time.Time) Record {
 
 // Schedules keeps schedules. Every backend implements it.
 type Schedules interface {
-	// SetSchedule adds a schedule, or replaces the one with its id. Call it each time your program starts:
-	// if the schedule is the same, no tick is lost. The first tick is the next one after you add the
-	// schedule, or after you change the times that Cron and TimeZone stand for. If the trigger is not registered,
-	// the error is an [*UnknownTriggerError], unless the request has no scope. An expression that never
-	// ticks, such as one for February 30, is accepted with a warning to [log/slog.Default].
+	// SetSchedule adds a schedule, or replaces the one with its id. Call it each time your program starts. The first
+	// tick of a new schedule, or of new times, is the next one. No change loses a tick that is due: it is recorded once,
+	// with its old time, and with the new trigger and payload.
+	//
+	// If the trigger is not registered, the error is an [*UnknownTriggerError], unless the request has no scope. If this
+	// store handle has set the stored schedule for another trigger, the error is a [*ScheduleConflictError].
+	//
+	// Two mistakes are accepted with a warning to [log/slog.Default]: an expression that never ticks, such as one for
+	// February 30, and another payload for a schedule that this handle has set and whose id is its trigger.
 	SetSchedule(ctx context.Context, req SetSchedule) error
 
 	// RemoveSchedule removes a schedule. What it has recorded stays.
@@ -149,15 +154,37 @@ func (r SetSchedule) Check() error {
 	return r.Schedule.Check()
 }
 
+// ScheduleConflictError says that one store handle has set schedules of two triggers with the same id in one queue. The
+// first one stays. It matches [countersign.ErrRefused].
+type ScheduleConflictError struct {
+	ID       string
+	Trigger  string // of the request
+	Existing string // the trigger of the schedule that stays
+}
+
+func (e *ScheduleConflictError) Error() string {
+	return fmt.Sprintf("occurrence: schedule %.80q of job %.80q would replace the one that this process has set for job %.80q: give each schedule of a queue its own ID",
+		e.ID, e.Trigger, e.Existing)
+}
+
+// Is reports whether target is the error's kind.
+func (e *ScheduleConflictError) Is(target error) bool { return target == countersign.ErrRefused }
+
 // RemoveSchedule is the request of [Schedules.RemoveSchedule].
 type RemoveSchedule struct {
 	Scope countersign.Scope // zero is [countersign.DefaultScope]
 	ID    string
+
+	// Trigger removes the schedule only if it is one of this trigger. Empty removes that of any trigger.
+	Trigger string `json:",omitzero"`
 }
 
 // Check returns the first error in the request.
 func (r RemoveSchedule) Check() error {
 	if err := cmp.Or(r.Scope, countersign.DefaultScope()).Check(); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("trigger", cmp.Or(r.Trigger, "-")); err != nil {
 		return err
 	}
 	return countersign.CheckIdentity("schedule", r.ID)

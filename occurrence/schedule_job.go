@@ -14,7 +14,8 @@ import (
 
 // ScheduleOptions are the options of [Job.Schedule]. The zero value is useful.
 type ScheduleOptions struct {
-	// ID names the schedule in its queue. The default is the job's name, so a job with several schedules needs an ID for each.
+	// ID names the schedule among those of all jobs in its queue. The default is the job's name, so a job with several
+	// schedules needs an ID for each.
 	ID    string
 	Scope countersign.Scope // its queue; the default is [countersign.DefaultScope]
 
@@ -32,8 +33,8 @@ type Scheduler interface {
 // Schedule lets workers record this job at each tick of a cron expression: see [Schedule].Cron. The handler gets the tick's
 // time from [Claimed.ScheduledAt]. Pass one o at most.
 //
-// It replaces the schedule with the same id, so call it each time your program starts. That loses no tick, unless you
-// change the times. The schedule is stored: it goes on after you delete the call, until [Job.Unschedule]. If the trigger is
+// It replaces the schedule with the same id, so call it each time your program starts. That loses no tick, whatever you
+// change. The schedule is stored: it goes on after you delete the call, until [Job.Unschedule]. If the trigger is
 // not registered, it is registered with a schema that accepts any payload.
 //
 // The errors are those of [Schedules.SetSchedule]. After any of them you can call it again.
@@ -59,15 +60,15 @@ func (j *Job[Payload]) Schedule(ctx context.Context, db Scheduler, cron string, 
 	})
 }
 
-// Unschedule removes what [Job.Schedule] has stored with the same ID and Scope. If there is no such schedule, it does
-// nothing. The jobs of earlier ticks stay.
+// Unschedule removes what [Job.Schedule] has stored with the same ID and Scope. If there is no such schedule, or if it
+// is that of another job, it does nothing. The jobs of earlier ticks stay.
 func (j *Job[Payload]) Unschedule(ctx context.Context, db Scheduler, o ...*ScheduleOptions) error {
 	req, err := j.scheduleRequest(ctx, db, o)
 	if err != nil {
 		return err
 	}
 	return repeatWhileUnknown(ctx, func() error {
-		return db.RemoveSchedule(ctx, RemoveSchedule{Scope: req.Scope, ID: req.Schedule.ID})
+		return db.RemoveSchedule(ctx, RemoveSchedule{Scope: req.Scope, ID: req.Schedule.ID, Trigger: j.trigger})
 	})
 }
 

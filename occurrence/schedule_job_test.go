@@ -163,3 +163,38 @@ func TestMistakesInSchedulingAreRefused(t *testing.T) {
 	}
 	assert.Zero(t, occurrence.Claimed{IdempotencyID: "report/2027-01-01T00:00:00Z"}.ScheduledAt())
 }
+
+func TestUnscheduleLeavesTheScheduleOfAnotherJob(t *testing.T) {
+	db := memory.New()
+	north := &occurrence.ScheduleOptions{ID: "north"}
+	cleanup := occurrence.Define[ReportArgs]("cleanup", occurrence.JobOptions{})
+	require.NoError(t, Report.Schedule(t.Context(), db, "@daily", ReportArgs{}, north))
+	require.ErrorAs(t, cleanup.Schedule(t.Context(), db, "@hourly", ReportArgs{}, north), new(*occurrence.ScheduleConflictError))
+	require.NoError(t, cleanup.Unschedule(t.Context(), db, north))
+	all, err := db.ListSchedules(t.Context(), countersign.Scope{})
+	require.NoError(t, err)
+	require.Len(t, all, 1)
+	assert.Equal(t, Report.Trigger(), all[0].Trigger)
+}
+
+func TestSchedulesWithoutAnIDAreWarnedOf(t *testing.T) {
+	var logged bytes.Buffer
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
+	database := countersigntest.Memory(t)
+	set := func(db *memory.Store, cron, region, id string) {
+		require.NoError(t, Report.Schedule(t.Context(), db, cron, ReportArgs{Region: region}, &occurrence.ScheduleOptions{ID: id}))
+	}
+	set(database.Open(), "@daily", "north", "")
+	db := database.Open()
+	set(db, "@daily", "south", "")  // a deployment
+	set(db, "@hourly", "south", "") // other times
+	set(db, "@daily", "east", "own")
+	set(db, "@daily", "west", "own")
+	require.NoError(t, Report.Unschedule(t.Context(), db))
+	set(db, "@daily", "north", "")
+	require.Empty(t, logged.String())
+
+	set(db, "@daily", "west", "")
+	assert.Equal(t, 1, strings.Count(logged.String(), "its own ID"), &logged)
+}

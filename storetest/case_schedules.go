@@ -11,6 +11,9 @@ import (
 var scheduleCases = []Case{
 	{Group: "queues", Name: "schedule_skips_ticks_while_one_is_unfinished", Needs: []Need{NeedQueues}, Run: skipUnfinishedTicks},
 	{Group: "queues", Name: "schedule_moves_on_past_a_late_tick", Needs: []Need{NeedQueues}, Run: skipLateTick},
+	{Group: "queues", Name: "changed_schedule_records_its_due_ticks_once", Needs: []Need{NeedQueues, NeedTransactions}, Run: changeDueSchedules},
+	{Group: "queues", Name: "schedule_belongs_to_its_trigger", Needs: []Need{NeedQueues, NeedTransactions}, Run: keepOtherTriggersSchedule},
+	{Group: "queues", Name: "configured_limits_hold_until_the_code_changes", Needs: []Need{NeedQueues}, Run: keepConfiguredLimits},
 }
 
 // mustSchedule sets a schedule with all defaults: it has no scope, no payload and no registered trigger.

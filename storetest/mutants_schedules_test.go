@@ -17,6 +17,25 @@ var scheduleMutants = []mutant{
 			(*all)[i].Through = (*all)[i].Through.Add(-time.Hour)
 		}
 	})},
+	{"forgets the due ticks of a changed schedule", "queues/changed_schedule_records_its_due_ticks_once", sends(func(b *broken, r *occurrence.SetSchedule) {
+		if b.outside == nil {
+			_ = b.Backend.RemoveSchedule(context.Background(), occurrence.RemoveSchedule{Scope: r.Scope, ID: r.Schedule.ID})
+		}
+	})},
+	{"lets any trigger replace a schedule", "queues/schedule_belongs_to_its_trigger", fails(func(*occurrence.ScheduleConflictError) error { return nil })},
+	{"removes the schedule of another trigger", "queues/schedule_belongs_to_its_trigger", sends(func(_ *broken, r *occurrence.RemoveSchedule) { r.Trigger = "" })},
+	{"a definition replaces configured limits", "queues/configured_limits_hold_until_the_code_changes", sends(func(b *broken, r *claiming) {
+		if d, ok := r.Definitions["a"]; ok {
+			_, _ = b.Backend.ConfigureTrigger(context.Background(), occurrence.ConfigureTrigger{Scope: r.Scope, Trigger: "a", LiveLeases: d.LiveLeases})
+		}
+	})},
+}
+
+func (b *broken) RemoveSchedule(ctx context.Context, r occurrence.RemoveSchedule) error {
+	_, err := through(ctx, b, r, func(ctx context.Context, r occurrence.RemoveSchedule) (any, error) {
+		return nil, b.Backend.RemoveSchedule(ctx, r)
+	})
+	return err
 }
 
 func (b *broken) SetSchedule(ctx context.Context, r occurrence.SetSchedule) error {

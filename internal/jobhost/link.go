@@ -1,8 +1,8 @@
 // Package jobhost has what a worker and the store of its process tell each other outside of
-// requests: which jobs are running here, and which of them were cancelled.
+// requests: which jobs are running here, which of them were cancelled, and which due jobs are left.
 //
 // The worker puts a [Link] into the context of its claims. So this works through every wrapper of
-// a store. A store that ignores the link loses only these two services.
+// a store. A store that ignores the link loses only these services.
 package jobhost
 
 import (
@@ -38,6 +38,7 @@ type Link struct {
 
 	mu       sync.Mutex
 	admitted map[Job]Risk // by the current claim, and not started yet
+	backlogs Backlogs     // of the last claim, or nil
 }
 
 // NewLink returns a link. connected is called once, at the beginning of the first claim.

@@ -60,7 +60,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		Partition:  base.handle.Partition,
 	}
 	sealer := seal.NewSealer(h, base.keyring)
-	queues := jobs.New(h, &process.jobs, sealer)
+	queues := jobs.Join(h, &process.jobs, sealer, s.Queues)
 	tx = Tx{
 		Owners:       owners.New(h),
 		Events:       events.New(h, &process.events, sealer),

@@ -14,7 +14,8 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// countAgain is more leases than a trigger can have, so that the next claim counts them.
+// countAgain is more leases than a trigger can have, so that the next claim counts them. It also shows that no job was claimed
+// since the trigger was configured.
 const countAgain = math.MaxInt32 / 2
 
 // ConfigureTrigger implements [occurrence.Operations].
@@ -49,6 +50,9 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			write = schema.QueueTriggerTable.Put
 		}
 		queueTrigger.Settings = configured(queueTrigger.Settings, req, eventrules.Microseconds(now))
+		if req.NoRateLimit && !hasDefinition(queueTrigger) {
+			queueTrigger.Defined = rateLimitRemoved
+		}
 		queueTrigger.RateAt = queueTrigger.Bucket().Fit(eventrules.Microseconds(now))
 		queueTrigger.Leases = countAgain
 		settings = queuerules.WithDefaults(queueTrigger.Settings)

@@ -17,16 +17,18 @@ import (
 // Queues implements [trigger.Store], [occurrence.Queue] and [occurrence.Operations]. A nil *Queues
 // behaves like a closed store.
 type Queues struct {
-	db         driver.Driver
-	batcher    *txn.Batcher[*queueRequest]
-	settlement *countersign.Settlement // of a transaction, or nil
-	changed    func(notice string)     // called after a change
-	telemetry  countersign.Telemetry   // or nil
-	sealer     *seal.Sealer
-	shared     *txn.Shared
-	cache      *Cache
-	partition  txn.Partitioner
-	host       jobhost.Host // the jobs that workers run on this handle
+	db          driver.Driver
+	batcher     *txn.Batcher[*queueRequest]
+	settlement  *countersign.Settlement // of a transaction, or nil
+	changed     func(notice string)     // called after a change
+	telemetry   countersign.Telemetry   // or nil
+	sealer      *seal.Sealer
+	shared      *txn.Shared
+	cache       *Cache
+	partition   txn.Partitioner
+	host        jobhost.Host  // the jobs that workers run on this handle
+	schedules   *ownSchedules // of the store handle, also in its transactions
+	definitions definitionSweep
 
 	rows        *txn.RowCache
 	uncommitted *Cache // the triggers that a user's transaction has read; nil outside of one
@@ -45,9 +47,19 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		cache:      cache,
 		rows:       h.Rows,
 		partition:  h.Partition,
+		schedules:  &ownSchedules{},
 	}
 	if h.Joined {
 		q.uncommitted = &Cache{}
+	}
+	return q
+}
+
+// Join returns the job queues of a transaction. parent is those of its store, or nil if that is closed.
+func Join(h *txn.Handle, cache *Cache, sealer *seal.Sealer, parent *Queues) *Queues {
+	q := New(h, cache, sealer)
+	if parent != nil {
+		q.schedules = parent.schedules
 	}
 	return q
 }

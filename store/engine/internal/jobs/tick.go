@@ -17,13 +17,15 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
-	lockProgress  = lockSchedule.Show("queue_key schedule_id cron time_zone through")
-	anyUnfinished = schema.OccurrenceTable.Query("queue_key trigger_id order_key", "").Show("queue_key trigger_id order_key")
-	setProgress   = schema.ScheduleTable.Setting("through last_error event_store wake_at")
+	lockProgress       = lockSchedule.Show("queue_key schedule_id trigger_id cron time_zone through")
+	lockProgressIfFree = lockProgress.With(func(q *driver.Query) { q.Skip = true })
+	anyUnfinished      = schema.OccurrenceTable.Query("queue_key trigger_id order_key", "").Show("queue_key trigger_id order_key")
+	setProgress        = schema.ScheduleTable.Setting("through last_error event_store wake_at")
 )
 
 // tickBytes is how many bytes of payloads one transaction records, about.
@@ -114,10 +116,8 @@ func (q *Queues) tick(ctx context.Context, scopes map[int64]countersign.Scope, r
 	if err := q.skipUnfinished(ctx, plans); err != nil {
 		return 0, err
 	}
-	for _, batch := range tickBatches(plans, scopes) {
-		if err := q.recordTicks(ctx, batch); err != nil {
-			return 0, err
-		}
+	if err := q.recordBatches(ctx, tickBatches(plans, scopes)); err != nil {
+		return 0, err
 	}
 	for _, plan := range plans {
 		plan.warn(ctx, scopes[plan.before.Queue])
@@ -149,7 +149,7 @@ func (q *Queues) skipUnfinished(ctx context.Context, plans []*tickPlan) error {
 		if !plan.before.SkipIfUnfinished || len(plan.ticks) == 0 {
 			continue
 		}
-		key := orderKey{plan.before.Trigger, plan.before.Tick(plan.ticks[0]).OrderKey}
+		key := tickOrderKey(plan.before.Schedule)
 		byKey[queueOrderKey{plan.before.Queue, key}] = plan
 		unfinished.Add(readyWithKey(plan.before.Queue, key)) // the query ignores its phase
 	}
@@ -163,6 +163,11 @@ func (q *Queues) skipUnfinished(ctx context.Context, plans []*tickPlan) error {
 	return err
 }
 
+// tickOrderKey returns the order key of the jobs of a schedule with SkipIfUnfinished.
+func tickOrderKey(s occurrence.Schedule) orderKey {
+	return orderKey{s.Trigger, s.Tick(time.Time{}).OrderKey}
+}
+
 // A tickRun is some ticks of one schedule.
 type tickRun struct {
 	plan  *tickPlan
@@ -170,12 +175,17 @@ type tickRun struct {
 	ticks []time.Time
 }
 
+// tickSize returns how much of tickBytes one tick takes.
+func tickSize(s occurrence.Schedule) int {
+	const overhead = tickBytes / occurrence.MaxRecords // so that small ticks have a limit too
+	return len(s.Payload) + overhead
+}
+
 // tickBatches divides the ticks among transactions.
 func tickBatches(plans []*tickPlan, scopes map[int64]countersign.Scope) (batches [][]tickRun) {
-	const overhead = tickBytes / occurrence.MaxRecords // of a tick, so that small ones have a limit too
 	room := 0
 	for _, plan := range plans {
-		size := len(plan.before.Payload) + overhead
+		size := tickSize(plan.before.Schedule)
 		for ticks := range slices.Chunk(plan.ticks, max(1, tickBytes/size)) {
 			if room < len(ticks)*size {
 				batches = append(batches, nil)
@@ -189,8 +199,30 @@ func tickBatches(plans []*tickPlan, scopes map[int64]countersign.Scope) (batches
 	return batches
 }
 
-// recordTicks records ticks of one event store in one transaction. A refusal becomes the error of its schedule.
-func (q *Queues) recordTicks(ctx context.Context, runs []tickRun) error {
+// recordBatches records the ticks of all batches. Schedules that another transaction has locked come last, so that the wait for
+// them holds up no other tick.
+func (q *Queues) recordBatches(ctx context.Context, batches [][]tickRun) error {
+	var postponed [][]tickRun
+	for _, batch := range batches {
+		missing, err := q.recordTicks(ctx, batch, lockProgressIfFree)
+		if err != nil {
+			return err
+		}
+		if len(missing) > 0 {
+			postponed = append(postponed, missing)
+		}
+	}
+	for _, batch := range postponed {
+		if _, err := q.recordTicks(ctx, batch, lockProgress); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recordTicks records ticks of one event store in one transaction. A refusal becomes the error of its schedule. It returns the
+// runs whose schedules the locking query has not found.
+func (q *Queues) recordTicks(ctx context.Context, runs []tickRun, lock *table.Query[schema.ScheduleRow]) (missing []tickRun, err error) {
 	eventStore := runs[0].scope.EventStore
 	var ids []string
 	for _, run := range runs {
@@ -202,27 +234,74 @@ func (q *Queues) recordTicks(ctx context.Context, runs []tickRun) error {
 	for range txn.DefinitionAttempts {
 		triggers, err := findTriggers(ctx, eventStore, ids)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		requests := make([]*queueRequest, len(runs))
 		for i, run := range runs {
 			requests[i] = q.prepareTicks(ctx, run, triggers)
 		}
-		wellFormed := slices.DeleteFunc(slices.Clone(requests), func(r *queueRequest) bool { return r.Err != nil })
+		var sent []*queueRequest
 		err = q.change(ctx, "record", func(ctx context.Context, tx driver.Tx) error {
-			return executeQueues(q.rows, q.partition)(ctx, tx, wellFormed)
+			current, err := lockSchedules(ctx, tx, lock, runs)
+			if err != nil {
+				return err
+			}
+			missing, sent = nil, nil
+			for i, run := range runs {
+				row, isFound := current[keyOfSchedule(run.plan.before)]
+				switch {
+				case !isFound:
+					missing = append(missing, run)
+				case !run.plan.isOutdated(row) && !isMalformed(requests[i]):
+					sent = append(sent, requests[i])
+				}
+			}
+			if len(sent) == 0 {
+				return nil
+			}
+			return executeQueues(q.rows, q.partition)(ctx, tx, sent)
 		})
 		if err != nil {
-			return err
+			return nil, err
 		}
 		q.changed(queueNotice(eventStore))
 		if !slices.ContainsFunc(requests, func(r *queueRequest) bool { return errors.Is(r.Err, errTriggerChanged) }) {
 			noteRefusals(runs, requests)
-			return nil
+			return missing, nil
 		}
 		findTriggers = q.reloadTriggers
 	}
-	return &store.UnavailableError{Reason: "the triggers keep changing", Err: errTriggerChanged}
+	return nil, errTriggersKeepChanging
+}
+
+var errTriggersKeepChanging = &store.UnavailableError{Reason: "the triggers keep changing", Err: errTriggerChanged}
+
+func isMalformed(r *queueRequest) bool {
+	return slices.ContainsFunc(r.records, func(p queuerules.Prepared) bool { return p.Malformed() })
+}
+
+// lockSchedules locks the schedules of runs, and returns them as they are now.
+func lockSchedules(ctx context.Context, tx driver.Tx, lock *table.Query[schema.ScheduleRow], runs []tickRun) (map[scheduleKey]schema.ScheduleRow, error) {
+	read := lock.Find()
+	for i, run := range runs {
+		if i == 0 || run.plan != runs[i-1].plan {
+			read.Add(run.plan.before)
+		}
+	}
+	if err := tx.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	current := map[scheduleKey]schema.ScheduleRow{}
+	for row := range read.Each {
+		current[keyOfSchedule(row)] = row
+	}
+	return current, nil
+}
+
+// isOutdated reports whether the schedule has got another trigger or other times since the plan was made. That change has
+// recorded the ticks that were due. A job's id is unique only within its trigger, so the plan could record them a second time.
+func (p *tickPlan) isOutdated(current schema.ScheduleRow) bool {
+	return current.Trigger != p.before.Trigger || !tickAlike(current.Schedule, p.before.Schedule)
 }
 
 // prepareTicks returns the request for a run. It has an error if the ticks are malformed.
@@ -256,13 +335,9 @@ func noteRefusals(runs []tickRun, requests []*queueRequest) {
 
 // moveSchedules says up to when ticks were recorded, except for schedules that were changed meanwhile.
 func (q *Queues) moveSchedules(ctx context.Context, plans []*tickPlan) error {
-	type scheduleKey struct {
-		queue int64
-		id    string
-	}
 	byKey := map[scheduleKey]*tickPlan{}
 	for _, plan := range plans {
-		byKey[scheduleKey{plan.before.Queue, plan.before.ID}] = plan
+		byKey[keyOfSchedule(plan.before)] = plan
 	}
 	return q.change(ctx, "tick", func(ctx context.Context, tx driver.Tx) error {
 		current := lockProgress.Find()
@@ -274,8 +349,8 @@ func (q *Queues) moveSchedules(ctx context.Context, plans []*tickPlan) error {
 		}
 		moved := schema.ScheduleTable.Update(setProgress)
 		for found := range current.Each {
-			plan := byKey[scheduleKey{found.Queue, found.ID}]
-			if found.Through.Equal(plan.before.Through) && found.Cron == plan.before.Cron && found.TimeZone == plan.before.TimeZone {
+			plan := byKey[keyOfSchedule(found)]
+			if found.Through.Equal(plan.before.Through) && !plan.isOutdated(found) {
 				moved.Add(plan.after)
 			}
 		}

@@ -1,0 +1,48 @@
+package jobhost
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// A Backlog is the due jobs of one trigger in one queue.
+type Backlog struct {
+	Scope   countersign.Scope
+	Trigger string
+	Jobs    int
+
+	// NextAt is when the rate limit lets the next job begin, and Wait how long that takes, both by the store's clock. They are zero
+	// if the trigger is paused or has no rate limit.
+	NextAt time.Time
+	Wait   time.Duration
+}
+
+// Backlogs tells a worker which due jobs its claims have left.
+type Backlogs interface {
+	// Find returns the backlogs that are not empty.
+	Find(ctx context.Context) ([]Backlog, error)
+}
+
+// OfferBacklogs is called by a store for each claim.
+func (l *Link) OfferBacklogs(b Backlogs) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.backlogs = b
+}
+
+// FindBacklogs returns the backlogs in the scope and among the triggers of the last claim. There are none if the store has
+// ignored the link.
+func (l *Link) FindBacklogs(ctx context.Context) ([]Backlog, error) {
+	l.mu.Lock()
+	b := l.backlogs
+	l.mu.Unlock()
+	if b == nil {
+		return nil, nil
+	}
+	return b.Find(ctx)
+}

@@ -1,0 +1,272 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/trigger"
+)
+
+// SetSchedule implements [occurrence.Schedules].
+func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) error {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return err
+	}
+	c := &scheduleChange{queues: q, scope: cmp.Or(req.Scope, countersign.DefaultScope()), schedule: req.Schedule}
+	c.schedule.Payload = c.schedule.Tick(time.Time{}).Payload // release 1c69713 can't record an empty one
+	err := c.loadTrigger(ctx)
+	if _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); isUnknown && c.scope != req.Scope {
+		err = c.registerTrigger(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if err := c.store(ctx); err != nil {
+		return err
+	}
+	q.changed(scheduleNotice(c.scope.EventStore))
+	subject := scheduleSubject(c.scope, c.schedule.ID)
+	if c.neverTicks {
+		slog.WarnContext(ctx, "occurrence: a schedule never ticks", "subject", subject)
+	}
+	if c.replacesOwnPayload && c.schedule.ID == c.schedule.Trigger { // with an id of the user's, that is on purpose
+		slog.WarnContext(ctx, "occurrence: a schedule has replaced one with another payload that this process had set; to keep both, give each its own ID in ScheduleOptions", "subject", subject)
+	}
+	return nil
+}
+
+// A scheduleChange is one call of SetSchedule.
+//
+// A row has the times and options of one schedule only. So if those change, or the trigger, the ticks that are due under the old
+// ones can't be left to a worker. The change records them in the transaction that replaces the row, and the new schedule begins
+// at that moment. Workers record ticks under the lock of the row too, and drop a plan that was made before the change.
+//
+// These ticks get the new trigger and payload, because the code that handles them is that of the new schedule.
+type scheduleChange struct {
+	queues   *Queues
+	scope    countersign.Scope
+	schedule occurrence.Schedule
+	triggers map[string]compiledTrigger // has that of the schedule
+
+	replacesOwnPayload bool // some attempt has found that this handle had set the schedule with another payload
+
+	// What the last transaction has done.
+	isStored     bool
+	neverTicks   bool
+	hasRecorded  bool
+	isTriggerOld bool // the trigger has a newer revision than the ticks were checked with, so nothing was written
+}
+
+// loadTrigger reads the newest revision of the trigger, and returns the error that a tick would get. Unlike a record, a schedule
+// is not compared with that revision in its transaction.
+func (c *scheduleChange) loadTrigger(ctx context.Context) (err error) {
+	tick := c.schedule.Tick(time.Unix(0, 0))
+	c.triggers, err = c.queues.reloadTriggers(ctx, c.scope.EventStore, []string{tick.Trigger})
+	if err != nil {
+		return err
+	}
+	known, ok := c.triggers[tick.Trigger]
+	if !ok {
+		return &occurrence.UnknownTriggerError{EventStore: c.scope.EventStore, Trigger: tick.Trigger}
+	}
+	return queuerules.Prepare(c.scope, tick, known.schema, known.revision, true).Err
+}
+
+// registerTrigger registers the trigger for any payload. Another process can be first with a schema, so it loads the trigger again.
+func (c *scheduleChange) registerTrigger(ctx context.Context) error {
+	anyPayload := trigger.Trigger{ID: c.schedule.Trigger, Schema: []byte("true")}
+	_, err := c.queues.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: c.scope.EventStore, KeepExisting: true, Triggers: []trigger.Trigger{anyPayload}})
+	if err != nil {
+		return err
+	}
+	return c.loadTrigger(ctx)
+}
+
+// store runs transactions until the schedule is stored. That takes one, unless the due ticks are too large for it.
+func (c *scheduleChange) store(ctx context.Context) error {
+	for reloads := 0; reloads < txn.DefinitionAttempts; {
+		if err := c.queues.change(ctx, "set schedule", c.execute); err != nil {
+			return err
+		}
+		if c.hasRecorded {
+			c.queues.changed(queueNotice(c.scope.EventStore))
+		}
+		if c.isStored {
+			return nil
+		}
+		if c.isTriggerOld {
+			reloads++
+			if err := c.loadTrigger(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return errTriggersKeepChanging
+}
+
+func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
+	c.isStored, c.hasRecorded, c.isTriggerOld = false, false, false
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: c.scope})
+	if err := tx.Read(ctx, &queue.Read); err != nil {
+		return err
+	}
+	key, created := c.queues.keyOf(queue, c.scope, now)
+	before := lockSchedule.Find(scheduleAt(key, c.schedule.ID))
+	if err := tx.Read(ctx, &before.Read); err != nil {
+		return err
+	}
+	row := schema.ScheduleRow{Queue: key, ScheduleStatus: occurrence.ScheduleStatus{Schedule: c.schedule, Through: eventrules.Microseconds(now)}}
+	for old := range before.Each {
+		return c.replace(ctx, tx, old, row)
+	}
+	c.queues.schedules.add(c.scope, c.schedule)
+	if err := tx.Write(ctx, created.Write); err != nil {
+		return err
+	}
+	return c.write(ctx, tx, schema.ScheduleTable.Insert(), row)
+}
+
+// write adds the final row to a write, and carries that out.
+func (c *scheduleChange) write(ctx context.Context, tx driver.Tx, write *table.Write[schema.ScheduleRow], row schema.ScheduleRow) error {
+	nextTick, err := row.Next()
+	if err != nil {
+		return err
+	}
+	row.Wake = scheduleWake(c.scope.EventStore, nextTick)
+	write.Add(row)
+	c.isStored = true
+	c.neverTicks = nextTick.IsZero()
+	tx.Notify(scheduleNotice(c.scope.EventStore))
+	return tx.Write(ctx, write.Write)
+}
+
+// replace puts row in the place of old, which is locked.
+func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row schema.ScheduleRow) error {
+	own := c.queues.schedules
+	if old.Trigger != row.Trigger && own.has(c.scope, old.Schedule) {
+		return &occurrence.ScheduleConflictError{ID: row.ID, Trigger: row.Trigger, Existing: old.Trigger}
+	}
+	c.replacesOwnPayload = c.replacesOwnPayload || own.isReplacedBy(c.scope, old.Schedule, c.schedule)
+	own.add(c.scope, c.schedule)
+	if recordAlike(old.Schedule, row.Schedule) {
+		row.Through = old.Through
+		return c.write(ctx, tx, schema.ScheduleTable.Put(), row)
+	}
+	now, err := tx.Now(ctx) // the lock may have taken long
+	if err != nil {
+		return err
+	}
+	row.Through = eventrules.Microseconds(now)
+	ticks, err := ticksBeforeChange(ctx, tx, c.scope, old, row)
+	if err != nil {
+		return err
+	}
+	fit := min(len(ticks), max(1, tickBytes/tickSize(row.Schedule)))
+	row.LastError, err = c.record(ctx, tx, row, ticks[:fit])
+	switch {
+	case err != nil || c.isTriggerOld:
+		return err
+	case fit < len(ticks): // the old schedule moves on, and the next transaction records more
+		old.Through = ticks[fit-1]
+		return tx.Write(ctx, schema.ScheduleTable.Update(setProgress).With([]schema.ScheduleRow{old}).Write)
+	}
+	return c.write(ctx, tx, schema.ScheduleTable.Put(), row)
+}
+
+// recordAlike reports whether two schedules would record jobs with the same ids.
+func recordAlike(a, b occurrence.Schedule) bool {
+	hasSameOptions := cmp.Or(a.Missed, occurrence.MissedLast) == cmp.Or(b.Missed, occurrence.MissedLast) && a.SkipIfUnfinished == b.SkipIfUnfinished
+	return a.Trigger == b.Trigger && hasSameOptions && tickAlike(a, b)
+}
+
+// record records ticks of a schedule, and returns why some were refused, or "".
+func (c *scheduleChange) record(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, ticks []time.Time) (refusal string, err error) {
+	if len(ticks) == 0 {
+		return "", nil
+	}
+	run := tickRun{plan: &tickPlan{before: row}, scope: c.scope, ticks: ticks}
+	r := c.queues.prepareTicks(ctx, run, c.triggers)
+	r.isJoined = c.queues.uncommitted != nil
+	if !isMalformed(r) {
+		err = executeQueues(c.queues.rows, c.queues.partition)(ctx, tx, []*queueRequest{r})
+	}
+	c.hasRecorded = r.HasWrites
+	c.isTriggerOld = errors.Is(r.Err, errTriggerChanged)
+	noteRefusals([]tickRun{run}, []*queueRequest{r})
+	return run.plan.after.LastError, err
+}
+
+// ticksBeforeChange returns the ticks that are due when row replaces old, up to the time at which row begins.
+func ticksBeforeChange(ctx context.Context, tx driver.Tx, scope countersign.Scope, old, row schema.ScheduleRow) ([]time.Time, error) {
+	ticks, err := dueTicks(ctx, tx, old, row.Through)
+	if err != nil {
+		return nil, err
+	}
+	if tickAlike(old.Schedule, row.Schedule) { // new options can ask for more. Both lists end with the latest tick
+		continued := row
+		continued.Through = old.Through
+		more, err := dueTicks(ctx, tx, continued, row.Through)
+		if err != nil {
+			return nil, err
+		}
+		if len(more) > len(ticks) {
+			ticks = more
+		}
+	}
+	if old.Trigger == row.Trigger || len(ticks) == 0 {
+		return ticks, nil
+	}
+	return withoutRecorded(ctx, tx, scope, old, ticks)
+}
+
+// dueTicks returns the ticks that a worker would record now.
+func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, now time.Time) ([]time.Time, error) {
+	plan := planTicks(row, row.Wake.EventStore, now)
+	if first := time.UnixMicro(row.Wake.At); plan.isUnreadable && first.After(row.Through) && !first.After(now) {
+		plan.ticks = []time.Time{first} // this machine lacks the time zone, and another one has stored the first tick
+	}
+	if len(plan.ticks) == 0 || !row.SkipIfUnfinished {
+		return plan.ticks, nil
+	}
+	unfinished := anyUnfinished.Find(readyWithKey(row.Queue, tickOrderKey(row.Schedule)))
+	unfinished.Limit = 1
+	if err := tx.Read(ctx, &unfinished.Read); err != nil || unfinished.Found.Len() > 0 {
+		return nil, err
+	}
+	return plan.ticks, nil
+}
+
+// withoutRecorded leaves out the ticks that a worker has recorded for the old trigger, without moving the schedule on yet.
+func withoutRecorded(ctx context.Context, tx driver.Tx, scope countersign.Scope, old schema.ScheduleRow, ticks []time.Time) ([]time.Time, error) {
+	idOf := func(at time.Time) [32]byte {
+		return schema.IDOf(occurrence.ID(scope, old.Trigger, old.Tick(at).IdempotencyID))
+	}
+	ids := numberByID.Find()
+	for _, at := range ticks {
+		ids.Add(schema.IDRow{Queue: old.Queue, ID: idOf(at)})
+	}
+	if err := tx.Read(ctx, &ids.Read); err != nil {
+		return nil, err
+	}
+	isRecorded := map[[32]byte]bool{}
+	for row := range ids.Each {
+		isRecorded[row.ID] = true
+	}
+	return slices.DeleteFunc(ticks, func(at time.Time) bool { return isRecorded[idOf(at)] }), nil
+}
