@@ -1,0 +1,52 @@
+// Package timer has timers that are safe in a [testing/synctest] bubble under the race detector. All code that can run in a
+// user's bubble takes its timers from here.
+//
+// In a bubble, the runtime of Go 1.26 fires a timer that is already due on the goroutine that touches it. All of these goroutines
+// use one context of the race detector, so two of them at once crash the process (compare go.dev/issue/78156). That happens
+//
+//   - when a timer is started or reset with a duration that is not positive, and
+//   - when a goroutine receives from a channel timer or a ticker that has become due while nobody was waiting for it.
+//
+// So every timer here is a function timer with a positive duration, which only the bubble's own scheduler fires.
+package timer
+
+import "time"
+
+// A Timer calls a function after a time. It is safe for concurrent use.
+type Timer struct {
+	timer *time.Timer
+	f     func()
+}
+
+// AfterFunc calls f in a goroutine of its own after d, or at once if d is not positive.
+func AfterFunc(d time.Duration, f func()) *Timer {
+	if d > 0 {
+		return &Timer{time.AfterFunc(d, f), f}
+	}
+	t := &Timer{time.AfterFunc(time.Hour, f), f}
+	t.Reset(d)
+	return t
+}
+
+// Reset is like [time.Timer.Reset].
+func (t *Timer) Reset(d time.Duration) {
+	if d > 0 {
+		t.timer.Reset(d)
+		return
+	}
+	t.timer.Stop()
+	go t.f()
+}
+
+// Stop is like [time.Timer.Stop].
+func (t *Timer) Stop() bool { return t.timer.Stop() }
+
+// After returns a channel that is closed after d. If d is not positive, it is closed already. Call stop when you no longer wait.
+func After(d time.Duration) (due <-chan struct{}, stop func() bool) {
+	closed := make(chan struct{})
+	if d <= 0 {
+		close(closed)
+		return closed, func() bool { return false }
+	}
+	return closed, time.AfterFunc(d, func() { close(closed) }).Stop
+}
