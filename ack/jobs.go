@@ -63,6 +63,7 @@ func (j *job) Message() Message {
 	return Message{
 		ID: j.ID, Key: j.ID, Payload: j.Payload, SchemaVersion: j.Revision, ReceiveCount: int(j.Epoch), PublishedAt: published, Deadline: j.LeaseUntil,
 		Traceparent: trace.Parent, Tracestate: trace.State,
+		Keeper: KeptByBroker, // a quarantined job keeps its payload
 	}
 }
 
