@@ -32,7 +32,7 @@ type CallStore interface {
 //   - Any other error, a panic or a crash: the answer is lost, and the call is in doubt.
 //
 // While a call is in doubt, Call returns an [*occurrence.InDoubtError]. The job waits, whatever the handler makes of that. It counts no
-// attempt, and no other step begins. lookUp is asked at once, and then after growing delays of up to ten minutes. It has [DefaultTimeout].
+// attempt, and no other step begins, also in later attempts. lookUp is asked at once, and then after growing delays of up to ten minutes. It has [DefaultTimeout].
 //
 //   - If it finds the call, its result counts.
 //   - If it finds none, that is believed only once the request can't be under way any more: a minute after do has returned, or after a
@@ -44,11 +44,15 @@ type CallStore interface {
 func Call[T any](ctx context.Context, db CallStore, job occurrence.Claimed, name string,
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
-) (T, error) {
+) (_ T, err error) {
+	var none T
 	c := &call[T]{db: db, job: job, name: name, do: do, lookUp: lookUp, attempt: flow.Of(job), owner: rand.Text()}
+	if err := c.enter(ctx); err != nil {
+		return none, err
+	}
+	defer func() { c.attempt.Leave(ctx, name, err) }()
 	stored, err := c.run(ctx)
 	if err != nil {
-		var none T
 		return none, err
 	}
 	result, err := flow.Decode[T](stored)
@@ -74,7 +78,7 @@ type call[T any] struct {
 
 // run returns the step once it has its result.
 func (c *call[T]) run(ctx context.Context) (flow.Step, error) {
-	if err := c.begin(ctx); err != nil {
+	if err := c.prepareForm(); err != nil {
 		return flow.Step{}, err
 	}
 	stored, found, err := c.attempt.Stored(c.name, c.job.Epoch, func() ([]receipt.Receipt, error) { return c.readSteps(ctx) })
@@ -85,11 +89,14 @@ func (c *call[T]) run(ctx context.Context) (flow.Step, error) {
 		return flow.Step{}, refusalOfCall(stored)
 	case found && (stored.Result != nil || stored.Kind != flow.Call || stored.State == flow.Erased):
 		return stored, nil
+	case !found || stored.State == flow.NotDone:
+		return c.begin(ctx)
 	}
 	return c.proceed(ctx)
 }
 
-func (c *call[T]) begin(ctx context.Context) error {
+// enter takes the step's name. Without an error, the step must leave the attempt when it ends.
+func (c *call[T]) enter(ctx context.Context) error {
 	switch {
 	case ctx == nil || c.db == nil || c.do == nil:
 		return c.refuse(&countersign.MalformedError{Field: "context, database or function", Reason: "is nil"})
@@ -101,9 +108,13 @@ func (c *call[T]) begin(ctx context.Context) error {
 	if err := c.attempt.Interrupted(ctx); err != nil {
 		return err
 	}
-	if err := c.attempt.Use(ctx, c.name); err != nil {
+	if err := c.attempt.Enter(ctx, c.name); err != nil {
 		return c.refuse(err)
 	}
+	return nil
+}
+
+func (c *call[T]) prepareForm() error {
 	form, err := flow.FormOf[T]()
 	if err != nil {
 		return c.refuse(err)
@@ -112,6 +123,18 @@ func (c *call[T]) begin(ctx context.Context) error {
 	text, err := json.Marshal(form)
 	c.form = string(text)
 	return err
+}
+
+// begin makes a call that has had no effect so far, if the attempt admits it.
+func (c *call[T]) begin(ctx context.Context) (flow.Step, error) {
+	if err := c.attempt.Admit(ctx, inDoubt); err != nil {
+		return flow.Step{}, err
+	}
+	return c.proceed(ctx)
+}
+
+func inDoubt(call flow.Step) error {
+	return &occurrence.InDoubtError{Step: call.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, call.Record)}
 }
 
 // proceed takes the next safe action for a call without a stored result.
@@ -132,8 +155,12 @@ func (c *call[T]) proceed(ctx context.Context) (flow.Step, error) {
 		return flow.Step{}, c.attempt.Fail(err)
 	}
 	c.record = admitted.Record
+	isBegun := c.record.Attempt == c.owner
+	if isBegun || c.record.State != EffectIndeterminate {
+		c.attempt.EndDoubt(c.name)
+	}
 	switch {
-	case c.record.Attempt == c.owner:
+	case isBegun:
 		return c.send(ctx)
 	case c.record.State == TerminalFailure:
 		return flow.Step{}, Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", c.name, c.record.Operator, c.record.Reason))
@@ -145,6 +172,12 @@ func (c *call[T]) proceed(ctx context.Context) (flow.Step, error) {
 
 // send makes the call that the ledger has begun, and records how it has ended.
 func (c *call[T]) send(ctx context.Context) (flow.Step, error) {
+	if c.attempt.IsStopping() { // since the call was admitted
+		if err := c.settle(ctx, c.jobCall(), Step{Event: Denied, Value: "the worker was stopping"}); err != nil {
+			return flow.Step{}, c.attempt.Fail(err)
+		}
+		return flow.Step{}, c.attempt.Admit(ctx, inDoubt)
+	}
 	var result T
 	failure := NotDone(c.attempt.Interrupted(ctx))
 	if failure == nil {
@@ -166,6 +199,9 @@ func (c *call[T]) send(ctx context.Context) (flow.Step, error) {
 	if isDenied {
 		if err := c.settle(ctx, job, Step{Event: Denied, Value: reason}); err != nil {
 			return flow.Step{}, c.attempt.Fail(err)
+		}
+		if job.Refusal != "" {
+			c.attempt.NoteProgress()
 		}
 		return flow.Step{}, failure
 	}
@@ -192,9 +228,11 @@ func (c *call[T]) confirm(ctx context.Context, result T) (flow.Step, error) {
 	if err := c.settle(ctx, job, Step{Event: Evidenced, Value: flow.Answered}); err != nil {
 		return flow.Step{}, c.attempt.Fail(err)
 	}
+	c.attempt.EndDoubt(c.name)
 	if unstorable != nil {
 		return flow.Step{}, c.refuse(unstorable)
 	}
+	c.attempt.NoteProgress()
 	return flow.Step{State: flow.Done, Result: text}, nil
 }
 
@@ -237,6 +275,7 @@ func (c *call[T]) readResult(ctx context.Context) (flow.Step, error) {
 	if err != nil {
 		return flow.Step{}, c.attempt.Fail(err)
 	}
+	c.attempt.NoteProgress()
 	return stored, nil
 }
 

@@ -69,8 +69,9 @@ func (c *call[T]) deny(ctx context.Context) (flow.Step, error) {
 	if err := c.settle(ctx, c.jobCall(), Step{Event: Denied}); err != nil {
 		return flow.Step{}, c.attempt.Fail(err)
 	}
-	if c.job.Attempt > c.record.Attempts {
-		return c.proceed(ctx)
+	c.attempt.EndDoubt(c.name)
+	if c.job.Attempt-c.job.UncountedAttempts > c.record.Attempts {
+		return c.begin(ctx)
 	}
 	if reason != "" {
 		reason = ": " + reason

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -273,12 +274,19 @@ func TestGivingUpWaitsForACallInDoubt(t *testing.T) {
 func TestDecisionAboutACallDoesNotEndASleep(t *testing.T) {
 	c := newCallTest(t, 1, errNoAnswer)
 	c.after(0, c.pay)
-	sleep := func(ctx context.Context, job occurrence.Claimed) error {
-		return occurrence.Sleep(ctx, c.db, job, "sleep", time.Hour)
-	}
-	due := c.after(time.Hour, sleep).DueAt // as if a goroutine had reached the sleep first
+	c.database.Advance(time.Hour)
+	claimed, err := c.db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Worker: "w"})
+	require.NoError(t, err)
+	job := claimed[0]
+	_, err = c.db.RecordEffect(t.Context(), receipt.RecordEffect{ // a worker of an older release can sleep during a doubt
+		Effect:   receipt.Effect{Key: flow.Key(job.Scope, job.ID, flow.Sleep, "sleep"), Epoch: job.Epoch},
+		Response: []byte("3600000000000"),
+		Step:     receipt.Step{Worker: job.Worker, Number: job.Number, Sleep: time.Hour},
+	})
+	require.NoError(t, err)
+	due := c.after(0, c.pay).DueAt
 	require.NoError(t, c.decide(ops.Found, "ch_1"))
-	assert.Equal(t, due, c.after(0, sleep).DueAt)
+	assert.Equal(t, due, c.after(0, c.pay).DueAt)
 }
 
 func TestCallWhoseResultCannotBeStoredIsNotMadeAgain(t *testing.T) {

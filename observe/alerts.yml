@@ -41,6 +41,15 @@ groups:
             `countersign list` has their subjects, and `countersign show SUBJECT` the last error of one. Correct the cause, and then run
             `countersign retry -reason WHY SUBJECT`.
 
+      - alert: CountersignJobsHeld
+        expr: max by (job, queue, trigger) (countersign_jobs_held) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} jobs {{ $labels.trigger }} in the queue {{ $labels.queue }} are held"
+          description: >-
+            `countersign list` has their subjects, and `countersign show SUBJECT` says what the code can't go on with. Deploy a fix or roll
+            back. The jobs then resume by themselves within ten minutes.
+
       - alert: CountersignScheduleLate
         expr: max by (job, queue, schedule) (countersign_schedules_oldest_age_seconds) > 600
         for: 5m

@@ -21,7 +21,7 @@ type Limits struct {
 	// and both JobAge and EffectAge are set, it is the longer of them. Otherwise 0 is no limit, and so is a negative one.
 	Age time.Duration
 
-	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined job or partition, a parked effect, a
+	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a quarantined partition, a parked effect, a
 	// schedule that records no jobs, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a delivery
 	// was refused or given up.
 	Stuck bool
@@ -52,6 +52,7 @@ type waiting struct {
 		Waiting       int     `json:"waiting"`
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Quarantined   int     `json:"quarantined"`
+		Held          int     `json:"held,omitzero"`
 	} `json:"jobs"`
 	Schedules struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
@@ -148,7 +149,8 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 	switch p.Kind {
 	case ops.TriggerPlace:
 		w.Jobs.Waiting += p.Waiting + p.Later
-		w.Jobs.Quarantined += p.Stuck
+		w.Jobs.Quarantined += p.Stuck - p.Held
+		w.Jobs.Held += p.Held
 		w.Jobs.OldestSeconds = max(w.Jobs.OldestSeconds, age)
 	case ops.SchedulePlace:
 		w.Schedules.Failing += p.Stuck

@@ -19,6 +19,9 @@ func GiveUpTrigger(trigger string) string { return trigger + ":give-up" }
 // the first, and in failed its last error and the results of its steps. Like every handler, h runs at
 // least once, can have steps of its own, and has [DefaultAttemptLimit] attempts.
 //
+// The second job takes the place of the first. It runs before the next job of the order key, and it shares the Concurrency and the
+// RateLimit of these jobs.
+//
 // The first job stays quarantined. Its steps may have been undone, so a retry is refused with a
 // [*GivenUpError]. Cancel it once it needs no more attention. A job that is cancelled before it is
 // quarantined is not compensated for.
@@ -33,6 +36,7 @@ func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload
 	}
 	w.compensated = append(w.compensated, j.trigger)
 	w.options[name] = JobOptions{Concurrency: j.options.Concurrency, Timeout: j.options.Timeout}
+	payloads := newPayloadReader[Payload](j.trigger, j.options.StrictPayload)
 	w.Handle(name, func(ctx context.Context, job Claimed) error {
 		failed, err := w.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: job.Scope, ID: ID(job.Scope, j.trigger, job.IdempotencyID)})
 		if err != nil {
@@ -44,7 +48,7 @@ func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload
 		case len(failed.Payload) == 0:
 			return Never(errors.New("the job that was given up has been pruned"))
 		}
-		p, err := decodePayload[Payload](failed.Payload)
+		p, err := payloads.read(ctx, failed.Payload)
 		if err != nil {
 			return err
 		}

@@ -29,13 +29,19 @@ type JobOptions struct {
 	// Concurrency is how many of these jobs can run at the same time in one queue, over all workers. 0 is
 	// DefaultConcurrency. Each worker has a limit of its own, too: see [WorkerOptions].
 	Concurrency int
-	Attempts    int           // after so many have failed, the job is quarantined; 0 is DefaultAttemptLimit
+	Attempts    int           // after so many have failed without a new result of a step, the job is quarantined; 0 is DefaultAttemptLimit
 	Timeout     time.Duration // of an attempt; 0 is that of the worker
 	RateLimit   RateLimit
 
-	// Backoff returns how long to wait after an attempt has failed. The first attempt is 1. Nil waits for
-	// FirstRetry, and twice as long each time, up to LongestRetry.
+	// Backoff returns how long to wait after an attempt has failed. The first attempt is 1, and so is one that has stored the
+	// result of a step. Nil waits for FirstRetry, and twice as long each time, up to LongestRetry.
 	Backoff func(attempt int) time.Duration
+
+	// StrictPayload holds a job whose payload does not fit the type, until a deployment has fixed that: see
+	// [Occurrence].HeldSince. A payload does not fit if it can't be decoded, or if a field seems renamed: it has a non-zero field
+	// that the type lacks, and the type has a field that it lacks. Without this option, the first fails the attempt, and the second
+	// is only logged.
+	StrictPayload bool
 }
 
 // Define returns a kind of job. name is its trigger: it is stored, so it must not change. Define stores
@@ -144,13 +150,13 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 }
 
 // Handle sets the worker's handler for these jobs. See [Handler] for what it returns. If a payload does
-// not fit the type, the attempt has failed.
+// not fit the type, the attempt has failed, or the job is held: see [JobOptions].StrictPayload.
 func (j *Job[Payload]) Handle(w *Worker, h func(ctx context.Context, p Payload, job Claimed) error) {
 	if !j.canHandle(w) {
 		return
 	}
 	w.options[j.trigger] = j.options
-	Handle(w, j.trigger, h)
+	handle(w, j.trigger, newPayloadReader[Payload](j.trigger, j.options.StrictPayload), h)
 }
 
 // canHandle reports whether the worker can get a handler. If not, its Run returns the error.

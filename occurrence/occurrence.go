@@ -86,6 +86,14 @@ type Occurrence struct {
 	UniqueKey string    `json:",omitzero"` // as it was recorded; empty if it was pruned
 	GivenUpAt time.Time `json:",omitzero"` // when the job that compensates for it was recorded: see [Job.OnGiveUp]
 
+	// UncountedAttempts is how many attempts came before the latest one that has stored the result of a step. They count neither
+	// against the limit on attempts, nor for the back-off.
+	UncountedAttempts int `json:",omitzero"`
+
+	// HeldSince is set while a waiting job is held, because the deployed code can't go on with what it has stored. LastError says
+	// why. A held job keeps its order key, counts no attempts, and is tried again at growing intervals of up to [LongestRetry].
+	HeldSince time.Time `json:",omitzero"`
+
 	Receipts []receipt.Receipt // what was recorded under this occurrence; only [Queue.ReadOccurrence] and [Operations.ObserveOccurrences] look for them
 }
 
@@ -132,6 +140,8 @@ type Claimed struct {
 	Cause         countersign.Subject // as in [Occurrence]
 	Trace         string
 
+	UncountedAttempts int `json:",omitzero"` // as in [Occurrence], when the job was claimed
+
 	// GlobalID is the idempotency key to send to another system, such as a broker or a payment
 	// provider: 64 hexadecimal digits. It is the same in each attempt, and in a restored or imported
 	// copy of the database. Unlike ID, it differs between two databases that have recorded the same
@@ -158,12 +168,13 @@ func (c Claimed) Effect(ns countersign.Namespace, name string) receipt.Effect {
 // Complete completes the occurrence in a transaction of its handler, so that it commits together with the handler's own
 // rows. If the lease was lost, the error is a [*LeaseLostError]: return it, so that the rows are rolled back.
 //
-// A handler can do this in one transaction only. In a second one, the error is a [*LeaseLostError], too.
+// A handler can do this in one transaction only. In a second one, the error is a [*LeaseLostError], too. While a step of the job
+// runs, the error is a [*StepError]. While a call of an earlier attempt is in doubt, it is an [*InDoubtError], and the job is held.
 func (c Claimed) Complete(ctx context.Context, tx Queue) error {
 	if tx == nil {
 		return errNoQueue
 	}
-	if err := flow.Of(c).Halted().Err; err != nil { // the handler has ignored the error of a step
+	if err := c.checkSteps(ctx, tx); err != nil {
 		return err
 	}
 	settled, err := tx.CompleteOccurrence(ctx, CompleteOccurrence{Scope: c.Scope, Lease: c.Lease})

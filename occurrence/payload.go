@@ -1,10 +1,12 @@
 package occurrence
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
@@ -22,4 +24,44 @@ func decodePayload[Payload any](text []byte) (p Payload, err error) {
 		return p, fmt.Errorf("the payload does not fit %T: %w", p, err)
 	}
 	return p, nil
+}
+
+// A payloadReader decodes the payloads of a trigger for its handler, and notices fields that seem renamed.
+type payloadReader[Payload any] struct {
+	trigger  string
+	isStrict bool // see [JobOptions].StrictPayload
+	fields   flow.Fields
+}
+
+func newPayloadReader[Payload any](trigger string, isStrict bool) payloadReader[Payload] {
+	return payloadReader[Payload]{trigger: trigger, isStrict: isStrict, fields: flow.ComparedFields[Payload]()}
+}
+
+func (r payloadReader[Payload]) read(ctx context.Context, text []byte) (Payload, error) {
+	p, err := decodePayload[Payload](text)
+	if err != nil && r.isStrict {
+		return p, &flow.MisfitError{Err: err}
+	}
+	if err != nil {
+		return p, err
+	}
+	rename, isRenamed := r.fields.FindRenamed(text)
+	if !isRenamed {
+		return p, nil
+	}
+	err = fmt.Errorf("the payload does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", p, rename.Stored, rename.Wanted)
+	if r.isStrict {
+		return p, &flow.MisfitError{Err: err}
+	}
+	if t := taskOf(ctx); t != nil {
+		t.warnOfRename(r.trigger, err)
+	}
+	return p, nil
+}
+
+// warnOfRename logs once for each trigger in a run, because a deployment can meet millions of such payloads.
+func (t *task) warnOfRename(trigger string, err error) {
+	if _, isLogged := t.renames.LoadOrStore(trigger, true); !isLogged {
+		t.log().Warn("worker: a field of a payload seems renamed, and the handler gets a zero value: JobOptions.StrictPayload holds such jobs", "error", err.Error())
+	}
 }

@@ -242,12 +242,19 @@ type FailOccurrence struct {
 
 	// Delay is the time until the next attempt. 0 is [FirstRetry], doubled with each attempt up to [LongestRetry].
 	Delay time.Duration `json:",omitzero"`
+
+	// Hold says that the worker's code is at fault, and not the job: see [Occurrence].HeldSince. The attempt does not count. The
+	// job waits as long as it has been held so far, at least [FirstRetry] and at most [LongestRetry].
+	Hold bool `json:",omitzero"`
 }
 
 // Check returns the first error in the request.
 func (r FailOccurrence) Check() error {
 	if r.Delay < 0 {
 		return &countersign.MalformedError{Field: "delay", Reason: "is negative"}
+	}
+	if r.Hold && (r.Never || r.Delay > 0) {
+		return &countersign.MalformedError{Field: "request", Reason: "is to hold a job, and also has Never or a delay"}
 	}
 	return r.Lease.check(r.Scope)
 }

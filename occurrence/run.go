@@ -26,6 +26,7 @@ var (
 // A run is one call of [Worker.Run] or [Worker.RunDue].
 type run struct {
 	ctx      context.Context // of Run, without its end
+	stopping <-chan struct{} // closed when the context of Run has ended
 	queue    Queue
 	o        WorkerOptions
 	handlers map[string]Handler
@@ -36,7 +37,8 @@ type run struct {
 	link     *jobhost.Link
 	watching sync.WaitGroup // for cancellations
 
-	logsPostponed bool // the user has given a logger; the default one gets only what needs attention
+	logsPostponed bool     // the user has given a logger; the default one gets only what needs attention
+	renames       sync.Map // the triggers whose renamed fields were logged
 
 	mu       sync.Mutex
 	tasks    map[*task]bool // that are not settled yet
@@ -46,6 +48,7 @@ type run struct {
 
 // begin starts the run. Call end when it has stopped.
 func (r *run) begin(ctx context.Context) (end func()) {
+	r.stopping = ctx.Done()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.ctx = ctx
 	r.started = make(chan struct{}, 1)

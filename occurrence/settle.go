@@ -27,7 +27,7 @@ func (t *task) settle(outcome error) {
 		t.log().Warn("worker: a running job was cancelled")
 	case halt.Reason == flow.InDoubt:
 		t.log().Warn("worker: a job waits for a call that is in doubt", "error", fmt.Sprint(halt.Err))
-	case halt.Reason == flow.Sleeping:
+	case halt.Reason == flow.Sleeping, halt.Reason == flow.Stopping, halt.Reason == flow.Blocked, flow.IsMisfit(outcome):
 	case outcome != nil && (!isPostponed || t.logsPostponed):
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(outcome)) // Error can panic
 	}
@@ -41,16 +41,26 @@ func (t *task) settle(outcome error) {
 
 // report tells the queue what has become of an attempt.
 func (t *task) report(ctx context.Context, outcome error) error {
-	var err error
 	early, isEarly := errors.AsType[*notYet](outcome)
 	isHopeless := runner.IsNever(outcome)
-	wait := t.steps.Halted().Wait
+	halt := t.steps.Halted()
+	reason, err := t.reasonToHold(ctx, outcome)
 	switch {
-	case wait != nil && !t.isCancelled():
-		err = wait(ctx)
+	case err != nil:
+		return err
+	case halt.Wait != nil && !t.isCancelled():
+		err = halt.Wait(ctx)
 		if lost, ok := errors.AsType[*LeaseLostError](err); ok && lost.State == Cancelled { // frees its order key
 			_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
 		}
+	case reason != "":
+		t.log().Error("worker: a job is held", "error", reason)
+		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: reason, Hold: true})
+	case halt.Reason == flow.Stopping, halt.Reason == flow.Blocked && t.steps.HasProgress():
+		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
+	case halt.Reason == flow.Blocked: // as in other attempts, or a call that always loses its answer would be made for ever
+		const text = "a call that was in doubt has ended without a result"
+		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: text, Delay: t.backoff()})
 	case outcome == nil:
 		_, err = t.queue.CompleteOccurrence(ctx, CompleteOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case isEarly:
@@ -76,5 +86,9 @@ func (t *task) backoff() (delay time.Duration) {
 			t.log().Error("worker: a job's Backoff has panicked", "error", fmt.Sprint(panicked))
 		}
 	}()
-	return max(backoff(t.Attempt), time.Microsecond)
+	failures := t.Attempt - t.UncountedAttempts
+	if t.steps.HasProgress() {
+		failures = 1
+	}
+	return max(backoff(failures), time.Microsecond)
 }

@@ -17,9 +17,13 @@ import (
 //
 // The job sleeps whatever the handler makes of the error, and no other step begins. The sleep begins when the handler has returned,
 // so those of several goroutines follow each other. It ends early if the job is woken: see [Waker]. The rules of [Step] hold.
-func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d time.Duration) error {
+func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d time.Duration) (err error) {
 	s := step{job, name, flow.Of(job)}
-	stored, found, err := s.beginOn(ctx, db, true)
+	if err := s.enterOn(ctx, db, true); err != nil {
+		return err
+	}
+	defer func() { s.attempt.Leave(ctx, name, err) }()
+	stored, found, err := s.findStored(readReceipts(ctx, db, job))
 	switch {
 	case err != nil:
 		return err
@@ -27,6 +31,9 @@ func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d ti
 		return s.refuse(errors.New("an earlier attempt has stored a result under this name"))
 	case found || d <= 0:
 		return nil
+	}
+	if err := s.attempt.Admit(ctx, inDoubt); err != nil {
+		return err
 	}
 	req := s.request(flow.Sleep, strconv.AppendInt(nil, int64(d), 10))
 	req.Step.Sleep = d

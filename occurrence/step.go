@@ -23,14 +23,23 @@ import (
 //   - An error of do is returned as it is, and is not stored. If you decide something by an outcome, make it the result.
 //   - Steps can run in several goroutines, but not inside a step or a transaction.
 //   - After a [*StepError], or a result that was not stored, no other step begins. The attempt fails, whatever the handler returns.
+//   - If a stored result can't be decoded, or T knows none of its fields, the job is held until a deployment has fixed that.
+//   - Storing a result resets the job's limit on attempts and its back-off.
+//   - No function of a step begins while the worker is stopping, or while a call of an earlier attempt is in doubt. The step
+//     returns an error, the job waits whatever the handler makes of that, and no attempt counts.
+//   - The job does not complete while a step runs, also if the handler has returned.
 //   - A worker that has lost its lease stores nothing, and gets a [*LeaseLostError].
 //   - Results stay until the job is pruned or erased, also over an operator's retry.
 //
 // If you have claimed the job without a [Worker], the steps know nothing of each other: use each name once, and stop at an error.
-func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string, do func(ctx context.Context, key string) (T, error)) (T, error) {
+func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string, do func(ctx context.Context, key string) (T, error)) (_ T, err error) {
 	var none T
 	s := step{job, name, flow.Of(job)}
-	stored, found, err := s.beginOn(ctx, db, do != nil)
+	if err := s.enterOn(ctx, db, do != nil); err != nil {
+		return none, err
+	}
+	defer func() { s.attempt.Leave(ctx, name, err) }()
+	stored, found, err := s.begin(ctx, readReceipts(ctx, db, job))
 	if err != nil {
 		return none, err
 	}
@@ -56,6 +65,7 @@ func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string
 	if !saved.AckSafe() { // db is a transaction after all
 		return none, s.refuse(flow.ErrInside)
 	}
+	s.attempt.NoteProgress()
 	return resultOf[T](s, flow.StepOf(saved.Receipt))
 }
 
@@ -66,28 +76,41 @@ type step struct {
 	attempt *flow.Attempt
 }
 
-// beginOn is begin for a step that writes to db directly.
-func (s step) beginOn(ctx context.Context, db receipt.Store, hasFunction bool) (stored flow.Step, found bool, err error) {
+// enterOn is enter for a step that writes to db directly.
+func (s step) enterOn(ctx context.Context, db receipt.Store, hasFunction bool) error {
 	if flow.IsTx(db) {
-		return flow.Step{}, false, s.refuse(flow.ErrInside)
+		return s.refuse(flow.ErrInside)
 	}
-	return s.begin(ctx, db != nil && hasFunction, func() ([]receipt.Receipt, error) { return db.ListReceipts(ctx, s.listing()) })
+	return s.enter(ctx, db != nil && hasFunction)
 }
 
-// begin takes the step's name, and returns what an earlier attempt has stored under it.
-func (s step) begin(ctx context.Context, hasArguments bool, read func() ([]receipt.Receipt, error)) (stored flow.Step, found bool, err error) {
+// enter takes the step's name. Without an error, the step must leave the attempt when it ends.
+func (s step) enter(ctx context.Context, hasArguments bool) error {
 	switch {
 	case ctx == nil || !hasArguments:
-		return flow.Step{}, false, s.refuse(&countersign.MalformedError{Field: "context, database or function", Reason: "is nil"})
+		return s.refuse(&countersign.MalformedError{Field: "context, database or function", Reason: "is nil"})
 	case s.job.GlobalID == "":
-		return flow.Step{}, false, s.refuse(&countersign.MalformedError{Field: "job", Reason: "was not claimed"})
+		return s.refuse(&countersign.MalformedError{Field: "job", Reason: "was not claimed"})
 	}
 	if err := s.attempt.Interrupted(ctx); err != nil {
-		return flow.Step{}, false, err
+		return err
 	}
-	if err := s.attempt.Use(ctx, s.name); err != nil {
-		return flow.Step{}, false, s.refuse(err)
+	if err := s.attempt.Enter(ctx, s.name); err != nil {
+		return s.refuse(err)
 	}
+	return nil
+}
+
+// begin returns what an earlier attempt has stored under the step's name. If there is nothing and no error, the step may run.
+func (s step) begin(ctx context.Context, read flow.ReadFunc) (stored flow.Step, found bool, err error) {
+	stored, found, err = s.findStored(read)
+	if err != nil || found {
+		return stored, found, err
+	}
+	return flow.Step{}, false, s.attempt.Admit(ctx, inDoubt)
+}
+
+func (s step) findStored(read flow.ReadFunc) (stored flow.Step, found bool, err error) {
 	stored, found, err = s.attempt.Stored(s.name, s.job.Epoch, read)
 	switch {
 	case err != nil:
@@ -100,8 +123,12 @@ func (s step) begin(ctx context.Context, hasArguments bool, read func() ([]recei
 	return stored, true, nil
 }
 
-func (s step) listing() receipt.ListReceipts {
-	return receipt.ListReceipts{Namespace: flow.Namespace(s.job.Scope), Occurrences: []string{s.job.ID}}
+func readReceipts(ctx context.Context, db receipt.Store, job Claimed) flow.ReadFunc {
+	return func() ([]receipt.Receipt, error) { return db.ListReceipts(ctx, listingOf(job)) }
+}
+
+func listingOf(job Claimed) receipt.ListReceipts {
+	return receipt.ListReceipts{Namespace: flow.Namespace(job.Scope), Occurrences: []string{job.ID}}
 }
 
 func (s step) request(kind flow.Kind, response []byte) receipt.RecordEffect {

@@ -18,12 +18,12 @@ const doubtDelay = 5 * time.Minute
 // given it up. The function of a [Step] may have had its effect all the same.
 //
 // If a call is in doubt, the error is an [*InDoubtError] in a [NotYet]: a handler that returns it runs again after five minutes. If the
-// result was erased or does not fit T, it is a [*StepError].
+// result was erased or does not fit T, it is a [*StepError]. A handler that returns the one for a result that does not fit is held.
 func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err error) {
 	stored, found := flow.ByName(o.Receipts)[name]
 	switch {
 	case found && stored.State == flow.Open:
-		return result, false, NotYet(doubtDelay, &InDoubtError{Step: name, Subject: countersign.NewSubject(countersign.DeliverySubject, stored.Record)})
+		return result, false, NotYet(doubtDelay, inDoubt(stored))
 	case !found || stored.State != flow.Done && stored.State != flow.Erased:
 		return result, false, nil
 	}
@@ -35,7 +35,8 @@ func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err er
 }
 
 // StepError says that a step was used wrongly, or that its result can't be stored or read. The attempt fails, so you can deploy a fix
-// before the job is quarantined. It matches [countersign.ErrRefused].
+// before the job is quarantined. If a stored result does not fit its type, the job is held instead: see [Occurrence].HeldSince. It
+// matches [countersign.ErrRefused].
 type StepError struct {
 	Step string
 	Err  error
@@ -54,6 +55,10 @@ type InDoubtError struct {
 	Step    string
 	Subject countersign.Subject // that an operator can resolve
 	Err     error               // of the call or its look-up in this attempt, or nil
+}
+
+func inDoubt(call flow.Step) error {
+	return &InDoubtError{Step: call.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, call.Record)}
 }
 
 func (e *InDoubtError) Error() string {

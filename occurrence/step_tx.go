@@ -24,10 +24,14 @@ var errStepIsStored = errors.New("occurrence: the step has a result already")
 func StepTx[T any, Tx interface {
 	once.Tx
 	receipt.Store
-}](ctx context.Context, db once.Database[Tx], job Claimed, name string, do func(ctx context.Context, tx Tx) (T, error)) (T, error) {
+}](ctx context.Context, db once.Database[Tx], job Claimed, name string, do func(ctx context.Context, tx Tx) (T, error)) (_ T, err error) {
 	var none T
 	s := step{job, name, flow.Of(job)}
-	stored, found, err := s.begin(ctx, db != nil && do != nil, func() ([]receipt.Receipt, error) { return listReceipts(ctx, db, s.listing()) })
+	if err := s.enter(ctx, db != nil && do != nil); err != nil {
+		return none, err
+	}
+	defer func() { s.attempt.Leave(ctx, name, err) }()
+	stored, found, err := s.begin(ctx, func() ([]receipt.Receipt, error) { return listReceipts(ctx, db, listingOf(job)) })
 	if err != nil {
 		return none, err
 	}
@@ -65,6 +69,7 @@ func StepTx[T any, Tx interface {
 	case err != nil:
 		return none, s.attempt.Fail(err)
 	}
+	s.attempt.NoteProgress()
 	return resultOf[T](s, flow.StepOf(saved))
 }
 

@@ -91,18 +91,6 @@ func (t *task) work() {
 	})
 }
 
-// callHandler returns the handler's error, or that of a step which has ended the attempt.
-func (t *task) callHandler(ctx context.Context) error {
-	job := t.Claimed
-	job.attempt = flow.Carry(t.held, &t.steps)
-	err := t.handlers[t.Trigger](ctx, job)
-	halt := t.steps.Halted()
-	if halt.Err == nil || halt.Wait == nil && errors.Is(err, halt.Err) { // the handler may have added to the error
-		return err
-	}
-	return halt.Err
-}
-
 // giveUp ends a task whose handler still runs.
 func (t *task) giveUp() {
 	t.log().Error("worker: a handler does not return")

@@ -100,14 +100,18 @@ func (w *Worker) Handle(trigger string, h Handler) {
 }
 
 // Handle sets a handler that gets the payload as a Go value, decoded from JSON. If the payload doesn't
-// fit, the attempt has failed.
+// fit, the attempt has failed. If one of its fields seems renamed, the worker logs a warning: see [JobOptions].StrictPayload.
 func Handle[Payload any](w *Worker, trigger string, h func(ctx context.Context, p Payload, o Claimed) error) {
+	handle(w, trigger, newPayloadReader[Payload](trigger, false), h)
+}
+
+func handle[Payload any](w *Worker, trigger string, payloads payloadReader[Payload], h func(ctx context.Context, p Payload, o Claimed) error) {
 	if h == nil {
 		w.Handle(trigger, nil)
 		return
 	}
 	w.Handle(trigger, func(ctx context.Context, o Claimed) error {
-		p, err := decodePayload[Payload](o.Payload)
+		p, err := payloads.read(ctx, o.Payload)
 		if err != nil {
 			return err
 		}

@@ -43,8 +43,12 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 		if _, canWake := l.db.(occurrence.Waker); canWake && o.DueAt.After(l.now) {
 			i.Actions = []Action{Run, Cancel}
 		}
-		i.Since = time.Time{}
+		i.Since = o.HeldSince
 		i.Due = o.DueAt
+		if !o.HeldSince.IsZero() {
+			i.State = stateHeld
+			i.Note = "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."
+		}
 	case occurrence.InProgress:
 		i.Actions = []Action{Cancel}
 		i.Since = time.Time{}
@@ -145,7 +149,18 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 	if req.State != occurrence.Waiting && req.State != occurrence.InProgress {
 		req.Since = f.Since
 	}
-	return []part{{countersign.JobSubject, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, State: occurrence.Waiting, Held: true}
+	switch {
+	case f.State == stateHeld:
+		return []part{l.jobPart(stateHeld, held, f.Since)}, nil
+	case f.State == "" && !f.Newest:
+		return []part{l.jobPart(countersign.JobSubject, req, f.Since), l.jobPart(stateHeld, held, f.Since)}, nil
+	}
+	return []part{l.jobPart(countersign.JobSubject, req, f.Since)}, nil
+}
+
+func (l *look) jobPart(place string, req inspect.ListJobs, since time.Time) part {
+	return part{place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
 		req.After = after
 		req.Limit = limit
 		page, err := l.reader.ListJobs(ctx, req)
@@ -153,12 +168,15 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 			return nil, "", err
 		}
 		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool {
-			if o.State == occurrence.Waiting || o.State == occurrence.InProgress {
-				return o.RecordedAt.Before(f.Since)
+			switch {
+			case req.Held:
+				return o.HeldSince.Before(since)
+			case o.State == occurrence.Waiting, o.State == occurrence.InProgress:
+				return o.RecordedAt.Before(since)
 			}
-			return o.EndedAt.Before(f.Since)
+			return o.EndedAt.Before(since)
 		})
 		items, err := l.jobItems(ctx, jobs)
 		return items, page.Next, err
-	}}}, nil
+	}}
 }

@@ -45,6 +45,7 @@ type Page struct {
 const (
 	stateActive      = "active"
 	stateFailing     = "failing"
+	stateHeld        = "held"
 	stateParked      = "parked"
 	statePaused      = "paused"
 	statePending     = "pending"
@@ -64,7 +65,7 @@ type lister struct {
 
 // listers are in the order of a list of all kinds.
 var listers = []lister{
-	{countersign.JobSubject, []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled"}, true, jobParts},
+	{countersign.JobSubject, []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld}, true, jobParts},
 	{countersign.EffectSubject, []string{stateParked, stateRetrying, statePending}, false, effectParts},
 	{countersign.PartitionSubject, []string{stateQuarantined, stateRetrying}, true, partitionParts},
 	{countersign.DeliverySubject, []string{string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting, stateFailing, stateDeadLetter}, false, deliveryParts},
@@ -74,7 +75,7 @@ var listers = []lister{
 
 // States returns the values of [Filter].State for a kind of subjects, or nil if [List] doesn't have the kind.
 //
-// Most are an [Item].State. Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
+// Most are an [Item].State. Of jobs, "waiting" also has the held ones. Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
 // attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
 // calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
 // of the kind message. "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
@@ -98,7 +99,7 @@ const (
 
 // List returns a page of what a filter finds. By default that is what needs somebody:
 //
-//   - quarantined jobs, parked effects, and partitions whose events fail;
+//   - quarantined and held jobs, parked effects, and partitions whose events fail;
 //   - deliveries whose outcome is unknown, that were given up or refused, that have had their effect but must come again to be
 //     acknowledged, and unfinished ones whose messages have stopped coming;
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;
@@ -143,7 +144,7 @@ func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 func (f Filter) check() error {
 	states := States(f.Kind)
 	hasTriggers := f.Kind == countersign.JobSubject || f.Kind == countersign.ScheduleSubject || f.Kind == countersign.TriggerSubject
-	isUnfinished := f.State == occurrence.Waiting || f.State == occurrence.InProgress
+	isUnfinished := f.State == occurrence.Waiting || f.State == occurrence.InProgress || f.State == stateHeld
 	switch {
 	case f.Limit < 0 || f.Limit > occurrence.MaxPageLimit:
 		return &countersign.MalformedError{Field: "limit", Reason: fmt.Sprint("is not between 0 and ", occurrence.MaxPageLimit)}

@@ -24,6 +24,9 @@ func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	if req.Newest {
 		return page, &store.UnsupportedError{Capability: "Filter.Newest"}
 	}
+	if req.Held { // status doesn't count them either
+		return page, nil
+	}
 	placeOf := func(scope countersign.Scope) string { return string(triggerSubject(scope, "")) }
 	place, after, _ := strings.Cut(req.After, " ")
 	first := slices.IndexFunc(req.Scopes, func(scope countersign.Scope) bool { return place == "" || placeOf(scope) == place })

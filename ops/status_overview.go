@@ -48,6 +48,7 @@ type Place struct {
 	Later   int  `json:"later"`             // jobs and timers whose time has not come
 	Running int  `json:"running"`           // jobs and messages whose lease has not ended
 	Stuck   int  `json:"stuck"`             // what an operator must decide about: see [List]
+	Held    int  `json:"held,omitzero"`     // of Stuck, the jobs that are held. They are not among Waiting or Later
 	Failed  int  `json:"failed"`            // messages that were given up or refused. They count until they are pruned
 	Refused int  `json:"refused"`           // of Failed
 	AtLeast bool `json:"at_least,omitzero"` // there can be more than was counted

@@ -55,6 +55,7 @@ type Place struct {
 	Later   int
 	Running int
 	Stuck   int
+	Held    int
 	Failed  int
 	Refused int
 	AtLeast bool

@@ -49,21 +49,28 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail op
 		Name:    t.Trigger,
 		Scope:   scope,
 		Subject: triggerSubject(scope, t.Trigger),
-		Waiting: max(t.Counts[occurrence.Waiting]-detail.Later, 0) + t.Abandoned,
-		Later:   detail.Later,
+		Waiting: max(t.Counts[occurrence.Waiting]-detail.Later-(detail.Held-detail.HeldLater), 0) + t.Abandoned,
+		Later:   max(detail.Later-detail.HeldLater, 0),
 		Running: max(t.Counts[occurrence.InProgress]-t.Abandoned, 0),
-		Stuck:   t.Counts[occurrence.Quarantined],
+		Stuck:   t.Counts[occurrence.Quarantined] + detail.Held,
+		Held:    detail.Held,
 		AtLeast: detail.IsCut,
 		Since:   t.WaitingSince,
 		Oldest:  detail.Oldest,
 		Next:    detail.Next,
 		Paused:  t.Settings.Paused.Operator != "",
 	}
+	if p.Later == 0 && p.Held > 0 { // only held jobs are delayed
+		p.Next = time.Time{}
+	}
 	if p.Paused {
 		p.addNote("paused by %s: %s", t.Settings.Paused.Operator, t.Settings.Paused.Reason)
 	}
 	if t.Settings.RateLimit != (occurrence.RateLimit{}) && p.Waiting > 0 {
 		p.addNote("it has a rate limit")
+	}
+	if p.Held > 0 {
+		p.addNote("%s", counted(p.Held, "job is held", "jobs are held"))
 	}
 	if t.Abandoned > 0 {
 		p.addNote("%s", counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))

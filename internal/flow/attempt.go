@@ -13,46 +13,46 @@ import (
 )
 
 // An Attempt is what the steps of one call of a handler know of each other. It is safe for concurrent use.
+//
+// Each step goes through the same calls:
+//
+//  1. [Attempt.Enter] takes its name. From then on it counts as running, and the job can't complete.
+//  2. [Attempt.Stored] tells what earlier attempts have stored. With a result, the step is over.
+//  3. [Attempt.Admit] decides whether its function may run. The look-up of a call in doubt needs no admission.
+//  4. [Attempt.Leave] ends it.
 type Attempt struct {
-	held context.Context // ends with the lease; nil if no worker runs the attempt
+	held     context.Context // ends with the lease; nil if no worker runs the attempt
+	stopping <-chan struct{} // closed when the worker is told to stop
 
-	functions atomic.Int32 // that run now: see [Inside]
+	functions   atomic.Int32 // that run now: see [Inside]
+	hasProgress atomic.Bool
 
 	loading sync.Mutex
 	stored  map[string]Step // of earlier attempts; nil until they were read
 
-	mu    sync.Mutex
-	names map[string]bool
-	halt  Halt
+	mu      sync.Mutex
+	names   map[string]bool // that were used; true while the step runs
+	running int             // how many names are true
+	waiting int             // how many of the running steps wait in Admit
+	doubts  []Step          // the calls of earlier attempts that are still in doubt
+	halt    Halt
+	changed chan struct{} // closed when one of the above changes; nil while nobody waits for that
+
+	hasReturned bool  // the handler has returned
+	failedLate  error // of the first step that has failed after that
+	cutLate     error // the same for a step whose context had ended
 }
-
-// A Halt ends an attempt, whatever its handler returns.
-type Halt struct {
-	Err    error // what the step has returned; nil if nothing has halted the attempt
-	Reason Reason
-	// Wait releases the job. It is nil if the attempt has failed.
-	Wait func(ctx context.Context) error
-}
-
-// A Reason says why an attempt is halted. Among concurrent steps the first one counts, because it may have caused the others by
-// ending their context. Only a sleep gives way to a call in doubt. It is not stored then, and begins later.
-type Reason int
-
-// The reasons of halts.
-const (
-	Sleeping Reason = iota + 1
-	InDoubt
-	Failed
-)
 
 // A Carrier gives the type that embeds it an [Attempt], and no exported method.
 type Carrier struct{ carried *Attempt }
 
 func (c Carrier) flowAttempt() *Attempt { return c.carried }
 
-// Carry returns the carrier of a worker's attempt. held ends with the job's lease.
-func Carry(held context.Context, a *Attempt) Carrier {
+// Carry returns the carrier of a worker's attempt. held ends with the job's lease, and stopping is closed when the worker is told
+// to stop.
+func Carry(held context.Context, stopping <-chan struct{}, a *Attempt) Carrier {
 	a.held = held
+	a.stopping = stopping
 	return Carrier{a}
 }
 
@@ -71,22 +71,16 @@ func IsTx(db any) bool {
 	return isTx && !isStore
 }
 
-// Interrupted returns why no step can begin now, or nil.
-func (a *Attempt) Interrupted(ctx context.Context) error {
-	if err := a.Halted().Err; err != nil {
-		return err
-	}
-	if a.held != nil && a.held.Err() != nil {
-		return countersign.ContextError(a.held)
-	}
-	if ctx.Err() != nil {
-		return countersign.ContextError(ctx)
-	}
-	return nil
-}
+var (
+	// ErrInside refuses a step whose result would wait for a transaction, or be rolled back with it.
+	ErrInside = errors.New("it begins inside another step or a transaction")
 
-// Use takes a name for a step. Its errors are mistakes of the handler.
-func (a *Attempt) Use(ctx context.Context, name string) error {
+	errUsedTwice = errors.New("its name is used twice in one attempt: in a loop, put the item's id into the name")
+	errTooLate   = errors.New("it begins after its handler has returned: let the handler wait for its goroutines")
+)
+
+// Enter takes a name for a step. Its errors are mistakes of the handler. Without one, call [Attempt.Leave] when the step ends.
+func (a *Attempt) Enter(ctx context.Context, name string) error {
 	if err := countersign.CheckIdentityWithin("step's name", name, MaxNameBytes); err != nil {
 		return err
 	}
@@ -95,71 +89,67 @@ func (a *Attempt) Use(ctx context.Context, name string) error {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.names[name] {
+	if _, isUsed := a.names[name]; isUsed {
 		return errUsedTwice
+	}
+	if a.hasReturned && a.running == 0 {
+		return errTooLate
 	}
 	if a.names == nil {
 		a.names = map[string]bool{}
 	}
 	a.names[name] = true
+	a.running++
 	return nil
 }
 
-var (
-	// ErrInside refuses a step whose result would wait for a transaction, or be rolled back with it.
-	ErrInside = errors.New("it begins inside another step or a transaction")
-
-	errUsedTwice = errors.New("its name is used twice in one attempt: in a loop, put the item's id into the name")
-)
+// A ReadFunc reads the receipts of a job.
+type ReadFunc func() ([]receipt.Receipt, error)
 
 // Stored returns what earlier attempts have stored under a name. The first caller reads all steps of the job. A worker's first
 // claim of a job reads nothing.
-func (a *Attempt) Stored(name string, epoch uint64, read func() ([]receipt.Receipt, error)) (s Step, found bool, err error) {
+func (a *Attempt) Stored(name string, epoch uint64, read ReadFunc) (s Step, found bool, err error) {
+	stored, err := a.load(epoch, read)
+	s, found = stored[name]
+	return s, found, err
+}
+
+func (a *Attempt) load(epoch uint64, read ReadFunc) (map[string]Step, error) {
 	if epoch == 1 && a.held != nil {
-		return Step{}, false, nil
+		return nil, nil
 	}
 	a.loading.Lock()
 	defer a.loading.Unlock()
-	if a.stored == nil {
-		receipts, err := read()
-		if err != nil {
-			return Step{}, false, err
-		}
-		a.stored = ByName(receipts)
+	if a.stored != nil {
+		return a.stored, nil
 	}
-	s, found = a.stored[name]
-	return s, found, nil
+	receipts, err := read()
+	if err != nil {
+		return nil, err
+	}
+	a.stored = ByName(receipts)
+	a.noteDoubts(epoch)
+	return a.stored, nil
 }
 
-// Halt lets no more steps begin, and returns the error for the handler. A worker releases the job when the handler has returned.
-// Without a worker, Halt does so itself.
-func (a *Attempt) Halt(ctx context.Context, h Halt) error {
-	if a.held == nil && h.Wait != nil {
-		if err := h.Wait(ctx); err != nil {
-			return err
-		}
+// NoteProgress says that this attempt has stored the outcome of a step.
+func (a *Attempt) NoteProgress() { a.hasProgress.Store(true) }
+
+// HasProgress reports whether [Attempt.NoteProgress] was called.
+func (a *Attempt) HasProgress() bool { return a.hasProgress.Load() }
+
+// nextChange returns a channel that is closed at the next [Attempt.broadcast]. The caller holds a.mu.
+func (a *Attempt) nextChange() <-chan struct{} {
+	if a.changed == nil {
+		a.changed = make(chan struct{})
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.halt.Err == nil || a.halt.Reason == Sleeping && h.Reason == InDoubt {
-		a.halt = h
-	}
-	return h.Err
+	return a.changed
 }
 
-// Fail halts the attempt as a failure, and returns err.
-func (a *Attempt) Fail(err error) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.halt.Err == nil {
-		a.halt = Halt{Err: err, Reason: Failed}
+// broadcast wakes all that wait for a change. The caller holds a.mu.
+func (a *Attempt) broadcast() {
+	if a.changed != nil {
+		close(a.changed)
+		a.changed = nil
 	}
-	return err
-}
-
-// Halted returns what has halted the attempt, or the zero value.
-func (a *Attempt) Halted() Halt {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.halt
 }

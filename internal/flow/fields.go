@@ -24,8 +24,20 @@ const (
 
 // fieldsOf returns the fields of a type, as deep as there is room for.
 func fieldsOf(t reflect.Type) Fields {
-	for depth := deepestFields; depth > 0; depth-- {
-		walk := fieldWalk{room: mostFieldBytes}
+	return fieldWalk{room: mostFieldBytes}.deepest(t, deepestFields)
+}
+
+// A fieldWalk gives up when it has no room left, so it also ends in recursive types.
+type fieldWalk struct {
+	room int
+	// skipsMarshalers allows all names for a type that encodes itself. It can write fields that it does not read.
+	skipsMarshalers bool
+}
+
+// deepest walks to the greatest depth for which there is room.
+func (w fieldWalk) deepest(t reflect.Type, most int) Fields {
+	for depth := most; depth > 0; depth-- {
+		walk := w
 		fields := walk.fields(t, depth)
 		if walk.room >= 0 {
 			return fields
@@ -33,9 +45,6 @@ func fieldsOf(t reflect.Type) Fields {
 	}
 	return nil
 }
-
-// A fieldWalk gives up when it has no room left, so it also ends in recursive types.
-type fieldWalk struct{ room int }
 
 func (w *fieldWalk) fields(t reflect.Type, depth int) Fields {
 	w.room--
@@ -45,6 +54,10 @@ func (w *fieldWalk) fields(t reflect.Type, depth int) Fields {
 	switch reflect.Zero(reflect.PointerTo(t)).Interface().(type) {
 	case json.Unmarshaler, encoding.TextUnmarshaler:
 		return nil
+	case json.Marshaler:
+		if w.skipsMarshalers {
+			return nil
+		}
 	}
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array:

@@ -35,7 +35,8 @@ func checkExported[T any]() error {
 	return nil
 }
 
-// Decode returns the result of a step that is done or erased. Without a stored result, an operator's evidence stands for it.
+// Decode returns the result of a step that is done or erased. Without a stored result, an operator's evidence stands for it. If
+// that can't be decoded, or T knows none of its fields, the error is a [*MisfitError].
 func Decode[T any](s Step) (T, error) {
 	var result, none T
 	var err error
@@ -45,14 +46,24 @@ func Decode[T any](s Step) (T, error) {
 	case s.Kind == Sleep:
 		return none, errors.New("it was a sleep, which has no result")
 	case s.Result != nil:
-		err = jsonvalue.Unmarshal(s.Result, &result)
+		result, err = decodeResult[T](s.Result)
 	case s.Evidence != "":
 		result, err = decodeEvidence[T](s.Evidence)
 	default:
 		return none, errors.New("the call has happened, and its result could not be stored")
 	}
 	if err != nil {
-		return none, fmt.Errorf("its stored result does not fit %T: %w", result, err)
+		return none, &MisfitError{fmt.Errorf("its stored result does not fit %T: %w", result, err)}
+	}
+	return result, nil
+}
+
+func decodeResult[T any](text []byte) (result T, err error) {
+	if err := jsonvalue.Unmarshal(text, &result); err != nil {
+		return result, err
+	}
+	if field := findForeign[T](text); field != "" {
+		return result, fmt.Errorf("the type has none of its fields, such as %.80q", field)
 	}
 	return result, nil
 }

@@ -61,6 +61,7 @@ type ListJobs struct {
 	Scopes  []countersign.Scope
 	Trigger string // empty is all
 	State   occurrence.State
+	Held    bool      // of the waiting jobs only the held ones, in the order of their recording
 	Since   time.Time // only for jobs that have ended
 	Newest  bool      // only for jobs that have ended
 	Limit   int

@@ -24,6 +24,8 @@ type Detail struct {
 	Oldest countersign.Subject // the record that has waited longest
 	IsHeld bool                // of an observer: a runner has a lease that has not ended
 	IsCut  bool                // there is more than was counted
+
+	Held, HeldLater int // of a trigger: its held jobs, and how many of them are among Later
 }
 
 type detailsKey struct{}

@@ -147,7 +147,7 @@ func TestAlerts(t *testing.T) {
 			switch {
 			case strings.HasSuffix(metric, "_oldest_age_seconds"): // the limit of ops.Overview.NeedsAttention
 				assert.Regexp(t, `^max by \([^)]*\) \(`+metric+`\) > 600$`, alerts[metric], metric)
-			case regexp.MustCompile("_(quarantined|parked|failing|unknown_outcome|given_up|refused)$").MatchString(metric):
+			case regexp.MustCompile("_(quarantined|held|parked|failing|unknown_outcome|given_up|refused)$").MatchString(metric):
 				assert.Contains(t, alerts[metric], "> 0", "%s has no alert", metric)
 			}
 		}

@@ -61,6 +61,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 			age: age("countersign.erasures.oldest_age", "How long ago the oldest unfinished erasure began."),
 		},
 	}
+	g.jobsHeld = count("countersign.jobs.held", "{job}", "Jobs that wait for a deployment, because the code can't go on with what they have stored.")
 	g.messagesUnknown = count("countersign.messages.unknown_outcome", "{message}", "Messages of which nobody knows whether their effect has happened.")
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")
@@ -74,7 +75,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 type gauges struct {
 	monitor *observe.Monitor
 
-	up, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
+	up, jobsHeld, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
 
 	ofPlaces map[string]placeGauges // by the kind of place
 
@@ -102,6 +103,7 @@ type placeSeries struct {
 type sum struct {
 	age            float64 // the highest
 	waiting, stuck int64
+	held           int64 // not among stuck
 }
 
 // seriesOf returns the series of a place. Projections are among the observers.
@@ -164,6 +166,9 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 		if of.stuck != nil {
 			o.ObserveInt64(of.stuck, sum.stuck, with)
 		}
+		if sum.held > 0 { // rare, so it costs no series for each trigger
+			o.ObserveInt64(g.jobsHeld, sum.held, with)
+		}
 	}
 	refused := 0
 	for _, p := range status.Overview.Places {
@@ -184,7 +189,7 @@ func (g *gauges) sums(status observe.Status) map[placeSeries]sum {
 		s := seriesOf(p)
 		s.labels = g.limit(s.labels)
 		all := sums[s]
-		sums[s] = sum{max(all.age, p.Age(now).Seconds()), all.waiting + int64(p.Waiting+p.Later), all.stuck + int64(p.Stuck)}
+		sums[s] = sum{max(all.age, p.Age(now).Seconds()), all.waiting + int64(p.Waiting+p.Later), all.stuck + int64(p.Stuck-p.Held), all.held + int64(p.Held)}
 	}
 	return sums
 }

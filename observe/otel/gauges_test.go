@@ -81,6 +81,8 @@ func TestGaugesAgreeWithTheOverview(t *testing.T) {
 		assert.ElementsMatch(t, want, got)
 		assert.Subset(t, all, []string{
 			"countersign.jobs.waiting queue=shop/eu,trigger=abandoned: 1",
+			"countersign.jobs.held queue=shop/eu,trigger=held: 1",
+			"countersign.jobs.quarantined queue=shop/eu,trigger=held: 0",
 			"countersign.messages.refused : 1",
 			"countersign.messages.unknown_outcome : 2",
 		})

@@ -22,11 +22,36 @@ type Lane struct {
 
 	// Tokens is how many occurrences the rate limit lets begin now, if the settings have one: see [Bucket].
 	Tokens int
+
+	// Compensated is the lane of the jobs that this one compensates for, or nil. A pick needs room and a free order key there
+	// too, and takes them in both lanes.
+	Compensated *Lane
 }
 
 // HasRoom reports whether anything of the lane can be claimed.
 func (l *Lane) HasRoom() bool {
-	return l.Live < l.Settings.LiveLeases && l.Settings.Paused.At.IsZero() && l.hasToken()
+	return l.Settings.Paused.At.IsZero() && !l.isFull()
+}
+
+func (l *Lane) isFull() bool {
+	return l != nil && (l.Live >= l.Settings.LiveLeases || !l.hasToken() || l.Compensated.isFull())
+}
+
+func (l *Lane) isKeyLive(key string) bool {
+	return l != nil && (l.LiveKeys[key] || l.Compensated.isKeyLive(key))
+}
+
+// take uses up the room for a candidate.
+func (l *Lane) take(c Candidate) {
+	if l == nil {
+		return
+	}
+	if c.OrderKey != "" {
+		l.LiveKeys[c.OrderKey] = true
+	}
+	l.Live++
+	l.Tokens--
+	l.Compensated.take(c)
 }
 
 func (l *Lane) hasToken() bool { return l.Settings.RateLimit.Count == 0 || l.Tokens > 0 }
@@ -36,12 +61,22 @@ type Candidate struct {
 	Number   uint64
 	Priority int
 	OrderKey string
-	Attempt  int
+	Attempt  int // without its UncountedAttempts
+
+	// IsCompensation lets it go before the other candidates of its priority. The job that it stands for had its turn already.
+	IsCompensation bool
 }
 
 // Compare orders candidates as they are claimed.
 func (c Candidate) Compare(other Candidate) int {
-	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.Number, other.Number))
+	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.rank(), other.rank()), cmp.Compare(c.Number, other.Number))
+}
+
+func (c Candidate) rank() int {
+	if c.IsCompensation {
+		return 0
+	}
+	return 1
 }
 
 // A Pick is a candidate that is claimed, or quarantined because its attempts are used up.
@@ -87,18 +122,14 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 				return picks
 			}
 			continue
-		case l.Live >= l.Settings.LiveLeases || !l.hasToken():
+		case l.isFull():
 			continue
-		case c.OrderKey != "" && (l.LiveKeys[c.OrderKey] || l.FirstOf[c.OrderKey] != c.Number):
+		case c.OrderKey != "" && (l.isKeyLive(c.OrderKey) || l.FirstOf[c.OrderKey] != c.Number):
 			continue
 		case l.Admit != nil && !l.Admit(c.Candidate):
 			continue
 		}
-		if c.OrderKey != "" {
-			l.LiveKeys[c.OrderKey] = true
-		}
-		l.Live++
-		l.Tokens--
+		l.take(c.Candidate)
 		most--
 		picks = append(picks, c)
 	}

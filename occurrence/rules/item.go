@@ -25,6 +25,9 @@ func (i Item) Public() occurrence.Occurrence {
 	if o.State != occurrence.InProgress {
 		o.Worker = ""
 	}
+	if o.State != occurrence.Waiting { // an item keeps it during its next attempt, so that the intervals grow
+		o.HeldSince = time.Time{}
+	}
 	return o
 }
 
@@ -40,7 +43,11 @@ func (i *Item) wait(due time.Time) {
 
 func (i *Item) end(state occurrence.State, now time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = state, time.Time{}, time.Time{}, now
+	i.HeldSince = time.Time{}
 }
+
+// countedAttempts returns the attempts that count against the limit, and for the back-off.
+func (i Item) countedAttempts() int { return i.Attempt - i.UncountedAttempts }
 
 // lease returns the length of a lease that somebody has asked for.
 func lease(asked time.Duration) time.Duration {

@@ -71,6 +71,8 @@ func DecideFail(i Item, r occurrence.FailOccurrence, limit int, now time.Time) (
 		return repeated(i)
 	case !i.holds(r.Lease):
 		return i.giveBack(r.Lease)
+	case r.Hold:
+		return written(i.hold(r.Error, now))
 	}
 	i = i.fail(r.Error, r.Never, limit, now)
 	if i.State == occurrence.Waiting && r.Delay > 0 {
@@ -81,12 +83,42 @@ func DecideFail(i Item, r occurrence.FailOccurrence, limit int, now time.Time) (
 
 func (i Item) fail(text string, never bool, limit int, now time.Time) Item {
 	i.Failed, i.LastError = true, repeat.ErrorText(text, occurrence.MaxErrorBytes)
-	if never || i.Attempt >= limit {
+	i.HeldSince = time.Time{}
+	if never || i.countedAttempts() >= limit {
 		i.end(occurrence.Quarantined, now)
 	} else {
-		i.wait(now.Add(repeat.Delay(i.Attempt, occurrence.FirstRetry, occurrence.LongestRetry)))
+		i.wait(now.Add(repeat.Delay(i.countedAttempts(), occurrence.FirstRetry, occurrence.LongestRetry)))
 	}
 	return i
+}
+
+// hold lets the item wait as long as it has been held. So the intervals double, without a counter.
+func (i Item) hold(text string, now time.Time) Item {
+	i.Failed = true
+	i.LastError = repeat.ErrorText(text, occurrence.MaxErrorBytes)
+	i.Attempt--
+	if i.HeldSince.IsZero() {
+		i.HeldSince = now
+	}
+	i.wait(now.Add(min(max(now.Sub(i.HeldSince), occurrence.FirstRetry), occurrence.LongestRetry)))
+	return i
+}
+
+// DecideProgress decides about an item for which the outcome of a step is stored for the first time. Of its attempts so far, only
+// one that is under way still counts.
+func DecideProgress(i Item) (Decision, error) {
+	uncounted := i.UncountedAttempts
+	switch i.State {
+	case occurrence.InProgress:
+		uncounted = i.Attempt - 1
+	case occurrence.Waiting: // the answer to a call has come late
+		uncounted = i.Attempt
+	}
+	if uncounted <= i.UncountedAttempts {
+		return repeated(i)
+	}
+	i.UncountedAttempts = uncounted
+	return written(i)
 }
 
 // DecideRelease decides about an occurrence that was not tried, or too early.
@@ -101,6 +133,7 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 		i.Postponed++
 	}
 	i.Attempt--
+	i.HeldSince = time.Time{}
 	i.wait(now.Add(r.Delay))
 	if r.Until.After(now) {
 		i.wait(r.Until.UTC().Truncate(time.Microsecond))
@@ -129,6 +162,7 @@ func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision
 		return Decision{Item: i}, &occurrence.GivenUpError{ID: i.ID, GiveUpID: i.GiveUpID()}
 	}
 	i.Attempt, i.Failed, i.Postponed = 0, false, 0
+	i.UncountedAttempts = 0
 	i.RetriedBy = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
 	i.wait(now)
 	return written(i)

@@ -45,8 +45,11 @@ func (r *request) concerns(groups []*group) ([]concern, error) {
 
 func headline(g *group) string {
 	var parts []string
-	if g.Stuck > 0 {
-		parts = append(parts, count(g.Stuck, g.words.oneStuck, g.words.stuck))
+	if g.Stuck > g.Held {
+		parts = append(parts, count(g.Stuck-g.Held, g.words.oneStuck, g.words.stuck))
+	}
+	if g.Held > 0 {
+		parts = append(parts, count(g.Held, "job is held", "jobs are held"))
 	}
 	if g.isLate {
 		parts = append(parts, "Work has waited for "+formatDuration(g.Age))

@@ -24,7 +24,7 @@ type listKind struct {
 }
 
 var listKinds = []listKind{
-	{countersign.JobSubject, "Jobs", "j", "Work in the queues. A quarantined job waits for your decision.", "Trigger", "Quarantined", true},
+	{countersign.JobSubject, "Jobs", "j", "Work in the queues. A quarantined job waits for your decision, and a held one usually for a deployment.", "Trigger", "Needs somebody", true},
 	{countersign.EffectSubject, "Effects", "e", "Messages in the outbox. A parked one waits for your decision.", "Kind", "Parked", false},
 	{countersign.DeliverySubject, "Deliveries", "d", "Messages and external calls whose outcome is open.", "Gate", "Needs somebody", false},
 	{countersign.PartitionSubject, "Partitions", "p", "Sources of events at which a projection or an observer fails.", "Observer", "Needs somebody", true},

@@ -177,6 +177,7 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.Later += p.Later
 	g.Running += p.Running
 	g.Stuck += p.Stuck
+	g.Held += p.Held
 	g.Failed += p.Failed
 	g.AtLeast = g.AtLeast || p.AtLeast
 	g.Note = cmp.Or(g.Note, p.Note)

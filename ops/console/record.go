@@ -57,6 +57,7 @@ var states = map[string]state{
 	"terminal_failure":       {"Given up", warning},
 	"effect_indeterminate":   {"In doubt", bad},
 	"quarantined":            {Tone: bad},
+	"held":                   {Tone: bad},
 	"parked":                 {Tone: bad},
 	"failing":                {Tone: bad},
 }

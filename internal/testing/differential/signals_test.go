@@ -88,6 +88,7 @@ func compareView(t *testing.T, c console, places []ops.Place) {
 		"overdue/e":          "no relay has claimed it",
 		"sleeping/behind it": "it waits for an earlier job with its order key",
 		"limited/1":          "no worker has claimed it, and its trigger has a rate limit",
+		"held/1":             "it is held until the cause in its last error is gone",
 		"abandoned:1":        "nobody knows whether it had its effect",
 		"refusing:1":         "it was refused",
 		"projection/second":  "no runner holds it",

@@ -93,6 +93,10 @@ func (f *filler) addJobs() {
 	f.addTrigger("quarantined", "", ops.Place{Stuck: 1})
 	f.quarantine("quarantined")
 
+	f.addTrigger("held", "1", ops.Place{Stuck: 1, Held: 1, Since: f.at(occurrence.FirstRetry), Note: "1 job is held"})
+	f.record("held", "1", occurrence.Record{})
+	f.check(f.db.FailOccurrence(f.ctx, occurrence.FailOccurrence{Scope: shop.Scope(), Lease: f.claim("held", 0).Lease, Error: "no fit", Hold: true}))
+
 	f.addTrigger("done", "", ops.Place{})
 	f.record("done", "1", occurrence.Record{})
 	f.check(f.db.CompleteOccurrence(f.ctx, occurrence.CompleteOccurrence{Scope: shop.Scope(), Lease: f.claim("done", 0).Lease}))

@@ -80,6 +80,9 @@ func (w *world) runFlows(ctx context.Context, wg *sync.WaitGroup, p *process, nu
 	case 2, 3:
 		worker := occurrence.NewWorker(p, flowQueue, occurrence.WorkerOptions{ID: p.name, Concurrency: 1, Lease: lease, StopTimeout: time.Millisecond, Logger: silent})
 		checkout.Handle(worker, func(ctx context.Context, n int, job occurrence.Claimed) error {
+			if w.booksOf(n).reserved > 0 && w.goesWrong("deployment "+job.ID, 6) {
+				return w.checkOutAfterBadDeployment(ctx, p, n, job)
+			}
 			err := w.checkOut(ctx, p, n, job)
 			if _, isMistake := errors.AsType[*occurrence.StepError](err); isMistake {
 				w.fail("checkout %d: %v", n, err)
@@ -132,6 +135,15 @@ func (w *world) checkOut(ctx context.Context, p *process, n int, job occurrence.
 		return true, nil
 	})
 	return err
+}
+
+// checkOutAfterBadDeployment can't read the reservation, and ignores that. Its job must be held, and lose nothing.
+func (w *world) checkOutAfterBadDeployment(ctx context.Context, p *process, n int, job occurrence.Claimed) error {
+	_, _ = occurrence.Step(ctx, p, job, "reserve", func(context.Context, string) (string, error) {
+		w.fail("checkout %d is reserved again", n)
+		return "", nil
+	})
+	return nil
 }
 
 func chargeOf(n int) string { return fmt.Sprint("charge ", n) }

@@ -83,7 +83,7 @@ CREATE OR REPLACE VIEW {s}.unfinished_work AS
 SELECT
   'job' AS kind,
   j.trigger_id || '/' || j.idempotency_id AS name,
-  CASE j.phase WHEN 3 THEN 'claimed' WHEN 5 THEN 'quarantined' ELSE 'waiting' END AS state,
+  CASE WHEN j.phase = 3 THEN 'claimed' WHEN j.phase = 5 THEN 'quarantined' WHEN j.is_held THEN 'held' ELSE 'waiting' END AS state,
   pg_catalog.to_timestamp(CASE WHEN j.not_before > j.recorded_at AND pg_catalog.to_timestamp(j.not_before / 1e6) <= pg_catalog.now() THEN j.not_before ELSE j.recorded_at END / 1e6) AS since,
   pg_catalog.to_timestamp(j.due / 1e6) AS next_attempt_at,
   pg_catalog.to_timestamp(j.ended_at / 1e6) AS stopped_at,
@@ -94,6 +94,7 @@ SELECT
     WHEN j.phase = 5 THEN 'an operator must retry or cancel it'
     WHEN j.phase = 3 AND pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() THEN 'worker ' || j.worker || ' runs it'
     WHEN j.paused_by IS NOT NULL THEN j.paused_by || ' has paused its trigger'
+    WHEN j.is_held THEN 'it is held until the cause in its last error is gone'
     WHEN j.phase = 3 THEN 'its worker has stopped, and no other one has claimed it'
     WHEN pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() AND j.last_error IS NOT NULL THEN 'it has failed, and is tried again'
     WHEN pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() THEN 'its time has not come'
@@ -114,12 +115,16 @@ FROM (
     q.event_store, q.application, q.namespace, t.paused_by, t.rate_count,
     o.trigger_id, o.idempotency_id, o.phase, o.recorded_at, o.not_before, o.ended_at, o.given_up_at, o.attempt, o.last_error, o.worker,
     CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
-    -- A job is no older than the unfinished ones before it with its order key.
+    o.phase = 2 AND pg_catalog.position(o.acts, '"HeldSince":'::bytea) > 0 AS is_held,
+    -- A job is no older than the unfinished ones before it with its order key. Compensations come first.
     CASE WHEN o.phase IN (1, 2) AND o.order_key IS NOT NULL THEN max(CASE
       WHEN o.phase <> 3 THEN o.due_at
       WHEN pg_catalog.to_timestamp(o.at / 1e6) > pg_catalog.now() THEN COALESCE(o.not_before, 0)
       ELSE o.at
-    END) OVER (PARTITION BY o.queue_key, o.trigger_id, o.order_key ORDER BY o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) END AS turn
+    END) OVER (
+      PARTITION BY o.queue_key, CASE WHEN o.trigger_id LIKE '%:give-up' THEN o.trigger_id ELSE o.trigger_id || ':give-up' END, o.order_key
+      ORDER BY o.trigger_id LIKE '%:give-up' DESC, o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+    ) END AS turn
   FROM {s}.queue_triggers t
   JOIN {s}.queues q ON q.queue_key = t.queue_key
   JOIN {s}.occurrences o ON o.queue_key = t.queue_key AND o.trigger_id = t.trigger_id AND o.phase IN (1, 2, 3, 5)

@@ -71,6 +71,9 @@ type section struct {
 
 // ListJobs implements [inspect.Reader].
 func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
+	if req.Held {
+		return in.listHeld(ctx, req)
+	}
 	sections := sectionsOf[req.State]
 	var cursor jobCursor
 	hasCursor := req.After != ""
@@ -80,11 +83,10 @@ func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 			return page, err
 		}
 	}
-	triggers, err := in.triggersIn(ctx, req.Scopes)
+	triggers, err := in.triggersOf(ctx, req)
 	if err != nil {
 		return page, err
 	}
-	triggers = slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return req.Trigger != "" && t.Trigger != req.Trigger })
 	lowest := table.LowestPosition
 	if !req.Since.IsZero() {
 		lowest[0] = req.Since.UnixMicro()
@@ -115,6 +117,12 @@ func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	jobs, err := in.readJobs(ctx, jobHeads, places)
 	page.Occurrences = slices.DeleteFunc(jobs, func(o occurrence.Occurrence) bool { return o.State != req.State }) // it has moved on
 	return page, err
+}
+
+// triggersOf returns the triggers that a list chooses.
+func (in *inspector) triggersOf(ctx context.Context, req inspect.ListJobs) ([]schema.QueueTriggerRow, error) {
+	triggers, err := in.triggersIn(ctx, req.Scopes)
+	return slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return req.Trigger != "" && t.Trigger != req.Trigger }), err
 }
 
 var highestPosition = table.Position{math.MaxInt64, math.MaxInt64, math.MaxInt64}

@@ -29,8 +29,8 @@ func (l *claimTrigger) addHeld(row schema.OccurrenceRow, counted bool) {
 	}
 	l.rule.LiveKeys[row.OrderKey] = true
 	if row.DecodeActs().KeyErased { // it can be any of them
-		for _, c := range l.rule.Candidates {
-			l.rule.LiveKeys[c.OrderKey] = true
+		for _, key := range l.orderKeys() {
+			l.rule.LiveKeys[key] = true
 		}
 	}
 }

@@ -20,7 +20,7 @@ import (
 var (
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	dueIndex              = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at attempt priority order_key")
-	dueBehind             = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at attempt priority order_key")
+	dueBehind             = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at attempt priority order_key acts")
 	leasesBehind          = dueBehind.Show("queue_key number trigger_id phase at")
 	latestLeases          = dueIndex.Reversed().Show("queue_key number trigger_id phase at")
 	firstOfOrder          = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")

@@ -59,7 +59,7 @@ func giveUp(ctx context.Context, tx driver.Tx, failed []failedJob, now time.Time
 			known.queueTriggers[key] = true
 			queueTriggers.Add(schema.QueueTriggerRow{Queue: f.queue, Trigger: name.id})
 		}
-		record := occurrence.Record{Trigger: name.id, IdempotencyID: f.IdempotencyID, Payload: []byte("{}"), Priority: f.Priority}
+		record := occurrence.Record{Trigger: name.id, IdempotencyID: f.IdempotencyID, Payload: []byte("{}"), Priority: f.Priority, OrderKey: f.OrderKey}
 		prepared := queuerules.Prepare(f.Scope, record, nil, known.revisions[name], true) // the id can be that of a tick
 		job, result := queuerules.DecideRecord(nil, prepared.Revision, f.Scope, prepared, now)
 		if result.Err != nil {

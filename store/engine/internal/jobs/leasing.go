@@ -63,14 +63,22 @@ type claimTrigger struct {
 
 	// cut has the last candidate of each phase that has filled the window.
 	cut map[schema.Phase]queuerules.Candidate
+
+	// These join a trigger and the one that compensates for its jobs, if the claim has both: see giveup_claim.go.
+	compensated, compensating *claimTrigger
 }
 
 func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, queueTriggers []dueTrigger) *claim {
 	c := &claim{request: req, link: link, retry: time.Hour}
 	for _, due := range queueTriggers {
-		c.queueTriggers = append(c.queueTriggers, &claimTrigger{dueTrigger: due, window: max(firstWindow, req.Max), passed: map[uint64]bool{}})
+		c.queueTriggers = append(c.queueTriggers, c.newTrigger(due))
 	}
+	c.addCompensated()
 	return c
+}
+
+func (c *claim) newTrigger(due dueTrigger) *claimTrigger {
+	return &claimTrigger{dueTrigger: due, window: max(firstWindow, c.request.Max), passed: map[uint64]bool{}}
 }
 
 // queueTrigger returns the trigger of an occurrence, or nil if this claim has not locked it.
@@ -232,7 +240,8 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
 		locked = queueTriggerIfNotHeld.Find()
 	}
-	reads := []*driver.Read{&locked.Read}
+	compensated := c.findCompensated()
+	reads := []*driver.Read{&locked.Read, &compensated.Read}
 	windows := map[int]*table.Read[schema.OccurrenceRow]{}
 	for _, l := range c.queueTriggers {
 		locked.Add(l.QueueTriggerRow)
@@ -276,8 +285,12 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 			return err
 		}
 	}
+	c.dropMissing(compensated)
 	c.skipped = c.skipped || len(held) < len(c.queueTriggers)
-	c.queueTriggers = slices.DeleteFunc(c.queueTriggers, func(l *claimTrigger) bool { return !held[l] })
+	c.queueTriggers = slices.DeleteFunc(c.queueTriggers, func(l *claimTrigger) bool {
+		return !held[l] || (l.compensated != nil && !held[l.compensated])
+	})
+	c.shareLimits()
 	for _, read := range windows {
 		c.addCandidates(read)
 	}
@@ -295,7 +308,8 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 		if l == nil || row.IsBlocked() || row.Phase != schema.Ready && row.At > c.now.UnixMicro() {
 			continue
 		}
-		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.Attempt}
+		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.CountedAttempts()}
+		candidate.IsCompensation = l.compensated != nil
 		of := lookUp{l, row.Phase}
 		found[of]++
 		if found[of] == l.window {
@@ -318,6 +332,7 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 	firsts := firstOfOrder.Find()
 	firsts.Limit = 1
 	held := heldPlaces.Find()
+	compensations := findCompensations()
 	counted := map[*claimTrigger]bool{}
 	for _, l := range c.queueTriggers {
 		if l.Leases+c.request.Max > l.rule.Settings.LiveLeases {
@@ -326,37 +341,23 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 			leases.Add(l.floors.lookUp(l.QueueTriggerRow, schema.Leased))
 			counted[l] = true
 		}
-		asked := map[string]bool{"": true}
-		for _, candidate := range l.rule.Candidates {
-			if asked[candidate.OrderKey] {
-				continue
-			}
-			asked[candidate.OrderKey] = true
-			for _, p := range unfinished {
-				row := l.In(p)
-				row.OrderKey = candidate.OrderKey
-				firsts.Add(row)
-			}
-		}
-		if counted[l] || len(asked) > 1 {
+		keys := l.orderKeys()
+		addOrderKeys(firsts, l.QueueTriggerRow, keys)
+		if counted[l] || len(keys) > 0 {
 			held.Add(l.HeldAt(c.now))
+			compensations.add(l, counted[l], keys, c.now)
 		}
 	}
-	if err := tx.Read(ctx, &leases.Read, &firsts.Read, &held.Read); err != nil {
+	reads := append([]*driver.Read{&leases.Read, &firsts.Read, &held.Read}, compensations.reads()...)
+	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
 	for row := range held.Each {
-		if l := c.queueTrigger(row.QueueTrigger()); row.IsHeld() {
-			l.addHeld(row, counted[l])
-			c.retry = min(c.retry, time.UnixMicro(row.At).Sub(c.now))
-		}
+		l := c.queueTrigger(row.QueueTrigger())
+		c.countCancelled(l, row, counted[l])
 	}
 	for row := range leases.Each {
-		l := c.queueTrigger(row.QueueTrigger())
-		l.Leases++ // also a lease that has ended: it can be renewed
-		if end := time.UnixMicro(row.At); end.After(c.now) || l.passed[row.Number] && c.now.Sub(end) < renewalGrace {
-			l.rule.Live++
-		}
+		c.countLease(c.queueTrigger(row.QueueTrigger()), row)
 	}
 	for row := range firsts.Each {
 		l := c.queueTrigger(row.QueueTrigger())
@@ -371,7 +372,51 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 			rule.LiveKeys[row.OrderKey] = true
 		}
 	}
+	c.countCompensations(compensations, counted)
 	return nil
+}
+
+// orderKeys returns the order keys of the trigger's candidates, and of those that compensate for its jobs.
+func (l *claimTrigger) orderKeys() (keys []string) {
+	candidates := l.rule.Candidates
+	if l.compensating != nil {
+		candidates = slices.Concat(candidates, l.compensating.rule.Candidates)
+	}
+	seen := map[string]bool{"": true}
+	for _, candidate := range candidates {
+		if !seen[candidate.OrderKey] {
+			seen[candidate.OrderKey] = true
+			keys = append(keys, candidate.OrderKey)
+		}
+	}
+	return keys
+}
+
+// addOrderKeys adds the look-ups for the unfinished jobs of a trigger that have these keys.
+func addOrderKeys(read *table.Read[schema.OccurrenceRow], t schema.QueueTriggerRow, keys []string) {
+	for _, key := range keys {
+		for _, phase := range unfinished {
+			row := t.In(phase)
+			row.OrderKey = key
+			read.Add(row)
+		}
+	}
+}
+
+func (c *claim) countLease(l *claimTrigger, row schema.OccurrenceRow) {
+	l.Leases++ // also a lease that has ended: it can be renewed
+	end := time.UnixMicro(row.At)
+	mayBeRenewed := l.passed[row.Number] && c.now.Sub(end) < renewalGrace
+	if end.After(c.now) || mayBeRenewed {
+		l.rule.Live++
+	}
+}
+
+func (c *claim) countCancelled(l *claimTrigger, row schema.OccurrenceRow, counted bool) {
+	if row.IsHeld() {
+		l.addHeld(row, counted)
+		c.retry = min(c.retry, time.UnixMicro(row.At).Sub(c.now))
+	}
 }
 
 // renewalGrace is how long a lease that has ended still counts against its trigger's limit, while
@@ -428,6 +473,9 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			moved.Add(schema.NewOccurrenceRow(l.Queue, i, c.now))
 			c.claimed = append(c.claimed, claimedOf(i))
 			added[l]++
+			if l.compensated != nil {
+				added[l.compensated]++
+			}
 		}
 	}
 	for _, l := range c.queueTriggers {
@@ -479,7 +527,7 @@ func claimedOf(i queuerules.Item) occurrence.Claimed {
 	return occurrence.Claimed{
 		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
 		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
-		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, Cause: i.Cause, Trace: i.Trace,
+		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
 		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil,
 	}
 }

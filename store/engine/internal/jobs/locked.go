@@ -13,8 +13,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// lockLease reads what decides whether a lease holds.
-var lockLease = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at idempotency_id epoch worker")
+// lockLease reads what decides whether a lease holds, and whether a step resets the attempts.
+var lockLease = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt idempotency_id epoch worker acts")
 
 // A Ref says where a job is. After its namespace was dropped, another job can be there.
 type Ref struct {
@@ -135,6 +135,16 @@ type Moves struct{ requests []*queueRequest }
 func (m *Moves) Release(j Locked, lease occurrence.Lease, wait time.Duration) {
 	m.add(j, "release", func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return queuerules.DecideRelease(i, occurrence.ReleaseOccurrence{Lease: lease, Until: now.Add(wait)}, s.AttemptLimit, now)
+	})
+}
+
+// NoteProgress follows the first outcome of a step. It changes only jobs whose earlier attempts have failed.
+func (m *Moves) NoteProgress(j Locked) {
+	if d, _ := queuerules.DecideProgress(j.item); !d.Writes {
+		return
+	}
+	m.add(j, "progress", func(i queuerules.Item, _ occurrence.Settings, _ time.Time) (queuerules.Decision, error) {
+		return queuerules.DecideProgress(i)
 	})
 }
 

@@ -15,7 +15,7 @@ import (
 // triggersPerClaim is how many triggers of different queues one transaction of a claim looks at.
 const triggersPerClaim = 64
 
-var firstInPhase = dueBehind.Show("queue_key number trigger_id phase at attempt event_store wake_at")
+var firstInPhase = dueBehind.Show("queue_key number trigger_id phase at attempt acts event_store wake_at")
 
 // A search finds the triggers that have something to claim, without a transaction. In a small scope it looks at all triggers.
 // In a large one it takes them from the wake index, a few at a time.
@@ -153,7 +153,7 @@ func (s *search) dueTriggers(view queueView, p probe, now time.Time) (due []dueT
 		switch {
 		case row.IsDue(now):
 			phases[key] = append(phases[key], row.Phase)
-			attempts[key] = max(attempts[key], row.Attempt)
+			attempts[key] = max(attempts[key], row.CountedAttempts())
 		case !row.IsBlocked():
 			s.next = min(s.next, time.UnixMicro(row.At).Sub(now))
 		}

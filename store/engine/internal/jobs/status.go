@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -89,6 +90,8 @@ type tally struct {
 	jobCounts
 	hasJobs bool // in any phase, also one that was not counted
 	oldest  waitingJob
+
+	held, heldLater int // of the delayed jobs, those that are held; and of these, those that are not due
 }
 
 // jobCounts come from one snapshot.
@@ -127,6 +130,9 @@ func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 	if err := findOldest(ctx, db, tallies, now); err != nil {
 		return nil, err
 	}
+	if err := countHeld(ctx, db, tallies, now); err != nil {
+		return nil, err
+	}
 	all := map[int64][]*tally{}
 	for _, t := range tallies {
 		if t.hasJobs || t.hasSettings() {
@@ -139,9 +145,11 @@ func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 func (t *tally) detail(scope countersign.Scope) operator.Detail {
 	due := t.counts[schema.Ready] + t.counts[schema.Delayed] - t.later
 	d := operator.Detail{
-		Later: min(t.later, max(occurrence.MaxCount-due, 0)), // the count of waiting jobs is cut as a whole
-		Next:  t.next,
-		IsCut: t.isCut || due+t.later > occurrence.MaxCount,
+		Later:     min(t.later, max(occurrence.MaxCount-due, 0)), // the count of waiting jobs is cut as a whole
+		Next:      t.next,
+		Held:      t.held,
+		HeldLater: t.heldLater,
+		IsCut:     t.isCut || due+t.later > occurrence.MaxCount,
 	}
 	if !t.oldest.since.IsZero() {
 		d.Oldest = countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, t.Trigger, t.oldest.idempotencyID))
@@ -242,6 +250,27 @@ func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases [
 		}
 	}
 	return nil
+}
+
+// countHeld looks only at the triggers that have a delayed job which is due soon enough to be held.
+func countHeld(ctx context.Context, db driver.Reader, tallies []*tally, now time.Time) error {
+	var triggers []schema.QueueTriggerRow
+	for _, t := range tallies {
+		hasDue := t.counts[schema.Delayed] > t.later
+		if hasDue || (t.later > 0 && t.next.Sub(now) <= occurrence.LongestRetry) {
+			triggers = append(triggers, t.QueueTriggerRow)
+		}
+	}
+	held, err := inspector.FindHeld(ctx, db, triggers, now)
+	byKey := talliesByKey(tallies)
+	for _, row := range held {
+		t := byKey[row.QueueTrigger()]
+		t.held++
+		if row.At > now.UnixMicro() {
+			t.heldLater++
+		}
+	}
+	return err
 }
 
 // findUsedTriggers sets hasJobs of the triggers whose jobs were not counted. The row of a trigger is created with its first job, or by

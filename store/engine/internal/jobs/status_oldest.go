@@ -174,31 +174,38 @@ func applyOrder(ctx context.Context, db driver.Reader, keys map[*sample][]string
 	}
 	heads := headsOfOrder.Find()
 	heads.Limit = sampledHeads
+	compensations := headsOfOrder.Find()
+	compensations.Limit = sampledHeads
 	samples := map[schema.QueueTriggerKey]*sample{}
 	for s, some := range keys {
 		samples[s.tally.Key()] = s
-		for _, key := range some {
-			for _, phase := range []schema.Phase{schema.Ready, schema.Delayed, schema.Leased} {
-				row := s.tally.In(phase)
-				row.OrderKey = key
-				heads.Add(row)
-			}
+		addOrderKeys(heads, s.tally.QueueTriggerRow, some)
+		if s.tally.Definition().GivesUp {
+			addOrderKeys(compensations, giveUpTriggerOf(s.tally.QueueTriggerRow), some)
 		}
 	}
-	if err := db.Read(ctx, &heads.Read); err != nil {
+	if err := db.Read(ctx, &heads.Read, &compensations.Read); err != nil {
 		return err
 	}
 	for head := range heads.Each {
-		from := dueTime(head)
-		if head.Phase == schema.Leased && from.After(now) { // it runs. Those behind it wait as they would for a free worker
-			from = head.NotBefore
-		}
-		jobs := samples[head.QueueTrigger()].jobs
-		for i, job := range jobs {
-			if job.orderKey == head.OrderKey && job.number > head.Number && from.After(job.since) {
-				jobs[i].since = from
-			}
-		}
+		samples[head.QueueTrigger()].waitBehind(head, now)
+	}
+	for head := range compensations.Each {
+		head.Number = 0 // it comes before all jobs of its key
+		samples[compensatedKey(head.QueueTrigger())].waitBehind(head, now)
 	}
 	return nil
+}
+
+// waitBehind makes the later jobs with the order key of head no older than it.
+func (s *sample) waitBehind(head schema.OccurrenceRow, now time.Time) {
+	from := dueTime(head)
+	if head.Phase == schema.Leased && from.After(now) { // it runs. Those behind it wait as they would for a free worker
+		from = head.NotBefore
+	}
+	for i, job := range s.jobs {
+		if job.orderKey == head.OrderKey && job.number > head.Number && from.After(job.since) {
+			s.jobs[i].since = from
+		}
+	}
 }

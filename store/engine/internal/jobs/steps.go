@@ -123,14 +123,15 @@ func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 			if r.Err != nil {
 				continue
 			}
-			if r.req.Step.Sleep > 0 {
-				r.HasWrites = true
-				moves.Release(locked[refs[i]], r.lease(), r.req.Step.Sleep)
-			}
 			if !r.plan.AlreadyRecorded {
 				r.HasWrites = true
 				found[r.req.Key] = r.plan.Receipt
 				added.Add(r.plan.Receipt)
+				moves.NoteProgress(locked[refs[i]])
+			}
+			if r.req.Step.Sleep > 0 {
+				r.HasWrites = true
+				moves.Release(locked[refs[i]], r.lease(), r.req.Step.Sleep)
 			}
 		}
 		if err := tx.Write(ctx, added.Write); err != nil {

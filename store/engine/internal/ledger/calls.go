@@ -250,6 +250,7 @@ func (b *callBatch) putOutcome(c call, job ack.JobCall, now time.Time) {
 	}
 	if plan := receiptrules.DecideRecord(b.receipts, now, req); len(req.Response) > 0 && !plan.AlreadyRecorded {
 		b.put(plan.Receipt)
+		b.moves.NoteProgress(c.job)
 	}
 }
 

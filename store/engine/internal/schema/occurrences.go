@@ -18,7 +18,7 @@ type (
 		queuerules.Item
 		Phase Phase
 		At    int64
-		Acts  []byte // RetriedBy and CancelledBy, in JSON
+		Acts  []byte // [OccurrenceActs], in JSON
 		Wake  Wake
 	}
 
@@ -97,10 +97,16 @@ var (
 	OccurrenceAt    = OccurrenceTable.Query("queue_key number", "").Confirmed()
 )
 
-// An OccurrenceActs has what operators have done with an occurrence. It is stored as JSON, because few have any.
+// An OccurrenceActs has what operators have done with an occurrence, and other rare fields. It is stored as JSON, because few have any.
+//
+// An older release that moves a job writes the column anew, without the fields that it does not know. Unlike columns of their own,
+// they can therefore never be out of date.
 type OccurrenceActs struct {
 	Retried, Cancelled occurrence.Act
 	KeyErased          bool `json:",omitzero"` // it was erased while it held an order key
+
+	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
+	HeldSince time.Time `json:",omitzero"` // a completion leaves it behind
 }
 
 // NewOccurrenceRow returns the row of an item as it is now.
@@ -130,7 +136,8 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 			r.At = i.HeldUntil.UnixMicro()
 		}
 	}
-	if done := (OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy}); done != (OccurrenceActs{}) {
+	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince}
+	if done != (OccurrenceActs{}) {
 		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
 	}
 	r.SetWake(i.Scope.EventStore)
@@ -162,8 +169,20 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		known := r.DecodeActs()
 		i.RetriedBy = known.Retried
 		i.CancelledBy = known.Cancelled
+		i.UncountedAttempts = known.Uncounted
+		if r.Phase < Completed {
+			i.HeldSince = known.HeldSince
+		}
 	}
 	return i
+}
+
+// CountedAttempts returns the attempts that count against the limit. It needs the columns attempt and acts.
+func (r *OccurrenceRow) CountedAttempts() int {
+	if len(r.Acts) == 0 {
+		return r.Attempt
+	}
+	return r.Attempt - r.DecodeActs().Uncounted
 }
 
 // IsHeld reports whether the job was cancelled while it ran, and was not given back.
@@ -213,7 +232,9 @@ type DueIndexEntry struct {
 }
 
 // Entry returns the row's entry in the due index.
-func (r *OccurrenceRow) Entry() DueIndexEntry { return DueIndexEntry{r.Phase, r.At, r.Attempt} }
+func (r *OccurrenceRow) Entry() DueIndexEntry {
+	return DueIndexEntry{r.Phase, r.At, r.CountedAttempts()}
+}
 
 // QueueTrigger returns the key of the row's trigger.
 func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }

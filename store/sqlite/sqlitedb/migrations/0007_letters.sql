@@ -46,7 +46,7 @@ CREATE VIEW {p}unfinished_work AS
 SELECT
   'job' AS kind,
   j.trigger_id || '/' || j.idempotency_id AS name,
-  CASE j.phase WHEN 3 THEN 'claimed' WHEN 5 THEN 'quarantined' ELSE 'waiting' END AS state,
+  CASE WHEN j.phase = 3 THEN 'claimed' WHEN j.phase = 5 THEN 'quarantined' WHEN j.is_held THEN 'held' ELSE 'waiting' END AS state,
   strftime('%Y-%m-%d %H:%M:%f', CASE WHEN j.not_before > j.recorded_at AND strftime('%Y-%m-%d %H:%M:%f', j.not_before / 1000 / 1e3, 'unixepoch') <= strftime('%Y-%m-%d %H:%M:%f', 'now') THEN j.not_before ELSE j.recorded_at END / 1000 / 1e3, 'unixepoch') AS since,
   strftime('%Y-%m-%d %H:%M:%f', j.due / 1000 / 1e3, 'unixepoch') AS next_attempt_at,
   strftime('%Y-%m-%d %H:%M:%f', j.ended_at / 1000 / 1e3, 'unixepoch') AS stopped_at,
@@ -57,6 +57,7 @@ SELECT
     WHEN j.phase = 5 THEN 'an operator must retry or cancel it'
     WHEN j.phase = 3 AND strftime('%Y-%m-%d %H:%M:%f', j.due / 1000 / 1e3, 'unixepoch') > strftime('%Y-%m-%d %H:%M:%f', 'now') THEN 'worker ' || j.worker || ' runs it'
     WHEN j.paused_by IS NOT NULL THEN j.paused_by || ' has paused its trigger'
+    WHEN j.is_held THEN 'it is held until the cause in its last error is gone'
     WHEN j.phase = 3 THEN 'its worker has stopped, and no other one has claimed it'
     WHEN strftime('%Y-%m-%d %H:%M:%f', j.due / 1000 / 1e3, 'unixepoch') > strftime('%Y-%m-%d %H:%M:%f', 'now') AND j.last_error IS NOT NULL THEN 'it has failed, and is tried again'
     WHEN strftime('%Y-%m-%d %H:%M:%f', j.due / 1000 / 1e3, 'unixepoch') > strftime('%Y-%m-%d %H:%M:%f', 'now') THEN 'its time has not come'
@@ -73,12 +74,16 @@ FROM (
     t.paused_by, t.rate_count,
     o.trigger_id, o.idempotency_id, o.phase, o.recorded_at, o.not_before, o.ended_at, o.given_up_at, o.attempt, o.last_error, o.worker,
     CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
-    -- A job is no older than the unfinished ones before it with its order key.
+    o.phase = 2 AND instr(CAST(o.acts AS TEXT), '"HeldSince":') > 0 AS is_held,
+    -- A job is no older than the unfinished ones before it with its order key. Compensations come first.
     CASE WHEN o.phase IN (1, 2) AND o.order_key IS NOT NULL THEN max(CASE
       WHEN o.phase <> 3 THEN o.due_at
       WHEN strftime('%Y-%m-%d %H:%M:%f', o.at / 1000 / 1e3, 'unixepoch') > strftime('%Y-%m-%d %H:%M:%f', 'now') THEN COALESCE(o.not_before, 0)
       ELSE o.at
-    END) OVER (PARTITION BY o.queue_key, o.trigger_id, o.order_key ORDER BY o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) END AS turn
+    END) OVER (
+      PARTITION BY o.queue_key, CASE WHEN o.trigger_id LIKE '%:give-up' THEN o.trigger_id ELSE o.trigger_id || ':give-up' END, o.order_key
+      ORDER BY o.trigger_id LIKE '%:give-up' DESC, o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
+    ) END AS turn
   FROM {p}queue_triggers t
   -- CROSS JOIN keeps this order, and INDEXED BY the index that finds the unfinished jobs.
   CROSS JOIN {p}occurrences o INDEXED BY {p}occurrences_agenda

@@ -1,0 +1,99 @@
+package occurrence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/receipt"
+)
+
+var errHandlerAborted = errors.New("occurrence: the handler has panicked, or ended its goroutine")
+
+// callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
+func (t *task) callHandler(ctx context.Context) (outcome error) {
+	job := t.Claimed
+	job.attempt = flow.Carry(t.held, t.stopping, &t.steps)
+	outcome = errHandlerAborted
+	defer func() { outcome = t.awaitSteps(ctx, outcome) }()
+	return t.handlers[t.Trigger](ctx, job)
+}
+
+// awaitSteps waits for the steps that the handler has left running, and returns the outcome of the attempt. After a success they
+// finish their work, and their errors count. After a failure their context ends.
+func (t *task) awaitSteps(ctx context.Context, returned error) error {
+	running := t.steps.NoteReturn()
+	outcome := t.withHalt(returned)
+	switch {
+	case running == "":
+		return outcome
+	case returned != nil && !errors.Is(returned, flow.ErrStillRunning):
+		t.stop(nil)
+	default:
+		t.log().Warn("worker: a handler has returned while one of its steps was running", "step", running)
+	}
+	missed := t.steps.AwaitLateSteps(ctx)
+	if returned != nil {
+		return outcome
+	}
+	return t.withHalt(missed)
+}
+
+// withHalt returns the error of a step that has ended the attempt, or else err.
+func (t *task) withHalt(err error) error {
+	halt := t.steps.Halted()
+	isPassedOn := halt.Wait == nil && errors.Is(err, halt.Err) // the handler may have added to the error
+	if halt.Err == nil || isPassedOn {
+		return err
+	}
+	return halt.Err
+}
+
+// reasonToHold says why the job must wait for a deployment or an operator, and what they can do. It is empty if it need not.
+func (t *task) reasonToHold(ctx context.Context, outcome error) (string, error) {
+	if flow.IsMisfit(outcome) {
+		return fmt.Sprintf("the job is held until you deploy code that can read what it has stored: %v", outcome), nil
+	}
+	if outcome != nil && t.steps.Halted().Reason != flow.Blocked {
+		return "", nil
+	}
+	call, found, err := findDoubt(ctx, &t.steps, t.queue, t.Claimed)
+	if err != nil || !found {
+		return "", err
+	}
+	const text = "the job is held, because its handler has not looked up a call of an earlier attempt: resolve the call, or deploy code that makes it first: %v"
+	return fmt.Sprintf(text, inDoubt(call)), nil
+}
+
+// checkSteps returns an error if the job can't be completed now.
+func (c Claimed) checkSteps(ctx context.Context, tx Queue) error {
+	steps := flow.Of(c)
+	if name := steps.FindRunning(); name != "" {
+		return steps.Fail(&StepError{Step: name, Err: flow.ErrStillRunning})
+	}
+	if err := steps.Halted().Err; err != nil { // the handler has ignored the error of a step
+		return err
+	}
+	call, found, err := findDoubt(ctx, steps, tx, c)
+	if err != nil || !found {
+		return err
+	}
+	return steps.Halt(ctx, flow.Halt{Err: inDoubt(call), Reason: flow.Blocked})
+}
+
+// findDoubt returns a call of an earlier attempt that is still in doubt. A queue that keeps no receipts has none.
+func findDoubt(ctx context.Context, steps *flow.Attempt, q Queue, job Claimed) (call flow.Step, found bool, err error) {
+	return steps.FindDoubt(job.Epoch, func() ([]receipt.Receipt, error) {
+		db, hasReceipts := q.(receipt.Store)
+		if !hasReceipts {
+			return nil, nil
+		}
+		receipts, err := db.ListReceipts(ctx, listingOf(job))
+		if errors.Is(err, countersign.ErrRefused) { // the job must not stay unfinished for that
+			return nil, nil
+		}
+		return receipts, err
+	})
+}

@@ -1,0 +1,106 @@
+package inspector
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var firstDelayed = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at acts")
+
+// heldLimits are how many delayed jobs of a trigger FindHeld reads in each round. Most triggers need only the first.
+var heldLimits = []int{16, 1024, occurrence.MaxCount}
+
+// heldAtOnce is the most rows that one read of FindHeld can return.
+const heldAtOnce = 100_000
+
+// FindHeld returns the places of the triggers' held jobs. These have no index. But each is due within [occurrence.LongestRetry],
+// so they are among the first delayed jobs of their trigger, of which at most [occurrence.MaxCount] are read.
+func FindHeld(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (held []schema.OccurrenceRow, err error) {
+	horizon := now.Add(occurrence.LongestRetry).UnixMicro()
+	for _, limit := range heldLimits {
+		var cut []schema.QueueTriggerRow // the triggers that have more jobs before the horizon
+		for some := range slices.Chunk(triggers, heldAtOnce/limit) {
+			byTrigger, err := readFirstDelayed(ctx, db, some, limit)
+			if err != nil {
+				return nil, err
+			}
+			for _, t := range some {
+				rows := byTrigger[t.Key()]
+				if len(rows) == limit && rows[limit-1].At <= horizon && limit < occurrence.MaxCount {
+					cut = append(cut, t)
+					continue
+				}
+				held = append(held, slices.DeleteFunc(rows, isNotHeld)...)
+			}
+		}
+		triggers = cut
+	}
+	return held, nil
+}
+
+func isNotHeld(row schema.OccurrenceRow) bool {
+	return len(row.Acts) == 0 || row.DecodeActs().HeldSince.IsZero()
+}
+
+func readFirstDelayed(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, limit int) (map[schema.QueueTriggerKey][]schema.OccurrenceRow, error) {
+	read := firstDelayed.Find()
+	read.Limit = limit
+	for _, t := range triggers {
+		read.Add(t.In(schema.Delayed))
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	byTrigger := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	for row := range read.Each {
+		byTrigger[row.QueueTrigger()] = append(byTrigger[row.QueueTrigger()], row)
+	}
+	return byTrigger, nil
+}
+
+const heldCursorFormat = "%d.%d"
+
+// compareHeld is the order of the list. Unlike the due index, it does not change when a job is tried again.
+func compareHeld(a, b schema.OccurrenceRow) int {
+	return cmp.Or(cmp.Compare(a.Number, b.Number), cmp.Compare(a.Queue, b.Queue))
+}
+
+// listHeld is ListJobs for held jobs.
+func (in *inspector) listHeld(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
+	var after schema.OccurrenceRow
+	if req.After != "" {
+		if _, err := fmt.Sscanf(req.After, heldCursorFormat, &after.Number, &after.Queue); err != nil {
+			return page, errCursor
+		}
+	}
+	triggers, err := in.triggersOf(ctx, req)
+	if err != nil {
+		return page, err
+	}
+	now, err := in.Now(ctx)
+	if err != nil {
+		return page, err
+	}
+	places, err := FindHeld(ctx, in.db, triggers, now)
+	if err != nil {
+		return page, err
+	}
+	places = slices.DeleteFunc(places, func(row schema.OccurrenceRow) bool { return compareHeld(row, after) <= 0 })
+	slices.SortFunc(places, compareHeld)
+	if len(places) > req.Limit {
+		places = places[:req.Limit]
+		last := places[req.Limit-1]
+		page.Next = fmt.Sprintf(heldCursorFormat, last.Number, last.Queue)
+	}
+	jobs, err := in.readJobs(ctx, jobHeads, places)
+	page.Occurrences = slices.DeleteFunc(jobs, func(o occurrence.Occurrence) bool { return o.HeldSince.IsZero() }) // it has moved on
+	return page, err
+}
