@@ -12,7 +12,7 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/timer", "internal/printable", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
+	{"", "internal/timer", "internal/printable", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/handlertx", "internal/callstack", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/sqlitename", "internal/operator"},
 	{"internal/registration", "internal/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},

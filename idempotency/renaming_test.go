@@ -197,3 +197,13 @@ func TestRenamedRouteIsPrunedAndErased(t *testing.T) {
 		assert.Regexp(t, "^410 ", f.start(pattern)("half"), pattern)
 	}
 }
+
+func TestErasingALinkErasesItsResponse(t *testing.T) {
+	db := memory.New()
+	f := &fleet{db: routers.Any(db)}
+	f.start("/orders/{a}")("first")
+	f.start("/orders/{b}")("key")
+	_, err := db.EraseAnswer(t.Context(), once.EraseAnswer{Handler: "POST /orders/{a}", ID: `"" key`, Operator: "ann"})
+	require.NoError(t, err)
+	assert.Regexp(t, "^410 ", f.start("/orders/{b}")("key"))
+}

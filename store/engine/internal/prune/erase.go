@@ -47,6 +47,9 @@ func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (foun
 		if len(row.Answer) == 0 {
 			return nil
 		}
+		if err := answers.EraseLinked(ctx, tx, row); err != nil {
+			return err
+		}
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
