@@ -44,7 +44,7 @@ var errorKinds = map[error][]error{
 		&eventlog.IncarnationError{}, &eventlog.AheadError{},
 		&once.RefusedError{}, &once.IDConflictError{}, &once.UnreadableAnswerError{}, &once.UsageError{}, once.ErrErased,
 		&trigger.SchemaError{}, &trigger.ComplianceError{},
-		&occurrence.UnknownTriggerError{}, &occurrence.IDConflictError{}, &occurrence.PayloadInvalidError{}, &occurrence.UnknownOccurrenceError{}, &occurrence.LeaseLostError{},
+		&occurrence.UnknownTriggerError{}, &occurrence.IDConflictError{}, &occurrence.ScheduleConflictError{}, &occurrence.PayloadInvalidError{}, &occurrence.UnknownOccurrenceError{}, &occurrence.LeaseLostError{},
 		&occurrence.NotQuarantinedError{}, &occurrence.FinishedError{}, &occurrence.NotWaitingError{}, &occurrence.GivenUpError{}, &occurrence.StepError{},
 		&relay.LeaseLostError{}, &relay.NotParkedError{}, &ack.RefusedError{}, ack.ErrNoEvidence,
 		&ops.UnknownSubjectError{}, &receipt.UnknownReceiptError{}, &store.StatementError{}, &store.UnsupportedError{}, store.ErrNestedTransaction,

@@ -1,6 +1,15 @@
 package occurrence
 
-import "context"
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/runner"
+)
 
 // Handled is what [Worker.RunDue] has done, each in the order of the attempts. An occurrence that was tried
 // several times is there several times. The state is that after the attempt.
@@ -8,12 +17,30 @@ type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, or are quarantined
 	Postponed []Occurrence // by [NotYet], [Sleep], a call in doubt or a busy store, until DueAt; the attempt doesn't count
+
+	// Left has the jobs that are due and could not begin, ordered by queue and trigger. It is nil if there are none.
+	Left []Backlog `json:",omitzero"`
+}
+
+// A Backlog is the due jobs of one trigger in one queue that [Worker.RunDue] has left. They wait for a rate limit, for the end of
+// a pause, for jobs that other workers run, or for an earlier job with their order key.
+type Backlog struct {
+	Scope   countersign.Scope
+	Trigger string
+	Jobs    int // a count of [MaxCount] means "MaxCount or more"
+
+	// NextAt is when the rate limit lets the next job begin, by the store's clock. It is zero if the trigger is paused or has no
+	// rate limit: then no time is known.
+	NextAt time.Time
 }
 
 // RunDue handles everything that is due now, and returns: one occurrence after another, in the caller's
 // goroutine, with the handlers and options of the worker. Schedules tick first. What the handlers record is
 // handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
 // for example by cron.
+//
+// A rate limit can hold due jobs back. RunDue reports them in [Handled].Left, and waits for them if you set
+// [WorkerOptions].RateLimitWait.
 //
 // If ctx ends, the context of the running handler ends too, and its attempt does not count. After an error of
 // the database, RunDue returns it with what was handled until then.
@@ -23,6 +50,7 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	if err != nil {
 		return all, err
 	}
+	began := time.Now()
 	end := r.begin(ctx)
 	defer end()
 	defer r.expire()
@@ -32,15 +60,45 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 		}
 	}
 	r.claim.Max, r.claim.Wait = 1, 0
+	hasLookedAgain := false
 	for {
+		all.Left = nil
+		attempts, err := r.handleDue(ctx, &all)
+		if err != nil {
+			return all, err
+		}
+		left, err := r.link.FindBacklogs(ctx)
+		if err != nil {
+			return all, err
+		}
+		all.Left = backlogsOf(left)
+		// A rate limit that allows a job now may have done so only since the last claim. If the next claim finds nothing
+		// either, those jobs wait for something else.
+		isSecondLook := hasLookedAgain && attempts == 0
+		pause, ok := untilNextJob(left, isSecondLook)
+		if !ok || pause >= r.o.RateLimitWait-time.Since(began) {
+			return all, nil
+		}
+		hasLookedAgain = pause == 0
+		if pause > 0 {
+			if err := runner.Sleep(ctx, pause); err != nil {
+				return all, err
+			}
+		}
+	}
+}
+
+// handleDue handles occurrences until a claim finds none, adds them to all, and returns their number.
+func (r *run) handleDue(ctx context.Context, all *Handled) (attempts int, err error) {
+	for ; ; attempts++ {
 		claimed, err := r.claimTasks(ctx)
 		if len(claimed) == 0 {
-			return all, err
+			return attempts, err
 		}
 		o, err := r.handle(ctx, claimed[0])
 		switch {
 		case err != nil:
-			return all, err
+			return attempts, err
 		case o.State == Completed:
 			all.Done = append(all.Done, o)
 		case o.Attempt < claimed[0].Attempt:
@@ -56,4 +114,28 @@ func (r *run) handle(ctx context.Context, t *task) (Occurrence, error) {
 	defer context.AfterFunc(ctx, func() { t.stop(errStopped) })()
 	t.work()
 	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: t.Scope, ID: t.ID})
+}
+
+// untilNextJob returns the shortest time until a rate limit allows a job, if there is such a limit. With onlyLater, limits that
+// allow one now don't count.
+func untilNextJob(left []jobhost.Backlog, onlyLater bool) (shortest time.Duration, ok bool) {
+	for _, b := range left {
+		if b.NextAt.IsZero() || (onlyLater && b.Wait == 0) {
+			continue
+		}
+		if !ok || b.Wait < shortest {
+			shortest, ok = b.Wait, true
+		}
+	}
+	return shortest, ok
+}
+
+func backlogsOf(left []jobhost.Backlog) (all []Backlog) {
+	for _, b := range left {
+		all = append(all, Backlog{Scope: b.Scope, Trigger: b.Trigger, Jobs: b.Jobs, NextAt: b.NextAt})
+	}
+	slices.SortFunc(all, func(a, b Backlog) int {
+		return cmp.Or(cmp.Compare(a.Scope.Namespace, b.Scope.Namespace), cmp.Compare(a.Trigger, b.Trigger))
+	})
+	return all
 }

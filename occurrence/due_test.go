@@ -3,7 +3,9 @@ package occurrence_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -80,6 +82,85 @@ func TestRunDue(t *testing.T) {
 	assert.ErrorIs(t, err, countersign.ErrMalformed, "it has no handlers")
 	_, err = (*occurrence.Worker)(nil).RunDue(t.Context())
 	assert.ErrorIs(t, err, countersign.ErrMalformed)
+}
+
+var text = occurrence.Define[int]("text", occurrence.JobOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Minute}})
+
+func textWorker(db *memory.Store, scope countersign.Scope, wait time.Duration) *occurrence.Worker {
+	w := occurrence.NewWorker(db, scope, occurrence.WorkerOptions{RateLimitWait: wait})
+	text.Handle(w, func(context.Context, int, occurrence.Claimed) error { return nil })
+	return w
+}
+
+func recordTexts(t *testing.T, db *memory.Store, count int, o occurrence.RecordOptions) {
+	for n := range count {
+		_, err := text.Record(t.Context(), db, n, &o)
+		require.NoError(t, err)
+	}
+}
+
+func TestRunDueReportsWhatIsLeft(t *testing.T) {
+	for _, tenants := range []int{3, 40} { // with and without the wake index
+		test := countersigntest.Memory(t)
+		test.Set(time.Date(2030, 1, 1, 7, 0, 0, 0, time.UTC))
+		db := test.Open()
+		tenant := func(n int) countersign.Scope { return countersign.Scope{EventStore: "shop", Namespace: fmt.Sprint(n)} }
+		for n := range tenants {
+			recordTexts(t, db, 1, occurrence.RecordOptions{Scope: tenant(n)})
+			recordTexts(t, db, 1, occurrence.RecordOptions{Scope: tenant(n), Delay: time.Hour})
+		}
+		recordTexts(t, db, 4, occurrence.RecordOptions{Scope: tenant(1)})
+		require.NoError(t, occurrence.Configure(t.Context(), db, occurrence.ConfigureTrigger{Scope: tenant(2), Trigger: "text", Pause: true, Operator: "ann"}))
+		_, err := Report.Record(t.Context(), db, ReportArgs{}, &occurrence.RecordOptions{Scope: tenant(0)}) // of another worker
+		require.NoError(t, err)
+
+		handled := countersigntest.Work(t, textWorker(db, countersign.Scope{EventStore: "shop"}, 0))
+		assert.Len(t, handled.Done, tenants-1)
+		assert.Equal(t, []occurrence.Backlog{
+			{Scope: tenant(1), Trigger: "text", Jobs: 4, NextAt: test.Now().Add(30 * time.Second)},
+			{Scope: tenant(2), Trigger: "text", Jobs: 1},
+		}, handled.Left)
+	}
+}
+
+func TestRunDueWaitsForARateLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		recordTexts(t, db, 10, occurrence.RecordOptions{})
+		run := func(ctx context.Context, wait time.Duration) (occurrence.Handled, time.Duration, error) {
+			began := time.Now()
+			handled, err := textWorker(db, countersign.Scope{}, wait).RunDue(ctx)
+			return handled, time.Since(began).Round(time.Second), err
+		}
+		handled, took, err := run(t.Context(), 100*time.Second)
+		require.NoError(t, err)
+		assert.Len(t, handled.Done, 4)
+		assert.Equal(t, 90*time.Second, took, "it does not wait for a job that comes too late")
+		require.Len(t, handled.Left, 1)
+		assert.Equal(t, 6, handled.Left[0].Jobs)
+
+		brief, cancel := context.WithTimeout(t.Context(), 40*time.Second)
+		defer cancel()
+		handled, _, err = run(brief, time.Hour)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.Len(t, handled.Done, 1)
+
+		handled, _, err = run(t.Context(), time.Hour)
+		require.NoError(t, err)
+		assert.Len(t, handled.Done, 5)
+		assert.Nil(t, handled.Left)
+
+		// The rate limit is not what holds this job back.
+		recordTexts(t, db, 1, occurrence.RecordOptions{OrderKey: "ann", Delay: 24 * time.Hour})
+		recordTexts(t, db, 1, occurrence.RecordOptions{OrderKey: "ann"})
+		handled, took, err = run(t.Context(), time.Hour)
+		require.NoError(t, err)
+		assert.Len(t, handled.Left, 1)
+		assert.LessOrEqual(t, took, 30*time.Second)
+
+		_, _, err = run(t.Context(), -1)
+		assert.ErrorIs(t, err, countersign.ErrMalformed)
+	})
 }
 
 // The job and the rows of its handler commit together, in one transaction only.

@@ -470,7 +470,7 @@ func (r ExpireWorker) Check() error {
 type PruneOccurrences struct {
 	Scope countersign.Scope
 	State State         // Completed or Cancelled
-	Age   time.Duration // how long ago they must have ended, at least
+	Age   time.Duration // how long ago they must have ended, at least; see [countersign.CheckRetentionPeriod]
 	Limit int           // at most so many; 0 is 1000
 }
 
@@ -482,10 +482,8 @@ func (r PruneOccurrences) Check() error {
 	switch {
 	case r.State != Completed && r.State != Cancelled:
 		return &countersign.MalformedError{Field: "state", Reason: "is neither completed nor cancelled"}
-	case r.Age < 0:
-		return &countersign.MalformedError{Field: "age", Reason: "is negative"}
 	case r.Limit < 0 || r.Limit > MaxPageLimit:
 		return &countersign.MalformedError{Field: "limit", Reason: "is not between 0 and 10000"}
 	}
-	return nil
+	return countersign.CheckRetentionPeriod("age", r.Age)
 }

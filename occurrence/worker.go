@@ -41,6 +41,10 @@ type WorkerOptions struct {
 	// DefaultStopTimeout.
 	StopTimeout time.Duration
 
+	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit holds back. With 0, it
+	// returns as soon as no job can begin. [Worker.Run] ignores it.
+	RateLimitWait time.Duration
+
 	Middleware []func(Handler) Handler // the first one is called first
 	Logger     *slog.Logger            // for failed attempts and errors of the database; nil is [slog.Default]
 }
@@ -181,7 +185,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 		return nil, &countersign.MalformedError{Field: "worker", Reason: "has no handlers"}
 	case w.o.Lease > 0 && w.o.Lease < shortestLease:
 		return nil, &countersign.MalformedError{Field: "worker's lease", Reason: "is shorter than " + shortestLease.String()}
-	case w.o.Concurrency < 0 || w.o.Timeout < 0 || w.o.StopTimeout < 0:
+	case w.o.Concurrency < 0 || w.o.Timeout < 0 || w.o.StopTimeout < 0 || w.o.RateLimitWait < 0:
 		return nil, &countersign.MalformedError{Field: "worker's option", Reason: "is negative"}
 	}
 	definitions, err := w.definitions()

@@ -165,4 +165,9 @@ func keepConfiguredLimits(t T, h Harness) {
 	configure(occurrence.ConfigureTrigger{LiveLeases: 2})
 	defined.LiveLeases = 0
 	expectAfterJob(occurrence.Settings{LiveLeases: 2, AttemptLimit: 5}, "after the code has left the same value to the default")
+
+	defined.LiveLeases, defined.AttemptLimit = 30, 6
+	s.claimDefined(defined, 0, "after a deployment")
+	configure(occurrence.ConfigureTrigger{LiveLeases: 3})
+	expectAfterJob(occurrence.Settings{LiveLeases: 3, AttemptLimit: 6}, "after a change between a deployment and its first job")
 }

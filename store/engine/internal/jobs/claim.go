@@ -53,6 +53,7 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 	req.Max = max(req.Max, 1)
 	q.host.OnRoom(q.shared.Signals.WakeAll)
 	link := jobhost.Connect(ctx, &q.host, cancellations{q, req})
+	link.OfferBacklogs(backlogs{q, req})
 	var waited time.Duration // for other workers that claim
 	return txn.UntilFound(ctx, q.db, q.shared, queueNotice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
 		claimed, next, err := txn.InTurn(ctx, q.shared, req.Scope.EventStore+"\x00"+req.Scope.Namespace, req.Wait, q.settlement != nil,
@@ -99,7 +100,11 @@ func (q *Queues) claim(ctx context.Context, req occurrence.ClaimOccurrences, lin
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
-		if !lookAgain && !hasGivenUp {
+		hasMoreQueues, sweepErr := q.sweepDefinitions(ctx, req)
+		if sweepErr != nil {
+			return nil, 0, sweepErr
+		}
+		if !lookAgain && !hasGivenUp && !hasMoreQueues {
 			return nil, next, err
 		}
 	}
