@@ -2,8 +2,12 @@ package ops
 
 import (
 	"context"
+	"errors"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -12,30 +16,120 @@ import (
 // stateErased is the state of a record after [Erase].
 const stateErased = "erased"
 
-// eraseJob erases a job, and the answers that its handlers have stored with once.Do.
+// eraseJob erases a job, the one that compensates for it, and what their handlers have stored under their ids.
 func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
 	eraser, ok := l.db.(occurrence.Eraser)
 	if !ok {
 		return &store.UnsupportedError{Capability: "EraseOccurrence"}
 	}
-	job, err := l.requireJob(ctx, names[0])
+	place, err := l.requireJob(ctx, names[0])
 	if err != nil {
 		return err
 	}
-	_, err = eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: job.Scope, ID: names[0], Operator: d.Operator, Reason: d.Reason})
+	_, err = eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: place.Scope, ID: place.ID, Operator: d.Operator, Reason: d.Reason})
 	if err != nil {
 		return err
 	}
-	answers, err := l.db.FindAnswers(ctx, names)
+	jobs, err := l.reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{place})
 	if err != nil {
 		return err
 	}
-	for _, a := range answers {
-		if _, err := eraseAnswer(ctx, l.db, d, a.Handler, a.ID); err != nil {
+	if len(jobs) > 0 && !jobs[0].GivenUpAt.IsZero() {
+		if err := eraseMessagesOfJob(ctx, l, d, giveUpOf(jobs[0]).ID); err != nil {
+			return err
+		}
+	}
+	return eraseMessagesOfJob(ctx, l, d, place.ID)
+}
+
+// eraseMessagesOfJob erases the answers, the failures and the deliveries that have the id of a job: see once.Do and ack.Jobs.
+func eraseMessagesOfJob(ctx context.Context, l *look, d Decision, id string) error {
+	items, err := l.findMessages(ctx, id)
+	if err != nil {
+		return err
+	}
+	letters, err := l.letters(ctx)
+	if err != nil {
+		return err
+	}
+	if letters != nil { // else nothing can erase them
+		deliveries, err := l.findDeliveries(ctx, id)
+		if err != nil {
+			return err
+		}
+		items = append(items, deliveries...)
+	}
+	for _, i := range items {
+		kind, names, err := i.Subject.Parse()
+		if err != nil {
+			return err
+		}
+		erase := eraseMessage
+		if kind == countersign.DeliverySubject {
+			erase = eraseDelivery
+		}
+		err = erase(ctx, l, d, names)
+		if _, isGone := errors.AsType[*UnknownSubjectError](err); err != nil && !isGone {
 			return err
 		}
 	}
 	return nil
+}
+
+// eraseSchedule removes a schedule, and erases its jobs, which have copies of its payload. Only the schedule leads to them, so most
+// are erased before it is removed, and an erasure that has failed can be repeated.
+func eraseSchedule(ctx context.Context, l *look, d Decision, names []string) error {
+	scope := scopeOf(names[0], names[1])
+	act := d.erasure(scheduleSubject(scope, names[2]))
+	if err := act.Check(); err != nil {
+		return err
+	}
+	s, err := l.readSchedule(ctx, scope, names[2])
+	if err != nil {
+		return err
+	}
+	if err := eraseTicks(ctx, l, d, scope, s.Schedule); err != nil {
+		return err
+	}
+	if err := l.db.RemoveSchedule(ctx, occurrence.RemoveSchedule{Scope: scope, ID: s.ID}); err != nil {
+		return err
+	}
+	if err := l.db.RecordAct(ctx, act); err != nil {
+		return err
+	}
+	return eraseTicks(ctx, l, d, scope, s.Schedule)
+}
+
+func eraseTicks(ctx context.Context, l *look, d Decision, scope countersign.Scope, s occurrence.Schedule) error {
+	ids, err := l.reader.FindTicks(ctx, scope, s)
+	if err != nil || d.DryRun { // they can be too many for one transaction
+		return err
+	}
+	for _, id := range ids {
+		l.places[id] = occurrence.ReadOccurrence{Scope: scope, ID: id}
+		if err := eraseJob(ctx, l, d, []string{id}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// erasePartition erases the errors of a partition, which can quote its events.
+func erasePartition(ctx context.Context, l *look, d Decision, names []string) error {
+	eraser, ok := l.reader.(inspect.Eraser)
+	if !ok {
+		return &store.UnsupportedError{Capability: "the erasure of partitions"}
+	}
+	key := observerOf(names)
+	i, _, err := l.readPartition(ctx, key, names[4])
+	if err != nil {
+		return err
+	}
+	return eraser.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
+}
+
+func (d Decision) erasure(s countersign.Subject) audit.Act {
+	return audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(Erase), Subject: s}
 }
 
 func eraseMessage(ctx context.Context, l *look, d Decision, names []string) error {

@@ -17,6 +17,7 @@ func (l *look) failureItem(f deadletter.Failure) Item {
 	}
 	if l.now.Sub(f.LastAt) > backlog.LongestSilence {
 		i.addNote(silentNote)
+		i.Actions = []Action{Erase}
 	}
 	i.explainTypeName()
 	return i

@@ -17,13 +17,15 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// Find returns the records with this id, such as your order's number: owners, jobs, messages of once.Do, deliveries, and partitions that
-// are stuck. It also finds triggers by their name, and the latest job with a unique key.
+// Find returns the records with this id, such as your order's number: owners, jobs, schedules, messages of once.Do, deliveries with their
+// dead letters, and partitions that are stuck or have skipped an event. It also finds triggers by their name, all jobs with a unique key
+// (the latest first), and the unfinished jobs with an order key. For a unique key, it reads all jobs of its trigger that are not pruned.
 //
-// The id must be whole: see [Search]. An HTTP request is found by its key alone if
+// The id must be whole: see [Search] and [Scan]. An HTTP request is found by its key alone if
 // [github.com/countersign/countersign/idempotency.Options] has no Caller; else the id is the caller in quotes, a space and the key.
 // If your router does not set [net/http.Request.Pattern], a space and the path follow.
-// Effects are not found: they are in the story of their owner. For the key of messages of relay.Send, it returns the owner that has them.
+// Effects are not found: they are in the story of their owner. For the key of messages of relay.Send, or the id of one without a key, it
+// returns the owner that has them.
 func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
@@ -38,7 +40,7 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 
 func (l *look) find(ctx context.Context, id string) ([]Item, error) {
 	all := []Item{}
-	for _, find := range []func(context.Context, string) ([]Item, error){l.findJobs, l.findMessages, l.findOwners, l.findDeliveries, l.findPartitions} {
+	for _, find := range []func(context.Context, string) ([]Item, error){l.findJobs, l.findSchedules, l.findMessages, l.findOwners, l.findDeliveries, l.findPartitions} {
 		some, err := find(ctx, id)
 		if err != nil {
 			return nil, err
@@ -73,6 +75,21 @@ func (l *look) findJobs(ctx context.Context, id string) ([]Item, error) {
 	return append(triggers, items...), err
 }
 
+// findSchedules leaves out a schedule that is named after its trigger, because that name stands for the trigger.
+func (l *look) findSchedules(ctx context.Context, id string) (items []Item, err error) {
+	scopes, err := l.scopes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	found, err := l.reader.FindSchedules(ctx, scopes, id)
+	for _, scope := range scopes {
+		if s, exists := found[scope]; exists && s.Trigger != id {
+			items = append(items, scheduleItem(scope, s))
+		}
+	}
+	return items, err
+}
+
 func isHex(text string) bool { return strings.Trim(text, "0123456789abcdef") == "" }
 
 func (l *look) findMessages(ctx context.Context, id string) (items []Item, err error) {
@@ -92,7 +109,7 @@ func (l *look) findMessages(ctx context.Context, id string) (items []Item, err e
 }
 
 func (l *look) findOwners(ctx context.Context, id string) (items []Item, err error) {
-	for _, owner := range []string{id, reserved.OwnerOfKey(id)} {
+	for _, owner := range []string{id, reserved.OwnerOfKey(id), reserved.OwnerOfMessage(id)} {
 		if durable.CheckOwner(owner) != nil { // it is too long for an owner
 			continue
 		}

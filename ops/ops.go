@@ -31,7 +31,7 @@ const (
 	Pause  Action = "pause"   // let no more jobs of a trigger begin
 	Resume Action = "resume"  // let them begin again
 	Close  Action = "close"   // close an owner for good
-	Erase  Action = "erase"   // delete the data of an owner or a job and end it, or delete the answer to a message
+	Erase  Action = "erase"   // delete the data of a record; an owner, a job or a schedule ends with that
 	Run    Action = "run"     // let a waiting job be due now
 )
 

@@ -143,10 +143,26 @@ func (l *look) findPartitions(ctx context.Context, source string) (items []Item,
 		reqs = append(reqs, eventlog.ReadPartitions{Key: o.Key, Source: source})
 	}
 	found, err := l.reader.ReadPartitions(ctx, reqs)
+	if err != nil {
+		return nil, err
+	}
+	for i := range reqs {
+		reqs[i].Skipped = true
+		reqs[i].Limit = 1
+	}
+	skipped, err := l.reader.ReadPartitions(ctx, reqs)
 	for _, o := range observers {
-		for _, p := range found[o.Key] {
-			items = append(items, partitionItem(o.Key, p))
+		switch {
+		case len(found[o.Key]) > 0:
+			items = append(items, partitionItem(o.Key, found[o.Key][0]))
+		case len(skipped[o.Key]) > 0:
+			items = append(items, caughtUpItem(o.Key, source))
 		}
 	}
 	return items, err
+}
+
+// caughtUpItem returns a partition of which the store has only the events that were skipped.
+func caughtUpItem(key eventlog.ObserverKey, source string) Item {
+	return Item{Subject: partitionSubject(key, source), State: "up_to_date", Name: key.Name, Tenant: tenantOf(key)}
 }

@@ -71,6 +71,28 @@ func (p plainReader) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 	return jobs, withTrigger, err
 }
 
+func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error) {
+	found := map[countersign.Scope]occurrence.ScheduleStatus{}
+	for _, scope := range scopes {
+		schedules, err := p.db.ListSchedules(ctx, scope)
+		if err != nil {
+			return nil, err
+		}
+		if at := slices.IndexFunc(schedules, func(s occurrence.ScheduleStatus) bool { return s.ID == id }); at >= 0 {
+			found[scope] = schedules[at]
+		}
+	}
+	return found, nil
+}
+
+func (plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule) ([]string, error) {
+	return nil, &store.UnsupportedError{Capability: "a search for the jobs of a schedule"}
+}
+
+func (plainReader) Scan(context.Context, []countersign.Scope, string) ([]countersign.Subject, error) {
+	return nil, &store.UnsupportedError{Capability: "Scan"}
+}
+
 func (p plainReader) FindJobsByID(ctx context.Context, scopes []countersign.Scope, prefix string, _ int) ([]occurrence.Occurrence, error) {
 	if len(prefix) < jobIDDigits {
 		return nil, nil

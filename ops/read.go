@@ -194,7 +194,7 @@ func (l *look) readPartition(ctx context.Context, key eventlog.ObserverKey, sour
 	if err == nil && len(skipped) == 0 {
 		err = &UnknownSubjectError{Subject: subject}
 	}
-	return Item{Subject: subject, State: "up_to_date", Name: key.Name, Tenant: tenantOf(key)}, nil, err
+	return caughtUpItem(key, source), nil, err
 }
 
 func (l *look) readSchedule(ctx context.Context, scope countersign.Scope, id string) (occurrence.ScheduleStatus, error) {

@@ -62,6 +62,7 @@ var commands = []command{
 		min: 1, most: 1, run: find, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.BoolVar(&o.prefix, "prefix", false, "also owners, messages and deliveries whose ids begin with ID")
+			f.BoolVar(&o.scan, "scan", false, "read the names of all records, and also find those that have ID as a part; use it before you erase a person")
 		},
 	},
 	{
@@ -70,6 +71,13 @@ var commands = []command{
 			printing(o, f)
 			f.BoolVar(&o.payload, "payload", false, "print payloads and answers, which can have personal data")
 			f.IntVar(&o.limit, "limit", 200, "of what has happened, print the last so many")
+		},
+	},
+	{
+		name: "letters", args: "SUBJECT...", about: "Print the dead letters of deliveries as JSON, with all that is needed to publish them again.", example: "-payload delivery/orders:order-42",
+		own: isSubject, min: 1, most: anyNumber, run: printLetters, flags: func(o *options, f *flag.FlagSet) {
+			printing(o, f)
+			f.BoolVar(&o.payload, "payload", false, "required, because bodies and headers can have personal data")
 		},
 	},
 	{
@@ -110,7 +118,7 @@ var commands = []command{
 		access: writes, own: isSubject, min: 1, most: anyNumber, run: act(ops.Close), flags: acting,
 	},
 	{
-		name: "erase", args: "SUBJECT...", about: "Delete the data of owners or jobs, which end for good, or the answers to messages.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
+		name: "erase", args: "SUBJECT...", about: "Delete the data of records: answers, dead letters and errors. Owners, jobs and schedules end for good.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
 		access: writes, own: isRecord, min: 1, most: anyNumber, run: act(ops.Erase), flags: acting,
 	},
 	{

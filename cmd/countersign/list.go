@@ -95,7 +95,12 @@ func find(ctx context.Context, c *call) (bool, error) {
 
 // findItems returns the records with an id. If there are none, the id can be a subject, or the beginning of a job's id.
 func (c *call) findItems(ctx context.Context, id string) ([]ops.Item, error) {
-	if !c.prefix {
+	switch {
+	case c.scan && c.prefix:
+		return nil, c.misused("-scan can't be combined with -prefix")
+	case c.scan:
+		return ops.Scan(ctx, c.db.backend, id)
+	case !c.prefix:
 		whole, err := ops.Find(ctx, c.db.backend, id)
 		if err != nil || len(whole) > 0 {
 			return whole, err

@@ -70,6 +70,7 @@ type options struct {
 	group, tenant    string
 	since            moment
 	newest, prefix   bool
+	scan             bool
 	all              bool
 	listen           string
 	readOnly         bool

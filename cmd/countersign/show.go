@@ -99,7 +99,7 @@ func (c *call) suggest(i ops.Item, a ops.Action) string {
 	case ops.GiveUp:
 		name, flags = "resolve", []string{"-give-up"}
 	}
-	if needsSeen(i.Subject) && a != ops.Retry {
+	if needsSeen(i.Subject) && a != ops.Retry && a != ops.Erase {
 		flags = append(flags, "-seen", i.Seen)
 	}
 	return c.line(name, append(flags, "-reason", placeholderReason, string(i.Subject))...)

@@ -59,7 +59,7 @@ func (c *call) subject(ctx context.Context, arg string) (countersign.Subject, er
 		return "", severalError(fmt.Sprintf("there are several triggers %q", arg), triggers)
 	case slices.ContainsFunc(found, func(i ops.Item) bool { return i.Subject == job }):
 		return job, nil
-	case len(found) == 1 && c.access == reads:
+	case (len(found) == 1 || areOfOneTrigger(found)) && c.access == reads:
 		return found[0].Subject, nil
 	case len(found) > 0:
 		return "", severalError(fmt.Sprintf("%q is an id of yours: name the record by its subject", arg), found)
@@ -69,6 +69,13 @@ func (c *call) subject(ctx context.Context, arg string) (countersign.Subject, er
 		return c.jobBeginningWith(ctx, arg)
 	}
 	return "", c.noSubject(arg)
+}
+
+// areOfOneTrigger reports whether items are jobs of one trigger and tenant, as those with one key are. The first is then the latest.
+func areOfOneTrigger(items []ops.Item) bool {
+	return len(items) > 0 && !slices.ContainsFunc(items, func(i ops.Item) bool {
+		return kindOf(i.Subject) != countersign.JobSubject || i.Name != items[0].Name || i.Tenant != items[0].Tenant
+	})
 }
 
 func (c *call) noSubject(arg string) error {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
@@ -27,9 +28,18 @@ type Reader interface {
 	// ListJobs returns a page of the jobs in one state, in one order over all queues.
 	ListJobs(ctx context.Context, req ListJobs) (occurrence.Page, error)
 
-	// FindJobs returns the jobs that have this idempotency id, the latest ones with this unique key, and the queues that have a trigger
-	// with this name.
+	// FindJobs returns the jobs that have this idempotency id, those with this unique key, the unfinished ones with this order key, and
+	// the queues that have a trigger with this name. For a unique key, it looks at all jobs of the key's trigger that are not pruned.
 	FindJobs(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.Occurrence, withTrigger []countersign.Scope, err error)
+
+	// FindSchedules returns the schedules with this id, by their queues.
+	FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error)
+
+	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at all such jobs of the trigger.
+	FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule) ([]string, error)
+
+	// Scan looks at the names of all records, and returns those that have id as a part of one. A subject can repeat.
+	Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error)
 
 	// FindJobsByID returns jobs whose ids begin with these lower-case hexadecimal digits.
 	FindJobsByID(ctx context.Context, scopes []countersign.Scope, prefix string, limit int) ([]occurrence.Occurrence, error)
@@ -46,7 +56,8 @@ type Reader interface {
 	// ListEffects returns a page of the effects that have no receipt and are not parked, without payloads. A page before the last can be empty.
 	ListEffects(ctx context.Context, req ListEffects) (effects []Effect, next string, err error)
 
-	// ReadPartitions returns what each request finds: by Key, with Source or After. All have the first one's Limit and Source.
+	// ReadPartitions returns what each request finds: by Key, with Source or After. All have the first one's Limit, Source and Skipped,
+	// which needs a Source.
 	ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error)
 
 	// FindRefused returns a refused delivery of each gate that has one with this key.
@@ -54,6 +65,12 @@ type Reader interface {
 
 	// FindByPrefix returns records whose ids begin with prefix: at most limit of each kind. Those with just that id can be missing.
 	FindByPrefix(ctx context.Context, prefix string, limit int) (Found, error)
+}
+
+// An Eraser is a [Reader] that erases what no public interface does.
+type Eraser interface {
+	// ErasePartition erases the errors of a partition and of the events that were skipped in it. If there were any, it records the act.
+	ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error
 }
 
 // ListJobs is the request of [Reader.ListJobs].

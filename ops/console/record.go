@@ -53,6 +53,7 @@ var states = map[string]state{
 	"retrying":               {Tone: warning},
 	"paused":                 {Tone: warning},
 	"refused":                {Tone: warning},
+	"dead_letter":            {Tone: warning},
 	"effect_confirmed":       {Tone: warning},
 	"terminal_failure":       {"Given up", warning},
 	"effect_indeterminate":   {"In doubt", bad},

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -93,7 +94,23 @@ func full(t *testing.T) *memory.Store {
 	runPayments(t, db, 1, nil, new([]string))
 	_, err = once.Do(ctx, db, once.Message{Handler: "h", ID: "m"}, func(context.Context, *memory.Tx) (int, error) { return 1, nil })
 	require.NoError(t, err)
+	addLetters(t, db)
 	return db
+}
+
+// addLetters adds a failing message with its provisional letter.
+func addLetters(t *testing.T, db *memory.Store) {
+	t.Helper()
+	letters, err := deadletter.Reach(t.Context(), func(ctx context.Context) error {
+		_, err := db.GetEvidence(ctx, "h:failing")
+		return err
+	})
+	require.NoError(t, err)
+	origin := deadletter.Origin{Key: "h:failing", MessageID: "failing", Delivery: "d", Provisional: true, Handler: "h"}
+	_, err = letters.CountFailure(t.Context(), origin.Message(), "no")
+	require.NoError(t, err)
+	_, err = letters.KeepLetter(t.Context(), deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})
+	require.NoError(t, err)
 }
 
 // addTypedJobs adds a job that was given up, and a delayed one with a unique key.
@@ -185,6 +202,11 @@ func TestVerifyFindsDamage(t *testing.T) {
 		{"checkpoint_pages", "checkpoint_pages", nil, nil},
 		{"checkpoint_pages", "checkpoint_pages", nil, values{"page": large}},
 		{"row_without_parent", "paged_checkpoints", nil, nil},
+		{"dead_letter_content", "dead_letter_parts", nil, nil},
+		{"dead_letter_content", "dead_letter_parts", nil, values{"bytes": []byte("bodY")}},
+		{"dead_letter_content", "dead_letters", nil, values{"body_size": int64(-1)}},
+		{"row_without_parent", "dead_letters", nil, nil},
+		{"failed_attempts", "failed_attempts", nil, values{"attempts": int64(0)}},
 		{"parked_without_effect", "parked_effects", nil, values{"effect_id": "none"}},
 		{"parked_without_reason", "parked_effects", nil, nil},
 		{"effect_without_lease", "relay_leases", nil, nil},

@@ -1,6 +1,6 @@
 // Package inspector has the reads for operators that go across queues, owners and handlers: see [inspect.Reader].
 //
-//   - It writes nothing, and has no index of its own, so it costs the writers nothing.
-//   - No read walks over finished records without a limit.
+//   - It has no index of its own, so it costs the writers nothing. Only erase.go writes.
+//   - No read walks over finished records without a limit, except to find all that must be erased: see keys.go and scan.go.
 //   - All queues share each read.
 package inspector

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/hex"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -36,24 +37,25 @@ func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 	if err != nil {
 		return nil, nil, err
 	}
-	keys := numberByKey.Find()
-	for _, t := range triggers {
-		keys.Add(schema.UniqueKeyRow{Queue: t.Queue, Trigger: t.Trigger, Key: id})
-	}
-	if err := in.db.Read(ctx, &keys.Read); err != nil {
+	withKey, err := in.placesWithKey(ctx, triggers, id)
+	if err != nil {
 		return nil, nil, err
 	}
 	isFound := map[table.Position]bool{}
-	for _, place := range places {
-		isFound[positionOf(place)] = true
-	}
-	for row := range keys.Each {
-		if place := schema.OccurrenceRowAt(row.Queue, row.Number); !isFound[positionOf(place)] {
-			places = append(places, place)
+	places = slices.DeleteFunc(append(places, withKey...), func(place schema.OccurrenceRow) bool {
+		name := positionOf(schema.OccurrenceRowAt(place.Queue, place.Number))
+		isRepeated := isFound[name]
+		isFound[name] = true
+		return isRepeated
+	})
+	for some := range slices.Chunk(places, table.PageRows) {
+		found, err := in.readJobs(ctx, jobHeads, some)
+		if err != nil {
+			return nil, nil, err
 		}
+		jobs = append(jobs, found...)
 	}
-	jobs, err = in.readJobs(ctx, jobHeads, places)
-	return jobs, withTrigger, err
+	return jobs, withTrigger, nil
 }
 
 // placesWithID returns the places of the jobs that some triggers have with an idempotency id.

@@ -29,9 +29,9 @@ func without[R any](q *table.Query[R], column string) *table.Query[R] {
 	})
 }
 
-// An inspector implements [inspect.Reader].
+// An inspector implements [inspect.Reader] and [inspect.Eraser].
 type inspector struct {
-	db     driver.Reader
+	db     driver.Driver
 	sealer *seal.Sealer
 
 	keys     map[countersign.Scope]int64 // of all queues; nil until they are read
@@ -40,7 +40,7 @@ type inspector struct {
 }
 
 // New returns a reader for one look at a store.
-func New(db driver.Reader, sealer *seal.Sealer) inspect.Reader {
+func New(db driver.Driver, sealer *seal.Sealer) inspect.Reader {
 	return &inspector{db: db, sealer: sealer}
 }
 

@@ -10,6 +10,7 @@ import (
 var (
 	partitionsAfter = schema.PartitionTable.Query("observer_key", "source")
 	partitionOf     = schema.PartitionTable.Query("observer_key source", "")
+	skipsOf         = schema.SkipTable.Query("observer_key source", "")
 )
 
 // ReadPartitions implements [inspect.Reader].
@@ -28,7 +29,10 @@ func (in *inspector) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPar
 	}
 	source := reqs[0].Source
 	partitions := partitionsAfter.Find()
-	if source != "" {
+	switch {
+	case reqs[0].Skipped:
+		partitions = skipsOf.Find()
+	case source != "":
 		partitions = partitionOf.Find()
 	}
 	partitions.Limit = reqs[0].Limit

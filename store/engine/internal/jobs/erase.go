@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // erasedReasons replace those of a receipt, because a refusal must have one.
@@ -63,7 +64,7 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence)
 	if result.Already {
 		return result, nil
 	}
-	if err := freeUniqueKeys(ctx, tx, []schema.OccurrenceRow{before}); err != nil {
+	if err := passOnUniqueKey(ctx, tx, before); err != nil {
 		return occurrence.Settled{}, err
 	}
 	id.Sum = [32]byte{} // a short payload could be guessed from its hash
@@ -75,6 +76,38 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence)
 		return result, err
 	}
 	return result, unblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
+}
+
+var latestKeys = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Reversed().Show("queue_key number unique_key")
+
+// passOnUniqueKey lets the key of a job that is being erased lead to an earlier job that has it, so that a search still finds that.
+// The key stays free, because such a job has begun or ended. If there is none among the trigger's latest jobs, the key is deleted.
+func passOnUniqueKey(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow) error {
+	if job.UniqueKey == "" {
+		return nil
+	}
+	key := schema.UniqueKeyRow{Queue: job.Queue, Trigger: job.Trigger, Key: job.UniqueKey}
+	known := lockUniqueKey.Find(key)
+	if err := tx.Read(ctx, &known.Read); err != nil || known.Found.Len() == 0 || known.Row(0).Number != job.Number {
+		return err
+	}
+	others := latestKeys.Find()
+	others.Limit = table.PageRows
+	for phase := schema.Ready; phase <= schema.Cancelled; phase++ {
+		others.Add(schema.OccurrenceRow{Queue: job.Queue, Item: schema.ItemOf(job.Trigger), Phase: phase})
+	}
+	if err := tx.Read(ctx, &others.Read); err != nil {
+		return err
+	}
+	for other := range others.Each {
+		if other.UniqueKey == key.Key && other.Number < job.Number {
+			key.Number = max(key.Number, other.Number)
+		}
+	}
+	if key.Number == 0 {
+		return tx.Write(ctx, schema.UniqueKeyTable.Delete(key).Write)
+	}
+	return tx.Write(ctx, schema.UniqueKeyTable.Put(key).Write)
 }
 
 // lockJob locks an occurrence, and returns both of its rows.

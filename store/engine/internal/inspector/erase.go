@@ -1,0 +1,59 @@
+package inspector
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// erasedError replaces the error of a partition, which would else look as if it had not failed.
+const erasedError = "erased"
+
+// ErasePartition implements [inspect.Eraser].
+func (in *inspector) ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error {
+	if err := cmp.Or(countersign.CheckIdentity("source", source), act.Check()); err != nil {
+		return err
+	}
+	return txn.Run(ctx, in.db, func(ctx context.Context, tx driver.Tx) error {
+		observer := schema.LockObserver.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: key.Named()}})
+		if err := tx.Read(ctx, &observer.Read); err != nil || observer.Found.Len() == 0 {
+			return err
+		}
+		place := schema.PartitionRow{Observer: observer.Row(0).Key, Partition: eventlog.Partition{Source: source}}
+		failed := partitionOf.Find(place)
+		skipped := skipsOf.Find(place)
+		if err := tx.Read(ctx, &failed.Read, &skipped.Read); err != nil {
+			return err
+		}
+		partitions := withoutErrors(schema.PartitionTable, failed)
+		skips := withoutErrors(schema.SkipTable, skipped)
+		if partitions.Len()+skips.Len() == 0 {
+			return nil
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx, partitions, skips, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
+	}, func(err error) error { return &audit.UnknownOutcomeError{Err: err} })
+}
+
+// withoutErrors returns the write that erases the errors of the rows that were found.
+func withoutErrors(t *table.Table[schema.PartitionRow], found *table.Read[schema.PartitionRow]) driver.Write {
+	erased := t.Put()
+	for row := range found.Each {
+		if row.LastError != "" && row.LastError != erasedError {
+			row.LastError = erasedError
+			erased.Add(row)
+		}
+	}
+	return erased.Write
+}
