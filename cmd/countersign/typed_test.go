@@ -259,7 +259,7 @@ func TestJSONIsAlwaysJSON(t *testing.T) {
 		{0, "run -reason r " + invoiceJob}, {0, "cancel -reason r " + invoiceJob}, {exitFound, "cancel -reason r " + invoiceJob + " " + invoiceJob},
 		{0, "skip -reason r effect/order-42/confirm"}, {exitError, "resolve -absent -reason r delivery/x"},
 		{0, "pause -reason r send-invoice"}, {0, "resume -reason r send-invoice"}, {0, "close -reason r owner/order-42"}, {0, "erase -reason r owner/order-42"},
-		{exitError, "list -nonsense"}, {exitError, "status DIR/none.db"}, {exitFound, "show owner/nobody"}, {exitError, "mend"},
+		{exitFound, "letters -payload delivery/x"}, {0, "find -scan order-42"}, {exitError, "list -nonsense"}, {exitError, "status DIR/none.db"}, {exitFound, "show owner/nobody"}, {exitError, "mend"},
 	} {
 		args := append(strings.Fields(strings.ReplaceAll(c.line, "DIR", folder)), "-json")
 		used[args[0]] = true

@@ -47,12 +47,18 @@ type broker struct {
 	// an exhausted message moves to a dead-letter queue without notice, as with SQS.
 	marksLast bool
 
+	// keeper says who has the body of a message after it was rejected.
+	keeper ack.Keeper
+
 	mu           sync.Mutex
 	publications []*publication
 }
 
 func newBroker(w *world) *broker {
 	b := &broker{world: w, ready: map[*consumer]chan *publication{}, marksLast: w.roll("broker", 2) == 0}
+	if w.roll("keeper", 2) == 0 {
+		b.keeper = ack.KeptByBroker
+	}
 	for _, c := range consumers {
 		b.ready[c] = make(chan *publication, 64)
 	}
@@ -138,7 +144,7 @@ func (s subscription) deliver(p *publication) *delivery {
 	}
 	p.deliveries++
 	p.current = &delivery{subscription: s, publication: p, message: ack.Message{
-		ID: p.id, Key: p.order.key, Payload: []byte(p.order.key), PublishedAt: p.at,
+		ID: p.id, Key: p.order.key, Payload: []byte(p.order.key), PublishedAt: p.at, Keeper: b.keeper,
 		ReceiveCount: p.deliveries, LastDelivery: b.marksLast && p.deliveries == deliveryLimit,
 	}}
 	b.schedule(p, ackWait)
@@ -166,6 +172,7 @@ func (d *delivery) Ack(context.Context) (bool, error) {
 func (d *delivery) Reject(_ context.Context, reason string) error {
 	return d.send("rejects ("+reason+")", func(p *publication) {
 		d.broker.world.checkRecorded(p)
+		d.broker.world.checkBodyKept(p)
 		p.state = rejected
 	})
 }

@@ -1,0 +1,42 @@
+package console_test
+
+import (
+	"context"
+	"net/http"
+	"testing"
+
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestDeadLettersNeedTheRightToPayloads(t *testing.T) {
+	db := memory.New()
+	letters, err := deadletter.Reach(t.Context(), func(ctx context.Context) error {
+		_, err := db.CountEvidence(ctx)
+		return err
+	})
+	require.NoError(t, err)
+	origin := deadletter.Origin{Key: "orders:order-1", MessageID: "order-1", Delivery: "d", Reason: "private reason"}
+	content := deadletter.Content{Subject: "private subject", Headers: []deadletter.Header{{Name: "From", Value: []byte("private header")}}, Body: []byte("private body")}
+	_, err = letters.KeepLetter(t.Context(), deadletter.Letter{Origin: origin, Content: content})
+	require.NoError(t, err)
+	for range 10 {
+		_, err = letters.CountFailure(t.Context(), deadletter.Message{Handler: "orders", ID: "order-2"}, "private error")
+		require.NoError(t, err)
+	}
+
+	ann := newClient(t, db, "ann")
+	assert.Contains(t, ann.search("order-2").text(), "Failing")
+	story := ann.search("order-1").click("orders:order-1").text()
+	for _, private := range []string{"reason", "subject", "header", "body"} {
+		assert.Contains(t, story, "private "+private)
+	}
+	blind := ann.as("blind")
+	assert.Contains(t, blind.search("order-1").click("orders:order-1").text(), "payload hidden from you")
+	for _, p := range blind.crawl("", "?page=search&q=order") {
+		require.Equal(t, http.StatusOK, p.status, p.url.String())
+		assert.NotContains(t, p.html, "private", p.url.String())
+	}
+}
