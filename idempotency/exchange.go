@@ -170,7 +170,7 @@ func refusal(reason string) problem {
 // failure returns the response for an error of once.Do.
 func (x *exchange[T]) failure(err error) response {
 	if _, reused := errors.AsType[*once.IDConflictError](err); reused {
-		return keyReused.response(x.o.DocsURL)
+		return x.responseToReusedKey()
 	}
 	if stored, ok := errors.AsType[*once.RefusedError](err); ok {
 		res := refusal(stored.Reason).response(x.o.DocsURL)
@@ -198,6 +198,8 @@ func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
 	case errors.Is(failure.Err, errCannotRepeat):
 		x.logFailure(errors.Join(failure, x.last.err))
 		return unavailable.response(x.o.DocsURL)
+	case errors.Is(failure.Err, errNotFinal) && x.last.isRouterRedirect():
+		return x.storeRedirect()
 	case errors.Is(failure.Err, errNotFinal):
 		return x.last.sent
 	case errors.Is(failure.Err, httpchain.ErrBypassed):

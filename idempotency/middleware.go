@@ -24,7 +24,7 @@ import (
 //     rolled back, and a retry runs the handlers again. A status of 500 or more counts even after the
 //     response has begun with a success. The client then gets status 503.
 //   - 307 or 308, if the handlers have not asked for the transaction or only the path's slashes are
-//     corrected: nothing is stored, because the client sends its key to the next URL.
+//     corrected: everything is rolled back, and the key stays free for the next URL.
 //
 // It differs from Handler in these ways, too:
 //

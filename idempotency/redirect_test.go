@@ -34,8 +34,11 @@ func TestRedirectOfAnInnerMuxKeepsTheKey(t *testing.T) {
 			})
 			var log bytes.Buffer
 			h := idempotency.Middleware(shop.DB, logTo(&log))(root)
-			assert.Equal(t, "/api/orders/", routers.Post(h, c.target).Header().Get("Location"))
-			assert.Equal(t, http.StatusOK, routers.Post(h, "/api/orders/").Code)
+			for range 2 { // a retry begins at the first URL again
+				assert.Equal(t, "/api/orders/", routers.Post(h, c.target).Header().Get("Location"))
+				assert.Equal(t, http.StatusOK, routers.Post(h, "/api/orders/").Code)
+			}
+			assertProblem(t, routers.Post(h, "/api/orders/other"), http.StatusUnprocessableEntity, "key-reused")
 			assert.Equal(t, 1, shop.Orders(t))
 			assert.Empty(t, log.String())
 		})

@@ -16,7 +16,8 @@ import (
 //     its own. The list never changes and is never pruned, so each process reads it once.
 //  2. A request locks its key under the first names, in their order, and then under its own. So all requests of
 //     a shape meet at the head of the list, and they can't deadlock.
-//  3. If its own name is not in the list, it also stores a link under the head. Other names find the response by that.
+//  3. If its own name is not the head, it also stores a link under the head. Other names find the response by that.
+//     And as each request inserts a record there, two can't both commit, even if one has read an old snapshot.
 //
 // So a route that was never renamed locks and stores one record for a request, on one shard. We rejected a
 // second record under the shape itself, because every request would pay for it. A link is no copy, so that one
@@ -68,6 +69,9 @@ func registerShape(ctx context.Context, tx once.Tx, of shape, own string) ([]str
 	if record != nil { // an operator has erased the list
 		return names, nil
 	}
+	if i := slices.Index(names, own); i > 0 { // so that it needs no links
+		names[0], names[i] = own, names[0]
+	}
 	text, err := json.Marshal(names)
 	if err != nil {
 		return nil, err
@@ -117,7 +121,7 @@ func recordUnderAllNames(ctx context.Context, tx once.Tx, record once.Record, fi
 	if err := tx.RecordAnswer(ctx, record); err != nil {
 		return err
 	}
-	if len(firstNames) == 0 || slices.Contains(firstNames, record.Handler) { // everybody looks under its name
+	if len(firstNames) == 0 || firstNames[0] == record.Handler {
 		return nil
 	}
 	text, err := json.Marshal(link{handlertx.Link{AnsweredBy: record.Handler}, unavailable.response("")})

@@ -110,6 +110,20 @@ func TestRenamedVariableKeepsItsKeys(t *testing.T) {
 	}
 }
 
+func TestKeysOfSeveralEarlierNamesAreFound(t *testing.T) {
+	f := &fleet{db: routers.Any(memory.New())}
+	patterns := []string{"/orders/{a}", "/orders/{b}"}
+	for _, pattern := range patterns {
+		f.startReleased(t, pattern)(pattern)
+	}
+	for _, pattern := range []string{"/orders/{b}", "/orders/{a}", "/orders/{c}"} {
+		process := f.start(pattern)
+		for i, key := range append(patterns, "new") {
+			assert.Equal(t, fmt.Sprint("200 run ", i+1), process(key), pattern)
+		}
+	}
+}
+
 func TestDifferentNamesRunARequestOnce(t *testing.T) {
 	for name, open := range registries {
 		t.Run(name, func(t *testing.T) {
