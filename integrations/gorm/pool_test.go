@@ -138,3 +138,37 @@ func TestGlobalHandleJoinsAStep(t *testing.T) {
 	require.Len(t, handled.Failed, 1)
 	assert.Empty(t, takeOrders(t, orm))
 }
+
+type (
+	basket struct {
+		ID    int
+		Lines []line
+	}
+	line struct{ ID, BasketID int }
+)
+
+func TestAssociationsAndQueriesStayInTheTransaction(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.openJoining(t)
+		for _, isGlobal := range []bool{false, true} {
+			require.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, tx *csgorm.Tx) error {
+				handle := tx.DB
+				if isGlobal {
+					handle = orm.WithContext(ctx)
+				}
+				require.NoError(t, handle.AutoMigrate(&basket{}, &line{}))
+				created := basket{Lines: []line{{}, {}}}
+				require.NoError(t, handle.Create(&created).Error)
+				require.NoError(t, handle.Model(&created).Association("Lines").Append(&line{}))
+				var found basket
+				require.NoError(t, handle.Preload("Lines").Where("id IN (?)", handle.Model(&line{}).Select("basket_id")).First(&found).Error)
+				assert.Len(t, found.Lines, 3)
+				var lines int
+				require.NoError(t, handle.Raw("SELECT count(*) FROM lines").Row().Scan(&lines))
+				assert.Equal(t, 3, lines)
+				return errMine
+			}), errMine)
+			assert.False(t, orm.Migrator().HasTable(&basket{}))
+		}
+	})
+}
