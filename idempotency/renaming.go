@@ -84,7 +84,7 @@ func registerShape(ctx context.Context, tx once.Tx, of shape, own string) ([]str
 func lockUnderAllNames(ctx context.Context, tx once.Tx, key once.Key, firstNames []string) (*once.Record, error) {
 	names := firstNames
 	if !slices.Contains(names, key.Handler) {
-		names = append(slices.Clip(names), key.Handler)
+		names = slices.Concat(names, []string{key.Handler})
 	}
 	var found *once.Record
 	for _, name := range names {
