@@ -1,6 +1,7 @@
 package mongo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -147,8 +148,9 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	if ctx.Value(inBody{s}) != nil {
 		return store.ErrNestedTransaction
 	}
-	var last *Tx // attempt
-	aborted := 0 // attempts whose transaction the server had ended
+	var last *Tx        // attempt
+	aborted := 0        // attempts whose transaction the server had ended
+	hidesCause := false // the server has ended the last attempt, and the body does not say why: it can be a violation
 	var lost error
 	var current reach
 	attempt := func(ctx context.Context) error {
@@ -161,10 +163,12 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		if err == nil && t.cause == nil {
 			err, lost = s.options.Faults.Commit()
 		}
-		if hasCode(t.cause, codeNoSuchTransaction) || (t.cause == nil && hasCode(err, codeNoSuchTransaction)) {
-			if hasCode(err, refusingCodes...) && !errors.Is(err, t.broken) {
-				return &bodyError{err} // this write of the body's has ended the transaction, and would do so again
-			}
+		wasEnded := hasCode(cmp.Or(t.cause, err), codeNoSuchTransaction)
+		hidesCause = wasEnded && !hasCode(err, codeWriteConflict)
+		if wasEnded && hasCode(err, refusingCodes...) && !errors.Is(err, t.broken) {
+			return &bodyError{err} // this write of the body's has ended the transaction, and would do so again
+		}
+		if (err == nil || errors.Is(err, t.broken)) && hasCode(t.cause, codeNoSuchTransaction) {
 			const most = 3
 			if aborted++; aborted == most {
 				return &bodyError{errWentOn}
@@ -196,6 +200,8 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	switch {
 	case err == nil:
 		last.Committed()
+	case hidesCause && errors.Is(err, runner.ErrBusy):
+		return errWentOn
 	case errors.As(err, &own):
 		return own.err
 	case errors.As(err, &unknown):

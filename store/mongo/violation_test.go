@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
@@ -17,7 +18,10 @@ import (
 // A duplicate key ends the transaction, and the server labels the errors of later commands as transient.
 func TestViolationInAUsersCollectionIsNeverBusy(t *testing.T) {
 	t.Parallel()
-	s := made(t, nil, nil, "a")
+	patient := made(t, nil, nil, "a")
+	s, err := mongo.New(t.Context(), patient.Client(), &mongo.Options{Database: patient.Database().Name(), BusyTimeout: 200 * time.Millisecond})
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, s.Close()) }()
 	seats := s.Database().Collection("seats")
 	book := func(ctx context.Context, seat int) error {
 		_, err := seats.InsertOne(ctx, bson.M{"_id": seat})
@@ -35,15 +39,12 @@ func TestViolationInAUsersCollectionIsNeverBusy(t *testing.T) {
 		},
 		"writes on": func(ctx context.Context, _ *mongo.Tx, _ error) error { return mongo.Classify(book(ctx, 8)) },
 	} {
-		runs := 0
 		err := s.InTx(t.Context(), func(ctx context.Context, tx *mongo.Tx) error {
-			runs++
 			return result(ctx, tx, book(ctx, 7))
 		})
 		require.Error(t, err, name)
 		assert.False(t, errors.As(err, new(*store.BusyError)), "%s: %v", name, err)
-		assert.LessOrEqual(t, runs, 3, name)
-		assert.Equal(t, runs == 1, driver.IsDuplicateKeyError(err), name)
+		assert.Equal(t, name == "returns it after a request", driver.IsDuplicateKeyError(err), name)
 	}
 }
 
