@@ -80,7 +80,7 @@ test-postgres-short: ## do so only for the tests of statements, plans and connec
 	done; exit $$status
 
 .PHONY: test-brokers
-test-brokers: ## run the tests of the modules for Kafka, RabbitMQ and SQS with their servers
+test-brokers: ## run the tests of the modules for Kafka (4 and 3), RabbitMQ and SQS with their servers
 	@$(SERVERS) -tmpfs -brokers -- $(MAKE) --no-print-directory test-brokers-here
 
 .PHONY: test-brokers-here

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/broker"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -13,12 +14,13 @@ import (
 type client struct {
 	*kgo.Client
 
-	topicLocks sync.Map // a *sync.RWMutex for each topic that was produced to; see produce
+	produced sync.Map // a *producedTopic for each topic that was produced to
 
 	mu       sync.Mutex
 	isTaken  bool          // a source polls the client
 	released []string      // the topics that a source gave up when it stopped
 	rewound  chan struct{} // closed when the client has forgotten them; nil if none were given up
+	hasLeft  bool          // it has left its group for good: see stayOut
 }
 
 // clients has the *client of each *kgo.Client until it is closed.
@@ -51,6 +53,9 @@ func (c *client) take(ctx context.Context) error {
 	defer c.mu.Unlock()
 	if c.isTaken {
 		return &countersign.MalformedError{Field: "client", Reason: "is in use by another source, which would skip this one's records: make a client for each"}
+	}
+	if c.hasLeft {
+		return broker.Closed(module, errLeftGroup)
 	}
 	if c.rewound != nil {
 		select {
@@ -89,8 +94,11 @@ func (c *client) release(ctx context.Context, wasTaken bool) error {
 	c.mu.Unlock()
 
 	go func() { // it waits for a running request for metadata
-		defer close(rewound)
 		c.PurgeTopicsFromConsuming(topics...)
+		close(rewound)
+		if option[bool](c, kgo.ConsumeRegex) {
+			c.stayOut(rewound)
+		}
 	}()
 	select {
 	case <-rewound:

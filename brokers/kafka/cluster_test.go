@@ -33,9 +33,10 @@ type cluster struct {
 	seeds   []string
 	options []kgo.Opt // of all its clients
 	fake    *kfake.Cluster
+	isOld   bool // Kafka 3
 }
 
-// quick shortens the client's waits, so that the tests on kfake are short. Real Kafka gets the defaults.
+// quick shortens the client's waits, so that the tests on kfake and Kafka 3 are short. Kafka 4 gets the defaults.
 var quick = []kgo.Opt{
 	kgo.HeartbeatInterval(100 * time.Millisecond), kgo.MetadataMinAge(20 * time.Millisecond), kgo.FetchMaxWait(100 * time.Millisecond),
 	kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }),
@@ -54,7 +55,12 @@ func realCluster(tb testing.TB) *cluster {
 	return &cluster{seeds: []string{serverenv.Kafka.Address(tb)}}
 }
 
-// onBoth runs a test on kfake and on real Kafka.
+func oldCluster(tb testing.TB) *cluster {
+	tb.Helper()
+	return &cluster{seeds: []string{serverenv.Kafka3.Address(tb)}, options: quick, isOld: true}
+}
+
+// onBoth runs a test on kfake and on real Kafka, in its versions 4 and 3.
 func onBoth(t *testing.T, test func(t *testing.T, c *cluster)) {
 	t.Helper()
 	t.Parallel()
@@ -65,6 +71,10 @@ func onBoth(t *testing.T, test func(t *testing.T, c *cluster)) {
 	t.Run("kafka", func(t *testing.T) {
 		t.Parallel()
 		test(t, realCluster(t))
+	})
+	t.Run("kafka3", func(t *testing.T) {
+		t.Parallel()
+		test(t, oldCluster(t))
 	})
 }
 
@@ -105,6 +115,10 @@ func (c *cluster) topic(tb testing.TB, partitions int32, settings ...string) *to
 	}
 	o.create(o.name, partitions, o.settings)
 	o.create(o.dead, 1, nil)
+	await(tb, "the group's coordinator", func() bool { // a new broker needs some time for it
+		_, err := o.backlog(tb.Context())
+		return err == nil
+	})
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()

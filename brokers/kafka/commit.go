@@ -71,8 +71,9 @@ func (s *session) commitAtEnd(ctx context.Context) error {
 
 // A dueOffset is an offset that is safe to commit, and not committed yet.
 type dueOffset struct {
-	partition *partition
+	topicID   [16]byte // that the offset belongs to
 	offset    kgo.EpochOffset
+	partition *partition // nil for an offset after markers, which the partition does not know
 }
 
 // dueOffsets leaves out revoked partitions, where a commit could undo one of the new owner.
@@ -83,14 +84,29 @@ func (s *session) dueOffsets() map[partitionID]dueOffset {
 	due := map[partitionID]dueOffset{}
 	for id, p := range s.partitions {
 		if safe := p.safeOffset(); owned[id] && safe.Offset != p.committed {
-			due[id] = dueOffset{partition: p, offset: safe}
+			due[id] = dueOffset{topicID: p.topicID, offset: safe, partition: p}
 		}
 	}
 	return due
 }
 
+// commit commits the offsets that are due.
 func (s *session) commit(ctx context.Context) error {
+	s.committing.Lock()
+	defer s.committing.Unlock()
 	due := s.dueOffsets()
+	if err := s.client.commit(ctx, due); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, d := range due {
+		d.partition.committed = d.offset.Offset
+	}
+	return nil
+}
+
+func (c *client) commit(ctx context.Context, due map[partitionID]dueOffset) error {
 	if len(due) == 0 {
 		return nil
 	}
@@ -108,21 +124,13 @@ func (s *session) commit(ctx context.Context) error {
 		return nil
 	})
 	var failure error
-	s.client.CommitOffsetsSync(ctx, offsets, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, response *kmsg.OffsetCommitResponse, err error) {
+	c.CommitOffsetsSync(ctx, offsets, func(_ *kgo.Client, _ *kmsg.OffsetCommitRequest, response *kmsg.OffsetCommitResponse, err error) {
 		failure = err
 		if err == nil {
 			failure = firstError(response)
 		}
 	})
-	if failure != nil {
-		return failure
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, d := range due {
-		d.partition.committed = d.offset.Offset
-	}
-	return nil
+	return failure
 }
 
 // removeOutdated removes offsets that belong to an earlier topic of the same name. They would skip
@@ -131,7 +139,7 @@ func removeOutdated(request *kmsg.OffsetCommitRequest, due map[partitionID]dueOf
 	for i := range request.Topics {
 		topic := &request.Topics[i]
 		topic.Partitions = slices.DeleteFunc(topic.Partitions, func(p kmsg.OffsetCommitRequestTopicPartition) bool {
-			return due[partitionID{topic: topic.Topic, number: p.Partition}].partition.isOfOtherTopic(topic.TopicID)
+			return areOtherTopics(due[partitionID{topic: topic.Topic, number: p.Partition}].topicID, topic.TopicID)
 		})
 	}
 }

@@ -33,6 +33,10 @@ type partition struct {
 	next      kgo.EpochOffset   // after the last record that was fetched
 	committed int64             // the last offset that this partition has committed, or -1
 
+	// afterMarker is the offset after a marker that the client has hidden, or 0. The marker is known if it is all that
+	// follows the record of a transaction.
+	afterMarker int64
+
 	waitingBytes int // of the entries that wait for their key or for a delay
 	isPaused     bool
 	isDropped    bool // the session has forgotten it, and its entries count for nothing

@@ -13,13 +13,16 @@ import (
 // pollSize is how many records one poll takes from the client's buffer.
 const pollSize = 256
 
-// poll waits for records, and adds them to their partitions.
-func (s *session) poll(ctx context.Context) {
-	fetches := s.client.PollRecords(ctx, pollSize)
+// poll waits for records until polling ends, and adds them to their partitions. polling is derived from ctx.
+func (s *session) poll(ctx, polling context.Context) {
+	fetches := s.client.PollRecords(polling, pollSize)
+	rewound := s.rewindAfterLosses(ctx, fetches)
 	s.client.AllowRebalance() // for a client with BlockRebalanceOnPoll
 	fetches.EachTopic(func(topic kgo.FetchTopic) {
 		for _, fetched := range topic.Partitions {
-			s.addRecords(ctx, topic, fetched)
+			if !rewound[partitionID{topic: topic.Topic, number: fetched.Partition}] {
+				s.addRecords(ctx, topic, fetched)
+			}
 		}
 	})
 	recreated := map[string]bool{}
@@ -27,7 +30,7 @@ func (s *session) poll(ctx context.Context) {
 		if errors.Is(err, kerr.UnknownTopicID) {
 			recreated[topic] = true
 		} else {
-			s.noteError(ctx, partitionID{topic: topic, number: number}, err)
+			s.noteError(polling, partitionID{topic: topic, number: number}, err)
 		}
 	})
 	for topic := range recreated {
@@ -46,6 +49,9 @@ func (s *session) addRecords(ctx context.Context, topic kgo.FetchTopic, fetched 
 	s.reportDeleted(ctx, p, fetched.LogStartOffset, first)
 	for _, r := range fetched.Records {
 		s.offer(p.add(r))
+	}
+	if last := fetched.Records[len(fetched.Records)-1]; last.Attrs.IsTransactional() && fetched.HighWatermark == last.Offset+2 {
+		p.afterMarker = fetched.HighWatermark
 	}
 	if p.open.Len() == 0 { // they were all markers of transactions
 		s.requestCommit()
@@ -78,15 +84,18 @@ func (s *session) partitionFrom(id partitionID, topicID [16]byte, first int64) *
 }
 
 // isOfOtherTopic reports whether the partition belongs to an earlier topic of the same name.
-func (p *partition) isOfOtherTopic(topicID [16]byte) bool {
+func (p *partition) isOfOtherTopic(topicID [16]byte) bool { return areOtherTopics(p.topicID, topicID) }
+
+// areOtherTopics reports whether two ids of topics are known, and differ.
+func areOtherTopics(a, b [16]byte) bool {
 	var unknown [16]byte
-	return p.topicID != topicID && p.topicID != unknown && topicID != unknown
+	return a != b && a != unknown && b != unknown
 }
 
 // reportDeleted logs the offsets that the client has skipped because the log begins after them. It
 // says nothing of that itself. Other gaps come from compaction and transactions.
 func (s *session) reportDeleted(ctx context.Context, p *partition, logStart, first int64) {
-	expected := p.next.Offset
+	expected := max(p.next.Offset, p.afterMarker)
 	if min(logStart, first) <= expected {
 		return
 	}

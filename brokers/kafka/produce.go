@@ -3,7 +3,6 @@ package kafka
 import (
 	"context"
 	"errors"
-	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -23,35 +22,76 @@ func (c *client) produce(ctx context.Context, r kgo.Record) error {
 }
 
 func (c *client) produceAndWait(ctx context.Context, r kgo.Record) error {
-	stored, _ := c.topicLocks.LoadOrStore(r.Topic, new(sync.RWMutex))
-	lock := stored.(*sync.RWMutex)
-	send := func() error {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		attempt := r // the client writes to it
-		return c.ProduceSync(ctx, &attempt).FirstErr()
-	}
+	topic := c.producedTopic(r.Topic)
+	topic.senders.Add(1)
+	defer topic.senders.Add(-1)
 
-	lock.RLock()
-	err := send()
-	lock.RUnlock()
-	if !isTooLarge(err) && !errors.Is(err, kerr.UnknownTopicID) {
+	topic.sending.RLock()
+	confirmed, err := c.send(ctx, topic, r)
+	topic.sending.RUnlock()
+	if !isTooLarge(err) && !errors.Is(err, kerr.UnknownTopicID) && !errors.Is(err, errOldOffset) {
 		return err
 	}
 
 	// If a batch is too large, all its records fail, and those behind it. So try this one alone.
-	lock.Lock()
-	defer lock.Unlock()
-	err = send()
+	topic.sending.Lock()
+	defer topic.sending.Unlock()
+	if errors.Is(err, errOldOffset) {
+		c.correctEnd(ctx, topic, confirmed)
+	}
+	err = c.sendUntilStored(ctx, topic, r)
 	if errors.Is(err, kerr.UnknownTopicID) {
-		// The topic was created again, and the client refuses it until it is purged. That must
-		// happen only once: it resets sequence numbers, so the broker would take the next records
-		// for repetitions of those that were written since the first purge.
-		c.PurgeTopicsFromProducing(r.Topic)
-		err = send()
+		c.purge(ctx, topic, r.Topic)
+		err = c.sendUntilStored(ctx, topic, r)
 	}
 	return err
+}
+
+var errOldOffset = errors.New("kafka: the broker has confirmed the record with the offset of an older one")
+
+// send sends a record once. It returns the record with its partition and offset, also with errOldOffset.
+func (c *client) send(ctx context.Context, topic *producedTopic, r kgo.Record) (*kgo.Record, error) {
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	before := topic.loadEnds()
+	if err := c.ProduceSync(ctx, &r).FirstErr(); err != nil {
+		return nil, err
+	}
+	hasSequence := r.ProducerID >= 0
+	if hasSequence && !topic.accept(&r, before) {
+		return &r, errOldOffset
+	}
+	return &r, nil
+}
+
+// sendUntilStored sends a record until a confirmation counts: see confirm.go. The caller holds topic.sending.
+func (c *client) sendUntilStored(ctx context.Context, topic *producedTopic, r kgo.Record) error {
+	doubted := map[int32][]int64{} // offsets by partition, which can change for a record without a key
+	for {
+		confirmed, err := c.send(ctx, topic, r)
+		if !errors.Is(err, errOldOffset) {
+			return err
+		}
+		if earlier := doubted[confirmed.Partition]; len(earlier) == rememberedBatches { // no old batch is left to match
+			topic.trust(confirmed, earlier[0])
+			return nil
+		}
+		doubted[confirmed.Partition] = append(doubted[confirmed.Partition], confirmed.Offset)
+		c.correctEnd(ctx, topic, confirmed)
+	}
+}
+
+// purge makes the client accept a topic that was created again. The caller holds topic.sending.
+func (c *client) purge(ctx context.Context, topic *producedTopic, name string) {
+	c.PurgeTopicsFromProducing(name)
+	if topic.senders.Load() > 1 {
+		// The client has failed the records of the others, but a request with them may still be on its way. So the end
+		// of a partition can be trusted only after it has answered a later request.
+		topic.storeEnds(logEnds{others: unknownEnd})
+		return
+	}
+	topic.storeEnds(c.readEnds(ctx, name))
 }
 
 func isTooLarge(err error) bool {

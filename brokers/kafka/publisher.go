@@ -24,11 +24,12 @@ type Options struct {
 // payload is an empty value, never a tombstone. The record's key is the key of a message, or the owner of an effect, so those
 // with the same one keep their order within a topic.
 //
-//   - Publish returns nil when all in-sync replicas have the record. After a crash or a timeout it can be written
-//     again, with the same [HeaderID].
+//   - Publish returns nil when all in-sync replicas have the record. After a crash, a timeout or a purge of
+//     its topic it can be written again, with the same [HeaderID].
 //   - A publication is parked only if its topic's name is invalid, or if it is larger than the client or the topic
 //     allows. Everything else is retried, for example if the broker is away or the topic doesn't exist yet.
-//   - A topic that is deleted and created again is found again.
+//   - A topic that is deleted and created again is found again. A broker can then confirm a record without storing it,
+//     most of all before Kafka 4.1. Publish sees that by the offset, and sends the record again.
 //
 // The defaults of the client are safe. With RequiredAcks other than AllISRAcks, a TransactionalID, ManualFlushing,
 // DefaultProduceTopicAlways, or a RecordPartitioner that ignores keys, Publish sends nothing and returns a

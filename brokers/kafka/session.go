@@ -19,8 +19,9 @@ type session struct {
 	log    *slog.Logger
 
 	moved          chan struct{}      // has an element if an offset may be due for a commit
-	stopBackground context.CancelFunc // ends the committer and the watcher
+	stopBackground context.CancelFunc // ends the committer and the watchers
 	committer      sync.WaitGroup
+	committing     sync.Mutex // is held from the choice of offsets until they are committed, so that none goes back
 
 	mu         sync.Mutex
 	partitions map[partitionID]*partition
@@ -39,6 +40,7 @@ func startSession(c *client, log *slog.Logger) *session {
 	}
 	s.committer.Go(func() { s.keepCommitting(ctx) })
 	go s.watchBrokers(ctx) // stop does not wait for it: a ping can hang, and the last commit must not
+	go s.watchMarkers(ctx)
 	return s
 }
 
@@ -54,7 +56,7 @@ func (s *session) next(ctx context.Context) (*entry, error) {
 		}
 		polling, wake := context.WithCancel(ctx)
 		if s.preparePoll(wake) {
-			s.poll(polling)
+			s.poll(ctx, polling)
 		}
 		wake()
 	}
@@ -194,6 +196,9 @@ func (s *session) stop(ctx context.Context) error {
 	s.stopBackground()
 	s.committer.Wait()
 	err := s.commitAtEnd(ctx)
+	if err == nil {
+		s.commitPastMarkers(ctx, s.settledOffsets(), s.client.lastSearchTime(ctx))
+	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -41,7 +41,8 @@ type SourceOptions struct {
 //     acknowledgments are not confirmed. After a crash or a rebalance, records that were finished can come again.
 //   - A record that is given back waits in the source, and so do the later ones of its key. A partition is paused while
 //     4 MiB of it wait, or its share of 64 MiB.
-//   - A topic that is deleted and created again is read from its start.
+//   - A topic that is deleted and created again is read from its start. So is a partition whose broker has lost the end
+//     of its log and can't say from where, if the client would resume by timestamp as it does by default.
 //
 // The client needs ConsumerGroup, ConsumeTopics, DisableAutoCommit and FetchIsolationLevel(ReadCommitted). It must not start or
 // reset at the end of a partition, and for dead letters it must wait for all in-sync replicas. Otherwise Receive takes no
@@ -51,7 +52,9 @@ type SourceOptions struct {
 // ConsumeStartOffset(NewOffset().AtStart()) and ConsumeResetOffset(NoResetOffset()). Then, and if the client is closed, the error
 // of Receive matches [countersign.ErrClosed].
 //
-// When its consumer stops, the source commits and gives its partitions to the rest of the group. The client stays yours to close.
+// When its consumer stops, the source commits and gives its partitions to the rest of the group. The client stays yours to close,
+// and can serve another source. Only a client with both ConsumeRegex and ServerSideBalancer can't give up its partitions without
+// leaving the group for good. It does that if no source has taken it within five seconds.
 func Source(client *kgo.Client, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil

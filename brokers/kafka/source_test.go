@@ -21,7 +21,6 @@ import (
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -269,7 +268,7 @@ func TestTransactionsLeaveGaps(t *testing.T) {
 		last := receive(t, s, "b")
 		o.awaitCommitted(4)
 		acknowledge(t, last)
-		o.awaitCommitted(5)
+		await(t, "the commit", func() bool { return o.committed() >= 5 })
 		flush(t, s)
 
 		s = o.source(kgo.KeepControlRecords())
@@ -303,19 +302,14 @@ func TestCompactedTopicWithTombstone(t *testing.T) {
 func TestRetentionRemovesUnreadRecords(t *testing.T) {
 	onBoth(t, func(t *testing.T, c *cluster) {
 		o := c.topic(t, 1)
-		deleteBefore := func(offset int64) {
-			var offsets kadm.Offsets
-			offsets.AddOffset(o.name, 0, offset, -1)
-			require.NoError(t, must(o.admin.DeleteRecords(t.Context(), offsets)).Error())
-		}
 		o.produce(record("", "before the group"), record("", "a"))
-		deleteBefore(1)
+		o.deleteBefore(1)
 		s := o.source()
 		acknowledge(t, receive(t, s, "a"))
 		flush(t, s)
 		assert.Empty(t, o.log.String())
 		o.produce(record("", "gone"), record("", "gone"), record("", "b"))
-		deleteBefore(4)
+		o.deleteBefore(4)
 
 		strict := o.source(kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
 		_, err := tryReceive(t, strict, patience)

@@ -144,6 +144,9 @@ func TestSuite(t *testing.T) {
 		if c.fake != nil {
 			h = brokertest.Harness{Broker: "kfake", Client: "franz-go with short times", Parallel: true}
 		}
+		if c.isOld {
+			h = brokertest.Harness{Broker: "Kafka 3, one node", Client: "franz-go with short times", Parallel: true}
+		}
 		h.New = func(t *testing.T) brokertest.Queue {
 			return c.topic(t, 1, "max.message.bytes", strconv.Itoa(maxBytes)).queue()
 		}

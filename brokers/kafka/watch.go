@@ -14,10 +14,14 @@ const (
 	pingTimeout       = 30 * time.Second
 )
 
+// watchPause is the time between two checks of what the client does not report by itself.
+func (c *client) watchPause() time.Duration {
+	return max(heartbeatsPerPing*option[time.Duration](c, kgo.HeartbeatInterval), time.Second)
+}
+
 // watchBrokers warns for as long as no broker answers, until ctx ends. The client retries in silence, so
 // a wrong address or an outage would look like an empty topic.
 func (s *session) watchBrokers(ctx context.Context) {
-	pause := max(heartbeatsPerPing*option[time.Duration](s.client, kgo.HeartbeatInterval), time.Second)
 	for ctx.Err() == nil {
 		pinging, cancel := context.WithTimeout(ctx, pingTimeout)
 		err := s.client.Ping(pinging)
@@ -25,6 +29,6 @@ func (s *session) watchBrokers(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			s.log.WarnContext(ctx, "kafka: no broker answers", "error", err)
 		}
-		_ = runner.Sleep(ctx, pause)
+		_ = runner.Sleep(ctx, s.client.watchPause())
 	}
 }

@@ -13,6 +13,8 @@ import (
 var (
 	// Kafka's address is host:port.
 	Kafka = Kind{"kafka", "COUNTERSIGN_TEST_KAFKA_ADDRESS", "COUNTERSIGN_TEST_KAFKA_CONTROL"}
+	// Kafka3 is a Kafka of version 3, whose requests name a topic where later ones have its id.
+	Kafka3 = Kind{"kafka3", "COUNTERSIGN_TEST_KAFKA3_ADDRESS", "COUNTERSIGN_TEST_KAFKA3_CONTROL"}
 	// RabbitMQ's address is an amqp URL.
 	RabbitMQ = Kind{"rabbitmq", "COUNTERSIGN_TEST_RABBITMQ_URL", "COUNTERSIGN_TEST_RABBITMQ_CONTROL"}
 	// SQS is the imitation ElasticMQ. Its address is an http URL.

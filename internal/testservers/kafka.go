@@ -13,13 +13,29 @@ import (
 	"syscall"
 )
 
+const kafkaClusterID = "Y291bnRlcnNpZ24tdGVzdA"
+
+// A kafkaVersion is a release of Kafka that the tests run on.
+type kafkaVersion string
+
 const (
-	kafkaVersion   = "4.4.0"
-	kafkaImage     = "apache/kafka:" + kafkaVersion
-	kafkaClusterID = "Y291bnRlcnNpZ24tdGVzdA"
+	kafka4 kafkaVersion = "4.4.0"
+	kafka3 kafkaVersion = "3.9.1"
 )
 
-var kafkaPackage = javaPackage{group: "org.apache.kafka", name: "kafka_2.13", version: kafkaVersion}
+func (v kafkaVersion) image() string { return "apache/kafka:" + string(v) }
+
+func (v kafkaVersion) javaPackage() javaPackage {
+	return javaPackage{group: "org.apache.kafka", name: "kafka_2.13", version: string(v)}
+}
+
+// sources returns the ways to download this version.
+func (v kafkaVersion) sources() []source {
+	return []source{
+		{name: "a Docker engine that can run " + v.image(), start: v.startContainer, installs: true},
+		{name: needsMaven + v.javaPackage().String(), start: v.startFromMaven, installs: true},
+	}
+}
 
 // kafkaSettings returns the settings of a cluster with one node that listens on the host. Topics
 // keep Kafka's defaults. The other settings only shorten waits.
@@ -65,8 +81,8 @@ func startKafka(ctx context.Context) (*server, error) {
 	return nil, fmt.Errorf("kafka-storage and kafka-server-start: %w", errAbsent)
 }
 
-func startMavenKafka(ctx context.Context) (*server, error) {
-	java, err := javaCommand(ctx, kafkaPackage)
+func (v kafkaVersion) startFromMaven(ctx context.Context) (*server, error) {
+	java, err := javaCommand(ctx, v.javaPackage())
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +115,7 @@ func startKafkaWith(ctx context.Context, storage, start []string) (*server, erro
 	})
 }
 
-func startKafkaContainer(ctx context.Context) (*server, error) {
+func (v kafkaVersion) startContainer(ctx context.Context) (*server, error) {
 	if err := checkDocker(ctx); err != nil {
 		return nil, err
 	}
@@ -110,7 +126,7 @@ func startKafkaContainer(ctx context.Context) (*server, error) {
 			name, value, _ := strings.Cut(setting, "=")
 			arguments = append(arguments, "--env", "KAFKA_"+strings.ToUpper(strings.ReplaceAll(name, ".", "_"))+"="+value)
 		}
-		return startServer(ctx, kafkaServer(&container{arguments: append(arguments, kafkaImage)}, port))
+		return startServer(ctx, kafkaServer(&container{arguments: append(arguments, v.image())}, port))
 	})
 }
 

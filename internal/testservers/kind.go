@@ -58,12 +58,9 @@ var kinds = []kind{
 var brokerKinds = []kind{
 	{
 		name: "kafka", variable: "COUNTERSIGN_TEST_KAFKA_ADDRESS", control: "COUNTERSIGN_TEST_KAFKA_CONTROL",
-		sources: []source{
-			{name: "kafka-storage and kafka-server-start in PATH", start: startKafka},
-			{name: "a Docker engine that can run " + kafkaImage, start: startKafkaContainer, installs: true},
-			{name: needsMaven + kafkaPackage.String(), start: startMavenKafka, installs: true},
-		},
+		sources: append([]source{{name: "kafka-storage and kafka-server-start in PATH", start: startKafka}}, kafka4.sources()...),
 	},
+	{name: "kafka3", variable: "COUNTERSIGN_TEST_KAFKA3_ADDRESS", control: "COUNTERSIGN_TEST_KAFKA3_CONTROL", sources: kafka3.sources()},
 	{
 		name: "rabbitmq", variable: "COUNTERSIGN_TEST_RABBITMQ_URL", control: "COUNTERSIGN_TEST_RABBITMQ_CONTROL",
 		sources: []source{

@@ -10,7 +10,7 @@
 // With -clusters, it starts no server by itself. Tests start the nodes of their clusters
 // through package internal/testing/clusters.
 //
-// With -brokers, it starts Kafka, RabbitMQ, ElasticMQ and Postgres.
+// With -brokers, it starts Kafka 4 and 3, RabbitMQ, ElasticMQ and Postgres.
 //
 // With -postgres 14, each Postgres has that major version, and no shared MongoDB is started.
 package main
