@@ -64,8 +64,9 @@ var (
 // text as its name, Open takes that file.
 //
 // If this process opens the file with another SQLite driver too, use [New]: two copies of SQLite
-// don't see each other's locks, and lose commits. Open logs a warning to [log/slog.Default] if such
-// a driver is registered.
+// don't see each other's locks, and lose commits. On Linux, Open returns a [*countersign.MalformedError]
+// if such a driver has the file open. If one opens it later, writes get that error as soon as the
+// store notices. On every system, Open logs a warning to [log/slog.Default] if such a driver is registered.
 //
 // The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a

@@ -53,6 +53,7 @@ var withoutRace = map[string]string{
 	"examples/bbolt":                          allTests,
 	"internal/testing/differential":           "^Test(StoresHoldTheSame|MongoErasesManyRecords|BadExportsAreCheap)$",
 	"internal/testing/simulation":             "^Test(Simulation|PlantedFaultsAreFound|MissingGuardsAreFound)$",
+	"internal/testing/sqlitedrivers/beside":   allTests,
 	"internal/testing/sqlitedrivers/glebarez": allTests,
 	"internal/testing/sqlitedrivers/mattn":    allTests,
 	"internal/testing/sqlitedrivers/ncruces":  allTests,

@@ -61,19 +61,22 @@ func checkDriver(ctx context.Context, s *connSession) error {
 // checkRegisteredDrivers is for those who open a file by its path. Whether another driver will use the
 // same file is not known, so that is only a warning.
 func checkRegisteredDrivers(ctx context.Context) error {
-	names := sql.Drivers()
-	if !slices.Contains(names, driverName) {
+	if !slices.Contains(sql.Drivers(), driverName) {
 		return &countersign.MalformedError{Field: "SQLite driver", Reason: `"sqlite" is not registered: pass your *sql.DB to New, or use package store/sqlite`}
 	}
-	others := slices.DeleteFunc(names, func(name string) bool {
-		lower := strings.ToLower(name)
-		return name == driverName || !strings.Contains(lower, "sqlite") && !strings.Contains(lower, "libsql")
-	})
-	if len(others) > 0 {
+	if others := otherDrivers(); len(others) > 0 {
 		slog.WarnContext(ctx, "countersign: another SQLite driver is registered. If this process opens the same file with it, commits get lost, "+
 			"because two copies of SQLite don't see each other's locks. Instead of Open, pass your *sql.DB to sqlite.New or sqlitedb.New.", "drivers", others)
 	}
 	return nil
+}
+
+// otherDrivers returns the registered drivers, besides the one that Open uses, whose names suggest SQLite.
+func otherDrivers() []string {
+	return slices.DeleteFunc(sql.Drivers(), func(name string) bool {
+		lower := strings.ToLower(name)
+		return name == driverName || !strings.Contains(lower, "sqlite") && !strings.Contains(lower, "libsql")
+	})
 }
 
 // extendedCode returns SQLite's extended result code of an error or of one that it wraps, or 0.

@@ -121,7 +121,7 @@ func (w *writer) beginSQL(ctx context.Context, lock string) (*sql.Tx, error) {
 	if _, err := w.session(ctx); err != nil {
 		return nil, wrap(err, w.busy)
 	}
-	if err := w.files.check(); err != nil {
+	if err := w.checkFiles(); err != nil {
 		return nil, err
 	}
 	var tx *sql.Tx

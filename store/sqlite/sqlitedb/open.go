@@ -107,8 +107,9 @@ var (
 // glebarez'. Without one, the error is a [*countersign.MalformedError].
 //
 // If this process opens the file with another SQLite driver too, use [New]: two copies of SQLite
-// don't see each other's locks, and lose commits. Open logs a warning to [log/slog.Default] if such
-// a driver is registered.
+// don't see each other's locks, and lose commits. On Linux, Open returns a [*countersign.MalformedError]
+// if such a driver has the file open. If one opens it later, writes get that error as soon as the
+// store notices. On every system, Open logs a warning to [log/slog.Default] if such a driver is registered.
 //
 // The errors are [*store.UnusableError] if the file can't be opened, is damaged or is not a
 // database; [*store.ReadOnlyError]; [*store.BusyError]; [*store.SchemaVersionError] if a
@@ -147,7 +148,12 @@ func open(ctx context.Context, name sqlitename.Name, options Options) (*Store, e
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
+	watch, err := checkOtherCopies(ctx, db, path)
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
 	s := newStore(db, options)
+	s.writer.otherCopies = watch
 	s.ownsDB = true
 	s.readOnly = name.IsReadOnly
 	if s.readOnly {

@@ -26,6 +26,8 @@ type writer struct {
 	path  string // of the file, if the store was given one
 	files *files
 
+	otherCopies *copyWatch // or nil
+
 	guard       guard
 	removeHooks func() // nil until the connection has the guard as its hooks
 	isGuarded   bool   // the hooks were seen to work
@@ -116,7 +118,7 @@ func (w *writer) begin(ctx context.Context) error {
 	if err != nil {
 		return wrap(err, time.Since(started))
 	}
-	if err := w.files.check(); err != nil {
+	if err := w.checkFiles(); err != nil {
 		return err
 	}
 	err = w.awaitLock(ctx, func() error {
@@ -126,6 +128,14 @@ func (w *writer) begin(ctx context.Context) error {
 		w.rollback() // whatever state it is in: the next begin starts clean
 	}
 	return wrap(err, time.Since(started))
+}
+
+// checkFiles is called before each transaction. It fails if a commit could get lost.
+func (w *writer) checkFiles() error {
+	if err := w.files.check(); err != nil {
+		return err
+	}
+	return w.otherCopies.check()
 }
 
 // rollback ends the transaction. A connection on which that fails is dropped.

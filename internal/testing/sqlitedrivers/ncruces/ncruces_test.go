@@ -29,3 +29,5 @@ func TestOpenWarnsBesideAnotherDriver(t *testing.T) {
 	require.NoError(t, s.Close())
 	assert.Regexp(t, `WARN .*sqlite\.New.*drivers=\[sqlite3\]`, logged.String())
 }
+
+func TestOpenBesideThisDriver(t *testing.T) { sqlitesuite.RunBeside(t, "sqlite3") }
