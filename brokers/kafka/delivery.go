@@ -26,6 +26,9 @@ func (s *source) message(e *entry) ack.Message {
 	})
 	m.ID = e.partition.id.position(r.Offset)
 	m.ReceiveCount = e.deliveries
+	// ExpiresAt stays zero. Retention deletes whole segments, long after a record's own time or never, and a failing record
+	// waits in this process. For the case of a crash, the consumer keeps its body in the store meanwhile.
+	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
 	if r.Timestamp.UnixMilli() > 0 { // -1 means that the record has none
 		m.PublishedAt = r.Timestamp
 	}
@@ -48,12 +51,23 @@ type delivery struct {
 	session    *session
 	entry      *entry
 	message    ack.Message
-	deadLetter string // empty if rejected records are dropped
+	deadLetter string // empty if rejected records are not copied
 
 	isAnswered atomic.Bool // a second answer must not touch the entry, which may be delivered again
 }
 
 func (d *delivery) Message() ack.Message { return d.message }
+
+var _ ack.EnvelopeDelivery = (*delivery)(nil)
+
+func (d *delivery) Envelope() ack.Envelope {
+	r := d.entry.record
+	e := ack.Envelope{Subject: r.Topic, RoutingKey: r.Key, Body: r.Value}
+	for _, h := range r.Headers {
+		e.Headers = append(e.Headers, ack.Header{Name: h.Key, Value: h.Value})
+	}
+	return e
+}
 
 func (d *delivery) Ack(context.Context) (bool, error) {
 	if !d.isAnswered.Swap(true) {

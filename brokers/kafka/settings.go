@@ -29,8 +29,9 @@ func (p *problems) addIf(found bool, setting, reason string) {
 	}
 }
 
-// checkSource refuses options and settings of the client with which a source could lose a message.
-func checkSource(c *client, o SourceOptions) error {
+// checkSource refuses options and settings of the client with which a source could lose a message. hasStore says
+// that its consumer keeps the bodies of rejected records.
+func checkSource(c *client, o SourceOptions, hasStore bool) error {
 	var p problems
 	p.addIf(option[string](c, kgo.ConsumerGroup) == "", "client's kgo.ConsumerGroup", "is not set, so no offset can be committed")
 	p.addIf(!option[bool](c, kgo.DisableAutoCommit), "client's kgo.DisableAutoCommit",
@@ -50,7 +51,7 @@ func checkSource(c *client, o SourceOptions) error {
 		p.addIf(slices.Contains(topics, o.DeadLetter) || c.matches(o.DeadLetter), deadLetterOption,
 			"is a topic that the client consumes, so a rejected record would come again for ever")
 		p = append(p, checkProducer(c))
-	case !o.DropRejected:
+	case !o.DropRejected && !hasStore:
 		p = append(p, broker.NoDeadLetter(module))
 	}
 	return errors.Join(p...)

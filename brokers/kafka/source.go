@@ -12,7 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// SourceOptions are the options of [Source]. Set DeadLetter or DropRejected.
+// SourceOptions are the options of [Source]. If neither DeadLetter nor DropRejected is set, [ack.Once] and gates keep a rejected
+// record as a dead letter in their store. A loop of your own around Receive needs one of the two.
 type SourceOptions struct {
 	// DeadLetter is the topic for rejected records. They keep their key, value and headers, and get [HeaderID], [HeaderReason] and
 	// [HeaderOrigin] if there is room. The topic must exist, and must not be compacted. While it refuses a record, that record
@@ -105,7 +106,7 @@ func (s *source) start(ctx context.Context) (*session, error) {
 	if s.session != nil {
 		return s.session, nil
 	}
-	if err := checkSource(s.client, s.o); err != nil {
+	if err := checkSource(s.client, s.o, broker.HasStore(ctx)); err != nil {
 		return nil, err
 	}
 	if s.o.DeadLetter != "" {
@@ -135,7 +136,7 @@ func (s *source) Flush(ctx context.Context) error {
 	if session != nil {
 		return errors.Join(session.stop(ctx), s.client.release(ctx, true))
 	}
-	if checkSource(s.client, s.o) != nil {
+	if checkSource(s.client, s.o, true) != nil {
 		return nil // the client may be meant for something else
 	}
 	return s.client.release(ctx, false) // it has joined its group by itself
