@@ -23,7 +23,8 @@ var usedByExamples = map[release.Commit][]string{
 	release.Second: {"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go"},
 	release.Third: {
 		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
-		"brokers/pubsub/harness_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
+		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
+		"integrations/gorm/database_test.go",
 	},
 }
 
