@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 func (r *run) remove(b *batch) {
@@ -166,12 +167,12 @@ func (h *hold) await() error {
 		return nil
 	default:
 	}
-	timer := time.NewTimer(watchInterval)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(watchInterval)
+	defer stopTimer()
 	select {
 	case b := <-h.ended:
 		h.finish(b)
-	case <-timer.C:
+	case <-due:
 		h.watch()
 	case <-h.ctx.Done():
 		return context.Cause(h.ctx)

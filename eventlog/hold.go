@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -261,11 +262,10 @@ func (h *hold) idle() error {
 		cancel()
 		<-woken
 	}()
-	watch := time.NewTicker(watchInterval)
-	defer watch.Stop()
+	watch := timer.After(watchInterval)
 	for len(h.pending) == 0 {
 		if len(h.running) == 0 {
-			watch.Stop()
+			watch = nil
 		}
 		select {
 		case b := <-h.ended:
@@ -277,7 +277,8 @@ func (h *hold) idle() error {
 			if err := h.save(false); err != nil {
 				return err
 			}
-		case <-watch.C:
+		case <-watch:
+			watch = timer.After(watchInterval)
 			h.watch()
 		case <-woken:
 			if ctx.Err() == nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -119,11 +120,11 @@ func (m *Monitor) Status(ctx context.Context) (Status, error) {
 	reading := m.reading
 	m.mu.Unlock()
 	if reading != nil {
-		timer := time.NewTimer(longestWait)
-		defer timer.Stop()
+		due, stopTimer := timer.Start(longestWait)
+		defer stopTimer()
 		select {
 		case <-reading:
-		case <-timer.C:
+		case <-due:
 		case <-ctx.Done():
 		}
 	}

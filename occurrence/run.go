@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -73,7 +74,7 @@ func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
 
 // claimSome claims as many occurrences as there is room for, and starts their handlers.
 func (r *run) claimSome(ctx context.Context) (found bool, err error) {
-	var gathered <-chan time.Time
+	var gathered <-chan struct{}
 	for few := r.o.Concurrency / 4; ; {
 		r.mu.Lock()
 		r.claim.Max = min(r.o.Concurrency-r.handling, mostSettled+r.o.Concurrency-len(r.tasks))
@@ -82,7 +83,7 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 			break
 		}
 		if r.claim.Max > 0 && gathered == nil {
-			gathered = time.After(gathering)
+			gathered = timer.After(gathering)
 		}
 		select {
 		case <-r.freed:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -70,11 +71,11 @@ func (t *ticker) Warn(schedule, lastError string) {
 // wait waits until the next tick, or until a schedule has changed.
 func (t *ticker) wait(ctx context.Context, next time.Duration) {
 	defer t.stopListening()
-	timer := time.NewTimer(next)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(next)
+	defer stopTimer()
 	_ = runner.Sleep(ctx, min(next, changePause))
 	select {
-	case <-timer.C:
+	case <-due:
 	case <-t.changed:
 	case <-ctx.Done():
 	}

@@ -3,6 +3,8 @@ package occurrence
 import (
 	"context"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // stop waits for the handlers, and then ends their contexts.
@@ -49,8 +51,8 @@ func (r *run) expire() {
 
 // wait reports whether all tasks are settled in time.
 func (r *run) wait(most time.Duration) bool {
-	timer := time.NewTimer(most)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(most)
+	defer stopTimer()
 	for {
 		r.mu.Lock()
 		var next *task
@@ -64,7 +66,7 @@ func (r *run) wait(most time.Duration) bool {
 		}
 		select {
 		case <-next.done:
-		case <-timer.C:
+		case <-due:
 			return false
 		}
 	}

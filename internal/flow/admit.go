@@ -53,7 +53,7 @@ func (a *Attempt) Admit(ctx context.Context, inDoubt func(call Step) error) erro
 		case isGraceOver:
 			return a.Halt(ctx, Halt{Err: inDoubt(doubt), Reason: Blocked})
 		case graceEnds == nil:
-			graceEnds, _ = timer.After(grace)
+			graceEnds = timer.After(grace)
 		}
 		select {
 		case <-changed:

@@ -60,12 +60,12 @@ func (a *Attempt) FindRunning() string {
 	if running == 0 {
 		return ""
 	}
-	over, stop := timer.After(grace)
+	over, stop := timer.Start(grace)
 	defer stop()
 	return a.awaitSteps(over)
 }
 
-// awaitSteps waits until no step runs, or until over is closed. Then it returns the name of a running step.
+// awaitSteps waits until no step runs, or until over gets a value. Then it returns the name of a running step.
 func (a *Attempt) awaitSteps(over <-chan struct{}) (running string) {
 	for {
 		a.mu.Lock()

@@ -3,6 +3,8 @@ package jobhost
 import (
 	"context"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // cancelPoll is how often a worker looks for cancelled jobs without a notice, at most. It does not
@@ -28,7 +30,7 @@ func (w Watcher) Listen(ctx context.Context) (watch func()) {
 	woken, leave := w.Source.Listen()
 	return func() {
 		defer func() { leave() }()
-		var poll <-chan time.Time // nil while no handler runs
+		var poll <-chan struct{} // nil while no handler runs
 		for {
 			started := w.Started
 			if poll != nil {
@@ -51,7 +53,7 @@ func (w Watcher) Listen(ctx context.Context) (watch func()) {
 			}
 			poll = nil
 			if w.HasHandlerOfAge(0) {
-				poll = time.After(pause)
+				poll = timer.After(pause)
 			}
 		}
 	}

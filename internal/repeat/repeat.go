@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // Pauses before a request is sent again.
@@ -43,10 +44,10 @@ func WhileUnknown[R any](ctx context.Context, times int, send func() (R, error))
 }
 
 func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(d)
+	defer stopTimer()
 	select {
-	case <-timer.C:
+	case <-due:
 		return true
 	case <-ctx.Done():
 		return false

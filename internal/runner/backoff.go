@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // A Backoff is a pause that grows with each failure. The zero Backoff begins with the shortest.
@@ -24,10 +25,10 @@ func (b *Backoff) Reset() { b.pause = 0 }
 
 // Sleep waits for a time, or until the context ends: then it returns the context's error.
 func Sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(d)
+	defer stopTimer()
 	select {
-	case <-timer.C:
+	case <-due:
 		return nil
 	case <-ctx.Done():
 		return countersign.ContextError(ctx)

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // Terms are the terms of a [Lease].
@@ -35,9 +37,9 @@ type Lease struct {
 	mu      sync.Mutex
 	asked   time.Time     // when the request was sent that the store has granted last
 	renewed chan struct{} // closed by the next renewal
-	expiry  *time.Timer
-	renewal *time.Timer // the next one
-	err     error       // of the last Renew
+	expiry  *timer.Timer
+	renewal *timer.Timer // the next one
+	err     error        // of the last Renew
 }
 
 // Hold keeps a lease that the store has granted, and renews it until [Lease.Close] or until ctx
@@ -48,8 +50,8 @@ func Hold(ctx context.Context, asked time.Time, terms Terms) (context.Context, *
 	l := &Lease{terms: terms, end: end, ended: make(chan struct{}), held: held, busy: make(chan struct{}, 1), asked: asked, renewed: make(chan struct{})}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.expiry = time.AfterFunc(l.left(), l.expire)
-	l.renewal = time.AfterFunc(l.untilRenewal(), l.keep)
+	l.expiry = timer.AfterFunc(l.left(), l.expire)
+	l.renewal = timer.AfterFunc(l.untilRenewal(), l.keep)
 	return held, l
 }
 

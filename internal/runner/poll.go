@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // IsFinal reports whether repeating a request can't help: it was refused, or the store is closed.
@@ -43,7 +44,7 @@ func Poll(ctx context.Context, step func(ctx context.Context) (progressed bool, 
 // ctx, and ends a grace period later, or when it is cancelled.
 func WithGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
 	draining, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
+	stop := context.AfterFunc(ctx, func() { timer.AfterFunc(grace, cancel) })
 	return draining, func() {
 		stop()
 		cancel()

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -93,7 +95,7 @@ func (s *Stall) AwaitRenewals(ctx context.Context) {
 	}
 	select {
 	case <-caughtUp:
-	case <-time.After(time.Until(deadline)):
+	case <-timer.After(time.Until(deadline)):
 	case <-ctx.Done():
 	}
 }

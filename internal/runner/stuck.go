@@ -6,6 +6,8 @@ import (
 	"math"
 	"sync/atomic"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // ErrStuck says that a handler has not returned, although its context has ended some time ago. It still runs.
@@ -27,7 +29,7 @@ const (
 // instead. After that time giveUp is called once, in a goroutine of its own. stop does not wait for it.
 func Watchdog(ctx context.Context, limit, grace time.Duration, giveUp func()) (stop func()) {
 	var isOver atomic.Bool // the end of ctx can restart a timer that has fired or was stopped
-	overdue := time.AfterFunc(limit+Overtime, func() {
+	overdue := timer.AfterFunc(limit+Overtime, func() {
 		wasOver := isOver.Swap(true)
 		if !wasOver {
 			giveUp()

@@ -41,12 +41,19 @@ func (t *Timer) Reset(d time.Duration) {
 // Stop is like [time.Timer.Stop].
 func (t *Timer) Stop() bool { return t.timer.Stop() }
 
-// After returns a channel that is closed after d. If d is not positive, it is closed already. Call stop when you no longer wait.
-func After(d time.Duration) (due <-chan struct{}, stop func() bool) {
-	closed := make(chan struct{})
+// Start returns a channel that gets one value after d. If d is not positive, it has the value already. Call stop when you no
+// longer wait.
+func Start(d time.Duration) (due <-chan struct{}, stop func() bool) {
+	fired := make(chan struct{}, 1)
 	if d <= 0 {
-		close(closed)
-		return closed, func() bool { return false }
+		fired <- struct{}{}
+		return fired, func() bool { return false }
 	}
-	return closed, time.AfterFunc(d, func() { close(closed) }).Stop
+	return fired, time.AfterFunc(d, func() { fired <- struct{}{} }).Stop
+}
+
+// After is [Start] for a short time. Its timer can't be stopped, and stays in memory until it fires.
+func After(d time.Duration) <-chan struct{} {
+	due, _ := Start(d)
+	return due
 }

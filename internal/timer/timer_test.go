@@ -18,8 +18,7 @@ func TestDueTimersOfManyGoroutines(t *testing.T) {
 		for range 16 {
 			group.Go(func() {
 				for range 1000 {
-					due, _ := timer.After(0)
-					<-due
+					<-timer.After(0)
 					called := make(chan struct{})
 					again := timer.AfterFunc(0, func() { called <- struct{}{} })
 					<-called
@@ -37,8 +36,7 @@ func TestTimersWaitUnlessTheyAreStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		assert.True(t, timer.AfterFunc(time.Second, func() { t.Error("a stopped timer has fired") }).Stop())
-		due, _ := timer.After(time.Minute)
-		<-due
+		<-timer.After(time.Minute)
 		assert.Equal(t, time.Minute, time.Since(began))
 
 		called := make(chan struct{})

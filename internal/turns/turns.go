@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // Turns has a lock for each name. Callers get it in the order of their arrival. Names that nobody
@@ -37,14 +38,14 @@ func (t *Turns) Lock(ctx context.Context, name string, patience time.Duration) (
 		return unlock, nil
 	default:
 	}
-	timer := time.NewTimer(patience)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(patience)
+	defer stopTimer()
 	select {
 	case mine.held <- struct{}{}:
 		return unlock, nil
 	case <-ctx.Done():
 		err = countersign.ContextError(ctx)
-	case <-timer.C:
+	case <-due:
 		err = context.DeadlineExceeded
 	}
 	t.leave(name, mine)

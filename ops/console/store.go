@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
 )
@@ -69,10 +70,10 @@ func (s operatorStore) acts(ctx context.Context, after string, limit int) (audit
 func (s operatorStore) do(ctx context.Context, d ops.Decision, items ...ops.Item) (ops.Outcome, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	timer := time.AfterFunc(s.timeout, cancel)
-	defer timer.Stop()
+	timeout := timer.AfterFunc(s.timeout, cancel)
+	defer timeout.Stop()
 	d.Operator = s.operator.Name
-	outcome, err := ops.DoAll(ctx, s.db, d, items, func(ops.Outcome) { timer.Reset(s.timeout) })
+	outcome, err := ops.DoAll(ctx, s.db, d, items, func(ops.Outcome) { timeout.Reset(s.timeout) })
 	if !s.operator.MaySeePayloads {
 		for i := range outcome.Refused {
 			outcome.Refused[i].Error = ""

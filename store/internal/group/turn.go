@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -21,14 +22,14 @@ func (t Turn) Enter(ctx context.Context, busy time.Duration) error {
 		return nil
 	default:
 	}
-	timer := time.NewTimer(busy)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(busy)
+	defer stopTimer()
 	select {
 	case t <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-	case <-timer.C:
+	case <-due:
 		return &store.BusyError{Waited: busy}
 	}
 }

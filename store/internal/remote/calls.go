@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -88,12 +89,12 @@ func (c *Calls) Close() bool {
 // Wait waits after Close until no call is under way. After the limit the error is a
 // [*store.BusyError].
 func (c *Calls) Wait(limit time.Duration) error {
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(limit)
+	defer stopTimer()
 	select {
 	case <-c.idle:
 		return nil
-	case <-timer.C:
+	case <-due:
 		return &store.BusyError{Waited: limit}
 	}
 }
@@ -103,12 +104,12 @@ func (c *Calls) Wait(limit time.Duration) error {
 // context has no deadline: with one, some clients repeat what fails until then.
 func Patient(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	hangs := time.AfterFunc(limit, cancel)
+	hangs := timer.AfterFunc(limit, cancel)
 	stop := context.AfterFunc(ctx, func() {
-		timer := time.NewTimer(time.Second)
-		defer timer.Stop()
+		due, stopTimer := timer.Start(time.Second)
+		defer stopTimer()
 		select {
-		case <-timer.C:
+		case <-due:
 			cancel()
 		case <-late.Done(): // the server has answered
 		}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // A Teller sends notices to other processes, after the commits that they are about. While there are many commits, one notice is for all
@@ -54,7 +56,7 @@ func (l *Teller) run(open context.Context, calls *Calls, send func(ctx context.C
 		send(ctx, told)
 		cancel()
 		select {
-		case <-time.After(min(max(10*time.Since(started), shortestPause), longestPause)):
+		case <-timer.After(min(max(10*time.Since(started), shortestPause), longestPause)):
 		case <-open.Done():
 		}
 	}

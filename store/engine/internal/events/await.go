@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 )
 
@@ -48,11 +49,11 @@ func (e *Events) awaitOnce(ctx context.Context, req eventlog.AwaitEvents) (done 
 			pause = min(pause, 50*time.Millisecond)
 		}
 	}
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(pause)
+	defer stopTimer()
 	select {
 	case <-woken:
-	case <-timer.C:
+	case <-due:
 	case <-ctx.Done():
 	}
 	return false, store.CheckContext(ctx)

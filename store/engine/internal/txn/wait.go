@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -54,11 +55,11 @@ func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struc
 	if err != nil {
 		return err
 	}
-	timer := time.NewTimer(min(most, max(every, IdlePause)))
-	defer timer.Stop()
+	due, stopTimer := timer.Start(min(most, max(every, IdlePause)))
+	defer stopTimer()
 	select {
 	case <-woken:
-	case <-timer.C:
+	case <-due:
 	case <-ctx.Done():
 	}
 	return store.CheckContext(ctx)
