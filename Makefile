@@ -136,7 +136,7 @@ simulate: ## simulate SEEDS histories with faults (100000), or print the steps o
 
 .PHONY: prepare-release
 prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
-	@$(SERVERS) -- $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=7 HEAD)"
+	@$(SERVERS) -- $(SERVERS) -clusters -- $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=7 HEAD)"
 
 .PHONY: pin
 pin: ## make the nested modules require the pseudo-version of HEAD
@@ -213,7 +213,7 @@ lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod and compat
 	done
 
 .PHONY: compat
-compat: ## compare the API and the command with the release
+compat: ## compare the API and the command with the releases
 	@$(GO) -C internal/testing/compat run .
 
 $(BIN)/golangci-lint-$(GOLANGCI):
