@@ -188,6 +188,12 @@ func (c Contract) Validate() error {
 	addErrorIf(reproducible && c.OutputVersion == nil, "OutputVersion", "is missing: an older output could replace a newer one")
 	addErrorIf(reproducible && c.MaxInputAge <= 0, "MaxInputAge", "is missing")
 	addErrorIf(!reproducible && (c.OutputVersion != nil || c.MaxInputAge != 0), "OutputVersion", "and MaxInputAge are only for reproducible effects")
+	wrong = append(wrong, // negative ones are reported above
+		countersign.CheckRetentionPeriod("contract's Retention.Redelivery", max(retention.Redelivery, 0)),
+		countersign.CheckRetentionPeriod("contract's Retention.Evidence", max(retention.Evidence, 0)),
+		countersign.CheckRetentionPeriod("contract's Retention.ProviderWindow", max(retention.ProviderWindow, 0)),
+		countersign.CheckRetentionPeriod("contract's MaxInputAge", max(c.MaxInputAge, 0)),
+	)
 	return errors.Join(wrong...)
 }
 

@@ -293,6 +293,9 @@ func (r AdmitDelivery) Check() error {
 			return err
 		}
 	}
+	if err := countersign.CheckRetentionPeriod("time to keep the record", r.Terms.KeepFor); err != nil {
+		return err
+	}
 	switch t := r.Terms; {
 	case !slices.Contains([]Refusal{"", Malformed, Conflict, RetentionGap, Exhausted}, r.Refusal):
 		return &countersign.MalformedError{Field: "refusal", Reason: "is none of those that are listed"}
@@ -306,7 +309,7 @@ func (r AdmitDelivery) Check() error {
 		return &countersign.MalformedError{Field: "attempt", Reason: "needs an owner"}
 	case r.ReceiveCount < 0:
 		return &countersign.MalformedError{Field: "receive count", Reason: "is negative"}
-	case t.Lease <= 0, t.AttemptLimit < 0, t.ProviderWindow < 0, t.KeepFor < 0:
+	case t.Lease <= 0, t.AttemptLimit < 0, t.ProviderWindow < 0:
 		return &countersign.MalformedError{Field: "terms", Reason: "have a negative value, or no lease"}
 	case r.Steps != nil:
 		if err := (RecordEvidence{Key: r.Key, Owner: r.Owner, Steps: r.Steps}).Check(); err != nil {

@@ -80,6 +80,9 @@ func (o Options) prepare() (Options, error) {
 	if o.Concurrency < 0 || o.StopTimeout < 0 || o.ReconcileEvery < 0 || o.KeepRefusals < 0 || o.MaxExtension < 0 || o.AttemptLimit < 0 {
 		return o, &countersign.MalformedError{Field: "option", Reason: "is negative"}
 	}
+	if err := countersign.CheckRetentionPeriod("option KeepRefusals", o.KeepRefusals); err != nil {
+		return o, err
+	}
 	if err := countersign.CheckText("worker's id", o.ID, countersign.MaxIdentityBytes/2); err != nil {
 		return o, err
 	}

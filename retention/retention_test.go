@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/memory"
@@ -174,6 +175,8 @@ func TestTimesWithoutAUnitAreRefused(t *testing.T) {
 			require.ErrorIs(t, retention.Run(t.Context(), db, p, nil), countersign.ErrMalformed)
 		}
 	}
+	_, err := db.PruneOccurrences(t.Context(), occurrence.PruneOccurrences{Scope: countersign.DefaultScope(), State: occurrence.Completed, Age: 30})
+	require.ErrorIs(t, err, countersign.ErrMalformed)
 	assert.Equal(t, 1, count(t, db, 1))
 	for _, d := range []time.Duration{0, time.Nanosecond, time.Millisecond} {
 		assert.NoError(t, retention.Policy{Answers: d, Inbox: d, Jobs: d, Effects: d}.Check())

@@ -44,6 +44,9 @@ type prunedRecords struct {
 
 func prune(ctx context.Context, c *call) (bool, error) {
 	policy := retention.Policy{Answers: time.Duration(c.answers), Inbox: time.Duration(c.inbox), Jobs: time.Duration(c.jobs), Effects: time.Duration(c.effects)}
+	if err := policy.Check(); err != nil {
+		return false, err
+	}
 	if c.dryRun {
 		return false, c.printPolicy()
 	}
