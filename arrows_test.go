@@ -13,7 +13,7 @@ import (
 // import those on lower floors only.
 var floors = [][]string{
 	{"", "internal/timer", "internal/printable", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/handlertx", "internal/callstack", "internal/testing/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/stepsql"},
-	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/sqlitename", "internal/operator"},
+	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/sqlitename", "internal/operator", "internal/deadletter"},
 	{"internal/registration", "internal/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
