@@ -1,6 +1,7 @@
 package ack
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"sync/atomic"
@@ -219,7 +220,12 @@ func (r *receiver) tryHeld(ctx context.Context, h *heldDelivery) {
 	h.reason = ""
 	h.delay = h.ackWait // a try without any answer is repeated when the broker would have repeated it
 	h.tryBegan.Store(int64(time.Since(h.received)))
+	payload := h.message.Payload
+	if h.turn != nil { // it is needed again if the handler changes it and fails
+		h.message.Payload = bytes.Clone(payload)
+	}
 	r.try(ctx, h)
+	h.message.Payload = payload
 	h.tryBegan.Store(noTry)
 	if h.finished || h.isBlameless || !h.isExpiring() {
 		return

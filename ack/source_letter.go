@@ -94,7 +94,7 @@ func (r *receiver) retire(ctx context.Context, h *heldDelivery, why Refusal, rea
 
 	h.isSettled = true
 	err := callBroker(ctx, func(ctx context.Context) error {
-		if why == Exhausted && h.isLast { // a broker with dead letters of its own takes it now
+		if why == Exhausted && h.reachesBrokersQueue() {
 			return h.release(ctx, reason, 0)
 		}
 		return h.Reject(ctx, reason)
@@ -121,12 +121,16 @@ func (r *receiver) storeAfterAnswer(ctx context.Context, write func(ctx context.
 	}
 }
 
+// reachesBrokersQueue reports whether a broker with dead letters of its own takes the message if it is given back now. One that has
+// delivered it beyond its limit may never do so: Pub/Sub goes on for ever if it lacks a permission.
+func (h *heldDelivery) reachesBrokersQueue() bool {
+	return h.isLast && (h.limit <= 0 || h.Delivery.Message().ReceiveCount <= h.limit)
+}
+
 // keeper returns who keeps the body of the message if it is refused now.
 func (h *heldDelivery) keeper(why Refusal) Keeper {
-	// A message that has used up the broker's limit in this process is rejected before its last delivery. The broker's own
-	// dead-letter queue, on which its user may rely, does not get it then.
-	missesBrokersQueue := why == Exhausted && h.limit > 0 && !h.isLast
-	if h.message.Keeper == KeptByNobody && missesBrokersQueue {
+	// A user who drops rejected messages may rely on the broker's own dead letters for exhausted ones. A rejection bypasses those.
+	if h.message.Keeper == KeptByNobody && why == Exhausted && h.limit > 0 && !h.reachesBrokersQueue() {
 		return KeptByStore
 	}
 	return h.message.Keeper

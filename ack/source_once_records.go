@@ -1,6 +1,7 @@
 package ack
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -34,11 +35,10 @@ func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) st
 	}
 	// The broker also counts deliveries that have ended with a stop, a crash or a timeout. The message gets those attempts back
 	// while its last delivery is held. One that comes after the broker's limit has had them.
-	isBeyondLimit := h.Delivery.Message().ReceiveCount > h.limit
 	switch {
 	case attempts == 0: // another delivery has succeeded meanwhile
 		return ""
-	case h.isLast && (attempts >= h.limit || isBeyondLimit):
+	case h.isLast && (attempts >= h.limit || !h.reachesBrokersQueue()):
 		return "the handler has failed on the last delivery"
 	case h.turn != nil && h.limit > 0 && attempts >= h.limit: // the broker has not seen its attempts
 		return fmt.Sprintf("the handler has failed %d times, which is the broker's limit", attempts)
@@ -82,10 +82,18 @@ func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelive
 	if err != nil {
 		return err
 	}
-	id := identity(fmt.Sprintf("%s/%x", h.message.Key, sha256.Sum256(letter.Content.Body)))
-	key := once.Key{Handler: identity(c.name) + "/dead-letter", ID: id, PublishedNow: true}
+	// Operators search for the message's key. Further messages with that key get a hash of their body behind it.
+	key := once.Key{Handler: identity(c.name) + "/dead-letter", ID: identity(h.message.Key), PublishedNow: true}
 	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
-		return storeAsAnswer(ctx, tx, once.Record{Key: key, Answer: content})
+		first, err := tx.LockMessage(ctx, key)
+		if err != nil {
+			return err
+		}
+		record := once.Record{Key: key, Answer: content}
+		if first != nil && !bytes.Equal(first.Answer, content) {
+			record.ID = identity(fmt.Sprintf("%s/%x", key.ID, sha256.Sum256(letter.Content.Body)))
+		}
+		return storeAsAnswer(ctx, tx, record)
 	})
 }
 

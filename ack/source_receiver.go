@@ -24,6 +24,7 @@ type receiver struct {
 	subjectOf func(m Message) countersign.Subject // for the log
 
 	holdsAll bool          // handle gets each delivery as a *heldDelivery
+	keeper   Keeper        // of messages that name none
 	holdFor  time.Duration // see [Options].MaxExtension
 
 	// places has an element for each delivery that is being received, handled, or held for an outage.
@@ -55,6 +56,7 @@ func (r *receiver) run(ctx context.Context, s Source) error {
 	r.wanted, r.receiving, r.draining = ctx, receiving, draining
 	r.running = make(chan struct{}, r.options.Concurrency)
 	r.places = make(chan struct{}, r.options.Concurrency)
+	r.keeper = keeperOfReleased(s)
 	r.lines.byKey = map[string]*line{}
 
 	tasks := newTaskPool()
@@ -87,9 +89,10 @@ func (r *receiver) newHold(d Delivery, limit int, isBuffered bool, freePlace fun
 	m := d.Message()
 	canBeLost := limit != 0 || m.LastDelivery || !m.ExpiresAt.IsZero()
 	waitsForEver := isBuffered && m.Deadline.IsZero()
-	if !r.holdsAll && !canBeLost && !waitsForEver && m.OrderKey == "" {
+	if !r.holdsAll && !canBeLost && !waitsForEver && m.OrderKey == "" && r.keeper == KeptByStore {
 		return nil
 	}
+	m.Keeper = cmp.Or(m.Keeper, r.keeper)
 	h := newHeldDelivery(d, m, limit, r.holdFor, freePlace)
 	if m.OrderKey != "" {
 		h.turn = r.lines.join(m)
