@@ -43,7 +43,7 @@ type fakeMessage struct {
 }
 
 func fakeHarness(fault string, lease time.Duration) Harness {
-	return Harness{Lease: lease, Idle: time.Minute, Broker: "a queue in memory", New: func(*testing.T) Queue {
+	return Harness{Lease: lease, OrdersKeys: true, Idle: time.Minute, Broker: "a queue in memory", New: func(*testing.T) Queue {
 		b := &fakeBroker{fault: fault, lease: lease, deadLetters: &fakeBroker{}}
 		return Queue{
 			Publish:           func(_ context.Context, key string, payload []byte) error { return b.add(key, payload, 0) },
@@ -51,7 +51,8 @@ func fakeHarness(fault string, lease time.Duration) Harness {
 			PublishWithVersion: func(_ context.Context, key string, payload []byte, version uint32) error {
 				return b.add(key, payload, version)
 			},
-			Source: b.source,
+			Source:                   b.source,
+			SourceWithoutDeadLetters: b.source,
 			Recreate: func(context.Context) error {
 				return b.change(func() {
 					b.messages = nil
@@ -90,10 +91,15 @@ func (b *fakeBroker) change(f func()) error {
 }
 
 func (b *fakeBroker) add(key string, payload []byte, version uint32) error {
+	return b.addMessage(ack.Message{Key: key, Payload: payload, SchemaVersion: version})
+}
+
+func (b *fakeBroker) addMessage(m ack.Message) error {
 	time.Sleep(time.Millisecond) // no two messages have one timestamp
 	return b.change(func() {
 		b.position++
-		m := ack.Message{ID: fmt.Sprint(b.position), Key: key, Payload: payload, SchemaVersion: version, PublishedAt: time.Now()}
+		m.ID = fmt.Sprint(b.position)
+		m.PublishedAt = time.Now()
 		b.messages = append(b.messages, &fakeMessage{Message: m})
 		if b.fault == "newest first" {
 			slices.Reverse(b.messages)
@@ -129,7 +135,7 @@ func (b *fakeBroker) publish(_ context.Context, p relay.Publication) error {
 		time.AfterFunc(time.Second, func() { _ = b.add(p.ID, payload.Bytes, payload.SchemaVersion) })
 		return nil
 	}
-	err := b.add(p.ID, payload.Bytes, payload.SchemaVersion)
+	err := b.addMessage(ack.Message{Key: p.ID, OrderKey: p.Key(), Payload: payload.Bytes, SchemaVersion: payload.SchemaVersion})
 	switch b.fault {
 	case "publisher does not wait":
 		return nil
@@ -276,6 +282,10 @@ func (s *fakeSource) read(stored *fakeMessage) ack.Message {
 		m.Payload = bytes.TrimSpace(m.Payload)
 	case "version is lost":
 		m.SchemaVersion = 0
+	case "order key is lost", "deliveries are counted for the whole queue":
+		m.OrderKey = ""
+	case "destination is claimed":
+		m.Keeper = ack.KeptByBroker
 	}
 	return m
 }
@@ -341,6 +351,9 @@ func (d *fakeDelivery) Nack(_ context.Context, _ string, delay time.Duration) er
 	return d.source.change(func() {
 		d.stored.hiddenUntil = time.Now().Add(delay)
 		d.stored.holder = nil
+		if d.source.fault == "deliveries are counted for the whole queue" {
+			d.source.limit = 1
+		}
 	})
 }
 

@@ -28,6 +28,10 @@ type Harness struct {
 	// heartbeats. 0 is 1.5 seconds.
 	Idle time.Duration
 
+	// OrdersKeys says that a consumer handles what Queue.Publisher sends with one key in the order of its delivery. The source sets
+	// [ack.Message].OrderKey, or keeps the order itself.
+	OrdersKeys bool
+
 	Unordered bool // the broker delivers in any order
 	Parallel  bool // the queues are independent, also of each other's Restart, so cases can run at the same time
 
@@ -64,7 +68,9 @@ type Queue struct {
 
 	// DeadLetters returns a consumer of the destination to which the sources send what is rejected.
 	DeadLetters func() ack.Source
-	// BreakDeadLetters makes that destination refuse messages, for example by deleting it.
+	// SourceWithoutDeadLetters is like Source, but has no such destination, and was not told to drop rejected messages.
+	SourceWithoutDeadLetters func() ack.Source
+	// BreakDeadLetters makes the destination of DeadLetters refuse messages, for example by deleting it.
 	BreakDeadLetters func(ctx context.Context) error
 
 	// Publisher returns a publisher that sends effects of any kind to this queue.
@@ -112,6 +118,10 @@ var cases = []testCase{
 	{"rejected_message_is_recorded_and_kept", false, keepDeadLetter},
 	{"rejected_foreign_message_is_kept", false, keepForeignDeadLetter},
 	{"message_stays_without_its_dead_letter", false, breakDeadLetters},
+	{"rejected_message_is_kept_in_the_store", false, keepLetterInStore},
+
+	{"messages_of_a_key_keep_their_order_through_a_failure", false, keepKeyOrder},
+	{"failing_message_uses_no_delivery_of_its_neighbour", false, spareNeighbour},
 
 	{"published_bytes_stay_bytes", false, publishOddPayloads},
 	{"sent_messages_arrive_with_any_key", false, sendMessages},

@@ -52,14 +52,24 @@ type consumer struct {
 
 // consume starts a consumer. Its handler calls during, unless that is nil.
 func (q *queue) consume(s ack.Source, db *database, concurrency int, during func(ctx context.Context, m ack.Message)) *consumer {
+	return q.consumeWith(s, db, concurrency, func(ctx context.Context, m ack.Message) error {
+		if during != nil {
+			during(ctx, m)
+		}
+		return nil
+	})
+}
+
+// consumeWith starts a consumer whose handler can fail. Its context ends when the consumer is told to stop.
+func (q *queue) consumeWith(s ack.Source, db *database, concurrency int, handle func(ctx context.Context, m ack.Message) error) *consumer {
 	ctx, cancel := context.WithCancel(q.Context())
 	c := &consumer{cancel: cancel, ended: make(chan struct{})}
 	q.Cleanup(c.stop)
 	go func() {
 		defer close(c.ended)
 		c.err = ack.Once(ctx, s, db, handlerName, func(_ context.Context, _ *memory.Tx, m ack.Message) (bool, error) {
-			if during != nil {
-				during(ctx, m)
+			if err := handle(ctx, m); err != nil {
+				return false, err
 			}
 			db.mu.Lock()
 			defer db.mu.Unlock()

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
 )
 
@@ -38,9 +40,7 @@ func (d watchedDelivery) Reject(ctx context.Context, reason string) error {
 // keepDeadLetter sends a message whose key belongs to another one.
 func keepDeadLetter(q *queue) {
 	q.needs("DeadLetters", q.DeadLetters != nil)
-	db := newDatabase()
-	_, err := once.Do(q.Context(), db, once.Message{Handler: handlerName, ID: "a"}, func(context.Context, *memory.Tx) (bool, error) { return true, nil })
-	q.must("answer another message", err)
+	db := q.databaseWithAnswer("a")
 	var version uint32
 	if q.PublishWithVersion != nil {
 		version = 7
@@ -59,6 +59,35 @@ func keepDeadLetter(q *queue) {
 	}
 	if !wasRecorded.Load() {
 		q.Errorf("the message is a dead letter, and its refusal was not recorded before")
+	}
+	q.expectNoBacklog()
+}
+
+// databaseWithAnswer returns a database in which another message has a key.
+func (q *queue) databaseWithAnswer(key string) *database {
+	q.Helper()
+	db := newDatabase()
+	_, err := once.Do(q.Context(), db, once.Message{Handler: handlerName, ID: key}, func(context.Context, *memory.Tx) (bool, error) { return true, nil })
+	q.must("answer another message", err)
+	return db
+}
+
+// keepLetterInStore finds a source that refuses to start without a destination, or that claims to have one.
+func keepLetterInStore(q *queue) {
+	q.needs("SourceWithoutDeadLetters", q.SourceWithoutDeadLetters != nil)
+	db := q.databaseWithAnswer("a")
+	q.publish("a")
+	c := q.consume(q.SourceWithoutDeadLetters(), db, 1, nil)
+	var letters []ops.DeadLetter
+	eventually(func() bool {
+		letters, _ = ops.ReadDeadLetters(q.Context(), db.Store, countersign.NewSubject(countersign.DeliverySubject, handlerName+":a"))
+		return len(letters) > 0 || c.hasEnded()
+	})
+	if c.hasEnded() {
+		q.Fatalf("the consumer has ended: %v", c.err)
+	}
+	if len(letters) != 1 || !bytes.Equal(letters[0].Body, payloadOf("a")) {
+		q.Fatalf("the store has the dead letters %+v, want one with the body %q", letters, payloadOf("a"))
 	}
 	q.expectNoBacklog()
 }

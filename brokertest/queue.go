@@ -31,6 +31,9 @@ func newQueue(t *testing.T, h Harness) *queue {
 	if q.DeadLetters != nil {
 		q.DeadLetters = q.stoppedAtTheEnd(q.DeadLetters)
 	}
+	if q.SourceWithoutDeadLetters != nil {
+		q.SourceWithoutDeadLetters = q.stoppedAtTheEnd(q.SourceWithoutDeadLetters)
+	}
 	q.source = q.Source()
 	q.began = time.Now()
 	return q
