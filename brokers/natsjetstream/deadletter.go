@@ -50,9 +50,9 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	header.Set(HeaderID, d.m.Key)
 	header.Set(HeaderReason, broker.Reason(reason))
 	header.Set(HeaderSubject, d.msg.Subject())
-	_, err := o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.m.Payload, Header: header})
+	_, err := o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.msg.Data(), Header: header})
 	if isTooLarge(err) {
-		_, err = o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.m.Payload})
+		_, err = o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.msg.Data()})
 	}
 	return err
 }

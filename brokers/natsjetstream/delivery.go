@@ -1,8 +1,10 @@
 package natsjetstream
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"iter"
 	"strconv"
 	"strings"
 	"time"
@@ -31,7 +33,7 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 		return nil, err
 	}
 	m := ack.Message{
-		ID: fmt.Sprintf("%s/%d", meta.Stream, meta.Sequence.Stream), Payload: msg.Data(),
+		ID: fmt.Sprintf("%s/%d", meta.Stream, meta.Sequence.Stream), Payload: bytes.Clone(msg.Data()), // a dead letter needs the original
 		ReceiveCount: int(min(meta.NumDelivered, 1<<31-1)), PublishedAt: meta.Timestamp, //nolint:gosec // it fits
 	}
 	if version, err := strconv.ParseUint(msg.Headers().Get(HeaderSchemaVersion), 10, 32); err == nil {
@@ -52,6 +54,13 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 		m.Key = m.ID
 		m.IDIsPosition = true
 	}
+	if s.o.OrderKey != nil {
+		m.OrderKey = s.o.OrderKey(msg)
+	} else {
+		m.OrderKey = broker.ReadOrderKey(allHeaders(msg.Headers()))
+	}
+	m.ExpiresAt = s.expiry(msg, m.PublishedAt)
+	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
 	d := &delivery{msg: msg, m: m, source: s, deletions: a.deletions}
 	if wait := ackWait(config, m.ReceiveCount); wait > 0 {
 		d.m.Deadline = a.at.Add(wait)
@@ -60,6 +69,18 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 		}
 	}
 	return d, nil
+}
+
+func allHeaders(header nats.Header) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for name, values := range header {
+			for _, value := range values {
+				if !yield(name, value) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // joinHeader returns the values of a header with commas between them. NATS keeps the case of names, and senders that
@@ -93,6 +114,10 @@ func (d *delivery) answer(send func() error) error {
 }
 
 func (d *delivery) Message() ack.Message { return d.m }
+
+func (d *delivery) Envelope() ack.Envelope {
+	return ack.Envelope{Subject: d.msg.Subject(), Headers: broker.EnvelopeHeaders(allHeaders(d.msg.Headers())), Body: d.msg.Data()}
+}
 
 func (d *delivery) Ack(ctx context.Context) (bool, error) {
 	err := d.answer(func() error { return d.msg.DoubleAck(ctx) })

@@ -21,13 +21,16 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the header Nats-Msg-Id, or, without it, the
 	// message's position in the stream: see [ack.Message].IDIsPosition.
 	Key func(msg jetstream.Msg) string
+	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
+	// which a relay has published it. Set [jetstream.Msg.Subject] to handle the messages of each subject in order.
+	OrderKey func(msg jetstream.Msg) string
 
 	// DeadLetter is the subject to which a rejected or exhausted message is copied, before the server is told. A stream must take
 	// that subject, and the consumer must not. DeadLetterPublisher is what [jetstream.New] returns. Set both or neither.
 	DeadLetter          string
 	DeadLetterPublisher jetstream.Publisher
-	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the first one causes a warning
-	// on [log/slog.Default]: only a stream with LimitsPolicy keeps it.
+	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead
+	// letters in its store.
 	DropRejected bool
 }
 
@@ -38,6 +41,9 @@ type SourceOptions struct {
 //     message, and returns a [*countersign.MalformedError].
 //   - Its AckWait should be at least as long as the contract's lease, which is 30 seconds by default.
 //   - Leave its MaxDeliver unlimited: a crash during the last delivery leaves the message unhandled. See [ack.LimitedSource].
+//   - The messages of an order key are handled one at a time. To keep their order across processes and crashes too, set MaxAckPending to 1.
+//   - A message that still fails shortly before the end of its Nats-TTL is rejected. So is one near the stream's MaxAge, if the
+//     DeadLetterPublisher can read that. Otherwise the store keeps the body for as long as the message is failing.
 //
 // It fetches as many messages at once as can be handled. Without a MaxDeliver, it also fetches ahead for fast handlers, at most as many again.
 //
@@ -46,7 +52,9 @@ func Source(c jetstream.Consumer, o SourceOptions) ack.Source {
 	if c == nil {
 		return nil
 	}
-	return &source{consumer: c, o: o, buffer: newBuffer()}
+	s := &source{consumer: c, o: o, buffer: newBuffer()}
+	s.retention.Store(&retention{})
+	return s
 }
 
 type source struct {
@@ -54,6 +62,7 @@ type source struct {
 	o        SourceOptions
 	buffer   *buffer
 
+	retention   atomic.Pointer[retention]
 	refreshedAt atomic.Pointer[time.Time] // when the server was last asked about the consumer
 	deletions   atomic.Uint64             // how often the consumer was found deleted
 	hasUnsent   atomic.Bool               // an answer may still be in the client's buffer
@@ -120,6 +129,7 @@ func (s *source) fetch(ctx context.Context) {
 		s.buffer.endFetch(err)
 		return
 	}
+	s.readRetention(ctx)
 	if most := s.config().MaxRequestBatch; most > 0 {
 		count = min(count, most)
 	}

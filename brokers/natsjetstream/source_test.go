@@ -143,3 +143,35 @@ func TestDeletedConsumerEndsItsSourceAndItsDeliveries(t *testing.T) {
 	require.Equal(t, 1, info.NumAckPending, "the new message at the same position is unanswered")
 	require.ErrorIs(t, lateErr, countersign.ErrClosed)
 }
+
+func TestMessageKnowsItsOrderKeyAndItsEnd(t *testing.T) {
+	t.Parallel()
+	js := newNode(t).js
+	_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders", MaxAge: time.Hour, AllowMsgTTL: true})
+	require.NoError(t, err)
+	consumer, err := js.CreateConsumer(t.Context(), "orders", jetstream.ConsumerConfig{Durable: "billing"})
+	require.NoError(t, err)
+	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{DeadLetter: "dead", DeadLetterPublisher: patientFinder{js}})
+	for _, c := range []struct {
+		header   nats.Header
+		orderKey string
+		lifetime time.Duration
+	}{
+		{nats.Header{natsjetstream.HeaderKey: {"customer"}}, "customer", time.Hour},
+		{nats.Header{natsjetstream.HeaderOwner: {"order-1"}, jetstream.MsgTTLHeader: {"600"}}, "order-1", 10 * time.Minute},
+		{nats.Header{natsjetstream.HeaderOwner: {"countersign:outbox:id:7"}, jetstream.MsgTTLHeader: {"20m"}}, "", 20 * time.Minute},
+	} {
+		_, err = js.PublishMsg(t.Context(), &nats.Msg{Subject: "orders", Header: c.header})
+		require.NoError(t, err)
+		m := receive(t, source).Message()
+		require.Equal(t, c.orderKey, m.OrderKey)
+		require.Equal(t, c.lifetime, m.ExpiresAt.Sub(m.PublishedAt))
+	}
+}
+
+// A patientFinder waits for a stream's settings. A source goes on without them after a second.
+type patientFinder struct{ jetstream.JetStream }
+
+func (f patientFinder) Stream(ctx context.Context, name string) (jetstream.Stream, error) {
+	return f.JetStream.Stream(context.WithoutCancel(ctx), name)
+}

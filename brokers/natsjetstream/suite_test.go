@@ -121,7 +121,7 @@ func TestSource(t *testing.T) {
 	t.Parallel()
 	const lease = 500 * time.Millisecond
 	brokertest.Run(t, brokertest.Harness{
-		Lease: lease, Idle: 2500 * time.Millisecond, Parallel: true,
+		Lease: lease, Idle: 2500 * time.Millisecond, Parallel: true, OrdersKeys: true,
 		Broker: "nats-server " + server.VERSION + ", one server, file storage, explicit acknowledgments", Client: "nats.go " + nats.Version,
 		New: func(t *testing.T) brokertest.Queue {
 			t.Helper()
@@ -151,13 +151,14 @@ func TestSource(t *testing.T) {
 					n.js.Conn().Close()
 					return nil
 				},
-				Backlog:           q.backlog,
-				Restart:           n.restart,
-				DeadLetters:       dead.source,
-				BreakDeadLetters:  dead.delete,
-				Publisher:         func() relay.Publisher { return publisherTo(n.js, q.name) },
-				UnroutedPublisher: func() relay.Publisher { return publisherTo(n.js, "nowhere") },
-				MaxBytes:          maxPayload,
+				Backlog:                  q.backlog,
+				Restart:                  n.restart,
+				DeadLetters:              dead.source,
+				SourceWithoutDeadLetters: func() ack.Source { return natsjetstream.Source(q.consumer, natsjetstream.SourceOptions{}) },
+				BreakDeadLetters:         dead.delete,
+				Publisher:                func() relay.Publisher { return publisherTo(n.js, q.name) },
+				UnroutedPublisher:        func() relay.Publisher { return publisherTo(n.js, "nowhere") },
+				MaxBytes:                 maxPayload,
 			}
 		},
 	})

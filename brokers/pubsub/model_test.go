@@ -1,6 +1,7 @@
 package pubsub_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -34,6 +35,8 @@ type model struct {
 	config   *pubsubpb.Subscription
 	messages []*modelMessage
 	dead     []string // the bodies that the dead-letter policy has taken
+	// extraAttempts is how often a message is delivered beyond the limit of its policy, which is approximate.
+	extraAttempts int32
 	// failure returns why a valid ack id fails, or "". It can be nil.
 	failure func(body string) string
 }
@@ -62,6 +65,16 @@ func (s *model) source(o pubsub.SourceOptions) ack.Source {
 	return pubsub.Source(s.client, "subscription", o)
 }
 
+// hideSettings gives the client the role of a subscriber.
+func (s *model) hideSettings() {
+	s.layer.inject(func(ctx context.Context, request any) (proto.Message, error) {
+		if _, err := denyReading(ctx, request); err != nil {
+			return nil, err
+		}
+		return s.answer(ctx, request)
+	})
+}
+
 func (s *model) sendKeys(orderingKey string, keys ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,7 +100,7 @@ func (s *model) answer(ctx context.Context, request any) (proto.Message, error) 
 	switch r := request.(type) {
 	case *pubsubpb.GetSubscriptionRequest:
 		config := proto.CloneOf(s.config)
-		config.Topic = "projects/p/topics/topic"
+		config.Topic = cmp.Or(config.Topic, "projects/p/topics/topic")
 		return config, nil
 	case *pubsubpb.AcknowledgeRequest:
 		return s.eachID(r.AckIds, s.remove)
@@ -127,7 +140,7 @@ func (s *model) take(size int) []*pubsubpb.ReceivedMessage {
 		if len(taken) == size || m.isOutstanding() || locked[m.OrderingKey] {
 			continue
 		}
-		if limit > 0 && m.attempts >= limit {
+		if limit > 0 && m.attempts >= limit+s.extraAttempts {
 			s.remove(m)
 			s.dead = append(s.dead, string(m.Data))
 			continue

@@ -18,15 +18,27 @@ import (
 type settings struct {
 	name        string
 	ackDeadline time.Duration
-	limit       int    // the MaxDeliveryAttempts, 0 without a dead-letter policy, or ack.UnknownLimit
-	isOrdered   bool   // also if that is unknown
-	deadLetter  string // the name of the topic for rejected messages; empty if they are dropped
+	limit       int             // the MaxDeliveryAttempts, 0 without a dead-letter policy, or ack.UnknownLimit
+	deadLetter  string          // the name of the topic for rejected messages; empty if there is none
+	retentions  []time.Duration // those that the subscription may have
+
+	// These are known only if the client may read the subscription.
+	wasRead    bool
+	topic      string
+	isOrdered  bool
+	isOrphaned bool // its topic is deleted
 }
 
-// Defaults of Pub/Sub. They are also the least values.
+// Defaults of Pub/Sub. The first two are also the least values.
 const (
 	defaultAckDeadline         = 10 * time.Second
 	defaultMaxDeliveryAttempts = 5
+	defaultRetention           = 7 * 24 * time.Hour
+)
+
+const (
+	longestRetention = 31 * 24 * time.Hour
+	deletedTopic     = "_deleted-topic_" // the Topic of a subscription that has outlived its own
 )
 
 const deadLetterField = "pubsub.SourceOptions.DeadLetter"
@@ -47,7 +59,7 @@ func (s *subscription) readSettings(ctx context.Context) (settings, error) {
 			return result, err
 		}
 	}
-	if result.deadLetter == "" && !s.options.DropRejected {
+	if result.deadLetter == "" && !s.options.DropRejected && !broker.HasStore(ctx) {
 		return result, broker.NoDeadLetter("pubsub")
 	}
 	policyTopic := config.GetDeadLetterPolicy().GetDeadLetterTopic()
@@ -63,7 +75,7 @@ func (s *subscription) readSettings(ctx context.Context) (settings, error) {
 // assumeSettings returns settings that are safe for any subscription.
 func (s *subscription) assumeSettings() (settings, error) {
 	name, err := fullName(s.client, subscriptions, "subscription", s.nameOrID)
-	result := settings{name: name, ackDeadline: defaultAckDeadline, limit: ack.UnknownLimit, isOrdered: true}
+	result := settings{name: name, ackDeadline: defaultAckDeadline, limit: ack.UnknownLimit, retentions: []time.Duration{defaultRetention, longestRetention}}
 	if err == nil && s.options.DeadLetter != "" {
 		result.deadLetter, err = fullName(s.client, topics, deadLetterField, s.options.DeadLetter)
 	}
@@ -72,7 +84,12 @@ func (s *subscription) assumeSettings() (settings, error) {
 
 func (s *settings) read(config *pubsubpb.Subscription, dropRejected bool) {
 	s.ackDeadline = cmp.Or(time.Duration(config.GetAckDeadlineSeconds())*time.Second, defaultAckDeadline)
+	s.wasRead = true
+	s.topic = config.GetTopic()
 	s.isOrdered = config.GetEnableMessageOrdering()
+	s.isOrphaned = s.topic == deletedTopic
+	own := cmp.Or(config.GetMessageRetentionDuration().AsDuration(), defaultRetention)
+	s.retentions = []time.Duration{max(own, config.GetTopicMessageRetentionDuration().AsDuration())}
 	policy := config.GetDeadLetterPolicy()
 	if policy.GetDeadLetterTopic() == "" {
 		s.limit = 0

@@ -1,10 +1,13 @@
 package pubsub
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"math"
+	"sync/atomic"
 	"time"
 
 	gcppubsub "cloud.google.com/go/pubsub/v2"
@@ -18,18 +21,22 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// SourceOptions are the options of [Source]. The zero value is enough for a subscription with a DeadLetterPolicy that you may read.
+// SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the attribute [HeaderID], or, without it, the
 	// message's ID. A sender that retries can publish one event twice, with two such IDs: take its own id then.
 	// Key is called concurrently, and must not change msg.
 	Key func(msg *pubsubpb.PubsubMessage) string
+	// OrderKey returns the [ack.Message].OrderKey of a message that Pub/Sub does not order, or "" if it needs no order. Nil takes the
+	// key or the owner with which a relay has published it. It is called like Key.
+	OrderKey func(msg *pubsubpb.PubsubMessage) string
 
 	// ExactlyOnce says that the subscription has EnableExactlyOnceDelivery. Only then are acknowledgments confirmed.
 	// The source checks it if it may read the subscription, and otherwise believes you.
 	ExactlyOnce bool
 
-	// DeadLetter is the id or the name of the topic for rejected messages. Empty takes the topic of the DeadLetterPolicy.
+	// DeadLetter is the id or the name of the topic for rejected messages. Empty takes the topic of the DeadLetterPolicy. Without
+	// that too, the consumer keeps them as dead letters in its store.
 	DeadLetter string
 	// DropRejected acknowledges rejected messages without a copy, unless DeadLetter is set.
 	DropRejected bool
@@ -45,15 +52,18 @@ type SourceOptions struct {
 //     with a DeadLetterPolicy. Without one, the delay doesn't grow: give the subscription a RetryPolicy.
 //   - A rejected message is published to the dead-letter topic, and acknowledged only after that. The copy gets [HeaderID]
 //     and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-" before their name.
-//   - With a DeadLetterPolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no attempts.
+//   - With a DeadLetterPolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no attempts. If the subscription
+//     may be ordered too, each pull asks for one message, so that none loses an attempt to an earlier one of its key.
+//   - A message that still fails shortly before the end of the MessageRetentionDuration is rejected.
 //
 // The source reads the subscription before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, or if rejected messages have no place.
-// That includes a dead-letter topic without a subscription. If the client is closed, or the subscription is deleted or detached,
-// the error matches [countersign.ErrClosed].
+// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, if the dead-letter topic has no subscription, or
+// if rejected messages have no place and its caller is no consumer of package ack. If the client is closed, or the subscription is
+// deleted or detached, the error matches [countersign.ErrClosed]. If only its topic is deleted, it may still have messages: the source
+// goes on, and reports that once a minute.
 //
 // The client needs pubsub.subscriptions.consume, and pubsub.topics.publish on the dead-letter topic. The role of a subscriber
-// lacks pubsub.subscriptions.get. Without that, set DeadLetter or DropRejected. The source then uses a lease of 10 seconds,
+// lacks pubsub.subscriptions.get. Without that, the source uses a lease of 10 seconds, assumes a retention of seven days,
 // keeps the order of all ordering keys, and can't tell which delivery is the last.
 func Source(client *gcppubsub.Client, subscription string, o SourceOptions) ack.Source {
 	if client == nil {
@@ -65,7 +75,7 @@ func Source(client *gcppubsub.Client, subscription string, o SourceOptions) ack.
 		Acknowledge:     s.acknowledge,
 		SetLease:        s.modifyAckDeadline,
 		ErrorCode:       errorCode,
-		FetchSize:       func() int { return pullSize },
+		FetchSize:       s.fetchSize,
 		DeliveryLimit:   s.deliveryLimit,
 		Confirms:        o.ExactlyOnce,
 		AcknowledgeSize: ackSize,
@@ -91,6 +101,10 @@ type subscription struct {
 	options  SourceOptions
 	settings pull.Settings[settings]
 	routes   routes
+
+	// hasNoPolicy says that the latest message has come without a count of attempts. Only a DeadLetterPolicy turns that on.
+	hasNoPolicy atomic.Bool
+	reported    atomic.Pointer[settings] // the latest ones whose deleted topic was reported
 }
 
 func newSubscription(client *gcppubsub.Client, nameOrID string, o SourceOptions) *subscription {
@@ -100,20 +114,39 @@ func newSubscription(client *gcppubsub.Client, nameOrID string, o SourceOptions)
 }
 
 func (s *subscription) deliveryLimit() int {
-	if known := s.settings.Cached(); known != nil {
+	if known := s.settings.Cached(); known != nil && known.limit != ack.UnknownLimit {
 		return known.limit
+	}
+	if s.hasNoPolicy.Load() {
+		return 0
 	}
 	return ack.UnknownLimit
 }
+
+// fetchSize is 1 for a subscription that may be ordered and may have a limit. A larger pull would count as an attempt for the
+// messages that wait behind the first one of their key.
+func (s *subscription) fetchSize() int {
+	known := s.settings.Cached()
+	mayBeOrdered := known == nil || !known.wasRead || known.isOrdered
+	if mayBeOrdered && s.deliveryLimit() != 0 {
+		return 1
+	}
+	return pullSize
+}
+
+var errTopicDeleted = errors.New("pubsub: the subscription's topic is deleted, so it gets no new messages, not even from a new topic of that name: create the subscription again")
 
 func (s *subscription) pull(ctx context.Context, size int) (pull.Batch, error) {
 	known, err := s.settings.Get(ctx)
 	if err != nil {
 		return pull.Batch{}, err
 	}
+	if known.isOrphaned && s.reported.Swap(known) != known {
+		return pull.Batch{}, errTopicDeleted
+	}
 	ctx, cancel := context.WithTimeout(ctx, pullTimeout)
 	defer cancel()
-	request := &pubsubpb.PullRequest{Subscription: known.name, MaxMessages: int32(size)}
+	request := &pubsubpb.PullRequest{Subscription: known.name, MaxMessages: int32(min(size, s.fetchSize()))}
 	response, err := s.client.SubscriptionAdminClient.Pull(ctx, request, noRetry, largeAnswers)
 	if status.Code(err) == codes.DeadlineExceeded { // that is how Pub/Sub can end an idle pull
 		return pull.Batch{}, nil
@@ -126,6 +159,7 @@ func (s *subscription) pull(ctx context.Context, size int) (pull.Batch, error) {
 	}
 	batch := pull.Batch{Lease: known.ackDeadline}
 	for _, received := range response.GetReceivedMessages() {
+		s.hasNoPolicy.Store(received.GetDeliveryAttempt() == 0)
 		batch.Messages = append(batch.Messages, s.newMessage(known, received))
 	}
 	return batch, nil
@@ -139,7 +173,7 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 	attributes := msg.GetAttributes()
 	m := pull.Message{Message: broker.ReadHeaders(maps.All(attributes)), Handle: received.GetAckId()}
 	m.ID = msg.GetMessageId()
-	m.Payload = msg.GetData()
+	m.Payload = bytes.Clone(msg.GetData()) // the data are needed again if a handler changes them and fails
 	m.ReceiveCount = int(received.GetDeliveryAttempt())
 	m.LastDelivery = known.limit > 0 && m.ReceiveCount >= known.limit
 	if published := msg.GetPublishTime(); published != nil {
@@ -149,8 +183,21 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 		m.Traceparent = attributes[clientTracePrefix+broker.HeaderTraceparent]
 		m.Tracestate = attributes[clientTracePrefix+broker.HeaderTracestate]
 	}
-	if known.isOrdered {
-		m.Group = msg.GetOrderingKey()
+	m.ExpiresAt = broker.Expiry(m.PublishedAt, known.retentions...)
+	switch key := msg.GetOrderingKey(); {
+	case key != "" && known.isOrdered:
+		m.Group = key
+	case key != "" && !known.wasRead: // the consumer keeps the order, whether Pub/Sub does or not
+		m.OrderKey = key
+	case s.options.OrderKey != nil:
+		m.OrderKey = s.options.OrderKey(msg)
+	default:
+		m.OrderKey = broker.ReadOrderKey(maps.All(attributes))
+	}
+	m.Keeper = broker.Keeper(known.deadLetter != "", s.options.DropRejected)
+	m.Envelope = func() ack.Envelope {
+		headers := broker.EnvelopeHeaders(maps.All(attributes))
+		return ack.Envelope{Subject: cmp.Or(known.topic, known.name), RoutingKey: []byte(msg.GetOrderingKey()), Headers: headers, Body: msg.GetData()}
 	}
 	if s.options.Key != nil {
 		m.Key = s.options.Key(msg)

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 var (
@@ -188,12 +189,7 @@ func TestOrderingKeysKeepTheirOrder(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onModel(t, ordered, func(s *model) {
 				if !isReadable {
-					s.layer.inject(func(ctx context.Context, request any) (proto.Message, error) {
-						if _, err := denyReading(ctx, request); err != nil {
-							return nil, err
-						}
-						return s.answer(ctx, request)
-					})
+					s.hideSettings()
 				}
 				pulltest.CheckOrder(s, s.sendKeys, func() ack.Source { return s.source(pubsub.SourceOptions{}) })
 			})
@@ -223,6 +219,64 @@ func TestDeadLetterPolicyTakesOnlyTheFailingMessageOfAKey(t *testing.T) {
 		assert.Equal(s, []string{"b", "c"}, c.Handled())
 		assert.Equal(s, []string{"poison"}, s.dead)
 		assert.Equal(s, map[string]ack.Refusal{"test:poison": ack.Exhausted}, c.Refusals())
+	})
+}
+
+func TestUnreadablePolicyTakesOnlyTheFailingMessageOfAKey(t *testing.T) {
+	for _, isOrdered := range []bool{false, true} {
+		config := policyTo("dead", 5)
+		config.EnableMessageOrdering = isOrdered
+		onModel(t, config, func(s *model) {
+			s.hideSettings()
+			s.sendKeys("key", "poison", "b", "c")
+			c := pulltest.Consume(s, s.source(pubsub.SourceOptions{}), ack.Options{}, func(ctx context.Context, m ack.Message) error {
+				assert.True(s, m.Key == "poison" || m.ReceiveCount == 1, m.Key)
+				return failing("poison")(ctx, m)
+			})
+			pulltest.Await(s, "an empty subscription", func() bool { return s.size() == 0 })
+			assert.ElementsMatch(s, []string{"b", "c"}, c.Handled())
+			assert.Equal(s, []string{"poison"}, s.dead)
+		})
+	}
+}
+
+func TestLateForwardingKeepsTheOrder(t *testing.T) {
+	config := policyTo("dead", 5)
+	config.EnableMessageOrdering = true
+	onModel(t, config, func(s *model) {
+		s.extraAttempts = 2
+		s.sendKeys("key", "first", "second")
+		var failures atomic.Int32
+		c := pulltest.Consume(s, s.source(pubsub.SourceOptions{}), ack.Options{}, func(_ context.Context, m ack.Message) error {
+			if m.Key == "first" && failures.Add(1) <= 5 {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+		assert.Equal(s, []string{"first", "second"}, c.AwaitHandled(2))
+	})
+}
+
+func TestMessageExpiresWithTheLongerRetention(t *testing.T) {
+	for want, config := range map[time.Duration]*pubsubpb.Subscription{
+		7 * 24 * time.Hour: {},
+		time.Hour:          {MessageRetentionDuration: durationpb.New(time.Hour)},
+		2 * time.Hour:      {MessageRetentionDuration: durationpb.New(time.Hour), TopicMessageRetentionDuration: durationpb.New(2 * time.Hour)},
+	} {
+		onModel(t, config, func(s *model) {
+			s.sendKeys("", "a")
+			m := pulltest.Receive(s, s.source(pubsub.SourceOptions{})).Message()
+			assert.Equal(s, want, m.ExpiresAt.Sub(m.PublishedAt))
+		})
+	}
+}
+
+func TestDeletedTopicIsReportedAndItsMessagesAreHandled(t *testing.T) {
+	onModel(t, &pubsubpb.Subscription{Topic: "_deleted-topic_"}, func(s *model) {
+		s.sendKeys("", "a")
+		source := s.source(pubsub.SourceOptions{})
+		assert.ErrorContains(s, pulltest.ReceiveError(s, source), "topic is deleted")
+		assert.Equal(s, "a", pulltest.Receive(s, source).Message().Key)
 	})
 }
 

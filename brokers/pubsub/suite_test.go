@@ -30,7 +30,9 @@ func TestSuite(t *testing.T) {
 			t.Run(name, func(t *testing.T) {
 				brokertest.Run(t, brokertest.Harness{
 					Broker: "pstest, " + name, Client: "cloud.google.com/go/pubsub/v2", Lease: suiteLease, Unordered: !isStrict, Parallel: true,
-					New: func(t *testing.T) brokertest.Queue { return suiteQueue(t, isStrict) },
+					// pstest never removes a message that it has forwarded, so that holds up its key. The model has the tests of ordered subscriptions.
+					OrdersKeys: !isStrict,
+					New:        func(t *testing.T) brokertest.Queue { return suiteQueue(t, isStrict) },
 				})
 			})
 		})
@@ -81,8 +83,9 @@ func suiteQueue(t *testing.T, isStrict bool) brokertest.Queue {
 			proxy.Refuse(false)
 			return nil
 		},
-		DeadLetters:      func() ack.Source { return dead.source(dropRejected) },
-		BreakDeadLetters: dead.deleteTopic,
+		DeadLetters:              func() ack.Source { return dead.source(dropRejected) },
+		SourceWithoutDeadLetters: func() ack.Source { return q.source(pubsub.SourceOptions{ExactlyOnce: isStrict}) },
+		BreakDeadLetters:         dead.deleteTopic,
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"iter"
 	"maps"
 	"sync/atomic"
 	"time"
@@ -18,18 +19,35 @@ import (
 // countHeader is where a quorum queue says how many deliveries have failed.
 const countHeader = "x-delivery-count"
 
-func newEntry(msg amqp.Delivery) *entry {
-	e := &entry{msg: msg}
+func (s *session) newEntry(msg amqp.Delivery) *entry {
+	e := &entry{msg: msg, arrived: time.Now()}
 	if msg.Redelivered { // otherwise the header is from another queue
 		count, _ := msg.Headers[countHeader].(int64)
-		e.deliveries = int(min(max(count, 1), 1<<30))
+		e.returns = int(min(max(count, 0), 1<<30))
+		e.deliveries = max(e.returns, 1)
 	}
 	// A Key function must get the same from a message that was moved.
 	if exchange, ok := msg.Headers[HeaderExchange].(string); ok && msg.Exchange == "" {
 		e.msg.Exchange = exchange
 		e.msg.RoutingKey, _ = msg.Headers[HeaderRoutingKey].(string)
 	}
+	if orderKey := s.source.o.OrderKey; orderKey != nil {
+		e.orderKey = orderKey(e.msg)
+	} else {
+		e.orderKey = broker.ReadOrderKey(headerTexts(msg.Headers))
+	}
 	return e
+}
+
+// headerTexts yields all headers. The text of one is "" if it is of another type.
+func headerTexts(headers amqp.Table) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for name, value := range headers {
+			if !yield(name, textOf(value)) {
+				return
+			}
+		}
+	}
 }
 
 func (e *entry) id() string { return fmt.Sprintf("%s/%d", e.msg.ConsumerTag, e.msg.DeliveryTag) }
@@ -39,13 +57,7 @@ const maxYear = 9999
 
 func (s *session) deliver(e *entry) (ack.Delivery, error) {
 	msg := e.msg
-	m := broker.ReadHeaders(func(yield func(name, value string) bool) {
-		for name, value := range msg.Headers {
-			if !yield(name, textOf(value)) {
-				return
-			}
-		}
-	})
+	m := broker.ReadHeaders(headerTexts(msg.Headers))
 	if s.source.o.Key != nil {
 		m.Key = s.source.o.Key(msg)
 	} else if m.Key == "" {
@@ -66,7 +78,23 @@ func (s *session) deliver(e *entry) (ack.Delivery, error) {
 	if msg.Timestamp.Unix() > 0 && msg.Timestamp.Year() <= maxYear {
 		m.PublishedAt = msg.Timestamp
 	}
+	m.OrderKey = e.orderKey
+	m.ExpiresAt = s.expiry(e, m.PublishedAt)
+	m.Keeper = broker.Keeper(s.hasDeadLetters() && !s.isDeadLetterRefused.Load(), s.source.o.DropRejected)
 	return &delivery{session: s, entry: e, message: m}, nil
+}
+
+// expiry returns when the broker would delete a message that goes back to it, or the zero time. A time to live begins when the
+// message enters the queue, and only its sender's timestamp hints at that. If the message has outlived that, its arrival is the latest.
+func (s *session) expiry(e *entry, published time.Time) time.Time {
+	ttl := s.settings.timeToLive(e.msg)
+	if ttl == 0 {
+		return time.Time{}
+	}
+	if end := published.Add(ttl); published.Before(e.arrived) && end.After(e.arrived) {
+		return end
+	}
+	return e.arrived.Add(ttl)
 }
 
 // isLastNext reports whether the next delivery of an entry is its last one.
@@ -80,7 +108,8 @@ func (s *session) takeLastDeliveries() (last []ack.Delivery) {
 	for !s.channel.IsClosed() {
 		select {
 		case e := <-s.ready:
-			if !s.isLastNext(e) {
+			// An ordered one must not overtake the others of its key. It can be moved with them, unless it is new.
+			if !s.isLastNext(e) || (e.orderKey != "" && s.settings.deliveryLimit() > 1) {
 				continue
 			}
 			if d, err := s.deliver(e); err == nil { // otherwise it has no key
@@ -118,11 +147,26 @@ type delivery struct {
 
 func (d *delivery) Message() ack.Message { return d.message }
 
+// Envelope leaves out the headers that change from one delivery to the next.
+func (d *delivery) Envelope() ack.Envelope {
+	msg := d.entry.msg
+	texts := map[string]string{}
+	for name, value := range copyOf(msg).Headers {
+		if text := textOf(value); text != "" || value == "" {
+			texts[name] = text
+		} else {
+			texts[name] = fmt.Sprint(value)
+		}
+	}
+	delete(texts, movesHeader)
+	return ack.Envelope{Subject: d.session.source.queue, RoutingKey: []byte(msg.RoutingKey), Headers: broker.EnvelopeHeaders(maps.All(texts)), Body: msg.Body}
+}
+
 func (d *delivery) Ack(context.Context) (bool, error) {
 	if d.isAnswered.Swap(true) {
 		return false, nil
 	}
-	return false, d.entry.msg.Ack(false)
+	return false, d.session.acknowledge(d.entry)
 }
 
 func (d *delivery) Nack(ctx context.Context, reason string, delay time.Duration) error {
@@ -135,24 +179,37 @@ func (d *delivery) Nack(ctx context.Context, reason string, delay time.Duration)
 	return nil
 }
 
-// Extend does nothing: AMQP can't prolong the consumer timeout.
-func (*delivery) Extend(context.Context) error { return nil }
+// Extend can only tell whether the broker still waits: AMQP can't prolong the consumer timeout.
+func (d *delivery) Extend(context.Context) error {
+	if d.session.channel.IsClosed() {
+		return broker.Lapsed(module)
+	}
+	return nil
+}
 
 func (d *delivery) Reject(ctx context.Context, reason string) error {
 	if d.isAnswered.Swap(true) {
 		return nil
 	}
 	s := d.session
-	if !s.hasDeadLetters() {
+	switch {
+	case d.message.Keeper == ack.KeptByStore && !s.hasDeadLetters(): // an exchange of the broker might lead back to the queue
+		return s.acknowledge(d.entry)
+	case d.message.Keeper != ack.KeptByBroker:
+		s.forget(d.entry)
 		return d.entry.msg.Reject(false)
 	}
-	// The broker's own dead-lettering would drop the message if the exchange is missing or leads to no queue.
+	// The broker's own dead-lettering would drop the message if the exchange is missing or leads to no queue. If only the broker may
+	// publish there, the next delivery leaves that to it, after the store has got the body.
 	if err := d.copyToDeadLetters(ctx, reason); err != nil {
+		if s.source.o.DeadLetter == "" && hasCode(err, amqp.AccessRefused) {
+			s.isDeadLetterRefused.Store(true)
+		}
 		s.source.logger().ErrorContext(ctx, "rabbitmq: a dead letter was not taken, so its message will come again", "delivery", d.message.ID, "error", err)
 		s.retry(d.entry, repeat.Delay(d.message.ReceiveCount, ack.FirstRetry, ack.LongestRetry))
 		return err
 	}
-	return d.entry.msg.Ack(false)
+	return s.acknowledge(d.entry)
 }
 
 func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
@@ -186,6 +243,7 @@ func copyOf(msg amqp.Delivery) amqp.Publishing {
 	maps.Copy(headers, msg.Headers)
 	delete(headers, "CC")
 	delete(headers, countHeader)
+	delete(headers, rotationHeader)
 	headers[HeaderExchange] = msg.Exchange
 	headers[HeaderRoutingKey] = msg.RoutingKey
 	return amqp.Publishing{

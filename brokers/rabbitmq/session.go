@@ -31,18 +31,25 @@ type session struct {
 	openedAt    time.Time
 	hasMessages atomic.Bool // the broker has delivered at least one
 	isCancelled atomic.Bool // by us
+	isRotating  atomic.Bool // the whole queue: see move.go
+	// isDeadLetterRefused says that clients may not publish to the queue's exchange for dead letters, as with an internal one.
+	isDeadLetterRefused atomic.Bool
 
 	mu      sync.Mutex
+	open    map[*entry]struct{}    // entries that were made ready, and have no answer at the broker
 	waiting map[*entry]*time.Timer // entries that wait for a delay; nil after close
 }
 
 // An entry is a message that the broker has delivered and that is not acknowledged.
 type entry struct {
 	msg        amqp.Delivery
+	arrived    time.Time
+	orderKey   string
+	returns    int // that a quorum queue has counted
 	deliveries int // by the broker before this one, and by the source
 }
 
-func openSession(source *source, sender *sender, prefetch int) (*session, error) {
+func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*session, error) {
 	if err := checkOptions(source.queue, source.o); err != nil {
 		return nil, err
 	}
@@ -52,9 +59,9 @@ func openSession(source *source, sender *sender, prefetch int) (*session, error)
 	}
 	s := &session{
 		source: source, sender: sender, conn: conn, tag: "countersign-" + rand.Text(), openedAt: time.Now(),
-		ready: make(chan *entry, prefetch), ended: make(chan struct{}), waiting: map[*entry]*time.Timer{},
+		ready: make(chan *entry, prefetch), ended: make(chan struct{}), open: map[*entry]struct{}{}, waiting: map[*entry]*time.Timer{},
 	}
-	messages, err := s.consume(prefetch)
+	messages, err := s.consume(prefetch, hasStore)
 	if err != nil {
 		closeConnection(conn)
 		return nil, err
@@ -63,8 +70,8 @@ func openSession(source *source, sender *sender, prefetch int) (*session, error)
 	return s, nil
 }
 
-func (s *session) consume(prefetch int) (_ <-chan amqp.Delivery, err error) {
-	s.settings, err = checkQueue(s.conn, s.source.queue, s.source.o)
+func (s *session) consume(prefetch int, hasStore bool) (_ <-chan amqp.Delivery, err error) {
+	s.settings, err = checkQueue(s.conn, s.source.queue, s.source.o, hasStore)
 	if err != nil {
 		return nil, err
 	}
@@ -80,59 +87,44 @@ func (s *session) consume(prefetch int) (_ <-chan amqp.Delivery, err error) {
 	return s.channel.Consume(s.source.queue, s.tag, false, false, false, false, nil)
 }
 
-// moveAfter is the number of failed deliveries after which a message is moved. The broker's default limit
-// is 20. The difference allows for crashes during the move.
-const moveAfter = 15
-
 // pump takes messages from the client. It moves those that the broker may soon drop, before a
 // handler can crash the process, and also if no handler is free.
 func (s *session) pump(messages <-chan amqp.Delivery) {
 	defer close(s.ended)
 	var moving sync.WaitGroup
 	defer moving.Wait()
-	_, hasExchange := s.settings.deadLetterExchange()
+	rotator := rotator{session: s, byKey: map[string]rotation{}}
 	for msg := range messages {
 		s.hasMessages.Store(true)
-		e := newEntry(msg)
-		if e.deliveries >= moveAfter && !hasExchange {
-			moving.Go(func() { s.moveOrOffer(e) })
-		} else {
-			s.ready <- e
+		e := s.newEntry(msg)
+		switch {
+		case rotator.takes(e):
+		case e.orderKey == "" && s.needsMove(e):
+			moving.Go(func() { s.moveOrOffer(e, earlyMove(e)) })
+		default:
+			s.offer(e)
 		}
 	}
 }
 
-// moveTimeout is how long a move waits for the broker.
-const moveTimeout = 10 * time.Second
-
-// moveOrOffer replaces a message by a copy at the end of its queue. If that fails, it makes the entry ready.
-func (s *session) moveOrOffer(e *entry) {
-	ctx, cancel := context.WithTimeout(context.Background(), moveTimeout)
-	defer cancel()
-	if s.channel.IsClosed() {
-		return
-	}
-	moved := outgoing{routingKey: s.source.queue, Publishing: copyOf(e.msg)}
-	if s.keyNeedsUser(e.msg) {
-		moved.UserId = e.msg.UserId // a move that fails is better than a new key
-	}
-	err := s.sender.send(ctx, moved)
-	if err == nil {
-		_ = e.msg.Ack(false) // if this fails, the message comes twice
-		return
-	}
-	if !s.channel.IsClosed() {
-		s.source.logger().WarnContext(ctx, "rabbitmq: a message was not moved to the end of its queue", "delivery", e.id(), "error", err)
-	}
+// offer makes an entry ready.
+func (s *session) offer(e *entry) {
+	s.mu.Lock()
+	s.open[e] = struct{}{}
+	s.mu.Unlock()
 	s.ready <- e
 }
 
-// keyNeedsUser reports whether a message would have another key without its UserId.
-func (s *session) keyNeedsUser(msg amqp.Delivery) bool {
-	key := s.source.o.Key
-	anonymous := msg
-	anonymous.UserId = ""
-	return key != nil && msg.UserId != "" && key(msg) != key(anonymous)
+// forget notes that an entry needs no more care.
+func (s *session) forget(e *entry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.open, e)
+}
+
+func (s *session) acknowledge(e *entry) error {
+	s.forget(e)
+	return e.msg.Ack(false)
 }
 
 // retry delivers an entry again after a delay. Giving it back to the broker would ignore the delay, and
@@ -143,14 +135,15 @@ func (s *session) retry(e *entry, delay time.Duration) {
 	if s.waiting == nil {
 		return
 	}
-	s.waiting[e] = time.AfterFunc(delay, func() {
+	s.waiting[e] = time.AfterFunc(max(delay, 1), func() {
 		s.mu.Lock()
 		// With a limit, waiting entries leave as dead letters. A move would reset their counts.
 		isCrowded := len(s.waiting) >= cap(s.ready)/2 && s.settings.deliveryLimit() == 0
 		delete(s.waiting, e)
 		s.mu.Unlock()
-		if isCrowded {
-			s.moveOrOffer(e)
+		if isCrowded && e.orderKey == "" {
+			s.forget(e)
+			s.moveOrOffer(e, nil)
 		} else {
 			s.ready <- e
 		}
@@ -185,15 +178,26 @@ func (s *session) cancel() error {
 	return nil
 }
 
-// close gives back all messages that have no acknowledgment.
-func (s *session) close() {
-	s.isCancelled.Store(true)
+// stop ends a session whose consumer has stopped.
+func (s *session) stop() {
+	s.stopRetries()
+	s.moveBeforeStop()
+	s.close()
+}
+
+func (s *session) stopRetries() {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	for _, timer := range s.waiting {
 		timer.Stop()
 	}
 	s.waiting = nil
-	s.mu.Unlock()
+}
+
+// close gives back all messages that have no acknowledgment.
+func (s *session) close() {
+	s.isCancelled.Store(true)
+	s.stopRetries()
 
 	// The broker answers the closing of a channel after it has passed its acknowledgments on. It doesn't
 	// wait for them when a connection is closed.

@@ -3,9 +3,11 @@ package rabbitmq
 import (
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/broker"
@@ -52,6 +54,26 @@ func (q queueSettings) deliveryLimit() int {
 	return int(min(limit, 1<<30)) + 1
 }
 
+// isUnlimited reports whether the arguments turn the limit of deliveries off.
+func (q queueSettings) isUnlimited() bool {
+	limit, _ := q.arguments[deliveryLimitArgument].(int64)
+	return limit < 0
+}
+
+func (q queueSettings) hasSingleConsumer() bool {
+	isSet, _ := q.arguments[amqp.SingleActiveConsumerArg].(bool)
+	return isSet
+}
+
+// timeToLive returns the shorter of the queue's and the message's own, or 0 if neither has one.
+func (q queueSettings) timeToLive(msg amqp.Delivery) time.Duration {
+	milliseconds, _ := q.arguments[amqp.QueueMessageTTLArg].(int64)
+	if own, err := strconv.ParseInt(msg.Expiration, 10, 64); err == nil && own > 0 && (milliseconds <= 0 || own < milliseconds) {
+		milliseconds = own
+	}
+	return time.Duration(min(max(milliseconds, 0), math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
+}
+
 // checkOptions needs no broker.
 func checkOptions(queue string, o SourceOptions) error {
 	switch {
@@ -66,7 +88,7 @@ func checkOptions(queue string, o SourceOptions) error {
 }
 
 // checkQueue returns the settings of a queue, or refuses it.
-func checkQueue(conn *amqp.Connection, queue string, o SourceOptions) (queueSettings, error) {
+func checkQueue(conn *amqp.Connection, queue string, o SourceOptions, hasStore bool) (queueSettings, error) {
 	err := findQueue(conn, queue)
 	if isMissingQueue(err) {
 		return queueSettings{}, broker.Closed(module, err)
@@ -96,7 +118,7 @@ func checkQueue(conn *amqp.Connection, queue string, o SourceOptions) (queueSett
 		"is set without "+exchangeArgument+", so the broker drops messages after crashes: set both as arguments, or both in a policy")
 	if o.DeadLetter != "" {
 		refuseIf(isMissingQueue(findQueue(conn, o.DeadLetter)), deadLetterOption, "is a queue that does not exist: declare it")
-	} else if !q.takesDeadLetters(queue) && !o.DropRejected {
+	} else if !q.takesDeadLetters(queue) && !o.DropRejected && !hasStore {
 		problems = append(problems, broker.NoDeadLetter(module))
 	}
 	return q, errors.Join(problems...)

@@ -11,17 +11,19 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/broker"
 	"github.com/countersign/countersign/internal/runner"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// SourceOptions are the options of [Source]. Set DeadLetter or DropRejected, unless the queue has the argument x-dead-letter-exchange.
+// SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
 	// DeadLetter is the queue for rejected messages. If it is empty, they go to the exchange in the queue's arguments. A copy keeps
 	// the body and the headers, and gets [HeaderID] and [HeaderReason]. The original is acknowledged after the broker has routed
-	// and confirmed the copy. Until then it comes again.
+	// and confirmed the copy. Until then it comes again. Without either destination, the consumer keeps rejected messages as dead
+	// letters in its store.
 	DeadLetter string
-	// DropRejected allows a source without either destination. It leaves rejected messages to the broker, which drops
+	// DropRejected says that a source without either destination needs no copy. It leaves rejected messages to the broker, which drops
 	// them unless a policy names a dead-letter exchange.
 	DropRejected bool
 
@@ -29,6 +31,9 @@ type SourceOptions struct {
 	// messages no ids of its own. So if a message has neither, it stays in the queue, and Receive returns a
 	// [*countersign.MalformedError]. If Key returns "", the message is rejected, unless that would drop it. It must not change the message, and can be called concurrently.
 	Key func(msg amqp.Delivery) string
+	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
+	// which a relay has published it. It is called like Key.
+	OrderKey func(msg amqp.Delivery) string
 
 	// Logger gets the problems that the source outlasts, such as a lost connection. Nil is [slog.Default].
 	Logger *slog.Logger
@@ -38,11 +43,14 @@ type SourceOptions struct {
 // acknowledgments. The source connects again if its connection or channel is closed, for example by the broker's consumer timeout. Messages that
 // were in flight then come again.
 //
-// A quorum queue drops a message after 20 failed deliveries by default, and counts each lost connection as one. So:
+// A quorum queue drops a message after 20 failed deliveries by default, or after fewer by a policy. It counts each lost connection
+// and each stop as one. So:
 //
 //   - A message that is given back waits in the source, and is delivered again from there. The broker doesn't count that.
-//   - After 15 failed deliveries, the source moves a message to the end of its queue, where the count begins again. It doesn't
-//     if the queue has the argument x-dead-letter-exchange.
+//   - A message that has gone back to the broker before is moved to the end of its queue, where the count begins again: when its
+//     consumer stops, and when it arrives for the third time. The later messages of its order key follow it. Nothing is moved on
+//     arrival if the queue has the argument x-dead-letter-exchange, and neither happens if x-delivery-limit is negative.
+//   - A message that still fails shortly before the end of its Expiration or of the queue's x-message-ttl is rejected.
 //   - If the queue has the argument x-delivery-limit, the source counts its own deliveries too, and sends a message to the dead letters
 //     after the last one: see [ack.LimitedSource].
 //
@@ -131,18 +139,20 @@ type opening struct {
 	err     error
 }
 
-// minPrefetch keeps a source with few handlers busy.
-const minPrefetch = 16
+const (
+	minPrefetch = 16 // keeps a source with few handlers busy
+	maxPrefetch = 1<<16 - 1
+)
 
 // connect returns the session, and opens one if there is none.
 func (s *source) connect(ctx context.Context) (*session, error) {
 	s.mu.Lock()
 	current := s.session
 	if current == nil && s.opening == nil {
-		s.prefetch = max(s.prefetch, minPrefetch, min(2*ack.Capacity(ctx), 1<<16-1))
+		s.prefetch = max(s.prefetch, minPrefetch, min(2*ack.Capacity(ctx), maxPrefetch))
 		s.sender = cmp.Or(s.sender, newSender(s.dial))
 		s.opening = &opening{done: make(chan struct{})}
-		go s.open(s.opening, s.sender, s.prefetch)
+		go s.open(s.opening, s.sender, s.prefetch, broker.HasStore(ctx))
 	}
 	attempt := s.opening
 	s.mu.Unlock()
@@ -160,9 +170,9 @@ func (s *source) connect(ctx context.Context) (*session, error) {
 	return attempt.session, attempt.err
 }
 
-func (s *source) open(attempt *opening, sender *sender, prefetch int) {
+func (s *source) open(attempt *opening, sender *sender, prefetch int, hasStore bool) {
 	defer close(attempt.done)
-	attempt.session, attempt.err = openSession(s, sender, prefetch)
+	attempt.session, attempt.err = openSession(s, sender, prefetch, hasStore)
 	s.mu.Lock()
 	isWanted := s.opening == attempt // Flush has not been called meanwhile
 	if isWanted {
@@ -183,6 +193,12 @@ func (s *source) StopFetching(ctx context.Context) ([]ack.Delivery, error) {
 	if session == nil {
 		return nil, nil
 	}
+	session.awaitRotation(ctx)
+	// With a single active consumer, the next one would begin at once, and overtake the messages that this one has. So it stays until
+	// its channel is closed, unless each delivery is the last.
+	if session.settings.hasSingleConsumer() && session.settings.deliveryLimit() != 1 {
+		return nil, nil
+	}
 	err := await(ctx, session.cancel)
 	return session.takeLastDeliveries(), err
 }
@@ -201,17 +217,15 @@ func (s *source) Flush(ctx context.Context) error {
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
-		var closing sync.WaitGroup
 		if session != nil {
-			closing.Go(session.close)
+			session.stop() // it needs the sender
 		}
 		if sender != nil {
-			closing.Go(sender.close)
+			sender.close()
 		}
 		if attempt != nil {
 			<-attempt.done
 		}
-		closing.Wait()
 	}()
 	select {
 	case <-closed:

@@ -80,8 +80,9 @@ func (q *queue) forSuite() brokertest.Queue {
 		DeadLetters: func() ack.Source {
 			return rabbitmq.Source(q.network.dial, q.dead, rabbitmq.SourceOptions{DropRejected: true})
 		},
-		BreakDeadLetters: func(context.Context) error { return q.delete(q.dead) },
-		Recreate:         func(context.Context) error { return q.recreate(q.arguments) },
+		SourceWithoutDeadLetters: func() ack.Source { return rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{}) },
+		BreakDeadLetters:         func(context.Context) error { return q.delete(q.dead) },
+		Recreate:                 func(context.Context) error { return q.recreate(q.arguments) },
 		LimitDeliveries: func(_ context.Context, limit int) error {
 			return q.recreate(quorum("x-delivery-limit", limit-1, "x-dead-letter-exchange", "", "x-dead-letter-routing-key", q.dead))
 		},
@@ -109,7 +110,7 @@ func TestSuite(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			brokertest.Run(t, brokertest.Harness{
-				Broker: "RabbitMQ, one node, a " + name + " queue", Client: "amqp091-go", Parallel: true,
+				Broker: "RabbitMQ, one node, a " + name + " queue", Client: "amqp091-go", Parallel: true, OrdersKeys: true,
 				Idle: 11 * time.Second, // longer than the client's heartbeat
 				New:  func(t *testing.T) brokertest.Queue { return newQueue(t, arguments).forSuite() },
 			})

@@ -45,6 +45,9 @@ func (d *directory) find(ctx context.Context, queue string) (string, error) {
 		return known.(string), nil
 	}
 	out, err := d.client.GetQueueUrl(ctx, &awssqs.GetQueueUrlInput{QueueName: &queue})
+	if isMissingQueue(err) {
+		return "", fmt.Errorf("the queue %s does not exist, or the client lacks sqs:GetQueueUrl on it: %w", queue, err)
+	}
 	if err != nil {
 		return "", err
 	}

@@ -19,15 +19,20 @@ import (
 type settings struct {
 	url        string
 	visibility time.Duration
-	limit      int    // the maxReceiveCount, 0 without a redrive policy, or ack.UnknownLimit
-	deadLetter string // the URL or name of the queue for rejected messages; empty if they are dropped
+	limit      int             // the maxReceiveCount, 0 without a redrive policy, or ack.UnknownLimit
+	deadLetter string          // the URL or name of the queue for rejected messages; empty if there is none
+	retentions []time.Duration // those that the queue may have
 }
 
 // Defaults of SQS.
 const (
 	defaultVisibility      = 30 * time.Second
 	defaultMaxReceiveCount = 10
+	defaultRetention       = 4 * 24 * time.Hour
 )
+
+// longestRetention is the most that SQS allows.
+const longestRetention = 14 * 24 * time.Hour
 
 // readSettings returns the queue's settings, or refuses them.
 func (q *queue) readSettings(ctx context.Context) (settings, error) {
@@ -39,9 +44,12 @@ func (q *queue) readSettings(ctx context.Context) (settings, error) {
 		return settings{}, receiveError(err)
 	}
 	s := settings{url: queueURL, visibility: defaultVisibility, limit: ack.UnknownLimit, deadLetter: q.options.DeadLetter}
+	s.retentions = []time.Duration{defaultRetention, longestRetention}
 	out, err := q.client.GetQueueAttributes(ctx, &awssqs.GetQueueAttributesInput{
-		QueueUrl:       &queueURL,
-		AttributeNames: []types.QueueAttributeName{types.QueueAttributeNameVisibilityTimeout, types.QueueAttributeNameRedrivePolicy},
+		QueueUrl: &queueURL,
+		AttributeNames: []types.QueueAttributeName{
+			types.QueueAttributeNameVisibilityTimeout, types.QueueAttributeNameRedrivePolicy, types.QueueAttributeNameMessageRetentionPeriod,
+		},
 	})
 	if err != nil && !isDenied(err) {
 		return settings{}, receiveError(err)
@@ -49,22 +57,30 @@ func (q *queue) readSettings(ctx context.Context) (settings, error) {
 	if err == nil {
 		s.read(out.Attributes, q.options.DropRejected)
 	}
-	if err := s.check(q.options.DropRejected); err != nil {
+	if err := s.check(q.options.DropRejected || broker.HasStore(ctx)); err != nil {
 		return s, err
 	}
-	return s, q.checkDeadLetterQueue(ctx)
+	err = q.findDeadLetterQueue(ctx, &s)
+	return s, err
 }
 
 const deadLetterField = "sqs.SourceOptions.DeadLetter"
 
-// checkDeadLetterQueue refuses the name of a queue that doesn't exist. A URL is believed: SQS can also call a queue missing
-// that the client may only send to.
-func (q *queue) checkDeadLetterQueue(ctx context.Context) error {
+// findDeadLetterQueue refuses the name of a queue that SQS calls missing. It says the same of a queue that the client may only send
+// to, so a URL is believed. If SQS admits that it is the permission, the queue is taken to be beside the source's own.
+func (q *queue) findDeadLetterQueue(ctx context.Context, s *settings) error {
 	if q.options.DeadLetter == "" {
 		return nil
 	}
-	if _, err := q.queues.find(ctx, q.options.DeadLetter); isMissingQueue(err) {
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "is a queue that does not exist: create it"}
+	_, err := q.queues.find(ctx, q.options.DeadLetter)
+	switch {
+	case isMissingQueue(err):
+		return &countersign.MalformedError{
+			Field:  deadLetterField,
+			Reason: "is a queue that does not exist, or on which the client lacks sqs:GetQueueUrl: create it, grant that, or give its URL",
+		}
+	case isDenied(err):
+		s.deadLetter = s.siblingURL(q.options.DeadLetter)
 	}
 	return nil
 }
@@ -82,6 +98,9 @@ func (q *queue) checkNames() error {
 func (s *settings) read(attributes map[string]string, dropRejected bool) {
 	if seconds, err := strconv.Atoi(attributes[string(types.QueueAttributeNameVisibilityTimeout)]); err == nil {
 		s.visibility = time.Duration(seconds) * time.Second
+	}
+	if seconds, err := strconv.Atoi(attributes[string(types.QueueAttributeNameMessageRetentionPeriod)]); err == nil {
+		s.retentions = []time.Duration{time.Duration(seconds) * time.Second}
 	}
 	text := attributes[string(types.QueueAttributeNameRedrivePolicy)]
 	if text == "" {
@@ -110,14 +129,14 @@ func (s *settings) siblingURL(name string) string {
 	return s.url[:strings.LastIndex(s.url, "/")+1] + name
 }
 
-func (s *settings) check(dropRejected bool) error {
+func (s *settings) check(needsNoQueue bool) error {
 	switch {
 	case s.visibility <= 0:
 		return &countersign.MalformedError{
 			Field:  "queue's VisibilityTimeout",
 			Reason: fmt.Sprintf("is 0, so a message comes again while it is handled: set it to %v or more", defaultVisibility),
 		}
-	case s.deadLetter == "" && !dropRejected:
+	case s.deadLetter == "" && !needsNoQueue:
 		return broker.NoDeadLetter("sqs")
 	case s.deadLetter == s.url || s.siblingURL(s.deadLetter) == s.url:
 		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the queue itself, so a rejected message would come for ever"}

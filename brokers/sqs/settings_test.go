@@ -134,3 +134,18 @@ func TestLogHasTheCodeOfARefusedAnswer(t *testing.T) {
 		})
 	}
 }
+
+func TestNameWithoutThePermissionToLookItUp(t *testing.T) {
+	onModel(t, func(s server) {
+		q := s.newQueue(standard, nil)
+		dead := s.newQueue(standard, nil)
+		q.sendKeys("", "a")
+		s.refuse("GetQueueUrl", "QueueDoesNotExist")
+		assert.ErrorContains(s, pulltest.ReceiveError(s, q.source(sqs.SourceOptions{DeadLetter: dead.name()})), "sqs:GetQueueUrl")
+		assert.ErrorContains(s, pulltest.ReceiveError(s, sqs.Source(s.client, q.name(), dropRejected)), "sqs:GetQueueUrl")
+
+		s.refuse("GetQueueUrl", "AccessDenied")
+		q.rejectOne(sqs.SourceOptions{DeadLetter: dead.name()})
+		assert.Equal(s, 1, dead.size())
+	})
+}

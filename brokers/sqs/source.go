@@ -14,14 +14,18 @@ import (
 	"github.com/countersign/countersign/internal/pull"
 )
 
-// SourceOptions are the options of [Source]. The zero value is enough for a queue with a RedrivePolicy that you may read.
+// SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the attribute [HeaderID], or, without it, the
 	// MessageId. SNS and S3 can send one event twice, with two such ids: take their own id from the body then.
 	// The Body of msg is decoded already. Key is called concurrently.
 	Key func(msg types.Message) string
+	// OrderKey returns the [ack.Message].OrderKey of a message of a standard queue, or "" if it needs no order. Nil takes the key or
+	// the owner with which a relay has published it. It is called like Key. On a FIFO queue, the group decides instead.
+	OrderKey func(msg types.Message) string
 
-	// DeadLetter is the URL or the name of the queue for rejected messages. Empty takes the queue of the RedrivePolicy.
+	// DeadLetter is the URL or the name of the queue for rejected messages. Empty takes the queue of the RedrivePolicy. Without
+	// that too, the consumer keeps them as dead letters in its store.
 	DeadLetter string
 	// DropRejected deletes rejected messages without a copy, unless DeadLetter is set.
 	DropRejected bool
@@ -36,15 +40,18 @@ type SourceOptions struct {
 //   - On a FIFO queue, the messages of a group are handled one after another, and one that fails holds up its group.
 //   - A rejected message is copied to the dead-letter queue, and deleted only after that. The copy gets [HeaderID] and
 //     [HeaderReason] if there is room. A message whose body doesn't fit its [HeaderEncoding] has no key, and so is rejected.
-//   - With a RedrivePolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no receives.
+//   - With a RedrivePolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no receives. It reads a FIFO
+//     queue one message at a time then, so that no message loses a receive to an earlier one of its group.
+//   - A message that still fails shortly before the end of the MessageRetentionPeriod is rejected.
 //
 // The source reads the queue's settings before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if the VisibilityTimeout is 0, or if rejected messages have no place. If the queue is deleted,
+// [*countersign.MalformedError] if the VisibilityTimeout is 0, or if rejected messages have no place and its caller is
+// no consumer of package ack. If the queue is deleted,
 // its error matches [countersign.ErrClosed]. A consumer takes up to two seconds to stop, because it lets its long poll end.
 //
 // The client needs sqs:ReceiveMessage, sqs:DeleteMessage and sqs:ChangeMessageVisibility, and sqs:SendMessage on the dead-letter
-// queue. Without sqs:GetQueueAttributes, set DeadLetter or DropRejected. The source then uses a visibility timeout of 30 seconds,
-// and can't tell which delivery is the last.
+// queue. A name needs sqs:GetQueueUrl too. Without sqs:GetQueueAttributes, the source uses a visibility timeout of 30 seconds,
+// assumes a retention of four days, and can't tell which delivery is the last.
 func Source(client *awssqs.Client, queue string, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil
@@ -100,14 +107,10 @@ func (q *queue) deliveryLimit() int {
 	return ack.UnknownLimit
 }
 
-// leastLimitForBatches is the least maxReceiveCount with which a FIFO queue is read in batches. A batch
-// counts as a receive for the messages that wait behind the first one of their group. With a lower limit,
-// a restart or two would make them dead letters.
-const leastLimitForBatches = 5
-
+// fetchSize is 1 for a FIFO queue that may have a limit. A batch would count as a receive for the messages that wait behind the first
+// one of their group.
 func (q *queue) fetchSize() int {
-	limit := q.deliveryLimit()
-	if isFIFO(q.name) && limit != 0 && limit < leastLimitForBatches {
+	if isFIFO(q.name) && q.deliveryLimit() != 0 {
 		return 1
 	}
 	return maxBatchSize
@@ -150,21 +153,36 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 	if sent, err := strconv.ParseInt(systemAttribute(msg, types.MessageSystemAttributeNameSentTimestamp), 10, 64); err == nil {
 		m.PublishedAt = time.UnixMilli(sent)
 	}
-	if isFIFO(s.url) { // on a standard queue, a group is only a tenant
-		m.Group = systemAttribute(msg, types.MessageSystemAttributeNameMessageGroupId)
-	}
+	m.ExpiresAt = broker.Expiry(m.PublishedAt, s.retentions...)
 	payload, isDecoded := decodeBody(msg)
 	m.Payload = payload
+	decoded := func() types.Message {
+		decoded := msg
+		decoded.Body = new(string(payload))
+		return decoded
+	}
 	switch {
 	case !isDecoded:
 		m.Key = ""
 	case q.options.Key != nil:
-		decoded := msg
-		decoded.Body = new(string(payload))
-		m.Key = q.options.Key(decoded)
+		m.Key = q.options.Key(decoded())
 	case m.Key == "":
 		// Not the MessageDeduplicationId: it can be the hash of the body, and is unique only for five minutes.
 		m.Key = m.ID
+	}
+	group := systemAttribute(msg, types.MessageSystemAttributeNameMessageGroupId)
+	switch {
+	case isFIFO(s.url): // on a standard queue, a group is only a tenant
+		m.Group = group
+	case q.options.OrderKey == nil:
+		m.OrderKey = broker.ReadOrderKey(attributeTexts(msg.MessageAttributes))
+	case isDecoded:
+		m.OrderKey = q.options.OrderKey(decoded())
+	}
+	m.Keeper = broker.Keeper(s.deadLetter != "", q.options.DropRejected)
+	m.Envelope = func() ack.Envelope {
+		headers := broker.EnvelopeHeaders(attributeTexts(msg.MessageAttributes))
+		return ack.Envelope{Subject: s.url, RoutingKey: []byte(group), Headers: headers, Body: []byte(aws.ToString(msg.Body))}
 	}
 	if s.deadLetter != "" {
 		key := m.Key

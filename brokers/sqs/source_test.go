@@ -197,12 +197,11 @@ func TestGroupsOfAStandardQueueHoldNothingUp(t *testing.T) {
 	})
 }
 
-// The first message is received alone, so the poison comes second.
 func TestRedriveTakesOnlyTheFailingMessageOfAGroup(t *testing.T) {
-	check := func(s server, maxReceiveCount int) {
+	onBoth(t, func(s server) {
 		q := s.newQueue(fifo, nil)
 		dead := s.newQueue(fifo, nil)
-		q.redriveTo(dead, maxReceiveCount)
+		q.redriveTo(dead, 2)
 		q.sendKeys("group", "a", "poison", "b", "c")
 		c := pulltest.Consume(s, q.source(sqs.SourceOptions{}), ack.Options{}, failing("poison"))
 		assert.Equal(s, []string{"a", "b", "c"}, c.AwaitHandled(3))
@@ -210,9 +209,49 @@ func TestRedriveTakesOnlyTheFailingMessageOfAGroup(t *testing.T) {
 		dead.awaitSize(1)
 		assert.Equal(s, "poison", *dead.peek().Body)
 		assert.Equal(s, map[string]ack.Refusal{"test:poison": ack.Exhausted}, c.Refusals())
+	})
+}
+
+func TestMessageBehindAFailingOneLosesNoReceive(t *testing.T) {
+	onModel(t, func(s server) {
+		q := s.newQueue(fifo, nil)
+		q.redriveTo(s.newQueue(fifo, nil), 5)
+		q.sendKeys("group", "a", "poison", "b", "c")
+		c := pulltest.Consume(s, q.source(sqs.SourceOptions{}), ack.Options{}, func(ctx context.Context, m ack.Message) error {
+			assert.True(s, m.Key == "poison" || m.ReceiveCount == 1, m.Key)
+			return failing("poison")(ctx, m)
+		})
+		assert.Equal(s, []string{"a", "b", "c"}, c.AwaitHandled(3))
+	})
+}
+
+func TestFailingMessageLeavesBeforeTheRetentionEnds(t *testing.T) {
+	onModel(t, func(s server) {
+		q := s.newQueue(fifo, settings{"MessageRetentionPeriod": "600"})
+		dead := s.newQueue(fifo, nil)
+		q.sendKeys("group", "poison", "b")
+		c := pulltest.Consume(s, q.source(sqs.SourceOptions{DeadLetter: dead.url}), ack.Options{}, failing("poison"))
+		time.Sleep(5 * time.Minute)
+		assert.Zero(s, dead.size())
+		time.Sleep(4 * time.Minute)
+		assert.Equal(s, 1, dead.size())
+		assert.Equal(s, []string{"b"}, c.Handled())
+		assert.Equal(s, map[string]ack.Refusal{"test:poison": ack.Exhausted}, c.Refusals())
+	})
+}
+
+func TestUnreadableRetentionIsTheShortestThatFits(t *testing.T) {
+	const day = 24 * time.Hour
+	for age, want := range map[time.Duration]time.Duration{day: 4 * day, 5 * day: 14 * day} {
+		onModel(t, func(s server) {
+			q := s.newQueue(standard, nil)
+			q.sendKeys("", "a")
+			s.refuse("GetQueueAttributes", "AccessDenied")
+			time.Sleep(age)
+			m := pulltest.Receive(s, q.source(dropRejected)).Message()
+			assert.Equal(s, want, m.ExpiresAt.Sub(m.PublishedAt))
+		})
 	}
-	t.Run("in batches", func(t *testing.T) { onModel(t, func(s server) { check(s, 5) }) })
-	onBoth(t, func(s server) { check(s, 2) })
 }
 
 func TestRestartsMakeNoDeadLetters(t *testing.T) {

@@ -35,7 +35,7 @@ func TestSuite(t *testing.T) {
 				t.Run(name+"_"+kind, func(t *testing.T) {
 					newServer(t) // skips without a server
 					brokertest.Run(t, brokertest.Harness{
-						Broker: name + ", " + kind, Client: "aws-sdk-go-v2", Lease: suiteLease, Idle: 3 * time.Second, Unordered: suffix == standard, Parallel: true,
+						Broker: name + ", " + kind, Client: "aws-sdk-go-v2", Lease: suiteLease, Idle: 3 * time.Second, Unordered: suffix == standard, Parallel: true, OrdersKeys: true,
 						New: func(t *testing.T) brokertest.Queue { return suiteQueue(newServer(t), suffix) },
 					})
 				})
@@ -79,10 +79,11 @@ func suiteQueue(s server, suffix string) brokertest.Queue {
 			q.redriveTo(dead, limit)
 			return nil
 		},
-		Close:            q.delete, // the client has no Close
-		Backlog:          q.backlog,
-		DeadLetters:      func() ack.Source { return dead.source(dropRejected) },
-		BreakDeadLetters: dead.delete,
+		Close:                    q.delete, // the client has no Close
+		Backlog:                  q.backlog,
+		DeadLetters:              func() ack.Source { return dead.source(dropRejected) },
+		SourceWithoutDeadLetters: func() ack.Source { return q.source(sqs.SourceOptions{}) },
+		BreakDeadLetters:         dead.delete,
 	}
 	if s.model != nil {
 		result.Restart = func(_ context.Context, whileDown func()) error {

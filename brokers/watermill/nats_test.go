@@ -140,7 +140,7 @@ func (q *topic) backlog(context.Context) (int, error) {
 func TestSourceOnNATS(t *testing.T) {
 	t.Parallel()
 	brokertest.Run(t, brokertest.Harness{
-		Broker: "nats-server " + server.VERSION, Client: "watermill-nats", Parallel: true, // without a Lease, because Watermill extends nothing
+		Broker: "nats-server " + server.VERSION, Client: "watermill-nats", Parallel: true, OrdersKeys: true, // without a Lease, because Watermill extends nothing
 		New: func(t *testing.T) brokertest.Queue {
 			t.Helper()
 			n := newNode(t)
@@ -178,10 +178,11 @@ func TestSourceOnNATS(t *testing.T) {
 						whileDown()
 					})
 				},
-				DeadLetters:       func() ack.Source { return c.source(dead.name) },
-				BreakDeadLetters:  func(context.Context) error { return c.js.DeleteStream(dead.name) },
-				Publisher:         func() relay.Publisher { return c.publisherTo(q.name) },
-				UnroutedPublisher: func() relay.Publisher { return c.publisherTo("nowhere") },
+				DeadLetters:              func() ack.Source { return c.source(dead.name) },
+				SourceWithoutDeadLetters: func() ack.Source { return watermill.Source(messages, watermill.SourceOptions{}) },
+				BreakDeadLetters:         func(context.Context) error { return c.js.DeleteStream(dead.name) },
+				Publisher:                func() relay.Publisher { return c.publisherTo(q.name) },
+				UnroutedPublisher:        func() relay.Publisher { return c.publisherTo("nowhere") },
 			}
 		},
 	})

@@ -1,10 +1,12 @@
 package watermill
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 	"sync"
@@ -21,6 +23,9 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
 	// clients than Watermill usually lack.
 	Key func(msg *message.Message) string
+	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
+	// which a relay has published it.
+	OrderKey func(msg *message.Message) string
 	// PublishedAt returns when the message was published. Nil: nobody knows, so the contract must keep the evidence for ever.
 	PublishedAt func(msg *message.Message) time.Time
 
@@ -28,8 +33,8 @@ type SourceOptions struct {
 	// must wait for its broker. Set both or neither.
 	DeadLetter          string
 	DeadLetterPublisher message.Publisher
-	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the first one causes a warning
-	// on [log/slog.Default].
+	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead
+	// letters in its store.
 	DropRejected bool
 }
 
@@ -37,7 +42,7 @@ type SourceOptions struct {
 //
 //   - Watermill doesn't say whether the broker has confirmed an acknowledgment, so [ack.Contract].Confirms must be false. The
 //     records stay in the state acknowledgment_pending, and a message that comes again is acknowledged without a second effect.
-//   - It can't reject a message. A rejected one is acknowledged, so set [SourceOptions].DeadLetter if you need it later.
+//   - It can't reject a message. A rejected one is acknowledged, after it was copied to [SourceOptions].DeadLetter or to the store.
 //   - A message without a key is given back, and the consumer ends with a [*countersign.MalformedError]. Set [SourceOptions].Key.
 //   - The schema version is that of [MetadataSchemaVersion], or 0.
 //   - Many of its subscribers deliver the next message only after the answer to the one before, and none can be asked to wait
@@ -136,7 +141,13 @@ func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
 		msg.Nack()
 		return nil, &countersign.MalformedError{Field: "message's key", Reason: "is empty: set watermill.SourceOptions.Key to a function that finds a key in every message"}
 	}
-	m := ack.Message{ID: cmp.Or(msg.UUID, key), Key: key, Payload: msg.Payload}
+	m := ack.Message{ID: cmp.Or(msg.UUID, key), Key: key, Payload: bytes.Clone(msg.Payload)} // a dead letter needs the original
+	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
+	if s.o.OrderKey != nil {
+		m.OrderKey = s.o.OrderKey(msg)
+	} else {
+		m.OrderKey = broker.ReadOrderKey(maps.All(msg.Metadata))
+	}
 	m.Traceparent = findMetadata(msg, metadataTraceparent)
 	m.Tracestate = findMetadata(msg, metadataTracestate)
 	if version, err := strconv.ParseUint(msg.Metadata.Get(MetadataSchemaVersion), 10, 32); err == nil {
@@ -172,6 +183,10 @@ var errAnswered = errors.New("watermill: the message was answered before")
 
 func (d *delivery) Message() ack.Message { return d.m }
 
+func (d *delivery) Envelope() ack.Envelope {
+	return ack.Envelope{Headers: broker.EnvelopeHeaders(maps.All(d.msg.Metadata)), Body: d.msg.Payload}
+}
+
 func (d *delivery) Ack(context.Context) (bool, error) {
 	d.source.forget(d.msg)
 	if !d.msg.Ack() {
@@ -186,7 +201,13 @@ func (d *delivery) Nack(_ context.Context, _ string, delay time.Duration) error 
 	return nil
 }
 
-func (*delivery) Extend(context.Context) error { return nil }
+// Extend can only tell whether the subscriber still waits: it ends the message's context when it gives up.
+func (d *delivery) Extend(context.Context) error {
+	if d.msg.Context().Err() != nil {
+		return broker.Lapsed(module)
+	}
+	return nil
+}
 
 func (d *delivery) Reject(ctx context.Context, reason string) error {
 	if err := d.copyDeadLetter(ctx, reason); err != nil {

@@ -1,0 +1,67 @@
+package natsjetstream
+
+import (
+	"context"
+	"strconv"
+	"time"
+
+	"github.com/countersign/countersign/internal/broker"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// A streamFinder is the part of [jetstream.JetStream] that reads a stream's settings. A consumer gives no access to them, so a source
+// knows its stream's MaxAge only if it has a DeadLetterPublisher.
+type streamFinder interface {
+	Stream(ctx context.Context, name string) (jetstream.Stream, error)
+}
+
+// A retention is the MaxAge of a stream: 0 if it has none, or if that is unknown.
+type retention struct {
+	maxAge time.Duration
+	readAt time.Time
+}
+
+// rereadRetention is how long a change of the stream's MaxAge can go unnoticed.
+const rereadRetention = time.Minute
+
+// readRetention asks the server if that is due. After a failure the former value stays: a client may be allowed to fetch, but not to ask.
+func (s *source) readRetention(ctx context.Context) {
+	finder, canAsk := s.o.DeadLetterPublisher.(streamFinder)
+	info := s.consumer.CachedInfo()
+	known := *s.retention.Load()
+	if !canAsk || info == nil || time.Since(known.readAt) < rereadRetention {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, fetchWait)
+	defer cancel()
+	if stream, err := finder.Stream(ctx, info.Stream); err == nil {
+		known.maxAge = stream.CachedInfo().Config.MaxAge
+	}
+	known.readAt = time.Now()
+	s.retention.Store(&known)
+}
+
+// expiry returns when the server deletes a message for its age, or the zero time.
+func (s *source) expiry(msg jetstream.Msg, published time.Time) time.Time {
+	age := s.retention.Load().maxAge
+	text := msg.Headers().Get(jetstream.MsgTTLHeader)
+	if text == "never" {
+		return time.Time{}
+	}
+	if own := parseTTL(text); own > 0 && (age == 0 || own < age) {
+		age = own
+	}
+	return broker.Expiry(published, age)
+}
+
+// parseTTL takes seconds or a duration, as the server does. It returns 0 for anything else.
+func parseTTL(text string) time.Duration {
+	if text == "" {
+		return 0
+	}
+	if seconds, err := strconv.ParseInt(text, 10, 32); err == nil {
+		return time.Duration(seconds) * time.Second
+	}
+	ttl, _ := time.ParseDuration(text)
+	return ttl
+}
