@@ -100,7 +100,7 @@ type ClaimEffects struct {
 	// the owners that must not run beside the leases that such claims hold on this store handle:
 	//
 	//   - After two attempts that have ended without any news, an effect begins when the previous one of that sort was
-	//     settled, or has run for a second.
+	//     settled, or has run for 250 ms.
 	//   - After three, or after one if its next attempt is the last, it runs alone.
 	//
 	// A [Relay] sets it.

@@ -2,6 +2,7 @@ package kafka_test
 
 import (
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -9,7 +10,6 @@ import (
 	"github.com/countersign/countersign/brokers/kafka"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -33,7 +33,8 @@ func TestConfirmedRecordIsStoredInATopicThatIsCreatedAgain(t *testing.T) {
 		t.Run(strconv.Itoa(senders), func(t *testing.T) {
 			onBoth(t, func(t *testing.T, c *cluster) {
 				o := c.topic(t, 2)
-				client := c.client(t, kgo.MaxVersions(kversion.V3_9_0()))
+				var log logBuffer
+				client := c.client(t, kgo.MaxVersions(kversion.V3_9_0()), kgo.WithLogger(kgo.BasicLogger(&log, kgo.LogLevelWarn, nil)))
 				publisher := kafka.New(client, toTopic(o.name))
 				publish(t, publisher, firstKey, "old")
 				o.recreate()
@@ -41,8 +42,7 @@ func TestConfirmedRecordIsStoredInATopicThatIsCreatedAgain(t *testing.T) {
 				_ = client.ProduceSync(t.Context(), own) // it fails if the client has noticed already
 				await(t, "the client to notice", func() bool {
 					client.ForceMetadataRefresh()
-					probe := &kgo.Record{Topic: o.name, Key: []byte(firstKey), Value: []byte("probe")}
-					return client.ProduceSync(t.Context(), probe).FirstErr() == kerr.UnknownTopicID //nolint:errorlint // the client does not wrap it
+					return strings.Contains(log.String(), "deleted and recreated")
 				})
 				var want []string
 				var publishing sync.WaitGroup

@@ -11,8 +11,8 @@ import (
 
 // Times of the isolation. They are measured by the process's clock.
 const (
-	// suspectPause is how long a suspect keeps the next one waiting. A receiver that hangs must not stop the recovery.
-	suspectPause = time.Second
+	// suspectPause is how long a suspect keeps the next one waiting. A slow receiver must not stop the recovery.
+	suspectPause = 250 * time.Millisecond
 	// headStart is how long a process publishes other effects before it drains for one that runs alone, unless its lease
 	// is shorter. Without it, a killer that is due at each start would end each process before it has done anything.
 	headStart = 3 * time.Second
