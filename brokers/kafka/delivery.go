@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-func (s *source) message(e *entry) ack.Message {
+func (s *source) message(e *entry, hasStore bool) ack.Message {
 	r := e.record
 	m := broker.ReadHeaders(func(yield func(name, value string) bool) {
 		for _, h := range r.Headers {
@@ -28,7 +28,7 @@ func (s *source) message(e *entry) ack.Message {
 	m.ReceiveCount = e.deliveries
 	// ExpiresAt stays zero. Retention deletes whole segments, long after a record's own time or never, and a failing record
 	// waits in this process. For the case of a crash, the consumer keeps its body in the store meanwhile.
-	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
+	m.Keeper = s.keeper(hasStore)
 	if r.Timestamp.UnixMilli() > 0 { // -1 means that the record has none
 		m.PublishedAt = r.Timestamp
 	}
@@ -45,6 +45,15 @@ func (s *source) message(e *entry) ack.Message {
 		m.IDIsPosition = true
 	}
 	return m
+}
+
+// keeper returns who keeps a rejected record. A loop of the user's gets the zero value for a dead-letter topic: it has no
+// store that would make a second copy, and may compare whole messages.
+func (s *source) keeper(hasStore bool) ack.Keeper {
+	if s.o.DeadLetter != "" && !hasStore {
+		return ack.KeptByStore
+	}
+	return broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
 }
 
 type delivery struct {
