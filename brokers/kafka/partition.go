@@ -5,8 +5,8 @@ import (
 	"container/list"
 	"strconv"
 	"strings"
-	"time"
 
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -49,7 +49,7 @@ type entry struct {
 	element    *list.Element // in partition.open
 	successor  *entry        // the next record with the same key
 	deliveries int
-	timer      *time.Timer // of the latest delay, or nil
+	timer      *timer.Timer // of the latest delay, or nil
 }
 
 // entryOverhead is about the memory of an entry besides the bytes of its record.

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // A session is a source's work from its first Receive until Flush.
@@ -124,7 +126,7 @@ func (s *session) retry(e *entry, delay time.Duration) {
 		return
 	}
 	e.partition.waitingBytes += e.size()
-	e.timer = time.AfterFunc(delay, func() {
+	e.timer = timer.AfterFunc(delay, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		e.partition.waitingBytes -= e.size()

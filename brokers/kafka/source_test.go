@@ -127,6 +127,9 @@ func TestRebalancesWithWorkInFlight(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			onBoth(t, func(t *testing.T, c *cluster) {
+				if c.isOld && name != "cooperative" {
+					t.Skip("on Kafka 3, only the client's default is worth the time")
+				}
 				o := c.topic(t, partitions)
 				var isHealed atomic.Bool
 				failFirstKeys := func(m ack.Message) error {

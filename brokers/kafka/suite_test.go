@@ -113,6 +113,11 @@ func (o *topic) queue() brokertest.Queue {
 				return kafka.Source(newClient(consumerOptions(o.name, o.name)...), o.sourceOptions())
 			}}
 		},
+		SourceWithoutDeadLetters: func() ack.Source {
+			return &lateSource{make: func() ack.Source {
+				return kafka.Source(newClient(consumerOptions(o.name, o.name)...), kafka.SourceOptions{Logger: o.sourceOptions().Logger})
+			}}
+		},
 		DeadLetters: func() ack.Source {
 			return kafka.Source(newClient(consumerOptions(o.dead, o.dead)...), kafka.SourceOptions{DropRejected: true})
 		},
@@ -147,6 +152,7 @@ func TestSuite(t *testing.T) {
 		if c.isOld {
 			h = brokertest.Harness{Broker: "Kafka 3, one node", Client: "franz-go with short times", Parallel: true}
 		}
+		h.OrdersKeys = true
 		h.New = func(t *testing.T) brokertest.Queue {
 			return c.topic(t, 1, "max.message.bytes", strconv.Itoa(maxBytes)).queue()
 		}
