@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // keepExtending calls extend at an interval, until that returns false or stop is called. It needs no goroutine before the first
@@ -13,16 +14,20 @@ import (
 func keepExtending(every time.Duration, extend func() bool) (stop func()) {
 	stopped := make(chan struct{})
 	ended := make(chan struct{})
-	first := time.AfterFunc(every, func() {
+	first := timer.AfterFunc(every, func() {
 		defer close(ended)
-		ticker := time.NewTicker(every)
-		defer ticker.Stop()
-		for extend() {
-			select {
-			case <-ticker.C:
-			case <-stopped:
+		for {
+			due, stopTimer := timer.Start(every) // the time that the broker takes counts
+			if !extend() {
+				stopTimer()
+				return
 			}
-			select { // also if a slow broker has made the next tick due
+			select {
+			case <-due:
+			case <-stopped:
+				stopTimer()
+			}
+			select { // also if a slow broker has made the next call due
 			case <-stopped:
 				return
 			default:

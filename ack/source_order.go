@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // The deliveries of one [Message].OrderKey stand in a line, in the order in which they were received. Only the first one is handled.
@@ -234,11 +236,8 @@ func (r *receiver) awaitRedelivery(h *heldDelivery) bool {
 		return false
 	}
 	sleep := func(d time.Duration) bool {
-		if d <= 0 {
-			return true
-		}
-		over := make(chan struct{})
-		defer time.AfterFunc(d, func() { close(over) }).Stop()
+		over, stop := timer.Start(d)
+		defer stop()
 		return await(over)
 	}
 	// Nothing is received while all handlers are busy, so that time does not count.

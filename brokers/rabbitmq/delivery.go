@@ -80,8 +80,14 @@ func (s *session) deliver(e *entry) (ack.Delivery, error) {
 	}
 	m.OrderKey = e.orderKey
 	m.ExpiresAt = s.expiry(e, m.PublishedAt)
-	m.Keeper = broker.Keeper(s.hasDeadLetters() && !s.isDeadLetterRefused.Load(), s.source.o.DropRejected)
-	return &delivery{session: s, entry: e, message: m}, nil
+	// Only a consumer with a store can keep a body, and needs to know who does.
+	isCopied := s.hasDeadLetters() && (!s.hasStore || !s.isDeadLetterRefused.Load())
+	keeper := broker.Keeper(isCopied, s.source.o.DropRejected)
+	m.Keeper = ack.KeptByStore
+	if s.hasStore {
+		m.Keeper = keeper
+	}
+	return &delivery{session: s, entry: e, message: m, keeper: keeper}, nil
 }
 
 // expiry returns when the broker would delete a message that goes back to it, or the zero time. A time to live begins when the
@@ -141,6 +147,7 @@ type delivery struct {
 	session *session
 	entry   *entry
 	message ack.Message
+	keeper  ack.Keeper
 
 	isAnswered atomic.Bool // the broker closes the channel after a second acknowledgment
 }
@@ -193,9 +200,9 @@ func (d *delivery) Reject(ctx context.Context, reason string) error {
 	}
 	s := d.session
 	switch {
-	case d.message.Keeper == ack.KeptByStore && !s.hasDeadLetters(): // an exchange of the broker might lead back to the queue
+	case d.keeper == ack.KeptByStore && !s.hasDeadLetters(): // an exchange of the broker might lead back to the queue
 		return s.acknowledge(d.entry)
-	case d.message.Keeper != ack.KeptByBroker:
+	case d.keeper != ack.KeptByBroker:
 		s.forget(d.entry)
 		return d.entry.msg.Reject(false)
 	}

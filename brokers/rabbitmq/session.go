@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/timer"
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
@@ -21,6 +22,7 @@ type session struct {
 	conn     *amqp.Connection
 	channel  *amqp.Channel
 	tag      string
+	hasStore bool // see broker.HasStore
 
 	// ready has the entries that can be delivered. It has room for all that the broker sends
 	// without an acknowledgment, so adding never waits.
@@ -36,8 +38,8 @@ type session struct {
 	isDeadLetterRefused atomic.Bool
 
 	mu      sync.Mutex
-	open    map[*entry]struct{}    // entries that were made ready, and have no answer at the broker
-	waiting map[*entry]*time.Timer // entries that wait for a delay; nil after close
+	open    map[*entry]struct{}     // entries that were made ready, and have no answer at the broker
+	waiting map[*entry]*timer.Timer // entries that wait for a delay; nil after close
 }
 
 // An entry is a message that the broker has delivered and that is not acknowledged.
@@ -58,10 +60,10 @@ func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*
 		return nil, err
 	}
 	s := &session{
-		source: source, sender: sender, conn: conn, tag: "countersign-" + rand.Text(), openedAt: time.Now(),
-		ready: make(chan *entry, prefetch), ended: make(chan struct{}), open: map[*entry]struct{}{}, waiting: map[*entry]*time.Timer{},
+		source: source, sender: sender, conn: conn, tag: "countersign-" + rand.Text(), openedAt: time.Now(), hasStore: hasStore,
+		ready: make(chan *entry, prefetch), ended: make(chan struct{}), open: map[*entry]struct{}{}, waiting: map[*entry]*timer.Timer{},
 	}
-	messages, err := s.consume(prefetch, hasStore)
+	messages, err := s.consume(prefetch)
 	if err != nil {
 		closeConnection(conn)
 		return nil, err
@@ -70,8 +72,8 @@ func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*
 	return s, nil
 }
 
-func (s *session) consume(prefetch int, hasStore bool) (_ <-chan amqp.Delivery, err error) {
-	s.settings, err = checkQueue(s.conn, s.source.queue, s.source.o, hasStore)
+func (s *session) consume(prefetch int) (_ <-chan amqp.Delivery, err error) {
+	s.settings, err = checkQueue(s.conn, s.source.queue, s.source.o, s.hasStore)
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +137,7 @@ func (s *session) retry(e *entry, delay time.Duration) {
 	if s.waiting == nil {
 		return
 	}
-	s.waiting[e] = time.AfterFunc(max(delay, 1), func() {
+	s.waiting[e] = timer.AfterFunc(delay, func() {
 		s.mu.Lock()
 		// With a limit, waiting entries leave as dead letters. A move would reset their counts.
 		isCrowded := len(s.waiting) >= cap(s.ready)/2 && s.settings.deliveryLimit() == 0
@@ -188,8 +190,8 @@ func (s *session) stop() {
 func (s *session) stopRetries() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, timer := range s.waiting {
-		timer.Stop()
+	for _, delay := range s.waiting {
+		delay.Stop()
 	}
 	s.waiting = nil
 }

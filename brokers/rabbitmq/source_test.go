@@ -136,7 +136,7 @@ func TestMessageOfADelivery(t *testing.T) {
 		amqp.Publishing{MessageId: "b", Timestamp: time.Unix(at.UnixMilli(), 0)}))
 	s := q.source()
 	m := receive(t, s, "").Message()
-	assert.Equal(t, ack.Message{ID: m.ID, Key: "own", Payload: m.Payload, ReceiveCount: 1, PublishedAt: at, Traceparent: "trace", Keeper: ack.KeptByBroker}, m)
+	assert.Equal(t, ack.Message{ID: m.ID, Key: "own", Payload: m.Payload, ReceiveCount: 1, PublishedAt: at, Traceparent: "trace"}, m)
 	m = receive(t, s, "").Message()
 	assert.Equal(t, "b", m.Key)
 	assert.Zero(t, m.PublishedAt, "milliseconds are no time")

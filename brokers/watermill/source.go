@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // SourceOptions are the options of [Source]. The zero value is useful.
@@ -52,7 +53,7 @@ func Source(messages <-chan *message.Message, o SourceOptions) ack.Source {
 	if messages == nil {
 		return nil
 	}
-	return &source{messages: messages, o: o, open: map[*message.Message]*time.Timer{}}
+	return &source{messages: messages, o: o, open: map[*message.Message]*timer.Timer{}}
 }
 
 type source struct {
@@ -62,7 +63,7 @@ type source struct {
 
 	mu sync.Mutex
 	// open has the messages to which the subscriber has no answer yet. Those that wait for the delay of a Nack have a timer.
-	open map[*message.Message]*time.Timer
+	open map[*message.Message]*timer.Timer
 }
 
 var (
@@ -80,9 +81,9 @@ func (*source) StopFetching(context.Context) ([]ack.Delivery, error) { return ni
 func (s *source) Flush(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for msg, timer := range s.open {
-		if timer != nil {
-			timer.Stop()
+	for msg, delay := range s.open {
+		if delay != nil {
+			delay.Stop()
 		}
 		msg.Nack()
 	}
@@ -106,7 +107,7 @@ func (s *source) forget(msg *message.Message) {
 func (s *source) nackAfter(msg *message.Message, delay time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open[msg] = time.AfterFunc(delay, func() {
+	s.open[msg] = timer.AfterFunc(delay, func() {
 		s.forget(msg)
 		msg.Nack()
 	})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -33,7 +34,7 @@ type batcher struct {
 type ackBatch struct {
 	ctx     context.Context // has the values of the first caller
 	handles []string
-	timer   *time.Timer
+	timer   *timer.Timer
 	done    chan struct{}
 	errs    []error // set before done is closed
 }
@@ -64,7 +65,7 @@ func (b *batcher) add(ctx context.Context, handle string) (batch *ackBatch, inde
 	if b.running.Load() == 0 || len(batch.handles) == b.size {
 		b.sendOpen()
 	} else if batch.timer == nil {
-		batch.timer = time.AfterFunc(gatherDelay, func() { b.sendLate(batch) })
+		batch.timer = timer.AfterFunc(gatherDelay, func() { b.sendLate(batch) })
 	}
 	return batch, index
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 // A Source fetches as many messages as its caller has room for, with concurrent requests while the
@@ -72,7 +73,7 @@ func (s *Source) Receive(ctx context.Context) (ack.Delivery, error) {
 	if ctx == nil {
 		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
-	var gathered <-chan time.Time
+	var gathered <-chan struct{}
 	canGather := true
 	for ctx.Err() == nil {
 		d, err := s.next(ctx, canGather)
@@ -83,7 +84,7 @@ func (s *Source) Receive(ctx context.Context) (ack.Delivery, error) {
 			return d, nil
 		}
 		if gathered == nil {
-			gathered = time.After(gatherDelay)
+			gathered = timer.After(gatherDelay)
 		}
 		select {
 		case <-s.changed:
