@@ -5,6 +5,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -206,11 +208,11 @@ func (b *bulkhead) release(p *place) {
 
 // awaitRelease waits until a place was freed since the last offer, but not longer than the limit.
 func (b *bulkhead) awaitRelease(ctx context.Context, limit time.Duration) {
-	timer := time.NewTimer(limit)
-	defer timer.Stop()
+	due, stopTimer := timer.Start(limit)
+	defer stopTimer()
 	select {
 	case <-b.freed:
-	case <-timer.C:
+	case <-due:
 	case <-ctx.Done():
 	}
 }

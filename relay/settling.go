@@ -3,7 +3,8 @@ package relay
 import (
 	"context"
 	"sync"
-	"time"
+
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
@@ -25,7 +26,7 @@ type settling struct {
 type settlementGroup struct {
 	tasks    int
 	gathered chan struct{}
-	timer    *time.Timer
+	timer    *timer.Timer
 }
 
 func newSettling() *settling { return &settling{left: make(chan struct{}, 1)} }
@@ -36,7 +37,7 @@ func (s *settling) enter() <-chan struct{} {
 	defer s.mu.Unlock()
 	if s.group == nil {
 		opened := &settlementGroup{gathered: make(chan struct{})}
-		opened.timer = time.AfterFunc(gathering, func() {
+		opened.timer = timer.AfterFunc(gathering, func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.closeGroup(opened)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 	lib "modernc.org/sqlite/lib"
 )
@@ -23,7 +24,7 @@ func whileBusy(ctx context.Context, timeout time.Duration, f func() error) error
 		select {
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-		case <-time.After(5 * time.Millisecond):
+		case <-timer.After(5 * time.Millisecond):
 		}
 	}
 }

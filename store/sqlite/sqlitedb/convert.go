@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/firstformat"
 	"github.com/countersign/countersign/internal/stepsql"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 	lib "modernc.org/sqlite/lib"
 )
@@ -74,7 +75,7 @@ func (s *Store) convertFirstFormat(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-		case <-time.After(rand.N(pause)):
+		case <-timer.After(rand.N(pause)):
 		}
 	}
 }
