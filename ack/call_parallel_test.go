@@ -233,3 +233,35 @@ func TestCallBehindAFailedStepIsStillLookedUp(t *testing.T) {
 		c.expect(c.after(time.Hour, handler), occurrence.Completed, 1, 1)
 	})
 }
+
+func TestSlowBranchReachesItsCallInTheEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCallTest(t, 1, errNoAnswer)
+		c.expect(c.after(0, c.pay), occurrence.Waiting, 0, 1)
+		c.lookUp = finding(true, nil)
+		var done atomic.Int64
+		var o occurrence.Occurrence
+		for range 4 {
+			o = c.after(time.Hour, func(ctx context.Context, job occurrence.Claimed) error {
+				return inGroup(ctx, 2,
+					func(ctx context.Context) error { return c.slowCall(ctx, job, "ship", time.Millisecond, &done) },
+					func(ctx context.Context) error {
+						time.Sleep(5 * time.Second)
+						return c.pay(ctx, job)
+					})
+			})
+		}
+		c.expect(o, occurrence.Completed, 1, 1)
+	})
+}
+
+func TestWrappedQueueCompletesNoJobBesideACallInDoubt(t *testing.T) {
+	c := newCallTest(t, 1, errNoAnswer)
+	c.after(0, c.pay)
+	c.database.Advance(time.Hour)
+	w := occurrence.NewWorker(struct{ occurrence.Queue }{c.db}, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+	w.Handle(c.job.Trigger(), func(context.Context, occurrence.Claimed) error { return nil })
+	handled, err := w.RunDue(t.Context())
+	require.NoError(t, err)
+	assert.Len(t, handled.Postponed, 1)
+}

@@ -20,7 +20,7 @@ func GiveUpTrigger(trigger string) string { return trigger + ":give-up" }
 // least once, can have steps of its own, and has [DefaultAttemptLimit] attempts.
 //
 // The second job takes the place of the first. It runs before the next job of the order key, and it shares the Concurrency and the
-// RateLimit of these jobs.
+// RateLimit of these jobs, and their pause.
 //
 // The first job stays quarantined. Its steps may have been undone, so a retry is refused with a
 // [*GivenUpError]. Cancel it once it needs no more attention. A job that is cancelled before it is
@@ -48,10 +48,11 @@ func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload
 		case len(failed.Payload) == 0:
 			return Never(errors.New("the job that was given up has been pruned"))
 		}
-		p, err := payloads.read(ctx, failed.Payload)
+		p, err := payloads.read(ctx, job, failed.Payload)
 		if err != nil {
 			return err
 		}
+		failed.attempt = job.attempt
 		return h(ctx, p, job, failed)
 	})
 }

@@ -196,6 +196,9 @@ func TestCancellingDoesNotSkipTheCompensation(t *testing.T) {
 	job := occurrence.Define[int]("checkout", occurrence.JobOptions{})
 	w := newQuietWorker(db, scope)
 	job.Handle(w, func(context.Context, int, occurrence.Claimed) error { return occurrence.Never(errors.New("sold out")) })
+	givesUp := occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Definitions: map[string]occurrence.Definition{"checkout": {GivesUp: true}}}
+	_, err := db.ClaimOccurrences(ctx, givesUp) // the next look for quarantined jobs comes after a minute
+	require.NoError(t, err)
 	first, err := job.Record(ctx, db, 1, &occurrence.RecordOptions{ID: "1"})
 	require.NoError(t, err)
 	countersigntest.Work(t, w)
@@ -203,7 +206,7 @@ func TestCancellingDoesNotSkipTheCompensation(t *testing.T) {
 	// A new release stores its definition, and dies before it has looked for quarantined jobs.
 	_, err = job.Record(ctx, db, 2, nil)
 	require.NoError(t, err)
-	_, err = db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Definitions: map[string]occurrence.Definition{"checkout": {GivesUp: true}}})
+	_, err = db.ClaimOccurrences(ctx, givesUp)
 	require.NoError(t, err)
 
 	_, err = db.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: scope, ID: first.ID, Operator: "ann"})

@@ -95,6 +95,8 @@ type Occurrence struct {
 	HeldSince time.Time `json:",omitzero"`
 
 	Receipts []receipt.Receipt // what was recorded under this occurrence; only [Queue.ReadOccurrence] and [Operations.ObserveOccurrences] look for them
+
+	attempt // of the job that compensates for this one, for [StepResult]
 }
 
 // An Act is what an operator has done.

@@ -37,10 +37,11 @@ func newPayloadReader[Payload any](trigger string, isStrict bool) payloadReader[
 	return payloadReader[Payload]{trigger: trigger, isStrict: isStrict, fields: flow.ComparedFields[Payload]()}
 }
 
-func (r payloadReader[Payload]) read(ctx context.Context, text []byte) (Payload, error) {
+// read halts the attempt of job for a payload that must be held, because middleware can hide the error.
+func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []byte) (Payload, error) {
 	p, err := decodePayload[Payload](text)
 	if err != nil && r.isStrict {
-		return p, &flow.MisfitError{Err: err}
+		return p, flow.Of(job).Fail(&flow.MisfitError{Err: err})
 	}
 	if err != nil {
 		return p, err
@@ -51,7 +52,7 @@ func (r payloadReader[Payload]) read(ctx context.Context, text []byte) (Payload,
 	}
 	err = fmt.Errorf("the payload does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", p, rename.Stored, rename.Wanted)
 	if r.isStrict {
-		return p, &flow.MisfitError{Err: err}
+		return p, flow.Of(job).Fail(&flow.MisfitError{Err: err})
 	}
 	if t := taskOf(ctx); t != nil {
 		t.warnOfRename(r.trigger, err)

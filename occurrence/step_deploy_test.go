@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -107,17 +108,73 @@ func TestHeldJobsAreFoundAmongDelayedOnes(t *testing.T) {
 
 func TestCompensationIsHeldIfItCannotReadAResult(t *testing.T) {
 	s := newStepTest(t)
+	knowsText := false
 	w := occurrence.NewWorker(s.db, countersign.DefaultScope(), quietWorker)
 	flowJob.Handle(w, func(ctx context.Context, _ int, job occurrence.Claimed) error {
 		return stepOf(s, "text", occurrence.Never(errStepFail))(ctx, job)
 	})
 	flowJob.OnGiveUp(w, func(_ context.Context, _ int, _ occurrence.Claimed, failed occurrence.Occurrence) error {
-		_, _, err := occurrence.StepResult[int](failed, "a")
-		return err
+		_, _, _ = occurrence.StepResult[int](failed, "a")
+		if knowsText {
+			_, _, _ = occurrence.StepResult[string](failed, "a")
+		}
+		return nil
 	})
 	handled := countersigntest.Work(t, w)
 	require.Len(t, handled.Postponed, 1)
 	assert.NotZero(t, handled.Postponed[0].HeldSince)
+	knowsText = true
+	s.database.Advance(time.Hour)
+	assert.Len(t, countersigntest.Work(t, w).Done, 1)
+}
+
+func TestNamesThatAlwaysChangeAreNoProgress(t *testing.T) {
+	s := newStepTest(t)
+	var o occurrence.Occurrence
+	for range 31 {
+		require.Zero(t, o.HeldSince)
+		o = s.attempt(func(ctx context.Context, job occurrence.Claimed) error {
+			_, err := occurrence.Step(ctx, s.db, job, s.database.Now().String(), returning(1))
+			return errors.Join(err, errStepFail)
+		})
+	}
+	assert.NotZero(t, o.HeldSince)
+	assert.Contains(t, o.LastError, "new names")
+}
+
+func TestCompensationKeepsItsPlaceThroughDeployments(t *testing.T) {
+	s := newStepTest(t)
+	var log []string
+	job := occurrence.Define[int](flowJob.Trigger(), occurrence.JobOptions{RateLimit: occurrence.RateLimit{Count: 1, Period: time.Minute}})
+	deploy := func(undoes bool) occurrence.Handled {
+		s.database.Advance(time.Hour)
+		w := occurrence.NewWorker(s.database.Open(), countersign.DefaultScope(), quietWorker)
+		job.Handle(w, func(_ context.Context, n int, _ occurrence.Claimed) error {
+			log = append(log, fmt.Sprint("do ", n))
+			return occurrence.Never(errStepFail)
+		})
+		if undoes {
+			job.OnGiveUp(w, func(_ context.Context, n int, _ occurrence.Claimed, _ occurrence.Occurrence) error {
+				log = append(log, fmt.Sprint("undo ", n))
+				return nil
+			})
+		}
+		return countersigntest.Work(t, w)
+	}
+	deploy(false)
+	for _, n := range []int{2, 3} {
+		_, err := job.Record(t.Context(), s.db, n, &occurrence.RecordOptions{OrderKey: "customer"})
+		require.NoError(t, err)
+	}
+	deploy(true)
+	left := deploy(true).Left
+	require.Len(t, left, 2)
+	assert.NotZero(t, left[1].NextAt, "the compensation waits for the rate limit")
+	deploy(false)
+	pause := occurrence.ConfigureTrigger{Trigger: job.Trigger(), Pause: true, Operator: "ann"}
+	require.NoError(t, occurrence.Configure(t.Context(), s.db, pause))
+	deploy(true)
+	assert.Equal(t, []string{"do 1", "undo 1", "do 2"}, log)
 }
 
 func TestOwnBackoffBeginsAgainAfterANewResult(t *testing.T) {
@@ -153,7 +210,17 @@ func TestRenamedFieldOfAPayload(t *testing.T) {
 			require.NoError(t, err)
 		}
 		var log bytes.Buffer
-		w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+		hideErrors := func(next occurrence.Handler) occurrence.Handler {
+			return func(ctx context.Context, job occurrence.Claimed) error {
+				if next(ctx, job) != nil {
+					return errStepFail
+				}
+				return nil
+			}
+		}
+		w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{
+			Logger: slog.New(slog.NewTextHandler(&log, nil)), Middleware: []func(occurrence.Handler) occurrence.Handler{hideErrors},
+		})
 		options := occurrence.JobOptions{StrictPayload: isStrict, Attempts: 1}
 		occurrence.Define[after]("pay", options).Handle(w, func(context.Context, after, occurrence.Claimed) error { return nil })
 		handled := countersigntest.Work(t, w)

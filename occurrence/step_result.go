@@ -18,7 +18,8 @@ const doubtDelay = 5 * time.Minute
 // given it up. The function of a [Step] may have had its effect all the same.
 //
 // If a call is in doubt, the error is an [*InDoubtError] in a [NotYet]: a handler that returns it runs again after five minutes. If the
-// result was erased or does not fit T, it is a [*StepError]. A handler that returns the one for a result that does not fit is held.
+// result was erased or does not fit T, it is a [*StepError]. After a result that does not fit, the job of OnGiveUp is
+// held, whatever its handler returns, unless that reads the result again with a type that fits.
 func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err error) {
 	stored, found := flow.ByName(o.Receipts)[name]
 	switch {
@@ -29,9 +30,10 @@ func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err er
 	}
 	result, err = flow.Decode[T](stored)
 	if err != nil {
-		return result, false, &StepError{Step: name, Err: err}
+		err = &StepError{Step: name, Err: err}
 	}
-	return result, true, nil
+	flow.Of(o).NoteRead(name, err)
+	return result, err == nil, err
 }
 
 // StepError says that a step was used wrongly, or that its result can't be stored or read. The attempt fails, so you can deploy a fix

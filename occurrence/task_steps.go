@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -15,7 +16,7 @@ var errHandlerAborted = errors.New("occurrence: the handler has panicked, or end
 // callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
 func (t *task) callHandler(ctx context.Context) (outcome error) {
 	job := t.Claimed
-	job.attempt = flow.Carry(t.held, t.stopping, &t.steps)
+	job.attempt = flow.Carry(ctx, t.held, t.stopping, &t.steps)
 	outcome = errHandlerAborted
 	defer func() { outcome = t.awaitSteps(ctx, outcome) }()
 	return t.handlers[t.Trigger](ctx, job)
@@ -25,6 +26,7 @@ func (t *task) callHandler(ctx context.Context) (outcome error) {
 // finish their work, and their errors count. After a failure their context ends.
 func (t *task) awaitSteps(ctx context.Context, returned error) error {
 	running := t.steps.NoteReturn()
+	t.steps.FailIfUnread()
 	outcome := t.withHalt(returned)
 	switch {
 	case running == "":
@@ -56,6 +58,10 @@ func (t *task) reasonToHold(ctx context.Context, outcome error) (string, error) 
 	if flow.IsMisfit(outcome) {
 		return fmt.Sprintf("the job is held until you deploy code that can read what it has stored: %v", outcome), nil
 	}
+	if t.onlySeemsToProgress(outcome) {
+		const text = "the job is held, because each of its attempts stores steps under new names: deploy code whose names don't depend on the time or the attempt: %v"
+		return fmt.Sprintf(text, outcome), nil
+	}
 	if outcome != nil && t.steps.Halted().Reason != flow.Blocked {
 		return "", nil
 	}
@@ -67,12 +73,25 @@ func (t *task) reasonToHold(ctx context.Context, outcome error) (string, error) 
 	return fmt.Sprintf(text, inDoubt(call)), nil
 }
 
+// mostForsaken is how many failed attempts can store steps that are never asked for again, before the job is held.
+const mostForsaken = 30
+
+// onlySeemsToProgress reports whether a failing job keeps resetting its attempts with steps that it does not resume from. With
+// the time in a name, it would repeat an effect each second, for ever. It is held and not quarantined, because a handler that
+// asks only for the items that are left looks the same.
+func (t *task) onlySeemsToProgress(outcome error) bool {
+	_, isPostponed := errors.AsType[*notYet](outcome)
+	hasFailed := outcome != nil && !isPostponed && !runner.IsNever(outcome) && t.steps.Halted().Err == nil && !t.stopped.Load()
+	return hasFailed && t.steps.HasProgress() && t.UncountedAttempts >= mostForsaken-1 && t.steps.CountForsaken() >= mostForsaken
+}
+
 // checkSteps returns an error if the job can't be completed now.
 func (c Claimed) checkSteps(ctx context.Context, tx Queue) error {
 	steps := flow.Of(c)
 	if name := steps.FindRunning(); name != "" {
 		return steps.Fail(&StepError{Step: name, Err: flow.ErrStillRunning})
 	}
+	steps.FailIfUnread()
 	if err := steps.Halted().Err; err != nil { // the handler has ignored the error of a step
 		return err
 	}
@@ -83,17 +102,22 @@ func (c Claimed) checkSteps(ctx context.Context, tx Queue) error {
 	return steps.Halt(ctx, flow.Halt{Err: inDoubt(call), Reason: flow.Blocked})
 }
 
-// findDoubt returns a call of an earlier attempt that is still in doubt. A queue that keeps no receipts has none.
+// findDoubt returns a call of an earlier attempt that is still in doubt.
 func findDoubt(ctx context.Context, steps *flow.Attempt, q Queue, job Claimed) (call flow.Step, found bool, err error) {
 	return steps.FindDoubt(job.Epoch, func() ([]receipt.Receipt, error) {
-		db, hasReceipts := q.(receipt.Store)
-		if !hasReceipts {
-			return nil, nil
-		}
-		receipts, err := db.ListReceipts(ctx, listingOf(job))
+		receipts, err := readReceiptsOf(ctx, q, job)
 		if errors.Is(err, countersign.ErrRefused) { // the job must not stay unfinished for that
 			return nil, nil
 		}
 		return receipts, err
 	})
+}
+
+// readReceiptsOf prefers ListReceipts, which reads neither the payload nor other namespaces. A wrapper can hide it.
+func readReceiptsOf(ctx context.Context, q Queue, job Claimed) ([]receipt.Receipt, error) {
+	if db, ok := q.(receipt.Store); ok {
+		return db.ListReceipts(ctx, listingOf(job))
+	}
+	stored, err := q.ReadOccurrence(ctx, ReadOccurrence{Scope: job.Scope, ID: job.ID})
+	return stored.Receipts, err
 }

@@ -115,7 +115,7 @@ func handle[Payload any](w *Worker, trigger string, payloads payloadReader[Paylo
 		return
 	}
 	w.Handle(trigger, func(ctx context.Context, o Claimed) error {
-		p, err := payloads.read(ctx, o.Payload)
+		p, err := payloads.read(ctx, o, o.Payload)
 		if err != nil {
 			return err
 		}

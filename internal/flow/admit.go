@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -14,6 +15,9 @@ import (
 // grace is how long one goroutine of a handler waits for another one that may be about to begin or end a step.
 const grace = time.Second
 
+// mostDoublings is how often the grace for a call in doubt is doubled at most.
+const mostDoublings = 6
+
 var errStopping = fmt.Errorf("the worker is stopping, and another one will run this step: %w", countersign.ErrRetryable)
 
 // Admit returns nil if the function of a running step may begin. It may not while the worker stops, or while a call of an earlier
@@ -24,36 +28,34 @@ var errStopping = fmt.Errorf("the worker is stopping, and another one will run t
 //   - Handlers often cancel all their goroutines at the first error, as errgroup does. That would cut off the calls under way, and
 //     put them in doubt. So a step is refused only when all other running steps wait here too.
 //   - The call in doubt can belong to a goroutine that has not reached it yet. So it gets a moment to enter. If its look-up ends
-//     the doubt, the waiting steps go on.
+//     the doubt, the waiting steps go on. If the refusal could cancel that goroutine, the moment grows with each attempt.
 func (a *Attempt) Admit(ctx context.Context, inDoubt func(call Step) error) error {
 	a.addWaiting(1)
 	defer a.addWaiting(-1)
 	var graceEnds <-chan struct{}
 	isGraceOver := a.held == nil // without a worker, no other step can enter
 	for {
-		if err := a.Interrupted(ctx); err != nil {
-			return err
-		}
 		a.mu.Lock()
 		halt := a.halt
 		isStopping := a.IsStopping()
 		doubt, hasDoubt := a.firstDoubt()
 		if halt.Err != nil || (!isStopping && !hasDoubt) {
 			a.mu.Unlock()
-			return halt.Err
+			return cmp.Or(halt.Err, a.Interrupted(ctx))
 		}
 		areOthersAtWork := a.running > a.waiting
+		patience := a.graceFor(ctx, doubt)
 		changed := a.nextChange()
 		a.mu.Unlock()
 
 		switch {
-		case areOthersAtWork:
+		case areOthersAtWork && ctx.Err() == nil:
 		case isStopping:
 			return a.Halt(ctx, Halt{Err: errStopping, Reason: Stopping})
-		case isGraceOver:
+		case isGraceOver, ctx.Err() != nil:
 			return a.Halt(ctx, Halt{Err: inDoubt(doubt), Reason: Blocked})
 		case graceEnds == nil:
-			graceEnds = timer.After(grace)
+			graceEnds = timer.After(patience)
 		}
 		select {
 		case <-changed:
@@ -63,6 +65,14 @@ func (a *Attempt) Admit(ctx context.Context, inDoubt func(call Step) error) erro
 			isGraceOver = true
 		}
 	}
+}
+
+// graceFor returns how long a step with this context waits for a call in doubt to enter. It needs a.mu.
+func (a *Attempt) graceFor(ctx context.Context, call Step) time.Duration {
+	if ctx.Done() == a.ended { // nobody can cancel the call's goroutine, so its look-up can also follow the refusal
+		return grace
+	}
+	return grace << min(max(a.epoch-call.Epoch, 1)-1, mostDoublings)
 }
 
 func (a *Attempt) addWaiting(n int) {
@@ -86,6 +96,7 @@ func (a *Attempt) IsStopping() bool {
 func (a *Attempt) noteDoubts(epoch uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.epoch = epoch
 	for _, s := range a.stored {
 		if s.State == Open && s.Epoch < epoch {
 			a.doubts = append(a.doubts, s)

@@ -23,6 +23,7 @@ import (
 type Attempt struct {
 	held     context.Context // ends with the lease; nil if no worker runs the attempt
 	stopping <-chan struct{} // closed when the worker is told to stop
+	ended    <-chan struct{} // of the handler's context
 
 	functions   atomic.Int32 // that run now: see [Inside]
 	hasProgress atomic.Bool
@@ -31,10 +32,12 @@ type Attempt struct {
 	stored  map[string]Step // of earlier attempts; nil until they were read
 
 	mu      sync.Mutex
-	names   map[string]bool // that were used; true while the step runs
-	running int             // how many names are true
-	waiting int             // how many of the running steps wait in Admit
-	doubts  []Step          // the calls of earlier attempts that are still in doubt
+	names   map[string]bool  // that were used; true while the step runs
+	running int              // how many names are true
+	waiting int              // how many of the running steps wait in Admit
+	doubts  []Step           // the calls of earlier attempts that are still in doubt
+	epoch   uint64           // of the job; set together with doubts
+	misfits map[string]error // the results of another job that the handler could not read, by name
 	halt    Halt
 	changed chan struct{} // closed when one of the above changes; nil while nobody waits for that
 
@@ -48,9 +51,10 @@ type Carrier struct{ carried *Attempt }
 
 func (c Carrier) flowAttempt() *Attempt { return c.carried }
 
-// Carry returns the carrier of a worker's attempt. held ends with the job's lease, and stopping is closed when the worker is told
-// to stop.
-func Carry(held context.Context, stopping <-chan struct{}, a *Attempt) Carrier {
+// Carry returns the carrier of a worker's attempt. ctx is the handler's, held ends with the job's lease, and stopping is closed
+// when the worker is told to stop.
+func Carry(ctx, held context.Context, stopping <-chan struct{}, a *Attempt) Carrier {
+	a.ended = ctx.Done()
 	a.held = held
 	a.stopping = stopping
 	return Carrier{a}
@@ -137,6 +141,21 @@ func (a *Attempt) NoteProgress() { a.hasProgress.Store(true) }
 
 // HasProgress reports whether [Attempt.NoteProgress] was called.
 func (a *Attempt) HasProgress() bool { return a.hasProgress.Load() }
+
+// CountForsaken returns how many earlier attempts have stored a step that this one has not asked for.
+func (a *Attempt) CountForsaken() int {
+	a.loading.Lock()
+	defer a.loading.Unlock()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	epochs := map[uint64]bool{}
+	for name, s := range a.stored {
+		if _, wasAsked := a.names[name]; !wasAsked {
+			epochs[s.Epoch] = true
+		}
+	}
+	return len(epochs)
+}
 
 // nextChange returns a channel that is closed at the next [Attempt.broadcast]. The caller holds a.mu.
 func (a *Attempt) nextChange() <-chan struct{} {

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"unicode"
 )
 
 // Fields are the names that a JSON object can have, each with those of its value. An array has those of its elements. Nil allows
@@ -77,6 +78,9 @@ func (w *fieldWalk) structFields(t reflect.Type, depth int) Fields {
 	for field := range t.Fields() {
 		tag := field.Tag.Get("json")
 		name, _, _ := strings.Cut(tag, ",")
+		if strings.ContainsFunc(name, isInvalidInTag) { // package json then takes the field's own name
+			name = ""
+		}
 		isStruct := field.Type.Kind() == reflect.Struct || field.Type.Kind() == reflect.Pointer && field.Type.Elem().Kind() == reflect.Struct
 		isEmbedded := field.Anonymous && isStruct
 		switch {
@@ -91,6 +95,10 @@ func (w *fieldWalk) structFields(t reflect.Type, depth int) Fields {
 	}
 	maps.Copy(fields, own)
 	return fields
+}
+
+func isInvalidInTag(r rune) bool {
+	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("!#$%&()*+-./:;<=>?@[]^_{|}~ ", r)
 }
 
 // findMistyped describes a name in a decoded JSON value that no field has, or returns "". Such a name does no harm in an object that

@@ -2,6 +2,8 @@ package flow
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"github.com/countersign/countersign"
 )
@@ -75,4 +77,31 @@ func (a *Attempt) Halted() Halt {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.halt
+}
+
+// NoteRead says how the handler has read the result of another job's step. It can try several types, so only the last one counts.
+func (a *Attempt) NoteRead(name string, err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !IsMisfit(err) {
+		delete(a.misfits, name)
+		return
+	}
+	if a.misfits == nil {
+		a.misfits = map[string]error{}
+	}
+	a.misfits[name] = err
+}
+
+// FailIfUnread halts the attempt if a result of [Attempt.NoteRead] has not fitted. Call it when the handler is about to end.
+func (a *Attempt) FailIfUnread() {
+	a.mu.Lock()
+	var first error
+	if len(a.misfits) > 0 {
+		first = a.misfits[slices.Min(slices.Collect(maps.Keys(a.misfits)))]
+	}
+	a.mu.Unlock()
+	if first != nil {
+		_ = a.Fail(first)
+	}
 }

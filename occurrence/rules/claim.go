@@ -24,13 +24,17 @@ type Lane struct {
 	Tokens int
 
 	// Compensated is the lane of the jobs that this one compensates for, or nil. A pick needs room and a free order key there
-	// too, and takes them in both lanes.
+	// too, and takes them in both lanes. A pause there holds for both.
 	Compensated *Lane
 }
 
 // HasRoom reports whether anything of the lane can be claimed.
 func (l *Lane) HasRoom() bool {
-	return l.Settings.Paused.At.IsZero() && !l.isFull()
+	return !l.isPaused() && !l.isFull()
+}
+
+func (l *Lane) isPaused() bool {
+	return l != nil && (!l.Settings.Paused.At.IsZero() || l.Compensated.isPaused())
 }
 
 func (l *Lane) isFull() bool {
@@ -114,7 +118,7 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 		switch {
 		case most == 0:
 			return picks
-		case !l.Settings.Paused.At.IsZero():
+		case l.isPaused():
 			continue
 		case c.Attempt >= l.Settings.AttemptLimit:
 			c.Quarantine = true

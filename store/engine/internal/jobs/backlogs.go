@@ -48,6 +48,10 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	if err := countJobs(ctx, q.db, tallies, []schema.Phase{schema.Ready, schema.Delayed}, now); err != nil {
 		return nil, err
 	}
+	compensated, err := readCompensated(ctx, q.db, tallies)
+	if err != nil {
+		return nil, err
+	}
 	var all []jobhost.Backlog
 	for _, t := range tallies {
 		due := t.counts[schema.Ready] + t.counts[schema.Delayed] - t.later
@@ -55,13 +59,38 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 			continue
 		}
 		backlog := jobhost.Backlog{Scope: view.scopes[t.Queue], Trigger: t.Trigger, Jobs: min(due, occurrence.MaxCount)}
-		if t.RateLimit.Count > 0 && t.Paused.At.IsZero() {
-			_, backlog.Wait = t.Bucket().Tokens(now)
+		limiting := t.QueueTriggerRow
+		if row := compensated[compensatedKey(t.Key())]; row.RateLimit.Count > 0 {
+			limiting = row
+		}
+		if limiting.RateLimit.Count > 0 && limiting.Paused.At.IsZero() && t.Paused.At.IsZero() {
+			_, backlog.Wait = limiting.Bucket().Tokens(now)
 			backlog.NextAt = now.Add(backlog.Wait).UTC()
 		}
 		all = append(all, backlog)
 	}
 	return all, nil
+}
+
+// readCompensated returns the triggers whose rate limits also hold for some of these, because they are their compensations.
+func readCompensated(ctx context.Context, db driver.Reader, tallies []*tally) (map[schema.QueueTriggerKey]schema.QueueTriggerRow, error) {
+	read := queueTriggerByID.Find()
+	for _, t := range tallies {
+		if key := compensatedKey(t.Key()); key != t.Key() {
+			read.Add(schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger})
+		}
+	}
+	if read.LookUps.Len() == 0 {
+		return nil, nil
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	rows := map[schema.QueueTriggerKey]schema.QueueTriggerRow{}
+	for row := range read.Each {
+		rows[row.Key()] = row
+	}
+	return rows, nil
 }
 
 // readDueTriggers returns the triggers of a large scope that the wake index has due jobs of.

@@ -103,16 +103,17 @@ func findCompensations() compensationReads {
 	return r
 }
 
-// add asks for the compensations of a trigger, if it has any. countsLeases says that its leases are counted.
+// add asks for the compensations of a trigger. countsLeases says that its leases are counted. The order holds whatever the
+// definition says, because during a deployment, workers with and without a handler for compensations replace it in turn.
 func (r compensationReads) add(l *claimTrigger, countsLeases bool, keys []string, now time.Time) {
+	t := giveUpTriggerOf(l.QueueTriggerRow)
+	addOrderKeys(r.firsts, t, keys)
 	if !l.Definition().GivesUp {
 		return
 	}
-	t := giveUpTriggerOf(l.QueueTriggerRow)
 	if countsLeases {
 		r.leases.Add(floors(nil).lookUp(t, schema.Leased))
 	}
-	addOrderKeys(r.firsts, t, keys)
 	r.cancelled.Add(t.HeldAt(now))
 }
 

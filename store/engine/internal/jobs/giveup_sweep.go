@@ -46,7 +46,7 @@ func (q *Queues) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrenc
 	var s *giveUpSweep
 	state.update(req.Triggers, func(m *claimMemory) {
 		if m.giveUps == nil {
-			m.giveUps = &giveUpSweep{pace: paceAfter(time.Now(), time.Time{})}
+			m.giveUps = &giveUpSweep{} // its first step comes before the first claim, which could take the next job of an order key
 		}
 		s = m.giveUps
 	})

@@ -180,9 +180,7 @@ func applyOrder(ctx context.Context, db driver.Reader, keys map[*sample][]string
 	for s, some := range keys {
 		samples[s.tally.Key()] = s
 		addOrderKeys(heads, s.tally.QueueTriggerRow, some)
-		if s.tally.Definition().GivesUp {
-			addOrderKeys(compensations, giveUpTriggerOf(s.tally.QueueTriggerRow), some)
-		}
+		addOrderKeys(compensations, giveUpTriggerOf(s.tally.QueueTriggerRow), some)
 	}
 	if err := db.Read(ctx, &heads.Read, &compensations.Read); err != nil {
 		return err
