@@ -160,7 +160,8 @@ func (r ReplicaSet) AddArbiter() {
 			current.Config[i].Value = e.Value.(int32) + 1
 		case "members":
 			members := e.Value.(bson.A)
-			current.Config[i].Value = append(members, bson.M{"_id": len(members), "host": arbiter.member, "arbiterOnly": true})
+			members = append(members, bson.M{"_id": len(members), "host": arbiter.member, "arbiterOnly": true})
+			current.Config[i].Value = members
 		}
 	}
 	r.Primary.Run("replSetReconfig", current.Config, bson.M{"force": true}) // else a shard refuses to change its implicit write concern
