@@ -7,7 +7,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
@@ -26,7 +25,6 @@ var (
 	lettersOfKey     = schema.LetterTable.Query("message_key", "letter_id")
 	lettersOfMessage = schema.LetterTable.Query("message_id", "")
 	lettersFrom      = schema.LetterTable.Query("", "message_id")
-	lettersByExpiry  = schema.LetterTable.Query("", "expires_at message_key letter_id")
 )
 
 // letters implements [deadletter.Store]. It is a type of its own, because a method of [Ledger] would be one of every backend.
@@ -207,31 +205,4 @@ func deleteLetters(ctx context.Context, tx driver.Tx, heads []deadletter.Head) e
 		}
 	}
 	return tx.Write(ctx, schema.LetterTable.Delete(heads...).Write)
-}
-
-// pruneLetters deletes at most limit letters that have expired, and returns how many. Each has a transaction, because it can be large.
-func (l *Ledger) pruneLetters(ctx context.Context, limit int, now time.Time) (pruned int, err error) {
-	if limit == 0 {
-		return 0, nil
-	}
-	isKept := func(h deadletter.Head) bool { return h.ExpiresAt.IsZero() || h.ExpiresAt.After(now) }
-	oldest := lettersByExpiry.Find(deadletter.Head{ExpiresAt: time.UnixMicro(-1)})
-	oldest.Limit = limit
-	if err := l.db.Read(ctx, &oldest.Read); err != nil {
-		return 0, err
-	}
-	for _, h := range slices.DeleteFunc(oldest.Rows(), isKept) {
-		err := letters{l}.change(ctx, "pruning", func(ctx context.Context, tx driver.Tx) error {
-			held := lockLetter.Find(h)
-			if err := tx.Read(ctx, &held.Read); err != nil {
-				return err
-			}
-			return deleteLetters(ctx, tx, slices.DeleteFunc(held.Rows(), isKept)) // it can have come again since
-		})
-		if err != nil {
-			return pruned, err
-		}
-		pruned++
-	}
-	return pruned, nil
 }

@@ -78,6 +78,7 @@ func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliverie
 			return err
 		}
 		gone := schema.EvidenceTable.Delete()
+		var goneKeys []string
 		watermarks := map[string]time.Time{}
 		for row := range known.Each {
 			through, ok := row.Prunable(now)
@@ -85,9 +86,13 @@ func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliverie
 				continue
 			}
 			gone.Add(row)
+			goneKeys = append(goneKeys, row.Key)
 			if name := watermarkOf(row.Key); through.After(watermarks[name]) {
 				watermarks[name] = through
 			}
+		}
+		if err := deleteProvisionalOfRecords(ctx, tx, goneKeys); err != nil {
+			return err
 		}
 		if err := raiseWatermarks(ctx, tx, watermarks); err != nil {
 			return err

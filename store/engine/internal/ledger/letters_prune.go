@@ -1,0 +1,99 @@
+package ledger
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	ackrules "github.com/countersign/countersign/ack/rules"
+	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var (
+	lettersByExpiry = schema.LetterTable.Query("", "expires_at message_key letter_id")
+	lettersOfKeys   = schema.LetterTable.Query("message_key", "")
+)
+
+// pruneLetters deletes at most limit letters that have expired, and returns how many. Each has a transaction, because it can be large.
+func (l *Ledger) pruneLetters(ctx context.Context, limit int, now time.Time) (pruned int, err error) {
+	isKept := func(h deadletter.Head) bool { return h.ExpiresAt.IsZero() || h.ExpiresAt.After(now) }
+	after := deadletter.Head{ExpiresAt: time.UnixMicro(-1)}
+	for pruned < limit {
+		oldest := lettersByExpiry.Find(after)
+		oldest.Limit = limit
+		if err := l.db.Read(ctx, &oldest.Read); err != nil {
+			return pruned, err
+		}
+		expired := slices.DeleteFunc(oldest.Rows(), isKept)
+		unneeded, err := l.withoutNeeded(ctx, expired, now)
+		if err != nil {
+			return pruned, err
+		}
+		for _, h := range unneeded[:min(len(unneeded), limit-pruned)] {
+			err := letters{l}.change(ctx, "pruning", func(ctx context.Context, tx driver.Tx) error {
+				held := lockLetter.Find(h)
+				if err := tx.Read(ctx, &held.Read); err != nil {
+					return err
+				}
+				return deleteLetters(ctx, tx, slices.DeleteFunc(held.Rows(), isKept)) // it can have come again since
+			})
+			if err != nil {
+				return pruned, err
+			}
+			pruned++
+		}
+		if len(expired) < limit {
+			break
+		}
+		after = expired[len(expired)-1]
+	}
+	return pruned, nil
+}
+
+// withoutNeeded leaves out the letters of unfinished records, and the provisional letters that will go with their records.
+func (l *Ledger) withoutNeeded(ctx context.Context, heads []deadletter.Head, now time.Time) ([]deadletter.Head, error) {
+	if len(heads) == 0 {
+		return nil, nil
+	}
+	records := evidenceOf.Find()
+	isAsked := map[string]bool{}
+	for _, h := range heads {
+		if !isAsked[h.Key] {
+			isAsked[h.Key] = true
+			records.Add(schema.EvidenceRow{Key: h.Key})
+		}
+	}
+	if err := l.db.Read(ctx, &records.Read); err != nil {
+		return nil, err
+	}
+	isFinished := map[string]bool{}
+	for row := range records.Each {
+		record, damage := row.Decode(now) // Verify reports it
+		isFinished[row.Key] = damage == nil && ackrules.CanBePruned(record)
+	}
+	return slices.DeleteFunc(slices.Clone(heads), func(h deadletter.Head) bool {
+		finished, hasRecord := isFinished[h.Key]
+		return hasRecord && (!finished || isOfRecord(h))
+	}), nil
+}
+
+// isOfRecord reports whether a letter is the provisional one of a gate.
+func isOfRecord(h deadletter.Head) bool { return h.Provisional && h.Handler == "" }
+
+// deleteProvisionalOfRecords is called when records are deleted, because only they say that their letters are obsolete.
+func deleteProvisionalOfRecords(ctx context.Context, tx driver.Tx, keys []string) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	found := lettersOfKeys.Find()
+	for _, key := range keys {
+		found.Add(deadletter.Head{Origin: deadletter.Origin{Key: key}})
+	}
+	if err := tx.Read(ctx, &found.Read); err != nil {
+		return err
+	}
+	_, err := deleteIfProvisional(ctx, tx, slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !isOfRecord(h) }))
+	return err
+}
