@@ -16,6 +16,7 @@ type answers[T once.Tx] struct {
 	*service[T]
 	route      string   // the name under which the response is stored
 	shape      shape    // of the route
+	mount      string   // see [mountOf]
 	firstNames []string // of the shape
 	content    string   // see [response.Content]
 	// responseTo returns the response to store in place of a refusal, or nil.
@@ -32,9 +33,7 @@ func (a *answers[T]) InTx(ctx context.Context, body func(context.Context, answer
 	if a.db == nil {
 		return &once.UsageError{Reason: "the database is nil"}
 	}
-	var err error
-	a.firstNames, err = a.firstNamesOf(ctx, a.shape, a.route)
-	if err != nil {
+	if err := a.loadFirstNames(ctx); err != nil {
 		return err
 	}
 	endings := new(handlertx.Endings)
@@ -54,7 +53,11 @@ type answerTx[T once.Tx] struct {
 
 // LockMessage implements [once.Tx]. A record with the request's content gets the request's BodySum.
 func (t answerTx[T]) LockMessage(ctx context.Context, key once.Key) (*once.Record, error) {
-	record, err := lockUnderAllNames(ctx, t.tx, key, t.answers.firstNames)
+	lock := t.answers.lockUnderAllNames
+	if t.answers.isMounted() {
+		lock = t.answers.lockMounted
+	}
+	record, err := lock(ctx, t.tx, key)
 	if err != nil || record == nil || record.BodySum == key.BodySum || !t.answers.matches(*record) {
 		return record, err
 	}
@@ -69,6 +72,14 @@ func (a *answers[T]) matches(record once.Record) bool {
 	}
 	if len(record.Answer) == 0 { // erased with its hash; "key-reused" would ask the client for a new key
 		return true
+	}
+	return a.hasContent(record)
+}
+
+// hasContent reports whether a record is a response to the request's URL and content.
+func (a *answers[T]) hasContent(record once.Record) bool {
+	if a.content == "" || record.Refused {
+		return false
 	}
 	var stored response
 	return json.Unmarshal(record.Answer, &stored) == nil && stored.Content == a.content
@@ -86,5 +97,8 @@ func (t answerTx[T]) RecordAnswer(ctx context.Context, record once.Record) error
 		}
 		record = once.Record{Key: record.Key, Answer: text}
 	}
-	return recordUnderAllNames(ctx, t.tx, record, t.answers.firstNames)
+	if t.answers.isMounted() {
+		return t.answers.recordMounted(ctx, t.tx, record)
+	}
+	return t.answers.recordUnderAllNames(ctx, t.tx, record)
 }

@@ -76,7 +76,7 @@ func (x *exchange[T]) respond() response {
 	}
 	defer x.inUse.Delete(x.id)
 
-	x.answers = answers[T]{service: x.service, route: x.id.handler, shape: x.shape(), responseTo: x.responseToRefusal}
+	x.answers = answers[T]{service: x.service, route: x.id.handler, shape: x.shape(), mount: mountOf(x.r), responseTo: x.responseToRefusal}
 	if x.o.Compare == CompareContent {
 		x.answers.content = hashContent(x.r, x.content)
 	}

@@ -85,7 +85,7 @@ type service[T once.Tx] struct {
 	db     once.Database[T]
 	o      Options
 	inUse  sync.Map // the messages that are being handled, as messageID
-	names  sync.Map // the first names of the routes, by the text of their shape
+	names  sync.Map // the first names of the routes, by the id under which they are stored
 	warned sync.Map // the patterns of the routes that have not used their transaction
 }
 

@@ -12,44 +12,49 @@ import (
 // A response is stored under the name of its route, which has the names of the path's variables. Processes of
 // all releases lock it and look for it there. This file keeps the keys valid when a variable is renamed:
 //
-//  1. The first request to a [shape] stores the shape's first names: those that have responses by then, or else
-//     its own. The list never changes and is never pruned, so each process reads it once.
-//  2. A request locks its key under the first names, in their order, and then under its own. So all requests of
-//     a shape meet at the head of the list, and they can't deadlock.
+//  1. The first request to a [shape] stores the shape's first names: those that have responses by then, and a
+//     head. That is its own name, unless only others have responses. The list never changes and is never
+//     pruned, so each process reads it once.
+//  2. A request locks its key under the first names and its own, in ascending order. So all requests of a shape
+//     meet at the head, and they can't deadlock. The other first names may be those of mounted routes, so a record
+//     there counts only if it is of the same request. That includes the whole URL.
 //  3. If its own name is not the head, it also stores a link under the head. Other names find the response by that.
 //     And as each request inserts a record there, two can't both commit, even if one has read an old snapshot.
 //
 // So a route that was never renamed locks and stores one record for a request, on one shard. We rejected a
 // second record under the shape itself, because every request would pay for it. A link is no copy, so that one
-// erasure removes the response.
+// erasure removes the response. Mounted routes have no head: see mount.go.
 
 // shapesHandler has the first names of each shape as its answer. The shape is the id. It is stored format.
 const shapesHandler = "countersign:routes"
 
-// firstNamesOf returns the first names of a shape. own is the name that it has in this process.
-func (s *service[T]) firstNamesOf(ctx context.Context, of shape, own string) ([]string, error) {
-	if of.text == "" {
-		return nil, nil
+// loadFirstNames sets a.firstNames.
+func (a *answers[T]) loadFirstNames(ctx context.Context) error {
+	if a.shape.text == "" {
+		return nil
 	}
-	if known, ok := s.names.Load(of.text); ok {
-		return known.([]string), nil
+	key := once.Key{Handler: shapesHandler, ID: shorten(a.shape.text)}
+	if a.isMounted() {
+		key = mountedNamesKey(a.route)
 	}
-	var names []string
+	if known, ok := a.names.Load(key.ID); ok {
+		a.firstNames = known.([]string)
+		return nil
+	}
 	// In the request's transaction, the lock would hold up the whole route while the handler runs.
-	err := s.db.InTx(ctx, func(ctx context.Context, tx T) (err error) {
-		names, err = registerShape(ctx, tx, of, own)
+	err := a.db.InTx(ctx, func(ctx context.Context, tx T) (err error) {
+		a.firstNames, err = a.registerNames(ctx, tx, key)
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	s.names.Store(of.text, names)
-	return names, nil
+	a.names.Store(key.ID, a.firstNames)
+	return nil
 }
 
-// registerShape returns the first names of a shape, and stores them if it is new.
-func registerShape(ctx context.Context, tx once.Tx, of shape, own string) ([]string, error) {
-	key := once.Key{Handler: shapesHandler, ID: shorten(of.text)}
+// registerNames returns the first names that are stored under key, and stores them if there are none.
+func (a *answers[T]) registerNames(ctx context.Context, tx once.Tx, key once.Key) ([]string, error) {
 	record, err := tx.LockMessage(ctx, key)
 	if err != nil {
 		return nil, err
@@ -58,19 +63,20 @@ func registerShape(ctx context.Context, tx once.Tx, of shape, own string) ([]str
 	if record != nil && json.Unmarshal(record.Answer, &names) == nil && len(names) > 0 {
 		return names, nil
 	}
-	names, err = handlertx.ListHandlers(ctx, tx, of.prefix)
+	names, err = handlertx.ListHandlers(ctx, tx, a.shape.prefix)
 	if err != nil {
 		return nil, err
 	}
-	names = slices.DeleteFunc(names, func(name string) bool { return !of.has(name) })
-	if len(names) == 0 {
-		names = []string{own}
+	names = slices.DeleteFunc(names, func(name string) bool { return !a.shape.has(name) })
+	head := a.route
+	if !a.isMounted() && !slices.Contains(names, head) {
+		if head, err = firstUnmounted(ctx, tx, names, a.route); err != nil {
+			return nil, err
+		}
 	}
+	names = withHead(names, head)
 	if record != nil { // an operator has erased the list
 		return names, nil
-	}
-	if i := slices.Index(names, own); i > 0 { // so that it needs no links
-		names[0], names[i] = own, names[0]
 	}
 	text, err := json.Marshal(names)
 	if err != nil {
@@ -79,20 +85,36 @@ func registerShape(ctx context.Context, tx once.Tx, of shape, own string) ([]str
 	return names, tx.RecordAnswer(ctx, once.Record{Key: key, Answer: text})
 }
 
+// withHead returns the names with head at their beginning, and nowhere else.
+func withHead(names []string, head string) []string {
+	others := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == head })
+	return slices.Insert(others, 0, head)
+}
+
+// head returns the name under which all requests of the route store a record. For a mounted route, it is its own.
+func (a *answers[T]) head() string {
+	if len(a.firstNames) == 0 {
+		return a.route
+	}
+	return a.firstNames[0]
+}
+
 // lockUnderAllNames is LockMessage for a route that has had other names. A record under its own name wins,
 // because older releases know no other.
-func lockUnderAllNames(ctx context.Context, tx once.Tx, key once.Key, firstNames []string) (*once.Record, error) {
-	names := firstNames
-	if !slices.Contains(names, key.Handler) {
-		names = slices.Concat(names, []string{key.Handler})
-	}
+func (a *answers[T]) lockUnderAllNames(ctx context.Context, tx once.Tx, key once.Key) (*once.Record, error) {
+	names := withHead(a.firstNames, key.Handler)
+	slices.Sort(names)
 	var found *once.Record
 	for _, name := range names {
 		record, err := tx.LockMessage(ctx, withHandler(key, name))
 		if err != nil {
 			return nil, err
 		}
-		if record != nil && (found == nil || name == key.Handler) {
+		if record == nil {
+			continue
+		}
+		isOfRoute := name == a.head() || record.BodySum == key.BodySum || a.hasContent(*record)
+		if name == key.Handler || found == nil && isOfRoute {
 			found = record
 		}
 	}
@@ -103,9 +125,14 @@ func lockUnderAllNames(ctx context.Context, tx once.Tx, key once.Key, firstNames
 	if target == "" {
 		return found, nil
 	}
-	record, err := tx.LockMessage(ctx, withHandler(key, target))
+	return lockLinked(ctx, tx, withHandler(key, target), found)
+}
+
+// lockLinked returns the record of target, which the record from leads to.
+func lockLinked(ctx context.Context, tx once.Tx, target once.Key, from *once.Record) (*once.Record, error) {
+	record, err := tx.LockMessage(ctx, target)
 	if record == nil && err == nil { // pruning has deleted the response, and is about to delete the link
-		return &once.Record{Key: found.Key}, nil // as if it was erased
+		return &once.Record{Key: from.Key}, nil // as if it was erased
 	}
 	return record, err
 }
@@ -116,19 +143,19 @@ type link struct {
 	response
 }
 
-// recordUnderAllNames is RecordAnswer after [lockUnderAllNames].
-func recordUnderAllNames(ctx context.Context, tx once.Tx, record once.Record, firstNames []string) error {
+// recordUnderAllNames is RecordAnswer after [answers.lockUnderAllNames].
+func (a *answers[T]) recordUnderAllNames(ctx context.Context, tx once.Tx, record once.Record) error {
 	if err := tx.RecordAnswer(ctx, record); err != nil {
 		return err
 	}
-	if len(firstNames) == 0 || firstNames[0] == record.Handler {
+	if a.head() == record.Handler {
 		return nil
 	}
 	text, err := json.Marshal(link{handlertx.Link{AnsweredBy: record.Handler}, unavailable.response("")})
 	if err != nil {
 		return err
 	}
-	return tx.RecordAnswer(ctx, once.Record{Key: withHandler(record.Key, firstNames[0]), Answer: text})
+	return tx.RecordAnswer(ctx, once.Record{Key: withHandler(record.Key, a.head()), Answer: text})
 }
 
 func withHandler(key once.Key, handler string) once.Key {

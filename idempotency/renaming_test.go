@@ -41,13 +41,17 @@ func (f *fleet) start(pattern string) func(key string) string {
 
 // startReleased is start for a release that knows only the route's own name.
 func (f *fleet) startReleased(t *testing.T, pattern string) func(key string) string {
+	return f.startReleasedAt(t, "/orders/1", pattern)
+}
+
+func (f *fleet) startReleasedAt(t *testing.T, url, pattern string) func(key string) string {
 	type response struct {
 		Status int         `json:"status"`
 		Header http.Header `json:"header"`
 		Body   []byte      `json:"body"`
 	}
 	return func(key string) string {
-		m := once.Message{Handler: "POST " + pattern, ID: `"" ` + key, Body: []byte("\"/orders/1\" \"\"\n"), PublishedNow: true}
+		m := once.Message{Handler: "POST " + pattern, ID: `"" ` + key, Body: fmt.Appendf(nil, "%q \"\"\n", url), PublishedNow: true}
 		stored, err := once.Do(t.Context(), f.db, m, func(context.Context, once.Tx) (response, error) {
 			return response{http.StatusOK, http.Header{}, fmt.Append(nil, "run ", f.runs.Add(1))}, nil
 		})

@@ -2,8 +2,8 @@ package idempotency
 
 import "strings"
 
-// A shape is a route without the names of its variables. Clients can't tell routes of one shape apart. Shapes
-// are stored, so they never change.
+// A shape is a route without the names of its variables. Only their mounts tell routes of one shape apart.
+// Shapes are stored, so they never change.
 type shape struct {
 	text   string // as in "POST /customers/{}/files/*"; "" if the route has no variables
 	prefix string // what comes before the first variable
