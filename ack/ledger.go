@@ -485,7 +485,8 @@ func checkPage(limit int, after string) error {
 	case limit > MaxPageLimit:
 		return &countersign.LimitError{Field: "page", Unit: "items", Limit: MaxPageLimit, Actual: int64(limit)}
 	}
-	return countersign.CheckText("after", after, 2*countersign.MaxIdentityBytes+1)
+	const longestCursor = 2*countersign.MaxIdentityBytes + 8 // a key, a delivery, and what tells them apart
+	return countersign.CheckText("after", after, longestCursor)
 }
 
 // A Page of records.

@@ -3,6 +3,7 @@ package ledger
 import (
 	"cmp"
 	"context"
+	"strconv"
 	"strings"
 	"time"
 
@@ -67,7 +68,7 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 		return ack.RefusedPage{}, err
 	}
 	after := schema.RefusedRow{}
-	after.Key, after.Delivery, _ = strings.Cut(req.After, "\n")
+	after.Key, after.Delivery = parseRefusedCursor(req.After)
 	found := refusedAfter.Find(after)
 	if req.Key != "" {
 		after.Key = req.Key
@@ -83,7 +84,28 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 	}
 	if n := len(page.Deliveries); n == found.Limit {
 		last := page.Deliveries[n-1]
-		page.Next = last.Key + "\n" + last.Delivery
+		page.Next = refusedCursor(last.Key, last.Delivery)
 	}
 	return page, nil
+}
+
+// refusedCursor joins a key and a delivery with a newline. If they have newlines of their own, a last line has the key's length.
+func refusedCursor(key, delivery string) string {
+	cursor := key + "\n" + delivery
+	if strings.Count(cursor, "\n") > 1 {
+		cursor += "\n" + strconv.Itoa(len(key))
+	}
+	return cursor
+}
+
+// parseRefusedCursor is the inverse of [refusedCursor]. It also takes a key alone.
+func parseRefusedCursor(cursor string) (key, delivery string) {
+	if strings.Count(cursor, "\n") > 2 {
+		last := strings.LastIndex(cursor, "\n")
+		if n, err := strconv.Atoi(cursor[last+1:]); err == nil && n >= 0 && n < last {
+			return cursor[:n], cursor[n+1 : last]
+		}
+	}
+	key, delivery, _ = strings.Cut(cursor, "\n")
+	return key, delivery
 }
