@@ -148,7 +148,7 @@ type act func(ctx context.Context, l *look, d Decision, names []string) error
 var acts = map[string]map[Action]act{
 	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob},
 	countersign.MessageSubject:   {Erase: eraseMessage},
-	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect},
+	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect, Erase: eraseEffect},
 	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition, Erase: erasePartition},
 	countersign.ScheduleSubject:  {Erase: eraseSchedule},
 	countersign.DeliverySubject:  {Found: resolveDelivery, Absent: resolveDelivery, GiveUp: resolveDelivery, Erase: eraseDelivery},

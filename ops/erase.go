@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/inspect"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -126,6 +127,22 @@ func erasePartition(ctx context.Context, l *look, d Decision, names []string) er
 		return err
 	}
 	return eraser.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
+}
+
+// eraseEffect deletes one message of relay.Send, and leaves the others with its key.
+func eraseEffect(ctx context.Context, l *look, d Decision, names []string) error {
+	if !reserved.IsOwner(names[0]) {
+		return &countersign.MalformedError{Field: "action", Reason: "is only possible for a message of relay.Send: erase the owner of this effect"}
+	}
+	letters, err := l.letters(ctx)
+	if err != nil {
+		return err
+	}
+	eraser, ok := letters.(inspect.OutboxEraser)
+	if !ok {
+		return &store.UnsupportedError{Capability: "the erasure of single outbox messages"}
+	}
+	return d.requireFound(eraser.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject)))
 }
 
 func (d Decision) erasure(s countersign.Subject) audit.Act {

@@ -9,11 +9,15 @@ import (
 )
 
 // Scan returns what [Find] returns, and the records that no index leads to. Use it before you erase the data of a person. It reads the
-// names of all jobs, schedules, messages, deliveries and owners, so its time grows with the store. It does not search payloads.
+// names of all jobs, schedules, messages, deliveries, owners and effects, so its time grows with the store. It does not search payloads.
 //
-// A record is found if the id is one of its names, or a whole part of one, between spaces, quotes or the characters / : @ and ?. So
-// "customer-7" finds "invoice/customer-7", the ticks of a schedule with this id and the HTTP requests of this caller, but not
-// "customer-70". The names of a job are your id, its unique key, its order key, and the id of what has recorded it.
+// A record is found if the id is one of its names, or a whole part of one, between characters that are neither letters nor digits. So
+// "customer-7" finds "welcome-customer-7", the ticks of a schedule with this id and the HTTP requests of this caller, but not
+// "customer-70". The names of a job are your id, its unique key and its order key. A message of relay.Send that is found by its ID,
+// and not by its key, is returned as an effect.
+//
+// Scan also returns the jobs that a found record has recorded, directly or through other jobs, and the jobs and outbox messages that
+// have the id of a found job in a name. The store does not know what has sent any other outbox message.
 //
 // A store that is not built on package engine is a [*store.UnsupportedError].
 func Scan(ctx context.Context, db store.Backend, id string) ([]Item, error) {

@@ -103,7 +103,7 @@ func TestScanFindsPartsOfNames(t *testing.T) {
 		s.answer("POST", `"`+customer+`" key-1`, false)
 		s.keepLetter(deadletter.Origin{Key: "orders:" + customer + "@17", MessageID: customer + "@17"})
 		s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "invoice/" + customer + "0"})
-		s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "old-" + customer})
+		s.record(tenant("eu"), occurrence.Record{Trigger: "a", IdempotencyID: "old" + customer})
 
 		found := s.found("find -json -scan " + customer)
 		assert.Len(s, found, 6)

@@ -35,10 +35,10 @@ type Reader interface {
 	// FindSchedules returns the schedules with this id, by their queues.
 	FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error)
 
-	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at all such jobs of the trigger.
+	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at all such jobs of the queue.
 	FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule) ([]string, error)
 
-	// Scan looks at the names of all records, and returns those that have id as a part of one. A subject can repeat.
+	// Scan looks at the names of all records, and returns those that have id as a part of one, and what these have caused.
 	Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error)
 
 	// FindJobsByID returns jobs whose ids begin with these lower-case hexadecimal digits.
@@ -71,6 +71,12 @@ type Reader interface {
 type Eraser interface {
 	// ErasePartition erases the errors of a partition and of the events that were skipped in it. If there were any, it records the act.
 	ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error
+}
+
+// An OutboxEraser erases single messages of relay.Send. The engine's store of dead letters is one.
+type OutboxEraser interface {
+	// EraseOutboxMessage deletes one message of a reserved owner with its receipt, and records the act. It refuses one that is pending.
+	EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error)
 }
 
 // ListJobs is the request of [Reader.ListJobs].

@@ -10,26 +10,30 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // No index leads from a unique key to its earlier jobs, or from a schedule to its ticks. So if a search has found such a key or
-// schedule, it looks at all jobs of that trigger that still have a payload.
+// schedule, it looks at all jobs that still have a payload: those of the key's trigger, or of the schedule's queue.
 
-// mostKeyBytes limits what each search reads of the quarantined jobs.
-const mostKeyBytes = 1 << 20
+// These limit what each search reads of the unfinished jobs. A limit of bytes would cost a statement for each trigger on MongoDB.
+const (
+	fewKeys  = 10     // of each trigger and phase, at first
+	mostKeys = 20_000 // of those that have more, together
+)
 
 var (
 	keysInPhase    = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at order_key idempotency_id unique_key")
-	someKeys       = keysInPhase.With(func(q *driver.Query) { q.MaxBytes = mostKeyBytes })
 	jobsOfOrderKey = schema.OccurrenceTable.Query("queue_key trigger_id order_key", "").Show("queue_key number")
 	scheduleByID   = schema.ScheduleTable.Query("queue_key schedule_id", "")
 )
 
 // phasesWithPayload are in the order in which most jobs pass them, so that one that moves on meanwhile is found later.
 var phasesWithPayload = []schema.Phase{schema.Delayed, schema.Ready, schema.Leased, schema.Quarantined, schema.Cancelled, schema.Completed}
+
+// unfinishedPhases are those in which a job outlives the pruning of later ones, however long it takes.
+var unfinishedPhases = []schema.Phase{schema.Delayed, schema.Ready, schema.Leased, schema.Quarantined}
 
 func startOfPhase(queue int64, trigger string, phase schema.Phase) schema.OccurrenceRow {
 	return schema.OccurrenceRow{Queue: queue, Item: schema.ItemOf(trigger), Phase: phase, At: math.MinInt64}
@@ -39,24 +43,25 @@ func startOfPhase(queue int64, trigger string, phase schema.Phase) schema.Occurr
 //
 //   - all with this unique key, as long as the latest one is not pruned;
 //   - unfinished ones with this order key;
-//   - quarantined ones with either, because they outlive the pruning of later ones.
+//   - those with either among the first jobs of each unfinished phase, because pruning the latest job deletes its unique key.
 func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueTriggerRow, key string) ([]schema.OccurrenceRow, error) {
 	latest := numberByKey.Find()
 	ordered := jobsOfOrderKey.Find()
-	quarantined := someKeys.Find()
-	quarantined.Limit = table.PageRows
 	for _, t := range triggers {
 		latest.Add(schema.UniqueKeyRow{Queue: t.Queue, Trigger: t.Trigger, Key: key})
 		withKey := schema.OccurrenceRow{Queue: t.Queue, Item: schema.ItemOf(t.Trigger)}
 		withKey.OrderKey = key
 		ordered.Add(withKey)
-		quarantined.Add(startOfPhase(t.Queue, t.Trigger, schema.Quarantined))
 	}
-	if err := in.db.Read(ctx, &latest.Read, &ordered.Read, &quarantined.Read); err != nil {
+	if err := in.db.Read(ctx, &latest.Read, &ordered.Read); err != nil {
+		return nil, err
+	}
+	unfinished, err := in.firstUnfinished(ctx, triggers)
+	if err != nil {
 		return nil, err
 	}
 	lacksKey := func(r schema.OccurrenceRow) bool { return r.UniqueKey != key && r.OrderKey != key }
-	places := append(ordered.Rows(), slices.DeleteFunc(quarantined.Rows(), lacksKey)...)
+	places := append(ordered.Rows(), slices.DeleteFunc(unfinished, lacksKey)...)
 	for row := range latest.Each {
 		all, err := in.placesInTrigger(ctx, row.Queue, row.Trigger, func(r schema.OccurrenceRow) bool { return r.UniqueKey == key })
 		if err != nil {
@@ -67,6 +72,40 @@ func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueT
 	}
 	slices.SortStableFunc(places, func(a, b schema.OccurrenceRow) int { return cmp.Compare(b.Number, a.Number) })
 	return places, nil
+}
+
+// firstUnfinished returns the names of the first jobs of each trigger in each unfinished phase. Most have few or none, so it reads a few
+// of each, and divides mostKeys among those that have more.
+func (in *inspector) firstUnfinished(ctx context.Context, triggers []schema.QueueTriggerRow) ([]schema.OccurrenceRow, error) {
+	first := keysInPhase.Find()
+	first.Limit = fewKeys
+	for _, t := range triggers {
+		for _, phase := range unfinishedPhases {
+			first.Add(startOfPhase(t.Queue, t.Trigger, phase))
+		}
+	}
+	if err := in.db.Read(ctx, &first.Read); err != nil {
+		return nil, err
+	}
+	type list struct {
+		schema.QueueTriggerKey
+		phase schema.Phase
+	}
+	counts := map[list]int{}
+	more := keysInPhase.Find()
+	for row := range first.Each {
+		of := list{schema.QueueTriggerKey{Queue: row.Queue, Trigger: row.Trigger}, row.Phase}
+		counts[of]++
+		if counts[of] == fewKeys {
+			more.Add(row)
+		}
+	}
+	if more.LookUps.Len() == 0 {
+		return first.Rows(), nil
+	}
+	more.Limit = min(max(mostKeys/more.LookUps.Len(), 1), table.PageRows)
+	err := in.db.Read(ctx, &more.Read)
+	return append(first.Rows(), more.Rows()...), err
 }
 
 // placesInTrigger looks at all jobs of a trigger that are not pruned.
@@ -109,18 +148,36 @@ func (in *inspector) FindSchedules(ctx context.Context, scopes []countersign.Sco
 	return found, nil
 }
 
-// FindTicks implements [inspect.Reader].
+// FindTicks implements [inspect.Reader]. It looks at all triggers, because the schedule can have had another one.
 func (in *inspector) FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule) (ids []string, err error) {
-	keys, err := in.keysOf(ctx, []countersign.Scope{scope})
-	if err != nil || len(keys) == 0 {
+	triggers, err := in.triggersIn(ctx, []countersign.Scope{scope})
+	if err != nil {
 		return nil, err
 	}
-	places, err := in.placesInTrigger(ctx, keys[0], s.Trigger, func(r schema.OccurrenceRow) bool {
-		at, err := time.Parse(time.RFC3339, r.IdempotencyID[strings.LastIndex(r.IdempotencyID, "/")+1:])
-		return err == nil && s.Tick(at).IdempotencyID == r.IdempotencyID
-	})
-	for _, place := range places {
-		ids = append(ids, occurrence.ID(scope, place.Trigger, place.IdempotencyID))
+	isTick := func(r schema.OccurrenceRow) bool {
+		schedule, ok := scheduleOfTick(r.IdempotencyID)
+		return ok && schedule == s.ID
 	}
-	return ids, err
+	for _, t := range triggers {
+		places, err := in.placesInTrigger(ctx, t.Queue, t.Trigger, isTick)
+		if err != nil {
+			return nil, err
+		}
+		for _, place := range places {
+			ids = append(ids, occurrence.ID(scope, place.Trigger, place.IdempotencyID))
+		}
+	}
+	return ids, nil
+}
+
+// scheduleOfTick returns the id of the schedule whose tick has this idempotency id: see [occurrence.Schedule.Tick].
+func scheduleOfTick(id string) (schedule string, ok bool) {
+	_, rest, _ := strings.Cut(id, "/")
+	last := strings.LastIndex(rest, "/")
+	if last < 0 {
+		return "", false
+	}
+	s := occurrence.Schedule{ID: rest[:last]}
+	at, err := time.Parse(time.RFC3339, rest[last+1:])
+	return s.ID, err == nil && s.Tick(at).IdempotencyID == id
 }

@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/deadletter"
@@ -20,11 +22,12 @@ var (
 	answerNamesAfter   = schema.AnswerTable.Query("", "handler message_id").Show("handler message_id")
 	failureNamesAfter  = schema.FailureTable.Query("", "handler message_id").Show("handler message_id")
 	letterNamesAfter   = schema.LetterTable.Query("", "message_key").Show("message_key message_id")
-	ownerNamesAfter    = schema.OwnerTable.Query("", "owner_key").Show("owner_key owner_id")
+	ownerNamesAfter    = schema.OwnerTable.Query("", "owner_key").Show("owner_key owner_id moved")
+	effectNamesAfter   = schema.OutboxTable.Query("", "owner_key effect_id").Show("owner_key effect_id")
 )
 
-// separators are what the library, and most users, put between the parts of a name.
-const separators = ` "/:@?`
+// isSeparator reports whether a character stands between the parts of a name.
+func isSeparator(r rune) bool { return !unicode.In(r, unicode.Letter, unicode.Number, unicode.Mark) }
 
 // hasPart reports whether id is a name, or one or several whole parts of it.
 func hasPart(name, id string) bool {
@@ -35,8 +38,10 @@ func hasPart(name, id string) bool {
 		}
 		start := from + at
 		end := start + len(id)
-		beginsPart := start == 0 || strings.IndexByte(separators, name[start-1]) >= 0
-		endsPart := end == len(name) || strings.IndexByte(separators, name[end]) >= 0
+		before, _ := utf8.DecodeLastRuneInString(name[:start])
+		after, _ := utf8.DecodeRuneInString(name[end:])
+		beginsPart := start == 0 || isSeparator(before)
+		endsPart := end == len(name) || isSeparator(after)
 		if beginsPart && endsPart {
 			return true
 		}
@@ -44,73 +49,134 @@ func hasPart(name, id string) bool {
 	}
 }
 
-// A nameScan collects the records that have an id in one of their names.
+// A nameScan collects the records that have an id in one of their names, and what they have caused.
 type nameScan struct {
-	db    driver.Reader
-	id    string
-	found []countersign.Subject
-	err   error
+	db      driver.Reader
+	id      string
+	found   []countersign.Subject
+	isFound map[countersign.Subject]bool
+	err     error
 }
 
-// scanNames looks at the rows that a query finds after a row, unless the scan has failed before.
-func scanNames[R any](ctx context.Context, s *nameScan, q *table.Query[R], after R, namesOf func(R) []string, subjectOf func(R) countersign.Subject) {
+func (s *nameScan) add(subject countersign.Subject) {
+	if !s.isFound[subject] {
+		s.isFound[subject] = true
+		s.found = append(s.found, subject)
+	}
+}
+
+func (s *nameScan) hasID(name string) bool { return hasPart(name, s.id) }
+
+// isRelated reports whether a name has the id as a part, or the id of a job that was found.
+func (s *nameScan) isRelated(name string) bool {
+	for part := range strings.FieldsFuncSeq(name, isSeparator) {
+		if len(part) == idDigits && s.isFound[countersign.NewSubject(countersign.JobSubject, part)] {
+			return true
+		}
+	}
+	return s.hasID(name)
+}
+
+// scanRows visits the rows that a query finds after a row, unless the scan has failed before.
+func scanRows[R any](ctx context.Context, s *nameScan, q *table.Query[R], after R, visit func(R)) {
 	if s.err != nil {
 		return
 	}
 	s.err = table.EachPage(ctx, s.db, q, after, func(page *table.Read[R]) error {
 		for row := range page.Each {
-			if slices.ContainsFunc(namesOf(row), func(name string) bool { return hasPart(name, s.id) }) {
-				s.found = append(s.found, subjectOf(row))
-			}
+			visit(row)
 		}
 		return nil
 	})
 }
 
-// Scan implements [inspect.Reader].
+// scanNames adds those of the rows that have the id in one of their names.
+func scanNames[R any](ctx context.Context, s *nameScan, q *table.Query[R], after R, namesOf func(R) []string, subjectOf func(R) countersign.Subject) {
+	scanRows(ctx, s, q, after, func(row R) {
+		if slices.ContainsFunc(namesOf(row), s.hasID) {
+			s.add(subjectOf(row))
+		}
+	})
+}
+
+// Scan implements [inspect.Reader]. It looks at causes before what they can have caused: messages and deliveries, then jobs, then the
+// outbox. A job can be the cause of one in a queue that was read before, so the jobs are read until no more are found.
 func (in *inspector) Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error) {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
 		return nil, err
 	}
-	s := &nameScan{db: in.db, id: id}
-	for _, queue := range queues {
-		s.queue(ctx, queue, in.scopes[queue])
-	}
+	s := &nameScan{db: in.db, id: id, isFound: map[countersign.Subject]bool{}}
 	s.messages(ctx)
 	s.deliveries(ctx)
-	scanNames(ctx, s, ownerNamesAfter, schema.OwnerRow{Key: math.MinInt64},
-		func(r schema.OwnerRow) []string { return []string{r.ID} },
-		func(r schema.OwnerRow) countersign.Subject {
-			return countersign.NewSubject(countersign.OwnerSubject, r.ID)
-		})
+	for known := -1; known < len(s.found); {
+		known = len(s.found)
+		for _, queue := range queues {
+			s.jobs(ctx, queue, in.scopes[queue])
+		}
+	}
+	for _, queue := range queues {
+		s.schedules(ctx, queue, in.scopes[queue])
+	}
+	s.owners(ctx)
 	return s.found, s.err
 }
 
-func (s *nameScan) queue(ctx context.Context, key int64, scope countersign.Scope) {
-	scanNames(ctx, s, jobNamesAfter, schema.OccurrenceRowAt(key, 0),
-		func(r schema.OccurrenceRow) []string {
-			return []string{r.IdempotencyID, r.UniqueKey, r.OrderKey, idOfCause(r.Cause)}
-		},
-		func(r schema.OccurrenceRow) countersign.Subject {
-			return countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, r.Trigger, r.IdempotencyID))
-		})
-	scanNames(ctx, s, scheduleNamesAfter, schema.ScheduleRow{Queue: key},
+func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scope) {
+	scanRows(ctx, s, jobNamesAfter, schema.OccurrenceRowAt(queue, 0), func(r schema.OccurrenceRow) {
+		id := r.IdempotencyID
+		if schedule, isTick := scheduleOfTick(id); isTick { // the parts of its time are nobody's id
+			id = schedule
+		}
+		names := append(idsOfCause(r.Cause), id, r.UniqueKey, r.OrderKey)
+		if s.isFound[r.Cause] || slices.ContainsFunc(names, s.isRelated) {
+			s.add(countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, r.Trigger, r.IdempotencyID)))
+		}
+	})
+}
+
+func (s *nameScan) schedules(ctx context.Context, queue int64, scope countersign.Scope) {
+	scanNames(ctx, s, scheduleNamesAfter, schema.ScheduleRow{Queue: queue},
 		func(r schema.ScheduleRow) []string { return []string{r.ID} },
 		func(r schema.ScheduleRow) countersign.Subject {
 			return countersign.NewSubject(countersign.ScheduleSubject, scope.EventStore, scope.Namespace, r.ID)
 		})
 }
 
-// idOfCause returns the last name of a subject. An application can set any other text as a cause.
-func idOfCause(cause countersign.Subject) string {
+// idsOfCause returns the last name of a subject, and for an effect also its owner. An application can set any other text as a cause.
+func idsOfCause(cause countersign.Subject) []string {
 	if cause == "" {
-		return ""
+		return nil
 	}
-	if _, names, err := cause.Parse(); err == nil {
-		return names[len(names)-1]
+	kind, names, err := cause.Parse()
+	switch {
+	case err != nil:
+		return []string{string(cause)}
+	case kind == countersign.EffectSubject:
+		return names
 	}
-	return string(cause)
+	return names[len(names)-1:]
+}
+
+// owners finds owners, and single outbox messages. The other messages with their keys can be those of other persons.
+func (s *nameScan) owners(ctx context.Context) {
+	messages := map[int64][]string{} // their ids, by owner
+	scanRows(ctx, s, effectNamesAfter, schema.EffectRow{Owner: math.MinInt64}, func(r schema.EffectRow) {
+		if s.isRelated(r.ID) {
+			messages[r.Owner] = append(messages[r.Owner], r.ID)
+		}
+	})
+	scanRows(ctx, s, ownerNamesAfter, schema.OwnerRow{Key: math.MinInt64}, func(r schema.OwnerRow) {
+		isOutbox := r.IsReserved()
+		switch {
+		case s.hasID(r.ID), isOutbox && s.isRelated(r.ID):
+			s.add(countersign.NewSubject(countersign.OwnerSubject, r.ID))
+		case isOutbox:
+			for _, id := range messages[r.Key] {
+				s.add(countersign.NewSubject(countersign.EffectSubject, r.ID, id))
+			}
+		}
+	})
 }
 
 func (s *nameScan) messages(ctx context.Context) {

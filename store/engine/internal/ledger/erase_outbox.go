@@ -1,0 +1,52 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// The ledger erases single outbox messages, because its records can wait for their receipts and must get the outcomes first.
+
+// EraseOutboxMessage implements [inspect.OutboxEraser]. It deletes what retention would, which also deletes an owner that is left empty.
+func (l letters) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
+	if err := cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("id", id), act.Check()); err != nil {
+		return false, err
+	}
+	if err := SaveHandoffOutcomes(ctx, l.db, owner); err != nil {
+		return false, err
+	}
+	err = txn.Run(ctx, l.db, func(ctx context.Context, tx driver.Tx) error {
+		found = false
+		locked := schema.LockOwner.Find(schema.OwnerRow{ID: owner})
+		if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || !locked.Row(0).IsReserved() {
+			return err
+		}
+		effects := schema.EffectByID.Find(schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
+		if err := tx.Read(ctx, &effects.Read); err != nil || effects.Found.Len() == 0 {
+			return err
+		}
+		found = true
+		message := effects.Row(0)
+		if message.ReceiptID == "" {
+			return &durable.PendingEffectsError{Owner: owner, EffectID: id}
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx,
+			schema.OutboxTable.Delete(message).Write,
+			schema.ReceiptTable.Delete(schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}}).Write,
+			schema.ParkedTable.Delete(schema.ParkedRow{Owner: message.Owner, Effect: id}).Write,
+			acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
+	}, func(err error) error { return &audit.UnknownOutcomeError{Err: err} })
+	return found, err
+}
