@@ -141,7 +141,7 @@ func removeUploads(r *http.Request) {
 // warnIfTxIsUnused tells once for each route that its handler may still write through another handle.
 // Failing the request would be worse: those rows are committed, and each retry would add more.
 func (x *exchange[T]) warnIfTxIsUnused(r *http.Request) {
-	if x.chain == nil || x.last.isTxUsed.Load() || x.last.err != nil || x.last.sent.Status >= 400 || x.last.isRouterRedirect() {
+	if x.chain == nil || x.last.isTxUsed() || x.last.err != nil || x.last.sent.Status >= 400 || x.last.isRouterRedirect() {
 		return
 	}
 	if _, hasWarned := x.warned.LoadOrStore(r.Pattern, true); !hasWarned {

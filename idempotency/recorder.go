@@ -83,5 +83,8 @@ func (w flushRecorder) HoldStatus() {
 	w.followsRollback = w.endings.WantsRollback()
 }
 
+// BeforeRollback implements [httpchain.RollbackAnnouncer].
+func (w flushRecorder) BeforeRollback(f func()) { w.endings.BeforeRollback(f) }
+
 // Flush fixes the status and the headers. Nothing is sent before the commit.
 func (w flushRecorder) Flush() { w.WriteHeader(http.StatusOK) }

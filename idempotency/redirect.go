@@ -17,7 +17,7 @@ import (
 //
 // A redirect that reports a result, as a 303 after a form does, is a response like any other.
 func (r *run) isRouterRedirect() bool {
-	hasWrittenNothing := r.isChain && !r.isTxUsed.Load()
+	hasWrittenNothing := r.isChain && !r.mayHaveWritten()
 	switch r.sent.Status {
 	case http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
 		return hasWrittenNothing || r.correctsPath()

@@ -30,7 +30,7 @@ func Tx[T any](ctx context.Context) (tx T) {
 			"error", fmt.Errorf("the transaction is a %T, not a %v", current.tx, reflect.TypeFor[T]()))
 		return tx
 	}
-	current.isTxUsed.Store(true)
+	current.isTxTaken.Store(true)
 	return tx
 }
 
@@ -72,9 +72,10 @@ type run struct {
 	isChain bool   // it is of [Middleware]
 
 	// The handler's goroutines change these.
-	state    atomic.Int32
-	isTxUsed atomic.Bool
-	route    atomic.Pointer[routeSnapshot]
+	state     atomic.Int32
+	isTxTaken atomic.Bool // they have it, and nobody sees what they do with it
+	watched   atomic.Pointer[httpchain.WatchedTxHandle]
+	route     atomic.Pointer[routeSnapshot]
 
 	// These are set when the handler has returned.
 	err          error // of the handler
@@ -136,6 +137,15 @@ func (r *run) verdict() error {
 	return nil
 }
 
+// isTxUsed reports whether the handlers have asked for the transaction in any way.
+func (r *run) isTxUsed() bool { return r.isTxTaken.Load() || r.watched.Load() != nil }
+
+// mayHaveWritten is false only if the handlers are known to have written nothing in the transaction.
+func (r *run) mayHaveWritten() bool {
+	watched := r.watched.Load()
+	return r.isTxTaken.Load() || watched != nil && (*watched).MayHaveWritten()
+}
+
 // hasErrorResponse reports whether the client gets the response of this run although it has failed.
 func (r *run) hasErrorResponse() bool {
 	status := r.sent.Status
@@ -176,8 +186,10 @@ func (c runContext) Value(key any) any {
 		if c.run.route.Load() == nil {
 			c.run.route.CompareAndSwap(nil, &routeSnapshot{router: value, pattern: value.RoutePattern()})
 		}
+	case httpchain.WatchedTxHandle:
+		c.run.watched.Store(&value)
 	case mongoSession, httpchain.TxHandle:
-		c.run.isTxUsed.Store(true)
+		c.run.isTxTaken.Store(true)
 	}
 	return value
 }

@@ -38,6 +38,10 @@ var ErrHandled = errors.New("idempotency: the handlers have passed an error to t
 // body begins calls HoldStatus when a handler sets it, because the order of the handler's calls matters.
 type StatusHolder interface{ HoldStatus() }
 
+// A RollbackAnnouncer is the writer that [Chain].Serve gets. It calls f when a handler calls Rollback on the
+// database's own handle. That is the last moment to hold a status that the handler has set before.
+type RollbackAnnouncer interface{ BeforeRollback(f func()) }
+
 // IsSafe reports whether a method only reads, by its definition.
 func IsSafe(method string) bool {
 	switch method {

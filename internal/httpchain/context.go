@@ -33,3 +33,9 @@ func Value(ctx context.Context, key any) any {
 // A TxHandle is a value in a request's context that leads to its transaction. Whoever asks the context
 // for it counts as using the transaction.
 type TxHandle interface{ LeadsToTx() }
+
+// A WatchedTxHandle is a [TxHandle] that sees its statements, and so can tell that they have only read.
+type WatchedTxHandle interface {
+	TxHandle
+	MayHaveWritten() bool
+}
