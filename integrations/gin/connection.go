@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"sync"
 
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/gin-gonic/gin"
@@ -18,8 +19,14 @@ import (
 // transaction's writer. Before, whoever writes to it has bypassed that one.
 type connection struct {
 	guard        httpchain.Guard
+	context      *gin.Context
 	inner        *writer     // of the transaction
 	isRedirected func() bool // HandleContext was called
+
+	wasAborted bool // when gin's writer wrote its status; HandleContext forgets it
+
+	mu        sync.Mutex // any goroutine can call Rollback, also when gin has reused the context
+	isRemoved bool
 
 	own    reflect.Value // gin's writer, a struct
 	before reflect.Value // a copy of own
@@ -35,9 +42,12 @@ func interpose(c *gin.Context, inner *writer, isRedirected func() bool) (*connec
 		return nil, errUnknownGin
 	}
 	own := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem()
-	conn := &connection{inner: inner, isRedirected: isRedirected, own: own, before: reflect.ValueOf(own.Interface())}
+	conn := &connection{context: c, inner: inner, isRedirected: isRedirected, own: own, before: reflect.ValueOf(own.Interface())}
 	conn.guard.ResponseWriter, _ = reflect.TypeAssert[http.ResponseWriter](own.FieldByName(writerField))
 	own.FieldByName(writerField).Set(reflect.ValueOf(conn))
+	if announcer, ok := inner.ResponseWriter.(httpchain.RollbackAnnouncer); ok {
+		announcer.BeforeRollback(conn.catchUp)
+	}
 	return conn, nil
 }
 
@@ -46,6 +56,9 @@ const writerField = "ResponseWriter"
 
 // remove gives gin's writer its connection back. It forgets a response that the client has not got.
 func (c *connection) remove() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isRemoved = true
 	if c.guard.HasSent() {
 		c.own.FieldByName(writerField).Set(c.before.FieldByName(writerField))
 		return
@@ -70,7 +83,33 @@ func (c *connection) Hijack() (net.Conn, *bufio.ReadWriter, error) { return c.in
 func (c *connection) WriteHeader(status int) {
 	if !c.isRedirected() {
 		c.guard.WriteHeader(status)
-	} else if status != http.StatusOK { // HandleContext writes 200 if no handler has set a status
+		return
+	}
+	c.passStatus(status)
+	if status < http.StatusInternalServerError { // the handlers can still fail
+		c.wasAborted = c.context.IsAborted()
+		watchStatus(c.context, c.inner)
+	}
+}
+
+// passStatus tells the transaction's writer a status of gin's, unless it knows that one.
+func (c *connection) passStatus(status int) {
+	isDefault := status == http.StatusOK // gin has it if no handler has set a status
+	isKnown := c.inner.hasStatus && c.inner.status == status
+	if !isDefault && !isKnown {
 		c.inner.WriteHeader(status)
 	}
+}
+
+// catchUp passes on the status that the handlers have set since HandleContext, and has later ones passed on at once.
+func (c *connection) catchUp() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isRemoved || !c.isRedirected() {
+		return
+	}
+	if own, ok := reflect.TypeAssert[gin.ResponseWriter](c.own.Addr()); ok {
+		c.passStatus(own.Status())
+	}
+	watchStatus(c.context, c.inner)
 }

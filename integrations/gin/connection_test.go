@@ -1,6 +1,7 @@
 package csgin_test
 
 import (
+	"context"
 	"net/http"
 	"testing"
 
@@ -39,16 +40,24 @@ func TestHandleContextStaysInTheTransaction(t *testing.T) {
 		handle gin.HandlerFunc
 		want   routers.Outcome
 	}{
-		"201":         {func(c *gin.Context) { c.String(201, "created") }, kept("201 created")},
-		"200":         {func(c *gin.Context) { c.String(200, "ok") }, kept("200 ok")},
-		"status":      {func(c *gin.Context) { c.Status(204) }, kept("204")},
-		"500":         {func(c *gin.Context) { c.String(500, "half-way") }, routers.Outcome{Response: "500 half-way"}},
-		"error":       {func(c *gin.Context) { _ = c.Error(errMine) }, routers.Outcome{Response: "500"}},
-		"error, 402":  {func(c *gin.Context) { _ = c.AbortWithError(402, errMine) }, routers.Outcome{Response: "402"}},
-		"half a body": {func(c *gin.Context) { c.String(201, "half"); c.JSON(201, make(chan int)) }, routers.Outcome{Response: "500"}},
-		"result in c": {func(c *gin.Context) { c.Set("result", 1) }, routers.Outcome{Response: "500"}},
-		"panic":       {func(*gin.Context) { panic("bug") }, routers.Outcome{Response: "500"}},
-		"rollback":    {func(c *gin.Context) { idempotency.Rollback(c); c.String(402, "pay") }, routers.Outcome{Response: "402 pay", IsStored: true}},
+		"201":                {func(c *gin.Context) { c.String(201, "created") }, kept("201 created")},
+		"200":                {func(c *gin.Context) { c.String(200, "ok") }, kept("200 ok")},
+		"status":             {func(c *gin.Context) { c.Status(204) }, kept("204")},
+		"500":                {func(c *gin.Context) { c.String(500, "half-way") }, routers.Outcome{Response: "500 half-way"}},
+		"error":              {func(c *gin.Context) { _ = c.Error(errMine) }, routers.Outcome{Response: "500"}},
+		"error, 402":         {func(c *gin.Context) { _ = c.AbortWithError(402, errMine) }, routers.Outcome{Response: "402"}},
+		"half a body":        {func(c *gin.Context) { c.String(201, "half"); c.JSON(201, make(chan int)) }, routers.Outcome{Response: "500"}},
+		"result in c":        {func(c *gin.Context) { c.Set("result", 1) }, routers.Outcome{Response: "500"}},
+		"panic":              {func(*gin.Context) { panic("bug") }, routers.Outcome{Response: "500"}},
+		"abort":              {func(c *gin.Context) { c.Abort() }, routers.Outcome{Response: "500"}},
+		"abort with 204":     {func(c *gin.Context) { c.AbortWithStatus(204) }, kept("204")},
+		"abort with a body":  {func(c *gin.Context) { c.AbortWithStatusJSON(200, 1) }, kept("200 1")},
+		"second status":      {func(c *gin.Context) { c.Status(500); c.Status(202) }, kept("202")},
+		"late 404":           {func(c *gin.Context) { c.String(200, "ok"); c.Status(404) }, kept("200 ok")},
+		"late 500":           {func(c *gin.Context) { c.String(200, "half"); c.AbortWithStatus(500) }, routers.Outcome{Response: "503…"}},
+		"500 after a flush":  {func(c *gin.Context) { c.Writer.WriteHeaderNow(); c.Status(500) }, routers.Outcome{Response: "503…"}},
+		"panic after a body": {func(c *gin.Context) { c.String(201, "created"); panic("bug") }, routers.Outcome{Response: "50…"}},
+		"rollback":           {func(c *gin.Context) { idempotency.Rollback(c); c.String(402, "pay") }, routers.Outcome{Response: "402 pay", IsStored: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, isOnBoth := range []bool{false, true} {
@@ -62,6 +71,36 @@ func TestHandleContextStaysInTheTransaction(t *testing.T) {
 		c.String(http.StatusCreated, "created")
 		panic("bug")
 	}), routers.Outcome{Response: "500"})
+}
+
+type countingWriter struct{ gin.ResponseWriter }
+
+func TestWrapperKeepsItsTypeAfterHandleContext(t *testing.T) {
+	shop := routers.NewShop(t)
+	shop.Expect(t, redirecting(t, shop, false, func(c *gin.Context) {
+		c.Writer = &countingWriter{c.Writer}
+		c.String(http.StatusCreated, "half")
+		assert.IsType(t, &countingWriter{}, c.Writer)
+		c.Status(http.StatusInternalServerError)
+	}), routers.Outcome{Response: "503…"})
+}
+
+func TestRollbackOfPGXAfterHandleContext(t *testing.T) {
+	for _, isOnBoth := range []bool{false, true} {
+		routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
+			engine := gin.New()
+			idempotent := csgin.Idempotent(db, routers.Quiet)
+			engine.POST("/orders/:id", idempotent, func(c *gin.Context) {
+				c.Request.URL.Path = "/v2/orders"
+				engine.HandleContext(c)
+			})
+			if isOnBoth {
+				engine.Use(idempotent)
+			}
+			engine.POST("/v2/orders", func(c *gin.Context) { handle(c, c.Status) })
+			return engine
+		})
+	}
 }
 
 func TestHandleContextSendsNothingBeforeTheCommit(t *testing.T) {

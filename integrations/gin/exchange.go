@@ -76,6 +76,7 @@ func (x *exchange) isRedirected() bool {
 func (x *exchange) resume() {
 	x.isResumed.Store(true)
 	x.shareRun()
+	watchStatus(x.c, x.writer)
 	x.hasPanicked = true // a recovery in this chain can't change a status that is written
 	x.c.Next()
 	x.hasPanicked = false
@@ -102,7 +103,7 @@ func (x *exchange) outcome(conn *connection) error {
 	if x.hasPanicked {
 		return errRecovered
 	}
-	mayHaveAborted := x.isAborted || len(c.Errors) > 0 // as after half a body
+	mayHaveAborted := x.isAborted || conn.wasAborted || len(c.Errors) > 0 // as after half a body
 	return x.writer.finish(c.Errors, mayHaveAborted, countKeys(c) > x.outerKeys)
 }
 
