@@ -8,7 +8,6 @@ import (
 	"net/http"
 
 	"github.com/countersign/countersign/idempotency"
-	"github.com/countersign/countersign/internal/callstack"
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/countersign/countersign/once"
 	"github.com/labstack/echo/v4"
@@ -65,12 +64,10 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 
 // runWatched runs the handlers. It also returns the error that they have passed to the error handler themselves.
 func runWatched(c echo.Context, next echo.HandlerFunc, isRouted bool) (handled, returned error) {
-	c.Response().Before(func() { // it sees the calls that no watchedContext sees, but not their error
-		if callstack.Has(c.Echo().HTTPErrorHandler) {
-			handled = httpchain.ErrHandled
-		}
-	})
 	var watched watchedContext
+	note := func() { watched.noteErrorHandler(c.Echo()) } // for the calls that go past watched
+	c.Response().Before(note)
+	c.Response().After(note)
 	inner := c
 	if isRouted { // the router takes only echo's own context
 		var undo func()
@@ -78,7 +75,7 @@ func runWatched(c echo.Context, next echo.HandlerFunc, isRouted bool) (handled, 
 		defer undo()
 	}
 	returned = next(inner)
-	return cmp.Or(watched.err, handled), returned
+	return watched.err, returned
 }
 
 // guarded calls run, and fails if that writes to the response of outer middleware.

@@ -227,6 +227,8 @@ func TestHandlersDoNotRunAfterAResponse(t *testing.T) {
 type (
 	valueContext  struct{ echo.Context }
 	nestedContext struct{ *customContext }
+	baseContext   = echo.Context
+	hiddenContext struct{ baseContext }
 	namedContext  struct {
 		echo.Context
 		user string
@@ -235,10 +237,11 @@ type (
 
 func TestErrorBehindACustomContextRollsBack(t *testing.T) {
 	for name, wrap := range map[string]func(echo.Context) echo.Context{
-		"pointer":  func(c echo.Context) echo.Context { return &customContext{c} },
-		"value":    func(c echo.Context) echo.Context { return valueContext{c} },
-		"embedded": func(c echo.Context) echo.Context { return nestedContext{&customContext{c}} },
-		"stacked":  func(c echo.Context) echo.Context { return &namedContext{valueContext{&customContext{c}}, "ann"} },
+		"pointer":    func(c echo.Context) echo.Context { return &customContext{c} },
+		"value":      func(c echo.Context) echo.Context { return valueContext{c} },
+		"embedded":   func(c echo.Context) echo.Context { return nestedContext{&customContext{c}} },
+		"unexported": func(c echo.Context) echo.Context { return &hiddenContext{hiddenContext{c}} },
+		"stacked":    func(c echo.Context) echo.Context { return &namedContext{valueContext{&customContext{c}}, "ann"} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			shop := routers.NewShop(t)
@@ -272,4 +275,23 @@ func TestErrorBeforeTheRouterRollsBack(t *testing.T) {
 	})
 	e.Pre(csecho.Idempotent(shop.DB, routers.Quiet))
 	shop.Expect(t, e, routers.Outcome{Response: "402…"})
+}
+
+func TestErrorHandlerAfterABodyRollsBack(t *testing.T) {
+	for name, handleError := range map[string]echo.HTTPErrorHandler{
+		"default": echo.New().HTTPErrorHandler,
+		"body":    func(_ error, c echo.Context) { _ = c.String(http.StatusInternalServerError, "failed") },
+		"status":  func(_ error, c echo.Context) { _ = c.NoContent(http.StatusInternalServerError) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			shop := routers.NewShop(t)
+			e := route(func(c echo.Context) error {
+				assert.NoError(t, c.String(http.StatusOK, "half"))
+				c.Echo().HTTPErrorHandler(errMine, c)
+				return shop.Insert(c.Request().Context())
+			}, csecho.Idempotent(shop.DB, routers.Quiet))
+			e.HTTPErrorHandler = handleError
+			shop.Expect(t, e, routers.Outcome{Response: "500…"})
+		})
+	}
 }

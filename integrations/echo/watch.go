@@ -3,6 +3,8 @@ package csecho
 import (
 	"reflect"
 
+	"github.com/countersign/countersign/internal/callstack"
+	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/labstack/echo/v4"
 )
 
@@ -20,6 +22,26 @@ type watchedContext struct {
 func (c *watchedContext) Error(err error) {
 	c.err = err
 	c.Context.Error(err)
+}
+
+// Response notices a direct call of the error handler. After a body, that only asks whether the response has begun.
+func (c *watchedContext) Response() *echo.Response {
+	c.noteErrorHandler(c.Echo())
+	return c.Context.Response()
+}
+
+// NoContent notices an error handler that does not ask. After a body, echo drops its status.
+func (c *watchedContext) NoContent(status int) error {
+	c.noteErrorHandler(c.Echo())
+	return c.Context.NoContent(status)
+}
+
+// noteErrorHandler notes a failure if it is called by an error handler of e, whose error it can't see.
+func (c *watchedContext) noteErrorHandler(e *echo.Echo) {
+	isHandling := callstack.Has(e.HTTPErrorHandler) || callstack.Has(e.DefaultHTTPErrorHandler)
+	if isHandling && c.err == nil {
+		c.err = httpchain.ErrHandled
+	}
 }
 
 // insertInto returns c with w in the place of echo's own context. A custom context keeps its type, because
@@ -50,7 +72,8 @@ func (w *watchedContext) insert(v reflect.Value, levels int) (undo func()) {
 			if !field.Type.Implements(contextType) && !reflect.PointerTo(field.Type).Implements(contextType) {
 				continue
 			}
-			if undo := w.insert(value, levels-1); undo != nil {
+			settable := reflect.NewAt(field.Type, value.Addr().UnsafePointer()).Elem() // also if it is not exported
+			if undo := w.insert(settable, levels-1); undo != nil {
 				return undo
 			}
 		}
@@ -60,7 +83,7 @@ func (w *watchedContext) insert(v reflect.Value, levels int) (undo func()) {
 
 // insertAt is insert for a variable or a field of an interface type.
 func (w *watchedContext) insertAt(place reflect.Value, levels int) (undo func()) {
-	if place.IsNil() || !place.CanSet() {
+	if place.IsNil() {
 		return nil
 	}
 	original := place.Elem()

@@ -46,11 +46,13 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) echo.Midd
 				own := echo.NewResponse(w, c.Logger())
 				own.Status = http.StatusOK
 				var handled error
-				own.Before(func() {
+				note := func() {
 					if callstack.Has(c.Echo().HTTPErrorHandler) {
 						handled = httpchain.ErrHandled
 					}
-				})
+				}
+				own.Before(note)
+				own.After(note) // an error handler that adds to a body
 				c.SetRequest(r)
 				c.SetResponse(own)
 				return guarded(outer, func() error {

@@ -211,3 +211,14 @@ func TestHandlersDoNotRunAfterAResponse(t *testing.T) {
 	handle := func(c *echo.Context) error { return shop.Insert(c.Request().Context()) }
 	shop.Expect(t, route(handle, deny, csecho.Idempotent(shop.DB, routers.Quiet)), routers.Outcome{Response: "403"})
 }
+
+func TestErrorHandlerThatAddsToABodyRollsBack(t *testing.T) {
+	shop := routers.NewShop(t)
+	e := route(func(c *echo.Context) error {
+		assert.NoError(t, c.String(http.StatusOK, "half"))
+		c.Echo().HTTPErrorHandler(c, errMine)
+		return shop.Insert(c.Request().Context())
+	}, csecho.Idempotent(shop.DB, routers.Quiet))
+	e.HTTPErrorHandler = func(c *echo.Context, _ error) { _ = c.String(http.StatusInternalServerError, "failed") }
+	shop.Expect(t, e, routers.Outcome{Response: "500 failed"})
+}
