@@ -3,7 +3,6 @@ package csgorm
 import (
 	"database/sql"
 	"errors"
-	"fmt"
 	"sync/atomic"
 
 	"github.com/countersign/countersign/store"
@@ -19,6 +18,9 @@ type connection struct {
 	open    atomic.Int64          // savepoints that have not ended
 	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
 	ledger  ledger
+	witness *gorm.Statement // see ending.go
+
+	mayHaveWritten atomic.Bool // it was used for more than plain reads
 
 	hasReturned atomic.Bool   // the handler
 	settled     chan struct{} // is closed when the transaction has ended
@@ -26,7 +28,7 @@ type connection struct {
 }
 
 func newConnection(orm *gorm.DB, tx *sql.Tx) *connection {
-	c := &connection{tx: tx, settled: make(chan struct{})}
+	c := &connection{tx: tx, witness: &gorm.Statement{Result: gorm.WithResult()}, settled: make(chan struct{})}
 	c.ledger.marks = map[string]mark{}
 	c.root = &outermost{handle{connection: c}}
 	c.root.prepared, _ = orm.Statement.ConnPool.(*gorm.PreparedStmtDB)
@@ -44,11 +46,16 @@ func (c *connection) settle(isCommitted bool) {
 // LeadsToTx implements [httpchain.TxHandle].
 func (*connection) LeadsToTx() {}
 
+// MayHaveWritten implements [httpchain.WatchedTxHandle].
+func (c *connection) MayHaveWritten() bool { return c.mayHaveWritten.Load() }
+
 var errLeftOpen = &store.StatementError{Err: errors.New("csgorm: the handler has called Begin, and neither Commit nor Rollback")}
 
 // outcome returns the error of a run whose handler has returned err.
 func (c *connection) outcome(err error) error {
-	if failure := c.failure.Load(); failure != nil && (err == nil || isConflict(*failure)) {
+	c.noticeEnding()
+	hasNoOwnError := err == nil || errors.Is(err, gorm.ErrInvalidTransaction)
+	if failure := c.failure.Load(); failure != nil && (hasNoOwnError || isConflict(*failure)) {
 		return *failure
 	}
 	if err != nil {
@@ -72,13 +79,4 @@ func (c *connection) noteConflict(err error) error {
 		c.failure.CompareAndSwap(nil, &err)
 	}
 	return err
-}
-
-var errEnded = fmt.Errorf("csgorm: the handler has called Commit or Rollback on its own handle; return from it instead: %w", store.ErrTxDone)
-
-// refuseEnding is called for a Commit or a Rollback of the handler's own transaction.
-func (c *connection) refuseEnding() error {
-	failure := errEnded
-	c.failure.CompareAndSwap(nil, &failure)
-	return failure
 }

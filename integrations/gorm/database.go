@@ -181,6 +181,7 @@ func SQLTx(tx *gorm.DB) *sql.Tx {
 
 func unwrap(pool gorm.ConnPool) *sql.Tx {
 	if h, ok := handleIn(pool); ok {
+		h.mayHaveWritten.Store(true)
 		return h.tx
 	}
 	switch pool := pool.(type) {

@@ -468,3 +468,41 @@ func TestWrongHandlesAreRefused(t *testing.T) {
 		assert.ErrorContains(t, err, reason)
 	}
 }
+
+func TestHandleKeepsItsDialector(t *testing.T) {
+	db, orm := setups["glebarez"].openJoining(t)
+	require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+		assert.Same(t, orm.Dialector, tx.DB.Dialector)
+		assert.False(t, tx.DB.TranslateError)
+		return nil
+	}))
+}
+
+func TestRollbackOfTheOuterHandleIsNotForgotten(t *testing.T) {
+	db, orm := setups["glebarez"].openJoining(t)
+	for name, handle := range map[string]func(db *gorm.DB) error{
+		"returned": func(db *gorm.DB) error { return db.Rollback().Error },
+		"after a statement": func(db *gorm.DB) error {
+			sessions["new"](db).Create(&Order{ID: "b"}).Rollback()
+			return nil
+		},
+		"before another error": func(db *gorm.DB) error {
+			sessions["context"](db).Rollback()
+			db.Take(&Order{ID: "missing"})
+			return nil
+		},
+		"before a needless rollback": func(db *gorm.DB) error {
+			tx := db.Begin()
+			defer tx.Rollback()
+			tx.Commit()
+			sessions["context"](db).Rollback()
+			return nil
+		},
+	} {
+		assert.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+			require.NoError(t, create(tx.DB, "a"))
+			return handle(tx.DB)
+		}), store.ErrTxDone, name)
+		assert.Empty(t, takeOrders(t, orm), name)
+	}
+}

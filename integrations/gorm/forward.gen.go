@@ -9,11 +9,13 @@ import "gorm.io/gorm"
 type processor interface{ Execute(*gorm.DB) *gorm.DB }
 
 // forwardTo returns a callback that runs those of p, with a [statementPool].
-func forwardTo(p processor) func(*gorm.DB) {
+func (c *connection) forwardTo(p processor) func(*gorm.DB) {
 	return func(db *gorm.DB) {
+		c.noticeEnding()
 		if db.Error != nil { // Execute would report a wrong model twice
 			return
 		}
+		defer c.suspendWitness(db.Statement)()
 		before := db.Statement.ConnPool
 		if h, ok := handleIn(before); ok {
 			db.Statement.ConnPool = &statementPool{h}

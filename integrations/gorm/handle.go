@@ -70,11 +70,13 @@ func (handle) GetDBConn() (*sql.DB, error) { return nil, errOutside }
 
 // PrepareContext implements [gorm.ConnPool].
 func (h handle) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
+	h.mayHaveWritten.Store(true)
 	return h.tx.PrepareContext(ctx, query)
 }
 
 // StmtContext is a part of [gorm.Tx].
 func (h handle) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
+	h.mayHaveWritten.Store(true)
 	return h.tx.StmtContext(ctx, stmt)
 }
 
@@ -88,6 +90,7 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 		h.ledger.noteSavepoint(name, h.owner)
 		return h.tx.ExecContext(ctx, query, args...) // its random name would fill the cache of prepared statements
 	}
+	h.mayHaveWritten.Store(true)
 	result, err := h.statements().ExecContext(ctx, query, args...)
 	if err == nil {
 		h.ledger.noteWrite(h.owner)
@@ -97,6 +100,7 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 
 // QueryContext implements [gorm.ConnPool].
 func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	h.noteQuery(query)
 	rows, err := h.statements().QueryContext(ctx, query, args...)
 	if err == nil && mayWrite(query) {
 		h.ledger.noteWrite(h.owner)
@@ -106,6 +110,7 @@ func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*s
 
 // QueryRowContext implements [gorm.ConnPool].
 func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	h.noteQuery(query)
 	row := h.statements().QueryRowContext(ctx, query, args...)
 	if row.Err() == nil && mayWrite(query) {
 		h.ledger.noteWrite(h.owner)

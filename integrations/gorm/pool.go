@@ -64,7 +64,8 @@ func (JoiningPool) Initialize(orm *gorm.DB) error {
 // A connectionKey finds the connection of a handler on one database in its context.
 type connectionKey struct{ db *sql.DB }
 
-// A joiningPool begins transactions in that of their context.
+// A joiningPool runs statements and begins transactions in the transaction of their context. It prepares
+// statements outside, because GORM keeps those for other callers.
 type joiningPool struct {
 	gorm.ConnPool
 	key connectionKey
@@ -92,6 +93,29 @@ func (p *joiningPool) connectionOf(ctx context.Context) *connection {
 
 // GetDBConn implements [gorm.GetDBConnector].
 func (p *joiningPool) GetDBConn() (*sql.DB, error) { return p.key.db, nil }
+
+// poolFor returns where a statement with ctx runs.
+func (p *joiningPool) poolFor(ctx context.Context) gorm.ConnPool {
+	if c := p.connectionOf(ctx); c != nil {
+		return c.root
+	}
+	return p.ConnPool
+}
+
+// ExecContext implements [gorm.ConnPool].
+func (p *joiningPool) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	return p.poolFor(ctx).ExecContext(ctx, query, args...)
+}
+
+// QueryContext implements [gorm.ConnPool].
+func (p *joiningPool) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	return p.poolFor(ctx).QueryContext(ctx, query, args...)
+}
+
+// QueryRowContext implements [gorm.ConnPool].
+func (p *joiningPool) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	return p.poolFor(ctx).QueryRowContext(ctx, query, args...)
+}
 
 // BeginTx implements [gorm.ConnPoolBeginner].
 func (p *joiningPool) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {

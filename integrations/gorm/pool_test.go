@@ -4,9 +4,13 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/idempotency"
 	csgorm "github.com/countersign/countersign/integrations/gorm"
 	"github.com/countersign/countersign/internal/testing/acceptance"
 	"github.com/countersign/countersign/occurrence"
@@ -171,4 +175,50 @@ func TestAssociationsAndQueriesStayInTheTransaction(t *testing.T) {
 			assert.False(t, orm.Migrator().HasTable(&basket{}))
 		}
 	})
+}
+
+func TestConnPoolJoinsTheTransactionOfItsContext(t *testing.T) {
+	db, orm := setups["postgres"].openJoining(t)
+	require.ErrorIs(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, _ *csgorm.Tx) error {
+		_, err := orm.ConnPool.ExecContext(ctx, "INSERT INTO orders VALUES ('a')")
+		require.NoError(t, err)
+		require.NoError(t, orm.ConnPool.QueryRowContext(ctx, "INSERT INTO orders VALUES ('b') RETURNING id").Scan(new(string)))
+		rows, err := orm.ConnPool.QueryContext(ctx, "INSERT INTO orders VALUES ('c') RETURNING id")
+		require.NoError(t, err)
+		defer rows.Close()
+		require.True(t, rows.Next())
+		require.NoError(t, rows.Err())
+		return errMine
+	}), errMine)
+	assert.Empty(t, takeOrders(t, orm))
+}
+
+func TestRedirectAfterPlainReadsKeepsTheKey(t *testing.T) {
+	db, orm := setups["glebarez"].openJoining(t)
+	idempotent := idempotency.Middleware(csgorm.On(db, orm), idempotency.Options{Logger: slog.New(slog.DiscardHandler)})
+	for name, c := range map[string]struct {
+		use      func(db *gorm.DB) error
+		isStored bool
+	}{
+		"find":     {func(db *gorm.DB) error { return db.Find(&[]Order{}, "id IN ?", []string{"a", "b"}).Error }, false},
+		"count":    {func(db *gorm.DB) error { return db.Model(&Order{}).Count(new(int64)).Error }, false},
+		"create":   {func(db *gorm.DB) error { return create(db, "a") }, true},
+		"function": {func(db *gorm.DB) error { return db.Raw("SELECT random()").Scan(new(int64)).Error }, true},
+		"SQLTx": {func(db *gorm.DB) error {
+			return db.Transaction(func(tx *gorm.DB) error { csgorm.SQLTx(tx); return nil })
+		}, true},
+	} {
+		service := idempotent(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			assert.NoError(t, c.use(orm.WithContext(r.Context())), name)
+			http.Redirect(w, r, "/new", http.StatusPermanentRedirect)
+		}))
+		for _, isReplayed := range []bool{false, c.isStored} {
+			r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/old", nil)
+			r.Header.Set("Idempotency-Key", name)
+			w := httptest.NewRecorder()
+			service.ServeHTTP(w, r)
+			assert.Equal(t, http.StatusPermanentRedirect, w.Code, name)
+			assert.Equal(t, isReplayed, w.Header().Get("Idempotent-Replayed") == "true", name)
+		}
+	}
 }

@@ -77,6 +77,7 @@ func (s *savepoint) exec(verb string) error {
 
 // Commit implements [gorm.TxCommitter].
 func (s *savepoint) Commit() error {
+	s.noticeEnding()
 	if s.hasEnded.Load() {
 		return sql.ErrTxDone
 	}
@@ -91,6 +92,7 @@ func (s *savepoint) Commit() error {
 
 // Rollback implements [gorm.TxCommitter].
 func (s *savepoint) Rollback() error {
+	s.noticeEnding()
 	if s.hasEnded.Swap(true) {
 		return sql.ErrTxDone
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/countersign/countersign/internal/callstack"
 	"gorm.io/gorm"
 )
 
@@ -23,18 +22,17 @@ func (c *connection) session(ctx context.Context, orm *gorm.DB) (*gorm.DB, error
 	}
 	own, theirs := db.Callback(), orm.Callback()
 	err := errors.Join(
-		own.Create().Register(callbackName, forwardTo(theirs.Create())),
-		own.Query().Register(callbackName, forwardTo(theirs.Query())),
-		own.Update().Register(callbackName, forwardTo(theirs.Update())),
-		own.Delete().Register(callbackName, forwardTo(theirs.Delete())),
-		own.Row().Register(callbackName, forwardTo(theirs.Row())),
-		own.Raw().Register(callbackName, forwardTo(theirs.Raw())),
+		own.Create().Register(callbackName, c.forwardTo(theirs.Create())),
+		own.Query().Register(callbackName, c.forwardTo(theirs.Query())),
+		own.Update().Register(callbackName, c.forwardTo(theirs.Update())),
+		own.Delete().Register(callbackName, c.forwardTo(theirs.Delete())),
+		own.Row().Register(callbackName, c.forwardTo(theirs.Row())),
+		own.Raw().Register(callbackName, c.forwardTo(theirs.Raw())),
 	)
 	db.Statement.ConnPool = c.root
 	db.ConnPool = c.root                // GORM goes back to this one after each write
 	db.DisableNestedTransaction = false // a hook's Transaction may be a nested one only because of ours
-	db.Dialector = &watchingDialector{Dialector: orm.Dialector, conn: c, translates: orm.TranslateError}
-	db.TranslateError = true
+	db.Statement.Result = c.witness.Result
 	return db, err
 }
 
@@ -52,39 +50,4 @@ func dropCallbacks(config *gorm.Config) error {
 	config.PrepareStmt = before.PrepareStmt
 	config.DisableAutomaticPing = before.DisableAutomaticPing
 	return err
-}
-
-// A watchingDialector notices Commit and Rollback on an [outermost] pool. GORM only reports an error for those,
-// which handlers ignore. One that has called Rollback must not be committed.
-type watchingDialector struct {
-	gorm.Dialector
-	conn       *connection
-	translates bool // the user has set TranslateError
-}
-
-// Translate implements [gorm.ErrorTranslator]. GORM passes each error to it.
-func (d *watchingDialector) Translate(err error) error {
-	if errors.Is(err, gorm.ErrInvalidTransaction) && (callstack.Has((*gorm.DB).Rollback) || callstack.Has((*gorm.DB).Commit)) {
-		return d.conn.refuseEnding()
-	}
-	if translator, ok := d.Dialector.(gorm.ErrorTranslator); ok && d.translates {
-		return translator.Translate(err)
-	}
-	return err
-}
-
-// SavePoint implements [gorm.SavePointerDialectorInterface].
-func (d *watchingDialector) SavePoint(tx *gorm.DB, name string) error {
-	if inner, ok := d.Dialector.(gorm.SavePointerDialectorInterface); ok {
-		return inner.SavePoint(tx, name)
-	}
-	return gorm.ErrUnsupportedDriver
-}
-
-// RollbackTo implements [gorm.SavePointerDialectorInterface].
-func (d *watchingDialector) RollbackTo(tx *gorm.DB, name string) error {
-	if inner, ok := d.Dialector.(gorm.SavePointerDialectorInterface); ok {
-		return inner.RollbackTo(tx, name)
-	}
-	return gorm.ErrUnsupportedDriver
 }
