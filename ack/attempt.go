@@ -1,6 +1,7 @@
 package ack
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -38,7 +39,8 @@ func (t *task) attempt() bool {
 
 // call calls the handler. If that does not return in time, the error is [runner.ErrStuck], and its evidence is stored when it comes.
 func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
-	proved := make(chan Evidence, 1) // closed when the handler has ended
+	a.Payload = bytes.Clone(a.Payload) // the dead letter needs what was sent
+	proved := make(chan Evidence, 1)   // closed when the handler has ended
 	err := runner.CallAside(t.ctx, limit, func(ctx context.Context) (err error) {
 		defer close(proved)
 		if t.c.OutputVersion != nil {
@@ -94,6 +96,9 @@ func (t *task) storeLateEvidence(proved <-chan Evidence) {
 // reservation and the broker's timeout.
 func (t *task) abandon() {
 	t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its handler does not return")
+	if !t.writing.Load() { // else the letter may have to wait for the handler
+		t.storeProvisionalLetter("its handler does not return")
+	}
 }
 
 // answer records how an attempt has ended.

@@ -2,6 +2,7 @@ package ack
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"time"
 
@@ -13,42 +14,55 @@ import (
 
 // A letterStore reaches the dead letters and the failed attempts in a user's database, also behind a wrapper.
 type letterStore struct {
-	// withLedger calls use with the database's ledger, or returns [deadletter.ErrUnsupported] if there is none.
-	withLedger func(ctx context.Context, use func(ctx context.Context, l Ledger) error) error
+	// do makes a request to the store that has a key of the ledger. A wrapper can choose among several stores by that. If there is
+	// none, the error is [deadletter.ErrUnsupported].
+	do func(ctx context.Context, key string, request letterRequest) error
 }
+
+type letterRequest func(ctx context.Context, s deadletter.Store) error
 
 func lettersOfLedger(l Ledger) letterStore {
-	return letterStore{func(ctx context.Context, use func(context.Context, Ledger) error) error { return use(ctx, l) }}
-}
-
-// lettersOfDatabase uses a transaction for each request if only transactions are a [Ledger].
-func lettersOfDatabase[T once.Tx](db once.Database[T]) letterStore {
-	if l, ok := db.(Ledger); ok {
-		return lettersOfLedger(l)
-	}
-	return letterStore{func(ctx context.Context, use func(context.Context, Ledger) error) error {
-		return db.InTx(ctx, func(ctx context.Context, tx T) error {
-			l, ok := any(tx).(Ledger)
-			if !ok {
-				return deadletter.ErrUnsupported
-			}
-			return use(ctx, l)
+	return letterStore{func(ctx context.Context, key string, request letterRequest) error {
+		return request.sendThrough(ctx, func(ctx context.Context) error {
+			_, err := l.GetEvidence(ctx, key)
+			return err
 		})
 	}}
 }
 
-// do makes a request to the store that has a key of the ledger. A wrapper can choose among several stores by that.
-func (s letterStore) do(ctx context.Context, key string, request func(ctx context.Context, s deadletter.Store) error) error {
-	return s.withLedger(ctx, func(ctx context.Context, l Ledger) error {
-		store, err := deadletter.Reach(ctx, func(ctx context.Context) error {
-			_, err := l.GetEvidence(ctx, key)
-			return err
+// lettersOfDatabase uses a transaction for each request unless db is a [Ledger]. No wrapper can hide the method LockMessage.
+func lettersOfDatabase[T once.Tx](db once.Database[T], handler string) letterStore {
+	if l, ok := db.(Ledger); ok {
+		return lettersOfLedger(l)
+	}
+	return letterStore{func(ctx context.Context, key string, request letterRequest) error {
+		return db.InTx(ctx, func(ctx context.Context, tx T) error {
+			if l, ok := any(tx).(Ledger); ok {
+				return lettersOfLedger(l).do(ctx, key, request)
+			}
+			return request.sendThrough(ctx, func(ctx context.Context) error {
+				_, err := tx.LockMessage(ctx, once.Key{Handler: handler, ID: key, PublishedNow: true})
+				return err
+			})
 		})
-		if err != nil {
-			return err
-		}
-		return request(ctx, store)
-	})
+	}}
+}
+
+// sendThrough makes the request to the store that a call comes to: see [deadletter.Reach].
+func (r letterRequest) sendThrough(ctx context.Context, call func(ctx context.Context) error) error {
+	store, err := deadletter.Reach(ctx, call)
+	if err != nil {
+		return err
+	}
+	return r(ctx, store)
+}
+
+// isUnsupported reports whether the database is known to keep no letters. One that is away gets the benefit of the doubt.
+func (s letterStore) isUnsupported(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, DefaultTimeout)
+	defer cancel()
+	err := s.do(ctx, "?", func(context.Context, deadletter.Store) error { return nil })
+	return errors.Is(err, deadletter.ErrUnsupported)
 }
 
 // keep stores a dead letter, and returns its id when it is durable.
@@ -63,8 +77,8 @@ func (s letterStore) keep(ctx context.Context, l deadletter.Letter) (string, err
 }
 
 // dropProvisional deletes the provisional letters of a gate's message that needs none any more.
-func (s letterStore) dropProvisional(ctx context.Context, key string) error {
-	err := s.do(ctx, key, func(ctx context.Context, s deadletter.Store) error { return s.DeleteProvisional(ctx, key) })
+func (s letterStore) dropProvisional(ctx context.Context, key string, payload deadletter.Sum) error {
+	err := s.do(ctx, key, func(ctx context.Context, s deadletter.Store) error { return s.DeleteProvisional(ctx, key, payload) })
 	if errors.Is(err, deadletter.ErrUnsupported) { // then none was kept
 		return nil
 	}
@@ -75,12 +89,16 @@ func (s letterStore) dropProvisional(ctx context.Context, key string) error {
 func newLetter(key string, m Message, content deadletter.Content, reason string, keepFor time.Duration) deadletter.Letter {
 	origin := deadletter.Origin{
 		Key: key, MessageID: m.Key, Delivery: identity(m.ID), Reason: repeat.ErrorText(reason, MaxReasonBytes), SchemaVersion: m.SchemaVersion,
+		PayloadSum: sha256.Sum256(m.Payload),
 	}
 	if m.Key == "" {
 		origin.MessageID = m.ID
 	}
 	if countersign.CheckIdentity("id", origin.MessageID) != nil {
 		origin.MessageID = identity(origin.MessageID)
+	}
+	if countersign.CheckIdentity("order key", m.OrderKey) == nil { // nobody can search for another one
+		origin.OrderKey = m.OrderKey
 	}
 	if countersign.CheckTime("publication", m.PublishedAt) == nil {
 		origin.PublishedAt = m.PublishedAt

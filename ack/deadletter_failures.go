@@ -61,13 +61,12 @@ func (f *failureLog) wakeSweep() {
 }
 
 // forget deletes the count and the provisional letters of a message that leaves its broker without an answer.
-func (f *failureLog) forget(ctx context.Context, id string) error {
+func (f *failureLog) forget(ctx context.Context, id string, payload deadletter.Sum) error {
 	if countersign.CheckIdentity("id", id) != nil { // then no handler has run
 		return nil
 	}
 	err := f.store.do(ctx, f.keyOf(id), func(ctx context.Context, s deadletter.Store) error {
-		_, err := s.DeleteFailure(ctx, deadletter.Message{Handler: f.handler, ID: id}, deadletter.Operator{})
-		return err
+		return s.ForgetFailure(ctx, deadletter.Message{Handler: f.handler, ID: id}, payload)
 	})
 	if errors.Is(err, deadletter.ErrUnsupported) { // then nothing was counted
 		return nil

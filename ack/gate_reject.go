@@ -2,6 +2,7 @@ package ack
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 
 	"github.com/countersign/countersign/internal/deadletter"
@@ -38,8 +39,9 @@ func (t *task) rejectFailed() {
 			return
 		}
 	}
-	if t.reject(reason, id != "") && t.c.DeadLetter == nil && t.message.Keeper == KeptByBroker {
-		if err := t.failures.store.dropProvisional(t.stopped, t.key); err != nil {
+	isLetterFinal := id == "" && t.message.Keeper == KeptByStore
+	if t.reject(reason, id != "") && t.needsProvisionalLetter() && !isLetterFinal {
+		if err := t.dropProvisional(t.stopped, t.message); err != nil {
 			t.log.WarnContext(t.ctx, "ack: the records of a refused message are not complete", "error", err)
 		}
 	}
@@ -97,16 +99,28 @@ func (t *task) keepLetter(reason string) error {
 	return err
 }
 
-// storeProvisionalLetter keeps the body of a message that will come again, in case its broker deletes it. A contract with a
-// DeadLetter has a place of its own for bodies.
+// storeProvisionalLetter keeps the body of a message that will come again, in case its broker deletes it.
 func (t *task) storeProvisionalLetter(reason string) {
-	if t.c.DeadLetter != nil || !needsProvisionalLetter(t.delivery) {
+	if !t.needsProvisionalLetter() {
 		return
 	}
 	err := t.failures.keepProvisional(t.stopped, "", t.newLetter(t.delivery, reason))
-	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
+	if err != nil {
 		t.log.WarnContext(t.ctx, "ack: the body of a failing message was not stored", "error", err)
 	}
+}
+
+// needsProvisionalLetter reports whether the body is wanted, and the broker can lose it. A contract's DeadLetter keeps bodies out of
+// the database, unless the broker is known to delete them.
+func (t *task) needsProvisionalLetter() bool {
+	if t.c.DeadLetter != nil && t.message.ExpiresAt.IsZero() {
+		return false
+	}
+	return t.message.Keeper != KeptByNobody && canVanish(t.delivery)
+}
+
+func (g *Gate) dropProvisional(ctx context.Context, m Message) error {
+	return g.failures.store.dropProvisional(ctx, refusalKey(g.c.OperationScope, m), sha256.Sum256(m.Payload))
 }
 
 func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
@@ -114,8 +128,8 @@ func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
 	return newLetter(refusalKey(g.c.OperationScope, m), m, contentOf(d), reason, g.c.Retention.Evidence)
 }
 
-// The next three methods make a gate a recorder. An exhausted message is not given up, and its effect may be in doubt. So they leave
-// its record alone, and don't call the contract's DeadLetter.
+// The next four methods make a gate a recorder. An exhausted message is not given up, and its effect may be in doubt. So they leave
+// its record alone, and call the contract's DeadLetter only if nobody else keeps the body.
 
 func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
 	d, err := g.withStoredKey(ctx, h)
@@ -137,10 +151,29 @@ func (g *Gate) storeLetter(ctx context.Context, h *heldDelivery, reason string) 
 	return err
 }
 
+func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) error {
+	if g.c.DeadLetter == nil {
+		return nil
+	}
+	d, err := g.withStoredKey(ctx, h)
+	if err != nil {
+		return err
+	}
+	err = runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) error {
+		_, err := g.c.DeadLetter(ctx, d.Message(), reason)
+		return err
+	})
+	if err != nil { // the message can't wait for it
+		g.o.Logger.ErrorContext(ctx, "ack: a message could not be kept as a dead letter", "error", g.c.redact(err))
+		return g.storeLetter(ctx, h, reason)
+	}
+	return nil
+}
+
 func (g *Gate) forgetFailures(ctx context.Context, h *heldDelivery) error {
 	d, err := g.withStoredKey(ctx, h)
 	if err != nil {
 		return err
 	}
-	return g.failures.store.dropProvisional(ctx, refusalKey(g.c.OperationScope, d.Message()))
+	return g.dropProvisional(ctx, d.Message())
 }

@@ -63,8 +63,9 @@ type Options struct {
 	MaxExtension time.Duration
 
 	// AttemptLimit is how often the handler of Once may fail for a message; 0 is no limit. The message is then listed as
-	// [Exhausted], and becomes a dead letter. The store counts the failures of all processes, but no outages, stops or crashes. A gate
-	// ignores it, and takes the AttemptLimit of its contract.
+	// [Exhausted], and becomes a dead letter. The store counts the failures of all processes, but no outages, stops or crashes. With
+	// a limit, the handler's context ends after MaxExtension, so that a handler that hangs fails too. A gate ignores it, and takes the
+	// AttemptLimit of its contract.
 	AttemptLimit int
 }
 

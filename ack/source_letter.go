@@ -67,6 +67,8 @@ func contentOf(d Delivery) deadletter.Content {
 type recorder interface {
 	storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error
 	storeLetter(ctx context.Context, h *heldDelivery, reason string) error
+	// dropBody is called instead of storeLetter if the source drops the message. The consumer can have a destination of its own.
+	dropBody(ctx context.Context, h *heldDelivery, reason string) error
 	// forgetFailures stops reporting a message as failing. It is called after the broker has let go of it.
 	forgetFailures(ctx context.Context, h *heldDelivery) error
 }
@@ -76,18 +78,20 @@ type recorder interface {
 //  1. The refusal is stored.
 //  2. The body is stored, unless somebody else keeps it.
 //  3. The broker is told. A source that has a dead-letter destination copies the message now.
-//  4. The count of its failures is deleted.
+//  4. The count of its failures and its provisional letter are deleted.
 //
 // If one of the first two fails, retire returns the error, and the delivery has no answer yet.
 func (r *receiver) retire(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+	return r.retireTo(ctx, h, h.keeper(why), why, reason)
+}
+
+// retireTo is [receiver.retire] for a caller that knows who keeps the body.
+func (r *receiver) retireTo(ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string) error {
 	if err := r.recorder.storeRefusal(ctx, h, why, reason); err != nil {
 		return err
 	}
-	keeper := h.keeper(why)
-	if keeper == KeptByStore {
-		if err := r.recorder.storeLetter(ctx, h, reason); err != nil {
-			return err
-		}
+	if err := r.secureBody(ctx, h, keeper, reason); err != nil {
+		return err
 	}
 	log := r.options.Logger.With("subject", r.subjectOf(h.message), "delivery", identity(h.message.ID))
 	log.ErrorContext(ctx, "ack: a message was refused", "refusal", why, "reason", reason)
@@ -106,10 +110,21 @@ func (r *receiver) retire(ctx context.Context, h *heldDelivery, why Refusal, rea
 		}
 		return nil
 	}
-	if why == Exhausted || why == RetentionGap { // under the key of a conflict, the count is that of another message
+	if why != Malformed { // a conflict can have failed before the other message was answered
 		r.storeAfterAnswer(ctx, func(ctx context.Context) error { return r.recorder.forgetFailures(ctx, h) })
 	}
 	return nil
+}
+
+func (r *receiver) secureBody(ctx context.Context, h *heldDelivery, keeper Keeper, reason string) error {
+	switch keeper {
+	case KeptByStore:
+		return r.recorder.storeLetter(ctx, h, reason)
+	case KeptByNobody:
+		return r.recorder.dropBody(ctx, h, reason)
+	default:
+		return nil
+	}
 }
 
 // storeAfterAnswer repeats a write for a delivery that has ended, also after ctx has ended.
@@ -136,22 +151,14 @@ func (h *heldDelivery) keeper(why Refusal) Keeper {
 	return h.message.Keeper
 }
 
-// needsProvisionalLetter reports whether the store must keep the body of a message while that is failing. That is so unless a
-// dead-letter destination gets it in any case: a broker can delete a message for reasons that its source can't see coming.
-func needsProvisionalLetter(d Delivery) bool {
-	m := d.Message()
-	if m.Keeper != KeptByBroker {
-		return m.Keeper == KeptByStore
-	}
-	limit := 0
+// canVanish reports whether a failing message needs a provisional letter, unless the user wants it dropped. A dead-letter destination
+// doesn't replace that: a broker can delete a message to make room, or while no consumer runs. Only a job keeps its payload.
+func canVanish(d Delivery) bool {
 	if h := heldOf(d); h != nil {
-		d, limit = h.Delivery, h.limit
+		d = h.Delivery
 	}
-	if _, isJob := d.(*job); isJob {
-		return false
-	}
-	isEndKnown := limit > 0 || limit == 0 && !m.ExpiresAt.IsZero()
-	return !isEndKnown
+	_, isJob := d.(*job)
+	return !isJob
 }
 
 // A broker's retention ends a message as a limit of deliveries does. A failing message is retired a margin before that, which

@@ -111,7 +111,7 @@ func TestBrokerIsNotToldBeforeTheBodyIsKept(t *testing.T) {
 func TestOnceKeepsABodyWithoutALedger(t *testing.T) {
 	db := memory.New()
 	b := newBroker(message("a", "1"), message("a", "2"))
-	err := ack.Once(t.Context(), b, answersOnly{db}, "h", func(context.Context, once.Tx, ack.Message) (int, error) { return 0, nil }, ack.Options{Concurrency: 1, Logger: quiet})
+	err := ack.Once(t.Context(), b, sealedStore{db}, "h", func(context.Context, once.Tx, ack.Message) (int, error) { return 0, nil }, ack.Options{Concurrency: 1, Logger: quiet})
 	require.ErrorIs(t, err, countersign.ErrClosed)
 	stored, err := db.ReadAnswer(t.Context(), "h/dead-letter", "a")
 	require.NoError(t, err)

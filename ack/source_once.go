@@ -8,8 +8,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/repeat"
-	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )
 
@@ -23,7 +21,7 @@ import (
 //     its body.
 //   - After any other error the message comes again, and later each time if the broker counts deliveries. Operators see it as
 //     failing until it succeeds. That includes a transaction that can't commit, because the handler has ended it or has violated a
-//     deferred constraint.
+//     deferred constraint. It also includes a transaction that is lost in two runs in a row while the database answers.
 //   - A failing message is stored as [Exhausted], and becomes a dead letter, at [Options].AttemptLimit, at the limit of a
 //     [LimitedSource], or shortly before its ExpiresAt.
 //   - If the database fails, a delivery of a LimitedSource is held, so that the outage uses up no deliveries.
@@ -31,7 +29,9 @@ import (
 // A delivery that has a Deadline is extended while its handler runs, for up to [Options].MaxExtension.
 //
 // If neither db nor its transactions are a [Ledger], a refused delivery is stored as a refusal of [once.Do] instead, under the
-// handler's name with "/refused" at its end. Its body is stored as an answer, under the name with "/dead-letter".
+// handler's name with "/refused" at its end. Dead letters and failed attempts are then reached through the context of LockMessage.
+// If that fails too, a rejected body is stored as an answer, under the name with "/dead-letter", and an AttemptLimit is refused
+// with a [*countersign.MalformedError].
 func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database[T], handler string, handle func(ctx context.Context, tx T, m Message) (Answer, error), o Options) error {
 	o, err := o.prepare()
 	switch {
@@ -49,7 +49,13 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	if err := countersign.CheckIdentity("handler's name", handler); err != nil {
 		return err
 	}
-	letters := lettersOfDatabase(db)
+	letters := lettersOfDatabase(db, handler)
+	if _, isLedger := db.(Ledger); o.AttemptLimit > 0 && !isLedger && letters.isUnsupported(ctx) {
+		return &countersign.MalformedError{
+			Field:  "option AttemptLimit",
+			Reason: "needs a database that counts attempts: one of this library, or a wrapper that passes the context on to LockMessage",
+		}
+	}
 	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: letters, failures: newFailureLog(letters, handler, o)}
 	c.receiver = &receiver{
 		options: o, redact: Contract{}.redact, recorder: c, subjectOf: c.subjectOf, holdsAll: true, holdFor: o.MaxExtension,
@@ -78,17 +84,12 @@ type onceConsumer[Answer any, T once.Tx] struct {
 // handle makes one try, and answers the delivery.
 func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	m := d.Message()
-	var failure error
-	handlerFailed := true // stays so after a panic
-	wasCancelled := false // by a stop, or with its job
-	runner.Call(ctx, runner.LongestCall, &failure, func(ctx context.Context) error {
-		ctx, stop := withJobCancellation(ctx, d.Delivery)
-		defer stop()
-		err := c.do(ctx, m, &d.handledAs)
-		handlerFailed = isHandlerFailure(err)
-		wasCancelled = errors.Is(ctx.Err(), context.Canceled)
-		return err
-	})
+	tried := c.try(ctx, d)
+	if tried.hasLostTransaction() && tried.runs == 1 { // a second run tells a lost connection from one that the handler breaks
+		tried = c.try(ctx, d)
+	}
+	failure := tried.err
+	handlerFailed := tried.handlerFailed || tried.hasLostTransaction()
 	if once.AckSafe(failure) {
 		c.acknowledge(ctx, d, failure)
 		return
@@ -97,7 +98,8 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	text := Contract{}.redact(failure)
 	why, reason := refusalOf(failure)
 	backoff := d.message.ReceiveCount
-	isOwnFailure := handlerFailed && !wasCancelled
+	isAtLimit := false
+	isOwnFailure := handlerFailed && !tried.wasCancelled
 	switch {
 	case isOwnFailure:
 		attempts, err := c.countFailure(ctx, d, text)
@@ -106,6 +108,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 			text += "; " + err.Error()
 		} else if reason = c.whyExhausted(d, attempts); reason != "" {
 			why = Exhausted
+			isAtLimit = c.isAtLimit(attempts)
 		} else {
 			c.storeProvisionalLetter(ctx, d, text)
 		}
@@ -117,7 +120,11 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	}
 
 	if why != "" {
-		err := c.receiver.retire(ctx, d, why, reason)
+		keeper := d.keeper(why)
+		if isAtLimit { // the user has chosen this end, and not the broker's
+			keeper = m.Keeper
+		}
+		err := c.receiver.retireTo(ctx, d, keeper, why, reason)
 		if err == nil {
 			c.logger(m).WarnContext(ctx, "ack: a message has failed", "outcome", "rejected", "error", text)
 			return
@@ -165,32 +172,6 @@ func (c *onceConsumer[Answer, T]) subjectOf(m Message) countersign.Subject {
 
 func (c *onceConsumer[Answer, T]) logger(m Message) *slog.Logger {
 	return c.options.Logger.With("subject", c.subjectOf(m))
-}
-
-// do calls [once.Do]. It sets *handledAs if the handler gets another key than that of m.
-func (c *onceConsumer[Answer, T]) do(ctx context.Context, m Message, handledAs *string) error {
-	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
-	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
-	if !m.keyIsPosition() {
-		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return c.handler(ctx, tx, m) })
-		return err
-	}
-	_, err := once.Do(ctx, positionDB[T]{c.db}, message, func(ctx context.Context, p *positionTx[T]) (Answer, error) {
-		m.Key = p.id // handlers name their rows and jobs by it
-		*handledAs = p.id
-		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key))
-		return c.handler(ctx, p.tx, m)
-	})
-	return err
-}
-
-// isHandlerFailure reports whether an error of [once.Do] is the handler's fault, so that waiting for the database won't help.
-func isHandlerFailure(err error) bool {
-	if once.AckSafe(err) || once.IsDeadLetter(err) {
-		return false
-	}
-	_, returned := errors.AsType[*once.HandlerError](err)
-	return returned || errors.Is(err, runner.ErrAborted) || errors.Is(err, countersign.ErrRefused)
 }
 
 // refusalOf says why an error of [once.Do] makes its message a dead letter. The results are empty if it doesn't.

@@ -28,9 +28,13 @@ func (c *onceConsumer[Answer, T]) countFailure(ctx context.Context, h *heldDeliv
 	return attempts, nil
 }
 
+func (c *onceConsumer[Answer, T]) isAtLimit(attempts int) bool {
+	return c.options.AttemptLimit > 0 && attempts >= c.options.AttemptLimit
+}
+
 // whyExhausted says why a message that has failed so often gets no more attempts. It returns "" if it does.
 func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) string {
-	if limit := c.options.AttemptLimit; limit > 0 && attempts >= limit {
+	if c.isAtLimit(attempts) {
 		return fmt.Sprintf("the handler has failed %d times, which is the limit", attempts)
 	}
 	// The broker also counts deliveries that have ended with a stop, a crash or a timeout. The message gets those attempts back
@@ -47,8 +51,11 @@ func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) st
 }
 
 func (c *onceConsumer[Answer, T]) forgetFailures(ctx context.Context, h *heldDelivery) error {
-	return c.failures.forget(ctx, h.handledAs)
+	return c.failures.forget(ctx, h.handledAs, sha256.Sum256(h.message.Payload))
 }
+
+// dropBody does nothing, because Once has no destination of its own.
+func (*onceConsumer[Answer, T]) dropBody(context.Context, *heldDelivery, string) error { return nil }
 
 func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
 	m := h.message
@@ -97,7 +104,7 @@ func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelive
 	})
 }
 
-// storeAsAnswer is for a database whose wrapper hides the ledger. The answers are then the only durable place.
+// storeAsAnswer is for a database that hides its ledger or its letters. The answers are then the only durable place.
 func storeAsAnswer(ctx context.Context, tx once.Tx, r once.Record) error {
 	known, err := tx.LockMessage(ctx, r.Key)
 	if known != nil || err != nil {
@@ -109,11 +116,11 @@ func storeAsAnswer(ctx context.Context, tx once.Tx, r once.Record) error {
 // storeProvisionalLetter keeps the body of a message that has failed, in case its broker deletes it. The next failure makes up for
 // a write that fails.
 func (c *onceConsumer[Answer, T]) storeProvisionalLetter(ctx context.Context, h *heldDelivery, reason string) {
-	if !needsProvisionalLetter(h) {
+	if h.message.Keeper == KeptByNobody || !canVanish(h) {
 		return
 	}
 	err := c.failures.keepProvisional(ctx, h.handledAs, c.newLetter(h, reason))
-	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
+	if err != nil {
 		c.logger(h.message).WarnContext(ctx, "ack: the body of a failing message was not stored", "error", err)
 	}
 }

@@ -180,19 +180,25 @@ func keepProvisionally(l letterTest) {
 	for _, id := range []string{"dropped", "proved", "waiting"} {
 		provisional("", id)
 	}
+	other := deadletter.Origin{Key: "orders:reused", MessageID: "reused", PayloadSum: deadletter.Sum{1}, Delivery: "d", Provisional: true, Handler: "orders"}
+	if _, err := l.consumer.KeepLetter(ctx, deadletter.Letter{Origin: other}); err != nil {
+		l.Fatalf("keep the letter of another payload: %v", err)
+	}
 	l.keep("given up", deadletter.Content{}, 0)
 	provisional("orders", "given up") // it was published again
 	l.answer("given up")
 	l.answer("answered")
-	_, err := l.consumer.DeleteFailure(ctx, deadletter.Message{Handler: "orders", ID: "forgotten"}, deadletter.Operator{})
-	l.must("forget a failure", err)
-	l.must("drop a letter", l.consumer.DeleteProvisional(ctx, "orders:dropped"))
-	_, err = l.operator.AdmitDelivery(ctx, ack.AdmitDelivery{
+	l.answer("reused")
+	for _, id := range []string{"forgotten", "reused"} {
+		l.must("forget a failure", l.consumer.ForgetFailure(ctx, deadletter.Message{Handler: "orders", ID: id}, deadletter.Sum{}))
+	}
+	l.must("drop a letter", l.consumer.DeleteProvisional(ctx, "orders:dropped", deadletter.Sum{}))
+	_, err := l.operator.AdmitDelivery(ctx, ack.AdmitDelivery{
 		Key: "orders:proved", Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: ack.Terms{Effect: ack.Reproducible, Lease: time.Minute},
 		Steps: []ack.Step{{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}, {Event: ack.Acknowledging}},
 	})
 	l.must("AdmitDelivery", err)
-	left := []countersign.Subject{letterSubject("failing"), letterSubject("given up"), letterSubject("waiting")}
+	left := []countersign.Subject{letterSubject("failing"), letterSubject("given up"), letterSubject("reused"), letterSubject("waiting")}
 	l.expectListed(ops.Filter{State: "dead_letter"}, left...)
 
 	l.db.clock.pass(2 * time.Hour)

@@ -7,6 +7,7 @@ package deadletter
 
 import (
 	"context"
+	"crypto/sha256"
 	"time"
 )
 
@@ -21,14 +22,14 @@ type Store interface {
 	// before the last can be empty.
 	ListLetters(ctx context.Context, p Page) (heads []Head, next string, err error)
 
-	// FindLetters returns letters by their MessageID.
+	// FindLetters returns letters by their MessageID or their OrderKey. A prefix is only that of a MessageID.
 	FindLetters(ctx context.Context, m Match) ([]Head, error)
 
 	// ReadLetter returns the content of a letter. It is not found if the letter is partial, or has been deleted.
 	ReadLetter(ctx context.Context, h Head) (c Content, found bool, err error)
 
-	// DeleteProvisional deletes the provisional letters with a key.
-	DeleteProvisional(ctx context.Context, key string) error
+	// DeleteProvisional deletes the provisional letters with a key and a payload.
+	DeleteProvisional(ctx context.Context, key string, payload Sum) error
 
 	// SweepLetters looks at a page of provisional letters, and deletes those whose messages were handled. It returns how many it has left.
 	SweepLetters(ctx context.Context, p Page) (left int, next string, err error)
@@ -40,8 +41,11 @@ type Store interface {
 	// CountFailure adds a failed attempt, and returns how many the message has had. If it has an answer, that is 0.
 	CountFailure(ctx context.Context, m Message, reason string) (attempts int, err error)
 
-	// DeleteFailure deletes the count of a message and its provisional letters, and reports whether there were any. With an operator,
-	// the audit log gets an erasure.
+	// ForgetFailure deletes the count of a message, and its provisional letters with a payload. Others can be the only copy of
+	// another message with that id.
+	ForgetFailure(ctx context.Context, m Message, payload Sum) error
+
+	// DeleteFailure erases the count of a message and all its provisional letters, and reports whether there were any.
 	DeleteFailure(ctx context.Context, m Message, by Operator) (found bool, err error)
 
 	// SweepFailures looks at a page of counts, and deletes those of messages that have an answer. It returns how many it has left.
@@ -62,20 +66,26 @@ type Letter struct {
 	KeepFor time.Duration // 0 is for ever
 }
 
-// An Origin says where a letter comes from. It has no part of the message's content.
+// An Origin says where a letter comes from. It has names, and nothing else of the message's content.
 type Origin struct {
 	Key           string // in the ledger
 	MessageID     string // the part of Key that operators search for
+	OrderKey      string // of the message; operators search for it too
+	PayloadSum    Sum    // as in the answer of the message
 	Delivery      string // the broker's id
 	Reason        string // redacted
 	SchemaVersion uint32
 	PublishedAt   time.Time
 
 	// Provisional says that the broker still delivers the message, but can delete it at any time. No read finds such a letter after
-	// the message was handled: it has an answer of Handler under MessageID, or without a Handler, its evidence allows the acknowledgment.
+	// the message was handled: it has an answer of Handler with its MessageID and PayloadSum, or without a Handler, its evidence allows
+	// the acknowledgment.
 	Provisional bool
 	Handler     string
 }
+
+// A Sum is the SHA-256 of a message's payload. That can be another part of the message than its body.
+type Sum = [sha256.Size]byte
 
 // Message returns the name of the answer that makes a provisional letter obsolete.
 func (o Origin) Message() Message { return Message{Handler: o.Handler, ID: o.MessageID} }
@@ -133,5 +143,5 @@ type Match struct {
 	Limit    int  // must be positive
 }
 
-// An Operator is who erases something, and why. The zero Operator is the library itself.
+// An Operator is who erases something, and why.
 type Operator struct{ Name, Reason string }

@@ -14,7 +14,7 @@ var ErrUnsupported error = unsupported{}
 type unsupported struct{}
 
 func (unsupported) Error() string {
-	return "countersign: the store keeps no dead letters and no failed attempts: it is not built on package engine, or its wrapper hides GetEvidence or does not pass on the context"
+	return "countersign: the store keeps no dead letters and no failed attempts: it is not built on package engine, or its wrapper does not pass on the context"
 }
 
 func (unsupported) Is(target error) bool {
@@ -29,8 +29,8 @@ type request struct {
 	stores []Store
 }
 
-// Reach returns the store that a call of GetEvidence or CountEvidence comes to. Such a GetEvidence reads nothing and finds nothing.
-// If the call succeeds and comes to no store, or to several, the error is [ErrUnsupported].
+// Reach returns the store that a call of GetEvidence, CountEvidence or LockMessage comes to. Such a GetEvidence or LockMessage reads
+// nothing and finds nothing. If the call succeeds and comes to no store, or to several, the error is [ErrUnsupported].
 func Reach(ctx context.Context, call func(ctx context.Context) error) (Store, error) {
 	r := &request{}
 	if err := call(context.WithValue(ctx, requestKey{}, r)); err != nil {

@@ -61,13 +61,14 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 	sealer := seal.NewSealer(h, base.keyring)
 	queues := jobs.Join(h, &process.jobs, sealer, s.Queues)
+	records := ledger.New(h, &process.ledger)
 	tx = Tx{
 		Owners:       owners.New(h),
 		Events:       events.New(h, &process.events, sealer),
-		Answers:      answers.New(h),
+		Answers:      answers.New(h, ledger.Letters(records)),
 		Queues:       queues,
 		Relays:       owners.NewRelays(h, &base.relays),
-		Ledger:       ledger.New(h, &process.ledger),
+		Ledger:       records,
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
 		savepoints:   savepoint.Carry(db, settlement),

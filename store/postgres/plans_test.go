@@ -61,7 +61,7 @@ func TestStatementsWalkAlongAnIndex(t *testing.T) {
 		"INSERT INTO countersign.paged_checkpoints SELECT i::text, p::text, 1, 1, 1, 1, 1, 0 FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.checkpoint_pages SELECT i::text, p::text, p, '' FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.evidence SELECT i::text, NULL, i, '' FROM generate_series(1, 5000) i",
-		"INSERT INTO countersign.dead_letters SELECT i::text, p::text, i::text, '', NULL, 0, NULL, 0, 0, 0, i, NULLIF(p % 2, 0) FROM generate_series(1, 5000) i, generate_series(1, 3) p",
+		"INSERT INTO countersign.dead_letters SELECT i::text, p::text, i::text, '', NULL, 0, NULL, 0, 0, 0, i, NULLIF(p % 2, 0), NULL, '', i::text FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.dead_letter_parts SELECT i::text, '1', p, '' FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.failed_attempts SELECT p::text, i::text, 1, NULL, 0, 0 FROM generate_series(1, 5000) i, generate_series(1, 3) p",
 		"INSERT INTO countersign.refused_deliveries SELECT i::text, p::text, '', NULL, 0, '', 0, 0, 0, i FROM generate_series(1, 5000) i, generate_series(1, 3) p",

@@ -12,11 +12,14 @@ CREATE TABLE {s}.dead_letters (
   expires_at     bigint,
   provisional    bigint,
   handler        text COLLATE "C",
+  payload_sum    bytea NOT NULL,
+  order_key      text COLLATE "C",
   PRIMARY KEY (message_key, letter_id)
 );
 CREATE INDEX dead_letters_message ON {s}.dead_letters (message_id, message_key, letter_id);
 CREATE INDEX dead_letters_expires ON {s}.dead_letters (expires_at, message_key, letter_id) WHERE expires_at IS NOT NULL;
 CREATE INDEX dead_letters_provisional ON {s}.dead_letters (provisional, message_key, letter_id) WHERE provisional IS NOT NULL;
+CREATE INDEX dead_letters_order ON {s}.dead_letters (order_key, message_key, letter_id) WHERE order_key IS NOT NULL;
 COMMENT ON TABLE {s}.dead_letters IS 'Messages that could not be handled, and that their broker does not keep, or may delete. Their content is in dead_letter_parts.';
 COMMENT ON COLUMN {s}.dead_letters.message_key IS 'as in evidence and refused_deliveries';
 COMMENT ON COLUMN {s}.dead_letters.letter_id IS 'a hash of the content without its headers';
@@ -31,6 +34,8 @@ COMMENT ON COLUMN {s}.dead_letters.kept_at IS 'when it came last. Unix time in Â
 COMMENT ON COLUMN {s}.dead_letters.expires_at IS 'when the letter can be deleted; null is never. Unix time in Âµs';
 COMMENT ON COLUMN {s}.dead_letters.provisional IS '1 if the broker was asked to deliver it again. Then the row does not count once the message is handled, and is deleted later';
 COMMENT ON COLUMN {s}.dead_letters.handler IS 'of ack.Once, if the letter is provisional';
+COMMENT ON COLUMN {s}.dead_letters.payload_sum IS 'the SHA-256 of the message''s payload, like body_sum in answers';
+COMMENT ON COLUMN {s}.dead_letters.order_key IS 'of the message';
 
 CREATE TABLE {s}.dead_letter_parts (
   message_key text COLLATE "C" NOT NULL,

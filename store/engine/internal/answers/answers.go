@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/handlertx"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
@@ -14,7 +15,8 @@ import (
 
 // Answers implements [once.Tx] in a transaction.
 type Answers struct {
-	db driver.Driver
+	db      driver.Driver
+	letters deadletter.Store // for a consumer whose wrapper hides all but LockMessage
 	handlers
 }
 
@@ -22,8 +24,8 @@ type Answers struct {
 type handlers = handlertx.Carrier
 
 // New returns the answers of a joined handle.
-func New(h *txn.Handle) *Answers {
-	a := &Answers{db: h.DB}
+func New(h *txn.Handle, letters deadletter.Store) *Answers {
+	a := &Answers{db: h.DB, letters: letters}
 	a.handlers = handlertx.Carry(a.listHandlers)
 	return a
 }
@@ -35,6 +37,9 @@ var prunedThrough = schema.AnswerByID.Show("published_at")
 func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Record, err error) {
 	if err := key.Check(); err != nil {
 		return nil, err
+	}
+	if deadletter.Offer(ctx, a.letters) {
+		return nil, nil
 	}
 	if err := a.db.Writable(ctx); err != nil {
 		return nil, err

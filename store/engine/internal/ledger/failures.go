@@ -3,6 +3,7 @@ package ledger
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -26,7 +27,7 @@ var (
 	failuresOfHandler = schema.FailureTable.Query("handler", "message_id")
 	failuresOfMessage = schema.FailureTable.Query("message_id", "")
 	failuresFrom      = schema.FailureTable.Query("", "message_id")
-	answerHeads       = schema.AnswerByID.Show("handler message_id published_at")
+	answerHeads       = schema.AnswerByID.Show("handler message_id body_sum published_at")
 )
 
 func answerOf(m deadletter.Message) schema.AnswerRow {
@@ -70,18 +71,22 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 	return attempts, nil
 }
 
+// ForgetFailure implements [deadletter.Store].
+func (l letters) ForgetFailure(ctx context.Context, m deadletter.Message, payload deadletter.Sum) error {
+	if err := checkMessage(m); err != nil {
+		return err
+	}
+	return l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error { return ForgetFailures(ctx, tx, Payloads{m: payload}) })
+}
+
 // DeleteFailure implements [deadletter.Store].
 func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by deadletter.Operator) (found bool, err error) {
-	isErasure := by != deadletter.Operator{}
-	if err := checkMessage(m); err != nil {
-		return false, err
-	}
-	if err := checkOperator(by); isErasure && err != nil {
+	if err := cmp.Or(checkMessage(m), checkOperator(by)); err != nil {
 		return false, err
 	}
 	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) (err error) {
 		found, err = DeleteFailuresOf(ctx, tx, m)
-		if err != nil || !found || !isErasure {
+		if err != nil || !found {
 			return err
 		}
 		return recordErasure(ctx, tx, countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID), by)
@@ -89,8 +94,21 @@ func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by dea
 	return found && err == nil, err
 }
 
-// DeleteFailuresOf deletes the counts of messages and their provisional letters, and reports whether there were any.
-func DeleteFailuresOf(ctx context.Context, tx driver.Tx, messages ...deadletter.Message) (found bool, err error) {
+// ForgetFailures deletes the counts of messages, and their provisional letters with these payloads.
+func ForgetFailures(ctx context.Context, tx driver.Tx, payloads Payloads) error {
+	messages := slices.SortedFunc(maps.Keys(payloads), func(a, b deadletter.Message) int {
+		return cmp.Or(strings.Compare(a.Handler, b.Handler), strings.Compare(a.ID, b.ID))
+	})
+	_, err := deleteFailures(ctx, tx, messages, payloads.has)
+	return err
+}
+
+// DeleteFailuresOf deletes the count of a message and its provisional letters with any payload, and reports whether there were any.
+func DeleteFailuresOf(ctx context.Context, tx driver.Tx, m deadletter.Message) (found bool, err error) {
+	return deleteFailures(ctx, tx, []deadletter.Message{m}, func(h deadletter.Head) bool { return h.Message() == m })
+}
+
+func deleteFailures(ctx context.Context, tx driver.Tx, messages []deadletter.Message, isWanted func(deadletter.Head) bool) (found bool, err error) {
 	known := lockFailure.Find()
 	for _, m := range messages {
 		known.Add(deadletter.Failure{Message: m})
@@ -98,7 +116,7 @@ func DeleteFailuresOf(ctx context.Context, tx driver.Tx, messages ...deadletter.
 	if err := tx.Read(ctx, &known.Read); err != nil {
 		return false, err
 	}
-	provisional, err := deleteProvisionalOf(ctx, tx, messages)
+	provisional, err := deleteProvisionalOf(ctx, tx, messages, isWanted)
 	if err != nil {
 		return false, err
 	}

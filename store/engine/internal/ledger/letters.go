@@ -24,11 +24,15 @@ var (
 	lettersAfter     = schema.LetterTable.Query("", "message_key letter_id")
 	lettersOfKey     = schema.LetterTable.Query("message_key", "letter_id")
 	lettersOfMessage = schema.LetterTable.Query("message_id", "")
+	lettersOfOrder   = schema.LetterTable.Query("order_key", "message_key letter_id")
 	lettersFrom      = schema.LetterTable.Query("", "message_id")
 )
 
 // letters implements [deadletter.Store]. It is a type of its own, because a method of [Ledger] would be one of every backend.
 type letters struct{ *Ledger }
+
+// Letters returns the dead letters and the failed attempts of a ledger.
+func Letters(l *Ledger) deadletter.Store { return letters{l} }
 
 // KeepLetter implements [deadletter.Store]. Each transaction goes on from where the letter's row says that the content ends. So
 // repetitions and other processes continue the same letter, and an erasure in between makes it begin again.
@@ -55,6 +59,7 @@ func checkOrigin(o deadletter.Origin) error {
 		countersign.CheckIdentity("message's id", o.MessageID),
 		countersign.CheckIdentity("delivery", o.Delivery),
 		countersign.CheckText("handler's name", o.Handler, countersign.MaxIdentityBytes),
+		countersign.CheckText("order key", o.OrderKey, countersign.MaxIdentityBytes),
 		countersign.CheckText("reason", o.Reason, ack.MaxReasonBytes),
 	)
 }
@@ -172,6 +177,14 @@ func (l letters) FindLetters(ctx context.Context, m deadletter.Match) ([]deadlet
 		return nil, err
 	}
 	heads := slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !strings.HasPrefix(h.MessageID, m.ID) })
+	if !m.IsPrefix && m.ID != "" && len(heads) < m.Limit {
+		ordered := lettersOfOrder.Find(deadletter.Head{Origin: deadletter.Origin{OrderKey: m.ID}})
+		ordered.Limit = m.Limit - len(heads)
+		if err := l.db.Read(ctx, &ordered.Read); err != nil {
+			return nil, err
+		}
+		heads = append(heads, slices.DeleteFunc(ordered.Rows(), func(h deadletter.Head) bool { return h.MessageID == m.ID })...)
+	}
 	kept, _, err := splitLetters(ctx, l.db, heads)
 	return kept, err
 }

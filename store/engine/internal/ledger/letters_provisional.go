@@ -17,6 +17,14 @@ import (
 
 var provisionalAfter = schema.LetterTable.Query("provisional", "message_key letter_id")
 
+// Payloads has a payload for each of some messages. A sender can use one id for several, and each has its own letter.
+type Payloads map[deadletter.Message]deadletter.Sum
+
+func (p Payloads) has(h deadletter.Head) bool {
+	sum, ok := p[h.Message()]
+	return ok && sum == h.PayloadSum
+}
+
 // splitLetters tells the letters that count from the obsolete ones.
 func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head) (kept, obsolete []deadletter.Head, err error) {
 	answers := answerHeads.Find()
@@ -36,9 +44,9 @@ func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head
 	if err := db.Read(ctx, &answers.Read, &records.Read); err != nil {
 		return nil, nil, err
 	}
-	isAnswered := map[deadletter.Message]bool{}
+	answered := Payloads{}
 	for a := range answers.Each {
-		isAnswered[deadletter.Message{Handler: a.Handler, ID: a.ID}] = true
+		answered[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a.BodySum
 	}
 	isProved := map[string]bool{}
 	for row := range records.Each {
@@ -46,7 +54,7 @@ func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head
 		isProved[row.Key] = damage == nil && (record.State == ack.Acknowledged || ack.Decide(record).Acknowledge)
 	}
 	for _, h := range heads {
-		if h.Provisional && (isAnswered[h.Message()] || h.Handler == "" && isProved[h.Key]) {
+		if h.Provisional && (answered.has(h) || h.Handler == "" && isProved[h.Key]) {
 			obsolete = append(obsolete, h)
 		} else {
 			kept = append(kept, h)
@@ -84,27 +92,29 @@ func PruneProvisional(ctx context.Context, l *Ledger, after string) (next string
 }
 
 // DeleteProvisional implements [deadletter.Store].
-func (l letters) DeleteProvisional(ctx context.Context, key string) error {
+func (l letters) DeleteProvisional(ctx context.Context, key string, payload deadletter.Sum) error {
 	if err := countersign.CheckIdentity("key", key); err != nil {
 		return err
 	}
 	found := lettersOfKey.Find(deadletter.Head{Origin: deadletter.Origin{Key: key}})
-	if err := l.db.Read(ctx, &found.Read); err != nil || found.Found.Len() == 0 {
+	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return err
 	}
+	heads := slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return h.PayloadSum != payload })
+	if len(heads) == 0 {
+		return nil
+	}
 	return l.change(ctx, key, func(ctx context.Context, tx driver.Tx) error {
-		_, err := deleteIfProvisional(ctx, tx, found.Rows())
+		_, err := deleteIfProvisional(ctx, tx, heads)
 		return err
 	})
 }
 
-// deleteProvisionalOf deletes the provisional letters of messages of ack.Once, and returns how many.
-func deleteProvisionalOf(ctx context.Context, tx driver.Tx, messages []deadletter.Message) (int, error) {
+// deleteProvisionalOf deletes those provisional letters of messages of ack.Once that are wanted, and returns how many.
+func deleteProvisionalOf(ctx context.Context, tx driver.Tx, messages []deadletter.Message, isWanted func(deadletter.Head) bool) (int, error) {
 	found := lettersOfMessage.Find()
-	isWanted := map[deadletter.Message]bool{}
 	isAsked := map[string]bool{}
 	for _, m := range messages {
-		isWanted[m] = true
 		if !isAsked[m.ID] {
 			isAsked[m.ID] = true
 			found.Add(deadletter.Head{Origin: deadletter.Origin{MessageID: m.ID}})
@@ -113,7 +123,7 @@ func deleteProvisionalOf(ctx context.Context, tx driver.Tx, messages []deadlette
 	if err := tx.Read(ctx, &found.Read); err != nil {
 		return 0, err
 	}
-	return deleteIfProvisional(ctx, tx, slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !isWanted[h.Message()] }))
+	return deleteIfProvisional(ctx, tx, slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !isWanted(h) }))
 }
 
 // deleteIfProvisional deletes those of the letters that are still provisional under their locks, and returns how many.

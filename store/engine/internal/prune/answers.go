@@ -11,7 +11,7 @@ import (
 
 var (
 	answersAfter = schema.AnswerTable.Query("", "handler message_id").Show("handler message_id published_at answered_at")
-	lockAnswer   = schema.AnswerByID.Locked().Show("handler message_id published_at answered_at")
+	lockAnswer   = schema.AnswerByID.Locked().Show("handler message_id body_sum published_at answered_at")
 )
 
 func (p *pruning) answers(ctx context.Context) (end bool, err error) {
@@ -35,7 +35,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 			return err
 		}
 		gone := schema.AnswerTable.Delete()
-		var messages []deadletter.Message
+		answered := ledger.Payloads{}
 		through := map[string]schema.AnswerRow{}
 		known := lockAnswer.Find()
 		for row := range found.Each {
@@ -43,13 +43,13 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 				continue
 			}
 			gone.Add(row)
-			messages = append(messages, deadletter.Message{Handler: row.Handler, ID: row.ID})
+			answered[deadletter.Message{Handler: row.Handler, ID: row.ID}] = row.BodySum
 			if _, asked := through[row.Handler]; !asked {
 				through[row.Handler] = schema.PrunedRow(row.Handler, cut)
 				known.Add(through[row.Handler])
 			}
 		}
-		if _, err := ledger.DeleteFailuresOf(ctx, tx, messages...); err != nil { // only the answers say that they are obsolete
+		if err := ledger.ForgetFailures(ctx, tx, answered); err != nil { // only the answers say that they are obsolete
 			return err
 		}
 		if err := tx.Read(ctx, &known.Read); err != nil {

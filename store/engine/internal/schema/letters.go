@@ -30,11 +30,14 @@ var (
 			table.Optional("expires_at", &r.ExpiresAt),
 			table.Optional("provisional", &r.Provisional),
 			table.Optional("handler", &r.Handler),
+			table.Required("payload_sum", &r.PayloadSum),
+			table.Optional("order_key", &r.OrderKey),
 		}
 	},
 		table.Index{Name: "dead_letters_message", Columns: "message_id message_key letter_id"},
 		table.Index{Name: "dead_letters_expires", Columns: "expires_at message_key letter_id"},
-		table.Index{Name: "dead_letters_provisional", Columns: "provisional message_key letter_id"})
+		table.Index{Name: "dead_letters_provisional", Columns: "provisional message_key letter_id"},
+		table.Index{Name: "dead_letters_order", Columns: "order_key message_key letter_id"})
 	LetterPartTable = table.New("dead_letter_parts", func(r *LetterPartRow) []table.Column {
 		return []table.Column{
 			table.Key("message_key", &r.Key),

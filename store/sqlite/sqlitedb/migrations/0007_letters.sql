@@ -13,11 +13,14 @@ CREATE TABLE {p}dead_letters (
   expires_at     INTEGER, -- when the letter can be deleted; null is never. Unix time in µs
   provisional    INTEGER, -- 1 if the broker was asked to deliver it again. Then the row does not count once the message is handled, and is deleted later
   handler        TEXT, -- of ack.Once, if the letter is provisional
+  payload_sum    BLOB NOT NULL, -- the SHA-256 of the message's payload, like body_sum in answers
+  order_key      TEXT, -- of the message
   PRIMARY KEY (message_key, letter_id)
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX {p}dead_letters_message ON {p}dead_letters (message_id, message_key, letter_id);
 CREATE INDEX {p}dead_letters_expires ON {p}dead_letters (expires_at, message_key, letter_id) WHERE expires_at IS NOT NULL;
 CREATE INDEX {p}dead_letters_provisional ON {p}dead_letters (provisional, message_key, letter_id) WHERE provisional IS NOT NULL;
+CREATE INDEX {p}dead_letters_order ON {p}dead_letters (order_key, message_key, letter_id) WHERE order_key IS NOT NULL;
 
 CREATE TABLE {p}dead_letter_parts (
   -- The content of dead_letters, in pieces: the body, and then JSON with the subject, the keys and the headers in base64. It can have personal data.

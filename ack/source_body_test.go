@@ -1,0 +1,217 @@
+package ack_test
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var errOnPurpose = errors.New("on purpose")
+
+// startOnce runs a consumer whose handler has no answer.
+func startOnce[T once.Tx](t *testing.T, s ack.Source, db once.Database[T], o ack.Options, handle func(context.Context, ack.Message) error) (stop func()) {
+	t.Helper()
+	o.Logger = quiet
+	return startConsumer(t, func(ctx context.Context) error {
+		return ack.Once(ctx, s, db, "h", func(ctx context.Context, _ T, m ack.Message) (int, error) { return 0, handle(ctx, m) }, o)
+	})
+}
+
+func fail(context.Context, ack.Message) error { return errOnPurpose }
+
+// A fragileStore loses the transaction that runs when isBroken is set.
+type fragileStore struct {
+	*outageStore
+	isBroken atomic.Bool
+}
+
+func (s *fragileStore) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
+	return s.outageStore.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
+		err := body(ctx, tx)
+		if s.isBroken.Swap(false) {
+			return countersign.ErrRetryable
+		}
+		return err
+	})
+}
+
+func TestLostTransactionIsAFailureOnlyIfTheHandlerLosesItAgain(t *testing.T) {
+	for name, test := range map[string]struct {
+		losses   int32
+		isOutage bool
+		want     []string
+	}{
+		"each time": {losses: always, want: []string{"a rejected"}},
+		"once":      {losses: 1},
+		"outage":    {losses: 1, isOutage: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newLeasingBroker(&leasingBroker{})
+				b.send("", "a")
+				db := &fragileStore{outageStore: newStore()}
+				var runs atomic.Int32
+				startOnce(t, b, db, ack.Options{AttemptLimit: 1}, func(context.Context, ack.Message) error {
+					if runs.Add(1) <= test.losses {
+						db.isBroken.Store(true)
+						db.down.Store(test.isOutage)
+					}
+					return nil
+				})
+				time.Sleep(time.Minute)
+				db.down.Store(false)
+				time.Sleep(10 * time.Minute)
+				assert.Equal(t, test.want, b.departures())
+				assert.EqualValues(t, 2, runs.Load())
+			})
+		})
+	}
+}
+
+func TestEveryKindOfFailureEndsWithTheBodyThatWasSent(t *testing.T) {
+	for name, handle := range map[string]func(context.Context, ack.Message) error{
+		"ends its goroutine": func(context.Context, ack.Message) error { runtime.Goexit(); return nil },
+		"hangs":              func(ctx context.Context, _ ack.Message) error { <-ctx.Done(); return nil },
+		"changes its input":  func(_ context.Context, m ack.Message) error { clear(m.Payload); return errOnPurpose },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newLeasingBroker(&leasingBroker{})
+				b.send("customer-7", "a")
+				db := newStore()
+				startOnce(t, b, db, ack.Options{AttemptLimit: 2, MaxExtension: time.Minute}, handle)
+				time.Sleep(10 * time.Minute)
+				assert.Equal(t, []string{"a rejected"}, b.departures())
+				assert.Equal(t, "body of a", string(requireLetter(t, db, "a").Body))
+				found, err := ops.Find(t.Context(), db.Store, "customer-7")
+				require.NoError(t, err)
+				assert.Len(t, found, 1, "by its order key")
+			})
+		})
+	}
+}
+
+func TestFailingBodyOutlivesABrokerWithADestination(t *testing.T) {
+	for name, run := range map[string]consumer{"once": runOnce, "gate": runPatientGate} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newLeasingBroker(&leasingBroker{keeper: ack.KeptByBroker, retention: day, limit: 100})
+				b.send("", "a")
+				db := newStore()
+				stop := (&script{failures: map[string]int{"a": always}}).start(t, run, b, db, ack.Options{})
+				time.Sleep(time.Minute)
+				stop()
+				assert.True(t, requireLetter(t, db, "a").Provisional)
+			})
+		})
+	}
+}
+
+func TestContractGetsTheBodyThatItsSourceDrops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{keeper: ack.KeptByNobody, retention: time.Hour})
+		b.send("", "a")
+		db := newStore()
+		kept := make(chan string, 2)
+		contract := payments()
+		contract.Retry.AttemptLimit = 1000
+		contract.DeadLetter = func(_ context.Context, m ack.Message, _ string) (string, error) {
+			kept <- string(m.Payload)
+			return "1", nil
+		}
+		g, err := ack.NewGate(db, contract, ack.Options{Logger: quiet})
+		require.NoError(t, err)
+		startConsumer(t, func(ctx context.Context) error {
+			return g.Run(ctx, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+				clear(a.Payload)
+				return ack.Evidence{}, ack.NotDone(errOnPurpose)
+			})
+		})
+		time.Sleep(time.Hour)
+		require.Len(t, kept, 1)
+		assert.Equal(t, "body of a", <-kept)
+		assert.Empty(t, lettersOf(t, db.Store, "a"))
+	})
+}
+
+func TestAttemptLimitDropsWhatTheUserWantsDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{keeper: ack.KeptByNobody, limit: 10})
+		b.send("", "a")
+		db := newStore()
+		startOnce(t, b, db, ack.Options{AttemptLimit: 2}, fail)
+		time.Sleep(time.Minute)
+		assert.Equal(t, []string{"a rejected"}, b.departures())
+		assert.Empty(t, lettersOf(t, db.Store, "a"))
+	})
+}
+
+func TestLetterSurvivesAnotherMessageWithItsKey(t *testing.T) {
+	for want, result := range map[int]error{1: nil, 2: errOnPurpose} {
+		synctest.Test(t, func(t *testing.T) {
+			db := newStore()
+			first := newLeasingBroker(&leasingBroker{})
+			first.send("", "a")
+			stop := startOnce(t, first, db, ack.Options{}, fail)
+			synctest.Wait()
+			stop()
+
+			second := newLeasingBroker(&leasingBroker{})
+			second.send("", "a")
+			second.messages[0].Payload = []byte("another body")
+			startOnce(t, second, db, ack.Options{AttemptLimit: 3}, func(context.Context, ack.Message) error { return result })
+			time.Sleep(5 * time.Minute)
+			letters := lettersOf(t, db.Store, "a")
+			require.Len(t, letters, want)
+			assert.Equal(t, "body of a", string(letters[0].Body))
+		})
+	}
+}
+
+func TestWrapperWithItsOwnTransactionsHasCountsAndLetters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newStore()
+		s := make(handFedSource) // it counts no deliveries
+		startOnce(t, s, answersOnly{db.Store}, ack.Options{AttemptLimit: 2}, fail)
+		m := ack.Message{ID: "d", Key: "a", Payload: []byte(strings.Repeat("x", once.MaxAnswerBytes))}
+		for _, isProvisional := range []bool{true, false} {
+			s <- m
+			synctest.Wait()
+			letters := lettersOf(t, db.Store, "a")
+			require.Len(t, letters, 1)
+			assert.Equal(t, isProvisional, letters[0].Provisional)
+		}
+	})
+}
+
+// A sealedStore hides the ledger, and passes no values of a context on.
+type sealedStore struct{ db *memory.Store }
+
+type sealedTx struct{ once.Tx }
+
+func (s sealedStore) InTx(ctx context.Context, body func(context.Context, once.Tx) error) error {
+	return s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return body(ctx, sealedTx{tx}) })
+}
+
+func (s sealedTx) LockMessage(_ context.Context, key once.Key) (*once.Record, error) {
+	return s.Tx.LockMessage(context.Background(), key) //nolint:contextcheck // that is the mistake
+}
+
+func TestAttemptLimitIsRefusedWhereNothingCounts(t *testing.T) {
+	handle := func(context.Context, once.Tx, ack.Message) (int, error) { return 0, nil }
+	err := ack.Once(t.Context(), newBroker(), sealedStore{memory.New()}, "h", handle, ack.Options{AttemptLimit: 2})
+	require.ErrorIs(t, err, countersign.ErrMalformed)
+}

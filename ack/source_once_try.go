@@ -1,0 +1,86 @@
+package ack
+
+import (
+	"bytes"
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/once"
+)
+
+// A onceTry is the result of one call of [once.Do].
+type onceTry struct {
+	err           error
+	runs          int  // of the handler; the database can repeat a transaction
+	handlerFailed bool // the error says so, or the handler has not returned in time or at all
+	wasCancelled  bool // by a stop, or with its job
+}
+
+// hasLostTransaction reports whether the database has failed after the handler had begun. The handler can cause that, for example
+// with a timeout that closes the connection. Waiting for the locks of others is never its fault.
+func (t onceTry) hasLostTransaction() bool {
+	if t.runs == 0 || t.handlerFailed || t.wasCancelled {
+		return false
+	}
+	return !once.AckSafe(t.err) && !once.IsDeadLetter(t.err) && !errors.Is(t.err, runner.ErrBusy)
+}
+
+// try calls [once.Do] in a goroutine of its own, which the handler can end.
+func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) onceTry {
+	limit := runner.LongestCall
+	if c.options.AttemptLimit > 0 { // a handler that hangs would never reach it
+		limit = c.options.MaxExtension
+	}
+	t := onceTry{handlerFailed: true} // stays so after a panic
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		runner.Call(ctx, limit, &t.err, func(ctx context.Context) error {
+			ctx, stop := withJobCancellation(ctx, d.Delivery)
+			defer stop()
+			err := c.do(ctx, d, &t.runs)
+			isTooSlow := t.runs > 0 && errors.Is(ctx.Err(), context.DeadlineExceeded)
+			t.handlerFailed = isHandlerFailure(err) || isTooSlow
+			t.wasCancelled = errors.Is(ctx.Err(), context.Canceled)
+			return err
+		})
+	}()
+	<-ended
+	return t
+}
+
+// do calls [once.Do], and counts the runs of the handler. It sets d.handledAs to the key that the handler gets.
+func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, runs *int) error {
+	m := d.Message()
+	run := func(ctx context.Context, tx T, key string) (Answer, error) {
+		*runs++
+		d.handledAs = key
+		own := m
+		own.Key = key
+		own.Payload = bytes.Clone(m.Payload) // the next run and the dead letter need what was sent
+		return c.handler(ctx, tx, own)
+	}
+	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
+	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
+	if !m.keyIsPosition() {
+		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return run(ctx, tx, m.Key) })
+		return err
+	}
+	_, err := once.Do(ctx, positionDB[T]{c.db}, message, func(ctx context.Context, p *positionTx[T]) (Answer, error) {
+		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, p.id))
+		return run(ctx, p.tx, p.id) // handlers name their rows and jobs by that key
+	})
+	return err
+}
+
+// isHandlerFailure reports whether an error of [once.Do] is the handler's fault, so that waiting for the database won't help.
+func isHandlerFailure(err error) bool {
+	if once.AckSafe(err) || once.IsDeadLetter(err) {
+		return false
+	}
+	_, returned := errors.AsType[*once.HandlerError](err)
+	return returned || errors.Is(err, runner.ErrAborted) || errors.Is(err, countersign.ErrRefused)
+}
