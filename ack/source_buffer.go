@@ -45,6 +45,7 @@ func (r *receiver) stopFetching(ctx context.Context, s BufferedSource, handle fu
 		fetched, err = s.StopFetching(ctx)
 		return err
 	})
+	close(r.fetchingEnded)
 	var givingBack sync.WaitGroup
 	defer givingBack.Wait()
 	for _, d := range fetched {

@@ -53,7 +53,7 @@ type heldDelivery struct {
 
 	freePlace func() // can be called more than once
 	turn      *turn  // nil without an order key
-	isParked  bool   // see [lines.park]
+	hasCopy   bool   // see [receiver.keepCopy]
 
 	stopExtending func()
 	tryBegan      atomic.Int64  // the time.Duration from received to the start of the current try, or noTry
@@ -102,8 +102,9 @@ func (h *heldDelivery) Ack(ctx context.Context) (bool, error) {
 
 func (h *heldDelivery) Reject(ctx context.Context, reason string) error {
 	h.finish()
-	h.isSettled = true
-	return h.Delivery.Reject(ctx, reason)
+	err := h.Delivery.Reject(ctx, reason)
+	h.isSettled = err == nil || h.isLast
+	return err
 }
 
 func (h *heldDelivery) Nack(ctx context.Context, reason string, delay time.Duration) error {
@@ -112,7 +113,7 @@ func (h *heldDelivery) Nack(ctx context.Context, reason string, delay time.Durat
 	if reason == reasonOutage {
 		h.noteOutage()
 	}
-	if h.stays() {
+	if h.stays() || h.restsHere() {
 		return nil
 	}
 	return h.release(ctx, reason, delay)
@@ -140,6 +141,12 @@ func (h *heldDelivery) stays() bool {
 	savesDelivery := h.isBlameless && h.limit > 0
 	keepsOrder := h.turn != nil && h.message.Deadline.IsZero()
 	return (savesDelivery || keepsOrder) && time.Since(h.received) < h.holdFor
+}
+
+// restsHere reports whether a delivery that goes back waits for its delay in this process. At the broker, the delay would outlast a
+// stop, and the next consumer would begin with later messages of the key.
+func (h *heldDelivery) restsHere() bool {
+	return h.turn != nil && h.reason != "" && !h.message.Deadline.IsZero() && !isClosed(h.lapsed)
 }
 
 // release gives the message back. A last delivery must be listed as [Exhausted] before.
@@ -194,23 +201,39 @@ func (r *receiver) keepTrying(ctx context.Context, h *heldDelivery) {
 		case isStopping && h.mayNotComeAgain(0):
 			r.giveUp(ctx, h)
 			return
-		case isStopping, !h.stays():
+		case isStopping, !h.stays() && !h.restsHere():
 			r.letGo(ctx, h)
 			return
 		}
 		r.keepAlive(ctx, h)
-		switch {
-		case h.outage:
+		if h.outage {
 			_ = backoff.Sleep(r.receiving)
 			if r.reached.Load()-reached >= uint64(r.options.Concurrency) { //nolint:gosec // it is positive
 				h.freePlace() // more have succeeded than were under way, so only this message fails
 			}
-		case r.pause(h) != nil && !h.mayNotComeAgain(0): // a stop is no reason for another try, unless it is the last chance
-			r.letGo(ctx, h)
+		} else if !r.rest(ctx, h) {
 			return
 		}
 		h.renewDeadline()
 	}
+}
+
+// rest waits between two tries, and reports whether to make the next one. If not, it ends the delivery.
+func (r *receiver) rest(ctx context.Context, h *heldDelivery) bool {
+	stays := h.stays()
+	resume := func() bool { return false }
+	if h.turn != nil {
+		resume = r.lines.rest(h.turn)
+	}
+	err := r.pause(h)
+	if wasOvertaken := resume(); wasOvertaken {
+		return r.awaitTurn(ctx, h)
+	}
+	if (stays && err == nil) || h.mayNotComeAgain(0) { // a stop is no reason for another try, unless it is the last chance
+		return true
+	}
+	r.letGo(ctx, h)
+	return false
 }
 
 // tryHeld makes one try. If that fails, and the broker's retention leaves no time for another, it retires the message.
@@ -239,7 +262,7 @@ func (r *receiver) tryHeld(ctx context.Context, h *heldDelivery) {
 // pause waits for the delay of a Nack that has stayed in the process. It returns an error if receiving ends first.
 func (r *receiver) pause(h *heldDelivery) error {
 	if h.turn != nil {
-		r.lines.park(h)
+		r.lines.park(h.turn)
 	} else {
 		h.freePlace()
 	}
@@ -266,5 +289,17 @@ func (r *receiver) letGo(ctx context.Context, h *heldDelivery) {
 	if (h.turn != nil && h.reason != "") || h.mayNotComeAgain(delay) { // a delay would let later messages overtake it, or would lose it
 		delay = 0
 	}
-	r.tell(ctx, func(ctx context.Context) error { return h.release(ctx, cmp.Or(h.reason, "it has no answer"), delay) })
+	if h.isBlameless && h.limit == UnknownLimit { // it has no copy from a failure, and this may be its last delivery
+		r.keepCopy(h)
+	}
+	r.giveBack(ctx, h, cmp.Or(h.reason, "it has no answer"), delay)
+}
+
+// giveBack releases a delivery. During a stop it waits until the source fetches no more: an open request would get the message
+// again, which costs another delivery, and puts it behind the later messages of its key.
+func (r *receiver) giveBack(ctx context.Context, h *heldDelivery, reason string, delay time.Duration) {
+	if r.receiving.Err() != nil {
+		<-r.fetchingEnded
+	}
+	r.tell(ctx, func(ctx context.Context) error { return h.release(ctx, reason, delay) })
 }

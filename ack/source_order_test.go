@@ -2,6 +2,7 @@ package ack_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -218,5 +219,151 @@ func TestOutageAfterAnAttemptUsesUpNoDelivery(t *testing.T) {
 		record, err := db.GetEvidence(t.Context(), "shop/payments:a")
 		assert.NoError(t, err)
 		assert.Equal(t, ack.Acknowledged, record.State)
+	})
+}
+
+// A pullingSource has an open request until StopFetching, which gets whatever is given back meanwhile.
+type pullingSource struct{ *leasingBroker }
+
+func (s pullingSource) StopFetching(context.Context) (fetched []ack.Delivery, err error) {
+	time.Sleep(time.Second)
+	for d, _ := s.take(); d != nil; d, _ = s.take() {
+		fetched = append(fetched, d)
+	}
+	return fetched, nil
+}
+
+func (pullingSource) Flush(context.Context) error { return nil }
+
+func TestStopGivesNothingBackToAnOpenRequest(t *testing.T) {
+	onAllLimits(t, func(t *testing.T, run consumer, b *leasingBroker) {
+		b.send("customer", "a", "b")
+		stop := (&script{failures: map[string]int{"a": 1}}).start(t, run, pullingSource{b}, newStore(), ack.Options{})
+		synctest.Wait()
+		stop()
+		assert.Equal(t, 1, b.deliveries("a"))
+		assert.Equal(t, 1, b.deliveries("b"))
+	})
+}
+
+func TestDelayOfAFailureDoesNotOutlastAStop(t *testing.T) {
+	onAllLimits(t, func(t *testing.T, run consumer, b *leasingBroker) {
+		b.send("customer", "a")
+		db := newStore()
+		s := &script{failures: map[string]int{"a": 1}}
+		stop := s.start(t, run, b, db, ack.Options{})
+		synctest.Wait()
+		stop()
+		b.send("customer", "b")
+		s.start(t, run, b, db, ack.Options{})
+		time.Sleep(time.Minute)
+		assert.Equal(t, []string{"a", "b"}, s.succeeded())
+	})
+}
+
+func TestEarlierMessageGoesAheadOfOneThatFailsWithoutIt(t *testing.T) {
+	for _, hidesLimit := range []bool{false, true} {
+		for _, takes := range []time.Duration{0, time.Minute} { // it comes between two tries, or during one
+			synctest.Test(t, func(t *testing.T) {
+				b := newLeasingBroker(&leasingBroker{hidesLimit: hidesLimit})
+				b.send("order", "created")
+				b.take() // by a consumer that crashes
+				time.Sleep(time.Second)
+				b.send("order", "paid", "sent")
+				s := &script{}
+				startConsumer(t, func(ctx context.Context) error {
+					return runOnce(ctx, b, newStore(), ack.Options{Logger: quiet}, func(m ack.Message) error {
+						time.Sleep(takes)
+						if m.Key == "paid" && len(s.succeeded()) == 0 {
+							return errors.New("no such order")
+						}
+						return s.handle(m)
+					})
+				})
+				time.Sleep(10 * time.Minute)
+				assert.Equal(t, []string{"created", "paid", "sent"}, s.succeeded())
+			})
+		}
+	}
+}
+
+func TestWaitingMessageHasACopyUntilItIsHandled(t *testing.T) {
+	for _, run := range []consumer{runOnce, runPatientGate} {
+		for _, stops := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				b := newLeasingBroker(&leasingBroker{})
+				b.send("customer", "a", "b")
+				db := newStore()
+				s := &script{failures: map[string]int{"a": always}}
+				stop := s.start(t, run, b, db, ack.Options{})
+				synctest.Wait()
+				assert.Empty(t, lettersOf(t, db.Store, "b"))
+				if stops {
+					stop()
+				} else {
+					time.Sleep(65 * time.Second)
+				}
+				assert.True(t, requireLetter(t, db, "b").Provisional)
+				stop()
+				repaired := &script{}
+				repaired.start(t, run, b, db, ack.Options{})
+				time.Sleep(10 * time.Minute)
+				assert.Equal(t, []string{"a", "b"}, repaired.succeeded())
+				assert.Empty(t, lettersOf(t, db.Store, "b"))
+			})
+		}
+	}
+}
+
+func numbered(n int) (keys []string) {
+	for i := range n {
+		keys = append(keys, fmt.Sprint(i))
+	}
+	return keys
+}
+
+func TestStopsDoNotExhaustTheMessagesOfABusyKey(t *testing.T) {
+	onAllLimits(t, func(t *testing.T, run consumer, b *leasingBroker) {
+		keys := numbered(60)
+		b.send("customer", keys...)
+		db := newStore()
+		s := &script{takes: 2 * time.Second}
+		for range 5 {
+			stop := s.start(t, run, b, db, ack.Options{})
+			time.Sleep(5 * time.Second)
+			stop()
+		}
+		s.start(t, run, b, db, ack.Options{})
+		time.Sleep(10 * time.Minute)
+		assert.Equal(t, keys, s.succeeded())
+		assert.Empty(t, b.departures())
+	})
+}
+
+func TestFullLinesLeaveAPlaceForTheMessageOfAGap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{hidesLimit: true})
+		keys := numbered(8)
+		b.send("customer", keys...)
+		large := make([]byte, 16<<20)
+		for _, m := range b.messages {
+			m.Payload = large
+			m.Keeper = ack.KeptByNobody
+		}
+		s := &script{failures: map[string]int{"0": 1}}
+		s.start(t, runOnce, b, newStore(), ack.Options{Concurrency: 2})
+		time.Sleep(10 * time.Minute)
+		assert.Equal(t, keys, s.succeeded())
+	})
+}
+
+func TestMessageThatCannotBeRejectedKeepsItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{keeper: ack.KeptByBroker, refusesRejected: true})
+		b.send("customer", "a", "b")
+		s := &script{failures: map[string]int{"a": 2}}
+		s.start(t, runOnce, b, newStore(), ack.Options{AttemptLimit: 2})
+		time.Sleep(10 * time.Minute)
+		assert.Equal(t, []string{"a", "b"}, s.succeeded())
 	})
 }

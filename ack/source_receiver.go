@@ -20,7 +20,10 @@ type receiver struct {
 	redact  func(error) string
 	handle  func(ctx context.Context, d Delivery)
 
-	recorder  recorder
+	recorder interface {
+		recorder
+		copier
+	}
 	subjectOf func(m Message) countersign.Subject // for the log
 
 	holdsAll bool          // handle gets each delivery as a *heldDelivery
@@ -32,12 +35,18 @@ type receiver struct {
 	// running has an element for each call of handle. It also counts the tries of held deliveries that have freed their place.
 	running chan struct{}
 	reached atomic.Uint64 // counts the tries of held deliveries that have met no outage
-	lines   lines
+	lines   *lines
+	window  window
+	// copying has an element for each call of keepCopy that writes.
+	copying chan struct{}
 
 	// These contexts only signal the stages of a stop.
 	wanted    context.Context // ends when the consumer is told to stop
 	receiving context.Context // ends then too, or when the source has ended
 	draining  context.Context // ends when no more handlers may begin
+
+	storing       context.Context // of copies; it outlasts the handlers, which may use up the time for stopping
+	fetchingEnded chan struct{}   // closed when the source has no open request any more
 }
 
 var errNoDelivery = errors.New("the source has returned neither a delivery nor an error")
@@ -51,13 +60,18 @@ func (r *receiver) run(ctx context.Context, s Source) error {
 	defer end()
 	draining, endDraining := runner.WithGrace(ctx, max(r.options.StopTimeout/2, 1))
 	defer endDraining()
+	storing, endStoring := runner.WithGrace(handling, r.options.StopTimeout)
+	defer endStoring()
 	receiving, stop := context.WithCancel(ctx)
 	defer stop()
 	r.wanted, r.receiving, r.draining = ctx, receiving, draining
 	r.running = make(chan struct{}, r.options.Concurrency)
 	r.places = make(chan struct{}, r.options.Concurrency)
 	r.keeper = keeperOfReleased(s)
-	r.lines.byKey = map[string]*line{}
+	r.lines = newLines()
+	r.storing = storing
+	r.copying = make(chan struct{}, min(r.options.Concurrency, maxCopying))
+	r.fetchingEnded = make(chan struct{})
 
 	tasks := newTaskPool()
 	buffered, isBuffered := s.(BufferedSource)
@@ -76,6 +90,8 @@ func (r *receiver) run(ctx context.Context, s Source) error {
 	stop()
 	if isBuffered {
 		r.stopFetching(ctx, buffered, func(d Delivery) { start(d, func() {}) })
+	} else {
+		close(r.fetchingEnded)
 	}
 	tasks.wait()
 	if isBuffered {
@@ -95,7 +111,10 @@ func (r *receiver) newHold(d Delivery, limit int, isBuffered bool, freePlace fun
 	m.Keeper = cmp.Or(m.Keeper, r.keeper)
 	h := newHeldDelivery(d, m, limit, r.holdFor, freePlace)
 	if m.OrderKey != "" {
-		h.turn = r.lines.join(m)
+		h.turn = r.lines.join(h)
+		if m.ReceiveCount > 1 { // the consumer before may have left a copy
+			r.recorder.sweepCopies()
+		}
 	}
 	return h
 }
@@ -109,6 +128,9 @@ func (r *receiver) canBegin(h *heldDelivery) bool {
 // receiveAll receives a delivery for each free place, until ctx or the source ends. freePlace can be called more than once.
 func (r *receiver) receiveAll(ctx context.Context, s Source, start func(d Delivery, freePlace func())) error {
 	receiveOne := func(ctx context.Context) (bool, error) {
+		if !r.awaitWindow(ctx) {
+			return false, nil
+		}
 		select {
 		case r.places <- struct{}{}:
 		case <-ctx.Done():
@@ -120,9 +142,10 @@ func (r *receiver) receiveAll(ctx context.Context, s Source, start func(d Delive
 			return false, cmp.Or(err, errNoDelivery)
 		}
 		start(d, sync.OnceFunc(func() { <-r.places }))
+		r.window.noteDelivery(r.lines.holdsBack())
 		return true, nil
 	}
-	capacity := r.capacity
+	capacity := func() int { return r.window.offer(r.capacity(), deliveryLimit(s)) }
 	if _, isBuffered := s.(BufferedSource); !isBuffered { // a wrapper may hide the buffer, so nobody would empty it
 		capacity = func() int { return 1 }
 	}
