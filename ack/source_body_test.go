@@ -215,3 +215,24 @@ func TestAttemptLimitIsRefusedWhereNothingCounts(t *testing.T) {
 	err := ack.Once(t.Context(), newBroker(), sealedStore{memory.New()}, "h", handle, ack.Options{AttemptLimit: 2})
 	require.ErrorIs(t, err, countersign.ErrMalformed)
 }
+
+func TestAllThatIsFoundOfAFailingMessageCanBeErased(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		db := memory.New()
+		stop := startOnce(t, b, db, ack.Options{}, fail)
+		time.Sleep(time.Minute)
+		stop()
+		items, err := ops.Find(t.Context(), db, "a")
+		require.NoError(t, err)
+		require.Len(t, items, 2, "the message and its provisional letter")
+		for _, item := range items {
+			_, err := ops.Do(t.Context(), db, ops.Decision{Action: ops.Erase, Subject: item.Subject, Operator: "ann", Reason: "asked"})
+			require.NoError(t, err)
+		}
+		items, err = ops.Find(t.Context(), db, "a")
+		require.NoError(t, err)
+		assert.Empty(t, items)
+	})
+}

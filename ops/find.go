@@ -40,7 +40,11 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 
 func (l *look) find(ctx context.Context, id string) ([]Item, error) {
 	all := []Item{}
-	for _, find := range []func(context.Context, string) ([]Item, error){l.findJobs, l.findSchedules, l.findMessages, l.findOwners, l.findDeliveries, l.findPartitions} {
+	// Erasing a failing message also erases its provisional letter. So it comes after the deliveries, and all items can be erased in order.
+	finders := []func(context.Context, string) ([]Item, error){
+		l.findJobs, l.findSchedules, l.findAnswered, l.findOwners, l.findDeliveries, l.findUnanswered, l.findPartitions,
+	}
+	for _, find := range finders {
 		some, err := find(ctx, id)
 		if err != nil {
 			return nil, err
@@ -92,7 +96,20 @@ func (l *look) findSchedules(ctx context.Context, id string) (items []Item, err 
 
 func isHex(text string) bool { return strings.Trim(text, "0123456789abcdef") == "" }
 
-func (l *look) findMessages(ctx context.Context, id string) (items []Item, err error) {
+func (l *look) findMessages(ctx context.Context, id string) ([]Item, error) {
+	answered, err := l.findAnswered(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	failing, err := l.findUnanswered(ctx, id)
+	return append(answered, failing...), err
+}
+
+func (l *look) findUnanswered(ctx context.Context, id string) ([]Item, error) {
+	return l.findFailing(ctx, deadletter.Match{ID: id, Limit: mostOfOneRead})
+}
+
+func (l *look) findAnswered(ctx context.Context, id string) (items []Item, err error) {
 	ids := []string{id}
 	if request := inspect.WithoutCaller(id); len(request) <= countersign.MaxIdentityBytes {
 		ids = append(ids, request)
@@ -101,11 +118,7 @@ func (l *look) findMessages(ctx context.Context, id string) (items []Item, err e
 	for _, a := range found {
 		items = append(items, messageItem(a))
 	}
-	if err != nil {
-		return nil, err
-	}
-	failing, err := l.findFailing(ctx, deadletter.Match{ID: id, Limit: mostOfOneRead})
-	return append(items, failing...), err
+	return items, err
 }
 
 func (l *look) findOwners(ctx context.Context, id string) (items []Item, err error) {

@@ -5,7 +5,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -72,6 +74,7 @@ func compareJobs(p *pair) {
 	p.write("RecordOccurrences", fullJobs(application, "a"))
 	p.readJobs(application, p.claimAll(application))
 	p.giveUpJob()
+	p.holdJob()
 	p.read("ListQueues")
 
 	if p.has("EraseOccurrence") {
@@ -101,6 +104,25 @@ func (p *pair) giveUpJob() {
 	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: jobs[0].ID})
 	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope})
 	p.read("ReadQueue", scope)
+}
+
+// holdJob leaves, in a queue of its own, a job that has stored a step in its second attempt, and was held.
+func (p *pair) holdJob() {
+	p.Helper()
+	scope := countersign.Namespace{EventStore: scriptSpace.EventStore, Name: "holding"}.Scope()
+	p.write("RecordOccurrences", fullJobs(scope, "held"))
+	p.write("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: p.claimAll(scope)[0].Lease, Delay: time.Microsecond})
+	job := p.claimAll(scope)[0]
+	p.write("RecordEffect", receipt.RecordEffect{
+		Effect:   receipt.Effect{Key: flow.Key(scope, job.ID, flow.Result, "step"), Epoch: job.Epoch},
+		Response: []byte("1"),
+		Step:     receipt.Step{Worker: job.Worker, Number: job.Number},
+	})
+	p.write("ReleaseOccurrence", occurrence.ReleaseOccurrence{Scope: scope, Lease: job.Lease})
+	p.writeTwice("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: p.claimAll(scope)[0].Lease, Hold: true})
+	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope})
+	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scope})
 }
 
 // recordJobs records eleven jobs, and some that are refused.
