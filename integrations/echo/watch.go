@@ -19,28 +19,28 @@ type watchedContext struct {
 	err error
 }
 
-func (c *watchedContext) Error(err error) {
-	c.err = err
-	c.Context.Error(err)
+func (w *watchedContext) Error(err error) {
+	w.err = err
+	w.Context.Error(err)
 }
 
 // Response notices a direct call of the error handler. After a body, that only asks whether the response has begun.
-func (c *watchedContext) Response() *echo.Response {
-	c.noteErrorHandler(c.Echo())
-	return c.Context.Response()
+func (w *watchedContext) Response() *echo.Response {
+	w.noteErrorHandler(w.Echo())
+	return w.Context.Response()
 }
 
 // NoContent notices an error handler that does not ask. After a body, echo drops its status.
-func (c *watchedContext) NoContent(status int) error {
-	c.noteErrorHandler(c.Echo())
-	return c.Context.NoContent(status)
+func (w *watchedContext) NoContent(status int) error {
+	w.noteErrorHandler(w.Echo())
+	return w.Context.NoContent(status)
 }
 
 // noteErrorHandler notes a failure if it is called by an error handler of e, whose error it can't see.
-func (c *watchedContext) noteErrorHandler(e *echo.Echo) {
+func (w *watchedContext) noteErrorHandler(e *echo.Echo) {
 	isHandling := callstack.Has(e.HTTPErrorHandler) || callstack.Has(e.DefaultHTTPErrorHandler)
-	if isHandling && c.err == nil {
-		c.err = httpchain.ErrHandled
+	if isHandling && w.err == nil {
+		w.err = httpchain.ErrHandled
 	}
 }
 

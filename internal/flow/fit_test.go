@@ -60,7 +60,7 @@ func TestResultNeedsOneKnownField(t *testing.T) {
 	assert.False(t, isMisfit[struct{}](`{"PAN":"4"}`), "the result is no longer needed")
 	assert.False(t, isMisfit[map[string]string](`{"PAN":"4"}`))
 	assert.False(t, isMisfit[struct {
-		Price int `json:"price_€"` //nolint:staticcheck // package json ignores this tag
+		Price int `json:"price_€"` // package json ignores this tag
 	}](`{"Price":1}`))
 	assert.False(t, isMisfit[selfEncoded](`{"shown":1}`))
 }
