@@ -17,7 +17,7 @@ linters:
         - fmt.Fprintf
     misspell:
       locale: UK
-      ignore-rules: [serialization, materialized, sanitize] # the names of an isolation level, a kind of CTE and a method of pgx
+      ignore-rules: [serialization, materialized, sanitize, initialize] # the names of an isolation level, a kind of CTE, and methods of pgx and GORM
     nolintlint:
       require-explanation: true
       require-specific: true
