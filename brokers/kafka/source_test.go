@@ -338,6 +338,9 @@ func TestTopicIsCreatedAgainUnderAClient(t *testing.T) {
 		})
 		o.produce(record("a", "a:0"), record("stuck", "stuck:0"), record("a", "a:1"))
 		await(t, "the old records", func() bool { return j.handled() == 2 })
+		if c.isOld { // its commits don't name the topic's id, so a late one would count for the new topic
+			o.awaitCommitted(1)
+		}
 		o.recreate()
 		// The same payload at the same position, and a key that was waiting.
 		o.produce(record("a", "a:0"), record("stuck", "stuck:1"))
