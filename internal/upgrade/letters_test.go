@@ -26,7 +26,7 @@ func (f *filling) letters() {
 	letters := lettersOf(f.T, f.db)
 	content := deadletter.Content{Subject: "payments", Key: "3", Headers: []deadletter.Header{{Name: "tenant", Value: []byte("eu")}}, Body: payload.Bytes}
 	for _, origin := range []deadletter.Origin{
-		{Key: "payment:3", MessageID: "3", Delivery: "d1", Reason: "no amount", SchemaVersion: 2, PublishedAt: f.clock.Now()},
+		{Key: "payment:3", MessageID: "3", OrderKey: "customer-7", Delivery: "d1", Reason: "no amount", SchemaVersion: 2, PublishedAt: f.clock.Now()},
 		{Key: "reserve-stock:failing", MessageID: "failing", Delivery: "d2", Provisional: true, Handler: "reserve-stock"},
 	} {
 		_, err := letters.KeepLetter(f.ctx, deadletter.Letter{Origin: origin, Content: content, KeepFor: 24 * time.Hour})
