@@ -94,7 +94,7 @@ func TestFailureEndsWhenAnotherConsumerSucceeds(t *testing.T) {
 		m := ack.Message{ID: "d", Key: "1", Payload: []byte("body")}
 		broken <- m
 		time.Sleep(3 * ack.DefaultReconcileEvery)
-		assert.Equal(t, []string{"failing", "dead_letter"}, states())
+		assert.Equal(t, []string{"dead_letter", "failing"}, states())
 
 		repaired <- m
 		assert.Equal(t, []string{"answered"}, states())

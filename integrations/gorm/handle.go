@@ -101,7 +101,7 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 // QueryContext implements [gorm.ConnPool].
 func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	h.noteQuery(query)
-	rows, err := h.statements().QueryContext(ctx, query, args...)
+	rows, err := h.statements().QueryContext(steady(ctx), query, args...)
 	if err == nil && mayWrite(query) {
 		h.ledger.noteWrite(h.owner)
 	}
@@ -111,7 +111,7 @@ func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*s
 // QueryRowContext implements [gorm.ConnPool].
 func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	h.noteQuery(query)
-	row := h.statements().QueryRowContext(ctx, query, args...)
+	row := h.statements().QueryRowContext(steady(ctx), query, args...)
 	if row.Err() == nil && mayWrite(query) {
 		h.ledger.noteWrite(h.owner)
 	}
