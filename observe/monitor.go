@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"

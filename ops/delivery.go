@@ -12,8 +12,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/backlog"
 	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/store"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/store"
 )
 

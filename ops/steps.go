@@ -9,8 +9,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/backlog"
 	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/occurrence"
 )
 

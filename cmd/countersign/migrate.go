@@ -12,8 +12,8 @@ import (
 	"os"
 	"strings"
 
-	"github.com/countersign/countersign/internal/firstformat"
-	"github.com/countersign/countersign/internal/stepsql"
+	"github.com/countersign/countersign/internal/backend/firstformat"
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/backend/sqlitename"
 	"github.com/countersign/countersign/internal/operator"
-	"github.com/countersign/countersign/internal/sqlitename"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"

@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/countersign/countersign/internal/printable"
+	"github.com/countersign/countersign/internal/operating/printable"
 )
 
 // clean replaces what could control a terminal. Stored text can have anything.

@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/countersign/countersign/internal/stepsql"
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 )

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/firstformat"
-	"github.com/countersign/countersign/internal/mongouri"
+	"github.com/countersign/countersign/internal/backend/firstformat"
+	"github.com/countersign/countersign/internal/backend/mongouri"
 	"github.com/countersign/countersign/internal/operator"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"

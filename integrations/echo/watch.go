@@ -3,7 +3,7 @@ package csecho
 import (
 	"reflect"
 
-	"github.com/countersign/countersign/internal/callstack"
+	"github.com/countersign/countersign/integrations/echo/internal/callstack"
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/labstack/echo/v4"
 )

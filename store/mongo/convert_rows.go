@@ -11,14 +11,14 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/firstformat"
+	"github.com/countersign/countersign/internal/backend/firstformat"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 
-// The rows for the documents of release 72a88a7. internal/firstformat/copy.sql has the same mapping
+// The rows for the documents of release 72a88a7. internal/backend/firstformat/copy.sql has the same mapping
 // for SQL, and the reasons for the values that are new.
 
 var errNotFirstFormat = &store.UnusableError{Reason: "it is not as release 72a88a7 wrote it"}

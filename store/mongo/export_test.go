@@ -3,7 +3,7 @@ package mongo
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/mongouri"
+	"github.com/countersign/countersign/internal/backend/mongouri"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 )
 

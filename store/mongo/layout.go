@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/countersign/countersign/internal/firstformat"
+	"github.com/countersign/countersign/internal/backend/firstformat"
 	"github.com/countersign/countersign/store"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"

@@ -8,7 +8,7 @@ import (
 	"net/http"
 
 	"github.com/countersign/countersign/idempotency"
-	"github.com/countersign/countersign/internal/callstack"
+	"github.com/countersign/countersign/integrations/echo/internal/callstack"
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/countersign/countersign/once"
 	"github.com/labstack/echo/v5"

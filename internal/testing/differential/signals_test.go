@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/ops"

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
 )

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/firstformat"
-	"github.com/countersign/countersign/internal/stepsql"
+	"github.com/countersign/countersign/internal/backend/firstformat"
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 	lib "modernc.org/sqlite/lib"

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/countersign/countersign/internal/firstformat"
-	"github.com/countersign/countersign/internal/stepsql"
+	"github.com/countersign/countersign/internal/backend/firstformat"
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/backlog"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )

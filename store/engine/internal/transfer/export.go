@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/countersign/countersign/internal/printable"
+	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
