@@ -14,7 +14,7 @@ SERVERS   := $(GO) run ./internal/testservers
 # Runs the tests of the modules that follow it.
 RUNTESTS   = $(GO) run ./internal/testing/runtests -match '$(value MATCH)' -events '$(EVENTS)'
 # Shows the output of benchmarks, and turns it into a table and a chart.
-BENCHTABLE = tee /dev/stderr | $(GO) run ./internal/testing/benchtable -chart docs/readme-job.svg
+BENCHTABLE = tee /dev/stderr | $(GO) run ./internal/testing/tools/benchtable -chart docs/readme-job.svg
 # The folders of this module and of the modules inside it.
 MODULES   := $(sort $(dir $(shell find . -name go.mod -not -path './.*')))
 # All clones share the tools in the user's cache.
@@ -55,9 +55,9 @@ test-clusters: ## run the tests of failover on a Postgres standby, three MongoDB
 
 .PHONY: test-clusters-here
 test-clusters-here:
-	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/testing/clusters ./internal/testing/shards ./store/postgres ./store/mongo
-	@$(GO) test -count 1 -timeout 20m -run '^TestClusterOfShards' ./internal/testing/chaos
-	@$(GO) -C internal/testing/clusters/endtoend test -count 1 -timeout 20m .
+	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/testing/harness/clusters ./internal/testing/suites/shards ./store/postgres ./store/mongo
+	@$(GO) test -count 1 -timeout 20m -run '^TestClusterOfShards' ./internal/testing/suites/chaos
+	@$(GO) -C internal/testing/suites/endtoend test -count 1 -timeout 20m .
 
 # The oldest and the newest version that the library supports. make test takes the one that it finds.
 POSTGRES_VERSIONS ?= 14 18
@@ -90,7 +90,7 @@ test-brokers-here:
 
 # The browser must be installed. Nothing downloads one.
 CHROMIUM ?= chromium
-BROWSERTEST = COUNTERSIGN_TEST_BROWSER='$(CHROMIUM)' $(GO) -C internal/testing/browser test -count 1
+BROWSERTEST = COUNTERSIGN_TEST_BROWSER='$(CHROMIUM)' $(GO) -C internal/testing/suites/browser test -count 1
 
 .PHONY: test-browser
 test-browser: ## run the operator's drill in headless Chromium, which CHROMIUM can name
@@ -105,7 +105,7 @@ SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance
 
 .PHONY: quick
 quick: ## run the fast tests that need no server
-	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(conversion|differential|install|runtests)|testservers))$$')
+	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(release/(conversion|install)|suites/differential|runtests)|testservers))$$')
 
 .PHONY: race
 race: ## run only the part of make test that has the race detector
@@ -119,12 +119,12 @@ race-here:
 thorough: ## run all tests at full size: every mode of every driver, and 10000 random histories on all stores
 	@$(SERVERS) -- $(MAKE) --no-print-directory thorough-here
 	@$(MAKE) --no-print-directory test-postgres
-	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/shards
+	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/suites/shards
 	@$(MAKE) --no-print-directory chaos
 
 .PHONY: chaos
 chaos: ## run MESSAGES messages (100000) through the faults of three MongoDB nodes and of shards, and print how long failovers take
-	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test ./internal/testing/chaos -count 1 -v -timeout 0 -messages $(or $(MESSAGES),100000)
+	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test ./internal/testing/suites/chaos -count 1 -v -timeout 0 -messages $(or $(MESSAGES),100000)
 
 .PHONY: thorough-here
 thorough-here:
@@ -132,7 +132,7 @@ thorough-here:
 
 .PHONY: simulate
 simulate: ## simulate SEEDS histories with faults (100000), or print the steps of one SEED
-	@GOGC=800 $(GO) test ./internal/testing/simulation -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
+	@GOGC=800 $(GO) test ./internal/testing/suites/simulation -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
 
 .PHONY: prepare-release
 prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md

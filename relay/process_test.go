@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/serverenv"
-	"github.com/countersign/countersign/internal/testing/tour"
+	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"

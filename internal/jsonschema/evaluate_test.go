@@ -12,7 +12,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
-	"github.com/countersign/countersign/internal/testing/cputime"
+	"github.com/countersign/countersign/internal/testing/harness/cputime"
 )
 
 // problems requires that a document has exactly these, each as pointer and

@@ -20,7 +20,7 @@ import (
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/testing/cost"
-	"github.com/countersign/countersign/internal/testing/cputime"
+	"github.com/countersign/countersign/internal/testing/harness/cputime"
 )
 
 const (

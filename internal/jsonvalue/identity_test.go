@@ -15,7 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
-	"github.com/countersign/countersign/internal/testing/cputime"
+	"github.com/countersign/countersign/internal/testing/harness/cputime"
 )
 
 func identity(value string) string { return string(jsonvalue.Identity(nil, []byte(value), false)) }

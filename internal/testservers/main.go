@@ -8,7 +8,7 @@
 // interrupt it. CONTRIBUTING.md explains where the servers come from.
 //
 // With -clusters, it starts no server by itself. Tests start the nodes of their clusters
-// through package internal/testing/clusters.
+// through package internal/testing/harness/clusters.
 //
 // With -brokers, it starts Kafka 4 and 3, RabbitMQ, ElasticMQ and Postgres.
 //

@@ -14,7 +14,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
-	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/retention"

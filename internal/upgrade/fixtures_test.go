@@ -23,9 +23,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/serverenv"
-	"github.com/countersign/countersign/internal/testing/clusters"
-	"github.com/countersign/countersign/internal/testing/processes"
-	"github.com/countersign/countersign/internal/testing/tour"
+	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/deadletter"
-	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/stretchr/testify/require"
 )
 

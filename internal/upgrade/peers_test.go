@@ -12,9 +12,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/testing/peer"
-	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/release"
+	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"

@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/testing/processes"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"

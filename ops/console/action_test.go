@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/audit"
-	"github.com/countersign/countersign/internal/testing/incident"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/testing/incident"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/internal/testing/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/tour"
+	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"

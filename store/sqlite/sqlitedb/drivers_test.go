@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/testing/sqlitesuite"
+	"github.com/countersign/countersign/internal/testing/harness/sqlitesuite"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/internal/testing/tour"
+	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )

@@ -1,0 +1,67 @@
+// This program is built inside a release. Its arguments are the kind of a database, its
+// address, its name, and the worker's name. It answers the opening, and each line of its input, with
+// one line of JSON. Its imports are paths inside the release.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/internal/testing/peer"
+	"github.com/countersign/countersign/internal/testing/tour"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+func main() {
+	ctx := context.Background()
+	db, err := open(ctx, os.Args[1], os.Args[2], os.Args[3])
+	answer(nil, err)
+	if err != nil {
+		return
+	}
+	worker := peer.Worker{DB: db, Name: os.Args[4]}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		words := strings.Fields(lines.Text())
+		if words[0] == "tour" {
+			tour.Take(panicking{}, db)
+			answer(nil, nil)
+			continue
+		}
+		answer(worker.Do(ctx, peer.Verb(words[0]), words[1:]...))
+	}
+}
+
+func open(ctx context.Context, kind, address, name string) (store.Backend, error) {
+	switch kind {
+	case "sqlite":
+		return sqlite.Open(ctx, name, &sqlite.Options{BusyTimeout: time.Minute})
+	case "postgres":
+		return postgres.Open(ctx, address, &postgres.Options{Schema: name, BusyTimeout: time.Minute})
+	}
+	return mongo.Open(ctx, address, &mongo.Options{Database: name, BusyTimeout: time.Minute})
+}
+
+func answer(done []string, err error) {
+	reply := map[string]any{"Done": done}
+	if err != nil {
+		reply["Error"] = err.Error()
+	}
+	_ = json.NewEncoder(os.Stdout).Encode(reply)
+}
+
+// panicking lets the release's tour run outside a test.
+type panicking struct{ testing.TB }
+
+func (panicking) Helper()                           {}
+func (panicking) Name() string                      { return "tour" }
+func (panicking) Context() context.Context          { return context.Background() }
+func (panicking) Errorf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }

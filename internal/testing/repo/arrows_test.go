@@ -1,0 +1,70 @@
+package repo_test
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// floors are all packages, from the ground up. A package may
+// import those on lower floors only.
+var floors = [][]string{
+	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/operating/loopback", "internal/httpchain", "internal/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/backend/stepsql"},
+	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/backend/sqlitename", "internal/operator", "internal/deadletter"},
+	{"internal/registration", "internal/backend/mongouri"},
+	{"durable", "eventlog", "once", "trigger", "retention"},
+	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
+	{"internal/flow"},
+	{"receipt/rules", "relay/rules", "projection", "occurrence"},
+	{"occurrence/rules", "ack"},
+	{"store", "conformance", "internal/inspect", "ack/rules", "internal/broker", "internal/pull", "internal/operating/backlog"},
+	{"ops", "store/driver", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
+	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate"},
+	{"store/engine/internal/table"},
+	{"store/engine/internal/schema"},
+	{"store/engine/internal/txn"},
+	{"store/engine/internal/acts"},
+	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/erasure"},
+	{"store/engine/internal/inspector"},
+	{"store/engine/internal/jobs"},
+	{"store/engine/internal/events", "store/engine/internal/ledger"},
+	{"store/engine/internal/owners"},
+	{"store/engine/internal/prune", "store/engine/internal/transfer"},
+	{"store/engine/internal/verify"},
+	{"store/engine"},
+	{"store/driver/kv", "store/sqlite/sqlitedb"},
+	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/testing/harness/clusters", "internal/testing/harness/tour"},
+	{"internal/testing/acceptance", "internal/testing/harness/processes", "internal/testing/pulltest", "brokertest", "countersigntest"},
+	{"storetest", "internal/testing/release/peer", "internal/testing/harness/incident", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
+	{"internal/testing/harness/backendtest", "internal/testing/brokerrun"},
+	{"examples/quickstart", "examples/checkout", "examples/orders", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/benchtable", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/tools/sizes", "internal/testing/runtests", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/suites/shards", "internal/testing/harness/sqlitesuite"},
+	{"internal/testing/routers"},
+}
+
+func TestArrowsPointDown(t *testing.T) {
+	t.Chdir(root)
+	const module = "github.com/countersign/countersign"
+	floor := map[string]int{}
+	for i, rooms := range floors {
+		for _, room := range rooms {
+			floor[strings.TrimSuffix(module+"/"+room, "/")] = i
+		}
+	}
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./...").Output()
+	require.NoError(t, err)
+	for line := range strings.Lines(string(out)) {
+		packages := strings.Fields(line)
+		from, known := floor[packages[0]]
+		if !assert.True(t, known, "%s has no floor: add it here", packages[0]) {
+			continue
+		}
+		for _, imported := range packages[1:] {
+			if to, ours := floor[imported]; ours {
+				assert.Less(t, to, from, "%s imports %s", packages[0], imported)
+			}
+		}
+	}
+}

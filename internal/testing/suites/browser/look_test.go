@@ -1,0 +1,130 @@
+package browser_test
+
+import (
+	"bufio"
+	"flag"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var (
+	screenshots = flag.String("screenshots", "", "a folder for a screenshot of each page")
+	picture     = flag.String("picture", "", "a file for the README's picture")
+)
+
+const (
+	desktop = 1360
+	phone   = 375
+)
+
+func TestEveryPageFitsItsScreen(t *testing.T) {
+	b := openTab(t)
+	suffix := mark + strings.Repeat("W", 80)
+	looks := map[int64][]string{phone: {"dark"}}
+	if *screenshots != "" {
+		suffix = ""
+		looks = map[int64][]string{phone: {"light", "dark"}, desktop: {"light", "dark"}}
+	}
+	look := func(name string) {
+		for width, schemes := range looks {
+			for _, scheme := range schemes {
+				b.setLook(width, scheme)
+				assert.LessOrEqual(t, evaluate[int64](b, "document.documentElement.scrollWidth"), width, name)
+				if *screenshots != "" {
+					b.save(chromedp.FullScreenshot(100), filepath.Join(*screenshots, fmt.Sprint(name, "-", width, "-", scheme, ".png")))
+				}
+			}
+		}
+	}
+	visit := func(name, url string, clicks ...string) {
+		if url != "" {
+			b.open(url)
+		}
+		for _, text := range clicks {
+			b.click(text)
+		}
+		look(name)
+	}
+
+	shop := incident.New(t, suffix)
+	ann, reader := serve(t, shop.DB)
+	visit("overview", ann)
+	visit("tenants", "", "export")
+	visit("reader", reader, "send-invoice order-1")
+	visit("stuck", ann+"?page=list")
+	for _, kind := range []string{"job", "effect", "delivery", "partition", "trigger", "schedule"} {
+		visit("list-"+kind, ann+"?page=list&kind="+kind)
+	}
+	visit("story-doubt", ann+"?page=search&q=order-4", "place-order")
+	visit("action", "", "It happened")
+	visit("story-effect", ann+"?page=list&kind=effect", "order-6")
+	visit("bulk", ann+"?page=list&kind=job", "Retry all")
+	b.fill("reason", "the mailbox has room again")
+	b.press("\r")
+	b.await(`document.querySelector("progress")`)
+	look("progress")
+	shop.Advance(time.Second)
+	shop.Work(t)
+	visit("search", ann+"?page=search&q="+url.QueryEscape(shop.OrderID(incident.Bounced)))
+	visit("story", "", "place-order")
+	visit("audit", ann+"?page=audit")
+	visit("unknown", ann+"?page=story&subject=owner/order-99")
+	visit("nothing", ann+"?page=search&q=order-99")
+
+	db := countersigntest.Memory(t).Open()
+	empty, _ := serve(t, db)
+	visit("empty", empty)
+	_, err := incident.Export.Record(t.Context(), db, incident.Order{}, &occurrence.RecordOptions{Delay: time.Hour})
+	require.NoError(t, err)
+	visit("green", empty)
+	require.NoError(t, db.Close())
+	visit("away", empty)
+}
+
+func (b *tab) save(shot chromedp.Action[[]byte], file string) {
+	b.t.Helper()
+	png, err := chromedp.Run(b.ctx, shot)
+	require.NoError(b.t, err)
+	require.NoError(b.t, os.WriteFile(file, png, 0o644))
+}
+
+// The picture is the quickstart's console, after it has watched the traffic for a while.
+func TestPictureOfTheReadme(t *testing.T) {
+	if *picture == "" {
+		t.Skip("make console-picture runs it")
+	}
+	b := openTab(t)
+	program := filepath.Join(t.TempDir(), "quickstart")
+	output, err := exec.CommandContext(t.Context(), "go", "-C", "../../../..", "build", "-o", program, "./examples/quickstart").CombinedOutput()
+	require.NoError(t, err, string(output))
+	quickstart := exec.Command(program, "-console")
+	out, err := quickstart.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, quickstart.Start())
+	defer func() {
+		assert.NoError(t, quickstart.Process.Signal(os.Interrupt))
+		assert.NoError(t, quickstart.Wait())
+	}()
+	link := ""
+	for lines := bufio.NewScanner(out); !strings.HasPrefix(link, "http://127.0.0.1:"); link = strings.TrimSpace(lines.Text()) {
+		require.True(t, lines.Scan())
+	}
+	b.setLook(desktop, "light")
+	b.do(chromedp.EmulateViewport(desktop, 868))
+	b.open(link)
+	time.Sleep(54 * time.Second) // after a minute, the charts would show two
+	b.save(chromedp.CaptureScreenshot(), *picture)
+}
