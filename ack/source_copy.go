@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 // A broker can delete a message while it waits for its turn, or after a stop has given it back. Such a message has never failed, so it

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/countersign/countersign/internal/handlertx"
+	"github.com/countersign/countersign/internal/port/handlertx"
 )
 
 // A recorder is the [http.ResponseWriter] of one run of the handler.

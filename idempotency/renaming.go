@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
-	"github.com/countersign/countersign/internal/handlertx"
+	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/once"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/trigger"
 )
 

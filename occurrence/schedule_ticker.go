@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/savepoint"
+	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/internal/telemetry"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store"
 )
 

@@ -3,7 +3,7 @@ package storetest
 import (
 	"context"
 
-	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 const (

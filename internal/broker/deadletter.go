@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 // CheckDeadLetter checks the options of a source whose client can't publish, so that it needs a publisher beside the destination.

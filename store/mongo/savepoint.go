@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/savepoint"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"go.mongodb.org/mongo-driver/v2/bson"

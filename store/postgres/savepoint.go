@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/countersign/countersign/internal/savepoint"
+	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/store"
 )
 

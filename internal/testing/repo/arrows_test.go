@@ -12,15 +12,15 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/operating/loopback", "internal/httpchain", "internal/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/backend/stepsql"},
-	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/jobhost", "internal/savepoint", "internal/backend/sqlitename", "internal/operator", "internal/deadletter"},
+	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/operating/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/backend/stepsql"},
+	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/operator", "internal/port/deadletter"},
 	{"internal/registration", "internal/backend/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
 	{"internal/flow"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
 	{"occurrence/rules", "ack"},
-	{"store", "conformance", "internal/inspect", "ack/rules", "internal/broker", "internal/pull", "internal/operating/backlog"},
+	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull", "internal/operating/backlog"},
 	{"ops", "store/driver", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
 	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate"},
 	{"store/engine/internal/table"},

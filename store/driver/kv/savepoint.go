@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/countersign/countersign/internal/savepoint"
+	"github.com/countersign/countersign/internal/port/savepoint"
 )
 
 // An undoLog is a savepoint: a [Writer] that remembers what it overwrites.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/countersign/countersign/internal/savepoint"
+	"github.com/countersign/countersign/internal/port/savepoint"
 )
 
 // The hooks of a caller's connection are not ours. There, a row that breaks a deferred foreign key keeps a

@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/digest"
-	"github.com/countersign/countersign/internal/jobhost"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"

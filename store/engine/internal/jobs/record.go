@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobhost"
 	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"

@@ -7,8 +7,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/deadletter"
 	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )

@@ -1,7 +1,7 @@
 package schema
 
 import (
-	"github.com/countersign/countersign/internal/deadletter"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
