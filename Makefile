@@ -6,13 +6,17 @@ GOLANGCI  := v2.15.0
 # sometimes reports its end as a failure (go.dev/issue/75804).
 FUZZTIME  ?= 1000000x
 BENCHTIME ?= 12000x
-# A regular expression for the folders to test, and a file for the events of go test -json.
+# Regular expressions for the folders to test, the folders to leave out, and the tests to run.
 MATCH     :=
+OMIT      :=
+RUN       :=
+# A file for the events of go test -json.
 EVENTS    ?=
 # Finds or starts the servers, and runs the command after -- with them.
 SERVERS   := $(GO) run ./internal/testservers
 # Runs the tests of the modules that follow it.
-RUNTESTS   = $(GO) run ./internal/testing/runtests -match '$(value MATCH)' -events '$(EVENTS)'
+RUNTESTS   = $(GO) run ./internal/testing/runtests -target $(@:-here=) -events '$(EVENTS)' \
+	-match '$(value MATCH)' -omit '$(or $(value OMIT),^$$)' -run '$(value RUN)'
 # Shows the output of benchmarks, and turns it into a table and a chart.
 BENCHTABLE = tee /dev/stderr | $(GO) run ./internal/testing/tools/benchtable -chart docs/readme-job.svg
 # The folders of this module and of the modules inside it.
@@ -27,17 +31,44 @@ BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
-test test-clusters test-postgres test-postgres-short test-brokers test-browser quick race thorough fuzz lint: export GOGC ?= 300
+test test-all test-modes test-modules test-releases race: export GOGC ?= 300
+test-clusters test-postgres test-postgres-short test-brokers test-browser quick thorough fuzz lint: export GOGC ?= 300
 
 .DEFAULT_GOAL := help
 
 .PHONY: help
 help: ## print the commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 17
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 21
 
+# Whoever names folders or tests gets them, whatever their stage.
 .PHONY: test
-test: ## run each test once with servers, those of concurrent code under the race detector
+test: test-tools ## run the library's tests with servers, and the whole suite on each backend
+	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race off -stage $(if $(value MATCH)$(value RUN),all,core) $(MODULES)
+
+.PHONY: test-modes test-modules test-releases
+test-modes: ## run the suite in further modes of the backends, such as through PgBouncer
+test-modules: ## run the tests of the nested modules
+test-releases: ## run the tests of old releases and of installation
+test-modes test-modules test-releases: test-tools
+	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race off -stage $(@:test-%=%) $(MODULES)
+
+.PHONY: race
+race: test-tools ## run the tests of concurrent code under the race detector
+	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race only $(MODULES)
+
+.PHONY: test-all
+test-all: test-tools ## run the five stages above; a test that has the race detector runs only with it
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) $(MODULES)
+
+# With empty caches, go run would compile in silence. It reports any error that this step hides.
+.PHONY: test-tools
+test-tools:
+	@$(GO) list -export -v ./internal/testservers ./internal/testing/runtests 2>&1 >/dev/null | { \
+		printed=0; \
+		while read -r line; do \
+			now=$$(date +%s); \
+			if [ $$((now - printed)) -ge 5 ]; then echo "compiling the test tools: $$line"; printed=$$now; fi; \
+		done; }
 
 # test-mongo, test-others and the targets that end in -here use the servers that the environment
 # variables name.
@@ -85,7 +116,7 @@ test-brokers: ## run the tests of the modules for Kafka (4 and 3), RabbitMQ and 
 
 .PHONY: test-brokers-here
 test-brokers-here:
-	@$(RUNTESTS) -match '^brokers/(kafka|rabbitmq|sqs)$$' $(MODULES)
+	@$(RUNTESTS) brokers/kafka brokers/rabbitmq brokers/sqs
 	@$(GO) test -count 1 -run '^TestBroker' ./internal/testservers
 
 # The browser must be installed. Nothing downloads one.
@@ -106,10 +137,6 @@ SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance
 .PHONY: quick
 quick: ## run the fast tests that need no server
 	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(release/(conversion|install)|suites/differential|runtests)|testservers))$$')
-
-.PHONY: race
-race: ## run only the part of make test that has the race detector
-	@$(SERVERS) -tmpfs -- $(MAKE) --no-print-directory race-here
 
 .PHONY: race-here
 race-here:

@@ -90,7 +90,10 @@ func serveKinds(ctx context.Context, postgres kind, databases []kind, body func(
 	}
 	fmt.Fprintln(os.Stderr, "testservers: finding or starting the servers")
 	started := time.Now()
+	stopProgress := printProgress(os.Stderr, started)
+	defer stopProgress()
 	ready := func(vars []string) error {
+		stopProgress()
 		fmt.Fprintln(os.Stderr, "testservers: ready after", time.Since(started).Round(time.Second))
 		return body(vars)
 	}
@@ -100,6 +103,23 @@ func serveKinds(ctx context.Context, postgres kind, databases []kind, body func(
 	return withServers(ctx, os.Stderr, databases, func(vars []string) error {
 		return withPgBouncer(ctx, os.Stderr, vars, ready)
 	})
+}
+
+// printProgress prints a line every ten seconds until stop is called, because an installation can take minutes.
+func printProgress(out io.Writer, started time.Time) (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	go func() {
+		ticks := time.Tick(10 * time.Second)
+		for {
+			select {
+			case <-ticks:
+				fmt.Fprintln(out, "testservers: still installing or starting after", time.Since(started).Round(time.Second))
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return stop
 }
 
 // withServers starts the missing servers, calls body with the environment variables, and

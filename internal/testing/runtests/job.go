@@ -5,11 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path"
-	"slices"
 	"strings"
 	"time"
 )
@@ -30,10 +28,13 @@ type testPackage struct {
 	hasTests   bool
 }
 
+// A filter has the values of go test's flags -run and -skip. The zero filter chooses all tests.
+type filter struct{ run, skip string }
+
 // A job is one run of go test on one package.
 type job struct {
 	testPackage
-	filter  string // the flag that chooses its tests
+	filter  filter
 	hasRace bool
 }
 
@@ -46,7 +47,8 @@ func (j job) String() string {
 
 func (j job) run(ctx context.Context, timeout time.Duration) result {
 	// -count=1, because go's cache of results doesn't know the servers or the programs that tests build.
-	args := []string{"test", "-json", "-count=1", "-parallel=4", "-timeout=" + timeout.String(), j.filter}
+	args := []string{"test", "-json", "-count=1", "-parallel=4", "-timeout=" + timeout.String()}
+	args = append(args, "-run="+j.filter.run, "-skip="+j.filter.skip)
 	if j.hasRace {
 		args = append(args, raceFlags...)
 	}
@@ -54,29 +56,12 @@ func (j job) run(ctx context.Context, timeout time.Duration) result {
 	return newResult(j, events, err)
 }
 
-// compile fills the build cache. Otherwise, jobs that start together would each compile what they share.
-func compile(ctx context.Context, jobs []job, hasRace bool) {
-	byModule := map[string][]string{}
-	for _, j := range jobs {
-		if j.hasRace == hasRace {
-			byModule[j.module] = append(byModule[j.module], j.importPath)
-		}
-	}
-	args := []string{"list", "-e", "-export", "-test"} // compiles tests, and doesn't link them
-	if hasRace {
-		args = append(args, raceFlags...)
-	}
-	for _, module := range slices.Sorted(maps.Keys(byModule)) {
-		// A package that doesn't compile fails in its job, and the other jobs still run.
-		_, _ = runGo(ctx, module, slices.Concat(args, byModule[module])...)
-	}
-}
-
 func listPackages(ctx context.Context, modules []string) ([]testPackage, error) {
 	const format = "{{.Module.Path}} {{.ImportPath}} {{if or .TestGoFiles .XTestGoFiles}}tests{{else}}none{{end}}"
 	var packages []testPackage
 	for _, module := range modules {
-		out, err := runGo(ctx, module, "list", "-e", "-f", format, "./...")
+		// With -find, go downloads no dependencies of a module that may not be tested.
+		out, err := runGo(ctx, module, "list", "-find", "-e", "-f", format, "./...")
 		if err != nil {
 			return nil, fmt.Errorf("list the packages of %s: %w", module, err)
 		}

@@ -17,6 +17,10 @@ func testFile(tests string) *fstest.MapFile {
 
 // runSample tests the matching folders of a small module.
 func runSample(t *testing.T, match string, race raceMode) (string, error) {
+	return runSampleWith(t, options{stage: allStages, match: *regexp.MustCompile(match), race: race})
+}
+
+func runSampleWith(t *testing.T, opts options) (string, error) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.CopyFS(".", fstest.MapFS{
 		"go.mod":            {Data: []byte("module sample\ngo 1.26\n")},
@@ -25,14 +29,12 @@ func runSample(t *testing.T, match string, race raceMode) (string, error) {
 		"fails/p_test.go":   testFile(`func TestFails(t *testing.T) { t.Error("wrong sum") }; func TestGood(t *testing.T) { t.Log("noise") }`),
 		"working/p_test.go": testFile(`func TestGood(t *testing.T) {}; func TestSkips(t *testing.T) { t.Log("noise"); t.Skip("no server") }`),
 	}))
+	opts.modules = []string{"./"}
+	opts.omit = *regexp.MustCompile("^$")
+	opts.eventFile = "events.json"
+	opts.target = "test"
 	var out strings.Builder
-	err := run(t.Context(), &out, options{
-		modules:   []string{"./"},
-		match:     *regexp.MustCompile(match),
-		omit:      *regexp.MustCompile("^$"),
-		race:      race,
-		eventFile: "events.json",
-	})
+	err := run(t.Context(), &out, opts)
 	return out.String(), err
 }
 
@@ -43,13 +45,16 @@ func TestAllFailuresAndSkipsAreShown(t *testing.T) {
 	assert.Contains(t, out, "last words")
 	assert.Regexp(t, `--- FAIL: TestFails .*\n    p_test.go:1: wrong sum\nFAIL\n`, out)
 	assert.Contains(t, out, "ok  \tsample/working")
-	assert.Contains(t, out, "Skipped: no server\n    working TestSkips\n")
+	assert.Contains(t, out, "\n    1  no server\n")
+	assert.Contains(t, out, "\n  fails: TestFails\n      make test MATCH='^fails$' RUN='^(TestFails)$'\n")
+	assert.Contains(t, out, "\n  broken: (the whole package)\n      make test MATCH='^broken$'\n")
 	assert.Contains(t, out, "2 passed, 3 failed, 1 skipped")
 	assert.NotContains(t, out, "noise")
 
 	events, err := os.ReadFile("events.json")
 	require.NoError(t, err)
 	assert.Contains(t, string(events), `"Action":"fail","Package":"sample/fails","Test":"TestFails"`)
+	assert.Contains(t, string(events), `"Action":"skip","Package":"sample/working","Test":"TestSkips"`)
 }
 
 func TestMissingRaceDetectorIsNamed(t *testing.T) {
@@ -59,11 +64,22 @@ func TestMissingRaceDetectorIsNamed(t *testing.T) {
 	}
 	out, err := runSample(t, "working", raceAsPlanned)
 	require.NoError(t, err, out)
-	assert.Contains(t, out, "\n    the race detector\n")
+	assert.Contains(t, out, "\nNot run: the race detector: ")
 	assert.Contains(t, out, "1 passed, 0 failed")
 
 	_, err = runSample(t, "working", raceOnly)
 	assert.ErrorContains(t, err, "-race")
+}
+
+func TestStageNamesTheOthers(t *testing.T) {
+	opts := options{stage: core, match: *regexp.MustCompile("fails"), tests: "^TestGood$", race: raceOff}
+	out, err := runSampleWith(t, opts)
+	require.NoError(t, err, out)
+	assert.Contains(t, out, "\nNot run: make test-modes test-modules test-releases race. To run all stages: make test-all\n1 passed, 0 failed")
+
+	opts.race = raceAsPlanned
+	_, err = runSampleWith(t, opts)
+	assert.EqualError(t, err, "a single stage needs -race off")
 }
 
 func TestRunWithoutPackagesFails(t *testing.T) {

@@ -72,6 +72,9 @@ var longest = []string{
 	"examples/quickstart", "examples/bbolt", "examples/consumer", "brokers/natsjetstream", "internal/testing/cost",
 }
 
+// earlyFolders is how many of the longest are compiled before all others.
+const earlyFolders = 3
+
 // A raceMode is a value of the flag -race.
 type raceMode string
 
@@ -91,20 +94,27 @@ func (m *raceMode) Set(value string) error {
 	return nil
 }
 
-// planJobs returns the jobs in the order in which they start. If a package has two, one runs the
-// pattern that the other skips.
-func planJobs(packages []testPackage, mode raceMode) []job {
+// planJobs returns the jobs of a stage, in the order in which they start. If a package has two,
+// one runs the pattern that the other skips. Only all stages together can have the race detector,
+// because go test can't intersect two patterns.
+func planJobs(packages []testPackage, s stage, mode raceMode) []job {
 	var jobs []job
 	for _, p := range packages {
+		if mode == raceOff {
+			if tests, ok := s.filterOf(p); ok {
+				jobs = append(jobs, job{testPackage: p, filter: tests})
+			}
+			continue
+		}
 		pattern := withoutRace[p.folder]
-		if mode == raceOff || !p.hasTests {
+		if !p.hasTests {
 			pattern = allTests
 		}
 		if pattern != "" && mode != raceOnly {
-			jobs = append(jobs, job{testPackage: p, filter: "-run=" + pattern})
+			jobs = append(jobs, job{testPackage: p, filter: filter{run: pattern}})
 		}
 		if pattern != allTests {
-			jobs = append(jobs, job{testPackage: p, filter: "-skip=" + pattern, hasRace: true})
+			jobs = append(jobs, job{testPackage: p, filter: filter{skip: pattern}, hasRace: true})
 		}
 	}
 	slices.SortStableFunc(jobs, func(a, b job) int { return cmp.Compare(rank(a.folder), rank(b.folder)) })

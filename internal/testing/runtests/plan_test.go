@@ -2,33 +2,100 @@ package main
 
 import (
 	"maps"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
+const root = "../../.."
+
 func TestJobsOfAPackageAreComplements(t *testing.T) {
-	unlisted := testPackage{folder: "new", hasTests: true}
-	plain := testPackage{folder: "conformance", hasTests: true}
-	split := testPackage{folder: "store/mongo", hasTests: true}
+	unlisted := testPackage{module: ".", folder: "new", hasTests: true}
+	plain := testPackage{module: ".", folder: "conformance", hasTests: true}
+	split := testPackage{module: ".", folder: "store/mongo", hasTests: true}
 	for mode, want := range map[raceMode][]job{
 		raceAsPlanned: {
-			{split, "-run=" + longBackendTests, false},
-			{split, "-skip=" + longBackendTests, true},
-			{unlisted, "-skip=", true},
-			{plain, "-run=.", false},
+			{split, filter{run: longBackendTests}, false},
+			{split, filter{skip: longBackendTests}, true},
+			{unlisted, filter{}, true},
+			{plain, filter{run: allTests}, false},
 		},
-		raceOnly: {{split, "-skip=" + longBackendTests, true}, {unlisted, "-skip=", true}},
-		raceOff:  {{split, "-run=.", false}, {unlisted, "-run=.", false}, {plain, "-run=.", false}},
+		raceOnly: {{split, filter{skip: longBackendTests}, true}, {unlisted, filter{}, true}},
+		raceOff:  {{split, filter{}, false}, {unlisted, filter{}, false}, {plain, filter{}, false}},
 	} {
-		assert.Equal(t, want, planJobs([]testPackage{unlisted, plain, split}, mode), mode)
+		assert.Equal(t, want, planJobs([]testPackage{unlisted, plain, split}, allStages, mode), mode)
 	}
+}
+
+// stagesOf returns the stages that run a test.
+func stagesOf(module, folder, test string) []stage {
+	matches := func(pattern string) bool { return regexp.MustCompile(pattern).MatchString(test) }
+	var found []stage
+	for _, s := range []stage{core, modes, modules, releases} {
+		for _, j := range planJobs([]testPackage{{module: module, folder: folder, hasTests: true}}, s, raceOff) {
+			isSkipped := j.filter.skip != "" && matches(j.filter.skip)
+			if matches(j.filter.run) && !isSkipped {
+				found = append(found, s)
+			}
+		}
+	}
+	return found
+}
+
+func TestEachTestIsInOneStage(t *testing.T) {
+	assert.Equal(t, []stage{core}, stagesOf(".", "new", "TestNew"))
+	assert.Equal(t, []stage{modules}, stagesOf("brokers/new", "brokers/new", "TestNew"))
+	assert.Equal(t, []stage{core}, stagesOf(".", "store/postgres", "TestRenamed"))
+	assert.Equal(t, []stage{modes}, stagesOf(".", "store/postgres", "TestConformanceThroughNew"))
+	assert.Equal(t, []stage{releases}, stagesOf(".", "internal/upgrade", "TestNew"))
+	for folder, share := range outsideCore {
+		var all []stage
+		for _, test := range testsOf(t, folder) {
+			found := stagesOf(".", folder, test)
+			assert.Len(t, found, 1, "%s %s", folder, test)
+			all = append(all, found...)
+		}
+		assert.Contains(t, all, share.stage, "%s has no test that matches %s", folder, share.tests)
+	}
+}
+
+func TestCoreHasTheWholeSuiteOnEachBackend(t *testing.T) {
+	for folder, tests := range map[string][]string{
+		"store/memory":   {"TestConformance"},
+		"store/sqlite":   {"TestConformance", "TestConcurrentConformance"},
+		"store/postgres": {"TestConformance", "TestConcurrentConformance", "TestConformanceWithOutages"},
+		"store/mongo":    {"TestConformance", "TestConcurrentConformance", "TestConformanceWithOutages"},
+	} {
+		assert.Subset(t, testsOf(t, folder), tests, folder)
+		for _, test := range tests {
+			assert.Equal(t, []stage{core}, stagesOf(".", folder, test), "%s %s", folder, test)
+		}
+	}
+}
+
+// testsOf returns the names of the tests in a folder of the repository.
+func testsOf(t *testing.T, folder string) []string {
+	files, err := filepath.Glob(filepath.Join(root, folder, "*_test.go"))
+	require.NoError(t, err)
+	declaration := regexp.MustCompile(`(?m)^func (Test\w+)\(t `)
+	var names []string
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		require.NoError(t, err)
+		for _, match := range declaration.FindAllSubmatch(source, -1) {
+			names = append(names, string(match[1]))
+		}
+	}
+	return names
 }
 
 func TestPlanNamesFoldersThatExist(t *testing.T) {
 	for _, folder := range slices.AppendSeq(slices.Clone(longest), maps.Keys(withoutRace)) {
-		assert.DirExists(t, filepath.Join("../../..", folder))
+		assert.DirExists(t, filepath.Join(root, folder))
 	}
 }

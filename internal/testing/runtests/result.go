@@ -11,6 +11,9 @@ import (
 	"strings"
 )
 
+// wholePackage stands for the name of a test if a job fails outside of its tests.
+const wholePackage = "(the whole package)"
+
 // A result is what a job has found.
 type result struct {
 	job     job
@@ -72,7 +75,7 @@ func newResult(j job, events []byte, exitErr error) result {
 		lines = append(lines, testLines[test]...)
 	}
 	if len(r.failed) == 0 {
-		r.failed = []string{"(the whole package)"}
+		r.failed = []string{wholePackage}
 		lines = append(lines, fmt.Sprintf("%s: %v\n", j, exitErr))
 	}
 	r.text = strings.TrimRight(strings.Join(append(lines, packageLines...), ""), "\n")

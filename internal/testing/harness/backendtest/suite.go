@@ -15,7 +15,7 @@ import (
 // OutageGroups are the groups whose cases cut connections or kill the server.
 var OutageGroups = []string{"wire", "kill"}
 
-// ConcurrentGroups have a test of their own, which make test runs under the race detector. That
+// ConcurrentGroups have a test of their own, which make race runs under the race detector. That
 // test must not be parallel: one case counts the goroutines of the process.
 var ConcurrentGroups = []string{"concurrency", "transactions", "once", "handle"}
 
