@@ -3,10 +3,10 @@ package ack
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/once"
@@ -15,7 +15,7 @@ import (
 // A letterStore reaches the dead letters and the failed attempts in a user's database, also behind a wrapper.
 type letterStore struct {
 	// do makes a request to the store that has a key of the ledger. A wrapper can choose among several stores by that. If there is
-	// none, the error is [deadletter.ErrUnsupported].
+	// none, the error is a [*port.HiddenError].
 	do func(ctx context.Context, key string, request letterRequest) error
 }
 
@@ -23,7 +23,7 @@ type letterRequest func(ctx context.Context, s deadletter.Store) error
 
 func lettersOfLedger(l Ledger) letterStore {
 	return letterStore{func(ctx context.Context, key string, request letterRequest) error {
-		return request.sendThrough(ctx, func(ctx context.Context) error {
+		return request.sendThrough(ctx, l, func(ctx context.Context) error {
 			_, err := l.GetEvidence(ctx, key)
 			return err
 		})
@@ -40,7 +40,7 @@ func lettersOfDatabase[T once.Tx](db once.Database[T], handler string) letterSto
 			if l, ok := any(tx).(Ledger); ok {
 				return lettersOfLedger(l).do(ctx, key, request)
 			}
-			return request.sendThrough(ctx, func(ctx context.Context) error {
+			return request.sendThrough(ctx, tx, func(ctx context.Context) error {
 				_, err := tx.LockMessage(ctx, once.Key{Handler: handler, ID: key, PublishedNow: true})
 				return err
 			})
@@ -48,13 +48,13 @@ func lettersOfDatabase[T once.Tx](db once.Database[T], handler string) letterSto
 	}}
 }
 
-// sendThrough makes the request to the store that a call comes to: see [deadletter.Reach].
-func (r letterRequest) sendThrough(ctx context.Context, call func(ctx context.Context) error) error {
-	store, err := deadletter.Reach(ctx, call)
+// sendThrough makes the request to the store of db: see [port.Reach].
+func (r letterRequest) sendThrough(ctx context.Context, db any, call func(ctx context.Context) error) error {
+	p, err := port.Reach(ctx, db, call)
 	if err != nil {
 		return err
 	}
-	return r(ctx, store)
+	return r(ctx, p.Letters())
 }
 
 // isUnsupported reports whether the database is known to keep no letters. One that is away gets the benefit of the doubt.
@@ -62,7 +62,7 @@ func (s letterStore) isUnsupported(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, DefaultTimeout)
 	defer cancel()
 	err := s.do(ctx, "?", func(context.Context, deadletter.Store) error { return nil })
-	return errors.Is(err, deadletter.ErrUnsupported)
+	return port.IsHidden(err)
 }
 
 // keep stores a dead letter, and returns its id when it is durable.
@@ -79,7 +79,7 @@ func (s letterStore) keep(ctx context.Context, l deadletter.Letter) (string, err
 // dropProvisional deletes the provisional letters of a gate's message that needs none any more.
 func (s letterStore) dropProvisional(ctx context.Context, key string, payload deadletter.Sum) error {
 	err := s.do(ctx, key, func(ctx context.Context, s deadletter.Store) error { return s.DeleteProvisional(ctx, key, payload) })
-	if errors.Is(err, deadletter.ErrUnsupported) { // then none was kept
+	if port.IsHidden(err) { // then none was kept
 		return nil
 	}
 	return err

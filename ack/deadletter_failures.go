@@ -2,9 +2,9 @@ package ack
 
 import (
 	"context"
-	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
@@ -68,7 +68,7 @@ func (f *failureLog) forget(ctx context.Context, id string, payload deadletter.S
 	err := f.store.do(ctx, f.keyOf(id), func(ctx context.Context, s deadletter.Store) error {
 		return s.ForgetFailure(ctx, deadletter.Message{Handler: f.handler, ID: id}, payload)
 	})
-	if errors.Is(err, deadletter.ErrUnsupported) { // then nothing was counted
+	if port.IsHidden(err) { // then nothing was counted
 		return nil
 	}
 	return err

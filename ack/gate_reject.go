@@ -3,8 +3,8 @@ package ack
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
@@ -69,7 +69,7 @@ func (t *task) reject(reason string, isKept bool) bool {
 	if !isKept && t.message.Keeper == KeptByStore {
 		err := t.keepLetter(reason)
 		switch {
-		case errors.Is(err, deadletter.ErrUnsupported):
+		case port.IsHidden(err):
 			t.postpone(reason, LongestRetry)
 			return false
 		case err != nil:
@@ -90,7 +90,7 @@ func (t *task) reject(reason string, isKept bool) bool {
 func (t *task) keepLetter(reason string) error {
 	// The reservation may have ended, and a letter needs none.
 	_, err := t.failures.store.keep(t.stopped, t.newLetter(t.delivery, reason))
-	if errors.Is(err, deadletter.ErrUnsupported) {
+	if port.IsHidden(err) {
 		t.log.ErrorContext(t.ctx, "ack: a message stays at its broker, because nothing can keep its body: "+
 			"set DeadLetter in the contract or the source, or DropRejected", "error", err)
 	} else if err != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
@@ -38,7 +39,8 @@ func (*jobs) Confirms() bool { return true }
 
 func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
 	for {
-		claimed, err := j.queue.ClaimOccurrences(j.link.In(ctx), j.claim)
+		linked := port.Mark(ctx, func(m *port.Marks) { m.Link = j.link })
+		claimed, err := j.queue.ClaimOccurrences(linked, j.claim)
 		if err != nil {
 			return nil, err
 		}

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -115,7 +115,7 @@ func (g *Gate) reconcileRound(ctx context.Context, cursor string, pages int, all
 func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pages int, all *Reconciled) (string, error) {
 	prefix := g.c.OperationScope + ":"
 	for range pages {
-		page, err := g.ledger.ListEvidence(operator.WithRepair(ctx), ListEvidence{State: state, After: cmp.Or(cursor, prefix), Limit: MaxPageLimit})
+		page, err := g.listAndRepair(ctx, ListEvidence{State: state, After: cmp.Or(cursor, prefix), Limit: MaxPageLimit})
 		if err != nil {
 			return cursor, err
 		}
@@ -137,6 +137,23 @@ func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pa
 		}
 	}
 	return cursor, nil
+}
+
+// listAndRepair reads a page. If that is one of all records, it then repairs the index of waiting deliveries for it.
+func (g *Gate) listAndRepair(ctx context.Context, req ListEvidence) (page Page, err error) {
+	ports, err := port.Follow(ctx, g.ledger, func(ctx context.Context) (err error) {
+		page, err = g.ledger.ListEvidence(ctx, req)
+		return err
+	})
+	if err != nil || req.State != "" || len(page.Records) == 0 {
+		return page, err
+	}
+	for _, p := range ports {
+		if err := p.RepairWaiting(ctx, req.After, len(page.Records)); err != nil {
+			return Page{}, err
+		}
+	}
+	return page, nil
 }
 
 // reconcileRecord looks up one effect. It reserves the record only to store a result, because a reservation fences off the evidence

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/port"
 )
 
 // A BufferedSource is a [Source] that fetches messages before Receive asks for them, or that sends answers late. A [Gate] and
@@ -22,8 +24,6 @@ type BufferedSource interface {
 	Flush(ctx context.Context) error
 }
 
-type capacityKey struct{}
-
 // Capacity tells [Source].Receive how many deliveries its caller can begin to handle at once, including the one that it asks for.
 // That number does not fall until they are received. So a source that fetches no more keeps no message waiting. It is 1 unless
 // a [Gate] or [Once] receives from a [BufferedSource].
@@ -31,7 +31,7 @@ func Capacity(ctx context.Context) int {
 	if ctx == nil {
 		return 1
 	}
-	if capacity, ok := ctx.Value(capacityKey{}).(func() int); ok {
+	if capacity := port.MarksOf(ctx).Capacity; capacity != nil {
 		return capacity()
 	}
 	return 1

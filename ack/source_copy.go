@@ -2,10 +2,9 @@ package ack
 
 import (
 	"context"
-	"errors"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // A broker can delete a message while it waits for its turn, or after a stop has given it back. Such a message has never failed, so it
@@ -38,7 +37,7 @@ func (r *receiver) keepCopy(h *heldDelivery) {
 	defer func() { <-r.copying }()
 	err := r.recorder.storeCopy(r.storing, h)
 	h.hasCopy = err == nil
-	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
+	if err != nil && !port.IsHidden(err) {
 		r.options.Logger.WarnContext(r.storing, "ack: the body of a waiting message was not stored", "subject", r.subjectOf(h.message), "error", err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -63,9 +64,10 @@ func TestRejectedBodyIsKeptUnlessSomebodyElseDecides(t *testing.T) {
 	}
 }
 
-// A letterlessLedger takes refusals, and fails to reach the dead letters.
+// A letterlessLedger takes refusals, and fails to reach the dead letters. It has no port, so GetEvidence is the way to them.
 type letterlessLedger struct {
-	*memory.Store
+	store.Backend
+	once.Database[*memory.Tx]
 	failure func() error
 }
 
@@ -73,14 +75,15 @@ func (l letterlessLedger) GetEvidence(ctx context.Context, key string) (ack.Reco
 	if err := l.failure(); err != nil {
 		return ack.Record{}, err
 	}
-	return l.Store.GetEvidence(ctx, key)
+	return l.Backend.GetEvidence(ctx, key)
 }
 
 func TestBrokerIsNotToldBeforeTheBodyIsKept(t *testing.T) {
 	for _, kind := range []string{"once", "gate"} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			db := letterlessLedger{memory.New(), func() error {
+			sound := memory.New()
+			db := letterlessLedger{sound, sound, func() error {
 				if time.Since(began) < time.Minute {
 					return countersign.ErrRetryable
 				}
@@ -103,7 +106,7 @@ func TestBrokerIsNotToldBeforeTheBodyIsKept(t *testing.T) {
 			assert.Empty(t, b.departures(), kind)
 			time.Sleep(time.Minute)
 			assert.Equal(t, []string{" rejected"}, b.departures(), kind)
-			assert.Len(t, lettersOf(t, db.Store, "?id"), 1, kind)
+			assert.Len(t, lettersOf(t, sound, "?id"), 1, kind)
 		})
 	}
 }
@@ -150,7 +153,8 @@ func TestFailingMessageIsReportedUntilItSucceeds(t *testing.T) {
 }
 
 func TestSuccessTouchesNoLettersAndNoCounts(t *testing.T) {
-	db := letterlessLedger{memory.New(), func() error {
+	sound := memory.New()
+	db := letterlessLedger{sound, sound, func() error {
 		t.Error("the store of letters was reached")
 		return nil
 	}}

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/once"
 )
@@ -53,7 +54,7 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	if _, isLedger := db.(Ledger); o.AttemptLimit > 0 && !isLedger && letters.isUnsupported(ctx) {
 		return &countersign.MalformedError{
 			Field:  "option AttemptLimit",
-			Reason: "needs a database that counts attempts: one of this library, or a wrapper that passes the context on to LockMessage",
+			Reason: "needs a database that counts attempts: " + port.Remedy(db),
 		}
 	}
 	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: letters, failures: newFailureLog(letters, handler, o)}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 )
@@ -66,10 +67,13 @@ func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDeliv
 		return err
 	}
 	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
-		if ledger, ok := any(tx).(Ledger); ok {
+		if ledger, ok := port.As[Ledger](tx); ok {
 			_, err := ledger.AdmitDelivery(ctx, req)
-			return err
+			if _, showsLedger := any(tx).(Ledger); showsLedger || err != nil {
+				return err
+			}
 		}
+		// A program whose transactions show no ledger looks for the refusal among the answers.
 		key := once.Key{Handler: identity(c.name) + "/refused", ID: identity(m.Key + "/" + m.ID), PublishedNow: true}
 		return storeAsAnswer(ctx, tx, once.Record{Key: key, Refused: true, Answer: fmt.Appendf(nil, "%s: %s", req.Key, reason)})
 	})
@@ -82,7 +86,7 @@ func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) dead
 func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
 	letter := c.newLetter(h, reason)
 	_, err := c.letters.keep(ctx, letter)
-	if !errors.Is(err, deadletter.ErrUnsupported) {
+	if !port.IsHidden(err) {
 		return err
 	}
 	content, err := json.Marshal(letter.Content)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
 )
@@ -91,7 +92,7 @@ func (p *positionTx[T]) isRecordOf(ctx context.Context, r once.Record, key once.
 	if r.PublishedAt.IsZero() || r.PublishedAt.Equal(key.PublishedAt) {
 		return true, nil
 	}
-	answers, ok := any(p.tx).(once.Answers)
+	answers, ok := port.As[once.Answers](p.tx)
 	if !ok || r.BodySum != key.BodySum || r.PublishedAt.Before(key.PublishedAt) {
 		return false, nil
 	}

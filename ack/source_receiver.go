@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -55,7 +55,7 @@ var errNoDelivery = errors.New("the source has returned neither a delivery nor a
 // handled, whose context ends some time after ctx.
 func (r *receiver) run(ctx context.Context, s Source) error {
 	r.warnOfLimit(ctx, s)
-	ctx = deadletter.WithConsumer(ctx)
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.KeepsLetters = true })
 	handling, end := runner.WithGrace(ctx, r.options.StopTimeout)
 	defer end()
 	draining, endDraining := runner.WithGrace(ctx, max(r.options.StopTimeout/2, 1))
@@ -149,7 +149,8 @@ func (r *receiver) receiveAll(ctx context.Context, s Source, start func(d Delive
 	if _, isBuffered := s.(BufferedSource); !isBuffered { // a wrapper may hide the buffer, so nobody would empty it
 		capacity = func() int { return 1 }
 	}
-	return runner.Poll(context.WithValue(ctx, capacityKey{}, capacity), receiveOne, func(err error) {
+	marked := port.Mark(ctx, func(m *port.Marks) { m.Capacity = capacity })
+	return runner.Poll(marked, receiveOne, func(err error) {
 		r.options.Logger.WarnContext(ctx, "ack: receiving again", "error", err)
 	})
 }

@@ -236,6 +236,9 @@ func TestOnceRecordsRefusalsWithoutALedger(t *testing.T) {
 	require.NoError(t, err)
 	require.NotNil(t, stored)
 	assert.True(t, stored.Refused)
+	refused, err := db.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
+	require.NoError(t, err)
+	assert.Len(t, refused.Deliveries, 1, "status and health see it too")
 }
 
 // An older release has left a record without the broker's timestamp.

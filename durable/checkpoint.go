@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // CheckpointOptions make a [Host] store the states of owners now and then. A host that has not cached an owner then
@@ -62,7 +63,7 @@ func newCheckpoints[State, Command, Event any](s Store, m Machine[State, Command
 	malformed := func(reason string) error {
 		return &countersign.MalformedError{Field: "host option Checkpoints", Reason: reason}
 	}
-	store, hasStates := s.(StateStore)
+	store, hasStates := port.As[StateStore](s)
 	switch {
 	case o.Every < 0:
 		return nil, malformed("has a negative Every")
@@ -71,7 +72,7 @@ func newCheckpoints[State, Command, Event any](s Store, m Machine[State, Command
 	case m.Mode == Snapshot:
 		return nil, nil
 	case !hasStates:
-		return nil, malformed("needs a store that implements durable.StateStore: if you wrap a backend, pass on its two methods")
+		return nil, malformed("needs a store that implements durable.StateStore: " + port.Remedy(s))
 	}
 	every := uint64(cmp.Or(o.Every, defaultCheckpointEvery)) //nolint:gosec // it is not negative
 	return &checkpoints[State]{store: store, codec: newStateCodec(m, o), every: every, logger: cmp.Or(o.Logger, slog.Default())}, nil

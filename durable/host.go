@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
-	"github.com/countersign/countersign/internal/standby"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/internal/turns"
 )
@@ -187,14 +187,15 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 // also confirms what was read. Only the others read again, and wait for the database's standby.
 func (h *Host[State, Command, Event]) handleDurably(ctx context.Context, auth Grant, in Inbox, command Command, known *cachedState[State]) (Committed, *cachedState[State], error) {
 	var skipped atomic.Bool
-	res, known, err := h.handle(standby.WithoutWaiting(ctx, &skipped), auth, in, command, known)
+	withoutWaiting := port.Mark(ctx, func(m *port.Marks) { m.SkippedStandby = &skipped })
+	res, known, err := h.handle(withoutWaiting, auth, in, command, known)
 	restsOnRead := res.Duplicate || RefusesDelivery(err)
 	if !skipped.Load() || !restsOnRead {
 		return res, known, err
 	}
 	res, known, err = h.handle(ctx, auth, in, command, known)
-	if errors.Is(err, standby.ErrUnconfirmed) {
-		err = &UnknownOutcomeError{Op: OpCommit, Owner: auth.Owner, Err: standby.ErrUnconfirmed}
+	if errors.Is(err, port.ErrUnconfirmed) {
+		err = &UnknownOutcomeError{Op: OpCommit, Owner: auth.Owner, Err: port.ErrUnconfirmed}
 	}
 	return res, known, err
 }

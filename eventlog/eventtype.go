@@ -5,7 +5,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/registration"
 )
 
 // maxRegistrationBytes is the maximum size of all schemas in one registration.
@@ -33,23 +32,13 @@ type RegisterEventTypes struct {
 // Check returns the first error in the request: a [*countersign.MalformedError], a
 // [*countersign.LimitError] or a [*SchemaError]. It needs no stored data.
 func (r RegisterEventTypes) Check() error {
-	_, err := r.compile()
-	return err
-}
-
-func init() {
-	registration.CheckEventTypes = func(r any) ([]*jsonschema.Source, error) { return r.(RegisterEventTypes).compile() }
-}
-
-// compile checks the request, and returns its schemas.
-func (r RegisterEventTypes) compile() ([]*jsonschema.Source, error) {
 	if err := countersign.CheckIdentity("event store", r.EventStore); err != nil {
-		return nil, err
+		return err
 	}
 	if n := len(r.Types); n == 0 {
-		return nil, &countersign.MalformedError{Field: "event types", Reason: "are none"}
+		return &countersign.MalformedError{Field: "event types", Reason: "are none"}
 	} else if n > MaxDefinitions {
-		return nil, &countersign.LimitError{Field: "event types", Unit: "items", Limit: MaxDefinitions, Actual: int64(n)}
+		return &countersign.LimitError{Field: "event types", Unit: "items", Limit: MaxDefinitions, Actual: int64(n)}
 	}
 	type key struct {
 		id         string
@@ -61,30 +50,27 @@ func (r RegisterEventTypes) compile() ([]*jsonschema.Source, error) {
 		total += len(t.Schema)
 	}
 	compiler := jsonschema.NewCompiler(min(total, maxRegistrationBytes))
-	var sources []*jsonschema.Source
 	size := 0
 	for _, t := range r.Types {
 		t.Generation = max(t.Generation, 1)
 		if err := countersign.CheckIdentity("event type", t.ID); err != nil {
-			return nil, err
+			return err
 		}
 		if t.Generation > MaxGeneration {
-			return nil, &countersign.MalformedError{Field: "generation", Reason: "is above 2^31-1"}
+			return &countersign.MalformedError{Field: "generation", Reason: "is above 2^31-1"}
 		}
 		if known[key{t.ID, t.Generation}] {
-			return nil, &countersign.MalformedError{Field: "event types", Reason: fmt.Sprintf("name %q, generation %d, twice", t.ID, t.Generation)}
+			return &countersign.MalformedError{Field: "event types", Reason: fmt.Sprintf("name %q, generation %d, twice", t.ID, t.Generation)}
 		}
 		known[key{t.ID, t.Generation}] = true
 		if size += len(t.Schema); size > maxRegistrationBytes {
-			return nil, &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
+			return &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
 		}
-		source, err := compiler.Compile(t.Schema)
-		if err != nil {
-			return nil, &SchemaError{Type: t.ID, Generation: t.Generation, Err: err}
+		if _, err := compiler.Compile(t.Schema); err != nil {
+			return &SchemaError{Type: t.ID, Generation: t.Generation, Err: err}
 		}
-		sources = append(sources, source)
 	}
-	return sources, nil
+	return nil
 }
 
 // Registered is the result of a registration.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
@@ -37,10 +38,11 @@ func (a *answers[T]) InTx(ctx context.Context, body func(context.Context, answer
 		return err
 	}
 	endings := new(handlertx.Endings)
-	return a.db.InTx(handlertx.WithEndings(ctx, endings), func(ctx context.Context, tx T) error {
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.Endings = endings })
+	return a.db.InTx(ctx, func(ctx context.Context, tx T) error {
 		a.refusal = nil
 		endings.Forget()
-		ctx = handlertx.WithEndings(ctx, nil) // other transactions of the handler are its own business
+		ctx = port.Mark(ctx, func(m *port.Marks) { m.Endings = nil }) // other transactions of the handler are its own business
 		return body(ctx, answerTx[T]{answers: a, tx: tx, endings: endings})
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/once"
 )
@@ -63,7 +64,7 @@ func (a *answers[T]) registerNames(ctx context.Context, tx once.Tx, key once.Key
 	if record != nil && json.Unmarshal(record.Answer, &names) == nil && len(names) > 0 {
 		return names, nil
 	}
-	names, err = handlertx.ListHandlers(ctx, tx, a.shape.prefix)
+	names, err = listHandlers(ctx, tx, a.shape.prefix)
 	if err != nil {
 		return nil, err
 	}
@@ -161,4 +162,13 @@ func (a *answers[T]) recordUnderAllNames(ctx context.Context, tx once.Tx, record
 func withHandler(key once.Key, handler string) once.Key {
 	key.Handler = handler
 	return key
+}
+
+// listHandlers returns the handlers that have answers and begin with prefix. It finds none in a store that has no port.
+func listHandlers(ctx context.Context, tx once.Tx, prefix string) ([]string, error) {
+	p := port.Of(tx)
+	if p == nil {
+		return nil, nil
+	}
+	return p.ListHandlers(ctx, prefix)
 }

@@ -37,8 +37,8 @@ const (
 
 // Store is what a [Monitor] reads. Every backend implements it.
 //
-// The monitor also calls ListSchedules, ListEvidence, ListRefusedDeliveries and ListErasures, if the store has them. So let a wrapper
-// of your own embed the backend, and pass the context on.
+// The monitor also calls ListSchedules, ListEvidence, ListRefusedDeliveries and ListErasures. If a wrapper lacks them, it calls those
+// of the backend behind it.
 type Store interface {
 	ListQueues(ctx context.Context) ([]countersign.Scope, error)
 	ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -54,7 +55,7 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	end := r.begin(ctx)
 	defer end()
 	defer r.expire()
-	if schedules, ok := w.queue.(Schedules); ok {
+	if schedules, ok := port.As[Schedules](w.queue); ok {
 		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
 			return all, err
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonvalue"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -134,7 +134,7 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	client := Client{queue: tx, scope: cmp.Or(o.Scope, countersign.DefaultScope())}
 	if o.ID == "" {
 		record.IdempotencyID = rand.Text()
-		ctx = jobhost.WithFreshIDs(ctx)
+		ctx = port.Mark(ctx, func(m *port.Marks) { m.FreshIDs = true })
 	}
 	recorded, err := client.Record(ctx, record)
 	if _, isUnknown := errors.AsType[*UnknownTriggerError](err); isUnknown {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -63,7 +64,8 @@ func (r *run) begin(ctx context.Context) (end func()) {
 // claimTasks sends one claim, and holds the leases that it gets.
 func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
 	defer r.link.Withdraw(nil)
-	claimed, err := r.queue.ClaimOccurrences(r.link.In(ctx), r.claim)
+	linked := port.Mark(ctx, func(m *port.Marks) { m.Link = r.link })
+	claimed, err := r.queue.ClaimOccurrences(linked, r.claim)
 	r.unsure = r.unsure || errors.Is(err, countersign.ErrUnknownOutcome)
 	tasks := make([]*task, len(claimed))
 	for i, o := range claimed {

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -19,7 +19,7 @@ const (
 // tick looks after the schedules while a worker runs.
 func (r *run) tick(ctx context.Context, schedules Schedules) {
 	t := &ticker{log: r.o.Logger, warned: map[string]string{}}
-	ctx = jobhost.WithScheduleWatcher(ctx, t)
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.ScheduleWatcher = t })
 	for ctx.Err() == nil {
 		next, err := schedules.TickSchedules(ctx, r.claim.Scope)
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -38,7 +39,7 @@ func (r *run) stop() error {
 
 // expire ends the leases of this run that it does not know of, so that others needn't wait for them.
 func (r *run) expire() {
-	operations, ok := r.queue.(Operations)
+	operations, ok := port.As[Operations](r.queue)
 	if !ok || !r.unsure {
 		return
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -77,8 +78,8 @@ type Worker struct {
 	compensated []string              // the triggers with [Job.OnGiveUp]
 }
 
-// NewWorker returns a worker for a queue. q is a backend. If you wrap it, embed the whole backend,
-// because the worker also needs its [Schedules] methods. A scope with only an event store means all
+// NewWorker returns a worker for a queue. q is a backend, whose [Schedules] the worker
+// also ticks. A scope with only an event store means all
 // queues of that event store, including those that are created later. The zero scope is
 // [countersign.DefaultScope]. If anything is malformed, [Worker.Run] returns the error.
 func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
@@ -234,7 +235,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	}
 	end := r.begin(ctx)
 	defer end()
-	if schedules, ok := w.queue.(Schedules); ok {
+	if schedules, ok := port.As[Schedules](w.queue); ok {
 		ticking, cancel := context.WithCancel(ctx)
 		var ticks sync.WaitGroup
 		ticks.Go(func() { r.tick(ticking, schedules) })

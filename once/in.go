@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/internal/telemetry"
 )
@@ -47,9 +48,12 @@ func In[Answer any](ctx context.Context, tx Tx, m Message, handle func(ctx conte
 	if err := checkUsage(m.Handler, ctx != nil, tx != nil, handle != nil); err != nil {
 		return Result[Answer]{}, err
 	}
-	stack := savepoint.Of(tx)
+	var stack *savepoint.Stack
+	if p := port.Of(tx); p != nil {
+		stack = p.Savepoints()
+	}
 	if stack == nil {
-		return Result[Answer]{}, &UsageError{Reason: fmt.Sprintf("In needs a store's transaction with savepoints, and this %T is none", tx)}
+		return Result[Answer]{}, &UsageError{Reason: fmt.Sprintf("In needs a store's transaction with savepoints, and this %T is none: if it wraps one, let it embed that", tx)}
 	}
 	ctx, frame := stack.Push(ctx)
 	if frame == nil {

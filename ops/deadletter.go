@@ -2,7 +2,6 @@ package ops
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -10,7 +9,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store"
 )
@@ -62,18 +60,21 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	if kind != countersign.DeliverySubject {
 		return nil, &countersign.MalformedError{Field: "subject", Reason: "is not a delivery"}
 	}
-	letters, err := (&look{db: db}).requireLetters(ctx)
+	l, err := newLook(ctx, db)
 	if err != nil {
 		return nil, err
 	}
+	if l.letters == nil {
+		return nil, unsupported(db, "dead letters")
+	}
 	all := []DeadLetter{}
 	for page := (deadletter.Page{Name: names[0], Limit: mostOfOneRead}); ; {
-		heads, next, err := letters.ListLetters(ctx, page)
+		heads, next, err := l.letters.ListLetters(ctx, page)
 		if err != nil {
 			return nil, err
 		}
 		for _, h := range heads {
-			content, found, err := letters.ReadLetter(ctx, h)
+			content, found, err := l.letters.ReadLetter(ctx, h)
 			if err != nil {
 				return nil, err
 			}
@@ -100,48 +101,21 @@ func newDeadLetter(h deadletter.Head, c deadletter.Content) DeadLetter {
 	return letter
 }
 
-// letters returns the store's dead letters and failed attempts, or nil if it keeps none.
-func (l *look) letters(ctx context.Context) (deadletter.Store, error) {
-	if l.hasAskedForLetters {
-		return l.letterStore, nil
-	}
-	found, err := deadletter.Reach(ctx, func(ctx context.Context) error {
-		_, err := l.db.GetEvidence(ctx, flow.CallPrefix) // no record has this key
-		return err
-	})
-	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
-		return nil, err
-	}
-	l.letterStore = found
-	l.hasAskedForLetters = true
-	return found, nil
-}
-
-func (l *look) requireLetters(ctx context.Context) (deadletter.Store, error) {
-	letters, err := l.letters(ctx)
-	if err == nil && letters == nil {
-		err = &store.UnsupportedError{Capability: "dead letters, and the erasure of deliveries (a wrapper must pass on the context of GetEvidence)"}
-	}
-	return letters, err
-}
-
 // readLetters returns the first letters with a key.
 func (l *look) readLetters(ctx context.Context, key string) ([]deadletter.Head, error) {
-	letters, err := l.letters(ctx)
-	if err != nil || letters == nil {
-		return nil, err
+	if l.letters == nil {
+		return nil, nil
 	}
-	heads, _, err := letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: maxItems})
+	heads, _, err := l.letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: maxItems})
 	return heads, err
 }
 
 // findLetters returns an item for each key that has such letters.
 func (l *look) findLetters(ctx context.Context, m deadletter.Match) ([]Item, error) {
-	letters, err := l.letters(ctx)
-	if err != nil || letters == nil {
-		return nil, err
+	if l.letters == nil {
+		return nil, nil
 	}
-	heads, err := letters.FindLetters(ctx, m)
+	heads, err := l.letters.FindLetters(ctx, m)
 	return letterItems(heads), err
 }
 
@@ -171,11 +145,10 @@ func (i *Item) addLetter(letter Item) {
 
 func deadLetters(l *look, f Filter) part {
 	return part{"delivery/" + stateDeadLetter, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
-		letters, err := l.letters(ctx)
-		if err != nil || letters == nil {
-			return nil, "", err
+		if l.letters == nil {
+			return nil, "", nil
 		}
-		heads, next, err := letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
+		heads, next, err := l.letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
 		return f.keep(letterItems(heads)), next, err
 	}}
 }
@@ -204,7 +177,7 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 			t.add(kept)
 			continue
 		}
-		content, _, err := t.letterStore.ReadLetter(ctx, h)
+		content, _, err := t.letters.ReadLetter(ctx, h)
 		if err != nil {
 			return err
 		}

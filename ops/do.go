@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -109,7 +109,8 @@ func (l *look) do(ctx context.Context, d Decision, after func(context.Context, *
 	if !d.DryRun {
 		return body(ctx, l)
 	}
-	err = store.Atomically(operator.WithDryRun(ctx), l.db, func(ctx context.Context, tx store.Backend) error {
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.DryRun = true })
+	err = store.Atomically(ctx, l.db, func(ctx context.Context, tx store.Backend) error {
 		inTx, err := newLook(ctx, tx)
 		if err != nil {
 			return err
@@ -170,9 +171,9 @@ func settleJob(ctx context.Context, l *look, d Decision, names []string) error {
 }
 
 func runJob(ctx context.Context, l *look, d Decision, names []string) error {
-	waker, ok := l.db.(occurrence.Waker)
+	waker, ok := port.As[occurrence.Waker](l.db)
 	if !ok {
-		return &store.UnsupportedError{Capability: "WakeOccurrence"}
+		return unsupported(l.db, "WakeOccurrence")
 	}
 	job, err := l.requireJob(ctx, names[0])
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -19,9 +19,9 @@ const stateErased = "erased"
 
 // eraseJob erases a job, the one that compensates for it, and what their handlers have stored under their ids.
 func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
-	eraser, ok := l.db.(occurrence.Eraser)
+	eraser, ok := port.As[occurrence.Eraser](l.db)
 	if !ok {
-		return &store.UnsupportedError{Capability: "EraseOccurrence"}
+		return unsupported(l.db, "EraseOccurrence")
 	}
 	place, err := l.requireJob(ctx, names[0])
 	if err != nil {
@@ -49,11 +49,7 @@ func eraseMessagesOfJob(ctx context.Context, l *look, d Decision, id string) err
 	if err != nil {
 		return err
 	}
-	letters, err := l.letters(ctx)
-	if err != nil {
-		return err
-	}
-	if letters != nil { // else nothing can erase them
+	if l.letters != nil { // else nothing can erase them
 		deliveries, err := l.findDeliveries(ctx, id)
 		if err != nil {
 			return err
@@ -117,16 +113,15 @@ func eraseTicks(ctx context.Context, l *look, d Decision, scope countersign.Scop
 
 // erasePartition erases the errors of a partition, which can quote its events.
 func erasePartition(ctx context.Context, l *look, d Decision, names []string) error {
-	eraser, ok := l.reader.(inspect.Eraser)
-	if !ok {
-		return &store.UnsupportedError{Capability: "the erasure of partitions"}
+	if l.port == nil {
+		return unsupported(l.db, "the erasure of partitions")
 	}
 	key := observerOf(names)
 	i, _, err := l.readPartition(ctx, key, names[4])
 	if err != nil {
 		return err
 	}
-	return eraser.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
+	return l.port.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
 }
 
 // eraseEffect deletes one message of relay.Send, and leaves the others with its key.
@@ -134,15 +129,10 @@ func eraseEffect(ctx context.Context, l *look, d Decision, names []string) error
 	if !reserved.IsOwner(names[0]) {
 		return &countersign.MalformedError{Field: "action", Reason: "is only possible for a message of relay.Send: erase the owner of this effect"}
 	}
-	letters, err := l.letters(ctx)
-	if err != nil {
-		return err
+	if l.port == nil {
+		return unsupported(l.db, "the erasure of single outbox messages")
 	}
-	eraser, ok := letters.(inspect.OutboxEraser)
-	if !ok {
-		return &store.UnsupportedError{Capability: "the erasure of single outbox messages"}
-	}
-	return d.requireFound(eraser.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject)))
+	return d.requireFound(l.port.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject)))
 }
 
 func (d Decision) erasure(s countersign.Subject) audit.Act {
@@ -154,20 +144,18 @@ func eraseMessage(ctx context.Context, l *look, d Decision, names []string) erro
 	if err != nil || found {
 		return err
 	}
-	letters, err := l.letters(ctx)
-	if letters != nil {
-		found, err = letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
+	if l.letters != nil {
+		found, err = l.letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
 	}
 	return d.requireFound(found, err)
 }
 
 // eraseDelivery erases the dead letters of a delivery, its refusals, and the reason in its evidence.
 func eraseDelivery(ctx context.Context, l *look, d Decision, names []string) error {
-	letters, err := l.requireLetters(ctx)
-	if err != nil {
-		return err
+	if l.letters == nil {
+		return unsupported(l.db, "the erasure of deliveries")
 	}
-	return d.requireFound(letters.EraseDelivery(ctx, names[0], d.operator()))
+	return d.requireFound(l.letters.EraseDelivery(ctx, names[0], d.operator()))
 }
 
 func (d Decision) operator() deadletter.Operator {
@@ -191,9 +179,9 @@ func eraseAnswer(ctx context.Context, db store.Backend, d Decision, handler, id 
 		answer, err := db.ReadAnswer(ctx, handler, id)
 		return answer != nil, err
 	}
-	eraser, ok := db.(once.Eraser)
+	eraser, ok := port.As[once.Eraser](db)
 	if !ok {
-		return false, &store.UnsupportedError{Capability: "EraseAnswer"}
+		return false, unsupported(db, "EraseAnswer")
 	}
 	return eraser.EraseAnswer(ctx, req)
 }

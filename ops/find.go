@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
@@ -30,7 +30,7 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
 	}
-	ctx = operator.WithSearch(ctx, id)
+	ctx = port.WithSurvey(ctx)
 	l, err := newLook(ctx, db)
 	if err != nil {
 		return nil, err
@@ -196,7 +196,7 @@ func Search(ctx context.Context, db store.Backend, text string) (Page, error) {
 		return Page{}, err
 	}
 	text = strings.TrimSpace(text)
-	ctx = operator.WithSearch(ctx, text)
+	ctx = port.WithSurvey(ctx)
 	l, err := newLook(ctx, db)
 	if err != nil {
 		return Page{}, err

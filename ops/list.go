@@ -10,7 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -122,7 +122,7 @@ func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err := f.check(); err != nil {
 		return Page{}, err
 	}
-	ctx = operator.WithSurvey(ctx)
+	ctx = port.WithSurvey(ctx)
 	l, err := newLook(ctx, db)
 	if err != nil {
 		return Page{}, err

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -13,27 +14,36 @@ import (
 
 // A look is one call's view of a store. It remembers what all its reads need.
 type look struct {
-	db     store.Backend
-	reader inspect.Reader
-	now    time.Time // the store's, when the look began
+	db      store.Backend
+	port    inspect.Port // nil if db leads to no store of the engine, or to several
+	reader  inspect.Reader
+	letters deadletter.Store // nil if db keeps none
+	now     time.Time        // the store's, when the look began
 
 	queues []countersign.Scope                  // nil until they are read
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
-
-	letterStore        deadletter.Store // see [look.letters]
-	hasAskedForLetters bool
 }
 
 func newLook(ctx context.Context, db store.Backend) (*look, error) {
-	reader, err := inspect.Open(ctx, db)
-	if err != nil {
+	l := &look{db: db, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}}
+	p, err := inspect.Reach(ctx, db)
+	switch {
+	case err == nil:
+		l.port = p
+		l.reader = p.NewReader()
+		l.letters = p.Letters()
+	case !port.IsHidden(err):
 		return nil, err
+	case port.Of(db) != nil:
+		l.letters = port.Of(db).Letters()
 	}
-	if reader == nil {
-		reader = plainReader{db}
-	}
-	now, err := reader.Now(ctx)
-	return &look{db: db, reader: reader, now: now, places: map[string]occurrence.ReadOccurrence{}}, err
+	l.now, err = l.reader.Now(ctx)
+	return l, err
+}
+
+// unsupported returns the error of a db that lacks something.
+func unsupported(db store.Backend, capability string) error {
+	return &store.UnsupportedError{Capability: capability + " (" + port.Remedy(db) + ")"}
 }
 
 // scopes returns all queues. It asks the store itself, so that a wrapper can hide some.

@@ -22,7 +22,7 @@ func (plainReader) Now(context.Context) (time.Time, error) { return time.Now(), 
 
 func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
 	if req.Newest {
-		return page, &store.UnsupportedError{Capability: "Filter.Newest"}
+		return page, unsupported(p.db, "Filter.Newest")
 	}
 	if req.Held { // status doesn't count them either
 		return page, nil
@@ -85,12 +85,12 @@ func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Sco
 	return found, nil
 }
 
-func (plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule) ([]string, error) {
-	return nil, &store.UnsupportedError{Capability: "a search for the jobs of a schedule"}
+func (p plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule) ([]string, error) {
+	return nil, unsupported(p.db, "a search for the jobs of a schedule")
 }
 
-func (plainReader) Scan(context.Context, []countersign.Scope, string) ([]countersign.Subject, error) {
-	return nil, &store.UnsupportedError{Capability: "Scan"}
+func (p plainReader) Scan(context.Context, []countersign.Scope, string) ([]countersign.Subject, error) {
+	return nil, unsupported(p.db, "Scan")
 }
 
 func (p plainReader) FindJobsByID(ctx context.Context, scopes []countersign.Scope, prefix string, _ int) ([]occurrence.Occurrence, error) {
@@ -133,8 +133,8 @@ func (p plainReader) FindCaused(ctx context.Context, req inspect.FindCaused) (in
 	return inspect.Caused{Jobs: jobs, IsPartial: isPartial}, err
 }
 
-func (plainReader) ListEffects(context.Context, inspect.ListEffects) ([]inspect.Effect, string, error) {
-	return nil, "", &store.UnsupportedError{Capability: "a list of pending effects"}
+func (p plainReader) ListEffects(context.Context, inspect.ListEffects) ([]inspect.Effect, string, error) {
+	return nil, "", unsupported(p.db, "a list of pending effects")
 }
 
 func (p plainReader) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error) {

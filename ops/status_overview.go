@@ -8,7 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 )
 
@@ -78,7 +78,8 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 	if err := check(ctx, db); err != nil {
 		return Overview{}, err
 	}
-	report, err := backlog.Read(operator.WithRoughCounts(ctx), db, backlog.Options{IdleGates: true})
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true })
+	report, err := backlog.Read(ctx, db, backlog.Options{IdleGates: true})
 	if err != nil {
 		return Overview{}, err
 	}

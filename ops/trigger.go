@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/trigger"
 )
@@ -26,7 +26,7 @@ func triggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 
 // readTrigger returns a trigger with the act that has paused it, or an [*UnknownSubjectError].
 func (l *look) readTrigger(ctx context.Context, scope countersign.Scope, name string) (Item, occurrence.Act, error) {
-	all, err := l.db.ReadQueue(operator.WithSurvey(ctx), scope) // it counts no finished jobs
+	all, err := l.db.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
 	if err != nil {
 		return Item{}, occurrence.Act{}, err
 	}
@@ -49,7 +49,11 @@ func (l *look) readTrigger(ctx context.Context, scope countersign.Scope, name st
 
 // triggerItems returns the triggers of some queues that have a name, or all of them. In a survey, the queues share their reads.
 func (l *look) triggerItems(ctx context.Context, scopes []countersign.Scope, name string) ([]Item, error) {
-	ctx = operator.WithFocus(ctx, scopes)
+	focus := make(map[countersign.Scope]bool, len(scopes))
+	for _, scope := range scopes {
+		focus[scope] = true
+	}
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.Focus = focus })
 	items := []Item{}
 	for _, scope := range scopes {
 		triggers, err := l.db.ReadQueue(ctx, scope)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
 )
 
@@ -47,9 +48,9 @@ type Message struct {
 // Outside of a transaction, Send repeats a commit whose reply was lost, which stores nothing twice. If the database stays
 // away, it returns an [*UnknownOutcomeError]: the messages may be stored, and only those with an ID are safe to send again.
 func Send(ctx context.Context, tx Store, messages ...Message) error {
-	sender, ok := tx.(Sender)
+	sender, ok := port.As[Sender](tx)
 	if !ok {
-		return &countersign.MalformedError{Field: "transaction", Reason: "is nil, or is a wrapper without the method of relay.Sender"}
+		return &countersign.MalformedError{Field: "transaction", Reason: "is nil, or lacks the method of relay.Sender: " + port.Remedy(tx)}
 	}
 	return sender.SendMessages(ctx, SendMessages{Messages: messages})
 }

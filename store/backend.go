@@ -99,9 +99,9 @@ type Transactor interface {
 // Atomically runs body in a transaction of b: see [Transactor]. If b doesn't support
 // transactions, the error is an [*UnsupportedError].
 func Atomically(ctx context.Context, b Backend, body func(ctx context.Context, tx Backend) error) error {
-	t, ok := b.(Transactor)
-	if !ok {
-		return &UnsupportedError{Capability: "Atomically (a transaction's own tx can't begin another one)"}
+	t, err := require[Transactor](b, "Atomically")
+	if err != nil {
+		return err
 	}
 	if body == nil {
 		return &countersign.MalformedError{Field: "body", Reason: "is nil"}

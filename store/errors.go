@@ -1,6 +1,7 @@
 package store
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -182,4 +183,6 @@ func (e *UnsupportedError) Error() string {
 }
 
 // Is reports whether target is the error's kind.
-func (e *UnsupportedError) Is(target error) bool { return target == countersign.ErrRefused }
+func (e *UnsupportedError) Is(target error) bool {
+	return target == countersign.ErrRefused || target == errors.ErrUnsupported
+}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -40,16 +41,16 @@ func withLetters(run func(l letterTest)) func(T, Harness) {
 		l := letterTest{T: t, db: newDatabase(t, h)}
 		l.db.clock.pass(1000 * time.Hour)
 		consumer := l.db.handle()
-		var err error
-		l.consumer, err = deadletter.Reach(t.Context(), func(ctx context.Context) error {
+		p, err := port.Reach(t.Context(), consumer, func(ctx context.Context) error {
 			_, err := consumer.GetEvidence(ctx, "key")
 			return err
 		})
-		if errors.Is(err, deadletter.ErrUnsupported) {
+		if port.IsHidden(err) {
 			t.Logf("not tested: %v", err)
 			return
 		}
 		l.must("GetEvidence", err)
+		l.consumer = p.Letters()
 		l.operator = l.db.handle()
 		run(l)
 	}

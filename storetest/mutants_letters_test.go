@@ -3,6 +3,7 @@ package storetest
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
@@ -19,6 +20,17 @@ type brokenLetters struct {
 	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures bool
 }
 
+// A brokenPort hands out broken letters.
+type brokenPort struct {
+	port.Port
+	letters brokenLetters
+}
+
+func (p brokenPort) Letters() deadletter.Store {
+	p.letters.Store = p.Port.Letters()
+	return p.letters
+}
+
 // asFault returns a fault that hands out the broken store instead of the sound one.
 func (l brokenLetters) asFault() fault {
 	return fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
@@ -26,13 +38,11 @@ func (l brokenLetters) asFault() fault {
 			return next(ctx, req)
 		}
 		var res any
-		sound, err := deadletter.Reach(ctx, func(ctx context.Context) (err error) {
+		sound, err := port.Reach(ctx, nil, func(ctx context.Context) (err error) {
 			res, err = next(ctx, req)
 			return err
 		})
-		wrong := l
-		wrong.Store = sound
-		if err != nil || !deadletter.Offer(ctx, wrong) {
+		if err != nil || !port.Offer(ctx, brokenPort{sound, l}) {
 			return next(ctx, req)
 		}
 		return res, nil

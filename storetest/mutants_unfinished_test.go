@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -68,7 +68,7 @@ var unfinishedMutants = []mutant{
 		}
 	})},
 	{"tells neither its time nor the ages of observers", inNeglect, sendsWith(func(ctx context.Context) context.Context {
-		ctx, _ = operator.WithDetails(ctx)
+		ctx, _ = port.WithDetails(ctx)
 		return ctx
 	})},
 	{"keeps no refused deliveries", inNeglect, shows(func(page *ack.RefusedPage) { page.Deliveries = nil })},

@@ -8,7 +8,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/registration"
 )
 
 // Limits of one registration.
@@ -69,23 +68,13 @@ type Registered struct {
 // Check returns the first error in the request: a [*countersign.MalformedError], a
 // [*countersign.LimitError], a [*SchemaError] or a [*ComplianceError].
 func (r RegisterTriggers) Check() error {
-	_, err := r.compile()
-	return err
-}
-
-func init() {
-	registration.CheckTriggers = func(r any) ([]*jsonschema.Source, error) { return r.(RegisterTriggers).compile() }
-}
-
-// compile checks the request, and returns its schemas.
-func (r RegisterTriggers) compile() ([]*jsonschema.Source, error) {
 	if err := countersign.CheckIdentity("event store", r.EventStore); err != nil {
-		return nil, err
+		return err
 	}
 	if n := len(r.Triggers); n == 0 {
-		return nil, &countersign.MalformedError{Field: "triggers", Reason: "are none"}
+		return &countersign.MalformedError{Field: "triggers", Reason: "are none"}
 	} else if n > MaxTriggers {
-		return nil, &countersign.LimitError{Field: "triggers", Unit: "items", Limit: MaxTriggers, Actual: int64(n)}
+		return &countersign.LimitError{Field: "triggers", Unit: "items", Limit: MaxTriggers, Actual: int64(n)}
 	}
 	known := map[string]bool{}
 	total := 0
@@ -93,32 +82,30 @@ func (r RegisterTriggers) compile() ([]*jsonschema.Source, error) {
 		total += len(t.Schema)
 	}
 	compiler := jsonschema.NewCompiler(min(total, maxRegistrationBytes))
-	var sources []*jsonschema.Source
 	size := 0
 	for _, t := range r.Triggers {
 		if err := countersign.CheckIdentity("trigger", t.ID); err != nil {
-			return nil, err
+			return err
 		}
 		if known[t.ID] {
-			return nil, &countersign.MalformedError{Field: "triggers", Reason: fmt.Sprintf("name %.80q twice", t.ID)}
+			return &countersign.MalformedError{Field: "triggers", Reason: fmt.Sprintf("name %.80q twice", t.ID)}
 		}
 		known[t.ID] = true
 		if err := countersign.CheckIdentityWithin("trigger's name", cmp.Or(t.Name, "-"), MaxNameBytes); err != nil {
-			return nil, err
+			return err
 		}
 		if size += len(t.Schema); size > maxRegistrationBytes {
-			return nil, &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
+			return &countersign.LimitError{Field: "schemas", Unit: "bytes", Limit: maxRegistrationBytes, Actual: int64(size)}
 		}
 		source, err := compiler.Compile(t.Schema)
 		if err != nil {
-			return nil, &SchemaError{Trigger: t.ID, Err: err}
+			return &SchemaError{Trigger: t.ID, Err: err}
 		}
 		if pointer, found := findCompliance(t.Schema, source.Places()); found {
-			return nil, &ComplianceError{Trigger: t.ID, Pointer: pointer}
+			return &ComplianceError{Trigger: t.ID, Pointer: pointer}
 		}
-		sources = append(sources, source)
 	}
-	return sources, nil
+	return nil
 }
 
 // ReadTriggers is the request of [Store.ReadTriggers].

@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -278,12 +279,7 @@ func (s *shell) giveUp(key string) {
 
 func (s *shell) letters() deadletter.Store {
 	s.Helper()
-	letters, err := deadletter.Reach(s.Context(), func(ctx context.Context) error {
-		_, err := s.db.CountEvidence(ctx)
-		return err
-	})
-	require.NoError(s, err)
-	return letters
+	return port.Of(s.db).Letters()
 }
 
 func (s *shell) keepLetter(origin deadletter.Origin) {

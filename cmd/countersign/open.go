@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/backend/sqlitename"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -91,13 +91,13 @@ func filePath(name string) string {
 func open(ctx context.Context, name, tables string, a access) (*database, error) {
 	switch {
 	case isPostgres(name):
-		return openPostgres(ctx, name, &postgres.Options{Schema: tables, Keys: operator.NoKeys{}}, a)
+		return openPostgres(ctx, name, &postgres.Options{Schema: tables, Keys: port.NoKeys{}}, a)
 	case isMongo(name):
 		openMongo := mongo.OpenExisting // MongoDB has no connection for reading only
 		if a == creates {
 			openMongo = mongo.Open
 		}
-		db, err := openMongo(ctx, name, &mongo.Options{Prefix: tables, Keys: operator.NoKeys{}})
+		db, err := openMongo(ctx, name, &mongo.Options{Prefix: tables, Keys: port.NoKeys{}})
 		if err != nil {
 			return nil, err
 		}
@@ -108,7 +108,7 @@ func open(ctx context.Context, name, tables string, a access) (*database, error)
 			return nil, err
 		}
 	}
-	o := &sqlite.Options{Prefix: tables, Keys: operator.NoKeys{}}
+	o := &sqlite.Options{Prefix: tables, Keys: port.NoKeys{}}
 	if a != creates {
 		db, err := sqlite.OpenReadOnly(ctx, name, o) // so that a wrong name makes no file, and old tables stay as they are
 		if err != nil {

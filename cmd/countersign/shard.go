@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/backend/firstformat"
 	"github.com/countersign/countersign/internal/backend/mongouri"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"go.mongodb.org/mongo-driver/v2/bson"
@@ -34,7 +34,7 @@ func (c *call) migrateToShards(ctx context.Context) error {
 		return mongouri.ErrUnreadable
 	}
 	defer func() { _ = client.Disconnect(ctx) }() // the result does not depend on it
-	opts := &mongo.Options{Prefix: c.tables, Keys: operator.NoKeys{}, Database: mongo.DefaultDatabase}
+	opts := &mongo.Options{Prefix: c.tables, Keys: port.NoKeys{}, Database: mongo.DefaultDatabase}
 	if name := mongouri.Database(c.database); name != "admin" {
 		opts.Database = cmp.Or(name, opts.Database)
 	}

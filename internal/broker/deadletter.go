@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // CheckDeadLetter checks the options of a source whose client can't publish, so that it needs a publisher beside the destination.
@@ -25,7 +25,7 @@ func CheckDeadLetter(module, destination string, hasPublisher bool) error {
 
 // HasStore reports whether a source is called by [ack.Once] or a gate. They keep the body of a rejected message in their store if the
 // source has no place for it.
-func HasStore(ctx context.Context) bool { return deadletter.HasConsumer(ctx) }
+func HasStore(ctx context.Context) bool { return port.MarksOf(ctx).KeepsLetters }
 
 // Keeper returns who keeps the rejected messages of a source.
 func Keeper(hasDestination, dropRejected bool) ack.Keeper {

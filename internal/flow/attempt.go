@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 )
@@ -68,8 +69,11 @@ func Of(job interface{ flowAttempt() *Attempt }) *Attempt {
 	return &Attempt{}
 }
 
-// IsTx reports whether db is a transaction, and not a store. A user's wrapper can have the methods of both.
+// IsTx reports whether db is a transaction, and not a store. Without a port, only its methods tell, and it can have those of both.
 func IsTx(db any) bool {
+	if p := port.Of(db); p != nil {
+		return p.IsTx()
+	}
 	_, isTx := db.(once.Tx)
 	_, isStore := db.(io.Closer)
 	return isTx && !isStore

@@ -1,5 +1,5 @@
 // Package registration has what the registrations of event types and of triggers share in the
-// engine: getting the compiled schemas of a request, and warning about what they don't check.
+// engine: compiling the schemas of a request, and warning about what they don't check.
 package registration
 
 import (
@@ -8,18 +8,28 @@ import (
 	"log/slog"
 	"strings"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
 )
 
-// A Checker is the Check method of a request, and also returns the request's schemas in their
-// order. The engine needs them, and compiling them again would double the cost of a registration.
-type Checker func(request any) ([]*jsonschema.Source, error)
-
-// Packages eventlog and trigger set these in their init functions, so that they export nothing for it.
-var (
-	CheckEventTypes Checker // takes an eventlog.RegisterEventTypes
-	CheckTriggers   Checker // takes a trigger.RegisterTriggers
-)
+// Compile compiles the schemas of a request that has passed its Check. That has compiled them too, but can't return them without
+// exporting our types. Registrations are rare, so they pay twice.
+func Compile(schemas [][]byte) ([]*jsonschema.Source, error) {
+	size := 0
+	for _, schema := range schemas {
+		size += len(schema)
+	}
+	compiler := jsonschema.NewCompiler(size)
+	sources := make([]*jsonschema.Source, len(schemas))
+	for i, schema := range schemas {
+		source, err := compiler.Compile(schema)
+		if err != nil {
+			return nil, &countersign.MalformedError{Field: "schema", Reason: "has changed since it was checked: " + err.Error()}
+		}
+		sources[i] = source
+	}
+	return sources, nil
+}
 
 // Warn logs one line to [slog.Default] if a schema has keywords or formats that are not checked.
 // names are the keys and values that identify the schema.

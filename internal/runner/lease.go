@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -164,7 +165,10 @@ func (l *Lease) keep() {
 // renew returns false if the store did not answer.
 func (l *Lease) renew(ctx context.Context) bool {
 	l.joined.Store(false)
-	ctx = context.WithValue(Urgent(ctx), renewalKey{}, l)
+	ctx = port.Mark(ctx, func(m *port.Marks) {
+		m.Urgent = true
+		m.Renewal = l
+	})
 	attempt, cancel := context.WithTimeout(ctx, l.terms.Length/4)
 	defer cancel()
 	asked := time.Now()

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -27,11 +28,9 @@ type Stall struct {
 	deadline time.Time       // for the late ones
 }
 
-type renewalKey struct{}
-
 // Join is called for each request that wants the write lock. It ignores all but renewals.
 func (s *Stall) Join(ctx context.Context) {
-	l, ok := ctx.Value(renewalKey{}).(*Lease)
+	l, ok := port.MarksOf(ctx).Renewal.(*Lease)
 	if !ok {
 		return
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+
+	"github.com/countersign/countersign/internal/port"
 )
 
 // ErrBusy is matched by store.BusyError, for the runners, which can't import package store.
@@ -11,35 +13,30 @@ var ErrBusy = errors.New("the store is busy")
 
 // Starvation finds out whether a handler has failed only because others were using the store.
 // The zero value is ready to use, for one call of a handler.
-type Starvation struct {
-	noted      atomic.Bool
-	isOwnFault atomic.Bool
-}
-
-type starvationKey struct{}
+type Starvation struct{ waits port.Waits }
 
 // Watch returns the context for the handler.
 func (s *Starvation) Watch(ctx context.Context) context.Context {
-	return context.WithValue(ctx, starvationKey{}, s)
+	return port.Mark(ctx, func(m *port.Marks) { m.Waits = &s.waits })
 }
 
 // Explains reports whether a wait for the store explains the handler's error.
 func (s *Starvation) Explains(err error) bool {
-	return !s.IsOwnFault() && !IsNever(err) && s.isStarved(err)
+	return !s.IsOwnFault() && !IsNever(err) && isStarved(&s.waits, err)
 }
 
-func (s *Starvation) isStarved(err error) bool {
-	return err != nil && (s.noted.Load() || errors.Is(err, ErrBusy))
+func isStarved(waits *port.Waits, err error) bool {
+	return err != nil && (waits.InVain.Load() || errors.Is(err, ErrBusy))
 }
 
 // IsOwnFault reports whether a transaction of the handler has failed because the handler has waited for it. That would happen each time.
-func (s *Starvation) IsOwnFault() bool { return s.isOwnFault.Load() }
+func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 
 // NoteStarved says that a request has waited in vain for a connection or the write lock. Its error
 // alone does not tell: the handler's time limit can end the wait, and the handler can replace the error.
 func NoteStarved(ctx context.Context) {
-	if s, ok := ctx.Value(starvationKey{}).(*Starvation); ok {
-		s.noted.Store(true)
+	if waits := port.MarksOf(ctx).Waits; waits != nil {
+		waits.InVain.Store(true)
 	}
 }
 
@@ -48,22 +45,22 @@ func NoteStarved(ctx context.Context) {
 type Holder struct{ current atomic.Pointer[holding] }
 
 type holding struct {
-	handler  *Starvation
+	handler  *port.Waits
 	hasAsked atomic.Bool // for the lock that it holds
 }
 
 // Run calls the body of a transaction that holds the lock.
 func (h *Holder) Run(ctx context.Context, body func() error) error {
-	s, isWatched := ctx.Value(starvationKey{}).(*Starvation)
-	if !isWatched {
+	waits := port.MarksOf(ctx).Waits
+	if waits == nil {
 		return body()
 	}
-	held := &holding{handler: s}
+	held := &holding{handler: waits}
 	h.current.Store(held)
 	defer h.current.Store(nil)
 	err := body()
-	if held.hasAsked.Load() && s.isStarved(err) {
-		s.isOwnFault.Store(true)
+	if held.hasAsked.Load() && isStarved(waits, err) {
+		waits.ForItself.Store(true)
 	}
 	return err
 }
@@ -71,7 +68,7 @@ func (h *Holder) Run(ctx context.Context, body func() error) error {
 // NoteAsking says that a request will need the lock.
 func (h *Holder) NoteAsking(ctx context.Context) {
 	held := h.current.Load()
-	if held != nil && ctx.Value(starvationKey{}) == held.handler {
+	if held != nil && port.MarksOf(ctx).Waits == held.handler {
 		held.hasAsked.Store(true)
 	}
 }

@@ -1,23 +1,20 @@
 package runner
 
-import "context"
+import (
+	"context"
 
-type urgentKey struct{}
+	"github.com/countersign/countersign/internal/port"
+)
 
-// Urgent marks the requests of a context as short ones that running handlers depend on, such as
-// the renewal of a lease. A store does not let them queue behind the handlers' own transactions.
-// The mark is in the context, so that it passes through a user's wrapper of the store.
+// Urgent sets the mark [port.Marks].Urgent.
 func Urgent(ctx context.Context) context.Context {
-	return context.WithValue(ctx, urgentKey{}, true)
+	return port.Mark(ctx, func(m *port.Marks) { m.Urgent = true })
 }
 
 // NotUrgent removes the mark of [Urgent], from a request that would hold up other urgent ones.
 func NotUrgent(ctx context.Context) context.Context {
-	return context.WithValue(ctx, urgentKey{}, false)
+	return port.Mark(ctx, func(m *port.Marks) { m.Urgent = false })
 }
 
 // IsUrgent reports whether the context has the mark of [Urgent].
-func IsUrgent(ctx context.Context) bool {
-	urgent, _ := ctx.Value(urgentKey{}).(bool)
-	return urgent
-}
+func IsUrgent(ctx context.Context) bool { return port.MarksOf(ctx).Urgent }

@@ -6,12 +6,13 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // Of returns the telemetry of a store, or nil.
 func Of(store any) (t countersign.Telemetry) {
 	defer func() { _ = recover() }() // a nil *Store, which other calls refuse
-	if s, ok := store.(interface{ Telemetry() countersign.Telemetry }); ok {
+	if s, ok := port.As[interface{ Telemetry() countersign.Telemetry }](store); ok {
 		return s.Telemetry()
 	}
 	return nil

@@ -3,22 +3,17 @@
 package upgrade
 
 import (
-	"context"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/stretchr/testify/require"
 )
 
-func lettersOf(t *testing.T, db processes.Database) deadletter.Store {
-	letters, err := deadletter.Reach(t.Context(), func(ctx context.Context) error {
-		_, err := db.GetEvidence(ctx, "payment:3")
-		return err
-	})
-	require.NoError(t, err)
-	return letters
+func lettersOf(db processes.Database) deadletter.Store {
+	return port.Of(db).Letters()
 }
 
 // letters leaves the dead letter of a refused delivery, and a message that keeps failing, with its provisional letter.
@@ -38,7 +33,7 @@ func (f *filling) letters() {
 
 // readLetters adds the dead letters and the failing messages to what [read] returns.
 func readLetters(t *testing.T, db processes.Database, all content) {
-	letters := lettersOf(t, db)
+	letters := lettersOf(db)
 	heads, _, err := letters.ListLetters(t.Context(), deadletter.Page{Limit: 100})
 	require.NoError(t, err)
 	all["dead letters"] = heads

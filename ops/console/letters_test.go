@@ -1,10 +1,10 @@
 package console_test
 
 import (
-	"context"
 	"net/http"
 	"testing"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -13,14 +13,10 @@ import (
 
 func TestDeadLettersNeedTheRightToPayloads(t *testing.T) {
 	db := memory.New()
-	letters, err := deadletter.Reach(t.Context(), func(ctx context.Context) error {
-		_, err := db.CountEvidence(ctx)
-		return err
-	})
-	require.NoError(t, err)
+	letters := port.Of(db).Letters()
 	origin := deadletter.Origin{Key: "orders:order-1", MessageID: "order-1", Delivery: "d", Reason: "private reason"}
 	content := deadletter.Content{Subject: "private subject", Headers: []deadletter.Header{{Name: "From", Value: []byte("private header")}}, Body: []byte("private body")}
-	_, err = letters.KeepLetter(t.Context(), deadletter.Letter{Origin: origin, Content: content})
+	_, err := letters.KeepLetter(t.Context(), deadletter.Letter{Origin: origin, Content: content})
 	require.NoError(t, err)
 	for range 10 {
 		_, err = letters.CountFailure(t.Context(), deadletter.Message{Handler: "orders", ID: "order-2"}, "private error")

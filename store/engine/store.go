@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/answers"
@@ -30,6 +31,7 @@ type Store struct {
 	*Acts
 	*AnswerReader
 	*Keys
+	carrier
 
 	base *storeBase // nil in the zero Store
 }
@@ -37,6 +39,7 @@ type Store struct {
 // A storeBase is what a store gives to its transactions and to the tools.
 type storeBase struct {
 	handle  txn.Handle
+	port    storePort
 	process *processState
 	relays  owners.Isolation
 	keyring *seal.Keyring
@@ -116,6 +119,8 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		Partition:   opts.Partition,
 	}
 	h := &base.handle
+	p := &base.port
+	h.Port = p
 	sealer := seal.NewSealer(h, base.keyring)
 	s := Store{
 		Owners:       owners.New(h),
@@ -126,10 +131,12 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
 		Keys:         seal.NewKeys(h),
+		carrier:      port.Carry(p),
 		base:         base,
 	}
 	s.Projections = owners.NewProjections(h, s.Owners)
 	s.Retention = prune.New(h, s.Queues, s.Ledger)
+	*p = storePort{operations{h.DB, sealer, s.Ledger}, s}
 	return s
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -17,9 +18,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// savepoints keeps the embedded field unexported.
-type savepoints = savepoint.Carrier
-
 // A Tx is what a [Store] can do in one transaction.
 type Tx struct {
 	*Owners
@@ -31,7 +29,7 @@ type Tx struct {
 	*Ledger
 	*Acts
 	*AnswerReader
-	savepoints
+	carrier
 
 	telemetry countersign.Telemetry
 }
@@ -48,11 +46,13 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 	process := base.process
 	var pending txn.Notices
+	p := &txPort{}
 	h := &txn.Handle{
 		DB:         base.target.GuardJoined(txn.WatchSchema(db, base.newer)),
 		Rows:       base.handle.Rows.Child(),
 		Shared:     &process.shared,
 		Telemetry:  base.handle.Telemetry,
+		Port:       p,
 		Joined:     true,
 		Settlement: settlement,
 		Changed:    pending.Add,
@@ -61,20 +61,23 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 	}
 	sealer := seal.NewSealer(h, base.keyring)
 	queues := jobs.Join(h, &process.jobs, sealer, s.Queues)
-	records := ledger.New(h, &process.ledger)
 	tx = Tx{
 		Owners:       owners.New(h),
 		Events:       events.New(h, &process.events, sealer),
-		Answers:      answers.New(h, ledger.Letters(records)),
+		Answers:      answers.New(h),
 		Queues:       queues,
 		Relays:       owners.NewRelays(h, &base.relays),
-		Ledger:       records,
+		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
-		savepoints:   savepoint.Carry(db, settlement),
+		carrier:      port.Carry(p),
 		telemetry:    h.Telemetry,
 	}
 	tx.Projections = owners.NewProjections(h, tx.Owners)
+	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger}, tx: tx}
+	if setter, ok := db.(savepoint.Setter); ok {
+		p.savepoints = savepoint.NewStack(setter, settlement)
+	}
 	return tx, func() {
 		settlement.Commit()
 		sealer.Committed()

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -101,13 +102,9 @@ func full(t *testing.T) *memory.Store {
 // addLetters adds a failing message with its provisional letter.
 func addLetters(t *testing.T, db *memory.Store) {
 	t.Helper()
-	letters, err := deadletter.Reach(t.Context(), func(ctx context.Context) error {
-		_, err := db.GetEvidence(ctx, "h:failing")
-		return err
-	})
-	require.NoError(t, err)
+	letters := port.Of(db).Letters()
 	origin := deadletter.Origin{Key: "h:failing", MessageID: "failing", Delivery: "d", Provisional: true, Handler: "h"}
-	_, err = letters.CountFailure(t.Context(), origin.Message(), "no")
+	_, err := letters.CountFailure(t.Context(), origin.Message(), "no")
 	require.NoError(t, err)
 	_, err = letters.KeepLetter(t.Context(), deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})
 	require.NoError(t, err)

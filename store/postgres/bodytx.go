@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5"
@@ -61,7 +62,7 @@ var nothing = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 // first time.
 func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	const key = "countersign"
-	endings := handlertx.EndingsOf(ctx)
+	endings := port.MarksOf(ctx).Endings
 	kept := conn.PgConn().CustomData()
 	if b, ok := kept[key].(*bodyTx); ok {
 		return &bodyTx{Tx: b.Tx, ended: b.ended, tx: t, endings: endings}, nil

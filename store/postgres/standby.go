@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign/internal/standby"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/jackc/pgx/v5"
@@ -32,7 +32,7 @@ const (
 )
 
 func unconfirmed(reason string) error {
-	return &unknownError{fmt.Errorf("postgres: %w: %s", standby.ErrUnconfirmed, reason)}
+	return &unknownError{fmt.Errorf("postgres: %w: %s", port.ErrUnconfirmed, reason)}
 }
 
 // commitOnStandby runs a script that commits the open transaction. It returns the tags of the script's
@@ -132,7 +132,7 @@ func foundDurable(r *driver.Read) bool { return r.Durable && r.Found.Len() > 0 }
 
 // confirmReads waits until the standby has the rows that durable queries have found.
 func (s *Store) confirmReads(ctx context.Context, conn *pgx.Conn, state sessionState, reads []*driver.Read) error {
-	if !state.hasStandby || !slices.ContainsFunc(reads, foundDurable) || standby.Skip(ctx) {
+	if !state.hasStandby || !slices.ContainsFunc(reads, foundDurable) || skipsStandby(ctx) {
 		return nil
 	}
 	sum := sumResults(state.server, reads)
@@ -191,4 +191,13 @@ func (c *confirmedResults) add(sum uint64) {
 		c.sums = map[uint64]bool{}
 	}
 	c.sums[sum] = true
+}
+
+// skipsStandby reports whether a read may return without the standby's confirmation, and tells the caller that it does.
+func skipsStandby(ctx context.Context) bool {
+	skipped := port.MarksOf(ctx).SkippedStandby
+	if skipped != nil {
+		skipped.Store(true)
+	}
+	return skipped != nil
 }

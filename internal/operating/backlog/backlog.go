@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 )
@@ -34,7 +34,7 @@ const (
 // kinds are in the order of [Compare].
 var kinds = []string{Trigger, Schedule, Relay, Projection, Observer, Gate, Erasure}
 
-// Store is what [Read] needs. It also reads schedules, deliveries and erasures, if the store has methods that list them.
+// Store is what [Read] needs. It also reads schedules, deliveries and erasures, if the store or one that it wraps lists them.
 type Store interface {
 	ListQueues(ctx context.Context) ([]countersign.Scope, error)
 	ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error)
@@ -102,11 +102,12 @@ type reader struct {
 	store   Store
 	options Options
 	report  Report
+	ports   []port.Port // of the stores that the calls have come to
 }
 
 // Read returns the places where work can wait, and what waits there.
 func Read(ctx context.Context, s Store, o Options) (Report, error) {
-	ctx = operator.WithSurvey(ctx)
+	ctx = port.WithSurvey(ctx)
 	r := &reader{store: s, options: o, report: Report{Places: []Place{}}}
 	// The effects come first, because they bring the store's time.
 	for _, read := range []func(context.Context) error{r.readEffects, r.readGates, r.readObservers, r.readQueues, r.readErasures} {
@@ -138,6 +139,29 @@ func ask[T any](ctx context.Context, r *reader, request func(context.Context) (T
 	ctx, cancel := context.WithTimeout(ctx, r.options.Timeout)
 	defer cancel()
 	return request(ctx)
+}
+
+// follow is ask for a request that also tells which stores have answered it: see [port.Follow].
+func follow[T any](ctx context.Context, r *reader, request func(context.Context) (T, error)) (result T, _ error) {
+	ports, err := port.Follow(ctx, r.store, func(ctx context.Context) (err error) {
+		result, err = ask(ctx, r, request)
+		return err
+	})
+	for _, p := range ports {
+		if !slices.Contains(r.ports, p) {
+			r.ports = append(r.ports, p)
+		}
+	}
+	return result, err
+}
+
+// find returns the store as an I, or else the only store that its calls have come to. A wrapper must not hide unfinished work.
+func find[I any](r *reader) (I, bool) {
+	found, ok := port.As[I](r.store)
+	if !ok && len(r.ports) == 1 {
+		found, ok = r.ports[0].Engine().(I)
+	}
+	return found, ok
 }
 
 func (r *reader) add(p Place) { r.report.Places = append(r.report.Places, p) }

@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/relay"
 )
 
 func (r *reader) readEffects(ctx context.Context) error {
-	ctx, details := operator.WithDetails(ctx)
+	ctx, details := port.WithDetails(ctx)
 	backlogs, err := ask(ctx, r, r.store.ReadBacklog)
 	if err != nil {
 		return err
@@ -23,11 +23,11 @@ func (r *reader) readEffects(ctx context.Context) error {
 		r.report.Now = r.report.AskedAt
 	}
 	for _, b := range backlogs {
-		detail, _ := details.Get(b.Kind)
+		detail, _ := details.Get(port.Backlog{Name: b.Kind})
 		r.add(relayPlace(b, detail))
 	}
 	for _, kind := range details.Names() {
-		detail, _ := details.Get(kind)
+		detail, _ := details.Get(port.Backlog{Name: kind})
 		hasBacklog := slices.ContainsFunc(backlogs, func(b relay.Backlog) bool { return b.Kind == kind })
 		if !hasBacklog && detail.Later > 0 {
 			r.add(relayPlace(relay.Backlog{Kind: kind}, detail))
@@ -36,7 +36,7 @@ func (r *reader) readEffects(ctx context.Context) error {
 	return nil
 }
 
-func relayPlace(b relay.Backlog, detail operator.Detail) Place {
+func relayPlace(b relay.Backlog, detail port.Detail) Place {
 	p := Place{
 		Kind:    Relay,
 		Name:    b.Kind,

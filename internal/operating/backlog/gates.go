@@ -2,13 +2,11 @@ package backlog
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 const (
@@ -61,24 +59,20 @@ func (g *gateTallies) named(scope string) []*gateTally {
 }
 
 func (r *reader) readGates(ctx context.Context) error {
-	var counts map[ack.State]int
-	letters, err := deadletter.Reach(ctx, func(ctx context.Context) (err error) {
-		counts, err = ask(ctx, r, r.store.CountEvidence)
-		return err
-	})
-	if err != nil && !errors.Is(err, deadletter.ErrUnsupported) {
+	counts, err := follow(ctx, r, r.store.CountEvidence)
+	if err != nil {
 		return err
 	}
 	gates := &gateTallies{byScope: map[string]*gateTally{}}
-	if letters != nil {
-		if err := r.readFailures(ctx, letters, gates); err != nil {
+	for _, p := range r.ports {
+		if err := r.readFailures(ctx, p.Letters(), gates); err != nil {
 			return err
 		}
-		if err := r.readLetters(ctx, letters, gates); err != nil {
+		if err := r.readLetters(ctx, p.Letters(), gates); err != nil {
 			return err
 		}
 	}
-	if lister, ok := r.store.(deliveryLister); ok {
+	if lister, ok := find[deliveryLister](r); ok {
 		if err := r.readDeliveries(ctx, lister, counts, gates); err != nil {
 			return err
 		}

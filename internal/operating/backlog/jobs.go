@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -14,7 +14,7 @@ type scheduleLister interface {
 }
 
 func (r *reader) readQueues(ctx context.Context) error {
-	scopes, err := ask(ctx, r, r.store.ListQueues)
+	scopes, err := follow(ctx, r, r.store.ListQueues)
 	if err != nil {
 		return err
 	}
@@ -30,20 +30,20 @@ func (r *reader) readQueues(ctx context.Context) error {
 }
 
 func (r *reader) readTriggers(ctx context.Context, scope countersign.Scope) error {
-	ctx, details := operator.WithDetails(ctx)
+	ctx, details := port.WithDetails(ctx)
 	triggers, err := ask(ctx, r, func(ctx context.Context) ([]occurrence.TriggerStatus, error) { return r.store.ReadQueue(ctx, scope) })
 	if err != nil {
 		return err
 	}
 	for _, t := range triggers {
-		detail, _ := details.Get(t.Trigger)
+		detail, _ := details.Get(port.Backlog{Name: t.Trigger})
 		r.report.Jobs = append(r.report.Jobs, Jobs{scope, t})
 		r.add(triggerPlace(scope, t, detail))
 	}
 	return nil
 }
 
-func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail operator.Detail) Place {
+func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail port.Detail) Place {
 	p := Place{
 		Kind:    Trigger,
 		Name:    t.Trigger,
@@ -79,7 +79,7 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail op
 }
 
 func (r *reader) readSchedules(ctx context.Context, scope countersign.Scope) error {
-	lister, ok := r.store.(scheduleLister)
+	lister, ok := find[scheduleLister](r)
 	if !ok {
 		return nil
 	}

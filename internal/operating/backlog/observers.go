@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/projection"
 )
 
@@ -14,14 +14,14 @@ import (
 var ProjectionPrefix = projection.Key("").Name
 
 func (r *reader) readObservers(ctx context.Context) error {
-	ctx, details := operator.WithDetails(ctx)
+	ctx, details := port.WithDetails(ctx)
 	observers, err := ask(ctx, r, r.store.ListObservers)
 	if err != nil {
 		return err
 	}
 	r.report.Observers = observers
 	for _, o := range observers {
-		detail, ok := details.Get(o.Key)
+		detail, ok := details.Get(port.Backlog{Name: o.Key.Name, Namespace: o.Key.Sequence.Namespace, Sequence: o.Key.Sequence.Name})
 		if !ok {
 			detail.IsHeld = o.Holder != ""
 		}
@@ -30,7 +30,7 @@ func (r *reader) readObservers(ctx context.Context) error {
 	return nil
 }
 
-func observerPlace(o eventlog.ObserverStatus, detail operator.Detail) Place {
+func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 	p := Place{
 		Kind:     Observer,
 		Name:     o.Key.Name,

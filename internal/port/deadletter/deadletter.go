@@ -1,8 +1,5 @@
 // Package deadletter declares what a store keeps of messages that could not be handled: their bodies as dead letters, and the number of
-// their failed attempts. Package ack writes both, and package ops reads and erases them.
-//
-// The interfaces of package store are frozen, and a user's wrapper would hide an optional one. So [Reach] gets the [Store] through the
-// context of an ordinary call.
+// their failed attempts. Package ack writes both, and package ops reads and erases them. They get the [Store] from the port.
 package deadletter
 
 import (

@@ -1,14 +1,11 @@
 package handlertx
 
-import (
-	"context"
-	"sync/atomic"
-)
+import "sync/atomic"
 
 // Endings notes that a handler has called Commit or Rollback on a handle that ignores them, as tx.PGX does.
 // It is safe for concurrent use, and a nil *Endings notes nothing.
 //
-// It travels in the context of InTx, because a user's wrapper of the transaction would hide a method.
+// It is a mark of InTx, because a user's wrapper of the transaction would hide a method.
 type Endings struct {
 	first          atomic.Int32
 	beforeRollback atomic.Pointer[func()]
@@ -19,19 +16,6 @@ const (
 	commit
 	rollback
 )
-
-type endingsKey struct{}
-
-// WithEndings returns a context whose transactions tell e. With nil, they tell nobody.
-func WithEndings(ctx context.Context, e *Endings) context.Context {
-	return context.WithValue(ctx, endingsKey{}, e)
-}
-
-// EndingsOf returns the Endings of ctx, or nil.
-func EndingsOf(ctx context.Context) *Endings {
-	e, _ := ctx.Value(endingsKey{}).(*Endings)
-	return e
-}
 
 // NoteCommit notes a call of Commit.
 func (e *Endings) NoteCommit() { e.note(commit) }

@@ -1,17 +1,13 @@
 // Package inspect lets package ops read across all queues, owners and handlers of a store. The interfaces of package store have no
-// such reads, and are frozen. An optional interface would be hidden by users' wrappers. So a [Reader] comes through the context of an
-// ordinary call.
+// such reads, and are frozen.
 package inspect
 
 import (
 	"context"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
@@ -65,18 +61,6 @@ type Reader interface {
 
 	// FindByPrefix returns records whose ids begin with prefix: at most limit of each kind. Those with just that id can be missing.
 	FindByPrefix(ctx context.Context, prefix string, limit int) (Found, error)
-}
-
-// An Eraser is a [Reader] that erases what no public interface does.
-type Eraser interface {
-	// ErasePartition erases the errors of a partition and of the events that were skipped in it. If there were any, it records the act.
-	ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error
-}
-
-// An OutboxEraser erases single messages of relay.Send. The engine's store of dead letters is one.
-type OutboxEraser interface {
-	// EraseOutboxMessage deletes one message of a reserved owner with its receipt, and records the act. It refuses one that is pending.
-	EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error)
 }
 
 // ListJobs is the request of [Reader.ListJobs].
@@ -133,36 +117,3 @@ const AbandonedNote = "Its lease has ended, so its worker is probably gone. It g
 
 // WithoutCaller returns the id that package idempotency gives to a request that has a key and no caller.
 func WithoutCaller(key string) string { return `"" ` + key }
-
-type requestKey struct{}
-
-// A request collects the readers of the stores that a call reaches.
-type request struct {
-	mu      sync.Mutex
-	readers []Reader
-}
-
-// Open returns the reader of a store. It returns nil if db is not built on the engine, does not pass on its context, or joins several
-// stores.
-func Open(ctx context.Context, db occurrence.Operations) (Reader, error) {
-	r := &request{}
-	_, err := db.FindOccurrences(context.WithValue(ctx, requestKey{}, r), occurrence.FindOccurrences{ID: strings.Repeat("0", 64)})
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if err != nil || len(r.readers) != 1 {
-		return nil, err
-	}
-	return r.readers[0], nil
-}
-
-// Offer reports whether a call of FindOccurrences comes from [Open]. If so, it hands over a new reader, and the call must return at once.
-func Offer(ctx context.Context, newReader func() Reader) bool {
-	r, ok := ctx.Value(requestKey{}).(*request)
-	if !ok {
-		return false
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.readers = append(r.readers, newReader())
-	return true
-}

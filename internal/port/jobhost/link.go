@@ -1,7 +1,7 @@
 // Package jobhost has what a worker and the store of its process tell each other outside of
 // requests: which jobs are running here, which of them were cancelled, and which due jobs are left.
 //
-// The worker puts a [Link] into the context of its claims. So this works through every wrapper of
+// The worker marks its claims with a [Link]. So this works through every wrapper of
 // a store. A store that ignores the link loses only these services.
 package jobhost
 
@@ -51,16 +51,10 @@ func NewObserver(connected func(Cancellations)) *Link {
 	return &Link{connected: connected, observer: true}
 }
 
-type linkKey struct{}
-
-// In returns the context for a claim.
-func (l *Link) In(ctx context.Context) context.Context { return context.WithValue(ctx, linkKey{}, l) }
-
-// Connect is called by a store for each claim. It returns the link of the context. That is nil if
-// there is none, if it is an observer, or if a wrapper has connected it to another store.
-func Connect(ctx context.Context, host *Host, cancellations Cancellations) *Link {
-	l, ok := ctx.Value(linkKey{}).(*Link)
-	if !ok {
+// Connect is called by a store for each claim, and returns the link to use for it. That is nil if l is nil
+// or an observer, or if a wrapper has connected it to another store.
+func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
+	if l == nil {
 		return nil
 	}
 	if l.host.CompareAndSwap(nil, host) {

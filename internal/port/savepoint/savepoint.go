@@ -1,12 +1,11 @@
 // Package savepoint lets once.In undo a handler's writes in a transaction that goes on.
 //
-// A backend's driver for an open transaction is a [Setter]. The engine puts it into a [Carrier], which
-// every backend's Tx embeds. So no public type needs a method for this.
+// A backend's driver for an open transaction is a [Setter]. The engine makes a [Stack] of it, which the
+// transaction's port hands out.
 package savepoint
 
 import (
 	"context"
-	"reflect"
 	"sync"
 	"sync/atomic"
 
@@ -31,29 +30,6 @@ type Point interface {
 	Rollback(ctx context.Context, cause error) error
 }
 
-// A Carrier gives the type that embeds it a [Stack], and no exported method.
-type Carrier struct{ carried *Stack }
-
-func (c Carrier) stack() *Stack { return c.carried }
-
-// Carry returns the carrier of a transaction. It is empty unless driver is a [Setter].
-func Carry(driver any, settlement *countersign.Settlement) Carrier {
-	setter, ok := driver.(Setter)
-	if !ok {
-		return Carrier{}
-	}
-	return Carrier{&Stack{setter: setter, settlement: settlement}}
-}
-
-// Of returns the stack of a transaction, or nil if it has none.
-func Of(tx any) *Stack {
-	carrier, ok := tx.(interface{ stack() *Stack })
-	if !ok || reflect.ValueOf(tx).IsZero() {
-		return nil
-	}
-	return carrier.stack()
-}
-
 // A Stack has the calls that are under way in one transaction. They must nest, as savepoints do:
 // otherwise one call's rollback would undo another's writes.
 type Stack struct {
@@ -62,6 +38,11 @@ type Stack struct {
 
 	mu  sync.Mutex
 	top *Frame
+}
+
+// NewStack returns the stack of a transaction.
+func NewStack(setter Setter, settlement *countersign.Settlement) *Stack {
+	return &Stack{setter: setter, settlement: settlement}
 }
 
 // A Frame is one call in a transaction.

@@ -12,8 +12,10 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/operating/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/standby", "internal/backend/stepsql"},
-	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/telemetry", "internal/runner", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/operator", "internal/port/deadletter"},
+	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/operating/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
+	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
+	{"internal/port"},
+	{"internal/telemetry", "internal/runner"},
 	{"internal/registration", "internal/backend/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -16,11 +17,7 @@ func TestViewShowsFailingMessagesUntilTheirAnswer(t *testing.T) {
 	t.Parallel()
 	for name, c := range consoles(t) {
 		t.Run(name, func(t *testing.T) {
-			letters, err := deadletter.Reach(t.Context(), func(ctx context.Context) error {
-				_, err := c.db.CountEvidence(ctx)
-				return err
-			})
-			require.NoError(t, err)
+			letters := port.Of(c.db).Letters()
 			for _, id := range []string{"healed", "poison", "poison"} {
 				_, err := letters.CountFailure(t.Context(), deadletter.Message{Handler: "orders", ID: id}, "a bug")
 				require.NoError(t, err)

@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
@@ -126,8 +127,7 @@ func fillEveryTable(t *testing.T, db processes.Database) {
 	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "a", Value: strings.Repeat("v", 17<<10)}}}
 	require.NoError(t, db.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "paged", Owner: "effects", Checkpoint: large, Fence: claim.Fence}))
 
-	letters, err := deadletter.Reach(ctx, func(ctx context.Context) error { return errorOf(db.GetEvidence(ctx, "h:m")) })
-	require.NoError(t, err)
+	letters := port.Of(db).Letters()
 	origin := deadletter.Origin{Key: "h:m", MessageID: "m", Delivery: "d"}
 	require.NoError(t, errorOf(letters.KeepLetter(ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})))
 	require.NoError(t, errorOf(letters.CountFailure(ctx, deadletter.Message{Handler: "h", ID: "m"}, "failed")))

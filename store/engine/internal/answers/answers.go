@@ -5,8 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -15,20 +14,12 @@ import (
 
 // Answers implements [once.Tx] in a transaction.
 type Answers struct {
-	db      driver.Driver
-	letters deadletter.Store // for a consumer whose wrapper hides all but LockMessage
-	handlers
+	db   driver.Driver
+	port port.Port // for a consumer whose wrapper hides all but LockMessage
 }
-
-// handlers keeps the embedded field unexported.
-type handlers = handlertx.Carrier
 
 // New returns the answers of a joined handle.
-func New(h *txn.Handle, letters deadletter.Store) *Answers {
-	a := &Answers{db: h.DB, letters: letters}
-	a.handlers = handlertx.Carry(a.listHandlers)
-	return a
-}
+func New(h *txn.Handle) *Answers { return &Answers{db: h.DB, port: h.Port} }
 
 // prunedThrough finds the row that says how far the answers of a handler were pruned.
 var prunedThrough = schema.AnswerByID.Show("published_at")
@@ -38,7 +29,7 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 	if err := key.Check(); err != nil {
 		return nil, err
 	}
-	if deadletter.Offer(ctx, a.letters) {
+	if port.Offer(ctx, a.port) {
 		return nil, nil
 	}
 	if err := a.db.Writable(ctx); err != nil {

@@ -4,17 +4,18 @@ import (
 	"context"
 	"strings"
 
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// listHandlers is a [handlertx.Lister]. It goes from one handler to the next along the primary key.
-func (a *Answers) listHandlers(ctx context.Context, prefix string) (names []string, _ error) {
+// ListHandlers is the port's method of that name. It goes from one handler to the next along the primary key.
+func ListHandlers(ctx context.Context, db driver.Reader, prefix string) (names []string, _ error) {
 	var after schema.AnswerRow
 	after.Handler = prefix
 	for range maxHandlers {
 		next := handlersAfter.Find(after)
 		next.Limit = 1
-		if err := a.db.Read(ctx, &next.Read); err != nil {
+		if err := db.Read(ctx, &next.Read); err != nil {
 			return nil, err
 		}
 		if next.Found.Len() == 0 || !strings.HasPrefix(next.Row(0).Handler, prefix) {

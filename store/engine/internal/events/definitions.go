@@ -41,8 +41,15 @@ func readDefinitions(ctx context.Context, r driver.Reader, q *table.Query[schema
 
 // RegisterEventTypes implements [eventlog.Store].
 func (e *Events) RegisterEventTypes(ctx context.Context, req eventlog.RegisterEventTypes) (eventlog.Registered, error) {
-	sources, err := registration.CheckEventTypes(req)
-	if err := e.check(ctx, err); err != nil {
+	if err := e.check(ctx, req.Check()); err != nil {
+		return eventlog.Registered{}, err
+	}
+	schemas := make([][]byte, len(req.Types))
+	for i, t := range req.Types {
+		schemas[i] = t.Schema
+	}
+	sources, err := registration.Compile(schemas)
+	if err != nil {
 		return eventlog.Registered{}, err
 	}
 	req.Types = slices.Clone(req.Types)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -28,7 +28,7 @@ type observerBacklog struct {
 	row      schema.ObserverRow
 	sequence schema.SequenceRow // zero if it has no events yet
 	status   eventlog.ObserverStatus
-	detail   operator.Detail
+	detail   port.Detail
 
 	partitions []schema.PartitionRow
 }
@@ -42,7 +42,7 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 	if err != nil {
 		return nil, err
 	}
-	details := operator.DetailsOf(ctx)
+	details := port.MarksOf(ctx).Details
 	if details != nil && len(backlogs) > 0 {
 		if err := findWaitingSince(ctx, e.db, backlogs); err != nil {
 			return nil, err
@@ -51,7 +51,8 @@ func (e *Events) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, 
 	all := make([]eventlog.ObserverStatus, len(backlogs))
 	for i, b := range backlogs {
 		all[i] = b.status
-		details.Set(b.status.Key, b.detail)
+		key := b.status.Key
+		details.Set(port.Backlog{Name: key.Name, Namespace: key.Sequence.Namespace, Sequence: key.Sequence.Name}, b.detail)
 	}
 	slices.SortStableFunc(all, func(a, b eventlog.ObserverStatus) int { return cmp.Compare(b.Lag, a.Lag) })
 	return all, nil
@@ -84,7 +85,6 @@ func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
 	if err := e.db.Read(ctx, &sequences.Read, &moved.Read, &partitions.Read); err != nil {
 		return nil, err
 	}
-	surveyOf(ctx, e).notePartitions(observers, partitions)
 	for s := range sequences.Each {
 		byName[s.Sequence] = s
 	}

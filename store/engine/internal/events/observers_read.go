@@ -55,9 +55,6 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 	}
 	limit := cmp.Or(req.Limit, eventlog.DefaultPageLimit)
 	all := []eventlog.Partition{}
-	if !req.Skipped && surveyOf(ctx, e).hasNoPartitions(req.Key.Named()) {
-		return all, nil
-	}
 	row, err := readObserver(ctx, e.db, schema.ObserverByName, req.Key.Named())
 	if err != nil || row == nil {
 		return all, err

@@ -17,12 +17,12 @@ import (
 // erasedError replaces the error of a partition, which would else look as if it had not failed.
 const erasedError = "erased"
 
-// ErasePartition implements [inspect.Eraser].
-func (in *inspector) ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error {
+// ErasePartition is the port's method of that name.
+func ErasePartition(ctx context.Context, db driver.Driver, key eventlog.ObserverKey, source string, act audit.Act) error {
 	if err := cmp.Or(countersign.CheckIdentity("source", source), act.Check()); err != nil {
 		return err
 	}
-	return txn.Run(ctx, in.db, func(ctx context.Context, tx driver.Tx) error {
+	return txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		observer := schema.LockObserver.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: key.Named()}})
 		if err := tx.Read(ctx, &observer.Read); err != nil || observer.Found.Len() == 0 {
 			return err

@@ -29,7 +29,7 @@ func without[R any](q *table.Query[R], column string) *table.Query[R] {
 	})
 }
 
-// An inspector implements [inspect.Reader] and [inspect.Eraser].
+// An inspector implements [inspect.Reader].
 type inspector struct {
 	db     driver.Driver
 	sealer *seal.Sealer

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -52,7 +53,7 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 	}
 	req.Max = max(req.Max, 1)
 	q.host.OnRoom(q.shared.Signals.WakeAll)
-	link := jobhost.Connect(ctx, &q.host, cancellations{q, req})
+	link := port.MarksOf(ctx).Link.Connect(&q.host, cancellations{q, req})
 	link.OfferBacklogs(backlogs{q, req})
 	var waited time.Duration // for other workers that claim
 	return txn.UntilFound(ctx, q.db, q.shared, queueNotice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {

@@ -7,9 +7,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -22,7 +21,7 @@ func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurre
 	if err := q.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
-	if inspect.Offer(ctx, func() inspect.Reader { return inspector.New(q.db, q.sealer) }) {
+	if port.Offer(ctx, q.port) {
 		return nil, nil
 	}
 	scopes := map[int64]countersign.Scope{}

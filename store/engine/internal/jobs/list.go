@@ -41,13 +41,6 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 			return occurrence.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 		}
 	}
-	none, err := surveyOf(ctx, q).hasNone(ctx, q.db, req.Scope, req.State)
-	if err != nil {
-		return occurrence.Page{}, err
-	}
-	if none {
-		return occurrence.Page{Occurrences: []occurrence.Occurrence{}}, nil
-	}
 	known, err := q.readQueueTriggers(ctx, req.Scope)
 	if err != nil {
 		return occurrence.Page{}, err

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -22,6 +23,7 @@ type Queues struct {
 	settlement  *countersign.Settlement // of a transaction, or nil
 	changed     func(notice string)     // called after a change
 	telemetry   countersign.Telemetry   // or nil
+	port        port.Port
 	sealer      *seal.Sealer
 	shared      *txn.Shared
 	cache       *Cache
@@ -42,6 +44,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		settlement: h.Settlement,
 		changed:    h.Changed,
 		telemetry:  h.Telemetry,
+		port:       h.Port,
 		sealer:     sealer,
 		shared:     h.Shared,
 		cache:      cache,

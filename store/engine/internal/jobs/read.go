@@ -18,13 +18,6 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 		return occurrence.Occurrence{}, err
 	}
 	unknown := &occurrence.UnknownOccurrenceError{ID: req.ID}
-	missing, err := surveyOf(ctx, q).isMissing(ctx, q.db, req)
-	if err != nil {
-		return occurrence.Occurrence{}, err
-	}
-	if missing {
-		return occurrence.Occurrence{}, unknown
-	}
 	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope})
 	if err := q.db.Read(ctx, &queue.Read); err != nil {
 		return occurrence.Occurrence{}, err

@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -40,7 +40,7 @@ func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOcc
 			}
 		}()
 	}
-	return q.recordAll(ctx, req, q.uncommitted != nil && jobhost.HasFreshIDs(ctx))
+	return q.recordAll(ctx, req, q.uncommitted != nil && port.MarksOf(ctx).FreshIDs)
 }
 
 // triggersOf returns the triggers that records need. A malformed record causes no read. To find that

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -28,6 +28,7 @@ func (q *Queues) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
 	if err := q.check(ctx, nil); err != nil {
 		return nil, err
 	}
+	port.Offer(ctx, q.port)
 	var queues []schema.QueueRow
 	all := []countersign.Scope{}
 	err := table.Each(ctx, q.db, schema.QueueTable, func(row schema.QueueRow) {
@@ -73,12 +74,12 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 
 // report returns the statuses of a queue's triggers, and gives their details to a caller that asks for them.
 func report(ctx context.Context, scope countersign.Scope, tallies []*tally, states []occurrence.State) []occurrence.TriggerStatus {
-	details := operator.DetailsOf(ctx)
+	details := port.MarksOf(ctx).Details
 	all := make([]occurrence.TriggerStatus, len(tallies))
 	for i, t := range tallies {
 		all[i] = t.status(states)
 		if details != nil {
-			details.Set(t.Trigger, t.detail(scope))
+			details.Set(port.Backlog{Name: t.Trigger}, t.detail(scope))
 		}
 	}
 	return all
@@ -142,9 +143,9 @@ func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 	return all, nil
 }
 
-func (t *tally) detail(scope countersign.Scope) operator.Detail {
+func (t *tally) detail(scope countersign.Scope) port.Detail {
 	due := t.counts[schema.Ready] + t.counts[schema.Delayed] - t.later
-	d := operator.Detail{
+	d := port.Detail{
 		Later:     min(t.later, max(occurrence.MaxCount-due, 0)), // the count of waiting jobs is cut as a whole
 		Next:      t.next,
 		Held:      t.held,
@@ -191,7 +192,7 @@ const (
 	// countedAtOnce is the most rows that one read of countJobs can return.
 	countedAtOnce = 100_000
 
-	// roughlyCounted is how many jobs the triggers with a backlog share: see [operator.WithRoughCounts].
+	// roughlyCounted is how many jobs the triggers with a backlog share: see [port.Marks].RoughCounts.
 	roughlyCounted = 25_000
 )
 
@@ -203,7 +204,7 @@ var countLimits = []int{16, 128, 1024, occurrence.MaxCount}
 func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases []schema.Phase, now time.Time) error {
 	reached := 0
 	for _, limit := range countLimits {
-		if reached > 0 && len(tallies) > 0 && operator.HasRoughCounts(ctx) {
+		if reached > 0 && len(tallies) > 0 && port.MarksOf(ctx).RoughCounts {
 			limit = min(limit, roughlyCounted/len(tallies))
 		}
 		if limit < 2*reached { // not worth another read

@@ -6,21 +6,21 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A survey answers requests about single queues from batches: see [operator.WithSurvey]. The first request about a queue reads the
+// A survey answers requests about single queues from batches: see [port.WithSurvey]. The first request about a queue reads the
 // answers for its whole batch. Queues that ListQueues has not returned are read as usual.
 type survey struct {
 	mu     sync.Mutex
 	groups map[countersign.Scope]*queueGroup
 }
 
-// A queueGroup is a batch of queues, with the answers that were read for it. schedules and missing are nil until then.
+// A queueGroup is a batch of queues, with the answers that were read for it. schedules is nil until then.
 type queueGroup struct {
 	queues  []schema.QueueRow
 	tallied map[countersign.Scope]bool // the queues whose tallies were read
@@ -28,13 +28,10 @@ type queueGroup struct {
 	// These are removed when they are returned, so that no two callers share them.
 	tallies   map[countersign.Scope][]*tally
 	schedules map[countersign.Scope][]occurrence.ScheduleStatus
-
-	missing  map[occurrence.ReadOccurrence]bool              // jobs that the survey searches, and that don't exist
-	occupied map[occurrence.State]map[countersign.Scope]bool // the queues that have jobs in a state
 }
 
 // surveyOf returns nil outside of a survey.
-func surveyOf(ctx context.Context, q *Queues) *survey { return operator.SurveyState[survey](ctx, q) }
+func surveyOf(ctx context.Context, q *Queues) *survey { return port.SurveyState[survey](ctx, q.port) }
 
 // begin divides the queues of the store into batches.
 func (s *survey) begin(queues []schema.QueueRow) {
@@ -43,10 +40,9 @@ func (s *survey) begin(queues []schema.QueueRow) {
 	s.groups = make(map[countersign.Scope]*queueGroup, len(queues))
 	for some := range slices.Chunk(queues, table.PageRows) {
 		group := &queueGroup{
-			queues:   some,
-			tallied:  map[countersign.Scope]bool{},
-			tallies:  map[countersign.Scope][]*tally{},
-			occupied: map[occurrence.State]map[countersign.Scope]bool{},
+			queues:  some,
+			tallied: map[countersign.Scope]bool{},
+			tallies: map[countersign.Scope][]*tally{},
 		}
 		for _, queue := range some {
 			s.groups[queue.Scope] = group
@@ -85,8 +81,10 @@ func (s *survey) takeTallies(ctx context.Context, db driver.Reader, scope counte
 
 // readTallies reads the tallies of the queues in the focus of ctx, unless they were read before.
 func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
+	focus := port.MarksOf(ctx).Focus
 	queues := slices.DeleteFunc(slices.Clone(g.queues), func(queue schema.QueueRow) bool {
-		return g.tallied[queue.Scope] || !operator.IsInFocus(ctx, queue.Scope)
+		isInFocus := focus == nil || focus[queue.Scope]
+		return g.tallied[queue.Scope] || !isInFocus
 	})
 	triggers, err := readTriggersOf(ctx, db, queues)
 	if err != nil {
@@ -127,77 +125,6 @@ func (s *survey) takeSchedules(ctx context.Context, db driver.Reader, scope coun
 	return found, ok, err
 }
 
-// isMissing reports whether the survey knows that there is no such job.
-func (s *survey) isMissing(ctx context.Context, db driver.Reader, job occurrence.ReadOccurrence) (missing bool, err error) {
-	err = s.with(job.Scope, func(g *queueGroup) (err error) {
-		if id := operator.SearchedID(ctx); g.missing == nil && id != "" {
-			g.missing, err = findMissingJobs(ctx, db, g.queues, id)
-		}
-		missing = g.missing[job]
-		return err
-	})
-	return missing, err
-}
-
-// findMissingJobs returns those jobs with this id or idempotency id that the queues don't have.
-func findMissingJobs(ctx context.Context, db driver.Reader, queues []schema.QueueRow, id string) (map[occurrence.ReadOccurrence]bool, error) {
-	triggers, err := readTriggersOf(ctx, db, queues)
-	if err != nil {
-		return nil, err
-	}
-	scopes := scopesOfQueues(queues)
-	candidates := map[schema.IDRow]occurrence.ReadOccurrence{}
-	read := numberByID.Find()
-	add := func(queue int64, id string) {
-		job := occurrence.ReadOccurrence{Scope: scopes[queue], ID: id}
-		if job.Check() == nil {
-			key := schema.IDRow{Queue: queue, ID: schema.IDOf(id)}
-			candidates[key] = job
-			read.Add(key)
-		}
-	}
-	for _, queue := range queues {
-		add(queue.Key, id)
-	}
-	for _, t := range triggers {
-		add(t.Queue, occurrence.ID(scopes[t.Queue], t.Trigger, id))
-	}
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	for row := range read.Each {
-		delete(candidates, schema.IDRow{Queue: row.Queue, ID: row.ID})
-	}
-	missing := make(map[occurrence.ReadOccurrence]bool, len(candidates))
-	for _, job := range candidates {
-		missing[job] = true
-	}
-	return missing, nil
-}
-
-// hasNone reports whether the survey knows that a queue has no jobs in a state.
-func (s *survey) hasNone(ctx context.Context, db driver.Reader, scope countersign.Scope, state occurrence.State) (none bool, err error) {
-	if state == "" {
-		return false, nil
-	}
-	err = s.with(scope, func(g *queueGroup) error {
-		if g.occupied[state] == nil {
-			firsts, err := readFirstJobs(ctx, db, g.queues, phasesOf[state])
-			if err != nil {
-				return err
-			}
-			scopes := scopesOfQueues(g.queues)
-			g.occupied[state] = map[countersign.Scope]bool{}
-			for row := range firsts.Each {
-				g.occupied[state][scopes[row.Queue]] = true
-			}
-		}
-		none = !g.occupied[state][scope]
-		return nil
-	})
-	return none, err
-}
-
 // readTriggersOf returns the triggers of some queues.
 func readTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
 	read := queueTriggersOf.Find()
@@ -224,14 +151,6 @@ func readFirstJobs(ctx context.Context, db driver.Reader, queues []schema.QueueR
 		}
 	}
 	return firsts, db.Read(ctx, &firsts.Read)
-}
-
-func scopesOfQueues(queues []schema.QueueRow) map[int64]countersign.Scope {
-	scopes := make(map[int64]countersign.Scope, len(queues))
-	for _, queue := range queues {
-		scopes[queue.Key] = queue.Scope
-	}
-	return scopes
 }
 
 // listsByScope has a list for each of the queues, which is not nil.

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -127,7 +127,7 @@ func (q *Queues) tick(ctx context.Context, scopes map[int64]countersign.Scope, r
 
 // warn tells the worker if the schedule records no jobs.
 func (p *tickPlan) warn(ctx context.Context, scope countersign.Scope) {
-	watcher := jobhost.ScheduleWatcherOf(ctx)
+	watcher := port.MarksOf(ctx).ScheduleWatcher
 	lastError := p.after.Status().LastError
 	neverTicks := !p.isUnreadable && p.after.Wake == schema.Wake{}
 	if watcher != nil && (lastError != "" || neverTicks) {

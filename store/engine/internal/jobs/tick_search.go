@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -43,7 +43,7 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
 		return 0, err
 	}
-	if watcher := jobhost.ScheduleWatcherOf(ctx); watcher != nil {
+	if watcher := port.MarksOf(ctx).ScheduleWatcher; watcher != nil {
 		watcher.Listen(q.shared.Signals.Listen(scheduleNotice(scope.EventStore)))
 	}
 	state := q.cache.scopes.of(scope)

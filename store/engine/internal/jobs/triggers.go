@@ -25,8 +25,15 @@ var (
 
 // RegisterTriggers implements [trigger.Store].
 func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error) {
-	sources, err := registration.CheckTriggers(req)
-	if err := q.check(ctx, err); err != nil {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return trigger.Registered{}, err
+	}
+	schemas := make([][]byte, len(req.Triggers))
+	for i, t := range req.Triggers {
+		schemas[i] = t.Schema
+	}
+	sources, err := registration.Compile(schemas)
+	if err != nil {
 		return trigger.Registered{}, err
 	}
 	req.Triggers = slices.Clone(req.Triggers)

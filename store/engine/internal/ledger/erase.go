@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -40,7 +40,7 @@ func (l letters) EraseDelivery(ctx context.Context, key string, by deadletter.Op
 			return false, err
 		}
 		found = found || step.hasErased || step.hasEvidence
-		if !step.hasMore || operator.IsDryRun(ctx) {
+		if !step.hasMore || port.MarksOf(ctx).DryRun {
 			return found, nil
 		}
 	}

@@ -15,15 +15,15 @@ import (
 
 // The ledger erases single outbox messages, because its records can wait for their receipts and must get the outcomes first.
 
-// EraseOutboxMessage implements [inspect.OutboxEraser]. It deletes what retention would, which also deletes an owner that is left empty.
-func (l letters) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
+// EraseOutboxMessage is the port's method of that name. It deletes what retention would, which also deletes an owner that is left empty.
+func EraseOutboxMessage(ctx context.Context, db driver.Driver, owner, id string, act audit.Act) (found bool, err error) {
 	if err := cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("id", id), act.Check()); err != nil {
 		return false, err
 	}
-	if err := SaveHandoffOutcomes(ctx, l.db, owner); err != nil {
+	if err := SaveHandoffOutcomes(ctx, db, owner); err != nil {
 		return false, err
 	}
-	err = txn.Run(ctx, l.db, func(ctx context.Context, tx driver.Tx) error {
+	err = txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		found = false
 		locked := schema.LockOwner.Find(schema.OwnerRow{ID: owner})
 		if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || !locked.Row(0).IsReserved() {

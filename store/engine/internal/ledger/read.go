@@ -7,8 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/operator"
-	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -23,7 +22,7 @@ func (l *Ledger) GetEvidence(ctx context.Context, key string) (ack.Record, error
 	if err := l.check(ctx, countersign.CheckIdentity("key", key)); err != nil {
 		return ack.Record{}, err
 	}
-	if deadletter.Offer(ctx, letters{l}) {
+	if port.Offer(ctx, l.handle.Port) {
 		return ack.Record{}, nil
 	}
 	records, err := l.read(ctx, evidenceOf.Find(schema.EvidenceRow{Key: key}))
@@ -57,7 +56,7 @@ func (l *Ledger) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
 	if err := l.check(ctx, nil); err != nil {
 		return nil, err
 	}
-	deadletter.Offer(ctx, letters{l})
+	port.Offer(ctx, l.handle.Port)
 	counts := map[ack.State]int{}
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.EffectConfirmed, ack.TerminalFailure} {
 		read := countListed.Find(schema.EvidenceRow{Listed: string(state)})
@@ -77,6 +76,7 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.Page{}, err
 	}
+	port.Offer(ctx, l.handle.Port)
 	if req.Overdue {
 		return l.listOverdue(ctx, req)
 	}
@@ -89,9 +89,6 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 	}
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
 	records, err := l.read(ctx, found)
-	if err == nil && operator.MayRepair(ctx) {
-		err = l.repairWaiting(ctx, found, records)
-	}
 	page := ack.Page{Records: records}
 	if len(records) == found.Limit {
 		page.Next = records[len(records)-1].Key

@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -53,8 +52,14 @@ func (l *Ledger) listWaiting(ctx context.Context, req ack.ListEvidence) (ack.Pag
 	return page, nil
 }
 
-// repairWaiting corrects the index for the rows that were found, whose records these are. It leaves rows that others have locked.
-func (l *Ledger) repairWaiting(ctx context.Context, found *table.Read[schema.EvidenceRow], records []ack.Record) error {
+// RepairWaiting is the port's method of that name. It leaves rows that others have locked.
+func RepairWaiting(ctx context.Context, l *Ledger, after string, limit int) error {
+	found := evidenceAfter.Find(schema.EvidenceRow{Key: after})
+	found.Limit = limit
+	records, err := l.read(ctx, found)
+	if err != nil {
+		return err
+	}
 	var wrong []schema.EvidenceRow
 	for i, row := range found.Rows() {
 		if row.WaitingAt.IsZero() != schema.WaitingAt(records[i]).IsZero() {

@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
@@ -126,7 +126,7 @@ func (o *Owners) settleHandoffs(ctx context.Context, id string) error {
 
 // finishErasure deletes the records that the first transaction has left.
 func (o *Owners) finishErasure(ctx context.Context, owner string, closing durable.Closing) (durable.Closing, error) {
-	if o.maxDeletes == 0 || operator.IsDryRun(ctx) {
+	if o.maxDeletes == 0 || port.MarksOf(ctx).DryRun {
 		return closing, nil
 	}
 	eraser := erasure.Eraser{DB: o.db, Limit: o.maxDeletes, Unknown: func(err error) error {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -43,7 +43,7 @@ type outboxLeads struct {
 // A kindBacklog is what was found of one kind of effects.
 type kindBacklog struct {
 	relay.Backlog
-	detail          operator.Detail
+	detail          port.Detail
 	owners          map[int64]bool
 	oldest, failing schema.EffectKey
 }
@@ -73,13 +73,13 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 	if err := kinds.name(ctx, r.db); err != nil {
 		return nil, err
 	}
-	details := operator.DetailsOf(ctx)
+	details := port.MarksOf(ctx).Details
 	details.SetNow(leads.now)
 	all := []relay.Backlog{}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		b := kinds[kind]
 		b.detail.IsCut = isCut || len(leads.marks) == relay.MaxBacklog || len(leads.parked) == relay.MaxBacklog
-		details.Set(kind, b.detail)
+		details.Set(port.Backlog{Name: kind}, b.detail)
 		if b.Owners+b.Parked > 0 {
 			all = append(all, b.Backlog)
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -148,7 +148,7 @@ func (o *Owners) eraseReserved(ctx context.Context, req durable.EndOwner) (durab
 		if err := txn.Run(ctx, o.db, e.step, unknown); err != nil {
 			return durable.Closing{}, err
 		}
-		if e.isDone || operator.IsDryRun(ctx) {
+		if e.isDone || port.MarksOf(ctx).DryRun {
 			return e.closing, nil
 		}
 		e.isRecorded = true

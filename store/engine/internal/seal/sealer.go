@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/operator"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -171,7 +171,7 @@ func (s *Sealer) open(ctx context.Context, data []byte) (plain []byte, erased bo
 	switch s.store.(type) {
 	case nil:
 		return nil, false, errNoKeyStore
-	case operator.NoKeys:
+	case port.NoKeys:
 		return nil, true, nil
 	}
 	c, ok := parseCiphertext(data)

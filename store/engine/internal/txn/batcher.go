@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/standby"
 	"github.com/countersign/countersign/internal/turns"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -249,7 +249,7 @@ func (b *Batcher[R]) settle(batch []R, err error) {
 		switch {
 		case !ok:
 			r.Fail(err)
-		case r.Writes(), errors.Is(err, standby.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
+		case r.Writes(), errors.Is(err, port.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
 			r.Fail(r.UnknownOutcome(unknown.Err))
 		default: // it writes nothing, but may rest on what a neighbour writes
 			r.Fail(&store.UnavailableError{Reason: "the transaction that it was decided in may not have been committed", Err: unknown.Err})

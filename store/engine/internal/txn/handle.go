@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/turns"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -15,6 +16,7 @@ type Handle struct {
 	Rows      *RowCache
 	Shared    *Shared
 	Telemetry countersign.Telemetry // or nil
+	Port      port.Port             // of the store or the transaction, for [port.Offer]
 
 	// Joined says that DB is a transaction that is open already. What it reads and writes may be rolled back.
 	Joined bool

@@ -1,5 +1,4 @@
-// Package operator has what the tools for operators tell the engine, and applications must not.
-package operator
+package port
 
 import (
 	"context"
@@ -18,14 +17,3 @@ func (NoKeys) SubjectKey(context.Context, string, bool) ([]byte, error) { return
 
 // DestroySubjectKey implements [countersign.KeyStore]. It always fails.
 func (NoKeys) DestroySubjectKey(context.Context, string) error { return errNoKeys }
-
-type dryRunKey struct{}
-
-// WithDryRun marks the context of a transaction that will be rolled back. The engine then leaves out deletions that could be too large
-// for one transaction.
-func WithDryRun(ctx context.Context) context.Context {
-	return context.WithValue(ctx, dryRunKey{}, true)
-}
-
-// IsDryRun reports whether ctx comes from [WithDryRun].
-func IsDryRun(ctx context.Context) bool { return ctx.Value(dryRunKey{}) != nil }

@@ -1,0 +1,87 @@
+package port
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// Details receive what the engine knows about a backlog beyond the result of ReadQueue, ReadBacklog or ListObservers.
+// A nil *Details takes nothing. They are safe for concurrent use.
+type Details struct {
+	mu      sync.Mutex
+	now     time.Time
+	details map[Backlog]Detail
+}
+
+// A Detail is about one trigger, kind of effects or observer.
+type Detail struct {
+	Later  int                 // jobs or timers whose time has not come
+	Next   time.Time           // when the first of them is due
+	Since  time.Time           // of an observer: when its oldest event could first have been handled
+	Oldest countersign.Subject // the record that has waited longest
+	IsHeld bool                // of an observer: a runner has a lease that has not ended
+	IsCut  bool                // there is more than was counted
+
+	Held, HeldLater int // of a trigger: its held jobs, and how many of them are among Later
+}
+
+// A Backlog names a trigger or a kind of effects by Name alone, and an observer by all fields.
+type Backlog struct {
+	Name      string
+	Namespace countersign.Namespace
+	Sequence  string
+}
+
+// WithDetails returns the context for one request, and its details.
+func WithDetails(ctx context.Context) (context.Context, *Details) {
+	d := &Details{details: map[Backlog]Detail{}}
+	return Mark(ctx, func(m *Marks) { m.Details = d }), d
+}
+
+// Set keeps the detail of a backlog.
+func (d *Details) Set(key Backlog, detail Detail) {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.details[key] = detail
+}
+
+// Get returns what was set, and whether the store has set it.
+func (d *Details) Get(key Backlog) (Detail, bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	detail, ok := d.details[key]
+	return detail, ok
+}
+
+// Names returns the names of the backlogs, in no order.
+func (d *Details) Names() (names []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for key := range d.details {
+		names = append(names, key.Name)
+	}
+	return names
+}
+
+// SetNow keeps the store's time.
+func (d *Details) SetNow(now time.Time) {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.now = now
+}
+
+// Now returns the store's time, or zero if the store has not told it.
+func (d *Details) Now() time.Time {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.now
+}

@@ -1,0 +1,41 @@
+package inspect
+
+import (
+	"context"
+	"strings"
+
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A Port is a [port.Port] with the operations for operators. Every port of the engine is one.
+type Port interface {
+	port.Port
+
+	// NewReader returns a reader for one look at the store.
+	NewReader() Reader
+
+	// ErasePartition erases the errors of a partition and of the events that were skipped in it. If there were any, it records the act.
+	ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error
+
+	// EraseOutboxMessage deletes one message of a reserved owner with its receipt, and records the act. It refuses one that is pending.
+	EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error)
+}
+
+// Reach is [port.Reach] for the store that has the jobs of db.
+func Reach(ctx context.Context, db occurrence.Operations) (Port, error) {
+	reached, err := port.Reach(ctx, db, func(ctx context.Context) error {
+		_, err := db.FindOccurrences(ctx, occurrence.FindOccurrences{ID: strings.Repeat("0", 64)})
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	p, ok := reached.(Port)
+	if !ok {
+		return nil, &port.HiddenError{Remedy: port.Remedy(db)}
+	}
+	return p, nil
+}

@@ -1,0 +1,98 @@
+package port
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/internal/port/jobhost"
+)
+
+// Marks travel with a public call in its context, from one of our packages to a store or a source. They are no arguments, because
+// the signatures are frozen, and a user's wrapper must see the call. No mark makes a call write what it would not write without it.
+// ARCHITECTURE.md lists who sets each one, and who reads it.
+type Marks struct {
+	// Urgent is for short requests that running handlers depend on, such as the renewal of a lease. A store does not let them queue
+	// behind the handlers' own transactions.
+	Urgent bool
+	// Renewal is the lease that the request renews. A database with one writer lets it go first after a stall.
+	Renewal Lease
+	// Waits learns whether the requests of a handler have waited in vain for the store.
+	Waits *Waits
+
+	// ForHandler is for a transaction that the library begins for one message or job. A sharded store gives it no snapshot of all
+	// shards, whose cost would grow with their number.
+	ForHandler bool
+	// Endings learns whether a handler has called Commit or Rollback on the handle of its transaction.
+	Endings *handlertx.Endings
+	// SkippedStandby lets reads return without the standby's confirmation, and is set by one that does. It is for a caller that
+	// commits afterwards, because a commit confirms all earlier ones.
+	SkippedStandby *atomic.Bool
+
+	// FreshIDs says that the ids of the jobs were just made up. The store need not look for them to know that they are new.
+	FreshIDs bool
+	// Link connects the claims of a worker with the other jobs of its process.
+	Link *jobhost.Link
+	// ScheduleWatcher learns what TickSchedules finds.
+	ScheduleWatcher jobhost.ScheduleWatcher
+
+	// DryRun is for a transaction that will be rolled back. The engine leaves out deletions that could be too large for it.
+	DryRun bool
+	// Survey makes ReadQueue and ListSchedules parts of one look at the whole store.
+	Survey *Survey
+	// Focus has the only queues that the survey is going to ask for, so that it reads no others ahead. Nil is all.
+	Focus map[countersign.Scope]bool
+	// RoughCounts lets ReadQueue stop counting early if many triggers have many jobs. Their details then say IsCut.
+	RoughCounts bool
+	// Details receive what the engine knows about backlogs.
+	Details *Details
+
+	// KeepsLetters tells a source that its caller keeps rejected messages as dead letters, so the source can't lose them.
+	KeepsLetters bool
+	// Capacity tells a source how many more deliveries its caller can begin at once.
+	Capacity func() int
+
+	probe *probe // see find.go
+}
+
+// A Lease is a *runner.Lease, whose package imports this one.
+type Lease interface{ Renewed(asked time.Time) }
+
+// Waits is what a store has noted about the requests of one call of a handler: see runner.Starvation.
+type Waits struct {
+	InVain    atomic.Bool // a request has waited in vain for a connection or the write lock
+	ForItself atomic.Bool // the handler itself held that lock
+}
+
+type marksKey struct{}
+
+// A markedContext has its marks in itself, so that a change of them takes one allocation.
+type markedContext struct {
+	context.Context
+	marks Marks
+}
+
+// Value implements [context.Context].
+func (c *markedContext) Value(key any) any {
+	if key == (marksKey{}) {
+		return &c.marks
+	}
+	return c.Context.Value(key)
+}
+
+// Mark returns a context that has the marks of ctx, as change leaves them.
+func Mark(ctx context.Context, change func(*Marks)) context.Context {
+	marked := &markedContext{Context: ctx, marks: MarksOf(ctx)}
+	change(&marked.marks)
+	return marked
+}
+
+// MarksOf returns the marks of a context.
+func MarksOf(ctx context.Context) Marks {
+	if m, ok := ctx.Value(marksKey{}).(*Marks); ok {
+		return *m
+	}
+	return Marks{}
+}

@@ -1,0 +1,43 @@
+package port
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/savepoint"
+)
+
+// A Port has the private operations of one store or one transaction. Ports are comparable, and safe for concurrent use.
+//
+// The operations for operators need the types of packages that import this one, so inspect.Port adds them.
+type Port interface {
+	// Engine returns the engine.Store or the engine.Tx, for [As].
+	Engine() any
+
+	// IsTx reports whether the port is that of a transaction.
+	IsTx() bool
+
+	// Savepoints returns nil unless the port is that of a transaction that has savepoints.
+	Savepoints() *savepoint.Stack
+
+	// Letters returns the dead letters and the failed attempts.
+	Letters() deadletter.Store
+
+	// ListHandlers returns the names of the handlers that have answers and begin with prefix, in ascending order.
+	ListHandlers(ctx context.Context, prefix string) ([]string, error)
+
+	// RepairWaiting corrects the index of waiting deliveries for so many records after a key. Older releases don't maintain it.
+	RepairWaiting(ctx context.Context, after string, limit int) error
+}
+
+// A Carrier gives the type that embeds it a port, and no exported method. The engine's Store and Tx embed one, and so does each
+// type that embeds them.
+type Carrier struct{ port Port }
+
+// Carry returns the carrier of a port, which can be nil.
+func Carry(p Port) Carrier { return Carrier{p} }
+
+func (c Carrier) carriedPort() Port { return c.port }
+
+// A carrier is a type that embeds a [Carrier].
+type carrier interface{ carriedPort() Port }

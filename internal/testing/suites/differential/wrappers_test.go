@@ -1,0 +1,183 @@
+package differential
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+type (
+	documentedWrapper struct{ store.Wrapper }
+	plainWrapper      struct{ store.Backend }
+
+	ownInterface interface{ store.Backend }
+	ownWrapper   struct{ ownInterface }
+)
+
+// wrappers are the ways in which users embed a store.
+var wrappers = map[string]func(store.Backend) store.Backend{
+	"documented":    func(db store.Backend) store.Backend { return documentedWrapper{store.Wrap(db)} },
+	"plain":         func(db store.Backend) store.Backend { return plainWrapper{db} },
+	"own interface": func(db store.Backend) store.Backend { return &ownWrapper{db} },
+	"stacked": func(db store.Backend) store.Backend {
+		return plainWrapper{documentedWrapper{store.Wrap(&ownWrapper{db})}}
+	},
+}
+
+func backendOf(t *testing.T, db storetest.Backend) store.Backend {
+	t.Helper()
+	backend, ok := db.(store.Backend)
+	require.True(t, ok)
+	return backend
+}
+
+func TestOperatorsActBehindWrappers(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
+		for name, wrap := range wrappers {
+			db := wrap(backendOf(t, db))
+			job, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), db, 1, &occurrence.RecordOptions{Delay: time.Hour})
+			require.NoError(t, err, name)
+			do := func(d ops.Decision) ops.Item {
+				d.Operator = "ann"
+				d.Reason = "why"
+				item, err := ops.Do(t.Context(), db, d)
+				require.NoError(t, err, "%s: %s", name, d.Action)
+				return item
+			}
+			subject := countersign.NewSubject(countersign.JobSubject, job.ID)
+			assert.Equal(t, "cancelled", do(ops.Decision{Subject: subject, Action: ops.Cancel, DryRun: true}).State, name)
+			woken := do(ops.Decision{Subject: subject, Action: ops.Run})
+			assert.Equal(t, "waiting", woken.State, name)
+			assert.Equal(t, []ops.Action{ops.Cancel}, woken.Actions, "%s: it is due", name)
+			do(ops.Decision{Subject: subject, Action: ops.Erase})
+			erased, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: countersign.DefaultScope(), ID: job.ID})
+			require.NoError(t, err, name)
+			assert.Empty(t, erased.Payload, name)
+
+			require.NoError(t, store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
+				return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "h", ID: name}, Answer: []byte(`"private"`)})
+			}), name)
+			do(ops.Decision{Subject: countersign.NewSubject(countersign.MessageSubject, "h", name), Action: ops.Erase})
+		}
+		assert.NotContains(t, exportOf(t, engineOf(db)), "private")
+	})
+}
+
+func TestMessagesBehindWrappersCommitWithTheirTransaction(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
+		var want []string
+		for name, wrap := range wrappers {
+			db := wrap(backendOf(t, db))
+			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: name}), name)
+			want = append(want, name)
+			err := store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
+				require.NoError(t, relay.Send(ctx, wrap(tx), relay.Message{Kind: "rolled back"}), name)
+				return assert.AnError
+			})
+			require.ErrorIs(t, err, assert.AnError, name)
+		}
+		backlogs, err := backendOf(t, db).ReadBacklog(t.Context())
+		require.NoError(t, err)
+		var kinds []string
+		for _, b := range backlogs {
+			kinds = append(kinds, b.Kind)
+		}
+		assert.ElementsMatch(t, want, kinds)
+	})
+}
+
+// A decorator has its stores in a named field, as generated wrappers do, and only the methods of [observe.Store].
+type decorator struct{ stores []store.Backend }
+
+func (d decorator) ListQueues(ctx context.Context) (all []countersign.Scope, _ error) {
+	for _, db := range d.stores {
+		scopes, err := db.ListQueues(ctx)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, scopes...)
+	}
+	return all, nil
+}
+
+func (d decorator) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
+	return d.stores[0].ReadQueue(ctx, scope)
+}
+
+func (d decorator) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
+	return d.stores[0].ReadBacklog(ctx)
+}
+
+func (d decorator) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
+	return d.stores[0].CountEvidence(ctx)
+}
+
+func (d decorator) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus, error) {
+	return d.stores[0].ListObservers(ctx)
+}
+
+// A forgetfulWrapper passes no context on to the calls that lead to the store.
+type forgetfulWrapper struct{ store.Backend }
+
+func (w forgetfulWrapper) ListQueues(context.Context) ([]countersign.Scope, error) {
+	return w.Backend.ListQueues(context.Background())
+}
+
+func (w forgetfulWrapper) CountEvidence(context.Context) (map[ack.State]int, error) {
+	return w.Backend.CountEvidence(context.Background())
+}
+
+// healthOf returns the status of the first check after the monitor has read the store.
+func healthOf(t *testing.T, s observe.Store) int {
+	t.Helper()
+	monitor := observe.New(s, observe.Options{Interval: time.Hour})
+	require.Eventually(t, func() bool { return errorOf(monitor.Status(t.Context())) == nil }, time.Minute, time.Millisecond)
+	w := httptest.NewRecorder()
+	monitor.Handler(observe.Limits{Age: time.Nanosecond}).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+	return w.Code
+}
+
+func TestNoWrapperHidesAnUnfinishedErasure(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
+		db := backendOf(t, opened)
+		all := map[string]observe.Store{
+			"none":          db,
+			"narrow":        struct{ observe.Store }{db},
+			"forgetful":     forgetfulWrapper{db},
+			"decorator":     decorator{[]store.Backend{db}},
+			"of two stores": decorator{[]store.Backend{backendOf(t, openEmpty(t, memoryHarness())), db}},
+		}
+		for name, wrap := range wrappers {
+			all[name] = wrap(db)
+		}
+		for name, s := range all {
+			assert.Equal(t, http.StatusOK, healthOf(t, s), name)
+		}
+
+		interruptErasure(t, opened)
+		erasures, err := engineOf(opened).ListErasures(t.Context())
+		require.NoError(t, err)
+		require.Len(t, erasures, 1)
+		for name, s := range all {
+			assert.Equal(t, http.StatusServiceUnavailable, healthOf(t, s), name)
+		}
+	})
+}

@@ -1,0 +1,74 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/seal"
+)
+
+// This file implements the port, whose interfaces document the methods.
+var (
+	_ inspect.Port = (*storePort)(nil)
+	_ inspect.Port = (*txPort)(nil)
+)
+
+// carrier keeps the embedded field unexported.
+type carrier = port.Carrier
+
+// A storePort is the port of a [Store].
+type storePort struct {
+	operations
+	store Store
+}
+
+func (p *storePort) Engine() any                { return p.store }
+func (*storePort) IsTx() bool                   { return false }
+func (*storePort) Savepoints() *savepoint.Stack { return nil }
+
+// A txPort is the port of a [Tx].
+type txPort struct {
+	operations
+	tx         Tx
+	savepoints *savepoint.Stack // nil if the driver has none
+}
+
+func (p *txPort) Engine() any                  { return p.tx }
+func (*txPort) IsTx() bool                     { return true }
+func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
+
+// operations are the same for a store and a transaction.
+type operations struct {
+	db     driver.Driver
+	sealer *seal.Sealer
+	ledger *Ledger
+}
+
+func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger) }
+
+func (o *operations) NewReader() inspect.Reader { return inspector.New(o.db, o.sealer) }
+
+func (o *operations) ListHandlers(ctx context.Context, prefix string) ([]string, error) {
+	return answers.ListHandlers(ctx, o.db, prefix)
+}
+
+func (o *operations) RepairWaiting(ctx context.Context, after string, limit int) error {
+	return ledger.RepairWaiting(ctx, o.ledger, after, limit)
+}
+
+func (o *operations) ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error {
+	return inspector.ErasePartition(ctx, o.db, key, source, act)
+}
+
+func (o *operations) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
+	return ledger.EraseOutboxMessage(ctx, o.db, owner, id, act)
+}
