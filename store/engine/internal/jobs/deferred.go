@@ -84,7 +84,7 @@ func (c *Cache) noteSeen(key schema.QueueTriggerKey, exists bool) {
 // nextNumber returns a number for a job whose queue was not read. It is above those that the process has chosen or noted. The random
 // part keeps processes apart that record in the same microsecond.
 func (c *Cache) nextNumber(now time.Time) uint64 {
-	return c.noteNumber(numberAt(now) + rand.Uint64N(512))
+	return c.noteNumber(schema.NumberAt(now) + rand.Uint64N(512))
 }
 
 func (c *Cache) noteNumber(number uint64) uint64 {

@@ -147,12 +147,8 @@ func recordedItem(row schema.IDRow) *queuerules.Item {
 
 // stamp gives a new job its origin, and a number after last. It returns the row of its id.
 func (r *queueRequest) stamp(added *queuerules.Item, queue int64, last uint64, now time.Time) schema.IDRow {
-	added.Number = max(last+1, numberAt(now))
+	added.Number = max(last+1, schema.NumberAt(now))
 	added.Cause = r.cause
 	added.Trace = r.trace
 	return schema.IDRow{Queue: queue, ID: schema.IDOf(added.ID), Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
 }
-
-// numberAt returns the least number that an occurrence gets at a time. Processes that record at
-// different times choose different numbers. If two choose the same, one of them fails and looks again.
-func numberAt(now time.Time) uint64 { return uint64(max(now.UnixMicro(), 0)) << 10 }

@@ -50,7 +50,7 @@ func (f floors) lookUp(t schema.QueueTriggerRow, phase schema.Phase) schema.Occu
 func floorsOf(heads []schema.OccurrenceRow, now time.Time) floors {
 	recently := now.Add(-renewalGrace)
 	f := floors{
-		schema.Ready:   {number: numberAt(recently)},
+		schema.Ready:   {number: schema.NumberAt(recently)},
 		schema.Delayed: {at: recently.UnixMicro()},
 		schema.Leased:  {at: recently.UnixMicro()},
 	}
