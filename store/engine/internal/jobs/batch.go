@@ -14,6 +14,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -30,9 +31,9 @@ type queueRequest struct {
 	records []queuerules.Prepared
 	results []occurrence.Recorded
 
-	triggers map[string]compiledTrigger // that the records were checked with
-	mayDefer bool                       // see FollowUps
-	isJoined bool                       // it runs in a user's transaction
+	triggers map[string]jobqueue.CompiledTrigger // that the records were checked with
+	mayDefer bool                                // see FollowUps
+	isJoined bool                                // it runs in a user's transaction
 
 	id     [32]byte // of the occurrence to settle
 	number uint64   // of that occurrence, if it is known
@@ -85,10 +86,10 @@ func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
 	givenBack := isLost && lost.State == occurrence.Cancelled
 	_, isGivenUp := errors.AsType[*occurrence.GivenUpError](err)
 	if (givenBack || isGivenUp || err == nil && r.Writes()) && r.op != "renew" {
-		q.changed(queueNotice(r.scope.EventStore))
+		q.changed(jobqueue.Notice(r.scope.EventStore))
 	}
 	if err == nil && r.op == "cancel" {
-		q.changed(cancelNotice(r.scope.EventStore))
+		q.changed(jobqueue.CancelNotice(r.scope.EventStore))
 	}
 	return err
 }
@@ -99,7 +100,7 @@ type queueBatch struct {
 	partition txn.Partitioner
 	requests  []*queueRequest
 	queues    map[countersign.Scope]*openQueue
-	revisions map[triggerKey]trigger.Definition // with the columns of revisionQuery
+	revisions map[jobqueue.TriggerKey]trigger.Definition // with the columns of revisionQuery
 }
 
 // An openQueue is a queue that requests are about to change.
@@ -176,15 +177,15 @@ func executeQueues(known *txn.RowCache, partition txn.Partitioner) txn.ExecuteFu
 // is wrong, read corrects it and returns false.
 func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersign.Scope]int64) (ok bool, err error) {
 	queues := schema.QueueByScope.Find()
-	queueTriggers := queueTriggerByID.Find()
-	last := lastOccurrence.Find()
-	settled := lockOccurrence.Find()
-	ids := numberByID.Find()
+	queueTriggers := jobqueue.QueueTriggerByID.Find()
+	last := jobqueue.LastOccurrence.Find()
+	settled := jobqueue.LockOccurrence.Find()
+	ids := jobqueue.NumberByID.Find()
 	revisions := b.revisionQuery().Find()
 	last.Limit = 1
 	revisions.Limit = 1 // of each look-up
 	b.queues = map[countersign.Scope]*openQueue{}
-	b.revisions = map[triggerKey]trigger.Definition{}
+	b.revisions = map[jobqueue.TriggerKey]trigger.Definition{}
 	scopes := map[int64]countersign.Scope{}
 	type idKey struct {
 		queue int64
@@ -204,7 +205,7 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 		}
 		switch {
 		case r.settle == nil || key == 0:
-		case r.number > 0 && first(occurrenceKey{key, r.number}):
+		case r.number > 0 && first(jobqueue.JobKey{Queue: key, Number: r.number}):
 			settled.Add(schema.OccurrenceRowAt(key, r.number))
 		case r.number == 0 && first(idKey{key, r.id}):
 			ids.Add(schema.IDRow{Queue: key, ID: r.id})
@@ -217,8 +218,8 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 		}
 		for _, p := range r.records {
 			id := schema.IDOf(p.ID)
-			if t := (triggerKey{r.scope.EventStore, p.Trigger}); first(t) {
-				revisions.Add(schema.TriggerRow{EventStore: t.eventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: t.id}}})
+			if t := (jobqueue.TriggerKey{EventStore: r.scope.EventStore, ID: p.Trigger}); first(t) {
+				revisions.Add(schema.TriggerRow{EventStore: t.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: t.ID}}})
 			}
 			if key == 0 {
 				continue
@@ -257,7 +258,7 @@ func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersig
 		b.queues[scopes[row.Queue]].addToBacklog(row)
 	}
 	for row := range revisions.Each {
-		b.revisions[triggerKey{row.EventStore, row.ID}] = row.Definition
+		b.revisions[jobqueue.TriggerKey{EventStore: row.EventStore, ID: row.ID}] = row.Definition
 	}
 	for row := range ids.Each {
 		b.queues[scopes[row.Queue]].known[row.ID] = row
@@ -292,12 +293,12 @@ func (b *queueBatch) revisionQuery() *table.Query[schema.TriggerRow] {
 			return newestSchema
 		}
 	}
-	return newestRevision
+	return jobqueue.NewestRevision
 }
 
 // byID returns the look-ups for occurrences to settle of which only the id was known.
 func (b *queueBatch) byID() *table.Read[schema.OccurrenceRow] {
-	read := lockOccurrence.Find()
+	read := jobqueue.LockOccurrence.Find()
 	asked := map[schema.IDRow]bool{}
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
@@ -312,7 +313,7 @@ func (b *queueBatch) byID() *table.Read[schema.OccurrenceRow] {
 // readSettings reads the settings of the triggers whose occurrences are settled, unless nobody has
 // failed.
 func (b *queueBatch) readSettings(ctx context.Context, tx driver.Tx) error {
-	queueTriggers := queueTriggerByID.Find()
+	queueTriggers := jobqueue.QueueTriggerByID.Find()
 	scopes := map[int64]countersign.Scope{}
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
@@ -343,7 +344,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 	queueTriggers := schema.QueueTriggerTable.Insert()
 	added := schema.OccurrenceTable.Insert()
 	ids := schema.IDTable.Insert()
-	moved := schema.OccurrenceTable.Update(moveOccurrence)
+	moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
 	done := schema.OccurrenceTable.Update(completeOccurrence)
 	for scope, queue := range b.queues {
 		var dirty []*openItem
@@ -382,10 +383,10 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			}
 		}
 		if slices.ContainsFunc(dirty, func(i *openItem) bool { return i.State == occurrence.Waiting || i.State == occurrence.Cancelled }) {
-			tx.Notify(queueNotice(scope.EventStore)) // there can be something to claim, now or later
+			tx.Notify(jobqueue.Notice(scope.EventStore)) // there can be something to claim, now or later
 		}
 		if slices.ContainsFunc(dirty, func(i *openItem) bool { return !i.HeldUntil.IsZero() }) {
-			tx.Notify(cancelNotice(scope.EventStore))
+			tx.Notify(jobqueue.CancelNotice(scope.EventStore))
 		}
 	}
 	writes := []driver.Write{queues.Write, queueTriggers.Write, added.Write, ids.Write, moved.Write, done.Write}

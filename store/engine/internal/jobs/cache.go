@@ -8,6 +8,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/claims"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schedules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/trigger"
@@ -16,50 +19,34 @@ import (
 // A Cache has the triggers that were read last, for all handles of a process on one database. The zero value is empty.
 type Cache struct {
 	mu         sync.Mutex
-	triggers   map[triggerKey]compiledTrigger
+	triggers   map[jobqueue.TriggerKey]jobqueue.CompiledTrigger
 	seen       map[schema.QueueTriggerKey]bool // see hasSeen
 	lastNumber uint64                          // see nextNumber
-	scopes     scopeStates
+
+	views     jobqueue.Views
+	claims    claims.Cache
+	schedules schedules.Cache
 }
 
-type triggerKey struct{ eventStore, id string }
-
-// A compiledTrigger is the newest revision of a trigger that this process has seen.
-type compiledTrigger struct {
-	revision uint32
-	schema   *jsonschema.Schema
-
-	// provisionalText is the schema's text if it was read in a user's transaction, and else "". Even one that commits may have
-	// undone the revision with a savepoint, and its number can go to another schema. So each use must compare the text.
-	provisionalText string
-}
-
-func (t compiledTrigger) isProvisional() bool { return t.provisionalText != "" }
-
-func hasProvisional(triggers map[string]compiledTrigger) bool {
+func hasProvisional(triggers map[string]jobqueue.CompiledTrigger) bool {
 	for _, t := range triggers {
-		if t.isProvisional() {
+		if t.IsProvisional() {
 			return true
 		}
 	}
 	return false
 }
 
-// matches reports whether t was compiled from the stored revision. Both are zero if the trigger is not registered.
-func (t compiledTrigger) matches(stored trigger.Definition) bool {
-	return t.revision == stored.Revision && (!t.isProvisional() || t.provisionalText == string(stored.Schema))
-}
-
 const maxTriggers = 10_000
 
-func (c *Cache) findTrigger(key triggerKey) (compiledTrigger, bool) {
+func (c *Cache) findTrigger(key jobqueue.TriggerKey) (jobqueue.CompiledTrigger, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t, ok := c.triggers[key]
 	return t, ok
 }
 
-func (c *Cache) keepTrigger(key triggerKey, t compiledTrigger) {
+func (c *Cache) keepTrigger(key jobqueue.TriggerKey, t jobqueue.CompiledTrigger) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.triggers) >= maxTriggers {
@@ -72,7 +59,7 @@ func (c *Cache) forgetTriggers(eventStore string, ids []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, id := range ids {
-		delete(c.triggers, triggerKey{eventStore, id})
+		delete(c.triggers, jobqueue.TriggerKey{EventStore: eventStore, ID: id})
 	}
 }
 
@@ -90,11 +77,11 @@ func Committed(q *Queues) {
 }
 
 // cachedTrigger returns a trigger if this handle can use it without reading it first.
-func (q *Queues) cachedTrigger(key triggerKey) (compiledTrigger, bool) {
+func (q *Queues) cachedTrigger(key jobqueue.TriggerKey) (jobqueue.CompiledTrigger, bool) {
 	if q.uncommitted == nil {
 		// One read replaces a provisional trigger, and then nobody has to compare its text any more.
 		t, ok := q.cache.findTrigger(key)
-		return t, ok && !t.isProvisional()
+		return t, ok && !t.IsProvisional()
 	}
 	if t, ok := q.uncommitted.findTrigger(key); ok {
 		return t, true
@@ -104,11 +91,11 @@ func (q *Queues) cachedTrigger(key triggerKey) (compiledTrigger, bool) {
 
 // compiled returns the triggers of some records, from the cache if it can. They may be outdated: the
 // transaction that records them checks that.
-func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) (map[string]compiledTrigger, error) {
-	all := map[string]compiledTrigger{}
+func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error) {
+	all := map[string]jobqueue.CompiledTrigger{}
 	var missing []string
 	for _, id := range ids {
-		if t, ok := q.cachedTrigger(triggerKey{eventStore, id}); ok {
+		if t, ok := q.cachedTrigger(jobqueue.TriggerKey{EventStore: eventStore, ID: id}); ok {
 			all[id] = t
 		} else {
 			missing = append(missing, id)
@@ -117,7 +104,7 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 	if hasProvisional(all) {
 		// A read without look-ups sends nothing, but tells the driver that the transaction relies on its own view of the
 		// triggers. Postgres could else record in a queue that is newer than the snapshot, where the user can't read the job.
-		if err := q.db.Read(ctx, &newestTrigger.Find().Read); err != nil {
+		if err := q.db.Read(ctx, &jobqueue.NewestTrigger.Find().Read); err != nil {
 			return nil, err
 		}
 	}
@@ -133,7 +120,7 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 }
 
 // reloadTriggers is loadTriggers for those of which the caches may have an outdated revision.
-func (q *Queues) reloadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]compiledTrigger, error) {
+func (q *Queues) reloadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error) {
 	q.cache.forgetTriggers(eventStore, ids)
 	if q.uncommitted != nil {
 		q.uncommitted.forgetTriggers(eventStore, ids)
@@ -142,9 +129,9 @@ func (q *Queues) reloadTriggers(ctx context.Context, eventStore string, ids []st
 }
 
 // loadTriggers reads, compiles and caches the newest revisions of distinct triggers.
-func (q *Queues) loadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]compiledTrigger, error) {
-	all := map[string]compiledTrigger{}
-	read := newestTrigger.Find()
+func (q *Queues) loadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error) {
+	all := map[string]jobqueue.CompiledTrigger{}
+	read := jobqueue.NewestTrigger.Find()
 	read.Limit = 1
 	for _, id := range ids {
 		if countersign.CheckIdentity("trigger", id) == nil {
@@ -163,13 +150,13 @@ func (q *Queues) loadTriggers(ctx context.Context, eventStore string, ids []stri
 		if err != nil {
 			return nil, &store.UnusableError{Reason: "the schema of a trigger can't be read", Err: err}
 		}
-		t := compiledTrigger{revision: row.Revision, schema: schema}
+		t := jobqueue.CompiledTrigger{Revision: row.Revision, Schema: schema}
 		cache := q.cache
 		if q.uncommitted != nil {
-			t.provisionalText = string(row.Schema)
+			t.ProvisionalText = string(row.Schema)
 			cache = q.uncommitted
 		}
-		cache.keepTrigger(triggerKey{eventStore, row.ID}, t)
+		cache.keepTrigger(jobqueue.TriggerKey{EventStore: eventStore, ID: row.ID}, t)
 		all[row.ID] = t
 	}
 	return all, nil

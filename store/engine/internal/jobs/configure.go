@@ -2,7 +2,6 @@ package jobs
 
 import (
 	"context"
-	"math"
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
@@ -10,13 +9,10 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/trigger"
 )
-
-// countAgain is more leases than a trigger can have, so that the next claim counts them. It also shows that no job was claimed
-// since the trigger was configured.
-const countAgain = math.MaxInt32 / 2
 
 // ConfigureTrigger implements [occurrence.Operations].
 func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureTrigger) (occurrence.Settings, error) {
@@ -26,7 +22,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	var settings occurrence.Settings
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
 		queue := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope})
-		revision := newestRevision.Find(schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
+		revision := jobqueue.NewestRevision.Find(schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
 		revision.Limit = 1
 		if err := tx.Read(ctx, &queue.Read, &revision.Read); err != nil {
 			return err
@@ -38,9 +34,9 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 		if err != nil {
 			return err
 		}
-		key, created := q.keyOf(queue, req.Scope, now)
+		key, created := jobqueue.QueueKey(q.partition, queue, req.Scope, now)
 		queueTrigger := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
-		before := lockQueueTrigger.Find(queueTrigger)
+		before := jobqueue.LockQueueTrigger.Find(queueTrigger)
 		if err := tx.Read(ctx, &before.Read); err != nil {
 			return err
 		}
@@ -50,13 +46,13 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			write = schema.QueueTriggerTable.Put
 		}
 		queueTrigger.Settings = configured(queueTrigger.Settings, req, eventrules.Microseconds(now))
-		if req.NoRateLimit && !hasDefinition(queueTrigger) {
-			queueTrigger.Defined = rateLimitRemoved
+		if req.NoRateLimit && !jobqueue.HasDefinition(queueTrigger) {
+			queueTrigger.Defined = jobqueue.RateLimitRemoved
 		}
 		queueTrigger.RateAt = queueTrigger.Bucket().Fit(eventrules.Microseconds(now))
-		queueTrigger.Leases = countAgain
+		queueTrigger.Leases = jobqueue.CountAgain
 		settings = queuerules.WithDefaults(queueTrigger.Settings)
-		tx.Notify(queueNotice(req.Scope.EventStore))
+		tx.Notify(jobqueue.Notice(req.Scope.EventStore))
 		writes := []driver.Write{created.Write, write(queueTrigger).Write}
 		if req.Operator != "" {
 			subject := countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)
@@ -67,6 +63,6 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	if err != nil {
 		return occurrence.Settings{}, err
 	}
-	q.changed(queueNotice(req.Scope.EventStore))
+	q.changed(jobqueue.Notice(req.Scope.EventStore))
 	return settings, nil
 }

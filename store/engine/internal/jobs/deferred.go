@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/store/internal/deferred"
@@ -45,23 +46,23 @@ func (q *Queues) deferRecord(ctx context.Context, tx driver.Tx, r *queueRequest,
 	id := r.stamp(added, known.key.Queue, q.cache.nextNumber(now)-1, now)
 	known.queues.Expect(schema.QueueRow{Key: known.key.Queue})
 	known.queueTriggers.Expect(schema.QueueTriggerRow{Queue: known.key.Queue})
-	known.revisions.Expect(r.triggers[p.Trigger].asRow())
+	known.revisions.Expect(revisionRow(r.triggers[p.Trigger]))
 	known.ids.Expect(id)
 	later.Defer(deferred.Insert{
 		Expected: []*driver.Read{&known.queues.Read, &known.queueTriggers.Read, &known.revisions.Read},
 		Unless:   &known.ids.Read,
 		Rows:     []driver.Write{schema.OccurrenceTable.Insert(schema.NewOccurrenceRow(id.Queue, *added, now)).Write, schema.IDTable.Insert(id).Write},
 	})
-	tx.Notify(queueNotice(r.scope.EventStore))
+	tx.Notify(jobqueue.Notice(r.scope.EventStore))
 	r.results = []occurrence.Recorded{result}
 	r.HasWrites = true
 	return true, nil
 }
 
-// asRow returns the columns by which [compiledTrigger.matches] knows its revision.
-func (t compiledTrigger) asRow() (row schema.TriggerRow) {
-	row.Revision = t.revision
-	row.Schema = []byte(t.provisionalText)
+// revisionRow returns the columns by which [jobqueue.CompiledTrigger.Matches] knows its revision.
+func revisionRow(t jobqueue.CompiledTrigger) (row schema.TriggerRow) {
+	row.Revision = t.Revision
+	row.Schema = []byte(t.ProvisionalText)
 	return row
 }
 

@@ -1,16 +1,11 @@
-// Package jobs owns triggers, queues, jobs and schedules. Package occurrence/rules and rules.go decide their changes.
+// Package jobs owns triggers, queues and jobs: it records jobs, settles them, stores their steps, and carries out what operators do
+// with them. Package occurrence/rules and rules.go decide the changes. [Queues] also has the methods for claims and schedules, and
+// forwards these to the packages claims and schedules. What all three share is in package jobqueue.
 //
-// Recording and settling share transactions. A claim first looks, without a transaction, whether anything is due. Then it locks the
-// triggers, reads the beginning of the due index, and writes the leases. That index orders the jobs of a trigger by phase, so a claim
-// reads no finished ones.
+// Recording and settling share transactions: see batch.go. Neither locks the row of the trigger, as a claim does.
 //
-// Two hints keep that cost flat. The wake index leads to the due triggers of a large scope (search.go), and jobs behind their order
-// key are blocked (order.go). Older releases maintain neither, so a slow sweep finds what they leave behind (sweep.go).
-//
-//   - A job's id is unique in its queue, and its first payload stays. Recording locks nothing.
+//   - A job's id is unique in its queue, and its first payload stays.
+//   - A record locks rows only for its unique key (unique.go) or its order key (order.go).
 //   - Cached triggers and keys of queues decide nothing: the read that looks for a job's id checks them, too.
-//   - Two claims from one trigger never run at the same time. A worker does not wait for that lock, but tries again.
 //   - Only the newest epoch can settle a job.
-//   - The row of a trigger has an upper bound of its leases. A claim counts them only near the limit.
-//   - A tick's time is its id, so several workers can record it. Its schedule moves on afterwards.
 package jobs

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -26,9 +27,9 @@ func DropQueue(ctx context.Context, tx driver.Tx, queueKey int64) (occurrences i
 // queue and its triggers, which stay. A job that was recorded between the two deletions has lost
 // its row, so its id must be deleted, too.
 func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
-	triggers := queueTriggersOf.Find(schema.QueueTriggerRow{Queue: queue})
+	triggers := jobqueue.QueueTriggersOf.Find(schema.QueueTriggerRow{Queue: queue})
 	ids := idsOf.Find(schema.IDRow{Queue: queue})
-	jobs := lastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
+	jobs := jobqueue.LastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
 	if err := tx.Read(ctx, &triggers.Read, &ids.Read, &jobs.Read); err != nil {
 		return err
 	}
@@ -36,7 +37,7 @@ func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
 	orphans := schema.IDTable.Delete()
 	kept := map[uint64]bool{}
 	for trigger := range triggers.Each {
-		blank.Add(schema.QueueTriggerRow{Queue: queue, Trigger: trigger.Trigger, Leases: countAgain})
+		blank.Add(schema.QueueTriggerRow{Queue: queue, Trigger: trigger.Trigger, Leases: jobqueue.CountAgain})
 	}
 	for job := range jobs.Each {
 		kept[job.Number] = true

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -29,8 +30,8 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
-	q.changed(cancelNotice(req.Scope.EventStore))
-	q.changed(queueNotice(req.Scope.EventStore))
+	q.changed(jobqueue.CancelNotice(req.Scope.EventStore))
+	q.changed(jobqueue.Notice(req.Scope.EventStore))
 	result.Settlement = q.settlement
 	return result, nil
 }
@@ -68,14 +69,14 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence)
 		return occurrence.Settled{}, err
 	}
 	id.Sum = [32]byte{} // a short payload could be guessed from its hash
-	tx.Notify(cancelNotice(req.Scope.EventStore))
-	tx.Notify(queueNotice(req.Scope.EventStore))
+	tx.Notify(jobqueue.CancelNotice(req.Scope.EventStore))
+	tx.Notify(jobqueue.Notice(req.Scope.EventStore))
 	act := acts.Record(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
 	err = tx.Write(ctx, schema.OccurrenceTable.Put(row).Write, schema.IDTable.Put(id).Write, receipts, act)
 	if err != nil || !before.EndedAt.IsZero() {
 		return result, err
 	}
-	return result, unblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
+	return result, jobqueue.UnblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
 }
 
 var latestKeys = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Reversed().Show("queue_key number unique_key")
@@ -116,7 +117,7 @@ func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id stri
 	if err := tx.Read(ctx, &queue.Read); err != nil {
 		return schema.IDRow{}, schema.OccurrenceRow{}, err
 	}
-	ids := numberByID.Find()
+	ids := jobqueue.NumberByID.Find()
 	for row := range queue.Each {
 		ids.Add(schema.IDRow{Queue: row.Key, ID: schema.IDOf(id)})
 	}

@@ -7,6 +7,7 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -17,7 +18,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	known, err := q.readQueueTriggers(ctx, req.Scope)
+	known, err := jobqueue.ReadAll(ctx, q.db, req.Scope)
 	if err != nil {
 		return 0, err
 	}
@@ -27,10 +28,10 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 		if err != nil {
 			return err
 		}
-		held := heldPlaces.Find()
+		held := jobqueue.HeldOfTrigger.Find()
 		all := dueIndexWorkers.Find()
 		own := lockNumber.Find()
-		for _, queueTrigger := range known.queueTriggers {
+		for _, queueTrigger := range known.Triggers {
 			all.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: schema.Leased})
 			held.Add(queueTrigger.HeldAt(now))
 		}
@@ -50,9 +51,9 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 			return err
 		}
 		now = eventrules.Microseconds(now)
-		moved := schema.OccurrenceTable.Update(moveOccurrence)
+		moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
 		for row := range own.Each {
-			item, changed := expireLease(row.ToItem(known.scopes[row.Queue]), req.Worker, now)
+			item, changed := expireLease(row.ToItem(known.Scopes[row.Queue]), req.Worker, now)
 			if !changed {
 				continue
 			}
@@ -61,12 +62,12 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 				count++
 			}
 		}
-		tx.Notify(queueNotice(req.Scope.EventStore))
+		tx.Notify(jobqueue.Notice(req.Scope.EventStore))
 		return tx.Write(ctx, moved.Write)
 	})
 	if err != nil {
 		return 0, err
 	}
-	q.changed(queueNotice(req.Scope.EventStore))
+	q.changed(jobqueue.Notice(req.Scope.EventStore))
 	return count, nil
 }

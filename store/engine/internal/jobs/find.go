@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -30,7 +31,7 @@ func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurre
 	}
 	found := []occurrence.ReadOccurrence{}
 	if req.ID != "" {
-		known := numberByID.Find()
+		known := jobqueue.NumberByID.Find()
 		for key := range scopes {
 			known.Add(schema.IDRow{Queue: key, ID: schema.IDOf(req.ID)})
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -41,7 +42,7 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 			return occurrence.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 		}
 	}
-	known, err := q.readQueueTriggers(ctx, req.Scope)
+	known, err := jobqueue.ReadAll(ctx, q.db, req.Scope)
 	if err != nil {
 		return occurrence.Page{}, err
 	}
@@ -50,7 +51,7 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 	if req.State == "" {
 		return q.listAll(ctx, req, known, after.Number, limit)
 	}
-	triggers := slices.DeleteFunc(slices.Clone(known.queueTriggers), func(t schema.QueueTriggerRow) bool {
+	triggers := slices.DeleteFunc(slices.Clone(known.Triggers), func(t schema.QueueTriggerRow) bool {
 		return req.Trigger != "" && req.Trigger != t.Trigger
 	})
 	for n := first; n < len(phases); n++ {
@@ -123,9 +124,9 @@ func rowSizes(reads ...*table.Read[schema.OccurrenceRow]) map[uint64]int {
 }
 
 // listAll returns a page of a queue in the order of the numbers.
-func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, known queueView, after uint64, limit int) (occurrence.Page, error) {
+func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, known jobqueue.View, after uint64, limit int) (occurrence.Page, error) {
 	page := occurrence.Page{Occurrences: []occurrence.Occurrence{}}
-	for key := range known.scopes {
+	for key := range known.Scopes {
 		for more := true; more; {
 			read := occurrencesAfter.Find(schema.OccurrenceRow{Queue: key, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Number: after}}})
 			read.Limit = limit

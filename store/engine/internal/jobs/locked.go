@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -98,8 +99,8 @@ func (j Locked) Address() string { return fmt.Sprintf("%d/%d", j.queue, j.item.N
 
 // ReadRefs returns where the jobs with these addresses are. It leaves out those whose queue is gone.
 func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[string]Ref, error) {
-	places := map[string]occurrenceKey{}
-	queues := queueByKey.Find()
+	places := map[string]jobqueue.JobKey{}
+	queues := jobqueue.QueueByKey.Find()
 	scopes := map[int64]countersign.Scope{}
 	for _, address := range addresses {
 		var queue int64
@@ -107,7 +108,7 @@ func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[st
 		if _, err := fmt.Sscanf(address, "%d/%d", &queue, &number); err != nil {
 			continue
 		}
-		places[address] = occurrenceKey{queue, number}
+		places[address] = jobqueue.JobKey{Queue: queue, Number: number}
 		if _, asked := scopes[queue]; !asked {
 			scopes[queue] = countersign.Scope{}
 			queues.Add(schema.QueueRow{Key: queue})
@@ -121,8 +122,8 @@ func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[st
 	}
 	refs := map[string]Ref{}
 	for address, place := range places {
-		if scope := scopes[place.queue]; scope != (countersign.Scope{}) {
-			refs[address] = Ref{scope, place.number}
+		if scope := scopes[place.Queue]; scope != (countersign.Scope{}) {
+			refs[address] = Ref{scope, place.Number}
 		}
 	}
 	return refs, nil
@@ -168,4 +169,4 @@ func (m *Moves) Write(ctx context.Context, tx driver.Tx, h *txn.Handle) error {
 }
 
 // MovedNotice returns what wakes the workers of this process after [Moves] were committed.
-func MovedNotice(scope countersign.Scope) string { return queueNotice(scope.EventStore) }
+func MovedNotice(scope countersign.Scope) string { return jobqueue.Notice(scope.EventStore) }

@@ -8,6 +8,7 @@ import (
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 )
 
 // ObserveOccurrences implements [occurrence.Operations].
@@ -18,7 +19,7 @@ func (q *Queues) ObserveOccurrences(ctx context.Context, req occurrence.ObserveO
 			return
 		}
 		for {
-			woken, leave := q.shared.Signals.Listen(queueNotice(req.Scope.EventStore))
+			woken, leave := q.shared.Signals.Listen(jobqueue.Notice(req.Scope.EventStore))
 			s, next, err := q.snapshot(ctx, req)
 			if err != nil {
 				s = occurrence.Snapshot{}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -19,7 +20,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	known, err := q.readQueueTriggers(ctx, req.Scope)
+	known, err := jobqueue.ReadAll(ctx, q.db, req.Scope)
 	if err != nil {
 		return 0, err
 	}
@@ -31,9 +32,9 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		if err != nil {
 			return err
 		}
-		old := dueIndex.Find()
+		old := jobqueue.DueIndex.Find()
 		old.Limit = limit
-		for _, queueTrigger := range known.queueTriggers {
+		for _, queueTrigger := range known.Triggers {
 			old.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: phasesOf[req.State][0]})
 		}
 		if err := tx.Read(ctx, &old.Read); err != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -23,7 +24,7 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 		return occurrence.Occurrence{}, err
 	}
 	for row := range queue.Each {
-		number := numberByID.Find(schema.IDRow{Queue: row.Key, ID: schema.IDOf(req.ID)})
+		number := jobqueue.NumberByID.Find(schema.IDRow{Queue: row.Key, ID: schema.IDOf(req.ID)})
 		if err := q.db.Read(ctx, &number.Read); err != nil {
 			return occurrence.Occurrence{}, err
 		}

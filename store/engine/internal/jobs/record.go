@@ -14,12 +14,10 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
-
-// errTriggerChanged says that a record was checked with an older revision of its trigger.
-var errTriggerChanged = errors.New("engine: a trigger has changed")
 
 // RecordOccurrences implements [occurrence.Queue].
 func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) (all []occurrence.Recorded, err error) {
@@ -50,7 +48,7 @@ func (q *Queues) triggersOf(req occurrence.RecordOccurrences) (ids []string) {
 		if slices.Contains(ids, record.Trigger) {
 			continue
 		}
-		_, cached := q.cachedTrigger(triggerKey{req.Scope.EventStore, record.Trigger})
+		_, cached := q.cachedTrigger(jobqueue.TriggerKey{EventStore: req.Scope.EventStore, ID: record.Trigger})
 		if cached || record.Check() == nil {
 			ids = append(ids, record.Trigger)
 		}
@@ -73,7 +71,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		var places []int           // of what is sent to the database
 		for i, record := range req.Records {
 			t := triggers[record.Trigger]
-			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.schema), t.revision, false)
+			p := queuerules.Prepare(req.Scope, record, batch.Bind(t.Schema), t.Revision, false)
 			if p.Malformed() {
 				results[i].Err = p.Err
 				continue
@@ -96,7 +94,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 				}
 			}
 			return results, nil
-		case !errors.Is(err, errTriggerChanged): // don't read r here: a group may still write it
+		case !errors.Is(err, jobqueue.ErrTriggerChanged): // don't read r here: a group may still write it
 			return nil, err
 		case n == txn.DefinitionAttempts:
 			return nil, &store.UnavailableError{Reason: "the triggers keep changing", Err: err}
@@ -108,8 +106,8 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 func (b *queueBatch) record(r *queueRequest, now time.Time) {
 	queue := b.queues[r.scope]
 	for _, p := range r.records {
-		if !r.triggers[p.Trigger].matches(b.revisions[triggerKey{r.scope.EventStore, p.Trigger}]) {
-			r.Err = errTriggerChanged
+		if !r.triggers[p.Trigger].Matches(b.revisions[jobqueue.TriggerKey{EventStore: r.scope.EventStore, ID: p.Trigger}]) {
+			r.Err = jobqueue.ErrTriggerChanged
 			return
 		}
 	}
@@ -147,8 +145,7 @@ func recordedItem(row schema.IDRow) *queuerules.Item {
 
 // stamp gives a new job its origin, and a number after last. It returns the row of its id.
 func (r *queueRequest) stamp(added *queuerules.Item, queue int64, last uint64, now time.Time) schema.IDRow {
-	added.Number = max(last+1, schema.NumberAt(now))
 	added.Cause = r.cause
 	added.Trace = r.trace
-	return schema.IDRow{Queue: queue, ID: schema.IDOf(added.ID), Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
+	return jobqueue.AssignNumber(added, queue, last, now)
 }

@@ -54,21 +54,6 @@ func configured(settings occurrence.Settings, req occurrence.ConfigureTrigger, n
 	return settings
 }
 
-// redefined returns the settings of a trigger after its definition has changed. Only what has changed in the code is applied.
-func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
-	if after.AttemptLimit != before.AttemptLimit {
-		settings.AttemptLimit = after.AttemptLimit
-	}
-	if after.LiveLeases != before.LiveLeases {
-		settings.LiveLeases = after.LiveLeases
-	}
-	if after.RateLimit != before.RateLimit {
-		settings.RateLimit = after.RateLimit
-	}
-	settings.LiveLeases = cmp.Or(settings.LiveLeases, occurrence.DefaultConcurrency)
-	return settings
-}
-
 // configureAction names a request in the audit log.
 func configureAction(req occurrence.ConfigureTrigger) string {
 	switch {

@@ -3,47 +3,21 @@ package jobs
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schedules"
 )
 
-var (
-	schedulesOf  = schema.ScheduleTable.Query("queue_key", "")
-	lockSchedule = schema.ScheduleTable.Query("queue_key schedule_id", "").Locked()
-)
-
-// scheduleNotice wakes the workers of an event store, so that they look at their schedules.
-func scheduleNotice(eventStore string) string { return "schedules\x1f" + eventStore }
-
-func scheduleSubject(scope countersign.Scope, id string) string {
-	return string(countersign.NewSubject(countersign.ScheduleSubject, scope.EventStore, scope.Namespace, id))
-}
-
-// A scheduleKey is the primary key of a schedule.
-type scheduleKey struct {
-	queue int64
-	id    string
-}
-
-func keyOfSchedule(row schema.ScheduleRow) scheduleKey { return scheduleKey{row.Queue, row.ID} }
-
-// scheduleAt returns the look-up for a schedule.
-func scheduleAt(queue int64, id string) schema.ScheduleRow {
-	return schema.ScheduleRow{Queue: queue, ScheduleStatus: occurrence.ScheduleStatus{Schedule: occurrence.Schedule{ID: id}}}
-}
-
-// tickAlike reports whether two schedules have the same times, however they spell them.
-func tickAlike(a, b occurrence.Schedule) bool {
-	if a.Cron == b.Cron && a.TimeZone == b.TimeZone {
-		return true
+// SetSchedule implements [occurrence.Schedules].
+func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) error {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return err
 	}
-	first, errFirst := cron.Parse(a.Cron, a.TimeZone)
-	second, errSecond := cron.Parse(b.Cron, b.TimeZone)
-	return errFirst == nil && errSecond == nil && first.Equal(second)
+	return q.scheduler.Set(ctx, req)
 }
 
 // RemoveSchedule implements [occurrence.Schedules].
@@ -51,26 +25,7 @@ func (q *Queues) RemoveSchedule(ctx context.Context, req occurrence.RemoveSchedu
 	if err := q.check(ctx, req.Check()); err != nil {
 		return err
 	}
-	return q.change(ctx, "remove schedule", func(ctx context.Context, tx driver.Tx) error {
-		queue := schema.QueueByScope.Find(schema.QueueRow{Scope: cmp.Or(req.Scope, countersign.DefaultScope())})
-		if err := tx.Read(ctx, &queue.Read); err != nil {
-			return err
-		}
-		stored := lockProgress.Find()
-		for row := range queue.Each {
-			stored.Add(scheduleAt(row.Key, req.ID))
-		}
-		if err := tx.Read(ctx, &stored.Read); err != nil {
-			return err
-		}
-		gone := schema.ScheduleTable.Delete()
-		for row := range stored.Each {
-			if req.Trigger == "" || req.Trigger == row.Trigger {
-				gone.Add(row)
-			}
-		}
-		return tx.Write(ctx, gone.Write)
-	})
+	return q.scheduler.Remove(ctx, req)
 }
 
 // ListSchedules implements [occurrence.Schedules].
@@ -83,20 +38,40 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 	if ok || err != nil {
 		return surveyed, err
 	}
-	queue := findQueues(scope)
-	if err := q.db.Read(ctx, &queue.Read); err != nil {
-		return nil, err
+	return q.scheduler.List(ctx, scope)
+}
+
+// TickSchedules implements [occurrence.Schedules].
+func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
+	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
+		return 0, err
 	}
-	schedules := schedulesOf.Find()
-	for row := range queue.Each {
-		schedules.Add(schema.ScheduleRow{Queue: row.Key})
+	return q.scheduler.Tick(ctx, scope)
+}
+
+// tickRecorder implements [schedules.Recorder]. As methods of [Queues], these would be public.
+type tickRecorder struct{ *Queues }
+
+// CachedTriggers implements [schedules.Recorder].
+func (t tickRecorder) CachedTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error) {
+	return t.compiled(ctx, eventStore, ids)
+}
+
+// ReloadTriggers implements [schedules.Recorder].
+func (t tickRecorder) ReloadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error) {
+	return t.reloadTriggers(ctx, eventStore, ids)
+}
+
+// Record implements [schedules.Recorder].
+func (t tickRecorder) Record(ctx context.Context, tx driver.Tx, recordings []*schedules.Recording) error {
+	requests := make([]*queueRequest, len(recordings))
+	for i, r := range recordings {
+		requests[i] = &queueRequest{op: "record", scope: r.Scope, cause: r.Cause, trace: r.Trace, records: r.Records, triggers: r.Triggers, isJoined: r.IsJoined}
 	}
-	if err := q.db.Read(ctx, &schedules.Read); err != nil {
-		return nil, err
+	err := executeQueues(t.rows, t.partition)(ctx, tx, requests)
+	for i, r := range requests {
+		recordings[i].Results = r.results
+		recordings[i].Outcome = r.Outcome
 	}
-	all := []occurrence.ScheduleStatus{}
-	for row := range schedules.Each {
-		all = append(all, row.Status())
-	}
-	return all, nil
+	return err
 }

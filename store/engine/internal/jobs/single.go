@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -19,11 +20,11 @@ import (
 
 var (
 	queueExists        = schema.QueueTable.Query("queue_key", "").Show("queue_key")
-	queueTriggerExists = queueTriggerByID.Show("queue_key")
-	lastNumber         = lastOccurrence.Show("number")
-	contentByID        = numberByID.Show("payload_sum kind")
-	onlyNewestRevision = newestTrigger.Show("revision")
-	onlyNewestSchema   = newestTrigger.Show("revision schema")
+	queueTriggerExists = jobqueue.QueueTriggerByID.Show("queue_key")
+	lastNumber         = jobqueue.LastOccurrence.Show("number")
+	contentByID        = jobqueue.NumberByID.Show("payload_sum kind")
+	onlyNewestRevision = jobqueue.NewestTrigger.Show("revision")
+	onlyNewestSchema   = jobqueue.NewestTrigger.Show("revision schema")
 )
 
 // errNeedsBatch says that a record must create its queue, or its trigger in the queue.
@@ -46,7 +47,7 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 	case errors.Is(r.Err, errNeedsBatch):
 		return q.execute(ctx, r)
 	case r.HasWrites:
-		q.changed(queueNotice(r.scope.EventStore))
+		q.changed(jobqueue.Notice(r.scope.EventStore))
 	}
 	return r.Err
 }
@@ -63,7 +64,7 @@ type singleReads struct {
 func findSingle(queue int64, r *queueRequest) singleReads {
 	p := r.records[0]
 	revisionQuery := onlyNewestRevision
-	if r.triggers[p.Trigger].isProvisional() {
+	if r.triggers[p.Trigger].IsProvisional() {
 		revisionQuery = onlyNewestSchema
 	}
 	revisions := revisionQuery.Find(schema.TriggerRow{EventStore: r.scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: p.Trigger}}})
@@ -99,8 +100,8 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 	for row := range reads.revisions.Each {
 		stored = row.Definition
 	}
-	if !checkedWith.matches(stored) {
-		r.Err = errTriggerChanged
+	if !checkedWith.Matches(stored) {
+		r.Err = jobqueue.ErrTriggerChanged
 		return nil
 	}
 	isRegistered := stored.Revision != 0
@@ -129,6 +130,6 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 	idRow := r.stamp(added, queue, previous, now)
 	q.cache.noteNumber(added.Number)
 	r.HasWrites = true
-	tx.Notify(queueNotice(r.scope.EventStore))
+	tx.Notify(jobqueue.Notice(r.scope.EventStore))
 	return tx.Write(ctx, schema.OccurrenceTable.Insert(schema.NewOccurrenceRow(queue, *added, now)).Write, schema.IDTable.Insert(idRow).Write)
 }

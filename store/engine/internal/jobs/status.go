@@ -11,6 +11,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -57,11 +58,11 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 			return report(ctx, scope, found, states), nil
 		}
 	}
-	known, err := q.readQueueTriggers(ctx, scope)
+	known, err := jobqueue.ReadAll(ctx, q.db, scope)
 	if err != nil {
 		return nil, err
 	}
-	byQueue, err := readTallies(ctx, q.db, known.queueTriggers, states)
+	byQueue, err := readTallies(ctx, q.db, known.Triggers, states)
 	if err != nil {
 		return nil, err
 	}
@@ -280,7 +281,7 @@ func findUsedTriggers(ctx context.Context, db driver.Reader, tallies []*tally) e
 	first := jobsOfTrigger.Find()
 	first.Limit = 1
 	for _, t := range tallies {
-		t.hasJobs = t.hasJobs || t.Leases != countAgain
+		t.hasJobs = t.hasJobs || t.Leases != jobqueue.CountAgain
 		if !t.hasJobs && !t.hasSettings() {
 			first.Add(t.In(0))
 		}

@@ -7,12 +7,13 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
 var (
 	dueTimesAfter = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at order_key idempotency_id due_at")
-	headsOfOrder  = firstOfOrder.Show("queue_key number trigger_id phase at order_key not_before due_at")
+	headsOfOrder  = jobqueue.FirstOfOrder.Show("queue_key number trigger_id phase at order_key not_before due_at")
 )
 
 const (
@@ -179,8 +180,8 @@ func applyOrder(ctx context.Context, db driver.Reader, keys map[*sample][]string
 	samples := map[schema.QueueTriggerKey]*sample{}
 	for s, some := range keys {
 		samples[s.tally.Key()] = s
-		addOrderKeys(heads, s.tally.QueueTriggerRow, some)
-		addOrderKeys(compensations, giveUpTriggerOf(s.tally.QueueTriggerRow), some)
+		jobqueue.AddOrderKeys(heads, s.tally.QueueTriggerRow, some)
+		jobqueue.AddOrderKeys(compensations, jobqueue.GiveUpTriggerOf(s.tally.QueueTriggerRow), some)
 	}
 	if err := db.Read(ctx, &heads.Read, &compensations.Read); err != nil {
 		return err
@@ -190,7 +191,7 @@ func applyOrder(ctx context.Context, db driver.Reader, keys map[*sample][]string
 	}
 	for head := range compensations.Each {
 		head.Number = 0 // it comes before all jobs of its key
-		samples[compensatedKey(head.QueueTrigger())].waitBehind(head, now)
+		samples[jobqueue.CompensatedKey(head.QueueTrigger())].waitBehind(head, now)
 	}
 	return nil
 }

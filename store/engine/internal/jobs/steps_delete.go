@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -119,7 +120,7 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 		keys[row.Scope] = row.Key
 		scopes[row.Key] = row.Scope
 	}
-	ids := numberByID.Find()
+	ids := jobqueue.NumberByID.Find()
 	isKept := map[string]bool{}
 	for _, r := range steps {
 		if _, asked := isKept[r.Key.Occurrence]; !asked {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -105,7 +106,7 @@ func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
 func (s *survey) takeSchedules(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []occurrence.ScheduleStatus, ok bool, err error) {
 	err = s.with(scope, func(g *queueGroup) error {
 		if g.schedules == nil {
-			read := schedulesOf.Find()
+			read := jobqueue.SchedulesOf.Find()
 			for _, queue := range g.queues {
 				read.Add(schema.ScheduleRow{Queue: queue.Key})
 			}
@@ -127,7 +128,7 @@ func (s *survey) takeSchedules(ctx context.Context, db driver.Reader, scope coun
 
 // readTriggersOf returns the triggers of some queues.
 func readTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
-	read := queueTriggersOf.Find()
+	read := jobqueue.QueueTriggersOf.Find()
 	for _, queue := range queues {
 		read.Add(schema.QueueTriggerRow{Queue: queue.Key})
 	}

@@ -10,17 +10,15 @@ import (
 	"github.com/countersign/countersign/internal/registration"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/trigger"
 	triggerrules "github.com/countersign/countersign/trigger/rules"
 )
 
 var (
-	triggersIn     = schema.TriggerTable.Query("event_store", "")
-	triggerByID    = schema.TriggerTable.Query("event_store trigger_id", "")
-	newestTrigger  = triggerByID.Reversed()
-	newestRevision = newestTrigger.Show("event_store trigger_id revision")
-	newestSchema   = newestTrigger.Show("event_store trigger_id revision schema")
+	triggersIn   = schema.TriggerTable.Query("event_store", "")
+	newestSchema = jobqueue.NewestTrigger.Show("event_store trigger_id revision schema")
 )
 
 // RegisterTriggers implements [trigger.Store].
@@ -44,7 +42,7 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 	var r trigger.Registered
 	err = q.change(ctx, "register triggers", func(ctx context.Context, tx driver.Tx) error {
 		r = trigger.Registered{Settlement: q.settlement}
-		read := newestTrigger.Find()
+		read := jobqueue.NewestTrigger.Find()
 		read.Limit = 1
 		for _, t := range req.Triggers {
 			read.Add(schema.TriggerRow{EventStore: req.EventStore, Definition: trigger.Definition{Trigger: t}})
@@ -94,7 +92,7 @@ func (q *Queues) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]
 	}
 	all := triggersIn.Find(schema.TriggerRow{EventStore: req.EventStore})
 	if req.ID != "" {
-		all = triggerByID.Find(schema.TriggerRow{EventStore: req.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.ID}}})
+		all = jobqueue.TriggerByID.Find(schema.TriggerRow{EventStore: req.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.ID}}})
 	}
 	if err := q.db.Read(ctx, &all.Read); err != nil {
 		return nil, err

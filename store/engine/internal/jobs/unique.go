@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -57,17 +58,17 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 	}
 	// A handler can lock its job for long, so those that have begun are left alone.
 	phases := phaseAt.Find()
-	byNumber := map[occurrenceKey]*openKey{}
+	byNumber := map[jobqueue.JobKey]*openKey{}
 	for row := range keys.Each {
 		key := b.queues[scopes[row.Queue]].uniqueKeys[uniqueKey{row.Trigger, row.Key}]
 		key.exists = true
-		byNumber[occurrenceKey{row.Queue, row.Number}] = key
+		byNumber[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] = key
 		phases.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
 	}
 	if err := tx.Read(ctx, &phases.Read); err != nil {
 		return err
 	}
-	holders := lockOccurrence.Find()
+	holders := jobqueue.LockOccurrence.Find()
 	for row := range phases.Each {
 		if row.Epoch == 0 && row.Phase < schema.Leased {
 			holders.Add(row)
@@ -83,7 +84,7 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 		if items[id] == nil { // else another request settles it
 			items[id] = &openItem{Item: item, exists: true}
 		}
-		byNumber[occurrenceKey{row.Queue, row.Number}].holder = items[id]
+		byNumber[jobqueue.KeyOf(row)].holder = items[id]
 	}
 	return nil
 }
@@ -140,10 +141,10 @@ func (b *queueBatch) uniqueKeyWrites() []driver.Write {
 // freeUniqueKeys deletes the keys that still lead to these jobs, which are being pruned or erased.
 func freeUniqueKeys(ctx context.Context, tx driver.Tx, jobs []schema.OccurrenceRow) error {
 	var wanted []schema.UniqueKeyRow
-	isGoing := map[occurrenceKey]bool{}
+	isGoing := map[jobqueue.JobKey]bool{}
 	for _, row := range jobs {
 		if row.UniqueKey != "" {
-			isGoing[occurrenceKey{row.Queue, row.Number}] = true
+			isGoing[jobqueue.KeyOf(row)] = true
 			wanted = append(wanted, schema.UniqueKeyRow{Queue: row.Queue, Trigger: row.Trigger, Key: row.UniqueKey})
 		}
 	}
@@ -157,7 +158,7 @@ func freeUniqueKeys(ctx context.Context, tx driver.Tx, jobs []schema.OccurrenceR
 	}
 	freed := schema.UniqueKeyTable.Delete()
 	for row := range keys.Each {
-		if isGoing[occurrenceKey{row.Queue, row.Number}] {
+		if isGoing[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] {
 			freed.Add(row)
 		}
 	}

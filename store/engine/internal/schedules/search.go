@@ -1,4 +1,4 @@
-package jobs
+package schedules
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -33,26 +34,37 @@ type scheduleSweep struct {
 	isNeeded atomic.Bool // the scope has too many schedules for a look at each
 
 	mu             sync.Mutex // is held during a step; nobody waits for it
-	pace           pace
+	pace           jobqueue.Pace
 	last           schema.ScheduleRow // the next step goes on behind its key; zero between rounds
 	isPastFirstRun bool
 }
 
-// TickSchedules implements [occurrence.Schedules].
-func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
-	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
-		return 0, err
-	}
+// A scopeState is what a process remembers between its ticks of one scope. Losing it costs time, and no tick.
+type scopeState struct {
+	scope     countersign.Scope
+	view      *jobqueue.ViewCache
+	schedules scheduleSweep
+}
+
+// A Cache has the state of each scope, for all handles of a process on one database. The zero value is empty.
+type Cache struct{ scopes jobqueue.PerScope[scopeState] }
+
+func (sc *Scheduler) stateOf(scope countersign.Scope) *scopeState {
+	return sc.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, view: sc.views.Of(scope)} })
+}
+
+// Tick is [occurrence.Schedules.TickSchedules] for a checked request.
+func (sc *Scheduler) Tick(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
 	if watcher := port.MarksOf(ctx).ScheduleWatcher; watcher != nil {
-		watcher.Listen(q.shared.Signals.Listen(scheduleNotice(scope.EventStore)))
+		watcher.Listen(sc.handle.Shared.Signals.Listen(scheduleNotice(scope.EventStore)))
 	}
-	state := q.cache.scopes.of(scope)
+	state := sc.stateOf(scope)
 	var schedules *table.Read[schema.ScheduleRow]
-	view, err := q.readSmallScope(ctx, state, func(known queueView) []*driver.Read {
-		schedules = schedulesOf.Find()
-		schedules.Limit = smallScope + 1
+	view, err := state.view.ReadSmall(ctx, sc.handle.DB, func(known jobqueue.View) []*driver.Read {
+		schedules = jobqueue.SchedulesOf.Find()
+		schedules.Limit = jobqueue.SmallScope + 1
 		if !state.schedules.isNeeded.Load() {
-			for key := range known.scopes {
+			for key := range known.Scopes {
 				schedules.Add(schema.ScheduleRow{Queue: key})
 			}
 		}
@@ -61,32 +73,32 @@ func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (ti
 	if err != nil {
 		return 0, err
 	}
-	now, err := q.db.Now(ctx)
+	now, err := sc.handle.DB.Now(ctx)
 	if err != nil {
 		return 0, err
 	}
-	if view.isLarge() || schedules.Found.Len() > smallScope {
+	if view.IsLarge() || schedules.Found.Len() > jobqueue.SmallScope {
 		state.schedules.isNeeded.Store(true)
 	}
 	if !state.schedules.isNeeded.Load() {
-		return q.tick(ctx, view.scopes, schedules.Rows(), now)
+		return sc.tick(ctx, view.Scopes, schedules.Rows(), now)
 	}
-	nextTick, err := q.tickIndexed(ctx, scope, view.onlyQueue(scope), now)
+	nextTick, err := sc.tickIndexed(ctx, scope, view.OnlyQueue(scope), now)
 	if err != nil {
 		return 0, err
 	}
-	nextStep, err := q.sweepSchedules(ctx, state, view.onlyQueue(scope), now)
+	nextStep, err := sc.sweepSchedules(ctx, state, view.OnlyQueue(scope), now)
 	return min(nextTick, nextStep), err
 }
 
 // tickIndexed takes the due schedules from the wake index. queue is the only one to look at, or 0.
-func (q *Queues) tickIndexed(ctx context.Context, scope countersign.Scope, queue int64, now time.Time) (time.Duration, error) {
+func (sc *Scheduler) tickIndexed(ctx context.Context, scope countersign.Scope, queue int64, now time.Time) (time.Duration, error) {
 	next := time.Hour
 	last := schema.ScheduleRow{Wake: schema.TimedWake(scope.EventStore, 0)}
 	for limit := 1; ; limit = min(32*limit, table.PageRows) {
 		read := schedulesByWake.Find(last)
 		read.Limit = limit
-		if err := q.db.Read(ctx, &read.Read); err != nil {
+		if err := sc.handle.DB.Read(ctx, &read.Read); err != nil {
 			return 0, err
 		}
 		due := read.Rows()
@@ -99,7 +111,7 @@ func (q *Queues) tickIndexed(ctx context.Context, scope countersign.Scope, queue
 		if !isLast {
 			last = due[len(due)-1]
 		}
-		nextOfPage, err := q.tickPage(ctx, scope, inQueue(due, queue), now)
+		nextOfPage, err := sc.tickPage(ctx, scope, inQueue(due, queue), now)
 		if err != nil {
 			return 0, err
 		}
@@ -115,27 +127,27 @@ func inQueue(rows []schema.ScheduleRow, queue int64) []schema.ScheduleRow {
 	return slices.DeleteFunc(rows, func(row schema.ScheduleRow) bool { return queue != 0 && row.Queue != queue })
 }
 
-func (q *Queues) tickPage(ctx context.Context, scope countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
+func (sc *Scheduler) tickPage(ctx context.Context, scope countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
 	var queues []int64
 	for _, row := range rows {
 		queues = append(queues, row.Queue)
 	}
-	scopes, err := q.scopesOf(ctx, scope, queues)
+	scopes, err := jobqueue.ScopesOf(ctx, sc.handle.DB, scope, queues)
 	if err != nil {
 		return 0, err
 	}
-	return q.tick(ctx, scopes, rows, now)
+	return sc.tick(ctx, scopes, rows, now)
 }
 
 // sweepSchedules carries out a step if one is due, and returns how long it takes until the next step or tick.
-func (q *Queues) sweepSchedules(ctx context.Context, state *scopeState, queue int64, now time.Time) (time.Duration, error) {
+func (sc *Scheduler) sweepSchedules(ctx context.Context, state *scopeState, queue int64, now time.Time) (time.Duration, error) {
 	s := &state.schedules
 	if !s.mu.TryLock() {
 		return scheduleRounds, nil
 	}
 	defer s.mu.Unlock()
-	if s.isPastFirstRun && !s.pace.hasWaited(s.pace.pause, now) {
-		return s.pace.pause, nil
+	if s.isPastFirstRun && !s.pace.HasWaited(s.pace.Pause, now) {
+		return s.pace.Pause, nil
 	}
 	next := time.Hour
 	for {
@@ -144,26 +156,26 @@ func (q *Queues) sweepSchedules(ctx context.Context, state *scopeState, queue in
 		from.Queue = max(from.Queue, queue)
 		read := schedulesAfter.Find(from)
 		read.Limit = sweptSchedules
-		if err := q.db.Read(ctx, &read.Read); err != nil {
+		if err := sc.handle.DB.Read(ctx, &read.Read); err != nil {
 			return 0, err
 		}
 		rows := inQueue(read.Rows(), queue)
-		nextTick, err := q.tickPage(ctx, state.scope, rows, now)
+		nextTick, err := sc.tickPage(ctx, state.scope, rows, now)
 		if err != nil {
 			return 0, err
 		}
 		next = min(next, nextTick)
-		s.pace = paceAfter(began, now)
+		s.pace = jobqueue.PaceAfter(began, now)
 		if len(rows) < read.Found.Len() || len(rows) < sweptSchedules && !read.Cut() {
 			s.last = schema.ScheduleRow{}
-			s.pace.pause = max(s.pace.pause, scheduleRounds)
+			s.pace.Pause = max(s.pace.Pause, scheduleRounds)
 			s.isPastFirstRun = true
 		} else {
 			s.last = rows[len(rows)-1]
 			s.last.Payload = nil
 		}
 		if s.isPastFirstRun {
-			return min(next, s.pace.pause), nil
+			return min(next, s.pace.Pause), nil
 		}
 	}
 }

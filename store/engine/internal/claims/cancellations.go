@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -8,14 +8,9 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
-
-// A job that is cancelled while it runs holds its order key and its place among the leases. Until
-// its worker gives them back, its column at is the end of the lease, and so later than ended_at.
-// The due index finds such rows without reading other cancelled ones, and older releases see an
-// ordinary cancelled job.
-var heldPlaces = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at").Show("queue_key number trigger_id phase at order_key worker ended_at acts")
 
 // heldJobs finds these jobs in all queues of an event store.
 var heldJobs = schema.OccurrenceTable.Query("event_store", "wake_at").Show("queue_key number trigger_id phase at worker ended_at")
@@ -35,34 +30,31 @@ func (l *claimTrigger) addHeld(row schema.OccurrenceRow, counted bool) {
 	}
 }
 
-// cancelNotice wakes the workers of an event store when a running job was cancelled.
-func cancelNotice(eventStore string) string { return "cancel\x1f" + eventStore }
-
 // cancellations implements [jobhost.Cancellations] for the worker of a claim.
 type cancellations struct {
-	queues *Queues
-	claim  occurrence.ClaimOccurrences
+	claimer *Claimer
+	claim   occurrence.ClaimOccurrences
 }
 
 // Listen implements [jobhost.Cancellations].
 func (c cancellations) Listen() (woken <-chan struct{}, leave func()) {
-	return c.queues.shared.Signals.Listen(cancelNotice(c.claim.Scope.EventStore))
+	return c.claimer.handle.Shared.Signals.Listen(jobqueue.CancelNotice(c.claim.Scope.EventStore))
 }
 
 // Find implements [jobhost.Cancellations].
 func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, error) {
-	q := c.queues
+	cl := c.claimer
 	ctx = runner.Urgent(ctx) // the handlers to be stopped may use all connections
-	pause, err := q.db.Watch(ctx, q.shared.Heard)
+	pause, err := cl.handle.DB.Watch(ctx, cl.handle.Shared.Heard)
 	if err != nil {
 		return nil, 0, err
 	}
-	now, err := q.db.Now(ctx)
+	now, err := cl.handle.DB.Now(ctx)
 	if err != nil {
 		return nil, 0, err
 	}
 	held := heldJobs.Find(schema.OccurrenceRow{Wake: schema.HeldWake(c.claim.Scope.EventStore, now.UnixMicro())})
-	if err := q.db.Read(ctx, &held.Read); err != nil {
+	if err := cl.handle.DB.Read(ctx, &held.Read); err != nil {
 		return nil, 0, err
 	}
 	own := slices.DeleteFunc(held.Rows(), func(row schema.OccurrenceRow) bool {
@@ -72,7 +64,7 @@ func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, 
 	for _, row := range own {
 		queues = append(queues, row.Queue)
 	}
-	scopes, err := q.scopesOf(ctx, c.claim.Scope, queues)
+	scopes, err := jobqueue.ScopesOf(ctx, cl.handle.DB, c.claim.Scope, queues)
 	if err != nil {
 		return nil, 0, err
 	}

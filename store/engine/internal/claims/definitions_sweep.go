@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -34,9 +35,9 @@ type definitionRound struct {
 }
 
 // sweepDefinitions carries out a step if there is one. It reports whether there are more.
-func (q *Queues) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences) (hasMore bool, err error) {
-	s := &q.definitions
-	if len(req.Definitions) == 0 || q.uncommitted != nil || !s.mu.TryLock() {
+func (cl *Claimer) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences) (hasMore bool, err error) {
+	s := &cl.definitions
+	if len(req.Definitions) == 0 || cl.handle.Joined || !s.mu.TryLock() {
 		return false, nil
 	}
 	defer s.mu.Unlock()
@@ -44,17 +45,17 @@ func (q *Queues) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccur
 	round := definitionRound{req.Scope, string(definitions)}
 	left, hasBegun := s.left[round]
 	if !hasBegun {
-		queues := findQueues(req.Scope)
-		if err := q.db.Read(ctx, &queues.Read); err != nil {
+		queues := jobqueue.FindQueues(req.Scope)
+		if err := cl.handle.DB.Read(ctx, &queues.Read); err != nil {
 			return false, err
 		}
-		left = slices.Sorted(maps.Keys(scopesByKey(queues)))
-		if len(s.left) >= maxScopes {
+		left = slices.Sorted(maps.Keys(jobqueue.ScopesByKey(queues)))
+		if len(s.left) >= jobqueue.MaxScopes {
 			clear(s.left)
 		}
 	}
 	n := min(len(left), definedQueues)
-	if err := q.redefineQueues(ctx, req, left[:n]); err != nil {
+	if err := cl.redefineQueues(ctx, req, left[:n]); err != nil {
 		return false, err
 	}
 	left = left[n:]
@@ -66,20 +67,22 @@ func (q *Queues) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccur
 }
 
 // redefineQueues applies the changed definitions in some queues. It passes over locked triggers, which get them with their next job.
-func (q *Queues) redefineQueues(ctx context.Context, req occurrence.ClaimOccurrences, queues []int64) error {
+func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccurrences, queues []int64) error {
 	if len(queues) == 0 {
 		return nil
 	}
-	triggers := queueTriggersOf.Find()
+	triggers := jobqueue.QueueTriggersOf.Find()
 	for _, key := range queues {
 		triggers.Add(schema.QueueTriggerRow{Queue: key})
 	}
-	if err := q.db.Read(ctx, &triggers.Read); err != nil {
+	if err := cl.handle.DB.Read(ctx, &triggers.Read); err != nil {
 		return err
 	}
-	isCurrent := func(row schema.QueueTriggerRow) bool { return !hasDefinition(row) || !lacksDefinition(row, req) }
+	isCurrent := func(row schema.QueueTriggerRow) bool {
+		return !jobqueue.HasDefinition(row) || !lacksDefinition(row, req)
+	}
 	for outdated := range slices.Chunk(slices.DeleteFunc(triggers.Rows(), isCurrent), definedQueues) {
-		err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
+		err := jobqueue.Change(ctx, cl.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
 			locked := queueTriggerIfNotHeld.Find(outdated...)
 			if err := tx.Read(ctx, &locked.Read); err != nil {
 				return err

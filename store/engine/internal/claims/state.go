@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"strings"
@@ -6,18 +6,18 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // A scopeState is what a process remembers between its polls of one scope. Losing it costs time, and no work.
 type scopeState struct {
-	scope     countersign.Scope
-	jobs      jobSweep
-	schedules scheduleSweep
+	scope countersign.Scope
+	view  *jobqueue.ViewCache
+	jobs  jobSweep
 
 	mu       sync.Mutex
-	view     queueView
 	memories map[string]claimMemory // by the triggers that claims ask for
 
 	// unindexed are the triggers whose first jobs are missing from the wake index, with the Unix time in µs when one is due.
@@ -28,43 +28,14 @@ type scopeState struct {
 	hasStranded bool
 }
 
-// maxScopes and maxMemories bound the memory of programs whose claims keep changing.
-const (
-	maxScopes   = 10_000
-	maxMemories = 100
-)
+// maxMemories bounds the memory of programs whose claims keep changing.
+const maxMemories = 100
 
-// scopeStates has the state of each scope. The zero value is empty.
-type scopeStates struct {
-	mu     sync.Mutex
-	states map[countersign.Scope]*scopeState
-}
+// A Cache has the state of each scope, for all handles of a process on one database. The zero value is empty.
+type Cache struct{ scopes jobqueue.PerScope[scopeState] }
 
-func (s *scopeStates) of(scope countersign.Scope) *scopeState {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	state := s.states[scope]
-	if state != nil {
-		return state
-	}
-	if len(s.states) >= maxScopes {
-		clear(s.states)
-	}
-	state = &scopeState{scope: scope}
-	txn.Put(&s.states, scope, state)
-	return state
-}
-
-func (s *scopeState) lastView() queueView {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.view
-}
-
-func (s *scopeState) keepView(view queueView) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.view = view
+func (cl *Claimer) stateOf(scope countersign.Scope) *scopeState {
+	return cl.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, view: cl.views.Of(scope)} })
 }
 
 // A claimMemory is what the claims for the same triggers pass on to each other.

@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -29,21 +30,6 @@ const (
 // orderRounds is the time between the beginnings of two rounds through the order keys, at least.
 const orderRounds = 15 * time.Second
 
-// A pace spaces the steps of a sweep. They come a second apart, and take at most a fiftieth of the time.
-type pace struct {
-	ended     time.Time // of the last step, by the process's clock
-	storeTime time.Time // the same by the store's, which a test can advance
-	pause     time.Duration
-}
-
-func paceAfter(began, storeTime time.Time) pace {
-	return pace{ended: time.Now(), storeTime: storeTime, pause: max(time.Second, 50*time.Since(began))}
-}
-
-func (p pace) hasWaited(pause time.Duration, storeTime time.Time) bool {
-	return time.Since(p.ended) >= pause || storeTime.Sub(p.storeTime) >= pause
-}
-
 // A jobSweep finds the jobs that older releases have hidden from claims: those that are missing from the wake index, and those
 // that stay blocked although the jobs before them have ended. Claims carry out its steps.
 //
@@ -51,88 +37,88 @@ func (p pace) hasWaited(pause time.Duration, storeTime time.Time) bool {
 // seen everything.
 type jobSweep struct {
 	mu   sync.Mutex // is held during a step; nobody waits for it
-	pace pace
+	pace jobqueue.Pace
 
 	lastTrigger    schema.QueueTriggerKey            // the next step goes on behind it
 	orderKeys      map[schema.QueueTriggerKey]string // the triggers that are being checked, with the last key that was
-	lastRound      pace                              // through the order keys
+	lastRound      jobqueue.Pace                     // through the order keys
 	hasSeenAll     bool                              // triggers, once
 	isPastFirstRun bool
 }
 
 // sweepWhileBusy carries out a step if there was none for long, because each claim has found work.
-func (q *Queues) sweepWhileBusy(ctx context.Context, state *scopeState) error {
+func (cl *Claimer) sweepWhileBusy(ctx context.Context, state *scopeState) error {
 	s := &state.jobs
 	if !s.mu.TryLock() {
 		return nil
 	}
 	defer s.mu.Unlock()
-	if s.pace.ended.IsZero() {
-		s.pace = paceAfter(time.Now(), time.Time{})
+	if s.pace.Ended.IsZero() {
+		s.pace = jobqueue.PaceAfter(time.Now(), time.Time{})
 	}
-	if time.Since(s.pace.ended) < 5*s.pace.pause {
+	if time.Since(s.pace.Ended) < 5*s.pace.Pause {
 		return nil
 	}
-	now, err := q.db.Now(ctx)
+	now, err := cl.handle.DB.Now(ctx)
 	if err != nil {
 		return err
 	}
-	_, err = q.sweepStep(ctx, state, now)
+	_, err = cl.sweepStep(ctx, state, now)
 	return err
 }
 
 // sweepWhileIdle carries out a step if one is due. It reports whether the claim must look again before it gives up.
-func (q *Queues) sweepWhileIdle(ctx context.Context, state *scopeState) (lookAgain bool, err error) {
+func (cl *Claimer) sweepWhileIdle(ctx context.Context, state *scopeState) (lookAgain bool, err error) {
 	s := &state.jobs
 	if !s.mu.TryLock() {
 		return false, nil
 	}
 	defer s.mu.Unlock()
-	now, err := q.db.Now(ctx)
+	now, err := cl.handle.DB.Now(ctx)
 	if err != nil {
 		return false, err
 	}
 	if state.takeStranded() {
-		s.lastRound = pace{}
-	} else if s.isPastFirstRun && !s.pace.hasWaited(s.pace.pause, now) {
+		s.lastRound = jobqueue.Pace{}
+	} else if s.isPastFirstRun && !s.pace.HasWaited(s.pace.Pause, now) {
 		return false, nil
 	}
-	hasFound, err := q.sweepStep(ctx, state, now)
+	hasFound, err := cl.sweepStep(ctx, state, now)
 	return hasFound || !s.isPastFirstRun, err
 }
 
 // sweepStep reports whether it has found a due job.
-func (q *Queues) sweepStep(ctx context.Context, state *scopeState, now time.Time) (hasFound bool, err error) {
+func (cl *Claimer) sweepStep(ctx context.Context, state *scopeState, now time.Time) (hasFound bool, err error) {
 	s := &state.jobs
 	began := time.Now()
-	defer func() { s.pace = paceAfter(began, now) }()
-	view := state.lastView()
-	if view.isLarge() && (s.isPastFirstRun || !s.hasSeenAll) {
-		hasFound, err = q.sweepTriggers(ctx, state, view.onlyQueue(state.scope), now)
+	defer func() { s.pace = jobqueue.PaceAfter(began, now) }()
+	view := state.view.Last()
+	if view.IsLarge() && (s.isPastFirstRun || !s.hasSeenAll) {
+		hasFound, err = cl.sweepTriggers(ctx, state, view.OnlyQueue(state.scope), now)
 		if err != nil {
 			return false, err
 		}
 	}
-	if len(s.orderKeys) == 0 && (!s.isPastFirstRun || s.lastRound.hasWaited(orderRounds, now)) {
+	if len(s.orderKeys) == 0 && (!s.isPastFirstRun || s.lastRound.HasWaited(orderRounds, now)) {
 		s.orderKeys = state.takeOrdered()
-		s.lastRound = paceAfter(began, now)
+		s.lastRound = jobqueue.PaceAfter(began, now)
 	}
-	unblocked, err := q.sweepOrderKeys(ctx, state.scope, s.orderKeys)
+	unblocked, err := cl.sweepOrderKeys(ctx, state.scope, s.orderKeys)
 	if err != nil {
 		return false, err
 	}
-	if len(s.orderKeys) == 0 && (!view.isLarge() || s.hasSeenAll && !state.hasOrdered()) {
+	if len(s.orderKeys) == 0 && (!view.IsLarge() || s.hasSeenAll && !state.hasOrdered()) {
 		s.isPastFirstRun = true
 	}
 	return hasFound || unblocked > 0, nil
 }
 
 // sweepTriggers looks at the first jobs of the next triggers. queue is the only one to look at, or 0.
-func (q *Queues) sweepTriggers(ctx context.Context, state *scopeState, queue int64, now time.Time) (hasFound bool, err error) {
+func (cl *Claimer) sweepTriggers(ctx context.Context, state *scopeState, queue int64, now time.Time) (hasFound bool, err error) {
 	s := &state.jobs
 	page := queueTriggersAfter.Find(schema.QueueTriggerRow{Queue: max(queue, s.lastTrigger.Queue), Trigger: s.lastTrigger.Trigger})
 	page.Limit = sweptTriggers
-	if err := q.db.Read(ctx, &page.Read); err != nil {
+	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
 		return false, err
 	}
 	rows := slices.DeleteFunc(page.Rows(), func(row schema.QueueTriggerRow) bool { return queue != 0 && row.Queue != queue })
@@ -146,12 +132,12 @@ func (q *Queues) sweepTriggers(ctx context.Context, state *scopeState, queue int
 		keys = append(keys, row.Key())
 		queues = append(queues, row.Queue)
 	}
-	scopes, err := q.scopesOf(ctx, state.scope, queues)
+	scopes, err := jobqueue.ScopesOf(ctx, cl.handle.DB, state.scope, queues)
 	if err != nil {
 		return false, err
 	}
-	read := findHeads(viewOf(scopes, rows).queueTriggers, shortcut{})
-	if err := q.db.Read(ctx, &read.Read); err != nil {
+	read := findHeads(jobqueue.ViewOf(scopes, rows).Triggers, shortcut{})
+	if err := cl.handle.DB.Read(ctx, &read.Read); err != nil {
 		return false, err
 	}
 	s.lastTrigger = last
@@ -163,40 +149,40 @@ func (q *Queues) sweepTriggers(ctx context.Context, state *scopeState, queue int
 
 // sweepOrderKeys checks the next order keys of some triggers, and deletes the triggers that have no more. It returns the number of
 // jobs that it has unblocked.
-func (q *Queues) sweepOrderKeys(ctx context.Context, scope countersign.Scope, lastKeys map[schema.QueueTriggerKey]string) (int, error) {
+func (cl *Claimer) sweepOrderKeys(ctx context.Context, scope countersign.Scope, lastKeys map[schema.QueueTriggerKey]string) (int, error) {
 	var suspects []schema.OccurrenceRow
 	for range orderKeyReads {
 		if len(lastKeys) == 0 {
 			break
 		}
-		found, err := q.readBlockedFirsts(ctx, lastKeys)
+		found, err := cl.readBlockedFirsts(ctx, lastKeys)
 		if err != nil {
 			return 0, err
 		}
 		suspects = append(suspects, found...)
 	}
-	stranded, err := q.findStranded(ctx, suspects)
+	stranded, err := cl.findStranded(ctx, suspects)
 	if err != nil || len(stranded) == 0 {
 		return 0, err
 	}
 	unblocked := 0
-	err = q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) (err error) {
-		locked := lockPlace.Find(stranded...)
+	err = jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) (err error) {
+		locked := jobqueue.LockEntryIfFree.Find(stranded...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}
-		unblocked, err = unblock(ctx, tx, scope.EventStore, locked.Rows())
+		unblocked, err = jobqueue.Unblock(ctx, tx, scope.EventStore, locked.Rows())
 		return err
 	})
 	if err != nil {
 		return 0, err
 	}
-	q.changed(queueNotice(scope.EventStore))
+	cl.handle.Changed(jobqueue.Notice(scope.EventStore))
 	return unblocked, nil
 }
 
 // readBlockedFirsts reads a page behind each of some last keys, and moves these on. It returns the first ready jobs that are blocked.
-func (q *Queues) readBlockedFirsts(ctx context.Context, lastKeys map[schema.QueueTriggerKey]string) (blocked []schema.OccurrenceRow, err error) {
+func (cl *Claimer) readBlockedFirsts(ctx context.Context, lastKeys map[schema.QueueTriggerKey]string) (blocked []schema.OccurrenceRow, err error) {
 	triggers := slices.SortedFunc(maps.Keys(lastKeys), schema.QueueTriggerKey.Compare)
 	triggers = triggers[:min(len(triggers), orderedAtOnce)]
 	read := orderKeysAfter.Find()
@@ -204,7 +190,7 @@ func (q *Queues) readBlockedFirsts(ctx context.Context, lastKeys map[schema.Queu
 	for _, t := range triggers {
 		copy(read.LookUps.Add(), []any{t.Queue, t.Trigger, lastKeys[t]}) // in a typed row, an empty key would be no value
 	}
-	if err := q.db.Read(ctx, &read.Read); err != nil {
+	if err := cl.handle.DB.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
 	counts := map[schema.QueueTriggerKey]int{}
@@ -225,11 +211,11 @@ func (q *Queues) readBlockedFirsts(ctx context.Context, lastKeys map[schema.Queu
 }
 
 // findStranded returns those of the first ready jobs that have no delayed or leased job before them.
-func (q *Queues) findStranded(ctx context.Context, firstReady []schema.OccurrenceRow) ([]schema.OccurrenceRow, error) {
+func (cl *Claimer) findStranded(ctx context.Context, firstReady []schema.OccurrenceRow) ([]schema.OccurrenceRow, error) {
 	if len(firstReady) == 0 {
 		return nil, nil
 	}
-	others := firstOfOrder.Find()
+	others := jobqueue.FirstOfOrder.Find()
 	others.Limit = 1
 	for _, row := range firstReady {
 		for _, phase := range []schema.Phase{schema.Delayed, schema.Leased} {
@@ -237,7 +223,7 @@ func (q *Queues) findStranded(ctx context.Context, firstReady []schema.Occurrenc
 			others.Add(row)
 		}
 	}
-	if err := q.db.Read(ctx, &others.Read); err != nil {
+	if err := cl.handle.DB.Read(ctx, &others.Read); err != nil {
 		return nil, err
 	}
 	type queueKey struct {

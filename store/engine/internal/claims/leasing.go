@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -209,19 +210,19 @@ func (l *claimTrigger) hasManyDelayed() bool {
 // moveDelayed moves delayed work that is due to the ready work, which is ordered by priority. That
 // is needed only if there is more of it than a claim reads.
 func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
-	due := dueIndex.Find()
-	moved := schema.OccurrenceTable.Update(movePlace)
+	due := jobqueue.DueIndex.Find()
+	moved := schema.OccurrenceTable.Update(jobqueue.MoveEntry)
 	due.Limit = mostMoved
 	for _, l := range c.queueTriggers {
 		if l.hasManyDelayed() {
 			due.Add(l.In(schema.Delayed))
-			l.phases = unfinished
+			l.phases = jobqueue.Unfinished
 		}
 	}
 	if err := tx.Read(ctx, &due.Read); err != nil {
 		return err
 	}
-	held := lockPlace.Find(due.Rows()...)
+	held := jobqueue.LockEntryIfFree.Find(due.Rows()...)
 	if err := tx.Read(ctx, &held.Read); err != nil {
 		return err
 	}
@@ -236,7 +237,7 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 
 // readCandidates locks the triggers, and reads the beginning of what is due.
 func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
-	locked := lockQueueTrigger.Find()
+	locked := jobqueue.LockQueueTrigger.Find()
 	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
 		locked = queueTriggerIfNotHeld.Find()
 	}
@@ -329,9 +330,9 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 // the cancelled jobs with the same query.
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 	leases := leasesBehind.Find()
-	firsts := firstOfOrder.Find()
+	firsts := jobqueue.FirstOfOrder.Find()
 	firsts.Limit = 1
-	held := heldPlaces.Find()
+	held := jobqueue.HeldOfTrigger.Find()
 	compensations := findCompensations()
 	counted := map[*claimTrigger]bool{}
 	for _, l := range c.queueTriggers {
@@ -342,7 +343,7 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
 			counted[l] = true
 		}
 		keys := l.orderKeys()
-		addOrderKeys(firsts, l.QueueTriggerRow, keys)
+		jobqueue.AddOrderKeys(firsts, l.QueueTriggerRow, keys)
 		if counted[l] || len(keys) > 0 {
 			held.Add(l.HeldAt(c.now))
 			compensations.add(l, counted[l], keys, c.now)
@@ -392,17 +393,6 @@ func (l *claimTrigger) orderKeys() (keys []string) {
 	return keys
 }
 
-// addOrderKeys adds the look-ups for the unfinished jobs of a trigger that have these keys.
-func addOrderKeys(read *table.Read[schema.OccurrenceRow], t schema.QueueTriggerRow, keys []string) {
-	for _, key := range keys {
-		for _, phase := range unfinished {
-			row := t.In(phase)
-			row.OrderKey = key
-			read.Add(row)
-		}
-	}
-}
-
 func (c *claim) countLease(l *claimTrigger, row schema.OccurrenceRow) {
 	l.Leases++ // also a lease that has ended: it can be renewed
 	end := time.UnixMicro(row.At)
@@ -437,23 +427,23 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return false, err
 	}
-	found := make(map[occurrenceKey]int, len(picks))
+	found := make(map[jobqueue.JobKey]int, len(picks))
 	for i := range locked.Found.Len() {
 		row := locked.Row(i)
-		found[occurrenceKey{row.Queue, row.Number}] = i
+		found[jobqueue.KeyOf(row)] = i
 	}
-	moved := schema.OccurrenceTable.Update(moveOccurrence)
+	moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
 	counts := schema.QueueTriggerTable.Update(countLeases)
 	rates := schema.QueueTriggerTable.Update(takeTokens)
 	moved.Grow(len(found))
 	added := map[*claimTrigger]int{}
 	var ended []schema.OccurrenceRow
-	var failed []failedJob
+	var failed []jobqueue.FailedJob
 	c.claimed = slices.Grow(c.claimed, len(found))
 	for _, p := range picks {
 		l := queueTriggers[p.Lane]
 		var row schema.OccurrenceRow
-		if i, ok := found[occurrenceKey{l.Queue, p.Number}]; ok {
+		if i, ok := found[jobqueue.JobKey{Queue: l.Queue, Number: p.Number}]; ok {
 			row = locked.Row(i)
 		}
 		switch {
@@ -463,11 +453,11 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		case p.Quarantine || !row.GivenUpAt.IsZero(): // older releases let an operator retry such a job
 			exhausted := queuerules.Exhaust(row.ToItem(l.scope), c.now)
 			moved.Add(schema.NewOccurrenceRow(l.Queue, exhausted, c.now))
-			if needsGivingUp(exhausted, l.QueueTriggerRow) {
-				failed = append(failed, failedJob{l.Queue, exhausted})
+			if jobqueue.NeedsGivingUp(exhausted, l.QueueTriggerRow) {
+				failed = append(failed, jobqueue.FailedJob{Queue: l.Queue, Item: exhausted})
 			}
 			ended = append(ended, row)
-			l.phases = unfinished // its successor becomes ready
+			l.phases = jobqueue.Unfinished // its successor becomes ready
 		default:
 			i := queuerules.Claim(row.ToItem(l.scope), c.request, c.now)
 			moved.Add(schema.NewOccurrenceRow(l.Queue, i, c.now))
@@ -493,16 +483,16 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		return false, err
 	}
 	c.hasGivenUp = c.hasGivenUp || len(failed) > 0
-	if err := giveUp(ctx, tx, failed, c.now); err != nil {
+	if err := jobqueue.GiveUp(ctx, tx, failed, c.now); err != nil {
 		return false, err
 	}
-	return passed, unblockSuccessors(ctx, tx, c.request.Scope.EventStore, ended)
+	return passed, jobqueue.UnblockSuccessors(ctx, tx, c.request.Scope.EventStore, ended)
 }
 
 // passOverLocked finds out with one read which of the next candidates are locked, too. Otherwise
 // a claim could need one round for each.
 func (c *claim) passOverLocked(ctx context.Context, tx driver.Tx) error {
-	free := lockPlace.Find()
+	free := jobqueue.LockEntryIfFree.Find()
 	for _, l := range c.queueTriggers {
 		if len(l.passed) == 0 {
 			continue

@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -31,7 +32,7 @@ const (
 //   - Ready jobs are ordered by trigger and queue: see [readyScan].
 //   - The triggers that the index misses, because an older release has written their jobs, are in [scopeState].
 type wakeScan struct {
-	queues  *Queues
+	claimer *Claimer
 	request occurrence.ClaimOccurrences
 	state   *scopeState
 	now     time.Time
@@ -44,8 +45,8 @@ type wakeScan struct {
 }
 
 // newWakeScan takes the large view of the scope, which has the key of a single queue.
-func newWakeScan(q *Queues, req occurrence.ClaimOccurrences, state *scopeState, view queueView, now time.Time) *wakeScan {
-	s := &wakeScan{queues: q, request: req, state: state, now: now, hasMoreTimers: true}
+func newWakeScan(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState, view jobqueue.View, now time.Time) *wakeScan {
+	s := &wakeScan{claimer: cl, request: req, state: state, now: now, hasMoreTimers: true}
 	s.lastTimer.Wake = schema.TimedWake(req.Scope.EventStore, 0)
 	s.ready = newReadyScan(req, view, state.recall(req.Triggers).rotation)
 	s.unindexed, s.next = state.dueUnindexed(func(trigger string) bool { return wantsTrigger(req, trigger) }, now)
@@ -101,7 +102,7 @@ func (s *wakeScan) nextTimed(ctx context.Context) (keys []schema.QueueTriggerKey
 func (s *wakeScan) readDueTimers(ctx context.Context, limit int) (due []schema.OccurrenceRow, err error) {
 	read := wakesAfter.Find(s.lastTimer)
 	read.Limit = limit
-	if err := s.queues.db.Read(ctx, &read.Read); err != nil {
+	if err := s.claimer.handle.DB.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
 	for row := range read.Each {
@@ -120,7 +121,7 @@ func (s *wakeScan) nextReady(ctx context.Context) ([]schema.QueueTriggerKey, err
 	if s.ready.isDone() {
 		return nil, nil
 	}
-	found, err := s.ready.nextJobs(ctx, s.queues.db)
+	found, err := s.ready.nextJobs(ctx, s.claimer.handle.DB)
 	if err != nil {
 		return nil, err
 	}
@@ -142,7 +143,7 @@ func (s *wakeScan) isWrong(row schema.OccurrenceRow) bool {
 // repairFrom corrects a page of entries from a job on. Those of due jobs are moved to the ready ones.
 func (s *wakeScan) repairFrom(ctx context.Context, first schema.OccurrenceRow) error {
 	eventStore := s.request.Scope.EventStore
-	return s.queues.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
+	return jobqueue.Change(ctx, s.claimer.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
 		page := wakesAfter.Find(first)
 		page.Limit = repairPage
 		if err := tx.Read(ctx, &page.Read); err != nil {

@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -45,8 +46,8 @@ type readyScan struct {
 	following map[position][]schema.OccurrenceRow
 }
 
-func newReadyScan(req occurrence.ClaimOccurrences, view queueView, last rotation) readyScan {
-	s := readyScan{request: req, queue: view.onlyQueue(req.Scope), rotation: last}
+func newReadyScan(req occurrence.ClaimOccurrences, view jobqueue.View, last rotation) readyScan {
+	s := readyScan{request: req, queue: view.OnlyQueue(req.Scope), rotation: last}
 	s.rotation.skips = slices.Clip(last.skips) // other claims share them
 	s.restart()
 	return s

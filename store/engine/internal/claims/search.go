@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -20,7 +21,7 @@ var firstInPhase = dueBehind.Show("queue_key number trigger_id phase at attempt 
 // A search finds the triggers that have something to claim, without a transaction. In a small scope it looks at all triggers.
 // In a large one it takes them from the wake index, a few at a time.
 type search struct {
-	queues   *Queues
+	claimer  *Claimer
 	request  occurrence.ClaimOccurrences
 	state    *scopeState
 	index    *wakeScan // nil in a small scope
@@ -30,8 +31,8 @@ type search struct {
 	next   time.Duration // until another job is due, or a lease ends
 }
 
-func newSearch(q *Queues, req occurrence.ClaimOccurrences, state *scopeState) *search {
-	s := &search{queues: q, request: req, state: state, next: time.Hour}
+func newSearch(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState) *search {
+	s := &search{claimer: cl, request: req, state: state, next: time.Hour}
 	if cut := state.recall(req.Triggers).shortcut; time.Now().Before(cut.until) {
 		s.shortcut = cut
 	}
@@ -51,7 +52,7 @@ func (s *search) nextTriggers(ctx context.Context) ([]dueTrigger, error) {
 	var began time.Time
 	cut := s.shortcut
 	s.shortcut = shortcut{} // if it finds nothing, a full look follows
-	view, err := s.queues.readSmallScope(ctx, s.state, func(known queueView) []*driver.Read {
+	view, err := s.state.view.ReadSmall(ctx, s.claimer.handle.DB, func(known jobqueue.View) []*driver.Read {
 		p = s.newProbe(known, cut)
 		began = time.Now()
 		return []*driver.Read{&p.heads.Read, &p.leases.Read}
@@ -60,13 +61,13 @@ func (s *search) nextTriggers(ctx context.Context) ([]dueTrigger, error) {
 		return nil, err
 	}
 	took := time.Since(began)
-	now, err := s.queues.db.Now(ctx)
+	now, err := s.claimer.handle.DB.Now(ctx)
 	if err != nil {
 		return nil, err
 	}
 	switch {
-	case view.isLarge():
-		s.index = newWakeScan(s.queues, s.request, s.state, view, now)
+	case view.IsLarge():
+		s.index = newWakeScan(s.claimer, s.request, s.state, view, now)
 		return s.nextIndexed(ctx)
 	case cut.floors == nil:
 		s.isDone = true
@@ -88,15 +89,15 @@ func (s *search) nextIndexed(ctx context.Context) ([]dueTrigger, error) {
 	if len(keys) == 0 {
 		return nil, nil
 	}
-	view, err := s.queues.readView(ctx, s.request.Scope, keys)
+	view, err := jobqueue.ReadView(ctx, s.claimer.handle.DB, s.request.Scope, keys)
 	if err != nil {
 		return nil, err
 	}
 	p := s.newProbe(view, shortcut{})
-	if err := s.queues.db.Read(ctx, &p.heads.Read, &p.leases.Read); err != nil {
+	if err := s.claimer.handle.DB.Read(ctx, &p.heads.Read, &p.leases.Read); err != nil {
 		return nil, err
 	}
-	now, err := s.queues.db.Now(ctx)
+	now, err := s.claimer.handle.DB.Now(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -117,7 +118,7 @@ func findHeads(triggers []schema.QueueTriggerRow, cut shortcut) *table.Read[sche
 	heads.Limit = 1
 	for _, t := range triggers {
 		floors := cut.floors[t.Key()]
-		for _, phase := range unfinished {
+		for _, phase := range jobqueue.Unfinished {
 			// Finished jobs leave entries among the live leases, which no floor can skip. So ended leases wait for a full look.
 			if floors == nil || phase != schema.Leased {
 				heads.Add(floors.lookUp(t, phase))
@@ -127,8 +128,8 @@ func findHeads(triggers []schema.QueueTriggerRow, cut shortcut) *table.Read[sche
 	return heads
 }
 
-func (s *search) newProbe(view queueView, cut shortcut) probe {
-	wanted := slices.DeleteFunc(slices.Clone(view.queueTriggers), func(t schema.QueueTriggerRow) bool {
+func (s *search) newProbe(view jobqueue.View, cut shortcut) probe {
+	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
 		return !wantsTrigger(s.request, t.Trigger)
 	})
 	p := probe{heads: findHeads(wanted, cut), leases: latestLeases.Find(), shortcut: cut}
@@ -144,7 +145,7 @@ func (s *search) newProbe(view queueView, cut shortcut) probe {
 }
 
 // dueTriggers evaluates a probe.
-func (s *search) dueTriggers(view queueView, p probe, now time.Time) (due []dueTrigger) {
+func (s *search) dueTriggers(view jobqueue.View, p probe, now time.Time) (due []dueTrigger) {
 	phases := map[schema.QueueTriggerKey][]schema.Phase{}
 	live := map[schema.QueueTriggerKey]int{}
 	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
@@ -163,7 +164,7 @@ func (s *search) dueTriggers(view queueView, p probe, now time.Time) (due []dueT
 			live[row.QueueTrigger()]++
 		}
 	}
-	for _, t := range view.queueTriggers {
+	for _, t := range view.Triggers {
 		key := t.Key()
 		rule := queuerules.Lane{Settings: queuerules.WithDefaults(t.Settings), Live: live[key]}
 		var untilToken time.Duration
@@ -172,9 +173,9 @@ func (s *search) dueTriggers(view queueView, p probe, now time.Time) (due []dueT
 			s.next = min(s.next, untilToken)
 		}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
-		mayQuarantine := attempts[key] >= rule.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == countAgain
+		mayQuarantine := attempts[key] >= rule.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == jobqueue.CountAgain
 		if phases[key] != nil && (rule.HasRoom() || mayQuarantine && t.Paused.At.IsZero() || lacksDefinition(t, s.request)) {
-			due = append(due, dueTrigger{t, view.scopes[t.Queue], phases[key], p.shortcut.floors[key]})
+			due = append(due, dueTrigger{t, view.Scopes[t.Queue], phases[key], p.shortcut.floors[key]})
 		}
 	}
 	return due

@@ -1,12 +1,11 @@
-package jobs
+package claims
 
 import (
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -21,23 +20,11 @@ import (
 // A claim of the compensated trigger alone needs no second lock, because no compensation can be leased meanwhile. The transaction
 // that quarantines a job records its compensation. The claim reads jobs first and compensations afterwards, so it sees one of the two.
 
-var giveUpSuffix = occurrence.GiveUpTrigger("")
-
-func giveUpTriggerOf(t schema.QueueTriggerRow) schema.QueueTriggerRow {
-	return schema.QueueTriggerRow{Queue: t.Queue, Trigger: occurrence.GiveUpTrigger(t.Trigger)}
-}
-
-// compensatedKey is the inverse of giveUpTriggerOf. It returns other keys unchanged.
-func compensatedKey(key schema.QueueTriggerKey) schema.QueueTriggerKey {
-	key.Trigger = strings.TrimSuffix(key.Trigger, giveUpSuffix)
-	return key
-}
-
 // addCompensated joins each trigger of compensations with its compensated one. If that has nothing due, it is added for its limits.
 func (c *claim) addCompensated() {
 	var added []*claimTrigger
 	for _, l := range c.queueTriggers {
-		key := compensatedKey(l.Key())
+		key := jobqueue.CompensatedKey(l.Key())
 		if key == l.Key() || !c.request.Definitions[key.Trigger].GivesUp {
 			continue
 		}
@@ -56,7 +43,7 @@ func (c *claim) addCompensated() {
 
 // findCompensated returns a read without locks, which tells a compensated trigger that is missing from one that is locked.
 func (c *claim) findCompensated() *table.Read[schema.QueueTriggerRow] {
-	read := queueTriggerByID.Find()
+	read := jobqueue.QueueTriggerByID.Find()
 	for _, l := range c.queueTriggers {
 		if l.compensated != nil {
 			read.Add(l.compensated.QueueTriggerRow)
@@ -98,7 +85,7 @@ type compensationReads struct {
 }
 
 func findCompensations() compensationReads {
-	r := compensationReads{leases: leasesBehind.Find(), firsts: firstOfOrder.Find(), cancelled: heldPlaces.Find()}
+	r := compensationReads{leases: leasesBehind.Find(), firsts: jobqueue.FirstOfOrder.Find(), cancelled: jobqueue.HeldOfTrigger.Find()}
 	r.firsts.Limit = 1
 	return r
 }
@@ -106,8 +93,8 @@ func findCompensations() compensationReads {
 // add asks for the compensations of a trigger. countsLeases says that its leases are counted. The order holds whatever the
 // definition says, because during a deployment, workers with and without a handler for compensations replace it in turn.
 func (r compensationReads) add(l *claimTrigger, countsLeases bool, keys []string, now time.Time) {
-	t := giveUpTriggerOf(l.QueueTriggerRow)
-	addOrderKeys(r.firsts, t, keys)
+	t := jobqueue.GiveUpTriggerOf(l.QueueTriggerRow)
+	jobqueue.AddOrderKeys(r.firsts, t, keys)
 	if !l.Definition().GivesUp {
 		return
 	}
@@ -124,7 +111,7 @@ func (r compensationReads) reads() []*driver.Read {
 // countCompensations follows the count of the triggers' own jobs.
 func (c *claim) countCompensations(r compensationReads, counted map[*claimTrigger]bool) {
 	compensated := func(row schema.OccurrenceRow) *claimTrigger {
-		return c.queueTrigger(compensatedKey(row.QueueTrigger()))
+		return c.queueTrigger(jobqueue.CompensatedKey(row.QueueTrigger()))
 	}
 	for row := range r.leases.Each {
 		c.countLease(compensated(row), row)

@@ -1,21 +1,13 @@
-package jobs
+package claims
 
 import (
 	"cmp"
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
-
-// rateLimitRemoved is in the column defined if ConfigureTrigger has removed the rate limit before the first definition. The
-// other columns can't tell that from a limit which was never set. Older releases read it as the zero definition.
-const rateLimitRemoved = `{"NoRateLimit":true}`
-
-// hasDefinition reports whether a definition was ever applied to the row of a trigger.
-func hasDefinition(row schema.QueueTriggerRow) bool {
-	return row.Defined != "" && row.Defined != rateLimitRemoved
-}
 
 // lacksDefinition reports whether a claim brings another definition of a trigger than its row has.
 func lacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
@@ -26,10 +18,10 @@ func lacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences
 // withDefinition returns the row of a trigger after a claim has applied its definition.
 func withDefinition(row schema.QueueTriggerRow, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
 	switch {
-	case hasDefinition(row):
+	case jobqueue.HasDefinition(row):
 		row.Settings = redefined(row.Settings, withDefaultLimits(row.Definition()), withDefaultLimits(d))
-	case row.Leases == countAgain: // as for a new tenant: the queue was configured before it met the code
-		row.Settings = completed(row.Settings, d, row.Defined == rateLimitRemoved)
+	case row.Leases == jobqueue.CountAgain: // as for a new tenant: the queue was configured before it met the code
+		row.Settings = completed(row.Settings, d, row.Defined == jobqueue.RateLimitRemoved)
 	default: // its jobs have run without a definition, so the options are new in the code
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
@@ -52,5 +44,20 @@ func completed(settings occurrence.Settings, d occurrence.Definition, hasNoRateL
 	if !hasNoRateLimit {
 		settings.RateLimit = cmp.Or(settings.RateLimit, d.RateLimit)
 	}
+	return settings
+}
+
+// redefined returns the settings of a trigger after its definition has changed. Only what has changed in the code is applied.
+func redefined(settings occurrence.Settings, before, after occurrence.Definition) occurrence.Settings {
+	if after.AttemptLimit != before.AttemptLimit {
+		settings.AttemptLimit = after.AttemptLimit
+	}
+	if after.LiveLeases != before.LiveLeases {
+		settings.LiveLeases = after.LiveLeases
+	}
+	if after.RateLimit != before.RateLimit {
+		settings.RateLimit = after.RateLimit
+	}
+	settings.LiveLeases = cmp.Or(settings.LiveLeases, occurrence.DefaultConcurrency)
 	return settings
 }

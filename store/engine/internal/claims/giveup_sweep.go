@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -10,10 +10,14 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-var quarantinedBehind = dueBehind.Show("queue_key number trigger_id phase at given_up_at")
+var (
+	quarantinedBehind    = dueBehind.Show("queue_key number trigger_id phase at given_up_at")
+	lockOccurrenceIfFree = jobqueue.LockOccurrence.With(func(q *driver.Query) { q.Skip = true })
+)
 
 // The size of one step of the sweep for jobs to give up, and the least time between two of its rounds.
 const (
@@ -26,14 +30,14 @@ const (
 // for that. As in a [jobSweep], the first round has no pauses while there is nothing else to claim.
 type giveUpSweep struct {
 	mu             sync.Mutex // is held during a step; nobody waits for it
-	pace           pace
+	pace           jobqueue.Pace
 	scopes         map[int64]countersign.Scope
 	cursors        []schema.OccurrenceRow // one for each trigger in each queue that this round has not finished
 	isPastFirstRun bool
 }
 
 // sweepGiveUps carries out a step if one is due. It reports whether the claim must look again before it gives up.
-func (q *Queues) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, state *scopeState, isIdle bool) (lookAgain bool, err error) {
+func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, state *scopeState, isIdle bool) (lookAgain bool, err error) {
 	var triggers []string
 	for name, d := range req.Definitions {
 		if d.GivesUp {
@@ -54,32 +58,32 @@ func (q *Queues) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrenc
 		return false, nil
 	}
 	defer s.mu.Unlock()
-	pause := s.pace.pause
+	pause := s.pace.Pause
 	if len(s.cursors) == 0 && s.isPastFirstRun {
 		pause = max(pause, giveUpRounds)
 	}
-	if !isIdle && time.Since(s.pace.ended) < pause {
+	if !isIdle && time.Since(s.pace.Ended) < pause {
 		return false, nil
 	}
-	now, err := q.db.Now(ctx)
+	now, err := cl.handle.DB.Now(ctx)
 	if err != nil {
 		return false, err
 	}
-	if s.isPastFirstRun && !s.pace.hasWaited(pause, now) {
+	if s.isPastFirstRun && !s.pace.HasWaited(pause, now) {
 		return false, nil
 	}
 	began := time.Now()
-	defer func() { s.pace = paceAfter(began, now) }()
+	defer func() { s.pace = jobqueue.PaceAfter(began, now) }()
 	if len(s.cursors) == 0 {
-		if err := s.beginRound(ctx, q.db, req.Scope, triggers); err != nil {
+		if err := s.beginRound(ctx, cl.handle.DB, req.Scope, triggers); err != nil {
 			return false, err
 		}
 	}
-	found, err := s.readPage(ctx, q.db)
+	found, err := s.readPage(ctx, cl.handle.DB)
 	if err != nil {
 		return false, err
 	}
-	if err := q.giveUpFound(ctx, s.scopes, found); err != nil {
+	if err := cl.giveUpFound(ctx, s.scopes, found); err != nil {
 		return false, err
 	}
 	s.isPastFirstRun = s.isPastFirstRun || len(s.cursors) == 0
@@ -87,11 +91,11 @@ func (q *Queues) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrenc
 }
 
 func (s *giveUpSweep) beginRound(ctx context.Context, db driver.Reader, scope countersign.Scope, triggers []string) error {
-	queues := findQueues(scope)
+	queues := jobqueue.FindQueues(scope)
 	if err := db.Read(ctx, &queues.Read); err != nil {
 		return err
 	}
-	s.scopes = scopesByKey(queues)
+	s.scopes = jobqueue.ScopesByKey(queues)
 	slices.Sort(triggers)
 	for row := range queues.Each {
 		for _, name := range triggers {
@@ -127,29 +131,29 @@ func (s *giveUpSweep) readPage(ctx context.Context, db driver.Reader) (found []s
 }
 
 // giveUpFound gives up those of the jobs that still need it. Locked ones wait for the next round.
-func (q *Queues) giveUpFound(ctx context.Context, scopes map[int64]countersign.Scope, found []schema.OccurrenceRow) error {
+func (cl *Claimer) giveUpFound(ctx context.Context, scopes map[int64]countersign.Scope, found []schema.OccurrenceRow) error {
 	if len(found) == 0 {
 		return nil
 	}
-	err := q.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
+	err := jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
 		locked := lockOccurrenceIfFree.Find(found...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}
-		var failed []failedJob
+		var failed []jobqueue.FailedJob
 		for row := range locked.Each {
 			if row.Phase == schema.Quarantined && row.GivenUpAt.IsZero() {
-				failed = append(failed, failedJob{row.Queue, row.ToItem(scopes[row.Queue])})
+				failed = append(failed, jobqueue.FailedJob{Queue: row.Queue, Item: row.ToItem(scopes[row.Queue])})
 			}
 		}
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
 		}
-		return giveUp(ctx, tx, failed, eventrules.Microseconds(now))
+		return jobqueue.GiveUp(ctx, tx, failed, eventrules.Microseconds(now))
 	})
 	if err == nil {
-		q.changed(queueNotice(scopes[found[0].Queue].EventStore))
+		cl.handle.Changed(jobqueue.Notice(scopes[found[0].Queue].EventStore))
 	}
 	return err
 }

@@ -1,4 +1,4 @@
-package jobs
+package schedules
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -90,7 +91,7 @@ func (p *tickPlan) changesRow() bool {
 
 // tick records the due ticks of those schedules whose queues are among the scopes, and returns how long it takes until the next
 // one. A tick is recorded before its schedule moves on. If that is not done, the tick is recorded again, which changes nothing.
-func (q *Queues) tick(ctx context.Context, scopes map[int64]countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
+func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
 	next := time.Hour
 	var plans []*tickPlan
 	for _, row := range rows {
@@ -113,16 +114,16 @@ func (q *Queues) tick(ctx context.Context, scopes map[int64]countersign.Scope, r
 	slices.SortFunc(plans, func(a, b *tickPlan) int {
 		return cmp.Or(cmp.Compare(a.before.Queue, b.before.Queue), cmp.Compare(a.before.ID, b.before.ID))
 	})
-	if err := q.skipUnfinished(ctx, plans); err != nil {
+	if err := sc.skipUnfinished(ctx, plans); err != nil {
 		return 0, err
 	}
-	if err := q.recordBatches(ctx, tickBatches(plans, scopes)); err != nil {
+	if err := sc.recordBatches(ctx, tickBatches(plans, scopes)); err != nil {
 		return 0, err
 	}
 	for _, plan := range plans {
 		plan.warn(ctx, scopes[plan.before.Queue])
 	}
-	return next, q.moveSchedules(ctx, plans)
+	return next, sc.moveSchedules(ctx, plans)
 }
 
 // warn tells the worker if the schedule records no jobs.
@@ -137,35 +138,44 @@ func (p *tickPlan) warn(ctx context.Context, scope countersign.Scope) {
 
 // skipUnfinished drops the ticks of those schedules that wait for an earlier tick's job. They move on all the same. This read
 // locks nothing: if two workers each record a tick at once, the order key lets the jobs run one after another.
-func (q *Queues) skipUnfinished(ctx context.Context, plans []*tickPlan) error {
-	type queueOrderKey struct {
-		queue int64
-		orderKey
-	}
+func (sc *Scheduler) skipUnfinished(ctx context.Context, plans []*tickPlan) error {
 	unfinished := anyUnfinished.Find()
 	unfinished.Limit = 1
-	byKey := map[queueOrderKey]*tickPlan{}
+	byKey := map[orderKey]*tickPlan{}
 	for _, plan := range plans {
 		if !plan.before.SkipIfUnfinished || len(plan.ticks) == 0 {
 			continue
 		}
-		key := tickOrderKey(plan.before.Schedule)
-		byKey[queueOrderKey{plan.before.Queue, key}] = plan
-		unfinished.Add(readyWithKey(plan.before.Queue, key)) // the query ignores its phase
+		key := tickOrderKey(plan.before)
+		byKey[key] = plan
+		unfinished.Add(key.lookUp())
 	}
 	if len(byKey) == 0 {
 		return nil
 	}
-	err := q.db.Read(ctx, &unfinished.Read)
+	err := sc.handle.DB.Read(ctx, &unfinished.Read)
 	for job := range unfinished.Each {
-		byKey[queueOrderKey{job.Queue, orderKey{job.Trigger, job.OrderKey}}].ticks = nil
+		byKey[orderKey{job.Queue, job.Trigger, job.OrderKey}].ticks = nil
 	}
 	return err
 }
 
+// An orderKey names the jobs that run one after another.
+type orderKey struct {
+	queue        int64
+	trigger, key string
+}
+
+// lookUp returns the look-up for anyUnfinished.
+func (k orderKey) lookUp() schema.OccurrenceRow {
+	row := schema.OccurrenceRow{Queue: k.queue, Item: schema.ItemOf(k.trigger)}
+	row.OrderKey = k.key
+	return row
+}
+
 // tickOrderKey returns the order key of the jobs of a schedule with SkipIfUnfinished.
-func tickOrderKey(s occurrence.Schedule) orderKey {
-	return orderKey{s.Trigger, s.Tick(time.Time{}).OrderKey}
+func tickOrderKey(s schema.ScheduleRow) orderKey {
+	return orderKey{s.Queue, s.Trigger, s.Tick(time.Time{}).OrderKey}
 }
 
 // A tickRun is some ticks of one schedule.
@@ -201,10 +211,10 @@ func tickBatches(plans []*tickPlan, scopes map[int64]countersign.Scope) (batches
 
 // recordBatches records the ticks of all batches. Schedules that another transaction has locked come last, so that the wait for
 // them holds up no other tick.
-func (q *Queues) recordBatches(ctx context.Context, batches [][]tickRun) error {
+func (sc *Scheduler) recordBatches(ctx context.Context, batches [][]tickRun) error {
 	var postponed [][]tickRun
 	for _, batch := range batches {
-		missing, err := q.recordTicks(ctx, batch, lockProgressIfFree)
+		missing, err := sc.recordTicks(ctx, batch, lockProgressIfFree)
 		if err != nil {
 			return err
 		}
@@ -213,7 +223,7 @@ func (q *Queues) recordBatches(ctx context.Context, batches [][]tickRun) error {
 		}
 	}
 	for _, batch := range postponed {
-		if _, err := q.recordTicks(ctx, batch, lockProgress); err != nil {
+		if _, err := sc.recordTicks(ctx, batch, lockProgress); err != nil {
 			return err
 		}
 	}
@@ -222,7 +232,7 @@ func (q *Queues) recordBatches(ctx context.Context, batches [][]tickRun) error {
 
 // recordTicks records ticks of one event store in one transaction. A refusal becomes the error of its schedule. It returns the
 // runs whose schedules the locking query has not found.
-func (q *Queues) recordTicks(ctx context.Context, runs []tickRun, lock *table.Query[schema.ScheduleRow]) (missing []tickRun, err error) {
+func (sc *Scheduler) recordTicks(ctx context.Context, runs []tickRun, lock *table.Query[schema.ScheduleRow]) (missing []tickRun, err error) {
 	eventStore := runs[0].scope.EventStore
 	var ids []string
 	for _, run := range runs {
@@ -230,18 +240,18 @@ func (q *Queues) recordTicks(ctx context.Context, runs []tickRun, lock *table.Qu
 	}
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
-	findTriggers := q.compiled
+	findTriggers := sc.recorder.CachedTriggers
 	for range txn.DefinitionAttempts {
 		triggers, err := findTriggers(ctx, eventStore, ids)
 		if err != nil {
 			return nil, err
 		}
-		requests := make([]*queueRequest, len(runs))
+		requests := make([]*Recording, len(runs))
 		for i, run := range runs {
-			requests[i] = q.prepareTicks(ctx, run, triggers)
+			requests[i] = sc.prepareTicks(ctx, run, triggers)
 		}
-		var sent []*queueRequest
-		err = q.change(ctx, "record", func(ctx context.Context, tx driver.Tx) error {
+		var sent []*Recording
+		err = jobqueue.Change(ctx, sc.handle.DB, "record", func(ctx context.Context, tx driver.Tx) error {
 			current, err := lockSchedules(ctx, tx, lock, runs)
 			if err != nil {
 				return err
@@ -259,25 +269,25 @@ func (q *Queues) recordTicks(ctx context.Context, runs []tickRun, lock *table.Qu
 			if len(sent) == 0 {
 				return nil
 			}
-			return executeQueues(q.rows, q.partition)(ctx, tx, sent)
+			return sc.recorder.Record(ctx, tx, sent)
 		})
 		if err != nil {
 			return nil, err
 		}
-		q.changed(queueNotice(eventStore))
-		if !slices.ContainsFunc(requests, func(r *queueRequest) bool { return errors.Is(r.Err, errTriggerChanged) }) {
+		sc.handle.Changed(jobqueue.Notice(eventStore))
+		if !slices.ContainsFunc(requests, func(r *Recording) bool { return errors.Is(r.Err, jobqueue.ErrTriggerChanged) }) {
 			noteRefusals(runs, requests)
 			return missing, nil
 		}
-		findTriggers = q.reloadTriggers
+		findTriggers = sc.recorder.ReloadTriggers
 	}
 	return nil, errTriggersKeepChanging
 }
 
-var errTriggersKeepChanging = &store.UnavailableError{Reason: "the triggers keep changing", Err: errTriggerChanged}
+var errTriggersKeepChanging = &store.UnavailableError{Reason: "the triggers keep changing", Err: jobqueue.ErrTriggerChanged}
 
-func isMalformed(r *queueRequest) bool {
-	return slices.ContainsFunc(r.records, func(p queuerules.Prepared) bool { return p.Malformed() })
+func isMalformed(r *Recording) bool {
+	return slices.ContainsFunc(r.Records, func(p queuerules.Prepared) bool { return p.Malformed() })
 }
 
 // lockSchedules locks the schedules of runs, and returns them as they are now.
@@ -305,24 +315,24 @@ func (p *tickPlan) isOutdated(current schema.ScheduleRow) bool {
 }
 
 // prepareTicks returns the request for a run. It has an error if the ticks are malformed.
-func (q *Queues) prepareTicks(ctx context.Context, run tickRun, triggers map[string]compiledTrigger) *queueRequest {
-	r := &queueRequest{scope: run.scope, op: "record", triggers: triggers, cause: countersign.CauseOf(ctx), trace: telemetry.Trace(ctx, q.telemetry)}
+func (sc *Scheduler) prepareTicks(ctx context.Context, run tickRun, triggers map[string]jobqueue.CompiledTrigger) *Recording {
+	r := &Recording{Scope: run.scope, Triggers: triggers, Cause: countersign.CauseOf(ctx), Trace: telemetry.Trace(ctx, sc.handle.Telemetry)}
 	t := triggers[run.plan.before.Trigger]
 	var batch jsonschema.Batch // the ticks share its limits
 	for _, at := range run.ticks {
-		p := queuerules.Prepare(run.scope, run.plan.before.Tick(at), batch.Bind(t.schema), t.revision, true)
+		p := queuerules.Prepare(run.scope, run.plan.before.Tick(at), batch.Bind(t.Schema), t.Revision, true)
 		if p.Malformed() {
 			r.Err = p.Err
 		}
-		r.records = append(r.records, p)
+		r.Records = append(r.Records, p)
 	}
 	return r
 }
 
-func noteRefusals(runs []tickRun, requests []*queueRequest) {
+func noteRefusals(runs []tickRun, requests []*Recording) {
 	for i, r := range requests {
 		refusal := r.Err
-		for _, result := range r.results {
+		for _, result := range r.Results {
 			if _, isRecorded := errors.AsType[*occurrence.IDConflictError](result.Err); !isRecorded { // with the payload before a change
 				refusal = errors.Join(refusal, result.Err)
 			}
@@ -334,12 +344,12 @@ func noteRefusals(runs []tickRun, requests []*queueRequest) {
 }
 
 // moveSchedules says up to when ticks were recorded, except for schedules that were changed meanwhile.
-func (q *Queues) moveSchedules(ctx context.Context, plans []*tickPlan) error {
+func (sc *Scheduler) moveSchedules(ctx context.Context, plans []*tickPlan) error {
 	byKey := map[scheduleKey]*tickPlan{}
 	for _, plan := range plans {
 		byKey[keyOfSchedule(plan.before)] = plan
 	}
-	return q.change(ctx, "tick", func(ctx context.Context, tx driver.Tx) error {
+	return jobqueue.Change(ctx, sc.handle.DB, "tick", func(ctx context.Context, tx driver.Tx) error {
 		current := lockProgress.Find()
 		for _, plan := range plans {
 			current.Add(plan.before)

@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 )
 
 // If the database has partitions, a claim takes the jobs of one queue. Its search costs reads for each queue that is due. So
@@ -22,13 +23,13 @@ type laterTurns struct {
 	until  time.Time
 }
 
-func (q *Queues) keepLaterTurns(req occurrence.ClaimOccurrences, state *scopeState, queues [][]dueTrigger) {
-	if q.partition == nil || q.settlement != nil {
+func (cl *Claimer) keepLaterTurns(req occurrence.ClaimOccurrences, state *scopeState, queues [][]dueTrigger) {
+	if cl.handle.Partition == nil || cl.handle.Settlement != nil {
 		return
 	}
 	for _, triggers := range queues {
 		for i := range triggers { // more can be due by then
-			triggers[i].phases = unfinished
+			triggers[i].phases = jobqueue.Unfinished
 			triggers[i].floors = nil
 		}
 	}
@@ -36,8 +37,8 @@ func (q *Queues) keepLaterTurns(req occurrence.ClaimOccurrences, state *scopeSta
 }
 
 // claimLaterTurn tries only one queue. If that has nothing, other workers have probably been to the rest too.
-func (q *Queues) claimLaterTurn(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, error) {
-	if q.partition == nil || q.settlement != nil {
+func (cl *Claimer) claimLaterTurn(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, error) {
+	if cl.handle.Partition == nil || cl.handle.Settlement != nil {
 		return nil, nil
 	}
 	var due []dueTrigger
@@ -50,7 +51,7 @@ func (q *Queues) claimLaterTurn(ctx context.Context, req occurrence.ClaimOccurre
 	if due == nil {
 		return nil, nil
 	}
-	c, err := q.lease(ctx, req, link, due)
+	c, err := cl.lease(ctx, req, link, due)
 	if err == nil && len(c.claimed) > 0 {
 		return c.claimed, nil
 	}

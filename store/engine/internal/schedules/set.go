@@ -1,4 +1,4 @@
-package jobs
+package schedules
 
 import (
 	"cmp"
@@ -13,18 +13,16 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/trigger"
 )
 
-// SetSchedule implements [occurrence.Schedules].
-func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) error {
-	if err := q.check(ctx, req.Check()); err != nil {
-		return err
-	}
-	c := &scheduleChange{queues: q, scope: cmp.Or(req.Scope, countersign.DefaultScope()), schedule: req.Schedule}
+// Set is [occurrence.Schedules.SetSchedule] for a checked request.
+func (sc *Scheduler) Set(ctx context.Context, req occurrence.SetSchedule) error {
+	c := &scheduleChange{scheduler: sc, scope: cmp.Or(req.Scope, countersign.DefaultScope()), schedule: req.Schedule}
 	c.schedule.Payload = c.schedule.Tick(time.Time{}).Payload // release 1c69713 can't record an empty one
 	err := c.loadTrigger(ctx)
 	if _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); isUnknown && c.scope != req.Scope {
@@ -36,7 +34,7 @@ func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) er
 	if err := c.store(ctx); err != nil {
 		return err
 	}
-	q.changed(scheduleNotice(c.scope.EventStore))
+	sc.handle.Changed(scheduleNotice(c.scope.EventStore))
 	subject := scheduleSubject(c.scope, c.schedule.ID)
 	if c.neverTicks {
 		slog.WarnContext(ctx, "occurrence: a schedule never ticks", "subject", subject)
@@ -55,10 +53,10 @@ func (q *Queues) SetSchedule(ctx context.Context, req occurrence.SetSchedule) er
 //
 // These ticks get the new trigger and payload, because the code that handles them is that of the new schedule.
 type scheduleChange struct {
-	queues   *Queues
-	scope    countersign.Scope
-	schedule occurrence.Schedule
-	triggers map[string]compiledTrigger // has that of the schedule
+	scheduler *Scheduler
+	scope     countersign.Scope
+	schedule  occurrence.Schedule
+	triggers  map[string]jobqueue.CompiledTrigger // has that of the schedule
 
 	replacesOwnPayload bool // some attempt has found that this handle had set the schedule with another payload
 
@@ -73,7 +71,7 @@ type scheduleChange struct {
 // is not compared with that revision in its transaction.
 func (c *scheduleChange) loadTrigger(ctx context.Context) (err error) {
 	tick := c.schedule.Tick(time.Unix(0, 0))
-	c.triggers, err = c.queues.reloadTriggers(ctx, c.scope.EventStore, []string{tick.Trigger})
+	c.triggers, err = c.scheduler.recorder.ReloadTriggers(ctx, c.scope.EventStore, []string{tick.Trigger})
 	if err != nil {
 		return err
 	}
@@ -81,13 +79,13 @@ func (c *scheduleChange) loadTrigger(ctx context.Context) (err error) {
 	if !ok {
 		return &occurrence.UnknownTriggerError{EventStore: c.scope.EventStore, Trigger: tick.Trigger}
 	}
-	return queuerules.Prepare(c.scope, tick, known.schema, known.revision, true).Err
+	return queuerules.Prepare(c.scope, tick, known.Schema, known.Revision, true).Err
 }
 
 // registerTrigger registers the trigger for any payload. Another process can be first with a schema, so it loads the trigger again.
 func (c *scheduleChange) registerTrigger(ctx context.Context) error {
 	anyPayload := trigger.Trigger{ID: c.schedule.Trigger, Schema: []byte("true")}
-	_, err := c.queues.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: c.scope.EventStore, KeepExisting: true, Triggers: []trigger.Trigger{anyPayload}})
+	_, err := c.scheduler.recorder.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: c.scope.EventStore, KeepExisting: true, Triggers: []trigger.Trigger{anyPayload}})
 	if err != nil {
 		return err
 	}
@@ -97,11 +95,11 @@ func (c *scheduleChange) registerTrigger(ctx context.Context) error {
 // store runs transactions until the schedule is stored. That takes one, unless the due ticks are too large for it.
 func (c *scheduleChange) store(ctx context.Context) error {
 	for reloads := 0; reloads < txn.DefinitionAttempts; {
-		if err := c.queues.change(ctx, "set schedule", c.execute); err != nil {
+		if err := jobqueue.Change(ctx, c.scheduler.handle.DB, "set schedule", c.execute); err != nil {
 			return err
 		}
 		if c.hasRecorded {
-			c.queues.changed(queueNotice(c.scope.EventStore))
+			c.scheduler.handle.Changed(jobqueue.Notice(c.scope.EventStore))
 		}
 		if c.isStored {
 			return nil
@@ -126,7 +124,7 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, &queue.Read); err != nil {
 		return err
 	}
-	key, created := c.queues.keyOf(queue, c.scope, now)
+	key, created := jobqueue.QueueKey(c.scheduler.handle.Partition, queue, c.scope, now)
 	before := lockSchedule.Find(scheduleAt(key, c.schedule.ID))
 	if err := tx.Read(ctx, &before.Read); err != nil {
 		return err
@@ -135,7 +133,7 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	for old := range before.Each {
 		return c.replace(ctx, tx, old, row)
 	}
-	c.queues.schedules.add(c.scope, c.schedule)
+	c.scheduler.own.add(c.scope, c.schedule)
 	if err := tx.Write(ctx, created.Write); err != nil {
 		return err
 	}
@@ -158,7 +156,7 @@ func (c *scheduleChange) write(ctx context.Context, tx driver.Tx, write *table.W
 
 // replace puts row in the place of old, which is locked.
 func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row schema.ScheduleRow) error {
-	own := c.queues.schedules
+	own := c.scheduler.own
 	if old.Trigger != row.Trigger && own.has(c.scope, old.Schedule) {
 		return &occurrence.ScheduleConflictError{ID: row.ID, Trigger: row.Trigger, Existing: old.Trigger}
 	}
@@ -201,14 +199,14 @@ func (c *scheduleChange) record(ctx context.Context, tx driver.Tx, row schema.Sc
 		return "", nil
 	}
 	run := tickRun{plan: &tickPlan{before: row}, scope: c.scope, ticks: ticks}
-	r := c.queues.prepareTicks(ctx, run, c.triggers)
-	r.isJoined = c.queues.uncommitted != nil
+	r := c.scheduler.prepareTicks(ctx, run, c.triggers)
+	r.IsJoined = c.scheduler.handle.Joined
 	if !isMalformed(r) {
-		err = executeQueues(c.queues.rows, c.queues.partition)(ctx, tx, []*queueRequest{r})
+		err = c.scheduler.recorder.Record(ctx, tx, []*Recording{r})
 	}
 	c.hasRecorded = r.HasWrites
-	c.isTriggerOld = errors.Is(r.Err, errTriggerChanged)
-	noteRefusals([]tickRun{run}, []*queueRequest{r})
+	c.isTriggerOld = errors.Is(r.Err, jobqueue.ErrTriggerChanged)
+	noteRefusals([]tickRun{run}, []*Recording{r})
 	return run.plan.after.LastError, err
 }
 
@@ -244,7 +242,7 @@ func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, now tim
 	if len(plan.ticks) == 0 || !row.SkipIfUnfinished {
 		return plan.ticks, nil
 	}
-	unfinished := anyUnfinished.Find(readyWithKey(row.Queue, tickOrderKey(row.Schedule)))
+	unfinished := anyUnfinished.Find(tickOrderKey(row).lookUp())
 	unfinished.Limit = 1
 	if err := tx.Read(ctx, &unfinished.Read); err != nil || unfinished.Found.Len() > 0 {
 		return nil, err
@@ -257,7 +255,7 @@ func withoutRecorded(ctx context.Context, tx driver.Tx, scope countersign.Scope,
 	idOf := func(at time.Time) [32]byte {
 		return schema.IDOf(occurrence.ID(scope, old.Trigger, old.Tick(at).IdempotencyID))
 	}
-	ids := numberByID.Find()
+	ids := jobqueue.NumberByID.Find()
 	for _, at := range ticks {
 		ids.Add(schema.IDRow{Queue: old.Queue, ID: idOf(at)})
 	}

@@ -1,4 +1,4 @@
-package jobs
+package claims
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -69,13 +70,13 @@ type shortcut struct {
 	until     time.Time // by the process's clock
 }
 
-func newShortcut(view queueView, heads []schema.OccurrenceRow, now time.Time) shortcut {
+func newShortcut(view jobqueue.View, heads []schema.OccurrenceRow, now time.Time) shortcut {
 	byTrigger := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	for _, row := range heads {
 		byTrigger[row.QueueTrigger()] = append(byTrigger[row.QueueTrigger()], row)
 	}
 	s := shortcut{floors: map[schema.QueueTriggerKey]floors{}, storeTime: now}
-	for _, t := range view.queueTriggers {
+	for _, t := range view.Triggers {
 		s.floors[t.Key()] = floorsOf(byTrigger[t.Key()], now)
 	}
 	return s
@@ -102,7 +103,7 @@ func (t *lookTimes) areSlowerThan(other time.Duration) bool {
 }
 
 // tryShortcut follows a full look, and opens a shortcut for the next claims if that pays.
-func (s *search) tryShortcut(ctx context.Context, view queueView, full probe, took time.Duration, now time.Time) error {
+func (s *search) tryShortcut(ctx context.Context, view jobqueue.View, full probe, took time.Duration, now time.Time) error {
 	var times lookTimes
 	s.state.update(s.request.Triggers, func(m *claimMemory) {
 		m.shortcut = shortcut{}
@@ -115,7 +116,7 @@ func (s *search) tryShortcut(ctx context.Context, view queueView, full probe, to
 	cut := newShortcut(view, full.heads.Rows(), now)
 	trial := s.newProbe(view, cut)
 	began := time.Now()
-	if err := s.queues.db.Read(ctx, &trial.heads.Read); err != nil {
+	if err := s.claimer.handle.DB.Read(ctx, &trial.heads.Read); err != nil {
 		return err
 	}
 	if times.areSlowerThan(time.Since(began)) {

@@ -1,0 +1,138 @@
+package claims
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// A DueCounter returns how many waiting jobs of each trigger are due.
+type DueCounter func(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]int, error)
+
+// backlogs implements [jobhost.Backlogs] for the scope and the triggers of a claim.
+type backlogs struct {
+	claimer *Claimer
+	request occurrence.ClaimOccurrences
+}
+
+// Find implements [jobhost.Backlogs]. Like a claim, it reads no idle trigger of a large scope.
+func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
+	cl := b.claimer
+	state := cl.stateOf(b.request.Scope)
+	view, err := state.view.ReadSmall(ctx, cl.handle.DB, func(jobqueue.View) []*driver.Read { return nil })
+	if err != nil {
+		return nil, err
+	}
+	if view.IsLarge() {
+		view, err = b.readDueTriggers(ctx, state, view)
+		if err != nil {
+			return nil, err
+		}
+	}
+	var triggers []schema.QueueTriggerRow
+	for _, row := range view.Triggers {
+		if wantsTrigger(b.request, row.Trigger) {
+			triggers = append(triggers, row)
+		}
+	}
+	now, err := cl.handle.DB.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	triggers, err = withDueJobs(ctx, cl.handle.DB, triggers, now)
+	if err != nil {
+		return nil, err
+	}
+	counts, err := cl.countDue(ctx, cl.handle.DB, triggers, now)
+	if err != nil {
+		return nil, err
+	}
+	compensated, err := readCompensated(ctx, cl.handle.DB, triggers)
+	if err != nil {
+		return nil, err
+	}
+	var all []jobhost.Backlog
+	for _, t := range triggers {
+		due := counts[t.Key()]
+		if due == 0 {
+			continue
+		}
+		backlog := jobhost.Backlog{Scope: view.Scopes[t.Queue], Trigger: t.Trigger, Jobs: min(due, occurrence.MaxCount)}
+		limiting := t
+		if row := compensated[jobqueue.CompensatedKey(t.Key())]; row.RateLimit.Count > 0 {
+			limiting = row
+		}
+		if limiting.RateLimit.Count > 0 && limiting.Paused.At.IsZero() && t.Paused.At.IsZero() {
+			_, backlog.Wait = limiting.Bucket().Tokens(now)
+			backlog.NextAt = now.Add(backlog.Wait).UTC()
+		}
+		all = append(all, backlog)
+	}
+	return all, nil
+}
+
+// readCompensated returns the triggers whose rate limits also hold for some of these, because they are their compensations.
+func readCompensated(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow) (map[schema.QueueTriggerKey]schema.QueueTriggerRow, error) {
+	read := jobqueue.QueueTriggerByID.Find()
+	for _, t := range triggers {
+		if key := jobqueue.CompensatedKey(t.Key()); key != t.Key() {
+			read.Add(schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger})
+		}
+	}
+	if read.LookUps.Len() == 0 {
+		return nil, nil
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	rows := map[schema.QueueTriggerKey]schema.QueueTriggerRow{}
+	for row := range read.Each {
+		rows[row.Key()] = row
+	}
+	return rows, nil
+}
+
+// readDueTriggers returns the triggers of a large scope that the wake index has due jobs of.
+func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large jobqueue.View) (jobqueue.View, error) {
+	now, err := b.claimer.handle.DB.Now(ctx)
+	if err != nil {
+		return jobqueue.View{}, err
+	}
+	var keys []schema.QueueTriggerKey
+	for scan := newWakeScan(b.claimer, b.request, state, large, now); !scan.isDone(); {
+		more, err := scan.nextKeys(ctx)
+		if err != nil {
+			return jobqueue.View{}, err
+		}
+		keys = append(keys, more...)
+	}
+	slices.SortFunc(keys, schema.QueueTriggerKey.Compare)
+	return jobqueue.ReadView(ctx, b.claimer.handle.DB, b.request.Scope, slices.Compact(keys))
+}
+
+// withDueJobs leaves out the triggers whose waiting jobs are all for later, so that those are not counted.
+func withDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) ([]schema.QueueTriggerRow, error) {
+	heads := firstInPhase.Find()
+	heads.Limit = 1
+	var none floors
+	for _, t := range triggers {
+		heads.Add(none.lookUp(t, schema.Ready))
+		heads.Add(none.lookUp(t, schema.Delayed))
+	}
+	if err := db.Read(ctx, &heads.Read); err != nil {
+		return nil, err
+	}
+	isDue := map[schema.QueueTriggerKey]bool{}
+	for row := range heads.Each {
+		if row.Phase == schema.Ready || row.IsDue(now) {
+			isDue[row.QueueTrigger()] = true
+		}
+	}
+	return slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return !isDue[t.Key()] }), nil
+}

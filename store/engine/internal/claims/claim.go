@@ -1,0 +1,209 @@
+package claims
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var (
+	dueBehind             = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at attempt priority order_key acts")
+	leasesBehind          = dueBehind.Show("queue_key number trigger_id phase at")
+	latestLeases          = jobqueue.DueIndex.Reversed().Show("queue_key number trigger_id phase at")
+	countLeases           = schema.QueueTriggerTable.Setting("leases")
+	takeTokens            = schema.QueueTriggerTable.Setting("leases rate_at")
+	queueTriggerIfNotHeld = jobqueue.LockQueueTrigger.With(func(q *driver.Query) { q.Skip = true })
+	takeIfNotHeld         = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true })
+)
+
+// busyPause is about how long a worker waits while another one claims from the same trigger. The
+// pauses grow if that takes long.
+const busyPause = 5 * time.Millisecond
+
+// A Claimer carries out the claims of one handle. Don't copy it after its first use.
+type Claimer struct {
+	handle      *txn.Handle
+	cache       *Cache
+	views       *jobqueue.Views
+	countDue    DueCounter
+	host        jobhost.Host // the jobs that workers run on this handle
+	definitions definitionSweep
+}
+
+// New returns the claimer of a handle.
+func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, countDue DueCounter) Claimer {
+	return Claimer{handle: h, cache: cache, views: views, countDue: countDue}
+}
+
+// Claim is [occurrence.Queue.ClaimOccurrences] for a checked request.
+func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
+	req.Max = max(req.Max, 1)
+	cl.host.OnRoom(cl.handle.Shared.Signals.WakeAll)
+	link := port.MarksOf(ctx).Link.Connect(&cl.host, cancellations{cl, req})
+	link.OfferBacklogs(backlogs{cl, req})
+	var waited time.Duration // for other workers that claim
+	return txn.UntilFound(ctx, cl.handle.DB, cl.handle.Shared, jobqueue.Notice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
+		claimed, next, err := txn.InTurn(ctx, cl.handle.Shared, req.Scope.EventStore+"\x00"+req.Scope.Namespace, req.Wait, cl.handle.Settlement != nil,
+			func() ([]occurrence.Claimed, time.Duration, error) { return cl.claim(ctx, req, link) })
+		if len(claimed) == 0 {
+			link.Withdraw(nil)
+		}
+		if !errors.Is(err, errTriggerLocked) {
+			waited = 0
+			return claimed, next, err
+		}
+		next = min(next, txn.IdlePause, max(waited/4, busyPause/2+time.Duration(rand.Uint32())%busyPause))
+		waited += next
+		return nil, next, nil
+	})
+}
+
+// errTriggerLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
+var errTriggerLocked = errors.New("engine: the trigger is locked")
+
+// globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
+const globalIDTag = "countersign/occurrence-global/v1"
+
+// claim looks for due jobs until it has leased some, or has looked everywhere. It begins a transaction only if something is due.
+// next is how long it takes until another job is due, or a lease ends.
+func (cl *Claimer) claim(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link) (claimed []occurrence.Claimed, next time.Duration, err error) {
+	state := cl.stateOf(req.Scope)
+	if err := cl.sweepWhileBusy(ctx, state); err != nil {
+		return nil, 0, err
+	}
+	if _, err := cl.sweepGiveUps(ctx, req, state, false); err != nil {
+		return nil, 0, err
+	}
+	for {
+		claimed, next, err = cl.claimDue(ctx, req, link, state)
+		if len(claimed) > 0 || err != nil && !errors.Is(err, errTriggerLocked) {
+			return claimed, next, err
+		}
+		lookAgain, sweepErr := cl.sweepWhileIdle(ctx, state)
+		if sweepErr != nil {
+			return nil, 0, sweepErr
+		}
+		hasGivenUp, sweepErr := cl.sweepGiveUps(ctx, req, state, true)
+		if sweepErr != nil {
+			return nil, 0, sweepErr
+		}
+		hasMoreQueues, sweepErr := cl.sweepDefinitions(ctx, req)
+		if sweepErr != nil {
+			return nil, 0, sweepErr
+		}
+		if !lookAgain && !hasGivenUp && !hasMoreQueues {
+			return nil, next, err
+		}
+	}
+}
+
+// claimDue is claim without the sweep.
+func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, time.Duration, error) {
+	if claimed, err := cl.claimLaterTurn(ctx, req, link, state); len(claimed) > 0 || err != nil {
+		return claimed, time.Hour, err
+	}
+	search := newSearch(cl, req, state)
+	var locked error
+	for !search.isDone {
+		due, err := search.nextTriggers(ctx)
+		if err != nil {
+			return nil, 0, err
+		}
+		turns := cl.inTurns(due)
+		for i, some := range turns {
+			c, err := cl.lease(ctx, req, link, some)
+			switch _, busy := errors.AsType[*store.BusyError](err); {
+			case busy && req.Wait > 0:
+				return nil, search.next, errTriggerLocked
+			case err != nil:
+				return nil, 0, err
+			case len(c.claimed) > 0:
+				state.update(req.Triggers, func(m *claimMemory) { m.times.claimed += len(c.claimed) })
+				cl.keepLaterTurns(req, state, turns[i+1:])
+				return c.claimed, search.next, nil
+			case c.hasGivenUp:
+				search = newSearch(cl, req, state)
+			case c.skipped:
+				locked = errTriggerLocked
+			}
+			search.next = min(search.next, c.retry)
+		}
+	}
+	return nil, search.next, locked
+}
+
+// inTurns divides triggers among transactions. Those of one queue stay together, so that priorities hold between them. Those
+// of many queues are taken in turns, and one queue at a time if they can be on different servers.
+func (cl *Claimer) inTurns(due []dueTrigger) [][]dueTrigger {
+	if len(due) == 0 {
+		return nil
+	}
+	byKey := func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) }
+	slices.SortFunc(due, byKey)
+	if due[0].Queue == due[len(due)-1].Queue {
+		return [][]dueTrigger{due}
+	}
+	if cl.handle.Partition != nil {
+		return byQueue(due)
+	}
+	first := int(rand.Uint32() % uint32(len(due)))
+	turns := slices.Collect(slices.Chunk(slices.Concat(due[first:], due[:first]), triggersPerClaim))
+	for _, some := range turns {
+		slices.SortFunc(some, byKey)
+	}
+	return turns
+}
+
+// byQueue divides sorted triggers by their queues, and returns those in a random order.
+func byQueue(due []dueTrigger) (turns [][]dueTrigger) {
+	for i, t := range due {
+		if i == 0 || t.Queue != due[i-1].Queue {
+			turns = append(turns, nil)
+		}
+		turns[len(turns)-1] = append(turns[len(turns)-1], t)
+	}
+	rand.Shuffle(len(turns), reflect.Swapper(turns))
+	return turns
+}
+
+// lease leases jobs of some triggers, which are in the order of their keys. It needs more than one transaction only to block a backlog.
+func (cl *Claimer) lease(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, due []dueTrigger) (*claim, error) {
+	storeID, err := cl.handle.Shared.StoreID(ctx, cl.handle.DB, cl.handle.Settlement != nil)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		asked := time.Now()
+		var c *claim
+		err := jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
+			c = newClaim(req, link, due)
+			return c.execute(ctx, tx)
+		})
+		if err != nil {
+			return nil, err
+		}
+		if c.hasGivenUp {
+			cl.handle.Changed(jobqueue.Notice(req.Scope.EventStore))
+		}
+		for i := range c.claimed {
+			c.claimed[i].AskedAt = asked
+			c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
+		}
+		if len(c.claimed) > 0 || c.blocked < mostBlocked {
+			return c, nil
+		}
+	}
+}

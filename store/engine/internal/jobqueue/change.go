@@ -1,0 +1,42 @@
+package jobqueue
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// Change runs body in a transaction of its own. op names it in an [occurrence.UnknownOutcomeError].
+func Change(ctx context.Context, db driver.Driver, op string, body func(ctx context.Context, tx driver.Tx) error) error {
+	return txn.Run(ctx, db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
+}
+
+// Notice wakes those who wait for work in an event store.
+func Notice(eventStore string) string { return "queue\x1f" + eventStore }
+
+// CancelNotice wakes the workers of an event store when a running job was cancelled.
+func CancelNotice(eventStore string) string { return "cancel\x1f" + eventStore }
+
+// QueueKey returns the key of the queue that was read. If it does not exist, created is its new row.
+func QueueKey(partition txn.Partitioner, queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
+	created = schema.QueueTable.Insert()
+	if known := queue.Rows(); len(known) > 0 {
+		return known[0].Key, created
+	}
+	key = partition.NewKey(now, scope.EventStore, scope.Namespace)
+	created.Add(schema.QueueRow{Key: key, Scope: scope})
+	return key, created
+}
+
+// AssignNumber gives a new job a number after last. It returns the row of its id.
+func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Time) schema.IDRow {
+	added.Number = max(last+1, schema.NumberAt(now))
+	return schema.IDRow{Queue: queue, ID: schema.IDOf(added.ID), Number: added.Number, Sum: added.Sum, Kind: string(added.Kind)}
+}

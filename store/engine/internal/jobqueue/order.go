@@ -1,0 +1,77 @@
+package jobqueue
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// Jobs that wait behind another job of their order key are blocked, so that claims don't read them: see
+// [schema.OccurrenceRow.IsBlocked]. Blocking only saves reads. Claims check the order of all other jobs.
+//
+// Two rules ensure that every blocked job has an earlier unfinished job with its key:
+//
+//   - A transaction blocks a job only if it has locked or inserted an earlier waiting one. A running job does not count: its
+//     handler may complete it in a transaction whose snapshot is older.
+//   - A transaction that ends a job locks the next ready one, and unblocks it.
+//
+// Older releases don't know the second rule. The sweep unblocks what they leave behind.
+
+var lockSuccessor = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "number").Locked().Show("queue_key number trigger_id phase at priority order_key")
+
+// AddOrderKeys adds the look-ups for the unfinished jobs of a trigger that have these keys.
+func AddOrderKeys(read *table.Read[schema.OccurrenceRow], t schema.QueueTriggerRow, keys []string) {
+	for _, key := range keys {
+		for _, phase := range Unfinished {
+			row := t.In(phase)
+			row.OrderKey = key
+			read.Add(row)
+		}
+	}
+}
+
+// UnblockSuccessors unblocks the next ready job behind each of those whose end the transaction has written.
+func UnblockSuccessors(ctx context.Context, tx driver.Tx, eventStore string, ended []schema.OccurrenceRow) error {
+	slices.SortFunc(ended, func(a, b schema.OccurrenceRow) int { // the order of locking
+		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Number, b.Number))
+	})
+	successors := lockSuccessor.Find()
+	successors.Limit = 1
+	for _, row := range ended {
+		if row.OrderKey != "" {
+			row.Phase = schema.Ready
+			successors.Add(row)
+		}
+	}
+	if successors.LookUps.Len() == 0 {
+		return nil
+	}
+	if err := tx.Read(ctx, &successors.Read); err != nil {
+		return err
+	}
+	_, err := Unblock(ctx, tx, eventStore, successors.Rows())
+	return err
+}
+
+// Unblock unblocks those of the locked jobs that are blocked, and returns their number.
+func Unblock(ctx context.Context, tx driver.Tx, eventStore string, locked []schema.OccurrenceRow) (int, error) {
+	moved := schema.OccurrenceTable.Update(MoveEntry)
+	done := map[JobKey]bool{}
+	for _, row := range locked {
+		key := KeyOf(row)
+		if row.IsBlocked() && !done[key] {
+			done[key] = true
+			row.SetReady(eventStore, false)
+			moved.Add(row)
+		}
+	}
+	if len(done) == 0 {
+		return 0, nil
+	}
+	tx.Notify(Notice(eventStore))
+	return len(done), tx.Write(ctx, moved.Write)
+}

@@ -1,0 +1,163 @@
+package jobqueue
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A View is what a process knows of the triggers in some queues. It never changes once it was read.
+type View struct {
+	Scopes   map[int64]countersign.Scope // of the queues
+	Triggers []schema.QueueTriggerRow
+}
+
+// SmallScope is how many triggers, queues or schedules a scope can have and still be polled by a look at each of them. That takes
+// one read, and sees at once what older releases have written. Larger scopes are polled through the wake indexes.
+const SmallScope = 32
+
+// IsLarge reports whether the scope has more queues or triggers than [SmallScope].
+func (v View) IsLarge() bool {
+	return len(v.Scopes) > SmallScope || len(v.Triggers) > SmallScope
+}
+
+// OnlyQueue returns the key of the scope's queue, or 0 if the scope is an event store.
+func (v View) OnlyQueue(scope countersign.Scope) int64 {
+	if !isEventStore(scope) {
+		for key := range v.Scopes {
+			return key
+		}
+	}
+	return 0
+}
+
+func (v View) hasSameKeys(other View) bool {
+	sameKey := func(a, b schema.QueueTriggerRow) bool { return a.Key() == b.Key() }
+	return maps.Equal(v.Scopes, other.Scopes) && slices.EqualFunc(v.Triggers, other.Triggers, sameKey)
+}
+
+// isEventStore reports whether a scope stands for all queues of its event store.
+func isEventStore(scope countersign.Scope) bool { return !scope.Application && scope.Namespace == "" }
+
+func covers(scope, queue countersign.Scope) bool {
+	return scope == queue || isEventStore(scope) && scope.EventStore == queue.EventStore
+}
+
+// FindQueues returns the read for the queues that a scope covers.
+func FindQueues(scope countersign.Scope) *table.Read[schema.QueueRow] {
+	if isEventStore(scope) {
+		return queuesIn.Find(schema.QueueRow{Scope: scope})
+	}
+	return schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
+}
+
+// ScopesByKey returns the scopes of the queues that a read has found.
+func ScopesByKey(queues *table.Read[schema.QueueRow]) map[int64]countersign.Scope {
+	scopes := map[int64]countersign.Scope{}
+	for row := range queues.Each {
+		scopes[row.Key] = row.Scope
+	}
+	return scopes
+}
+
+func findTriggersOf(scopes map[int64]countersign.Scope) *table.Read[schema.QueueTriggerRow] {
+	read := QueueTriggersOf.Find()
+	for _, key := range slices.Sorted(maps.Keys(scopes)) {
+		read.Add(schema.QueueTriggerRow{Queue: key})
+	}
+	return read
+}
+
+// ReadAll returns all triggers in a queue, or in all queues of an event store.
+func ReadAll(ctx context.Context, db driver.Reader, scope countersign.Scope) (View, error) {
+	queues := FindQueues(scope)
+	if err := db.Read(ctx, &queues.Read); err != nil {
+		return View{}, err
+	}
+	scopes := ScopesByKey(queues)
+	triggers := findTriggersOf(scopes)
+	if err := db.Read(ctx, &triggers.Read); err != nil {
+		return View{}, err
+	}
+	return View{scopes, triggers.Rows()}, nil
+}
+
+// ReadSmall returns the queues and triggers of a scope. In the same query it reads what else the caller wants to know of
+// them: add gets the view of the last time, and returns the reads. If that view was outdated, it reads again.
+//
+// If the result is large, it is incomplete, and the caller's reads don't count.
+func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(View) []*driver.Read) (View, error) {
+	known := c.Last()
+	if known.IsLarge() && !isEventStore(c.scope) {
+		queue := FindQueues(c.scope) // it can have been dropped, and have another key now
+		if err := db.Read(ctx, &queue.Read); err != nil {
+			return View{}, err
+		}
+		if !maps.Equal(ScopesByKey(queue), known.Scopes) {
+			known = View{}
+		}
+	}
+	for !known.IsLarge() {
+		queues := FindQueues(c.scope)
+		queues.Limit = SmallScope + 1
+		triggers := findTriggersOf(known.Scopes)
+		triggers.Limit = SmallScope + 1
+		if err := db.Read(ctx, append([]*driver.Read{&queues.Read, &triggers.Read}, add(known)...)...); err != nil {
+			return View{}, err
+		}
+		found := View{ScopesByKey(queues), triggers.Rows()}
+		isSame := found.hasSameKeys(known)
+		known = found
+		if isSame {
+			break
+		}
+	}
+	c.keep(known) // also if a transaction rolls back: the next call checks it
+	return known, nil
+}
+
+// ReadView returns those of the triggers that exist in the scope.
+func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []schema.QueueTriggerKey) (View, error) {
+	triggers := QueueTriggerByID.Find()
+	var queueKeys []int64
+	for _, key := range keys {
+		triggers.Add(schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger})
+		queueKeys = append(queueKeys, key.Queue)
+	}
+	scopes, err := ScopesOf(ctx, db, scope, queueKeys, &triggers.Read)
+	if err != nil {
+		return View{}, err
+	}
+	return ViewOf(scopes, triggers.Rows()), nil
+}
+
+// ViewOf leaves out the triggers of other queues.
+func ViewOf(scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow) View {
+	isOutside := func(row schema.QueueTriggerRow) bool {
+		_, ok := scopes[row.Queue]
+		return !ok
+	}
+	return View{scopes, slices.DeleteFunc(triggers, isOutside)}
+}
+
+// ScopesOf returns the scopes of those queues that the scope covers. It carries out more reads in the same query.
+func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []int64, more ...*driver.Read) (map[int64]countersign.Scope, error) {
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	queues := QueueByKey.Find()
+	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
+		queues.Add(schema.QueueRow{Key: key})
+	}
+	if err := db.Read(ctx, append(more, &queues.Read)...); err != nil {
+		return nil, err
+	}
+	scopes := ScopesByKey(queues)
+	maps.DeleteFunc(scopes, func(_ int64, queue countersign.Scope) bool { return !covers(scope, queue) })
+	return scopes, nil
+}

@@ -1,0 +1,107 @@
+package schedules
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/cron"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var lockSchedule = schema.ScheduleTable.Query("queue_key schedule_id", "").Locked()
+
+// A Scheduler stores the schedules of one handle, and records their ticks.
+type Scheduler struct {
+	handle   *txn.Handle
+	cache    *Cache
+	views    *jobqueue.Views
+	recorder Recorder
+	own      *ownSchedules // of the store handle, also in its transactions
+}
+
+// New returns the scheduler of a handle.
+func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) Scheduler {
+	return Scheduler{handle: h, cache: cache, views: views, recorder: recorder, own: &ownSchedules{}}
+}
+
+// Join makes the scheduler of a transaction share with that of its store which schedules the program has set.
+func (sc *Scheduler) Join(parent *Scheduler) { sc.own = parent.own }
+
+// scheduleNotice wakes the workers of an event store, so that they look at their schedules.
+func scheduleNotice(eventStore string) string { return "schedules\x1f" + eventStore }
+
+func scheduleSubject(scope countersign.Scope, id string) string {
+	return string(countersign.NewSubject(countersign.ScheduleSubject, scope.EventStore, scope.Namespace, id))
+}
+
+// A scheduleKey is the primary key of a schedule.
+type scheduleKey struct {
+	queue int64
+	id    string
+}
+
+func keyOfSchedule(row schema.ScheduleRow) scheduleKey { return scheduleKey{row.Queue, row.ID} }
+
+// scheduleAt returns the look-up for a schedule.
+func scheduleAt(queue int64, id string) schema.ScheduleRow {
+	return schema.ScheduleRow{Queue: queue, ScheduleStatus: occurrence.ScheduleStatus{Schedule: occurrence.Schedule{ID: id}}}
+}
+
+// tickAlike reports whether two schedules have the same times, however they spell them.
+func tickAlike(a, b occurrence.Schedule) bool {
+	if a.Cron == b.Cron && a.TimeZone == b.TimeZone {
+		return true
+	}
+	first, errFirst := cron.Parse(a.Cron, a.TimeZone)
+	second, errSecond := cron.Parse(b.Cron, b.TimeZone)
+	return errFirst == nil && errSecond == nil && first.Equal(second)
+}
+
+// Remove is [occurrence.Schedules.RemoveSchedule] for a checked request.
+func (sc *Scheduler) Remove(ctx context.Context, req occurrence.RemoveSchedule) error {
+	return jobqueue.Change(ctx, sc.handle.DB, "remove schedule", func(ctx context.Context, tx driver.Tx) error {
+		queue := schema.QueueByScope.Find(schema.QueueRow{Scope: cmp.Or(req.Scope, countersign.DefaultScope())})
+		if err := tx.Read(ctx, &queue.Read); err != nil {
+			return err
+		}
+		stored := lockProgress.Find()
+		for row := range queue.Each {
+			stored.Add(scheduleAt(row.Key, req.ID))
+		}
+		if err := tx.Read(ctx, &stored.Read); err != nil {
+			return err
+		}
+		gone := schema.ScheduleTable.Delete()
+		for row := range stored.Each {
+			if req.Trigger == "" || req.Trigger == row.Trigger {
+				gone.Add(row)
+			}
+		}
+		return tx.Write(ctx, gone.Write)
+	})
+}
+
+// List is [occurrence.Schedules.ListSchedules] for a checked request.
+func (sc *Scheduler) List(ctx context.Context, scope countersign.Scope) ([]occurrence.ScheduleStatus, error) {
+	queue := jobqueue.FindQueues(scope)
+	if err := sc.handle.DB.Read(ctx, &queue.Read); err != nil {
+		return nil, err
+	}
+	schedules := jobqueue.SchedulesOf.Find()
+	for row := range queue.Each {
+		schedules.Add(schema.ScheduleRow{Queue: row.Key})
+	}
+	if err := sc.handle.DB.Read(ctx, &schedules.Read); err != nil {
+		return nil, err
+	}
+	all := []occurrence.ScheduleStatus{}
+	for row := range schedules.Each {
+		all = append(all, row.Status())
+	}
+	return all, nil
+}
