@@ -53,7 +53,7 @@ type (
 	AuditStore = audit.Store
 )
 
-// Backend has the interfaces of all parts of the library.
+// Backend is what most functions of the library need of a store. Stores have some more methods, so embed a [Wrapper] to wrap one.
 type Backend interface {
 	Store
 	OwnerOperations

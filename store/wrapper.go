@@ -40,7 +40,7 @@ type Wrapper struct {
 type carrier = port.Carrier
 
 // Wrap returns the wrapper of a store, a transaction or another wrapper.
-func Wrap(db Backend) Wrapper { return Wrapper{Backend: db, carrier: port.Carry(port.Carried(db))} }
+func Wrap(db Backend) Wrapper { return Wrapper{Backend: db, carrier: port.CarryOn(db)} }
 
 // require returns b as an I, or the store that it embeds.
 func require[I any](b Backend, method string) (I, error) {

@@ -186,6 +186,38 @@ func TestWrapperSeesRealCallsOnly(t *testing.T) {
 	require.ErrorIs(t, err, assert.AnError, "an outer wrapper does not lead past an inner one")
 }
 
+// joined has the jobs of a second store, too.
+type joined struct {
+	*memory.Store
+	others map[string]store.Backend
+}
+
+func (j joined) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	return j.others["archive"].ListQueues(ctx)
+}
+
+func (j joined) ListOccurrences(ctx context.Context, req occurrence.ListOccurrences) (occurrence.Page, error) {
+	return j.others["archive"].ListOccurrences(ctx, req)
+}
+
+func (j joined) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
+	own, ownErr := j.Store.FindOccurrences(ctx, req)
+	archived, err := j.others["archive"].FindOccurrences(ctx, req)
+	return append(own, archived...), errors.Join(ownErr, err)
+}
+
+func TestEmbeddedBackendIsNotTakenForTheOnlyStore(t *testing.T) {
+	archive := memory.New()
+	_, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), archive, 1, nil)
+	require.NoError(t, err)
+	both := joined{memory.New(), map[string]store.Backend{"archive": archive}}
+	for _, db := range []store.Backend{both, &both, store.Wrap(both)} {
+		page, err := ops.List(t.Context(), db, ops.Filter{State: occurrence.Waiting})
+		require.NoError(t, err)
+		assert.Len(t, page.Items, 1, "%T", db)
+	}
+}
+
 func TestWrapperOfTwoStoresIsRefused(t *testing.T) {
 	type twoStores struct {
 		occurrence.Queue

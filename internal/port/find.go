@@ -1,15 +1,8 @@
 package port
 
 import (
-	"context"
-	"errors"
-	"fmt"
 	"reflect"
-	"slices"
-	"sync"
 	"unsafe"
-
-	"github.com/countersign/countersign"
 )
 
 // A db is a store, a transaction, or a user's wrapper of one. There are three kinds of wrappers:
@@ -20,8 +13,8 @@ import (
 //  3. One that has its stores in named fields can change them at any time, or choose among them. Only a call shows where it leads:
 //     [Reach] and [Follow] put a probe into the context, and the engine answers with [Offer].
 //
-// A wrapper of the second kind can override its methods to join several stores. So whoever reads or changes records past the wrapper
-// uses Reach for it, too.
+// Any wrapper can override its methods to join several stores. So Reach and Follow also send their probe through one of the second
+// kind, and through one of the first kind that has a field for another store.
 
 // As returns db as an I, or else the store that db embeds. It finds nothing if db embeds several different stores that are an I.
 func As[I any](db any) (I, bool) {
@@ -97,7 +90,7 @@ func embeddedIn(wrapper any) []any {
 		// its address.
 		field := value.Field(i)
 		address := reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())) //nolint:gosec // it has the field's own type
-		switch field.Kind() { //nolint:exhaustive // no other kind has a store
+		switch field.Kind() {                                                      //nolint:exhaustive // no other kind has a store
 		case reflect.Struct:
 			all = append(all, address.Interface())
 		case reflect.Interface, reflect.Pointer:
@@ -105,88 +98,4 @@ func embeddedIn(wrapper any) []any {
 		}
 	}
 	return all
-}
-
-// A probe collects the ports of the stores that a call comes to.
-type probe struct {
-	isEmpty bool // the caller has no use for the call's result
-
-	mu    sync.Mutex
-	ports []Port
-}
-
-// Reach returns the port that db carries. If it has none, Reach makes a call of FindOccurrences, GetEvidence or LockMessage, which
-// then reads nothing and finds nothing. If that call succeeds and comes to no store or to several, the error is a [*HiddenError].
-func Reach(ctx context.Context, db any, call func(ctx context.Context) error) (Port, error) {
-	if p := Carried(db); p != nil {
-		return p, nil
-	}
-	ports, err := (&probe{isEmpty: true}).send(ctx, call)
-	if err != nil {
-		return nil, err
-	}
-	if len(ports) != 1 {
-		return nil, &HiddenError{Remedy: Remedy(db)}
-	}
-	return ports[0], nil
-}
-
-// Follow makes a real call of ListQueues, CountEvidence or ListEvidence, and returns the ports of all stores that have answered it.
-// If a wrapper has not passed the context on, that is the store that it embeds, or none.
-func Follow(ctx context.Context, db any, call func(ctx context.Context) error) ([]Port, error) {
-	if p := Carried(db); p != nil {
-		return []Port{p}, call(ctx)
-	}
-	ports, err := (&probe{}).send(ctx, call)
-	if p := Of(db); len(ports) == 0 && p != nil {
-		ports = []Port{p}
-	}
-	return ports, err
-}
-
-func (p *probe) send(ctx context.Context, call func(ctx context.Context) error) ([]Port, error) {
-	err := call(Mark(ctx, func(m *Marks) { m.probe = p }))
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.Clone(p.ports), err
-}
-
-// Offer hands a port to the probe of a call, if it has one. It reports whether the call comes from [Reach], and so can return at once.
-func Offer(ctx context.Context, offered Port) (isEmpty bool) {
-	p := MarksOf(ctx).probe
-	if p == nil {
-		return false
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !slices.Contains(p.ports, offered) {
-		p.ports = append(p.ports, offered)
-	}
-	return p.isEmpty
-}
-
-// Remedy says why db lacks something, and what the user can do about it. It is a clause for the text of an error.
-func Remedy(db any) string {
-	if p := Carried(db); p != nil && p.IsTx() {
-		return fmt.Sprintf("%T is a transaction", db)
-	}
-	return fmt.Sprintf("if %T wraps a store, let it embed store.Wrapper", db)
-}
-
-// A HiddenError says that no port can be reached. It matches [countersign.ErrRefused] and [errors.ErrUnsupported].
-type HiddenError struct{ Remedy string }
-
-func (e *HiddenError) Error() string {
-	return "countersign: the database is not built on package engine, or is hidden by a wrapper: " + e.Remedy
-}
-
-// Is reports whether target is the error's kind.
-func (e *HiddenError) Is(target error) bool {
-	return target == countersign.ErrRefused || target == errors.ErrUnsupported
-}
-
-// IsHidden reports whether err is a [*HiddenError].
-func IsHidden(err error) bool {
-	_, ok := errors.AsType[*HiddenError](err)
-	return ok
 }

@@ -54,7 +54,7 @@ type Marks struct {
 	// Capacity tells a source how many more deliveries its caller can begin at once.
 	Capacity func() int
 
-	probe *probe // see find.go
+	probe *probe // see find_probe.go
 }
 
 // A Lease is a *runner.Lease, whose package imports this one.
