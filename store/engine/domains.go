@@ -17,7 +17,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/trigger"
@@ -29,10 +31,10 @@ import (
 type Owners = owners.Owners
 
 // Relays implements [relay.Store], [relay.Sender] and [relay.Operations].
-type Relays = owners.Relays
+type Relays = outbox.Relays
 
 // Projections implements [projection.Store].
-type Projections = owners.Projections
+type Projections = projections.Projections
 
 // Events implements [eventlog.Store], [eventlog.Indexer], [eventlog.Observers] and [receipt.Store].
 type Events = events.Events

@@ -12,7 +12,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/transfer"
@@ -41,7 +43,7 @@ type storeBase struct {
 	handle  txn.Handle
 	port    storePort
 	process *processState
-	relays  owners.Isolation
+	relays  outbox.Isolation
 	keyring *seal.Keyring
 	target  transfer.Target
 	newer   func(context.Context) error // see [Options]
@@ -126,7 +128,8 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		Owners:       owners.New(h),
 		Events:       events.New(h, &process.events, sealer),
 		Queues:       jobs.New(h, &process.jobs, sealer),
-		Relays:       owners.NewRelays(h, &base.relays),
+		Relays:       outbox.NewRelays(h, &base.relays),
+		Projections:  projections.New(h),
 		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
@@ -134,7 +137,6 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		carrier:      port.Carry(p),
 		base:         base,
 	}
-	s.Projections = owners.NewProjections(h, s.Owners)
 	s.Retention = prune.New(h, s.Queues, s.Ledger)
 	*p = storePort{operations{h.DB, sealer, s.Ledger}, s}
 	return s

@@ -13,7 +13,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -66,14 +68,14 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		Events:       events.New(h, &process.events, sealer),
 		Answers:      answers.New(h),
 		Queues:       queues,
-		Relays:       owners.NewRelays(h, &base.relays),
+		Relays:       outbox.NewRelays(h, &base.relays),
+		Projections:  projections.New(h),
 		Ledger:       ledger.New(h, &process.ledger),
 		Acts:         acts.New(h),
 		AnswerReader: answers.NewReader(h),
 		carrier:      port.Carry(p),
 		telemetry:    h.Telemetry,
 	}
-	tx.Projections = owners.NewProjections(h, tx.Owners)
 	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger}, tx: tx}
 	if setter, ok := db.(savepoint.Setter); ok {
 		p.savepoints = savepoint.NewStack(setter, settlement)

@@ -17,10 +17,16 @@ var aliases = map[string]string{
 	"Keys":         "seal",
 	"Ledger":       "ledger",
 	"Owners":       "owners",
-	"Projections":  "owners",
+	"Projections":  "projections",
 	"Queues":       "jobs",
-	"Relays":       "owners",
+	"Relays":       "outbox",
 	"Retention":    "prune",
+}
+
+// formerHomes are the internal packages that declared some of these types in release 8df8771.
+var formerHomes = map[string]string{
+	"Projections": "owners",
+	"Relays":      "owners",
 }
 
 // isOnlyAlias reports whether a message of apidiff is about one of the aliases, or about a field that still embeds it.
@@ -32,9 +38,16 @@ func isOnlyAlias(message string) bool {
 	case !isAlias:
 		return false
 	case subject == "./store/engine."+name:
-		return change == fmt.Sprintf("%[1]s to %[2]s/internal/%[3]s.%[1]s", name, enginePath, home)
+		before, after, _ := strings.Cut(change, " to ")
+		wasSame := before == name || before == internalType(formerHomes[name], name)
+		return wasSame && after == internalType(home, name)
 	case strings.HasPrefix(subject, "./store/engine."):
 		return change == fmt.Sprintf("*%[1]s to *%[1]s", name)
 	}
 	return change == fmt.Sprintf("*%[1]s.%[2]s to *%[1]s.%[2]s", enginePath, name)
+}
+
+// internalType returns how apidiff names a type of one of the engine's internal packages.
+func internalType(home, name string) string {
+	return fmt.Sprintf("%s/internal/%s.%s", enginePath, home, name)
 }

@@ -34,6 +34,8 @@ var floors = [][]string{
 	{"store/engine/internal/claims", "store/engine/internal/schedules"},
 	{"store/engine/internal/jobs"},
 	{"store/engine/internal/events", "store/engine/internal/ledger"},
+	{"store/engine/internal/ownerrows"},
+	{"store/engine/internal/outbox", "store/engine/internal/projections"},
 	{"store/engine/internal/owners"},
 	{"store/engine/internal/prune", "store/engine/internal/transfer"},
 	{"store/engine/internal/verify"},

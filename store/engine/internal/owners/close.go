@@ -9,16 +9,13 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var (
-	closingOf = schema.ClosingTable.Query("owner_key", "").Confirmed()
-
-	closeOwner = schema.OwnerTable.Setting("moved closed")
-)
+var closeOwner = schema.OwnerTable.Setting("moved closed")
 
 // ReadClosing implements [durable.Operations].
 func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing, error) {
@@ -27,7 +24,7 @@ func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing
 	}
 	var read *table.Read[schema.ClosingRow]
 	_, err := o.view(ctx, owner, func(key int64) []*driver.Read {
-		read = closingOf.Find(schema.ClosingRow{Owner: key})
+		read = ownerrows.ClosingOf.Find(schema.ClosingRow{Owner: key})
 		return []*driver.Read{&read.Read}
 	})
 	if err == nil && read.Found.Len() > 0 {
@@ -86,7 +83,7 @@ func lockLifecycle(ctx context.Context, tx driver.Tx, id string) (lifecycle, err
 		return lifecycle{}, &durable.UnknownOwnerError{Owner: id}
 	}
 	l := lifecycle{owner: owner.Row(0)}
-	closing := closingOf.Find(schema.ClosingRow{Owner: l.owner.Key})
+	closing := ownerrows.ClosingOf.Find(schema.ClosingRow{Owner: l.owner.Key})
 	if err := tx.Read(ctx, &closing.Read); err != nil {
 		return lifecycle{}, err
 	}

@@ -6,10 +6,14 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/events"
-	"github.com/countersign/countersign/store/internal/group"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // CreateOwner implements [durable.Store].
@@ -17,11 +21,11 @@ func (o *Owners) CreateOwner(ctx context.Context, req durable.CreateOwner) (dura
 	if err := req.Check(); err != nil {
 		return durable.Head{}, err
 	}
-	r := &ownerRequest{op: durable.OpCreateOwner, touch: ownerrules.Touch{Owner: req.Owner}, rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+	r := &ownerrows.Request{Op: durable.OpCreateOwner, Touch: ownerrules.Touch{Owner: req.Owner}, Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
 		return ownerrules.DecideCreate(s, req)
 	}}
 	err := o.write(ctx, r)
-	return r.head(err), err
+	return headAfter(r, err), err
 }
 
 // CommitOwner implements [durable.Store].
@@ -37,22 +41,22 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 	if ctx != nil && ctx.Done() != nil {
 		c = c.Clone() // the caller may be gone while the group is written
 	}
-	r := &ownerRequest{op: durable.OpCommit, touch: ownerrules.TouchCommit(c), size: c.Size(), rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+	r := &ownerrows.Request{Op: durable.OpCommit, Touch: ownerrules.TouchCommit(c), Size: c.Size(), Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
 		return ownerrules.DecideCommit(s, c)
 	}}
 	if len(c.Effects) > 0 && o != nil {
-		r.trace = telemetry.Trace(ctx, o.telemetry)
+		r.Trace = telemetry.Trace(ctx, o.telemetry)
 	}
 	if err := o.write(ctx, r); err != nil {
 		return durable.Committed{}, err
 	}
-	if len(r.plan.Effects) > 0 || len(r.plan.Receipts) > 0 {
-		o.changed(effectsNotice)
+	if len(r.Plan.Effects) > 0 || len(r.Plan.Receipts) > 0 {
+		o.changed(ownerrows.EffectsNotice)
 	}
-	if r.moves {
+	if r.Moves {
 		events.WakeFeed(o.changed)
 	}
-	return durable.Committed{Through: r.plan.Through, Duplicate: r.plan.Duplicate, Settlement: o.settlement}, nil
+	return durable.Committed{Through: r.Plan.Through, Duplicate: r.Plan.Duplicate, Settlement: o.settlement}, nil
 }
 
 // AdvanceFence implements [durable.Store].
@@ -60,11 +64,11 @@ func (o *Owners) AdvanceFence(ctx context.Context, req durable.AdvanceFence) (du
 	if err := req.Check(); err != nil {
 		return durable.Head{}, err
 	}
-	r := &ownerRequest{op: durable.OpAdvanceFence, touch: ownerrules.Touch{Owner: req.Owner}, rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+	r := &ownerrows.Request{Op: durable.OpAdvanceFence, Touch: ownerrules.Touch{Owner: req.Owner}, Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
 		return ownerrules.DecideFence(s, req)
 	}}
 	err := o.write(ctx, r)
-	return r.head(err), err
+	return headAfter(r, err), err
 }
 
 // RecordReceipt implements [durable.Store].
@@ -75,77 +79,58 @@ func (o *Owners) RecordReceipt(ctx context.Context, req durable.RecordReceipt) (
 	if ctx != nil && ctx.Done() != nil {
 		req.Receipt.Payload = req.Receipt.Payload.Clone()
 	}
-	r := &ownerRequest{op: durable.OpRecordReceipt, touch: ownerrules.TouchReceipt(req), size: len(req.Receipt.Payload.Bytes), rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+	r := &ownerrows.Request{Op: durable.OpRecordReceipt, Touch: ownerrules.TouchReceipt(req), Size: len(req.Receipt.Payload.Bytes), Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
 		return ownerrules.DecideReceipt(s, req)
 	}}
 	if err := o.write(ctx, r); err != nil {
 		return durable.ReceiptRecorded{}, err
 	}
-	o.changed(effectsNotice) // the effect behind this one may be for another relay
-	return durable.ReceiptRecorded{RecordedAt: r.plan.Through, Fence: r.plan.Fence, Duplicate: r.plan.Duplicate, Settlement: o.settlement}, nil
+	o.changed(ownerrows.EffectsNotice) // the effect behind this one may be for another relay
+	return durable.ReceiptRecorded{RecordedAt: r.Plan.Through, Fence: r.Plan.Fence, Duplicate: r.Plan.Duplicate, Settlement: o.settlement}, nil
 }
 
-func (o *Owners) write(ctx context.Context, r *ownerRequest) error {
+func (o *Owners) write(ctx context.Context, r *ownerrows.Request) error {
 	if o == nil {
 		return store.ErrClosed
 	}
 	return o.batcher.Execute(ctx, r)
 }
 
-// An ownerRequest is one write of an owner, on its way to a group.
-type ownerRequest struct {
-	group.Ticket
-	op    string // as in [durable.UnknownOutcomeError]
-	touch ownerrules.Touch
-	size  int // in bytes, about
-	trace string
-	rule  func(ownerrules.Slice) (ownerrules.Plan, error)
-
-	// The verdict: what the rule said, or what became of the transaction.
-	plan  ownerrules.Plan
-	err   error
-	moves bool // the owner must be listed in the feed
-}
-
-// Bytes implements [group.Member].
-func (r *ownerRequest) Bytes() int { return r.size }
-
-// Partition implements [txn.Request].
-func (r *ownerRequest) Partition() string { return r.touch.Owner }
-
-// LockName implements [txn.Request].
-func (r *ownerRequest) LockName() string { return r.touch.Owner }
-
-// Verdict implements [group.Member].
-func (r *ownerRequest) Verdict() error { return r.err }
-
-// decide asks the rule about the slice, and lets the slice show what the plan
-// will write, so that the next request sees it.
-func (r *ownerRequest) decide(s *ownerrules.Slice) {
-	r.plan, r.err = r.rule(*s)
-	if r.err == nil {
-		s.Apply(r.plan)
-	}
-}
-
-// Writes reports whether the verdict is a plan that writes something.
-func (r *ownerRequest) Writes() bool { return r.err == nil && r.plan.Writes }
-
-// Fail makes err the verdict.
-func (r *ownerRequest) Fail(err error) {
-	r.plan = ownerrules.Plan{}
-	r.err = err
-}
-
-// UnknownOutcome implements [group.Member].
-func (r *ownerRequest) UnknownOutcome(err error) error {
-	return &durable.UnknownOutcomeError{Op: r.op, Owner: r.touch.Owner, Err: err}
-}
-
-// head returns the owner's head after a request that did not fail.
-func (r *ownerRequest) head(err error) durable.Head {
+// headAfter returns the owner's head after a request that did not fail.
+func headAfter(r *ownerrows.Request, err error) durable.Head {
 	if err != nil { // then a group may still work on the request
 		return durable.Head{}
 	}
-	return r.plan.Head
+	return r.Plan.Head
+}
+
+// executeOwners returns the body of a batch's transaction: it reads once, decides each request in turn, and writes once.
+func executeOwners(h *txn.Handle) txn.ExecuteFunc[*ownerrows.Request] {
+	return func(ctx context.Context, tx driver.Tx, requests []*ownerrows.Request) error {
+		b := &ownerrows.Batch{Rows: h.Rows, Partition: h.Partition, Requests: requests}
+		if err := b.Read(ctx, tx); err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		for _, r := range requests {
+			o := b.Owners[r.Touch.Owner]
+			if outbox.IsReserved(o.OwnerRow) && r.Op != durable.OpRecordReceipt {
+				r.Fail(reservedError())
+				continue
+			}
+			o.Slice.Now = now
+			r.Decide(&o.Slice)
+		}
+		if err := b.Write(ctx, tx, now); err != nil {
+			return err
+		}
+		return outbox.RouteAfterReceipts(ctx, tx, b)
+	}
+}
+
+func reservedError() error {
+	return &countersign.MalformedError{Field: "owner id", Reason: "begins with " + reserved.Prefix + ", which is reserved for relay.Send"}
 }

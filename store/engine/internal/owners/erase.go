@@ -13,14 +13,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-)
-
-var (
-	checkpointsAfter = schema.CheckpointTable.Query("", "projection").Show("projection")
-	pagedAfter       = schema.PagedTable.Query("", "projection").Show("projection")
-	anyPending       = schema.OutboxTable.Query("owner_key phase", "").Show("effect_id")
 )
 
 // EraseOwner implements [durable.Operations].
@@ -28,14 +24,14 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if err := o.check(ctx, req.Check()); err != nil {
 		return durable.Closing{}, err
 	}
-	isKey, err := o.isReservedID(ctx, req.Owner)
+	isKey, err := outbox.IsReservedID(ctx, o.db, req.Owner)
 	if err != nil {
 		return durable.Closing{}, err
 	}
 	if isKey {
-		return o.eraseReserved(ctx, req)
+		return outbox.EraseReserved(ctx, o.db, req, o.maxDeletes)
 	}
-	if err := o.checkErasable(ctx, req.Owner); err != nil {
+	if err := outbox.CheckErasable(ctx, o.db, req.Owner); err != nil {
 		return durable.Closing{}, err
 	}
 	closing, err := o.CloseOwner(ctx, req)
@@ -69,39 +65,16 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	return o.finishErasure(ctx, req.Owner, closing)
 }
 
-// checkErasable looks for pending effects beforehand, so that a refused erasure does not close the owner.
-func (o *Owners) checkErasable(ctx context.Context, id string) error {
-	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: id})
-	if err := o.db.Read(ctx, &owners.Read); err != nil {
-		return err
-	}
-	for owner := range owners.Each {
-		if owner.Closed == schema.OwnerErased {
-			break
-		}
-		if err := refusePending(ctx, o.db, owner); err != nil {
-			return err
-		}
-		if err := refuseDueTimers(ctx, o.db, owner); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // eraseRecords begins to delete the records of a locked owner, and lets projections know.
 func (o *Owners) eraseRecords(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, now time.Time) error {
-	if err := refusePending(ctx, tx, owner); err != nil {
+	if err := outbox.RefusePending(ctx, tx, owner); err != nil {
 		return err
 	}
 	events.NotifyFeed(tx)
 	if err := events.RetryProjections(ctx, tx, owner.ID, now); err != nil {
 		return err
 	}
-	if err := erasePages(ctx, tx, owner); err != nil {
-		return err
-	}
-	if err := eraseCheckpoints(ctx, tx, owner); err != nil {
+	if err := projections.EraseOwner(ctx, tx, owner); err != nil {
 		return err
 	}
 	return erasure.BeginOwner(ctx, tx, owner, o.maxDeletes, now)
@@ -114,10 +87,10 @@ func (o *Owners) settleHandoffs(ctx context.Context, id string) error {
 		return err
 	}
 	for owner := range owners.Each {
-		if err := refusePending(ctx, o.db, owner); err != nil { // a commit can have come just before the closing
+		if err := outbox.RefusePending(ctx, o.db, owner); err != nil { // a commit can have come just before the closing
 			return err
 		}
-		if err := o.rejectAwaitedTimers(ctx, owner); err != nil {
+		if err := outbox.RejectAwaitedTimers(ctx, o.db, o, owner); err != nil {
 			return err
 		}
 	}
@@ -139,49 +112,6 @@ func (o *Owners) finishErasure(ctx context.Context, owner string, closing durabl
 		return durable.Closing{}, err
 	}
 	return closing, nil
-}
-
-// refusePending returns a [*durable.PendingEffectsError] if the owner has effects that are queued or parked.
-func refusePending(ctx context.Context, db driver.Reader, owner schema.OwnerRow) error {
-	pending := anyPending.Find(schema.EffectRow{Owner: owner.Key, Phase: schema.EffectQueued}, schema.EffectRow{Owner: owner.Key, Phase: schema.EffectParked})
-	pending.Limit = 1
-	if err := db.Read(ctx, &pending.Read); err != nil {
-		return err
-	}
-	for e := range pending.Each {
-		return &durable.PendingEffectsError{Owner: owner.ID, EffectID: e.ID}
-	}
-	return nil
-}
-
-// eraseCheckpoints deletes the owner's part of all projections.
-func eraseCheckpoints(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
-	for after := ""; ; {
-		next := checkpointsAfter.Find(schema.CheckpointRow{Projection: after})
-		next.Limit = 1
-		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
-			return err
-		}
-		after = next.Row(0).Projection
-		if err := tx.Write(ctx, schema.CheckpointTable.Delete(schema.CheckpointRow{Projection: after, Owner: owner.ID}).Write); err != nil {
-			return err
-		}
-	}
-}
-
-// erasePages deletes the owner's pages in all projections.
-func erasePages(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
-	for after := ""; ; {
-		next := pagedAfter.Find(schema.PagedRow{Projection: after})
-		next.Limit = 1
-		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
-			return err
-		}
-		after = next.Row(0).Projection
-		if err := DeletePages(ctx, tx, after, owner.ID); err != nil {
-			return err
-		}
-	}
 }
 
 // digest returns the digest of an owner's history, or of its snapshot.

@@ -8,9 +8,9 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
@@ -123,44 +123,12 @@ func (o *Owners) ReadPending(ctx context.Context, req durable.ReadPending) ([]du
 	return effects(page), nil
 }
 
-// view reads an owner's row, and in the same state of the database what belongs to its key.
+// view is [ownerrows.View] on a store that can be closed.
 func (o *Owners) view(ctx context.Context, owner string, belonging func(key int64) []*driver.Read) (durable.Head, error) {
 	if o == nil {
 		return durable.Head{}, store.ErrClosed
 	}
-	key, known := txn.RecallKey(o.rows, schema.LockOwner, schema.OwnerRow{ID: owner})
-	for {
-		root := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
-		reads := []*driver.Read{&root.Read}
-		if known {
-			reads = append(reads, belonging(key)...)
-		}
-		if err := o.db.Read(ctx, reads...); err != nil {
-			return durable.Head{}, err
-		}
-		found := root.Rows()
-		if len(found) == 0 {
-			return durable.Head{}, &durable.UnknownOwnerError{Owner: owner}
-		}
-		if known && found[0].Key == key {
-			if found[0].Closed == schema.OwnerErased {
-				hideErased(reads[1:])
-			}
-			return found[0].Head()
-		}
-		txn.Remember(o.rows, root)
-		key = found[0].Key
-		known = true
-	}
-}
-
-// hideErased removes what reads have found of an erased owner, whose erasure may be unfinished.
-func hideErased(reads []*driver.Read) {
-	for _, r := range reads {
-		if r.Table != &schema.ClosingTable.Table {
-			r.Found.Values = nil
-		}
-	}
+	return ownerrows.View(ctx, o.db, o.rows, owner, belonging)
 }
 
 func records(r *table.Read[schema.RecordRow]) (all []durable.Record) {

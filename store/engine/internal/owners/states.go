@@ -9,20 +9,25 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
+var stateOf = schema.CheckpointTable.Query("projection owner_id", "")
+
 // ReadStateCheckpoint implements [durable.StateStore].
 func (o *Owners) ReadStateCheckpoint(ctx context.Context, owner string) (durable.StateCheckpoint, error) {
 	if err := o.check(ctx, durable.CheckOwner(owner)); err != nil {
 		return durable.StateCheckpoint{}, err
 	}
 	head := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
-	saved := checkpointOf.Find(schema.StateKey(owner))
+	saved := stateOf.Find(schema.StateKey(owner))
 	if err := o.db.Read(ctx, &head.Read, &saved.Read); err != nil {
 		return durable.StateCheckpoint{}, err
 	}
 	if head.Found.Len() == 0 {
 		return durable.StateCheckpoint{}, &durable.UnknownOwnerError{Owner: owner}
 	}
-	row := firstRow(saved)
+	if saved.Found.Len() == 0 {
+		return durable.StateCheckpoint{Owner: owner}, nil
+	}
+	row := saved.Row(0)
 	if current := head.Row(0); row.Through == 0 || row.Through > current.Position || current.Closed != 0 {
 		return durable.StateCheckpoint{Owner: owner}, nil
 	}
@@ -39,9 +44,10 @@ func (o *Owners) SaveStateCheckpoint(ctx context.Context, c durable.StateCheckpo
 		if err := tx.Read(ctx, &head.Read); err != nil {
 			return err
 		}
-		switch owner := firstRow(head); {
-		case owner.ID == "":
+		if head.Found.Len() == 0 {
 			return &durable.UnknownOwnerError{Owner: c.Owner}
+		}
+		switch owner := head.Row(0); {
 		case c.Position > owner.Position:
 			return &durable.PositionConflictError{Owner: c.Owner, Expected: c.Position, Actual: owner.Position}
 		case c.Position == 0 || owner.Closed != 0:

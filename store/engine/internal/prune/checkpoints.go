@@ -6,7 +6,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -75,7 +75,7 @@ func (p *pruning) pages(ctx context.Context) (end bool, err error) {
 		if still == nil || err != nil {
 			return err
 		}
-		return owners.DeletePages(ctx, tx, still.Projection, still.Owner)
+		return projections.DeletePages(ctx, tx, still.Projection, still.Owner)
 	})
 }
 

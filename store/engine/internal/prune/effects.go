@@ -6,7 +6,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
-	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -34,7 +34,7 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		return false, err
 	}
 	return end, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		owners, err := owners.LockFree(ctx, tx, func(yield func(int64) bool) {
+		owners, err := ownerrows.LockFree(ctx, tx, func(yield func(int64) bool) {
 			for _, row := range old {
 				yield(row.Owner)
 			}

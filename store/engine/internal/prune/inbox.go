@@ -5,7 +5,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -30,7 +30,7 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 	}
 	var after []txn.CachedRow
 	err = p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		owners, err := owners.LockFree(ctx, tx, func(yield func(int64) bool) {
+		owners, err := ownerrows.LockFree(ctx, tx, func(yield func(int64) bool) {
 			for _, row := range old {
 				yield(row.Owner)
 			}

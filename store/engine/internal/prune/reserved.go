@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 )
 
 // reservedOwners deletes the owners of message keys whose messages are all pruned, also if an older release has pruned them.
@@ -12,12 +12,12 @@ func (p *pruning) reservedOwners(ctx context.Context) (end bool, err error) {
 	if p.policy.Effects == 0 {
 		return true, nil
 	}
-	empty, next, err := owners.FindEmptyReserved(ctx, p.db, p.next.Name)
+	empty, next, err := outbox.FindEmptyReserved(ctx, p.db, p.next.Name)
 	p.next.Name = next
 	if err != nil || len(empty) == 0 {
 		return next == "", err
 	}
 	return next == "", p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		return owners.DeleteEmptyReserved(ctx, tx, empty)
+		return outbox.DeleteEmptyReserved(ctx, tx, empty)
 	})
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -127,7 +127,7 @@ func (c *ownerCheck) routing() {
 	if first.ID == "" || !c.lease.At.IsZero() && !isForOtherKind(c.lease, first) {
 		return
 	}
-	refer(c.verifier, markByKey, owners.MarkOf(first), func(mark *schema.MarkRow) {
+	refer(c.verifier, markByKey, ownerrows.MarkOf(first), func(mark *schema.MarkRow) {
 		if mark == nil {
 			c.unmarked[c.key] = c.ID
 		}

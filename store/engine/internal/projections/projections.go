@@ -1,4 +1,4 @@
-package owners
+package projections
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/events"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -23,13 +24,13 @@ var (
 
 // Projections implements [projection.Store]. A nil *Projections behaves like a closed store.
 type Projections struct {
-	db     driver.Driver
-	owners *Owners
+	db   driver.Driver
+	rows *txn.RowCache
 }
 
-// NewProjections returns the projections of a handle.
-func NewProjections(h *txn.Handle, owners *Owners) *Projections {
-	return &Projections{db: h.DB, owners: owners}
+// New returns the projections of a handle.
+func New(h *txn.Handle) *Projections {
+	return &Projections{db: h.DB, rows: h.Rows}
 }
 
 func (p *Projections) check(ctx context.Context, err error) error {
@@ -133,7 +134,7 @@ func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest)
 		return nil, err
 	}
 	var latest *table.Read[schema.LatestRow]
-	if _, err := p.owners.view(ctx, req.Owner, func(key int64) []*driver.Read {
+	if _, err := ownerrows.View(ctx, p.db, p.rows, req.Owner, func(key int64) []*driver.Read {
 		latest = latestOf.Find(schema.LatestRow{Owner: key})
 		return []*driver.Read{&latest.Read}
 	}); err != nil {

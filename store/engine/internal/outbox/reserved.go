@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -32,14 +33,10 @@ const (
 	rowsOfMessage  = 3   // the effect, its receipt and its last error
 )
 
-// isReserved reports whether an id is that of a reserved owner, or can become that. row is the owner, or has no mode if there
+// IsReserved reports whether an id is that of a reserved owner, or can become that. row is the owner, or has no mode if there
 // is none. An owner that a user has created under such an id with release 1c69713 stays theirs.
-func isReserved(row schema.OwnerRow) bool {
+func IsReserved(row schema.OwnerRow) bool {
 	return row.IsReserved() || row.Mode == 0 && reserved.IsOwner(row.ID)
-}
-
-func reservedError() error {
-	return &countersign.MalformedError{Field: "owner id", Reason: "begins with " + reserved.Prefix + ", which is reserved for relay.Send"}
 }
 
 // FindEmptyReserved looks at the reserved owners after an id. It returns the keys of those without messages, and the id to go
@@ -66,7 +63,7 @@ func FindEmptyReserved(ctx context.Context, db driver.Reader, after string) (emp
 
 // DeleteEmptyReserved deletes those of the reserved owners that still have no messages, and that no transaction holds.
 func DeleteEmptyReserved(ctx context.Context, tx driver.Tx, keys []int64) error {
-	locked, err := LockFree(ctx, tx, slices.Values(keys))
+	locked, err := ownerrows.LockFree(ctx, tx, slices.Values(keys))
 	if err != nil {
 		return err
 	}
@@ -119,33 +116,33 @@ func findOwner(ctx context.Context, db driver.Reader, q *table.Query[schema.Owne
 	return read.Row(0), nil
 }
 
-// isReservedID is isReserved for an owner that was not read yet.
-func (o *Owners) isReservedID(ctx context.Context, id string) (bool, error) {
+// IsReservedID is IsReserved for an owner that was not read yet.
+func IsReservedID(ctx context.Context, db driver.Reader, id string) (bool, error) {
 	if !reserved.IsOwner(id) {
 		return false, nil
 	}
-	owner, err := findOwner(ctx, o.db, schema.OwnerByID, id)
-	return isReserved(owner), err
+	owner, err := findOwner(ctx, db, schema.OwnerByID, id)
+	return IsReserved(owner), err
 }
 
-// eraseReserved deletes a key's messages, some in each transaction, and then its owner. It closes nothing, because
-// transactions that send with this key must go on.
-func (o *Owners) eraseReserved(ctx context.Context, req durable.EndOwner) (durable.Closing, error) {
-	if err := o.checkErasable(ctx, req.Owner); err != nil {
+// EraseReserved deletes a key's messages, some in each transaction, and then its owner. It closes nothing, because
+// transactions that send with this key must go on. maxDeletes is that of the [txn.Handle].
+func EraseReserved(ctx context.Context, db driver.Driver, req durable.EndOwner, maxDeletes int) (durable.Closing, error) {
+	if err := CheckErasable(ctx, db, req.Owner); err != nil {
 		return durable.Closing{}, err
 	}
-	if err := ledger.SaveHandoffOutcomes(ctx, o.db, req.Owner); err != nil {
+	if err := ledger.SaveHandoffOutcomes(ctx, db, req.Owner); err != nil {
 		return durable.Closing{}, err
 	}
 	e := &keyErasure{req: req, limit: reservedAtOnce}
-	if o.maxDeletes > 0 {
-		e.limit = max(min(e.limit, o.maxDeletes/rowsOfMessage), 1)
+	if maxDeletes > 0 {
+		e.limit = max(min(e.limit, maxDeletes/rowsOfMessage), 1)
 	}
 	unknown := func(err error) error {
 		return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: req.Owner, Err: err}
 	}
 	for {
-		if err := txn.Run(ctx, o.db, e.step, unknown); err != nil {
+		if err := txn.Run(ctx, db, e.step, unknown); err != nil {
 			return durable.Closing{}, err
 		}
 		if e.isDone || port.MarksOf(ctx).DryRun {
@@ -155,7 +152,7 @@ func (o *Owners) eraseReserved(ctx context.Context, req durable.EndOwner) (durab
 	}
 }
 
-// A keyErasure is the state of [Owners.eraseReserved].
+// A keyErasure is the state of [EraseReserved].
 type keyErasure struct {
 	req        durable.EndOwner
 	limit      int  // messages of a step
@@ -192,7 +189,7 @@ func (e *keyErasure) step(ctx context.Context, tx driver.Tx) error {
 
 // deleteMessages returns the writes that delete up to limit messages of a locked owner, and with the last ones the owner.
 func deleteMessages(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, limit int) (writes []driver.Write, isLast bool, err error) {
-	if err := refusePending(ctx, tx, owner); err != nil {
+	if err := RefusePending(ctx, tx, owner); err != nil {
 		return nil, false, err
 	}
 	page := effectHeads.Find(schema.EffectRow{Owner: owner.Key})

@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -35,7 +36,7 @@ func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (re
 		r.isolation.renew(req.Lease, request.leaseEnd)
 	case err == nil || isLost:
 		if r.isolation.leave(req.Lease, settled.Settlement) {
-			r.changed(effectsNotice)
+			r.changed(ownerrows.EffectsNotice)
 		}
 	}
 	return settled, err
@@ -46,7 +47,7 @@ func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled,
 		return relay.Settled{}, err
 	}
 	if req.more {
-		r.changed(effectsNotice)
+		r.changed(ownerrows.EffectsNotice)
 	}
 	return relay.Settled{Settlement: r.settlement}, nil
 }
@@ -106,34 +107,34 @@ func (r *relayRequest) others() []string {
 // executeRelays records receipts with the rules of owners, and then decides which relay can claim the owner next.
 func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
-		b := &ownerBatch{rows: known}
+		b := &ownerrows.Batch{Rows: known}
 		for _, r := range requests {
 			r.Err = nil
 			r.HasWrites = false
 			r.more = false
-			b.requests = append(b.requests, &ownerRequest{touch: r.touch(), rule: lockOnly}) // also if there are no receipts
+			b.Requests = append(b.Requests, &ownerrows.Request{Touch: r.touch(), Rule: lockOnly}) // also if there are no receipts
 			r.isOptimistic = false
 		}
-		if err := b.read(ctx, tx); err != nil {
+		if err := b.Read(ctx, tx); err != nil {
 			return err
 		}
 		leases := relayLeaseOf.Find()
 		parked := parkedByID.Find()
-		for _, o := range b.order {
-			if o.slice.Head != nil {
+		for _, o := range b.Order {
+			if o.Slice.Head != nil {
 				leases.Add(schema.RelayLeaseRow{Owner: o.Key})
 			}
 		}
 		for _, r := range requests {
 			if r.resolve != nil {
-				parked.Add(schema.ParkedRow{Owner: b.owners[r.owner].Key, Effect: r.resolve.EffectID})
+				parked.Add(schema.ParkedRow{Owner: b.Owners[r.owner].Key, Effect: r.resolve.EffectID})
 			}
 		}
-		runs := b.findRuns(requests)
+		runs := findRuns(b, requests)
 		if err := tx.Read(ctx, &leases.Read, &parked.Read, &runs.Read); err != nil {
 			return err
 		}
-		if err := b.takeRuns(ctx, tx, requests, runs); err != nil {
+		if err := takeRuns(ctx, tx, b, requests, runs); err != nil {
 			return err
 		}
 		now, err := tx.Now(ctx)
@@ -141,20 +142,20 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 			return err
 		}
 		d := &relayDecisions{
-			ownerBatch: b,
-			now:        eventrules.Microseconds(now),
-			leases:     map[int64]*schema.RelayLeaseRow{},
-			touched:    map[int64]bool{},
-			parked:     parked.Rows(),
-			writes:     newRelayWrites(),
-			resolved:   schema.ParkedTable.Put(),
+			Batch:    b,
+			now:      eventrules.Microseconds(now),
+			leases:   map[int64]*schema.RelayLeaseRow{},
+			touched:  map[int64]bool{},
+			parked:   parked.Rows(),
+			writes:   newRelayWrites(),
+			resolved: schema.ParkedTable.Put(),
 		}
 		for row := range leases.Each {
 			d.leases[row.Owner] = &row
 		}
 		for _, r := range requests {
 			receipts := r.receipts()
-			b.requests = append(b.requests, receipts...)
+			b.Requests = append(b.Requests, receipts...)
 			if r.resolve != nil {
 				d.resolve(r, receipts)
 			} else {
@@ -168,10 +169,10 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 func lockOnly(ownerrules.Slice) (ownerrules.Plan, error) { return ownerrules.Plan{}, nil }
 
 // receipts returns a request for the receipt of each result. Its fence is the current one.
-func (r *relayRequest) receipts() []*ownerRequest {
-	all := make([]*ownerRequest, len(r.results()))
+func (r *relayRequest) receipts() []*ownerrows.Request {
+	all := make([]*ownerrows.Request, len(r.results()))
 	for i, res := range r.results() {
-		all[i] = &ownerRequest{touch: ownerrules.Touch{Owner: r.owner}, rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
+		all[i] = &ownerrows.Request{Touch: ownerrules.Touch{Owner: r.owner}, Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
 			req := durable.RecordReceipt{Owner: r.owner, Receipt: durable.TerminalReceipt{
 				ID: res.EffectID, EffectID: res.EffectID, Outcome: res.Outcome, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte{}},
 			}}
@@ -186,7 +187,7 @@ func (r *relayRequest) receipts() []*ownerRequest {
 
 // relayDecisions are the decisions about the requests of a transaction.
 type relayDecisions struct {
-	*ownerBatch
+	*ownerrows.Batch
 	now      time.Time
 	leases   map[int64]*schema.RelayLeaseRow // of the owners
 	parked   []schema.ParkedRow
@@ -198,25 +199,25 @@ type relayDecisions struct {
 
 // receive records the receipts of effects. If the receipt of one can't be recorded, because its id was used for
 // another effect, it is parked.
-func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerRequest) {
-	s := &d.owners[r.owner].slice
-	key := d.owners[r.owner].Key
+func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerrows.Request) {
+	s := &d.Owners[r.owner].Slice
+	key := d.Owners[r.owner].Key
 	for i, receipt := range receipts {
-		receipt.decide(s)
+		receipt.Decide(s)
 		result := r.results()[i]
 		e, isPending := pendingEffect(s, result.EffectID)
 		switch {
-		case isPending && receipt.err != nil:
-			d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.err.Error(), d.now)
+		case isPending && receipt.Err != nil:
+			d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.Err.Error(), d.now)
 		case receipt.Writes() && result.Outcome == durable.Rejected && result.Reason != "":
 			d.writes.reject(schema.EffectKey{Owner: key, ID: result.EffectID}, result.Reason, d.now)
 		}
 	}
 }
 
-func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
-	s := &d.owners[r.owner].slice
-	key := d.owners[r.owner].Key
+func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerrows.Request) {
+	s := &d.Owners[r.owner].Slice
+	key := d.Owners[r.owner].Key
 	if s.Head == nil {
 		r.Err = &relay.LeaseLostError{Lease: r.settle.Lease}
 		return
@@ -243,7 +244,7 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerRequest) {
 
 // write writes the receipts, and then which relay can claim the owner next.
 func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*relayRequest) error {
-	if err := d.ownerBatch.write(ctx, tx, d.now); err != nil {
+	if err := d.Write(ctx, tx, d.now); err != nil {
 		return err
 	}
 	if err := d.writes.write(ctx, tx, append(d.acts, d.resolved.Write)...); err != nil {
@@ -265,12 +266,12 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
 		lease, wakesRelays := routeLease(d.leases[key].OwnerLease, left[key].Effect, d.now)
 		if wakesRelays {
-			tx.Notify(effectsNotice)
+			tx.Notify(ownerrows.EffectsNotice)
 		}
 		leases.Add(schema.RelayLeaseRow{Owner: key, OwnerLease: lease})
 	}
 	for _, r := range requests {
-		r.more = left[d.owners[r.owner].Key].ID != ""
+		r.more = left[d.Owners[r.owner].Key].ID != ""
 	}
 	return tx.Write(ctx, leases.Write)
 }

@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"
@@ -25,9 +25,6 @@ var (
 
 // dueLeaseColumns tell when an owner is due, and whether attempts of it were lost.
 const dueLeaseColumns = "owner_key kind at relay effect_id attempts last_error"
-
-// effectsNotice wakes relays.
-const effectsNotice = "effects"
 
 // Relays implements [relay.Store], [relay.Sender] and [relay.Operations]. A nil *Relays behaves like a closed store.
 type Relays struct {

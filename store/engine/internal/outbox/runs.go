@@ -1,10 +1,11 @@
-package owners
+package outbox
 
 import (
 	"context"
 
 	ownerrules "github.com/countersign/countersign/durable/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -35,11 +36,11 @@ func (r *relayRequest) touch() ownerrules.Touch {
 }
 
 // findRuns returns the read for the effects of the runs. The owners must be locked.
-func (b *ownerBatch) findRuns(requests []*relayRequest) *table.Read[schema.EffectRow] {
+func findRuns(b *ownerrows.Batch, requests []*relayRequest) *table.Read[schema.EffectRow] {
 	runs := queuedEffects.Find()
 	for _, r := range requests {
-		o := b.owners[r.owner]
-		if r.isRun() && o.slice.Head != nil && o.Closed != schema.OwnerErased {
+		o := b.Owners[r.owner]
+		if r.isRun() && o.Slice.Head != nil && o.Closed != schema.OwnerErased {
 			runs.Add(schema.EffectRow{Owner: o.Key, Phase: schema.EffectQueued})
 			runs.Limit = max(runs.Limit, len(r.results()))
 		}
@@ -48,40 +49,31 @@ func (b *ownerBatch) findRuns(requests []*relayRequest) *table.Read[schema.Effec
 }
 
 // takeRuns puts what findRuns has found into the slices. It looks up the effects that are missing, and their receipts.
-func (b *ownerBatch) takeRuns(ctx context.Context, tx driver.Tx, requests []*relayRequest, runs *table.Read[schema.EffectRow]) error {
+func takeRuns(ctx context.Context, tx driver.Tx, b *ownerrows.Batch, requests []*relayRequest, runs *table.Read[schema.EffectRow]) error {
 	if runs.LookUps.Len() == 0 {
 		return nil
 	}
-	byKey := make(map[int64]*ownerrules.Slice, len(b.order))
-	for _, o := range b.order {
-		byKey[o.Key] = &o.slice
+	byKey := make(map[int64]*ownerrules.Slice, len(b.Order))
+	for _, o := range b.Order {
+		byKey[o.Key] = &o.Slice
 	}
 	queued := make(map[schema.EffectKey]bool, runs.Found.Len())
 	for row := range runs.Each {
 		txn.Put(&byKey[row.Owner].Effects, row.ID, row.Effect)
 		queued[schema.EffectKey{Owner: row.Owner, ID: row.ID}] = true
 	}
-	rest := &ownerBatch{owners: b.owners, order: b.order}
+	var rest []*ownerrows.Request
 	for _, r := range requests {
-		o := b.owners[r.owner]
+		o := b.Owners[r.owner]
 		var missing []string
 		for _, res := range r.results() {
 			if r.isRun() && !queued[schema.EffectKey{Owner: o.Key, ID: res.EffectID}] {
 				missing = append(missing, res.EffectID)
 			}
 		}
-		if len(missing) > 0 && o.slice.Head != nil {
-			o.unread = true
-			rest.requests = append(rest.requests, &ownerRequest{touch: ownerrules.Touch{Owner: r.owner, Effects: missing, Receipts: missing}})
+		if len(missing) > 0 && o.Slice.Head != nil {
+			rest = append(rest, &ownerrows.Request{Touch: ownerrules.Touch{Owner: r.owner, Effects: missing, Receipts: missing}})
 		}
 	}
-	records := rest.touched()
-	if records == nil {
-		return nil
-	}
-	if err := tx.Read(ctx, records.reads()...); err != nil {
-		return err
-	}
-	rest.take(records)
-	return nil
+	return b.ReadMore(ctx, tx, rest)
 }

@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"
@@ -14,7 +14,8 @@ import (
 )
 
 // A timer is an effect with a time of its own. The erasure of an owner discards the timers that are not due.
-var timersAfter = pendingAfter.Show("owner_key effect_id accepted_at kind not_before phase")
+var timersAfter = schema.OutboxTable.Query("owner_key phase", "accepted_at effect_id").With(func(q *driver.Query) { q.Merged = true }).
+	Show("owner_key effect_id accepted_at kind not_before phase")
 
 // refuseDueTimers returns a [*durable.PendingEffectsError] if the time of a timer has come: it only waits for a relay, like any effect.
 func refuseDueTimers(ctx context.Context, r driver.Reader, owner schema.OwnerRow) error {
@@ -32,17 +33,17 @@ func refuseDueTimers(ctx context.Context, r driver.Reader, owner schema.OwnerRow
 	})
 }
 
-// rejectAwaitedTimers rejects the timers whose receipts the ledger waits for. Otherwise their messages would wait for ever.
-func (o *Owners) rejectAwaitedTimers(ctx context.Context, owner schema.OwnerRow) error {
+// RejectAwaitedTimers rejects the timers whose receipts the ledger waits for. Otherwise their messages would wait for ever.
+func RejectAwaitedTimers(ctx context.Context, db driver.Reader, owners durable.Store, owner schema.OwnerRow) error {
 	timers := anyPending.Find(schema.EffectRow{Owner: owner.Key, Phase: schema.EffectDelayed})
 	timers.Limit = 1
-	if err := o.db.Read(ctx, &timers.Read); err != nil || timers.Found.Len() == 0 {
+	if err := db.Read(ctx, &timers.Read); err != nil || timers.Found.Len() == 0 {
 		return err
 	}
 	awaited := delayedByID.Find()
 	prefix := ack.EffectID(owner.ID, "")
 	seen := map[string]bool{} // several messages can wait for one effect
-	err := ledger.EachAwaiting(ctx, o.db, func(r ack.Record) {
+	err := ledger.EachAwaiting(ctx, db, func(r ack.Record) {
 		if id, ok := strings.CutPrefix(r.Handoff, prefix); ok && !seen[id] {
 			seen[id] = true
 			awaited.Add(schema.EffectRow{Owner: owner.Key, Effect: durable.Effect{ID: id}})
@@ -51,7 +52,7 @@ func (o *Owners) rejectAwaitedTimers(ctx context.Context, owner schema.OwnerRow)
 	if err != nil {
 		return err
 	}
-	if err := o.db.Read(ctx, &awaited.Read); err != nil {
+	if err := db.Read(ctx, &awaited.Read); err != nil {
 		return err
 	}
 	for e := range awaited.Each {
@@ -59,7 +60,7 @@ func (o *Owners) rejectAwaitedTimers(ctx context.Context, owner schema.OwnerRow)
 			continue
 		}
 		rejection := durable.TerminalReceipt{ID: rand.Text(), EffectID: e.ID, Outcome: durable.Rejected, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1}}
-		if _, err := o.RecordReceipt(ctx, durable.RecordReceipt{Owner: owner.ID, Fence: owner.Fence, Receipt: rejection}); err != nil {
+		if _, err := owners.RecordReceipt(ctx, durable.RecordReceipt{Owner: owner.ID, Fence: owner.Fence, Receipt: rejection}); err != nil {
 			return err
 		}
 	}

@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -39,9 +40,9 @@ func (r *Relays) SkipParked(ctx context.Context, req relay.ResolveParked) (relay
 	return r.execute(ctx, &relayRequest{op: "skip parked", owner: req.Owner, resolve: &req, skip: true})
 }
 
-func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
-	s := &d.owners[r.owner].slice
-	key := d.owners[r.owner].Key
+func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerrows.Request) {
+	s := &d.Owners[r.owner].Slice
+	key := d.Owners[r.owner].Key
 	at := slices.IndexFunc(d.parked, func(p schema.ParkedRow) bool {
 		return p.Owner == key && p.Effect == r.resolve.EffectID && p.ResolvedAt.IsZero()
 	})
@@ -51,8 +52,8 @@ func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerRequest) {
 		return
 	}
 	for _, receipt := range receipts { // to skip it
-		receipt.decide(s)
-		r.Err = receipt.err
+		receipt.Decide(s)
+		r.Err = receipt.Err
 		if r.Err != nil {
 			return
 		}

@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -37,7 +38,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 		return struct{}{}, err
 	})
 	if err == nil {
-		r.changed(effectsNotice)
+		r.changed(ownerrows.EffectsNotice)
 	}
 	return err
 }
@@ -92,7 +93,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	created := schema.OwnerTable.Insert()
-	advanced := schema.OwnerTable.Update(advanceOwner)
+	advanced := schema.OwnerTable.Update(ownerrows.AdvanceOwner)
 	snapshots := schema.SnapshotTable.Put()
 	outbox := schema.OutboxTable.Insert()
 	marks := schema.MarkTable.Put()
@@ -112,7 +113,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 			row.Trace = s.trace
 			outbox.Add(row)
 		}
-		marks.Add(MarkOf(added[0]))
+		marks.Add(ownerrows.MarkOf(added[0]))
 		owner.Position += uint64(len(added))
 		if exists {
 			advanced.Add(owner)
@@ -124,7 +125,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 	if outbox.Len() == 0 {
 		return nil
 	}
-	tx.Notify(effectsNotice)
+	tx.Notify(ownerrows.EffectsNotice)
 	return tx.Write(ctx, created.Write, advanced.Write, snapshots.Write, outbox.Write, marks.Write)
 }
 

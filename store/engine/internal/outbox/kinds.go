@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"

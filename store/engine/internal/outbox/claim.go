@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -18,8 +19,8 @@ func (r *Relays) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]re
 		return nil, err
 	}
 	req.Owners = max(req.Owners, 1)
-	return txn.UntilFound(ctx, r.db, r.shared, effectsNotice, req.Wait, func() ([]relay.Claimed, time.Duration, error) {
-		return txn.InTurn(ctx, r.shared, effectsNotice, req.Wait, r.settlement != nil,
+	return txn.UntilFound(ctx, r.db, r.shared, ownerrows.EffectsNotice, req.Wait, func() ([]relay.Claimed, time.Duration, error) {
+		return txn.InTurn(ctx, r.shared, ownerrows.EffectsNotice, req.Wait, r.settlement != nil,
 			func() ([]relay.Claimed, time.Duration, error) { return r.claim(ctx, req) })
 	})
 }

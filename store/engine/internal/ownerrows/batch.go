@@ -1,4 +1,4 @@
-package owners
+package ownerrows
 
 import (
 	"cmp"
@@ -15,70 +15,48 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
+// ClosingOf finds who has closed an owner, by the owner's key.
+var ClosingOf = schema.ClosingTable.Query("owner_key", "").Confirmed()
+
+// AdvanceOwner sets an owner's position and fence. It writes to no index.
+var AdvanceOwner = schema.OwnerTable.Setting("position fence")
+
 var (
 	effectToReceive = schema.EffectByID.Show("owner_key effect_id accepted_at kind receipt_id") // without its payload
 
 	moveOwner     = schema.OwnerTable.Setting("position fence moved")
-	advanceOwner  = schema.OwnerTable.Setting("position fence") // writes to no index
 	republish     = schema.InboxTable.Setting("published_at")
 	receiveEffect = schema.OutboxTable.Setting("phase accepted_at receipt_id")
 )
 
-// An ownerBatch is requests that are decided one after another and written together.
-type ownerBatch struct {
-	rows      *txn.RowCache
-	partition txn.Partitioner
-	requests  []*ownerRequest
-	owners    map[string]*openOwner // by id
-	order     []*openOwner          // by their first requests
+// A Batch is requests that are decided one after another and written together.
+type Batch struct {
+	Rows      *txn.RowCache
+	Partition txn.Partitioner
+	Requests  []*Request
+	Owners    map[string]*Owner // by id
+	Order     []*Owner          // by their first requests
 }
 
-// An openOwner is an owner that requests are about to change.
-type openOwner struct {
+// An Owner is an owner that requests are about to change.
+type Owner struct {
 	schema.OwnerRow // as it was read; before that, only the id and the key that this process remembers
-	slice           ownerrules.Slice
+	Slice           ownerrules.Slice
 	unread          bool            // the key is known, and the records under it were not read yet
 	snapshot        *durable.Record // the last one that a request writes
 }
 
-// executeOwners returns the body of a batch's transaction: it reads once, decides each request in turn, and writes once.
-func executeOwners(h *txn.Handle) txn.ExecuteFunc[*ownerRequest] {
-	return func(ctx context.Context, tx driver.Tx, requests []*ownerRequest) error {
-		b := &ownerBatch{rows: h.Rows, partition: h.Partition, requests: requests}
-		if err := b.read(ctx, tx); err != nil {
-			return err
-		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		for _, r := range requests {
-			o := b.owners[r.touch.Owner]
-			if isReserved(o.OwnerRow) && r.op != durable.OpRecordReceipt {
-				r.Fail(reservedError())
-				continue
-			}
-			o.slice.Now = now
-			r.decide(&o.slice)
-		}
-		if err := b.write(ctx, tx, now); err != nil {
-			return err
-		}
-		return b.routeAfterReceipts(ctx, tx)
-	}
-}
-
-// read locks the owners, and reads the records that the requests touch. It needs a second call
+// Read locks the owners, and reads the records that the requests touch. It needs a second call
 // for those of owners whose key it did not know.
-func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
-	b.owners = make(map[string]*openOwner, len(b.requests))
+func (b *Batch) Read(ctx context.Context, tx driver.Tx) error {
+	b.Owners = make(map[string]*Owner, len(b.Requests))
 	locked := schema.LockOwner.Find()
-	for _, r := range b.requests {
-		if id := r.touch.Owner; b.owners[id] == nil {
-			o := &openOwner{OwnerRow: schema.OwnerRow{ID: id}}
-			o.Key, o.unread = txn.RecallKey(b.rows, schema.LockOwner, o.OwnerRow)
-			b.owners[id] = o
-			b.order = append(b.order, o)
+	for _, r := range b.Requests {
+		if id := r.Touch.Owner; b.Owners[id] == nil {
+			o := &Owner{OwnerRow: schema.OwnerRow{ID: id}}
+			o.Key, o.unread = txn.RecallKey(b.Rows, schema.LockOwner, o.OwnerRow)
+			b.Owners[id] = o
+			b.Order = append(b.Order, o)
 			locked.Add(o.OwnerRow)
 		}
 	}
@@ -91,10 +69,10 @@ func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
 		if err != nil {
 			return err
 		}
-		o := b.owners[row.ID]
+		o := b.Owners[row.ID]
 		o.unread = o.Key != row.Key
 		o.OwnerRow = row
-		o.slice.Head = &head
+		o.Slice.Head = &head
 	}
 	b.take(records)
 	records = b.touched()
@@ -107,11 +85,28 @@ func (b *ownerBatch) read(ctx context.Context, tx driver.Tx) error {
 	return b.readClosings(ctx, tx)
 }
 
+// ReadMore reads the records that further requests touch, without adding them to the batch. Read must have found their owners.
+func (b *Batch) ReadMore(ctx context.Context, tx driver.Tx, requests []*Request) error {
+	rest := &Batch{Requests: requests, Owners: b.Owners, Order: b.Order}
+	for _, r := range requests {
+		b.Owners[r.Touch.Owner].unread = true
+	}
+	records := rest.touched()
+	if records == nil {
+		return nil
+	}
+	if err := tx.Read(ctx, records.reads()...); err != nil {
+		return err
+	}
+	rest.take(records)
+	return nil
+}
+
 // readClosings reads who has closed owners, for the errors of the requests that they refuse.
-func (b *ownerBatch) readClosings(ctx context.Context, tx driver.Tx) error {
-	read := closingOf.Find()
+func (b *Batch) readClosings(ctx context.Context, tx driver.Tx) error {
+	read := ClosingOf.Find()
 	owners := map[int64]string{}
-	for _, row := range b.order {
+	for _, row := range b.Order {
 		if row.Closed != 0 {
 			owners[row.Key] = row.ID
 			read.Add(schema.ClosingRow{Owner: row.Key})
@@ -122,7 +117,7 @@ func (b *ownerBatch) readClosings(ctx context.Context, tx driver.Tx) error {
 	}
 	err := tx.Read(ctx, &read.Read)
 	for row := range read.Each {
-		b.owners[owners[row.Owner]].slice.Closing = row.Closing
+		b.Owners[owners[row.Owner]].Slice.Closing = row.Closing
 	}
 	return err
 }
@@ -142,9 +137,9 @@ func (r *ownerRecords) reads(others ...*driver.Read) []*driver.Read {
 }
 
 // touched returns the look-ups for the owners whose records are unread, or nil if there are none.
-func (b *ownerBatch) touched() (records *ownerRecords) {
-	for _, r := range b.requests {
-		o := b.owners[r.touch.Owner]
+func (b *Batch) touched() (records *ownerRecords) {
+	for _, r := range b.Requests {
+		o := b.Owners[r.Touch.Owner]
 		if !o.unread {
 			continue
 		}
@@ -152,35 +147,35 @@ func (b *ownerBatch) touched() (records *ownerRecords) {
 			records = &ownerRecords{schema.InboxByID.Find(), schema.EffectByID.Find(), effectToReceive.Find(), schema.ReceiptByID.Find()}
 		}
 		key := o.Key
-		for _, id := range r.touch.Inbox {
+		for _, id := range r.Touch.Inbox {
 			records.inbox.Add(schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: id}})
 		}
 		effects := records.effects
-		if len(r.touch.Inbox) == 0 { // only a commit compares payloads
+		if len(r.Touch.Inbox) == 0 { // only a commit compares payloads
 			effects = records.received
 		}
-		for _, id := range r.touch.Effects {
+		for _, id := range r.Touch.Effects {
 			effects.Add(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: id}})
 		}
-		for _, id := range r.touch.Receipts {
+		for _, id := range r.Touch.Receipts {
 			records.receipts.Add(schema.ReceiptRow{Owner: key, Receipt: durable.Receipt{ID: id}})
 		}
 	}
-	for _, o := range b.order {
+	for _, o := range b.Order {
 		o.unread = false
 	}
 	return records
 }
 
 // take puts what was found into the slices.
-func (b *ownerBatch) take(records *ownerRecords) {
+func (b *Batch) take(records *ownerRecords) {
 	if records == nil {
 		return
 	}
 	byKey := map[int64]*ownerrules.Slice{}
-	for _, o := range b.order {
+	for _, o := range b.Order {
 		if o.Closed != schema.OwnerErased { // what an unfinished erasure has left does not count
-			byKey[o.Key] = &o.slice
+			byKey[o.Key] = &o.Slice
 		}
 	}
 	for row := range records.inbox.Each {
@@ -203,8 +198,8 @@ func (b *ownerBatch) take(records *ownerRecords) {
 	}
 }
 
-// write writes the plans of all requests that were not refused.
-func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
+// Write writes the plans of all requests that were not refused.
+func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 	writes := b.headWrites(tx, now)
 	history := schema.HistoryTable.Insert()
 	inbox := schema.InboxTable.Insert()
@@ -215,43 +210,43 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 	latest := schema.LatestTable.Put()
 
 	newReceipts := map[schema.EffectKey]string{} // ids of receipts, by effect
-	for _, r := range b.requests {
-		for _, receipt := range r.plan.Receipts {
-			newReceipts[schema.EffectKey{Owner: b.owners[r.touch.Owner].Key, ID: receipt.EffectID}] = receipt.ID
+	for _, r := range b.Requests {
+		for _, receipt := range r.Plan.Receipts {
+			newReceipts[schema.EffectKey{Owner: b.Owners[r.Touch.Owner].Key, ID: receipt.EffectID}] = receipt.ID
 		}
 	}
-	for _, r := range b.requests {
+	for _, r := range b.Requests {
 		if !r.Writes() {
 			continue
 		}
-		key := b.owners[r.touch.Owner].Key
-		for _, e := range r.plan.Events {
+		key := b.Owners[r.Touch.Owner].Key
+		for _, e := range r.Plan.Events {
 			history.Add(schema.RecordRow{Owner: key, Record: e, CommittedAt: now})
 		}
-		if r.plan.Inbox != nil {
-			inbox.Add(schema.InboxRow{Owner: key, InboxRecord: *r.plan.Inbox, CommittedAt: now})
+		if r.Plan.Inbox != nil {
+			inbox.Add(schema.InboxRow{Owner: key, InboxRecord: *r.Plan.Inbox, CommittedAt: now})
 		}
 		var added []schema.EffectRow
-		for _, e := range r.plan.Effects {
+		for _, e := range r.Plan.Effects {
 			row := schema.NewEffectRow(key, e, newReceipts[schema.EffectKey{Owner: key, ID: e.ID}], now)
-			row.Trace = r.trace
+			row.Trace = r.Trace
 			added = append(added, row)
 			outbox.Add(row)
 			delete(newReceipts, schema.EffectKey{Owner: key, ID: e.ID})
 		}
 		for _, m := range marksFor(key, added, now) {
 			marks.Add(m)
-			tx.Notify(effectsNotice)
+			tx.Notify(EffectsNotice)
 		}
-		for _, l := range r.plan.Latest {
+		for _, l := range r.Plan.Latest {
 			latest.Add(schema.LatestRow{Owner: key, LatestValue: l, CommittedAt: now})
 		}
-		for _, rc := range r.plan.Receipts {
+		for _, rc := range r.Plan.Receipts {
 			receipts.Add(schema.ReceiptRow{Owner: key, Receipt: rc, CommittedAt: now})
 		}
 	}
-	for _, o := range b.order {
-		for id, e := range o.slice.Effects { // those that were in the outbox before
+	for _, o := range b.Order {
+		for id, e := range o.Slice.Effects { // those that were in the outbox before
 			if receipt := newReceipts[schema.EffectKey{Owner: o.Key, ID: id}]; receipt != "" {
 				received.Add(schema.EffectRow{Owner: o.Key, Effect: e, ReceiptID: receipt})
 			}
@@ -262,15 +257,15 @@ func (b *ownerBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 }
 
 // republishedWrites returns the writes for the inbox records whose messages were published again.
-func (b *ownerBatch) republishedWrites() []driver.Write {
+func (b *Batch) republishedWrites() []driver.Write {
 	var rows []schema.InboxRow
-	for _, r := range b.requests {
-		record := r.plan.Republished
+	for _, r := range b.Requests {
+		record := r.Plan.Republished
 		if record == nil {
 			continue
 		}
-		o := b.owners[r.touch.Owner]
-		if record.PublishedAt.Equal(o.slice.Inbox[record.ID].PublishedAt) { // else a later request has a later time
+		o := b.Owners[r.Touch.Owner]
+		if record.PublishedAt.Equal(o.Slice.Inbox[record.ID].PublishedAt) { // else a later request has a later time
 			rows = append(rows, schema.InboxRow{Owner: o.Key, InboxRecord: *record})
 		}
 	}
@@ -282,19 +277,19 @@ func (b *ownerBatch) republishedWrites() []driver.Write {
 
 // headWrites returns the writes for where the requests leave the owners: their rows and their
 // snapshots. New owners get their keys.
-func (b *ownerBatch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
-	for _, r := range b.requests {
-		if o := b.owners[r.touch.Owner]; r.Writes() {
-			o.snapshot = cmp.Or(r.plan.Snapshot, o.snapshot)
-			r.moves = o.Moved == 0 && r.plan.Head.Position != o.Position
+func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
+	for _, r := range b.Requests {
+		if o := b.Owners[r.Touch.Owner]; r.Writes() {
+			o.snapshot = cmp.Or(r.Plan.Snapshot, o.snapshot)
+			r.Moves = o.Moved == 0 && r.Plan.Head.Position != o.Position
 		}
 	}
 	created := schema.OwnerTable.Insert()
 	snapshots := schema.SnapshotTable.Put()
 	moved := schema.OwnerTable.Update(moveOwner)
-	advanced := schema.OwnerTable.Update(advanceOwner)
-	for _, o := range b.order {
-		head := o.slice.Head
+	advanced := schema.OwnerTable.Update(AdvanceOwner)
+	for _, o := range b.Order {
+		head := o.Slice.Head
 		if head == nil {
 			continue
 		}
@@ -308,7 +303,7 @@ func (b *ownerBatch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 		}
 		switch {
 		case o.Mode == 0: // there was no row
-			o.Key = b.partition.NewKey(now, o.ID)
+			o.Key = b.Partition.NewKey(now, o.ID)
 			row.Key = o.Key
 			created.Add(row)
 		case row.Moved != o.Moved:

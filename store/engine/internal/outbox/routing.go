@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -52,14 +53,14 @@ func routeOwners(ctx context.Context, tx driver.Tx, owners []int64) error {
 		switch lease := leaseOf[effect.Owner]; {
 		case lease.At.IsZero():
 			// With the time of the commit, a repetition writes the same mark.
-			marks.Add(schema.MarkRow{Kind: effect.Kind, At: effect.CommittedAt.Truncate(markPeriod).UnixMicro(), Owner: effect.Owner})
+			marks.Add(ownerrows.MarkOf(effect))
 		case lease.Kind != effect.Kind:
 			lease.Kind = effect.Kind
 			leases.Add(lease)
 		}
 	}
 	if marks.Len()+leases.Len() > 0 {
-		tx.Notify(effectsNotice)
+		tx.Notify(ownerrows.EffectsNotice)
 	}
 	return tx.Write(ctx, marks.Write, leases.Write)
 }
@@ -73,14 +74,14 @@ func findFirstQueued(owners []int64) *table.Read[schema.EffectRow] {
 	return first
 }
 
-// routeAfterReceipts routes the owners for whose earlier effects the batch has written receipts.
-func (b *ownerBatch) routeAfterReceipts(ctx context.Context, tx driver.Tx) error {
+// RouteAfterReceipts routes the owners for whose earlier effects the batch has written receipts.
+func RouteAfterReceipts(ctx context.Context, tx driver.Tx, b *ownerrows.Batch) error {
 	var owners []int64
-	for _, r := range b.requests {
-		for _, receipt := range r.plan.Receipts {
-			isNew := slices.ContainsFunc(r.plan.Effects, func(e durable.Effect) bool { return e.ID == receipt.EffectID })
+	for _, r := range b.Requests {
+		for _, receipt := range r.Plan.Receipts {
+			isNew := slices.ContainsFunc(r.Plan.Effects, func(e durable.Effect) bool { return e.ID == receipt.EffectID })
 			if r.Writes() && !isNew {
-				owners = append(owners, b.owners[r.touch.Owner].Key)
+				owners = append(owners, b.Owners[r.Touch.Owner].Key)
 			}
 		}
 	}
@@ -161,7 +162,7 @@ func (r *Relays) sweepOtherKinds(ctx context.Context, kinds []string) error {
 
 // routeUnlocked routes those of the owners that no other transaction has locked.
 func routeUnlocked(ctx context.Context, tx driver.Tx, owners []int64) error {
-	locked, err := LockFree(ctx, tx, slices.Values(owners))
+	locked, err := ownerrows.LockFree(ctx, tx, slices.Values(owners))
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package owners
+package outbox
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -78,7 +79,7 @@ func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candida
 
 // lock locks the candidates that no other transaction holds, and reads their leases. It returns the timers that their marks name.
 func (c *effectClaim) lock(ctx context.Context, tx driver.Tx, found []candidate) ([]schema.EffectRow, error) {
-	owners := ownerIfNotHeld.Find()
+	owners := ownerrows.LockIfFree.Find()
 	leases := relayLeaseOf.Find()
 	timers := delayedByID.Find()
 	for _, s := range found {
@@ -197,7 +198,7 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 			w.park(*chosen.parked, chosen.reason, c.now)
 		}
 		if chosen.wakesRelays {
-			tx.Notify(effectsNotice)
+			tx.Notify(ownerrows.EffectsNotice)
 		}
 		if len(chosen.effects) > 0 {
 			c.claimed = append(c.claimed, chosen.claimed(c.storeID, c.owners[owner].ID))

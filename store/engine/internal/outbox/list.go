@@ -1,0 +1,91 @@
+package outbox
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var effectsAfter = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
+
+// ListEffects implements [relay.Operations].
+func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]relay.EffectStatus, error) {
+	if err := r.check(ctx, req.Check()); err != nil {
+		return nil, err
+	}
+	all := []relay.EffectStatus{}
+	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: req.Owner})
+	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 || owners.Row(0).Closed == schema.OwnerErased {
+		return all, err
+	}
+	key := owners.Row(0).Key
+	page := effectsAfter.Find(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.After}})
+	if req.ID != "" {
+		page = schema.EffectByID.Find(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.ID}})
+	}
+	page.Limit = cmp.Or(req.Limit, relay.DefaultPageLimit)
+	if err := r.db.Read(ctx, &page.Read); err != nil {
+		return all, err
+	}
+	lease := relayLeaseOf.Find(schema.RelayLeaseRow{Owner: key})
+	parked := parkedByID.Find()
+	receipts := schema.ReceiptHeads.Find()
+	rows := page.Rows()
+	for _, row := range rows {
+		if row.Phase == schema.EffectParked {
+			parked.Add(schema.ParkedRow{Owner: key, Effect: row.ID})
+		}
+		if row.ReceiptID != "" {
+			receipts.Add(schema.ReceiptRow{Owner: key, Receipt: durable.Receipt{ID: row.ReceiptID}})
+		}
+	}
+	if err := r.db.Read(ctx, &lease.Read, &parked.Read, &receipts.Read); err != nil {
+		return all, err
+	}
+	places := map[string]int{}
+	for i, row := range rows {
+		places[row.ID] = i
+		all = append(all, relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace})
+	}
+	for l := range lease.Each {
+		if i, ok := places[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {
+			all[i].Attempts = l.Attempts
+			all[i].Error = l.LastError
+			all[i].RetryAt = l.At
+		}
+	}
+	for p := range parked.Each {
+		s := &all[places[p.Effect]]
+		s.Error = p.Error
+		s.ParkedAt = p.ParkedAt
+	}
+	for row := range receipts.Each {
+		s := &all[places[row.EffectID]]
+		s.Receipt = &row.Receipt
+		s.ReceivedAt = row.CommittedAt
+	}
+	return all, r.readRejections(ctx, key, all, places)
+}
+
+// readRejections adds the reasons of an owner's rejected effects. places has their positions in all.
+func (r *Relays) readRejections(ctx context.Context, owner int64, all []relay.EffectStatus, places map[string]int) error {
+	reasons := parkedByID.Find()
+	for _, s := range all {
+		if s.Receipt != nil && s.Receipt.Outcome == durable.Rejected {
+			reasons.Add(schema.ParkedRow{Owner: owner, Effect: s.Effect.ID})
+		}
+	}
+	if reasons.LookUps.Len() == 0 {
+		return nil
+	}
+	err := r.db.Read(ctx, &reasons.Read)
+	for row := range reasons.Each {
+		if row.IsRejection() {
+			all[places[row.Effect]].Error = row.Error
+		}
+	}
+	return err
+}

@@ -1,0 +1,158 @@
+package outbox
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/relay"
+	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// The decisions in this file are pure functions of rows, a request and the store's time.
+
+// A choice is what a claim does with one owner.
+type choice struct {
+	lease       relayrules.OwnerLease // to store
+	effects     []schema.EffectRow    // for the relay to publish, in order; none if it does not get the owner
+	risk        risk                  // of these effects
+	parked      *schema.EffectRow     // the first effect, if it has no attempts left
+	reason      string                // why that is parked
+	wakesRelays bool                  // the owner is left for another claim
+}
+
+// chooseEffects decides what a relay gets of an owner that no relay holds. queued are the owner's first queued effects.
+// isCut says that the read has ended early, so that there may be more.
+func chooseEffects(lease relayrules.OwnerLease, queued []schema.EffectRow, isCut bool, req relay.ClaimEffects, now time.Time) choice {
+	c := choice{lease: lease}
+	if len(queued) > 0 {
+		c.lease = c.lease.Begin(queued[0].Effect)
+	}
+	if len(queued) > 0 && serves(req, c.lease.Kind) && c.lease.IsExhausted(req.AttemptLimit) {
+		c.parked = &queued[0]
+		c.reason = c.lease.Reason()
+		queued = queued[1:]
+		if len(queued) > 0 {
+			c.lease = c.lease.Begin(queued[0].Effect)
+		}
+	}
+	var effects []durable.Effect
+	for _, row := range queued {
+		if len(effects) >= c.lease.Limit(queued[0].Effect, req) || !serves(req, row.Kind) {
+			break
+		}
+		effects = append(effects, row.Effect)
+	}
+	switch {
+	case len(queued) == 0 && !isCut: // a relay whose lease has ended can still settle it
+		c.lease.At = time.Time{}
+	case len(effects) == 0: // another relay has the kind of the first effect, or it must be looked at again
+		c.lease.At = now
+		c.wakesRelays = true
+	default:
+		c.risk = riskOf(c.lease, req.AttemptLimit)
+		c.lease = c.lease.Claim(req, effects, now)
+		c.effects = queued[:len(effects)]
+	}
+	return c
+}
+
+// messageAttemptLimit returns the attempt limit for a reserved owner. A message is never parked for failures of its publisher,
+// but it is if many attempts in a row were lost: then it probably kills its relays. lease is a result of Begin.
+func messageAttemptLimit(lease relayrules.OwnerLease, limit int) int {
+	notCounted := lease.Attempts - lease.LostAttempts()
+	return notCounted + min(max(limit, relay.DefaultAttemptLimit), math.MaxInt-notCounted)
+}
+
+// A risk says beside which others an effect may be published. When a process dies, all its attempts are lost, and nothing
+// tells which effect is to blame. If they kept running together, they would all be parked.
+type risk int
+
+const (
+	ordinary risk = iota // runs beside any others
+	suspect              // runs beside ordinary effects, so that the next crash takes few suspects with it
+	alone                // runs beside nothing, so that it neither causes lost attempts nor suffers them
+)
+
+// riskOf returns the risk of an owner's first effect. lease is a result of Begin. One crash is usually no effect's
+// fault, so the recovery from it is not slowed down.
+func riskOf(lease relayrules.OwnerLease, attemptLimit int) risk {
+	lost := lease.LostAttempts()
+	isLastAttempt := lease.Attempts+1 == cmp.Or(attemptLimit, relay.DefaultAttemptLimit)
+	switch {
+	case lost == 0 || lease.IsExhausted(attemptLimit): // parking it is harmless
+		return ordinary
+	case lost > 2 || isLastAttempt:
+		return alone
+	case lost == 2:
+		return suspect
+	}
+	return ordinary
+}
+
+func serves(req relay.ClaimEffects, kind string) bool {
+	return len(req.Kinds) == 0 || slices.Contains(req.Kinds, kind)
+}
+
+// claimed returns the chosen effects as the relay gets them.
+func (c choice) claimed(storeID, owner string) relay.Claimed {
+	claimed := relay.Claimed{Lease: relay.Lease{Owner: owner, Epoch: c.lease.Epoch}}
+	for i, row := range c.effects {
+		p := relay.Publication{
+			ID:       relayrules.PublicationID(storeID, owner, row.ID),
+			Owner:    owner,
+			Effect:   row.Effect,
+			Attempt:  1,
+			Repeated: c.lease.IsRepeated(row.Effect),
+			Trace:    row.Trace,
+		}
+		if i == 0 { // the lease counts only the attempts of the first effect
+			p.Attempt = c.lease.Attempts
+		}
+		claimed.Publications = append(claimed.Publications, p)
+	}
+	return claimed
+}
+
+// routeLease decides which relay can claim an owner after a settlement or a retry, and when. first is the owner's first
+// queued effect, or the zero value.
+func routeLease(lease relayrules.OwnerLease, first durable.Effect, now time.Time) (next relayrules.OwnerLease, wakesRelays bool) {
+	switch {
+	case lease.Relay != "" && !lease.At.IsZero(): // it was renewed
+	case first.ID == "":
+		lease.At = time.Time{}
+	case lease.Kind != first.Kind || lease.At.IsZero():
+		lease.Kind = first.Kind
+		lease.At = later(lease.At, now)
+		return lease, true
+	}
+	return lease, false
+}
+
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// pendingEffect returns an effect, and whether it exists and has no receipt. Only then can it be parked, retried or skipped.
+func pendingEffect(s *ownerrules.Slice, id string) (e durable.Effect, isPending bool) {
+	e, known := s.Effects[id]
+	return e, known && s.ReceiptOf[id] == ""
+}
+
+// keepOperator returns the row of a newly parked effect, with the operator who has retried it before.
+func keepOperator(row schema.ParkedRow, before []schema.ParkedRow) schema.ParkedRow {
+	for _, old := range before {
+		if old.Owner == row.Owner && old.Effect == row.Effect {
+			row.Operator = old.Operator
+			row.Reason = old.Reason
+		}
+	}
+	return row
+}

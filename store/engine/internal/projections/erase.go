@@ -1,0 +1,51 @@
+package projections
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+var (
+	checkpointsAfter = schema.CheckpointTable.Query("", "projection").Show("projection")
+	pagedAfter       = schema.PagedTable.Query("", "projection").Show("projection")
+)
+
+// EraseOwner deletes the checkpoints and pages of a locked owner.
+func EraseOwner(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	if err := erasePages(ctx, tx, owner); err != nil {
+		return err
+	}
+	return eraseCheckpoints(ctx, tx, owner)
+}
+
+// eraseCheckpoints deletes the owner's part of all projections.
+func eraseCheckpoints(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	for after := ""; ; {
+		next := checkpointsAfter.Find(schema.CheckpointRow{Projection: after})
+		next.Limit = 1
+		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
+			return err
+		}
+		after = next.Row(0).Projection
+		if err := tx.Write(ctx, schema.CheckpointTable.Delete(schema.CheckpointRow{Projection: after, Owner: owner.ID}).Write); err != nil {
+			return err
+		}
+	}
+}
+
+// erasePages deletes the owner's pages in all projections.
+func erasePages(ctx context.Context, tx driver.Tx, owner schema.OwnerRow) error {
+	for after := ""; ; {
+		next := pagedAfter.Find(schema.PagedRow{Projection: after})
+		next.Limit = 1
+		if err := tx.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
+			return err
+		}
+		after = next.Row(0).Projection
+		if err := DeletePages(ctx, tx, after, owner.ID); err != nil {
+			return err
+		}
+	}
+}
