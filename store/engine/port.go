@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
+	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 )
 
@@ -70,5 +71,5 @@ func (o *operations) ErasePartition(ctx context.Context, key eventlog.ObserverKe
 }
 
 func (o *operations) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
-	return ledger.EraseOutboxMessage(ctx, o.db, owner, id, act)
+	return outbox.EraseMessage(ctx, o.db, owner, id, act)
 }

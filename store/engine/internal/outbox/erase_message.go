@@ -1,4 +1,4 @@
-package ledger
+package outbox
 
 import (
 	"cmp"
@@ -9,18 +9,18 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// The ledger erases single outbox messages, because its records can wait for their receipts and must get the outcomes first.
-
-// EraseOutboxMessage is the port's method of that name. It deletes what retention would, which also deletes an owner that is left empty.
-func EraseOutboxMessage(ctx context.Context, db driver.Driver, owner, id string, act audit.Act) (found bool, err error) {
+// EraseMessage is the port's EraseOutboxMessage. It deletes what retention would, which also deletes an owner that is left empty.
+func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act audit.Act) (found bool, err error) {
 	if err := cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("id", id), act.Check()); err != nil {
 		return false, err
 	}
-	if err := SaveHandoffOutcomes(ctx, db, owner); err != nil {
+	// Records of the ledger can wait for the receipt, and must get its outcome first.
+	if err := ledger.SaveHandoffOutcomes(ctx, db, owner); err != nil {
 		return false, err
 	}
 	err = txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
