@@ -45,33 +45,33 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	if err := r.db.Read(ctx, &lease.Read, &parked.Read, &receipts.Read); err != nil {
 		return all, err
 	}
-	places := map[string]int{}
+	indexByID := map[string]int{}
 	for i, row := range rows {
-		places[row.ID] = i
+		indexByID[row.ID] = i
 		all = append(all, relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace})
 	}
 	for l := range lease.Each {
-		if i, ok := places[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {
+		if i, ok := indexByID[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {
 			all[i].Attempts = l.Attempts
 			all[i].Error = l.LastError
 			all[i].RetryAt = l.At
 		}
 	}
 	for p := range parked.Each {
-		s := &all[places[p.Effect]]
+		s := &all[indexByID[p.Effect]]
 		s.Error = p.Error
 		s.ParkedAt = p.ParkedAt
 	}
 	for row := range receipts.Each {
-		s := &all[places[row.EffectID]]
+		s := &all[indexByID[row.EffectID]]
 		s.Receipt = &row.Receipt
 		s.ReceivedAt = row.CommittedAt
 	}
-	return all, r.readRejections(ctx, key, all, places)
+	return all, r.readRejections(ctx, key, all, indexByID)
 }
 
-// readRejections adds the reasons of an owner's rejected effects. places has their positions in all.
-func (r *Relays) readRejections(ctx context.Context, owner int64, all []relay.EffectStatus, places map[string]int) error {
+// readRejections adds the reasons of an owner's rejected effects. indexByID has the index of each effect in all.
+func (r *Relays) readRejections(ctx context.Context, owner int64, all []relay.EffectStatus, indexByID map[string]int) error {
 	reasons := parkedByID.Find()
 	for _, s := range all {
 		if s.Receipt != nil && s.Receipt.Outcome == durable.Rejected {
@@ -84,7 +84,7 @@ func (r *Relays) readRejections(ctx context.Context, owner int64, all []relay.Ef
 	err := r.db.Read(ctx, &reasons.Read)
 	for row := range reasons.Each {
 		if row.IsRejection() {
-			all[places[row.Effect]].Error = row.Error
+			all[indexByID[row.Effect]].Error = row.Error
 		}
 	}
 	return err

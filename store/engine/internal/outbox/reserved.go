@@ -29,7 +29,7 @@ var (
 )
 
 const (
-	reservedAtOnce = 500 // owners that a step of retention looks at, and messages that a step of an erasure deletes
+	reservedAtOnce = 500 // owners that retention reads at once, and messages that a transaction of an erasure deletes
 	rowsOfMessage  = 3   // the effect, its receipt and its last error
 )
 
@@ -142,7 +142,7 @@ func EraseReserved(ctx context.Context, db driver.Driver, req durable.EndOwner, 
 		return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: req.Owner, Err: err}
 	}
 	for {
-		if err := txn.Run(ctx, db, e.step, unknown); err != nil {
+		if err := txn.Run(ctx, db, e.erasePage, unknown); err != nil {
 			return durable.Closing{}, err
 		}
 		if e.isDone || port.MarksOf(ctx).DryRun {
@@ -155,13 +155,14 @@ func EraseReserved(ctx context.Context, db driver.Driver, req durable.EndOwner, 
 // A keyErasure is the state of [EraseReserved].
 type keyErasure struct {
 	req        durable.EndOwner
-	limit      int  // messages of a step
-	isRecorded bool // an earlier step has committed the operator's act
+	limit      int  // messages of a transaction
+	isRecorded bool // an earlier transaction has committed the operator's act
 	isDone     bool
 	closing    durable.Closing
 }
 
-func (e *keyErasure) step(ctx context.Context, tx driver.Tx) error {
+// erasePage is the body of one transaction.
+func (e *keyErasure) erasePage(ctx context.Context, tx driver.Tx) error {
 	owner, err := findOwner(ctx, tx, schema.LockOwner, e.req.Owner)
 	if err != nil {
 		return err

@@ -80,7 +80,7 @@ func (p *Projections) SaveCheckpoint(ctx context.Context, req projection.SaveChe
 		return err
 	}
 	if len(req.Steps) > 0 {
-		return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error { return saveSteps(ctx, tx, req) })
+		return p.change(ctx, req.Projection, func(ctx context.Context, tx driver.Tx) error { return saveIncrementally(ctx, tx, req) })
 	}
 	// The observer is not locked, or the checkpoints of all owners would wait for each other. Only new pages need that.
 	queries := checkpointQueries{observer: schema.ObserverByName, paged: lockPaged, whole: lockCheckpointHead}

@@ -14,14 +14,14 @@ import (
 // its looks at the schedules, it asks at most once a second.
 const IdlePause = 1100 * time.Millisecond
 
-// UntilFound looks for work again and again, until there is some or the time is over. look also returns how
+// UntilFound looks for work again and again, until there is some or the time is over. poll also returns how
 // long it takes until there is more.
-func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, look func() ([]T, time.Duration, error)) ([]T, error) {
-	patience := time.Now().Add(wait)
+func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, poll func() ([]T, time.Duration, error)) ([]T, error) {
+	deadline := time.Now().Add(wait)
 	for {
 		woken, leave := s.Signals.Listen(notice)
-		found, next, err := look()
-		if left := time.Until(patience); err == nil && len(found) == 0 && left > 0 {
+		found, next, err := poll()
+		if left := time.Until(deadline); err == nil && len(found) == 0 && left > 0 {
 			err = s.Pause(ctx, db, woken, min(left, next))
 			leave()
 			if err == nil {
@@ -36,7 +36,7 @@ func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice 
 
 // InTurn lets the workers or relays of this process that can wait look one after another. Otherwise
 // many of them would look for the same work, and find each other's locks.
-func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, look func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
+func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Duration, joined bool, poll func() ([]T, time.Duration, error)) ([]T, time.Duration, error) {
 	if wait > 0 && !joined {
 		unlock, err := s.Claims.Lock(ctx, name, wait)
 		if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
@@ -46,7 +46,7 @@ func InTurn[T any](ctx context.Context, s *Shared, name string, wait time.Durati
 		}
 		defer unlock()
 	}
-	return look()
+	return poll()
 }
 
 // Pause waits until it is woken, or must look again.

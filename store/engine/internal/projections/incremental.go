@@ -17,8 +17,8 @@ var (
 	lockAllRows   = checkpointQueries{observer: schema.LockObserver, paged: lockPaged, whole: lockCheckpoint, pages: schema.PagesOf, owner: schema.OwnerByID}
 )
 
-// saveSteps is [Projections.SaveCheckpoint] for a request with steps.
-func saveSteps(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint) error {
+// saveIncrementally is [Projections.SaveCheckpoint] for a request that has only what changed: a [proof.Step] for each event.
+func saveIncrementally(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint) error {
 	stored, err := lockPagedHead.read(ctx, tx, req.Projection, req.Owner)
 	if err != nil {
 		return err
@@ -36,7 +36,7 @@ func saveSteps(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint)
 			return err
 		}
 	}
-	return rewriteWithSteps(ctx, tx, req, now)
+	return rewriteWhole(ctx, tx, req, now)
 }
 
 // changePages applies steps to the pages of their entities. It writes nothing and returns false if the checkpoint outgrows its pages.
@@ -84,8 +84,8 @@ func (c *storedCheckpoint) changePages(ctx context.Context, tx driver.Tx, steps 
 	return true, tx.Write(ctx, schema.PagedTable.Put(paged).Write, schema.PageTable.Put(newPages...).Write, emptied.Write)
 }
 
-// rewriteWithSteps applies steps to all entries, and replaces the checkpoint.
-func rewriteWithSteps(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint, now time.Time) error {
+// rewriteWhole applies steps to all entries, and replaces the checkpoint.
+func rewriteWhole(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoint, now time.Time) error {
 	stored, err := lockAllRows.read(ctx, tx, req.Projection, req.Owner)
 	if err != nil {
 		return err
