@@ -15,15 +15,15 @@ import (
 
 var firstDelayed = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at acts")
 
-// heldLimits are how many delayed jobs of a trigger FindHeld reads in each round. Most triggers need only the first.
+// heldLimits are how many delayed jobs of a trigger findHeld reads in each round. Most triggers need only the first.
 var heldLimits = []int{16, 1024, occurrence.MaxCount}
 
-// heldAtOnce is the most rows that one read of FindHeld can return.
+// heldAtOnce is the most rows that one read of findHeld can return.
 const heldAtOnce = 100_000
 
-// FindHeld returns the places of the triggers' held jobs. These have no index. But each is due within [occurrence.LongestRetry],
+// findHeld returns the places of the triggers' held jobs. These have no index. But each is due within [occurrence.LongestRetry],
 // so they are among the first delayed jobs of their trigger, of which at most [occurrence.MaxCount] are read.
-func FindHeld(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (held []schema.OccurrenceRow, err error) {
+func findHeld(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (held []schema.OccurrenceRow, err error) {
 	horizon := now.Add(occurrence.LongestRetry).UnixMicro()
 	for _, limit := range heldLimits {
 		var cut []schema.QueueTriggerRow // the triggers that have more jobs before the horizon
@@ -89,7 +89,7 @@ func (in *inspector) listHeld(ctx context.Context, req inspect.ListJobs) (page o
 	if err != nil {
 		return page, err
 	}
-	places, err := FindHeld(ctx, in.db, triggers, now)
+	places, err := findHeld(ctx, in.db, triggers, now)
 	if err != nil {
 		return page, err
 	}

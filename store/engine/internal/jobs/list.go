@@ -23,18 +23,12 @@ var (
 	occurrencesAfter = schema.OccurrenceTable.Query("queue_key", "number").With(func(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes })
 )
 
-// phasesOf are the phases of each state, in the order in which a list has them.
-var phasesOf = map[occurrence.State][]schema.Phase{
-	occurrence.Waiting: {schema.Ready, schema.Delayed}, occurrence.InProgress: {schema.Leased}, occurrence.Quarantined: {schema.Quarantined},
-	occurrence.Completed: {schema.Completed, schema.Completed + schema.Pruned}, occurrence.Cancelled: {schema.Cancelled, schema.Cancelled + schema.Pruned},
-}
-
 // ListOccurrences implements [occurrence.Operations].
 func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurrences) (occurrence.Page, error) {
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Page{}, err
 	}
-	phases := phasesOf[req.State]
+	phases := jobqueue.PhasesOf[req.State]
 	first := 0
 	after := schema.OccurrenceRow{At: -1 << 63}
 	if req.After != "" {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -53,4 +55,20 @@ func FindPrunable(ctx context.Context, q *Queues, after int64, cut time.Time) (P
 		search.End = len(queues) < limit
 	}
 	return search, nil
+}
+
+// readFirstJobs reads the place of the first job in each of the phases, for all triggers of some queues.
+func readFirstJobs(ctx context.Context, db driver.Reader, queues []schema.QueueRow, phases []schema.Phase) (*table.Read[schema.OccurrenceRow], error) {
+	triggers, err := jobqueue.ReadTriggersOf(ctx, db, queues)
+	if err != nil {
+		return nil, err
+	}
+	firsts := jobqueue.JobsInPhase.Find()
+	firsts.Limit = 1
+	for _, t := range triggers {
+		for _, p := range phases {
+			firsts.Add(t.In(p))
+		}
+	}
+	return firsts, db.Read(ctx, &firsts.Read)
 }

@@ -35,7 +35,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		old := jobqueue.DueIndex.Find()
 		old.Limit = limit
 		for _, queueTrigger := range known.Triggers {
-			old.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: phasesOf[req.State][0]})
+			old.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: jobqueue.PhasesOf[req.State][0]})
 		}
 		if err := tx.Read(ctx, &old.Read); err != nil {
 			return err

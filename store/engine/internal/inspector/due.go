@@ -1,4 +1,4 @@
-package jobs
+package inspector
 
 import (
 	"context"
@@ -8,8 +8,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// countDueJobs is a [claims.DueCounter].
-func countDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]int, error) {
+// CountDueJobs returns how many jobs of each trigger are due.
+func CountDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]int, error) {
 	tallies := make([]*tally, len(triggers))
 	for i, row := range triggers {
 		tallies[i] = &tally{QueueTriggerRow: row}

@@ -1,4 +1,4 @@
-package jobs
+package inspector
 
 import (
 	"context"
@@ -14,9 +14,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A survey answers requests about single queues from batches: see [port.WithSurvey]. The first request about a queue reads the
+// A Survey answers requests about single queues from batches: see [port.WithSurvey]. The first request about a queue reads the
 // answers for its whole batch. Queues that ListQueues has not returned are read as usual.
-type survey struct {
+type Survey struct {
 	mu     sync.Mutex
 	groups map[countersign.Scope]*queueGroup
 }
@@ -31,11 +31,8 @@ type queueGroup struct {
 	schedules map[countersign.Scope][]occurrence.ScheduleStatus
 }
 
-// surveyOf returns nil outside of a survey.
-func surveyOf(ctx context.Context, q *Queues) *survey { return port.SurveyState[survey](ctx, q.port) }
-
 // begin divides the queues of the store into batches.
-func (s *survey) begin(queues []schema.QueueRow) {
+func (s *Survey) begin(queues []schema.QueueRow) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.groups = make(map[countersign.Scope]*queueGroup, len(queues))
@@ -52,7 +49,7 @@ func (s *survey) begin(queues []schema.QueueRow) {
 }
 
 // with calls f with the batch of a queue, if it has one. s can be nil.
-func (s *survey) with(scope countersign.Scope, f func(*queueGroup) error) error {
+func (s *Survey) with(scope countersign.Scope, f func(*queueGroup) error) error {
 	if s == nil {
 		return nil
 	}
@@ -66,7 +63,7 @@ func (s *survey) with(scope countersign.Scope, f func(*queueGroup) error) error 
 }
 
 // takeTallies returns what ReadQueue reports, if the survey has it.
-func (s *survey) takeTallies(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []*tally, ok bool, err error) {
+func (s *Survey) takeTallies(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []*tally, ok bool, err error) {
 	err = s.with(scope, func(g *queueGroup) error {
 		if !g.tallied[scope] {
 			if err := g.readTallies(ctx, db); err != nil {
@@ -87,7 +84,7 @@ func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
 		isInFocus := focus == nil || focus[queue.Scope]
 		return g.tallied[queue.Scope] || !isInFocus
 	})
-	triggers, err := readTriggersOf(ctx, db, queues)
+	triggers, err := jobqueue.ReadTriggersOf(ctx, db, queues)
 	if err != nil {
 		return err
 	}
@@ -102,8 +99,8 @@ func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
 	return nil
 }
 
-// takeSchedules returns the result of ListSchedules, if the survey has it.
-func (s *survey) takeSchedules(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []occurrence.ScheduleStatus, ok bool, err error) {
+// TakeSchedules returns the result of ListSchedules, if the survey has it.
+func (s *Survey) TakeSchedules(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []occurrence.ScheduleStatus, ok bool, err error) {
 	err = s.with(scope, func(g *queueGroup) error {
 		if g.schedules == nil {
 			read := jobqueue.SchedulesOf.Find()
@@ -124,34 +121,6 @@ func (s *survey) takeSchedules(ctx context.Context, db driver.Reader, scope coun
 		return nil
 	})
 	return found, ok, err
-}
-
-// readTriggersOf returns the triggers of some queues.
-func readTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
-	read := jobqueue.QueueTriggersOf.Find()
-	for _, queue := range queues {
-		read.Add(schema.QueueTriggerRow{Queue: queue.Key})
-	}
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	return read.Rows(), nil
-}
-
-// readFirstJobs reads the place of the first job in each of the phases, for all triggers of some queues.
-func readFirstJobs(ctx context.Context, db driver.Reader, queues []schema.QueueRow, phases []schema.Phase) (*table.Read[schema.OccurrenceRow], error) {
-	triggers, err := readTriggersOf(ctx, db, queues)
-	if err != nil {
-		return nil, err
-	}
-	firsts := placesInPhase.Find()
-	firsts.Limit = 1
-	for _, t := range triggers {
-		for _, p := range phases {
-			firsts.Add(t.In(p))
-		}
-	}
-	return firsts, db.Read(ctx, &firsts.Read)
 }
 
 // listsByScope has a list for each of the queues, which is not nil.

@@ -1,0 +1,291 @@
+package inspector
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	jobsOfTrigger   = schema.OccurrenceTable.Query("queue_key trigger_id", "").Show("queue_key trigger_id")
+	openStates      = []occurrence.State{occurrence.Waiting, occurrence.InProgress, occurrence.Quarantined}
+	allStates       = slices.Concat(openStates, []occurrence.State{occurrence.Completed, occurrence.Cancelled})
+	defaultSettings = queuerules.WithDefaults(occurrence.Settings{})
+)
+
+// ListQueues returns the scopes of all queues. s can be nil.
+func ListQueues(ctx context.Context, db driver.Reader, s *Survey) ([]countersign.Scope, error) {
+	var queues []schema.QueueRow
+	all := []countersign.Scope{}
+	err := table.Each(ctx, db, schema.QueueTable, func(row schema.QueueRow) {
+		queues = append(queues, row)
+		all = append(all, row.Scope)
+	})
+	if s != nil && err == nil {
+		s.begin(queues)
+	}
+	return all, err
+}
+
+// ReadQueue returns the statuses of a queue's triggers. Unless s is nil, it counts no finished jobs.
+func ReadQueue(ctx context.Context, db driver.Reader, s *Survey, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
+	states := allStates
+	if s != nil {
+		states = openStates
+		found, ok, err := s.takeTallies(ctx, db, scope)
+		if err != nil {
+			return nil, err
+		}
+		if ok {
+			return report(ctx, scope, found, states), nil
+		}
+	}
+	known, err := jobqueue.ReadAll(ctx, db, scope)
+	if err != nil {
+		return nil, err
+	}
+	byQueue, err := readTallies(ctx, db, known.Triggers, states)
+	if err != nil {
+		return nil, err
+	}
+	var found []*tally
+	for _, tallies := range byQueue { // there is one queue at most
+		found = tallies
+	}
+	return report(ctx, scope, found, states), nil
+}
+
+// report returns the statuses of a queue's triggers, and gives their details to a caller that asks for them.
+func report(ctx context.Context, scope countersign.Scope, tallies []*tally, states []occurrence.State) []occurrence.TriggerStatus {
+	details := port.MarksOf(ctx).Details
+	all := make([]occurrence.TriggerStatus, len(tallies))
+	for i, t := range tallies {
+		all[i] = t.status(states)
+		if details != nil {
+			details.Set(port.Backlog{Name: t.Trigger}, t.detail(scope))
+		}
+	}
+	return all
+}
+
+// A tally is what was counted of a trigger in a queue.
+type tally struct {
+	schema.QueueTriggerRow
+	jobCounts
+	hasJobs bool // in any phase, also one that was not counted
+	oldest  waitingJob
+
+	held, heldLater int // of the delayed jobs, those that are held; and of these, those that are not due
+}
+
+// jobCounts come from one snapshot.
+type jobCounts struct {
+	counts    map[schema.Phase]int
+	later     int       // of the delayed jobs, those that are not due
+	next      time.Time // when the first of them is due
+	abandoned int       // of the leased jobs, those whose lease has ended
+	isCut     bool
+}
+
+// readTallies returns the tallies of triggers by the keys of their queues, with the counts of some states. It leaves out triggers
+// that have neither jobs nor settings.
+func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, states []occurrence.State) (map[int64][]*tally, error) {
+	if len(triggers) == 0 {
+		return nil, nil
+	}
+	now, err := db.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	tallies := make([]*tally, len(triggers))
+	for i, row := range triggers {
+		tallies[i] = &tally{QueueTriggerRow: row}
+	}
+	var phases []schema.Phase
+	for _, state := range states {
+		phases = append(phases, jobqueue.PhasesOf[state]...)
+	}
+	if err := countJobs(ctx, db, tallies, phases, now); err != nil {
+		return nil, err
+	}
+	if err := findUsedTriggers(ctx, db, tallies); err != nil {
+		return nil, err
+	}
+	if err := findOldest(ctx, db, tallies, now); err != nil {
+		return nil, err
+	}
+	if err := countHeld(ctx, db, tallies, now); err != nil {
+		return nil, err
+	}
+	all := map[int64][]*tally{}
+	for _, t := range tallies {
+		if t.hasJobs || t.hasSettings() {
+			all[t.Queue] = append(all[t.Queue], t)
+		}
+	}
+	return all, nil
+}
+
+func (t *tally) detail(scope countersign.Scope) port.Detail {
+	due := t.counts[schema.Ready] + t.counts[schema.Delayed] - t.later
+	d := port.Detail{
+		Later:     min(t.later, max(occurrence.MaxCount-due, 0)), // the count of waiting jobs is cut as a whole
+		Next:      t.next,
+		Held:      t.held,
+		HeldLater: t.heldLater,
+		IsCut:     t.isCut || due+t.later > occurrence.MaxCount,
+	}
+	if !t.oldest.since.IsZero() {
+		d.Oldest = countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, t.Trigger, t.oldest.idempotencyID))
+	}
+	return d
+}
+
+func (t *tally) hasSettings() bool { return queuerules.WithDefaults(t.Settings) != defaultSettings }
+
+func (t *tally) status(states []occurrence.State) occurrence.TriggerStatus {
+	status := occurrence.TriggerStatus{
+		Trigger:      t.Trigger,
+		Settings:     queuerules.WithDefaults(t.Settings),
+		Counts:       map[occurrence.State]int{},
+		WaitingSince: t.oldest.since,
+		Abandoned:    t.abandoned,
+	}
+	for _, state := range states {
+		n := 0
+		for _, p := range jobqueue.PhasesOf[state] {
+			n += t.counts[p]
+		}
+		if n > 0 {
+			status.Counts[state] = min(n, occurrence.MaxCount)
+		}
+	}
+	return status
+}
+
+func talliesByKey(tallies []*tally) map[schema.QueueTriggerKey]*tally {
+	all := make(map[schema.QueueTriggerKey]*tally, len(tallies))
+	for _, t := range tallies {
+		all[t.Key()] = t
+	}
+	return all
+}
+
+const (
+	// countedAtOnce is the most rows that one read of countJobs can return.
+	countedAtOnce = 100_000
+
+	// roughlyCounted is how many jobs the triggers with a backlog share: see [port.Marks].RoughCounts.
+	roughlyCounted = 25_000
+)
+
+// countLimits are the limits for each phase with which countJobs tries. Most triggers have few jobs, so many fit into one read.
+var countLimits = []int{16, 128, 1024, occurrence.MaxCount}
+
+// countJobs counts the jobs of triggers in some phases. A trigger that reaches a limit is counted anew with the next one, so that all
+// its counts come from one snapshot.
+func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases []schema.Phase, now time.Time) error {
+	reached := 0
+	for _, limit := range countLimits {
+		if reached > 0 && len(tallies) > 0 && port.MarksOf(ctx).RoughCounts {
+			limit = min(limit, roughlyCounted/len(tallies))
+		}
+		if limit < 2*reached { // not worth another read
+			return nil
+		}
+		reached = limit
+		for some := range slices.Chunk(tallies, max(countedAtOnce/(limit*len(phases)), 1)) {
+			if err := countUpTo(ctx, db, some, phases, limit, now); err != nil {
+				return err
+			}
+		}
+		tallies = slices.DeleteFunc(slices.Clone(tallies), func(t *tally) bool { return !t.isCut })
+	}
+	return nil
+}
+
+func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases []schema.Phase, limit int, now time.Time) error {
+	read := jobqueue.JobsInPhase.Find()
+	read.Limit = limit
+	for _, t := range tallies {
+		t.jobCounts = jobCounts{counts: map[schema.Phase]int{}}
+		for _, p := range phases {
+			read.Add(t.In(p))
+		}
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return err
+	}
+	byKey := talliesByKey(tallies)
+	for row := range read.Each {
+		t := byKey[row.QueueTrigger()]
+		t.hasJobs = true
+		t.counts[row.Phase]++
+		t.isCut = t.isCut || t.counts[row.Phase] == limit
+		hasPassed := row.At <= now.UnixMicro()
+		switch {
+		case row.Phase == schema.Leased && hasPassed:
+			t.abandoned++
+		case row.Phase == schema.Delayed && !hasPassed:
+			if t.later == 0 {
+				t.next = time.UnixMicro(row.At).UTC()
+			}
+			t.later++
+		}
+	}
+	return nil
+}
+
+// countHeld looks only at the triggers that have a delayed job which is due soon enough to be held.
+func countHeld(ctx context.Context, db driver.Reader, tallies []*tally, now time.Time) error {
+	var triggers []schema.QueueTriggerRow
+	for _, t := range tallies {
+		hasDue := t.counts[schema.Delayed] > t.later
+		if hasDue || (t.later > 0 && t.next.Sub(now) <= occurrence.LongestRetry) {
+			triggers = append(triggers, t.QueueTriggerRow)
+		}
+	}
+	held, err := findHeld(ctx, db, triggers, now)
+	byKey := talliesByKey(tallies)
+	for _, row := range held {
+		t := byKey[row.QueueTrigger()]
+		t.held++
+		if row.At > now.UnixMicro() {
+			t.heldLater++
+		}
+	}
+	return err
+}
+
+// findUsedTriggers sets hasJobs of the triggers whose jobs were not counted. The row of a trigger is created with its first job, or by
+// ConfigureTrigger, whose mark stays until a job is claimed. So only triggers with that mark need a look-up.
+func findUsedTriggers(ctx context.Context, db driver.Reader, tallies []*tally) error {
+	first := jobsOfTrigger.Find()
+	first.Limit = 1
+	for _, t := range tallies {
+		t.hasJobs = t.hasJobs || t.Leases != jobqueue.CountAgain
+		if !t.hasJobs && !t.hasSettings() {
+			first.Add(t.In(0))
+		}
+	}
+	if first.LookUps.Len() == 0 {
+		return nil
+	}
+	if err := db.Read(ctx, &first.Read); err != nil {
+		return err
+	}
+	byKey := talliesByKey(tallies)
+	for row := range first.Each {
+		byKey[row.QueueTrigger()].hasJobs = true
+	}
+	return nil
+}

@@ -1,0 +1,30 @@
+package jobqueue
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// PhasesOf are the phases of each state, in the order in which a list has them.
+var PhasesOf = map[occurrence.State][]schema.Phase{
+	occurrence.Waiting: {schema.Ready, schema.Delayed}, occurrence.InProgress: {schema.Leased}, occurrence.Quarantined: {schema.Quarantined},
+	occurrence.Completed: {schema.Completed, schema.Completed + schema.Pruned}, occurrence.Cancelled: {schema.Cancelled, schema.Cancelled + schema.Pruned},
+}
+
+// JobsInPhase finds the entries of the due index of one trigger and phase.
+var JobsInPhase = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key trigger_id phase at")
+
+// ReadTriggersOf returns the triggers of some queues.
+func ReadTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
+	read := QueueTriggersOf.Find()
+	for _, queue := range queues {
+		read.Add(schema.QueueTriggerRow{Queue: queue.Key})
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.Rows(), nil
+}
