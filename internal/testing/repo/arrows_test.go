@@ -16,7 +16,7 @@ var floors = [][]string{
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port"},
 	{"internal/telemetry", "internal/runner"},
-	{"internal/registration", "internal/backend/mongouri"},
+	{"store/engine/internal/registration", "internal/backend/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
 	{"internal/flow"},

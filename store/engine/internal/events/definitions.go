@@ -9,8 +9,8 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/registration"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/registration"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )

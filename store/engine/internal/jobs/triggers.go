@@ -7,10 +7,10 @@ import (
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/jsonschema"
-	"github.com/countersign/countersign/internal/registration"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/registration"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/trigger"
 	triggerrules "github.com/countersign/countersign/trigger/rules"
