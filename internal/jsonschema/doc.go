@@ -7,13 +7,13 @@
 // [Batch]. A [Loader] compiles schemas that are stored already. A store writes
 // [Source.Stored], which older releases can compile too, and shows its users the [Original].
 //
-// The package takes the texts of the metaschemas from gojsonschema. But it evaluates them and all
-// other schemas itself, because gojsonschema has these problems:
+// The package has its own evaluator, and only its tests import gojsonschema, which has these problems:
 //
 //   - It collects every error, each with its whole path.
 //   - It reads numbers in const, enum and uniqueItems as float64, and panics there on 1e400.
 //   - It compiles patternProperties again for every member.
 //   - It can't be stopped.
+//   - It uses text/template, which makes the linker keep every exported method of a program.
 //
 // The libraries for the later drafts, santhosh-tekuri/jsonschema and google/jsonschema-go, can't be
 // stopped either: with {"items":{"allOf":[{"$ref":"#"},{"$ref":"#"}]}}, their time and allocations

@@ -3,14 +3,11 @@ package jsonschema
 import (
 	"bytes"
 	"cmp"
-	_ "embed"
-	"encoding/json"
+	"embed"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
-
-	"github.com/xeipuuv/gojsonschema"
 
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
@@ -25,20 +22,18 @@ var metaschemas = map[draft]func() (*Schema, error){
 	draft2020: sync.OnceValues(draft2020.metaschema),
 }
 
-// laterMetaschema describes 2019-09 and 2020-12. The definition "own" stands for one of the two.
+// metaschemaFiles has the metaschemas of json-schema.org for drafts 4, 6 and 7, as gojsonschema 1.2.0 has them. They decide which
+// stored schemas compile, so they never change. later.json describes 2019-09 and 2020-12: its definition "own" stands for one of the two.
 //
-//go:embed metaschema.json
-var laterMetaschema []byte
+//go:embed metaschemas
+var metaschemaFiles embed.FS
 
 func (d draft) metaschemaText() ([]byte, error) {
-	if d >= draft2019 {
-		return bytes.Replace(laterMetaschema, []byte("#/definitions/own"), []byte("#/definitions/"+d.String()), 1), nil
+	if d < draft2019 {
+		return metaschemaFiles.ReadFile("metaschemas/draft" + d.String() + ".json")
 	}
-	value, err := gojsonschema.NewReferenceLoader(d.url()).LoadJSON() // from its memory
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(value)
+	text, err := metaschemaFiles.ReadFile("metaschemas/later.json")
+	return bytes.Replace(text, []byte("#/definitions/own"), []byte("#/definitions/"+d.String()), 1), err
 }
 
 // metaschema returns the draft's metaschema without its recursion: of a subschema it checks only
