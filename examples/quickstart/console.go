@@ -14,15 +14,13 @@ import (
 	"github.com/countersign/countersign/internal/operating/loopback"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/store/mongo"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
 // serveConsole runs the shop of traffic.go and serves its console, until Ctrl-C.
 func serveConsole(ctx context.Context, p place, out io.Writer) error {
-	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
-	defer stop()
+	// The signals stay caught until the program ends, so that a second one does not cut off the cleanup: see runWithDrivers.
+	ctx, _ = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	db, err := open(ctx, p)
 	if err != nil {
 		return err
@@ -49,14 +47,12 @@ func serveConsole(ctx context.Context, p place, out io.Writer) error {
 
 func shopRunners(db backend) []func(context.Context) error {
 	switch db := db.(type) {
-	case *postgres.Store:
-		return newShop(db).runners()
-	case *mongo.Store:
+	case *sqlite.Store:
 		return newShop(db).runners()
 	case *memory.Store:
 		return newShop(db).runners()
 	default:
-		return newShop(db.(*sqlite.Store)).runners()
+		return shopRunnersOnServer(db)
 	}
 }
 

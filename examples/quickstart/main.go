@@ -14,6 +14,10 @@
 //
 //	go run ./examples/quickstart -store postgres://localhost/postgres
 //
+// The drivers of Postgres and MongoDB take long to compile, so only a build with
+// -tags servers has them. Given the address of a server, any other build makes
+// that one and runs it, for which it needs the go command and this source.
+//
 // On MongoDB a kill may cost a minute: so long the server keeps the transaction
 // of a client that was lost.
 package main
@@ -42,6 +46,13 @@ var (
 func main() {
 	log.SetFlags(0)
 	flag.Parse()
+	if p := (place{where: *where}); p.onServer() && !hasServerDrivers {
+		status, err := runWithDrivers(context.Background(), os.Args[1:])
+		if err != nil {
+			log.Fatal(err)
+		}
+		os.Exit(status)
+	}
 	if err := run(context.Background()); err != nil {
 		log.Fatal(err)
 	}

@@ -7,8 +7,6 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/store/mongo"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
@@ -28,16 +26,24 @@ var medium = memory.NewMedium()
 
 func (p place) inMemory() bool { return p.where == "memory" }
 
-// open is all that a program says of the store that it uses.
-func open(ctx context.Context, p place) (backend, error) {
+func (p place) scheme() string {
 	scheme, _, _ := strings.Cut(p.where, "://")
-	switch scheme {
-	case "memory":
+	return scheme
+}
+
+func (p place) onPostgres() bool { return p.scheme() == "postgres" || p.scheme() == "postgresql" }
+
+func (p place) onMongo() bool { return p.scheme() == "mongodb" || p.scheme() == "mongodb+srv" }
+
+func (p place) onServer() bool { return p.onPostgres() || p.onMongo() }
+
+// open and openServer are all that a program says of the store that it uses.
+func open(ctx context.Context, p place) (backend, error) {
+	switch {
+	case p.onServer():
+		return openServer(ctx, p)
+	case p.scheme() == "memory":
 		return memory.Open(medium), nil
-	case "postgres", "postgresql":
-		return postgres.Open(ctx, p.where, &postgres.Options{Schema: p.run})
-	case "mongodb", "mongodb+srv":
-		return mongo.Open(ctx, p.where, &mongo.Options{Database: p.run})
 	}
 	return sqlite.Open(ctx, p.where, nil)
 }
@@ -48,11 +54,5 @@ func leave(ctx context.Context, p place) error {
 	if err != nil {
 		return err
 	}
-	switch db := db.(type) {
-	case *postgres.Store:
-		_, err = db.Pool().Exec(ctx, "DROP SCHEMA "+p.run+" CASCADE")
-	case *mongo.Store:
-		err = db.Database().Drop(ctx)
-	}
-	return errors.Join(err, db.Close())
+	return errors.Join(dropFromServer(ctx, db, p), db.Close())
 }

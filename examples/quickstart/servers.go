@@ -1,0 +1,37 @@
+//go:build servers
+
+package main
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/postgres"
+)
+
+const hasServerDrivers = true
+
+func openServer(ctx context.Context, p place) (backend, error) {
+	if p.onPostgres() {
+		return postgres.Open(ctx, p.where, &postgres.Options{Schema: p.run})
+	}
+	return mongo.Open(ctx, p.where, &mongo.Options{Database: p.run})
+}
+
+// dropFromServer removes the schema or database of this run. Other stores have none.
+func dropFromServer(ctx context.Context, db backend, p place) (err error) {
+	switch db := db.(type) {
+	case *postgres.Store:
+		_, err = db.Pool().Exec(ctx, "DROP SCHEMA "+p.run+" CASCADE")
+	case *mongo.Store:
+		err = db.Database().Drop(ctx)
+	}
+	return err
+}
+
+func shopRunnersOnServer(db backend) []func(context.Context) error {
+	if db, ok := db.(*postgres.Store); ok {
+		return newShop(db).runners()
+	}
+	return newShop(db.(*mongo.Store)).runners()
+}

@@ -1,0 +1,17 @@
+//go:build !servers
+
+package main
+
+import (
+	"context"
+	"errors"
+)
+
+// This build has no store on a server: main leaves those to the build with servers.go.
+const hasServerDrivers = false
+
+func openServer(context.Context, place) (backend, error) { return nil, errors.ErrUnsupported }
+
+func dropFromServer(context.Context, backend, place) error { return nil }
+
+func shopRunnersOnServer(backend) []func(context.Context) error { return nil }
