@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -24,7 +25,7 @@ func TestReconcilerRepairsTheIndexOfWaitingDeliveries(t *testing.T) {
 		_, err := db.AdmitDelivery(ctx, ack.AdmitDelivery{Key: key, Delivery: "d", Owner: "w", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms, Steps: steps})
 		require.NoError(t, err)
 	}
-	older := schema.EvidenceTable.Update(schema.EvidenceTable.Setting("waiting_at"))
+	older := schema.EvidenceTable.Update(table.Setting(&schema.EvidenceTable.Table, "waiting_at"))
 	older.Add(schema.EvidenceRow{Key: "pay:begun"})
 	older.Add(schema.EvidenceRow{Key: "pay:finished", WaitingAt: time.UnixMicro(1)})
 	require.NoError(t, engine.DriverOf(db.Store).Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, older.Write) }))

@@ -281,7 +281,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 		}
 		held[l] = true
 	}
-	if defined.Len() > 0 {
+	if defined.Rows.Len() > 0 {
 		if err := tx.Write(ctx, defined.Write); err != nil {
 			return err
 		}
@@ -435,7 +435,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
 	counts := schema.QueueTriggerTable.Update(countLeases)
 	rates := schema.QueueTriggerTable.Update(takeTokens)
-	moved.Grow(len(found))
+	table.Grow(&moved.Write, len(found))
 	added := map[*claimTrigger]int{}
 	var ended []schema.OccurrenceRow
 	var failed []jobqueue.FailedJob

@@ -46,5 +46,5 @@ func blockCandidates(ctx context.Context, tx driver.Tx, l *claimTrigger) (int, e
 			moved.Add(row)
 		}
 	}
-	return moved.Len(), tx.Write(ctx, moved.Write)
+	return moved.Rows.Len(), tx.Write(ctx, moved.Write)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 const wakeColumns = "queue_key number trigger_id phase at ended_at event_store wake_at"
@@ -17,7 +18,7 @@ var (
 	wakesAfter = schema.OccurrenceTable.Query("event_store", "wake_at trigger_id queue_key number").Show(wakeColumns)
 	lockWake   = takeIfNotHeld.Show(wakeColumns + " order_key")
 	// An update that sets one column of an index must set all, and trigger_id is in each.
-	setWake = schema.OccurrenceTable.Setting("trigger_id phase at order_key ended_at event_store wake_at")
+	setWake = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at")
 )
 
 const (

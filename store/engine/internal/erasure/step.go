@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // A childTable is a table whose rows are deleted by the beginning of their key.
@@ -103,7 +104,7 @@ func (s *step) deletePage(ctx context.Context, t childTable, prefix ...any) (las
 	case &schema.OccurrenceTable.Table:
 		s.dropped.Occurrences += int64(n)
 	case &schema.OutboxTable.Table:
-		writes = append(writes, deleteTimerMarks(schema.OutboxTable.Typed(page)))
+		writes = append(writes, deleteTimerMarks(table.Typed(schema.OutboxTable, page)))
 	}
 	s.budget -= n + queryCost
 	if page.Cut() {

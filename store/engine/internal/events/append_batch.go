@@ -12,10 +12,11 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var moveSequence = schema.SequenceTable.Setting("next")
+var moveSequence = table.Setting(&schema.SequenceTable.Table, "next")
 
 // An appendBatch is appends that are decided one after another and written together.
 type appendBatch struct {
@@ -235,7 +236,7 @@ func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) er
 		} else {
 			moved.Add(row)
 		}
-		events.Grow(len(c.Events))
+		table.Grow(&events.Write, len(c.Events))
 		for _, e := range c.Events {
 			events.Add(schema.EventRow{Sequence: row.Key, Recorded: e})
 			for _, t := range e.Tags {

@@ -28,7 +28,7 @@ var (
 	movedOwners  = schema.OwnerTable.Query("moved", "").Locked().With(func(q *driver.Query) { q.Skip = true })
 	anyMoved     = schema.OwnerTable.Query("moved", "").Show("owner_key")
 	listedOwners = schema.OwnerTable.Query("", "number").Confirmed()
-	listOwner    = schema.OwnerTable.Setting("moved number listed")
+	listOwner    = table.Setting(&schema.OwnerTable.Table, "moved number listed")
 )
 
 var errFeed = &countersign.MalformedError{Field: "sequence", Reason: "is the feed of all owners, which only the store writes"}
@@ -93,8 +93,8 @@ func (e *Events) list(ctx context.Context) error {
 				whole.Add(owner)
 			}
 			after = nil
-			for i := range whole.Len() {
-				after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Row(i)})
+			for i := range whole.Rows.Len() {
+				after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Rows.Row(i)})
 			}
 			return tx.Write(ctx, owners.Write, write(row).Write)
 		})

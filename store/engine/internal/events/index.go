@@ -12,11 +12,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/seal"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
 	anyClaims = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
-	moveIndex = schema.SequenceTable.Setting("indexed building through")
+	moveIndex = table.Setting(&schema.SequenceTable.Table, "indexed building through")
 )
 
 // completeIndex completes a sequence's constraint index.

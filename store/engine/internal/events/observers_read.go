@@ -113,5 +113,5 @@ func (e *Events) findPartitions(ctx context.Context, q *table.Query[schema.Parti
 	for i, row := range read.Rows() {
 		all[i] = row.Partition
 	}
-	return all, len(all) == limit || read.Cut(), nil
+	return all, len(all) == limit || read.Read.Cut(), nil
 }

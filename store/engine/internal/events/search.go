@@ -125,7 +125,7 @@ func readAccessPath(ctx context.Context, r driver.Reader, q *table.Query[schema.
 		read.Add(schema.EventRow{Sequence: key, Recorded: eventlog.Recorded{Number: from - 1, Event: place}}) // below 0 is -1
 	}
 	err := r.Read(ctx, &read.Read)
-	return read.Rows(), read.Cut() || read.Found.Len() == limit, err
+	return read.Rows(), read.Read.Cut() || read.Found.Len() == limit, err
 }
 
 // taggedEvents returns the first events from a number on that have one of the tags, and whether
@@ -140,7 +140,7 @@ func taggedEvents(ctx context.Context, r driver.Reader, key int64, tags []eventl
 		events.Add(schema.EventRow{Sequence: key, Recorded: eventlog.Recorded{Number: n}})
 	}
 	err = r.Read(ctx, &events.Read)
-	return events.Rows(), events.Cut() || len(numbers) == limit, err
+	return events.Rows(), events.Read.Cut() || len(numbers) == limit, err
 }
 
 func readTags(ctx context.Context, r driver.Reader, q *table.Query[schema.TagRow], key int64, tags []eventlog.Tag, from uint64, limit int) ([]uint64, error) {

@@ -10,6 +10,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -17,7 +18,7 @@ import (
 // job, and a sweep of claims finds what was quarantined otherwise. The new job has no payload of its own: its handler reads the
 // first one, which therefore can't be cancelled, and so not pruned, before the new job has ended.
 
-var markGivenUp = schema.OccurrenceTable.Setting("given_up_at")
+var markGivenUp = table.Setting(&schema.OccurrenceTable.Table, "given_up_at")
 
 // A FailedJob is a locked job that needs giving up.
 type FailedJob struct {

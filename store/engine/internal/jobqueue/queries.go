@@ -3,6 +3,7 @@ package jobqueue
 import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // The queries of queues, triggers and schedules.
@@ -23,13 +24,13 @@ var (
 	NumberByID     = schema.IDTable.Query("queue_key occurrence_id", "")
 	LockOccurrence = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at")
 	LastOccurrence = schema.OccurrenceTable.Query("queue_key", "").Reversed().Show("queue_key number")
-	MoveOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
+	MoveOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
 
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	DueIndex        = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at attempt priority order_key")
 	FirstOfOrder    = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")
 	LockEntryIfFree = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true }).Show("queue_key number trigger_id phase at priority order_key event_store wake_at")
-	MoveEntry       = schema.OccurrenceTable.Setting("trigger_id phase at order_key event_store wake_at")
+	MoveEntry       = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key event_store wake_at")
 )
 
 // HeldOfTrigger finds the jobs of a trigger that were cancelled while they ran. Such a job holds its order key and its place

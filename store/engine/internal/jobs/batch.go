@@ -370,7 +370,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 				write = added
 				ids.Add(schema.IDRow{Queue: queue.key, ID: schema.IDOf(i.ID), Number: i.Number, Sum: i.Sum, Kind: string(i.Kind)})
 			}
-			write.Grow(len(dirty) - n)
+			table.Grow(&write.Write, len(dirty)-n)
 			row := schema.NewOccurrenceRow(queue.key, i.Item, now)
 			if i.isBlocked {
 				row.SetReady(scope.EventStore, true)

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/store/internal/deferred"
 )
@@ -44,10 +45,10 @@ func (q *Queues) deferRecord(ctx context.Context, tx driver.Tx, r *queueRequest,
 	now = eventrules.Microseconds(now)
 	added, result := queuerules.DecideRecord(nil, p.Revision, r.scope, p, now)
 	id := r.stamp(added, known.key.Queue, q.cache.nextNumber(now)-1, now)
-	known.queues.Expect(schema.QueueRow{Key: known.key.Queue})
-	known.queueTriggers.Expect(schema.QueueTriggerRow{Queue: known.key.Queue})
-	known.revisions.Expect(revisionRow(r.triggers[p.Trigger]))
-	known.ids.Expect(id)
+	table.Expect(known.queues, schema.QueueRow{Key: known.key.Queue})
+	table.Expect(known.queueTriggers, schema.QueueTriggerRow{Queue: known.key.Queue})
+	table.Expect(known.revisions, revisionRow(r.triggers[p.Trigger]))
+	table.Expect(known.ids, id)
 	later.Defer(deferred.Insert{
 		Expected: []*driver.Read{&known.queues.Read, &known.queueTriggers.Read, &known.revisions.Read},
 		Unless:   &known.ids.Read,

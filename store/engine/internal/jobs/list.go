@@ -127,7 +127,7 @@ func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, kn
 			if err := q.db.Read(ctx, &read.Read); err != nil {
 				return occurrence.Page{}, err
 			}
-			more = read.Found.Len() == limit || read.Cut()
+			more = read.Found.Len() == limit || read.Read.Cut()
 			for row := range read.Each {
 				after = row.Number
 				if req.Trigger != "" && req.Trigger != row.Trigger {
@@ -139,7 +139,7 @@ func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, kn
 					return page, nil
 				}
 			}
-			if more && read.Cut() && len(page.Occurrences) > 0 {
+			if more && read.Read.Cut() && len(page.Occurrences) > 0 {
 				page.Next = fmt.Sprintf("0.0.%d", after)
 				return page, nil
 			}

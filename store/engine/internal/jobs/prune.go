@@ -8,11 +8,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
 	lockEnded       = lockNumber.Show("queue_key number trigger_id phase at order_key idempotency_id ended_at unique_key")
-	pruneOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key payload last_error ended_at event_store wake_at unique_key")
+	pruneOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key payload last_error ended_at event_store wake_at unique_key")
 )
 
 // PruneOccurrences implements [occurrence.Operations].

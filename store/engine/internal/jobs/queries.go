@@ -1,10 +1,13 @@
 package jobs
 
-import "github.com/countersign/countersign/store/engine/internal/schema"
+import (
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
 
 var (
 	idsOf              = schema.IDTable.Query("queue_key", "")
-	completeOccurrence = schema.OccurrenceTable.Setting("trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
+	completeOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
 )
 
 var (

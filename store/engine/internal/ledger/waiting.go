@@ -13,13 +13,14 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
 	evidenceWaiting  = schema.EvidenceTable.Query("", "waiting_at message_key")
 	lockFreeEvidence = lockEvidence.With(func(q *driver.Query) { q.Skip = true })
-	setWaiting       = schema.EvidenceTable.Setting("waiting_at")
+	setWaiting       = table.Setting(&schema.EvidenceTable.Table, "waiting_at")
 )
 
 // listWaiting returns a page of the index of waiting deliveries. Its cursor is a time, a space and a key.

@@ -165,7 +165,7 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 		byOwner[row.Owner] = rows[i-len(byOwner[row.Owner]) : i+1]
 		last = row.Owner
 	}
-	isCut := queued.Cut()
+	isCut := queued.Read.Cut()
 	if isCut {
 		n := slices.Index(free, last) + 1
 		behind = slices.Clone(free[n:])

@@ -19,7 +19,7 @@ var (
 	relayLeaseOf   = schema.RelayLeaseTable.Query("owner_key", "")
 	ownerByKey     = schema.OwnerTable.Query("owner_key", "")
 	delayedByID    = schema.EffectByID.Show("owner_key effect_id accepted_at kind not_before phase")
-	moveEffect     = schema.OutboxTable.Setting("phase accepted_at")
+	moveEffect     = table.Setting(&schema.OutboxTable.Table, "phase accepted_at")
 	firstQueued    = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id kind committed_at")
 )
 

@@ -121,7 +121,7 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 		}
 		for _, row := range rows {
 			e, known := found[schema.ParkedRow{Owner: row.Owner, Effect: row.Effect}]
-			if !known && effects.Cut() {
+			if !known && effects.Read.Cut() {
 				page.Next = cursorOf(after)
 				return page, nil
 			}

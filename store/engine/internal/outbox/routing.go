@@ -59,7 +59,7 @@ func routeOwners(ctx context.Context, tx driver.Tx, owners []int64) error {
 			leases.Add(lease)
 		}
 	}
-	if marks.Len()+leases.Len() > 0 {
+	if marks.Rows.Len()+leases.Rows.Len() > 0 {
 		tx.Notify(ownerrows.EffectsNotice)
 	}
 	return tx.Write(ctx, marks.Write, leases.Write)

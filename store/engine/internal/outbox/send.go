@@ -122,7 +122,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 		}
 		snapshots.Add(emptySnapshot(owner, now))
 	}
-	if outbox.Len() == 0 {
+	if outbox.Rows.Len() == 0 {
 		return nil
 	}
 	tx.Notify(ownerrows.EffectsNotice)

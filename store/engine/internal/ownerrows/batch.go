@@ -19,14 +19,14 @@ import (
 var ClosingOf = schema.ClosingTable.Query("owner_key", "").Confirmed()
 
 // AdvanceOwner sets an owner's position and fence. It writes to no index.
-var AdvanceOwner = schema.OwnerTable.Setting("position fence")
+var AdvanceOwner = table.Setting(&schema.OwnerTable.Table, "position fence")
 
 var (
 	effectToReceive = schema.EffectByID.Show("owner_key effect_id accepted_at kind receipt_id") // without its payload
 
-	moveOwner     = schema.OwnerTable.Setting("position fence moved")
-	republish     = schema.InboxTable.Setting("published_at")
-	receiveEffect = schema.OutboxTable.Setting("phase accepted_at receipt_id")
+	moveOwner     = table.Setting(&schema.OwnerTable.Table, "position fence moved")
+	republish     = table.Setting(&schema.InboxTable.Table, "published_at")
+	receiveEffect = table.Setting(&schema.OutboxTable.Table, "phase accepted_at receipt_id")
 )
 
 // A Batch is requests that are decided one after another and written together.
@@ -272,7 +272,7 @@ func (b *Batch) republishedWrites() []driver.Write {
 	if rows == nil {
 		return nil
 	}
-	return []driver.Write{schema.InboxTable.Update(republish).With(rows).Write}
+	return []driver.Write{schema.InboxTable.Update(republish, rows...).Write}
 }
 
 // headWrites returns the writes for where the requests leave the owners: their rows and their

@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var closeOwner = schema.OwnerTable.Setting("moved closed")
+var closeOwner = table.Setting(&schema.OwnerTable.Table, "moved closed")
 
 // ReadClosing implements [durable.Operations].
 func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing, error) {

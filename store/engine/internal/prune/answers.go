@@ -66,7 +66,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		for _, row := range through { // if another process has created one meanwhile, the transaction is repeated
 			created.Add(row)
 		}
-		p.pruned.Answers = gone.Len()
+		p.pruned.Answers = gone.Rows.Len()
 		return tx.Write(ctx, gone.Write, moved.Write, created.Write)
 	})
 }

@@ -40,7 +40,7 @@ func (p *pruning) states(ctx context.Context) (end bool, err error) {
 			gone.Add(schema.StateKey(owner.ID))
 		}
 	}
-	if gone.Len() > 0 {
+	if gone.Rows.Len() > 0 {
 		err = p.change(ctx, func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, gone.Write) })
 	}
 	return page.Found.Len() < prunedAtOnce, err

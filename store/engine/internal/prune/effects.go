@@ -72,7 +72,7 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 				}
 			}
 		}
-		p.pruned.Effects = gone.Len()
+		p.pruned.Effects = gone.Rows.Len()
 		return tx.Write(ctx, gone.Write, received.Write, parked.Write, marks.Write)
 	})
 }

@@ -7,13 +7,14 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
 	inboxAfter = schema.InboxTable.Query("", "owner_key inbox_id").Show("owner_key inbox_id published_at committed_at")
 	inboxAge   = schema.InboxByID.Show("owner_key inbox_id published_at committed_at")
-	pruneOwner = schema.OwnerTable.Setting("pruned_through")
+	pruneOwner = table.Setting(&schema.OwnerTable.Table, "pruned_through")
 )
 
 func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
@@ -59,10 +60,10 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 			}
 		}
 		after = nil
-		for i := range whole.Len() {
-			after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Row(i)})
+		for i := range whole.Rows.Len() {
+			after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Rows.Row(i)})
 		}
-		p.pruned.Inbox = gone.Len()
+		p.pruned.Inbox = gone.Rows.Len()
 		return tx.Write(ctx, gone.Write, moved.Write)
 	})
 	if err == nil {

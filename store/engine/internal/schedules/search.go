@@ -102,7 +102,7 @@ func (sc *Scheduler) tickIndexed(ctx context.Context, scope countersign.Scope, q
 			return 0, err
 		}
 		due := read.Rows()
-		isLast := len(due) < limit && !read.Cut()
+		isLast := len(due) < limit && !read.Read.Cut()
 		if i := slices.IndexFunc(due, func(row schema.ScheduleRow) bool { return row.Wake.At > now.UnixMicro() }); i >= 0 {
 			next = min(next, max(time.UnixMicro(due[i].Wake.At).Sub(now), time.Millisecond))
 			due = due[:i]
@@ -166,7 +166,7 @@ func (sc *Scheduler) sweepSchedules(ctx context.Context, state *scopeState, queu
 		}
 		next = min(next, nextTick)
 		s.pace = jobqueue.PaceAfter(began, now)
-		if len(rows) < read.Found.Len() || len(rows) < sweptSchedules && !read.Cut() {
+		if len(rows) < read.Found.Len() || len(rows) < sweptSchedules && !read.Read.Cut() {
 			s.last = schema.ScheduleRow{}
 			s.pace.Pause = max(s.pace.Pause, scheduleRounds)
 			s.isPastFirstRun = true

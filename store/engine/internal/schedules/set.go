@@ -182,7 +182,7 @@ func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row sch
 		return err
 	case fit < len(ticks): // the old schedule moves on, and the next transaction records more
 		old.Through = ticks[fit-1]
-		return tx.Write(ctx, schema.ScheduleTable.Update(setProgress).With([]schema.ScheduleRow{old}).Write)
+		return tx.Write(ctx, schema.ScheduleTable.Update(setProgress, old).Write)
 	}
 	return c.write(ctx, tx, schema.ScheduleTable.Put(), row)
 }

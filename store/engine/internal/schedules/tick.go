@@ -26,7 +26,7 @@ var (
 	lockProgress       = lockSchedule.Show("queue_key schedule_id trigger_id cron time_zone through")
 	lockProgressIfFree = lockProgress.With(func(q *driver.Query) { q.Skip = true })
 	anyUnfinished      = schema.OccurrenceTable.Query("queue_key trigger_id order_key", "").Show("queue_key trigger_id order_key")
-	setProgress        = schema.ScheduleTable.Setting("through last_error event_store wake_at")
+	setProgress        = table.Setting(&schema.ScheduleTable.Table, "through last_error event_store wake_at")
 )
 
 // tickBytes is how many bytes of payloads one transaction records, about.

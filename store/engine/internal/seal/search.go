@@ -15,8 +15,8 @@ var sealedColumns = []struct {
 	scan   *driver.Query
 	column int
 }{
-	{&schema.EventTable.AllRows.Query, schema.EventTable.Positions("content")[0]},
-	{&schema.EffectReceiptTable.AllRows.Query, schema.EffectReceiptTable.Positions("response")[0]},
+	{&schema.EventTable.AllRows.Query, table.Positions(&schema.EventTable.Table, "content")[0]},
+	{&schema.EffectReceiptTable.AllRows.Query, table.Positions(&schema.EffectReceiptTable.Table, "response")[0]},
 }
 
 // maxMissingKeys ends a search, so that a wrong key store is not asked for every person.

@@ -1,80 +1,82 @@
 package table
 
 import (
+	"reflect"
 	"sync"
-	"time"
+	"unsafe"
 
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A rowBuffer is a row with the pointers to its fields. Rows are copied through it when they are
-// encoded or decoded, which saves two allocations for each.
-type rowBuffer struct {
-	row    any // a pointer to the table's row type
-	fields []any
-	values []any // of the columns, as they were encoded last
-}
-
-func newRowBuffer(row any, columns []Column) *rowBuffer {
-	b := &rowBuffer{row: row, values: make([]any, len(columns))}
-	for _, c := range columns {
-		b.fields = append(b.fields, c.field)
-	}
-	return b
-}
-
-// A codec encodes and decodes the rows of one table. It has no type parameter, because generic code is compiled again for each row
-// type in each package that uses it.
+// A codec encodes and decodes the rows of one table. Every pointer that it gets must point to the row type that it was made for. The
+// generic types ensure that: only a Table[R] hands out the Query[R], Read[R] and Write[R] that have its codec.
+//
+// It keeps no pointer to a row, so rows stay on their callers' stacks.
 type codec struct {
-	columns []driver.Column
-	buffers sync.Pool // of *rowBuffer
+	fields  []field // one for each column
+	rowSize uintptr
+
+	// last has a *[]any with the value that each column had when it was last encoded. Rows often have the same value as the one
+	// before, and then share it.
+	last sync.Pool
 }
 
-// fill takes a buffer from the pool, and copies a row into it.
-func fill[R any](c *codec, row *R) *rowBuffer {
-	b := c.buffers.Get().(*rowBuffer)
-	*b.row.(*R) = *row
-	return b
+// newCodec returns the codec for rows like the one that the columns are bound to. row is a pointer.
+func newCodec(row any, columns []Column) *codec {
+	sample := reflect.ValueOf(row)
+	c := &codec{rowSize: sample.Type().Elem().Size()}
+	for _, column := range columns {
+		c.fields = append(c.fields, fieldOf(sample, column))
+	}
+	c.last.New = func() any { return new(make([]any, len(c.fields))) }
+	return c
 }
 
-// encode adds some columns of the buffer's row to the rows, and returns the buffer to the pool.
-func (c *codec) encode(to *driver.Rows, columns []int, b *rowBuffer) {
-	values := to.Add()
-	for i, column := range columns {
-		if !c.columns[column].Optional || !isZero(b.fields[column]) {
-			values[i] = b.valueOf(column)
+// A rowSlice is a slice of rows without its type.
+type rowSlice struct {
+	first unsafe.Pointer
+	n     int
+}
+
+// oneRow returns the slice of a single row.
+func oneRow(row unsafe.Pointer) rowSlice { return rowSlice{row, 1} }
+
+func (c *codec) rowAt(rows rowSlice, i int) unsafe.Pointer {
+	return unsafe.Add(rows.first, uintptr(i)*c.rowSize)
+}
+
+// encode adds some columns of the rows to those of a driver.
+func (c *codec) encode(to *driver.Rows, columns []int, rows rowSlice) {
+	if rows.n == 0 {
+		return
+	}
+	pooled := c.last.Get().(*[]any)
+	last := *pooled
+	for n := range rows.n {
+		row := c.rowAt(rows, n)
+		values := to.Add()
+		for i, column := range columns {
+			if f := c.fields[column]; !f.optional || !f.isZero(row) {
+				last[column] = f.value(row, last[column])
+				values[i] = last[column]
+			}
 		}
 	}
-	c.buffers.Put(b)
+	c.last.Put(pooled)
 }
 
-// decode sets the fields of the buffer's row to those of row n of a read.
-func (c *codec) decode(read *driver.Read, n int, b *rowBuffer) {
-	values := read.Found.Row(n)
-	for i, column := range read.Shown() {
-		if values[i] != nil {
-			setField(b.fields[column], values[i])
-		} else if f, ok := b.fields[column].(*[]byte); ok && !c.columns[column].Optional {
-			*f = []byte{} // some databases return nil for no bytes
+// decode sets rows to what a read has found, beginning with its row number from. The rows must be zero.
+func (c *codec) decode(read *driver.Read, from int, rows rowSlice) {
+	columns := read.Shown()
+	for n := range rows.n {
+		row := c.rowAt(rows, n)
+		values := read.Found.Row(from + n)
+		for i, column := range columns {
+			if f := c.fields[column]; values[i] != nil {
+				f.set(row, values[i])
+			} else if f.kind == kindBytes && !f.optional {
+				f.set(row, []byte{}) // some databases return nil for no bytes
+			}
 		}
 	}
-}
-
-// valueOf returns what is stored of a column. Rows often have the same value as the one before,
-// and then share it.
-func (b *rowBuffer) valueOf(column int) any {
-	same := false
-	last := &b.values[column]
-	switch f := b.fields[column].(type) {
-	case *string:
-		same = *last == *f
-	case *int64:
-		same = *last == *f
-	case *time.Time:
-		same = *last == f.UnixMicro()
-	}
-	if !same {
-		*last = valueOf(b.fields[column])
-	}
-	return *last
 }

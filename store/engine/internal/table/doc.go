@@ -4,4 +4,16 @@
 //   - Tables, queries and changes are declared once, as package variables, and never modified. Drivers cache a statement for each
 //     pointer.
 //   - Times are stored in microseconds, and come back in UTC. An unsigned integer keeps its bits.
+//
+// # The generic layer is thin
+//
+// Go compiles every method of a generic type twice for each row type, in each package that sees the type, even if only in an unexported
+// field. It does so whether or not the method is called, and also for promoted methods. With forty tables, that can cost more than all other
+// code of the library. So:
+//
+//   - [Table], [Query], [Read] and [Write] only add the row type to a struct that is not generic. Their methods pass on untyped pointers
+//     to rows, which only codec.go and field.go follow.
+//   - The functions that these methods call are marked go:noinline, or else they would be copied into each instance.
+//   - What few callers need is a function, because Go compiles that only where it is called.
+//   - Promoted methods are hidden. Call them on the embedded field, as in read.Read.Cut().
 package table

@@ -1,45 +1,55 @@
 package table
 
-import "github.com/countersign/countersign/store/driver"
+import (
+	"unsafe"
+
+	"github.com/countersign/countersign/store/driver"
+)
 
 // A Read is a [driver.Read] with typed rows.
-type Read[R any] struct {
+type Read[R any] read
+
+type read struct {
 	driver.Read
-	query *Query[R]
+	query *query
+
+	Order, Shown, Single, Cut hidden
 }
 
 // Find starts a read. Each row is a look-up: only the columns count that the query is
 // made for.
 func (q *Query[R]) Find(rows ...R) *Read[R] {
-	r := &Read[R]{Read: driver.Read{Query: &q.Query, LookUps: driver.Rows{Width: len(q.given)}}, query: q}
-	for _, row := range rows {
-		r.Add(row)
-	}
+	return (*Read[R])((*query)(q).find(rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+}
+
+//go:noinline
+func (q *query) find(lookUps rowSlice) *read {
+	r := &read{Read: driver.Read{Query: &q.Query, LookUps: driver.Rows{Width: len(q.given)}}, query: q}
+	r.add(lookUps)
 	return r
 }
 
-// Typed gives typed access to what an untyped read of the table has found.
-func (t *Table[R]) Typed(read driver.Read) *Read[R] {
-	return &Read[R]{Read: read, query: t.AllRows}
+// Typed gives typed access to what an untyped read of a table has found.
+func Typed[R any](t *Table[R], found driver.Read) *Read[R] {
+	return &Read[R]{Read: found, query: (*query)(t.AllRows)}
 }
 
 // Add adds a look-up.
-func (r *Read[R]) Add(row R) {
-	r.query.codec.encode(&r.LookUps, r.query.given, fill(r.query.codec, &row))
-}
+func (r *Read[R]) Add(row R) { (*read)(r).add(rowSlice{unsafe.Pointer(&row), 1}) }
+
+//go:noinline
+func (r *read) add(lookUps rowSlice) { r.query.codec.encode(&r.LookUps, r.query.given, lookUps) }
 
 // Expect adds a row to what was found, for a read that is not carried out but checked.
-func (r *Read[R]) Expect(row R) {
-	r.Found.Width = len(r.Shown())
-	r.query.codec.encode(&r.Found, r.Shown(), fill(r.query.codec, &row))
+func Expect[R any](r *Read[R], row R) {
+	r.Found.Width = len(r.Read.Shown())
+	r.query.codec.encode(&r.Found, r.Read.Shown(), oneRow(unsafe.Pointer(&row)))
 }
 
 // Rows returns what was found.
 func (r *Read[R]) Rows() []R {
 	all := make([]R, r.Found.Len())
-	for i := range all {
-		all[i] = r.Row(i)
-	}
+	r.query.codec.decode(&r.Read, 0, rowSlice{unsafe.Pointer(unsafe.SliceData(all)), len(all)})
 	return all
 }
 
@@ -54,10 +64,6 @@ func (r *Read[R]) Each(yield func(R) bool) {
 
 // Row returns one of the rows that were found.
 func (r *Read[R]) Row(n int) (row R) {
-	c := r.query.codec
-	b := fill(c, &row)
-	c.decode(&r.Read, n, b)
-	row = *b.row.(*R)
-	c.buffers.Put(b)
+	r.query.codec.decode(&r.Read, n, rowSlice{unsafe.Pointer(&row), 1})
 	return row
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unsafe"
 
 	"github.com/countersign/countersign/store/driver"
 )
@@ -13,27 +14,33 @@ type Table[R any] struct {
 	driver.Table
 	AllRows *Query[R] // for scans
 
-	codec                  codec
-	inserts, puts, deletes driver.Change
+	writer writer
+
+	PrimaryKey, All hidden
 }
+
+// hidden is the type of a field that only hides an embedded method. For each row type, the compiler would generate up to four wrappers
+// of that method.
+type hidden struct{}
 
 // New describes a table. columns binds each column to a field of the row that it is given, with those of the key first.
 // Tables are declared when the program starts, so a mistake panics in every test.
 func New[R any](name string, columns func(*R) []Column, indexes ...Index) *Table[R] {
-	t := &Table[R]{Table: describe(name, columns(new(R)), indexes)}
-	t.codec.columns = t.Columns
-	t.codec.buffers.New = func() any {
-		row := new(R)
-		return newRowBuffer(row, columns(row))
-	}
-	t.inserts = driver.Change{Kind: driver.Insert, Table: &t.Table}
-	t.puts = driver.Change{Kind: driver.Put, Table: &t.Table}
-	t.deletes = driver.Change{Kind: driver.Delete, Table: &t.Table}
-	t.AllRows = &Query[R]{Query: *ScanOf(&t.Table), codec: &t.codec, given: t.PrimaryKey()}
+	t := new(Table[R])
+	row := new(R)
+	t.AllRows = (*Query[R])(declare(&t.Table, &t.writer, name, row, columns(row), indexes))
 	return t
 }
 
-func describe(name string, columns []Column, indexes []Index) driver.Table {
+// declare fills in a table and its writer, and returns the query for all rows.
+func declare(t *driver.Table, w *writer, name string, row any, columns []Column, indexes []Index) *query {
+	codec := newCodec(row, columns)
+	*t = describe(name, columns, codec, indexes)
+	*w = newWriter(t, codec)
+	return &query{Query: *ScanOf(t), codec: codec, given: t.PrimaryKey()}
+}
+
+func describe(name string, columns []Column, codec *codec, indexes []Index) driver.Table {
 	t := driver.Table{Name: name}
 	for i, c := range columns {
 		if c.inKey && i != t.Key || !c.inKey && i == 0 {
@@ -42,12 +49,12 @@ func describe(name string, columns []Column, indexes []Index) driver.Table {
 		if c.inKey {
 			t.Key++
 		}
-		t.Columns = append(t.Columns, driver.Column{Name: c.name, Type: typeOf(c.field), Optional: c.optional})
+		t.Columns = append(t.Columns, driver.Column{Name: c.name, Type: codec.fields[i].columnType(), Optional: c.optional})
 	}
 	for _, x := range indexes {
-		i := &driver.Index{Name: x.Name, Columns: positions(&t, x.Columns), Unique: x.Unique}
+		i := &driver.Index{Name: x.Name, Columns: Positions(&t, x.Columns), Unique: x.Unique}
 		if x.Without != "" {
-			i.Without = positions(&t, x.Without)[0]
+			i.Without = Positions(&t, x.Without)[0]
 		}
 		t.Indexes = append(t.Indexes, i)
 	}
@@ -61,12 +68,10 @@ type Index struct {
 }
 
 // PartitionBy declares the columns that name the partition of a row.
-func (t *Table[R]) PartitionBy(columns string) { t.Partition.Names = t.Positions(columns) }
+func PartitionBy(t *driver.Table, columns string) { t.Partition.Names = Positions(t, columns) }
 
 // Positions returns the positions of columns.
-func (t *Table[R]) Positions(columns string) []int { return positions(&t.Table, columns) }
-
-func positions(t *driver.Table, columns string) []int {
+func Positions(t *driver.Table, columns string) []int {
 	var all []int
 	for _, name := range strings.Fields(columns) {
 		at := slices.IndexFunc(t.Columns, func(c driver.Column) bool { return c.Name == name })
@@ -78,9 +83,7 @@ func positions(t *driver.Table, columns string) []int {
 	return all
 }
 
-// FirstKey returns the first column of a row, whose field must be an int64.
-func (t *Table[R]) FirstKey(row *R) int64 {
-	b := fill(&t.codec, row)
-	defer t.codec.buffers.Put(b)
-	return *b.fields[0].(*int64)
+// FirstKey returns the first column of a row, which must be an integer.
+func FirstKey[R any](t *Table[R], row *R) int64 {
+	return t.AllRows.codec.fields[0].integer(unsafe.Pointer(row))
 }

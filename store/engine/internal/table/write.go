@@ -2,49 +2,69 @@ package table
 
 import (
 	"slices"
+	"unsafe"
 
 	"github.com/countersign/countersign/store/driver"
 )
 
 // A Write is a [driver.Write] with typed rows.
-type Write[R any] struct {
+type Write[R any] write
+
+type write struct {
 	driver.Write
 	codec *codec
 	given []int // see [driver.Change]
+
+	Given, Len, Row hidden
 }
 
-// Update starts a write without rows, of a change that [Table.Setting] has made.
-func (t *Table[R]) Update(c *driver.Change) *Write[R] { return t.write(c) }
-
-func (t *Table[R]) write(c *driver.Change) *Write[R] {
-	given := c.Given()
-	return &Write[R]{codec: &t.codec, given: given, Write: driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}}
+// A writer has the changes that every table has.
+type writer struct {
+	codec                  *codec
+	inserts, puts, deletes driver.Change
 }
 
-// Insert adds new rows.
-func (t *Table[R]) Insert(rows ...R) *Write[R] { return t.write(&t.inserts).With(rows) }
-
-// Put adds rows, or replaces those with the same key.
-func (t *Table[R]) Put(rows ...R) *Write[R] { return t.write(&t.puts).With(rows) }
-
-// Delete deletes the rows with the same keys.
-func (t *Table[R]) Delete(rows ...R) *Write[R] { return t.write(&t.deletes).With(rows) }
-
-// Setting is a change that sets columns of rows that exist.
-func (t *Table[R]) Setting(columns string) *driver.Change {
-	return &driver.Change{Kind: driver.Update, Table: &t.Table, Set: t.Positions(columns)}
-}
-
-// With adds rows, and returns w.
-func (w *Write[R]) With(rows []R) *Write[R] {
-	for _, row := range rows {
-		w.Add(row)
+func newWriter(t *driver.Table, codec *codec) writer {
+	return writer{
+		codec:   codec,
+		inserts: driver.Change{Kind: driver.Insert, Table: t},
+		puts:    driver.Change{Kind: driver.Put, Table: t},
+		deletes: driver.Change{Kind: driver.Delete, Table: t},
 	}
+}
+
+//go:noinline
+func (t *writer) start(c *driver.Change, rows rowSlice) *write {
+	given := c.Given()
+	w := &write{codec: t.codec, given: given, Write: driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}}
+	w.add(rows)
 	return w
 }
 
+// Update sets columns of rows that exist. c is a change that [Setting] has made.
+func (t *Table[R]) Update(c *driver.Change, rows ...R) *Write[R] {
+	return (*Write[R])(t.writer.start(c, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+}
+
+// Insert adds new rows.
+func (t *Table[R]) Insert(rows ...R) *Write[R] { return t.Update(&t.writer.inserts, rows...) }
+
+// Put adds rows, or replaces those with the same key.
+func (t *Table[R]) Put(rows ...R) *Write[R] { return t.Update(&t.writer.puts, rows...) }
+
+// Delete deletes the rows with the same keys.
+func (t *Table[R]) Delete(rows ...R) *Write[R] { return t.Update(&t.writer.deletes, rows...) }
+
+// Setting is a change that sets columns of rows that exist.
+func Setting(t *driver.Table, columns string) *driver.Change {
+	return &driver.Change{Kind: driver.Update, Table: t, Set: Positions(t, columns)}
+}
+
 // Grow makes room for n more rows.
-func (w *Write[R]) Grow(n int) { w.Values = slices.Grow(w.Values, n*w.Width) }
+func Grow(w *driver.Write, n int) { w.Values = slices.Grow(w.Values, n*w.Width) }
 
 // Add adds a row.
-func (w *Write[R]) Add(row R) { w.codec.encode(&w.Rows, w.given, fill(w.codec, &row)) }
+func (w *Write[R]) Add(row R) { (*write)(w).add(rowSlice{unsafe.Pointer(&row), 1}) }
+
+//go:noinline
+func (w *write) add(rows rowSlice) { w.codec.encode(&w.Rows, w.given, rows) }

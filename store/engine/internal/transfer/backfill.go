@@ -5,16 +5,17 @@ import (
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // waitingSinceUnknown is what step 6 of the schema writes to waiting_at. It comes before all times.
 const waitingSinceUnknown = int64(1)
 
 var (
-	listedColumn  = schema.EvidenceTable.Positions("listed")[0]
-	recordColumn  = schema.EvidenceTable.Positions("record")[0]
-	waitingColumn = schema.EvidenceTable.Positions("waiting_at")[0]
-	keyColumn     = schema.EvidenceTable.Positions("message_key")[0]
+	listedColumn  = table.Positions(&schema.EvidenceTable.Table, "listed")[0]
+	recordColumn  = table.Positions(&schema.EvidenceTable.Table, "record")[0]
+	waitingColumn = table.Positions(&schema.EvidenceTable.Table, "waiting_at")[0]
+	keyColumn     = table.Positions(&schema.EvidenceTable.Table, "message_key")[0]
 )
 
 // backfill gives a row of an older release the values that the steps of the schema give to the rows that they find. The target has run

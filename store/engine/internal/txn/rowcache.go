@@ -116,7 +116,7 @@ func (r *RowCache) failed(same []cacheKey) {
 
 // RecallKey returns the key of the row that a look-up has found last.
 func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok bool) {
-	if row := r.get(lookUpKey(&q.Query, q.LookUp(lookUp)...)); row != nil {
+	if row := r.get(lookUpKey(&q.Query, table.LookUp(q, lookUp)...)); row != nil {
 		return row[0].(int64), true
 	}
 	return 0, false

@@ -36,12 +36,12 @@ func keyOf(q *driver.Query, lookUp []any) referenceKey {
 func refer[R any](v *verifier, q *table.Query[R], lookUp R, check func(found *R)) {
 	v.references = append(v.references, reference{
 		query:  &q.Query,
-		lookUp: q.LookUp(lookUp),
+		lookUp: table.LookUp(q, lookUp),
 		index: func(read *driver.Read, rows map[referenceKey]any) {
 			typed := q.Find()
 			typed.Found = read.Found
 			for row := range typed.Each {
-				rows[keyOf(&q.Query, q.LookUp(row))] = &row
+				rows[keyOf(&q.Query, table.LookUp(q, row))] = &row
 			}
 		},
 		check: func(row any) {

@@ -15,7 +15,7 @@ func together[R any](ctx context.Context, v *verifier, s *table.Scan[R], key int
 		if row == nil || err != nil {
 			return err
 		}
-		own := s.Table.FirstKey(row)
+		own := table.FirstKey(s.Table, row)
 		if own > key {
 			return nil
 		}
@@ -38,10 +38,10 @@ func parents[R any](ctx context.Context, v *verifier, t *table.Table[R], first, 
 		if err != nil {
 			return err
 		}
-		if row == nil || t.FirstKey(row) > last {
+		if row == nil || table.FirstKey(t, row) > last {
 			break
 		}
-		key := t.FirstKey(row)
+		key := table.FirstKey(t, row)
 		v.looked()
 		if err := f(key, row); err != nil || key == last {
 			return err
@@ -73,7 +73,7 @@ func each[R any](ctx context.Context, v *verifier, t *table.Table[R], f func(row
 func skipTo[R any](ctx context.Context, v *verifier, s *table.Scan[R], key int64) error {
 	for ; ; s.Take() {
 		row, err := s.Next(ctx, v.db)
-		if row == nil || err != nil || s.Table.FirstKey(row) >= key {
+		if row == nil || err != nil || table.FirstKey(s.Table, row) >= key {
 			return err
 		}
 	}
