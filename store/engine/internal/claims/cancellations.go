@@ -15,21 +15,6 @@ import (
 // heldJobs finds these jobs in all queues of an event store.
 var heldJobs = schema.OccurrenceTable.Query("event_store", "wake_at").Show("queue_key number trigger_id phase at worker ended_at")
 
-// addHeld counts a cancelled job whose handler may still run. counted says that the trigger's
-// leases were just counted. Otherwise their upper bound includes this one.
-func (l *claimTrigger) addHeld(row schema.OccurrenceRow, counted bool) {
-	if counted {
-		l.Leases++
-		l.rule.Live++
-	}
-	l.rule.LiveKeys[row.OrderKey] = true
-	if row.DecodeActs().KeyErased { // it can be any of them
-		for _, key := range l.orderKeys() {
-			l.rule.LiveKeys[key] = true
-		}
-	}
-}
-
 // cancellations implements [jobhost.Cancellations] for the worker of a claim.
 type cancellations struct {
 	claimer *Claimer

@@ -4,30 +4,14 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"reflect"
-	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
-	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
-)
-
-var (
-	dueBehind             = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at attempt priority order_key acts")
-	leasesBehind          = dueBehind.Show("queue_key number trigger_id phase at")
-	latestLeases          = jobqueue.DueIndex.Reversed().Show("queue_key number trigger_id phase at")
-	countLeases           = table.Setting(&schema.QueueTriggerTable.Table, "leases")
-	takeTokens            = table.Setting(&schema.QueueTriggerTable.Table, "leases rate_at")
-	queueTriggerIfNotHeld = jobqueue.LockQueueTrigger.With(func(q *driver.Query) { q.Skip = true })
-	takeIfNotHeld         = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true })
 )
 
 // busyPause is about how long a worker waits while another one claims from the same trigger. The
@@ -74,9 +58,6 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 
 // errTriggerLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
 var errTriggerLocked = errors.New("engine: the trigger is locked")
-
-// globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
-const globalIDTag = "countersign/occurrence-global/v1"
 
 // claim looks for due jobs until it has leased some, or has looked everywhere. It begins a transaction only if something is due.
 // next is how long it takes until another job is due, or a lease ends.
@@ -144,67 +125,4 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 		}
 	}
 	return nil, search.next, locked
-}
-
-// inTurns divides triggers among transactions. Those of one queue stay together, so that priorities hold between them. Those
-// of many queues are taken in turns, and one queue at a time if they can be on different servers.
-func (cl *Claimer) inTurns(due []dueTrigger) [][]dueTrigger {
-	if len(due) == 0 {
-		return nil
-	}
-	byKey := func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) }
-	slices.SortFunc(due, byKey)
-	if due[0].Queue == due[len(due)-1].Queue {
-		return [][]dueTrigger{due}
-	}
-	if cl.handle.Partition != nil {
-		return byQueue(due)
-	}
-	first := int(rand.Uint32() % uint32(len(due)))
-	turns := slices.Collect(slices.Chunk(slices.Concat(due[first:], due[:first]), triggersPerClaim))
-	for _, some := range turns {
-		slices.SortFunc(some, byKey)
-	}
-	return turns
-}
-
-// byQueue divides sorted triggers by their queues, and returns those in a random order.
-func byQueue(due []dueTrigger) (turns [][]dueTrigger) {
-	for i, t := range due {
-		if i == 0 || t.Queue != due[i-1].Queue {
-			turns = append(turns, nil)
-		}
-		turns[len(turns)-1] = append(turns[len(turns)-1], t)
-	}
-	rand.Shuffle(len(turns), reflect.Swapper(turns))
-	return turns
-}
-
-// lease leases jobs of some triggers, which are in the order of their keys. It needs more than one transaction only to block a backlog.
-func (cl *Claimer) lease(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, due []dueTrigger) (*claim, error) {
-	storeID, err := cl.handle.Shared.StoreID(ctx, cl.handle.DB, cl.handle.Settlement != nil)
-	if err != nil {
-		return nil, err
-	}
-	for {
-		asked := time.Now()
-		var c *claim
-		err := jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
-			c = newClaim(req, link, due)
-			return c.execute(ctx, tx)
-		})
-		if err != nil {
-			return nil, err
-		}
-		if c.hasGivenUp {
-			cl.handle.Changed(jobqueue.Notice(req.Scope.EventStore))
-		}
-		for i := range c.claimed {
-			c.claimed[i].AskedAt = asked
-			c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
-		}
-		if len(c.claimed) > 0 || c.blocked < mostBlocked {
-			return c, nil
-		}
-	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -13,10 +14,15 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// triggersPerClaim is how many triggers of different queues one transaction of a claim looks at.
-const triggersPerClaim = 64
-
 var firstInPhase = dueBehind.Show("queue_key number trigger_id phase at attempt acts event_store wake_at")
+
+// A dueTrigger is a trigger in a queue that has something to claim.
+type dueTrigger struct {
+	schema.QueueTriggerRow
+	scope  countersign.Scope
+	phases []schema.Phase // in which something is due
+	floors floors
+}
 
 // A search finds the triggers that have something to claim, without a transaction. In a small scope it looks at all triggers.
 // In a large one it takes them from the wake index, a few at a time.
