@@ -120,7 +120,7 @@ func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large 
 func withDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) ([]schema.QueueTriggerRow, error) {
 	heads := firstInPhase.Find()
 	heads.Limit = 1
-	var none floors
+	var none lowerBounds
 	for _, t := range triggers {
 		heads.Add(none.lookUp(t, schema.Ready))
 		heads.Add(none.lookUp(t, schema.Delayed))

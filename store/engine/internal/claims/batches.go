@@ -2,7 +2,6 @@ package claims
 
 import (
 	"context"
-	"errors"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -10,16 +9,16 @@ import (
 
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 )
 
-// triggersPerClaim is how many triggers of different queues one transaction of a claim looks at.
-const triggersPerClaim = 64
+// triggersPerBatch is how many triggers of different queues one transaction of a claim locks.
+const triggersPerBatch = 64
 
-// inTurns divides triggers among transactions. Those of one queue stay together, so that priorities hold between them. Those
-// of many queues are taken in turns, and one queue at a time if they can be on different servers.
-func (cl *Claimer) inTurns(due []dueTrigger) [][]dueTrigger {
+// splitIntoBatches divides due triggers among transactions, and sorts each batch by key. If all are in one queue, they stay together, so
+// that priorities hold between them. If queues can be on different servers, each queue is a batch. Otherwise the batches begin at a
+// random trigger, so that no queue is always last.
+func (cl *Claimer) splitIntoBatches(due []dueTrigger) [][]dueTrigger {
 	if len(due) == 0 {
 		return nil
 	}
@@ -32,60 +31,65 @@ func (cl *Claimer) inTurns(due []dueTrigger) [][]dueTrigger {
 		return byQueue(due)
 	}
 	first := int(rand.Uint32() % uint32(len(due)))
-	turns := slices.Collect(slices.Chunk(slices.Concat(due[first:], due[:first]), triggersPerClaim))
-	for _, some := range turns {
-		slices.SortFunc(some, byKey)
+	batches := slices.Collect(slices.Chunk(slices.Concat(due[first:], due[:first]), triggersPerBatch))
+	for _, batch := range batches {
+		slices.SortFunc(batch, byKey)
 	}
-	return turns
+	return batches
 }
 
 // byQueue divides sorted triggers by their queues, and returns those in a random order.
-func byQueue(due []dueTrigger) (turns [][]dueTrigger) {
+func byQueue(due []dueTrigger) (batches [][]dueTrigger) {
 	for i, t := range due {
 		if i == 0 || t.Queue != due[i-1].Queue {
-			turns = append(turns, nil)
+			batches = append(batches, nil)
 		}
-		turns[len(turns)-1] = append(turns[len(turns)-1], t)
+		batches[len(batches)-1] = append(batches[len(batches)-1], t)
 	}
-	rand.Shuffle(len(turns), reflect.Swapper(turns))
-	return turns
+	rand.Shuffle(len(batches), reflect.Swapper(batches))
+	return batches
 }
 
 // If the database has partitions, a claim takes the jobs of one queue. Its search costs reads for each queue that is due. So
 // the next claims go on with the other queues that it has found, and don't search again.
 
-// laterTurnsLife bounds how long a trigger that has become due since the search is passed over.
-const laterTurnsLife = time.Second
+// pendingLifetime bounds how long a trigger that has become due since the search has to wait for the next search.
+const pendingLifetime = time.Second
 
-// laterTurns are the due triggers that a search has found and its claim has not come to, by queue.
-type laterTurns struct {
+// pendingBatches are the batches that a search has found and its claim has not tried. Each has the triggers of one queue.
+type pendingBatches struct {
 	queues [][]dueTrigger
 	until  time.Time
 }
 
-func (cl *Claimer) keepLaterTurns(req occurrence.ClaimOccurrences, state *scopeState, queues [][]dueTrigger) {
-	if cl.handle.Partition == nil || cl.handle.Settlement != nil {
+// usesPending reports whether claims pass their batches on. Those in a user's transaction don't.
+func (cl *Claimer) usesPending() bool {
+	return cl.handle.Partition != nil && cl.handle.Settlement == nil
+}
+
+func (cl *Claimer) keepPending(req occurrence.ClaimOccurrences, state *scopeState, queues [][]dueTrigger) {
+	if !cl.usesPending() {
 		return
 	}
 	for _, triggers := range queues {
 		for i := range triggers { // more can be due by then
 			triggers[i].phases = jobqueue.Unfinished
-			triggers[i].floors = nil
+			triggers[i].bounds = nil
 		}
 	}
-	state.update(req.Triggers, func(m *claimMemory) { m.later = laterTurns{queues, time.Now().Add(laterTurnsLife)} })
+	state.updateHints(req.Triggers, func(h *claimHints) { h.pending = pendingBatches{queues, time.Now().Add(pendingLifetime)} })
 }
 
-// claimLaterTurn tries only one queue. If that has nothing, other workers have probably been to the rest too.
-func (cl *Claimer) claimLaterTurn(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, error) {
-	if cl.handle.Partition == nil || cl.handle.Settlement != nil {
+// claimPending tries the next pending batch. If that has nothing, other workers have probably been to the rest too, so it drops them.
+func (cl *Claimer) claimPending(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, error) {
+	if !cl.usesPending() {
 		return nil, nil
 	}
 	var due []dueTrigger
-	state.update(req.Triggers, func(m *claimMemory) {
-		if len(m.later.queues) > 0 && time.Now().Before(m.later.until) {
-			due = m.later.queues[0]
-			m.later.queues = m.later.queues[1:]
+	state.updateHints(req.Triggers, func(h *claimHints) {
+		if len(h.pending.queues) > 0 && time.Now().Before(h.pending.until) {
+			due = h.pending.queues[0]
+			h.pending.queues = h.pending.queues[1:]
 		}
 	})
 	if due == nil {
@@ -95,8 +99,8 @@ func (cl *Claimer) claimLaterTurn(ctx context.Context, req occurrence.ClaimOccur
 	if err == nil && len(c.claimed) > 0 {
 		return c.claimed, nil
 	}
-	state.update(req.Triggers, func(m *claimMemory) { m.later = laterTurns{} })
-	if _, isBusy := errors.AsType[*store.BusyError](err); isBusy && req.Wait > 0 {
+	state.updateHints(req.Triggers, func(h *claimHints) { h.pending = pendingBatches{} })
+	if canWaitOut(req, err) {
 		return nil, errTriggerLocked
 	}
 	return nil, err

@@ -3,7 +3,6 @@ package claims
 import (
 	"context"
 	"slices"
-	"time"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -12,61 +11,53 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// readCandidates locks the triggers, and reads the beginning of what is due.
+// readCandidates begins a round. It locks the triggers, drops those that it can't lock, and fills the lanes of the others.
 func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
-	locked := jobqueue.LockQueueTrigger.Find()
+	lock := jobqueue.LockQueueTrigger
 	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
-		locked = queueTriggerIfNotHeld.Find()
+		lock = lockTriggerIfFree
 	}
+	locked := lock.Find()
 	compensated := c.findCompensated()
-	reads := []*driver.Read{&locked.Read, &compensated.Read}
-	windows := map[int]*table.Read[schema.OccurrenceRow]{}
-	for _, l := range c.queueTriggers {
-		locked.Add(l.QueueTriggerRow)
-		if windows[l.window] == nil {
-			read := dueBehind.Find()
-			read.Limit = l.window
-			windows[l.window] = read
+	reads := []*driver.Read{&locked.Read, &compensated.Read} // the locks come first, so the windows show the last holder's leases
+	windows := map[int]*table.Read[schema.OccurrenceRow]{}   // by size, because a read has one limit
+	for _, t := range c.triggers {
+		locked.Add(t.QueueTriggerRow)
+		if windows[t.window] == nil {
+			read := dueAfter.Find()
+			read.Limit = t.window
+			windows[t.window] = read
 			reads = append(reads, &read.Read)
 		}
-		for _, p := range l.phases {
-			windows[l.window].Add(l.floors.lookUp(l.QueueTriggerRow, p))
+		for _, phase := range t.phases {
+			windows[t.window].Add(t.bounds.lookUp(t.QueueTriggerRow, phase))
 		}
 	}
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
-	held := map[*claimTrigger]bool{}
+
+	isLocked := map[*claimTrigger]bool{}
 	defined := schema.QueueTriggerTable.Put()
 	for row := range locked.Each {
 		if lacksDefinition(row, c.request) {
 			row = withDefinition(row, c.request.Definitions[row.Trigger], c.now)
 			defined.Add(row)
 		}
-		l := c.queueTrigger(row.Key())
-		l.QueueTriggerRow = row
-		l.stored = row.Leases
-		l.firstWaiting = map[string]uint64{}
-		l.seen = map[uint64]schema.DueIndexEntry{}
-		l.cut = map[schema.Phase]queuerules.Candidate{}
-		l.rule = queuerules.Lane{Settings: queuerules.WithDefaults(row.Settings), Live: row.Leases, LiveKeys: map[string]bool{}, FirstOf: map[string]uint64{}}
-		l.rule.Admit = func(candidate queuerules.Candidate) bool { return c.admit(l, candidate) }
-		var untilToken time.Duration
-		l.rule.Tokens, untilToken = row.Bucket().Tokens(c.now)
-		if untilToken > 0 {
-			c.retry = min(c.retry, untilToken)
-		}
-		held[l] = true
+		t := c.trigger(row.Key())
+		c.resetTrigger(t, row)
+		isLocked[t] = true
 	}
 	if defined.Rows.Len() > 0 {
 		if err := tx.Write(ctx, defined.Write); err != nil {
 			return err
 		}
 	}
+
 	c.dropMissing(compensated)
-	c.skipped = c.skipped || len(held) < len(c.queueTriggers)
-	c.queueTriggers = slices.DeleteFunc(c.queueTriggers, func(l *claimTrigger) bool {
-		return !held[l] || (l.compensated != nil && !held[l.compensated])
+	c.isContended = c.isContended || len(isLocked) < len(c.triggers)
+	c.triggers = slices.DeleteFunc(c.triggers, func(t *claimTrigger) bool {
+		return !isLocked[t] || (t.compensated != nil && !isLocked[t.compensated])
 	})
 	c.shareLimits()
 	for _, read := range windows {
@@ -75,27 +66,49 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	return c.readLimits(ctx, tx)
 }
 
-func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
-	type lookUp struct {
-		queueTrigger *claimTrigger
-		phase        schema.Phase
+// resetTrigger gives a trigger its locked row, and an empty lane with that row's limits.
+func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
+	t.QueueTriggerRow = row
+	t.storedLeases = row.Leases
+	t.firstWaiting = map[string]uint64{}
+	t.entries = map[uint64]schema.DueIndexEntry{}
+	t.truncated = map[schema.Phase]queuerules.Candidate{}
+	tokens, untilToken := row.Bucket().Tokens(c.now)
+	t.lane = queuerules.Lane{
+		Settings: queuerules.WithDefaults(row.Settings),
+		Live:     row.Leases,
+		LiveKeys: map[string]bool{},
+		FirstOf:  map[string]uint64{},
+		Admit:    func(candidate queuerules.Candidate) bool { return c.admit(t, candidate) },
+		Tokens:   tokens,
 	}
-	found := map[lookUp]int{}
+	if untilToken > 0 {
+		c.retryAfter = min(c.retryAfter, untilToken)
+	}
+}
+
+// addCandidates adds the due jobs in some windows to the lanes of their triggers.
+func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
+	type windowKey struct {
+		trigger *claimTrigger
+		phase   schema.Phase
+	}
+	found := map[windowKey]int{}
 	for row := range read.Each {
-		l := c.queueTrigger(row.QueueTrigger())
-		if l == nil || row.IsBlocked() || row.Phase != schema.Ready && row.At > c.now.UnixMicro() {
+		t := c.trigger(row.QueueTrigger())
+		if t == nil || !row.IsDue(c.now) {
 			continue
 		}
 		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.CountedAttempts()}
-		candidate.IsCompensation = l.compensated != nil
-		of := lookUp{l, row.Phase}
-		found[of]++
-		if found[of] == l.window {
-			l.cut[row.Phase] = candidate
+		candidate.IsCompensation = t.compensated != nil
+		key := windowKey{t, row.Phase}
+		found[key]++
+		if found[key] == t.window {
+			t.truncated[row.Phase] = candidate
 		}
-		if !l.passed[row.Number] {
-			l.rule.Candidates = append(l.rule.Candidates, candidate)
-			l.seen[row.Number] = row.Entry()
+		if !t.skipped[row.Number] {
+			t.lane.Candidates = append(t.lane.Candidates, candidate)
+			t.entries[row.Number] = row.Entry()
 		}
 	}
 }

@@ -19,6 +19,49 @@ import (
 const busyPause = 5 * time.Millisecond
 
 // A Claimer carries out the claims of one handle. Don't copy it after its first use.
+//
+// A claim takes the due jobs with the highest priority, within the limits of their triggers: the concurrency, the rate, and one job
+// at a time for each order key. Idle workers keep polling, so the cost of a claim must follow the due work. It must not grow with
+// the number of queues, of finished jobs, or of jobs that wait for their order key.
+//
+// # Steps
+//
+//  1. Search, without a transaction (search.go). A probe reads the first job of a trigger in each unfinished phase, and so tells
+//     whether the trigger has a due job and room for it. In a small scope, one read probes all triggers. In a large one, the wake
+//     index says which to probe (wake.go, ready.go). If no trigger is due, the claim goes to step 7.
+//  2. Split the due triggers into batches, with one transaction for each (batches.go). The first batch that yields a job ends the
+//     claim.
+//  3. Lock the rows of the batch's triggers, and read a window of candidates from the due index (candidates.go). Then read what
+//     holds them back: live leases, and earlier jobs with their order keys (limits.go, compensations.go).
+//  4. Let [queuerules.DecideClaim] pick. If a better job can lie beyond the window, go back to step 3 (window.go).
+//  5. Lock the picked jobs, and write their leases (take.go). A job that has used up its attempts is quarantined instead. A job that
+//     is locked or has changed is skipped. Both leave room, so the claim goes back to step 3.
+//  6. Commit, and return the leases.
+//  7. If there are none, run the steps of the sweeps that are due, and search again if these ask for it. Then wait for a notice or
+//     for the next due time, and begin again, until the request's Wait is over.
+//
+// [claim.execute] has steps 3 to 5. Two of the sweeps also run before step 1, because a busy worker never gets to step 7.
+//
+// # Invariants
+//
+//   - A job is leased only under the locks of its trigger and of its own row, and only if its entry in the due index is still the
+//     one that was picked. The search and the hints in [scopeState] can delay a job, but they can't lease a wrong one.
+//   - Recording and settling don't lock the trigger. So its row can't have the exact number of leases, and has an upper bound. Claims
+//     raise the bound, and count the leases only when it comes near the limit.
+//   - A claim asks the driver to skip a picked job that is locked, because a handler's transaction can hold that lock for long. It
+//     waits for the lock of a trigger only if the request has no Wait, and takes these locks in the order of their keys.
+//   - The wake index and the blocking of jobs only save reads. Older releases write to the same tables and maintain neither, so a
+//     sweep finds the jobs that they hide (sweep.go).
+//
+// # Other designs
+//
+// Many queues only lock the first free rows, with SKIP LOCKED. That can't keep a limit: two claims would count the same leases, and
+// both would take the last free slot. Hence the lock of the trigger. Within a process, the claims that can wait poll a scope one after
+// another, so that they don't meet each other's locks.
+//
+// Claims used to probe every trigger of every queue, and to read the whole backlog of an order key. That needs no hints, but its cost
+// grows with the tenants and with the backlogs. Small scopes are still probed in this way, because it takes only one read, and finds
+// the jobs of older releases at once.
 type Claimer struct {
 	handle      *txn.Handle
 	cache       *Cache
@@ -42,7 +85,7 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	var waited time.Duration // for other workers that claim
 	return txn.UntilFound(ctx, cl.handle.DB, cl.handle.Shared, jobqueue.Notice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
 		claimed, next, err := txn.InTurn(ctx, cl.handle.Shared, req.Scope.EventStore+"\x00"+req.Scope.Namespace, req.Wait, cl.handle.Settlement != nil,
-			func() ([]occurrence.Claimed, time.Duration, error) { return cl.claim(ctx, req, link) })
+			func() ([]occurrence.Claimed, time.Duration, error) { return cl.poll(ctx, req, link) })
 		if len(claimed) == 0 {
 			link.Withdraw(nil)
 		}
@@ -50,18 +93,20 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 			waited = 0
 			return claimed, next, err
 		}
-		next = min(next, txn.IdlePause, max(waited/4, busyPause/2+time.Duration(rand.Uint32())%busyPause))
+		// No notice tells that a lock was released. The jitter keeps the workers from coming back together.
+		jittered := busyPause/2 + time.Duration(rand.Uint32())%busyPause
+		next = min(next, txn.IdlePause, max(waited/4, jittered))
 		waited += next
 		return nil, next, nil
 	})
 }
 
-// errTriggerLocked says that a claim found nothing, because others have locked the trigger or its first jobs.
+// errTriggerLocked says that a poll found nothing, because others have locked a trigger or its first jobs, or the store is busy.
 var errTriggerLocked = errors.New("engine: the trigger is locked")
 
-// claim looks for due jobs until it has leased some, or has looked everywhere. It begins a transaction only if something is due.
-// next is how long it takes until another job is due, or a lease ends.
-func (cl *Claimer) claim(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link) (claimed []occurrence.Claimed, next time.Duration, err error) {
+// poll leases due jobs, without waiting for any. If it finds none, next is how long it takes until there can be one. The error is
+// errTriggerLocked if it is worth trying again soon.
+func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link) (claimed []occurrence.Claimed, next time.Duration, err error) {
 	state := cl.stateOf(req.Scope)
 	if err := cl.sweepWhileBusy(ctx, state); err != nil {
 		return nil, 0, err
@@ -71,14 +116,16 @@ func (cl *Claimer) claim(ctx context.Context, req occurrence.ClaimOccurrences, l
 	}
 	for {
 		claimed, next, err = cl.claimDue(ctx, req, link, state)
-		if len(claimed) > 0 || err != nil && !errors.Is(err, errTriggerLocked) {
+		hasFailed := err != nil && !errors.Is(err, errTriggerLocked)
+		if len(claimed) > 0 || hasFailed {
 			return claimed, next, err
 		}
-		lookAgain, sweepErr := cl.sweepWhileIdle(ctx, state)
+		// A caller may stop at the first empty result, so the sweeps run before it is returned.
+		hasHiddenJobs, sweepErr := cl.sweepWhileIdle(ctx, state)
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
-		hasGivenUp, sweepErr := cl.sweepGiveUps(ctx, req, state, true)
+		hasCompensations, sweepErr := cl.sweepGiveUps(ctx, req, state, true)
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
@@ -86,15 +133,16 @@ func (cl *Claimer) claim(ctx context.Context, req occurrence.ClaimOccurrences, l
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
-		if !lookAgain && !hasGivenUp && !hasMoreQueues {
+		if !hasHiddenJobs && !hasCompensations && !hasMoreQueues {
 			return nil, next, err
 		}
 	}
 }
 
-// claimDue is claim without the sweep.
+// claimDue searches, and runs one transaction for each batch of due triggers until one of them has leased jobs. Its results are those
+// of poll.
 func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, state *scopeState) ([]occurrence.Claimed, time.Duration, error) {
-	if claimed, err := cl.claimLaterTurn(ctx, req, link, state); len(claimed) > 0 || err != nil {
+	if claimed, err := cl.claimPending(ctx, req, link, state); len(claimed) > 0 || err != nil {
 		return claimed, time.Hour, err
 	}
 	search := newSearch(cl, req, state)
@@ -104,25 +152,31 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 		if err != nil {
 			return nil, 0, err
 		}
-		turns := cl.inTurns(due)
-		for i, some := range turns {
-			c, err := cl.lease(ctx, req, link, some)
-			switch _, busy := errors.AsType[*store.BusyError](err); {
-			case busy && req.Wait > 0:
+		batches := cl.splitIntoBatches(due)
+		for i, batch := range batches {
+			c, err := cl.lease(ctx, req, link, batch)
+			switch {
+			case canWaitOut(req, err):
 				return nil, search.next, errTriggerLocked
 			case err != nil:
 				return nil, 0, err
 			case len(c.claimed) > 0:
-				state.update(req.Triggers, func(m *claimMemory) { m.times.claimed += len(c.claimed) })
-				cl.keepLaterTurns(req, state, turns[i+1:])
+				state.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += len(c.claimed) })
+				cl.keepPending(req, state, batches[i+1:])
 				return c.claimed, search.next, nil
-			case c.hasGivenUp:
+			case c.hasGivenUp: // the compensation is due, in a trigger that the search may have passed
 				search = newSearch(cl, req, state)
-			case c.skipped:
+			case c.isContended:
 				locked = errTriggerLocked
 			}
-			search.next = min(search.next, c.retry)
+			search.next = min(search.next, c.retryAfter)
 		}
 	}
 	return nil, search.next, locked
+}
+
+// canWaitOut reports whether err only says that the store is busy, and the request has time for another poll.
+func canWaitOut(req occurrence.ClaimOccurrences, err error) bool {
+	_, isBusy := errors.AsType[*store.BusyError](err)
+	return isBusy && req.Wait > 0
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A compensation has a trigger of its own, but takes the place of the job that it undoes. Call that job's trigger the compensated one.
+// A compensation has a trigger of its own, but stands in for the job that it undoes. Call that job's trigger the compensated one.
 //
 //   - A claim leases a compensation only while it has also locked the compensated trigger. It needs room there, and uses it up.
 //     So that trigger's bound of leases and its rate limit cover both sorts of jobs.
@@ -23,30 +23,30 @@ import (
 // addCompensated joins each trigger of compensations with its compensated one. If that has nothing due, it is added for its limits.
 func (c *claim) addCompensated() {
 	var added []*claimTrigger
-	for _, l := range c.queueTriggers {
-		key := jobqueue.CompensatedKey(l.Key())
-		if key == l.Key() || !c.request.Definitions[key.Trigger].GivesUp {
+	for _, t := range c.triggers {
+		key := jobqueue.CompensatedKey(t.Key())
+		if key == t.Key() || !c.request.Definitions[key.Trigger].GivesUp {
 			continue
 		}
-		l.compensated = c.queueTrigger(key)
-		if l.compensated == nil {
-			l.compensated = c.newTrigger(dueTrigger{QueueTriggerRow: schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger}, scope: l.scope})
-			added = append(added, l.compensated)
+		t.compensated = c.trigger(key)
+		if t.compensated == nil {
+			t.compensated = c.newTrigger(dueTrigger{QueueTriggerRow: schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger}, scope: t.scope})
+			added = append(added, t.compensated)
 		}
-		l.compensated.compensating = l
+		t.compensated.compensating = t
 	}
 	if added != nil {
-		c.queueTriggers = append(c.queueTriggers, added...)
-		slices.SortFunc(c.queueTriggers, func(a, b *claimTrigger) int { return a.Key().Compare(b.Key()) })
+		c.triggers = append(c.triggers, added...)
+		slices.SortFunc(c.triggers, func(a, b *claimTrigger) int { return a.Key().Compare(b.Key()) })
 	}
 }
 
 // findCompensated returns a read without locks, which tells a compensated trigger that is missing from one that is locked.
 func (c *claim) findCompensated() *table.Read[schema.QueueTriggerRow] {
 	read := jobqueue.QueueTriggerByID.Find()
-	for _, l := range c.queueTriggers {
-		if l.compensated != nil {
-			read.Add(l.compensated.QueueTriggerRow)
+	for _, t := range c.triggers {
+		if t.compensated != nil {
+			read.Add(t.compensated.QueueTriggerRow)
 		}
 	}
 	return read
@@ -61,10 +61,10 @@ func (c *claim) dropMissing(found *table.Read[schema.QueueTriggerRow]) {
 	for row := range found.Each {
 		exists[row.Key()] = true
 	}
-	c.queueTriggers = slices.DeleteFunc(c.queueTriggers, func(l *claimTrigger) bool {
-		isMissing := l.compensating != nil && !exists[l.Key()]
+	c.triggers = slices.DeleteFunc(c.triggers, func(t *claimTrigger) bool {
+		isMissing := t.compensating != nil && !exists[t.Key()]
 		if isMissing {
-			l.compensating.compensated = nil
+			t.compensating.compensated = nil
 		}
 		return isMissing
 	})
@@ -72,9 +72,9 @@ func (c *claim) dropMissing(found *table.Read[schema.QueueTriggerRow]) {
 
 // shareLimits tells the rules which lanes belong together.
 func (c *claim) shareLimits() {
-	for _, l := range c.queueTriggers {
-		if l.compensated != nil {
-			l.rule.Compensated = &l.compensated.rule
+	for _, t := range c.triggers {
+		if t.compensated != nil {
+			t.lane.Compensated = &t.compensated.lane
 		}
 	}
 }
@@ -85,23 +85,23 @@ type compensationReads struct {
 }
 
 func findCompensations() compensationReads {
-	r := compensationReads{leases: leasesBehind.Find(), firsts: jobqueue.FirstOfOrder.Find(), cancelled: jobqueue.HeldOfTrigger.Find()}
+	r := compensationReads{leases: leasesAfter.Find(), firsts: jobqueue.FirstOfOrder.Find(), cancelled: jobqueue.HeldOfTrigger.Find()}
 	r.firsts.Limit = 1
 	return r
 }
 
 // add asks for the compensations of a trigger. countsLeases says that its leases are counted. The order holds whatever the
 // definition says, because during a deployment, workers with and without a handler for compensations replace it in turn.
-func (r compensationReads) add(l *claimTrigger, countsLeases bool, keys []string, now time.Time) {
-	t := jobqueue.GiveUpTriggerOf(l.QueueTriggerRow)
-	jobqueue.AddOrderKeys(r.firsts, t, keys)
-	if !l.Definition().GivesUp {
+func (r compensationReads) add(t *claimTrigger, countsLeases bool, keys []string, now time.Time) {
+	own := jobqueue.GiveUpTriggerOf(t.QueueTriggerRow)
+	jobqueue.AddOrderKeys(r.firsts, own, keys)
+	if !t.Definition().GivesUp {
 		return
 	}
 	if countsLeases {
-		r.leases.Add(floors(nil).lookUp(t, schema.Leased))
+		r.leases.Add(lowerBounds(nil).lookUp(own, schema.Leased))
 	}
-	r.cancelled.Add(t.HeldAt(now))
+	r.cancelled.Add(own.HeldAt(now))
 }
 
 func (r compensationReads) reads() []*driver.Read {
@@ -111,16 +111,16 @@ func (r compensationReads) reads() []*driver.Read {
 // countCompensations follows the count of the triggers' own jobs.
 func (c *claim) countCompensations(r compensationReads, counted map[*claimTrigger]bool) {
 	compensated := func(row schema.OccurrenceRow) *claimTrigger {
-		return c.queueTrigger(jobqueue.CompensatedKey(row.QueueTrigger()))
+		return c.trigger(jobqueue.CompensatedKey(row.QueueTrigger()))
 	}
 	for row := range r.leases.Each {
 		c.countLease(compensated(row), row)
 	}
 	for row := range r.firsts.Each {
-		compensated(row).rule.FirstOf[row.OrderKey] = row.Number
+		compensated(row).lane.FirstOf[row.OrderKey] = row.Number
 	}
 	for row := range r.cancelled.Each {
-		l := compensated(row)
-		c.countCancelled(l, row, counted[l])
+		t := compensated(row)
+		c.countCancelled(t, row, counted[t])
 	}
 }

@@ -66,7 +66,7 @@ func (cl *Claimer) sweepDefinitions(ctx context.Context, req occurrence.ClaimOcc
 	return left != nil, nil
 }
 
-// redefineQueues applies the changed definitions in some queues. It passes over locked triggers, which get them with their next job.
+// redefineQueues applies the changed definitions in some queues. It skips locked triggers, which get them with their next job.
 func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccurrences, queues []int64) error {
 	if len(queues) == 0 {
 		return nil
@@ -83,7 +83,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 	}
 	for outdated := range slices.Chunk(slices.DeleteFunc(triggers.Rows(), isCurrent), definedQueues) {
 		err := jobqueue.Change(ctx, cl.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
-			locked := queueTriggerIfNotHeld.Find(outdated...)
+			locked := lockTriggerIfFree.Find(outdated...)
 			if err := tx.Read(ctx, &locked.Read); err != nil {
 				return err
 			}

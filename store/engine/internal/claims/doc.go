@@ -1,3 +1,7 @@
 // Package claims leases due jobs to workers. It also tells a worker which of its jobs were cancelled, and which due jobs its claims
-// have left. The rules are in package occurrence/rules.
+// have left. The rules are in package occurrence/rules. Begin with the comment of [Claimer], which has the design.
+//
+//   - Two claims from one trigger never run at the same time, so its limits hold over all workers.
+//   - Whatever is read outside the claim's transaction, or kept in a [Cache], only says where to search.
+//   - Claims run the sweeps that repair what older releases leave behind. No goroutine does.
 package claims

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	quarantinedBehind    = dueBehind.Show("queue_key number trigger_id phase at given_up_at")
+	quarantinedAfter     = dueAfter.Show("queue_key number trigger_id phase at given_up_at")
 	lockOccurrenceIfFree = jobqueue.LockOccurrence.With(func(q *driver.Query) { q.Skip = true })
 )
 
@@ -29,15 +29,15 @@ const (
 // A giveUpSweep finds the quarantined jobs that were not given up: by an older release, or before their trigger had a handler
 // for that. As in a [jobSweep], the first round has no pauses while there is nothing else to claim.
 type giveUpSweep struct {
-	mu             sync.Mutex // is held during a step; nobody waits for it
-	pace           jobqueue.Pace
-	scopes         map[int64]countersign.Scope
-	cursors        []schema.OccurrenceRow // one for each trigger in each queue that this round has not finished
-	isPastFirstRun bool
+	mu               sync.Mutex // is held during a step; nobody waits for it
+	pace             jobqueue.Pace
+	scopes           map[int64]countersign.Scope
+	cursors          []schema.OccurrenceRow // one for each trigger in each queue that this round has not finished
+	isFirstRoundDone bool
 }
 
-// sweepGiveUps carries out a step if one is due. It reports whether the claim must look again before it gives up.
-func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, state *scopeState, isIdle bool) (lookAgain bool, err error) {
+// sweepGiveUps carries out a step if one is due. It reports whether the claim must search again before it returns nothing.
+func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, state *scopeState, isIdle bool) (searchAgain bool, err error) {
 	var triggers []string
 	for name, d := range req.Definitions {
 		if d.GivesUp {
@@ -48,18 +48,18 @@ func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurre
 		return false, nil
 	}
 	var s *giveUpSweep
-	state.update(req.Triggers, func(m *claimMemory) {
-		if m.giveUps == nil {
-			m.giveUps = &giveUpSweep{} // its first step comes before the first claim, which could take the next job of an order key
+	state.updateHints(req.Triggers, func(h *claimHints) {
+		if h.giveUps == nil {
+			h.giveUps = &giveUpSweep{} // its first step comes before the first claim, which could take the next job of an order key
 		}
-		s = m.giveUps
+		s = h.giveUps
 	})
 	if !s.mu.TryLock() {
 		return false, nil
 	}
 	defer s.mu.Unlock()
 	pause := s.pace.Pause
-	if len(s.cursors) == 0 && s.isPastFirstRun {
+	if len(s.cursors) == 0 && s.isFirstRoundDone {
 		pause = max(pause, giveUpRounds)
 	}
 	if !isIdle && time.Since(s.pace.Ended) < pause {
@@ -69,7 +69,7 @@ func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurre
 	if err != nil {
 		return false, err
 	}
-	if s.isPastFirstRun && !s.pace.HasWaited(pause, now) {
+	if s.isFirstRoundDone && !s.pace.HasWaited(pause, now) {
 		return false, nil
 	}
 	began := time.Now()
@@ -86,8 +86,8 @@ func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurre
 	if err := cl.giveUpFound(ctx, s.scopes, found); err != nil {
 		return false, err
 	}
-	s.isPastFirstRun = s.isPastFirstRun || len(s.cursors) == 0
-	return len(found) > 0 || !s.isPastFirstRun, nil
+	s.isFirstRoundDone = s.isFirstRoundDone || len(s.cursors) == 0
+	return len(found) > 0 || !s.isFirstRoundDone, nil
 }
 
 func (s *giveUpSweep) beginRound(ctx context.Context, db driver.Reader, scope countersign.Scope, triggers []string) error {
@@ -111,7 +111,7 @@ func (s *giveUpSweep) readPage(ctx context.Context, db driver.Reader) (found []s
 	if n == 0 {
 		return nil, nil
 	}
-	read := quarantinedBehind.Find(s.cursors[:n]...)
+	read := quarantinedAfter.Find(s.cursors[:n]...)
 	read.Limit = giveUpPage * giveUpTriggers / n
 	if err := db.Read(ctx, &read.Read); err != nil {
 		return nil, err

@@ -15,46 +15,63 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// mostPasses is how often a claim picks again because others have locked its picks.
-const mostPasses = 8
+// maxRepicks is how often a claim picks again because others have locked its picks.
+const maxRepicks = 8
 
-// A claim is a transaction that leases occurrences to a worker.
+// A claim is one attempt of a transaction that leases jobs to a worker. If the driver repeats the transaction, it gets a new claim.
 type claim struct {
-	request       occurrence.ClaimOccurrences
-	queueTriggers []*claimTrigger // in the order of their keys
-	now           time.Time
-	claimed       []occurrence.Claimed
-	skipped       bool // other transactions have locked a trigger, or many of its occurrences
-	blocked       int  // how many jobs it has blocked
-	hasGivenUp    bool // so it has recorded a job
+	request occurrence.ClaimOccurrences // Max is at least 1
+	link    *jobhost.Link               // to the worker, or nil
 
-	link  *jobhost.Link // to the worker, or nil
-	retry time.Duration // after which something that was passed over can be free without a notice
+	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
+	triggers []*claimTrigger
+	// now is the store's time at the beginning of the current round. All decisions and leases of the round use it.
+	now time.Time
+	// claimed are the leases that were written, at most request.Max. They count only after the commit.
+	claimed []occurrence.Claimed
+	// blocked is how many jobs the transaction has blocked.
+	blocked int
+	// isContended says that due jobs may be left because of others' locks: a trigger was locked, or the repicks are used up.
+	isContended bool
+	// hasGivenUp says that the transaction has given up a job, so that its compensation is due.
+	hasGivenUp bool
+	// retryAfter is how long it takes until a limit can let another job through, although no notice says so. It only shrinks.
+	retryAfter time.Duration
 }
 
 // A claimTrigger is what a claim knows about one trigger.
 type claimTrigger struct {
+	// The row is that of the search at first, and the locked one from the first round on. Its Leases stays an upper bound of
+	// the leases, including those of compensations and of cancelled jobs that may still run.
 	dueTrigger
-	rule   queuerules.Lane
-	window int                             // how many occurrences are read in each phase
-	seen   map[uint64]schema.DueIndexEntry // the candidates, by number
-	passed map[uint64]bool                 // candidates that another transaction has locked or changed
-	stored int                             // the bound of the leases, as the trigger's row has it
 
-	// firstWaiting has the number of the first waiting job with each order key of the candidates.
-	firstWaiting map[string]uint64
-
-	// cut has the last candidate of each phase that has filled the window.
-	cut map[schema.Phase]queuerules.Candidate
-
-	// These join a trigger and the one that compensates for its jobs, if the claim has both: see compensations.go.
+	// window is how many jobs a round reads in each phase. It begins with at least request.Max, and only grows.
+	window int
+	// skipped has the numbers of the jobs that another transaction has locked or changed. They are no candidates.
+	skipped map[uint64]bool
+	// compensated is the trigger whose jobs this one compensates for, and compensating is the reverse. Either is nil if the claim
+	// does not have that trigger. After readCandidates, a compensated trigger is locked too: see compensations.go.
 	compensated, compensating *claimTrigger
+
+	// Each round reads the other fields anew.
+
+	// lane has the candidates and the limits, for the rule. The rule takes the room for its picks from it.
+	lane queuerules.Lane
+	// entries has the entry in the due index of each candidate in lane, by number. A job is taken only if it still has that entry.
+	entries map[uint64]schema.DueIndexEntry
+	// truncated has the last job of each phase whose window is full of due jobs. Only these phases can have more.
+	truncated map[schema.Phase]queuerules.Candidate
+	// firstWaiting has, for each order key of the candidates, the least number among its ready and delayed jobs.
+	firstWaiting map[string]uint64
+	// storedLeases is Leases as the database has it.
+	storedLeases int
 }
 
 // globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
 const globalIDTag = "countersign/occurrence-global/v1"
 
-// lease leases jobs of some triggers, which are in the order of their keys. It needs more than one transaction only to block a backlog.
+// lease leases jobs of a batch of triggers, which are in the order of their keys. It returns the claim that has committed. It needs more
+// than one transaction only if it finds nothing but a backlog to block, and that is too long for one.
 func (cl *Claimer) lease(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, due []dueTrigger) (*claim, error) {
 	storeID, err := cl.handle.Shared.StoreID(ctx, cl.handle.DB, cl.handle.Settlement != nil)
 	if err != nil {
@@ -77,36 +94,42 @@ func (cl *Claimer) lease(ctx context.Context, req occurrence.ClaimOccurrences, l
 			c.claimed[i].AskedAt = asked
 			c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
 		}
-		if len(c.claimed) > 0 || c.blocked < mostBlocked {
+		if len(c.claimed) > 0 || c.blocked < maxBlocked {
 			return c, nil
 		}
 	}
 }
 
-func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, queueTriggers []dueTrigger) *claim {
-	c := &claim{request: req, link: link, retry: time.Hour}
-	for _, due := range queueTriggers {
-		c.queueTriggers = append(c.queueTriggers, c.newTrigger(due))
+func newClaim(req occurrence.ClaimOccurrences, link *jobhost.Link, triggers []dueTrigger) *claim {
+	c := &claim{request: req, link: link, retryAfter: time.Hour}
+	for _, due := range triggers {
+		c.triggers = append(c.triggers, c.newTrigger(due))
 	}
 	c.addCompensated()
 	return c
 }
 
 func (c *claim) newTrigger(due dueTrigger) *claimTrigger {
-	return &claimTrigger{dueTrigger: due, window: max(firstWindow, c.request.Max), passed: map[uint64]bool{}}
+	return &claimTrigger{dueTrigger: due, window: max(firstWindow, c.request.Max), skipped: map[uint64]bool{}}
 }
 
-// queueTrigger returns the trigger of an occurrence, or nil if this claim has not locked it.
-func (c *claim) queueTrigger(key schema.QueueTriggerKey) *claimTrigger {
-	if i, ok := slices.BinarySearchFunc(c.queueTriggers, key, func(l *claimTrigger, key schema.QueueTriggerKey) int { return l.Key().Compare(key) }); ok {
-		return c.queueTriggers[i]
+// trigger returns nil if the claim does not have the trigger.
+func (c *claim) trigger(key schema.QueueTriggerKey) *claimTrigger {
+	if i, ok := slices.BinarySearchFunc(c.triggers, key, func(t *claimTrigger, key schema.QueueTriggerKey) int { return t.Key().Compare(key) }); ok {
+		return c.triggers[i]
 	}
 	return nil
 }
 
+// execute is the body of the transaction. It works in rounds: read, pick, and take the picks. Mostly one round is enough.
+//
+// The rounds end, because each further one follows progress that has a limit. Delayed jobs are moved once, a window grows up to
+// maxWindow, blocking stops at maxBlocked, and there are maxRepicks repicks. Any other round has quarantined a job.
 func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
-	var after *queuerules.Candidate
-	for first, passes := true, 0; len(c.claimed) < c.request.Max; first = false {
+	var after *queuerules.Candidate // the rule resumes after it
+	repicks := 0
+	for isFirst := true; len(c.claimed) < c.request.Max; isFirst = false {
+		// Read. A later round sees what the earlier ones have written.
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
@@ -115,42 +138,55 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 		if err := c.readCandidates(ctx, tx); err != nil {
 			return err
 		}
-		if first && slices.ContainsFunc(c.queueTriggers, (*claimTrigger).hasManyDelayed) {
+
+		// Delayed jobs are ordered by time, so a full window of them can hide a higher priority.
+		if isFirst && slices.ContainsFunc(c.triggers, (*claimTrigger).hasMoreDelayed) {
 			if err := c.moveDelayed(ctx, tx); err != nil {
 				return err
 			}
 			continue
 		}
-		var rules []*queuerules.Lane
-		for _, l := range c.queueTriggers {
-			rules = append(rules, &l.rule)
-		}
-		c.withdrawUnclaimed()
-		picks := queuerules.DecideClaim(rules, c.request.Max-len(c.claimed), after)
-		lookAgain, err := c.lookFurther(ctx, tx, picks)
+
+		// Pick. The picks are dropped if a job beyond a window can belong among them.
+		picks := c.pick(after)
+		mustReread, err := c.prepareReread(ctx, tx, picks)
 		if err != nil {
 			return err
 		}
-		if lookAgain {
+		if mustReread {
 			continue
 		}
+
+		// Take. If each pick has become a lease, or there was none, the claim is done.
 		before := len(c.claimed)
-		passed, err := c.take(ctx, tx, picks)
+		hasSkipped, err := c.take(ctx, tx, picks)
 		if err != nil || len(c.claimed)-before == len(picks) {
 			return err
 		}
+
+		// Some picks were skipped or quarantined, so the next round can fill their room.
 		switch last := picks[len(picks)-1]; {
-		case passed && passes == mostPasses:
-			c.skipped = true
+		case hasSkipped && repicks == maxRepicks:
+			c.isContended = true
 			return nil
-		case passed:
-			passes++
-			if err := c.passOverLocked(ctx, tx); err != nil {
+		case hasSkipped:
+			repicks++
+			if err := c.skipLocked(ctx, tx); err != nil {
 				return err
 			}
-		case last.Quarantine && last.OrderKey != "": // see DecideClaim
+		case last.Quarantine && last.OrderKey != "": // the rule has stopped here, because the key has a new first job
 			after = &last.Candidate
 		}
 	}
 	return nil
+}
+
+// pick asks the rule for as many jobs as the request still lacks.
+func (c *claim) pick(after *queuerules.Candidate) []queuerules.Pick {
+	var lanes []*queuerules.Lane
+	for _, t := range c.triggers {
+		lanes = append(lanes, &t.lane)
+	}
+	c.withdrawUnclaimed()
+	return queuerules.DecideClaim(lanes, c.request.Max-len(c.claimed), after)
 }

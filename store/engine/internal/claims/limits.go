@@ -12,65 +12,73 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// readLimits reads what can keep a candidate from being claimed: the first occurrence of its order
-// key, and the live leases of its trigger. The row of a trigger has an upper bound of its leases,
-// which grows with every claim. Leases are counted only if that bound is near the limit.
-// That read has no limit: ended leases that were passed over count too, and MongoDB then finds
-// the cancelled jobs with the same query.
+// readLimits reads what can keep a candidate from being claimed: the first jobs of its order key, the leases of its trigger, and the
+// cancelled jobs that may still run.
+//
+// Leases are counted only if the trigger's bound leaves no room for the whole request. Otherwise the bound stands in for the count.
+// The read of the leases has no limit: ended leases that were skipped count too, and MongoDB then finds the cancelled jobs with the
+// same query.
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
-	leases := leasesBehind.Find()
+	leases := leasesAfter.Find()
 	firsts := jobqueue.FirstOfOrder.Find()
 	firsts.Limit = 1
-	held := jobqueue.HeldOfTrigger.Find()
+	cancelled := jobqueue.HeldOfTrigger.Find()
 	compensations := findCompensations()
 	counted := map[*claimTrigger]bool{}
-	for _, l := range c.queueTriggers {
-		if l.Leases+c.request.Max > l.rule.Settings.LiveLeases {
-			l.Leases = 0
-			l.rule.Live = 0
-			leases.Add(l.floors.lookUp(l.QueueTriggerRow, schema.Leased))
-			counted[l] = true
+	for _, t := range c.triggers {
+		if t.Leases+c.request.Max > t.lane.Settings.LiveLeases {
+			t.Leases = 0
+			t.lane.Live = 0
+			leases.Add(t.bounds.lookUp(t.QueueTriggerRow, schema.Leased))
+			counted[t] = true
 		}
-		keys := l.orderKeys()
-		jobqueue.AddOrderKeys(firsts, l.QueueTriggerRow, keys)
-		if counted[l] || len(keys) > 0 {
-			held.Add(l.HeldAt(c.now))
-			compensations.add(l, counted[l], keys, c.now)
+		keys := t.orderKeys()
+		jobqueue.AddOrderKeys(firsts, t.QueueTriggerRow, keys)
+		if counted[t] || len(keys) > 0 {
+			cancelled.Add(t.HeldAt(c.now))
+			compensations.add(t, counted[t], keys, c.now)
 		}
 	}
-	reads := append([]*driver.Read{&leases.Read, &firsts.Read, &held.Read}, compensations.reads()...)
+	reads := append([]*driver.Read{&leases.Read, &firsts.Read, &cancelled.Read}, compensations.reads()...)
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
-	for row := range held.Each {
-		l := c.queueTrigger(row.QueueTrigger())
-		c.countCancelled(l, row, counted[l])
+	for row := range cancelled.Each {
+		t := c.trigger(row.QueueTrigger())
+		c.countCancelled(t, row, counted[t])
 	}
 	for row := range leases.Each {
-		c.countLease(c.queueTrigger(row.QueueTrigger()), row)
+		c.countLease(c.trigger(row.QueueTrigger()), row)
 	}
 	for row := range firsts.Each {
-		l := c.queueTrigger(row.QueueTrigger())
-		if first, ok := l.firstWaiting[row.OrderKey]; row.Phase != schema.Leased && (!ok || row.Number < first) {
-			l.firstWaiting[row.OrderKey] = row.Number
-		}
-		rule := &l.rule
-		if first, ok := rule.FirstOf[row.OrderKey]; !ok || row.Number < first {
-			rule.FirstOf[row.OrderKey] = row.Number
-		}
-		if row.Phase == schema.Leased && row.At > c.now.UnixMicro() {
-			rule.LiveKeys[row.OrderKey] = true
-		}
+		c.trigger(row.QueueTrigger()).addFirstOfKey(row, c.now)
 	}
 	c.countCompensations(compensations, counted)
 	return nil
 }
 
+// addFirstOfKey takes the first job of an order key in one phase.
+func (t *claimTrigger) addFirstOfKey(row schema.OccurrenceRow, now time.Time) {
+	keepLeast(t.lane.FirstOf, row.OrderKey, row.Number)
+	switch {
+	case row.Phase != schema.Leased:
+		keepLeast(t.firstWaiting, row.OrderKey, row.Number)
+	case row.At > now.UnixMicro():
+		t.lane.LiveKeys[row.OrderKey] = true
+	}
+}
+
+func keepLeast(numbers map[string]uint64, key string, number uint64) {
+	if least, ok := numbers[key]; !ok || number < least {
+		numbers[key] = number
+	}
+}
+
 // orderKeys returns the order keys of the trigger's candidates, and of those that compensate for its jobs.
-func (l *claimTrigger) orderKeys() (keys []string) {
-	candidates := l.rule.Candidates
-	if l.compensating != nil {
-		candidates = slices.Concat(candidates, l.compensating.rule.Candidates)
+func (t *claimTrigger) orderKeys() (keys []string) {
+	candidates := t.lane.Candidates
+	if t.compensating != nil {
+		candidates = slices.Concat(candidates, t.compensating.lane.Candidates)
 	}
 	seen := map[string]bool{"": true}
 	for _, candidate := range candidates {
@@ -82,12 +90,13 @@ func (l *claimTrigger) orderKeys() (keys []string) {
 	return keys
 }
 
-func (c *claim) countLease(l *claimTrigger, row schema.OccurrenceRow) {
-	l.Leases++ // also a lease that has ended: it can be renewed
+// countLease counts a leased job in the trigger's bound, and in its lane if the lease is live.
+func (c *claim) countLease(t *claimTrigger, row schema.OccurrenceRow) {
+	t.Leases++ // also a lease that has ended: it can be renewed
 	end := time.UnixMicro(row.At)
-	mayBeRenewed := l.passed[row.Number] && c.now.Sub(end) < renewalGrace
+	mayBeRenewed := t.skipped[row.Number] && c.now.Sub(end) < renewalGrace
 	if end.After(c.now) || mayBeRenewed {
-		l.rule.Live++
+		t.lane.Live++
 	}
 }
 
@@ -95,37 +104,38 @@ func (c *claim) countLease(l *claimTrigger, row schema.OccurrenceRow) {
 // another transaction has locked it. That transaction may be renewing it.
 const renewalGrace = time.Second
 
-func (c *claim) countCancelled(l *claimTrigger, row schema.OccurrenceRow, counted bool) {
+// countCancelled counts a cancelled job if its handler may still run. No notice tells when its lease ends.
+func (c *claim) countCancelled(t *claimTrigger, row schema.OccurrenceRow, counted bool) {
 	if row.IsHeld() {
-		l.addHeld(row, counted)
-		c.retry = min(c.retry, time.UnixMicro(row.At).Sub(c.now))
+		t.addCancelled(row, counted)
+		c.retryAfter = min(c.retryAfter, time.UnixMicro(row.At).Sub(c.now))
 	}
 }
 
-// addHeld counts a cancelled job whose handler may still run. counted says that the trigger's
+// addCancelled counts a cancelled job whose handler may still run. counted says that the trigger's
 // leases were just counted. Otherwise their upper bound includes this one.
-func (l *claimTrigger) addHeld(row schema.OccurrenceRow, counted bool) {
+func (t *claimTrigger) addCancelled(row schema.OccurrenceRow, counted bool) {
 	if counted {
-		l.Leases++
-		l.rule.Live++
+		t.Leases++
+		t.lane.Live++
 	}
-	l.rule.LiveKeys[row.OrderKey] = true
+	t.lane.LiveKeys[row.OrderKey] = true
 	if row.DecodeActs().KeyErased { // it can be any of them
-		for _, key := range l.orderKeys() {
-			l.rule.LiveKeys[key] = true
+		for _, key := range t.orderKeys() {
+			t.lane.LiveKeys[key] = true
 		}
 	}
 }
 
-// admit asks whether a candidate may run beside the other jobs of the worker's process.
-func (c *claim) admit(l *claimTrigger, candidate queuerules.Candidate) bool {
+// admit asks whether a candidate may run beside the other jobs of the worker's process, and reserves its slot there.
+func (c *claim) admit(t *claimTrigger, candidate queuerules.Candidate) bool {
 	risk := jobhost.Ordinary
-	if l.seen[candidate.Number].Phase == schema.Leased {
-		risk = jobhost.RiskOfTakeover(candidate.Attempt, l.rule.Settings.AttemptLimit)
+	if t.entries[candidate.Number].Phase == schema.Leased {
+		risk = jobhost.RiskOfTakeover(candidate.Attempt, t.lane.Settings.AttemptLimit)
 	}
-	admitted := c.link.Admit(jobhost.Job{Scope: l.scope, Number: candidate.Number}, risk, c.request.Lease)
+	admitted := c.link.Admit(jobhost.Job{Scope: t.scope, Number: candidate.Number}, risk, c.request.Lease)
 	if !admitted {
-		c.retry = min(c.retry, jobhost.AskAgain)
+		c.retryAfter = min(c.retryAfter, jobhost.AskAgain)
 	}
 	return admitted
 }

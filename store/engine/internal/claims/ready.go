@@ -28,7 +28,7 @@ func (p position) compare(other position) int {
 type rotation struct {
 	at position
 	// skips are the positions behind the backlogs that this round has skipped, and lastSkips those of the round before. Backlogs
-	// last, so a scan looks behind all of lastSkips in one read.
+	// last, so one read also gets the entries that follow the next of lastSkips.
 	skips, lastSkips []position
 }
 
@@ -41,9 +41,9 @@ type readyScan struct {
 	endsLeft int // how often it has still to reach the end: twice if it has begun in the middle
 
 	// What the last read has found.
-	page      []schema.OccurrenceRow // behind the rotation's position
-	isLast    bool                   // nothing comes after the page
-	following map[position][]schema.OccurrenceRow
+	page      []schema.OccurrenceRow              // behind the rotation's position
+	isLast    bool                                // nothing comes after the page
+	following map[position][]schema.OccurrenceRow // the entry after each of some lastSkips; empty if there is none
 }
 
 func newReadyScan(req occurrence.ClaimOccurrences, view jobqueue.View, last rotation) readyScan {
@@ -72,7 +72,7 @@ func (s *readyScan) batchSize() int {
 	if s.queue != 0 {
 		return math.MaxInt
 	}
-	return triggersPerClaim
+	return triggersPerBatch
 }
 
 // nextJobs returns the first ready job of each of the next wanted triggers. It stops at the end of a round.
@@ -102,7 +102,7 @@ func (s *readyScan) nextJobs(ctx context.Context, db driver.Reader) (found []sch
 func (s *readyScan) skip(key schema.QueueTriggerKey) {
 	to := position(key)
 	switch {
-	case !wantsTrigger(s.request, key.Trigger), s.queue != 0 && key.Queue >= s.queue:
+	case !wantsTrigger(s.request, key.Trigger), s.queue != 0 && key.Queue >= s.queue: // no later queue of this trigger is wanted
 		to.Queue = math.MaxInt64
 	case s.queue != 0:
 		to.Queue = s.queue - 1
@@ -131,7 +131,7 @@ func (s *readyScan) fillPage(ctx context.Context, db driver.Reader) error {
 		first++
 	}
 	ahead := s.rotation.lastSkips[first:]
-	ahead = ahead[:min(len(ahead), triggersPerClaim)]
+	ahead = ahead[:min(len(ahead), triggersPerBatch)]
 	following := readyAfter.Find()
 	following.Limit = 1
 	for _, p := range ahead {

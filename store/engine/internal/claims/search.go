@@ -14,33 +14,38 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var firstInPhase = dueBehind.Show("queue_key number trigger_id phase at attempt acts event_store wake_at")
+var firstInPhase = dueAfter.Show("queue_key number trigger_id phase at attempt acts event_store wake_at")
 
-// A dueTrigger is a trigger in a queue that has something to claim.
+// A dueTrigger is a trigger in a queue that had something to claim when it was probed.
 type dueTrigger struct {
 	schema.QueueTriggerRow
-	scope  countersign.Scope
-	phases []schema.Phase // in which something is due
-	floors floors
+	scope  countersign.Scope // of its queue
+	phases []schema.Phase    // a claim reads candidates only from these
+	bounds lowerBounds       // where it begins to read in each phase; nil unless the probe took a shortcut
 }
 
-// A search finds the triggers that have something to claim, without a transaction. In a small scope it looks at all triggers.
-// In a large one it takes them from the wake index, a few at a time.
+// A search finds the triggers that have something to claim, without a transaction. In a small scope it probes all triggers at once.
+// In a large one it probes those that the wake index leads to, a few at a time.
 type search struct {
-	claimer  *Claimer
-	request  occurrence.ClaimOccurrences
-	state    *scopeState
-	index    *wakeScan // nil in a small scope
-	shortcut shortcut  // for the next look at a small scope, or zero
+	claimer *Claimer
+	request occurrence.ClaimOccurrences
+	state   *scopeState
 
-	isDone bool          // it has returned all due triggers
-	next   time.Duration // until another job is due, or a lease ends
+	// index is nil until the scope has turned out to be large. From then on, all triggers come from it.
+	index *wakeScan
+	// shortcut is for the first probe of a small scope. It is zero afterwards, so a search never ends on a shortcut.
+	shortcut shortcut
+	// isDone says that the search has returned all due triggers that it can find.
+	isDone bool
+	// next is the least time after which a job becomes due, a lease ends or a limit lifts, of all that the search has seen. It is
+	// at most an hour.
+	next time.Duration
 }
 
 func newSearch(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState) *search {
 	s := &search{claimer: cl, request: req, state: state, next: time.Hour}
-	if cut := state.recall(req.Triggers).shortcut; time.Now().Before(cut.until) {
-		s.shortcut = cut
+	if sc := state.hintsOf(req.Triggers).shortcut; time.Now().Before(sc.until) {
+		s.shortcut = sc
 	}
 	return s
 }
@@ -56,10 +61,10 @@ func (s *search) nextTriggers(ctx context.Context) ([]dueTrigger, error) {
 	}
 	var p probe
 	var began time.Time
-	cut := s.shortcut
-	s.shortcut = shortcut{} // if it finds nothing, a full look follows
+	sc := s.shortcut
+	s.shortcut = shortcut{} // if it finds nothing, a full probe follows
 	view, err := s.state.view.ReadSmall(ctx, s.claimer.handle.DB, func(known jobqueue.View) []*driver.Read {
-		p = s.newProbe(known, cut)
+		p = s.newProbe(known, sc)
 		began = time.Now()
 		return []*driver.Read{&p.heads.Read, &p.leases.Read}
 	})
@@ -75,16 +80,17 @@ func (s *search) nextTriggers(ctx context.Context) ([]dueTrigger, error) {
 	case view.IsLarge():
 		s.index = newWakeScan(s.claimer, s.request, s.state, view, now)
 		return s.nextIndexed(ctx)
-	case cut.floors == nil:
+	case sc.bounds == nil: // a full probe
 		s.isDone = true
 		s.state.noteOrdered(p.heads.Rows())
 		return s.dueTriggers(view, p, now), s.tryShortcut(ctx, view, p, took, now)
-	case now.Before(cut.storeTime): // the clock was set back, so new leases can be below the floors
+	case now.Before(sc.storeTime): // the clock was set back, so new leases can be below the bounds
 		return nil, nil
 	}
 	return s.dueTriggers(view, p, now), nil
 }
 
+// nextIndexed is nextTriggers in a large scope.
 func (s *search) nextIndexed(ctx context.Context) ([]dueTrigger, error) {
 	keys, err := s.index.nextKeys(ctx)
 	if err != nil {
@@ -119,30 +125,31 @@ type probe struct {
 	shortcut shortcut // that it takes, or zero
 }
 
-func findHeads(triggers []schema.QueueTriggerRow, cut shortcut) *table.Read[schema.OccurrenceRow] {
+// findHeads returns the read for the first job of some triggers in each unfinished phase.
+func findHeads(triggers []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.OccurrenceRow] {
 	heads := firstInPhase.Find()
 	heads.Limit = 1
 	for _, t := range triggers {
-		floors := cut.floors[t.Key()]
+		bounds := sc.bounds[t.Key()]
 		for _, phase := range jobqueue.Unfinished {
-			// Finished jobs leave entries among the live leases, which no floor can skip. So ended leases wait for a full look.
-			if floors == nil || phase != schema.Leased {
-				heads.Add(floors.lookUp(t, phase))
+			// Finished jobs leave entries among the live leases, which no bound can skip. So ended leases wait for a full probe.
+			if bounds == nil || phase != schema.Leased {
+				heads.Add(bounds.lookUp(t, phase))
 			}
 		}
 	}
 	return heads
 }
 
-func (s *search) newProbe(view jobqueue.View, cut shortcut) probe {
+func (s *search) newProbe(view jobqueue.View, sc shortcut) probe {
 	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
 		return !wantsTrigger(s.request, t.Trigger)
 	})
-	p := probe{heads: findHeads(wanted, cut), leases: latestLeases.Find(), shortcut: cut}
+	p := probe{heads: findHeads(wanted, sc), leases: latestLeases.Find(), shortcut: sc}
 	for _, t := range wanted {
 		// A worker that polls a trigger at its limit needs no transaction to learn that.
 		limit := queuerules.WithDefaults(t.Settings).LiveLeases
-		if s.request.Wait > 0 && t.Leases >= limit && cut.floors == nil {
+		if s.request.Wait > 0 && t.Leases >= limit && sc.bounds == nil {
 			p.leases.Limit = max(p.leases.Limit, limit)
 			p.leases.Add(t.In(schema.Leased))
 		}
@@ -150,7 +157,7 @@ func (s *search) newProbe(view jobqueue.View, cut shortcut) probe {
 	return p
 }
 
-// dueTriggers evaluates a probe.
+// dueTriggers returns the triggers that are worth a transaction, by the results of a probe. It also lowers s.next.
 func (s *search) dueTriggers(view jobqueue.View, p probe, now time.Time) (due []dueTrigger) {
 	phases := map[schema.QueueTriggerKey][]schema.Phase{}
 	live := map[schema.QueueTriggerKey]int{}
@@ -172,16 +179,19 @@ func (s *search) dueTriggers(view jobqueue.View, p probe, now time.Time) (due []
 	}
 	for _, t := range view.Triggers {
 		key := t.Key()
-		rule := queuerules.Lane{Settings: queuerules.WithDefaults(t.Settings), Live: live[key]}
-		var untilToken time.Duration
-		rule.Tokens, untilToken = t.Bucket().Tokens(now)
-		if phases[key] != nil && untilToken > 0 {
+		if phases[key] == nil {
+			continue
+		}
+		tokens, untilToken := t.Bucket().Tokens(now)
+		if untilToken > 0 {
 			s.next = min(s.next, untilToken)
 		}
+		lane := queuerules.Lane{Settings: queuerules.WithDefaults(t.Settings), Live: live[key], Tokens: tokens}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
-		mayQuarantine := attempts[key] >= rule.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == jobqueue.CountAgain
-		if phases[key] != nil && (rule.HasRoom() || mayQuarantine && t.Paused.At.IsZero() || lacksDefinition(t, s.request)) {
-			due = append(due, dueTrigger{t, view.Scopes[t.Queue], phases[key], p.shortcut.floors[key]})
+		mayBeExhausted := attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == jobqueue.CountAgain
+		mayQuarantine := mayBeExhausted && t.Paused.At.IsZero()
+		if lane.HasRoom() || mayQuarantine || lacksDefinition(t, s.request) { // a new definition can raise the limits
+			due = append(due, dueTrigger{t, view.Scopes[t.Queue], phases[key], p.shortcut.bounds[key]})
 		}
 	}
 	return due

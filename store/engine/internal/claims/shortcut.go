@@ -11,62 +11,62 @@ import (
 )
 
 // While an old snapshot is open, as during pg_dump, Postgres can't remove the entries of finished jobs from the due index. Each scan
-// from the beginning of a phase must step over all of them. So if a full look has become slow, the claims of a small scope take a
-// shortcut for a moment: they begin where that look has found the first jobs.
+// from the beginning of a phase must step over all of them. So if a full probe has become slow, the claims of a small scope take a
+// shortcut for a moment: they begin where that probe has found the first jobs.
 //
-// A job that becomes ready before that place waits until the next full look. That comes at once if the shortcut finds nothing.
+// A job that becomes ready before that position waits until the next full probe. That comes at once if the shortcut finds nothing.
 //
-// A busy machine makes looks slow, too. So a shortcut is taken only if a trial shows that it is much faster than all recent looks.
+// A busy machine makes probes slow, too. So a shortcut is taken only if a trial shows that it is much faster than all recent probes.
 const (
-	recentLooks     = 8
-	slowLook        = 3  // times as long as a fast one
-	shortcutLooks   = 50 // a shortcut lasts as long as this many full looks
+	recentProbes    = 8
+	slowProbe       = 3  // times as long as a fast one
+	shortcutProbes  = 50 // a shortcut lasts as long as this many full probes
 	longestShortcut = 2 * time.Second
 
-	shortcutAfterJobs = 1_000 // that the process has claimed; fewer can't be the reason for a slow look
+	shortcutAfterJobs = 1_000 // that the process has claimed; fewer can't be the reason for a slow probe
 )
 
-// A place in one phase of the due index.
-type place struct {
+// A duePosition is a position in one phase of the due index.
+type duePosition struct {
 	at     int64
 	number uint64
 }
 
-// Floors say where scans of a trigger begin in each phase. Nil floors are the beginnings.
-type floors map[schema.Phase]place
+// lowerBounds say after which position the scans of a trigger begin in each phase. Without a bound, they read the whole phase.
+type lowerBounds map[schema.Phase]duePosition
 
-// lookUp returns the look-up for the jobs behind the floor.
-func (f floors) lookUp(t schema.QueueTriggerRow, phase schema.Phase) schema.OccurrenceRow {
+// lookUp returns the look-up for the jobs after the bound.
+func (b lowerBounds) lookUp(t schema.QueueTriggerRow, phase schema.Phase) schema.OccurrenceRow {
 	row := t.In(phase)
 	row.At = math.MinInt64
-	if floor, ok := f[phase]; ok {
-		row.At = floor.at
-		row.Number = floor.number
+	if bound, ok := b[phase]; ok {
+		row.At = bound.at
+		row.Number = bound.number
 	}
 	return row
 }
 
-// floorsOf returns the floors of a trigger whose first jobs were these. Leases that are written later end later, so no live one is
-// below its floor. The margin is for transactions that were under way.
-func floorsOf(heads []schema.OccurrenceRow, now time.Time) floors {
+// lowerBoundsOf returns the lower bounds of a trigger whose first jobs were these. Leases that are written later end later, so no
+// live one is below its bound. The margin is for transactions that were under way.
+func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) lowerBounds {
 	recently := now.Add(-renewalGrace)
-	f := floors{
+	b := lowerBounds{
 		schema.Ready:   {number: schema.NumberAt(recently)},
 		schema.Delayed: {at: recently.UnixMicro()},
 		schema.Leased:  {at: recently.UnixMicro()},
 	}
 	for _, row := range heads {
 		if row.IsDue(now) && (row.Phase == schema.Ready || row.At <= recently.UnixMicro()) {
-			f[row.Phase] = place{row.At, row.Number - 1}
+			b[row.Phase] = duePosition{row.At, row.Number - 1}
 		}
 	}
-	return f
+	return b
 }
 
-// A shortcut has the floors of some triggers.
+// A shortcut has the lower bounds of some triggers.
 type shortcut struct {
-	floors    map[schema.QueueTriggerKey]floors
-	storeTime time.Time // of the look that has found them
+	bounds    map[schema.QueueTriggerKey]lowerBounds
+	storeTime time.Time // of the probe that has found them
 	until     time.Time // by the process's clock
 }
 
@@ -75,21 +75,21 @@ func newShortcut(view jobqueue.View, heads []schema.OccurrenceRow, now time.Time
 	for _, row := range heads {
 		byTrigger[row.QueueTrigger()] = append(byTrigger[row.QueueTrigger()], row)
 	}
-	s := shortcut{floors: map[schema.QueueTriggerKey]floors{}, storeTime: now}
+	s := shortcut{bounds: map[schema.QueueTriggerKey]lowerBounds{}, storeTime: now}
 	for _, t := range view.Triggers {
-		s.floors[t.Key()] = floorsOf(byTrigger[t.Key()], now)
+		s.bounds[t.Key()] = lowerBoundsOf(byTrigger[t.Key()], now)
 	}
 	return s
 }
 
-// lookTimes has how long the full looks of a kind of claims took.
-type lookTimes struct {
-	claimed int
-	fastest time.Duration
-	recent  [recentLooks]time.Duration
+// probeTimes has how long the full probes of the claims for the same triggers took.
+type probeTimes struct {
+	claimed int                         // how many jobs these claims have leased
+	fastest time.Duration               // of all; zero before the first
+	recent  [recentProbes]time.Duration // the newest first; zero where there was none yet
 }
 
-func (t *lookTimes) add(took time.Duration) {
+func (t *probeTimes) add(took time.Duration) {
 	if t.fastest == 0 || took < t.fastest {
 		t.fastest = took
 	}
@@ -97,31 +97,31 @@ func (t *lookTimes) add(took time.Duration) {
 	t.recent[0] = took
 }
 
-// areSlowerThan reports whether all recent looks took much longer.
-func (t *lookTimes) areSlowerThan(other time.Duration) bool {
-	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowLook*other
+// areSlowerThan reports whether all recent probes took much longer.
+func (t *probeTimes) areSlowerThan(other time.Duration) bool {
+	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
 }
 
-// tryShortcut follows a full look, and opens a shortcut for the next claims if that pays.
+// tryShortcut follows a full probe, and opens a shortcut for the next claims if that pays.
 func (s *search) tryShortcut(ctx context.Context, view jobqueue.View, full probe, took time.Duration, now time.Time) error {
-	var times lookTimes
-	s.state.update(s.request.Triggers, func(m *claimMemory) {
-		m.shortcut = shortcut{}
-		m.times.add(took)
-		times = m.times
+	var times probeTimes
+	s.state.updateHints(s.request.Triggers, func(h *claimHints) {
+		h.shortcut = shortcut{}
+		h.times.add(took)
+		times = h.times
 	})
 	if !times.areSlowerThan(times.fastest) {
 		return nil
 	}
-	cut := newShortcut(view, full.heads.Rows(), now)
-	trial := s.newProbe(view, cut)
+	sc := newShortcut(view, full.heads.Rows(), now)
+	trial := s.newProbe(view, sc)
 	began := time.Now()
 	if err := s.claimer.handle.DB.Read(ctx, &trial.heads.Read); err != nil {
 		return err
 	}
 	if times.areSlowerThan(time.Since(began)) {
-		cut.until = time.Now().Add(min(shortcutLooks*took, longestShortcut))
-		s.state.update(s.request.Triggers, func(m *claimMemory) { m.shortcut = cut })
+		sc.until = time.Now().Add(min(shortcutProbes*took, longestShortcut))
+		s.state.updateHints(s.request.Triggers, func(h *claimHints) { h.shortcut = sc })
 	}
 	return nil
 }

@@ -15,21 +15,24 @@ import (
 type scopeState struct {
 	scope countersign.Scope
 	view  *jobqueue.ViewCache
-	jobs  jobSweep
+	sweep jobSweep // has its own lock, which comes before mu
 
-	mu       sync.Mutex
-	memories map[string]claimMemory // by the triggers that claims ask for
+	mu sync.Mutex // guards the other fields, and is never held during a read
 
-	// unindexed are the triggers whose first jobs are missing from the wake index, with the Unix time in µs when one is due.
+	// hints are kept by the triggers that claims ask for: see hintsKey.
+	hints map[string]claimHints
+	// unindexed are the triggers whose first jobs are missing from the wake index, with the Unix time in µs when one is due. A
+	// trigger stays until a probe or the sweep finds its first jobs indexed or gone.
 	unindexed map[schema.QueueTriggerKey]int64
-	// ordered are the triggers whose order keys the sweep will check in its next round, each with an empty key.
+	// ordered are the triggers that were seen with ready jobs, which can be blocked ones. The sweep checks their order keys in its
+	// next round. The values are its cursors, and are all empty.
 	ordered map[schema.QueueTriggerKey]string
 	// hasStranded says that all unfinished jobs of one of them are blocked, so the sweep must not wait.
 	hasStranded bool
 }
 
-// maxMemories bounds the memory of programs whose claims keep changing.
-const maxMemories = 100
+// maxHints bounds the memory of programs whose claims keep changing.
+const maxHints = 100
 
 // A Cache has the state of each scope, for all handles of a process on one database. The zero value is empty.
 type Cache struct{ scopes jobqueue.PerScope[scopeState] }
@@ -38,33 +41,33 @@ func (cl *Claimer) stateOf(scope countersign.Scope) *scopeState {
 	return cl.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, view: cl.views.Of(scope)} })
 }
 
-// A claimMemory is what the claims for the same triggers pass on to each other.
-type claimMemory struct {
-	rotation rotation  // in a large scope
-	times    lookTimes // in a small one
-	shortcut shortcut
-	giveUps  *giveUpSweep // nil before its first step
-	later    laterTurns   // only if the database has partitions
+// claimHints are what the claims for the same triggers pass on to each other. The zero value is always valid.
+type claimHints struct {
+	rotation rotation       // in a large scope
+	times    probeTimes     // in a small one
+	shortcut shortcut       // in a small one; it is ignored after its time
+	giveUps  *giveUpSweep   // nil before its first step
+	pending  pendingBatches // only if the database has partitions
 }
 
-func memoryName(triggers []string) string { return strings.Join(triggers, "\x00") }
+func hintsKey(triggers []string) string { return strings.Join(triggers, "\x00") }
 
-func (s *scopeState) recall(triggers []string) claimMemory {
+func (s *scopeState) hintsOf(triggers []string) claimHints {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.memories[memoryName(triggers)]
+	return s.hints[hintsKey(triggers)]
 }
 
-func (s *scopeState) update(triggers []string, change func(*claimMemory)) {
+func (s *scopeState) updateHints(triggers []string, change func(*claimHints)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	name := memoryName(triggers)
-	memory := s.memories[name]
-	change(&memory)
-	if len(s.memories) >= maxMemories {
-		clear(s.memories)
+	name := hintsKey(triggers)
+	hints := s.hints[name]
+	change(&hints)
+	if len(s.hints) >= maxHints {
+		clear(s.hints)
 	}
-	txn.Put(&s.memories, name, memory)
+	txn.Put(&s.hints, name, hints)
 }
 
 // dueUnindexed returns the wanted triggers among the unindexed ones that are due, and how long it takes until the next one is.
@@ -109,7 +112,8 @@ func (s *scopeState) noteUnindexed(keys []schema.QueueTriggerKey, heads []schema
 			continue
 		}
 		before, wasKnown := s.unindexed[key]
-		hasFound = hasFound || at <= now.UnixMicro() && (!wasKnown || before > now.UnixMicro())
+		wasDue := wasKnown && before <= now.UnixMicro()
+		hasFound = hasFound || (at <= now.UnixMicro() && !wasDue)
 		txn.Put(&s.unindexed, key, at)
 	}
 	return hasFound
@@ -126,7 +130,9 @@ func (s *scopeState) noteOrdered(heads []schema.OccurrenceRow) {
 	for _, row := range heads {
 		if row.Phase == schema.Ready {
 			txn.Put(&s.ordered, row.QueueTrigger(), "")
-			s.hasStranded = s.hasStranded || row.IsBlocked() && phases[row.QueueTrigger()] == 1
+			// Blocked jobs come last among the ready ones. So if the first is blocked, all are.
+			isStranded := row.IsBlocked() && phases[row.QueueTrigger()] == 1
+			s.hasStranded = s.hasStranded || isStranded
 		}
 	}
 }

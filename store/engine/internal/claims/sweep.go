@@ -39,16 +39,21 @@ type jobSweep struct {
 	mu   sync.Mutex // is held during a step; nobody waits for it
 	pace jobqueue.Pace
 
-	lastTrigger    schema.QueueTriggerKey            // the next step goes on behind it
-	orderKeys      map[schema.QueueTriggerKey]string // the triggers that are being checked, with the last key that was
-	lastRound      jobqueue.Pace                     // through the order keys
-	hasSeenAll     bool                              // triggers, once
-	isPastFirstRun bool
+	// lastTrigger is the cursor of the comparison with the wake index, which only large scopes need. It is zero between rounds.
+	lastTrigger schema.QueueTriggerKey
+	// hasSeenAll says that this cursor has reached the end at least once.
+	hasSeenAll bool
+	// orderKeys has the triggers that the current round through the order keys has not finished, each with the last key checked.
+	orderKeys map[schema.QueueTriggerKey]string
+	// lastRound is when that round began. It is zero if the next one must not wait.
+	lastRound jobqueue.Pace
+	// isFirstRoundDone says that both checks were complete once. It is never reset.
+	isFirstRoundDone bool
 }
 
 // sweepWhileBusy carries out a step if there was none for long, because each claim has found work.
 func (cl *Claimer) sweepWhileBusy(ctx context.Context, state *scopeState) error {
-	s := &state.jobs
+	s := &state.sweep
 	if !s.mu.TryLock() {
 		return nil
 	}
@@ -67,9 +72,9 @@ func (cl *Claimer) sweepWhileBusy(ctx context.Context, state *scopeState) error 
 	return err
 }
 
-// sweepWhileIdle carries out a step if one is due. It reports whether the claim must look again before it gives up.
-func (cl *Claimer) sweepWhileIdle(ctx context.Context, state *scopeState) (lookAgain bool, err error) {
-	s := &state.jobs
+// sweepWhileIdle carries out a step if one is due. It reports whether the claim must search again before it returns nothing.
+func (cl *Claimer) sweepWhileIdle(ctx context.Context, state *scopeState) (searchAgain bool, err error) {
+	s := &state.sweep
 	if !s.mu.TryLock() {
 		return false, nil
 	}
@@ -80,26 +85,26 @@ func (cl *Claimer) sweepWhileIdle(ctx context.Context, state *scopeState) (lookA
 	}
 	if state.takeStranded() {
 		s.lastRound = jobqueue.Pace{}
-	} else if s.isPastFirstRun && !s.pace.HasWaited(s.pace.Pause, now) {
+	} else if s.isFirstRoundDone && !s.pace.HasWaited(s.pace.Pause, now) {
 		return false, nil
 	}
 	hasFound, err := cl.sweepStep(ctx, state, now)
-	return hasFound || !s.isPastFirstRun, err
+	return hasFound || !s.isFirstRoundDone, err
 }
 
-// sweepStep reports whether it has found a due job.
+// sweepStep checks the next triggers and order keys, and reports whether it has found a due job. The caller holds the lock of the sweep.
 func (cl *Claimer) sweepStep(ctx context.Context, state *scopeState, now time.Time) (hasFound bool, err error) {
-	s := &state.jobs
+	s := &state.sweep
 	began := time.Now()
 	defer func() { s.pace = jobqueue.PaceAfter(began, now) }()
 	view := state.view.Last()
-	if view.IsLarge() && (s.isPastFirstRun || !s.hasSeenAll) {
+	if view.IsLarge() && (s.isFirstRoundDone || !s.hasSeenAll) {
 		hasFound, err = cl.sweepTriggers(ctx, state, view.OnlyQueue(state.scope), now)
 		if err != nil {
 			return false, err
 		}
 	}
-	if len(s.orderKeys) == 0 && (!s.isPastFirstRun || s.lastRound.HasWaited(orderRounds, now)) {
+	if len(s.orderKeys) == 0 && (!s.isFirstRoundDone || s.lastRound.HasWaited(orderRounds, now)) {
 		s.orderKeys = state.takeOrdered()
 		s.lastRound = jobqueue.PaceAfter(began, now)
 	}
@@ -107,15 +112,15 @@ func (cl *Claimer) sweepStep(ctx context.Context, state *scopeState, now time.Ti
 	if err != nil {
 		return false, err
 	}
-	if len(s.orderKeys) == 0 && (!view.IsLarge() || s.hasSeenAll && !state.hasOrdered()) {
-		s.isPastFirstRun = true
+	if len(s.orderKeys) == 0 && (!view.IsLarge() || (s.hasSeenAll && !state.hasOrdered())) {
+		s.isFirstRoundDone = true
 	}
 	return hasFound || unblocked > 0, nil
 }
 
-// sweepTriggers looks at the first jobs of the next triggers. queue is the only one to look at, or 0.
+// sweepTriggers compares the first jobs of the next triggers with the wake index. queue is the only one to check, or 0.
 func (cl *Claimer) sweepTriggers(ctx context.Context, state *scopeState, queue int64, now time.Time) (hasFound bool, err error) {
-	s := &state.jobs
+	s := &state.sweep
 	page := queueTriggersAfter.Find(schema.QueueTriggerRow{Queue: max(queue, s.lastTrigger.Queue), Trigger: s.lastTrigger.Trigger})
 	page.Limit = sweptTriggers
 	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
@@ -181,7 +186,7 @@ func (cl *Claimer) sweepOrderKeys(ctx context.Context, scope countersign.Scope, 
 	return unblocked, nil
 }
 
-// readBlockedFirsts reads a page behind each of some last keys, and moves these on. It returns the first ready jobs that are blocked.
+// readBlockedFirsts reads a page after each of some last keys, and moves these on. It returns the first ready jobs that are blocked.
 func (cl *Claimer) readBlockedFirsts(ctx context.Context, lastKeys map[schema.QueueTriggerKey]string) (blocked []schema.OccurrenceRow, err error) {
 	triggers := slices.SortedFunc(maps.Keys(lastKeys), schema.QueueTriggerKey.Compare)
 	triggers = triggers[:min(len(triggers), orderedAtOnce)]

@@ -12,101 +12,109 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// take locks what was picked, and leases or quarantines it. It passes over what another transaction
-// has locked or changed.
-func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (passed bool, err error) {
-	queueTriggers := map[*queuerules.Lane]*claimTrigger{}
-	for _, l := range c.queueTriggers {
-		queueTriggers[&l.rule] = l
+// take locks the picked jobs, and leases or quarantines them. It skips those that another transaction has locked or changed, and
+// reports whether there were any.
+func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (hasSkipped bool, err error) {
+	byLane := map[*queuerules.Lane]*claimTrigger{}
+	for _, t := range c.triggers {
+		byLane[&t.lane] = t
 	}
-	locked := takeIfNotHeld.Find()
+	locked := lockJobIfFree.Find()
 	for _, p := range picks {
-		locked.Add(schema.OccurrenceRowAt(queueTriggers[p.Lane].Queue, p.Number))
+		locked.Add(schema.OccurrenceRowAt(byLane[p.Lane].Queue, p.Number))
 	}
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return false, err
 	}
 	found := make(map[jobqueue.JobKey]int, len(picks))
 	for i := range locked.Found.Len() {
-		row := locked.Row(i)
-		found[jobqueue.KeyOf(row)] = i
+		found[jobqueue.KeyOf(locked.Row(i))] = i
 	}
+
 	moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
-	counts := schema.QueueTriggerTable.Update(countLeases)
-	rates := schema.QueueTriggerTable.Update(takeTokens)
 	table.Grow(&moved.Write, len(found))
-	added := map[*claimTrigger]int{}
-	var ended []schema.OccurrenceRow
-	var failed []jobqueue.FailedJob
 	c.claimed = slices.Grow(c.claimed, len(found))
+	newLeases := map[*claimTrigger]int{}
+	var quarantined []schema.OccurrenceRow
+	var failed []jobqueue.FailedJob
 	for _, p := range picks {
-		l := queueTriggers[p.Lane]
-		var row schema.OccurrenceRow
-		if i, ok := found[jobqueue.JobKey{Queue: l.Queue, Number: p.Number}]; ok {
+		t := byLane[p.Lane]
+		var row schema.OccurrenceRow // stays zero if the job is locked or gone, and then matches no entry
+		if i, ok := found[jobqueue.JobKey{Queue: t.Queue, Number: p.Number}]; ok {
 			row = locked.Row(i)
 		}
 		switch {
-		case row.Entry() != l.seen[p.Number]:
-			l.passed[p.Number] = true
-			passed = true
-		case p.Quarantine || !row.GivenUpAt.IsZero(): // older releases let an operator retry such a job
-			exhausted := queuerules.Exhaust(row.ToItem(l.scope), c.now)
-			moved.Add(schema.NewOccurrenceRow(l.Queue, exhausted, c.now))
-			if jobqueue.NeedsGivingUp(exhausted, l.QueueTriggerRow) {
-				failed = append(failed, jobqueue.FailedJob{Queue: l.Queue, Item: exhausted})
+		case row.Entry() != t.entries[p.Number]:
+			t.skipped[p.Number] = true
+			hasSkipped = true
+		case p.Quarantine || !row.GivenUpAt.IsZero(): // older releases let an operator retry a job that was given up
+			exhausted := queuerules.Exhaust(row.ToItem(t.scope), c.now)
+			moved.Add(schema.NewOccurrenceRow(t.Queue, exhausted, c.now))
+			if jobqueue.NeedsGivingUp(exhausted, t.QueueTriggerRow) {
+				failed = append(failed, jobqueue.FailedJob{Queue: t.Queue, Item: exhausted})
 			}
-			ended = append(ended, row)
-			l.phases = jobqueue.Unfinished // its successor becomes ready
+			quarantined = append(quarantined, row)
+			t.phases = jobqueue.Unfinished // its successor becomes ready
 		default:
-			i := queuerules.Claim(row.ToItem(l.scope), c.request, c.now)
-			moved.Add(schema.NewOccurrenceRow(l.Queue, i, c.now))
-			c.claimed = append(c.claimed, claimedOf(i))
-			added[l]++
-			if l.compensated != nil {
-				added[l.compensated]++
+			leased := queuerules.Claim(row.ToItem(t.scope), c.request, c.now)
+			moved.Add(schema.NewOccurrenceRow(t.Queue, leased, c.now))
+			c.claimed = append(c.claimed, claimedOf(leased))
+			newLeases[t]++
+			if t.compensated != nil {
+				newLeases[t.compensated]++
 			}
 		}
 	}
-	for _, l := range c.queueTriggers {
-		l.Leases += added[l]
-		switch {
-		case added[l] == 0:
-		case l.RateLimit.Count > 0:
-			l.RateAt = l.Bucket().Take(added[l], c.now)
-			rates.Add(l.QueueTriggerRow)
-		case l.Leases != l.stored: // each write leaves a version of the row that later claims may have to pass
-			counts.Add(l.QueueTriggerRow)
-		}
-	}
-	if err := tx.Write(ctx, moved.Write, counts.Write, rates.Write); err != nil {
+
+	counts, rates := c.chargeTriggers(newLeases)
+	if err := tx.Write(ctx, moved.Write, counts, rates); err != nil {
 		return false, err
 	}
 	c.hasGivenUp = c.hasGivenUp || len(failed) > 0
 	if err := jobqueue.GiveUp(ctx, tx, failed, c.now); err != nil {
 		return false, err
 	}
-	return passed, jobqueue.UnblockSuccessors(ctx, tx, c.request.Scope.EventStore, ended)
+	return hasSkipped, jobqueue.UnblockSuccessors(ctx, tx, c.request.Scope.EventStore, quarantined)
 }
 
-// passOverLocked finds out with one read which of the next candidates are locked, too. Otherwise
-// a claim could need one round for each.
-func (c *claim) passOverLocked(ctx context.Context, tx driver.Tx) error {
+// chargeTriggers adds new leases to the bounds of their triggers, and takes their tokens. It returns the writes for the triggers
+// without and with a rate limit.
+func (c *claim) chargeTriggers(newLeases map[*claimTrigger]int) (counts, rates driver.Write) {
+	unlimited := schema.QueueTriggerTable.Update(setLeases)
+	limited := schema.QueueTriggerTable.Update(setLeasesAndRate)
+	for _, t := range c.triggers {
+		t.Leases += newLeases[t]
+		switch {
+		case newLeases[t] == 0: // the stored bound still holds
+		case t.RateLimit.Count > 0:
+			t.RateAt = t.Bucket().Take(newLeases[t], c.now)
+			limited.Add(t.QueueTriggerRow)
+		case t.Leases != t.storedLeases: // each write leaves a version of the row that later claims may have to pass
+			unlimited.Add(t.QueueTriggerRow)
+		}
+	}
+	return unlimited.Write, limited.Write
+}
+
+// skipLocked finds out with one read which other candidates are locked, in the triggers that have a skipped job. Otherwise a claim
+// could need one round for each. It marks them all as skipped, and takes the mark from those that it can lock.
+func (c *claim) skipLocked(ctx context.Context, tx driver.Tx) error {
 	free := jobqueue.LockEntryIfFree.Find()
-	for _, l := range c.queueTriggers {
-		if len(l.passed) == 0 {
+	for _, t := range c.triggers {
+		if len(t.skipped) == 0 {
 			continue
 		}
-		for _, next := range l.rule.Candidates[:min(len(l.rule.Candidates), fullWindow)] {
-			l.passed[next.Number] = true
-			free.Add(schema.OccurrenceRowAt(l.Queue, next.Number))
+		for _, next := range t.lane.Candidates[:min(len(t.lane.Candidates), largeWindow)] {
+			t.skipped[next.Number] = true
+			free.Add(schema.OccurrenceRowAt(t.Queue, next.Number))
 		}
 	}
 	if err := tx.Read(ctx, &free.Read); err != nil {
 		return err
 	}
 	for row := range free.Each {
-		if l := c.queueTrigger(row.QueueTrigger()); l != nil {
-			delete(l.passed, row.Number)
+		if t := c.trigger(row.QueueTrigger()); t != nil {
+			delete(t.skipped, row.Number)
 		}
 	}
 	return nil

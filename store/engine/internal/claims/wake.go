@@ -16,7 +16,7 @@ const wakeColumns = "queue_key number trigger_id phase at ended_at event_store w
 
 var (
 	wakesAfter = schema.OccurrenceTable.Query("event_store", "wake_at trigger_id queue_key number").Show(wakeColumns)
-	lockWake   = takeIfNotHeld.Show(wakeColumns + " order_key")
+	lockWake   = lockJobIfFree.Show(wakeColumns + " order_key")
 	// An update that sets one column of an index must set all, and trigger_id is in each.
 	setWake = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at")
 )
@@ -39,17 +39,17 @@ type wakeScan struct {
 	now     time.Time
 	ready   readyScan
 
-	lastTimer     schema.OccurrenceRow // the scan goes on behind it
-	hasMoreTimers bool
-	unindexed     []schema.QueueTriggerKey // that are left
-	next          time.Duration            // until the next timer, at the earliest
+	lastTimer     schema.OccurrenceRow     // the cursor in the timed entries; all up to it were due at now
+	hasMoreTimers bool                     // false once a read has reached an entry that is not due, or the end
+	unindexed     []schema.QueueTriggerKey // that are due, and were not returned yet
+	next          time.Duration            // until the first timed entry or unindexed trigger that is not due; at most an hour
 }
 
 // newWakeScan takes the large view of the scope, which has the key of a single queue.
 func newWakeScan(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState, view jobqueue.View, now time.Time) *wakeScan {
 	s := &wakeScan{claimer: cl, request: req, state: state, now: now, hasMoreTimers: true}
 	s.lastTimer.Wake = schema.TimedWake(req.Scope.EventStore, 0)
-	s.ready = newReadyScan(req, view, state.recall(req.Triggers).rotation)
+	s.ready = newReadyScan(req, view, state.hintsOf(req.Triggers).rotation)
 	s.unindexed, s.next = state.dueUnindexed(func(trigger string) bool { return wantsTrigger(req, trigger) }, now)
 	return s
 }
@@ -75,6 +75,7 @@ func (s *wakeScan) nextKeys(ctx context.Context) ([]schema.QueueTriggerKey, erro
 	return slices.Compact(keys), nil
 }
 
+// nextTimed returns the wanted triggers of the next timed entries that are due.
 func (s *wakeScan) nextTimed(ctx context.Context) (keys []schema.QueueTriggerKey, err error) {
 	var due []schema.OccurrenceRow
 	for _, limit := range []int{firstTimers, moreTimers} {
@@ -92,7 +93,8 @@ func (s *wakeScan) nextTimed(ctx context.Context) (keys []schema.QueueTriggerKey
 			keys = append(keys, row.QueueTrigger())
 		}
 	}
-	if len(due) == 0 || !s.hasMoreTimers && !slices.ContainsFunc(due, s.isWrong) {
+	needsRepair := len(due) > 0 && (s.hasMoreTimers || slices.ContainsFunc(due, s.isWrong))
+	if !needsRepair {
 		return keys, nil
 	}
 	// These can belong to a paused trigger, or to another worker. Without the repair, each poll would read them again.
@@ -126,7 +128,7 @@ func (s *wakeScan) nextReady(ctx context.Context) ([]schema.QueueTriggerKey, err
 	if err != nil {
 		return nil, err
 	}
-	s.state.update(s.request.Triggers, func(m *claimMemory) { m.rotation = s.ready.rotation })
+	s.state.updateHints(s.request.Triggers, func(h *claimHints) { h.rotation = s.ready.rotation })
 	var keys []schema.QueueTriggerKey
 	for _, row := range found {
 		keys = append(keys, row.QueueTrigger())

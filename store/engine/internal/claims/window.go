@@ -9,40 +9,49 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
+// A window is how many jobs of a trigger a claim reads in each phase.
 const (
-	firstWindow    = 100     // how many occurrences of a trigger a claim reads at first
-	fullWindow     = 1_000   // at most, if it has found enough in other triggers
-	greatestWindow = 100_000 // at most, otherwise
-	mostMoved      = 2_000   // how many delayed occurrences that are due a claim moves to the ready ones
-
-	// A backlog that was not blocked when it was recorded is blocked in steps of about these sizes.
-	mostBlocked           = 2_000 // in one transaction, so that other writers get their turn
-	mostBlockedBesideWork = 200   // by a claim that has found a job
+	firstWindow  = 100
+	largeWindow  = 1_000   // at most, if the claim has enough picks and only searches for better ones
+	maxWindow    = 100_000 // at most, otherwise
+	windowGrowth = 8
 )
 
-// lookFurther prepares another look at each trigger that has room, and whose unread occurrences could be among the picks. It
-// reports whether there is one. It blocks the jobs that are in the way, so that no later claim reads them. If there are none,
-// it widens the window.
-func (c *claim) lookFurther(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (bool, error) {
+// maxMoved is how many delayed jobs of a trigger a claim moves to the ready ones.
+const maxMoved = 2_000
+
+// A backlog that was not blocked when it was recorded is blocked in steps of about these sizes.
+const (
+	maxBlocked           = 2_000 // in one transaction, so that other writers don't wait long
+	maxBlockedBesideWork = 200   // by a claim that has found a job
+)
+
+// prepareReread reports whether the round must be repeated, because a job beyond a window could be among the picks. That happens if
+// a window is full of jobs that can't run, mostly because they wait for their order key. It blocks those, so that no later round or
+// claim reads them, and widens the window.
+func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (mustReread bool, err error) {
 	hasWork := len(picks) > 0 || len(c.claimed) > 0
-	if c.link.IsExclusive() || c.blocked >= mostBlocked || hasWork && c.blocked >= mostBlockedBesideWork {
+	hasBlockedEnough := c.blocked >= maxBlocked || (hasWork && c.blocked >= maxBlockedBesideWork)
+	if c.link.IsExclusive() || hasBlockedEnough {
 		return false, nil
 	}
 	n := len(picks)
-	enough := n >= c.request.Max-len(c.claimed) || n > 0 && picks[n-1].Quarantine
-	most := greatestWindow
-	if enough {
-		most = fullWindow
+	endsWithQuarantine := n > 0 && picks[n-1].Quarantine // another round follows it anyway
+	hasEnough := n >= c.request.Max-len(c.claimed) || endsWithQuarantine
+	widest := maxWindow
+	if hasEnough {
+		widest = largeWindow
 	}
-	lookAgain := false
-	for _, l := range c.queueTriggers {
-		last, isCut := l.cut[schema.Ready]
-		needsMore := len(l.cut) > 0 && l.rule.HasRoom() && (!enough || isCut && last.Compare(picks[n-1].Candidate) < 0)
-		isRestOfBacklog := c.blocked > 0 && len(l.cut) == 0
+	for _, t := range c.triggers {
+		// Ready jobs are read in the order of picking. So the unread ones can beat the last pick only if the last one read does.
+		last, hasMoreReady := t.truncated[schema.Ready]
+		mayHaveBetter := !hasEnough || (hasMoreReady && last.Compare(picks[n-1].Candidate) < 0)
+		needsMore := len(t.truncated) > 0 && t.lane.HasRoom() && mayHaveBetter
+		isRestOfBacklog := c.blocked > 0 && len(t.truncated) == 0 // it fits into the window, but each claim would read it
 		if !needsMore && !isRestOfBacklog {
 			continue
 		}
-		blocked, err := blockCandidates(ctx, tx, l)
+		blocked, err := blockCandidates(ctx, tx, t)
 		if err != nil {
 			return false, err
 		}
@@ -50,40 +59,43 @@ func (c *claim) lookFurther(ctx context.Context, tx driver.Tx, picks []queuerule
 		if !needsMore {
 			continue
 		}
-		canWiden := l.window < most && (blocked < l.window/2 || !hasWork && l.window < fullWindow)
-		if canWiden {
-			l.window = min(8*l.window, most)
+		// If blocking has emptied half of the window, its size will do. But a claim without work gets through a long backlog in
+		// fewer rounds with a large one.
+		wantsWider := blocked < t.window/2 || (!hasWork && t.window < largeWindow)
+		widens := wantsWider && t.window < widest
+		if widens {
+			t.window = min(windowGrowth*t.window, widest)
 		}
-		lookAgain = lookAgain || canWiden || blocked > 0
+		mustReread = mustReread || widens || blocked > 0
 	}
-	return lookAgain, nil
+	return mustReread, nil
 }
 
-func (l *claimTrigger) hasManyDelayed() bool {
-	_, cut := l.cut[schema.Delayed]
-	return cut
+func (t *claimTrigger) hasMoreDelayed() bool {
+	_, isTruncated := t.truncated[schema.Delayed]
+	return isTruncated
 }
 
-// moveDelayed moves delayed work that is due to the ready work, which is ordered by priority. That
-// is needed only if there is more of it than a claim reads.
+// moveDelayed moves delayed jobs that are due to the ready ones, which are ordered by priority. That is needed only if they fill a
+// window. It skips locked jobs.
 func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	due := jobqueue.DueIndex.Find()
 	moved := schema.OccurrenceTable.Update(jobqueue.MoveEntry)
-	due.Limit = mostMoved
-	for _, l := range c.queueTriggers {
-		if l.hasManyDelayed() {
-			due.Add(l.In(schema.Delayed))
-			l.phases = jobqueue.Unfinished
+	due.Limit = maxMoved
+	for _, t := range c.triggers {
+		if t.hasMoreDelayed() {
+			due.Add(t.In(schema.Delayed))
+			t.phases = jobqueue.Unfinished
 		}
 	}
 	if err := tx.Read(ctx, &due.Read); err != nil {
 		return err
 	}
-	held := jobqueue.LockEntryIfFree.Find(due.Rows()...)
-	if err := tx.Read(ctx, &held.Read); err != nil {
+	locked := jobqueue.LockEntryIfFree.Find(due.Rows()...)
+	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return err
 	}
-	for row := range held.Each {
+	for row := range locked.Each {
 		if row.Phase == schema.Delayed && row.At <= c.now.UnixMicro() {
 			row.SetReady(c.request.Scope.EventStore, false)
 			moved.Add(row)
@@ -92,23 +104,23 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	return tx.Write(ctx, moved.Write)
 }
 
-// blockCandidates blocks the candidates of a claim that wait behind another waiting job, and returns their number. It leaves
-// those that have had attempts, because a claim may have to quarantine them.
-func blockCandidates(ctx context.Context, tx driver.Tx, l *claimTrigger) (int, error) {
+// blockCandidates blocks the ready candidates that wait behind another waiting job, and returns their number. It leaves those that
+// have had attempts, because a claim may have to quarantine them.
+func blockCandidates(ctx context.Context, tx driver.Tx, t *claimTrigger) (int, error) {
 	locked := jobqueue.LockEntryIfFree.Find()
 	isFollower := map[uint64]bool{}
 	isFirst := map[uint64]bool{}
-	for _, c := range l.rule.Candidates {
-		first, ok := l.firstWaiting[c.OrderKey]
-		if !ok || c.Number <= first || c.Attempt > 0 || l.seen[c.Number].Phase != schema.Ready {
+	for _, c := range t.lane.Candidates {
+		first, ok := t.firstWaiting[c.OrderKey]
+		if !ok || c.Number <= first || c.Attempt > 0 || t.entries[c.Number].Phase != schema.Ready {
 			continue
 		}
 		if !isFirst[first] {
 			isFirst[first] = true
-			locked.Add(schema.OccurrenceRowAt(l.Queue, first))
+			locked.Add(schema.OccurrenceRowAt(t.Queue, first))
 		}
 		isFollower[c.Number] = true
-		locked.Add(schema.OccurrenceRowAt(l.Queue, c.Number))
+		locked.Add(schema.OccurrenceRowAt(t.Queue, c.Number))
 	}
 	if len(isFollower) == 0 {
 		return 0, nil
@@ -116,6 +128,8 @@ func blockCandidates(ctx context.Context, tx driver.Tx, l *claimTrigger) (int, e
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return 0, err
 	}
+	// A follower is blocked only if the first job of its key is locked and still waits. The transaction that ends that job then sees
+	// the block, and lifts it: see jobqueue/order.go.
 	rows := locked.Rows()
 	hasFirst := map[string]bool{}
 	for _, row := range rows {
@@ -126,7 +140,7 @@ func blockCandidates(ctx context.Context, tx driver.Tx, l *claimTrigger) (int, e
 	moved := schema.OccurrenceTable.Update(jobqueue.MoveEntry)
 	for _, row := range rows {
 		if isFollower[row.Number] && row.Phase == schema.Ready && hasFirst[row.OrderKey] {
-			row.SetReady(l.scope.EventStore, true)
+			row.SetReady(t.scope.EventStore, true)
 			moved.Add(row)
 		}
 	}

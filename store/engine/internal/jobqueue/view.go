@@ -45,7 +45,7 @@ func (v View) hasSameKeys(other View) bool {
 func isEventStore(scope countersign.Scope) bool { return !scope.Application && scope.Namespace == "" }
 
 func covers(scope, queue countersign.Scope) bool {
-	return scope == queue || isEventStore(scope) && scope.EventStore == queue.EventStore
+	return scope == queue || (isEventStore(scope) && scope.EventStore == queue.EventStore)
 }
 
 // FindQueues returns the read for the queues that a scope covers.

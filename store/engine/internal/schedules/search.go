@@ -166,7 +166,9 @@ func (sc *Scheduler) sweepSchedules(ctx context.Context, state *scopeState, queu
 		}
 		next = min(next, nextTick)
 		s.pace = jobqueue.PaceAfter(began, now)
-		if len(rows) < read.Found.Len() || len(rows) < sweptSchedules && !read.Read.Cut() {
+		hasLeftQueue := len(rows) < read.Found.Len()
+		isLastPage := len(rows) < sweptSchedules && !read.Read.Cut()
+		if hasLeftQueue || isLastPage {
 			s.last = schema.ScheduleRow{}
 			s.pace.Pause = max(s.pace.Pause, scheduleRounds)
 			s.isPastFirstRun = true
