@@ -90,11 +90,12 @@ func (t *claimTrigger) orderKeys() (keys []string) {
 	return keys
 }
 
-// countLease counts a leased job in the trigger's bound, and in its lane if the lease is live.
+// countLease counts a leased job or compensation in the trigger's bound, and in its lane if the lease is live.
 func (c *claim) countLease(t *claimTrigger, row schema.OccurrenceRow) {
 	t.Leases++ // also a lease that has ended: it can be renewed
 	end := time.UnixMicro(row.At)
-	mayBeRenewed := t.skipped[row.Number] && c.now.Sub(end) < renewalGrace
+	isSkipped := t.skipped[row.Number] || (t.compensating != nil && t.compensating.skipped[row.Number])
+	mayBeRenewed := isSkipped && c.now.Sub(end) < renewalGrace
 	if end.After(c.now) || mayBeRenewed {
 		t.lane.Live++
 	}
