@@ -8,12 +8,10 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
-
-// A DueCounter returns how many waiting jobs of each trigger are due.
-type DueCounter func(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]int, error)
 
 // backlogs implements [jobhost.Backlogs] for the scope and the triggers of a claim.
 type backlogs struct {
@@ -49,7 +47,7 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	if err != nil {
 		return nil, err
 	}
-	counts, err := cl.countDue(ctx, cl.handle.DB, triggers, now)
+	counts, err := inspector.CountDueJobs(ctx, cl.handle.DB, triggers, now)
 	if err != nil {
 		return nil, err
 	}

@@ -66,14 +66,13 @@ type Claimer struct {
 	handle      *txn.Handle
 	cache       *Cache
 	views       *jobqueue.Views
-	countDue    DueCounter
 	host        jobhost.Host // the jobs that workers run on this handle
 	definitions definitionSweep
 }
 
 // New returns the claimer of a handle.
-func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, countDue DueCounter) Claimer {
-	return Claimer{handle: h, cache: cache, views: views, countDue: countDue}
+func New(h *txn.Handle, cache *Cache, views *jobqueue.Views) Claimer {
+	return Claimer{handle: h, cache: cache, views: views}
 }
 
 // Claim is [occurrence.Queue.ClaimOccurrences] for a checked request.

@@ -7,7 +7,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/claims"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schedules"
 	"github.com/countersign/countersign/store/engine/internal/seal"
@@ -48,7 +47,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		cache:      cache,
 		rows:       h.Rows,
 		partition:  h.Partition,
-		claimer:    claims.New(h, &cache.claims, &cache.views, inspector.CountDueJobs),
+		claimer:    claims.New(h, &cache.claims, &cache.views),
 	}
 	q.scheduler = schedules.New(h, &cache.schedules, &cache.views, tickRecorder{q})
 	if h.Joined {
