@@ -20,7 +20,7 @@ func (r *run) hasHandlerOfAge(age time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for t := range r.tasks {
-		if !t.finished.Load() && time.Since(t.AskedAt) >= age {
+		if t.state.get() == taskRunning && time.Since(t.AskedAt) >= age {
 			return true
 		}
 	}
@@ -33,7 +33,7 @@ func (r *run) stopCancelled(cancelled []jobhost.Job) {
 	defer r.mu.Unlock()
 	for t := range r.tasks {
 		if slices.Contains(cancelled, t.job()) {
-			t.cancelled.Store(true)
+			t.jobState.move(jobLeased, jobCancelled)
 			t.stop(&LeaseLostError{Lease: t.Lease, Current: t.Epoch + 1, State: Cancelled})
 		}
 	}
@@ -43,6 +43,7 @@ func (t *task) job() jobhost.Job { return jobhost.Job{Scope: t.Scope, Number: t.
 
 // isCancelled reports whether the watcher or a renewal has found the job cancelled.
 func (t *task) isCancelled() bool {
-	lost, ok := errors.AsType[*LeaseLostError](context.Cause(t.held))
-	return t.cancelled.Load() || ok && lost.State == Cancelled
+	lost, ok := errors.AsType[*LeaseLostError](context.Cause(t.leaseCtx))
+	isFoundByRenewal := ok && lost.State == Cancelled
+	return isFoundByRenewal || t.jobState.get() == jobCancelled
 }

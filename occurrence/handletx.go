@@ -46,7 +46,7 @@ func HandleTx[Payload any, Tx interface {
 			return job.Complete(ctx, tx)
 		})
 		if t := taskOf(ctx); t != nil && err == nil {
-			t.completed.Store(true)
+			t.jobState.set(jobCompleted)
 		}
 		return err
 	})

@@ -43,8 +43,8 @@ type run struct {
 	renames       sync.Map // the triggers whose renamed fields were logged
 
 	mu       sync.Mutex
-	tasks    map[*task]bool // that are not settled yet
-	handling int            // how many of them have a handler that runs
+	tasks    map[*task]bool // that are not finished yet
+	handling int            // how many of them count against the concurrency
 	unsure   bool           // a claim may have leased something that this process does not know of
 }
 
@@ -69,7 +69,7 @@ func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
 	r.unsure = r.unsure || errors.Is(err, countersign.ErrUnknownOutcome)
 	tasks := make([]*task, len(claimed))
 	for i, o := range claimed {
-		tasks[i] = r.hold(o)
+		tasks[i] = r.newTask(o)
 	}
 	return tasks, err
 }
@@ -105,8 +105,8 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 	return len(claimed) > 0, err
 }
 
-// room says that there may be room for more.
-func (r *run) room() {
+// signalRoom wakes claimSome, because there may be room for more tasks.
+func (r *run) signalRoom() {
 	select {
 	case r.freed <- struct{}{}:
 	default:

@@ -12,39 +12,40 @@ import (
 )
 
 // settle stores the outcome of an attempt. It tries at least once, and then until the lease has ended.
-func (t *task) settle(outcome error) {
-	if outcome == nil && t.completed.Load() {
+func (t *task) settle(out outcome) {
+	if out.err == nil && t.jobState.get() == jobCompleted {
 		return
 	}
-	if outcome != nil && t.starvation.IsOwnFault() {
-		outcome = fmt.Errorf("the handler has waited for its own transaction, in which it must use only that tx and its context: %w", outcome)
+	if out.err != nil && t.starvation.IsOwnFault() {
+		out.err = fmt.Errorf("the handler has waited for its own transaction, in which it must use only that tx and its context: %w", out.err)
 	}
 	cancelled := t.isCancelled()
-	_, isPostponed := errors.AsType[*notYet](outcome)
+	_, isPostponed := errors.AsType[*notYet](out.err)
 	halt := t.steps.Halted()
 	switch {
 	case cancelled:
 		t.log().Warn("worker: a running job was cancelled")
 	case halt.Reason == flow.InDoubt:
 		t.log().Warn("worker: a job waits for a call that is in doubt", "error", fmt.Sprint(halt.Err))
-	case halt.Reason == flow.Sleeping, halt.Reason == flow.Stopping, halt.Reason == flow.Blocked, flow.IsMisfit(outcome):
-	case outcome != nil && (!isPostponed || t.logsPostponed):
-		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(outcome)) // Error can panic
+	case halt.Reason == flow.Sleeping, halt.Reason == flow.Stopping, halt.Reason == flow.Blocked, flow.IsMisfit(out.err):
+	case out.err != nil && (!isPostponed || t.logsPostponed):
+		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
 	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, shortestReport)}
-	err := retry.Do(t.held, func(ctx context.Context) error { return t.report(ctx, outcome) })
+	err := retry.Do(t.leaseCtx, func(ctx context.Context) error { return t.report(ctx, out) })
 	isExpected := cancelled && errors.Is(err, countersign.ErrRefused)
 	if err != nil && !isExpected {
 		t.log().Warn("worker: the outcome of an attempt does not count", "error", err)
 	}
 }
 
-// report tells the queue what has become of an attempt.
-func (t *task) report(ctx context.Context, outcome error) error {
-	early, isEarly := errors.AsType[*notYet](outcome)
-	isHopeless := runner.IsNever(outcome)
+// report tells the queue what has become of an attempt. The first case that applies decides: what the steps have found comes before
+// the handler's error, which may ignore or hide it.
+func (t *task) report(ctx context.Context, out outcome) error {
+	early, isEarly := errors.AsType[*notYet](out.err)
+	isHopeless := runner.IsNever(out.err)
 	halt := t.steps.Halted()
-	reason, err := t.reasonToHold(ctx, outcome)
+	reason, err := t.reasonToHold(ctx, out)
 	switch {
 	case err != nil:
 		return err
@@ -61,16 +62,16 @@ func (t *task) report(ctx context.Context, outcome error) error {
 	case halt.Reason == flow.Blocked: // as in other attempts, or a call that always loses its answer would be made for ever
 		const text = "a call that was in doubt has ended without a result"
 		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: text, Delay: t.backoff()})
-	case outcome == nil:
+	case out.err == nil:
 		_, err = t.queue.CompleteOccurrence(ctx, CompleteOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case isEarly:
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: early.delay})
-	case errors.Is(outcome, errNotStarted), !isHopeless && t.stopped.Load(): // by no fault of its own
+	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
-	case t.returned.Load() && t.starvation.Explains(outcome):
+	case t.state.get().hasReturned() && t.starvation.Explains(out.err):
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: FirstRetry})
 	default:
-		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: fmt.Sprint(outcome), Never: isHopeless, Delay: t.backoff()})
+		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: fmt.Sprint(out.err), Never: isHopeless, Delay: t.backoff()})
 	}
 	return err
 }

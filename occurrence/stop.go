@@ -27,7 +27,7 @@ func (r *run) stop() error {
 	defer r.mu.Unlock()
 	overrun := &OverrunError{}
 	for t := range r.tasks {
-		if !t.finished.Load() {
+		if t.state.get() == taskRunning {
 			overrun.Occurrences = append(overrun.Occurrences, t.Claimed)
 		}
 	}

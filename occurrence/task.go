@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -15,25 +14,58 @@ import (
 	"github.com/countersign/countersign/internal/telemetry"
 )
 
-// A task is a claimed occurrence.
+// A task is one attempt at a claimed job. It lives from the claim until its outcome is stored.
+//
+// # Steps
+//
+//  1. [run.newTask] begins to renew the lease, and counts the task against the worker's concurrency.
+//  2. [task.work] makes sure that the lease is still fresh, starts a watchdog, and calls the handler. Steps that the
+//     handler has left running count as part of that call: see [task.awaitSteps].
+//  3. The handler returns, or the watchdog abandons it [runner.Overtime] after its context has ended. Whichever
+//     comes first moves the [taskState] out of taskRunning, and calls [task.finish] in its own goroutine.
+//  4. finish lets the worker claim another job, and stores the outcome: [task.report] chooses whether the job is
+//     completed, released, held or failed. Then finish closes the lease, and removes the task from its run.
+//
+// The handler's context ends at its time limit, with the lease, when the job is cancelled, and when the worker stops.
+// None of these finishes the task: Go can't end a goroutine, so they only ask the handler to return.
+//
+// # Invariants
+//
+//   - finish runs exactly once, also if the handler panics, calls [runtime.Goexit] or never returns.
+//   - The lease is renewed until the outcome is stored. Otherwise a slow database would let another worker repeat work
+//     that is done. If the lease ends first, the task tries once more. Each report names the lease, so the
+//     store refuses that of a worker which has been replaced.
+//   - Only tasks in taskRunning count against the concurrency. So the next handler waits neither for the commit of an
+//     outcome nor for a handler that is stuck. [mostSettled] bounds the outcomes that pile up meanwhile.
+//   - A cancelled job is given back only after its handler has returned. That frees its order key, and the next job
+//     of the key must not overlap with the handler. So if such a handler is abandoned, finish stores nothing, and the
+//     handler's goroutine does that in taskReturnedLate. The late outcome of any other job is dropped.
+//   - An attempt is not counted against the job if the worker is to blame: if the handler could not begin, was told
+//     to stop, or has waited in vain for the store.
 type task struct {
 	Claimed
 	*run
-	held  context.Context // ends with the lease
-	ctx   context.Context // of the handler
-	stop  context.CancelCauseFunc
-	lease *runner.Lease
-	done  chan struct{} // closed when its outcome is stored, or the lease is lost
-	leave func()        // frees its place among the jobs of the process
 
-	steps      flow.Attempt
-	renewals   renewals
-	starvation runner.Starvation
-	cancelled  atomic.Bool // by an operator
-	returned   atomic.Bool // the handler has returned, or will not be called
-	finished   atomic.Bool
-	stopped    atomic.Bool // the handler was told to stop before it had returned
-	completed  atomic.Bool // by a transaction of the handler that has committed
+	state    atomicState[taskState]
+	jobState atomicState[jobState] // a renewal can find a cancellation, too: see [task.isCancelled]
+
+	lease    *runner.Lease           // is renewed until finish closes it
+	leaseCtx context.Context         // ends when the lease is lost, has expired or is closed; bounds the storing of the outcome
+	ctx      context.Context         // the handler's, without its time limit; a child of leaseCtx
+	stop     context.CancelCauseFunc // ends ctx, but not the lease; only the first cause counts
+
+	steps      flow.Attempt      // the steps of this attempt, and the reason if one of them has ended it
+	renewals   renewals          // keeps the renewals from disturbing a long transaction of the handler
+	starvation runner.Starvation // notes whether the handler has waited in vain for the store
+
+	leaveHost func()        // tells the process's [jobhost.Link] that the job is over; finish calls it once
+	done      chan struct{} // closed at the end of finish, when the task is no longer in run.tasks
+}
+
+// An outcome is how an attempt has ended.
+type outcome struct {
+	err        error // nil if the handler has succeeded
+	wasStopped bool  // the worker had told the handler to stop by then, so err may not be the job's fault
 }
 
 type taskKey struct{}
@@ -49,18 +81,16 @@ func (t *task) timeout() time.Duration {
 	return min(cmp.Or(t.options[t.Trigger].Timeout, t.o.Timeout), runner.LongestCall)
 }
 
-// hold begins to renew the lease of an occurrence.
-func (r *run) hold(o Claimed) *task {
+// newTask adds a claimed job to the run, and begins to renew its lease. The caller must call [task.work].
+func (r *run) newTask(o Claimed) *task {
 	t := &task{Claimed: o, run: r, done: make(chan struct{})}
-	t.leave = r.link.Start(t.job())
-	held, lease := runner.Hold(r.ctx, o.AskedAt, runner.Terms{
+	t.leaveHost = r.link.Start(t.job())
+	t.leaseCtx, t.lease = runner.Hold(r.ctx, o.AskedAt, runner.Terms{
 		Length:  r.o.Lease,
 		Renew:   t.renew,
 		Expired: func(err error) error { return &LeaseExpiredError{ID: t.ID, Err: err} },
 	})
-	t.held = held
-	t.lease = lease
-	t.ctx, t.stop = context.WithCancelCause(held)
+	t.ctx, t.stop = context.WithCancelCause(t.leaseCtx)
 	r.mu.Lock()
 	r.tasks[t] = true
 	r.handling++
@@ -72,8 +102,7 @@ func (r *run) hold(o Claimed) *task {
 	return t
 }
 
-// work calls the handler, gives its place to others, and stores the outcome. If the handler goes on after
-// its context has ended, it is given up: then another goroutine does the rest.
+// work calls the handler and finishes the task, unless the watchdog does that. It returns only when the handler has.
 func (t *task) work() {
 	if t.lease.Ready(t.ctx) != nil { // as after a pause of the process
 		t.handlerReturned(errNotStarted)
@@ -81,7 +110,7 @@ func (t *task) work() {
 	}
 	var err error
 	defer func() { t.handlerReturned(err) }() // also after runtime.Goexit
-	stopWatchdog := runner.Watchdog(t.ctx, t.timeout(), runner.Overtime, t.giveUp)
+	stopWatchdog := runner.Watchdog(t.ctx, t.timeout(), runner.Overtime, t.abandon)
 	defer stopWatchdog() // before the outcome is stored, which can take long
 	runner.Call(t.starvation.Watch(t.ctx), t.timeout(), &err, func(ctx context.Context) error {
 		ctx = context.WithValue(ctx, taskKey{}, t)
@@ -91,43 +120,51 @@ func (t *task) work() {
 	})
 }
 
-// giveUp ends a task whose handler still runs.
-func (t *task) giveUp() {
+// abandon finishes a task whose handler does not return.
+func (t *task) abandon() {
 	t.log().Error("worker: a handler does not return")
-	t.finish(fmt.Errorf("the handler did not return within %v after its context had ended", runner.Overtime))
-}
-
-// handlerReturned ends a task with its handler's outcome. If a cancelled job's handler was given up, the
-// job is given back only now.
-func (t *task) handlerReturned(outcome error) {
-	t.returned.Store(true)
-	if !t.finish(outcome) && t.isCancelled() {
-		t.settle(outcome)
+	if t.state.move(taskRunning, taskAbandoned) {
+		t.finish(t.outcomeOf(fmt.Errorf("the handler did not return within %v after its context had ended", runner.Overtime)))
 	}
 }
 
-// finish ends a task with the first outcome that it gets, and reports whether this was the first.
-func (t *task) finish(outcome error) bool {
-	if t.finished.Swap(true) {
-		return false
+// handlerReturned finishes a task with its handler's error, unless the watchdog has come first.
+func (t *task) handlerReturned(err error) {
+	if t.state.move(taskRunning, taskReturned) {
+		t.finish(t.outcomeOf(err))
+		return
 	}
-	t.stopped.Store(errors.Is(context.Cause(t.ctx), errStopped))
+	t.state.set(taskReturnedLate)
+	if t.isCancelled() {
+		t.settle(t.outcomeOf(err))
+	}
+}
+
+// outcomeOf returns the outcome of an attempt that ends now.
+func (t *task) outcomeOf(err error) outcome {
+	return outcome{err: err, wasStopped: errors.Is(context.Cause(t.ctx), errStopped)}
+}
+
+// finish stores the outcome, and releases all that the task holds. Only the goroutine that has left taskRunning calls it.
+func (t *task) finish(out outcome) {
 	t.mu.Lock()
 	t.handling--
 	t.mu.Unlock()
-	t.room()
-	if t.returned.Load() || !t.isCancelled() { // else the next job of its order key would overlap with the handler
-		t.settle(outcome)
+	t.signalRoom()
+
+	mustAwaitHandler := t.isCancelled() && t.state.get() == taskAbandoned
+	if !mustAwaitHandler {
+		t.settle(out)
 	}
-	t.leave()
+
+	t.leaveHost()
 	t.stop(nil)
 	t.lease.Close()
 	t.mu.Lock()
 	delete(t.tasks, t)
 	t.mu.Unlock()
-	t.room()
+	t.signalRoom()
 	close(t.done)
-	return true
 }
 
 func (t *task) log() *slog.Logger {

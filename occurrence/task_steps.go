@@ -14,23 +14,23 @@ import (
 var errHandlerAborted = errors.New("occurrence: the handler has panicked, or ended its goroutine")
 
 // callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
-func (t *task) callHandler(ctx context.Context) (outcome error) {
+func (t *task) callHandler(ctx context.Context) (err error) {
 	job := t.Claimed
-	job.attempt = flow.Carry(ctx, t.held, t.stopping, &t.steps)
-	outcome = errHandlerAborted
-	defer func() { outcome = t.awaitSteps(ctx, outcome) }()
+	job.attempt = flow.Carry(ctx, t.leaseCtx, t.stopping, &t.steps)
+	err = errHandlerAborted
+	defer func() { err = t.awaitSteps(ctx, err) }()
 	return t.handlers[t.Trigger](ctx, job)
 }
 
-// awaitSteps waits for the steps that the handler has left running, and returns the outcome of the attempt. After a success they
+// awaitSteps waits for the steps that the handler has left running, and returns the error of the attempt. After a success they
 // finish their work, and their errors count. After a failure their context ends.
 func (t *task) awaitSteps(ctx context.Context, returned error) error {
 	running := t.steps.NoteReturn()
 	t.steps.FailIfUnread()
-	outcome := t.withHalt(returned)
+	err := t.withHalt(returned)
 	switch {
 	case running == "":
-		return outcome
+		return err
 	case returned != nil && !errors.Is(returned, flow.ErrStillRunning):
 		t.stop(nil)
 	default:
@@ -38,7 +38,7 @@ func (t *task) awaitSteps(ctx context.Context, returned error) error {
 	}
 	missed := t.steps.AwaitLateSteps(ctx)
 	if returned != nil {
-		return outcome
+		return err
 	}
 	return t.withHalt(missed)
 }
@@ -54,15 +54,15 @@ func (t *task) withHalt(err error) error {
 }
 
 // reasonToHold says why the job must wait for a deployment or an operator, and what they can do. It is empty if it need not.
-func (t *task) reasonToHold(ctx context.Context, outcome error) (string, error) {
-	if flow.IsMisfit(outcome) {
-		return fmt.Sprintf("the job is held until you deploy code that can read what it has stored: %v", outcome), nil
+func (t *task) reasonToHold(ctx context.Context, out outcome) (string, error) {
+	if flow.IsMisfit(out.err) {
+		return fmt.Sprintf("the job is held until you deploy code that can read what it has stored: %v", out.err), nil
 	}
-	if t.onlySeemsToProgress(outcome) {
+	if t.onlySeemsToProgress(out) {
 		const text = "the job is held, because each of its attempts stores steps under new names: deploy code whose names don't depend on the time or the attempt: %v"
-		return fmt.Sprintf(text, outcome), nil
+		return fmt.Sprintf(text, out.err), nil
 	}
-	if outcome != nil && t.steps.Halted().Reason != flow.Blocked {
+	if out.err != nil && t.steps.Halted().Reason != flow.Blocked {
 		return "", nil
 	}
 	call, found, err := findDoubt(ctx, &t.steps, t.queue, t.Claimed)
@@ -79,9 +79,9 @@ const mostForsaken = 30
 // onlySeemsToProgress reports whether a failing job keeps resetting its attempts with steps that it does not resume from. With
 // the time in a name, it would repeat an effect each second, for ever. It is held and not quarantined, because a handler that
 // asks only for the items that are left looks the same.
-func (t *task) onlySeemsToProgress(outcome error) bool {
-	_, isPostponed := errors.AsType[*notYet](outcome)
-	hasFailed := outcome != nil && !isPostponed && !runner.IsNever(outcome) && t.steps.Halted().Err == nil && !t.stopped.Load()
+func (t *task) onlySeemsToProgress(out outcome) bool {
+	_, isPostponed := errors.AsType[*notYet](out.err)
+	hasFailed := out.err != nil && !isPostponed && !runner.IsNever(out.err) && t.steps.Halted().Err == nil && !out.wasStopped
 	return hasFailed && t.steps.HasProgress() && t.UncountedAttempts >= mostForsaken-1 && t.steps.CountForsaken() >= mostForsaken
 }
 
