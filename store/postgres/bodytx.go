@@ -14,35 +14,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// A beginningSession sends the statements that begin a transaction together with the
-// first others, which saves a round trip.
-//
-// Later it does the same with what requests write.
-type beginningSession struct {
-	session
-	conn   *pgx.Conn
-	first  []*statement
-	sent   bool // something was sent
-	writes bool // first has more than the beginning
-}
-
-func (s *beginningSession) run(ctx context.Context, statements ...*statement) error {
-	first := s.first
-	s.first, s.sent = nil, true
-	return s.session.run(ctx, append(first, statements...)...)
-}
-
-// hold keeps a statement for the next run. Writes that follow each other become one statement.
-func (s *beginningSession) hold(texts *texts, st *statement) {
-	if last := len(s.first) - 1; last >= 0 {
-		if merged := texts.merge(s.first[last], st); merged != nil {
-			s.first[last] = merged
-			return
-		}
-	}
-	s.first = append(s.first, st)
-}
-
 // bodyTx is the [pgx.Tx] of a body. [Store.InTx] begins and ends the transaction, so
 // it is one of pgx's own transactions that is never begun or ended by pgx. (Package pgx
 // may add methods to the interface: those of the embedded one are there, too.)

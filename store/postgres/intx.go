@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
-	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -16,7 +13,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/remote"
 	"github.com/jackc/pgx/v5"
 )
@@ -74,15 +70,6 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 
 // errMessageLocked says that another transaction handles the message.
 var errMessageLocked = errors.New("postgres: another transaction handles the message")
-
-// bodyRuns is what each run of a body learns from the earlier ones.
-type bodyRuns struct {
-	known  locks
-	guard  guard
-	losses int // of conflicts above READ COMMITTED
-
-	isRepeated bool // this is not the first run
-}
 
 // repeatBody runs attempts until one says that another would not help. There are ten at
 // most, and as many as fit into the busy timeout while another transaction handles the
@@ -314,115 +301,4 @@ func failedInBody(ctx context.Context, conn bodyConn, err error) (repeat bool, _
 		return true, &store.BusyError{Err: err}
 	}
 	return false, err
-}
-
-// A bodyRun is what a Tx knows of the run of the body that it is for. Any failure but a
-// refusal breaks such a Tx, since the body can run again.
-type bodyRun struct {
-	*bodyRuns
-	store      *Store
-	fuse       fuse
-	server     atomic.Int64    // the [serverID], for the goroutine that watches it
-	held       map[string]bool // what this run has locked
-	last       string          // the greatest of them
-	hurried    bool            // a lock that is out of order is not waited for
-	opening    *statement      // see newOpening
-	lacksGuard bool            // see needGuard
-	isRefused  bool            // another transaction has a name that this one tried to reserve
-	failed     error           // why the transaction can't go on
-}
-
-// locks are the look-ups of rows that the runs of a body have locked, by a text that has the
-// same order in all processes. A body that runs again begins with them. So two bodies that
-// lock the same rows in opposite orders do not wait for each other for long.
-type locks map[string]*driver.Read
-
-func lockName(r *driver.Read, lookUp []any) string {
-	var b strings.Builder
-	b.WriteString(r.Table.Name)
-	for _, v := range lookUp {
-		fmt.Fprintf(&b, "\x00%v", v)
-	}
-	return b.String()
-}
-
-// enter is called before rows are locked. It returns what to run before and after that.
-func (run *bodyRun) enter(r *driver.Read) (before, after []*statement) {
-	if run == nil {
-		return nil, nil
-	}
-	for i := range r.LookUps.Len() {
-		name := lockName(r, r.LookUps.Row(i))
-		run.known[name] = &driver.Read{Query: r.Query, LookUps: driver.Rows{Width: r.LookUps.Width, Values: slices.Clone(r.LookUps.Row(i))}}
-		if !run.held[name] && name < run.last {
-			run.hurried = true
-		}
-	}
-	if run.hurried {
-		before, after = []*statement{lockTimeout(briefly)}, []*statement{lockTimeout(run.store.options.BusyTimeout)}
-	}
-	return before, after
-}
-
-// hold is called when the rows are locked.
-func (run *bodyRun) hold(r *driver.Read) {
-	if run == nil {
-		return
-	}
-	run.hurried = false
-	for i := range r.LookUps.Len() {
-		name := lockName(r, r.LookUps.Row(i))
-		run.held[name], run.last = true, max(run.last, name)
-	}
-}
-
-var errOutOfOrder = errors.New("postgres: a row is locked, and may not be waited for after the others")
-
-// explain returns why a run of statements has failed, also if only a reservation has.
-func (run *bodyRun) explain(err error) error {
-	if run == nil {
-		return err
-	}
-	if run.hurried && waited(err) {
-		return errOutOfOrder
-	}
-	if err == nil && run.isRefused {
-		return errMessageLocked
-	}
-	return err
-}
-
-// askBodyState returns the statement that fills in the state of a body's transaction.
-func (t *Tx) askBodyState() *statement {
-	return &statement{text: selectState, types: stateTypes, onRow: t.noteBodyState}
-}
-
-func (t *Tx) noteBodyState(row []any) {
-	t.snapshot.sessionState = t.store.noteState(row)
-	t.body.server.Store(int64(t.snapshot.server))
-}
-
-// setUp returns what follows a body's BEGIN. It locks what earlier runs have locked.
-func (t *Tx) setUp() []*statement {
-	run := t.body
-	guard := &statement{text: run.guard.set}
-	if run.guard == settingGuard { // all else would take a snapshot
-		return []*statement{lockTimeout(run.store.options.BusyTimeout), guard}
-	}
-	first := []*statement{t.newOpening()}
-	if !run.lacksGuard {
-		first = append(first, guard)
-	}
-	for _, name := range slices.Sorted(maps.Keys(run.known)) {
-		r := run.known[name]
-		first = append(first, run.store.texts.find(r))
-		run.hold(r)
-	}
-	return first
-}
-
-// breaks marks the transaction of a body as one that can't go on.
-func (t *Tx) breaks(ctx context.Context, err error, started time.Time) error {
-	t.body.failed, t.broken = err, txError(ctx, err, started)
-	return t.broken
 }
