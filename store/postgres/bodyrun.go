@@ -8,29 +8,31 @@ import (
 	"time"
 )
 
-// bodyRuns is what each run of a body learns from the earlier ones.
-type bodyRuns struct {
-	known  locks
-	guard  guard
-	losses int // of conflicts above READ COMMITTED
-
-	isRepeated bool // this is not the first run
+// retryState is what each run of a body learns from the earlier ones. It lasts for one call of InTx.
+type retryState struct {
+	knownLocks lockSet // all rows that a run has locked or tried to lock; it only grows
+	guard      guard   // cursorGuard, until the server has refused the body's SET TRANSACTION; then settingGuard
+	conflicts  int     // how many runs have lost a conflict above READ COMMITTED
+	isRepeated bool    // an earlier run has failed for another reason than a locked message, so no insert is deferred
 }
 
-// A bodyRun is what a Tx knows of the run of the body that it is for. Any failure but a
-// refusal breaks such a Tx, since the body can run again.
+// A bodyRun is the state of one run of a body. Any failure but a refusal breaks its Tx, since the body can run again.
+// While the body runs, Tx.mu guards the fields that are not atomic.
 type bodyRun struct {
-	*bodyRuns
-	store      *Store
-	fuse       fuse
-	server     atomic.Int64    // the [serverID], for the goroutine that watches it
-	held       map[string]bool // what this run has locked
-	last       string          // the greatest of them
-	hurried    bool            // a lock that is out of order is not waited for
-	opening    *statement      // see newOpening
-	lacksGuard bool            // see needGuard
-	isRefused  bool            // another transaction has a name that this one tried to reserve
-	failed     error           // why the transaction can't go on
+	*retryState
+	store  *Store
+	server atomic.Int64 // the [serverID] of the connection, for the goroutine that watches for a failover
+	failed error        // the raw cause of Tx.broken, which is set with it; it decides whether the body runs again
+
+	opening         *statement // follows BEGIN; nil with the settingGuard
+	isMessageLocked bool       // another transaction has an advisory lock that this one tried to take; it stays true
+
+	lacksGuard bool // the guard was left out, and the body has done nothing yet that could end the transaction
+	fuse       fuse // is armed as soon as the body can use the connection without this package
+
+	heldLocks    map[string]bool // the keys of knownLocks that this run holds, or takes together with BEGIN
+	greatestLock string          // the greatest key of heldLocks
+	isOutOfOrder bool            // the lock that is being taken sorts before greatestLock, so it is waited for only briefly
 }
 
 // explain returns why a run of statements has failed, also if only a reservation has.
@@ -38,10 +40,10 @@ func (run *bodyRun) explain(err error) error {
 	if run == nil {
 		return err
 	}
-	if run.hurried && waited(err) {
+	if run.isOutOfOrder && isLockTimeout(err) {
 		return errOutOfOrder
 	}
-	if err == nil && run.isRefused {
+	if err == nil && run.isMessageLocked {
 		return errMessageLocked
 	}
 	return err
@@ -68,16 +70,17 @@ func (t *Tx) setUp() []*statement {
 	if !run.lacksGuard {
 		first = append(first, guard)
 	}
-	for _, name := range slices.Sorted(maps.Keys(run.known)) {
-		r := run.known[name]
+	for _, name := range slices.Sorted(maps.Keys(run.knownLocks)) {
+		r := run.knownLocks[name]
 		first = append(first, run.store.texts.find(r))
-		run.hold(r)
+		run.afterLock(r)
 	}
 	return first
 }
 
-// breaks marks the transaction of a body as one that can't go on.
-func (t *Tx) breaks(ctx context.Context, err error, started time.Time) error {
-	t.body.failed, t.broken = err, txError(ctx, err, started)
+// abort marks the transaction of a body as one that can't go on.
+func (t *Tx) abort(ctx context.Context, err error, started time.Time) error {
+	t.body.failed = err
+	t.broken = txError(ctx, err, started)
 	return t.broken
 }

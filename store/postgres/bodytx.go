@@ -14,20 +14,19 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// bodyTx is the [pgx.Tx] of a body. [Store.InTx] begins and ends the transaction, so
-// it is one of pgx's own transactions that is never begun or ended by pgx. (Package pgx
-// may add methods to the interface: those of the embedded one are there, too.)
+// bodyTx is the [pgx.Tx] of a body. [Store.InTx] sends BEGIN and COMMIT itself, so the embedded transaction is one that pgx
+// only believes it has begun. Methods that pgx adds to the interface are inherited from it.
 type bodyTx struct {
-	pgx.Tx
-	ended  pgx.Tx // one that answers everything by pgx.ErrTxClosed
-	tx     *Tx
-	nested []pgx.Tx // see nest
+	pgx.Tx          // is never ended, so that all bodies on the connection can use it
+	ended  pgx.Tx   // answers everything with pgx.ErrTxClosed; it takes the calls that must not reach the server
+	tx     *Tx      // of this run
+	nested []pgx.Tx // at most one: see nest
 
 	endings *handlertx.Endings // nil unless the body handles an HTTP request
 }
 
-// nothing begins and ends a transaction of pgx's that is none.
-var nothing = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
+// noTransactionOptions make pgx return a Tx without beginning a transaction on the server.
+var noTransactionOptions = pgx.TxOptions{BeginQuery: "SELECT 1", CommitQuery: "SELECT 1"}
 
 // newBodyTx makes the transaction of a connection, which costs round trips only the
 // first time.
@@ -40,14 +39,14 @@ func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 	}
 	ctx, cancel := t.store.bounded(ctx)
 	defer cancel()
-	ended, err := conn.BeginTx(ctx, nothing)
+	ended, err := conn.BeginTx(ctx, noTransactionOptions)
 	if err != nil {
 		return nil, err
 	}
 	if err := ended.Commit(ctx); err != nil {
 		return nil, err
 	}
-	open, err := conn.BeginTx(ctx, nothing)
+	open, err := conn.BeginTx(ctx, noTransactionOptions)
 	if err != nil {
 		return nil, err
 	}
@@ -58,14 +57,14 @@ func newBodyTx(ctx context.Context, conn *pgx.Conn, t *Tx) (*bodyTx, error) {
 // nest returns a transaction of pgx's for savepoints and large objects, which keep it.
 // It ends with the body.
 func (b *bodyTx) nest(ctx context.Context) (pgx.Tx, error) {
-	tx := b.lend(ctx)
+	tx := b.unbuffered(ctx)
 	if tx == b.ended {
 		return tx, nil
 	}
 	if len(b.nested) > 0 { // it numbers the savepoints
 		return b.nested[0], nil
 	}
-	tx, err := tx.Conn().BeginTx(ctx, nothing)
+	tx, err := tx.Conn().BeginTx(ctx, noTransactionOptions)
 	if err == nil {
 		b.nested = append(b.nested, tx)
 	}
@@ -84,26 +83,26 @@ func (b *bodyTx) end() {
 	}
 }
 
-// use is begun with the guard set.
-func (b *bodyTx) use(ctx context.Context) pgx.Tx {
+// guarded is flushed for a call that could end the transaction. It sets the guard first.
+func (b *bodyTx) guarded(ctx context.Context) pgx.Tx {
 	b.tx.mu.Lock()
 	b.tx.needGuard()
 	b.tx.mu.Unlock()
-	return b.begun(ctx)
+	return b.flushed(ctx)
 }
 
-// begun returns the transaction, begun. After the body has returned, or after a failure
-// that [Store.InTx] knows of, it is the one that is ended.
-func (b *bodyTx) begun(ctx context.Context) pgx.Tx {
+// flushed sends the pending statements, and returns the transaction for one of the body's. After the body has
+// returned, or after a failure that [Store.InTx] knows of, it returns the one that is ended.
+func (b *bodyTx) flushed(ctx context.Context) pgx.Tx {
 	t := b.tx
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.done || t.broken != nil || t.body.fuse.blown.Load() {
 		return b.ended
 	}
-	if s, ok := t.s.(*beginningSession); ok && len(s.first) > 0 {
+	if s, ok := t.s.(*bufferedSession); ok && len(s.pending) > 0 {
 		if err := t.body.explain(s.run(ctx)); err != nil {
-			_ = t.breaks(ctx, err, time.Now())
+			_ = t.abort(ctx, err, time.Now())
 			if conn := b.Tx.Conn(); conn.PgConn().TxStatus() == 'I' {
 				// Whoever goes on through Conn would write outside of any transaction.
 				_ = conn.Close(ctx)
@@ -114,40 +113,40 @@ func (b *bodyTx) begun(ctx context.Context) pgx.Tx {
 	return b.Tx
 }
 
-// lend is use for what the body can keep, and run statements on without this package. From
+// unbuffered is guarded for what the body can keep, and run statements on without this package. From
 // now on, what requests write is sent at once, so that it stays in order with those
 // statements: a savepoint that is rolled back takes it back, too.
-func (b *bodyTx) lend(ctx context.Context) pgx.Tx {
-	tx := b.use(ctx)
+func (b *bodyTx) unbuffered(ctx context.Context) pgx.Tx {
+	tx := b.guarded(ctx)
 	t := b.tx
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if s, ok := t.s.(*beginningSession); ok && tx != b.ended {
+	if s, ok := t.s.(*bufferedSession); ok && tx != b.ended {
 		t.s = s.session
 		t.body.fuse.arm(tx.Conn())
 	}
 	return tx
 }
 
-var errNotYours = fmt.Errorf("postgres: InTx ends the transaction when its body returns: %w", store.ErrTxDone)
+var errOnlyInTxEnds = fmt.Errorf("postgres: InTx ends the transaction when its body returns: %w", store.ErrTxDone)
 
 // Commit and Rollback do nothing: to roll back, return an error from the body. The handler of an HTTP
 // request responds with an error instead, so package idempotency has to know what it has called.
 func (b *bodyTx) Commit(context.Context) error {
 	b.endings.NoteCommit()
-	return errNotYours
+	return errOnlyInTxEnds
 }
 
 func (b *bodyTx) Rollback(context.Context) error {
 	b.endings.NoteRollback()
-	return errNotYours
+	return errOnlyInTxEnds
 }
 
 // refuse returns the error for a text that controls the transaction. COMMIT and ROLLBACK count as the methods do.
 func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	word, rest := nextToken(sql)
 	if !isControl(word, rest) {
-		return errNotYours
+		return errOnlyInTxEnds
 	}
 	switch strings.ToUpper(word) {
 	case "COMMIT", "END":
@@ -155,11 +154,11 @@ func (b *bodyTx) refuse(ctx context.Context, sql string) error {
 	case "ROLLBACK", "ABORT":
 		return b.Rollback(ctx)
 	}
-	return errNotYours
+	return errOnlyInTxEnds
 }
 
 // Conn returns the connection, in the transaction.
-func (b *bodyTx) Conn() *pgx.Conn { return b.lend(context.Background()).Conn() }
+func (b *bodyTx) Conn() *pgx.Conn { return b.unbuffered(context.Background()).Conn() }
 
 func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
 	tx, err := b.nest(ctx)
@@ -198,43 +197,43 @@ func isForbidden(sql string, args []any) bool {
 	return (!hasParameters || strings.Contains(sql, ";")) && controlsTransaction(sql)
 }
 
-// useFor is use for a text that must not end the transaction.
-func (b *bodyTx) useFor(ctx context.Context, sql string, args []any) pgx.Tx {
+// guardedFor is guarded for a text that must not end the transaction.
+func (b *bodyTx) guardedFor(ctx context.Context, sql string, args []any) pgx.Tx {
 	if isForbidden(sql, args) {
 		return b.ended
 	}
-	return b.use(ctx)
+	return b.guarded(ctx)
 }
 
 func (b *bodyTx) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
 	if isPlain(sql, args) { // unlike rows, the result gives no access to the connection
-		return b.begun(ctx).Exec(ctx, sql, args...)
+		return b.flushed(ctx).Exec(ctx, sql, args...)
 	}
 	if isForbidden(sql, args) {
 		return pgconn.CommandTag{}, b.refuse(ctx, sql)
 	}
-	return b.use(ctx).Exec(ctx, sql, args...)
+	return b.guarded(ctx).Exec(ctx, sql, args...)
 }
 
 func (b *bodyTx) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return b.useFor(ctx, sql, args).Query(ctx, sql, args...)
+	return b.guardedFor(ctx, sql, args).Query(ctx, sql, args...)
 }
 
 func (b *bodyTx) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return b.useFor(ctx, sql, args).QueryRow(ctx, sql, args...)
+	return b.guardedFor(ctx, sql, args).QueryRow(ctx, sql, args...)
 }
 
 func (b *bodyTx) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	if slices.ContainsFunc(batch.QueuedQueries, func(q *pgx.QueuedQuery) bool { return isForbidden(q.SQL, q.Arguments) }) {
 		return b.ended.SendBatch(ctx, batch)
 	}
-	return b.use(ctx).SendBatch(ctx, batch)
+	return b.guarded(ctx).SendBatch(ctx, batch)
 }
 
 func (b *bodyTx) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, source pgx.CopyFromSource) (int64, error) {
-	return b.use(ctx).CopyFrom(ctx, table, columns, source)
+	return b.guarded(ctx).CopyFrom(ctx, table, columns, source)
 }
 
 func (b *bodyTx) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
-	return b.useFor(ctx, sql, nil).Prepare(ctx, name, sql)
+	return b.guardedFor(ctx, sql, nil).Prepare(ctx, name, sql)
 }

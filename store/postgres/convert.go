@@ -51,7 +51,7 @@ func (s *Store) convertFirstFormat(ctx context.Context) error {
 			return nil
 		}
 		rollback(conn.Conn())
-		if !again(err) && !waited(err) || time.Since(started) >= s.options.BusyTimeout || ctx.Err() != nil {
+		if !isConflict(err) && !isLockTimeout(err) || time.Since(started) >= s.options.BusyTimeout || ctx.Err() != nil {
 			return s.conversionError(ctx, err)
 		}
 		time.Sleep(rand.N(10 * time.Millisecond))
@@ -64,7 +64,7 @@ func (s *Store) conversionError(ctx context.Context, err error) error {
 		return refusal
 	}
 	const dependentObjects = "2BP01"
-	if e := answer(err); e != nil && e.Code == dependentObjects {
+	if e := serverError(err); e != nil && e.Code == dependentObjects {
 		return &store.UnusableError{Reason: "to convert the tables of release 72a88a7, drop what depends on them (" + e.Detail + ")", Err: err}
 	}
 	return s.migrateError(ctx, fmt.Errorf("converting the tables of release 72a88a7 (countersign migrate does that as their owner): %w", err))

@@ -146,7 +146,7 @@ func (s *Store) repeat(ctx context.Context, f func(started time.Time) error) err
 	started := time.Now()
 	for n := 1; ; n++ {
 		err := f(started)
-		if isUnknown(err) || !lost(err) && !again(err) || n == attempts || ctx.Err() != nil || s.calls.Closed() {
+		if isUnknown(err) || !isConnectionLost(err) && !isConflict(err) || n == attempts || ctx.Err() != nil || s.calls.Closed() {
 			return err
 		}
 		time.Sleep(rand.N(time.Duration(n) * 2 * time.Millisecond))
@@ -175,7 +175,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 const retryLockAfter = 100 * time.Millisecond
 
 // carryOutWaiting carries out a transaction that has met a lock. While other stores of the pool have all
-// places for such transactions, it tries again from time to time: its lock may be free long before theirs.
+// slots for such transactions, it tries again from time to time: its lock may be free long before theirs.
 func (d database) carryOutWaiting(ctx context.Context, body func(context.Context, driver.Tx) error) error {
 	if err := d.enterWaiting(ctx); err != nil {
 		return err
@@ -222,7 +222,7 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 			return &driver.UnknownOutcomeError{Err: remote.Unanswered(ctx, err)}
 		case errors.As(err, &own):
 			return err
-		case wait == briefly && waited(err) && !t.brief:
+		case wait == briefly && isLockTimeout(err) && !t.brief:
 			return errWaits
 		case wasDemoted(conn.Conn(), err):
 			d.leaveServer()
@@ -333,7 +333,7 @@ func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes 
 	switch {
 	case err == nil:
 		return st.number() == 1, nil
-	case answer(err) != nil && !idledOut(err): // as in Guess
+	case serverError(err) != nil && !idledOut(err): // as in Guess
 		return false, nil
 	}
 	g.failed = err
@@ -376,7 +376,7 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	case isUnknown(err):
 		g.failed = err
 		return false, err
-	case answer(err) != nil && !idledOut(err): // a row is there already, or somebody was in the way
+	case serverError(err) != nil && !idledOut(err): // a row is there already, or somebody was in the way
 		return false, nil
 	}
 	g.failed = err
@@ -425,9 +425,9 @@ func belong(writes []driver.Write, same []driver.Same) bool {
 	return true
 }
 
-// waited reports whether the time was up for which a lock is waited for.
-func waited(err error) bool {
-	e := answer(err)
+// isLockTimeout reports whether the time was up for which a lock is waited for.
+func isLockTimeout(err error) bool {
+	e := serverError(err)
 	return e != nil && e.Code == lockNotAvailable
 }
 

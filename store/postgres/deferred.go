@@ -14,14 +14,14 @@ var _ deferred.Tx = (*transaction)(nil)
 const wrongAssumption = "countersign: a cached row has changed, so the transaction is repeated"
 
 func wasAssumedWrongly(err error) bool {
-	e := answer(err)
+	e := serverError(err)
 	return e != nil && strings.Contains(e.Message, wrongAssumption)
 }
 
 // CanDefer implements [deferred.Tx]. Above READ COMMITTED, the check would read an old snapshot. A clock of the user's can stand
 // still, and then new rows could not be numbered by it.
 func (t *transaction) CanDefer() bool {
-	_, holdsWrites := t.s.(*beginningSession)
+	_, holdsWrites := t.s.(*bufferedSession)
 	if !holdsWrites || t.body.isRepeated || t.store.options.Clock != nil {
 		return false
 	}

@@ -43,7 +43,7 @@ func misread(dsn string, config *pgx.ConnConfig) bool {
 // hideSetting replaces the server's refusal of a setting in the connection string. What follows a space
 // or an & in a password is taken for a setting, and the server quotes it.
 func hideSetting(err error) error {
-	e := answer(err)
+	e := serverError(err)
 	if e == nil || !errors.As(err, new(*pgconn.ConnectError)) {
 		return err
 	}

@@ -114,12 +114,12 @@ func Classify(err error) error {
 	if err == nil || err == context.Canceled || err == context.DeadlineExceeded || countersign.KindOf(err) != nil {
 		return err
 	}
-	e := answer(err)
+	e := serverError(err)
 	switch {
 	case errors.Is(err, pgx.ErrTxClosed), errors.Is(err, sql.ErrTxDone):
 		return store.ErrTxDone
 	case isCommitOfFailedTx(err):
-		return errWentOn
+		return errIgnoredFailure
 	case pgconn.SafeToRetry(err), errors.As(err, new(*pgconn.ConnectError)):
 		return &store.UnavailableError{Reason: "the statement was not sent", Err: err}
 	case e == nil && !isConnectionError(err):
@@ -136,11 +136,11 @@ func wrap(err error, waited time.Duration) error {
 	if err == nil || countersign.KindOf(err) != nil {
 		return err
 	}
-	e := answer(err)
+	e := serverError(err)
 	switch {
 	case errors.Is(err, errOutOfOrder), errors.Is(err, errMessageLocked):
 		return &store.BusyError{Waited: waited, Err: err}
-	case met(err):
+	case isInsertRace(err):
 		return &store.BusyError{Waited: waited, Err: &driver.ExistsError{Table: e.TableName, Err: err}}
 	case e != nil:
 		err = explain(e, err)
@@ -165,20 +165,20 @@ func wrap(err error, waited time.Duration) error {
 	return &store.UnavailableError{Reason: connectionLost, Err: err}
 }
 
-// answer returns the server's error in err, or nil: then the connection failed,
+// serverError returns the server's error in err, or nil: then the connection failed,
 // or the request did not get as far as the server.
-func answer(err error) *pgconn.PgError {
+func serverError(err error) *pgconn.PgError {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
-		return answerOfOtherDriver(err)
+		return serverErrorOfOtherDriver(err)
 	}
 	return e
 }
 
-// met reports whether a row that was to be new exists: another transaction has inserted it. A duplicate in a user's table,
+// isInsertRace reports whether a row that was to be new exists: another transaction has inserted it. A duplicate in a user's table,
 // which a trigger may have written, is no such race. Migrations can meet each other in the server's catalogue.
-func met(err error) bool {
-	e := answer(err)
+func isInsertRace(err error) bool {
+	e := serverError(err)
 	if e == nil || e.Code != uniqueViolation {
 		return false
 	}
@@ -189,25 +189,25 @@ func isOwnTable(name string) bool {
 	return name == "schema_versions" || slices.ContainsFunc(engine.Tables(), func(t *driver.Table) bool { return t.Name == name })
 }
 
-// again reports whether the transaction failed for a reason that may not be there
+// isConflict reports whether the transaction failed for a reason that may not be there
 // when it is repeated as a whole. Nothing of it was written.
-func again(err error) bool {
-	e := answer(err)
-	return e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected) || met(err) || wasAssumedWrongly(err) || errors.Is(err, errOldSnapshot)
+func isConflict(err error) bool {
+	e := serverError(err)
+	return e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected) || isInsertRace(err) || wasAssumedWrongly(err) || errors.Is(err, errOldSnapshot)
 }
 
 // lostConnection wraps an error before anything was committed, if it is the
 // connection's.
 func lostConnection(err error) error {
-	if !idledOut(err) && answer(err) != nil || unreadable(err) || countersign.KindOf(err) != nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+	if !idledOut(err) && serverError(err) != nil || unreadable(err) || countersign.KindOf(err) != nil || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return &store.UnavailableError{Reason: connectionLost, Err: err}
 }
 
-// lost reports whether the error says that the connection was lost before anything
+// isConnectionLost reports whether the error says that the connection was lost before anything
 // was committed.
-func lost(err error) bool {
+func isConnectionLost(err error) bool {
 	e, ok := errors.AsType[*store.UnavailableError](err)
 	return ok && e.Reason == connectionLost
 }
@@ -223,7 +223,7 @@ func unreadable(err error) bool {
 // what was sent: these timeouts run only while it waits for a statement, and end
 // when it begins one.
 func idledOut(err error) bool {
-	e := answer(err)
+	e := serverError(err)
 	return e != nil && (e.Code == idleInTransaction || e.Code == idleSession)
 }
 
@@ -234,7 +234,7 @@ func surelyNotCommitted(err error) bool {
 	if pgconn.SafeToRetry(err) || idledOut(err) {
 		return true
 	}
-	e := answer(err)
+	e := serverError(err)
 	return e != nil && e.SeverityUnlocalized == "ERROR" && e.Code[:min(2, len(e.Code))] != "08" && e.Code != completionUnknown
 }
 

@@ -81,7 +81,7 @@ func isReadOnly(conn *pgconn.PgConn) bool {
 // wasDemoted reports whether a write has failed because the whole session is read-only, and not just
 // its transaction.
 func wasDemoted(conn *pgx.Conn, err error) bool {
-	e := answer(err)
+	e := serverError(err)
 	if e == nil || e.Code != readOnlyTransaction {
 		return false
 	}

@@ -53,30 +53,30 @@ func (s *Store) expectsGuardNeed() bool {
 // needGuard makes the guard precede the body's next statement. The caller holds t.mu.
 func (t *Tx) needGuard() {
 	t.store.guardsLeft.Store(guardedAfterNeed)
-	held, ok := t.s.(*beginningSession)
+	buffer, ok := t.s.(*bufferedSession)
 	if !ok || !t.body.lacksGuard || t.done {
 		return
 	}
 	t.body.lacksGuard = false
-	if held.conn.PgConn().TxStatus() != 'E' { // a failed transaction can't commit, and the release still fails in a later one
-		held.first = append(held.first, &statement{text: t.body.guard.set})
+	if buffer.conn.PgConn().TxStatus() != 'E' { // a failed transaction can't commit, and the release still fails in a later one
+		buffer.pending = append(buffer.pending, &statement{text: t.body.guard.set})
 	}
 }
 
 func isRefusedCommit(err error) bool {
-	e := answer(err)
+	e := serverError(err)
 	return e != nil && strings.Contains(e.Message, commitRefusal)
 }
 
-// cameTooLate reports whether the server has refused SET TRANSACTION.
-func cameTooLate(err error) bool {
-	e := answer(err)
+// isLateSetTransaction reports whether the server has refused SET TRANSACTION.
+func isLateSetTransaction(err error) bool {
+	e := serverError(err)
 	return e != nil && e.Code == activeTransaction && e.Routine != "PreventInTransactionBlock"
 }
 
 // explain returns errEndedByBody if err is the failure of release.
 func (g guard) explain(release *statement, err error) error {
-	if e := answer(err); e != nil && e.Code == g.code && !release.done {
+	if e := serverError(err); e != nil && e.Code == g.code && !release.done {
 		return errEndedByBody
 	}
 	return err

@@ -17,6 +17,62 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
+// # The transaction of a handler
+//
+// InTx runs a user's function, the body, whose own statements and requests to the library commit together or not at all. once.Do,
+// HandleTx and the HTTP middleware are built on it. The body is not trusted to leave the transaction alone, and each round trip adds
+// to the time for which it holds its locks. These two facts explain most of the design.
+//
+// # Steps
+//
+// [Store.repeatBody] repeats steps 1 to 5, which are one run. [retryState] is what it carries from one run to the next.
+//
+//  1. [Store.attempt] takes a slot of the [limiter], and then a connection. The limiter leaves one connection of the pool free, so
+//     that the body can read through the pool.
+//  2. It queues BEGIN in a [bufferedSession], followed by the opening, the guard if one is likely to be needed, and the row locks of
+//     earlier runs. The opening is a single statement that reads the session's state, sets lock_timeout and tries the message's
+//     advisory lock. They are not sent yet.
+//  3. The body runs. A request sends its reads at once, behind all that is pending, and leaves its writes pending. A statement of the
+//     body's own first sends what is pending, in a round trip of its own, so the server sees everything in the order of the calls.
+//  4. [Store.finishBody] decides from the body's error, the library's own failures and the connection's state whether to commit,
+//     to run again or to fail.
+//  5. The commit sends the pending writes, the guard's release and COMMIT together. With a synchronous standby, COMMIT has a round
+//     trip of its own: see [Store.commitOnStandby]. Only then are the results settled, and other processes notified.
+//
+// So at READ COMMITTED, once.Do with one statement of the handler's and a follow-up job takes three round trips:
+//
+//	BEGIN, the opening with the message's lock, the look-up of its answer
+//	the handler's statement
+//	the job and the answer in one statement, the session's state, COMMIT
+//
+// The job needs no read, because its insert is optimistic. It is decided on the cached trigger, and the statement that inserts it
+// fails if the trigger has changed or the id has other content. Then the body runs again, and reads first: see deferred.go.
+// Higher isolation levels need more reads, some on a second connection: see isolation.go.
+//
+// Statements of database/sql don't pass through this package, so [SQLStore.InTx] can hold nothing back and always sets the guard.
+// The same holds from the moment when a body takes the connection, a savepoint or large objects of pgx. A caller's own
+// transaction ([Store.Tx]) has no runs at all. There each write has a savepoint, and so has a handler: see savepoint.go.
+//
+// # Invariants
+//
+//   - Only InTx commits. Otherwise a handler's rows could be committed without its answer, and the next delivery would write them
+//     again. There are three defences. [bodyTx] refuses COMMIT and ROLLBACK, as methods and as text. For what gets past it, the
+//     [cursorGuard] is an open WITH HOLD cursor whose query fails: the server runs that query before any commit, unless InTx has
+//     closed the cursor. And once a body has the connection, the [fuse] stops it from sending after its transaction has ended, when
+//     statements would commit on their own.
+//   - The guard is set before the first call that could end the transaction. A single statement with parameters that is passed to
+//     Exec can't, so a body that does nothing else saves the cursor. The exception is a body that needs SET TRANSACTION. It runs
+//     again with the [settingGuard], which notices a commit but can't prevent it.
+//   - A request that has failed, and was not just refused, breaks the whole run, even if the body ignores its error. So requests need
+//     no savepoints, and their writes can wait: if one of those fails later, nothing is committed.
+//   - A body runs again only if its last run has surely not committed. If COMMIT was sent and not answered, or the standby has not
+//     confirmed it, the outcome is unknown. Only the caller can find out, as once.Do does by looking for the answer.
+//   - A run never waits for a message's lock, since many deliveries of one message would then hold all connections of the pool.
+//     The run ends instead, and is repeated after a pause. Row locks are waited for, but only briefly if they are out of order:
+//     see [lockSet].
+//   - With a synchronous standby, a duplicate or a refusal is reported only when the standby has what it rests on. The caller will
+//     drop its message, and a failover could otherwise lose the record that it relied on.
+
 // bodyAttempts is how often a body is run that another transaction stood in the
 // way of.
 const bodyAttempts = 10
@@ -65,7 +121,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		return err
 	}
 	defer s.calls.Leave()
-	return s.repeatBody(ctx, func(runs *bodyRuns) (bool, error) { return s.attempt(ctx, runs, body) })
+	return s.repeatBody(ctx, func(runs *retryState) (bool, error) { return s.attempt(ctx, runs, body) })
 }
 
 // errMessageLocked says that another transaction handles the message.
@@ -75,9 +131,9 @@ var errMessageLocked = errors.New("postgres: another transaction handles the mes
 // most, and as many as fit into the busy timeout while another transaction handles the
 // message or wins conflicts. Who waits has no connection meanwhile: many deliveries of one message would
 // take the whole pool.
-func (s *Store) repeatBody(ctx context.Context, attempt func(*bodyRuns) (repeat bool, err error)) error {
+func (s *Store) repeatBody(ctx context.Context, attempt func(*retryState) (repeat bool, err error)) error {
 	const longestPause = 50 * time.Millisecond
-	runs := &bodyRuns{known: locks{}, guard: cursorGuard}
+	runs := &retryState{knownLocks: lockSet{}, guard: cursorGuard}
 	release := func() {}
 	defer func() { release() }()
 	hasPriority := false
@@ -85,20 +141,24 @@ func (s *Store) repeatBody(ctx context.Context, attempt func(*bodyRuns) (repeat 
 	for n := 1; ; {
 		switch {
 		case hasPriority:
-		case runs.losses >= lossesBeforePriority:
+		case runs.conflicts >= conflictsBeforePriority:
 			release = s.takePriority(ctx)
 			hasPriority = true
-		case len(s.priority) > 0:
+		case len(s.priority) > 0: // another body has it, and this one waits for its end
 			s.takePriority(ctx)()
 		}
-		losses := runs.losses
+		conflictsBefore := runs.conflicts
 		repeat, err := attempt(runs)
-		switch waited := time.Since(started); {
-		case errors.Is(err, errMessageLocked) && waited >= s.options.BusyTimeout:
+		waited := time.Since(started)
+		isOverdue := waited >= s.options.BusyTimeout
+		hasLostConflict := runs.conflicts > conflictsBefore
+		hasRunsLeft := n < bodyAttempts || (hasLostConflict && !isOverdue)
+		switch {
+		case errors.Is(err, errMessageLocked) && isOverdue:
 			return &store.BusyError{Waited: waited}
 		case errors.Is(err, errMessageLocked):
 			pause = min(2*pause, longestPause)
-		case !repeat, n >= bodyAttempts && (runs.losses == losses || waited >= s.options.BusyTimeout):
+		case !repeat, !hasRunsLeft:
 			return err
 		default:
 			n++
@@ -116,19 +176,19 @@ func (s *Store) repeatBody(ctx context.Context, attempt func(*bodyRuns) (repeat 
 // errOpenRows says that the connection can't commit.
 var errOpenRows = &store.StatementError{Err: errors.New("postgres: the transaction's body has left rows open: close them")}
 
-// errWentOn says that a body returned nil after a statement of its own had failed.
-var errWentOn = &store.UnavailableError{Reason: "not committed: a statement failed, and the transaction's body returned no error", Err: runner.ErrAborted}
+// errIgnoredFailure says that a body returned nil after a statement of its own had failed.
+var errIgnoredFailure = &store.UnavailableError{Reason: "not committed: a statement failed, and the transaction's body returned no error", Err: runner.ErrAborted}
 
 // attempt runs the body once, on a connection of the pool. It reports whether the body is
 // to run again, since another transaction stood in the way; nothing is written then.
-func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx context.Context, tx *Tx) error) (repeat bool, err error) {
+func (s *Store) attempt(ctx context.Context, runs *retryState, body func(ctx context.Context, tx *Tx) error) (repeat bool, err error) {
 	pooled, giveBack, err := s.acquireLong(ctx)
 	if err != nil {
 		return false, err
 	}
 	defer giveBack()
 	conn := pooled.Conn()
-	t, begin := s.newBody(conn, runs)
+	t, buffer := s.newBody(conn, runs)
 	var level pgx.TxIsoLevel
 	own, err := newBodyTx(ctx, conn, t)
 	if err == nil {
@@ -136,10 +196,10 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 	}
 	if err != nil {
 		err = s.readError(ctx, lostConnection(err), time.Now())
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	t.body.lacksGuard = runs.guard == cursorGuard && !s.expectsGuardNeed()
-	begin.first = append([]*statement{beginAt(level)}, t.setUp()...)
+	buffer.pending = append([]*statement{beginAt(level)}, t.setUp()...)
 	t.PGX = own
 	defer own.end()
 	defer rollback(conn) // if it is not committed: the body failed or panicked
@@ -147,13 +207,13 @@ func (s *Store) attempt(ctx context.Context, runs *bodyRuns, body func(ctx conte
 		body: func(ctx context.Context) error {
 			defer t.body.fuse.disarm(conn)
 			defer t.end()
-			return body(s.shared.places.mark(ctx), t)
+			return body(s.shared.limiter.mark(ctx), t)
 		},
 		commit: func(release *statement) error {
-			if !begin.sent && !begin.writes {
+			if !buffer.hasSent && !buffer.hasWrites {
 				return nil // there is nothing to commit
 			}
-			last := begin.first
+			last := buffer.pending
 			if !t.body.lacksGuard {
 				last = append(last, release)
 			}
@@ -175,13 +235,13 @@ func beginAt(level pgx.TxIsoLevel) *statement {
 	return &statement{text: "BEGIN ISOLATION LEVEL " + string(level)}
 }
 
-func (s *Store) newBody(conn *pgx.Conn, runs *bodyRuns) (*Tx, *beginningSession) {
+func (s *Store) newBody(conn *pgx.Conn, runs *retryState) (*Tx, *bufferedSession) {
 	t := s.newTx(&countersign.Settlement{})
-	begin := &beginningSession{session: boundSession{pgxSession{conn}, s, conn}, conn: conn}
-	t.s = begin
-	t.body = &bodyRun{store: s, bodyRuns: runs, held: map[string]bool{}}
+	buffer := &bufferedSession{session: boundSession{pgxSession{conn}, s, conn}, conn: conn}
+	t.s = buffer
+	t.body = &bodyRun{store: s, retryState: runs, heldLocks: map[string]bool{}}
 	t.snapshot.began = time.Now()
-	return t, begin
+	return t, buffer
 }
 
 // bodySteps are what differs between a transaction of pgx and one of database/sql.
@@ -202,11 +262,12 @@ func (s *Store) runBody(ctx context.Context, conn bodyConn, t *Tx, steps bodySte
 	wasBroken := stop()
 	switch {
 	case wasBroken && err != nil && !errors.Is(err, countersign.ErrUnknownOutcome):
+		// The watcher has cut the connection, because another server is the primary now.
 		return ctx.Err() == nil, &store.UnavailableError{Reason: connectionLost, Err: errOtherServer}
-	case repeat && t.snapshot.hasSnapshot && !lost(err) && !met(err):
-		run.losses++
-	case cameTooLate(err) && run.guard == cursorGuard && !t.isUsed:
-		run.guard = settingGuard
+	case repeat && t.snapshot.hasSnapshot && !isConnectionLost(err) && !isInsertRace(err):
+		run.conflicts++
+	case isLateSetTransaction(err) && run.guard == cursorGuard && !t.isUsed:
+		run.guard = settingGuard // the opening has taken a snapshot, after which the level can't change
 		return true, err
 	case conn.closeIfDemoted(ctx, err):
 		return s.leaveServer(), err
@@ -219,11 +280,12 @@ func (s *Store) runBody(ctx context.Context, conn bodyConn, t *Tx, steps bodySte
 	return repeat, err
 }
 
-// finishBody commits after the body has returned err, unless something has failed.
+// finishBody commits after the body has returned err, unless something has failed. A failure of the library's statements that
+// another run can mend comes before err, because the body may have replaced or dropped that error.
 func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error, commit func(release *statement) error) (repeat bool, _ error) {
 	run := t.body
-	begin, own := t.s.(*beginningSession)
-	begun := !own || begin.sent
+	buffer, isBuffered := t.s.(*bufferedSession)
+	hasBegun := !isBuffered || buffer.hasSent
 	status := conn.txStatus()
 	switch {
 	case errors.Is(run.failed, errMessageLocked):
@@ -232,17 +294,17 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 		return false, errEndedByBody
 	case err == nil && conn.isBusy():
 		return false, errOpenRows
-	case again(run.failed) || errors.Is(run.failed, errOutOfOrder):
+	case isConflict(run.failed) || errors.Is(run.failed, errOutOfOrder):
 		return true, t.broken
-	case run.failed != nil && lost(lostConnection(run.failed)):
+	case run.failed != nil && isConnectionLost(lostConnection(run.failed)):
 		return ctx.Err() == nil, t.broken
 	case err != nil:
 		return failedInBody(ctx, conn, err)
 	case t.broken != nil:
 		return false, t.broken // whatever the body made of it
 	case status == 'E':
-		return false, errWentOn
-	case status == 'I' && begun:
+		return false, errIgnoredFailure
+	case status == 'I' && hasBegun:
 		return false, errEndedByBody
 	}
 	if err := store.CheckContext(ctx); err != nil {
@@ -267,21 +329,21 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 	if s.isUsersViolation(err, release.done) {
 		return false, &store.StatementError{Err: err}
 	}
-	return again(err) || lost(err), wrap(err, 0)
+	return isConflict(err) || isConnectionLost(err), wrap(err, 0)
 }
 
 // isUsersViolation reports whether a constraint or a trigger of the user's has failed the commit of a body. It would do so again.
 // The library defers nothing, so if COMMIT itself is refused for what was written, the rows are the user's. Before that, the
 // library's last writes can fail, and one of those may only have lost a race.
 func (s *Store) isUsersViolation(err error, isOfCommit bool) bool {
-	e := answer(err)
+	e := serverError(err)
 	switch {
 	case e == nil:
 		return false
 	case isOfCommit:
 		return errors.As(explain(e, err), new(*store.StatementError))
 	}
-	hasLostRace := met(err) && e.SchemaName == s.options.Schema
+	hasLostRace := isInsertRace(err) && e.SchemaName == s.options.Schema
 	return strings.HasPrefix(e.Code, integrityViolations) && !hasLostRace
 }
 
@@ -292,12 +354,15 @@ var errEndedByBody = fmt.Errorf("postgres: the transaction's body has ended it; 
 // statement of the body's own, which the server did not carry out for a passing
 // reason. Only the connection tells whether that was in this transaction.
 func failedInBody(ctx context.Context, conn bodyConn, err error) (repeat bool, _ error) {
-	switch e := answer(err); {
+	e := serverError(err)
+	isFatal := e != nil && e.SeverityUnlocalized == "FATAL"
+	isTransient := e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected || planChanged(e))
+	switch {
 	case ctx.Err() != nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded): // the body's own, too
 		return false, err
-	case conn.isClosed() && (idledOut(err) || e == nil && isConnectionError(err) || e != nil && e.SeverityUnlocalized == "FATAL"):
+	case conn.isClosed() && (isFatal || idledOut(err) || (e == nil && isConnectionError(err))):
 		return true, &store.UnavailableError{Reason: connectionLost, Err: err}
-	case e != nil && (e.Code == serializationFailure || e.Code == deadlockDetected || planChanged(e)) && conn.txStatus() == 'E':
+	case isTransient && conn.txStatus() == 'E':
 		return true, &store.BusyError{Err: err}
 	}
 	return false, err

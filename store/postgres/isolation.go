@@ -190,9 +190,9 @@ func (t *texts) locking(q *driver.Query) *driver.Query {
 	return kept.(*driver.Query)
 }
 
-// lossesBeforePriority is how many conflicts a body loses before it gets priority. Above READ COMMITTED,
+// conflictsBeforePriority is how many conflicts a body loses before it gets priority. Above READ COMMITTED,
 // whoever waits for a row loses, so a body could lose to newer ones for ever.
-const lossesBeforePriority = 3
+const conflictsBeforePriority = 3
 
 // takePriority waits until no other body of the store has priority. New bodies then wait until release
 // is called. Priority only saves runs, so after a while the caller goes on without it.

@@ -12,135 +12,142 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// A transaction that runs a user's code can wait for a second connection of its pool, for example to read a price. If such
-// transactions held all connections, each would wait for another one until their contexts end. The same happens if the last
-// connection waits for a lock that one of them holds.
+// A limiter keeps long transactions from taking all connections of a pool. A transaction is long if it runs a user's code
+// or waits for a lock.
 //
-// So these long transactions need a place, and a pool has one place fewer than connections. The last connection is left to
-// short requests, which always end. So that this costs no concurrency, one more long transaction runs on a connection beside the
-// pool. A *sql.DB has no such connection, because we can't connect as it does.
-
-// places limits the long transactions on one pool. Those that wait get their places in order.
-type places struct {
-	inPool chan struct{} // has an element for each one on a connection of the pool
-	beside chan struct{} // has an element while one runs beside the pool
+// A user's code can wait for a second connection of its pool, for example to read a price. If such transactions held all
+// connections, each would wait for another one until their contexts end. The same happens if the last connection waits for a
+// lock that one of them holds.
+//
+// So each long transaction needs a slot, and a pool has one slot fewer than connections. The last connection is left to short
+// requests, which always end. So that this costs no concurrency, one more long transaction runs on the overflow connection
+// beside the pool. A *sql.DB has no such connection, because we can't connect as it does.
+//
+// Those that wait get their slots in order. The nil limiter limits nothing.
+type limiter struct {
+	inPool   chan struct{} // has an element for each long transaction that holds or waits for a connection of the pool
+	overflow chan struct{} // has an element while the overflow connection is in use, and for overflowPause after it has failed
 }
 
-// inLongTransaction marks the context of a body that has a place. A transaction of another store that it begins needs none:
+// holdsSlot marks the context of a body that has a slot. A transaction of another store that it begins needs none:
 // it would wait for the transactions that wait for it.
-type inLongTransaction struct{ of *places }
+type holdsSlot struct{ of *limiter }
 
-func (p *places) mark(ctx context.Context) context.Context {
-	if p == nil {
+func (l *limiter) mark(ctx context.Context) context.Context {
+	if l == nil {
 		return ctx
 	}
-	return context.WithValue(ctx, inLongTransaction{p}, true)
+	return context.WithValue(ctx, holdsSlot{l}, true)
 }
 
-// A place is where a long transaction runs. The nil place is that of one which needs none.
-type place chan struct{}
+// A slot is the channel of a limiter in which a long transaction has an element. It is nil if the transaction needs none.
+type slot chan struct{}
 
-func (p place) leave() {
-	if p != nil {
-		<-p
+func (s slot) release() {
+	if s != nil {
+		<-s
 	}
 }
 
-// enter waits for a place, and prefers one in the pool. Its only error is that of the context.
-func (p *places) enter(ctx context.Context, mayRunBeside bool) (place, error) {
-	if p == nil || ctx.Value(inLongTransaction{p}) != nil {
+// acquire waits for a slot, and prefers one in the pool. Its only error is that of the context.
+func (l *limiter) acquire(ctx context.Context, mayOverflow bool) (slot, error) {
+	if l == nil || ctx.Value(holdsSlot{l}) != nil {
 		return nil, nil
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	select {
-	case p.inPool <- struct{}{}:
-		return p.inPool, nil
+	case l.inPool <- struct{}{}:
+		return l.inPool, nil
 	default:
 	}
-	var beside chan struct{}
-	if mayRunBeside {
-		beside = p.beside
+	var overflow chan struct{}
+	if mayOverflow {
+		overflow = l.overflow
 	}
 	select {
-	case p.inPool <- struct{}{}:
-		return p.inPool, nil
-	case beside <- struct{}{}:
-		return beside, nil
+	case l.inPool <- struct{}{}:
+		return l.inPool, nil
+	case overflow <- struct{}{}:
+		return overflow, nil
 	case <-ctx.Done():
 		runner.NoteStarved(ctx)
 		return nil, ctx.Err()
 	}
 }
 
-// besidePause is how long nobody runs beside the pool after that connection could not be opened.
-const besidePause = time.Second
+// overflowPause is how long nobody tries the overflow connection after it could not be opened.
+const overflowPause = time.Second
 
 // acquireLong is [Store.acquire] for a long transaction. Call release at its end.
 func (s *Store) acquireLong(ctx context.Context) (_ *pgxpool.Conn, release func(), _ error) {
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
 	started := time.Now()
-	all := s.shared.places
-	for mayRunBeside := true; ; mayRunBeside = false {
-		taken, err := all.enter(wait, mayRunBeside)
+	l := s.shared.limiter
+	for mayOverflow := true; ; mayOverflow = false {
+		taken, err := l.acquire(wait, mayOverflow)
 		if err != nil {
 			return nil, nil, s.acquireError(ctx, err, started)
 		}
-		isBeside := taken != nil && taken == all.beside
+		isOverflow := taken != nil && taken == l.overflow
 		source := s.acquireAnswering
-		if isBeside {
+		if isOverflow {
 			source = s.shared.overflow.acquire
 		}
 		conn, err := s.acquirePrimary(wait, source)
-		if err != nil && isBeside { // the server may allow no more connections
-			time.AfterFunc(besidePause, taken.leave)
+		if err != nil && isOverflow { // the server may allow no more connections
+			time.AfterFunc(overflowPause, taken.release)
 			continue
 		}
 		if err != nil {
-			taken.leave()
+			taken.release()
 			return nil, nil, s.acquireError(ctx, err, started)
 		}
 		if err := s.prepareConn(ctx, conn); err != nil {
-			taken.leave()
+			taken.release()
 			return nil, nil, err
 		}
 		return conn, func() {
 			s.release(conn)
-			taken.leave()
+			taken.release()
 		}, nil
 	}
 }
 
-// allPlaces has the places of each pool and handle, for all stores that use it. It keeps none of them alive.
-var allPlaces = struct {
+// limiters has the limiter of each pool and each *sql.DB. It keeps none of them alive.
+//
+// It is global because the limit holds only if it counts all transactions on these connections, and neither type can carry a
+// value of ours. A [sharedPool] can't own it either: stores on different pools can use one *sql.DB, and a *sql.DB can take its
+// connections from a pool that has no store.
+var limiters = struct {
 	mu sync.Mutex
-	of map[any]*places // by a weak pointer
-}{of: map[any]*places{}}
+	of map[any]*limiter // by a weak.Pointer to a pgxpool.Pool or a sql.DB
+}{of: map[any]*limiter{}}
 
-// placesOf returns the places of a pool with so many connections. If that number has changed, they are new ones. It returns nil
+// limiterOf returns the limiter of a pool with so many connections. If that number has changed, it is a new one. It returns nil
 // if the pool has no limit, or no connection to spare.
-func placesOf[Pool pgxpool.Pool | sql.DB](pool *Pool, connections int) *places {
+func limiterOf[Pool pgxpool.Pool | sql.DB](pool *Pool, connections int) *limiter {
 	if connections < 2 {
 		return nil
 	}
 	key := weak.Make(pool)
-	allPlaces.mu.Lock()
-	defer allPlaces.mu.Unlock()
-	p := allPlaces.of[key]
-	if p == nil {
-		runtime.AddCleanup(pool, forgetPlaces, any(key))
+	limiters.mu.Lock()
+	defer limiters.mu.Unlock()
+	l := limiters.of[key]
+	if l == nil {
+		runtime.AddCleanup(pool, forgetLimiter, any(key))
 	}
-	if p == nil || cap(p.inPool) != connections-1 {
-		p = &places{inPool: make(chan struct{}, connections-1), beside: make(chan struct{}, 1)}
-		allPlaces.of[key] = p
+	if l == nil || cap(l.inPool) != connections-1 {
+		l = &limiter{inPool: make(chan struct{}, connections-1), overflow: make(chan struct{}, 1)}
+		limiters.of[key] = l
 	}
-	return p
+	return l
 }
 
-func forgetPlaces(key any) {
-	allPlaces.mu.Lock()
-	defer allPlaces.mu.Unlock()
-	delete(allPlaces.of, key)
+func forgetLimiter(key any) {
+	limiters.mu.Lock()
+	defer limiters.mu.Unlock()
+	delete(limiters.of, key)
 }

@@ -9,10 +9,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// locks are the look-ups of rows that the runs of a body have locked, by a text that has the
-// same order in all processes. A body that runs again begins with them. So two bodies that
-// lock the same rows in opposite orders do not wait for each other for long.
-type locks map[string]*driver.Read
+// A lockSet has look-ups of locked rows, by a name that sorts in the same order in all processes.
+//
+// A body decides in which order it locks rows, so two bodies can deadlock. The server would notice that only after its
+// deadlock_timeout, and they could meet again in their next runs. So a lock that is out of order is waited for only briefly.
+// If that is in vain, the body runs again, and begins by locking all rows of the earlier runs in the order of their names.
+type lockSet map[string]*driver.Read
 
 func lockName(r *driver.Read, lookUp []any) string {
 	var b strings.Builder
@@ -23,33 +25,34 @@ func lockName(r *driver.Read, lookUp []any) string {
 	return b.String()
 }
 
-// enter is called before rows are locked. It returns what to run before and after that.
-func (run *bodyRun) enter(r *driver.Read) (before, after []*statement) {
+// beforeLock notes the rows that r is about to lock. It returns the statements to run before and after r.
+func (run *bodyRun) beforeLock(r *driver.Read) (before, after []*statement) {
 	if run == nil {
 		return nil, nil
 	}
 	for i := range r.LookUps.Len() {
 		name := lockName(r, r.LookUps.Row(i))
-		run.known[name] = &driver.Read{Query: r.Query, LookUps: driver.Rows{Width: r.LookUps.Width, Values: slices.Clone(r.LookUps.Row(i))}}
-		if !run.held[name] && name < run.last {
-			run.hurried = true
+		run.knownLocks[name] = &driver.Read{Query: r.Query, LookUps: driver.Rows{Width: r.LookUps.Width, Values: slices.Clone(r.LookUps.Row(i))}}
+		if !run.heldLocks[name] && name < run.greatestLock {
+			run.isOutOfOrder = true
 		}
 	}
-	if run.hurried {
+	if run.isOutOfOrder {
 		before, after = []*statement{lockTimeout(briefly)}, []*statement{lockTimeout(run.store.options.BusyTimeout)}
 	}
 	return before, after
 }
 
-// hold is called when the rows are locked.
-func (run *bodyRun) hold(r *driver.Read) {
+// afterLock notes that the rows of r are locked.
+func (run *bodyRun) afterLock(r *driver.Read) {
 	if run == nil {
 		return
 	}
-	run.hurried = false
+	run.isOutOfOrder = false
 	for i := range r.LookUps.Len() {
 		name := lockName(r, r.LookUps.Row(i))
-		run.held[name], run.last = true, max(run.last, name)
+		run.heldLocks[name] = true
+		run.greatestLock = max(run.greatestLock, name)
 	}
 }
 

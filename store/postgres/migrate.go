@@ -40,7 +40,7 @@ func (s *Store) migrate(caller context.Context) error {
 		if err != nil {
 			rollback(conn.Conn())
 		}
-		if !again(err) && !waited(err) || time.Since(started) >= s.options.BusyTimeout || ctx.Err() != nil {
+		if !isConflict(err) && !isLockTimeout(err) || time.Since(started) >= s.options.BusyTimeout || ctx.Err() != nil {
 			return s.migrateError(caller, err)
 		}
 	}
@@ -189,7 +189,7 @@ func (s *Store) newer(ctx context.Context) error {
 }
 
 func (s *Store) migrateError(ctx context.Context, err error) error {
-	if err != nil && ctx.Err() != nil && answer(err) == nil {
+	if err != nil && ctx.Err() != nil && serverError(err) == nil {
 		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
 	}
 	return wrap(err, s.options.BusyTimeout)

@@ -95,7 +95,7 @@ type Store struct {
 	texts    *texts
 	time     remote.Clock
 	teller   remote.Teller // for notices to other processes
-	waiters  chan struct{} // transactions that wait for a lock, or for a place among those of the pool
+	waiters  chan struct{} // transactions that wait for a lock, or for a slot among those of the pool
 	priority chan struct{} // see takePriority
 	calls    remote.Calls
 

@@ -40,6 +40,6 @@ func (run *bodyRun) reserve(number int64) *statement {
 
 func (run *bodyRun) noteReservation(result any) {
 	if result == int64(0) {
-		run.isRefused = true
+		run.isMessageLocked = true
 	}
 }

@@ -93,7 +93,7 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	}
 	for _, r := range locks {
 		sortLookUps(r)
-		before, after := t.body.enter(r)
+		before, after := t.body.beforeLock(r)
 		statements = append(append(append(statements, before...), t.store.texts.find(r)), after...)
 	}
 	if len(locks) > 0 && t.store.options.Clock == nil {
@@ -109,7 +109,7 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		return err
 	}
 	for _, r := range locks {
-		t.body.hold(r)
+		t.body.afterLock(r)
 		t.locked = true
 		t.polls = t.polls || r.Skip
 		t.missed = t.missed || !r.Skip && r.Found.Len() < r.LookUps.Len()

@@ -15,12 +15,13 @@ import (
 // [cursorGuard] is open until it ends. So neither the handler nor the caller can commit the handler's rows before.
 type handlerSavepoint struct {
 	t    *Tx
-	name string // also of the cursor
+	name string // also of the cursor, so in a caller's transaction no other handler has the same
 }
 
 const rollbackToSavepoint = "ROLLBACK TO SAVEPOINT "
 
-// savepoints numbers the cursors, which can't share a name as savepoints can.
+// savepoints numbers the cursors, which can't share a name as savepoints can. A Tx can't count them, because several
+// can be made for one transaction of a caller.
 var savepoints atomic.Int64
 
 // Savepoint implements [savepoint.Setter].
@@ -72,7 +73,7 @@ func (p handlerSavepoint) run(ctx context.Context, texts ...string) (err error) 
 // fail returns the error of a statement. A body can't go on after it.
 func (p handlerSavepoint) fail(ctx context.Context, err error) error {
 	if p.t.body != nil {
-		return p.t.breaks(ctx, err, time.Now())
+		return p.t.abort(ctx, err, time.Now())
 	}
 	return txError(ctx, err, time.Now())
 }
@@ -100,14 +101,14 @@ func (p handlerSavepoint) Rollback(ctx context.Context, cause error) error {
 	if t.body != nil && t.broken != nil {
 		return t.broken // InTx rolls everything back
 	}
-	if unsent, ok := t.s.(*beginningSession); ok {
-		unsent.first = nil // the savepoint took all earlier writes along
+	if buffer, ok := t.s.(*bufferedSession); ok {
+		buffer.pending = nil // these are the handler's writes: all earlier ones were sent with the savepoint
 	}
 	if err := p.run(ctx, rollbackToSavepoint+p.name, "RELEASE SAVEPOINT "+p.name); err != nil {
 		t.wasEnded = t.body == nil // or it can't commit
 		return p.fail(ctx, err)
 	}
-	e := answer(cause)
+	e := serverError(cause)
 	switch {
 	case e == nil, e.Code != serializationFailure && e.Code != deadlockDetected:
 		return nil

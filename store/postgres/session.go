@@ -169,31 +169,30 @@ func (s boundSession) run(ctx context.Context, statements ...*statement) (err er
 	return err
 }
 
-// A beginningSession sends the statements that begin a transaction together with the
-// first others, which saves a round trip.
-//
-// Later it does the same with what requests write.
-type beginningSession struct {
+// A bufferedSession holds back the statements whose results nobody needs yet, and sends them with the next ones. At first these
+// are BEGIN and what follows it, and later the writes of requests. That saves their round trips.
+type bufferedSession struct {
 	session
-	conn   *pgx.Conn
-	first  []*statement
-	sent   bool // something was sent
-	writes bool // first has more than the beginning
+	conn      *pgx.Conn
+	pending   []*statement // must reach the server, in this order, before any other statement on conn
+	hasSent   bool         // BEGIN was sent, so an idle connection means that the body has ended the transaction
+	hasWrites bool         // a request has written, so there is something to commit even if nothing was sent
 }
 
-func (s *beginningSession) run(ctx context.Context, statements ...*statement) error {
-	first := s.first
-	s.first, s.sent = nil, true
-	return s.session.run(ctx, append(first, statements...)...)
+func (s *bufferedSession) run(ctx context.Context, statements ...*statement) error {
+	pending := s.pending
+	s.pending = nil
+	s.hasSent = true
+	return s.session.run(ctx, append(pending, statements...)...)
 }
 
 // hold keeps a statement for the next run. Writes that follow each other become one statement.
-func (s *beginningSession) hold(texts *texts, st *statement) {
-	if last := len(s.first) - 1; last >= 0 {
-		if merged := texts.merge(s.first[last], st); merged != nil {
-			s.first[last] = merged
+func (s *bufferedSession) hold(texts *texts, st *statement) {
+	if last := len(s.pending) - 1; last >= 0 {
+		if merged := texts.merge(s.pending[last], st); merged != nil {
+			s.pending[last] = merged
 			return
 		}
 	}
-	s.first = append(s.first, st)
+	s.pending = append(s.pending, st)
 }

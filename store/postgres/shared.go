@@ -18,9 +18,9 @@ type sharedPool struct {
 	confirming sidePool // to wait for the standby after a caller's commit
 	reserve    sidePool // for the renewals of leases
 	detour     sidePool // replaces a user's pool while that waits for a silent host
-	overflow   sidePool // for one long transaction: see [places]
+	overflow   sidePool // for one long transaction: see [limiter]
 
-	places     *places
+	limiter    *limiter
 	listener   listener
 	failover   failover
 	waiters    chan struct{} // transactions that wait for a lock
@@ -68,7 +68,7 @@ func newSharedPool(pool *pgxpool.Pool) *sharedPool {
 		reserve:    sidePool{of: pool, size: quarter},
 		detour:     sidePool{of: pool, size: config.MaxConns},
 		overflow:   sidePool{of: pool, size: 1},
-		places:     placesOf(pool, int(config.MaxConns)),
+		limiter:    limiterOf(pool, int(config.MaxConns)),
 		listener:   listener{pool: pool},
 		failover:   failover{canDetour: config.ConnConfig.ConnectTimeout == 0},
 		waiters:    make(chan struct{}, half),

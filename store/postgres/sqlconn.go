@@ -35,7 +35,7 @@ const (
 )
 
 // attemptOnAnyDriver is [SQLStore.attempt] with nothing but database/sql.
-func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs *bodyRuns, body func(context.Context, *SQLTx) error) (repeat bool, err error) {
+func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs *retryState, body func(context.Context, *SQLTx) error) (repeat bool, err error) {
 	s := d.store
 	level, err := d.checkSession(ctx, pooled)
 	if _, isReadOnly := errors.AsType[*store.ReadOnlyError](err); isReadOnly {
@@ -43,11 +43,11 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 		return true, err
 	}
 	if err != nil {
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	tx, err := beginSQL(ctx, pooled, level)
 	if err != nil {
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	t, _ := s.newBody(nil, runs)
 	conn := &sqlConn{store: s, tx: tx.Tx, fuse: &t.body.fuse}
@@ -98,7 +98,7 @@ pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting(
 	var level, readOnly, encoding string
 	err := pooled.QueryRowContext(asking, query).Scan(&level, &readOnly, &encoding)
 	switch wanted := d.store.options.Isolation; {
-	case err != nil && answer(err) == nil && !isConnectionError(err):
+	case err != nil && serverError(err) == nil && !isConnectionError(err):
 		return "", &countersign.MalformedError{Field: "database handle", Reason: "does not lead to Postgres: " + err.Error()}
 	case err != nil:
 		return "", d.store.readError(ctx, lostConnection(err), time.Now())
@@ -118,7 +118,7 @@ func (c *sqlConn) inspect(ctx context.Context) error {
 	defer cancel()
 	mark := &statement{text: showMark, types: []driver.Type{driver.Text}}
 	err := sqlSession{c.tx}.run(ctx, mark)
-	e := answer(err)
+	e := serverError(err)
 	switch {
 	case err == nil && len(mark.row) == 1 && mark.row[0] == "open":
 		c.status = 'T'

@@ -62,24 +62,24 @@ func (d SQLStore) InTx(ctx context.Context, body func(ctx context.Context, tx *S
 		return err
 	}
 	defer d.store.calls.Leave()
-	return d.store.repeatBody(ctx, func(runs *bodyRuns) (bool, error) { return d.attempt(ctx, runs, body) })
+	return d.store.repeatBody(ctx, func(runs *retryState) (bool, error) { return d.attempt(ctx, runs, body) })
 }
 
 // attempt is [Store.attempt] on a connection of the caller's handle.
-func (d SQLStore) attempt(ctx context.Context, runs *bodyRuns, body func(ctx context.Context, tx *SQLTx) error) (repeat bool, err error) {
+func (d SQLStore) attempt(ctx context.Context, runs *retryState, body func(ctx context.Context, tx *SQLTx) error) (repeat bool, err error) {
 	s := d.store
-	ctx, leave, err := d.enterPlaces(ctx)
+	ctx, releaseSlots, err := d.acquireSlots(ctx)
 	if err != nil {
 		return false, err
 	}
-	defer leave()
+	defer releaseSlots()
 	pooled, conn, err := d.acquirePrimary(ctx)
 	if err != nil {
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	defer func() { _ = pooled.Close() }()
 	if err := d.checkDatabase(ctx, pooled); err != nil {
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	if conn == nil {
 		return d.attemptOnAnyDriver(ctx, pooled, runs, body)
@@ -87,15 +87,15 @@ func (d SQLStore) attempt(ctx context.Context, runs *bodyRuns, body func(ctx con
 	level, err := s.bodyLevel(ctx, conn)
 	if err != nil {
 		err = s.readError(ctx, lostConnection(err), time.Now())
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	tx, err := beginSQL(ctx, pooled, level)
 	if err != nil {
-		return lost(err), err
+		return isConnectionLost(err), err
 	}
 	defer tx.end()
-	t, begin := s.newBody(conn, runs)
-	t.s = begin.session // the body's statements do not pass through this package, so nothing can wait for them
+	t, buffer := s.newBody(conn, runs)
+	t.s = buffer.session // the body's statements do not pass through this package, so nothing can wait for them
 	if repeat, err := d.setUp(ctx, t); err != nil {
 		return repeat, err
 	}
@@ -133,10 +133,10 @@ func (d SQLStore) setUp(ctx context.Context, t *Tx, more ...*statement) (repeat 
 		return false, nil
 	}
 	err = d.store.readError(ctx, lostConnection(err), time.Now())
-	if again(err) && t.snapshot.hasSnapshot {
-		t.body.losses++
+	if isConflict(err) && t.snapshot.hasSnapshot {
+		t.body.conflicts++
 	}
-	return lost(err) || again(err), err
+	return isConnectionLost(err) || isConflict(err), err
 }
 
 // commit is [Store.commit] for a transaction that database/sql must end itself.

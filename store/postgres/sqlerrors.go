@@ -25,8 +25,8 @@ type fieldError interface {
 	Field(code byte) string
 }
 
-// answerOfOtherDriver returns the server's error in err as pgx would have it, or nil.
-func answerOfOtherDriver(err error) *pgconn.PgError {
+// serverErrorOfOtherDriver returns the server's error in err as pgx would have it, or nil.
+func serverErrorOfOtherDriver(err error) *pgconn.PgError {
 	var field func(code byte) string
 	if e, ok := errors.AsType[fieldError](err); ok {
 		field = e.Field

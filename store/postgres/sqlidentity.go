@@ -52,7 +52,7 @@ func (s *Store) noteCompared(db *sql.DB) {
 
 // isAbsent reports whether another attempt would not find the id either. Class 42 has missing tables and rights.
 func isAbsent(err error) bool {
-	e := answer(err)
+	e := serverError(err)
 	return errors.Is(err, sql.ErrNoRows) || e != nil && strings.HasPrefix(e.Code, "42")
 }
 

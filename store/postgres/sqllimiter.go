@@ -10,15 +10,14 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// placesOfHandle returns the places that a long transaction on a handle needs, in the order of entering: those of its own limit,
-// and those of the pool from which it takes its connections. Each can be nil.
-func placesOfHandle(db *sql.DB) [2]*places {
-	all := [2]*places{placesOf(db, db.Stats().MaxOpenConnections)}
+// limitersOf returns the limiter for a handle's own limit, and that of the pool from which it takes its connections. Each can be nil.
+func limitersOf(db *sql.DB) (ofHandle, ofPool *limiter) {
+	ofHandle = limiterOf(db, db.Stats().MaxOpenConnections)
 	const wrappers = 3
 	if pool := findPool(reflect.ValueOf(db).Elem().FieldByName("connector"), wrappers); pool != nil {
-		all[1] = placesOf(pool, int(pool.Stat().MaxConns()))
+		ofPool = limiterOf(pool, int(pool.Stat().MaxConns()))
 	}
-	return all
+	return ofHandle, ofPool
 }
 
 // findPool returns the pool in a connector of stdlib.OpenDBFromPool, also inside of so many wrappers, or nil. Neither database/sql
@@ -44,26 +43,26 @@ func findPool(connector reflect.Value, wrappers int) *pgxpool.Pool {
 	return nil
 }
 
-// enterPlaces waits for the places of a transaction on the handle. It returns the context for the body.
-func (d SQLStore) enterPlaces(ctx context.Context) (_ context.Context, leave func(), _ error) {
-	all := placesOfHandle(d.db)
-	if all == [2]*places{} {
+// acquireSlots waits for the slots of a transaction on the handle, always in the same order. It returns the context for the body.
+func (d SQLStore) acquireSlots(ctx context.Context) (_ context.Context, release func(), _ error) {
+	ofHandle, ofPool := limitersOf(d.db)
+	if ofHandle == nil && ofPool == nil {
 		return ctx, func() {}, nil
 	}
 	wait, cancel := context.WithTimeout(ctx, d.store.options.BusyTimeout)
 	defer cancel()
 	started := time.Now()
-	ofHandle, err := all[0].enter(wait, false)
+	handleSlot, err := ofHandle.acquire(wait, false)
 	if err != nil {
 		return nil, nil, d.store.acquireError(ctx, err, started)
 	}
-	ofPool, err := all[1].enter(wait, false)
+	poolSlot, err := ofPool.acquire(wait, false)
 	if err != nil {
-		ofHandle.leave()
+		handleSlot.release()
 		return nil, nil, d.store.acquireError(ctx, err, started)
 	}
-	return all[1].mark(all[0].mark(ctx)), func() {
-		ofPool.leave()
-		ofHandle.leave()
+	return ofPool.mark(ofHandle.mark(ctx)), func() {
+		poolSlot.release()
+		handleSlot.release()
 	}, nil
 }

@@ -41,19 +41,19 @@ type Tx struct {
 	PGX pgx.Tx
 
 	engine.Tx
-	committed func() // says that the results are settled
+	committed func() // makes AckSafe of the results true; called only when the commit is certain
 	store     *Store
-	s         session
-	conn      *pgx.Conn // nil where there is no way to it
-	body      *bodyRun  // nil: the transaction is the caller's
+	s         session   // a *bufferedSession only as long as every statement of the body passes through this package
+	conn      *pgx.Conn // of a caller's transaction of pgx; otherwise nil
+	body      *bodyRun  // nil if the transaction is the caller's
 
-	mu     sync.Mutex
-	done   bool
-	broken error
-	told   []string // notices, to be sent after the commit
+	mu     sync.Mutex // is held during a whole request, so that the statements of two requests don't mix
+	done   bool       // the body has returned or the transaction has ended; requests get store.ErrTxDone from now on
+	broken error      // what every later request gets; a body's transaction with one is never committed
+	told   []string   // of a body: the notices to send after the commit
 
 	snapshot snapshot
-	isUsed   bool // a request was made
+	isUsed   bool // a request has read or written, so what the caller was told may need the standby's confirmation
 	hasWAL   bool // of a caller's transaction: its commit waits for the standby
 	wasEnded bool // a caller's transaction was ended by SQL text, so its Commit proves nothing
 }
@@ -87,7 +87,7 @@ func (s *Store) TxSQL(tx *sql.Tx) *Tx {
 // isNil also sees a nil pointer of one of pgx's types.
 func isNil(tx pgx.Tx) bool {
 	v := reflect.ValueOf(tx)
-	return tx == nil || v.Kind() == reflect.Pointer && v.IsNil()
+	return tx == nil || (v.Kind() == reflect.Pointer && v.IsNil())
 }
 
 func (s *Store) join(none bool) *Tx {
@@ -219,7 +219,7 @@ func (j joined) read(ctx context.Context, f func(context.Context, *transaction) 
 	t.isUsed = true
 	err := f(ctx, &transaction{store: t.store, s: t.s, body: t.body})
 	if err != nil && t.body != nil {
-		return t.breaks(ctx, err, time.Now())
+		return t.abort(ctx, err, time.Now())
 	}
 	return txError(ctx, err, time.Now())
 }
@@ -256,25 +256,25 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	err := body(ctx, x)
 	switch {
 	case x.failed != nil:
-		return t.breaks(ctx, x.failed, started)
+		return t.abort(ctx, x.failed, started)
 	case err != nil && x.wrote:
-		return t.breaks(ctx, err, started)
+		return t.abort(ctx, err, started)
 	case err != nil:
 		return err // refused
 	}
 	t.told = append(t.told, x.told...)
-	if first, ok := t.s.(*beginningSession); ok {
+	if buffer, ok := t.s.(*bufferedSession); ok {
 		for _, st := range x.queued {
 			st.keep() // the caller may use its memory again
-			first.hold(t.store.texts, st)
+			buffer.hold(t.store.texts, st)
 		}
-		first.writes = first.writes || x.wrote
+		buffer.hasWrites = buffer.hasWrites || x.wrote
 		return nil
 	}
 	late, cancel := patient(ctx)
 	defer cancel()
 	if err := x.run(late); err != nil {
-		return t.breaks(ctx, err, started)
+		return t.abort(ctx, err, started)
 	}
 	return nil
 }
@@ -287,7 +287,7 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	x.queued = []*statement{savepoint, t.askCallersState()}
 	err := body(ctx, x)
 	switch {
-	case x.failed != nil && !savepoint.done && answer(x.failed) != nil && !isOutside(x.failed):
+	case x.failed != nil && !savepoint.done && serverError(x.failed) != nil && !isOutside(x.failed):
 		// The caller's transaction had failed before, and nothing was done in it. The
 		// caller may have a savepoint to go back to.
 		return txError(ctx, x.failed, started)
@@ -354,7 +354,7 @@ func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
 
 // isOutside reports whether the server has refused a savepoint because no transaction is open.
 func isOutside(err error) bool {
-	e := answer(err)
+	e := serverError(err)
 	return e != nil && e.Code == noTransaction
 }
 
