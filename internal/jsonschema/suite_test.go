@@ -2,6 +2,8 @@ package jsonschema_test
 
 import (
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +18,21 @@ import (
 // suiteVariable names the folder "tests" of github.com/json-schema-org/JSON-Schema-Test-Suite.
 const suiteVariable = "COUNTERSIGN_TEST_JSON_SCHEMA_SUITE"
 
+// defaultSuite is used without that variable. It is the folder shared/json-schema-suite beside the repository.
+const defaultSuite = "../../../shared/json-schema-suite"
+
+// findSuite returns the folder of the suite. It skips the test only if none is named and the default one does not exist.
+func findSuite(t *testing.T) string {
+	t.Helper()
+	if folder := os.Getenv(suiteVariable); folder != "" {
+		return folder
+	}
+	if _, err := os.Stat(defaultSuite); errors.Is(err, fs.ErrNotExist) {
+		t.Skip(suiteVariable + " is not set, and there is no ../shared/json-schema-suite beside the repository")
+	}
+	return defaultSuite
+}
+
 type suiteGroup struct {
 	Description string
 	Schema      json.RawMessage
@@ -28,10 +45,7 @@ type suiteGroup struct {
 
 // No required case has a wrong verdict, and only schemas that need another document are refused.
 func TestOfficialSuite(t *testing.T) {
-	root := os.Getenv(suiteVariable)
-	if root == "" {
-		t.Skip(suiteVariable + " is not set")
-	}
+	root := findSuite(t)
 	total := 0
 	for folder, draft := range map[string]string{
 		"draft4": inDraft4, "draft6": inDraft6, "draft7": inDraft7, "draft2019-09": inDraft2019, "draft2020-12": inDraft2020,
@@ -63,6 +77,8 @@ func (g suiteGroup) run(t *testing.T, draft string, counts map[string]int) {
 	}
 	if _, err := jsonschema.Compile([]byte(schema)); err != nil {
 		assert.Regexp(t, `leaves the document|\$schema is not`, err.Error(), g.Description)
+		// The suite's other documents are on this host, apart from the meta-schemas.
+		assert.Regexp(t, `localhost:1234|"\$ref": "https?://json-schema\.org/`, schema, "%s needs no other document", g.Description)
 		counts["refused"] += len(g.Tests)
 		return
 	}
