@@ -21,7 +21,7 @@ type Harness struct {
 	// then the cases about redelivery after a timeout don't run.
 	//
 	// On a busy machine, a short lease can end by accident. If that would explain a failure, and the test has noticed pauses,
-	// the case runs again with a new queue. It fails after ten attempts.
+	// the case runs again with a new queue. It fails after ten attempts. [Run] logs how often each case was repeated.
 	Lease time.Duration
 
 	// Idle is how long a source waits on an empty queue before it must still work. Make it longer than the client's polls and
@@ -142,8 +142,9 @@ func Run(t *testing.T, h Harness) {
 	began := time.Now()
 	places := make(chan struct{}, parallelCases)
 	var running sync.WaitGroup
+	var repeated repeats
 	for _, c := range cases {
-		run := func() { t.Run(c.name, func(t *testing.T) { runCase(t, h, c.run) }) }
+		run := func() { t.Run(c.name, func(t *testing.T) { runCase(t, h, c, &repeated) }) }
 		switch {
 		case c.needsLease && h.Lease == 0:
 			t.Logf("not run, because the broker has no lease: %s", c.name)
@@ -158,5 +159,5 @@ func Run(t *testing.T, h Harness) {
 		}
 	}
 	running.Wait()
-	t.Logf("watched for %v", time.Since(began))
+	t.Logf("watched for %v; %v", time.Since(began), &repeated)
 }

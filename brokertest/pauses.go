@@ -2,6 +2,9 @@ package brokertest
 
 import (
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,12 +17,44 @@ import (
 // maxAttempts is how often a case runs before a failure counts that a pause could explain.
 const maxAttempts = 10
 
+// repeatReason is the same for all repeats, so that a tool which groups skipped tests by their reason counts them.
+const repeatReason = "an attempt of brokertest has failed and is repeated, because a pause may have outlasted the lease"
+
+// repeats counts the failed attempts that were repeated, by the name of their case. It is safe for concurrent use.
+type repeats struct {
+	mu     sync.Mutex
+	byCase map[string]int
+}
+
+func (r *repeats) add(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byCase == nil {
+		r.byCase = map[string]int{}
+	}
+	r.byCase[name]++
+}
+
+// String returns the total, and a line for each case that was repeated.
+func (r *repeats) String() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	total := 0
+	var lines strings.Builder
+	for _, name := range slices.Sorted(maps.Keys(r.byCase)) {
+		total += r.byCase[name]
+		fmt.Fprintf(&lines, "\n%s: %d", name, r.byCase[name])
+	}
+	return fmt.Sprintf("failed attempts that were repeated after a pause: %d%s", total, lines.String())
+}
+
 // runCase runs a case until it has a verdict. Each attempt is a subtest, so that its queue is
-// cleaned up before the next one is created.
-func runCase(t *testing.T, h Harness, run func(*queue)) {
+// cleaned up before the next one is created. Once an attempt has failed, only one that passes can
+// keep the case from failing.
+func runCase(t *testing.T, h Harness, c testCase, repeated *repeats) {
 	t.Helper()
 	if h.Lease == 0 {
-		run(newQueue(t, h))
+		c.run(newQueue(t, h))
 		return
 	}
 	for attempt := 1; ; attempt++ {
@@ -30,12 +65,16 @@ func runCase(t *testing.T, h Harness, run func(*queue)) {
 			q = newQueue(t, h)
 			q.canRepeat = attempt < maxAttempts
 			q.paused = measurePauses(t)
-			run(q)
+			c.run(q)
 		})
-		if !passed || !skipped {
+		switch {
+		case !passed || !skipped:
 			return
-		}
-		if q == nil || !q.mustRepeat {
+		case q != nil && q.mustRepeat:
+			repeated.add(c.name)
+		case attempt > 1:
+			t.Fatalf("attempt %d was skipped, and all earlier ones have failed", attempt)
+		default:
 			t.Skip("its attempt was skipped")
 		}
 	}
@@ -72,9 +111,14 @@ func (q *queue) canLeaseHaveEnded() bool { return time.Since(q.began) >= q.Lease
 func (q *queue) failOrRepeat(format string, args ...any) {
 	q.Helper()
 	failure := fmt.Sprintf(format, args...)
-	if !q.canRepeat || !q.canLeaseHaveEnded() || q.paused() < q.Lease/10 {
+	if !q.canRepeat || !q.canLeaseHaveEnded() {
+		q.Fatal(failure)
+	}
+	paused := q.paused()
+	if paused < q.Lease/10 {
 		q.Fatal(failure)
 	}
 	q.mustRepeat = true
-	q.Skipf("the case runs again, because a pause may have outlasted the lease: %s", failure)
+	q.Logf("after pauses of %v, with a lease of %v: %s", paused.Round(time.Millisecond), q.Lease, failure)
+	q.Skip(repeatReason)
 }

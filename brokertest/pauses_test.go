@@ -1,6 +1,7 @@
 package brokertest
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"strings"
@@ -17,15 +18,21 @@ func TestOnlyWhatAPauseExplainsIsRepeated(t *testing.T) {
 	const cameAgain = "a message came again"
 	type history struct {
 		lease, pause time.Duration
-		failures     int // attempts that fail before one passes
+		failures     int  // attempts that fail before one passes
+		thenSkips    bool // that one is skipped instead
 		wantFailures int
+		wantRepeats  int
 		wantVerdict  string
 	}
 	histories := map[string]history{
-		"one pause":       {time.Hour, time.Hour, 1, 1, "PASS"},
-		"broken source":   {time.Hour, time.Hour, maxAttempts, maxAttempts, "FAIL"},
-		"without a pause": {time.Hour, 0, 1, 1, "FAIL"},
-		"no lease":        {0, time.Hour, 1, 1, "FAIL"},
+		"no failure":      {lease: time.Hour, pause: time.Hour, wantVerdict: "PASS"},
+		"one pause":       {lease: time.Hour, pause: time.Hour, failures: 1, wantFailures: 1, wantRepeats: 1, wantVerdict: "PASS"},
+		"three pauses":    {lease: time.Hour, pause: time.Hour, failures: 3, wantFailures: 3, wantRepeats: 3, wantVerdict: "PASS"},
+		"broken source":   {lease: time.Hour, pause: time.Hour, failures: maxAttempts, wantFailures: maxAttempts, wantRepeats: maxAttempts - 1, wantVerdict: "FAIL"},
+		"without a pause": {lease: time.Hour, failures: 1, wantFailures: 1, wantVerdict: "FAIL"},
+		"no lease":        {pause: time.Hour, failures: 1, wantFailures: 1, wantVerdict: "FAIL"},
+		"not run":         {lease: time.Hour, pause: time.Hour, thenSkips: true, wantVerdict: "SKIP"},
+		"never passes":    {lease: time.Hour, pause: time.Hour, failures: 1, thenSkips: true, wantFailures: 1, wantRepeats: 1, wantVerdict: "FAIL"},
 	}
 	if h, isChild := histories[os.Getenv(variable)]; isChild {
 		queues := 0
@@ -33,7 +40,9 @@ func TestOnlyWhatAPauseExplainsIsRepeated(t *testing.T) {
 			queues++
 			return Queue{Source: func() ack.Source { return nil }}
 		}}
-		runCase(t, harness, func(q *queue) {
+		var repeated repeats
+		defer t.Log(&repeated)
+		runCase(t, harness, testCase{name: "the_case", run: func(q *queue) {
 			q.began = q.began.Add(-h.lease)
 			if h.pause > 0 {
 				q.paused = func() time.Duration { return h.pause }
@@ -41,7 +50,8 @@ func TestOnlyWhatAPauseExplainsIsRepeated(t *testing.T) {
 			if queues <= h.failures {
 				q.failOrRepeat(cameAgain)
 			}
-		})
+			q.needs("Restart", !h.thenSkips)
+		}}, &repeated)
 		return
 	}
 	for name, h := range histories {
@@ -50,5 +60,8 @@ func TestOnlyWhatAPauseExplainsIsRepeated(t *testing.T) {
 		out, err := child.CombinedOutput()
 		assert.Contains(t, string(out), "--- "+h.wantVerdict+": "+t.Name()+" ", "%s: %v", name, err)
 		assert.Equal(t, h.wantFailures, strings.Count(string(out), cameAgain), name)
+		assert.Equal(t, h.wantRepeats, strings.Count(string(out), repeatReason), name)
+		assert.Contains(t, string(out), fmt.Sprintf("repeated after a pause: %d\n", h.wantRepeats), name)
+		assert.Equal(t, h.wantRepeats > 0, strings.Contains(string(out), fmt.Sprintf("the_case: %d\n", h.wantRepeats)), name)
 	}
 }
