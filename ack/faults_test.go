@@ -53,6 +53,7 @@ func TestUnreachedCallSaysNothingAboutTheOneBefore(t *testing.T) {
 		return ack.Evidence{ID: a.ProviderKey}, nil
 	})
 	assert.Len(t, charged, 1, "the customer is charged once")
+	assert.Equal(t, []string{"nack", "nack", "ack"}, b.told["a"])
 }
 
 // During a roll-out, an older worker does not reject what only a newer one can compare.
@@ -90,6 +91,7 @@ func TestAtomicCommitsOnce(t *testing.T) {
 		page, err := db.ListEvidence(t.Context(), ack.ListEvidence{})
 		require.NoError(t, err)
 		assert.Len(t, page.Records, 2, "receive count %d: one effect and the message", count)
+		assert.Equal(t, []string{"ack"}, b.told["a"])
 	}
 }
 
@@ -138,6 +140,7 @@ func TestDeniedOutboxIsHandledAgain(t *testing.T) {
 		}))
 		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
 		assert.Equal(t, 2, calls, "%d deliveries, %s", r.Deliveries, r.State)
+		assert.Equal(t, []string{"nack", "ack"}, b.told["a"])
 	})
 }
 
@@ -152,6 +155,7 @@ func TestAbsentAfterTheLastAttempt(t *testing.T) {
 		})
 		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
 		assert.Equal(t, ack.TerminalFailure, r.State, "%d deliveries", r.Deliveries)
+		assert.Equal(t, []string{"nack", "reject"}, b.told["a"])
 	})
 }
 
@@ -173,6 +177,8 @@ func TestEffectBecomesExternal(t *testing.T) {
 		return ack.Evidence{ID: "e"}, nil
 	})
 	assert.NotContains(t, keys, "", "%q", keys)
+	assert.Len(t, keys, 2)
+	assert.Equal(t, []string{"nack", "nack", "ack"}, b.told["a"])
 }
 
 func TestEffectBecomesOneWithoutLookup(t *testing.T) {
@@ -201,6 +207,7 @@ func TestEffectBecomesOneWithoutLookup(t *testing.T) {
 		return ack.Evidence{ID: "e"}, nil
 	})
 	assert.Equal(t, 1, charged)
+	assert.Equal(t, []string{"nack"}, b.told["a"])
 }
 
 func TestEffectGetsAnOutbox(t *testing.T) {
@@ -245,6 +252,7 @@ func TestStopsWithoutTheLedger(t *testing.T) {
 		began := time.Now()
 		_ = g.Run(ctx, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) { stop(); return ack.Evidence{ID: "e"}, nil })
 		assert.Less(t, time.Since(began), 2*time.Minute)
+		assert.NotContains(t, b.told["a"], "ack", "its evidence is not stored")
 	})
 }
 
@@ -425,12 +433,17 @@ func TestLocalCommitIsMadeUpLater(t *testing.T) {
 	assert.Equal(t, []string{"ack"}, b.told["a"])
 }
 
+// A message whose fingerprint can't be made is malformed. No delivery would change that.
 func TestFingerprintPanics(t *testing.T) {
 	c := payments()
 	c.Fingerprints = map[uint32]func(ack.Message) ([]string, error){1: func(m ack.Message) ([]string, error) { return []string{string(m.Payload)[:8]}, nil }}
-	b := newBroker(message("a", "short"))
+	b := newBroker(message("a", "short"), message("b", "long enough"))
 	b.once = true
-	run(t, memory.New(), c, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{ID: "e"}, nil })
+	run(t, memory.New(), c, b, func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		assert.Equal(t, "b", a.Key, "the handler has got a message without a fingerprint")
+		return ack.Evidence{ID: "e"}, nil
+	})
+	assert.Equal(t, map[string][]string{"a": {"reject"}, "b": {"ack"}}, b.told)
 }
 
 type apiError struct{ code int }
@@ -438,13 +451,19 @@ type apiError struct{ code int }
 func (e *apiError) Error() string        { return "x" }
 func (e *apiError) Is(target error) bool { return e.code == 7 && target == context.Canceled }
 
+// A nil pointer is an error, and this one panics when it is compared. The evidence beside it proves nothing.
 func TestNilErrorWithAType(t *testing.T) {
-	b := newBroker(message("a", ""))
+	db, b := memory.New(), newBroker(message("a", ""))
 	b.once = true
-	run(t, memory.New(), payments(), b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+	run(t, db, payments(), b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
 		var err *apiError
 		return ack.Evidence{ID: "e"}, err
 	})
+	assert.Equal(t, []string{"nack"}, b.told["a"])
+	r, err := db.GetEvidence(t.Context(), "shop/payments:a")
+	require.NoError(t, err)
+	assert.Empty(t, r.Evidence)
+	assert.True(t, r.Unanswered, "the customer may have been charged")
 }
 
 // The handler returns the evidence of another message, which it has kept.
@@ -549,6 +568,7 @@ func TestWindowEndsDuringTheCall(t *testing.T) {
 			return ack.Evidence{ID: "e"}, nil
 		})
 		assert.Equal(t, 2, calls)
+		assert.Equal(t, []string{"nack", "ack"}, b.told["a"])
 	})
 }
 
@@ -565,6 +585,7 @@ func TestSlowOutboxHasALimit(t *testing.T) {
 			return ack.Evidence{}, ctx.Err()
 		}))
 		assert.LessOrEqual(t, calls, 3)
+		assert.Contains(t, b.told["a"], "reject")
 	})
 }
 
@@ -769,6 +790,7 @@ func TestOpenCallIsNotHandedOver(t *testing.T) {
 	r, err := db.GetEvidence(t.Context(), "shop/payments:a")
 	require.NoError(t, err)
 	assert.Equal(t, ack.EffectIndeterminate, r.State)
+	assert.Equal(t, []string{"nack"}, b.told["a"])
 }
 
 // A person may take longer to decide than the gate takes to ask again.

@@ -120,6 +120,7 @@ func TestOnceKeepsABodyWithoutALedger(t *testing.T) {
 	require.NoError(t, err)
 	require.NotNil(t, stored)
 	assert.Contains(t, string(stored.Answer), `"Body":"Mg=="`)
+	assert.Equal(t, []string{"ack", "reject"}, b.told["a"])
 }
 
 func TestMessageThatAGateGivesUpIsKept(t *testing.T) {
@@ -160,8 +161,10 @@ func TestSuccessTouchesNoLettersAndNoCounts(t *testing.T) {
 	}}
 	again := message("b", "")
 	again.ReceiveCount = 5
-	err := ack.Once(t.Context(), newBroker(message("a", ""), again), db, "h", func(context.Context, *memory.Tx, ack.Message) (int, error) { return 0, nil }, ack.Options{AttemptLimit: 2})
+	b := newBroker(message("a", ""), again)
+	err := ack.Once(t.Context(), b, db, "h", func(context.Context, *memory.Tx, ack.Message) (int, error) { return 0, nil }, ack.Options{AttemptLimit: 2})
 	require.ErrorIs(t, err, countersign.ErrClosed)
+	assert.Equal(t, map[string][]string{"a": {"ack"}, "b": {"ack"}}, b.told)
 }
 
 func TestAttemptLimitCountsOnlyFailuresOverAllConsumers(t *testing.T) {

@@ -257,10 +257,12 @@ func TestPositionWithoutAStoredTimestamp(t *testing.T) {
 			{ID: "s/1", Key: "s/1", Payload: []byte("same")},
 			{ID: "s/1", Key: "s/1", Payload: []byte(test.payload), IDIsPosition: true, PublishedAt: time.Now().Add(test.later)},
 		} {
-			run(t, db, contract, newBroker(m), func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			b := newBroker(m)
+			run(t, db, contract, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
 				runs++
 				return ack.Evidence{ID: "charge"}, nil
 			})
+			assert.Equal(t, []string{"ack"}, b.told[m.Key], "%+v", test)
 		}
 		assert.Equal(t, test.runs, runs, "%+v", test)
 	}

@@ -141,7 +141,8 @@ func TestHealth(t *testing.T) {
 		assert.Equal(t, http.StatusServiceUnavailable, code)
 		assert.Contains(t, body, `["the oldest effect waits for 3600 seconds, and the limit is 600"]`)
 		time.Sleep(time.Second) // it gets older without another read
-		_, body = get(t, m.Handler(observe.Limits{JobAge: time.Minute}))
+		code, body = get(t, m.Handler(observe.Limits{JobAge: time.Minute}))
+		assert.Equal(t, http.StatusServiceUnavailable, code)
 		assert.Contains(t, body, `["the oldest job waits for 61 seconds, and the limit is 60"]`)
 	})
 }

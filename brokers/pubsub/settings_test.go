@@ -59,6 +59,17 @@ func TestNamesOfSubscriptions(t *testing.T) {
 	assert.Nil(t, pubsub.Source(nil, "orders", dropRejected))
 }
 
+// The suite skips its cases about the limit for a source that can't read it, so it would not notice this.
+func TestSourceReadsTheLimitOfItsPolicy(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	q := s.newQueue("orders", policyTo(s.newQueue("dead", nil).id, 5))
+	q.sendKeys("", "a")
+	source := q.source(pubsub.SourceOptions{})
+	pulltest.Receive(t, source)
+	assert.Equal(t, 5, source.(ack.LimitedSource).DeliveryLimit())
+}
+
 func TestSourceWorksWithTheRoleOfASubscriber(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)

@@ -71,10 +71,12 @@ func TestConsole(t *testing.T) {
 	assert.Equal(t, http.StatusForbidden, status, "without the token")
 
 	story := "?page=story&subject=" + invoiceJob
-	_, page = get(t, link+story, "")
+	status, page = get(t, link+story, "")
+	assert.Equal(t, http.StatusOK, status)
 	assert.Contains(t, page, "550 no such user")
 	assert.Contains(t, page, "Retry")
-	_, page = get(t, startConsole(t, "-read-only", "-payload=false")+story, "")
+	status, page = get(t, startConsole(t, "-read-only", "-payload=false")+story, "")
+	assert.Equal(t, http.StatusOK, status)
 	assert.Contains(t, page, "order-42")
 	assert.NotContains(t, page, "550 no such user")
 	assert.NotContains(t, page, "Retry")

@@ -64,10 +64,18 @@ func (s *shop) answer(r *http.Request) (status int, body string) {
 	return w.Code, w.Body.String()
 }
 
+// mustAnswer returns the body of a response that has this status.
+func (s *shop) mustAnswer(t *testing.T, want int, r *http.Request) string {
+	t.Helper()
+	status, body := s.answer(r)
+	require.Equal(t, want, status, body)
+	return body
+}
+
 // checkSold compares the read model and the stock with the number of books that were sold.
 func (s *shop) checkSold(t *testing.T, books int) {
 	require.NoError(t, s.sales.CatchUp(t.Context()))
-	_, sales := s.answer(httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/sales", nil))
+	sales := s.mustAnswer(t, http.StatusOK, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/sales", nil))
 	assert.JSONEq(t, fmt.Sprintf(`{"book":{"quantity":%d,"cents":%d}}`, books, books*1999), sales)
 	var left int
 	require.NoError(t, s.db.DB().QueryRowContext(t.Context(), "SELECT quantity FROM stock").Scan(&left))
@@ -87,7 +95,7 @@ func TestOrders(t *testing.T) {
 func TestChangesAreAnnouncedOnceAndInOrder(t *testing.T) {
 	s := open(t, sqlitetest.New(t).Open(), bank(t.TempDir()))
 	for range 2 {
-		s.answer(orderBooks(t.Context(), "", "key", 2))
+		s.mustAnswer(t, http.StatusCreated, orderBooks(t.Context(), "", "key", 2))
 	}
 	countersigntest.Work(t, s.worker)
 	claimed, err := s.db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "test", Owners: 10})
@@ -102,11 +110,13 @@ func TestChangesAreAnnouncedOnceAndInOrder(t *testing.T) {
 
 func TestRetryInAnotherOrder(t *testing.T) {
 	s := open(t, sqlitetest.New(t).Open(), bank(t.TempDir()))
-	_, first := s.answer(orderBooks(t.Context(), "", "key", 2))
+	first := s.mustAnswer(t, http.StatusCreated, orderBooks(t.Context(), "", "key", 2))
 	retry := orderBooks(t.Context(), "", "key", 2)
 	retry.Body = io.NopCloser(strings.NewReader(`{"quantity":2,"item":"book"}`))
-	_, again := s.answer(retry)
+	again := s.mustAnswer(t, http.StatusCreated, retry)
 	assert.Equal(t, first, again)
+	assert.Len(t, countersigntest.Work(t, s.worker).Done, 1)
+	s.checkSold(t, 2)
 }
 
 func TestFailedCommits(t *testing.T) {
@@ -139,11 +149,11 @@ func TestRetryAnHourLater(t *testing.T) {
 		}
 		return true, nil
 	})
-	_, first := s.answer(orderBooks(t.Context(), "", "key", 2))
+	first := s.mustAnswer(t, http.StatusCreated, orderBooks(t.Context(), "", "key", 2))
 	assert.Equal(t, "the bank is closed", countersigntest.Work(t, s.worker).Failed[0].LastError)
 
 	test.Advance(time.Hour)
-	_, again := s.answer(orderBooks(t.Context(), "", "key", 2))
+	again := s.mustAnswer(t, http.StatusCreated, orderBooks(t.Context(), "", "key", 2))
 	assert.Equal(t, first, again)
 	assert.Len(t, countersigntest.Work(t, s.worker).Done, 1)
 	assert.Equal(t, keys[0], keys[1], "the bank recognises the second attempt")

@@ -34,6 +34,13 @@ var guards = map[string][]edit{
 	},
 }
 
+// Only make thorough runs the next test, so this one notices when the source no longer has a guard's text.
+func TestGuardsAreInTheSource(t *testing.T) {
+	for situation, edits := range guards {
+		t.Run(situation, func(t *testing.T) { require.FileExists(t, writeOverlay(t, edits)) })
+	}
+}
+
 // The simulation finds a doubled charge if the library is built without one of its guards.
 func TestMissingGuardsAreFound(t *testing.T) {
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
