@@ -5,6 +5,8 @@ import (
 
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
 )
 
 const (
@@ -22,7 +24,7 @@ type brokenLetters struct {
 
 // A brokenPort hands out broken letters.
 type brokenPort struct {
-	port.Port
+	inspect.Port
 	letters brokenLetters
 }
 
@@ -34,7 +36,9 @@ func (p brokenPort) Letters() deadletter.Store {
 // asFault returns a fault that hands out the broken store instead of the sound one.
 func (l brokenLetters) asFault() fault {
 	return fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
-		if _, isGetEvidence := req.(string); !isGetEvidence {
+		_, isGetEvidence := req.(string)
+		_, isFindOccurrences := req.(occurrence.FindOccurrences)
+		if !isGetEvidence && !isFindOccurrences { // these calls have the probes
 			return next(ctx, req)
 		}
 		var res any
@@ -42,7 +46,8 @@ func (l brokenLetters) asFault() fault {
 			res, err = next(ctx, req)
 			return err
 		})
-		if err != nil || !port.Offer(ctx, brokenPort{sound, l}) {
+		whole, ok := sound.(inspect.Port)
+		if err != nil || !ok || !port.Offer(ctx, brokenPort{whole, l}) {
 			return next(ctx, req)
 		}
 		return res, nil
