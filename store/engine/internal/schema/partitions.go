@@ -5,11 +5,13 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+// withPartitions declares the partitions of all tables, and returns them.
+//
 // What a request writes must be in one partition: see [driver.Partition]. On a sharded database this is stored format.
 //
 // The unit of sequences and queues is the namespace. A receipt is unique among all sequences of its namespace, and commits with an
 // append to any of them, or with a step of a job. The tables that this file does not name are common.
-func init() {
+func withPartitions(tables []*driver.Table) []*driver.Table {
 	table.PartitionBy(&AnswerTable.Table, "handler message_id")
 	AnswerTable.Partition.EmptyIsCommon = true // see PrunedRow
 	table.PartitionBy(&FailureTable.Table, "handler message_id")
@@ -36,4 +38,5 @@ func init() {
 			child.Partition = driver.Partition{Parent: parent}
 		}
 	}
+	return tables
 }

@@ -9,7 +9,7 @@ import (
 // Tables returns all tables, in the order of an export.
 func Tables() []*driver.Table { return slices.Clone(tables) }
 
-var tables = []*driver.Table{
+var tables = withPartitions([]*driver.Table{
 	&OwnerTable.Table, &HistoryTable.Table, &SnapshotTable.Table, &InboxTable.Table, &OutboxTable.Table, &ReceiptTable.Table,
 	&EventStoreTable.Table, &DefinitionTable.Table, &SequenceTable.Table, &EventTable.Table, &TagTable.Table, &ClaimTable.Table,
 	&EffectReceiptTable.Table, &ObserverTable.Table, &PartitionTable.Table, &SkipTable.Table, &AnswerTable.Table,
@@ -18,7 +18,7 @@ var tables = []*driver.Table{
 	&EvidenceTable.Table, &RefusedTable.Table, &ClosingTable.Table, &ActTable.Table, &KeyTable.Table,
 	&PagedTable.Table, &PageTable.Table, &UniqueKeyTable.Table,
 	&LetterTable.Table, &LetterPartTable.Table, &FailureTable.Table,
-}
+})
 
 // Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished erasure stores
 // a position in these lists.

@@ -1,0 +1,57 @@
+package repo_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/countersign/countersign/internal/port"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestArchitectureListsEveryMark(t *testing.T) {
+	t.Chdir(root)
+	text, err := os.ReadFile("ARCHITECTURE.md")
+	require.NoError(t, err)
+	for mark := range reflect.TypeFor[port.Marks]().Fields() {
+		if mark.IsExported() {
+			assert.Regexp(t, "(?m)^\\|[^|]*`"+mark.Name+"`", string(text))
+		}
+	}
+}
+
+// The engine gets its arguments as arguments or as marks, and is wired up by its constructors.
+func TestLibraryHasNoSideDoors(t *testing.T) {
+	t.Chdir(root)
+	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
+		path = filepath.ToSlash(path)
+		switch {
+		case err != nil:
+			return err
+		case path == "internal/testing" || (entry.IsDir() && len(path) > 1 && path[0] == '.'):
+			return filepath.SkipDir
+		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
+			return nil
+		}
+		source, err := os.ReadFile(path)
+		require.NoError(t, err)
+		if strings.HasPrefix(path, "store/engine/") {
+			assert.NotRegexp(t, `ctx\.Value\(`, string(source), "%s must use port.Marks", path)
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, source, parser.SkipObjectResolution)
+		require.NoError(t, err)
+		for _, declaration := range file.Decls {
+			f, isFunction := declaration.(*ast.FuncDecl)
+			assert.False(t, isFunction && f.Recv == nil && f.Name.Name == "init", "%s has an init function", path)
+		}
+		return nil
+	})
+	require.NoError(t, err)
+}
