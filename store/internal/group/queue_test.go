@@ -127,8 +127,9 @@ func panicLeavesAnUnknownOutcome(t *testing.T, remote bool) {
 		wg.Go(func() {
 			defer func() { panics[i] = recover() }()
 			errs[i] = q.Do(t.Context(), request(nil), patience, func(context.Context, *member) {
-				batch := q.Take()
-				defer func() { q.Settle(batch, time.Millisecond) }()
+				for _, m := range q.Take() {
+					m.err = nil // decided, but not committed
+				}
 				panic("broken")
 			})
 		})

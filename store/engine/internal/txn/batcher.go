@@ -133,11 +133,6 @@ func (b *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
 func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], r R) {
 	var batch []R
 	var started time.Time
-	defer func() {
-		if batch != nil {
-			queue.Settle(batch, time.Since(started)) // also after a panic
-		}
-	}()
 	if b.remote {
 		ctx = context.WithoutCancel(ctx) // the caller is let go, and the others stay
 	}
@@ -153,6 +148,7 @@ func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], r R) {
 		return
 	}
 	b.finish(context.WithoutCancel(ctx), batch, started, err)
+	queue.Settle(batch, time.Since(started))
 }
 
 // finish gives requests their verdicts after a transaction. If it has failed, one of them may be to
