@@ -1,18 +1,26 @@
 package group
 
-// A Ticket is a member's place in a queue.
+// A Ticket is the state of a request in a [Queue]. The request first waits, and is then either withdrawn or taken.
 type Ticket struct {
-	taken bool          // guarded by Queue.mu: a group has it, it can't be withdrawn
-	done  chan struct{} // closed when the verdict is there
+	// isTaken says that a batch has the request, so that it can't be withdrawn. It is never reset. Queue.mu guards it.
+	isTaken bool
+	// done is closed when the verdict is final. It stays open if the request's own caller withdraws it.
+	done chan struct{}
 }
 
 func (t *Ticket) ticket() *Ticket { return t }
 
-// A Member is what waits in a queue: it embeds a [Ticket].
+// A Member is a request that can wait in a [Queue]. It embeds a [Ticket].
 type Member interface {
 	ticket() *Ticket
-	Bytes() int                     // about
-	Verdict() error                 // what the caller learns
-	Fail(err error)                 // makes err the verdict
-	UnknownOutcome(err error) error // is what the caller learns of an unknown outcome
+
+	// Bytes returns about how large the request is.
+	Bytes() int
+	// Verdict returns what the caller is told: nil, a refusal, or the error of the transaction.
+	Verdict() error
+	// Fail makes err the verdict.
+	Fail(err error)
+	// UnknownOutcome returns the domain's error for a request that may have been committed. A caller that gives up calls it while
+	// the leader works on the request, so it must be safe to call at any time.
+	UnknownOutcome(err error) error
 }

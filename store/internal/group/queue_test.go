@@ -32,14 +32,14 @@ func (m *member) Fail(err error) { m.err = err }
 
 func (m *member) UnknownOutcome(err error) error { return &durable.UnknownOutcomeError{Err: err} }
 
-// accept settles everything that waits.
+// accept completes everything that waits.
 func accept(q *Queue[*member]) func(context.Context, *member) {
 	return func(context.Context, *member) {
 		batch := q.Take()
 		for _, m := range batch {
 			m.written, m.err = true, m.refused
 		}
-		q.Settle(batch, time.Millisecond)
+		q.Complete(batch, time.Millisecond)
 	}
 }
 
@@ -56,21 +56,21 @@ func waitFor(t *testing.T, q *Queue[*member], n int) {
 
 func TestOneCallerFlushesForAll(t *testing.T) {
 	q := NewQueue[*member]()
-	require.NoError(t, q.Enter(t.Context(), patience))
+	require.NoError(t, q.leader.lock(t.Context(), patience))
 	var groups []int
 	var wg sync.WaitGroup
 	for i := range 10 {
 		wg.Go(func() {
 			r := request(nil)
 			assert.NoError(t, q.Do(t.Context(), r, patience, func(ctx context.Context, r *member) {
-				groups = append(groups, q.Waiting()) // only the holder of the lead is here
+				groups = append(groups, q.Waiting()) // only the leader is here
 				accept(q)(ctx, r)
 			}))
 			assert.True(t, r.written)
 		})
 		waitFor(t, q, i+1)
 	}
-	q.Leave()
+	q.leader.unlock()
 	wg.Wait()
 	assert.Equal(t, []int{10}, groups)
 }
@@ -84,19 +84,19 @@ func TestRefusalIsTheCallersOwn(t *testing.T) {
 
 func TestWaitingEndsWithTheContextOrTheTimeout(t *testing.T) {
 	q := NewQueue[*member]()
-	require.NoError(t, q.Enter(t.Context(), patience))
+	require.NoError(t, q.leader.lock(t.Context(), patience))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	err := q.Do(ctx, request(nil), patience, accept(q))
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, countersign.ErrRetryable)
-	require.ErrorIs(t, q.Enter(ctx, patience), context.Canceled)
+	require.ErrorIs(t, q.leader.lock(ctx, patience), context.Canceled)
 
 	var busy *store.BusyError
 	require.ErrorAs(t, q.Do(t.Context(), request(nil), time.Nanosecond, accept(q)), &busy)
-	require.ErrorAs(t, q.Enter(t.Context(), time.Nanosecond), &busy)
+	require.ErrorAs(t, q.leader.lock(t.Context(), time.Nanosecond), &busy)
 	assert.Zero(t, q.Waiting(), "no trace")
-	q.Leave()
+	q.leader.unlock()
 }
 
 func TestRejectedRequestLeavesTheOthers(t *testing.T) {
@@ -119,7 +119,7 @@ func TestPanicLeavesAnUnknownOutcome(t *testing.T) {
 func panicLeavesAnUnknownOutcome(t *testing.T, remote bool) {
 	q := NewQueue[*member]()
 	q.Remote = remote
-	require.NoError(t, q.Enter(t.Context(), patience))
+	require.NoError(t, q.leader.lock(t.Context(), patience))
 	var wg sync.WaitGroup
 	errs := make([]error, 2)
 	panics := make([]any, 2)
@@ -135,7 +135,7 @@ func panicLeavesAnUnknownOutcome(t *testing.T, remote bool) {
 		})
 		waitFor(t, q, i+1)
 	}
-	q.Leave()
+	q.leader.unlock()
 	wg.Wait()
 	told := 0
 	for i := range 2 {
@@ -162,7 +162,7 @@ func TestRemoteLeaderIsLetGo(t *testing.T) {
 			batch := q.Take()
 			close(taken)
 			<-goOn
-			q.Settle(batch, time.Millisecond)
+			q.Complete(batch, time.Millisecond)
 		})
 	}()
 	<-taken
@@ -193,13 +193,13 @@ func TestRemoteLeaderThatIsRejectedWasNotTaken(t *testing.T) {
 
 func TestGroupsAreBounded(t *testing.T) {
 	q := NewQueue[*member]()
-	for range maxGroup + 1 {
+	for range maxBatch + 1 {
 		q.waiting = append(q.waiting, &member{size: 1})
 	}
-	assert.Len(t, q.Take(), maxGroup)
+	assert.Len(t, q.Take(), maxBatch)
 	assert.Len(t, q.Take(), 1)
 	for range 3 {
-		q.waiting = append(q.waiting, &member{size: maxGroupBytes})
+		q.waiting = append(q.waiting, &member{size: maxBatchBytes})
 	}
 	assert.Len(t, q.Take(), 1, "a large request goes alone")
 }
@@ -208,7 +208,7 @@ func TestGroupsAreBounded(t *testing.T) {
 // waited for twice.
 func TestGatheringWaitsOnlyForCallersThatThereWere(t *testing.T) {
 	q := NewQueue[*member]()
-	q.Settle([]*member{{Ticket: Ticket{done: make(chan struct{})}}}, time.Hour)
+	q.Complete([]*member{{Ticket: Ticket{done: make(chan struct{})}}}, time.Hour)
 	assert.Equal(t, 1, q.expected)
-	assert.LessOrEqual(t, q.patience, 200*time.Microsecond)
+	assert.LessOrEqual(t, q.gatherTime, 200*time.Microsecond)
 }

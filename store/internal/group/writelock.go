@@ -9,18 +9,18 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// A WriteLock is the [Turn] of a database that has one writer at a time. Urgent requests, such as
+// A WriteLock is the lock of a database that has one writer at a time. Urgent requests, such as
 // the renewals of leases, go first, and a long transaction lets no lease expire: see [runner.Stall].
 type WriteLock struct {
-	writer Turn
-	queue  Turn // taken before writer by all but urgent requests, which so wait for one other at most
-	queued bool // the holder of writer also holds queue
+	writer timedMutex
+	queue  timedMutex // taken before writer by all but urgent requests, which so wait for one other at most
+	queued bool       // the holder of writer also holds queue
 	stall  runner.Stall
 	holder runner.Holder
 }
 
 // NewWriteLock returns a lock that nobody holds.
-func NewWriteLock() *WriteLock { return &WriteLock{writer: NewTurn(), queue: NewTurn()} }
+func NewWriteLock() *WriteLock { return &WriteLock{writer: newTimedMutex(), queue: newTimedMutex()} }
 
 // Announce says that a request will need the lock. Call it in the driver's Writable, because a
 // request that shares a transaction never calls Enter itself.
@@ -29,10 +29,10 @@ func (l *WriteLock) Announce(ctx context.Context) {
 	l.holder.NoteAsking(ctx)
 }
 
-// Enter waits for the lock like [Turn.Enter].
+// Enter waits for the lock until ctx ends, which is a [*store.NotTakenError], or busy has passed, which is a [*store.BusyError].
 func (l *WriteLock) Enter(ctx context.Context, busy time.Duration) error {
 	if runner.IsUrgent(ctx) {
-		return l.writer.Enter(ctx, busy)
+		return l.writer.lock(ctx, busy)
 	}
 	err := l.enterQueued(ctx, busy)
 	if err == nil {
@@ -40,19 +40,19 @@ func (l *WriteLock) Enter(ctx context.Context, busy time.Duration) error {
 	}
 	runner.NoteStarved(ctx)
 	if timeout, ok := errors.AsType[*store.BusyError](err); ok {
-		timeout.Waited = busy // for both turns together
+		timeout.Waited = busy // for both mutexes together
 	}
 	return err
 }
 
 func (l *WriteLock) enterQueued(ctx context.Context, busy time.Duration) error {
 	started := time.Now()
-	if err := l.queue.Enter(ctx, busy); err != nil {
+	if err := l.queue.lock(ctx, busy); err != nil {
 		return err
 	}
 	l.stall.AwaitRenewals(ctx)
-	if err := l.writer.Enter(ctx, busy-time.Since(started)); err != nil {
-		l.queue.Leave()
+	if err := l.writer.lock(ctx, busy-time.Since(started)); err != nil {
+		l.queue.unlock()
 		return err
 	}
 	l.queued = true
@@ -72,8 +72,8 @@ func (l *WriteLock) Leave() {
 	l.stall.End()
 	queued := l.queued
 	l.queued = false
-	l.writer.Leave()
+	l.writer.unlock()
 	if queued {
-		l.queue.Leave()
+		l.queue.unlock()
 	}
 }

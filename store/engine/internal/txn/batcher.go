@@ -16,26 +16,76 @@ import (
 	"github.com/countersign/countersign/store/internal/group"
 )
 
-// A Batcher carries out requests of one kind. Those that wait while others are written
-// share a transaction.
+// A Batcher does group commit for one kind of request, such as the commits of owners. Requests that arrive during a transaction
+// share the next one, and so its round trips and its sync to disk. Each still gets its own verdict: success, a refusal or an error.
+//
+// # Steps
+//
+//  1. A caller puts its request into a [group.Queue]. It waits until it has a verdict or becomes the leader.
+//  2. The leader asks the driver for a transaction. If it gets none, only its own request fails, and the next caller leads.
+//  3. The leader takes the requests that wait by now: the batch. It takes them this late so that the wait for a connection or for the
+//     write lock fills the batch, and so that callers can withdraw during that wait.
+//  4. The [ExecuteFunc] reads and locks what the batch depends on, decides each request in order, and writes. On a server, an
+//     optimistic batcher first tries this on cached rows, without reading: see [optimisticTx].
+//  5. The transaction commits. The leader wakes the callers, and one of those that have arrived meanwhile leads next.
+//
+// # Failures
+//
+// A refusal is a verdict, and does not affect the transaction. If the transaction itself fails, the error decides what follows:
+//
+//   - The outcome is unknown, the server is unavailable, or the store is closed. No request is to blame, so all fail.
+//   - Another transaction holds a lock. On a server a batch waits only a moment for it, because the whole queue waits too. The
+//     leader splits the batch until the blocked requests are by themselves, or half of the busy timeout has passed, and hands them
+//     back. Each of their callers then waits for the lock in a transaction of its own.
+//   - Any other error may be the fault of one request. The leader runs each half of the batch in a new transaction, and so on,
+//     until that request fails alone.
+//
+// # Invariants
+//
+//   - A caller gets its verdict only after the transaction has ended. That includes refusals and duplicates, which may rest on a
+//     neighbour's write.
+//   - A request is run again only if its last transaction is known to have written nothing.
+//   - A request that is withdrawn before step 3 leaves no trace. After that it can't be withdrawn, so a caller that gives up gets an
+//     unknown outcome. So do the leader's neighbours if it panics.
+//   - A queue has one batch at a time. Batches of different queues or processes are kept apart only by the database's locks.
+//
+// # Rejected designs
+//
+// A queue for each lock would keep blocked requests apart without any splitting. But requests for different owners or sequences
+// would never share a transaction, so a load that is spread over many of them would gain nothing.
+//
+// Repeating each request of a failed batch by itself is simpler than halving. But one bad request among n would cost n transactions
+// while the queue waits, instead of about 2·log₂(n).
+//
+// Waiting a fixed time for a batch to fill would delay a lone caller. Not waiting at all halves the batches of busy callers. So the
+// leader waits only for as many callers as there were before, and only briefly: see gather in package group.
 type Batcher[R Request] struct {
-	db     driver.Driver
-	busy   time.Duration
-	queue  *group.Queue[R]                // nil in a transaction that is open already: each request is alone
-	urgent atomic.Pointer[group.Queue[R]] // see queueFor
-	turns  turns.Turns                    // of requests that wait for another process
-
-	partitions *partitionQueues[R] // replace both queues if the database has partitions
-
-	remote     bool // the database is a server
-	optimistic bool
-	rows       *RowCache
-
+	db      driver.Driver
 	execute ExecuteFunc[R]
+
+	// rows gets what a batch on a server has read and written, and only after its commit.
+	rows *RowCache
+	// busyTimeout limits the wait in a queue, and again the wait for a lock of blocked. The driver limits its own waits.
+	busyTimeout time.Duration
+	// isRemote says that transactions go to a server. It is false in a caller's transaction, whatever the database.
+	isRemote bool
+	// isOptimistic allows a first attempt without reading. It has an effect only if isRemote is set.
+	isOptimistic bool
+
+	// queue is nil exactly if db is a caller's open transaction. Then each request runs alone, and the fields below are unused.
+	queue *group.Queue[R]
+	// urgent is the queue for requests such as lease renewals, because the leader of the others can wait long for a connection. It is
+	// nil until the first one comes, and is never replaced.
+	urgent atomic.Pointer[group.Queue[R]]
+	// partitions is nil unless the database has partitions. Then it replaces both queues.
+	partitions *partitionQueues[R]
+	// blocked has a lock for each [Request.LockName]. A caller whose request was handed back holds it during its own transaction. So
+	// the requests that are blocked on one row take one connection together.
+	blocked turns.Turns
 }
 
 // An ExecuteFunc reads what the requests depend on, decides them one after another, and writes their plans. Each request keeps its
-// own verdict; an error is the database's. It can be called again for the same requests.
+// own verdict; an error is the database's. It can be called again for the same requests, so it must set every verdict anew.
 type ExecuteFunc[R Request] func(ctx context.Context, tx driver.Tx, batch []R) error
 
 // NewBatcher returns a batcher whose requests always read before they write.
@@ -44,8 +94,8 @@ func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	if h.Joined {
 		return b
 	}
-	b.busy = h.BusyTimeout
-	b.remote = h.Remote
+	b.busyTimeout = h.BusyTimeout
+	b.isRemote = h.Remote
 	b.queue = group.NewQueue[R]()
 	b.queue.Remote = h.Remote
 	h.queues = append(h.queues, b.queue)
@@ -59,15 +109,14 @@ func NewBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 // NewOptimisticBatcher returns a batcher that first tries to write without reading, if the driver is a [driver.Guesser].
 func NewOptimisticBatcher[R Request](h *Handle, execute ExecuteFunc[R]) *Batcher[R] {
 	b := NewBatcher(h, execute)
-	b.optimistic = true
+	b.isOptimistic = true
 	return b
 }
 
 // IsRemote reports whether transactions go to a server, which can run several at the same time.
-func (b *Batcher[R]) IsRemote() bool { return b.remote }
+func (b *Batcher[R]) IsRemote() bool { return b.isRemote }
 
-// errRunAlone is the verdict of a request that must wait for another process. Its caller does that,
-// so that nobody else waits.
+// errRunAlone is the verdict with which the leader hands a blocked request back to its caller. It never leaves [Batcher.Execute].
 var errRunAlone = errors.New("engine: the request must be carried out alone")
 
 // Execute runs a request in the next batch, and returns its verdict after the commit. If ctx ends first, a batch may still use the
@@ -76,134 +125,165 @@ func (b *Batcher[R]) Execute(ctx context.Context, r R) error {
 	if err := b.db.Writable(ctx); err != nil {
 		return err
 	}
-	if b.queue != nil {
-		if err := b.executeInGroup(ctx, r); !errors.Is(err, errRunAlone) {
-			return err
-		}
-		// One caller waits for the other process, and those who need the same wait for that caller.
-		// So they take no connections from others.
-		unlock, err := b.turns.Lock(ctx, r.LockName(), b.busy)
-		switch {
-		case err != nil && ctx.Err() != nil:
-			return &store.NotTakenError{Err: err}
-		case err != nil:
-			return &store.BusyError{Waited: b.busy}
-		}
-		defer unlock()
+	if b.queue == nil {
+		return b.ExecuteAlone(ctx, r)
 	}
+	if err := b.executeInBatch(ctx, r); !errors.Is(err, errRunAlone) {
+		return err
+	}
+	return b.executeBlocked(ctx, r)
+}
+
+// ExecuteAlone runs a request in a transaction of its own, which waits for locks.
+func (b *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
+	err := b.transact(ctx, waitFully, func() []R { return []R{r} })
+	failAll([]R{r}, err)
+	return r.Verdict()
+}
+
+// executeBlocked runs a request that was handed back, after those that were blocked on the same lock before it.
+func (b *Batcher[R]) executeBlocked(ctx context.Context, r R) error {
+	unlock, err := b.blocked.Lock(ctx, r.LockName(), b.busyTimeout)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return &store.NotTakenError{Err: err}
+	case err != nil:
+		return &store.BusyError{Waited: b.busyTimeout}
+	}
+	defer unlock()
 	return b.ExecuteAlone(ctx, r)
 }
 
-// executeInGroup queues a request, and returns its verdict.
-func (b *Batcher[R]) executeInGroup(ctx context.Context, r R) error {
+// executeInBatch queues a request, and returns its verdict.
+func (b *Batcher[R]) executeInBatch(ctx context.Context, r R) error {
 	if b.partitions == nil {
-		return b.do(ctx, b.queueFor(ctx), r)
+		return b.executeInQueue(ctx, b.queueFor(ctx), r)
 	}
 	queue, leave := b.partitions.enter(queueName{r.Partition(), runner.IsUrgent(ctx)})
 	defer leave()
-	return b.do(ctx, queue, r)
+	return b.executeInQueue(ctx, queue, r)
 }
 
-func (b *Batcher[R]) do(ctx context.Context, queue *group.Queue[R], r R) error {
-	return queue.Do(ctx, r, b.busy, func(ctx context.Context, r R) { b.flush(ctx, queue, r) })
+func (b *Batcher[R]) executeInQueue(ctx context.Context, queue *group.Queue[R], r R) error {
+	return queue.Do(ctx, r, b.busyTimeout, func(ctx context.Context, r R) { b.flush(ctx, queue, r) })
 }
 
-// queueFor returns the queue of a request. Urgent ones have their own, because the leader of the
-// others can wait long for a connection.
+// queueFor returns the queue of a request on a database without partitions.
 func (b *Batcher[R]) queueFor(ctx context.Context) *group.Queue[R] {
 	if !runner.IsUrgent(ctx) {
 		return b.queue
 	}
 	if b.urgent.Load() == nil {
 		queue := group.NewQueue[R]()
-		queue.Remote = b.remote
+		queue.Remote = b.isRemote
 		b.urgent.CompareAndSwap(nil, queue)
 	}
 	return b.urgent.Load()
 }
 
-// ExecuteAlone carries a request out in a transaction of its own.
-func (b *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
-	b.settle([]R{r}, b.transact(ctx, false, func() []R { return []R{r} }))
-	return r.Verdict()
-}
-
-// flush is [group.Queue.Do]'s: it begins a transaction, and then takes the requests that
-// wait by then. r is the caller's own.
-func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], r R) {
+// flush is the leader's work: steps 2 to 5. own is the leader's request.
+func (b *Batcher[R]) flush(ctx context.Context, queue *group.Queue[R], own R) {
 	var batch []R
-	var started time.Time
-	if b.remote {
-		ctx = context.WithoutCancel(ctx) // the caller is let go, and the others stay
+	var takenAt time.Time
+	if b.isRemote {
+		ctx = context.WithoutCancel(ctx) // the leader can return early, and the batch goes on for the others
 	}
-	err := b.transact(ctx, true, func() []R {
-		if batch == nil {
-			started = time.Now()
+	err := b.transact(ctx, waitBriefly, func() []R {
+		if batch == nil { // a transaction that the driver repeats keeps its batch
+			takenAt = time.Now()
 			batch = queue.Take()
 		}
 		return batch
 	})
 	if batch == nil {
-		queue.Reject(r, err)
+		queue.Reject(own, err)
 		return
 	}
-	b.finish(context.WithoutCancel(ctx), batch, started, err)
-	queue.Settle(batch, time.Since(started))
+	b.finish(context.WithoutCancel(ctx), batch, takenAt, err)
+	queue.Complete(batch, time.Since(takenAt))
 }
 
-// finish gives requests their verdicts after a transaction. If it has failed, one of them may be to
-// blame. Halves of the batch find it. If it has met a lock of another process, those who need
-// the same owner or sequence stay together, so that the others learn soon that they need not wait.
-func (b *Batcher[R]) finish(ctx context.Context, batch []R, started time.Time, err error) {
-	_, unknown := errors.AsType[*driver.UnknownOutcomeError](err)
-	_, unavailable := errors.AsType[*store.UnavailableError](err)
-	_, busy := errors.AsType[*store.BusyError](err)
+// finish makes the verdicts final after a transaction has ended with err. After a failure it may run parts of the batch again.
+func (b *Batcher[R]) finish(ctx context.Context, batch []R, takenAt time.Time, err error) {
+	if err == nil {
+		return
+	}
+	_, isUnknown := errors.AsType[*driver.UnknownOutcomeError](err)
+	_, isUnavailable := errors.AsType[*store.UnavailableError](err)
+	_, isBlocked := errors.AsType[*store.BusyError](err)
+	isServerAway := isUnavailable && b.isRemote
 	switch {
-	case err == nil, unknown, unavailable && b.remote, errors.Is(err, store.ErrClosed):
-		b.settle(batch, err)
-	case busy && !slices.ContainsFunc(batch, func(r R) bool { return r.LockName() != batch[0].LockName() }):
-		b.settle(batch, errRunAlone)
-	case busy && time.Since(started) > b.busy/2: // many rows are locked, and the next group waits
-		b.settle(batch, errRunAlone)
+	case isUnknown, isServerAway, errors.Is(err, store.ErrClosed):
+		failAll(batch, err)
+	case isBlocked && needOneLock(batch):
+		failAll(batch, errRunAlone)
+	case isBlocked && time.Since(takenAt) > b.busyTimeout/2: // more splitting could let the waiting requests time out
+		failAll(batch, errRunAlone)
+	case isBlocked:
+		b.retryParts(ctx, takenAt, splitByLock(batch))
 	case len(batch) > 1:
-		cut := len(batch) / 2
-		if busy {
-			batch = slices.SortedStableFunc(slices.Values(batch), func(x, y R) int { return strings.Compare(x.LockName(), y.LockName()) })
-			for cut > 0 && batch[cut-1].LockName() == batch[cut].LockName() {
-				cut--
-			}
-			for cut == 0 || batch[cut-1].LockName() == batch[cut].LockName() {
-				cut++
-			}
-		}
-		for _, half := range [][]R{batch[:cut], batch[cut:]} {
-			b.finish(ctx, half, started, b.transact(ctx, true, func() []R { return half }))
-		}
+		middle := len(batch) / 2
+		b.retryParts(ctx, takenAt, [2][]R{batch[:middle], batch[middle:]})
 	default:
-		b.settle(batch, err)
+		failAll(batch, err)
 	}
 }
 
-// transact carries out the requests that take returns, once the transaction has begun. If
-// others wait for it, it does not wait for locks itself.
-func (b *Batcher[R]) transact(ctx context.Context, brief bool, take func() []R) error {
+// retryParts runs the two parts of a failed batch one after the other, each in a new transaction.
+func (b *Batcher[R]) retryParts(ctx context.Context, takenAt time.Time, parts [2][]R) {
+	for _, part := range parts {
+		err := b.transact(ctx, waitBriefly, func() []R { return part })
+		b.finish(ctx, part, takenAt, err)
+	}
+}
+
+// needOneLock reports whether all requests have the same lock name.
+func needOneLock[R Request](batch []R) bool {
+	return !slices.ContainsFunc(batch, func(r R) bool { return r.LockName() != batch[0].LockName() })
+}
+
+// splitByLock splits a batch that has at least two lock names. Requests with the same name are blocked together, so they stay in one
+// part, in their order. Neither part is empty.
+func splitByLock[R Request](batch []R) [2][]R {
+	sorted := slices.SortedStableFunc(slices.Values(batch), func(x, y R) int { return strings.Compare(x.LockName(), y.LockName()) })
+	isBoundary := func(i int) bool { return i > 0 && sorted[i-1].LockName() != sorted[i].LockName() }
+	cut := len(sorted) / 2
+	for cut > 0 && !isBoundary(cut) {
+		cut--
+	}
+	for !isBoundary(cut) { // the first name reaches past the middle
+		cut++
+	}
+	return [2][]R{sorted[:cut], sorted[cut:]}
+}
+
+// A lockWait says how long a transaction on a server waits for a lock.
+type lockWait int
+
+const (
+	waitFully   lockWait = iota // as long as the driver allows
+	waitBriefly                 // only a moment, because a queue waits for the transaction: see [driver.Read]
+)
+
+// transact runs requests in one transaction. It calls take for them each time that the driver calls the transaction's body.
+func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []R) error {
 	var cached []CachedRow
 	err := b.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 		batch := take()
 		if len(batch) == 0 {
-			return nil // its caller has gone
+			return nil // all requests were withdrawn
 		}
-		if !b.remote {
+		if !b.isRemote {
 			return b.execute(ctx, tx, batch)
 		}
-		if server, ok := tx.(driver.Guesser); ok && b.optimistic {
-			guessed, done, err := b.tryOptimistic(ctx, server, batch)
-			cached = guessed
+		if guesser, ok := tx.(driver.Guesser); ok && b.isOptimistic {
+			written, done, err := b.tryOptimistic(ctx, guesser, batch)
+			cached = written
 			if done || err != nil {
 				return err
 			}
 		}
-		tracked := &trackingTx{Tx: tx, brief: brief}
+		tracked := &trackingTx{Tx: tx, brief: wait == waitBriefly}
 		err := b.execute(ctx, tracked, batch)
 		cached = tracked.cached
 		return err
@@ -214,16 +294,16 @@ func (b *Batcher[R]) transact(ctx context.Context, brief bool, take func() []R) 
 	return err
 }
 
-// tryOptimistic carries the requests out in one round trip, without reading. It returns the cached rows
-// as they are then. If it is not done, nothing was written, and the requests must read.
+// tryOptimistic decides a batch on cached rows, and writes it on the condition that they are unchanged. It returns these rows as the
+// batch leaves them. If it is not done and has no error, nothing was written, and the batch must read.
 func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch []R) (_ []CachedRow, done bool, err error) {
 	optimistic := &optimisticTx{Tx: tx, known: b.rows}
 	tracked := &trackingTx{Tx: optimistic}
-	if b.execute(ctx, tracked, batch) != nil || !optimistic.checked() {
+	if b.execute(ctx, tracked, batch) != nil || !optimistic.insertsAllAbsent() {
 		return nil, false, nil
 	}
 	for _, r := range batch {
-		if !r.Writes() {
+		if !r.Writes() { // a refusal or a duplicate is only told on the basis of a read
 			return nil, false, nil
 		}
 	}
@@ -235,15 +315,15 @@ func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch
 	return nil, false, err
 }
 
-// settle gives requests their verdicts after a transaction.
-func (b *Batcher[R]) settle(batch []R, err error) {
+// failAll replaces the verdicts of a batch with the error of its transaction. If that is nil, they stand.
+func failAll[R Request](batch []R, err error) {
 	if err == nil {
 		return
 	}
-	unknown, ok := errors.AsType[*driver.UnknownOutcomeError](err)
+	unknown, isUnknown := errors.AsType[*driver.UnknownOutcomeError](err)
 	for _, r := range batch {
 		switch {
-		case !ok:
+		case !isUnknown:
 			r.Fail(err)
 		case r.Writes(), errors.Is(err, port.ErrUnconfirmed): // a duplicate is as uncertain as its first commit
 			r.Fail(r.UnknownOutcome(unknown.Err))

@@ -1,6 +1,6 @@
 // Package txn runs the transactions of all domains: group commit, optimistic writes, and waking those who wait for a change.
 //
-// A domain is built from a [Handle]. Frequent writes go through a [Batcher], the others through [Run].
+// A domain is built from a [Handle]. Frequent writes go through a [Batcher], whose comment explains group commit, and the others through [Run].
 //
 //   - A caller gets its verdict only after the commit that it rests on. That includes refusals and duplicates.
 //   - A request that fails, or waits for a lock of another process, does not fail or delay its neighbours.

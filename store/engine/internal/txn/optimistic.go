@@ -13,10 +13,11 @@ import (
 type optimisticTx struct {
 	driver.Tx // for the time and for notices
 	known     *RowCache
-	same      []driver.Same
-	cached    []cacheKey
-	absent    map[cacheKey]*driver.Query
-	writes    []driver.Write
+
+	same   []driver.Same              // the cached rows that Read has returned; the database must confirm them
+	cached []cacheKey                 // where the cache has those rows
+	absent map[cacheKey]*driver.Query // the look-ups that Read has answered with no row
+	writes []driver.Write             // none is empty, and none was sent yet
 }
 
 var errMustRead = errors.New("engine: the request must read")
@@ -35,7 +36,7 @@ func (o *optimisticTx) Read(_ context.Context, reads ...*driver.Read) error {
 				}
 				o.cached = append(o.cached, at)
 				copy(r.Add(), row)
-			case !r.Single() || len(o.writes) > 0:
+			case !r.Single() || len(o.writes) > 0: // no insert confirms an empty range, and a read must see earlier writes
 				return errMustRead
 			default:
 				Put(&o.absent, at, r.Query)
@@ -65,9 +66,9 @@ func (o *optimisticTx) DeleteAll(context.Context, *driver.Table, ...any) (int, e
 
 func (o *optimisticTx) Reserve(context.Context, string) error { return errMustRead }
 
-// checked reports whether every record that was taken for absent is inserted, so that the
+// insertsAllAbsent reports whether every record that was taken for absent is inserted, so that the
 // database would refuse it if it exists.
-func (o *optimisticTx) checked() bool {
+func (o *optimisticTx) insertsAllAbsent() bool {
 	queries := map[*driver.Query]bool{}
 	for _, q := range o.absent {
 		queries[q] = true

@@ -29,11 +29,11 @@ func (p Partitioner) NewKey(now time.Time, names ...string) int64 {
 // NamespacePartition is [Request.Partition] of a request in a namespace, or in the scope with these names.
 func NamespacePartition(ns countersign.Namespace) string { return ns.EventStore + "\x00" + ns.Name }
 
-// partitionQueues has a queue for each partition in which requests are under way. So a group commits on one server, and the
-// groups of different partitions run at the same time.
+// partitionQueues has a queue for each partition in which requests are under way. So a batch commits on one server, and the
+// batches of different partitions run at the same time.
 type partitionQueues[R Request] struct {
 	mu  sync.Mutex
-	all map[queueName]*usedQueue[R]
+	all map[queueName]*usedQueue[R] // only queues that have callers; mu guards it
 }
 
 type queueName struct {
@@ -43,7 +43,7 @@ type queueName struct {
 
 type usedQueue[R Request] struct {
 	*group.Queue[R]
-	callers int
+	callers int // between enter and leave; partitionQueues.mu guards it
 }
 
 // enter returns a queue, and a function that the caller calls when it has left it.
@@ -67,7 +67,7 @@ func (p *partitionQueues[R]) enter(name queueName) (_ *group.Queue[R], leave fun
 	}
 }
 
-// Waiting returns how many requests wait for the next group of their partition.
+// Waiting returns how many requests wait for the next batch of their partition.
 func (p *partitionQueues[R]) Waiting() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -5,9 +5,13 @@ import "github.com/countersign/countersign/store/internal/group"
 // A Request is one write that can share a transaction with others.
 type Request interface {
 	group.Member
+
+	// Writes reports whether the last decision writes anything.
 	Writes() bool
-	LockName() string  // names the owner or the sequence; requests with the same one wait for the same lock
-	Partition() string // is equal in requests whose rows are in one partition: see [Partitioner]
+	// LockName names what the request locks, such as an owner or a sequence. Requests with the same name wait for the same lock.
+	LockName() string
+	// Partition is equal in requests whose rows are in one partition: see [Partitioner].
+	Partition() string
 }
 
 // An Outcome is how a request has ended. Requests embed it.
