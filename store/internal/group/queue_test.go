@@ -148,6 +148,20 @@ func panicLeavesAnUnknownOutcome(t *testing.T, remote bool) {
 	require.NoError(t, q.Do(t.Context(), request(nil), patience, accept(q)))
 }
 
+// Otherwise the next leader would write the request, at any time after its call has ended.
+func TestPanicBeforeTheBatchIsTakenWithdrawsTheLeadersRequest(t *testing.T) {
+	for _, remote := range []bool{false, true} {
+		q := NewQueue[*member]()
+		q.Remote = remote
+		left := request(nil)
+		assert.PanicsWithValue(t, "broken", func() {
+			_ = q.Do(t.Context(), left, patience, func(context.Context, *member) { panic("broken") })
+		})
+		require.NoError(t, q.Do(t.Context(), request(nil), patience, accept(q)))
+		assert.False(t, left.written, "remote %v", remote)
+	}
+}
+
 // A caller that leads a group to a server is let go when its context ends, and the
 // group goes on: the next one waits for it.
 func TestRemoteLeaderIsLetGo(t *testing.T) {
