@@ -18,7 +18,7 @@ func lettersOf(db processes.Database) deadletter.Store {
 
 // letters leaves the dead letter of a refused delivery, and a message that keeps failing, with its provisional letter.
 func (f *filling) letters() {
-	letters := lettersOf(f.T, f.db)
+	letters := lettersOf(f.db)
 	content := deadletter.Content{Subject: "payments", Key: "3", Headers: []deadletter.Header{{Name: "tenant", Value: []byte("eu")}}, Body: payload.Bytes}
 	for _, origin := range []deadletter.Origin{
 		{Key: "payment:3", MessageID: "3", OrderKey: "customer-7", Delivery: "d1", Reason: "no amount", SchemaVersion: 2, PublishedAt: f.clock.Now()},
