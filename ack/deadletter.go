@@ -23,7 +23,7 @@ type letterRequest func(ctx context.Context, s deadletter.Store) error
 
 func lettersOfLedger(l Ledger) letterStore {
 	return letterStore{func(ctx context.Context, key string, request letterRequest) error {
-		return request.sendThrough(ctx, l, func(ctx context.Context) error {
+		return request.sendThrough(ctx, l, port.GetEvidence, func(ctx context.Context) error {
 			_, err := l.GetEvidence(ctx, key)
 			return err
 		})
@@ -40,7 +40,7 @@ func lettersOfDatabase[T once.Tx](db once.Database[T], handler string) letterSto
 			if l, ok := any(tx).(Ledger); ok {
 				return lettersOfLedger(l).do(ctx, key, request)
 			}
-			return request.sendThrough(ctx, tx, func(ctx context.Context) error {
+			return request.sendThrough(ctx, tx, port.LockMessage, func(ctx context.Context) error {
 				_, err := tx.LockMessage(ctx, once.Key{Handler: handler, ID: key, PublishedNow: true})
 				return err
 			})
@@ -49,8 +49,8 @@ func lettersOfDatabase[T once.Tx](db once.Database[T], handler string) letterSto
 }
 
 // sendThrough makes the request to the store of db: see [port.Reach].
-func (r letterRequest) sendThrough(ctx context.Context, db any, call func(ctx context.Context) error) error {
-	p, err := port.Reach(ctx, db, call)
+func (r letterRequest) sendThrough(ctx context.Context, db any, call port.Call, send func(ctx context.Context) error) error {
+	p, err := port.Reach(ctx, db, call, send)
 	if err != nil {
 		return err
 	}

@@ -141,7 +141,7 @@ func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pa
 
 // listAndRepair reads a page. If that is one of all records, it then repairs the index of waiting deliveries for it.
 func (g *Gate) listAndRepair(ctx context.Context, req ListEvidence) (page Page, err error) {
-	ports, err := port.Follow(ctx, g.ledger, func(ctx context.Context) (err error) {
+	ports, err := port.Follow(ctx, g.ledger, port.ListEvidence, func(ctx context.Context) (err error) {
 		page, err = g.ledger.ListEvidence(ctx, req)
 		return err
 	})

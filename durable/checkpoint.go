@@ -63,7 +63,7 @@ func newCheckpoints[State, Command, Event any](s Store, m Machine[State, Command
 	malformed := func(reason string) error {
 		return &countersign.MalformedError{Field: "host option Checkpoints", Reason: reason}
 	}
-	store, hasStates := port.As[StateStore](s)
+	store, hasStates := s.(StateStore)
 	switch {
 	case o.Every < 0:
 		return nil, malformed("has a negative Every")

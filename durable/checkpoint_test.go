@@ -472,7 +472,7 @@ func TestMalformedCheckpointOptions(t *testing.T) {
 	for name, h := range map[string]*durable.Host[int, look[int], int]{
 		"Every": durable.NewHost(db, summing, &durable.HostOptions{Checkpoints: &durable.CheckpointOptions{Every: -1}}),
 		"codec": durable.NewHost(db, summing, &durable.HostOptions{Checkpoints: &durable.CheckpointOptions{Codec: durable.Codec{Encode: json.Marshal}}}),
-		"store": durable.NewHost(&tap{}, summing, &durable.HostOptions{Checkpoints: &durable.CheckpointOptions{}}),
+		"store": durable.NewHost(&tap{Store: db}, summing, &durable.HostOptions{Checkpoints: &durable.CheckpointOptions{}}),
 	} {
 		_, err := h.Acquire(t.Context(), "a")
 		require.ErrorIs(t, err, countersign.ErrMalformed, name)

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
 )
 
@@ -60,21 +62,18 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	if kind != countersign.DeliverySubject {
 		return nil, &countersign.MalformedError{Field: "subject", Reason: "is not a delivery"}
 	}
-	l, err := newLook(ctx, db)
+	letters, err := (&look{db: db}).requireLetters(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if l.letters == nil {
-		return nil, unsupported(db, "dead letters")
-	}
 	all := []DeadLetter{}
 	for page := (deadletter.Page{Name: names[0], Limit: mostOfOneRead}); ; {
-		heads, next, err := l.letters.ListLetters(ctx, page)
+		heads, next, err := letters.ListLetters(ctx, page)
 		if err != nil {
 			return nil, err
 		}
 		for _, h := range heads {
-			content, found, err := l.letters.ReadLetter(ctx, h)
+			content, found, err := letters.ReadLetter(ctx, h)
 			if err != nil {
 				return nil, err
 			}
@@ -101,21 +100,47 @@ func newDeadLetter(h deadletter.Head, c deadletter.Content) DeadLetter {
 	return letter
 }
 
-// readLetters returns the first letters with a key.
-func (l *look) readLetters(ctx context.Context, key string) ([]deadletter.Head, error) {
-	if l.letters == nil {
+// letters returns the dead letters and failed attempts, or nil if db keeps none. A wrapper can have them in another store than the jobs.
+func (l *look) letters(ctx context.Context) (deadletter.Store, error) {
+	if !l.hasAskedForLedger {
+		p, err := inspect.ReachLedger(ctx, l.db)
+		if err != nil && !port.IsHidden(err) {
+			return nil, err
+		}
+		l.ledger = p
+		l.hasAskedForLedger = true
+	}
+	if l.ledger == nil {
 		return nil, nil
 	}
-	heads, _, err := l.letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: maxItems})
+	return l.ledger.Letters(), nil
+}
+
+func (l *look) requireLetters(ctx context.Context) (deadletter.Store, error) {
+	letters, err := l.letters(ctx)
+	if err == nil && letters == nil {
+		err = unsupported(l.db, "dead letters, and the erasure of deliveries")
+	}
+	return letters, err
+}
+
+// readLetters returns the first letters with a key.
+func (l *look) readLetters(ctx context.Context, key string) ([]deadletter.Head, error) {
+	letters, err := l.letters(ctx)
+	if err != nil || letters == nil {
+		return nil, err
+	}
+	heads, _, err := letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: maxItems})
 	return heads, err
 }
 
 // findLetters returns an item for each key that has such letters.
 func (l *look) findLetters(ctx context.Context, m deadletter.Match) ([]Item, error) {
-	if l.letters == nil {
-		return nil, nil
+	letters, err := l.letters(ctx)
+	if err != nil || letters == nil {
+		return nil, err
 	}
-	heads, err := l.letters.FindLetters(ctx, m)
+	heads, err := letters.FindLetters(ctx, m)
 	return letterItems(heads), err
 }
 
@@ -145,10 +170,11 @@ func (i *Item) addLetter(letter Item) {
 
 func deadLetters(l *look, f Filter) part {
 	return part{"delivery/" + stateDeadLetter, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
-		if l.letters == nil {
-			return nil, "", nil
+		letters, err := l.letters(ctx)
+		if err != nil || letters == nil {
+			return nil, "", err
 		}
-		heads, next, err := l.letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
+		heads, next, err := letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
 		return f.keep(letterItems(heads)), next, err
 	}}
 }
@@ -177,7 +203,7 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 			t.add(kept)
 			continue
 		}
-		content, _, err := t.letters.ReadLetter(ctx, h)
+		content, _, err := t.ledger.Letters().ReadLetter(ctx, h)
 		if err != nil {
 			return err
 		}

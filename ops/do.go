@@ -171,7 +171,7 @@ func settleJob(ctx context.Context, l *look, d Decision, names []string) error {
 }
 
 func runJob(ctx context.Context, l *look, d Decision, names []string) error {
-	waker, ok := port.As[occurrence.Waker](l.db)
+	waker, ok := l.db.(occurrence.Waker)
 	if !ok {
 		return unsupported(l.db, "WakeOccurrence")
 	}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
@@ -19,7 +18,7 @@ const stateErased = "erased"
 
 // eraseJob erases a job, the one that compensates for it, and what their handlers have stored under their ids.
 func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
-	eraser, ok := port.As[occurrence.Eraser](l.db)
+	eraser, ok := l.db.(occurrence.Eraser)
 	if !ok {
 		return unsupported(l.db, "EraseOccurrence")
 	}
@@ -49,7 +48,11 @@ func eraseMessagesOfJob(ctx context.Context, l *look, d Decision, id string) err
 	if err != nil {
 		return err
 	}
-	if l.letters != nil { // else nothing can erase them
+	letters, err := l.letters(ctx)
+	if err != nil {
+		return err
+	}
+	if letters != nil { // else nothing can erase them
 		deliveries, err := l.findDeliveries(ctx, id)
 		if err != nil {
 			return err
@@ -129,10 +132,13 @@ func eraseEffect(ctx context.Context, l *look, d Decision, names []string) error
 	if !reserved.IsOwner(names[0]) {
 		return &countersign.MalformedError{Field: "action", Reason: "is only possible for a message of relay.Send: erase the owner of this effect"}
 	}
-	if l.port == nil {
+	if _, err := l.letters(ctx); err != nil { // the ledger can wait for the message's receipt, so they are in one store
+		return err
+	}
+	if l.ledger == nil {
 		return unsupported(l.db, "the erasure of single outbox messages")
 	}
-	return d.requireFound(l.port.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject)))
+	return d.requireFound(l.ledger.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject)))
 }
 
 func (d Decision) erasure(s countersign.Subject) audit.Act {
@@ -144,18 +150,20 @@ func eraseMessage(ctx context.Context, l *look, d Decision, names []string) erro
 	if err != nil || found {
 		return err
 	}
-	if l.letters != nil {
-		found, err = l.letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
+	letters, err := l.letters(ctx)
+	if letters != nil {
+		found, err = letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
 	}
 	return d.requireFound(found, err)
 }
 
 // eraseDelivery erases the dead letters of a delivery, its refusals, and the reason in its evidence.
 func eraseDelivery(ctx context.Context, l *look, d Decision, names []string) error {
-	if l.letters == nil {
-		return unsupported(l.db, "the erasure of deliveries")
+	letters, err := l.requireLetters(ctx)
+	if err != nil {
+		return err
 	}
-	return d.requireFound(l.letters.EraseDelivery(ctx, names[0], d.operator()))
+	return d.requireFound(letters.EraseDelivery(ctx, names[0], d.operator()))
 }
 
 func (d Decision) operator() deadletter.Operator {
@@ -179,7 +187,7 @@ func eraseAnswer(ctx context.Context, db store.Backend, d Decision, handler, id 
 		answer, err := db.ReadAnswer(ctx, handler, id)
 		return answer != nil, err
 	}
-	eraser, ok := port.As[once.Eraser](db)
+	eraser, ok := db.(once.Eraser)
 	if !ok {
 		return false, unsupported(db, "EraseAnswer")
 	}

@@ -24,10 +24,11 @@ func (l *look) failureItem(f deadletter.Failure) Item {
 }
 
 func (l *look) findFailures(ctx context.Context, m deadletter.Match) (failures []deadletter.Failure, err error) {
-	if l.letters == nil {
-		return nil, nil
+	letters, err := l.letters(ctx)
+	if err != nil || letters == nil {
+		return nil, err
 	}
-	return l.letters.FindFailures(ctx, m)
+	return letters.FindFailures(ctx, m)
 }
 
 func (l *look) findFailing(ctx context.Context, m deadletter.Match) (items []Item, err error) {
@@ -51,10 +52,11 @@ func (l *look) readUnanswered(ctx context.Context, handler, id string) (Item, de
 // failingMessages lists all failing messages, or without a state in the filter, those that are stuck.
 func failingMessages(l *look, f Filter) part {
 	return part{"delivery/" + stateFailing, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		if l.letters == nil {
-			return nil, "", nil
+		letters, err := l.letters(ctx)
+		if err != nil || letters == nil {
+			return nil, "", err
 		}
-		failures, next, err := l.letters.ListFailures(ctx, deadletter.Page{Name: f.Name, After: after, Limit: limit})
+		failures, next, err := letters.ListFailures(ctx, deadletter.Page{Name: f.Name, After: after, Limit: limit})
 		for _, failure := range failures {
 			if f.State != "" || backlog.IsStuckFailure(failure, l.now) {
 				items = append(items, l.failureItem(failure))

@@ -10,7 +10,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -41,7 +40,7 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 		i.Actions = []Action{Retry, Cancel}
 	case occurrence.Waiting:
 		i.Actions = []Action{Cancel}
-		if _, canWake := port.As[occurrence.Waker](l.db); canWake && o.DueAt.After(l.now) {
+		if _, canWake := l.db.(occurrence.Waker); canWake && o.DueAt.After(l.now) {
 			i.Actions = []Action{Run, Cancel}
 		}
 		i.Since = o.HeldSince

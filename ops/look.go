@@ -6,7 +6,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -14,28 +13,26 @@ import (
 
 // A look is one call's view of a store. It remembers what all its reads need.
 type look struct {
-	db      store.Backend
-	port    inspect.Port // nil if db leads to no store of the engine, or to several
-	reader  inspect.Reader
-	letters deadletter.Store // nil if db keeps none
-	now     time.Time        // the store's, when the look began
+	db     store.Backend
+	port   inspect.Port // of the store with the jobs; nil if db leads to no store of the engine, or to several
+	reader inspect.Reader
+	now    time.Time // the store's, when the look began
 
 	queues []countersign.Scope                  // nil until they are read
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
+
+	ledger            inspect.Port // see [look.letters]
+	hasAskedForLedger bool
 }
 
 func newLook(ctx context.Context, db store.Backend) (*look, error) {
-	l := &look{db: db, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}}
-	p, err := inspect.Reach(ctx, db)
-	switch {
-	case err == nil:
-		l.port = p
-		l.reader = p.NewReader()
-		l.letters = p.Letters()
-	case !port.IsHidden(err):
+	p, err := inspect.ReachJobs(ctx, db)
+	if err != nil && !port.IsHidden(err) {
 		return nil, err
-	case port.Of(db) != nil:
-		l.letters = port.Of(db).Letters()
+	}
+	l := &look{db: db, port: p, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}}
+	if p != nil {
+		l.reader = p.NewReader()
 	}
 	l.now, err = l.reader.Now(ctx)
 	return l, err

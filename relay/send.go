@@ -48,7 +48,7 @@ type Message struct {
 // Outside of a transaction, Send repeats a commit whose reply was lost, which stores nothing twice. If the database stays
 // away, it returns an [*UnknownOutcomeError]: the messages may be stored, and only those with an ID are safe to send again.
 func Send(ctx context.Context, tx Store, messages ...Message) error {
-	sender, ok := port.As[Sender](tx)
+	sender, ok := tx.(Sender)
 	if !ok {
 		return &countersign.MalformedError{Field: "transaction", Reason: "is nil, or lacks the method of relay.Sender: " + port.Remedy(tx)}
 	}

@@ -144,6 +144,11 @@ func CapabilitiesOf(b any) (c Capabilities) {
 		once.Answers
 	})
 	_, c.Retention = b.(retention.Store)
+	if w, ok := b.(interface{ wrapped() Backend }); ok { // a [Wrapper] has the methods even if its backend has not
+		wrapped := CapabilitiesOf(w.wrapped())
+		c.Transactions = c.Transactions && wrapped.Transactions
+		c.Retention = c.Retention && wrapped.Retention
+	}
 	_, c.Projections = b.(projection.Store)
 	_, c.Evidence = b.(interface {
 		ack.Ledger

@@ -33,18 +33,24 @@ import (
 // backend. The body of a transaction gets the backend's own Tx, which you can wrap in the same way.
 type Wrapper struct {
 	Backend
-	carrier
+	forwarder
 }
 
-// carrier keeps the embedded field unexported.
-type carrier = port.Carrier
+// forwarder keeps the embedded field unexported.
+type forwarder = port.Forwarder
 
 // Wrap returns the wrapper of a store, a transaction or another wrapper.
-func Wrap(db Backend) Wrapper { return Wrapper{Backend: db, carrier: port.CarryOn(db)} }
+func Wrap(db Backend) Wrapper { return Wrapper{Backend: db} }
 
-// require returns b as an I, or the store that it embeds.
+// Unwrap returns what was wrapped, for code that needs the methods of one backend.
+func (w Wrapper) Unwrap() Backend { return w.Backend }
+
+// wrapped is Unwrap under a name that no other type has.
+func (w Wrapper) wrapped() Backend { return w.Backend }
+
+// require returns b as an I. It does not look behind a wrapper, which may hide the method on purpose.
 func require[I any](b Backend, method string) (I, error) {
-	found, ok := port.As[I](b)
+	found, ok := b.(I)
 	if !ok {
 		return found, &UnsupportedError{Capability: method + " (" + port.Remedy(b) + ")"}
 	}

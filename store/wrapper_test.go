@@ -54,7 +54,7 @@ func TestWrapperForwardsOrNamesTheRemedy(t *testing.T) {
 	}
 	for method := range reflect.TypeFor[store.Wrapper]().Methods() {
 		_, isFrozen := reflect.TypeFor[store.Backend]().MethodByName(method.Name)
-		if isFrozen || method.Name == "Telemetry" || method.Name == "Close" {
+		if isFrozen || method.Type.NumIn() == 1 { // it takes no context
 			continue
 		}
 		assert.Equal(t, call(closed, method.Name), call(store.Wrap(closed), method.Name), method.Name)
@@ -64,7 +64,7 @@ func TestWrapperForwardsOrNamesTheRemedy(t *testing.T) {
 	}
 
 	db := memory.New()
-	require.NoError(t, store.Wrap(plain{db}).Close())
+	require.NoError(t, store.Wrap(db).Close())
 	_, err := db.ListQueues(t.Context())
 	require.ErrorIs(t, err, countersign.ErrClosed)
 }
@@ -104,7 +104,8 @@ type documentedHandle struct {
 func useEverything(t *testing.T, wrap func(*memory.Store) handle) []string {
 	t.Helper()
 	told := &recorder{}
-	db := wrap(memory.OpenWith(memory.NewMedium(), &memory.Options{Telemetry: told}))
+	backend := memory.OpenWith(memory.NewMedium(), &memory.Options{Telemetry: told})
+	db := wrap(backend)
 	ctx := t.Context()
 
 	_, err := once.Do(ctx, db, once.Message{Handler: "h", ID: "outer"}, func(ctx context.Context, tx *kv.Tx) (string, error) {
@@ -133,13 +134,13 @@ func useEverything(t *testing.T, wrap func(*memory.Store) handle) []string {
 		Decide:  func(_, n int) (durable.Decision[int], error) { return durable.Decision[int]{Events: []int{n}}, nil },
 		Version: 1,
 		Apply:   func(sum, n int) int { return sum + n },
-	}, &durable.HostOptions{Checkpoints: &durable.CheckpointOptions{Every: 1}})
+	}, nil)
 	grant, err := host.Acquire(ctx, "owner")
 	require.NoError(t, err)
 	_, err = host.Handle(ctx, grant, durable.Inbox{ID: "1"}, 1)
 	require.NoError(t, err)
 
-	require.NoError(t, relay.Send(ctx, db, relay.Message{Kind: "kind"}))
+	require.NoError(t, relay.Send(ctx, backend, relay.Message{Kind: "kind"}))
 	relaying, stop := context.WithTimeout(ctx, time.Minute)
 	defer stop()
 	err = relay.New(db, relay.PublisherFunc(func(context.Context, relay.Publication) error { return nil }), relay.Options{}).Run(relaying)
@@ -182,60 +183,87 @@ func TestWrapperSeesRealCallsOnly(t *testing.T) {
 	assert.Zero(t, *db.searches)
 
 	erase := ops.Decision{Action: ops.Erase, Subject: countersign.NewSubject(countersign.JobSubject, job.ID), Operator: "ann", Reason: "why"}
-	_, err = ops.Do(t.Context(), plain{db}, erase)
+	_, err = ops.Do(t.Context(), store.Wrap(db), erase)
 	require.ErrorIs(t, err, assert.AnError, "an outer wrapper does not lead past an inner one")
 }
 
-// joined has the jobs of a second store, too.
-type joined struct {
+// A router leads the calls for jobs to a store that it looks up.
+type router struct {
 	*memory.Store
-	others map[string]store.Backend
+	stores *sync.Map
 }
 
-func (j joined) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	return j.others["archive"].ListQueues(ctx)
+func (r router) ofJobs() store.Backend {
+	found, _ := r.stores.Load("jobs")
+	db, _ := found.(store.Backend)
+	return db
 }
 
-func (j joined) ListOccurrences(ctx context.Context, req occurrence.ListOccurrences) (occurrence.Page, error) {
-	return j.others["archive"].ListOccurrences(ctx, req)
+func (r router) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	return r.ofJobs().ListQueues(ctx)
 }
 
-func (j joined) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
-	own, ownErr := j.Store.FindOccurrences(ctx, req)
-	archived, err := j.others["archive"].FindOccurrences(ctx, req)
-	return append(own, archived...), errors.Join(ownErr, err)
+func (r router) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
+	return r.ofJobs().FindOccurrences(ctx, req)
 }
 
-func TestEmbeddedBackendIsNotTakenForTheOnlyStore(t *testing.T) {
-	archive := memory.New()
-	_, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), archive, 1, nil)
+func TestOperatorsReadTheStoreThatTheCallsComeTo(t *testing.T) {
+	withJob := memory.New()
+	_, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), withJob, 1, nil)
 	require.NoError(t, err)
-	both := joined{memory.New(), map[string]store.Backend{"archive": archive}}
-	for _, db := range []store.Backend{both, &both, store.Wrap(both)} {
+	routed := router{memory.New(), &sync.Map{}}
+	routed.stores.Store("jobs", withJob)
+	assigned := store.Wrap(memory.New())
+	assigned.Backend = withJob
+	for _, db := range []store.Backend{routed, &routed, store.Wrap(routed), assigned} {
 		page, err := ops.List(t.Context(), db, ops.Filter{State: occurrence.Waiting})
 		require.NoError(t, err)
 		assert.Len(t, page.Items, 1, "%T", db)
 	}
 }
 
-func TestWrapperOfTwoStoresIsRefused(t *testing.T) {
-	type twoStores struct {
-		occurrence.Queue
-		relay.Store
+// An auditing wrapper makes requests of its own, with the context of a call.
+type auditing struct {
+	store.Backend
+	log  *memory.Store
+	runs *int
+}
+
+func (a auditing) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
+	_, doErr := once.Do(ctx, a.log, once.Message{Handler: "audit", ID: "search"}, func(context.Context, *memory.Tx) (int, error) {
+		*a.runs++
+		return 0, nil
+	})
+	_, listErr := a.log.ListQueues(ctx)
+	found, err := a.Backend.FindOccurrences(ctx, req)
+	return found, errors.Join(doErr, listErr, err)
+}
+
+func TestProbeLeavesTheRequestsOfAWrapperAlone(t *testing.T) {
+	db := auditing{memory.New(), memory.New(), new(int)}
+	for range 2 {
+		_, err := ops.Scan(t.Context(), db, "id")
+		require.NoError(t, err)
 	}
+	assert.Equal(t, 1, *db.runs)
+}
+
+func TestCapabilitiesOfAWrapperAreThoseOfItsBackend(t *testing.T) {
 	db := memory.New()
-	require.NoError(t, relay.Send(t.Context(), twoStores{db, db}, relay.Message{Kind: "kind"}))
-	err := relay.Send(t.Context(), twoStores{memory.New(), db}, relay.Message{Kind: "kind"})
-	require.ErrorIs(t, err, countersign.ErrMalformed)
-	assert.Regexp(t, `twoStores.*store\.Wrapper`, err.Error())
+	assert.Equal(t, store.CapabilitiesOf(db), store.CapabilitiesOf(store.Wrap(db)))
+	require.NoError(t, db.Atomically(t.Context(), func(_ context.Context, tx store.Backend) error {
+		assert.Equal(t, store.CapabilitiesOf(tx), store.CapabilitiesOf(store.Wrap(tx)))
+		return nil
+	}))
 }
 
 func TestWrappersOfNothingAreRefused(t *testing.T) {
 	circle := &plain{}
 	circle.Backend = circle
-	for _, db := range []store.Backend{nil, plain{}, (*plain)(nil), circle, store.Wrapper{}, store.Wrap(nil)} {
+	for _, db := range []store.Backend{nil, plain{}, (*plain)(nil), plain{(*memory.Store)(nil)}, circle, store.Wrapper{}, store.Wrap(nil)} {
 		require.ErrorIs(t, relay.Send(t.Context(), db, relay.Message{Kind: "kind"}), countersign.ErrRefused)
 		_, err := store.Wrap(db).Prune(t.Context(), retention.Policy{})
 		require.ErrorIs(t, err, errors.ErrUnsupported)
+		assert.Nil(t, store.Wrap(db).Telemetry())
 	}
 }

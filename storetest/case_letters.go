@@ -41,7 +41,7 @@ func withLetters(run func(l letterTest)) func(T, Harness) {
 		l := letterTest{T: t, db: newDatabase(t, h)}
 		l.db.clock.pass(1000 * time.Hour)
 		consumer := l.db.handle()
-		p, err := port.Reach(t.Context(), consumer, func(ctx context.Context) error {
+		p, err := port.Reach(t.Context(), consumer, port.GetEvidence, func(ctx context.Context) error {
 			_, err := consumer.GetEvidence(ctx, "key")
 			return err
 		})

@@ -6,7 +6,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/occurrence"
 )
 
 const (
@@ -36,18 +35,16 @@ func (p brokenPort) Letters() deadletter.Store {
 // asFault returns a fault that hands out the broken store instead of the sound one.
 func (l brokenLetters) asFault() fault {
 	return fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
-		_, isGetEvidence := req.(string)
-		_, isFindOccurrences := req.(occurrence.FindOccurrences)
-		if !isGetEvidence && !isFindOccurrences { // these calls have the probes
+		if _, isGetEvidence := req.(string); !isGetEvidence {
 			return next(ctx, req)
 		}
 		var res any
-		sound, err := port.Reach(ctx, nil, func(ctx context.Context) (err error) {
+		sound, err := port.Reach(ctx, nil, port.GetEvidence, func(ctx context.Context) (err error) {
 			res, err = next(ctx, req)
 			return err
 		})
 		whole, ok := sound.(inspect.Port)
-		if err != nil || !ok || !port.Offer(ctx, brokenPort{whole, l}) {
+		if err != nil || !ok || !port.Offer(ctx, port.GetEvidence, brokenPort{whole, l}) {
 			return next(ctx, req)
 		}
 		return res, nil

@@ -68,7 +68,7 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 
 // storeTime returns the time by which ages count. This machine's clock can differ from it.
 func (c *call) storeTime(ctx context.Context) (time.Time, error) {
-	p, err := inspect.Reach(ctx, c.db.backend)
+	p, err := inspect.ReachJobs(ctx, c.db.backend)
 	if err != nil {
 		return time.Time{}, err
 	}

@@ -57,7 +57,7 @@ var (
 //   - a SQLite store on the same *sql.DB as orm: pass the result of orm.DB() to Migrate and New of
 //     package [github.com/countersign/countersign/store/sqlite/sqlitedb].
 //
-// With anything else, InTx returns a [*countersign.MalformedError]. On Postgres, it can't tell a copy of
+// It can be behind a [store.Wrapper]. With anything else, InTx returns a [*countersign.MalformedError]. On Postgres, it can't tell a copy of
 // the store's database from the original, and one without the library's tables fails at the first request.
 func On(db store.Transactor, orm *gorm.DB) Database { return Database{store: db, orm: orm} }
 
@@ -106,7 +106,7 @@ func (d Database) InTx(ctx context.Context, body func(ctx context.Context, tx *T
 
 // inSQLTx runs a transaction of the store on a connection of handle.
 func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.Context, *sql.Tx, engine.Tx) error) error {
-	switch db := d.store.(type) {
+	switch db := unwrap(d.store).(type) {
 	case postgresStore:
 		return db.OnSQL(handle).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error { return run(ctx, tx.SQL, tx.Tx.Tx) })
 	case sqliteStore:
@@ -117,8 +117,8 @@ func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.
 			return &countersign.MalformedError{Field: "store", Reason: "has another *sql.DB than GORM: pass the result of GORM's DB() to sqlitedb.Migrate and sqlitedb.New"}
 		}
 		return d.store.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-			own, hasOwn := fieldOf[*sql.Tx](tx)
-			records, hasRecords := fieldOf[engine.Tx](tx)
+			own, hasOwn := fieldOf[*sql.Tx](unwrap(tx))
+			records, hasRecords := fieldOf[engine.Tx](unwrap(tx))
 			if !hasOwn || !hasRecords {
 				return d.unsupported()
 			}
@@ -128,6 +128,16 @@ func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.
 	return d.unsupported()
 }
 
+// unwrap returns the store or the transaction behind a [store.Wrapper]. It stops at a type that has the methods of a backend itself.
+func unwrap(db any) any {
+	switch wrapper := db.(type) {
+	case postgresStore, sqliteStore:
+	case interface{ Unwrap() store.Backend }:
+		return unwrap(wrapper.Unwrap())
+	}
+	return db
+}
+
 type postgresStore interface {
 	OnSQL(*sql.DB) postgres.SQLStore
 }
@@ -135,12 +145,12 @@ type postgresStore interface {
 type sqliteStore interface{ DB() *sql.DB }
 
 func (d Database) unsupported() error {
-	return &countersign.MalformedError{Field: "store", Reason: fmt.Sprintf("is a %T, not a store on Postgres or SQLite", d.store)}
+	return &countersign.MalformedError{Field: "store", Reason: fmt.Sprintf("is a %T, not a store on Postgres or SQLite: if it wraps one, let it embed store.Wrapper", d.store)}
 }
 
 // fieldOf returns the exported field of type T of a SQLite store's transaction. To name the
 // transaction's type would import package sqlite, whose driver can't be linked beside glebarez'.
-func fieldOf[T any](tx store.Backend) (value T, ok bool) {
+func fieldOf[T any](tx any) (value T, ok bool) {
 	fields := reflect.Indirect(reflect.ValueOf(tx))
 	if fields.Kind() != reflect.Struct {
 		return value, false

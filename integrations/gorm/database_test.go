@@ -45,6 +45,7 @@ func onEachSetup(t *testing.T, test func(*testing.T, setup)) {
 }
 
 type anyStore interface {
+	store.Backend
 	store.Transactor
 	Close() error
 }
@@ -448,6 +449,15 @@ func TestDeadlockInNestedTransactionRunsTheHandlerAgain(t *testing.T) {
 	})
 	require.NoError(t, err)
 	assert.Equal(t, 2, answer)
+}
+
+func TestStoreCanBeBehindAWrapper(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+		wrapped := struct{ store.Wrapper }{store.Wrap(db)}
+		require.NoError(t, csgorm.On(wrapped, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error { return create(tx.DB, "a") }))
+		assert.Equal(t, []string{"a"}, takeOrders(t, orm))
+	})
 }
 
 func TestWrongHandlesAreRefused(t *testing.T) {

@@ -2,8 +2,7 @@
 //
 //   - An operation that only our own packages need is a method of the [Port], with ordinary parameters.
 //   - What must travel with a public call, because a user's wrapper has to see that call, is one of the [Marks].
-//   - find.go and find_probe.go are the only code that knows about users' wrappers. Other packages don't assert an interface on a store that they
-//     can't do without, but call [As].
+//   - The files find*.go are the only code that knows about users' wrappers.
 //
 // The packages below declare the types that pass through the port.
 package port

@@ -7,14 +7,16 @@ import (
 
 // A db is a store, a transaction, or a user's wrapper of one. There are three kinds of wrappers:
 //
-//  1. One that embeds a backend or a store.Wrapper has all methods and the carrier. It needs no special treatment.
+//  1. A whole one embeds a backend or a store.Wrapper, and has all methods.
 //  2. One that embeds an interface, such as store.Backend, has only the methods of that. [As] and [Of] look into the embedded
 //     field, and so find what Go would have promoted if the interface had it. They make no call, so the wrapper notices nothing.
 //  3. One that has its stores in named fields can change them at any time, or choose among them. Only a call shows where it leads:
 //     [Reach] and [Follow] put a probe into the context, and the engine answers with [Offer].
 //
-// Any wrapper can override its methods to join several stores. So Reach and Follow also send their probe through one of the second
-// kind, and through one of the first kind that has a field for another store.
+// Any wrapper can override its methods to choose among stores. So the probe is left out only if there can be no other: see [onlyPort].
+//
+// A wrapper can also be a guard, or lead each call to the transaction of its context. So a request of a user or an operator that
+// writes is never made with As. If the wrapper lacks the method, the request is refused, and the error has the [Remedy].
 
 // As returns db as an I, or else the store that db embeds. It finds nothing if db embeds several different stores that are an I.
 func As[I any](db any) (I, bool) {
@@ -94,8 +96,15 @@ func embeddedIn(wrapper any) []any {
 		case reflect.Struct:
 			all = append(all, address.Interface())
 		case reflect.Interface, reflect.Pointer:
-			all = append(all, address.Elem().Interface())
+			if inner := address.Elem().Interface(); !isNil(inner) {
+				all = append(all, inner)
+			}
 		}
 	}
 	return all
+}
+
+func isNil(v any) bool {
+	value := reflect.ValueOf(v)
+	return v == nil || (value.Kind() == reflect.Pointer && value.IsNil())
 }

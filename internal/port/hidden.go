@@ -9,7 +9,7 @@ import (
 
 // Remedy says why db lacks something, and what the user can do about it. It is a clause for the text of an error.
 func Remedy(db any) string {
-	if p := Carried(db); p != nil && p.IsTx() {
+	if p := Of(db); p != nil && p.IsTx() && isWhole(db) {
 		return fmt.Sprintf("%T is a transaction", db)
 	}
 	return fmt.Sprintf("if %T wraps a store, let it embed store.Wrapper", db)

@@ -34,7 +34,7 @@ type Port interface {
 // type that embeds them.
 type Carrier struct{ port Port }
 
-// Carry returns the carrier of a port, which can be nil.
+// Carry returns the carrier of a port.
 func Carry(p Port) Carrier { return Carrier{p} }
 
 func (c Carrier) carriedPort() Port { return c.port }

@@ -142,8 +142,8 @@ func ask[T any](ctx context.Context, r *reader, request func(context.Context) (T
 }
 
 // follow is ask for a request that also tells which stores have answered it: see [port.Follow].
-func follow[T any](ctx context.Context, r *reader, request func(context.Context) (T, error)) (result T, _ error) {
-	ports, err := port.Follow(ctx, r.store, func(ctx context.Context) (err error) {
+func follow[T any](ctx context.Context, r *reader, call port.Call, request func(context.Context) (T, error)) (result T, _ error) {
+	ports, err := port.Follow(ctx, r.store, call, func(ctx context.Context) (err error) {
 		result, err = ask(ctx, r, request)
 		return err
 	})

@@ -3,28 +3,37 @@ package backlog
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/retention"
 )
 
-// listErasures asks the store itself, or else each store that its other calls have come to.
-func (r *reader) listErasures(ctx context.Context) (all []retention.Erasure, _ error) {
-	_, hasMethod := r.store.(retention.Erasures)
-	if lister, ok := port.As[retention.Erasures](r.store); hasMethod || (ok && len(r.ports) < 2) {
-		erasures, err := ask(ctx, r, lister.ListErasures)
-		if !errors.Is(err, errors.ErrUnsupported) { // a store.Wrapper has the method even if its store has not
-			return erasures, err
+// listErasures asks the store or the one that it embeds, and each other store that its calls have come to.
+func (r *reader) listErasures(ctx context.Context) (all []retention.Erasure, err error) {
+	var asked port.Port
+	if lister, ok := port.As[retention.Erasures](r.store); ok {
+		all, err = ask(ctx, r, lister.ListErasures)
+		if err == nil {
+			asked = port.Of(lister)
+		} else if !errors.Is(err, errors.ErrUnsupported) { // a store.Wrapper has the method even if its store has not
+			return nil, err
 		}
 	}
 	for _, p := range r.ports {
-		if lister, ok := p.Engine().(retention.Erasures); ok {
-			erasures, err := ask(ctx, r, lister.ListErasures)
-			if err != nil {
-				return nil, err
+		lister, ok := p.Engine().(retention.Erasures)
+		if !ok || p == asked {
+			continue
+		}
+		erasures, err := ask(ctx, r, lister.ListErasures)
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range erasures {
+			if !slices.Contains(all, e) { // a wrapper's own method can have listed it
+				all = append(all, e)
 			}
-			all = append(all, erasures...)
 		}
 	}
 	return all, nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port"
 )
 
 const (
@@ -59,7 +60,7 @@ func (g *gateTallies) named(scope string) []*gateTally {
 }
 
 func (r *reader) readGates(ctx context.Context) error {
-	counts, err := follow(ctx, r, r.store.CountEvidence)
+	counts, err := follow(ctx, r, port.CountEvidence, r.store.CountEvidence)
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ type scheduleLister interface {
 }
 
 func (r *reader) readQueues(ctx context.Context) error {
-	scopes, err := follow(ctx, r, r.store.ListQueues)
+	scopes, err := follow(ctx, r, port.ListQueues, r.store.ListQueues)
 	if err != nil {
 		return err
 	}

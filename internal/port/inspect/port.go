@@ -4,8 +4,10 @@ import (
 	"context"
 	"strings"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -24,12 +26,24 @@ type Port interface {
 	EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error)
 }
 
-// Reach is [port.Reach] for the store that has the jobs of db.
-func Reach(ctx context.Context, db occurrence.Operations) (Port, error) {
-	reached, err := port.Reach(ctx, db, func(ctx context.Context) error {
+// ReachJobs is [port.Reach] for the store that has the jobs of db.
+func ReachJobs(ctx context.Context, db occurrence.Operations) (Port, error) {
+	return reach(ctx, db, port.FindOccurrences, func(ctx context.Context) error {
 		_, err := db.FindOccurrences(ctx, occurrence.FindOccurrences{ID: strings.Repeat("0", 64)})
 		return err
 	})
+}
+
+// ReachLedger is [port.Reach] for the store that has the ledger of db.
+func ReachLedger(ctx context.Context, db ack.Ledger) (Port, error) {
+	return reach(ctx, db, port.GetEvidence, func(ctx context.Context) error {
+		_, err := db.GetEvidence(ctx, flow.CallPrefix) // no record has this key
+		return err
+	})
+}
+
+func reach(ctx context.Context, db any, call port.Call, send func(ctx context.Context) error) (Port, error) {
+	reached, err := port.Reach(ctx, db, call, send)
 	if err != nil {
 		return nil, err
 	}

@@ -29,15 +29,19 @@ type (
 	ownWrapper   struct{ ownInterface }
 )
 
-// wrappers are the ways in which users embed a store.
-var wrappers = map[string]func(store.Backend) store.Backend{
-	"documented":    func(db store.Backend) store.Backend { return documentedWrapper{store.Wrap(db)} },
-	"plain":         func(db store.Backend) store.Backend { return plainWrapper{db} },
-	"own interface": func(db store.Backend) store.Backend { return &ownWrapper{db} },
-	"stacked": func(db store.Backend) store.Backend {
-		return plainWrapper{documentedWrapper{store.Wrap(&ownWrapper{db})}}
-	},
-}
+// wholeWrappers have all methods of a store, and plainWrappers only those of an interface.
+var (
+	wholeWrappers = map[string]func(store.Backend) store.Backend{
+		"documented": func(db store.Backend) store.Backend { return documentedWrapper{store.Wrap(db)} },
+		"stacked": func(db store.Backend) store.Backend {
+			return &documentedWrapper{store.Wrap(documentedWrapper{store.Wrap(db)})}
+		},
+	}
+	plainWrappers = map[string]func(store.Backend) store.Backend{
+		"plainWrapper": func(db store.Backend) store.Backend { return plainWrapper{db} },
+		"ownWrapper":   func(db store.Backend) store.Backend { return documentedWrapper{store.Wrap(&ownWrapper{db})} },
+	}
+)
 
 func backendOf(t *testing.T, db storetest.Backend) store.Backend {
 	t.Helper()
@@ -49,7 +53,7 @@ func backendOf(t *testing.T, db storetest.Backend) store.Backend {
 func TestOperatorsActBehindWrappers(t *testing.T) {
 	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
-		for name, wrap := range wrappers {
+		for name, wrap := range wholeWrappers {
 			db := wrap(backendOf(t, db))
 			job, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), db, 1, &occurrence.RecordOptions{Delay: time.Hour})
 			require.NoError(t, err, name)
@@ -83,7 +87,7 @@ func TestMessagesBehindWrappersCommitWithTheirTransaction(t *testing.T) {
 	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
 		var want []string
-		for name, wrap := range wrappers {
+		for name, wrap := range wholeWrappers {
 			db := wrap(backendOf(t, db))
 			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: name}), name)
 			want = append(want, name)
@@ -100,6 +104,36 @@ func TestMessagesBehindWrappersCommitWithTheirTransaction(t *testing.T) {
 			kinds = append(kinds, b.Kind)
 		}
 		assert.ElementsMatch(t, want, kinds)
+	})
+}
+
+// A plain wrapper can be a guard, or lead its calls to a transaction. So nothing is written past it.
+func TestPlainWrappersAreNamedWithTheRemedy(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
+		job, err := occurrence.Define[int]("job", occurrence.JobOptions{}).Record(t.Context(), backendOf(t, db), 1, &occurrence.RecordOptions{Delay: time.Hour})
+		require.NoError(t, err)
+		subject := countersign.NewSubject(countersign.JobSubject, job.ID)
+		before := exportOf(t, engineOf(db))
+		for name, wrap := range plainWrappers {
+			db := wrap(backendOf(t, db))
+			refusals := []error{relay.Send(t.Context(), db, relay.Message{Kind: "kind"})}
+			for _, d := range []ops.Decision{
+				{Subject: subject, Action: ops.Cancel, DryRun: true},
+				{Subject: subject, Action: ops.Run},
+				{Subject: subject, Action: ops.Erase},
+				{Subject: countersign.NewSubject(countersign.MessageSubject, "h", "1"), Action: ops.Erase},
+			} {
+				d.Operator = "ann"
+				d.Reason = "why"
+				refusals = append(refusals, errorOf(ops.Do(t.Context(), db, d)))
+			}
+			for _, err := range refusals {
+				require.ErrorIs(t, err, countersign.ErrRefused, name)
+				assert.Regexp(t, name+`.*store\.Wrapper`, err.Error())
+			}
+		}
+		assert.Equal(t, before, exportOf(t, engineOf(db)))
 	})
 }
 
@@ -133,6 +167,16 @@ func (d decorator) ListObservers(ctx context.Context) ([]eventlog.ObserverStatus
 	return d.stores[0].ListObservers(ctx)
 }
 
+// withArchive also lists the queues of a second store.
+type withArchive struct {
+	store.Wrapper
+	archive store.Backend
+}
+
+func (w withArchive) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
+	return decorator{[]store.Backend{w.Wrapper, w.archive}}.ListQueues(ctx)
+}
+
 // A forgetfulWrapper passes no context on to the calls that lead to the store.
 type forgetfulWrapper struct{ store.Backend }
 
@@ -158,14 +202,19 @@ func TestNoWrapperHidesAnUnfinishedErasure(t *testing.T) {
 	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
 		db := backendOf(t, opened)
+		empty := backendOf(t, openEmpty(t, memoryHarness()))
 		all := map[string]observe.Store{
 			"none":          db,
 			"narrow":        struct{ observe.Store }{db},
 			"forgetful":     forgetfulWrapper{db},
 			"decorator":     decorator{[]store.Backend{db}},
-			"of two stores": decorator{[]store.Backend{backendOf(t, openEmpty(t, memoryHarness())), db}},
+			"of two stores": decorator{[]store.Backend{empty, db}},
+			"with archive":  withArchive{store.Wrap(empty), db},
 		}
-		for name, wrap := range wrappers {
+		for name, wrap := range wholeWrappers {
+			all[name] = wrap(db)
+		}
+		for name, wrap := range plainWrappers {
 			all[name] = wrap(db)
 		}
 		for name, s := range all {

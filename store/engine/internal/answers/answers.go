@@ -29,7 +29,7 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 	if err := key.Check(); err != nil {
 		return nil, err
 	}
-	if port.Offer(ctx, a.port) {
+	if port.Offer(ctx, port.LockMessage, a.port) {
 		return nil, nil
 	}
 	if err := a.db.Writable(ctx); err != nil {

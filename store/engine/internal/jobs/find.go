@@ -22,7 +22,7 @@ func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurre
 	if err := q.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
-	if port.Offer(ctx, q.port) {
+	if port.Offer(ctx, port.FindOccurrences, q.port) {
 		return nil, nil
 	}
 	scopes := map[int64]countersign.Scope{}

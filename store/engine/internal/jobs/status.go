@@ -14,7 +14,7 @@ func (q *Queues) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
 	if err := q.check(ctx, nil); err != nil {
 		return nil, err
 	}
-	port.Offer(ctx, q.port)
+	port.Offer(ctx, port.ListQueues, q.port)
 	return inspector.ListQueues(ctx, q.db, surveyOf(ctx, q))
 }
 

@@ -22,7 +22,7 @@ func (l *Ledger) GetEvidence(ctx context.Context, key string) (ack.Record, error
 	if err := l.check(ctx, countersign.CheckIdentity("key", key)); err != nil {
 		return ack.Record{}, err
 	}
-	if port.Offer(ctx, l.handle.Port) {
+	if port.Offer(ctx, port.GetEvidence, l.handle.Port) {
 		return ack.Record{}, nil
 	}
 	records, err := l.read(ctx, evidenceOf.Find(schema.EvidenceRow{Key: key}))
@@ -56,7 +56,7 @@ func (l *Ledger) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
 	if err := l.check(ctx, nil); err != nil {
 		return nil, err
 	}
-	port.Offer(ctx, l.handle.Port)
+	port.Offer(ctx, port.CountEvidence, l.handle.Port)
 	counts := map[ack.State]int{}
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.EffectConfirmed, ack.TerminalFailure} {
 		read := countListed.Find(schema.EvidenceRow{Listed: string(state)})
@@ -76,7 +76,7 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.Page{}, err
 	}
-	port.Offer(ctx, l.handle.Port)
+	port.Offer(ctx, port.ListEvidence, l.handle.Port)
 	if req.Overdue {
 		return l.listOverdue(ctx, req)
 	}
