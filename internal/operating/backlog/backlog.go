@@ -102,15 +102,16 @@ type reader struct {
 	store   Store
 	options Options
 	report  Report
-	ports   []port.Port // of the stores that the calls have come to
+	scopes  []countersign.Scope // of the queues
+	ports   []port.Port         // of the stores that the calls have come to
 }
 
 // Read returns the places where work can wait, and what waits there.
 func Read(ctx context.Context, s Store, o Options) (Report, error) {
 	ctx = port.WithSurvey(ctx)
 	r := &reader{store: s, options: o, report: Report{Places: []Place{}}}
-	// The effects come first, because they bring the store's time.
-	for _, read := range []func(context.Context) error{r.readEffects, r.readGates, r.readObservers, r.readQueues, r.readErasures} {
+	// The effects come first, because they bring the store's time. The list of queues can lead to more stores, so it is next.
+	for _, read := range []func(context.Context) error{r.readEffects, r.listQueues, r.readGates, r.readObservers, r.readQueues, r.readErasures} {
 		if err := read(ctx); err != nil {
 			return Report{}, err
 		}

@@ -13,12 +13,13 @@ type scheduleLister interface {
 	ListSchedules(ctx context.Context, scope countersign.Scope) ([]occurrence.ScheduleStatus, error)
 }
 
+func (r *reader) listQueues(ctx context.Context) (err error) {
+	r.scopes, err = follow(ctx, r, port.ListQueues, r.store.ListQueues)
+	return err
+}
+
 func (r *reader) readQueues(ctx context.Context) error {
-	scopes, err := follow(ctx, r, port.ListQueues, r.store.ListQueues)
-	if err != nil {
-		return err
-	}
-	for _, scope := range scopes {
+	for _, scope := range r.scopes {
 		if err := r.readTriggers(ctx, scope); err != nil {
 			return err
 		}
