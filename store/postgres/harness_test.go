@@ -55,6 +55,10 @@ func adminExec(server string, statements ...string) error {
 		return err
 	}
 	defer func() { _ = conn.Close(ctx) }()
+	return execAll(ctx, conn, statements)
+}
+
+func execAll(ctx context.Context, conn *pgx.Conn, statements []string) error {
 	for _, statement := range statements {
 		if _, err := conn.Exec(ctx, statement); err != nil {
 			return fmt.Errorf("%s: %w", statement, err)
@@ -179,13 +183,14 @@ func usedDatabase(t storetest.T, server, prepare, renew string) string {
 	t.Cleanup(func() { assert.NoError(t, returnDatabase(server, name, renew)) })
 	dsn := named(server, name)
 	if prepare != "" {
-		require.NoError(t, adminExec(dsn, prepare))
+		require.NoError(t, janitorExec(dsn, prepare))
 	}
 	return dsn
 }
 
-// otherSessions selects the other clients of the current database.
-const otherSessions = "FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()"
+// otherSessions selects the other clients of the current database, apart from janitors.
+const otherSessions = "FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()" +
+	" AND application_name <> '" + janitorName + "'"
 
 // untilNone returns a statement that repeats a query, given without SELECT, until it finds no session.
 func untilNone(query string) string {
@@ -236,7 +241,7 @@ func takeDatabase(ctx context.Context, server string) (string, error) {
 
 // returnDatabase ends what still uses the database, and renews it.
 func returnDatabase(server, name, renew string) error {
-	err := adminExec(named(server, name), untilNone("pg_terminate_backend(pid) "+otherSessions), "SET synchronous_commit = off", renew)
+	err := janitorExec(named(server, name), untilNone("pg_terminate_backend(pid) "+otherSessions), "SET synchronous_commit = off", renew)
 	if err != nil {
 		return errors.Join(err, adminExec(server, dropDatabase(name)))
 	}

@@ -46,4 +46,4 @@ func ladder(t *testing.T) storetest.Ladder {
 
 // awaitAlone waits until a database has no sessions. By then the server has done what a process
 // that is gone had sent: its COMMIT may still have been on the way.
-func awaitAlone(dsn string) error { return adminExec(dsn, untilNone(otherSessions)) }
+func awaitAlone(dsn string) error { return janitorExec(dsn, untilNone(otherSessions)) }
