@@ -121,6 +121,8 @@ type broker struct {
 	told     map[string][]string
 	fails    int // so many acknowledgments
 
+	rejection string // the reason of the last one
+
 	isRunning bool // with once: a run has begun, and has not been told of the end
 	due       int  // with once: how many messages this run still gets
 }
@@ -210,7 +212,10 @@ func (d *delivery) Nack(context.Context, string, time.Duration) error {
 
 func (d *delivery) Extend(context.Context) error { return nil }
 
-func (d *delivery) Reject(context.Context, string) error {
+func (d *delivery) Reject(_ context.Context, reason string) error {
+	d.b.mu.Lock()
+	d.b.rejection = reason
+	d.b.mu.Unlock()
 	d.tell("reject", true)
 	return nil
 }

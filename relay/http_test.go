@@ -1,18 +1,35 @@
 package relay_test
 
 import (
+	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"reflect"
 	"strconv"
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+// judge says what a relay does after an error of a publisher.
+func judge(err error) string {
+	rejected := reflect.TypeOf(relay.Rejected(assert.AnError))
+	switch {
+	case errors.As(err, reflect.New(rejected).Interface()):
+		return "rejected"
+	case runner.IsNever(err):
+		return "parked"
+	case err != nil:
+		return "pending"
+	}
+	return "applied"
+}
 
 // The effect's id is the status that the receiver answers.
 func TestHTTPPublisher(t *testing.T) {
@@ -36,7 +53,7 @@ func TestHTTPPublisher(t *testing.T) {
 		claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
 		require.NoError(t, err)
 		p := claimed[0].Publications[0]
-		got := relay.Judge(publisher.Publish(t.Context(), p))
+		got := judge(publisher.Publish(t.Context(), p))
 		assert.Equal(t, want, got, status)
 		assert.Equal(t, []string{p.ID}, keys)
 	}

@@ -33,7 +33,7 @@ func (f transport) publisher() *relay.HTTPPublisher {
 
 func TestHTTPPublisherUnderstandsIdempotencyHandler(t *testing.T) {
 	var publisher relay.HTTPPublisher
-	publish := func(id string) string { return relay.Judge(publisher.Publish(t.Context(), relay.Publication{ID: id})) }
+	publish := func(id string) string { return judge(publisher.Publish(t.Context(), relay.Publication{ID: id})) }
 	server := httptest.NewUnstartedServer(idempotency.Handler(memory.New(), func(w http.ResponseWriter, r *http.Request, _ *memory.Tx) error {
 		switch r.Header.Get("Idempotency-Key") {
 		case "refused":
@@ -59,14 +59,14 @@ func TestHTTPPublisherUnderstandsIdempotencyHandler(t *testing.T) {
 		assert.Equal(t, want, []string{publish(id), publish(id)}, id)
 	}
 	changed := relay.HTTPPublisher{URL: publisher.URL + "?v=2"}
-	assert.Equal(t, "parked", relay.Judge(changed.Publish(t.Context(), relay.Publication{ID: "in-use"})))
+	assert.Equal(t, "parked", judge(changed.Publish(t.Context(), relay.Publication{ID: "in-use"})))
 }
 
 func TestTruncatedAnswerRejectsNothing(t *testing.T) {
 	publisher := transport(func(*http.Request) (*http.Response, error) {
 		return &http.Response{StatusCode: http.StatusUnprocessableEntity, Body: io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))}, nil
 	}).publisher()
-	assert.Equal(t, "pending", relay.Judge(publisher.Publish(t.Context(), relay.Publication{ID: "a"})))
+	assert.Equal(t, "pending", judge(publisher.Publish(t.Context(), relay.Publication{ID: "a"})))
 }
 
 func TestRelayWaitsForRetryAfter(t *testing.T) {
