@@ -87,7 +87,7 @@ test-clusters: ## run the tests of failover on a Postgres standby, three MongoDB
 .PHONY: test-clusters-here
 test-clusters-here:
 	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/testing/harness/clusters ./internal/testing/suites/shards ./store/postgres ./store/mongo
-	@$(GO) test -count 1 -timeout 20m -run '^TestClusterOfShards' ./internal/testing/suites/chaos
+	@$(GO) test -count 1 -timeout 20m -run '^TestCluster' ./internal/testing/suites/chaos
 	@$(GO) -C internal/testing/suites/endtoend test -count 1 -timeout 20m .
 
 # The oldest and the newest version that the library supports. make test takes the one that it finds.
