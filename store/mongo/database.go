@@ -17,17 +17,19 @@ import (
 )
 
 // A database is the [driver.Driver] of a store.
-type database struct{ *Store }
+//
+// It does not embed the store, because the compiler would generate two wrappers for each method of the engine.
+type database struct{ s *Store }
 
 var _ driver.Driver = database{}
 
 // Writable implements [driver.Driver].
 func (d database) Writable(ctx context.Context) error {
-	if err := d.enter(ctx); err != nil {
+	if err := d.s.enter(ctx); err != nil {
 		return err
 	}
-	d.calls.Leave()
-	if ctx.Value(inBody{d.Store}) != nil {
+	d.s.calls.Leave()
+	if ctx.Value(inBody{d.s}) != nil {
 		return store.ErrNestedTransaction
 	}
 	return nil
@@ -35,10 +37,10 @@ func (d database) Writable(ctx context.Context) error {
 
 // Now implements [driver.Reader].
 func (d database) Now(ctx context.Context) (time.Time, error) {
-	if d.options.Clock != nil {
-		return d.options.Clock.Now(), nil
+	if d.s.options.Clock != nil {
+		return d.s.options.Clock.Now(), nil
 	}
-	if now, known := d.time.Now(); known {
+	if now, known := d.s.time.Now(); known {
 		return now, nil
 	}
 	var answer struct {
@@ -47,21 +49,21 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 	// The context may carry a session, whose transaction this is not a part of.
 	alone := mongo.NewSessionContext(ctx, nil)
 	sent := time.Now()
-	err := d.client.Database("admin").RunCommand(alone, bson.D{{Key: "hello", Value: 1}}, options.RunCmd().SetReadPreference(readpref.Primary())).Decode(&answer)
+	err := d.s.client.Database("admin").RunCommand(alone, bson.D{{Key: "hello", Value: 1}}, options.RunCmd().SetReadPreference(readpref.Primary())).Decode(&answer)
 	if err != nil {
 		return time.Time{}, wrap(ctx, err, 0)
 	}
-	return d.time.Learn(answer.LocalTime, sent), nil
+	return d.s.time.Learn(answer.LocalTime, sent), nil
 }
 
 // Read implements [driver.Reader]. One query is a snapshot of its own. Several are a
 // transaction.
 func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
-	if err := d.enter(ctx); err != nil {
+	if err := d.s.enter(ctx); err != nil {
 		return err
 	}
-	defer d.calls.Leave()
-	err := d.repeat(ctx, func() error { return d.readSnapshot(ctx, reads) })
+	defer d.s.calls.Leave()
+	err := d.s.repeat(ctx, func() error { return d.s.readSnapshot(ctx, reads) })
 	if unknown, ok := errors.AsType[*unknownCommit](err); ok {
 		return wrap(ctx, unknown.err, 0)
 	}
@@ -95,21 +97,21 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	if err := d.Writable(ctx); err != nil {
 		return err
 	}
-	if err := d.enter(ctx); err != nil {
+	if err := d.s.enter(ctx); err != nil {
 		return err
 	}
-	defer d.calls.Leave()
+	defer d.s.calls.Leave()
 	conflicts := 0
 	learnt := skipper{held: map[string]bool{}}
 	isWide := false
-	err := d.repeat(ctx, func() error {
-		t := &transaction{store: d.Store, skipper: learnt}
+	err := d.s.repeat(ctx, func() error {
+		t := &transaction{store: d.s, skipper: learnt}
 		if !isWide {
-			t.reach = d.narrowReach()
+			t.reach = d.s.narrowReach()
 		}
 		err := d.attempt(ctx, t, body)
 		if errors.Is(err, errTooNarrow) {
-			t = &transaction{store: d.Store, skipper: skipper{held: learnt.held}}
+			t = &transaction{store: d.s, skipper: skipper{held: learnt.held}}
 			err = d.attempt(ctx, t, body)
 		}
 		isWide = !t.reach.isNarrow
@@ -143,7 +145,7 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 	switch {
 	case t.committing:
 		if t.failed == nil {
-			d.tell(t.told)
+			d.s.tell(t.told)
 		}
 		return t.failed
 	case t.failed != nil:
@@ -156,7 +158,7 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 	if err := t.commit(ctx); err != nil {
 		return err
 	}
-	d.tell(t.told)
+	d.s.tell(t.told)
 	return nil
 }
 

@@ -29,22 +29,22 @@ type watching struct {
 
 // Watch implements [driver.Driver].
 func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration, error) {
-	if ctx.Value(inBody{d.Store}) != nil {
+	if ctx.Value(inBody{d.s}) != nil {
 		return 0, store.ErrNestedTransaction
 	}
-	if err := d.enter(ctx); err != nil {
+	if err := d.s.enter(ctx); err != nil {
 		return 0, err
 	}
-	defer d.calls.Leave()
-	if d.options.PollOnly {
+	defer d.s.calls.Leave()
+	if d.s.options.PollOnly {
 		return lookAround, nil
 	}
-	d.watching.once.Do(func() {
-		if open := d.calls.EnterAgain(); open != nil {
-			go d.watch(open, heard)
+	d.s.watching.once.Do(func() {
+		if open := d.s.calls.EnterAgain(); open != nil {
+			go d.s.watch(open, heard)
 		}
 	})
-	if d.watching.open.Load() {
+	if d.s.watching.open.Load() {
 		return lookAgain, nil
 	}
 	return lookAround, nil

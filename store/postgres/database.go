@@ -19,7 +19,9 @@ import (
 )
 
 // A database is the [driver.Driver] of a store.
-type database struct{ *Store }
+//
+// It does not embed the store, because the compiler would generate two wrappers for each method of the engine.
+type database struct{ s *Store }
 
 var _ driver.Driver = database{}
 
@@ -33,10 +35,10 @@ const briefly = 10 * time.Millisecond
 
 // Writable implements [driver.Driver].
 func (d database) Writable(ctx context.Context) error {
-	if err := d.enterWriting(ctx); err != nil {
+	if err := d.s.enterWriting(ctx); err != nil {
 		return err
 	}
-	d.calls.Leave()
+	d.s.calls.Leave()
 	return nil
 }
 
@@ -100,13 +102,13 @@ func (s *Store) read(ctx context.Context, makes func() *statement, reads ...*dri
 func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 	asked := asked(reads)
 	if len(asked) == 0 {
-		if err := d.enter(ctx); err != nil {
+		if err := d.s.enter(ctx); err != nil {
 			return err
 		}
-		d.calls.Leave()
+		d.s.calls.Leave()
 		return nil
 	}
-	return d.read(ctx, func() *statement { return d.texts.find(asked...) }, asked...)
+	return d.s.read(ctx, func() *statement { return d.s.texts.find(asked...) }, asked...)
 }
 
 // asked returns the reads that have look-ups. The others find nothing.
@@ -122,14 +124,14 @@ func asked(reads []*driver.Read) []*driver.Read {
 
 // Now implements [driver.Reader].
 func (d database) Now(ctx context.Context) (time.Time, error) {
-	if d.options.Clock != nil {
-		return d.options.Clock.Now(), nil
+	if d.s.options.Clock != nil {
+		return d.s.options.Clock.Now(), nil
 	}
-	if now, known := d.time.Now(); known {
+	if now, known := d.s.time.Now(); known {
 		return now, nil
 	}
 	var now time.Time
-	err := d.read(ctx, func() *statement { return d.askTime(&now) })
+	err := d.s.read(ctx, func() *statement { return d.s.askTime(&now) })
 	return now, err
 }
 
@@ -156,10 +158,10 @@ func (s *Store) repeat(ctx context.Context, f func(started time.Time) error) err
 // Transact implements [driver.Driver]. A transaction that must wait for a lock begins again
 // as one that waits. Only so many do at once that connections are left for the others.
 func (d database) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
-	if err := d.enterWriting(ctx); err != nil {
+	if err := d.s.enterWriting(ctx); err != nil {
 		return err
 	}
-	defer d.calls.Leave()
+	defer d.s.calls.Leave()
 	var own *bodyError
 	err := d.carryOut(ctx, briefly, body)
 	if errors.Is(err, errWaits) {
@@ -177,16 +179,16 @@ const retryLockAfter = 100 * time.Millisecond
 // carryOutWaiting carries out a transaction that has met a lock. While other stores of the pool have all
 // slots for such transactions, it tries again from time to time: its lock may be free long before theirs.
 func (d database) carryOutWaiting(ctx context.Context, body func(context.Context, driver.Tx) error) error {
-	if err := d.enterWaiting(ctx); err != nil {
+	if err := d.s.enterWaiting(ctx); err != nil {
 		return err
 	}
-	defer func() { <-d.waiters }()
+	defer func() { <-d.s.waiters }()
 	started := time.Now()
 	for {
 		select {
-		case d.shared.waiters <- struct{}{}:
-			defer func() { <-d.shared.waiters }()
-			return d.carryOut(ctx, d.options.BusyTimeout, body)
+		case d.s.shared.waiters <- struct{}{}:
+			defer func() { <-d.s.shared.waiters }()
+			return d.carryOut(ctx, d.s.options.BusyTimeout, body)
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
 		case <-time.After(retryLockAfter):
@@ -194,7 +196,7 @@ func (d database) carryOutWaiting(ctx context.Context, body func(context.Context
 		if err := d.carryOut(ctx, briefly, body); !errors.Is(err, errWaits) {
 			return err
 		}
-		if elapsed := time.Since(started); elapsed >= d.options.BusyTimeout {
+		if elapsed := time.Since(started); elapsed >= d.s.options.BusyTimeout {
 			return &store.BusyError{Waited: elapsed}
 		}
 	}
@@ -207,15 +209,15 @@ type bodyError struct{ error }
 var errWaits = errors.New("postgres: another transaction has locked a row")
 
 func (d database) carryOut(ctx context.Context, wait time.Duration, body func(context.Context, driver.Tx) error) error {
-	return d.repeat(ctx, func(started time.Time) error {
+	return d.s.repeat(ctx, func(started time.Time) error {
 		conn, release, err := d.acquireFor(ctx, wait)
 		if err != nil {
 			return err
 		}
 		defer release()
-		defer d.watchLastServer(conn.Conn())()
-		t := &transaction{store: d.Store, s: boundSession{pgxSession{conn}, d.Store, conn.Conn()}}
-		err = d.within(ctx, conn.Conn(), t, wait, body)
+		defer d.s.watchLastServer(conn.Conn())()
+		t := &transaction{store: d.s, s: boundSession{pgxSession{conn}, d.s, conn.Conn()}}
+		err = d.s.within(ctx, conn.Conn(), t, wait, body)
 		var own *bodyError
 		switch {
 		case isUnknown(err):
@@ -225,19 +227,19 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 		case wait == briefly && isLockTimeout(err) && !t.brief:
 			return errWaits
 		case wasDemoted(conn.Conn(), err):
-			d.leaveServer()
+			d.s.leaveServer()
 		}
-		return d.readError(ctx, err, started)
+		return d.s.readError(ctx, err, started)
 	})
 }
 
 // acquireFor takes a connection for a transaction that waits so long for a lock.
 func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpool.Conn, release func(), _ error) {
 	if wait != briefly {
-		return d.acquireLong(ctx)
+		return d.s.acquireLong(ctx)
 	}
-	conn, err := d.acquire(ctx)
-	return conn, func() { d.release(conn) }, err
+	conn, err := d.s.acquire(ctx)
+	return conn, func() { d.s.release(conn) }, err
 }
 
 // within carries out a transaction on the connection.

@@ -44,15 +44,15 @@ func (s *Store) tell(told []string) {
 
 // Watch implements [driver.Driver].
 func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration, error) {
-	if err := d.enterOutsideBody(ctx); err != nil {
+	if err := d.s.enterOutsideBody(ctx); err != nil {
 		return 0, err
 	}
-	defer d.calls.Leave()
-	if d.options.PollOnly {
+	defer d.s.calls.Leave()
+	if d.s.options.PollOnly {
 		return lookPolling, nil
 	}
-	d.subscribe.Do(func() { d.listenUntilClosed(heard) })
-	if d.subscription.isHearing.Load() {
+	d.s.subscribe.Do(func() { d.s.listenUntilClosed(heard) })
+	if d.s.subscription.isHearing.Load() {
 		return lookListening, nil
 	}
 	return lookPolling, nil

@@ -9,7 +9,9 @@ import (
 )
 
 // A database is the [driver.Driver] of a store.
-type database struct{ *Store }
+//
+// It does not embed the store, because the compiler would generate two wrappers for each method of the engine.
+type database struct{ s *Store }
 
 // lookAgain is how often those who wait for events look for those of other processes,
 // and of other stores on the same file. A commit of the same store wakes them at once.
@@ -17,25 +19,25 @@ const lookAgain = 100 * time.Millisecond
 
 // Writable implements [driver.Driver].
 func (d database) Writable(ctx context.Context) error {
-	if err := d.ready(ctx); err != nil {
+	if err := d.s.ready(ctx); err != nil {
 		return err
 	}
-	if d.readOnly {
+	if d.s.readOnly {
 		return &store.ReadOnlyError{}
 	}
-	if ctx.Value(inBody{d.Store}) != nil {
+	if ctx.Value(inBody{d.s}) != nil {
 		return store.ErrNestedTransaction
 	}
-	d.turn.Announce(ctx)
+	d.s.turn.Announce(ctx)
 	return nil
 }
 
 // Watch implements [driver.Driver].
 func (d database) Watch(ctx context.Context, _ func(string)) (time.Duration, error) {
-	if err := d.ready(ctx); err != nil {
+	if err := d.s.ready(ctx); err != nil {
 		return 0, err
 	}
-	if ctx.Value(inBody{d.Store}) != nil {
+	if ctx.Value(inBody{d.s}) != nil {
 		return 0, store.ErrNestedTransaction
 	}
 	return lookAgain, nil
@@ -47,28 +49,28 @@ func (s *Store) on(sess session) *transaction {
 
 // Read implements [driver.Reader].
 func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
-	return d.read(ctx, func(s session) error { return d.on(s).Read(ctx, reads...) })
+	return d.s.read(ctx, func(s session) error { return d.s.on(s).Read(ctx, reads...) })
 }
 
 // Now implements [driver.Reader].
-func (d database) Now(context.Context) (time.Time, error) { return d.options.Clock.Now(), nil }
+func (d database) Now(context.Context) (time.Time, error) { return d.s.options.Clock.Now(), nil }
 
 // lockWriter waits until no other transaction of this store writes. Call unlock at the end.
 func (d database) lockWriter(ctx context.Context) (unlock func(), err error) {
 	if err := d.Writable(ctx); err != nil {
 		return nil, err
 	}
-	if err := d.turn.Enter(ctx, d.options.BusyTimeout); err != nil {
+	if err := d.s.turn.Enter(ctx, d.s.options.BusyTimeout); err != nil {
 		return nil, err
 	}
-	if d.closed.Load() {
-		d.turn.Leave()
+	if d.s.closed.Load() {
+		d.s.turn.Leave()
 		return nil, store.ErrClosed
 	}
-	d.writer.tend()
+	d.s.writer.tend()
 	return func() {
-		d.dropIfClosed()
-		d.turn.Leave()
+		d.s.dropIfClosed()
+		d.s.turn.Leave()
 	}, nil
 }
 
@@ -79,33 +81,33 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 		return err
 	}
 	defer leave()
-	if err := d.writer.begin(ctx); err != nil {
+	if err := d.s.writer.begin(ctx); err != nil {
 		return err
 	}
 	open := true
 	defer func() {
 		if open {
-			d.writer.rollback() // it failed, panicked, or has written nothing
+			d.s.writer.rollback() // it failed, panicked, or has written nothing
 		}
 	}()
-	tx := d.on(d.writer.s)
-	if raw := d.writer.raw(func() error {
+	tx := d.s.on(d.s.writer.s)
+	if raw := d.s.writer.raw(func() error {
 		err = body(context.WithoutCancel(ctx), tx)
 		return nil
 	}); raw != nil {
-		err = wrap(raw, d.options.BusyTimeout)
+		err = wrap(raw, d.s.options.BusyTimeout)
 	}
 	if err != nil || tx.written == 0 {
 		return err
 	}
 	open = false
-	sure, err := d.writer.commit()
+	sure, err := d.s.writer.commit()
 	switch {
 	case err == nil:
-		d.writer.wrote(tx.written)
+		d.s.writer.wrote(tx.written)
 		return nil
 	case sure:
-		return wrap(err, d.options.BusyTimeout)
+		return wrap(err, d.s.options.BusyTimeout)
 	}
 	return &driver.UnknownOutcomeError{Err: err}
 }

@@ -84,7 +84,7 @@ func (a *Acts) listOldest(ctx context.Context, after table.Position, cursor stri
 			return nil, "", errCursor
 		}
 	}
-	rows, err = a.read(ctx, actsAfter, after, limit)
+	rows, err = readActs(ctx, a, actsAfter, after, limit)
 	if len(rows) == limit {
 		next = cursorOf(rows[limit-1])
 	}
@@ -94,7 +94,7 @@ func (a *Acts) listOldest(ctx context.Context, after table.Position, cursor stri
 // listNewest has the last and the first act of the page in its cursor.
 func (a *Acts) listNewest(ctx context.Context, since table.Position, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
 	if cursor == "" {
-		rows, err = a.read(ctx, lastActs, since, limit)
+		rows, err = readActs(ctx, a, lastActs, since, limit)
 	} else {
 		var before, top table.Position
 		if _, err := fmt.Sscanf(cursor, "%d.%d.%d.%d", &before[0], &before[1], &top[0], &top[1]); err != nil {
@@ -116,11 +116,11 @@ func (a *Acts) between(ctx context.Context, after, before table.Position, limit 
 	if after[2] < 0 && after[1] > math.MinInt64 { // the act with this time and key is behind the position
 		after[1]--
 	}
-	rows, err := a.read(ctx, actsAfter, after, limit)
+	rows, err := readActs(ctx, a, actsAfter, after, limit)
 	return slices.DeleteFunc(rows, func(row schema.ActRow) bool { return positionOf(row).Compare(before) >= 0 }), err
 }
 
-func (a *Acts) read(ctx context.Context, query *table.Query[schema.ActRow], after table.Position, limit int) ([]schema.ActRow, error) {
+func readActs(ctx context.Context, a *Acts, query *table.Query[schema.ActRow], after table.Position, limit int) ([]schema.ActRow, error) {
 	read := query.Find(schema.ActRow{Key: after[1], Act: audit.Act{At: time.UnixMicro(after[0])}})
 	read.Limit = limit
 	if err := a.db.Read(ctx, &read.Read); err != nil {

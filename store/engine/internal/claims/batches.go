@@ -95,7 +95,7 @@ func (cl *Claimer) claimPending(ctx context.Context, req occurrence.ClaimOccurre
 	if due == nil {
 		return nil, nil
 	}
-	c, err := cl.lease(ctx, req, link, due)
+	c, err := leaseBatch(ctx, cl, req, link, due)
 	if err == nil && len(c.claimed) > 0 {
 		return c.claimed, nil
 	}

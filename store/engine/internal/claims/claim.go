@@ -153,7 +153,7 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 		}
 		batches := cl.splitIntoBatches(due)
 		for i, batch := range batches {
-			c, err := cl.lease(ctx, req, link, batch)
+			c, err := leaseBatch(ctx, cl, req, link, batch)
 			switch {
 			case canWaitOut(req, err):
 				return nil, search.next, errTriggerLocked

@@ -70,9 +70,9 @@ type claimTrigger struct {
 // globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
 const globalIDTag = "countersign/occurrence-global/v1"
 
-// lease leases jobs of a batch of triggers, which are in the order of their keys. It returns the claim that has committed. It needs more
+// leaseBatch leases jobs of a batch of triggers, which are in the order of their keys. It returns the claim that has committed. It needs more
 // than one transaction only if it finds nothing but a backlog to block, and that is too long for one.
-func (cl *Claimer) lease(ctx context.Context, req occurrence.ClaimOccurrences, link *jobhost.Link, due []dueTrigger) (*claim, error) {
+func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrences, link *jobhost.Link, due []dueTrigger) (*claim, error) {
 	storeID, err := cl.handle.Shared.StoreID(ctx, cl.handle.DB, cl.handle.Settlement != nil)
 	if err != nil {
 		return nil, err

@@ -17,7 +17,7 @@ type Events struct {
 	db         driver.Driver
 	rows       *txn.RowCache
 	partition  txn.Partitioner
-	batcher    *txn.Batcher[*appendRequest]
+	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	appended   func(notice string)     // called after an append
 	telemetry  countersign.Telemetry   // or nil

@@ -70,7 +70,7 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 			q = partitionOf
 			place.Source = req.Source
 		}
-		found, more, err := e.findPartitions(ctx, q, schema.PartitionRow{Observer: row.Key, Partition: place}, limit)
+		found, more, err := findPartitions(ctx, e, q, schema.PartitionRow{Observer: row.Key, Partition: place}, limit)
 		if err != nil {
 			return nil, err
 		}
@@ -93,17 +93,17 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 func (e *Events) findSkipped(ctx context.Context, observer int64, req eventlog.ReadPartitions, limit int) (all []eventlog.Partition, more bool, err error) {
 	after := eventlog.Partition{Source: req.After, From: req.AfterEvent}
 	if req.Source == "" {
-		return e.findPartitions(ctx, skipsAfter, schema.PartitionRow{Observer: observer, Partition: after}, limit)
+		return findPartitions(ctx, e, skipsAfter, schema.PartitionRow{Observer: observer, Partition: after}, limit)
 	}
 	if after.Source != req.Source {
 		after.Source = req.Source
 		after.From = math.MaxUint64 // the first page: below 0 is -1
 	}
-	return e.findPartitions(ctx, skipsOf, schema.PartitionRow{Observer: observer, Partition: after}, limit)
+	return findPartitions(ctx, e, skipsOf, schema.PartitionRow{Observer: observer, Partition: after}, limit)
 }
 
 // findPartitions returns a page, and whether there can be more.
-func (e *Events) findPartitions(ctx context.Context, q *table.Query[schema.PartitionRow], place schema.PartitionRow, limit int) (all []eventlog.Partition, more bool, err error) {
+func findPartitions(ctx context.Context, e *Events, q *table.Query[schema.PartitionRow], place schema.PartitionRow, limit int) (all []eventlog.Partition, more bool, err error) {
 	read := q.Find(place)
 	read.Limit = limit
 	if err := e.db.Read(ctx, &read.Read); err != nil {

@@ -32,7 +32,7 @@ func (f FollowUps) RecordOccurrences(ctx context.Context, req occurrence.RecordO
 
 // deferRecord records a valid job as if nothing had changed since the last one of its trigger. known are the reads of
 // recordSingle. If the job exists with the same content, the driver inserts nothing.
-func (q *Queues) deferRecord(ctx context.Context, tx driver.Tx, r *queueRequest, known singleReads) (isDeferred bool, err error) {
+func deferRecord(ctx context.Context, q *Queues, tx driver.Tx, r *queueRequest, known singleReads) (isDeferred bool, err error) {
 	p := r.records[0]
 	later, ok := tx.(deferred.Tx)
 	if !ok || !r.mayDefer || p.Err != nil || p.Revision == 0 || !later.CanDefer() || !q.cache.hasSeen(known.key) {

@@ -17,7 +17,7 @@ import (
 // behaves like a closed store.
 type Queues struct {
 	db         driver.Driver
-	batcher    *txn.Batcher[*queueRequest]
+	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil

@@ -86,7 +86,7 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 	p := r.records[0]
 	checkedWith := r.triggers[p.Trigger]
 	reads := findSingle(queue, r)
-	if isDeferred, err := q.deferRecord(ctx, tx, r, reads); isDeferred || err != nil {
+	if isDeferred, err := deferRecord(ctx, q, tx, r, reads); isDeferred || err != nil {
 		return err
 	}
 	last := lastNumber.Find(schema.OccurrenceRow{Queue: queue})

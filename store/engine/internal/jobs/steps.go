@@ -25,7 +25,7 @@ var ReceiptByKey = schema.EffectReceiptTable.Query("event_store namespace occurr
 // Steps records the receipts of steps. Each is written under the lock of its job's row, so no claim can come between the check of the
 // lease and the commit.
 type Steps struct {
-	batcher    *txn.Batcher[*stepRequest]
+	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)
 }

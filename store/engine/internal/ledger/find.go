@@ -36,7 +36,7 @@ func (l *Ledger) FindEvidence(ctx context.Context, keys []string) ([]ack.Record,
 		for _, key := range keys {
 			known.Add(schema.EvidenceRow{Key: scope + ":" + key})
 		}
-		records, err := l.read(ctx, known)
+		records, err := readRecords(ctx, l, known)
 		if err != nil {
 			return found, err
 		}

@@ -21,7 +21,7 @@ var (
 // Ledger implements [ack.Ledger] and [ack.Operations]. A nil *Ledger behaves like a closed store.
 type Ledger struct {
 	db         driver.Driver
-	batcher    *txn.Batcher[*ledgerRequest]
+	batcher    txn.Executor
 	settlement *countersign.Settlement         // of a transaction, or nil
 	handle     *txn.Handle                     // a pointer keeps the released type comparable
 	awaited    atomic.Pointer[AwaitedHandoffs] // what the latest pass of retention has found

@@ -122,7 +122,7 @@ func (l letters) ListLetters(ctx context.Context, p deadletter.Page) ([]deadlett
 	if p.Name != "" {
 		query = lettersOfKey
 	}
-	heads, next, err := l.readPage(ctx, query, p)
+	heads, next, err := readLetters(ctx, l, query, p)
 	if err != nil {
 		return nil, "", err
 	}
@@ -130,8 +130,8 @@ func (l letters) ListLetters(ctx context.Context, p deadletter.Page) ([]deadlett
 	return kept, next, err
 }
 
-// readPage reads letters in the order of their keys.
-func (l letters) readPage(ctx context.Context, query *table.Query[deadletter.Head], p deadletter.Page) (heads []deadletter.Head, next string, err error) {
+// readLetters reads letters in the order of their keys.
+func readLetters(ctx context.Context, l letters, query *table.Query[deadletter.Head], p deadletter.Page) (heads []deadletter.Head, next string, err error) {
 	key, id, err := splitCursor(p.After)
 	if err := cmp.Or(err, countersign.CheckText("key", p.Name, countersign.MaxIdentityBytes)); err != nil {
 		return nil, "", err

@@ -65,7 +65,7 @@ func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head
 
 // SweepLetters implements [deadletter.Store].
 func (l letters) SweepLetters(ctx context.Context, p deadletter.Page) (left int, next string, err error) {
-	heads, next, err := l.readPage(ctx, provisionalAfter, p)
+	heads, next, err := readLetters(ctx, l, provisionalAfter, p)
 	if err != nil {
 		return 0, "", err
 	}

@@ -110,7 +110,7 @@ func (l *Ledger) listOverdue(ctx context.Context, req ack.ListEvidence) (ack.Pag
 	}
 	found := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: time.UnixMicro(micros), Key: key})
 	found.Limit = table.PageRows
-	records, err := l.read(ctx, found)
+	records, err := readRecords(ctx, l, found)
 	if err != nil {
 		return ack.Page{}, err
 	}

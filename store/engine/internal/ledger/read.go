@@ -25,14 +25,14 @@ func (l *Ledger) GetEvidence(ctx context.Context, key string) (ack.Record, error
 	if port.Offer(ctx, port.GetEvidence, l.handle.Port) {
 		return ack.Record{}, nil
 	}
-	records, err := l.read(ctx, evidenceOf.Find(schema.EvidenceRow{Key: key}))
+	records, err := readRecords(ctx, l, evidenceOf.Find(schema.EvidenceRow{Key: key}))
 	if err != nil || len(records) == 0 {
 		return ack.Record{}, err
 	}
 	return records[0], nil
 }
 
-func (l *Ledger) read(ctx context.Context, found *table.Read[schema.EvidenceRow]) ([]ack.Record, error) {
+func readRecords(ctx context.Context, l *Ledger, found *table.Read[schema.EvidenceRow]) ([]ack.Record, error) {
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 		found = evidenceListed.Find(schema.EvidenceRow{Listed: string(req.State), Key: req.After})
 	}
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
-	records, err := l.read(ctx, found)
+	records, err := readRecords(ctx, l, found)
 	page := ack.Page{Records: records}
 	if len(records) == found.Limit {
 		page.Next = records[len(records)-1].Key

@@ -28,7 +28,7 @@ func (l *Ledger) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.
 	req.Fingerprints = slices.Clone(req.Fingerprints)
 	req.Steps = slices.Clone(req.Steps)
 	r := &ledgerRequest{key: req.Key, admit: &req}
-	if err := l.execute(ctx, r); err != nil {
+	if err := execute(ctx, l, r); err != nil {
 		return ack.Admitted{}, err
 	}
 	return ack.Admitted{Record: r.record, Refused: r.refused, Settlement: l.settlement}, nil
@@ -41,13 +41,13 @@ func (l *Ledger) RecordEvidence(ctx context.Context, req ack.RecordEvidence) (ac
 	}
 	req.Steps = slices.Clone(req.Steps)
 	r := &ledgerRequest{key: req.Key, advance: req}
-	if err := l.execute(ctx, r); err != nil {
+	if err := execute(ctx, l, r); err != nil {
 		return ack.Recorded{}, err
 	}
 	return ack.Recorded{Record: r.record, Settlement: l.settlement}, nil
 }
 
-func (l *Ledger) execute(ctx context.Context, r *ledgerRequest) error {
+func execute(ctx context.Context, l *Ledger, r *ledgerRequest) error {
 	err := l.batcher.Execute(ctx, r)
 	if err == nil && r.notice != "" {
 		l.handle.Changed(r.notice)

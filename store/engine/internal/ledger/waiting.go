@@ -36,7 +36,7 @@ func (l *Ledger) listWaiting(ctx context.Context, req ack.ListEvidence) (ack.Pag
 	}
 	found := evidenceWaiting.Find(after)
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
-	records, err := l.read(ctx, found)
+	records, err := readRecords(ctx, l, found)
 	if err != nil {
 		return ack.Page{}, err
 	}
@@ -57,7 +57,7 @@ func (l *Ledger) listWaiting(ctx context.Context, req ack.ListEvidence) (ack.Pag
 func RepairWaiting(ctx context.Context, l *Ledger, after string, limit int) error {
 	found := evidenceAfter.Find(schema.EvidenceRow{Key: after})
 	found.Limit = limit
-	records, err := l.read(ctx, found)
+	records, err := readRecords(ctx, l, found)
 	if err != nil {
 		return err
 	}

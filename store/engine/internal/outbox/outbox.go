@@ -29,7 +29,7 @@ const dueLeaseColumns = "owner_key kind at relay effect_id attempts last_error"
 // Relays implements [relay.Store], [relay.Sender] and [relay.Operations]. A nil *Relays behaves like a closed store.
 type Relays struct {
 	db         driver.Driver
-	batcher    *txn.Batcher[*relayRequest]
+	batcher    txn.Executor
 	partition  txn.Partitioner
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change

@@ -5,7 +5,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -14,7 +13,7 @@ type Owners struct {
 	db         driver.Driver
 	rows       *txn.RowCache
 	partition  txn.Partitioner
-	batcher    *txn.Batcher[*ownerrows.Request]
+	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil

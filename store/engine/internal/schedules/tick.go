@@ -214,7 +214,7 @@ func tickBatches(plans []*tickPlan, scopes map[int64]countersign.Scope) (batches
 func (sc *Scheduler) recordBatches(ctx context.Context, batches [][]tickRun) error {
 	var postponed [][]tickRun
 	for _, batch := range batches {
-		missing, err := sc.recordTicks(ctx, batch, lockProgressIfFree)
+		missing, err := recordTicks(ctx, sc, batch, lockProgressIfFree)
 		if err != nil {
 			return err
 		}
@@ -223,7 +223,7 @@ func (sc *Scheduler) recordBatches(ctx context.Context, batches [][]tickRun) err
 		}
 	}
 	for _, batch := range postponed {
-		if _, err := sc.recordTicks(ctx, batch, lockProgress); err != nil {
+		if _, err := recordTicks(ctx, sc, batch, lockProgress); err != nil {
 			return err
 		}
 	}
@@ -232,7 +232,7 @@ func (sc *Scheduler) recordBatches(ctx context.Context, batches [][]tickRun) err
 
 // recordTicks records ticks of one event store in one transaction. A refusal becomes the error of its schedule. It returns the
 // runs whose schedules the locking query has not found.
-func (sc *Scheduler) recordTicks(ctx context.Context, runs []tickRun, lock *table.Query[schema.ScheduleRow]) (missing []tickRun, err error) {
+func recordTicks(ctx context.Context, sc *Scheduler, runs []tickRun, lock *table.Query[schema.ScheduleRow]) (missing []tickRun, err error) {
 	eventStore := runs[0].scope.EventStore
 	var ids []string
 	for _, run := range runs {

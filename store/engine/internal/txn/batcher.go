@@ -121,7 +121,8 @@ var errRunAlone = errors.New("engine: the request must be carried out alone")
 
 // Execute runs a request in the next batch, and returns its verdict after the commit. If ctx ends first, a batch may still use the
 // request, so the caller must not read it after an error.
-func (b *Batcher[R]) Execute(ctx context.Context, r R) error {
+func (b *Batcher[R]) Execute(ctx context.Context, request Request) error {
+	r := request.(R)
 	if err := b.db.Writable(ctx); err != nil {
 		return err
 	}
@@ -135,7 +136,8 @@ func (b *Batcher[R]) Execute(ctx context.Context, r R) error {
 }
 
 // ExecuteAlone runs a request in a transaction of its own, which waits for locks.
-func (b *Batcher[R]) ExecuteAlone(ctx context.Context, r R) error {
+func (b *Batcher[R]) ExecuteAlone(ctx context.Context, request Request) error {
+	r := request.(R)
 	err := b.transact(ctx, waitFully, func() []R { return []R{r} })
 	failAll([]R{r}, err)
 	return r.Verdict()

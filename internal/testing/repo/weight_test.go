@@ -1,0 +1,61 @@
+package repo_test
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const libraryPath = "github.com/countersign/countersign/"
+
+// goList returns the words that go list prints.
+func goList(t *testing.T, args ...string) []string {
+	t.Helper()
+	var diagnostics bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), "go", append([]string{"list"}, args...)...)
+	cmd.Stderr = &diagnostics
+	out, err := cmd.Output()
+	require.NoError(t, err, diagnostics.String())
+	return strings.Fields(string(out))
+}
+
+// The engine is in every program, so everybody compiles what it imports.
+func TestEngineImportsLittle(t *testing.T) {
+	const engine = libraryPath + "store/engine"
+	modules := goList(t, "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}", engine)
+	slices.Sort(modules)
+	assert.Equal(t, []string{"github.com/robfig/cron/v3", "golang.org/x/text"}, slices.Compact(modules))
+
+	// Templates look methods up by any name. The linker then keeps all exported methods of the program.
+	packages := goList(t, "-deps", libraryPath+"store/memory", libraryPath+"store/sqlite", libraryPath+"store/postgres")
+	assert.False(t, slices.Contains(packages, "text/template"), "a backend imports text/template")
+}
+
+// A package compiles the methods of each generic type that it can reach from what it uses: see store/engine/internal/table.
+func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
+	prefixes := []string{"internal/table.(*Table[", "internal/table.(*Query[", "internal/table.(*Read[", "internal/table.(*Write[", "internal/txn.(*Batcher[*"}
+	instancesIn := func(pkg string) (found []string) {
+		object, err := os.ReadFile(goList(t, "-export", "-f", "{{.Export}}", libraryPath+pkg)[0])
+		require.NoError(t, err)
+		for _, prefix := range prefixes {
+			if _, rest, ok := bytes.Cut(object, []byte(prefix+libraryPath)); ok {
+				argument, _, _ := bytes.Cut(rest, []byte("]"))
+				found = append(found, prefix+string(argument)+"])")
+			}
+		}
+		return found
+	}
+	require.NotEmpty(t, instancesIn("store/engine/internal/verify"), "the search finds no tables")
+	require.Contains(t, strings.Join(instancesIn("store/engine/internal/events"), " "), "Batcher", "the search finds no batcher")
+
+	for _, pkg := range []string{"store/engine", "store/memory", "store/sqlite", "store/postgres", "store/mongo", "examples/quickstart"} {
+		assert.Empty(t, instancesIn(pkg), "%s can reach these types from engine.Store or engine.Tx. "+
+			"Look at their fields, and at the signatures of all their methods, and so on. Make such a method a function.", pkg)
+	}
+}
