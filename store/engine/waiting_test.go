@@ -25,7 +25,7 @@ func TestReconcilerRepairsTheIndexOfWaitingDeliveries(t *testing.T) {
 		_, err := db.AdmitDelivery(ctx, ack.AdmitDelivery{Key: key, Delivery: "d", Owner: "w", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms, Steps: steps})
 		require.NoError(t, err)
 	}
-	older := schema.EvidenceTable.Update(table.Setting(&schema.EvidenceTable.Table, "waiting_at"))
+	older := table.Update(schema.EvidenceTable, table.Setting(&schema.EvidenceTable.Table, "waiting_at"))
 	older.Add(schema.EvidenceRow{Key: "pay:begun"})
 	older.Add(schema.EvidenceRow{Key: "pay:finished", WaitingAt: time.UnixMicro(1)})
 	require.NoError(t, engine.DriverOf(db.Store).Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, older.Write) }))

@@ -18,13 +18,13 @@ import (
 )
 
 var (
-	actsAfter = schema.ActTable.Query("", "at act_key")
-	lastActs  = actsAfter.Reversed()
+	actsAfter = table.NewQuery(schema.ActTable, "", "at act_key")
+	lastActs  = table.With(actsAfter, table.Reversed)
 )
 
 // Record returns the write that records an act.
 func Record(now time.Time, operator, reason, action string, subject countersign.Subject) driver.Write {
-	return schema.ActTable.Insert(schema.ActRow{Key: txn.NewKey(now), Act: audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}}).Write
+	return table.Insert(schema.ActTable, schema.ActRow{Key: txn.NewKey(now), Act: audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}}).Write
 }
 
 // Acts implements [audit.Store]. A nil *Acts behaves like a closed store.
@@ -121,7 +121,7 @@ func (a *Acts) between(ctx context.Context, after, before table.Position, limit 
 }
 
 func readActs(ctx context.Context, a *Acts, query *table.Query[schema.ActRow], after table.Position, limit int) ([]schema.ActRow, error) {
-	read := query.Find(schema.ActRow{Key: after[1], Act: audit.Act{At: time.UnixMicro(after[0])}})
+	read := table.Find(query, schema.ActRow{Key: after[1], Act: audit.Act{At: time.UnixMicro(after[0])}})
 	read.Limit = limit
 	if err := a.db.Read(ctx, &read.Read); err != nil {
 		return nil, err

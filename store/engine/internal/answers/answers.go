@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -22,7 +23,7 @@ type Answers struct {
 func New(h *txn.Handle) *Answers { return &Answers{db: h.DB, port: h.Port} }
 
 // prunedThrough finds the row that says how far the answers of a handler were pruned.
-var prunedThrough = schema.AnswerByID.Show("published_at")
+var prunedThrough = table.With(schema.AnswerByID, table.Show("published_at"))
 
 // LockMessage implements [once.Tx].
 func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Record, err error) {
@@ -40,8 +41,8 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 		if err := ReserveMessage(ctx, tx, key); err != nil {
 			return err
 		}
-		answers := schema.AnswerByID.Find(schema.AnswerRow{Record: once.Record{Key: key}})
-		marks := prunedThrough.Find()
+		answers := table.Find(schema.AnswerByID, schema.AnswerRow{Record: once.Record{Key: key}})
+		marks := table.Find(prunedThrough)
 		if !key.PublishedNow {
 			marks.Add(schema.PrunedRow(key.Handler, time.Time{}))
 		}
@@ -81,7 +82,7 @@ func notePublication(ctx context.Context, tx driver.Tx, row schema.AnswerRow, ke
 	}
 	row.PublishedAt = key.PublishedAt
 	// Pruning doesn't reserve messages. If it has deleted the row since it was read, put brings it back.
-	return tx.Write(ctx, schema.AnswerTable.Put(row).Write)
+	return tx.Write(ctx, table.Put(schema.AnswerTable, row).Write)
 }
 
 // RecordAnswer implements [once.Tx].
@@ -101,6 +102,6 @@ func (a *Answers) RecordAnswer(ctx context.Context, r once.Record) error {
 		if r.PublishedNow {
 			row.PublishedAt = now
 		}
-		return tx.Write(ctx, schema.AnswerTable.Insert(row).Write)
+		return tx.Write(ctx, table.Insert(schema.AnswerTable, row).Write)
 	})
 }

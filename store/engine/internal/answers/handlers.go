@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // ListHandlers is the port's method of that name. It goes from one handler to the next along the primary key.
@@ -13,7 +14,7 @@ func ListHandlers(ctx context.Context, db driver.Reader, prefix string) (names [
 	var after schema.AnswerRow
 	after.Handler = prefix
 	for range maxHandlers {
-		next := handlersAfter.Find(after)
+		next := table.Find(handlersAfter, after)
 		next.Limit = 1
 		if err := db.Read(ctx, &next.Read); err != nil {
 			return nil, err

@@ -6,10 +6,11 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var handlersAfter = schema.AnswerTable.Query("", "handler").Show("handler")
+var handlersAfter = table.NewQuery(schema.AnswerTable, "", "handler", table.Show("handler"))
 
 const maxHandlers = 1_000 // that FindAnswers looks at
 
@@ -20,13 +21,13 @@ func (a *AnswerReader) FindAnswers(ctx context.Context, ids []string) ([]once.An
 	}
 	found, handler := []once.Answered{}, schema.AnswerRow{}
 	for range maxHandlers {
-		next := handlersAfter.Find(handler)
+		next := table.Find(handlersAfter, handler)
 		next.Limit = 1
 		if err := a.db.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
 			return found, err
 		}
 		handler = next.Row(0)
-		known := schema.AnswerByID.Find()
+		known := table.Find(schema.AnswerByID)
 		for _, id := range ids {
 			known.Add(schema.AnswerRow{Record: once.Record{Key: once.Key{Handler: handler.Handler, ID: id}}})
 		}
@@ -54,7 +55,7 @@ func (a *AnswerReader) ReadAnswer(ctx context.Context, handler, id string) (*onc
 	if err := txn.CheckCall(ctx, a == nil, key.Check()); err != nil {
 		return nil, err
 	}
-	read := schema.AnswerByID.Find(schema.AnswerRow{Record: once.Record{Key: key}})
+	read := table.Find(schema.AnswerByID, schema.AnswerRow{Record: once.Record{Key: key}})
 	if err := a.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}

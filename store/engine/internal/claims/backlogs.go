@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // backlogs implements [jobhost.Backlogs] for the scope and the triggers of a claim.
@@ -77,7 +78,7 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 
 // readCompensated returns the triggers whose rate limits also hold for some of these, because they are their compensations.
 func readCompensated(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow) (map[schema.QueueTriggerKey]schema.QueueTriggerRow, error) {
-	read := jobqueue.QueueTriggerByID.Find()
+	read := table.Find(jobqueue.QueueTriggerByID)
 	for _, t := range triggers {
 		if key := jobqueue.CompensatedKey(t.Key()); key != t.Key() {
 			read.Add(schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger})
@@ -116,7 +117,7 @@ func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large 
 
 // withDueJobs leaves out the triggers whose waiting jobs are all for later, so that those are not counted.
 func withDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) ([]schema.QueueTriggerRow, error) {
-	heads := firstInPhase.Find()
+	heads := table.Find(firstInPhase)
 	heads.Limit = 1
 	var none lowerBounds
 	for _, t := range triggers {

@@ -10,10 +10,11 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // heldInEventStore is [jobqueue.HeldOfTrigger] for all queues of an event store.
-var heldInEventStore = schema.OccurrenceTable.Query("event_store", "wake_at").Show("queue_key number trigger_id phase at worker ended_at")
+var heldInEventStore = table.NewQuery(schema.OccurrenceTable, "event_store", "wake_at", table.Show("queue_key number trigger_id phase at worker ended_at"))
 
 // cancellations implements [jobhost.Cancellations] for the worker of a claim.
 type cancellations struct {
@@ -38,7 +39,7 @@ func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, 
 	if err != nil {
 		return nil, 0, err
 	}
-	held := heldInEventStore.Find(schema.OccurrenceRow{Wake: schema.HeldWake(c.claim.Scope.EventStore, now.UnixMicro())})
+	held := table.Find(heldInEventStore, schema.OccurrenceRow{Wake: schema.HeldWake(c.claim.Scope.EventStore, now.UnixMicro())})
 	if err := cl.handle.DB.Read(ctx, &held.Read); err != nil {
 		return nil, 0, err
 	}

@@ -17,14 +17,14 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
 		lock = lockTriggerIfFree
 	}
-	locked := lock.Find()
+	locked := table.Find(lock)
 	compensated := c.findCompensated()
 	reads := []*driver.Read{&locked.Read, &compensated.Read} // the locks come first, so the windows show the last holder's leases
 	windows := map[int]*table.Read[schema.OccurrenceRow]{}   // by size, because a read has one limit
 	for _, t := range c.triggers {
 		locked.Add(t.QueueTriggerRow)
 		if windows[t.window] == nil {
-			read := dueAfter.Find()
+			read := table.Find(dueAfter)
 			read.Limit = t.window
 			windows[t.window] = read
 			reads = append(reads, &read.Read)
@@ -38,7 +38,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	}
 
 	isLocked := map[*claimTrigger]bool{}
-	defined := schema.QueueTriggerTable.Put()
+	defined := table.Put(schema.QueueTriggerTable)
 	for row := range locked.Each {
 		if lacksDefinition(row, c.request) {
 			row = withDefinition(row, c.request.Definitions[row.Trigger], c.now)

@@ -43,7 +43,7 @@ func (c *claim) addCompensated() {
 
 // findCompensated returns a read without locks, which tells a compensated trigger that is missing from one that is locked.
 func (c *claim) findCompensated() *table.Read[schema.QueueTriggerRow] {
-	read := jobqueue.QueueTriggerByID.Find()
+	read := table.Find(jobqueue.QueueTriggerByID)
 	for _, t := range c.triggers {
 		if t.compensated != nil {
 			read.Add(t.compensated.QueueTriggerRow)
@@ -85,7 +85,7 @@ type compensationReads struct {
 }
 
 func findCompensations() compensationReads {
-	r := compensationReads{leases: leasesAfter.Find(), firsts: jobqueue.FirstOfOrder.Find(), cancelled: jobqueue.HeldOfTrigger.Find()}
+	r := compensationReads{leases: table.Find(leasesAfter), firsts: table.Find(jobqueue.FirstOfOrder), cancelled: table.Find(jobqueue.HeldOfTrigger)}
 	r.firsts.Limit = 1
 	return r
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -71,7 +72,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 	if len(queues) == 0 {
 		return nil
 	}
-	triggers := jobqueue.QueueTriggersOf.Find()
+	triggers := table.Find(jobqueue.QueueTriggersOf)
 	for _, key := range queues {
 		triggers.Add(schema.QueueTriggerRow{Queue: key})
 	}
@@ -83,7 +84,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 	}
 	for outdated := range slices.Chunk(slices.DeleteFunc(triggers.Rows(), isCurrent), definedQueues) {
 		err := jobqueue.Change(ctx, cl.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
-			locked := lockTriggerIfFree.Find(outdated...)
+			locked := table.Find(lockTriggerIfFree, outdated...)
 			if err := tx.Read(ctx, &locked.Read); err != nil {
 				return err
 			}
@@ -91,7 +92,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 			if err != nil {
 				return err
 			}
-			defined := schema.QueueTriggerTable.Put()
+			defined := table.Put(schema.QueueTriggerTable)
 			for _, row := range slices.DeleteFunc(locked.Rows(), isCurrent) {
 				defined.Add(withDefinition(row, req.Definitions[row.Trigger], eventrules.Microseconds(now)))
 			}

@@ -12,11 +12,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	quarantinedAfter     = dueAfter.Show("queue_key number trigger_id phase at given_up_at")
-	lockOccurrenceIfFree = jobqueue.LockOccurrence.With(func(q *driver.Query) { q.Skip = true })
+	quarantinedAfter     = table.With(dueAfter, table.Show("queue_key number trigger_id phase at given_up_at"))
+	lockOccurrenceIfFree = table.With(jobqueue.LockOccurrence, table.SkipLocked)
 )
 
 // The size of one step of the sweep for jobs to give up, and the least time between two of its rounds.
@@ -111,7 +112,7 @@ func (s *giveUpSweep) readPage(ctx context.Context, db driver.Reader) (found []s
 	if n == 0 {
 		return nil, nil
 	}
-	read := quarantinedAfter.Find(s.cursors[:n]...)
+	read := table.Find(quarantinedAfter, s.cursors[:n]...)
 	read.Limit = giveUpPage * giveUpTriggers / n
 	if err := db.Read(ctx, &read.Read); err != nil {
 		return nil, err
@@ -136,7 +137,7 @@ func (cl *Claimer) giveUpFound(ctx context.Context, scopes map[int64]countersign
 		return nil
 	}
 	err := jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
-		locked := lockOccurrenceIfFree.Find(found...)
+		locked := table.Find(lockOccurrenceIfFree, found...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}

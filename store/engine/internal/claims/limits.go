@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // readLimits reads what can keep a candidate from being claimed: the first jobs of its order key, the leases of its trigger, and the
@@ -19,10 +20,10 @@ import (
 // The read of the leases has no limit: ended leases that were skipped count too, and MongoDB then finds the cancelled jobs with the
 // same query.
 func (c *claim) readLimits(ctx context.Context, tx driver.Tx) error {
-	leases := leasesAfter.Find()
-	firsts := jobqueue.FirstOfOrder.Find()
+	leases := table.Find(leasesAfter)
+	firsts := table.Find(jobqueue.FirstOfOrder)
 	firsts.Limit = 1
-	cancelled := jobqueue.HeldOfTrigger.Find()
+	cancelled := table.Find(jobqueue.HeldOfTrigger)
 	compensations := findCompensations()
 	counted := map[*claimTrigger]bool{}
 	for _, t := range c.triggers {

@@ -10,9 +10,10 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var readyAfter = schema.OccurrenceTable.Query("event_store wake_at", "trigger_id queue_key").Show(wakeColumns)
+var readyAfter = table.NewQuery(schema.OccurrenceTable, "event_store wake_at", "trigger_id queue_key", table.Show(wakeColumns))
 
 // readyPage is how many entries a scan reads at a time. It skips the rest of a longer backlog.
 const readyPage = 32
@@ -124,7 +125,7 @@ func (s *readyScan) fillPage(ctx context.Context, db driver.Reader) error {
 		s.isLast = len(rows) == 0
 		return nil
 	}
-	page := readyAfter.Find(s.lookUp(s.rotation.at))
+	page := table.Find(readyAfter, s.lookUp(s.rotation.at))
 	page.Limit = readyPage
 	first, isKnown := slices.BinarySearchFunc(s.rotation.lastSkips, s.rotation.at, position.compare)
 	if isKnown {
@@ -132,7 +133,7 @@ func (s *readyScan) fillPage(ctx context.Context, db driver.Reader) error {
 	}
 	ahead := s.rotation.lastSkips[first:]
 	ahead = ahead[:min(len(ahead), triggersPerBatch)]
-	following := readyAfter.Find()
+	following := table.Find(readyAfter)
 	following.Limit = 1
 	for _, p := range ahead {
 		following.Add(s.lookUp(p))

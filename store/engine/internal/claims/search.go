@@ -14,7 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var firstInPhase = dueAfter.Show("queue_key number trigger_id phase at attempt acts event_store wake_at")
+var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt acts event_store wake_at"))
 
 // A dueTrigger is a trigger in a queue that had something to claim when it was probed.
 type dueTrigger struct {
@@ -127,7 +127,7 @@ type probe struct {
 
 // findHeads returns the read for the first job of some triggers in each unfinished phase.
 func findHeads(triggers []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.OccurrenceRow] {
-	heads := firstInPhase.Find()
+	heads := table.Find(firstInPhase)
 	heads.Limit = 1
 	for _, t := range triggers {
 		bounds := sc.bounds[t.Key()]
@@ -145,7 +145,7 @@ func (s *search) newProbe(view jobqueue.View, sc shortcut) probe {
 	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
 		return !wantsTrigger(s.request, t.Trigger)
 	})
-	p := probe{heads: findHeads(wanted, sc), leases: latestLeases.Find(), shortcut: sc}
+	p := probe{heads: findHeads(wanted, sc), leases: table.Find(latestLeases), shortcut: sc}
 	for _, t := range wanted {
 		// A worker that polls a trigger at its limit needs no transaction to learn that.
 		limit := queuerules.WithDefaults(t.Settings).LiveLeases

@@ -11,12 +11,13 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
-	queueTriggersAfter = schema.QueueTriggerTable.Query("", "queue_key trigger_id").Show("queue_key trigger_id")
-	orderKeysAfter     = schema.OccurrenceTable.Query("queue_key trigger_id", "order_key").Show("queue_key number trigger_id order_key phase at")
+	queueTriggersAfter = table.NewQuery(schema.QueueTriggerTable, "", "queue_key trigger_id", table.Show("queue_key trigger_id"))
+	orderKeysAfter     = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id", "order_key", table.Show("queue_key number trigger_id order_key phase at"))
 )
 
 // The size of one step of the sweep.
@@ -121,7 +122,7 @@ func (cl *Claimer) sweepStep(ctx context.Context, state *scopeState, now time.Ti
 // sweepTriggers compares the first jobs of the next triggers with the wake index. queue is the only one to check, or 0.
 func (cl *Claimer) sweepTriggers(ctx context.Context, state *scopeState, queue int64, now time.Time) (hasFound bool, err error) {
 	s := &state.sweep
-	page := queueTriggersAfter.Find(schema.QueueTriggerRow{Queue: max(queue, s.lastTrigger.Queue), Trigger: s.lastTrigger.Trigger})
+	page := table.Find(queueTriggersAfter, schema.QueueTriggerRow{Queue: max(queue, s.lastTrigger.Queue), Trigger: s.lastTrigger.Trigger})
 	page.Limit = sweptTriggers
 	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
 		return false, err
@@ -172,7 +173,7 @@ func (cl *Claimer) sweepOrderKeys(ctx context.Context, scope countersign.Scope, 
 	}
 	unblocked := 0
 	err = jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) (err error) {
-		locked := jobqueue.LockEntryIfFree.Find(stranded...)
+		locked := table.Find(jobqueue.LockEntryIfFree, stranded...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}
@@ -190,7 +191,7 @@ func (cl *Claimer) sweepOrderKeys(ctx context.Context, scope countersign.Scope, 
 func (cl *Claimer) readBlockedFirsts(ctx context.Context, lastKeys map[schema.QueueTriggerKey]string) (blocked []schema.OccurrenceRow, err error) {
 	triggers := slices.SortedFunc(maps.Keys(lastKeys), schema.QueueTriggerKey.Compare)
 	triggers = triggers[:min(len(triggers), orderedAtOnce)]
-	read := orderKeysAfter.Find()
+	read := table.Find(orderKeysAfter)
 	read.Limit = orderKeyPage
 	for _, t := range triggers {
 		copy(read.LookUps.Add(), []any{t.Queue, t.Trigger, lastKeys[t]}) // in a typed row, an empty key would be no value
@@ -220,7 +221,7 @@ func (cl *Claimer) findStranded(ctx context.Context, firstReady []schema.Occurre
 	if len(firstReady) == 0 {
 		return nil, nil
 	}
-	others := jobqueue.FirstOfOrder.Find()
+	others := table.Find(jobqueue.FirstOfOrder)
 	others.Limit = 1
 	for _, row := range firstReady {
 		for _, phase := range []schema.Phase{schema.Delayed, schema.Leased} {

@@ -19,7 +19,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	for _, t := range c.triggers {
 		byLane[&t.lane] = t
 	}
-	locked := lockJobIfFree.Find()
+	locked := table.Find(lockJobIfFree)
 	for _, p := range picks {
 		locked.Add(schema.OccurrenceRowAt(byLane[p.Lane].Queue, p.Number))
 	}
@@ -31,7 +31,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		found[jobqueue.KeyOf(locked.Row(i))] = i
 	}
 
-	moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
+	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 	table.Grow(&moved.Write, len(found))
 	c.claimed = slices.Grow(c.claimed, len(found))
 	newLeases := map[*claimTrigger]int{}
@@ -80,8 +80,8 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 // chargeTriggers adds new leases to the bounds of their triggers, and takes their tokens. It returns the writes for the triggers
 // without and with a rate limit.
 func (c *claim) chargeTriggers(newLeases map[*claimTrigger]int) (counts, rates driver.Write) {
-	unlimited := schema.QueueTriggerTable.Update(setLeases)
-	limited := schema.QueueTriggerTable.Update(setLeasesAndRate)
+	unlimited := table.Update(schema.QueueTriggerTable, setLeases)
+	limited := table.Update(schema.QueueTriggerTable, setLeasesAndRate)
 	for _, t := range c.triggers {
 		t.Leases += newLeases[t]
 		switch {
@@ -99,7 +99,7 @@ func (c *claim) chargeTriggers(newLeases map[*claimTrigger]int) (counts, rates d
 // skipLocked finds out with one read which other candidates are locked, in the triggers that have a skipped job. Otherwise a claim
 // could need one round for each. It marks them all as skipped, and takes the mark from those that it can lock.
 func (c *claim) skipLocked(ctx context.Context, tx driver.Tx) error {
-	free := jobqueue.LockEntryIfFree.Find()
+	free := table.Find(jobqueue.LockEntryIfFree)
 	for _, t := range c.triggers {
 		if len(t.skipped) == 0 {
 			continue

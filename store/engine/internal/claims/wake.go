@@ -15,8 +15,8 @@ import (
 const wakeColumns = "queue_key number trigger_id phase at ended_at event_store wake_at"
 
 var (
-	wakesAfter = schema.OccurrenceTable.Query("event_store", "wake_at trigger_id queue_key number").Show(wakeColumns)
-	lockWake   = lockJobIfFree.Show(wakeColumns + " order_key")
+	wakesAfter = table.NewQuery(schema.OccurrenceTable, "event_store", "wake_at trigger_id queue_key number", table.Show(wakeColumns))
+	lockWake   = table.With(lockJobIfFree, table.Show(wakeColumns+" order_key"))
 	// An update that sets one column of an index must set all, and trigger_id is in each.
 	setWake = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at")
 )
@@ -103,7 +103,7 @@ func (s *wakeScan) nextTimed(ctx context.Context) (keys []schema.QueueTriggerKey
 }
 
 func (s *wakeScan) readDueTimers(ctx context.Context, limit int) (due []schema.OccurrenceRow, err error) {
-	read := wakesAfter.Find(s.lastTimer)
+	read := table.Find(wakesAfter, s.lastTimer)
 	read.Limit = limit
 	if err := s.claimer.handle.DB.Read(ctx, &read.Read); err != nil {
 		return nil, err
@@ -147,7 +147,7 @@ func (s *wakeScan) isWrong(row schema.OccurrenceRow) bool {
 func (s *wakeScan) repairFrom(ctx context.Context, first schema.OccurrenceRow) error {
 	eventStore := s.request.Scope.EventStore
 	return jobqueue.Change(ctx, s.claimer.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
-		page := wakesAfter.Find(first)
+		page := table.Find(wakesAfter, first)
 		page.Limit = repairPage
 		if err := tx.Read(ctx, &page.Read); err != nil {
 			return err
@@ -156,7 +156,7 @@ func (s *wakeScan) repairFrom(ctx context.Context, first schema.OccurrenceRow) e
 		if err != nil {
 			return err
 		}
-		locked := lockWake.Find(first)
+		locked := table.Find(lockWake, first)
 		for row := range page.Each {
 			if row.Wake != repairedWake(row, eventStore, now) {
 				locked.Add(row)
@@ -165,7 +165,7 @@ func (s *wakeScan) repairFrom(ctx context.Context, first schema.OccurrenceRow) e
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}
-		repaired := schema.OccurrenceTable.Update(setWake)
+		repaired := table.Update(schema.OccurrenceTable, setWake)
 		for row := range locked.Each {
 			row.Wake = repairedWake(row, eventStore, now)
 			repaired.Add(row)

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // A window is how many jobs of a trigger a claim reads in each phase.
@@ -79,8 +80,8 @@ func (t *claimTrigger) hasMoreDelayed() bool {
 // moveDelayed moves delayed jobs that are due to the ready ones, which are ordered by priority. That is needed only if they fill a
 // window. It skips locked jobs.
 func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
-	due := jobqueue.DueIndex.Find()
-	moved := schema.OccurrenceTable.Update(jobqueue.MoveEntry)
+	due := table.Find(jobqueue.DueIndex)
+	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveEntry)
 	due.Limit = maxMoved
 	for _, t := range c.triggers {
 		if t.hasMoreDelayed() {
@@ -91,7 +92,7 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, &due.Read); err != nil {
 		return err
 	}
-	locked := jobqueue.LockEntryIfFree.Find(due.Rows()...)
+	locked := table.Find(jobqueue.LockEntryIfFree, due.Rows()...)
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return err
 	}
@@ -107,7 +108,7 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 // blockCandidates blocks the ready candidates that wait behind another waiting job, and returns their number. It leaves those that
 // have had attempts, because a claim may have to quarantine them.
 func blockCandidates(ctx context.Context, tx driver.Tx, t *claimTrigger) (int, error) {
-	locked := jobqueue.LockEntryIfFree.Find()
+	locked := table.Find(jobqueue.LockEntryIfFree)
 	isFollower := map[uint64]bool{}
 	isFirst := map[uint64]bool{}
 	for _, c := range t.lane.Candidates {
@@ -137,7 +138,7 @@ func blockCandidates(ctx context.Context, tx driver.Tx, t *claimTrigger) (int, e
 			hasFirst[row.OrderKey] = true
 		}
 	}
-	moved := schema.OccurrenceTable.Update(jobqueue.MoveEntry)
+	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveEntry)
 	for _, row := range rows {
 		if isFollower[row.Number] && row.Phase == schema.Ready && hasFirst[row.OrderKey] {
 			row.SetReady(t.scope.EventStore, true)

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -57,9 +58,9 @@ func (e *Eraser) step(ctx context.Context, name string) (done bool, err error) {
 		case err != nil:
 			return err
 		case done:
-			return tx.Write(ctx, schema.PropertyTable.Delete(schema.PropertyRow{Name: name}).Write)
+			return tx.Write(ctx, table.Delete(schema.PropertyTable, schema.PropertyRow{Name: name}).Write)
 		}
-		return tx.Write(ctx, schema.PropertyTable.Put(s.row(name)).Write)
+		return tx.Write(ctx, table.Put(schema.PropertyTable, s.row(name)).Write)
 	}, e.Unknown)
 	if err != nil {
 		return false, err

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // An Erasure is the progress of deleting an owner or a namespace. Its JSON is stored as a property.
@@ -73,7 +74,7 @@ func decode(value string) (*Erasure, error) {
 func Each(ctx context.Context, r driver.Reader, f func(name string, e *Erasure)) error {
 	const pageSize = 100
 	for after := (schema.PropertyRow{Name: erasurePrefix}); ; {
-		page := schema.PropertiesAfter.Find(after)
+		page := table.Find(schema.PropertiesAfter, after)
 		page.Limit = pageSize
 		if err := r.Read(ctx, &page.Read); err != nil {
 			return err

@@ -9,12 +9,13 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
-	sequenceKeysIn = schema.SequenceTable.Query("event_store namespace", "").Show("sequence_key")
-	observerKeysIn = schema.ObserverTable.Query("event_store namespace", "").Show("observer_key")
+	sequenceKeysIn = table.NewQuery(schema.SequenceTable, "event_store namespace", "", table.Show("sequence_key"))
+	observerKeysIn = table.NewQuery(schema.ObserverTable, "event_store namespace", "", table.Show("observer_key"))
 )
 
 // A large namespace is dropped as an erasure. Deleting the rows of its sequences, its observers and its queue hides all that begins
@@ -27,8 +28,8 @@ const lateJobsTime = time.Hour
 
 // NeedsSteps reports whether a namespace is too large for a transaction that deletes limit rows, or its drop has begun.
 func NeedsSteps(ctx context.Context, r driver.Reader, ns countersign.Namespace, limit int) (bool, error) {
-	begun := schema.PropertyByName.Find(schema.PropertyRow{Name: NamespaceProperty(ns)})
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: ns.Scope()})
+	begun := table.Find(schema.PropertyByName, schema.PropertyRow{Name: NamespaceProperty(ns)})
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: ns.Scope()})
 	sequences := readPrefix(&sequenceKeysIn.Query, limit, ns.EventStore, ns.Name)
 	observers := readPrefix(&observerKeysIn.Query, limit, ns.EventStore, ns.Name)
 	receipts := readPrefix(namespaceReceipts.keys, limit, ns.EventStore, ns.Name)
@@ -112,7 +113,7 @@ func parentsIn(reads ...*driver.Read) (all []Parent) {
 // Recording locks nothing, so a transaction that is open now can still add a job to the old queue. No request finds that job, and a
 // second erasure deletes it later.
 func (s *step) detachQueue(ctx context.Context, now time.Time) error {
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: s.DroppedNamespace().Scope()})
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: s.DroppedNamespace().Scope()})
 	if err := s.tx.Read(ctx, &queue.Read); err != nil || queue.Found.Len() == 0 {
 		return err
 	}
@@ -122,18 +123,18 @@ func (s *step) detachQueue(ctx context.Context, now time.Time) error {
 	}
 	second := Erasure{Since: s.Since, NotBefore: now.Add(lateJobsTime).UTC(), Parents: parentsIn(&queue.Read)}
 	s.Parents = append(s.Parents, second.Parents...)
-	return s.tx.Write(ctx, schema.QueueTable.Delete(row).Write, schema.PropertyTable.Put(second.row(fmt.Sprint(erasurePrefix, "queue/", row.Key))).Write)
+	return s.tx.Write(ctx, table.Delete(schema.QueueTable, row).Write, table.Put(schema.PropertyTable, second.row(fmt.Sprint(erasurePrefix, "queue/", row.Key))).Write)
 }
 
 // detachSequences hides a page of the namespace's sequences, and one of its observers. The observers wait for the last sequences:
 // one that lost its cursor sooner would get their events again.
 func (s *step) detachSequences(ctx context.Context) error {
-	sequences := schema.SequencesIn.Find(schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: s.DroppedNamespace()}})
+	sequences := table.Find(schema.SequencesIn, schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: s.DroppedNamespace()}})
 	sequences.Limit = s.budget
 	if err := s.tx.Read(ctx, &sequences.Read); err != nil {
 		return err
 	}
-	observers := schema.ObserversIn.Find(schema.ObserverIn(s.DroppedNamespace()))
+	observers := table.Find(schema.ObserversIn, schema.ObserverIn(s.DroppedNamespace()))
 	observers.Limit = s.budget
 	if sequences.Found.Len() < sequences.Limit {
 		if err := s.tx.Read(ctx, &observers.Read); err != nil {
@@ -145,7 +146,7 @@ func (s *step) detachSequences(ctx context.Context) error {
 	s.budget -= len(found)
 	s.dropped.Sequences += int64(sequences.Found.Len())
 	s.dropped.Observers += int64(observers.Found.Len())
-	return s.tx.Write(ctx, schema.SequenceTable.Delete(sequences.Rows()...).Write, schema.ObserverTable.Delete(observers.Rows()...).Write)
+	return s.tx.Write(ctx, table.Delete(schema.SequenceTable, sequences.Rows()...).Write, table.Delete(schema.ObserverTable, observers.Rows()...).Write)
 }
 
 // continueDrop deletes receipts, but only while the namespace has no sequence. A transaction from before the drop can have created

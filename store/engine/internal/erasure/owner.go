@@ -10,7 +10,7 @@ import (
 )
 
 // EffectHeads are the effects of an owner, without their payloads.
-var EffectHeads = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
+var EffectHeads = table.NewQuery(schema.OutboxTable, "owner_key", "effect_id", table.Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace"))
 
 // BeginOwner deletes the rows that begin with the key of an owner. The transaction must mark the owner as erased.
 //
@@ -26,7 +26,7 @@ func BeginOwner(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, limit 
 	if done || err != nil {
 		return err
 	}
-	return tx.Write(ctx, schema.PropertyTable.Put(rest.row(ownerProperty(owner.ID))).Write)
+	return tx.Write(ctx, table.Put(schema.PropertyTable, rest.row(ownerProperty(owner.ID))).Write)
 }
 
 // FinishOwner deletes the rows that [BeginOwner] has left, if any. Every failure is an unknown outcome.
@@ -52,7 +52,7 @@ func deleteOwnerAtOnce(ctx context.Context, tx driver.Tx, key int64) error {
 // deleteTimerMarks returns the write that deletes the marks of effects with a time. A mark has the effect's id, and stays until that
 // time even if the effect gets a receipt before.
 func deleteTimerMarks(effects *table.Read[schema.EffectRow]) driver.Write {
-	marks := schema.MarkTable.Delete()
+	marks := table.Delete(schema.MarkTable)
 	for e := range effects.Each {
 		if !e.NotBefore.IsZero() {
 			marks.Add(schema.MarkRow{Kind: e.Kind, At: e.NotBefore.UnixMicro(), Owner: e.Owner, Effect: e.ID})

@@ -105,11 +105,11 @@ func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 // readSequences locks the rows of the sequences, and reads those of their event stores, the
 // receipts, and the claims in sequences whose keys it knows.
 func (b *appendBatch) readSequences(ctx context.Context, tx driver.Tx) error {
-	sequences := schema.LockSequence.Find()
-	stores := schema.EventStoreByName.Find()
-	receipts := effectReceiptByKey.Find()
-	bySource := claimBySource.Find()
-	byValue := claimByValue.Find()
+	sequences := table.Find(schema.LockSequence)
+	stores := table.Find(schema.EventStoreByName)
+	receipts := table.Find(effectReceiptByKey)
+	bySource := table.Find(claimBySource)
+	byValue := table.Find(claimByValue)
 	for _, a := range b.appends {
 		if key, ok := a.Key(); ok {
 			receipts.Add(receipt.Receipt{Key: key})
@@ -213,11 +213,11 @@ func (b *appendBatch) readRecords(ctx context.Context, tx driver.Tx) error {
 
 // write writes what the appends came to that were not refused.
 func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	created := schema.SequenceTable.Insert()
-	moved := schema.SequenceTable.Update(moveSequence)
-	receipts := schema.EffectReceiptTable.Insert()
-	events := schema.EventTable.Insert()
-	tags := schema.TagTable.Insert()
+	created := table.Insert(schema.SequenceTable)
+	moved := table.Update(schema.SequenceTable, moveSequence)
+	receipts := table.Insert(schema.EffectReceiptTable)
+	events := table.Insert(schema.EventTable)
+	tags := table.Insert(schema.TagTable)
 	var claims []driver.Write
 	for _, a := range b.appends {
 		if _, ok := a.Key(); ok && a.Writes() {

@@ -10,13 +10,13 @@ import (
 )
 
 var (
-	claimBySource = schema.ClaimTable.Query("sequence_key index_key source", "")
-	claimByValue  = schema.ClaimTable.Query("sequence_key index_key value_key", "")
+	claimBySource = table.NewQuery(schema.ClaimTable, "sequence_key index_key source", "")
+	claimByValue  = table.NewQuery(schema.ClaimTable, "sequence_key index_key value_key", "")
 )
 
 func readClaims(ctx context.Context, r driver.Reader, key int64, t eventrules.Touch, s *eventrules.Slice) error {
-	bySource := claimBySource.Find()
-	byValue := claimByValue.Find()
+	bySource := table.Find(claimBySource)
+	byValue := table.Find(claimByValue)
 	findClaims(key, t, bySource, byValue)
 	if len(t.ClaimKeys)+len(t.ClaimValues) == 0 {
 		return nil
@@ -43,8 +43,8 @@ func claimWrites(key int64, deleted []eventrules.ClaimKey, inserted []eventrules
 	if len(deleted)+len(inserted) == 0 {
 		return nil
 	}
-	gone := schema.ClaimTable.Delete()
-	added := schema.ClaimTable.Insert()
+	gone := table.Delete(schema.ClaimTable)
+	added := table.Insert(schema.ClaimTable)
 	for _, k := range deleted {
 		gone.Add(schema.ClaimRow{Sequence: key, Claim: eventrules.Claim{Index: k.Index, Source: k.Source}})
 	}

@@ -16,15 +16,15 @@ import (
 )
 
 var (
-	lockEventStore = schema.EventStoreByName.Locked()
-	definitionsOf  = schema.DefinitionTable.Query("event_store", "")
+	lockEventStore = table.With(schema.EventStoreByName, table.Locked)
+	definitionsOf  = table.NewQuery(schema.DefinitionTable, "event_store", "")
 )
 
 // readDefinitions reads the definitions of an event store, whose row the query finds. They have
 // never changed if there are none.
 func readDefinitions(ctx context.Context, r driver.Reader, q *table.Query[schema.EventStoreRow], eventStore string) (d eventlog.Definitions, changed time.Time, err error) {
-	row := q.Find(schema.EventStoreRow{Name: eventStore})
-	all := definitionsOf.Find(schema.DefinitionRow{EventStore: eventStore})
+	row := table.Find(q, schema.EventStoreRow{Name: eventStore})
+	all := table.Find(definitionsOf, schema.DefinitionRow{EventStore: eventStore})
 	if err := r.Read(ctx, &row.Read, &all.Read); err != nil {
 		return d, changed, err
 	}
@@ -95,15 +95,15 @@ func (e *Events) register(ctx context.Context, op, eventStore string, rule func(
 		if err != nil || !plan.Writes {
 			return err
 		}
-		definitions := schema.DefinitionTable.Put()
+		definitions := table.Put(schema.DefinitionTable)
 		for _, d := range plan.Put {
 			definitions.Add(schema.DefinitionRow{EventStore: eventStore, Definition: d})
 		}
-		row := schema.EventStoreTable.Insert
+		row := table.Insert[schema.EventStoreRow]
 		if before.Revision > 0 {
-			row = schema.EventStoreTable.Put
+			row = table.Put[schema.EventStoreRow]
 		}
-		return tx.Write(ctx, row(schema.EventStoreRow{Name: eventStore, Revision: plan.Revision, Constraints: plan.Constraints, ChangedAt: now}).Write, definitions.Write)
+		return tx.Write(ctx, row(schema.EventStoreTable, schema.EventStoreRow{Name: eventStore, Revision: plan.Revision, Constraints: plan.Constraints, ChangedAt: now}).Write, definitions.Write)
 	})
 	if err != nil {
 		return eventlog.Registered{}, err

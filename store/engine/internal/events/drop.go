@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -54,9 +55,9 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 			*to += int64(n)
 		}
 	}
-	sequences := schema.SequencesIn.Find(schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: ns}})
-	watching := schema.ObserversIn.Find(schema.ObserverIn(ns))
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: ns.Scope()})
+	sequences := table.Find(schema.SequencesIn, schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: ns}})
+	watching := table.Find(schema.ObserversIn, schema.ObserverIn(ns))
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: ns.Scope()})
 	if err := tx.Read(ctx, &sequences.Read, &watching.Read, &queue.Read); err != nil {
 		return dropped, err
 	}
@@ -113,7 +114,7 @@ func (e *Events) dropInSteps(ctx context.Context, ns countersign.Namespace) (eve
 // readDrops returns the properties of the unfinished drops that concern the requests. An append to a sequence that exists need not
 // ask: a drop deletes receipts only after all sequences.
 func (b *appendBatch) readDrops(ctx context.Context, tx driver.Tx) (unfinished map[string]bool, err error) {
-	read := schema.PropertyByName.Find()
+	read := table.Find(schema.PropertyByName)
 	for _, a := range b.appends {
 		if name, ok := a.Sequence(); ok && b.sequences[name].slice.Exists {
 			continue

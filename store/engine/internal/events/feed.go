@@ -25,9 +25,9 @@ var (
 	Feed       = projection.Feed()
 	feedNotice = notice(Feed)
 
-	movedOwners  = schema.OwnerTable.Query("moved", "").Locked().With(func(q *driver.Query) { q.Skip = true })
-	anyMoved     = schema.OwnerTable.Query("moved", "").Show("owner_key")
-	listedOwners = schema.OwnerTable.Query("", "number").Confirmed()
+	movedOwners  = table.NewQuery(schema.OwnerTable, "moved", "", table.Locked, table.SkipLocked)
+	anyMoved     = table.NewQuery(schema.OwnerTable, "moved", "", table.Show("owner_key"))
+	listedOwners = table.NewQuery(schema.OwnerTable, "", "number", table.Confirmed)
 	listOwner    = table.Setting(&schema.OwnerTable.Table, "moved number listed")
 )
 
@@ -63,12 +63,12 @@ func (e *Events) list(ctx context.Context) error {
 		var listed *table.Read[schema.OwnerRow]
 		var after []txn.CachedRow
 		err := e.change(ctx, "list owners", Feed, func(ctx context.Context, tx driver.Tx) error {
-			listed = movedOwners.Find(schema.OwnerRow{Moved: 1})
+			listed = table.Find(movedOwners, schema.OwnerRow{Moved: 1})
 			listed.Limit = listedAtOnce
 			if err := tx.Read(ctx, &listed.Read); err != nil || listed.Found.Len() == 0 {
 				return err
 			}
-			sequence := schema.LockSequence.Find(schema.SequenceRow{Sequence: Feed})
+			sequence := table.Find(schema.LockSequence, schema.SequenceRow{Sequence: Feed})
 			if err := tx.Read(ctx, &sequence.Read); err != nil {
 				return err
 			}
@@ -77,13 +77,13 @@ func (e *Events) list(ctx context.Context) error {
 				return err
 			}
 			row := schema.SequenceRow{Key: e.partition.NewKey(now, Feed.Namespace.EventStore, Feed.Namespace.Name), Sequence: Feed}
-			write := schema.SequenceTable.Insert
+			write := table.Insert[schema.SequenceRow]
 			for known := range sequence.Each {
 				row = known
-				write = schema.SequenceTable.Put
+				write = table.Put[schema.SequenceRow]
 			}
-			owners := schema.OwnerTable.Update(listOwner)
-			whole := schema.OwnerTable.Put()
+			owners := table.Update(schema.OwnerTable, listOwner)
+			whole := table.Put(schema.OwnerTable)
 			for owner := range listed.Each {
 				owner.Moved = 0
 				owner.Number = int64(row.Next) + 1 //nolint:gosec // it is below 2^63
@@ -96,7 +96,7 @@ func (e *Events) list(ctx context.Context) error {
 			for i := range whole.Rows.Len() {
 				after = append(after, txn.CachedRow{Query: &schema.LockOwner.Query, Row: whole.Rows.Row(i)})
 			}
-			return tx.Write(ctx, owners.Write, write(row).Write)
+			return tx.Write(ctx, owners.Write, write(schema.SequenceTable, row).Write)
 		})
 		unlock()
 		if err == nil {
@@ -110,7 +110,7 @@ func (e *Events) list(ctx context.Context) error {
 
 // unlisted reports whether owners have moved that are not listed.
 func (e *Events) unlisted(ctx context.Context) (bool, error) {
-	moved := anyMoved.Find(schema.OwnerRow{Moved: 1})
+	moved := table.Find(anyMoved, schema.OwnerRow{Moved: 1})
 	moved.Limit = 1
 	err := e.db.Read(ctx, &moved.Read)
 	return moved.Found.Len() > 0, err
@@ -123,9 +123,9 @@ func findMoves(ctx context.Context, r driver.Reader, f eventlog.Filter, from uin
 	if !f.Empty() {
 		return nil, &countersign.MalformedError{Field: "filter", Reason: "of the feed of all owners can only have a source"}
 	}
-	owners := listedOwners.Find(schema.OwnerRow{Number: cmp.Or(int64(from), -1)}) //nolint:gosec // they are stored plus one, since 0 is no number
+	owners := table.Find(listedOwners, schema.OwnerRow{Number: cmp.Or(int64(from), -1)}) //nolint:gosec // they are stored plus one, since 0 is no number
 	if source != "" {
-		owners = schema.OwnerByID.Find(schema.OwnerRow{ID: source})
+		owners = table.Find(schema.OwnerByID, schema.OwnerRow{ID: source})
 	}
 	owners.Limit = limit
 	if err := r.Read(ctx, &owners.Read); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 const (
@@ -23,13 +24,13 @@ const (
 )
 
 var (
-	movesAfter      = schema.OwnerTable.Query("", "number").Show(moveColumns)
-	unlistedMoves   = schema.OwnerTable.Query("moved", "").Show(moveColumns)
-	checkpointHeads = schema.CheckpointTable.Query("projection owner_id", "").Show("projection owner_id through")
-	pagedHeads      = schema.PagedOf.Show("projection owner_id observer_key through")
-	recordTimes     = schema.HistoryTable.Query("owner_key position", "").Show("owner_key position committed_at")
-	snapshotTimes   = schema.SnapshotTable.Query("owner_key", "").Show("owner_key committed_at")
-	closingTimes    = schema.ClosingTable.Query("owner_key", "").Show("owner_key closed_at erased_at")
+	movesAfter      = table.NewQuery(schema.OwnerTable, "", "number", table.Show(moveColumns))
+	unlistedMoves   = table.NewQuery(schema.OwnerTable, "moved", "", table.Show(moveColumns))
+	checkpointHeads = table.NewQuery(schema.CheckpointTable, "projection owner_id", "", table.Show("projection owner_id through"))
+	pagedHeads      = table.With(schema.PagedOf, table.Show("projection owner_id observer_key through"))
+	recordTimes     = table.NewQuery(schema.HistoryTable, "owner_key position", "", table.Show("owner_key position committed_at"))
+	snapshotTimes   = table.NewQuery(schema.SnapshotTable, "owner_key", "", table.Show("owner_key committed_at"))
+	closingTimes    = table.NewQuery(schema.ClosingTable, "owner_key", "", table.Show("owner_key closed_at erased_at"))
 )
 
 // A pendingMove is an owner that an observer of the feed has not followed to its end.
@@ -72,8 +73,8 @@ func findOldestMoves(ctx context.Context, db driver.Reader, backlogs []*observer
 }
 
 func readPendingMoves(ctx context.Context, db driver.Reader, backlogs []*observerBacklog) ([]*pendingMove, error) {
-	listed := movesAfter.Find()
-	unlisted := unlistedMoves.Find(schema.OwnerRow{Moved: 1})
+	listed := table.Find(movesAfter)
+	unlisted := table.Find(unlistedMoves, schema.OwnerRow{Moved: 1})
 	listed.Limit = sampledMoves
 	unlisted.Limit = sampledMoves
 	cursors := map[uint64]bool{}
@@ -119,8 +120,8 @@ func readPendingMoves(ctx context.Context, db driver.Reader, backlogs []*observe
 func applyCheckpoints(ctx context.Context, db driver.Reader, moves []*pendingMove) error {
 	type checkpointKey struct{ projection, owner string }
 	byKey := map[checkpointKey][]*pendingMove{}
-	whole := checkpointHeads.Find()
-	paged := pagedHeads.Find()
+	whole := table.Find(checkpointHeads)
+	paged := table.Find(pagedHeads)
 	for _, m := range moves {
 		observer := m.backlog.row.State.Key
 		if !projection.IsKey(observer) {
@@ -178,9 +179,9 @@ func (m *pendingMove) next() moveKey {
 
 func readMoveTimes(ctx context.Context, db driver.Reader, moves []*pendingMove) (map[moveKey]time.Time, error) {
 	times := map[moveKey]time.Time{{}: {}}
-	records := recordTimes.Find()
-	snapshots := snapshotTimes.Find()
-	closings := closingTimes.Find()
+	records := table.Find(recordTimes)
+	snapshots := table.Find(snapshotTimes)
+	closings := table.Find(closingTimes)
 	for _, m := range moves {
 		key := m.next()
 		if _, isAsked := times[key]; isAsked {

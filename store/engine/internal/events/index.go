@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	anyClaims = schema.ClaimTable.Query("sequence_key", "").Show("sequence_key index_key source")
+	anyClaims = table.NewQuery(schema.ClaimTable, "sequence_key", "", table.Show("sequence_key index_key source"))
 	moveIndex = table.Setting(&schema.SequenceTable.Table, "indexed building through")
 )
 
@@ -65,8 +65,8 @@ const keysTime = 2 * time.Second
 // buildIndex carries out the next step. It is stale if the constraints have changed since the
 // catalog was compiled.
 func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog.Sequence, catalog *catalog) (progress eventlog.IndexProgress, stale bool, err error) {
-	sequence := schema.LockSequence.Find(schema.SequenceRow{Sequence: s})
-	eventStore := schema.EventStoreByName.Find(schema.EventStoreRow{Name: s.Namespace.EventStore})
+	sequence := table.Find(schema.LockSequence, schema.SequenceRow{Sequence: s})
+	eventStore := table.Find(schema.EventStoreByName, schema.EventStoreRow{Name: s.Namespace.EventStore})
 	if err := tx.Read(ctx, &sequence.Read, &eventStore.Read); err != nil || sequence.Found.Len() == 0 {
 		return eventlog.IndexProgress{Complete: true}, false, err
 	}
@@ -81,12 +81,12 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog
 	var claims []driver.Write
 	switch {
 	case step.Clears:
-		old := anyClaims.Find(schema.ClaimRow{Sequence: row.Key})
+		old := table.Find(anyClaims, schema.ClaimRow{Sequence: row.Key})
 		old.Limit = eventrules.ReindexPage
 		if err := tx.Read(ctx, &old.Read); err != nil {
 			return progress, false, err
 		}
-		claims = []driver.Write{schema.ClaimTable.Delete(old.Rows()...).Write}
+		claims = []driver.Write{table.Delete(schema.ClaimTable, old.Rows()...).Write}
 		state = catalog.Cleared(state, old.Found.Len())
 	case !step.Done:
 		events, through, err := findEvents(ctx, tx, row.Key, step.Filter, state.Through, catalog.IndexPageSize())
@@ -117,7 +117,7 @@ func buildIndex(ctx context.Context, tx driver.Tx, keys *seal.Sealer, s eventlog
 	if state == row.IndexState && claims == nil {
 		return progress, false, nil
 	}
-	moved := schema.SequenceTable.Update(moveIndex)
+	moved := table.Update(schema.SequenceTable, moveIndex)
 	moved.Add(schema.SequenceRow{Key: row.Key, Sequence: s, IndexState: state})
 	return progress, false, tx.Write(ctx, append(claims, moved.Write)...)
 }

@@ -11,9 +11,10 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var partitionOf = schema.PartitionTable.Query("observer_key source", "")
+var partitionOf = table.NewQuery(schema.PartitionTable, "observer_key source", "")
 
 // ClaimObserver implements [eventlog.Observers].
 func (e *Events) ClaimObserver(ctx context.Context, req eventlog.ClaimObserver) (eventlog.ObserverState, error) {
@@ -112,11 +113,11 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		if row != nil {
 			row.State.Next = row.PagedCursor()
 			slice.State = &row.State
-			partitions := partitionOf.Find()
+			partitions := table.Find(partitionOf)
 			for _, source := range sources {
 				partitions.Add(schema.PartitionRow{Observer: row.Key, Partition: eventlog.Partition{Source: source}})
 			}
-			sequence := schema.SequenceByName.Find(schema.SequenceRow{Sequence: key.Sequence})
+			sequence := table.Find(schema.SequenceByName, schema.SequenceRow{Sequence: key.Sequence})
 			if err := tx.Read(ctx, &partitions.Read, &sequence.Read); err != nil {
 				return err
 			}
@@ -141,10 +142,10 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 				return err
 			}
 		}
-		write := schema.ObserverTable.Put
+		write := table.Put[schema.ObserverRow]
 		if row == nil {
 			row = &schema.ObserverRow{Key: e.partition.NewKey(now, key.Sequence.Namespace.EventStore, key.Sequence.Namespace.Name)}
-			write = schema.ObserverTable.Insert
+			write = table.Insert[schema.ObserverRow]
 		}
 		fenceBefore := row.State.Fence
 		row.State = plan.State
@@ -155,9 +156,9 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		if row.PagedNext > 0 {
 			*row = row.WithPagedCursor()
 		}
-		gone := schema.PartitionTable.Delete()
-		put := schema.PartitionTable.Put()
-		skipped := schema.SkipTable.Put()
+		gone := table.Delete(schema.PartitionTable)
+		put := table.Put(schema.PartitionTable)
+		skipped := table.Put(schema.SkipTable)
 		for _, source := range plan.Delete {
 			gone.Add(schema.PartitionRow{Observer: row.Key, Partition: eventlog.Partition{Source: source}})
 		}
@@ -167,7 +168,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		for _, p := range plan.Skipped {
 			skipped.Add(schema.PartitionRow{Observer: row.Key, Partition: p})
 		}
-		writes := []driver.Write{write(*row).Write, gone.Write, put.Write, skipped.Write}
+		writes := []driver.Write{write(schema.ObserverTable, *row).Write, gone.Write, put.Write, skipped.Write}
 		if record != nil {
 			writes = append(writes, record(now))
 		}

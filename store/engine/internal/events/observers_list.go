@@ -16,8 +16,8 @@ import (
 )
 
 var (
-	partitionStates = schema.PartitionTable.Query("observer_key", "").Show("observer_key source attempts quarantined retry_at")
-	eventTimes      = schema.EventTable.Query("sequence_key number", "").Show("sequence_key number occurred")
+	partitionStates = table.NewQuery(schema.PartitionTable, "observer_key", "", table.Show("observer_key source attempts quarantined retry_at"))
+	eventTimes      = table.NewQuery(schema.EventTable, "sequence_key number", "", table.Show("sequence_key number occurred"))
 )
 
 // countedMoves is how many owners that have moved, and have no number in the feed yet, are added to a lag.
@@ -64,10 +64,10 @@ func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
 	if err := table.Each(ctx, e.db, schema.ObserverTable, func(row schema.ObserverRow) { observers = append(observers, row) }); err != nil {
 		return nil, err
 	}
-	sequences := schema.SequenceByName.Find()
-	moved := anyMoved.Find()
+	sequences := table.Find(schema.SequenceByName)
+	moved := table.Find(anyMoved)
 	moved.Limit = countedMoves
-	partitions := partitionStates.Find()
+	partitions := table.Find(partitionStates)
 	partitions.Limit = eventlog.MaxPageLimit // of each observer
 	byName := map[eventlog.Sequence]schema.SequenceRow{}
 	for _, o := range observers {
@@ -127,7 +127,7 @@ func findWaitingSince(ctx context.Context, db driver.Reader, backlogs []*observe
 	}
 	var ofFeed []*observerBacklog
 	byEvent := map[eventKey][]*observerBacklog{}
-	events := eventTimes.Find()
+	events := table.Find(eventTimes)
 	for _, b := range backlogs {
 		state := b.row.State
 		b.detail.IsHeld = state.Holder != "" && state.LeaseUntil.After(now)

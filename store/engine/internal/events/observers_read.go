@@ -13,14 +13,14 @@ import (
 )
 
 var (
-	partitionsAfter = schema.PartitionTable.Query("observer_key", "source").With(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes })
-	skipsAfter      = schema.SkipTable.Query("observer_key", "source next")
-	skipsOf         = schema.SkipTable.Query("observer_key source", "next")
+	partitionsAfter = table.NewQuery(schema.PartitionTable, "observer_key", "source", table.MaxBytes(eventlog.MaxPageBytes))
+	skipsAfter      = table.NewQuery(schema.SkipTable, "observer_key", "source next")
+	skipsOf         = table.NewQuery(schema.SkipTable, "observer_key source", "next")
 )
 
 // readObserver returns an observer's row, or nil.
 func readObserver(ctx context.Context, r driver.Reader, q *table.Query[schema.ObserverRow], key eventlog.ObserverKey) (*schema.ObserverRow, error) {
-	read := q.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
+	read := table.Find(q, schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
 	if err := r.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ func (e *Events) findSkipped(ctx context.Context, observer int64, req eventlog.R
 
 // findPartitions returns a page, and whether there can be more.
 func findPartitions(ctx context.Context, e *Events, q *table.Query[schema.PartitionRow], place schema.PartitionRow, limit int) (all []eventlog.Partition, more bool, err error) {
-	read := q.Find(place)
+	read := table.Find(q, place)
 	read.Limit = limit
 	if err := e.db.Read(ctx, &read.Read); err != nil {
 		return nil, false, err

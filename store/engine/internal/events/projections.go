@@ -9,14 +9,15 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // RetryProjections lets the projections that have given up an owner try again: they must learn that it was erased. Their errors can have
 // personal data.
 func RetryProjections(ctx context.Context, tx driver.Tx, owner string, now time.Time) error {
-	observers := schema.ObserversIn.Find(schema.ObserverIn(Feed.Namespace))
-	failed := partitionOf.Find()
-	again := schema.PartitionTable.Put()
+	observers := table.Find(schema.ObserversIn, schema.ObserverIn(Feed.Namespace))
+	failed := table.Find(partitionOf)
+	again := table.Put(schema.PartitionTable)
 	if err := tx.Read(ctx, &observers.Read); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -103,7 +104,7 @@ func (e *Events) ReadTail(ctx context.Context, req eventlog.ReadTail) (eventlog.
 func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r driver.Reader, key int64) error) (schema.SequenceRow, error) {
 	key, known := txn.RecallKey(e.rows, schema.LockSequence, schema.SequenceRow{Sequence: name})
 	for {
-		root := schema.SequenceByName.Find(schema.SequenceRow{Sequence: name})
+		root := table.Find(schema.SequenceByName, schema.SequenceRow{Sequence: name})
 		r := &readerWith{Reader: e.db, first: &root.Read}
 		if known {
 			if err := read(r, key); err != nil {

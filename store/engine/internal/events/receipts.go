@@ -13,9 +13,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var effectReceiptByKey = jobs.ReceiptByKey.Confirmed()
+var effectReceiptByKey = table.With(jobs.ReceiptByKey, table.Confirmed)
 
 // AppendWithReceipt implements [receipt.Store].
 func (e *Events) AppendWithReceipt(ctx context.Context, req receipt.AppendWithReceipt) (res receipt.Result, err error) {
@@ -125,14 +126,14 @@ func (e *Events) ListReceipts(ctx context.Context, req receipt.ListReceipts) ([]
 
 // findReceipts returns the receipts of occurrences, of one effect or of all.
 func (e *Events) findReceipts(ctx context.Context, req receipt.ListReceipts, effect string) ([]receipt.Receipt, error) {
-	read := schema.EffectReceiptsOf.Find()
+	read := table.Find(schema.EffectReceiptsOf)
 	if effect != "" {
-		read = effectReceiptByKey.Find()
+		read = table.Find(effectReceiptByKey)
 	}
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(req.Occurrences))) {
 		read.Add(receipt.Receipt{Key: receipt.Key{Namespace: req.Namespace, Occurrence: id, Effect: effect}})
 	}
-	drop := schema.PropertyByName.Find()
+	drop := table.Find(schema.PropertyByName)
 	if e.maxDeletes > 0 {
 		drop.Add(schema.PropertyRow{Name: erasure.NamespaceProperty(req.Namespace)})
 	}

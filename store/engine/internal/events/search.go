@@ -23,12 +23,12 @@ type accessPath struct {
 }
 
 func newAccessPath(column string) accessPath {
-	merged := schema.EventTable.Query("sequence_key "+column, "number").With(func(q *driver.Query) { q.Merged = true })
-	last := merged.Reversed()
+	merged := table.NewQuery(schema.EventTable, "sequence_key "+column, "number", table.Merged)
+	last := table.With(merged, table.Reversed)
 	return accessPath{
-		page:    merged.With(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes }).Confirmed(),
-		highest: last.Show("number"),
-		compare: last.Show(compared),
+		page:    table.With(merged, table.MaxBytes(eventlog.MaxPageBytes), table.Confirmed),
+		highest: table.With(last, table.Show("number")),
+		compare: table.With(last, table.Show(compared)),
 	}
 }
 
@@ -42,10 +42,10 @@ var (
 	byStreamType = newAccessPath("stream_type")
 	bySourceType = newAccessPath("source_type")
 
-	tagged         = schema.TagTable.Query("sequence_key tag", "number").With(func(q *driver.Query) { q.Merged = true })
-	lastTagged     = tagged.Reversed()
-	eventByNumber  = schema.EventTable.Query("sequence_key number", "").With(func(q *driver.Query) { q.MaxBytes = eventlog.MaxPageBytes }).Confirmed()
-	eventToCompare = schema.EventTable.Query("sequence_key number", "").Show(compared)
+	tagged         = table.NewQuery(schema.TagTable, "sequence_key tag", "number", table.Merged)
+	lastTagged     = table.With(tagged, table.Reversed)
+	eventByNumber  = table.NewQuery(schema.EventTable, "sequence_key number", "", table.MaxBytes(eventlog.MaxPageBytes), table.Confirmed)
+	eventToCompare = table.NewQuery(schema.EventTable, "sequence_key number", "", table.Show(compared))
 )
 
 // chooseAccessPath returns the access path for a filter, the places on it to begin at, and what is left to
@@ -119,7 +119,7 @@ func findEvents(ctx context.Context, r driver.Reader, key int64, f eventlog.Filt
 
 // readAccessPath also reports whether there can be more rows.
 func readAccessPath(ctx context.Context, r driver.Reader, q *table.Query[schema.EventRow], key int64, places []eventlog.Event, from uint64, limit int) ([]schema.EventRow, bool, error) {
-	read := q.Find()
+	read := table.Find(q)
 	read.Limit = limit
 	for _, place := range places {
 		read.Add(schema.EventRow{Sequence: key, Recorded: eventlog.Recorded{Number: from - 1, Event: place}}) // below 0 is -1
@@ -135,7 +135,7 @@ func taggedEvents(ctx context.Context, r driver.Reader, key int64, tags []eventl
 	if err != nil {
 		return nil, false, err
 	}
-	events := eventByNumber.Find()
+	events := table.Find(eventByNumber)
 	for _, n := range numbers {
 		events.Add(schema.EventRow{Sequence: key, Recorded: eventlog.Recorded{Number: n}})
 	}
@@ -144,7 +144,7 @@ func taggedEvents(ctx context.Context, r driver.Reader, key int64, tags []eventl
 }
 
 func readTags(ctx context.Context, r driver.Reader, q *table.Query[schema.TagRow], key int64, tags []eventlog.Tag, from uint64, limit int) ([]uint64, error) {
-	read := q.Find()
+	read := table.Find(q)
 	read.Limit = limit * len(tags) // an event can have them all
 	for _, t := range tags {
 		read.Add(schema.TagRow{Sequence: key, Tag: []byte(eventrules.TagKey(t)), Number: from - 1})
@@ -200,7 +200,7 @@ func highestTagged(ctx context.Context, r driver.Reader, key int64, f eventlog.F
 		if err != nil || len(numbers) == 0 {
 			return 0, false, err
 		}
-		events := eventToCompare.Find()
+		events := table.Find(eventToCompare)
 		for _, n := range numbers {
 			events.Add(schema.EventRow{Sequence: key, Recorded: eventlog.Recorded{Number: n}})
 		}

@@ -18,8 +18,8 @@ import (
 const causeColumns = "queue_key number trigger_id idempotency_id cause"
 
 var (
-	causesAfter = schema.OccurrenceTable.Query("queue_key", "number").Show(causeColumns)
-	causeAt     = schema.OccurrenceAt.Show(causeColumns)
+	causesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show(causeColumns))
+	causeAt     = table.With(schema.OccurrenceAt, table.Show(causeColumns))
 )
 
 const (
@@ -88,7 +88,7 @@ func (in *inspector) withSameID(ctx context.Context, req inspect.FindCaused) ([]
 	if err != nil {
 		return nil, err
 	}
-	read := causeAt.Find(places...)
+	read := table.Find(causeAt, places...)
 	err = in.db.Read(ctx, &read.Read)
 	return read.Rows(), err
 }

@@ -11,14 +11,15 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	pendingAfter = without(schema.OutboxTable.Query("", "owner_key phase accepted_at effect_id"), "bytes")
+	pendingAfter = without(table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id"), "bytes")
 	effectHeads  = without(schema.EffectByID, "bytes")
-	leasesAfter  = schema.RelayLeaseTable.Query("", "at owner_key")
-	leaseOf      = schema.RelayLeaseTable.Query("owner_key", "")
-	ownerNames   = schema.OwnerTable.Query("owner_key", "").Show("owner_key owner_id")
+	leasesAfter  = table.NewQuery(schema.RelayLeaseTable, "", "at owner_key")
+	leaseOf      = table.NewQuery(schema.RelayLeaseTable, "owner_key", "")
+	ownerNames   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Show("owner_key owner_id"))
 )
 
 // ListEffects implements [inspect.Reader].
@@ -31,8 +32,8 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 	if err != nil {
 		return nil, "", err
 	}
-	owners := ownerNames.Find()
-	leases := leaseOf.Find()
+	owners := table.Find(ownerNames)
+	leases := table.Find(leaseOf)
 	names := map[int64]string{}
 	for _, row := range rows {
 		if _, isAsked := names[row.Owner]; !isAsked {
@@ -77,7 +78,7 @@ func (in *inspector) pendingEffects(ctx context.Context, req inspect.ListEffects
 			return nil, "", errCursor
 		}
 	}
-	read := pendingAfter.Find(after)
+	read := table.Find(pendingAfter, after)
 	read.Limit = req.Limit
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, "", err
@@ -106,12 +107,12 @@ func (in *inspector) failedEffects(ctx context.Context, req inspect.ListEffects)
 	if after.At.IsZero() { // it would be stored as no value
 		return nil, "", errCursor
 	}
-	leases := leasesAfter.Find(after)
+	leases := table.Find(leasesAfter, after)
 	leases.Limit = req.Limit
 	if err := in.db.Read(ctx, &leases.Read); err != nil {
 		return nil, "", err
 	}
-	effects := effectHeads.Find()
+	effects := table.Find(effectHeads)
 	for lease := range leases.Each {
 		after = lease
 		if lease.EffectID != "" && lease.LastError != "" {

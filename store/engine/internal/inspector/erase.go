@@ -23,13 +23,13 @@ func ErasePartition(ctx context.Context, db driver.Driver, key eventlog.Observer
 		return err
 	}
 	return txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
-		observer := schema.LockObserver.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: key.Named()}})
+		observer := table.Find(schema.LockObserver, schema.ObserverRow{State: eventlog.ObserverState{Key: key.Named()}})
 		if err := tx.Read(ctx, &observer.Read); err != nil || observer.Found.Len() == 0 {
 			return err
 		}
 		place := schema.PartitionRow{Observer: observer.Row(0).Key, Partition: eventlog.Partition{Source: source}}
-		failed := partitionOf.Find(place)
-		skipped := skipsOf.Find(place)
+		failed := table.Find(partitionOf, place)
+		skipped := table.Find(skipsOf, place)
 		if err := tx.Read(ctx, &failed.Read, &skipped.Read); err != nil {
 			return err
 		}
@@ -48,7 +48,7 @@ func ErasePartition(ctx context.Context, db driver.Driver, key eventlog.Observer
 
 // withoutErrors returns the write that erases the errors of the rows that were found.
 func withoutErrors(t *table.Table[schema.PartitionRow], found *table.Read[schema.PartitionRow]) driver.Write {
-	erased := t.Put()
+	erased := table.Put(t)
 	for row := range found.Each {
 		if row.LastError != "" && row.LastError != erasedError {
 			row.LastError = erasedError

@@ -14,9 +14,9 @@ import (
 )
 
 var (
-	numberByID   = schema.IDTable.Query("queue_key occurrence_id", "").Show("queue_key occurrence_id number")
-	numberByKey  = schema.UniqueKeyTable.Query("queue_key trigger_id unique_key", "")
-	numbersAfter = schema.IDTable.Query("queue_key", "occurrence_id").Show("queue_key occurrence_id number")
+	numberByID   = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "", table.Show("queue_key occurrence_id number"))
+	numberByKey  = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "")
+	numbersAfter = table.NewQuery(schema.IDTable, "queue_key", "occurrence_id", table.Show("queue_key occurrence_id number"))
 )
 
 // idDigits is the length of a job's id.
@@ -60,7 +60,7 @@ func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 
 // placesWithID returns the places of the jobs that some triggers have with an idempotency id.
 func (in *inspector) placesWithID(ctx context.Context, triggers []schema.QueueTriggerRow, id string) ([]schema.OccurrenceRow, error) {
-	read := numberByID.Find()
+	read := table.Find(numberByID)
 	for _, t := range triggers {
 		read.Add(schema.IDRow{Queue: t.Queue, ID: schema.IDOf(occurrence.ID(in.scopes[t.Queue], t.Trigger, id))})
 	}
@@ -81,7 +81,7 @@ func (in *inspector) FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccur
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err
 	}
-	read := numberByID.Find()
+	read := table.Find(numberByID)
 	for _, job := range jobs {
 		if key, ok := in.keys[job.Scope]; ok {
 			read.Add(schema.IDRow{Queue: key, ID: schema.IDOf(job.ID)})
@@ -116,7 +116,7 @@ func (in *inspector) placesByID(ctx context.Context, scopes []countersign.Scope,
 		lookUps[i] = schema.IDRow{Queue: key, ID: least}
 	}
 	if len(prefix) == idDigits {
-		read := numberByID.Find(lookUps...)
+		read := table.Find(numberByID, lookUps...)
 		err := in.db.Read(ctx, &read.Read)
 		return placesOf(read.Rows()), err
 	}

@@ -11,9 +11,10 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var firstDelayed = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at acts")
+var firstDelayed = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number trigger_id phase at acts"))
 
 // heldLimits are how many delayed jobs of a trigger findHeld reads in each round. Most triggers need only the first.
 var heldLimits = []int{16, 1024, occurrence.MaxCount}
@@ -51,7 +52,7 @@ func isNotHeld(row schema.OccurrenceRow) bool {
 }
 
 func readFirstDelayed(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, limit int) (map[schema.QueueTriggerKey][]schema.OccurrenceRow, error) {
-	read := firstDelayed.Find()
+	read := table.Find(firstDelayed)
 	read.Limit = limit
 	for _, t := range triggers {
 		read.Add(t.In(schema.Delayed))

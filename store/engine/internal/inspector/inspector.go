@@ -16,15 +16,15 @@ import (
 )
 
 var (
-	allQueues   = schema.QueueTable.Query("", "queue_key")
-	allTriggers = schema.QueueTriggerTable.Query("", "queue_key").Show("queue_key trigger_id")
-	triggersOf  = schema.QueueTriggerTable.Query("queue_key", "").Show("queue_key trigger_id")
+	allQueues   = table.NewQuery(schema.QueueTable, "", "queue_key")
+	allTriggers = table.NewQuery(schema.QueueTriggerTable, "", "queue_key", table.Show("queue_key trigger_id"))
+	triggersOf  = table.NewQuery(schema.QueueTriggerTable, "queue_key", "", table.Show("queue_key trigger_id"))
 	jobHeads    = without(schema.OccurrenceAt, "payload")
 )
 
 // without returns a query that shows all columns but one.
 func without[R any](q *table.Query[R], column string) *table.Query[R] {
-	return q.With(func(c *driver.Query) {
+	return table.With(q, func(c *driver.Query) {
 		c.Columns = slices.DeleteFunc(slices.Clone(c.Table.All()), func(i int) bool { return c.Table.Columns[i].Name == column })
 	})
 }
@@ -50,7 +50,7 @@ func (in *inspector) Now(ctx context.Context) (time.Time, error) { return in.db.
 // keysOf returns the keys of those queues that exist.
 func (in *inspector) keysOf(ctx context.Context, scopes []countersign.Scope) ([]int64, error) {
 	if in.keys == nil {
-		read := allQueues.Find(schema.QueueRow{Key: math.MinInt64})
+		read := table.Find(allQueues, schema.QueueRow{Key: math.MinInt64})
 		if err := in.db.Read(ctx, &read.Read); err != nil {
 			return nil, err
 		}
@@ -78,12 +78,12 @@ func (in *inspector) triggersIn(ctx context.Context, scopes []countersign.Scope)
 		return nil, err
 	}
 	if len(keys) == 1 && in.triggers == nil {
-		read := triggersOf.Find(schema.QueueTriggerRow{Queue: keys[0]})
+		read := table.Find(triggersOf, schema.QueueTriggerRow{Queue: keys[0]})
 		err := in.db.Read(ctx, &read.Read)
 		return read.Rows(), err
 	}
 	if in.triggers == nil {
-		read := allTriggers.Find(schema.QueueTriggerRow{Queue: math.MinInt64})
+		read := table.Find(allTriggers, schema.QueueTriggerRow{Queue: math.MinInt64})
 		if err := in.db.Read(ctx, &read.Read); err != nil {
 			return nil, err
 		}
@@ -100,7 +100,7 @@ func (in *inspector) readJobs(ctx context.Context, query *table.Query[schema.Occ
 	if len(places) == 0 {
 		return nil, nil
 	}
-	read := query.Find(places...)
+	read := table.Find(query, places...)
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}

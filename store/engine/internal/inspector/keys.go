@@ -24,9 +24,9 @@ const (
 )
 
 var (
-	keysInPhase    = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at order_key idempotency_id unique_key")
-	jobsOfOrderKey = schema.OccurrenceTable.Query("queue_key trigger_id order_key", "").Show("queue_key number")
-	scheduleByID   = schema.ScheduleTable.Query("queue_key schedule_id", "")
+	keysInPhase    = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at order_key idempotency_id unique_key"))
+	jobsOfOrderKey = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key", "", table.Show("queue_key number"))
+	scheduleByID   = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "")
 )
 
 // phasesWithPayload are in the order in which most jobs pass them, so that one that moves on meanwhile is found later.
@@ -45,8 +45,8 @@ func startOfPhase(queue int64, trigger string, phase schema.Phase) schema.Occurr
 //   - unfinished ones with this order key;
 //   - those with either among the first jobs of each unfinished phase, because pruning the latest job deletes its unique key.
 func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueTriggerRow, key string) ([]schema.OccurrenceRow, error) {
-	latest := numberByKey.Find()
-	ordered := jobsOfOrderKey.Find()
+	latest := table.Find(numberByKey)
+	ordered := table.Find(jobsOfOrderKey)
 	for _, t := range triggers {
 		latest.Add(schema.UniqueKeyRow{Queue: t.Queue, Trigger: t.Trigger, Key: key})
 		withKey := schema.OccurrenceRow{Queue: t.Queue, Item: schema.ItemOf(t.Trigger)}
@@ -77,7 +77,7 @@ func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueT
 // firstUnfinished returns the names of the first jobs of each trigger in each unfinished phase. Most have few or none, so it reads a few
 // of each, and divides mostKeys among those that have more.
 func (in *inspector) firstUnfinished(ctx context.Context, triggers []schema.QueueTriggerRow) ([]schema.OccurrenceRow, error) {
-	first := keysInPhase.Find()
+	first := table.Find(keysInPhase)
 	first.Limit = fewKeys
 	for _, t := range triggers {
 		for _, phase := range unfinishedPhases {
@@ -92,7 +92,7 @@ func (in *inspector) firstUnfinished(ctx context.Context, triggers []schema.Queu
 		phase schema.Phase
 	}
 	counts := map[list]int{}
-	more := keysInPhase.Find()
+	more := table.Find(keysInPhase)
 	for row := range first.Each {
 		of := list{schema.QueueTriggerKey{Queue: row.Queue, Trigger: row.Trigger}, row.Phase}
 		counts[of]++
@@ -132,7 +132,7 @@ func (in *inspector) FindSchedules(ctx context.Context, scopes []countersign.Sco
 	if err != nil {
 		return nil, err
 	}
-	read := scheduleByID.Find()
+	read := table.Find(scheduleByID)
 	for _, key := range keys {
 		row := schema.ScheduleRow{Queue: key}
 		row.ID = id

@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	placesAfter = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at")
-	lastPlaces  = placesAfter.Reversed()
+	placesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at"))
+	lastPlaces  = table.With(placesAfter, table.Reversed)
 
 	errCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 )

@@ -5,12 +5,13 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	partitionsAfter = schema.PartitionTable.Query("observer_key", "source")
-	partitionOf     = schema.PartitionTable.Query("observer_key source", "")
-	skipsOf         = schema.SkipTable.Query("observer_key source", "")
+	partitionsAfter = table.NewQuery(schema.PartitionTable, "observer_key", "source")
+	partitionOf     = table.NewQuery(schema.PartitionTable, "observer_key source", "")
+	skipsOf         = table.NewQuery(schema.SkipTable, "observer_key source", "")
 )
 
 // ReadPartitions implements [inspect.Reader].
@@ -18,7 +19,7 @@ func (in *inspector) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPar
 	if len(reqs) == 0 {
 		return nil, nil
 	}
-	observers := schema.ObserverByName.Find()
+	observers := table.Find(schema.ObserverByName)
 	after := map[eventlog.ObserverKey]string{}
 	for _, req := range reqs {
 		observers.Add(schema.ObserverRow{State: eventlog.ObserverState{Key: req.Key}})
@@ -28,12 +29,12 @@ func (in *inspector) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPar
 		return nil, err
 	}
 	source := reqs[0].Source
-	partitions := partitionsAfter.Find()
+	partitions := table.Find(partitionsAfter)
 	switch {
 	case reqs[0].Skipped:
-		partitions = skipsOf.Find()
+		partitions = table.Find(skipsOf)
 	case source != "":
-		partitions = partitionOf.Find()
+		partitions = table.Find(partitionOf)
 	}
 	partitions.Limit = reqs[0].Limit
 	keys := map[int64]eventlog.ObserverKey{}

@@ -16,15 +16,15 @@ import (
 )
 
 var (
-	ownersAfter   = schema.OwnerTable.Query("", "owner_id")
-	handlersAfter = schema.AnswerTable.Query("", "handler").Show("handler")
-	messagesAfter = schema.AnswerTable.Query("handler", "message_id").Show("handler message_id")
-	keysAfter     = schema.EvidenceTable.Query("", "message_key").Show("message_key")
-	evidenceByKey = schema.EvidenceTable.Query("message_key", "")
-	evidenceKey   = evidenceByKey.Show("message_key")
-	refusedAfter  = schema.RefusedTable.Query("", "message_key").Show("message_key")
-	refusedOf     = schema.RefusedTable.Query("message_key", "")
-	someAnswers   = schema.AnswerByID.With(func(q *driver.Query) { q.MaxBytes = mostAnswerBytes })
+	ownersAfter   = table.NewQuery(schema.OwnerTable, "", "owner_id")
+	handlersAfter = table.NewQuery(schema.AnswerTable, "", "handler", table.Show("handler"))
+	messagesAfter = table.NewQuery(schema.AnswerTable, "handler", "message_id", table.Show("handler message_id"))
+	keysAfter     = table.NewQuery(schema.EvidenceTable, "", "message_key", table.Show("message_key"))
+	evidenceByKey = table.NewQuery(schema.EvidenceTable, "message_key", "")
+	evidenceKey   = table.With(evidenceByKey, table.Show("message_key"))
+	refusedAfter  = table.NewQuery(schema.RefusedTable, "", "message_key", table.Show("message_key"))
+	refusedOf     = table.NewQuery(schema.RefusedTable, "message_key", "")
+	someAnswers   = table.With(schema.AnswerByID, table.MaxBytes(mostAnswerBytes))
 )
 
 const (
@@ -53,7 +53,7 @@ func (in *inspector) FindByPrefix(ctx context.Context, prefix string, limit int)
 }
 
 func (in *inspector) ownersWith(ctx context.Context, prefix string, limit int) (heads []durable.Head, err error) {
-	read := ownersAfter.Find(schema.OwnerRow{ID: prefix})
+	read := table.Find(ownersAfter, schema.OwnerRow{ID: prefix})
 	read.Limit = limit
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
@@ -74,11 +74,11 @@ func (in *inspector) ownersWith(ctx context.Context, prefix string, limit int) (
 // messagesWith goes from one handler to the next along the primary key.
 func (in *inspector) messagesWith(ctx context.Context, prefix string, limit int) (found []once.Answered, err error) {
 	prefixes := []string{prefix, inspect.WithoutCaller(prefix)}
-	ids := messagesAfter.Find()
+	ids := table.Find(messagesAfter)
 	ids.Limit = limit
 	var after schema.AnswerRow
 	for range mostGroups {
-		next := handlersAfter.Find(after)
+		next := table.Find(handlersAfter, after)
 		next.Limit = 1
 		if err := in.db.Read(ctx, &next.Read); err != nil {
 			return nil, err
@@ -94,7 +94,7 @@ func (in *inspector) messagesWith(ctx context.Context, prefix string, limit int)
 	if err := in.db.Read(ctx, &ids.Read); err != nil {
 		return nil, err
 	}
-	answers := someAnswers.Find()
+	answers := table.Find(someAnswers)
 	isAsked := map[once.Key]bool{}
 	for row := range ids.Each {
 		matches := strings.HasPrefix(row.ID, prefixes[0]) || strings.HasPrefix(row.ID, prefixes[1])
@@ -118,8 +118,8 @@ func (in *inspector) deliveriesWith(ctx context.Context, prefix string, limit in
 	if err != nil {
 		return nil, err
 	}
-	whole := evidenceKey.Find(evidenceRow(prefix)) // with its scope
-	keys := keysAfter.Find(evidenceRow(prefix))
+	whole := table.Find(evidenceKey, evidenceRow(prefix)) // with its scope
+	keys := table.Find(keysAfter, evidenceRow(prefix))
 	keys.Limit = limit
 	for _, scope := range scopes {
 		keys.Add(evidenceRow(scope + ":" + prefix))
@@ -127,7 +127,7 @@ func (in *inspector) deliveriesWith(ctx context.Context, prefix string, limit in
 	if err := in.db.Read(ctx, &whole.Read, &keys.Read); err != nil {
 		return nil, err
 	}
-	records := evidenceByKey.Find()
+	records := table.Find(evidenceByKey)
 	isAsked := map[string]bool{}
 	for _, row := range append(whole.Rows(), keys.Rows()...) {
 		_, id, _ := strings.Cut(row.Key, ":")
@@ -166,7 +166,7 @@ func (in *inspector) FindRefused(ctx context.Context, key string) (found []ack.R
 	if err != nil {
 		return nil, err
 	}
-	read := refusedOf.Find()
+	read := table.Find(refusedOf)
 	read.Limit = 1
 	for _, scope := range scopes {
 		read.Add(refusedRow(scope + ":" + key))
@@ -184,7 +184,7 @@ func (in *inspector) FindRefused(ctx context.Context, key string) (found []ack.R
 func gateScopes[R any](ctx context.Context, db driver.Reader, query *table.Query[R], rowOf func(key string) R, keyOf func(R) string) (scopes []string, err error) {
 	after := ""
 	for range mostGroups {
-		next := query.Find(rowOf(after))
+		next := table.Find(query, rowOf(after))
 		next.Limit = 1
 		if err := db.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
 			return scopes, err

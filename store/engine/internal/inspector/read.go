@@ -10,11 +10,12 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	receiptNamespaceAfter = schema.EffectReceiptTable.Query("event_store", "namespace").Show("event_store namespace")
-	sequencesIn           = schema.SequenceTable.Query("event_store", "").Show("event_store namespace")
+	receiptNamespaceAfter = table.NewQuery(schema.EffectReceiptTable, "event_store", "namespace", table.Show("event_store namespace"))
+	sequencesIn           = table.NewQuery(schema.SequenceTable, "event_store", "", table.Show("event_store namespace"))
 )
 
 // mostWalkedNamespaces is how many namespaces with receipts are found one by one.
@@ -37,7 +38,7 @@ func (in *inspector) ReadJob(ctx context.Context, job occurrence.ReadOccurrence)
 	if err != nil {
 		return o, false, err
 	}
-	read := schema.EffectReceiptsOf.Find()
+	read := table.Find(schema.EffectReceiptsOf)
 	for _, name := range namespaces {
 		read.Add(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: job.Scope.EventStore, Name: name}, Occurrence: job.ID}})
 	}
@@ -58,7 +59,7 @@ func (in *inspector) receiptNamespaces(ctx context.Context, scope countersign.Sc
 	after := countersign.Namespace{EventStore: scope.EventStore}
 	known := map[string]bool{flow.ApplicationNamespace: true}
 	for range mostWalkedNamespaces {
-		next := receiptNamespaceAfter.Find(receipt.Receipt{Key: receipt.Key{Namespace: after}})
+		next := table.Find(receiptNamespaceAfter, receipt.Receipt{Key: receipt.Key{Namespace: after}})
 		next.Limit = 1
 		if err := in.db.Read(ctx, &next.Read); err != nil {
 			return nil, false, err
@@ -71,7 +72,7 @@ func (in *inspector) receiptNamespaces(ctx context.Context, scope countersign.Sc
 	}
 	var lookUp schema.SequenceRow
 	lookUp.Namespace = after
-	sequences := sequencesIn.Find(lookUp)
+	sequences := table.Find(sequencesIn, lookUp)
 	if err := in.db.Read(ctx, &sequences.Read); err != nil {
 		return nil, false, err
 	}

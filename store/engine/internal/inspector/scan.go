@@ -17,13 +17,13 @@ import (
 )
 
 var (
-	jobNamesAfter      = schema.OccurrenceTable.Query("queue_key", "number").Show("queue_key number trigger_id order_key idempotency_id cause unique_key")
-	scheduleNamesAfter = schema.ScheduleTable.Query("queue_key", "schedule_id").Show("queue_key schedule_id")
-	answerNamesAfter   = schema.AnswerTable.Query("", "handler message_id").Show("handler message_id")
-	failureNamesAfter  = schema.FailureTable.Query("", "handler message_id").Show("handler message_id")
-	letterNamesAfter   = schema.LetterTable.Query("", "message_key").Show("message_key message_id")
-	ownerNamesAfter    = schema.OwnerTable.Query("", "owner_key").Show("owner_key owner_id moved")
-	effectNamesAfter   = schema.OutboxTable.Query("", "owner_key effect_id").Show("owner_key effect_id")
+	jobNamesAfter      = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id order_key idempotency_id cause unique_key"))
+	scheduleNamesAfter = table.NewQuery(schema.ScheduleTable, "queue_key", "schedule_id", table.Show("queue_key schedule_id"))
+	answerNamesAfter   = table.NewQuery(schema.AnswerTable, "", "handler message_id", table.Show("handler message_id"))
+	failureNamesAfter  = table.NewQuery(schema.FailureTable, "", "handler message_id", table.Show("handler message_id"))
+	letterNamesAfter   = table.NewQuery(schema.LetterTable, "", "message_key", table.Show("message_key message_id"))
+	ownerNamesAfter    = table.NewQuery(schema.OwnerTable, "", "owner_key", table.Show("owner_key owner_id moved"))
+	effectNamesAfter   = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id"))
 )
 
 // isSeparator reports whether a character stands between the parts of a name.

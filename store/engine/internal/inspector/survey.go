@@ -103,7 +103,7 @@ func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
 func (s *Survey) TakeSchedules(ctx context.Context, db driver.Reader, scope countersign.Scope) (found []occurrence.ScheduleStatus, ok bool, err error) {
 	err = s.with(scope, func(g *queueGroup) error {
 		if g.schedules == nil {
-			read := jobqueue.SchedulesOf.Find()
+			read := table.Find(jobqueue.SchedulesOf)
 			for _, queue := range g.queues {
 				read.Add(schema.ScheduleRow{Queue: queue.Key})
 			}

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	jobsOfTrigger   = schema.OccurrenceTable.Query("queue_key trigger_id", "").Show("queue_key trigger_id")
+	jobsOfTrigger   = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id", "", table.Show("queue_key trigger_id"))
 	openStates      = []occurrence.State{occurrence.Waiting, occurrence.InProgress, occurrence.Quarantined}
 	allStates       = slices.Concat(openStates, []occurrence.State{occurrence.Completed, occurrence.Cancelled})
 	defaultSettings = queuerules.WithDefaults(occurrence.Settings{})
@@ -214,7 +214,7 @@ func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases [
 }
 
 func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases []schema.Phase, limit int, now time.Time) error {
-	read := jobqueue.JobsInPhase.Find()
+	read := table.Find(jobqueue.JobsInPhase)
 	read.Limit = limit
 	for _, t := range tallies {
 		t.jobCounts = jobCounts{counts: map[schema.Phase]int{}}
@@ -269,7 +269,7 @@ func countHeld(ctx context.Context, db driver.Reader, tallies []*tally, now time
 // findUsedTriggers sets hasJobs of the triggers whose jobs were not counted. The row of a trigger is created with its first job, or by
 // ConfigureTrigger, whose mark stays until a job is claimed. So only triggers with that mark need a look-up.
 func findUsedTriggers(ctx context.Context, db driver.Reader, tallies []*tally) error {
-	first := jobsOfTrigger.Find()
+	first := table.Find(jobsOfTrigger)
 	first.Limit = 1
 	for _, t := range tallies {
 		t.hasJobs = t.hasJobs || t.Leases != jobqueue.CountAgain

@@ -9,11 +9,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	dueTimesAfter = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").Show("queue_key number trigger_id phase at order_key idempotency_id due_at")
-	headsOfOrder  = jobqueue.FirstOfOrder.Show("queue_key number trigger_id phase at order_key not_before due_at")
+	dueTimesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at order_key idempotency_id due_at"))
+	headsOfOrder  = table.With(jobqueue.FirstOfOrder, table.Show("queue_key number trigger_id phase at order_key not_before due_at"))
 )
 
 const (
@@ -84,7 +85,7 @@ func findOldest(ctx context.Context, db driver.Reader, tallies []*tally, now tim
 // readSamples returns the samples of the triggers at which something is due.
 func readSamples(ctx context.Context, db driver.Reader, tallies []*tally) (map[schema.QueueTriggerKey]*sample, error) {
 	samples := map[schema.QueueTriggerKey]*sample{}
-	next := dueTimesAfter.Find()
+	next := table.Find(dueTimesAfter)
 	for _, t := range tallies {
 		for i, due := range []int{t.counts[schema.Ready], t.counts[schema.Delayed] - t.later, t.abandoned} {
 			if due > 0 {
@@ -101,7 +102,7 @@ func readSamples(ctx context.Context, db driver.Reader, tallies []*tally) (map[s
 		if err := db.Read(ctx, &firsts.Read); err != nil {
 			return nil, err
 		}
-		next = dueTimesAfter.Find()
+		next = table.Find(dueTimesAfter)
 		ready := map[*sample]int{}
 		for row := range firsts.Each {
 			s := samples[row.QueueTrigger()]
@@ -173,9 +174,9 @@ func applyOrder(ctx context.Context, db driver.Reader, keys map[*sample][]string
 	if len(keys) == 0 {
 		return nil
 	}
-	heads := headsOfOrder.Find()
+	heads := table.Find(headsOfOrder)
 	heads.Limit = sampledHeads
-	compensations := headsOfOrder.Find()
+	compensations := table.Find(headsOfOrder)
 	compensations.Limit = sampledHeads
 	samples := map[schema.QueueTriggerKey]*sample{}
 	for s, some := range keys {

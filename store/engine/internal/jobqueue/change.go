@@ -26,7 +26,7 @@ func CancelNotice(eventStore string) string { return "cancel\x1f" + eventStore }
 
 // QueueKey returns the key of the queue that was read. If it does not exist, created is its new row.
 func QueueKey(partition txn.Partitioner, queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
-	created = schema.QueueTable.Insert()
+	created = table.Insert(schema.QueueTable)
 	if known := queue.Rows(); len(known) > 0 {
 		return known[0].Key, created
 	}

@@ -40,11 +40,11 @@ func GiveUp(ctx context.Context, tx driver.Tx, failed []FailedJob, now time.Time
 	if err != nil {
 		return err
 	}
-	triggers := schema.TriggerTable.Insert()
-	queueTriggers := schema.QueueTriggerTable.Insert()
-	added := schema.OccurrenceTable.Insert()
-	ids := schema.IDTable.Insert()
-	marked := schema.OccurrenceTable.Update(markGivenUp)
+	triggers := table.Insert(schema.TriggerTable)
+	queueTriggers := table.Insert(schema.QueueTriggerTable)
+	added := table.Insert(schema.OccurrenceTable)
+	ids := table.Insert(schema.IDTable)
+	marked := table.Update(schema.OccurrenceTable, markGivenUp)
 	for _, f := range failed {
 		f.GivenUpAt = now
 		marked.Add(schema.OccurrenceRow{Queue: f.Queue, Item: f.Item})
@@ -85,11 +85,11 @@ type giveUpReads struct {
 }
 
 func readForGivingUp(ctx context.Context, tx driver.Tx, failed []FailedJob) (giveUpReads, error) {
-	revisions := NewestRevision.Find()
+	revisions := table.Find(NewestRevision)
 	revisions.Limit = 1
-	queueTriggers := QueueTriggerByID.Find()
-	ids := NumberByID.Find()
-	last := LastOccurrence.Find()
+	queueTriggers := table.Find(QueueTriggerByID)
+	ids := table.Find(NumberByID)
+	last := table.Find(LastOccurrence)
 	last.Limit = 1
 	for _, f := range failed {
 		name := occurrence.GiveUpTrigger(f.Trigger)

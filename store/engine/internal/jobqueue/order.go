@@ -21,7 +21,7 @@ import (
 //
 // Older releases don't know the second rule. The sweep unblocks what they leave behind.
 
-var lockSuccessor = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "number").Locked().Show("queue_key number trigger_id phase at priority order_key")
+var lockSuccessor = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "number", table.Locked, table.Show("queue_key number trigger_id phase at priority order_key"))
 
 // AddOrderKeys adds the look-ups for the unfinished jobs of a trigger that have these keys.
 func AddOrderKeys(read *table.Read[schema.OccurrenceRow], t schema.QueueTriggerRow, keys []string) {
@@ -39,7 +39,7 @@ func UnblockSuccessors(ctx context.Context, tx driver.Tx, eventStore string, end
 	slices.SortFunc(ended, func(a, b schema.OccurrenceRow) int { // the order of locking
 		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Number, b.Number))
 	})
-	successors := lockSuccessor.Find()
+	successors := table.Find(lockSuccessor)
 	successors.Limit = 1
 	for _, row := range ended {
 		if row.OrderKey != "" {
@@ -59,7 +59,7 @@ func UnblockSuccessors(ctx context.Context, tx driver.Tx, eventStore string, end
 
 // Unblock unblocks those of the locked jobs that are blocked, and returns their number.
 func Unblock(ctx context.Context, tx driver.Tx, eventStore string, locked []schema.OccurrenceRow) (int, error) {
-	moved := schema.OccurrenceTable.Update(MoveEntry)
+	moved := table.Update(schema.OccurrenceTable, MoveEntry)
 	done := map[JobKey]bool{}
 	for _, row := range locked {
 		key := KeyOf(row)

@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // PhasesOf are the phases of each state, in the order in which a list has them.
@@ -15,11 +16,11 @@ var PhasesOf = map[occurrence.State][]schema.Phase{
 }
 
 // JobsInPhase finds the entries of the due index of one trigger and phase.
-var JobsInPhase = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key trigger_id phase at")
+var JobsInPhase = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key trigger_id phase at"))
 
 // ReadTriggersOf returns the triggers of some queues.
 func ReadTriggersOf(ctx context.Context, db driver.Reader, queues []schema.QueueRow) ([]schema.QueueTriggerRow, error) {
-	read := QueueTriggersOf.Find()
+	read := table.Find(QueueTriggersOf)
 	for _, queue := range queues {
 		read.Add(schema.QueueTriggerRow{Queue: queue.Key})
 	}

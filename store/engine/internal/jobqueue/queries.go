@@ -1,42 +1,41 @@
 package jobqueue
 
 import (
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // The queries of queues, triggers and schedules.
 var (
-	queuesIn         = schema.QueueTable.Query("event_store", "")
-	QueueByKey       = schema.QueueTable.Query("queue_key", "")
-	QueueTriggerByID = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
-	LockQueueTrigger = QueueTriggerByID.Locked()
-	QueueTriggersOf  = schema.QueueTriggerTable.Query("queue_key", "")
-	TriggerByID      = schema.TriggerTable.Query("event_store trigger_id", "")
-	NewestTrigger    = TriggerByID.Reversed()
-	NewestRevision   = NewestTrigger.Show("event_store trigger_id revision")
-	SchedulesOf      = schema.ScheduleTable.Query("queue_key", "")
+	queuesIn         = table.NewQuery(schema.QueueTable, "event_store", "")
+	QueueByKey       = table.NewQuery(schema.QueueTable, "queue_key", "")
+	QueueTriggerByID = table.NewQuery(schema.QueueTriggerTable, "queue_key trigger_id", "")
+	LockQueueTrigger = table.With(QueueTriggerByID, table.Locked)
+	QueueTriggersOf  = table.NewQuery(schema.QueueTriggerTable, "queue_key", "")
+	TriggerByID      = table.NewQuery(schema.TriggerTable, "event_store trigger_id", "")
+	NewestTrigger    = table.With(TriggerByID, table.Reversed)
+	NewestRevision   = table.With(NewestTrigger, table.Show("event_store trigger_id revision"))
+	SchedulesOf      = table.NewQuery(schema.ScheduleTable, "queue_key", "")
 )
 
 // The queries and updates of jobs.
 var (
-	NumberByID     = schema.IDTable.Query("queue_key occurrence_id", "")
-	LockOccurrence = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at")
-	LastOccurrence = schema.OccurrenceTable.Query("queue_key", "").Reversed().Show("queue_key number")
+	NumberByID     = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
+	LockOccurrence = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at"))
+	LastOccurrence = table.NewQuery(schema.OccurrenceTable, "queue_key", "", table.Reversed, table.Show("queue_key number"))
 	MoveOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
 
 	// What a claim must know of an occurrence before it chooses: not the payload.
-	DueIndex        = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number trigger_id phase at attempt priority order_key")
-	FirstOfOrder    = schema.OccurrenceTable.Query("queue_key trigger_id order_key phase", "").Show("queue_key number trigger_id order_key phase at")
-	LockEntryIfFree = schema.OccurrenceTable.Query("queue_key number", "").Locked().With(func(q *driver.Query) { q.Skip = true }).Show("queue_key number trigger_id phase at priority order_key event_store wake_at")
+	DueIndex        = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number trigger_id phase at attempt priority order_key"))
+	FirstOfOrder    = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "", table.Show("queue_key number trigger_id order_key phase at"))
+	LockEntryIfFree = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.SkipLocked, table.Show("queue_key number trigger_id phase at priority order_key event_store wake_at"))
 	MoveEntry       = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key event_store wake_at")
 )
 
 // HeldOfTrigger finds the jobs of a trigger that were cancelled while they ran. Such a job holds its order key and its place
 // among the leases. Until its worker gives them back, its column at is the end of the lease, and so later than ended_at.
 // The due index finds such rows without reading other cancelled ones, and older releases see an ordinary cancelled job.
-var HeldOfTrigger = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at").Show("queue_key number trigger_id phase at order_key worker ended_at acts")
+var HeldOfTrigger = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at", table.Show("queue_key number trigger_id phase at order_key worker ended_at acts"))
 
 // A JobKey is the primary key of an occurrence.
 type JobKey struct {

@@ -51,9 +51,9 @@ func covers(scope, queue countersign.Scope) bool {
 // FindQueues returns the read for the queues that a scope covers.
 func FindQueues(scope countersign.Scope) *table.Read[schema.QueueRow] {
 	if isEventStore(scope) {
-		return queuesIn.Find(schema.QueueRow{Scope: scope})
+		return table.Find(queuesIn, schema.QueueRow{Scope: scope})
 	}
-	return schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
+	return table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 }
 
 // ScopesByKey returns the scopes of the queues that a read has found.
@@ -66,7 +66,7 @@ func ScopesByKey(queues *table.Read[schema.QueueRow]) map[int64]countersign.Scop
 }
 
 func findTriggersOf(scopes map[int64]countersign.Scope) *table.Read[schema.QueueTriggerRow] {
-	read := QueueTriggersOf.Find()
+	read := table.Find(QueueTriggersOf)
 	for _, key := range slices.Sorted(maps.Keys(scopes)) {
 		read.Add(schema.QueueTriggerRow{Queue: key})
 	}
@@ -123,7 +123,7 @@ func (c *ViewCache) ReadSmall(ctx context.Context, db driver.Reader, add func(Vi
 
 // ReadView returns those of the triggers that exist in the scope.
 func ReadView(ctx context.Context, db driver.Reader, scope countersign.Scope, keys []schema.QueueTriggerKey) (View, error) {
-	triggers := QueueTriggerByID.Find()
+	triggers := table.Find(QueueTriggerByID)
 	var queueKeys []int64
 	for _, key := range keys {
 		triggers.Add(schema.QueueTriggerRow{Queue: key.Queue, Trigger: key.Trigger})
@@ -150,7 +150,7 @@ func ScopesOf(ctx context.Context, db driver.Reader, scope countersign.Scope, ke
 	if len(keys) == 0 {
 		return nil, nil
 	}
-	queues := QueueByKey.Find()
+	queues := table.Find(QueueByKey)
 	for _, key := range slices.Compact(slices.Sorted(slices.Values(keys))) {
 		queues.Add(schema.QueueRow{Key: key})
 	}

@@ -176,12 +176,12 @@ func executeQueues(known *txn.RowCache, partition txn.Partitioner) txn.ExecuteFu
 // read reads what the requests depend on. keys are those of the queues, as far as they are known. If one
 // is wrong, read corrects it and returns false.
 func (b *queueBatch) read(ctx context.Context, tx driver.Tx, keys map[countersign.Scope]int64) (ok bool, err error) {
-	queues := schema.QueueByScope.Find()
-	queueTriggers := jobqueue.QueueTriggerByID.Find()
-	last := jobqueue.LastOccurrence.Find()
-	settled := jobqueue.LockOccurrence.Find()
-	ids := jobqueue.NumberByID.Find()
-	revisions := b.revisionQuery().Find()
+	queues := table.Find(schema.QueueByScope)
+	queueTriggers := table.Find(jobqueue.QueueTriggerByID)
+	last := table.Find(jobqueue.LastOccurrence)
+	settled := table.Find(jobqueue.LockOccurrence)
+	ids := table.Find(jobqueue.NumberByID)
+	revisions := table.Find(b.revisionQuery())
 	last.Limit = 1
 	revisions.Limit = 1 // of each look-up
 	b.queues = map[countersign.Scope]*openQueue{}
@@ -298,7 +298,7 @@ func (b *queueBatch) revisionQuery() *table.Query[schema.TriggerRow] {
 
 // byID returns the look-ups for occurrences to settle of which only the id was known.
 func (b *queueBatch) byID() *table.Read[schema.OccurrenceRow] {
-	read := jobqueue.LockOccurrence.Find()
+	read := table.Find(jobqueue.LockOccurrence)
 	asked := map[schema.IDRow]bool{}
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
@@ -313,7 +313,7 @@ func (b *queueBatch) byID() *table.Read[schema.OccurrenceRow] {
 // readSettings reads the settings of the triggers whose occurrences are settled, unless nobody has
 // failed.
 func (b *queueBatch) readSettings(ctx context.Context, tx driver.Tx) error {
-	queueTriggers := jobqueue.QueueTriggerByID.Find()
+	queueTriggers := table.Find(jobqueue.QueueTriggerByID)
 	scopes := map[int64]countersign.Scope{}
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
@@ -340,12 +340,12 @@ func (b *queueBatch) readSettings(ctx context.Context, tx driver.Tx) error {
 
 // write writes what has changed.
 func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) error {
-	queues := schema.QueueTable.Insert()
-	queueTriggers := schema.QueueTriggerTable.Insert()
-	added := schema.OccurrenceTable.Insert()
-	ids := schema.IDTable.Insert()
-	moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
-	done := schema.OccurrenceTable.Update(completeOccurrence)
+	queues := table.Insert(schema.QueueTable)
+	queueTriggers := table.Insert(schema.QueueTriggerTable)
+	added := table.Insert(schema.OccurrenceTable)
+	ids := table.Insert(schema.IDTable)
+	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
+	done := table.Update(schema.OccurrenceTable, completeOccurrence)
 	for scope, queue := range b.queues {
 		var dirty []*openItem
 		for _, i := range queue.items {

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schedules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/trigger"
 )
@@ -104,7 +105,7 @@ func (q *Queues) compiled(ctx context.Context, eventStore string, ids []string) 
 	if hasProvisional(all) {
 		// A read without look-ups sends nothing, but tells the driver that the transaction relies on its own view of the
 		// triggers. Postgres could else record in a queue that is newer than the snapshot, where the user can't read the job.
-		if err := q.db.Read(ctx, &jobqueue.NewestTrigger.Find().Read); err != nil {
+		if err := q.db.Read(ctx, &table.Find(jobqueue.NewestTrigger).Read); err != nil {
 			return nil, err
 		}
 	}
@@ -131,7 +132,7 @@ func (q *Queues) reloadTriggers(ctx context.Context, eventStore string, ids []st
 // loadTriggers reads, compiles and caches the newest revisions of distinct triggers.
 func (q *Queues) loadTriggers(ctx context.Context, eventStore string, ids []string) (map[string]jobqueue.CompiledTrigger, error) {
 	all := map[string]jobqueue.CompiledTrigger{}
-	read := jobqueue.NewestTrigger.Find()
+	read := table.Find(jobqueue.NewestTrigger)
 	read.Limit = 1
 	for _, id := range ids {
 		if countersign.CheckIdentity("trigger", id) == nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -21,8 +22,8 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	}
 	var settings occurrence.Settings
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
-		queue := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope})
-		revision := jobqueue.NewestRevision.Find(schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
+		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: req.Scope})
+		revision := table.Find(jobqueue.NewestRevision, schema.TriggerRow{EventStore: req.Scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.Trigger}}})
 		revision.Limit = 1
 		if err := tx.Read(ctx, &queue.Read, &revision.Read); err != nil {
 			return err
@@ -36,14 +37,14 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 		}
 		key, created := jobqueue.QueueKey(q.partition, queue, req.Scope, now)
 		queueTrigger := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
-		before := jobqueue.LockQueueTrigger.Find(queueTrigger)
+		before := table.Find(jobqueue.LockQueueTrigger, queueTrigger)
 		if err := tx.Read(ctx, &before.Read); err != nil {
 			return err
 		}
-		write := schema.QueueTriggerTable.Insert
+		write := table.Insert[schema.QueueTriggerRow]
 		for row := range before.Each {
 			queueTrigger = row
-			write = schema.QueueTriggerTable.Put
+			write = table.Put[schema.QueueTriggerRow]
 		}
 		queueTrigger.Settings = configured(queueTrigger.Settings, req, eventrules.Microseconds(now))
 		if req.NoRateLimit && !jobqueue.HasDefinition(queueTrigger) {
@@ -53,7 +54,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 		queueTrigger.Leases = jobqueue.CountAgain
 		settings = queuerules.WithDefaults(queueTrigger.Settings)
 		tx.Notify(jobqueue.Notice(req.Scope.EventStore))
-		writes := []driver.Write{created.Write, write(queueTrigger).Write}
+		writes := []driver.Write{created.Write, write(schema.QueueTriggerTable, queueTrigger).Write}
 		if req.Operator != "" {
 			subject := countersign.NewSubject(countersign.TriggerSubject, req.Scope.EventStore, req.Scope.Namespace, req.Trigger)
 			writes = append(writes, acts.Record(now, req.Operator, req.Reason, configureAction(req), subject))

@@ -52,7 +52,7 @@ func deferRecord(ctx context.Context, q *Queues, tx driver.Tx, r *queueRequest, 
 	later.Defer(deferred.Insert{
 		Expected: []*driver.Read{&known.queues.Read, &known.queueTriggers.Read, &known.revisions.Read},
 		Unless:   &known.ids.Read,
-		Rows:     []driver.Write{schema.OccurrenceTable.Insert(schema.NewOccurrenceRow(id.Queue, *added, now)).Write, schema.IDTable.Insert(id).Write},
+		Rows:     []driver.Write{table.Insert(schema.OccurrenceTable, schema.NewOccurrenceRow(id.Queue, *added, now)).Write, table.Insert(schema.IDTable, id).Write},
 	})
 	tx.Notify(jobqueue.Notice(r.scope.EventStore))
 	r.results = []occurrence.Recorded{result}

@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // DropQueue deletes the schedules and the jobs of a queue, and the settings of its triggers. It returns the number of jobs.
@@ -27,14 +28,14 @@ func DropQueue(ctx context.Context, tx driver.Tx, queueKey int64) (occurrences i
 // queue and its triggers, which stay. A job that was recorded between the two deletions has lost
 // its row, so its id must be deleted, too.
 func resetQueue(ctx context.Context, tx driver.Tx, queue int64) error {
-	triggers := jobqueue.QueueTriggersOf.Find(schema.QueueTriggerRow{Queue: queue})
-	ids := idsOf.Find(schema.IDRow{Queue: queue})
-	jobs := jobqueue.LastOccurrence.Find(schema.OccurrenceRowAt(queue, 0))
+	triggers := table.Find(jobqueue.QueueTriggersOf, schema.QueueTriggerRow{Queue: queue})
+	ids := table.Find(idsOf, schema.IDRow{Queue: queue})
+	jobs := table.Find(jobqueue.LastOccurrence, schema.OccurrenceRowAt(queue, 0))
 	if err := tx.Read(ctx, &triggers.Read, &ids.Read, &jobs.Read); err != nil {
 		return err
 	}
-	blank := schema.QueueTriggerTable.Put()
-	orphans := schema.IDTable.Delete()
+	blank := table.Put(schema.QueueTriggerTable)
+	orphans := table.Delete(schema.IDTable)
 	kept := map[uint64]bool{}
 	for trigger := range triggers.Each {
 		blank.Add(schema.QueueTriggerRow{Queue: queue, Trigger: trigger.Trigger, Leases: jobqueue.CountAgain})

@@ -72,14 +72,14 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence)
 	tx.Notify(jobqueue.CancelNotice(req.Scope.EventStore))
 	tx.Notify(jobqueue.Notice(req.Scope.EventStore))
 	act := acts.Record(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
-	err = tx.Write(ctx, schema.OccurrenceTable.Put(row).Write, schema.IDTable.Put(id).Write, receipts, act)
+	err = tx.Write(ctx, table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, id).Write, receipts, act)
 	if err != nil || !before.EndedAt.IsZero() {
 		return result, err
 	}
 	return result, jobqueue.UnblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
 }
 
-var latestKeys = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Reversed().Show("queue_key number unique_key")
+var latestKeys = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Reversed, table.Show("queue_key number unique_key"))
 
 // passOnUniqueKey lets the key of a job that is being erased lead to an earlier job that has it, so that a search still finds that.
 // The key stays free, because such a job has begun or ended. If there is none among the trigger's latest jobs, the key is deleted.
@@ -88,11 +88,11 @@ func passOnUniqueKey(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow
 		return nil
 	}
 	key := schema.UniqueKeyRow{Queue: job.Queue, Trigger: job.Trigger, Key: job.UniqueKey}
-	known := lockUniqueKey.Find(key)
+	known := table.Find(lockUniqueKey, key)
 	if err := tx.Read(ctx, &known.Read); err != nil || known.Found.Len() == 0 || known.Row(0).Number != job.Number {
 		return err
 	}
-	others := latestKeys.Find()
+	others := table.Find(latestKeys)
 	others.Limit = table.PageRows
 	for phase := schema.Ready; phase <= schema.Cancelled; phase++ {
 		others.Add(schema.OccurrenceRow{Queue: job.Queue, Item: schema.ItemOf(job.Trigger), Phase: phase})
@@ -106,25 +106,25 @@ func passOnUniqueKey(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow
 		}
 	}
 	if key.Number == 0 {
-		return tx.Write(ctx, schema.UniqueKeyTable.Delete(key).Write)
+		return tx.Write(ctx, table.Delete(schema.UniqueKeyTable, key).Write)
 	}
-	return tx.Write(ctx, schema.UniqueKeyTable.Put(key).Write)
+	return tx.Write(ctx, table.Put(schema.UniqueKeyTable, key).Write)
 }
 
 // lockJob locks an occurrence, and returns both of its rows.
 func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (schema.IDRow, schema.OccurrenceRow, error) {
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: scope})
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 	if err := tx.Read(ctx, &queue.Read); err != nil {
 		return schema.IDRow{}, schema.OccurrenceRow{}, err
 	}
-	ids := jobqueue.NumberByID.Find()
+	ids := table.Find(jobqueue.NumberByID)
 	for row := range queue.Each {
 		ids.Add(schema.IDRow{Queue: row.Key, ID: schema.IDOf(id)})
 	}
 	if err := tx.Read(ctx, &ids.Read); err != nil {
 		return schema.IDRow{}, schema.OccurrenceRow{}, err
 	}
-	job := lockNumber.Find()
+	job := table.Find(lockNumber)
 	for row := range ids.Each {
 		job.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
 	}
@@ -147,7 +147,7 @@ func eraseJobReceipts(ctx context.Context, tx driver.Tx, scope countersign.Scope
 	if err := deleteCalls(ctx, tx, found); err != nil {
 		return driver.Write{}, err
 	}
-	emptied := schema.EffectReceiptTable.Put()
+	emptied := table.Put(schema.EffectReceiptTable)
 	for _, r := range found {
 		hasReasons := len(r.Reasons) > 0 && !slices.Equal(r.Reasons, erasedReasons)
 		if hasReasons {

@@ -9,9 +9,10 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var dueIndexWorkers = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number at worker")
+var dueIndexWorkers = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number at worker"))
 
 // ExpireWorker implements [occurrence.Operations].
 func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) (count int, err error) {
@@ -28,9 +29,9 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 		if err != nil {
 			return err
 		}
-		held := jobqueue.HeldOfTrigger.Find()
-		all := dueIndexWorkers.Find()
-		own := lockNumber.Find()
+		held := table.Find(jobqueue.HeldOfTrigger)
+		all := table.Find(dueIndexWorkers)
+		own := table.Find(lockNumber)
 		for _, queueTrigger := range known.Triggers {
 			all.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: schema.Leased})
 			held.Add(queueTrigger.HeldAt(now))
@@ -51,7 +52,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 			return err
 		}
 		now = eventrules.Microseconds(now)
-		moved := schema.OccurrenceTable.Update(jobqueue.MoveOccurrence)
+		moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 		for row := range own.Each {
 			item, changed := expireLease(row.ToItem(known.Scopes[row.Queue]), req.Worker, now)
 			if !changed {

@@ -15,7 +15,7 @@ import (
 )
 
 // These reads are for operators who want to know what became of something.
-var recordedAfter = schema.OccurrenceTable.Query("queue_key", "number").Show("queue_key number trigger_id idempotency_id recorded_at cause")
+var recordedAfter = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id idempotency_id recorded_at cause"))
 
 // FindOccurrences implements [occurrence.Operations].
 func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurrences) ([]occurrence.ReadOccurrence, error) {
@@ -31,7 +31,7 @@ func (q *Queues) FindOccurrences(ctx context.Context, req occurrence.FindOccurre
 	}
 	found := []occurrence.ReadOccurrence{}
 	if req.ID != "" {
-		known := jobqueue.NumberByID.Find()
+		known := table.Find(jobqueue.NumberByID)
 		for key := range scopes {
 			known.Add(schema.IDRow{Queue: key, ID: schema.IDOf(req.ID)})
 		}
@@ -58,7 +58,7 @@ func (q *Queues) findCaused(ctx context.Context, req occurrence.FindOccurrences,
 	}
 	end := schema.NumberAt(req.Until.Add(time.Second))
 	for limit := 1; len(open) > 0; limit = min(10*limit, table.PageRows) { // most queues have nothing in that time
-		page := recordedAfter.Find(open...)
+		page := table.Find(recordedAfter, open...)
 		page.Limit = limit
 		if err := q.db.Read(ctx, &page.Read); err != nil {
 			return nil, err

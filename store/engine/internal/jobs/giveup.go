@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // giveUp follows the write of a batch. It also serves the jobs that an operator has tried to cancel.
@@ -35,7 +36,7 @@ func (b *queueBatch) readCompensations(ctx context.Context, tx driver.Tx) error 
 	if !slices.ContainsFunc(b.requests, func(r *queueRequest) bool { return r.op == "cancel" }) {
 		return nil
 	}
-	ids := jobqueue.NumberByID.Find()
+	ids := table.Find(jobqueue.NumberByID)
 	givenUp := map[[32]byte]*openItem{} // by the id of the job that compensates
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
@@ -51,7 +52,7 @@ func (b *queueBatch) readCompensations(ctx context.Context, tx driver.Tx) error 
 	if err := tx.Read(ctx, &ids.Read); err != nil {
 		return err
 	}
-	phases := phaseAt.Find()
+	phases := table.Find(phaseAt)
 	byNumber := map[jobqueue.JobKey]*openItem{}
 	for row := range ids.Each {
 		byNumber[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] = givenUp[row.ID]

@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	dueIndexPage = schema.OccurrenceTable.Query("queue_key trigger_id phase", "at number").With(func(q *driver.Query) {
+	dueIndexPage = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", func(q *driver.Query) {
 		q.Merged = true
 		q.MaxBytes = occurrence.MaxPageBytes
 	})
-	occurrencesAfter = schema.OccurrenceTable.Query("queue_key", "number").With(func(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes })
+	occurrencesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.MaxBytes(occurrence.MaxPageBytes))
 )
 
 // ListOccurrences implements [occurrence.Operations].
@@ -69,8 +69,8 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 // listPhase returns a page of the jobs in one phase. isCut says that their size has ended it. Blocked jobs have the place and
 // the column at that they would have without the block.
 func (q *Queues) listPhase(ctx context.Context, triggers []schema.QueueTriggerRow, phase schema.Phase, after schema.OccurrenceRow, limit int) (rows []schema.OccurrenceRow, isCut bool, err error) {
-	free := dueIndexPage.Find()
-	blocked := dueIndexPage.Find()
+	free := table.Find(dueIndexPage)
+	blocked := table.Find(dueIndexPage)
 	free.Limit = limit
 	blocked.Limit = limit
 	for _, t := range triggers {
@@ -122,7 +122,7 @@ func (q *Queues) listAll(ctx context.Context, req occurrence.ListOccurrences, kn
 	page := occurrence.Page{Occurrences: []occurrence.Occurrence{}}
 	for key := range known.Scopes {
 		for more := true; more; {
-			read := occurrencesAfter.Find(schema.OccurrenceRow{Queue: key, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Number: after}}})
+			read := table.Find(occurrencesAfter, schema.OccurrenceRow{Queue: key, Item: queuerules.Item{Occurrence: occurrence.Occurrence{Number: after}}})
 			read.Limit = limit
 			if err := q.db.Read(ctx, &read.Read); err != nil {
 				return occurrence.Page{}, err

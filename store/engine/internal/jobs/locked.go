@@ -11,11 +11,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // lockLease reads what decides whether a lease holds, and whether a step resets the attempts.
-var lockLease = schema.OccurrenceAt.Locked().Show("queue_key number trigger_id phase at attempt idempotency_id epoch worker acts")
+var lockLease = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt idempotency_id epoch worker acts"))
 
 // A Ref says where a job is. After its namespace was dropped, another job can be there.
 type Ref struct {
@@ -39,11 +40,11 @@ func Lock(ctx context.Context, tx driver.Tx, known *txn.RowCache, refs []Ref, ot
 		}
 	}
 	for {
-		queues := schema.QueueByScope.Find()
+		queues := table.Find(schema.QueueByScope)
 		for scope := range keys {
 			queues.Add(schema.QueueRow{Scope: scope})
 		}
-		rows := lockLease.Find()
+		rows := table.Find(lockLease)
 		locked := make(map[Ref]Locked, len(refs))
 		for _, ref := range refs {
 			if _, asked := locked[ref]; !asked && keys[ref.Scope] != 0 {
@@ -100,7 +101,7 @@ func (j Locked) Address() string { return fmt.Sprintf("%d/%d", j.queue, j.item.N
 // ReadRefs returns where the jobs with these addresses are. It leaves out those whose queue is gone.
 func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[string]Ref, error) {
 	places := map[string]jobqueue.JobKey{}
-	queues := jobqueue.QueueByKey.Find()
+	queues := table.Find(jobqueue.QueueByKey)
 	scopes := map[int64]countersign.Scope{}
 	for _, address := range addresses {
 		var queue int64

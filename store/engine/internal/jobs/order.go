@@ -16,7 +16,7 @@ import (
 
 // A batch blocks new jobs and unblocks the successors of those that end. The rules for that are in jobqueue/order.go.
 
-var lastOfOrder = jobqueue.FirstOfOrder.Reversed()
+var lastOfOrder = table.With(jobqueue.FirstOfOrder, table.Reversed)
 
 // An orderKey names the jobs of one queue that run one after another.
 type orderKey struct{ trigger, key string }
@@ -24,7 +24,7 @@ type orderKey struct{ trigger, key string }
 // findBacklogs returns the read for the last two ready jobs of each order key that records have. In a user's transaction it reads
 // nothing, because a record must lock nothing for so long.
 func (b *queueBatch) findBacklogs() *table.Read[schema.OccurrenceRow] {
-	read := lastOfOrder.Find()
+	read := table.Find(lastOfOrder)
 	read.Limit = 2
 	for _, r := range b.requests {
 		queue := b.queues[r.scope]
@@ -56,7 +56,7 @@ func (queue *openQueue) addToBacklog(row schema.OccurrenceRow) {
 
 // blockRecords decides which of the new jobs are inserted as blocked.
 func (b *queueBatch) blockRecords(ctx context.Context, tx driver.Tx, now time.Time) error {
-	locked := jobqueue.LockEntryIfFree.Find()
+	locked := table.Find(jobqueue.LockEntryIfFree)
 	firsts := map[jobqueue.JobKey]*openItem{} // the first new job of each key, by the stored one before it
 	for _, queue := range b.queues {
 		seen := map[orderKey]bool{}

@@ -12,7 +12,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var queuesAfterKey = schema.QueueTable.Query("", "queue_key")
+var queuesAfterKey = table.NewQuery(schema.QueueTable, "", "queue_key")
 
 // A PruneSearch is the result of [FindPrunable].
 type PruneSearch struct {
@@ -28,7 +28,7 @@ func FindPrunable(ctx context.Context, q *Queues, after int64, cut time.Time) (P
 	search := PruneSearch{Passed: after}
 	stateOf := map[schema.Phase]occurrence.State{schema.Completed: occurrence.Completed, schema.Cancelled: occurrence.Cancelled}
 	for limit := 1; limit <= table.PageRows && !search.End; limit *= 10 {
-		page := queuesAfterKey.Find(schema.QueueRow{Key: search.Passed})
+		page := table.Find(queuesAfterKey, schema.QueueRow{Key: search.Passed})
 		page.Limit = limit
 		if err := q.db.Read(ctx, &page.Read); err != nil {
 			return PruneSearch{}, err
@@ -63,7 +63,7 @@ func readFirstJobs(ctx context.Context, db driver.Reader, queues []schema.QueueR
 	if err != nil {
 		return nil, err
 	}
-	firsts := jobqueue.JobsInPhase.Find()
+	firsts := table.Find(jobqueue.JobsInPhase)
 	firsts.Limit = 1
 	for _, t := range triggers {
 		for _, p := range phases {

@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	lockEnded       = lockNumber.Show("queue_key number trigger_id phase at order_key idempotency_id ended_at unique_key")
+	lockEnded       = table.With(lockNumber, table.Show("queue_key number trigger_id phase at order_key idempotency_id ended_at unique_key"))
 	pruneOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key payload last_error ended_at event_store wake_at unique_key")
 )
 
@@ -33,7 +33,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		if err != nil {
 			return err
 		}
-		old := jobqueue.DueIndex.Find()
+		old := table.Find(jobqueue.DueIndex)
 		old.Limit = limit
 		for _, queueTrigger := range known.Triggers {
 			old.Add(schema.OccurrenceRow{Queue: queueTrigger.Queue, Item: schema.ItemOf(queueTrigger.Trigger), Phase: jobqueue.PhasesOf[req.State][0]})
@@ -41,7 +41,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		if err := tx.Read(ctx, &old.Read); err != nil {
 			return err
 		}
-		held := lockEnded.Find(oldestEnded(old.Rows(), now.Add(-req.Age), limit)...) // else somebody can drop the namespace before the write
+		held := table.Find(lockEnded, oldestEnded(old.Rows(), now.Add(-req.Age), limit)...) // else somebody can drop the namespace before the write
 		if err := tx.Read(ctx, &held.Read); err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		if err := deleteSteps(ctx, tx, req.Scope, held.Rows()); err != nil {
 			return err
 		}
-		cut := schema.OccurrenceTable.Update(pruneOccurrence)
+		cut := table.Update(schema.OccurrenceTable, pruneOccurrence)
 		for row := range held.Each {
 			count++
 			if row.Phase < schema.Pruned { // else another process has just pruned it

@@ -6,11 +6,11 @@ import (
 )
 
 var (
-	idsOf              = schema.IDTable.Query("queue_key", "")
+	idsOf              = table.NewQuery(schema.IDTable, "queue_key", "")
 	completeOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
 )
 
 var (
-	lockNumber = schema.OccurrenceAt.Locked()
-	phaseAt    = schema.OccurrenceTable.Query("queue_key number", "").Show("queue_key number phase epoch")
+	lockNumber = table.With(schema.OccurrenceAt, table.Locked)
+	phaseAt    = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number phase epoch"))
 )

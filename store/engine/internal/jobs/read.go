@@ -9,9 +9,10 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var namespacesAfter = schema.EffectReceiptTable.Query("event_store", "namespace").Show("event_store namespace")
+var namespacesAfter = table.NewQuery(schema.EffectReceiptTable, "event_store", "namespace", table.Show("event_store namespace"))
 
 // ReadOccurrence implements [occurrence.Queue].
 func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
@@ -19,16 +20,16 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 		return occurrence.Occurrence{}, err
 	}
 	unknown := &occurrence.UnknownOccurrenceError{ID: req.ID}
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: req.Scope})
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: req.Scope})
 	if err := q.db.Read(ctx, &queue.Read); err != nil {
 		return occurrence.Occurrence{}, err
 	}
 	for row := range queue.Each {
-		number := jobqueue.NumberByID.Find(schema.IDRow{Queue: row.Key, ID: schema.IDOf(req.ID)})
+		number := table.Find(jobqueue.NumberByID, schema.IDRow{Queue: row.Key, ID: schema.IDOf(req.ID)})
 		if err := q.db.Read(ctx, &number.Read); err != nil {
 			return occurrence.Occurrence{}, err
 		}
-		read := schema.OccurrenceAt.Find()
+		read := table.Find(schema.OccurrenceAt)
 		for known := range number.Each {
 			read.Add(schema.OccurrenceRowAt(known.Queue, known.Number))
 		}
@@ -53,7 +54,7 @@ func readJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Sc
 	if scope.Application {
 		namespaces = nil
 		for after := ""; ; after = namespaces[len(namespaces)-1] {
-			next := namespacesAfter.Find(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: after}}})
+			next := table.Find(namespacesAfter, receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: after}}})
 			next.Limit = 1
 			if err := db.Read(ctx, &next.Read); err != nil {
 				return nil, err
@@ -64,7 +65,7 @@ func readJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Sc
 			namespaces = append(namespaces, next.Row(0).Key.Namespace.Name)
 		}
 	}
-	read := schema.EffectReceiptsOf.Find()
+	read := table.Find(schema.EffectReceiptsOf)
 	for _, id := range ids {
 		for _, name := range namespaces {
 			read.Add(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id}})

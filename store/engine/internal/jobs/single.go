@@ -19,12 +19,12 @@ import (
 // bookkeeping of a [queueBatch], and reads only the columns that decide it.
 
 var (
-	queueExists        = schema.QueueTable.Query("queue_key", "").Show("queue_key")
-	queueTriggerExists = jobqueue.QueueTriggerByID.Show("queue_key")
-	lastNumber         = jobqueue.LastOccurrence.Show("number")
-	contentByID        = jobqueue.NumberByID.Show("payload_sum kind")
-	onlyNewestRevision = jobqueue.NewestTrigger.Show("revision")
-	onlyNewestSchema   = jobqueue.NewestTrigger.Show("revision schema")
+	queueExists        = table.NewQuery(schema.QueueTable, "queue_key", "", table.Show("queue_key"))
+	queueTriggerExists = table.With(jobqueue.QueueTriggerByID, table.Show("queue_key"))
+	lastNumber         = table.With(jobqueue.LastOccurrence, table.Show("number"))
+	contentByID        = table.With(jobqueue.NumberByID, table.Show("payload_sum kind"))
+	onlyNewestRevision = table.With(jobqueue.NewestTrigger, table.Show("revision"))
+	onlyNewestSchema   = table.With(jobqueue.NewestTrigger, table.Show("revision schema"))
 )
 
 // errNeedsBatch says that a record must create its queue, or its trigger in the queue.
@@ -67,13 +67,13 @@ func findSingle(queue int64, r *queueRequest) singleReads {
 	if r.triggers[p.Trigger].IsProvisional() {
 		revisionQuery = onlyNewestSchema
 	}
-	revisions := revisionQuery.Find(schema.TriggerRow{EventStore: r.scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: p.Trigger}}})
+	revisions := table.Find(revisionQuery, schema.TriggerRow{EventStore: r.scope.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: p.Trigger}}})
 	revisions.Limit = 1
 	return singleReads{
 		key:           schema.QueueTriggerKey{Queue: queue, Trigger: p.Trigger},
-		queues:        queueExists.Find(schema.QueueRow{Key: queue}),
-		queueTriggers: queueTriggerExists.Find(schema.QueueTriggerRow{Queue: queue, Trigger: p.Trigger}),
-		ids:           contentByID.Find(schema.IDRow{Queue: queue, ID: schema.IDOf(p.ID)}),
+		queues:        table.Find(queueExists, schema.QueueRow{Key: queue}),
+		queueTriggers: table.Find(queueTriggerExists, schema.QueueTriggerRow{Queue: queue, Trigger: p.Trigger}),
+		ids:           table.Find(contentByID, schema.IDRow{Queue: queue, ID: schema.IDOf(p.ID)}),
 		revisions:     revisions,
 	}
 }
@@ -89,7 +89,7 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 	if isDeferred, err := deferRecord(ctx, q, tx, r, reads); isDeferred || err != nil {
 		return err
 	}
-	last := lastNumber.Find(schema.OccurrenceRow{Queue: queue})
+	last := table.Find(lastNumber, schema.OccurrenceRow{Queue: queue})
 	last.Limit = 1
 	if err := tx.Read(ctx, &reads.queues.Read, &reads.queueTriggers.Read, &last.Read, &reads.ids.Read, &reads.revisions.Read); err != nil {
 		return err
@@ -131,5 +131,5 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 	q.cache.noteNumber(added.Number)
 	r.HasWrites = true
 	tx.Notify(jobqueue.Notice(r.scope.EventStore))
-	return tx.Write(ctx, schema.OccurrenceTable.Insert(schema.NewOccurrenceRow(queue, *added, now)).Write, schema.IDTable.Insert(idRow).Write)
+	return tx.Write(ctx, table.Insert(schema.OccurrenceTable, schema.NewOccurrenceRow(queue, *added, now)).Write, table.Insert(schema.IDTable, idRow).Write)
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // ReceiptByKey finds one effect receipt.
-var ReceiptByKey = schema.EffectReceiptTable.Query("event_store namespace occurrence effect", "")
+var ReceiptByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
 
 // Steps records the receipts of steps. Each is written under the lock of its job's row, so no claim can come between the check of the
 // lease and the commit.
@@ -88,7 +88,7 @@ func (r *stepRequest) isRepeatedSleep() bool {
 func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*stepRequest) error {
 		refs := make([]Ref, len(requests))
-		stored := ReceiptByKey.Find()
+		stored := table.Find(ReceiptByKey)
 		drops := FindDrops(h)
 		for i, r := range requests {
 			refs[i] = r.ref()
@@ -107,7 +107,7 @@ func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 		for row := range stored.Each {
 			found[row.Key] = row
 		}
-		added := schema.EffectReceiptTable.Insert()
+		added := table.Insert(schema.EffectReceiptTable)
 		var moves Moves
 		for i, r := range requests {
 			r.HasWrites = false
@@ -149,7 +149,7 @@ type Drops struct {
 
 // FindDrops starts the read. It stays empty if the database drops a namespace in one transaction.
 func FindDrops(h *txn.Handle) Drops {
-	return Drops{read: schema.PropertyByName.Find(), isPossible: h.MaxDeletes > 0}
+	return Drops{read: table.Find(schema.PropertyByName), isPossible: h.MaxDeletes > 0}
 }
 
 // Add asks for a namespace.

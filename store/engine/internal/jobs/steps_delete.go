@@ -12,16 +12,17 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 const receiptKeyColumns = "event_store namespace occurrence effect"
 
 var (
-	receiptKeysOf  = schema.EffectReceiptsOf.Show(receiptKeyColumns)
-	lockReceiptKey = ReceiptByKey.Locked().Show(receiptKeyColumns)
-	lockCall       = schema.EvidenceTable.Query("message_key", "").Locked()
-	namesAndPhase  = schema.OccurrenceAt.Show("queue_key number trigger_id phase idempotency_id")
+	receiptKeysOf  = table.With(schema.EffectReceiptsOf, table.Show(receiptKeyColumns))
+	lockReceiptKey = table.With(ReceiptByKey, table.Locked, table.Show(receiptKeyColumns))
+	lockCall       = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Locked)
+	namesAndPhase  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id"))
 )
 
 // mostStepsDeleted limits the transaction that prunes jobs. Retention finds the other steps with [DeleteOrphanedSteps].
@@ -29,7 +30,7 @@ const mostStepsDeleted = 5_000
 
 // deleteSteps deletes the steps of jobs that the transaction has locked, and prunes.
 func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, rows []schema.OccurrenceRow) error {
-	found := receiptKeysOf.Find()
+	found := table.Find(receiptKeysOf)
 	for _, row := range rows {
 		found.Add(receipt.Receipt{Key: receipt.Key{Namespace: flow.Namespace(scope), Occurrence: row.ToItem(scope).ID}})
 	}
@@ -45,12 +46,12 @@ func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, row
 	if err := deleteCalls(ctx, tx, steps); err != nil {
 		return err
 	}
-	return tx.Write(ctx, schema.EffectReceiptTable.Delete(steps...).Write)
+	return tx.Write(ctx, table.Delete(schema.EffectReceiptTable, steps...).Write)
 }
 
 // deleteCalls deletes the records of the calls among the receipts. A call in doubt stays for an operator, without its reason.
 func deleteCalls(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) error {
-	calls := lockCall.Find()
+	calls := table.Find(lockCall)
 	for _, r := range receipts {
 		if kind, name, _ := flow.Parse(r.Key.Effect); kind == flow.Call {
 			calls.Add(schema.EvidenceRow{Key: flow.CallKey(r.Key.Occurrence, name)})
@@ -62,8 +63,8 @@ func deleteCalls(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) 
 	if err := tx.Read(ctx, &calls.Read); err != nil {
 		return err
 	}
-	gone := schema.EvidenceTable.Delete()
-	kept := schema.EvidenceTable.Put()
+	gone := table.Delete(schema.EvidenceTable)
+	kept := table.Put(schema.EvidenceTable)
 	for row := range calls.Each {
 		record, err := row.Decode(time.Time{})
 		if err != nil {
@@ -90,7 +91,7 @@ func DeleteOrphanedSteps(ctx context.Context, db driver.Driver, steps []receipt.
 		return err
 	}
 	return txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
-		held := lockReceiptKey.Find(orphans...) // else a new job with the same id could store one after the check
+		held := table.Find(lockReceiptKey, orphans...) // else a new job with the same id could store one after the check
 		if err := tx.Read(ctx, &held.Read); err != nil {
 			return err
 		}
@@ -98,12 +99,12 @@ func DeleteOrphanedSteps(ctx context.Context, db driver.Driver, steps []receipt.
 		if err != nil {
 			return err
 		}
-		return tx.Write(ctx, schema.EffectReceiptTable.Delete(gone...).Write)
+		return tx.Write(ctx, table.Delete(schema.EffectReceiptTable, gone...).Write)
 	}, unknown)
 }
 
 func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt) ([]receipt.Receipt, error) {
-	queues := schema.QueueByScope.Find()
+	queues := table.Find(schema.QueueByScope)
 	keys := map[countersign.Scope]int64{}
 	for _, r := range steps {
 		scope := flow.Scope(r.Key.Namespace)
@@ -120,7 +121,7 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 		keys[row.Scope] = row.Key
 		scopes[row.Key] = row.Scope
 	}
-	ids := jobqueue.NumberByID.Find()
+	ids := table.Find(jobqueue.NumberByID)
 	isKept := map[string]bool{}
 	for _, r := range steps {
 		if _, asked := isKept[r.Key.Occurrence]; !asked {
@@ -131,7 +132,7 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 	if err := db.Read(ctx, &ids.Read); err != nil {
 		return nil, err
 	}
-	rows := namesAndPhase.Find()
+	rows := table.Find(namesAndPhase)
 	for id := range ids.Each {
 		rows.Add(schema.OccurrenceRowAt(id.Queue, id.Number))
 	}

@@ -12,13 +12,14 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/registration"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/trigger"
 	triggerrules "github.com/countersign/countersign/trigger/rules"
 )
 
 var (
-	triggersIn   = schema.TriggerTable.Query("event_store", "")
-	newestSchema = jobqueue.NewestTrigger.Show("event_store trigger_id revision schema")
+	triggersIn   = table.NewQuery(schema.TriggerTable, "event_store", "")
+	newestSchema = table.With(jobqueue.NewestTrigger, table.Show("event_store trigger_id revision schema"))
 )
 
 // RegisterTriggers implements [trigger.Store].
@@ -42,7 +43,7 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 	var r trigger.Registered
 	err = q.change(ctx, "register triggers", func(ctx context.Context, tx driver.Tx) error {
 		r = trigger.Registered{Settlement: q.settlement}
-		read := jobqueue.NewestTrigger.Find()
+		read := table.Find(jobqueue.NewestTrigger)
 		read.Limit = 1
 		for _, t := range req.Triggers {
 			read.Add(schema.TriggerRow{EventStore: req.EventStore, Definition: trigger.Definition{Trigger: t}})
@@ -61,8 +62,8 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 		put, revisions := triggerrules.DecideRegistration(newest, req, eventrules.Microseconds(now))
 		r.Revisions = revisions
 		r.Changed = len(put) > 0
-		inserted := schema.TriggerTable.Insert()
-		changed := schema.TriggerTable.Put()
+		inserted := table.Insert(schema.TriggerTable)
+		changed := table.Put(schema.TriggerTable)
 		for _, d := range put {
 			row := schema.TriggerRow{EventStore: req.EventStore, Definition: d}
 			if newest[d.ID].Revision == d.Revision {
@@ -90,9 +91,9 @@ func (q *Queues) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]
 	if err := q.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
-	all := triggersIn.Find(schema.TriggerRow{EventStore: req.EventStore})
+	all := table.Find(triggersIn, schema.TriggerRow{EventStore: req.EventStore})
 	if req.ID != "" {
-		all = jobqueue.TriggerByID.Find(schema.TriggerRow{EventStore: req.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.ID}}})
+		all = table.Find(jobqueue.TriggerByID, schema.TriggerRow{EventStore: req.EventStore, Definition: trigger.Definition{Trigger: trigger.Trigger{ID: req.ID}}})
 	}
 	if err := q.db.Read(ctx, &all.Read); err != nil {
 		return nil, err

@@ -12,13 +12,14 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // A record with a unique key locks the row of that key, and the job that holds it. So no claim takes that job before the
 // record's transaction has ended, and its handler sees what else the transaction has written.
 
-var lockUniqueKey = schema.UniqueKeyTable.Query("queue_key trigger_id unique_key", "").Locked()
+var lockUniqueKey = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "", table.Locked)
 
 // A uniqueKey is one of a trigger in a queue.
 type uniqueKey struct{ trigger, key string }
@@ -52,12 +53,12 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 		return nil
 	}
 	sortUniqueKeys(wanted)
-	keys := lockUniqueKey.Find(wanted...)
+	keys := table.Find(lockUniqueKey, wanted...)
 	if err := tx.Read(ctx, &keys.Read); err != nil {
 		return err
 	}
 	// A handler can lock its job for long, so those that have begun are left alone.
-	phases := phaseAt.Find()
+	phases := table.Find(phaseAt)
 	byNumber := map[jobqueue.JobKey]*openKey{}
 	for row := range keys.Each {
 		key := b.queues[scopes[row.Queue]].uniqueKeys[uniqueKey{row.Trigger, row.Key}]
@@ -68,7 +69,7 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, &phases.Read); err != nil {
 		return err
 	}
-	holders := jobqueue.LockOccurrence.Find()
+	holders := table.Find(jobqueue.LockOccurrence)
 	for row := range phases.Each {
 		if row.Epoch == 0 && row.Phase < schema.Leased {
 			holders.Add(row)
@@ -135,7 +136,7 @@ func (b *queueBatch) uniqueKeyWrites() []driver.Write {
 	}
 	sortUniqueKeys(added)
 	sortUniqueKeys(moved)
-	return []driver.Write{schema.UniqueKeyTable.Insert(added...).Write, schema.UniqueKeyTable.Put(moved...).Write}
+	return []driver.Write{table.Insert(schema.UniqueKeyTable, added...).Write, table.Put(schema.UniqueKeyTable, moved...).Write}
 }
 
 // freeUniqueKeys deletes the keys that still lead to these jobs, which are being pruned or erased.
@@ -152,11 +153,11 @@ func freeUniqueKeys(ctx context.Context, tx driver.Tx, jobs []schema.OccurrenceR
 		return nil
 	}
 	sortUniqueKeys(wanted)
-	keys := lockUniqueKey.Find(slices.Compact(wanted)...)
+	keys := table.Find(lockUniqueKey, slices.Compact(wanted)...)
 	if err := tx.Read(ctx, &keys.Read); err != nil {
 		return err
 	}
-	freed := schema.UniqueKeyTable.Delete()
+	freed := table.Delete(schema.UniqueKeyTable)
 	for row := range keys.Each {
 		if isGoing[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] {
 			freed.Add(row)

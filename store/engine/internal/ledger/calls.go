@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -58,7 +59,7 @@ func lockCalls(ctx context.Context, tx driver.Tx, h *txn.Handle, requests []*led
 	}
 	b := &callBatch{calls: calls, drops: jobs.FindDrops(h), receipts: receiptrules.Found{}}
 	var refs []jobs.Ref
-	stored := jobs.ReceiptByKey.Find()
+	stored := table.Find(jobs.ReceiptByKey)
 	for _, r := range requests {
 		if c := calls[r]; c.ref != (jobs.Ref{}) {
 			refs = append(refs, c.ref)
@@ -99,7 +100,7 @@ func findCalls(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) (ca
 	if len(unnamed) == 0 {
 		return calls, nil
 	}
-	rows := evidenceOf.Find(unnamed...)
+	rows := table.Find(evidenceOf, unnamed...)
 	if err := tx.Read(ctx, &rows.Read); err != nil {
 		return nil, err
 	}
@@ -266,7 +267,7 @@ func (b *callBatch) write(ctx context.Context, tx driver.Tx, h *txn.Handle) erro
 	if b == nil {
 		return nil
 	}
-	rows := schema.EffectReceiptTable.Put()
+	rows := table.Put(schema.EffectReceiptTable)
 	for _, key := range b.changed {
 		rows.Add(b.receipts[key])
 	}
@@ -285,11 +286,11 @@ func (b *callBatch) write(ctx context.Context, tx driver.Tx, h *txn.Handle) erro
 	return b.moves.Write(ctx, tx, h)
 }
 
-var receiptEpochsOf = schema.EffectReceiptsOf.Show("effect epoch")
+var receiptEpochsOf = table.With(schema.EffectReceiptsOf, table.Show("effect epoch"))
 
 // isAsleep reports whether a job waits because of a sleep, which a wake-up would end.
 func isAsleep(ctx context.Context, tx driver.Tx, c call) (bool, error) {
-	steps := receiptEpochsOf.Find(receipt.Receipt{Key: c.key(flow.Sleep)})
+	steps := table.Find(receiptEpochsOf, receipt.Receipt{Key: c.key(flow.Sleep)})
 	if err := tx.Read(ctx, &steps.Read); err != nil {
 		return false, err
 	}

@@ -20,7 +20,7 @@ import (
 // DeleteOrphanedCalls looks at a page of calls after a key, and deletes those that have outlived the steps of their jobs. That happens
 // if a call was still in doubt when its job was pruned or erased, or if its namespace was dropped. next is empty after the last page.
 func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string) (deleted int, next string, err error) {
-	page := evidenceAfter.Find(schema.EvidenceRow{Key: max(after, flow.CallPrefix)})
+	page := table.Find(evidenceAfter, schema.EvidenceRow{Key: max(after, flow.CallPrefix)})
 	page.Limit = table.PageRows
 	if err := l.db.Read(ctx, &page.Read); err != nil {
 		return 0, after, err
@@ -34,7 +34,7 @@ func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string) (deleted 
 		return 0, next, err
 	}
 	err = txn.Run(ctx, l.db, func(ctx context.Context, tx driver.Tx) error {
-		held := lockEvidence.Find(orphans...) // else a new job with the same id could take one after the check
+		held := table.Find(lockEvidence, orphans...) // else a new job with the same id could take one after the check
 		if err := tx.Read(ctx, &held.Read); err != nil {
 			return err
 		}
@@ -43,7 +43,7 @@ func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string) (deleted 
 			return err
 		}
 		deleted = len(gone)
-		return tx.Write(ctx, schema.EvidenceTable.Delete(gone...).Write)
+		return tx.Write(ctx, table.Delete(schema.EvidenceTable, gone...).Write)
 	}, func(err error) error { return &ack.UnknownOutcomeError{Key: "pruning", Err: err} })
 	return deleted, next, err
 }
@@ -62,7 +62,7 @@ func findOrphans(ctx context.Context, db driver.Reader, rows []schema.EvidenceRo
 	if err != nil {
 		return nil, err
 	}
-	notes := jobs.ReceiptByKey.Find()
+	notes := table.Find(jobs.ReceiptByKey)
 	for _, row := range rows {
 		if ref := refs[row.Key]; ref != (jobs.Ref{}) {
 			id, name, _ := flow.ParseCallKey(row.Key)

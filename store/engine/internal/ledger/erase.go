@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // erasedReason replaces the reason in a record, because a terminal failure must have one.
@@ -20,7 +21,7 @@ const erasedReason = "erased"
 // lettersDeletedAtOnce limits a transaction. A sender can use one key for any number of messages.
 const lettersDeletedAtOnce = 20
 
-var lockLettersOfKey = lettersOfKey.Locked()
+var lockLettersOfKey = table.With(lettersOfKey, table.Locked)
 
 // EraseDelivery implements [deadletter.Store]. The evidence stays, so the message is not handled again.
 func (l letters) EraseDelivery(ctx context.Context, key string, by deadletter.Operator) (found bool, err error) {
@@ -51,8 +52,8 @@ type deliveryErasure struct{ hasEvidence, hasErased, hasMore bool }
 
 // eraseSome erases all that a key has, except for letters beyond the first ones.
 func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, error) {
-	evidence := lockEvidence.Find(schema.EvidenceRow{Key: key})
-	heads := lockLettersOfKey.Find(deadletter.Head{Origin: deadletter.Origin{Key: key}})
+	evidence := table.Find(lockEvidence, schema.EvidenceRow{Key: key})
+	heads := table.Find(lockLettersOfKey, deadletter.Head{Origin: deadletter.Origin{Key: key}})
 	heads.Limit = lettersDeletedAtOnce
 	if err := tx.Read(ctx, &evidence.Read, &heads.Read); err != nil {
 		return deliveryErasure{}, err
@@ -73,7 +74,7 @@ func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, 
 		hasErased:   len(cleared)+heads.Found.Len()+refused > 0,
 		hasMore:     heads.Found.Len() == lettersDeletedAtOnce,
 	}
-	return step, tx.Write(ctx, schema.EvidenceTable.Put(cleared...).Write)
+	return step, tx.Write(ctx, table.Put(schema.EvidenceTable, cleared...).Write)
 }
 
 // withoutReasons returns those of the rows that have a reason, without it.

@@ -22,12 +22,12 @@ import (
 // count is obsolete if its message has an answer, or if that answer can have been pruned. Reads leave those out, and sweeps delete them.
 
 var (
-	lockFailure       = schema.FailureTable.Query("handler message_id", "").Locked()
-	failuresAfter     = schema.FailureTable.Query("", "handler message_id")
-	failuresOfHandler = schema.FailureTable.Query("handler", "message_id")
-	failuresOfMessage = schema.FailureTable.Query("message_id", "")
-	failuresFrom      = schema.FailureTable.Query("", "message_id")
-	answerHeads       = schema.AnswerByID.Show("handler message_id body_sum published_at")
+	lockFailure       = table.NewQuery(schema.FailureTable, "handler message_id", "", table.Locked)
+	failuresAfter     = table.NewQuery(schema.FailureTable, "", "handler message_id")
+	failuresOfHandler = table.NewQuery(schema.FailureTable, "handler", "message_id")
+	failuresOfMessage = table.NewQuery(schema.FailureTable, "message_id", "")
+	failuresFrom      = table.NewQuery(schema.FailureTable, "", "message_id")
+	answerHeads       = table.With(schema.AnswerByID, table.Show("handler message_id body_sum published_at"))
 )
 
 func answerOf(m deadletter.Message) schema.AnswerRow {
@@ -43,8 +43,8 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 	}
 	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error {
 		attempts = 0
-		known := lockFailure.Find(deadletter.Failure{Message: m})
-		answer := answerHeads.Find(answerOf(m))
+		known := table.Find(lockFailure, deadletter.Failure{Message: m})
+		answer := table.Find(answerHeads, answerOf(m))
 		if err := tx.Read(ctx, &known.Read, &answer.Read); err != nil || answer.Found.Len() > 0 {
 			return err
 		}
@@ -54,9 +54,9 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 		}
 		now = eventrules.Microseconds(now)
 		row := deadletter.Failure{Message: m, FirstAt: now}
-		write := schema.FailureTable.Insert() // if another process creates it meanwhile, the transaction is repeated
+		write := table.Insert(schema.FailureTable) // if another process creates it meanwhile, the transaction is repeated
 		for row = range known.Each {
-			write = schema.FailureTable.Put()
+			write = table.Put(schema.FailureTable)
 		}
 		row.Attempts++
 		row.Reason = reason
@@ -109,7 +109,7 @@ func DeleteFailuresOf(ctx context.Context, tx driver.Tx, m deadletter.Message) (
 }
 
 func deleteFailures(ctx context.Context, tx driver.Tx, messages []deadletter.Message, isWanted func(deadletter.Head) bool) (found bool, err error) {
-	known := lockFailure.Find()
+	known := table.Find(lockFailure)
 	for _, m := range messages {
 		known.Add(deadletter.Failure{Message: m})
 	}
@@ -120,7 +120,7 @@ func deleteFailures(ctx context.Context, tx driver.Tx, messages []deadletter.Mes
 	if err != nil {
 		return false, err
 	}
-	return known.Found.Len()+provisional > 0, tx.Write(ctx, schema.FailureTable.Delete(known.Rows()...).Write)
+	return known.Found.Len()+provisional > 0, tx.Write(ctx, table.Delete(schema.FailureTable, known.Rows()...).Write)
 }
 
 // ListFailures implements [deadletter.Store].
@@ -139,7 +139,7 @@ func (l letters) FindFailures(ctx context.Context, m deadletter.Match) ([]deadle
 	if m.IsPrefix {
 		query = failuresFrom
 	}
-	found := query.Find(deadletter.Failure{Message: deadletter.Message{ID: m.ID}})
+	found := table.Find(query, deadletter.Failure{Message: deadletter.Message{ID: m.ID}})
 	found.Limit = m.Limit
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return nil, err
@@ -171,7 +171,7 @@ func (l letters) sweep(ctx context.Context, p deadletter.Page, cut time.Time) (l
 		return len(failing), next, err
 	}
 	return len(failing), next, l.change(ctx, "pruning", func(ctx context.Context, tx driver.Tx) error {
-		held := lockFailure.Find(obsolete...)
+		held := table.Find(lockFailure, obsolete...)
 		if err := tx.Read(ctx, &held.Read); err != nil {
 			return err
 		}
@@ -179,7 +179,7 @@ func (l letters) sweep(ctx context.Context, p deadletter.Page, cut time.Time) (l
 		if err != nil {
 			return err
 		}
-		return tx.Write(ctx, schema.FailureTable.Delete(gone...).Write)
+		return tx.Write(ctx, table.Delete(schema.FailureTable, gone...).Write)
 	})
 }
 
@@ -194,7 +194,7 @@ func readFailures(ctx context.Context, db driver.Reader, p deadletter.Page) (row
 		after.Handler = p.Name
 		query = failuresOfHandler
 	}
-	found := query.Find(after)
+	found := table.Find(query, after)
 	found.Limit = p.Limit
 	if err := db.Read(ctx, &found.Read); err != nil {
 		return nil, "", err
@@ -212,7 +212,7 @@ func splitFailures(ctx context.Context, db driver.Reader, rows []deadletter.Fail
 	if len(rows) == 0 {
 		return nil, nil, nil
 	}
-	answers := answerHeads.Find()
+	answers := table.Find(answerHeads)
 	prunedThrough := map[string]time.Time{}
 	for _, f := range rows {
 		answers.Add(answerOf(f.Message))

@@ -6,10 +6,11 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var scopesAfter = evidenceAfter.Show("message_key")
+var scopesAfter = table.With(evidenceAfter, table.Show("message_key"))
 
 const maxScopes = 1_000 // that FindEvidence looks at
 
@@ -21,7 +22,7 @@ func (l *Ledger) FindEvidence(ctx context.Context, keys []string) ([]ack.Record,
 	found := []ack.Record{}
 	after := ""
 	for range maxScopes {
-		next := scopesAfter.Find(schema.EvidenceRow{Key: after})
+		next := table.Find(scopesAfter, schema.EvidenceRow{Key: after})
 		next.Limit = 1
 		if err := l.db.Read(ctx, &next.Read); err != nil || next.Found.Len() == 0 {
 			return found, err
@@ -32,7 +33,7 @@ func (l *Ledger) FindEvidence(ctx context.Context, keys []string) ([]ack.Record,
 			continue
 		}
 		after = scope + ";" // the next character after the colon, so it is greater than all keys of the scope
-		known := evidenceOf.Find()
+		known := table.Find(evidenceOf)
 		for _, key := range keys {
 			known.Add(schema.EvidenceRow{Key: scope + ":" + key})
 		}

@@ -62,12 +62,12 @@ func AwaitedEffects(ctx context.Context, l *Ledger, pass int64, cut time.Time) (
 // SaveHandoffOutcomes copies the outcomes of a closed owner's receipts into the records that wait for them, so that erasing the owner
 // does not change how their messages end. It can be repeated.
 func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) error {
-	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
+	owners := table.Find(schema.OwnerByID, schema.OwnerRow{ID: owner})
 	if err := db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 {
 		return err
 	}
 	ownerKey := owners.Row(0).Key
-	receipts := schema.ReceiptsOf.Find(schema.ReceiptRow{Owner: ownerKey})
+	receipts := table.Find(schema.ReceiptsOf, schema.ReceiptRow{Owner: ownerKey})
 	receipts.Limit = 1
 	if err := db.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 {
 		return err
@@ -98,12 +98,12 @@ func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) er
 
 // saveHandoffOutcome copies the outcome of an effect into the record with this key, if the effect has a receipt.
 func saveHandoffOutcome(ctx context.Context, tx driver.Tx, key string, effect schema.EffectRow) error {
-	records := lockEvidence.Find(schema.EvidenceRow{Key: key})
-	effects := schema.EffectByID.Find(effect)
+	records := table.Find(lockEvidence, schema.EvidenceRow{Key: key})
+	effects := table.Find(schema.EffectByID, effect)
 	if err := tx.Read(ctx, &records.Read, &effects.Read); err != nil || records.Found.Len() == 0 || effects.Found.Len() == 0 {
 		return err
 	}
-	receipts := schema.ReceiptHeads.Find(schema.ReceiptRow{Owner: effect.Owner, Receipt: durable.Receipt{ID: effects.Row(0).ReceiptID}})
+	receipts := table.Find(schema.ReceiptHeads, schema.ReceiptRow{Owner: effect.Owner, Receipt: durable.Receipt{ID: effects.Row(0).ReceiptID}})
 	if err := tx.Read(ctx, &receipts.Read); err != nil || receipts.Found.Len() == 0 {
 		return err
 	}
@@ -116,5 +116,5 @@ func saveHandoffOutcome(ctx context.Context, tx driver.Tx, key string, effect sc
 	if err != nil {
 		return err
 	}
-	return tx.Write(ctx, schema.EvidenceTable.Put(row).Write)
+	return tx.Write(ctx, table.Put(schema.EvidenceTable, row).Write)
 }

@@ -7,15 +7,16 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
-	evidenceOf       = schema.EvidenceTable.Query("message_key", "").Confirmed()
-	lockEvidence     = evidenceOf.Locked()
-	evidenceAfter    = schema.EvidenceTable.Query("", "message_key")
-	evidenceByExpiry = schema.EvidenceTable.Query("", "expires_at message_key")
-	refusedByExpiry  = schema.RefusedTable.Query("", "expires_at message_key delivery")
+	evidenceOf       = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Confirmed)
+	lockEvidence     = table.With(evidenceOf, table.Locked)
+	evidenceAfter    = table.NewQuery(schema.EvidenceTable, "", "message_key")
+	evidenceByExpiry = table.NewQuery(schema.EvidenceTable, "", "expires_at message_key")
+	refusedByExpiry  = table.NewQuery(schema.RefusedTable, "", "expires_at message_key delivery")
 )
 
 // Ledger implements [ack.Ledger] and [ack.Operations]. A nil *Ledger behaves like a closed store.

@@ -20,12 +20,12 @@ import (
 )
 
 var (
-	lockLetter       = schema.LetterByID.Locked()
-	lettersAfter     = schema.LetterTable.Query("", "message_key letter_id")
-	lettersOfKey     = schema.LetterTable.Query("message_key", "letter_id")
-	lettersOfMessage = schema.LetterTable.Query("message_id", "")
-	lettersOfOrder   = schema.LetterTable.Query("order_key", "message_key letter_id")
-	lettersFrom      = schema.LetterTable.Query("", "message_id")
+	lockLetter       = table.With(schema.LetterByID, table.Locked)
+	lettersAfter     = table.NewQuery(schema.LetterTable, "", "message_key letter_id")
+	lettersOfKey     = table.NewQuery(schema.LetterTable, "message_key", "letter_id")
+	lettersOfMessage = table.NewQuery(schema.LetterTable, "message_id", "")
+	lettersOfOrder   = table.NewQuery(schema.LetterTable, "order_key", "message_key letter_id")
+	lettersFrom      = table.NewQuery(schema.LetterTable, "", "message_id")
 )
 
 // letters implements [deadletter.Store]. It is a type of its own, because a method of [Ledger] would be one of every backend.
@@ -81,7 +81,7 @@ type letterWrite struct {
 func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err error) {
 	body := w.Content.Body
 	head := deadletter.Head{Origin: w.Origin, ID: w.id, BodySize: len(body)}
-	known := lockLetter.Find(head)
+	known := table.Find(lockLetter, head)
 	if err := tx.Read(ctx, &known.Read); err != nil {
 		return false, err
 	}
@@ -93,13 +93,13 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 	if w.KeepFor > 0 {
 		head.ExpiresAt = head.KeptAt.Add(w.KeepFor)
 	}
-	row := schema.LetterTable.Insert() // if another process creates it meanwhile, the transaction is repeated
+	row := table.Insert(schema.LetterTable) // if another process creates it meanwhile, the transaction is repeated
 	for before := range known.Each {
-		row = schema.LetterTable.Put()
+		row = table.Put(schema.LetterTable)
 		head.Stored = before.Stored
 		head.Provisional = head.Provisional && before.Provisional
 	}
-	parts := schema.LetterPartTable.Put()
+	parts := table.Put(schema.LetterPartTable)
 	add := func(bytes []byte) {
 		for part := range slices.Chunk(bytes, partBytes) {
 			parts.Add(schema.LetterPartRow{Key: head.Key, Letter: head.ID, Start: head.Stored, Bytes: slices.Clone(part)})
@@ -136,7 +136,7 @@ func readLetters(ctx context.Context, l letters, query *table.Query[deadletter.H
 	if err := cmp.Or(err, countersign.CheckText("key", p.Name, countersign.MaxIdentityBytes)); err != nil {
 		return nil, "", err
 	}
-	found := query.Find(deadletter.Head{Origin: deadletter.Origin{Key: cmp.Or(p.Name, key), Provisional: true}, ID: id})
+	found := table.Find(query, deadletter.Head{Origin: deadletter.Origin{Key: cmp.Or(p.Name, key), Provisional: true}, ID: id})
 	found.Limit = p.Limit
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return nil, "", err
@@ -171,14 +171,14 @@ func (l letters) FindLetters(ctx context.Context, m deadletter.Match) ([]deadlet
 	if m.IsPrefix {
 		query = lettersFrom
 	}
-	found := query.Find(deadletter.Head{Origin: deadletter.Origin{MessageID: m.ID}})
+	found := table.Find(query, deadletter.Head{Origin: deadletter.Origin{MessageID: m.ID}})
 	found.Limit = m.Limit
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return nil, err
 	}
 	heads := slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !strings.HasPrefix(h.MessageID, m.ID) })
 	if !m.IsPrefix && m.ID != "" && len(heads) < m.Limit {
-		ordered := lettersOfOrder.Find(deadletter.Head{Origin: deadletter.Origin{OrderKey: m.ID}})
+		ordered := table.Find(lettersOfOrder, deadletter.Head{Origin: deadletter.Origin{OrderKey: m.ID}})
 		ordered.Limit = m.Limit - len(heads)
 		if err := l.db.Read(ctx, &ordered.Read); err != nil {
 			return nil, err
@@ -198,7 +198,7 @@ func (l letters) ReadLetter(ctx context.Context, h deadletter.Head) (deadletter.
 	if err != nil || isIntact {
 		return content, isIntact, err
 	}
-	again := schema.LetterByID.Find(h)
+	again := table.Find(schema.LetterByID, h)
 	if err := l.db.Read(ctx, &again.Read); err != nil {
 		return content, false, err
 	}
@@ -217,5 +217,5 @@ func deleteLetters(ctx context.Context, tx driver.Tx, heads []deadletter.Head) e
 			return err
 		}
 	}
-	return tx.Write(ctx, schema.LetterTable.Delete(heads...).Write)
+	return tx.Write(ctx, table.Delete(schema.LetterTable, heads...).Write)
 }

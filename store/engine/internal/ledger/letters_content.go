@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // The content of a letter is stored as its body, and then its envelope in JSON. This and [letterID] are stored format.
@@ -20,7 +21,7 @@ const (
 	partsAtOnce = 8 // of a body, in one transaction or read
 )
 
-var partsAfter = schema.LetterPartTable.Query("message_key letter_id", "start")
+var partsAfter = table.NewQuery(schema.LetterPartTable, "message_key letter_id", "start")
 
 // An envelope has bytes instead of texts, because JSON would change what is not UTF-8.
 type envelope struct {
@@ -61,7 +62,7 @@ func letterID(c deadletter.Content) string {
 func ReadContent(ctx context.Context, db driver.Reader, h deadletter.Head) (c deadletter.Content, isIntact bool, err error) {
 	var all []byte
 	for after := -1; ; {
-		parts := partsAfter.Find(schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: after})
+		parts := table.Find(partsAfter, schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: after})
 		parts.Limit = partsAtOnce
 		if err := db.Read(ctx, &parts.Read); err != nil {
 			return c, false, err

@@ -10,12 +10,13 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // A provisional letter is obsolete once its message has been handled. As with counts of failures, whoever handles it knows nothing of
 // that. Reads leave those letters out, and sweeps delete them. So does whoever deletes or erases an answer.
 
-var provisionalAfter = schema.LetterTable.Query("provisional", "message_key letter_id")
+var provisionalAfter = table.NewQuery(schema.LetterTable, "provisional", "message_key letter_id")
 
 // Payloads has a payload for each of some messages. A sender can use one id for several, and each has its own letter.
 type Payloads map[deadletter.Message]deadletter.Sum
@@ -27,8 +28,8 @@ func (p Payloads) has(h deadletter.Head) bool {
 
 // splitLetters tells the letters that count from the obsolete ones.
 func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head) (kept, obsolete []deadletter.Head, err error) {
-	answers := answerHeads.Find()
-	records := evidenceOf.Find()
+	answers := table.Find(answerHeads)
+	records := table.Find(evidenceOf)
 	for _, h := range heads {
 		switch {
 		case !h.Provisional:
@@ -96,7 +97,7 @@ func (l letters) DeleteProvisional(ctx context.Context, key string, payload dead
 	if err := countersign.CheckIdentity("key", key); err != nil {
 		return err
 	}
-	found := lettersOfKey.Find(deadletter.Head{Origin: deadletter.Origin{Key: key}})
+	found := table.Find(lettersOfKey, deadletter.Head{Origin: deadletter.Origin{Key: key}})
 	if err := l.db.Read(ctx, &found.Read); err != nil {
 		return err
 	}
@@ -112,7 +113,7 @@ func (l letters) DeleteProvisional(ctx context.Context, key string, payload dead
 
 // deleteProvisionalOf deletes those provisional letters of messages of ack.Once that are wanted, and returns how many.
 func deleteProvisionalOf(ctx context.Context, tx driver.Tx, messages []deadletter.Message, isWanted func(deadletter.Head) bool) (int, error) {
-	found := lettersOfMessage.Find()
+	found := table.Find(lettersOfMessage)
 	isAsked := map[string]bool{}
 	for _, m := range messages {
 		if !isAsked[m.ID] {
@@ -131,7 +132,7 @@ func deleteIfProvisional(ctx context.Context, tx driver.Tx, heads []deadletter.H
 	if len(heads) == 0 {
 		return 0, nil
 	}
-	held := lockLetter.Find(heads...)
+	held := table.Find(lockLetter, heads...)
 	if err := tx.Read(ctx, &held.Read); err != nil {
 		return 0, err
 	}

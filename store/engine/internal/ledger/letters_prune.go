@@ -9,11 +9,12 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	lettersByExpiry = schema.LetterTable.Query("", "expires_at message_key letter_id")
-	lettersOfKeys   = schema.LetterTable.Query("message_key", "")
+	lettersByExpiry = table.NewQuery(schema.LetterTable, "", "expires_at message_key letter_id")
+	lettersOfKeys   = table.NewQuery(schema.LetterTable, "message_key", "")
 )
 
 // pruneLetters deletes at most limit letters that have expired, and returns how many. Each has a transaction, because it can be large.
@@ -21,7 +22,7 @@ func (l *Ledger) pruneLetters(ctx context.Context, limit int, now time.Time) (pr
 	isKept := func(h deadletter.Head) bool { return h.ExpiresAt.IsZero() || h.ExpiresAt.After(now) }
 	after := deadletter.Head{ExpiresAt: time.UnixMicro(-1)}
 	for pruned < limit {
-		oldest := lettersByExpiry.Find(after)
+		oldest := table.Find(lettersByExpiry, after)
 		oldest.Limit = limit
 		if err := l.db.Read(ctx, &oldest.Read); err != nil {
 			return pruned, err
@@ -33,7 +34,7 @@ func (l *Ledger) pruneLetters(ctx context.Context, limit int, now time.Time) (pr
 		}
 		for _, h := range unneeded[:min(len(unneeded), limit-pruned)] {
 			err := letters{l}.change(ctx, "pruning", func(ctx context.Context, tx driver.Tx) error {
-				held := lockLetter.Find(h)
+				held := table.Find(lockLetter, h)
 				if err := tx.Read(ctx, &held.Read); err != nil {
 					return err
 				}
@@ -57,7 +58,7 @@ func (l *Ledger) withoutNeeded(ctx context.Context, heads []deadletter.Head, now
 	if len(heads) == 0 {
 		return nil, nil
 	}
-	records := evidenceOf.Find()
+	records := table.Find(evidenceOf)
 	isAsked := map[string]bool{}
 	for _, h := range heads {
 		if !isAsked[h.Key] {
@@ -87,7 +88,7 @@ func deleteProvisionalOfRecords(ctx context.Context, tx driver.Tx, keys []string
 	if len(keys) == 0 {
 		return nil
 	}
-	found := lettersOfKeys.Find()
+	found := table.Find(lettersOfKeys)
 	for _, key := range keys {
 		found.Add(deadletter.Head{Origin: deadletter.Origin{Key: key}})
 	}

@@ -28,8 +28,8 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 	}
 	limit = cmp.Or(limit, ack.DefaultPageLimit)
 	first := time.UnixMicro(-1)
-	over := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: first})
-	refused := refusedByExpiry.Find(schema.RefusedRow{ExpiresAt: first})
+	over := table.Find(evidenceByExpiry, schema.EvidenceRow{ExpiresAt: first})
+	refused := table.Find(refusedByExpiry, schema.RefusedRow{ExpiresAt: first})
 	over.Limit = limit
 	refused.Limit = limit
 	if err := l.db.Read(ctx, &refused.Read); err != nil {
@@ -55,7 +55,7 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 		if len(rows) < limit || rows[len(rows)-1].ExpiresAt.After(now) {
 			break
 		}
-		over = evidenceByExpiry.Find(rows[len(rows)-1])
+		over = table.Find(evidenceByExpiry, rows[len(rows)-1])
 		over.Limit = limit
 	}
 	keys = keys[:min(len(keys), limit-len(deliveries))]
@@ -73,11 +73,11 @@ func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliverie
 		return nil
 	}
 	return txn.Run(ctx, l.db, func(ctx context.Context, tx driver.Tx) error {
-		known := lockEvidence.Find(keys...)
+		known := table.Find(lockEvidence, keys...)
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
 		}
-		gone := schema.EvidenceTable.Delete()
+		gone := table.Delete(schema.EvidenceTable)
 		var goneKeys []string
 		watermarks := map[string]time.Time{}
 		for row := range known.Each {
@@ -97,7 +97,7 @@ func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliverie
 		if err := raiseWatermarks(ctx, tx, watermarks); err != nil {
 			return err
 		}
-		return tx.Write(ctx, gone.Write, schema.RefusedTable.Delete(deliveries...).Write)
+		return tx.Write(ctx, gone.Write, table.Delete(schema.RefusedTable, deliveries...).Write)
 	}, func(err error) error { return &ack.UnknownOutcomeError{Key: "pruning", Err: err} })
 }
 
@@ -108,7 +108,7 @@ func (l *Ledger) listOverdue(ctx context.Context, req ack.ListEvidence) (ack.Pag
 	if err != nil || micros < -1 {
 		return ack.Page{}, &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 	}
-	found := evidenceByExpiry.Find(schema.EvidenceRow{ExpiresAt: time.UnixMicro(micros), Key: key})
+	found := table.Find(evidenceByExpiry, schema.EvidenceRow{ExpiresAt: time.UnixMicro(micros), Key: key})
 	found.Limit = table.PageRows
 	records, err := readRecords(ctx, l, found)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	evidenceListed = schema.EvidenceTable.Query("listed", "message_key")
-	countListed    = schema.EvidenceTable.Query("listed", "").Show("message_key")
+	evidenceListed = table.NewQuery(schema.EvidenceTable, "listed", "message_key")
+	countListed    = table.NewQuery(schema.EvidenceTable, "listed", "", table.Show("message_key"))
 )
 
 // GetEvidence implements [ack.Ledger].
@@ -25,7 +25,7 @@ func (l *Ledger) GetEvidence(ctx context.Context, key string) (ack.Record, error
 	if port.Offer(ctx, port.GetEvidence, l.handle.Port) {
 		return ack.Record{}, nil
 	}
-	records, err := readRecords(ctx, l, evidenceOf.Find(schema.EvidenceRow{Key: key}))
+	records, err := readRecords(ctx, l, table.Find(evidenceOf, schema.EvidenceRow{Key: key}))
 	if err != nil || len(records) == 0 {
 		return ack.Record{}, err
 	}
@@ -59,7 +59,7 @@ func (l *Ledger) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
 	port.Offer(ctx, port.CountEvidence, l.handle.Port)
 	counts := map[ack.State]int{}
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.EffectConfirmed, ack.TerminalFailure} {
-		read := countListed.Find(schema.EvidenceRow{Listed: string(state)})
+		read := table.Find(countListed, schema.EvidenceRow{Listed: string(state)})
 		read.Limit = ack.MaxCount
 		if err := l.db.Read(ctx, &read.Read); err != nil {
 			return nil, err
@@ -83,9 +83,9 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 	if req.Waiting {
 		return l.listWaiting(ctx, req)
 	}
-	found := evidenceAfter.Find(schema.EvidenceRow{Key: req.After})
+	found := table.Find(evidenceAfter, schema.EvidenceRow{Key: req.After})
 	if req.State != "" {
-		found = evidenceListed.Find(schema.EvidenceRow{Listed: string(req.State), Key: req.After})
+		found = table.Find(evidenceListed, schema.EvidenceRow{Listed: string(req.State), Key: req.After})
 	}
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
 	records, err := readRecords(ctx, l, found)

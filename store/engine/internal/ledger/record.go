@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/store/internal/group"
 )
@@ -140,7 +141,7 @@ func executeLedger(h *txn.Handle, cache *Cache) txn.ExecuteFunc[*ledgerRequest] 
 
 // executeBatch locks the records, decides the requests in their order, and writes what has changed.
 func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch, requests []*ledgerRequest) error {
-	known := lockEvidence.Find()
+	known := table.Find(lockEvidence)
 	records := map[string]*ack.Record{}
 	for _, r := range requests {
 		if _, asked := records[r.key]; !asked {
@@ -178,8 +179,8 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 			refused = append(refused, r)
 		}
 	}
-	created := schema.EvidenceTable.Insert()
-	changed := schema.EvidenceTable.Put()
+	created := table.Insert(schema.EvidenceTable)
+	changed := table.Put(schema.EvidenceTable)
 	for key, record := range records {
 		if record == before[key] {
 			continue

@@ -14,15 +14,15 @@ import (
 )
 
 var (
-	refusedByID  = schema.RefusedTable.Query("message_key delivery", "")
-	refusedAfter = schema.RefusedTable.Query("", "message_key delivery")
-	refusedOf    = schema.RefusedTable.Query("message_key", "delivery")
+	refusedByID  = table.NewQuery(schema.RefusedTable, "message_key delivery", "")
+	refusedAfter = table.NewQuery(schema.RefusedTable, "", "message_key delivery")
+	refusedOf    = table.NewQuery(schema.RefusedTable, "message_key", "delivery")
 )
 
 // storeRefused keeps deliveries that were not admitted.
 func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, now time.Time) (*table.Write[schema.RefusedRow], error) {
-	known := refusedByID.Find()
-	retained := schema.RefusedTable.Put()
+	known := table.Find(refusedByID)
+	retained := table.Put(schema.RefusedTable)
 	if len(refused) == 0 {
 		return retained, nil
 	}
@@ -69,10 +69,10 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 	}
 	after := schema.RefusedRow{}
 	after.Key, after.Delivery = parseRefusedCursor(req.After)
-	found := refusedAfter.Find(after)
+	found := table.Find(refusedAfter, after)
 	if req.Key != "" {
 		after.Key = req.Key
-		found = refusedOf.Find(after)
+		found = table.Find(refusedOf, after)
 	}
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
 	if err := l.db.Read(ctx, &found.Read); err != nil {

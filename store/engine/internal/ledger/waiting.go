@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	evidenceWaiting  = schema.EvidenceTable.Query("", "waiting_at message_key")
-	lockFreeEvidence = lockEvidence.With(func(q *driver.Query) { q.Skip = true })
+	evidenceWaiting  = table.NewQuery(schema.EvidenceTable, "", "waiting_at message_key")
+	lockFreeEvidence = table.With(lockEvidence, table.SkipLocked)
 	setWaiting       = table.Setting(&schema.EvidenceTable.Table, "waiting_at")
 )
 
@@ -34,7 +34,7 @@ func (l *Ledger) listWaiting(ctx context.Context, req ack.ListEvidence) (ack.Pag
 		}
 		after = schema.EvidenceRow{WaitingAt: time.UnixMicro(micros), Key: key}
 	}
-	found := evidenceWaiting.Find(after)
+	found := table.Find(evidenceWaiting, after)
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
 	records, err := readRecords(ctx, l, found)
 	if err != nil {
@@ -55,7 +55,7 @@ func (l *Ledger) listWaiting(ctx context.Context, req ack.ListEvidence) (ack.Pag
 
 // RepairWaiting is the port's method of that name. It leaves rows that others have locked.
 func RepairWaiting(ctx context.Context, l *Ledger, after string, limit int) error {
-	found := evidenceAfter.Find(schema.EvidenceRow{Key: after})
+	found := table.Find(evidenceAfter, schema.EvidenceRow{Key: after})
 	found.Limit = limit
 	records, err := readRecords(ctx, l, found)
 	if err != nil {
@@ -71,11 +71,11 @@ func RepairWaiting(ctx context.Context, l *Ledger, after string, limit int) erro
 		return nil
 	}
 	return txn.Run(ctx, l.db, func(ctx context.Context, tx driver.Tx) error {
-		locked := lockFreeEvidence.Find(wrong...)
+		locked := table.Find(lockFreeEvidence, wrong...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}
-		repaired := schema.EvidenceTable.Update(setWaiting)
+		repaired := table.Update(schema.EvidenceTable, setWaiting)
 		for row := range locked.Each {
 			record, err := row.Decode(time.Time{})
 			if err != nil {

@@ -29,7 +29,7 @@ func watermarkOf(key string) string {
 
 // findWatermarks starts a read of the watermarks that the admissions among the requests depend on.
 func findWatermarks(requests []*ledgerRequest) *table.Read[schema.PropertyRow] {
-	read := schema.PropertyByName.Find()
+	read := table.Find(schema.PropertyByName)
 	asked := map[string]bool{}
 	for _, r := range requests {
 		if r.admit == nil || r.admit.PublishedAt.IsZero() {
@@ -59,7 +59,7 @@ func parseWatermarks(read *table.Read[schema.PropertyRow]) (map[string]time.Time
 // raiseWatermarks stores the watermarks that are later than the stored ones.
 func raiseWatermarks(ctx context.Context, tx driver.Tx, watermarks map[string]time.Time) error {
 	names := slices.Sorted(maps.Keys(watermarks))
-	read := schema.LockProperty.Find()
+	read := table.Find(schema.LockProperty)
 	for _, name := range names {
 		read.Add(schema.PropertyRow{Name: name})
 	}
@@ -70,8 +70,8 @@ func raiseWatermarks(ctx context.Context, tx driver.Tx, watermarks map[string]ti
 	if err != nil {
 		return err
 	}
-	created := schema.PropertyTable.Insert()
-	raised := schema.PropertyTable.Put()
+	created := table.Insert(schema.PropertyTable)
+	raised := table.Put(schema.PropertyTable)
 	for _, name := range names {
 		row := schema.PropertyRow{Name: name, Value: watermarks[name].UTC().Format(time.RFC3339Nano)}
 		before, exists := stored[name]

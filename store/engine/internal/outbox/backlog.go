@@ -14,6 +14,7 @@ import (
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 const (
@@ -25,11 +26,11 @@ const (
 )
 
 var (
-	relayErrors       = schema.RelayLeaseTable.Query("", "at").Show(relayErrorColumns)
-	relayErrorsOfKind = schema.RelayLeaseTable.Query("kind", "").Show(relayErrorColumns)
-	firstQueuedTimes  = schema.OutboxTable.Query("owner_key phase", "").Show(effectTimeColumns)
-	effectTimes       = schema.EffectByID.Show(effectTimeColumns)
-	ownerNames        = ownerByKey.Show("owner_key owner_id")
+	relayErrors       = table.NewQuery(schema.RelayLeaseTable, "", "at", table.Show(relayErrorColumns))
+	relayErrorsOfKind = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show(relayErrorColumns))
+	firstQueuedTimes  = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.Show(effectTimeColumns))
+	effectTimes       = table.With(schema.EffectByID, table.Show(effectTimeColumns))
+	ownerNames        = table.With(ownerByKey, table.Show("owner_key owner_id"))
 )
 
 // outboxLeads are the rows that lead to pending effects. Each of them can be out of date.
@@ -89,9 +90,9 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 
 // readLeads reads the oldest leads of all kinds.
 func readLeads(ctx context.Context, db driver.Reader) (outboxLeads, error) {
-	marks := allMarks.Find(schema.MarkRow{At: math.MinInt64})
-	leases := relayErrors.Find(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(math.MinInt64)}})
-	parked := parkedAfter.Find(schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)})
+	marks := table.Find(allMarks, schema.MarkRow{At: math.MinInt64})
+	leases := table.Find(relayErrors, schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(math.MinInt64)}})
+	parked := table.Find(parkedAfter, schema.ParkedRow{ParkedAt: time.UnixMicro(math.MinInt64)})
 	marks.Limit = relay.MaxBacklog
 	leases.Limit = relay.MaxBacklog
 	parked.Limit = relay.MaxBacklog
@@ -104,10 +105,10 @@ func readLeads(ctx context.Context, db driver.Reader) (outboxLeads, error) {
 
 // follow counts the effects that leads point to, and reports whether more owners can be waiting.
 func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outboxLeads) (isCut bool, err error) {
-	first := firstQueuedTimes.Find()
+	first := table.Find(firstQueuedTimes)
 	first.Limit = 1
-	timers := effectTimes.Find()
-	parked := effectTimes.Find()
+	timers := table.Find(effectTimes)
+	parked := table.Find(effectTimes)
 	asked := map[int64]bool{}
 	ask := func(owner int64) bool {
 		if !asked[owner] && len(asked) < relay.MaxBacklog {
@@ -163,8 +164,8 @@ func (k kindBacklogs) addHidden(ctx context.Context, db driver.Reader, now time.
 	if err != nil {
 		return err
 	}
-	marks := marksOf.Find()
-	leases := relayErrorsOfKind.Find()
+	marks := table.Find(marksOf)
+	leases := table.Find(relayErrorsOfKind)
 	marks.Limit = hiddenRows
 	leases.Limit = hiddenRows
 	for kind := range earliest {
@@ -189,7 +190,7 @@ func (k kindBacklogs) name(ctx context.Context, db driver.Reader) error {
 		names[b.failing.Owner] = ""
 	}
 	delete(names, 0)
-	owners := ownerNames.Find()
+	owners := table.Find(ownerNames)
 	for key := range names {
 		owners.Add(schema.OwnerRow{Key: key})
 	}

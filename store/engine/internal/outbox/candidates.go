@@ -12,11 +12,12 @@ import (
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	marksOf       = schema.MarkTable.Query("kind", "")
-	relayLeasesOf = schema.RelayLeaseTable.Query("kind", "").Show(dueLeaseColumns)
+	marksOf       = table.NewQuery(schema.MarkTable, "kind", "")
+	relayLeasesOf = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show(dueLeaseColumns))
 )
 
 // A candidate is an owner that can have something to publish.
@@ -84,15 +85,15 @@ func (r *Relays) readBehindBacklog(ctx context.Context, d *dueOwners, req relay.
 
 // read adds a page of each kind, or without kinds the oldest rows.
 func (d *dueOwners) read(ctx context.Context, db driver.Reader, kinds []string, limit int) error {
-	marks := marksOf.Find()
-	leases := relayLeasesOf.Find()
+	marks := table.Find(marksOf)
+	leases := table.Find(relayLeasesOf)
 	for _, kind := range kinds {
 		marks.Add(schema.MarkRow{Kind: kind})
 		leases.Add(leaseOfKind(kind))
 	}
 	if len(kinds) == 0 {
-		marks = allMarks.Find(schema.MarkRow{At: -1})
-		leases = allRelayLeases.Find(schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(-1)}})
+		marks = table.Find(allMarks, schema.MarkRow{At: -1})
+		leases = table.Find(allRelayLeases, schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(-1)}})
 	}
 	marks.Limit = limit
 	leases.Limit = limit

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -25,11 +26,11 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 	}
 	err = txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		found = false
-		locked := schema.LockOwner.Find(schema.OwnerRow{ID: owner})
+		locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: owner})
 		if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || !locked.Row(0).IsReserved() {
 			return err
 		}
-		effects := schema.EffectByID.Find(schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
+		effects := table.Find(schema.EffectByID, schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
 		if err := tx.Read(ctx, &effects.Read); err != nil || effects.Found.Len() == 0 {
 			return err
 		}
@@ -43,9 +44,9 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 			return err
 		}
 		return tx.Write(ctx,
-			schema.OutboxTable.Delete(message).Write,
-			schema.ReceiptTable.Delete(schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}}).Write,
-			schema.ParkedTable.Delete(schema.ParkedRow{Owner: message.Owner, Effect: id}).Write,
+			table.Delete(schema.OutboxTable, message).Write,
+			table.Delete(schema.ReceiptTable, schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}}).Write,
+			table.Delete(schema.ParkedTable, schema.ParkedRow{Owner: message.Owner, Effect: id}).Write,
 			acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
 	}, func(err error) error { return &audit.UnknownOutcomeError{Err: err} })
 	return found, err

@@ -14,9 +14,9 @@ import (
 )
 
 var (
-	marksAfterKind       = schema.MarkTable.Query("", "kind")
-	relayLeasesAfterKind = schema.RelayLeaseTable.Query("", "kind").Show("owner_key kind at")
-	relayTimesOf         = schema.RelayLeaseTable.Query("kind", "").Show("owner_key kind at")
+	marksAfterKind       = table.NewQuery(schema.MarkTable, "", "kind")
+	relayLeasesAfterKind = table.NewQuery(schema.RelayLeaseTable, "", "kind", table.Show("owner_key kind at"))
+	relayTimesOf         = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show("owner_key kind at"))
 )
 
 const (
@@ -74,8 +74,8 @@ func (s *kindScanner) save(after string, pending []string, earliest map[string]t
 
 // readNextKinds adds what follows each of the kinds to earliest. A scan's first read also looks at the kind "", which follows none.
 func readNextKinds(ctx context.Context, db driver.Reader, kinds []string, isFirst bool, earliest map[string]time.Time) error {
-	marks := []*table.Read[schema.MarkRow]{marksAfterKind.Find(), marksOf.Find()}
-	leases := []*table.Read[schema.RelayLeaseRow]{relayLeasesAfterKind.Find(), relayTimesOf.Find()}
+	marks := []*table.Read[schema.MarkRow]{table.Find(marksAfterKind), table.Find(marksOf)}
+	leases := []*table.Read[schema.RelayLeaseRow]{table.Find(relayLeasesAfterKind), table.Find(relayTimesOf)}
 	for _, kind := range kinds {
 		marks[0].Add(schema.MarkRow{Kind: kind})
 		leases[0].Add(leaseOfKind(kind))

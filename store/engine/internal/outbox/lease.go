@@ -13,10 +13,11 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var queuedWhole = schema.OutboxTable.Query("owner_key phase", "").With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes })
+var queuedWhole = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.MaxBytes(durable.MaxPageBytes))
 
 // An effectClaim is a transaction that leases owners to a relay.
 type effectClaim struct {
@@ -44,7 +45,7 @@ func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candida
 		return err
 	}
 	due, early := c.queueTimers(timers)
-	ended := schema.RelayLeaseTable.Delete()
+	ended := table.Delete(schema.RelayLeaseTable)
 	var free []int64
 	var rerouted []int64 // their marks are deleted, and their leases have another kind
 	for _, s := range found {
@@ -79,9 +80,9 @@ func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candida
 
 // lock locks the candidates that no other transaction holds, and reads their leases. It returns the timers that their marks name.
 func (c *effectClaim) lock(ctx context.Context, tx driver.Tx, found []candidate) ([]schema.EffectRow, error) {
-	owners := ownerrows.LockIfFree.Find()
-	leases := relayLeaseOf.Find()
-	timers := delayedByID.Find()
+	owners := table.Find(ownerrows.LockIfFree)
+	leases := table.Find(relayLeaseOf)
+	timers := table.Find(delayedByID)
 	for _, s := range found {
 		owners.Add(schema.OwnerRow{Key: s.owner})
 		leases.Add(schema.RelayLeaseRow{Owner: s.owner})
@@ -113,7 +114,7 @@ func (c *effectClaim) lock(ctx context.Context, tx driver.Tx, found []candidate)
 // findGone tells the candidates that no longer exist from those that another transaction holds.
 func (c *effectClaim) findGone(ctx context.Context, tx driver.Tx, found []candidate) error {
 	c.gone = nil
-	others := ownerByKey.Find()
+	others := table.Find(ownerByKey)
 	for _, s := range found {
 		if _, isLocked := c.owners[s.owner]; !isLocked {
 			txn.Put(&c.gone, s.owner, true)
@@ -132,7 +133,7 @@ func (c *effectClaim) findGone(ctx context.Context, tx driver.Tx, found []candid
 
 // queueTimers returns the write that queues the timers that are due, and the timers that are not.
 func (c *effectClaim) queueTimers(timers []schema.EffectRow) (due driver.Write, early map[schema.EffectKey]bool) {
-	queued := schema.OutboxTable.Update(moveEffect)
+	queued := table.Update(schema.OutboxTable, moveEffect)
 	for _, row := range timers {
 		owner, isLocked := c.owners[row.Owner]
 		switch {
@@ -150,7 +151,7 @@ func (c *effectClaim) queueTimers(timers []schema.EffectRow) (due driver.Write, 
 // lease leases the owners that have something for this relay, with their first effects. It returns those that it leaves
 // as they are: because it has enough effects of others, or because theirs may not run now.
 func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, free []int64) (behind []int64, err error) {
-	queued := queuedWhole.Find()
+	queued := table.Find(queuedWhole)
 	queued.Limit = cmp.Or(c.request.Effects, relay.MaxEffects) + 1 // one more, if the first one is parked
 	for _, owner := range free {
 		queued.Add(schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
@@ -220,7 +221,7 @@ func (c choice) declined(before relayrules.OwnerLease, now time.Time) choice {
 // consumeMarks returns the write that deletes the marks of the owners that the claim has looked at. The marks of early timers
 // stay, and their owners count as held.
 func (c *effectClaim) consumeMarks(found []candidate, behind []int64, early map[schema.EffectKey]bool) driver.Write {
-	seen := schema.MarkTable.Delete()
+	seen := table.Delete(schema.MarkTable)
 	for _, s := range found {
 		if _, isLocked := c.owners[s.owner]; !isLocked && !c.gone[s.owner] || slices.Contains(behind, s.owner) {
 			continue

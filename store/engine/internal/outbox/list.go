@@ -7,9 +7,10 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var effectsAfter = schema.OutboxTable.Query("owner_key", "effect_id").Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace")
+var effectsAfter = table.NewQuery(schema.OutboxTable, "owner_key", "effect_id", table.Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace"))
 
 // ListEffects implements [relay.Operations].
 func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]relay.EffectStatus, error) {
@@ -17,22 +18,22 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 		return nil, err
 	}
 	all := []relay.EffectStatus{}
-	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: req.Owner})
+	owners := table.Find(schema.OwnerByID, schema.OwnerRow{ID: req.Owner})
 	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 || owners.Row(0).Closed == schema.OwnerErased {
 		return all, err
 	}
 	key := owners.Row(0).Key
-	page := effectsAfter.Find(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.After}})
+	page := table.Find(effectsAfter, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.After}})
 	if req.ID != "" {
-		page = schema.EffectByID.Find(schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.ID}})
+		page = table.Find(schema.EffectByID, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.ID}})
 	}
 	page.Limit = cmp.Or(req.Limit, relay.DefaultPageLimit)
 	if err := r.db.Read(ctx, &page.Read); err != nil {
 		return all, err
 	}
-	lease := relayLeaseOf.Find(schema.RelayLeaseRow{Owner: key})
-	parked := parkedByID.Find()
-	receipts := schema.ReceiptHeads.Find()
+	lease := table.Find(relayLeaseOf, schema.RelayLeaseRow{Owner: key})
+	parked := table.Find(parkedByID)
+	receipts := table.Find(schema.ReceiptHeads)
 	rows := page.Rows()
 	for _, row := range rows {
 		if row.Phase == schema.EffectParked {
@@ -72,7 +73,7 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 
 // readRejections adds the reasons of an owner's rejected effects. indexByID has the index of each effect in all.
 func (r *Relays) readRejections(ctx context.Context, owner int64, all []relay.EffectStatus, indexByID map[string]int) error {
-	reasons := parkedByID.Find()
+	reasons := table.Find(parkedByID)
 	for _, s := range all {
 		if s.Receipt != nil && s.Receipt.Outcome == durable.Rejected {
 			reasons.Add(schema.ParkedRow{Owner: owner, Effect: s.Effect.ID})

@@ -14,13 +14,13 @@ import (
 )
 
 var (
-	allMarks       = schema.MarkTable.Query("", "at")
-	allRelayLeases = schema.RelayLeaseTable.Query("", "at").Show(dueLeaseColumns)
-	relayLeaseOf   = schema.RelayLeaseTable.Query("owner_key", "")
-	ownerByKey     = schema.OwnerTable.Query("owner_key", "")
-	delayedByID    = schema.EffectByID.Show("owner_key effect_id accepted_at kind not_before phase")
+	allMarks       = table.NewQuery(schema.MarkTable, "", "at")
+	allRelayLeases = table.NewQuery(schema.RelayLeaseTable, "", "at", table.Show(dueLeaseColumns))
+	relayLeaseOf   = table.NewQuery(schema.RelayLeaseTable, "owner_key", "")
+	ownerByKey     = table.NewQuery(schema.OwnerTable, "owner_key", "")
+	delayedByID    = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at kind not_before phase"))
 	moveEffect     = table.Setting(&schema.OutboxTable.Table, "phase accepted_at")
-	firstQueued    = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id kind committed_at")
+	firstQueued    = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.Show("owner_key effect_id kind committed_at"))
 )
 
 // dueLeaseColumns tell when an owner is due, and whether attempts of it were lost.
@@ -69,7 +69,7 @@ type relayWrites struct {
 	parks  []schema.ParkedRow
 }
 
-func newRelayWrites() *relayWrites { return &relayWrites{leases: schema.RelayLeaseTable.Put()} }
+func newRelayWrites() *relayWrites { return &relayWrites{leases: table.Put(schema.RelayLeaseTable)} }
 
 func (w *relayWrites) park(e schema.EffectRow, reason string, now time.Time) {
 	e.Phase = schema.EffectParked
@@ -85,13 +85,13 @@ func (w *relayWrites) reject(effect schema.EffectKey, reason string, now time.Ti
 
 // write writes the leases, and which effects are parked. The operator who has retried one of them before stays recorded.
 func (w *relayWrites) write(ctx context.Context, tx driver.Tx, others ...driver.Write) error {
-	moved := schema.OutboxTable.Update(moveEffect)
-	parked := schema.ParkedTable.Put()
+	moved := table.Update(schema.OutboxTable, moveEffect)
+	parked := table.Put(schema.ParkedTable)
 	for _, e := range w.left {
 		moved.Add(e)
 	}
 	if len(w.parks) > 0 {
-		before := parkedByID.Find(w.parks...)
+		before := table.Find(parkedByID, w.parks...)
 		if err := tx.Read(ctx, &before.Read); err != nil {
 			return err
 		}

@@ -12,16 +12,16 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	effectsByID = schema.EffectByID.With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes })
-	parkedByID  = schema.ParkedTable.Query("owner_key effect_id", "")
-	parkedAfter = schema.ParkedTable.Query("", "parked_at owner_key effect_id")
+	effectsByID = table.With(schema.EffectByID, table.MaxBytes(durable.MaxPageBytes))
+	parkedByID  = table.NewQuery(schema.ParkedTable, "owner_key effect_id", "")
+	parkedAfter = table.NewQuery(schema.ParkedTable, "", "parked_at owner_key effect_id")
 )
 
 // RetryParked implements [relay.Operations].
@@ -96,14 +96,14 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 	}
 	page := relay.Page{Parked: []relay.Parked{}}
 	for {
-		read := parkedAfter.Find(after)
+		read := table.Find(parkedAfter, after)
 		read.Limit = limit - len(page.Parked)
 		if err := r.db.Read(ctx, &read.Read); err != nil {
 			return relay.Page{}, err
 		}
 		rows := read.Rows()
-		owners := ownerByKey.Find()
-		effects := effectsByID.Find()
+		owners := table.Find(ownerByKey)
+		effects := table.Find(effectsByID)
 		for _, row := range rows {
 			owners.Add(schema.OwnerRow{Key: row.Owner})
 			effects.Add(schema.EffectRow{Owner: row.Owner, Effect: durable.Effect{ID: row.Effect}})

@@ -24,8 +24,8 @@ import (
 // message with its key creates it again, with another owner key.
 
 var (
-	ownersAfterID = schema.OwnerTable.Query("", "owner_id").Show("owner_key owner_id moved")
-	effectHeads   = schema.OutboxTable.Query("owner_key", "").Show("owner_key effect_id receipt_id")
+	ownersAfterID = table.NewQuery(schema.OwnerTable, "", "owner_id", table.Show("owner_key owner_id moved"))
+	effectHeads   = table.NewQuery(schema.OutboxTable, "owner_key", "", table.Show("owner_key effect_id receipt_id"))
 )
 
 const (
@@ -42,7 +42,7 @@ func IsReserved(row schema.OwnerRow) bool {
 // FindEmptyReserved looks at the reserved owners after an id. It returns the keys of those without messages, and the id to go
 // on after, or "" at the end.
 func FindEmptyReserved(ctx context.Context, db driver.Reader, after string) (empty []int64, next string, err error) {
-	page := ownersAfterID.Find(schema.OwnerRow{ID: cmp.Or(after, reserved.Prefix)})
+	page := table.Find(ownersAfterID, schema.OwnerRow{ID: cmp.Or(after, reserved.Prefix)})
 	page.Limit = reservedAtOnce
 	if err := db.Read(ctx, &page.Read); err != nil {
 		return nil, "", err
@@ -75,7 +75,7 @@ func DeleteEmptyReserved(ctx context.Context, tx driver.Tx, keys []int64) error 
 }
 
 func withoutEffects(ctx context.Context, db driver.Reader, owners []int64) ([]int64, error) {
-	first := effectHeads.Find()
+	first := table.Find(effectHeads)
 	first.Limit = 1
 	for _, key := range owners {
 		first.Add(schema.EffectRow{Owner: key})
@@ -93,10 +93,10 @@ func withoutEffects(ctx context.Context, db driver.Reader, owners []int64) ([]in
 // deleteReserved returns the writes that delete owners without effects. Marks have no index by owner: the claim that finds
 // one deletes it.
 func deleteReserved(keys ...int64) []driver.Write {
-	owners := schema.OwnerTable.Delete()
-	snapshots := schema.SnapshotTable.Delete()
-	leases := schema.RelayLeaseTable.Delete()
-	closings := schema.ClosingTable.Delete()
+	owners := table.Delete(schema.OwnerTable)
+	snapshots := table.Delete(schema.SnapshotTable)
+	leases := table.Delete(schema.RelayLeaseTable)
+	closings := table.Delete(schema.ClosingTable)
 	for _, key := range keys {
 		owners.Add(schema.OwnerRow{Key: key})
 		snapshots.Add(schema.RecordRow{Owner: key})
@@ -109,7 +109,7 @@ func deleteReserved(keys ...int64) []driver.Write {
 // findOwner returns an owner's row. It has only the id if there is none.
 func findOwner(ctx context.Context, db driver.Reader, q *table.Query[schema.OwnerRow], id string) (schema.OwnerRow, error) {
 	owner := schema.OwnerRow{ID: id}
-	read := q.Find(owner)
+	read := table.Find(q, owner)
 	if err := db.Read(ctx, &read.Read); err != nil || read.Found.Len() == 0 {
 		return owner, err
 	}
@@ -193,14 +193,14 @@ func deleteMessages(ctx context.Context, tx driver.Tx, owner schema.OwnerRow, li
 	if err := RefusePending(ctx, tx, owner); err != nil {
 		return nil, false, err
 	}
-	page := effectHeads.Find(schema.EffectRow{Owner: owner.Key})
+	page := table.Find(effectHeads, schema.EffectRow{Owner: owner.Key})
 	page.Limit = limit
 	if err := tx.Read(ctx, &page.Read); err != nil {
 		return nil, false, err
 	}
-	effects := schema.OutboxTable.Delete()
-	receipts := schema.ReceiptTable.Delete()
-	parked := schema.ParkedTable.Delete()
+	effects := table.Delete(schema.OutboxTable)
+	receipts := table.Delete(schema.ReceiptTable)
+	parked := table.Delete(schema.ParkedTable)
 	for row := range page.Each {
 		effects.Add(row)
 		receipts.Add(schema.ReceiptRow{Owner: owner.Key, Receipt: durable.Receipt{ID: row.ReceiptID}})

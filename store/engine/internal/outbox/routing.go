@@ -24,8 +24,8 @@ import (
 // This file does so when somebody else has recorded the receipt.
 
 var (
-	marksAfter       = schema.MarkTable.Query("", "at kind owner_key effect_id")
-	relayLeasesAfter = schema.RelayLeaseTable.Query("", "at owner_key").Show("owner_key kind at")
+	marksAfter       = table.NewQuery(schema.MarkTable, "", "at kind owner_key effect_id")
+	relayLeasesAfter = table.NewQuery(schema.RelayLeaseTable, "", "at owner_key", table.Show("owner_key kind at"))
 )
 
 // routeOwners lets the relay for each owner's first queued effect find the owner. The transaction
@@ -36,7 +36,7 @@ func routeOwners(ctx context.Context, tx driver.Tx, owners []int64) error {
 	}
 	owners = slices.Compact(slices.Sorted(slices.Values(owners)))
 	first := findFirstQueued(owners)
-	known := relayLeaseOf.Find()
+	known := table.Find(relayLeaseOf)
 	for _, owner := range owners {
 		known.Add(schema.RelayLeaseRow{Owner: owner})
 	}
@@ -47,8 +47,8 @@ func routeOwners(ctx context.Context, tx driver.Tx, owners []int64) error {
 	for lease := range known.Each {
 		leaseOf[lease.Owner] = lease
 	}
-	marks := schema.MarkTable.Put()
-	leases := schema.RelayLeaseTable.Put()
+	marks := table.Put(schema.MarkTable)
+	leases := table.Put(schema.RelayLeaseTable)
 	for effect := range first.Each {
 		switch lease := leaseOf[effect.Owner]; {
 		case lease.At.IsZero():
@@ -66,7 +66,7 @@ func routeOwners(ctx context.Context, tx driver.Tx, owners []int64) error {
 }
 
 func findFirstQueued(owners []int64) *table.Read[schema.EffectRow] {
-	first := firstQueued.Find()
+	first := table.Find(firstQueued)
 	first.Limit = 1
 	for _, owner := range owners {
 		first.Add(schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
@@ -172,9 +172,9 @@ func routeUnlocked(ctx context.Context, tx driver.Tx, owners []int64) error {
 // advance reads a page. It returns the owners that wait for a relay of another kind, although their
 // first effect has one of these kinds.
 func (s *sweep) advance(ctx context.Context, db driver.Reader, kinds []string, now time.Time) (misrouted []int64, err error) {
-	marks := marksAfter.Find(s.mark)
+	marks := table.Find(marksAfter, s.mark)
 	marks.Limit = sweepPage
-	leases := relayLeasesAfter.Find(s.lease)
+	leases := table.Find(relayLeasesAfter, s.lease)
 	leases.Limit = sweepPage
 	if err := db.Read(ctx, &marks.Read, &leases.Read); err != nil {
 		return nil, err

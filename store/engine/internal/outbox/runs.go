@@ -37,7 +37,7 @@ func (r *relayRequest) touch() ownerrules.Touch {
 
 // findRuns returns the read for the effects of the runs. The owners must be locked.
 func findRuns(b *ownerrows.Batch, requests []*relayRequest) *table.Read[schema.EffectRow] {
-	runs := queuedEffects.Find()
+	runs := table.Find(queuedEffects)
 	for _, r := range requests {
 		o := b.Owners[r.owner]
 		if r.isRun() && o.Slice.Head != nil && o.Closed != schema.OwnerErased {

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -92,11 +93,11 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 	if err != nil {
 		return err
 	}
-	created := schema.OwnerTable.Insert()
-	advanced := schema.OwnerTable.Update(ownerrows.AdvanceOwner)
-	snapshots := schema.SnapshotTable.Put()
-	outbox := schema.OutboxTable.Insert()
-	marks := schema.MarkTable.Put()
+	created := table.Insert(schema.OwnerTable)
+	advanced := table.Update(schema.OwnerTable, ownerrows.AdvanceOwner)
+	snapshots := table.Put(schema.SnapshotTable)
+	outbox := table.Insert(schema.OutboxTable)
+	marks := table.Put(schema.MarkTable)
 	for _, id := range s.owners {
 		owner, exists := owners[id]
 		if !exists {
@@ -131,7 +132,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 
 // lockOwners returns the owners that exist, by id.
 func (s *sending) lockOwners(ctx context.Context, tx driver.Tx) (map[string]schema.OwnerRow, error) {
-	locked := schema.LockOwner.Find()
+	locked := table.Find(schema.LockOwner)
 	for _, id := range s.owners {
 		locked.Add(schema.OwnerRow{ID: id})
 	}
@@ -147,7 +148,7 @@ func (s *sending) lockOwners(ctx context.Context, tx driver.Tx) (map[string]sche
 
 // readStored returns the messages that were sent before. It reads nothing if all are new.
 func (s *sending) readStored(ctx context.Context, tx driver.Tx, owners map[string]schema.OwnerRow) (map[schema.EffectKey]durable.Effect, error) {
-	read := schema.EffectByID.Find()
+	read := table.Find(schema.EffectByID)
 	for _, id := range s.owners {
 		owner, exists := owners[id]
 		for _, m := range s.messages[id] {

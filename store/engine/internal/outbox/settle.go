@@ -20,7 +20,7 @@ import (
 	"github.com/countersign/countersign/store/internal/group"
 )
 
-var queuedEffects = schema.OutboxTable.Query("owner_key phase", "").Show("owner_key effect_id accepted_at kind")
+var queuedEffects = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.Show("owner_key effect_id accepted_at kind"))
 
 // SettleEffects implements [relay.Store].
 func (r *Relays) SettleEffects(ctx context.Context, req relay.SettleEffects) (relay.Settled, error) {
@@ -118,8 +118,8 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 		if err := b.Read(ctx, tx); err != nil {
 			return err
 		}
-		leases := relayLeaseOf.Find()
-		parked := parkedByID.Find()
+		leases := table.Find(relayLeaseOf)
+		parked := table.Find(parkedByID)
 		for _, o := range b.Order {
 			if o.Slice.Head != nil {
 				leases.Add(schema.RelayLeaseRow{Owner: o.Key})
@@ -148,7 +148,7 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 			touched:  map[int64]bool{},
 			parked:   parked.Rows(),
 			writes:   newRelayWrites(),
-			resolved: schema.ParkedTable.Put(),
+			resolved: table.Put(schema.ParkedTable),
 		}
 		for row := range leases.Each {
 			d.leases[row.Owner] = &row
@@ -250,7 +250,7 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 	if err := d.writes.write(ctx, tx, append(d.acts, d.resolved.Write)...); err != nil {
 		return err
 	}
-	queued := queuedEffects.Find()
+	queued := table.Find(queuedEffects)
 	queued.Limit = 1
 	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
 		queued.Add(schema.EffectRow{Owner: key, Phase: schema.EffectQueued})
@@ -262,7 +262,7 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 	for row := range queued.Each {
 		left[row.Owner] = row
 	}
-	leases := schema.RelayLeaseTable.Put()
+	leases := table.Put(schema.RelayLeaseTable)
 	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
 		lease, wakesRelays := routeLease(d.leases[key].OwnerLease, left[key].Effect, d.now)
 		if wakesRelays {

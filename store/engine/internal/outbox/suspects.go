@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // suspectsPerClaim is how many owners with a risk a claim tries. It leases one at most, but some may be locked.
@@ -58,8 +59,8 @@ func readRisks(ctx context.Context, db driver.Reader, owners []int64, req relay.
 		return nil, nil
 	}
 	first := findFirstQueued(owners)
-	leases := relayLeaseOf.Find()
-	names := ownerNames.Find()
+	leases := table.Find(relayLeaseOf)
+	names := table.Find(ownerNames)
 	for _, owner := range owners {
 		leases.Add(schema.RelayLeaseRow{Owner: owner})
 		names.Add(schema.OwnerRow{Key: owner})

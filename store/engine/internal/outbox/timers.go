@@ -14,8 +14,7 @@ import (
 )
 
 // A timer is an effect with a time of its own. The erasure of an owner discards the timers that are not due.
-var timersAfter = schema.OutboxTable.Query("owner_key phase", "accepted_at effect_id").With(func(q *driver.Query) { q.Merged = true }).
-	Show("owner_key effect_id accepted_at kind not_before phase")
+var timersAfter = table.NewQuery(schema.OutboxTable, "owner_key phase", "accepted_at effect_id", table.Merged, table.Show("owner_key effect_id accepted_at kind not_before phase"))
 
 // refuseDueTimers returns a [*durable.PendingEffectsError] if the time of a timer has come: it only waits for a relay, like any effect.
 func refuseDueTimers(ctx context.Context, r driver.Reader, owner schema.OwnerRow) error {
@@ -35,12 +34,12 @@ func refuseDueTimers(ctx context.Context, r driver.Reader, owner schema.OwnerRow
 
 // RejectAwaitedTimers rejects the timers whose receipts the ledger waits for. Otherwise their messages would wait for ever.
 func RejectAwaitedTimers(ctx context.Context, db driver.Reader, owners durable.Store, owner schema.OwnerRow) error {
-	timers := anyPending.Find(schema.EffectRow{Owner: owner.Key, Phase: schema.EffectDelayed})
+	timers := table.Find(anyPending, schema.EffectRow{Owner: owner.Key, Phase: schema.EffectDelayed})
 	timers.Limit = 1
 	if err := db.Read(ctx, &timers.Read); err != nil || timers.Found.Len() == 0 {
 		return err
 	}
-	awaited := delayedByID.Find()
+	awaited := table.Find(delayedByID)
 	prefix := ack.EffectID(owner.ID, "")
 	seen := map[string]bool{} // several messages can wait for one effect
 	err := ledger.EachAwaiting(ctx, db, func(r ack.Record) {

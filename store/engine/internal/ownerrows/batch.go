@@ -16,13 +16,13 @@ import (
 )
 
 // ClosingOf finds who has closed an owner, by the owner's key.
-var ClosingOf = schema.ClosingTable.Query("owner_key", "").Confirmed()
+var ClosingOf = table.NewQuery(schema.ClosingTable, "owner_key", "", table.Confirmed)
 
 // AdvanceOwner sets an owner's position and fence. It writes to no index.
 var AdvanceOwner = table.Setting(&schema.OwnerTable.Table, "position fence")
 
 var (
-	effectToReceive = schema.EffectByID.Show("owner_key effect_id accepted_at kind receipt_id") // without its payload
+	effectToReceive = table.With(schema.EffectByID, table.Show("owner_key effect_id accepted_at kind receipt_id")) // without its payload
 
 	moveOwner     = table.Setting(&schema.OwnerTable.Table, "position fence moved")
 	republish     = table.Setting(&schema.InboxTable.Table, "published_at")
@@ -50,7 +50,7 @@ type Owner struct {
 // for those of owners whose key it did not know.
 func (b *Batch) Read(ctx context.Context, tx driver.Tx) error {
 	b.Owners = make(map[string]*Owner, len(b.Requests))
-	locked := schema.LockOwner.Find()
+	locked := table.Find(schema.LockOwner)
 	for _, r := range b.Requests {
 		if id := r.Touch.Owner; b.Owners[id] == nil {
 			o := &Owner{OwnerRow: schema.OwnerRow{ID: id}}
@@ -104,7 +104,7 @@ func (b *Batch) ReadMore(ctx context.Context, tx driver.Tx, requests []*Request)
 
 // readClosings reads who has closed owners, for the errors of the requests that they refuse.
 func (b *Batch) readClosings(ctx context.Context, tx driver.Tx) error {
-	read := ClosingOf.Find()
+	read := table.Find(ClosingOf)
 	owners := map[int64]string{}
 	for _, row := range b.Order {
 		if row.Closed != 0 {
@@ -144,7 +144,7 @@ func (b *Batch) touched() (records *ownerRecords) {
 			continue
 		}
 		if records == nil {
-			records = &ownerRecords{schema.InboxByID.Find(), schema.EffectByID.Find(), effectToReceive.Find(), schema.ReceiptByID.Find()}
+			records = &ownerRecords{table.Find(schema.InboxByID), table.Find(schema.EffectByID), table.Find(effectToReceive), table.Find(schema.ReceiptByID)}
 		}
 		key := o.Key
 		for _, id := range r.Touch.Inbox {
@@ -201,13 +201,13 @@ func (b *Batch) take(records *ownerRecords) {
 // Write writes the plans of all requests that were not refused.
 func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 	writes := b.headWrites(tx, now)
-	history := schema.HistoryTable.Insert()
-	inbox := schema.InboxTable.Insert()
-	outbox := schema.OutboxTable.Insert()
-	received := schema.OutboxTable.Update(receiveEffect)
-	receipts := schema.ReceiptTable.Insert()
-	marks := schema.MarkTable.Put()
-	latest := schema.LatestTable.Put()
+	history := table.Insert(schema.HistoryTable)
+	inbox := table.Insert(schema.InboxTable)
+	outbox := table.Insert(schema.OutboxTable)
+	received := table.Update(schema.OutboxTable, receiveEffect)
+	receipts := table.Insert(schema.ReceiptTable)
+	marks := table.Put(schema.MarkTable)
+	latest := table.Put(schema.LatestTable)
 
 	newReceipts := map[schema.EffectKey]string{} // ids of receipts, by effect
 	for _, r := range b.Requests {
@@ -272,7 +272,7 @@ func (b *Batch) republishedWrites() []driver.Write {
 	if rows == nil {
 		return nil
 	}
-	return []driver.Write{schema.InboxTable.Update(republish, rows...).Write}
+	return []driver.Write{table.Update(schema.InboxTable, republish, rows...).Write}
 }
 
 // headWrites returns the writes for where the requests leave the owners: their rows and their
@@ -284,10 +284,10 @@ func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 			r.Moves = o.Moved == 0 && r.Plan.Head.Position != o.Position
 		}
 	}
-	created := schema.OwnerTable.Insert()
-	snapshots := schema.SnapshotTable.Put()
-	moved := schema.OwnerTable.Update(moveOwner)
-	advanced := schema.OwnerTable.Update(AdvanceOwner)
+	created := table.Insert(schema.OwnerTable)
+	snapshots := table.Put(schema.SnapshotTable)
+	moved := table.Update(schema.OwnerTable, moveOwner)
+	advanced := table.Update(schema.OwnerTable, AdvanceOwner)
 	for _, o := range b.Order {
 		head := o.Slice.Head
 		if head == nil {

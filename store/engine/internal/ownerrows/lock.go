@@ -6,14 +6,15 @@ import (
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // LockIfFree locks an owner by its key. It finds nothing if another transaction holds the row.
-var LockIfFree = schema.OwnerTable.Query("owner_key", "").Locked().With(func(q *driver.Query) { q.Skip = true })
+var LockIfFree = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked, table.SkipLocked)
 
 // LockFree locks the owners with these keys, except for those that a transaction holds: they are left for the next pass.
 func LockFree(ctx context.Context, tx driver.Tx, keys iter.Seq[int64]) (map[int64]schema.OwnerRow, error) {
-	read := LockIfFree.Find()
+	read := table.Find(LockIfFree)
 	asked := map[int64]bool{}
 	for key := range keys {
 		if !asked[key] {

@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -13,7 +14,7 @@ import (
 func View(ctx context.Context, db driver.Reader, rows *txn.RowCache, owner string, belonging func(key int64) []*driver.Read) (durable.Head, error) {
 	key, known := txn.RecallKey(rows, schema.LockOwner, schema.OwnerRow{ID: owner})
 	for {
-		root := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
+		root := table.Find(schema.OwnerByID, schema.OwnerRow{ID: owner})
 		reads := []*driver.Read{&root.Read}
 		if known {
 			reads = append(reads, belonging(key)...)

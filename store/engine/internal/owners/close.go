@@ -24,7 +24,7 @@ func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing
 	}
 	var read *table.Read[schema.ClosingRow]
 	_, err := o.view(ctx, owner, func(key int64) []*driver.Read {
-		read = ownerrows.ClosingOf.Find(schema.ClosingRow{Owner: key})
+		read = table.Find(ownerrows.ClosingOf, schema.ClosingRow{Owner: key})
 		return []*driver.Read{&read.Read}
 	})
 	if err == nil && read.Found.Len() > 0 {
@@ -75,7 +75,7 @@ func (o *Owners) end(ctx context.Context, op, id string, change endFunc) (durabl
 }
 
 func lockLifecycle(ctx context.Context, tx driver.Tx, id string) (lifecycle, error) {
-	owner := schema.LockOwner.Find(schema.OwnerRow{ID: id})
+	owner := table.Find(schema.LockOwner, schema.OwnerRow{ID: id})
 	if err := tx.Read(ctx, &owner.Read); err != nil {
 		return lifecycle{}, err
 	}
@@ -83,7 +83,7 @@ func lockLifecycle(ctx context.Context, tx driver.Tx, id string) (lifecycle, err
 		return lifecycle{}, &durable.UnknownOwnerError{Owner: id}
 	}
 	l := lifecycle{owner: owner.Row(0)}
-	closing := ownerrows.ClosingOf.Find(schema.ClosingRow{Owner: l.owner.Key})
+	closing := table.Find(ownerrows.ClosingOf, schema.ClosingRow{Owner: l.owner.Key})
 	if err := tx.Read(ctx, &closing.Read); err != nil {
 		return lifecycle{}, err
 	}
@@ -95,9 +95,9 @@ func lockLifecycle(ctx context.Context, tx driver.Tx, id string) (lifecycle, err
 
 // writeLifecycle stores the state of an owner, together with the operator's act.
 func writeLifecycle(ctx context.Context, tx driver.Tx, l lifecycle, action string, req durable.EndOwner, now time.Time) error {
-	owner := schema.OwnerTable.Update(closeOwner)
+	owner := table.Update(schema.OwnerTable, closeOwner)
 	owner.Add(l.owner)
-	closing := schema.ClosingTable.Put(schema.ClosingRow{Owner: l.owner.Key, Closing: l.closing})
+	closing := table.Put(schema.ClosingTable, schema.ClosingRow{Owner: l.owner.Key, Closing: l.closing})
 	act := acts.Record(now, req.Operator, req.Reason, action, countersign.NewSubject(countersign.OwnerSubject, req.Owner))
 	return tx.Write(ctx, owner.Write, closing.Write, deleteState(l.owner.ID), act)
 }

@@ -82,7 +82,7 @@ func (o *Owners) eraseRecords(ctx context.Context, tx driver.Tx, owner schema.Ow
 
 // settleHandoffs gives the ledger the outcomes of a closed owner's effects, before they are erased.
 func (o *Owners) settleHandoffs(ctx context.Context, id string) error {
-	owners := schema.OwnerByID.Find(schema.OwnerRow{ID: id})
+	owners := table.Find(schema.OwnerByID, schema.OwnerRow{ID: id})
 	if err := o.db.Read(ctx, &owners.Read); err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var messagesAfter = schema.InboxTable.Query("owner_key", "inbox_id")
+var messagesAfter = table.NewQuery(schema.InboxTable, "owner_key", "inbox_id")
 
 // ListMessages implements [durable.Operations].
 func (o *Owners) ListMessages(ctx context.Context, req durable.ListMessages) ([]durable.HandledMessage, error) {
@@ -19,7 +19,7 @@ func (o *Owners) ListMessages(ctx context.Context, req durable.ListMessages) ([]
 	}
 	var page *table.Read[schema.InboxRow]
 	if _, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
-		page = messagesAfter.Find(schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: req.After}})
+		page = table.Find(messagesAfter, schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: req.After}})
 		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
 		return []*driver.Read{&page.Read}
 	}); err != nil {

@@ -14,14 +14,14 @@ import (
 )
 
 var (
-	historyAfter = schema.HistoryTable.Query("owner_key", "position").Confirmed()
-	snapshotOf   = schema.SnapshotTable.Query("owner_key", "").Confirmed()
-	inboxOf      = schema.InboxTable.Query("owner_key", "").Confirmed()
-	outboxOf     = schema.OutboxTable.Query("owner_key", "").Confirmed()
-	pendingAfter = schema.OutboxTable.Query("owner_key phase", "accepted_at effect_id").With(func(q *driver.Query) { q.Merged = true })
+	historyAfter = table.NewQuery(schema.HistoryTable, "owner_key", "position", table.Confirmed)
+	snapshotOf   = table.NewQuery(schema.SnapshotTable, "owner_key", "", table.Confirmed)
+	inboxOf      = table.NewQuery(schema.InboxTable, "owner_key", "", table.Confirmed)
+	outboxOf     = table.NewQuery(schema.OutboxTable, "owner_key", "", table.Confirmed)
+	pendingAfter = table.NewQuery(schema.OutboxTable, "owner_key phase", "accepted_at effect_id", table.Merged)
 
-	historyPage = historyAfter.Show("position schema_version codec_version bytes").With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes }).Confirmed()
-	pendingPage = pendingAfter.Show("effect_id accepted_at kind not_before schema_version codec_version bytes").With(func(q *driver.Query) { q.MaxBytes = durable.MaxPageBytes }).Confirmed()
+	historyPage = table.With(historyAfter, table.Show("position schema_version codec_version bytes"), table.MaxBytes(durable.MaxPageBytes), table.Confirmed)
+	pendingPage = table.With(pendingAfter, table.Show("effect_id accepted_at kind not_before schema_version codec_version bytes"), table.MaxBytes(durable.MaxPageBytes), table.Confirmed)
 )
 
 // LoadOwner implements [durable.Store].
@@ -34,12 +34,12 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 	var outbox, pending *table.Read[schema.EffectRow]
 	var receipts *table.Read[schema.ReceiptRow]
 	head, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
-		history = historyAfter.Find()
-		snapshot = snapshotOf.Find()
-		pending = pendingAfter.Find()
-		inbox = inboxOf.Find()
-		outbox = outboxOf.Find()
-		receipts = schema.ReceiptsOf.Find()
+		history = table.Find(historyAfter)
+		snapshot = table.Find(snapshotOf)
+		pending = table.Find(pendingAfter)
+		inbox = table.Find(inboxOf)
+		outbox = table.Find(outboxOf)
+		receipts = table.Find(schema.ReceiptsOf)
 		if p := req.Parts; p == nil {
 			history.Add(schema.RecordRow{Owner: key})
 			snapshot.Add(schema.RecordRow{Owner: key})
@@ -48,8 +48,8 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 			receipts.Add(schema.ReceiptRow{Owner: key})
 			addPending(pending, schema.EffectRow{Owner: key})
 		} else {
-			history = historyPage.Find()
-			pending = pendingPage.Find()
+			history = table.Find(historyPage)
+			pending = table.Find(pendingPage)
 			if p.State { // an owner has a history or a snapshot
 				snapshot.Add(schema.RecordRow{Owner: key})
 				history.Add(schema.RecordRow{Owner: key, Record: durable.Record{Position: p.StateAfter}})
@@ -59,8 +59,8 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 				addPending(pending, schema.EffectRow{Owner: key})
 				pending.Limit = cmp.Or(p.PendingLimit, durable.DefaultPageLimit)
 			}
-			inbox = schema.InboxByID.Find()
-			receipts = schema.ReceiptByID.Find()
+			inbox = table.Find(schema.InboxByID)
+			receipts = table.Find(schema.ReceiptByID)
 			for _, id := range slices.Compact(slices.Sorted(slices.Values(p.Inbox))) {
 				inbox.Add(schema.InboxRow{Owner: key, InboxRecord: durable.InboxRecord{ID: id}})
 			}
@@ -95,7 +95,7 @@ func (o *Owners) ReadHistory(ctx context.Context, req durable.ReadHistory) ([]du
 	}
 	var page *table.Read[schema.RecordRow]
 	_, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
-		page = historyPage.Find(schema.RecordRow{Owner: key, Record: durable.Record{Position: req.After}})
+		page = table.Find(historyPage, schema.RecordRow{Owner: key, Record: durable.Record{Position: req.After}})
 		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
 		return []*driver.Read{&page.Read}
 	})
@@ -112,7 +112,7 @@ func (o *Owners) ReadPending(ctx context.Context, req durable.ReadPending) ([]du
 	}
 	var page *table.Read[schema.EffectRow]
 	_, err := o.view(ctx, req.Owner, func(key int64) []*driver.Read {
-		page = pendingPage.Find()
+		page = table.Find(pendingPage)
 		addPending(page, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: req.AfterID, AcceptedAt: req.AfterAccepted}})
 		page.Limit = cmp.Or(req.Limit, durable.DefaultPageLimit)
 		return []*driver.Read{&page.Read}

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // Plant replaces the rows of an owner with those of an image, without asking the rules.
@@ -19,7 +20,7 @@ func Plant(ctx context.Context, o *Owners, img durable.Image) error {
 		return fmt.Errorf("engine: an owner with the mode %q: %w", img.Mode, errors.ErrUnsupported)
 	}
 	err := o.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
-		owner := schema.LockOwner.Find(schema.OwnerRow{ID: img.Owner})
+		owner := table.Find(schema.LockOwner, schema.OwnerRow{ID: img.Owner})
 		if err := tx.Read(ctx, &owner.Read); err != nil {
 			return err
 		}
@@ -36,11 +37,11 @@ func Plant(ctx context.Context, o *Owners, img durable.Image) error {
 				return err
 			}
 		}
-		history := schema.HistoryTable.Put()
-		snapshots := schema.SnapshotTable.Put()
-		inbox := schema.InboxTable.Put()
-		outbox := schema.OutboxTable.Put()
-		receipts := schema.ReceiptTable.Put()
+		history := table.Put(schema.HistoryTable)
+		snapshots := table.Put(schema.SnapshotTable)
+		inbox := table.Put(schema.InboxTable)
+		outbox := table.Put(schema.OutboxTable)
+		receipts := table.Put(schema.ReceiptTable)
 		for _, r := range img.History {
 			history.Add(schema.RecordRow{Owner: key, Record: r, CommittedAt: now})
 		}
@@ -58,7 +59,7 @@ func Plant(ctx context.Context, o *Owners, img durable.Image) error {
 		for _, e := range img.Outbox {
 			outbox.Add(schema.NewEffectRow(key, e, received[e.ID], now))
 		}
-		return tx.Write(ctx, schema.OwnerTable.Put(schema.OwnerRow{Key: key, ID: img.Owner, Mode: int64(mode), Position: img.Position, Fence: img.Fence, Moved: 1}).Write,
+		return tx.Write(ctx, table.Put(schema.OwnerTable, schema.OwnerRow{Key: key, ID: img.Owner, Mode: int64(mode), Position: img.Position, Fence: img.Fence, Moved: 1}).Write,
 			history.Write, snapshots.Write, inbox.Write, outbox.Write, receipts.Write)
 	})
 	_, unusable := errors.AsType[*store.UnusableError](err)

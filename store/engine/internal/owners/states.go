@@ -6,18 +6,19 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var stateOf = schema.CheckpointTable.Query("projection owner_id", "")
+var stateOf = table.NewQuery(schema.CheckpointTable, "projection owner_id", "")
 
 // ReadStateCheckpoint implements [durable.StateStore].
 func (o *Owners) ReadStateCheckpoint(ctx context.Context, owner string) (durable.StateCheckpoint, error) {
 	if err := o.check(ctx, durable.CheckOwner(owner)); err != nil {
 		return durable.StateCheckpoint{}, err
 	}
-	head := schema.OwnerByID.Find(schema.OwnerRow{ID: owner})
-	saved := stateOf.Find(schema.StateKey(owner))
+	head := table.Find(schema.OwnerByID, schema.OwnerRow{ID: owner})
+	saved := table.Find(stateOf, schema.StateKey(owner))
 	if err := o.db.Read(ctx, &head.Read, &saved.Read); err != nil {
 		return durable.StateCheckpoint{}, err
 	}
@@ -40,7 +41,7 @@ func (o *Owners) SaveStateCheckpoint(ctx context.Context, c durable.StateCheckpo
 		return err
 	}
 	return txn.Run(ctx, o.db, func(ctx context.Context, tx driver.Tx) error {
-		head := schema.LockOwner.Find(schema.OwnerRow{ID: c.Owner}) // so that no checkpoint comes after an erasure
+		head := table.Find(schema.LockOwner, schema.OwnerRow{ID: c.Owner}) // so that no checkpoint comes after an erasure
 		if err := tx.Read(ctx, &head.Read); err != nil {
 			return err
 		}
@@ -57,12 +58,12 @@ func (o *Owners) SaveStateCheckpoint(ctx context.Context, c durable.StateCheckpo
 		if err != nil {
 			return err
 		}
-		return tx.Write(ctx, schema.CheckpointTable.Put(schema.NewStateRow(c, now)).Write)
+		return tx.Write(ctx, table.Put(schema.CheckpointTable, schema.NewStateRow(c, now)).Write)
 	}, func(err error) error {
 		return &durable.UnknownOutcomeError{Op: durable.OpSaveStateCheckpoint, Owner: c.Owner, Err: err}
 	})
 }
 
 func deleteState(owner string) driver.Write {
-	return schema.CheckpointTable.Delete(schema.StateKey(owner)).Write
+	return table.Delete(schema.CheckpointTable, schema.StateKey(owner)).Write
 }

@@ -21,11 +21,11 @@ const (
 )
 
 var (
-	checkpointOf       = schema.CheckpointTable.Query("projection owner_id", "")
-	lockCheckpoint     = checkpointOf.Locked()
-	lockCheckpointHead = lockCheckpoint.Show("projection owner_id through")
-	lockPaged          = schema.PagedOf.Locked()
-	pageByNumber       = schema.PageTable.Query("projection owner_id page", "")
+	checkpointOf       = table.NewQuery(schema.CheckpointTable, "projection owner_id", "")
+	lockCheckpoint     = table.With(checkpointOf, table.Locked)
+	lockCheckpointHead = table.With(lockCheckpoint, table.Show("projection owner_id through"))
+	lockPaged          = table.With(schema.PagedOf, table.Locked)
+	pageByNumber       = table.NewQuery(schema.PageTable, "projection owner_id page", "")
 )
 
 // checkpointQueries say which rows of a checkpoint are read, and which are locked. A nil query reads nothing.
@@ -72,7 +72,7 @@ func findIf[R any](reads *[]*driver.Read, q *table.Query[R], lookUp R) *table.Re
 	if q == nil {
 		return nil
 	}
-	read := q.Find(lookUp)
+	read := table.Find(q, lookUp)
 	*reads = append(*reads, &read.Read)
 	return read
 }
@@ -151,11 +151,11 @@ func (c *storedCheckpoint) replace(ctx context.Context, tx driver.Tx, next proof
 			return err
 		}
 	}
-	write := schema.CheckpointTable.Put
+	write := table.Put[schema.CheckpointRow]
 	if c.whole.Projection == "" {
-		write = schema.CheckpointTable.Insert
+		write = table.Insert[schema.CheckpointRow]
 	}
-	whole := write(schema.CheckpointRow{
+	whole := write(schema.CheckpointTable, schema.CheckpointRow{
 		Projection: c.projection, Owner: c.ownerID, Through: next.Through, Version: next.ProjectionVersion, Entries: schema.EncodeEntries(next.Entries), SavedAt: now,
 	})
 	size := schema.SizeOfEntries(next.Entries)
@@ -166,12 +166,12 @@ func (c *storedCheckpoint) replace(ctx context.Context, tx driver.Tx, next proof
 		Projection: c.projection, Owner: c.ownerID, Observer: c.observer.Key,
 		Through: next.Through, Version: next.ProjectionVersion, Pages: size / pageBytes, Size: size, SavedAt: now,
 	}
-	observer := schema.ObserverTable.Put()
+	observer := table.Put(schema.ObserverTable)
 	if c.observer.PagedNext == 0 {
 		observer.Add(c.observer.WithPagedCursor())
 	}
-	pages := schema.PageTable.Put(splitIntoPages(paged, next.Entries)...)
-	return tx.Write(ctx, whole.Write, schema.PagedTable.Put(paged).Write, pages.Write, observer.Write)
+	pages := table.Put(schema.PageTable, splitIntoPages(paged, next.Entries)...)
+	return tx.Write(ctx, whole.Write, table.Put(schema.PagedTable, paged).Write, pages.Write, observer.Write)
 }
 
 // splitIntoPages returns the pages that have any of the sorted entries.

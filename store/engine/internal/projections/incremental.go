@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // The first two leave the whole checkpoint alone: SQLite and MongoDB load all of a row to find or lock it.
@@ -41,7 +42,7 @@ func saveIncrementally(ctx context.Context, tx driver.Tx, req projection.SaveChe
 
 // changePages applies steps to the pages of their entities. It writes nothing and returns false if the checkpoint outgrows its pages.
 func (c *storedCheckpoint) changePages(ctx context.Context, tx driver.Tx, steps []proof.Step, now time.Time) (saved bool, err error) {
-	read := pageByNumber.Find()
+	read := table.Find(pageByNumber)
 	isTouched := map[int]bool{}
 	for _, step := range steps {
 		if step.Fact == nil {
@@ -75,13 +76,13 @@ func (c *storedCheckpoint) changePages(ctx context.Context, tx driver.Tx, steps 
 	for _, page := range newPages {
 		isFilled[page.Page] = true
 	}
-	emptied := schema.PageTable.Delete()
+	emptied := table.Delete(schema.PageTable)
 	for _, page := range oldPages {
 		if !isFilled[page.Page] {
 			emptied.Add(page)
 		}
 	}
-	return true, tx.Write(ctx, schema.PagedTable.Put(paged).Write, schema.PageTable.Put(newPages...).Write, emptied.Write)
+	return true, tx.Write(ctx, table.Put(schema.PagedTable, paged).Write, table.Put(schema.PageTable, newPages...).Write, emptied.Write)
 }
 
 // rewriteWhole applies steps to all entries, and replaces the checkpoint.

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	latestOf = schema.LatestTable.Query("owner_key", "").Confirmed()
+	latestOf = table.NewQuery(schema.LatestTable, "owner_key", "", table.Confirmed)
 
 	readUnpaged = checkpointQueries{paged: schema.PagedOf, whole: checkpointOf, owner: schema.OwnerByID}
 	readAllRows = checkpointQueries{observer: schema.ObserverByName, paged: schema.PagedOf, whole: checkpointOf, pages: schema.PagesOf, owner: schema.OwnerByID}
@@ -135,7 +135,7 @@ func (p *Projections) ReadLatest(ctx context.Context, req projection.ReadLatest)
 	}
 	var latest *table.Read[schema.LatestRow]
 	if _, err := ownerrows.View(ctx, p.db, p.rows, req.Owner, func(key int64) []*driver.Read {
-		latest = latestOf.Find(schema.LatestRow{Owner: key})
+		latest = table.Find(latestOf, schema.LatestRow{Owner: key})
 		return []*driver.Read{&latest.Read}
 	}); err != nil {
 		return nil, err

@@ -7,11 +7,12 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	answersAfter = schema.AnswerTable.Query("", "handler message_id").Show("handler message_id published_at answered_at")
-	lockAnswer   = schema.AnswerByID.Locked().Show("handler message_id body_sum published_at answered_at")
+	answersAfter = table.NewQuery(schema.AnswerTable, "", "handler message_id", table.Show("handler message_id published_at answered_at"))
+	lockAnswer   = table.With(schema.AnswerByID, table.Locked, table.Show("handler message_id body_sum published_at answered_at"))
 )
 
 func (p *pruning) answers(ctx context.Context) (end bool, err error) {
@@ -30,14 +31,14 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		return end, err
 	}
 	return end, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		found := lockAnswer.Find(old...)
+		found := table.Find(lockAnswer, old...)
 		if err := tx.Read(ctx, &found.Read); err != nil {
 			return err
 		}
-		gone := schema.AnswerTable.Delete()
+		gone := table.Delete(schema.AnswerTable)
 		answered := ledger.Payloads{}
 		through := map[string]schema.AnswerRow{}
-		known := lockAnswer.Find()
+		known := table.Find(lockAnswer)
 		for row := range found.Each {
 			if !isOld(row) { // it was deleted, and another message has its id
 				continue
@@ -55,8 +56,8 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
 		}
-		created := schema.AnswerTable.Insert()
-		moved := schema.AnswerTable.Put()
+		created := table.Insert(schema.AnswerTable)
+		moved := table.Put(schema.AnswerTable)
 		for row := range known.Each {
 			if row.PublishedAt.Before(cut) {
 				moved.Add(through[row.Handler])

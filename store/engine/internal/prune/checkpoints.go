@@ -8,25 +8,26 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // Release 1c69713 leaves some checkpoints behind when it closes or erases an owner, or drops a projection. These parts delete them,
 // whatever the policy is.
 
 var (
-	statesAfter = schema.CheckpointTable.Query("projection", "owner_id").Show("projection owner_id")
-	pagedAfter  = schema.PagedTable.Query("", "projection owner_id")
-	lockPaged   = schema.PagedOf.Locked()
+	statesAfter = table.NewQuery(schema.CheckpointTable, "projection", "owner_id", table.Show("projection owner_id"))
+	pagedAfter  = table.NewQuery(schema.PagedTable, "", "projection owner_id")
+	lockPaged   = table.With(schema.PagedOf, table.Locked)
 )
 
 // states deletes the state checkpoints of closed owners.
 func (p *pruning) states(ctx context.Context) (end bool, err error) {
-	page := statesAfter.Find(schema.StateKey(p.next.Name))
+	page := table.Find(statesAfter, schema.StateKey(p.next.Name))
 	page.Limit = prunedAtOnce
 	if err := p.db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
 		return true, err
 	}
-	heads := schema.OwnerByID.Find()
+	heads := table.Find(schema.OwnerByID)
 	for row := range page.Each {
 		heads.Add(schema.OwnerRow{ID: row.Owner})
 		p.next.Name = row.Owner
@@ -34,7 +35,7 @@ func (p *pruning) states(ctx context.Context) (end bool, err error) {
 	if err := p.db.Read(ctx, &heads.Read); err != nil {
 		return false, err
 	}
-	gone := schema.CheckpointTable.Delete()
+	gone := table.Delete(schema.CheckpointTable)
 	for owner := range heads.Each {
 		if owner.Closed != 0 { // it stays closed
 			gone.Add(schema.StateKey(owner.ID))
@@ -49,7 +50,7 @@ func (p *pruning) states(ctx context.Context) (end bool, err error) {
 // pages deletes the pages of erased owners and dropped projections. A step ends with the first checkpoint that it deletes,
 // because that can have thousands of pages.
 func (p *pruning) pages(ctx context.Context) (end bool, err error) {
-	page := pagedAfter.Find(schema.PagedRow{Projection: p.next.Name, Owner: p.next.Second})
+	page := table.Find(pagedAfter, schema.PagedRow{Projection: p.next.Name, Owner: p.next.Second})
 	page.Limit = prunedAtOnce
 	if err := p.db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
 		return true, err
@@ -67,7 +68,7 @@ func (p *pruning) pages(ctx context.Context) (end bool, err error) {
 	p.next.Name = orphan.Projection
 	p.next.Second = orphan.Owner
 	return false, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		current := lockPaged.Find(*orphan)
+		current := table.Find(lockPaged, *orphan)
 		if err := tx.Read(ctx, &current.Read); err != nil {
 			return err
 		}
@@ -83,8 +84,8 @@ func (p *pruning) pages(ctx context.Context) (end bool, err error) {
 func findOrphan(ctx context.Context, db driver.Reader, rows []schema.PagedRow) (*schema.PagedRow, error) {
 	ownerByID := map[string]schema.OwnerRow{}
 	observerByKey := map[eventlog.ObserverKey]schema.ObserverRow{}
-	heads := schema.OwnerByID.Find()
-	observers := schema.ObserverByName.Find()
+	heads := table.Find(schema.OwnerByID)
+	observers := table.Find(schema.ObserverByName)
 	for _, row := range rows {
 		if _, isAsked := ownerByID[row.Owner]; !isAsked {
 			ownerByID[row.Owner] = schema.OwnerRow{}

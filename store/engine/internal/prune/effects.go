@@ -8,12 +8,13 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	outboxAfter = schema.OutboxTable.Query("", "owner_key effect_id").Show("owner_key effect_id receipt_id committed_at")
-	effectAge   = schema.EffectByID.Show("owner_key effect_id kind not_before receipt_id committed_at")
-	receiptAge  = schema.ReceiptByID.Show("owner_key receipt_id committed_at")
+	outboxAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id receipt_id committed_at"))
+	effectAge   = table.With(schema.EffectByID, table.Show("owner_key effect_id kind not_before receipt_id committed_at"))
+	receiptAge  = table.With(schema.ReceiptByID, table.Show("owner_key receipt_id committed_at"))
 )
 
 func (p *pruning) effects(ctx context.Context) (end bool, err error) {
@@ -42,8 +43,8 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		if err != nil {
 			return err
 		}
-		found := effectAge.Find(old...)
-		receipts := receiptAge.Find()
+		found := table.Find(effectAge, old...)
+		receipts := table.Find(receiptAge)
 		if err := tx.Read(ctx, &found.Read); err != nil {
 			return err
 		}
@@ -57,10 +58,10 @@ func (p *pruning) effects(ctx context.Context) (end bool, err error) {
 		if err := tx.Read(ctx, &receipts.Read); err != nil {
 			return err
 		}
-		gone := schema.OutboxTable.Delete()
-		received := schema.ReceiptTable.Delete()
-		parked := schema.ParkedTable.Delete()
-		marks := schema.MarkTable.Delete() // that of a cancelled timer stays until its time
+		gone := table.Delete(schema.OutboxTable)
+		received := table.Delete(schema.ReceiptTable)
+		parked := table.Delete(schema.ParkedTable)
+		marks := table.Delete(schema.MarkTable) // that of a cancelled timer stays until its time
 		for row := range receipts.Each {
 			if expired.coversReceipt(row) {
 				effect := byReceipt[schema.EffectKey{Owner: row.Owner, ID: row.ID}]

@@ -15,10 +15,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var lockWholeAnswer = schema.AnswerByID.Locked()
+var lockWholeAnswer = table.With(schema.AnswerByID, table.Locked)
 
 // EraseAnswer implements [once.Eraser]. An erased answer is empty, which no JSON is. So older
 // releases report it as unreadable, too, and don't run the handler either.
@@ -32,7 +33,7 @@ func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (foun
 		if err := answers.ReserveMessage(ctx, tx, key); err != nil {
 			return err
 		}
-		read := lockWholeAnswer.Find(schema.AnswerRow{Record: once.Record{Key: key}})
+		read := table.Find(lockWholeAnswer, schema.AnswerRow{Record: once.Record{Key: key}})
 		if err := tx.Read(ctx, &read.Read); err != nil {
 			return err
 		}
@@ -56,7 +57,7 @@ func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (foun
 		}
 		row.Answer = nil
 		subject := countersign.NewSubject(countersign.MessageSubject, req.Handler, req.ID)
-		return tx.Write(ctx, schema.AnswerTable.Put(row).Write, acts.Record(now, req.Operator, req.Reason, "erase", subject))
+		return tx.Write(ctx, table.Put(schema.AnswerTable, row).Write, acts.Record(now, req.Operator, req.Reason, "erase", subject))
 	})
 	return found && err == nil, err
 }

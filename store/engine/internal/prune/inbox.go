@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	inboxAfter = schema.InboxTable.Query("", "owner_key inbox_id").Show("owner_key inbox_id published_at committed_at")
-	inboxAge   = schema.InboxByID.Show("owner_key inbox_id published_at committed_at")
+	inboxAfter = table.NewQuery(schema.InboxTable, "", "owner_key inbox_id", table.Show("owner_key inbox_id published_at committed_at"))
+	inboxAge   = table.With(schema.InboxByID, table.Show("owner_key inbox_id published_at committed_at"))
 	pruneOwner = table.Setting(&schema.OwnerTable.Table, "pruned_through")
 )
 
@@ -39,13 +39,13 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 		if err != nil {
 			return err
 		}
-		found := inboxAge.Find(old...)
+		found := table.Find(inboxAge, old...)
 		if err := tx.Read(ctx, &found.Read); err != nil {
 			return err
 		}
-		gone := schema.InboxTable.Delete()
-		moved := schema.OwnerTable.Update(pruneOwner)
-		whole := schema.OwnerTable.Put()
+		gone := table.Delete(schema.InboxTable)
+		moved := table.Update(schema.OwnerTable, pruneOwner)
+		whole := table.Put(schema.OwnerTable)
 		for row := range found.Each {
 			owner, locked := owners[row.Owner]
 			if !locked || !isOld(row) {

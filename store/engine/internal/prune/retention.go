@@ -102,7 +102,7 @@ func unknownPruning(err error) error { return &retention.UnknownOutcomeError{Err
 // findOld returns the next rows that are old, and the last row that it has read. end is true if there are no more rows after it.
 func findOld[R any](ctx context.Context, db driver.Reader, q *table.Query[R], after R, isOld func(R) bool) (old []R, last R, end bool, err error) {
 	for range pagesAtOnce {
-		page := q.Find(after)
+		page := table.Find(q, after)
 		page.Limit = table.PageRows
 		if err := db.Read(ctx, &page.Read); err != nil {
 			return nil, after, false, err

@@ -9,13 +9,14 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // Steps and calls are deleted together with their job. These two parts find what is left over.
 
 const receiptKey = "event_store namespace occurrence effect"
 
-var receiptKeysAfter = schema.EffectReceiptTable.Query("", receiptKey).Show(receiptKey)
+var receiptKeysAfter = table.NewQuery(schema.EffectReceiptTable, "", receiptKey, table.Show(receiptKey))
 
 func (p *pruning) steps(ctx context.Context) (end bool, err error) {
 	if p.policy.Jobs == 0 {

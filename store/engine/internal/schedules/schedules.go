@@ -10,10 +10,11 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var lockSchedule = schema.ScheduleTable.Query("queue_key schedule_id", "").Locked()
+var lockSchedule = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "", table.Locked)
 
 // A Scheduler stores the schedules of one handle, and records their ticks.
 type Scheduler struct {
@@ -65,18 +66,18 @@ func tickAlike(a, b occurrence.Schedule) bool {
 // Remove is [occurrence.Schedules.RemoveSchedule] for a checked request.
 func (sc *Scheduler) Remove(ctx context.Context, req occurrence.RemoveSchedule) error {
 	return jobqueue.Change(ctx, sc.handle.DB, "remove schedule", func(ctx context.Context, tx driver.Tx) error {
-		queue := schema.QueueByScope.Find(schema.QueueRow{Scope: cmp.Or(req.Scope, countersign.DefaultScope())})
+		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: cmp.Or(req.Scope, countersign.DefaultScope())})
 		if err := tx.Read(ctx, &queue.Read); err != nil {
 			return err
 		}
-		stored := lockProgress.Find()
+		stored := table.Find(lockProgress)
 		for row := range queue.Each {
 			stored.Add(scheduleAt(row.Key, req.ID))
 		}
 		if err := tx.Read(ctx, &stored.Read); err != nil {
 			return err
 		}
-		gone := schema.ScheduleTable.Delete()
+		gone := table.Delete(schema.ScheduleTable)
 		for row := range stored.Each {
 			if req.Trigger == "" || req.Trigger == row.Trigger {
 				gone.Add(row)
@@ -92,7 +93,7 @@ func (sc *Scheduler) List(ctx context.Context, scope countersign.Scope) ([]occur
 	if err := sc.handle.DB.Read(ctx, &queue.Read); err != nil {
 		return nil, err
 	}
-	schedules := jobqueue.SchedulesOf.Find()
+	schedules := table.Find(jobqueue.SchedulesOf)
 	for row := range queue.Each {
 		schedules.Add(schema.ScheduleRow{Queue: row.Key})
 	}

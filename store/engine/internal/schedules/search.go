@@ -17,8 +17,8 @@ import (
 )
 
 var (
-	schedulesByWake = schema.ScheduleTable.Query("event_store", "wake_at queue_key schedule_id").With(limitBytes)
-	schedulesAfter  = schema.ScheduleTable.Query("", "queue_key schedule_id").With(limitBytes)
+	schedulesByWake = table.NewQuery(schema.ScheduleTable, "event_store", "wake_at queue_key schedule_id", limitBytes)
+	schedulesAfter  = table.NewQuery(schema.ScheduleTable, "", "queue_key schedule_id", limitBytes)
 )
 
 func limitBytes(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes }
@@ -61,7 +61,7 @@ func (sc *Scheduler) Tick(ctx context.Context, scope countersign.Scope) (time.Du
 	state := sc.stateOf(scope)
 	var schedules *table.Read[schema.ScheduleRow]
 	view, err := state.view.ReadSmall(ctx, sc.handle.DB, func(known jobqueue.View) []*driver.Read {
-		schedules = jobqueue.SchedulesOf.Find()
+		schedules = table.Find(jobqueue.SchedulesOf)
 		schedules.Limit = jobqueue.SmallScope + 1
 		if !state.schedules.isNeeded.Load() {
 			for key := range known.Scopes {
@@ -96,7 +96,7 @@ func (sc *Scheduler) tickIndexed(ctx context.Context, scope countersign.Scope, q
 	next := time.Hour
 	last := schema.ScheduleRow{Wake: schema.TimedWake(scope.EventStore, 0)}
 	for limit := 1; ; limit = min(32*limit, table.PageRows) {
-		read := schedulesByWake.Find(last)
+		read := table.Find(schedulesByWake, last)
 		read.Limit = limit
 		if err := sc.handle.DB.Read(ctx, &read.Read); err != nil {
 			return 0, err
@@ -154,7 +154,7 @@ func (sc *Scheduler) sweepSchedules(ctx context.Context, state *scopeState, queu
 		began := time.Now()
 		from := s.last
 		from.Queue = max(from.Queue, queue)
-		read := schedulesAfter.Find(from)
+		read := table.Find(schedulesAfter, from)
 		read.Limit = sweptSchedules
 		if err := sc.handle.DB.Read(ctx, &read.Read); err != nil {
 			return 0, err

@@ -120,12 +120,12 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	if err != nil {
 		return err
 	}
-	queue := schema.QueueByScope.Find(schema.QueueRow{Scope: c.scope})
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: c.scope})
 	if err := tx.Read(ctx, &queue.Read); err != nil {
 		return err
 	}
 	key, created := jobqueue.QueueKey(c.scheduler.handle.Partition, queue, c.scope, now)
-	before := lockSchedule.Find(scheduleAt(key, c.schedule.ID))
+	before := table.Find(lockSchedule, scheduleAt(key, c.schedule.ID))
 	if err := tx.Read(ctx, &before.Read); err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Write(ctx, created.Write); err != nil {
 		return err
 	}
-	return c.write(ctx, tx, schema.ScheduleTable.Insert(), row)
+	return c.write(ctx, tx, table.Insert(schema.ScheduleTable), row)
 }
 
 // write adds the final row to a write, and carries that out.
@@ -164,7 +164,7 @@ func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row sch
 	own.add(c.scope, c.schedule)
 	if recordAlike(old.Schedule, row.Schedule) {
 		row.Through = old.Through
-		return c.write(ctx, tx, schema.ScheduleTable.Put(), row)
+		return c.write(ctx, tx, table.Put(schema.ScheduleTable), row)
 	}
 	now, err := tx.Now(ctx) // the lock may have taken long
 	if err != nil {
@@ -182,9 +182,9 @@ func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row sch
 		return err
 	case fit < len(ticks): // the old schedule moves on, and the next transaction records more
 		old.Through = ticks[fit-1]
-		return tx.Write(ctx, schema.ScheduleTable.Update(setProgress, old).Write)
+		return tx.Write(ctx, table.Update(schema.ScheduleTable, setProgress, old).Write)
 	}
-	return c.write(ctx, tx, schema.ScheduleTable.Put(), row)
+	return c.write(ctx, tx, table.Put(schema.ScheduleTable), row)
 }
 
 // recordAlike reports whether two schedules would record jobs with the same ids.
@@ -242,7 +242,7 @@ func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, now tim
 	if len(plan.ticks) == 0 || !row.SkipIfUnfinished {
 		return plan.ticks, nil
 	}
-	unfinished := anyUnfinished.Find(tickOrderKey(row).lookUp())
+	unfinished := table.Find(anyUnfinished, tickOrderKey(row).lookUp())
 	unfinished.Limit = 1
 	if err := tx.Read(ctx, &unfinished.Read); err != nil || unfinished.Found.Len() > 0 {
 		return nil, err
@@ -255,7 +255,7 @@ func withoutRecorded(ctx context.Context, tx driver.Tx, scope countersign.Scope,
 	idOf := func(at time.Time) [32]byte {
 		return schema.IDOf(occurrence.ID(scope, old.Trigger, old.Tick(at).IdempotencyID))
 	}
-	ids := jobqueue.NumberByID.Find()
+	ids := table.Find(jobqueue.NumberByID)
 	for _, at := range ticks {
 		ids.Add(schema.IDRow{Queue: old.Queue, ID: idOf(at)})
 	}

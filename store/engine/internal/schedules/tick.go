@@ -23,9 +23,9 @@ import (
 )
 
 var (
-	lockProgress       = lockSchedule.Show("queue_key schedule_id trigger_id cron time_zone through")
-	lockProgressIfFree = lockProgress.With(func(q *driver.Query) { q.Skip = true })
-	anyUnfinished      = schema.OccurrenceTable.Query("queue_key trigger_id order_key", "").Show("queue_key trigger_id order_key")
+	lockProgress       = table.With(lockSchedule, table.Show("queue_key schedule_id trigger_id cron time_zone through"))
+	lockProgressIfFree = table.With(lockProgress, table.SkipLocked)
+	anyUnfinished      = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key", "", table.Show("queue_key trigger_id order_key"))
 	setProgress        = table.Setting(&schema.ScheduleTable.Table, "through last_error event_store wake_at")
 )
 
@@ -139,7 +139,7 @@ func (p *tickPlan) warn(ctx context.Context, scope countersign.Scope) {
 // skipUnfinished drops the ticks of those schedules that wait for an earlier tick's job. They move on all the same. This read
 // locks nothing: if two workers each record a tick at once, the order key lets the jobs run one after another.
 func (sc *Scheduler) skipUnfinished(ctx context.Context, plans []*tickPlan) error {
-	unfinished := anyUnfinished.Find()
+	unfinished := table.Find(anyUnfinished)
 	unfinished.Limit = 1
 	byKey := map[orderKey]*tickPlan{}
 	for _, plan := range plans {
@@ -292,7 +292,7 @@ func isMalformed(r *Recording) bool {
 
 // lockSchedules locks the schedules of runs, and returns them as they are now.
 func lockSchedules(ctx context.Context, tx driver.Tx, lock *table.Query[schema.ScheduleRow], runs []tickRun) (map[scheduleKey]schema.ScheduleRow, error) {
-	read := lock.Find()
+	read := table.Find(lock)
 	for i, run := range runs {
 		if i == 0 || run.plan != runs[i-1].plan {
 			read.Add(run.plan.before)
@@ -350,14 +350,14 @@ func (sc *Scheduler) moveSchedules(ctx context.Context, plans []*tickPlan) error
 		byKey[keyOfSchedule(plan.before)] = plan
 	}
 	return jobqueue.Change(ctx, sc.handle.DB, "tick", func(ctx context.Context, tx driver.Tx) error {
-		current := lockProgress.Find()
+		current := table.Find(lockProgress)
 		for _, plan := range plans {
 			current.Add(plan.before)
 		}
 		if err := tx.Read(ctx, &current.Read); err != nil {
 			return err
 		}
-		moved := schema.ScheduleTable.Update(setProgress)
+		moved := table.Update(schema.ScheduleTable, setProgress)
 		for found := range current.Each {
 			plan := byKey[keyOfSchedule(found)]
 			if found.Through.Equal(plan.before.Through) && !plan.isOutdated(found) {

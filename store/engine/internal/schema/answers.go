@@ -26,7 +26,7 @@ var (
 			table.Optional("published_at", &r.PublishedAt),
 		}
 	})
-	AnswerByID = AnswerTable.Query("handler message_id", "").Confirmed()
+	AnswerByID = table.NewQuery(AnswerTable, "handler message_id", "", table.Confirmed)
 )
 
 // PrunedRow returns the row that says up to when the answers of a handler may be deleted. It is among the answers, and has no message

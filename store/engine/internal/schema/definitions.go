@@ -45,5 +45,5 @@ var (
 		}
 	})
 
-	EventStoreByName = EventStoreTable.Query("event_store", "")
+	EventStoreByName = table.NewQuery(EventStoreTable, "event_store", "")
 )

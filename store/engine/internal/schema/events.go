@@ -111,10 +111,10 @@ var (
 		}
 	})
 
-	SequenceByName   = SequenceTable.Query("event_store namespace name", "")
-	SequencesIn      = SequenceTable.Query("event_store namespace", "").Locked()
-	LockSequence     = SequenceByName.Locked()
-	EffectReceiptsOf = EffectReceiptTable.Query("event_store namespace occurrence", "").Confirmed()
+	SequenceByName   = table.NewQuery(SequenceTable, "event_store namespace name", "")
+	SequencesIn      = table.NewQuery(SequenceTable, "event_store namespace", "", table.Locked)
+	LockSequence     = table.With(SequenceByName, table.Locked)
+	EffectReceiptsOf = table.NewQuery(EffectReceiptTable, "event_store namespace occurrence", "", table.Confirmed)
 )
 
 // Tail returns the end of the sequence. Its incarnation is the key, because a sequence that is

@@ -58,5 +58,5 @@ var (
 	},
 		table.Index{Name: "failed_attempts_message", Columns: "message_id handler"})
 
-	LetterByID = LetterTable.Query("message_key letter_id", "")
+	LetterByID = table.NewQuery(LetterTable, "message_key letter_id", "")
 )

@@ -84,9 +84,9 @@ var (
 		}
 	})
 
-	ObserverByName = ObserverTable.Query("event_store namespace sequence name", "")
-	ObserversIn    = ObserverTable.Query("event_store namespace", "").Locked()
-	LockObserver   = ObserverByName.Locked()
+	ObserverByName = table.NewQuery(ObserverTable, "event_store namespace sequence name", "")
+	ObserversIn    = table.NewQuery(ObserverTable, "event_store namespace", "", table.Locked)
+	LockObserver   = table.With(ObserverByName, table.Locked)
 )
 
 // ObserverIn returns the look-up of [ObserversIn].

@@ -93,8 +93,8 @@ var (
 			table.Required("kind", &r.Kind),
 		}
 	})
-	OccurrenceNames = OccurrenceAt.Show("queue_key number trigger_id idempotency_id")
-	OccurrenceAt    = OccurrenceTable.Query("queue_key number", "").Confirmed()
+	OccurrenceNames = table.With(OccurrenceAt, table.Show("queue_key number trigger_id idempotency_id"))
+	OccurrenceAt    = table.NewQuery(OccurrenceTable, "queue_key number", "", table.Confirmed)
 )
 
 // An OccurrenceActs has what operators have done with an occurrence, and other rare fields. It is stored as JSON, because few have any.

@@ -75,9 +75,9 @@ var (
 			table.Required("committed_at", &r.CommittedAt),
 		}
 	})
-	EffectByID  = OutboxTable.Query("owner_key effect_id", "")
-	ReceiptByID = ReceiptTable.Query("owner_key receipt_id", "").Confirmed()
-	ReceiptsOf  = ReceiptTable.Query("owner_key", "").Confirmed()
+	EffectByID  = table.NewQuery(OutboxTable, "owner_key effect_id", "")
+	ReceiptByID = table.NewQuery(ReceiptTable, "owner_key receipt_id", "", table.Confirmed)
+	ReceiptsOf  = table.NewQuery(ReceiptTable, "owner_key", "", table.Confirmed)
 )
 
 // NewEffectRow returns the row of a new effect.
@@ -93,4 +93,4 @@ func NewEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 }
 
 // ReceiptHeads finds receipts without their payloads.
-var ReceiptHeads = ReceiptByID.Show("owner_key receipt_id effect_id outcome recorded_at fence committed_at")
+var ReceiptHeads = table.With(ReceiptByID, table.Show("owner_key receipt_id effect_id outcome recorded_at fence committed_at"))

@@ -94,9 +94,9 @@ var (
 		}
 	})
 
-	OwnerByID = OwnerTable.Query("owner_id", "")
-	LockOwner = OwnerByID.Locked()
-	InboxByID = InboxTable.Query("owner_key inbox_id", "").Confirmed()
+	OwnerByID = table.NewQuery(OwnerTable, "owner_id", "")
+	LockOwner = table.With(OwnerByID, table.Locked)
+	InboxByID = table.NewQuery(InboxTable, "owner_key inbox_id", "", table.Confirmed)
 )
 
 // Modes has each mode at the position that is stored for it.

@@ -56,8 +56,8 @@ var (
 		}
 	})
 
-	PagedOf = PagedTable.Query("projection owner_id", "")
-	PagesOf = PageTable.Query("projection owner_id", "")
+	PagedOf = table.NewQuery(PagedTable, "projection owner_id", "")
+	PagesOf = table.NewQuery(PageTable, "projection owner_id", "")
 )
 
 // PageOf returns the page of an entity. r.Pages must be positive.

@@ -1,6 +1,8 @@
 package schema
 
-import "github.com/countersign/countersign/store/engine/internal/table"
+import (
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
 
 // A PropertyRow is a property of the whole store.
 type PropertyRow struct{ Name, Value string }
@@ -13,7 +15,7 @@ var (
 			table.Required("value", &r.Value),
 		}
 	})
-	PropertyByName  = PropertyTable.Query("name", "")
-	LockProperty    = PropertyByName.Locked()
-	PropertiesAfter = PropertyTable.Query("", "name")
+	PropertyByName  = table.NewQuery(PropertyTable, "name", "")
+	LockProperty    = table.With(PropertyByName, table.Locked)
+	PropertiesAfter = table.NewQuery(PropertyTable, "", "name")
 )

@@ -61,7 +61,7 @@ var (
 		}
 	})
 
-	QueueByScope = QueueTable.Query("event_store application namespace", "")
+	QueueByScope = table.NewQuery(QueueTable, "event_store application namespace", "")
 )
 
 // A QueueTriggerKey names a trigger in a queue.

@@ -12,12 +12,13 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
-	keyOf   = schema.KeyTable.Query("subject", "").Confirmed()
-	lockKey = keyOf.Locked()
+	keyOf   = table.NewQuery(schema.KeyTable, "subject", "", table.Confirmed)
+	lockKey = table.With(keyOf, table.Locked)
 )
 
 // Keys implements [countersign.KeyStore]. A nil *Keys behaves like a closed store.
@@ -35,7 +36,7 @@ func (k *Keys) SubjectKey(ctx context.Context, subject string, create bool) (key
 	if err := txn.CheckCall(ctx, k == nil, countersign.CheckIdentity("subject", subject)); err != nil {
 		return nil, err
 	}
-	known := keyOf.Find(schema.KeyRow{Subject: subject})
+	known := table.Find(keyOf, schema.KeyRow{Subject: subject})
 	if err := k.db.Read(ctx, &known.Read); err != nil {
 		return nil, err
 	}
@@ -51,7 +52,7 @@ func (k *Keys) SubjectKey(ctx context.Context, subject string, create bool) (key
 		}
 		key = make([]byte, keyBytes)
 		_, _ = rand.Read(key) // never fails
-		return tx.Write(ctx, schema.KeyTable.Put(schema.KeyRow{Subject: subject, Key: key, CreatedAt: now}).Write)
+		return tx.Write(ctx, table.Put(schema.KeyTable, schema.KeyRow{Subject: subject, Key: key, CreatedAt: now}).Write)
 	})
 }
 
@@ -68,7 +69,7 @@ func (k *Keys) DestroySubjectKey(ctx context.Context, subject string) error {
 			return nil
 		}
 		row.Key, row.DestroyedAt = nil, now
-		return tx.Write(ctx, schema.KeyTable.Put(row).Write)
+		return tx.Write(ctx, table.Put(schema.KeyTable, row).Write)
 	})
 }
 
@@ -78,7 +79,7 @@ func (k *Keys) change(ctx context.Context, subject string, f func(tx driver.Tx, 
 		if err := tx.Reserve(ctx, "subject key\x00"+subject); err != nil {
 			return err
 		}
-		known := lockKey.Find(schema.KeyRow{Subject: subject})
+		known := table.Find(lockKey, schema.KeyRow{Subject: subject})
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
 		}

@@ -11,9 +11,10 @@
 // field. It does so whether or not the method is called, and also for promoted methods. With forty tables, that can cost more than all other
 // code of the library. So:
 //
-//   - [Table], [Query], [Read] and [Write] only add the row type to a struct that is not generic. Their methods pass on untyped pointers
-//     to rows, which only codec.go and field.go follow.
-//   - The functions that these methods call are marked go:noinline, or else they would be copied into each instance.
-//   - What few callers need is a function, because Go compiles that only where it is called.
+//   - [Table], [Query], [Read] and [Write] only add the row type to a struct that is not generic. The generic code passes on untyped
+//     pointers to rows, which only codec.go and field.go follow.
+//   - The functions that it calls are marked go:noinline, or else they would be copied into each instance.
+//   - Tables and queries have functions instead of methods, because Go compiles a function only where it is called. So a package that
+//     only reads a table compiles nothing to write it.
 //   - Promoted methods are hidden. Call them on the embedded field, as in read.Read.Cut().
 package table

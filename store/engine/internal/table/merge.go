@@ -51,7 +51,7 @@ func (m Merge[R, K]) First(ctx context.Context, db driver.Reader, lookUps []R, n
 
 // read reads ranges from their beginning.
 func (m Merge[R, K]) read(ctx context.Context, db driver.Reader, ranges []*mergedRange[R], limit int) error {
-	read := m.Query.Find()
+	read := Find(m.Query)
 	read.Limit = limit
 	byKey := make(map[K]*mergedRange[R], len(ranges))
 	for _, r := range ranges {

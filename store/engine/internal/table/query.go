@@ -19,16 +19,17 @@ type query struct {
 	Order, Shown, Single hidden
 }
 
-// Query finds the rows that equal a given row in the first columns and are greater in
+// NewQuery finds the rows that equal a given row in the first columns and are greater in
 // the others. There must be an index of these columns, in this order.
-func (t *Table[R]) Query(equal, after string) *Query[R] {
-	return (*Query[R])(newQuery(&t.Table, t.writer.codec, equal, after))
+func NewQuery[R any](t *Table[R], equal, after string, options ...Option) *Query[R] {
+	return (*Query[R])(newQuery(&t.Table, t.writer.codec, equal, after, options))
 }
 
 //go:noinline
-func newQuery(t *driver.Table, codec *codec, equal, after string) *query {
-	q, given := planQuery(t, equal, after)
-	return &query{Query: q, codec: codec, given: given}
+func newQuery(t *driver.Table, codec *codec, equal, after string, options []Option) *query {
+	plan, given := planQuery(t, equal, after)
+	q := query{Query: plan, codec: codec, given: given}
+	return q.with(options)
 }
 
 // planQuery chooses the index of a query.
@@ -54,43 +55,20 @@ func planQuery(t *driver.Table, equal, after string) (q driver.Query, given []in
 	panic(fmt.Sprintf("engine: table %s has no index of %s %s", t.Name, equal, after))
 }
 
-// With returns the same query with other options.
-func (q *Query[R]) With(change func(*driver.Query)) *Query[R] {
-	return (*Query[R])((*query)(q).with(change))
+// With returns the same query with more options. It is [Confirmed] only if that is one of them.
+func With[R any](q *Query[R], options ...Option) *Query[R] {
+	return (*Query[R])((*query)(q).with(options))
 }
 
 //go:noinline
-func (q *query) with(change func(*driver.Query)) *query {
+func (q *query) with(options []Option) *query {
 	c := *q
 	c.Durable = false
-	change(&c.Query)
+	for _, option := range options {
+		option(&c.Query)
+	}
 	return &c
 }
-
-// Show returns the same query, which returns only these columns.
-func (q *Query[R]) Show(columns string) *Query[R] { return (*Query[R])((*query)(q).show(columns)) }
-
-//go:noinline
-func (q *query) show(columns string) *query {
-	return q.with(func(c *driver.Query) { c.Columns = Positions(q.Table, columns) })
-}
-
-// Reversed returns the same query with the greatest row first.
-func (q *Query[R]) Reversed() *Query[R] { return (*Query[R])((*query)(q).with(reverse)) }
-
-func reverse(q *driver.Query) { q.Descending = true }
-
-// Confirmed returns the same query, whose reads wait until what they have found is durable: see [driver.Query].Durable. Use it for
-// what callers acknowledge or send out. Don't use it to look for work or to count it, so that polls and health checks go on while a
-// standby is away. A query that is derived from the result does not wait.
-func (q *Query[R]) Confirmed() *Query[R] { return (*Query[R])((*query)(q).with(confirm)) }
-
-func confirm(q *driver.Query) { q.Durable = true }
-
-// Locked returns the same query, which locks what it finds.
-func (q *Query[R]) Locked() *Query[R] { return (*Query[R])((*query)(q).with(lock)) }
-
-func lock(q *driver.Query) { q.Lock = true }
 
 // LookUp returns the values that a query takes from a row.
 func LookUp[R any](q *Query[R], row R) []any {

@@ -18,7 +18,7 @@ type read struct {
 
 // Find starts a read. Each row is a look-up: only the columns count that the query is
 // made for.
-func (q *Query[R]) Find(rows ...R) *Read[R] {
+func Find[R any](q *Query[R], rows ...R) *Read[R] {
 	return (*Read[R])((*query)(q).find(rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
 }
 

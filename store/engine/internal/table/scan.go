@@ -63,7 +63,7 @@ func NewScan[R any](t *Table[R], first int64) *Scan[R] {
 func (s *Scan[R]) Next(ctx context.Context, r driver.Reader) (*R, error) {
 	if len(s.page) == 0 && !s.end {
 		s.page = nil // frees the last page
-		read := s.query.Find()
+		read := Find(s.query)
 		read.LookUps.Values = s.after
 		read.Limit = s.limit
 		if err := r.Read(ctx, &read.Read); err != nil {
@@ -129,7 +129,7 @@ func Rows(ctx context.Context, db driver.Reader, t *driver.Table) iter.Seq2[[]an
 // EachPage calls f with the pages that a query finds after a row. The query must return the columns that it looks up.
 func EachPage[R any](ctx context.Context, r driver.Reader, q *Query[R], after R, f func(*Read[R]) error) error {
 	for {
-		page := q.Find(after)
+		page := Find(q, after)
 		page.Limit = PageRows
 		if err := r.Read(ctx, &page.Read); err != nil {
 			return err

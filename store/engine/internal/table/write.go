@@ -42,18 +42,24 @@ func (t *writer) start(c *driver.Change, rows rowSlice) *write {
 }
 
 // Update sets columns of rows that exist. c is a change that [Setting] has made.
-func (t *Table[R]) Update(c *driver.Change, rows ...R) *Write[R] {
+func Update[R any](t *Table[R], c *driver.Change, rows ...R) *Write[R] {
 	return (*Write[R])(t.writer.start(c, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
 }
 
 // Insert adds new rows.
-func (t *Table[R]) Insert(rows ...R) *Write[R] { return t.Update(&t.writer.inserts, rows...) }
+func Insert[R any](t *Table[R], rows ...R) *Write[R] {
+	return (*Write[R])(t.writer.start(&t.writer.inserts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+}
 
 // Put adds rows, or replaces those with the same key.
-func (t *Table[R]) Put(rows ...R) *Write[R] { return t.Update(&t.writer.puts, rows...) }
+func Put[R any](t *Table[R], rows ...R) *Write[R] {
+	return (*Write[R])(t.writer.start(&t.writer.puts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+}
 
 // Delete deletes the rows with the same keys.
-func (t *Table[R]) Delete(rows ...R) *Write[R] { return t.Update(&t.writer.deletes, rows...) }
+func Delete[R any](t *Table[R], rows ...R) *Write[R] {
+	return (*Write[R])(t.writer.start(&t.writer.deletes, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+}
 
 // Setting is a change that sets columns of rows that exist.
 func Setting(t *driver.Table, columns string) *driver.Change {

@@ -180,5 +180,5 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 // finish writes the last batch and the id, and makes the store usable.
 func (r *importRun) finish(ctx context.Context) error {
 	defer r.store.Shared.ForgetStoreID()
-	return r.write(ctx, append(r.batch, schema.PropertyTable.Put(r.id...).Write, schema.PropertyTable.Delete(schema.PropertyRow{Name: importProperty}).Write)...)
+	return r.write(ctx, append(r.batch, table.Put(schema.PropertyTable, r.id...).Write, table.Delete(schema.PropertyTable, schema.PropertyRow{Name: importProperty}).Write)...)
 }

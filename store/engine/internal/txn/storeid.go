@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // IDProperty names the store's id. It is random and never changes. A copy of the database has the
@@ -30,7 +31,7 @@ func EnsureStoreID(ctx context.Context, db driver.Driver) (string, error) {
 			return err
 		}
 		id = rand.Text()
-		return tx.Write(ctx, schema.PropertyTable.Insert(schema.PropertyRow{Name: IDProperty, Value: id}).Write)
+		return tx.Write(ctx, table.Insert(schema.PropertyTable, schema.PropertyRow{Name: IDProperty, Value: id}).Write)
 	}, func(err error) error {
 		// The caller's own request was not begun, so its outcome is known.
 		return &store.UnavailableError{Reason: "the store's id may not have been written", Err: err}

@@ -19,8 +19,8 @@ import (
 // The index of unique values is compared with the events in both directions, without being built again in memory.
 
 var (
-	claimBySource = schema.ClaimTable.Query("sequence_key index_key source", "")
-	eventAt       = schema.EventTable.Query("sequence_key number", "")
+	claimBySource = table.NewQuery(schema.ClaimTable, "sequence_key index_key source", "")
+	eventAt       = table.NewQuery(schema.EventTable, "sequence_key number", "")
 )
 
 // maxUnindexed bounds the memory for values that are not in the index, and that no event has released yet. Further ones are not checked.

@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	definitionsOf = schema.DefinitionTable.Query("event_store", "")
-	revisionsOf   = definitionsOf.Show("event_store kind changed_revision")
+	definitionsOf = table.NewQuery(schema.DefinitionTable, "event_store", "")
+	revisionsOf   = table.With(definitionsOf, table.Show("event_store kind changed_revision"))
 )
 
 // maxEventStores is how many event stores' definitions are kept.
@@ -41,8 +41,8 @@ func (v *verifier) catalogOf(ctx context.Context, eventStore string) (*catalog, 
 	if eventStore == "" {
 		return c, nil
 	}
-	revisions := schema.EventStoreByName.Find(schema.EventStoreRow{Name: eventStore})
-	all := definitionsOf.Find(schema.DefinitionRow{EventStore: eventStore})
+	revisions := table.Find(schema.EventStoreByName, schema.EventStoreRow{Name: eventStore})
+	all := table.Find(definitionsOf, schema.DefinitionRow{EventStore: eventStore})
 	if err := v.db.Read(ctx, &revisions.Read, &all.Read); err != nil {
 		return nil, err
 	}
@@ -133,8 +133,8 @@ func (v *verifier) eventStores(ctx context.Context) error {
 		if listed == nil || err != nil {
 			return err
 		}
-		revisions := schema.EventStoreByName.Find(*listed)
-		all := revisionsOf.Find(schema.DefinitionRow{EventStore: listed.Name})
+		revisions := table.Find(schema.EventStoreByName, *listed)
+		all := table.Find(revisionsOf, schema.DefinitionRow{EventStore: listed.Name})
 		if err := v.db.Read(ctx, &revisions.Read, &all.Read); err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var definitionByKey = schema.DefinitionTable.Query("event_store kind name generation", "").Show("event_store kind name generation")
+var definitionByKey = table.NewQuery(schema.DefinitionTable, "event_store kind name generation", "", table.Show("event_store kind name generation"))
 
 // sequences verifies the event log.
 func (v *verifier) sequences(ctx context.Context, first, last int64) error {

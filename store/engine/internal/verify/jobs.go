@@ -19,13 +19,13 @@ import (
 )
 
 var (
-	triggerByID       = schema.TriggerTable.Query("event_store trigger_id", "").Show("event_store trigger_id")
-	triggerByRevision = schema.TriggerTable.Query("event_store trigger_id revision", "").Show("event_store trigger_id revision")
-	queueTriggerByID  = schema.QueueTriggerTable.Query("queue_key trigger_id", "")
-	jobsInPhase       = schema.OccurrenceTable.Query("queue_key trigger_id phase", "").Show("queue_key number")
-	jobByID           = schema.IDTable.Query("queue_key occurrence_id", "")
-	keyOfJob          = schema.OccurrenceAt.Show("queue_key number trigger_id unique_key")
-	jobByUniqueKey    = schema.UniqueKeyTable.Query("queue_key trigger_id unique_key", "")
+	triggerByID       = table.NewQuery(schema.TriggerTable, "event_store trigger_id", "", table.Show("event_store trigger_id"))
+	triggerByRevision = table.NewQuery(schema.TriggerTable, "event_store trigger_id revision", "", table.Show("event_store trigger_id revision"))
+	queueTriggerByID  = table.NewQuery(schema.QueueTriggerTable, "queue_key trigger_id", "")
+	jobsInPhase       = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number"))
+	jobByID           = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
+	keyOfJob          = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id unique_key"))
+	jobByUniqueKey    = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "")
 )
 
 // queues verifies the work queue.
@@ -99,8 +99,8 @@ func (c *queueCheck) countLeases(ctx context.Context) error {
 			continue
 		}
 		row := schema.QueueTriggerRow{Queue: c.key, Trigger: name}
-		bounds := queueTriggerByID.Find(row)
-		leases := jobsInPhase.Find(row.In(schema.Leased))
+		bounds := table.Find(queueTriggerByID, row)
+		leases := table.Find(jobsInPhase, row.In(schema.Leased))
 		if err := c.db.Read(ctx, &bounds.Read, &leases.Read); err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var partNamesAfter = schema.LetterPartTable.Query("", "message_key letter_id").Show("message_key letter_id")
+var partNamesAfter = table.NewQuery(schema.LetterPartTable, "", "message_key letter_id", table.Show("message_key letter_id"))
 
 func letterName(key, id string) string { return fmt.Sprintf("dead letter %s of message %q", id, key) }
 
@@ -39,7 +39,7 @@ func (v *verifier) letters(ctx context.Context) error {
 // strayLetterParts finds content that nobody could find or erase.
 func (v *verifier) strayLetterParts(ctx context.Context) error {
 	return table.EachPage(ctx, v.db, partNamesAfter, schema.LetterPartRow{}, func(page *table.Read[schema.LetterPartRow]) error {
-		heads := schema.LetterByID.Find()
+		heads := table.Find(schema.LetterByID)
 		hasHead := map[[2]string]bool{}
 		for part := range page.Each {
 			v.looked()

@@ -13,12 +13,12 @@ import (
 )
 
 var (
-	effectReceipt = schema.EffectByID.Show("owner_key effect_id receipt_id")
-	queuedAfter   = schema.OutboxTable.Query("owner_key phase", "accepted_at effect_id").Show("owner_key phase accepted_at effect_id kind")
-	markByKey     = schema.MarkTable.Query("kind at owner_key effect_id", "")
-	parkedByID    = schema.ParkedTable.Query("owner_key effect_id", "").Show("owner_key effect_id resolved_at")
-	ownerByKey    = schema.OwnerTable.Query("owner_key", "")
-	leaseByOwner  = schema.RelayLeaseTable.Query("owner_key", "")
+	effectReceipt = table.With(schema.EffectByID, table.Show("owner_key effect_id receipt_id"))
+	queuedAfter   = table.NewQuery(schema.OutboxTable, "owner_key phase", "accepted_at effect_id", table.Show("owner_key phase accepted_at effect_id kind"))
+	markByKey     = table.NewQuery(schema.MarkTable, "kind at owner_key effect_id", "")
+	parkedByID    = table.NewQuery(schema.ParkedTable, "owner_key effect_id", "", table.Show("owner_key effect_id resolved_at"))
+	ownerByKey    = table.NewQuery(schema.OwnerTable, "owner_key", "")
+	leaseByOwner  = table.NewQuery(schema.RelayLeaseTable, "owner_key", "")
 )
 
 func (c *ownerCheck) effect(r *schema.EffectRow) {
@@ -163,7 +163,7 @@ func (v *verifier) findMarks(ctx context.Context) error {
 
 // leaseWithoutMark reads the lease again, because a relay may have turned the mark into a lease meanwhile.
 func (c *ownerCheck) leaseWithoutMark(ctx context.Context) error {
-	leases := leaseByOwner.Find(schema.RelayLeaseRow{Owner: c.key})
+	leases := table.Find(leaseByOwner, schema.RelayLeaseRow{Owner: c.key})
 	if err := c.db.Read(ctx, &leases.Read); err != nil {
 		return err
 	}

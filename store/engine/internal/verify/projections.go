@@ -15,15 +15,15 @@ import (
 )
 
 var (
-	observersOfFeed = schema.ObserverTable.Query("event_store namespace sequence", "")
-	checkpointHead  = schema.CheckpointTable.Query("projection owner_id", "").Show("projection owner_id through")
-	partitionOf     = schema.PartitionTable.Query("observer_key source", "").Show("observer_key source")
-	skipsOf         = schema.SkipTable.Query("observer_key source", "").Show("observer_key source")
+	observersOfFeed = table.NewQuery(schema.ObserverTable, "event_store namespace sequence", "")
+	checkpointHead  = table.NewQuery(schema.CheckpointTable, "projection owner_id", "", table.Show("projection owner_id through"))
+	partitionOf     = table.NewQuery(schema.PartitionTable, "observer_key source", "", table.Show("observer_key source"))
+	skipsOf         = table.NewQuery(schema.SkipTable, "observer_key source", "", table.Show("observer_key source"))
 )
 
 // readProjections reads how far the projections are, before any owner is read.
 func (v *verifier) readProjections(ctx context.Context) error {
-	read := observersOfFeed.Find(schema.ObserverRow{State: eventlog.ObserverState{Key: projection.Key("")}})
+	read := table.Find(observersOfFeed, schema.ObserverRow{State: eventlog.ObserverState{Key: projection.Key("")}})
 	if err := v.db.Read(ctx, &read.Read); err != nil {
 		return err
 	}
@@ -108,8 +108,8 @@ func (v *verifier) pagedCheckpoints(ctx context.Context) error {
 		if listed == nil || err != nil {
 			return err
 		}
-		paged := schema.PagedOf.Find(*listed)
-		pages := schema.PagesOf.Find(schema.PageRow{Projection: listed.Projection, Owner: listed.Owner})
+		paged := table.Find(schema.PagedOf, *listed)
+		pages := table.Find(schema.PagesOf, schema.PageRow{Projection: listed.Projection, Owner: listed.Owner})
 		if err := v.db.Read(ctx, &paged.Read, &pages.Read); err != nil {
 			return err
 		}

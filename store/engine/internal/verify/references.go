@@ -38,7 +38,7 @@ func refer[R any](v *verifier, q *table.Query[R], lookUp R, check func(found *R)
 		query:  &q.Query,
 		lookUp: table.LookUp(q, lookUp),
 		index: func(read *driver.Read, rows map[referenceKey]any) {
-			typed := q.Find()
+			typed := table.Find(q)
 			typed.Found = read.Found
 			for row := range typed.Each {
 				rows[keyOf(&q.Query, table.LookUp(q, row))] = &row

@@ -4,11 +4,12 @@ import (
 	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	epochOfJob  = schema.OccurrenceAt.Show("queue_key number phase epoch")
-	evidenceKey = schema.EvidenceTable.Query("message_key", "").Show("message_key")
+	epochOfJob  = table.With(schema.OccurrenceAt, table.Show("queue_key number phase epoch"))
+	evidenceKey = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Show("message_key"))
 )
 
 // step compares the receipt of a step with its job. Release 1c69713 prunes and drops jobs without their steps, so those can be left over.
