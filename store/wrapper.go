@@ -40,7 +40,7 @@ type Wrapper struct {
 type forwarder = port.Forwarder
 
 // Wrap returns the wrapper of a store, a transaction or another wrapper.
-func Wrap(db Backend) Wrapper { return Wrapper{Backend: db} }
+func Wrap(db Backend) Wrapper { return Wrapper{Backend: db, forwarder: forwarder{}} }
 
 // Unwrap returns what was wrapped, for code that needs the methods of one backend.
 func (w Wrapper) Unwrap() Backend { return w.Backend }

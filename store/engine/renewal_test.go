@@ -69,7 +69,7 @@ func TestLeaseThatMayBeRenewedKeepsItsSlot(t *testing.T) {
 					require.Equal(t, occurrence.GiveUpTrigger("a"), running[0].Trigger)
 				}
 
-				other := s.on(withLockedJob{s.meter.Driver, running[0].Lease.Number})
+				other := s.on(withLockedJob{s.meter.Driver, running[0].Number})
 				time.Sleep(lease + time.Millisecond)
 				assert.Empty(t, claim(other))
 				time.Sleep(time.Second)
