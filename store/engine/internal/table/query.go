@@ -12,11 +12,11 @@ import (
 type Query[R any] query
 
 type query struct {
+	Order, Shown, Single hidden
+
 	driver.Query
 	codec *codec
 	given []int // the columns that a look-up has values for
-
-	Order, Shown, Single hidden
 }
 
 // NewQuery finds the rows that equal a given row in the first columns and are greater in

@@ -10,10 +10,10 @@ import (
 type Read[R any] read
 
 type read struct {
+	Order, Shown, Single, Cut hidden
+
 	driver.Read
 	query *query
-
-	Order, Shown, Single, Cut hidden
 }
 
 // Find starts a read. Each row is a look-up: only the columns count that the query is

@@ -11,16 +11,16 @@ import (
 
 // A Table holds rows that are Go structs of type R.
 type Table[R any] struct {
+	PrimaryKey, All hidden
+
 	driver.Table
 	AllRows *Query[R] // for scans
 
 	writer writer
-
-	PrimaryKey, All hidden
 }
 
 // hidden is the type of a field that only hides an embedded method. For each row type, the compiler would generate up to four wrappers
-// of that method.
+// of that method. These fields come first, because Go pads a struct that ends with an empty one.
 type hidden struct{}
 
 // New describes a table. columns binds each column to a field of the row that it is given, with those of the key first.

@@ -11,11 +11,11 @@ import (
 type Write[R any] write
 
 type write struct {
+	Given, Len, Row hidden
+
 	driver.Write
 	codec *codec
 	given []int // see [driver.Change]
-
-	Given, Len, Row hidden
 }
 
 // A writer has the changes that every table has.
