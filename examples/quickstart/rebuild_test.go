@@ -29,7 +29,7 @@ func TestFailureOfTheBuildWithDriversIsPassedOn(t *testing.T) {
 	require.Error(t, err)
 	assert.Equal(t, 1, cmd.ProcessState.ExitCode())
 	assert.NotContains(t, string(out), "go build", "the error is that of the store")
-	assert.Contains(t, string(out), "postgres")
+	assert.Contains(t, string(out), "connection string can't be parsed")
 	left, err := os.ReadDir(folder)
 	require.NoError(t, err)
 	assert.Empty(t, left)
