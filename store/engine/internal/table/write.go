@@ -33,32 +33,34 @@ func newWriter(t *driver.Table, codec *codec) writer {
 	}
 }
 
+// start returns a value, so that a write can stay on the stack of whoever has asked for it.
+//
 //go:noinline
-func (t *writer) start(c *driver.Change, rows rowSlice) *write {
+func (t *writer) start(c *driver.Change, rows rowSlice) write {
 	given := c.Given()
-	w := &write{codec: t.codec, given: given, Write: driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}}
+	w := write{codec: t.codec, given: given, Write: driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}}
 	w.add(rows)
 	return w
 }
 
 // Update sets columns of rows that exist. c is a change that [Setting] has made.
 func Update[R any](t *Table[R], c *driver.Change, rows ...R) *Write[R] {
-	return (*Write[R])(t.writer.start(c, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+	return new(Write[R](t.writer.start(c, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
 // Insert adds new rows.
 func Insert[R any](t *Table[R], rows ...R) *Write[R] {
-	return (*Write[R])(t.writer.start(&t.writer.inserts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+	return new(Write[R](t.writer.start(&t.writer.inserts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
 // Put adds rows, or replaces those with the same key.
 func Put[R any](t *Table[R], rows ...R) *Write[R] {
-	return (*Write[R])(t.writer.start(&t.writer.puts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+	return new(Write[R](t.writer.start(&t.writer.puts, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
 // Delete deletes the rows with the same keys.
 func Delete[R any](t *Table[R], rows ...R) *Write[R] {
-	return (*Write[R])(t.writer.start(&t.writer.deletes, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)}))
+	return new(Write[R](t.writer.start(&t.writer.deletes, rowSlice{unsafe.Pointer(unsafe.SliceData(rows)), len(rows)})))
 }
 
 // Setting is a change that sets columns of rows that exist.
