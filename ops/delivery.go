@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/flow"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
 )
 
@@ -170,7 +171,7 @@ func overdueDeliveries(db store.Backend, f Filter) part {
 	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
 		page, err := db.ListEvidence(ctx, ack.ListEvidence{Overdue: true, After: after, Limit: limit})
 		for _, r := range page.Records {
-			if r.IsOverdue() && !backlog.IsFailedCall(r) { // a ledger that doesn't know the filter returns all records
+			if r.IsOverdue() && !inspect.IsFailedCall(r) { // a ledger that doesn't know the filter returns all records
 				items = append(items, deliveryItem(r))
 			}
 		}
@@ -181,7 +182,7 @@ func overdueDeliveries(db store.Backend, f Filter) part {
 // waitingFilters choose among the deliveries that wait, by the state of a filter.
 var waitingFilters = map[string]func(ack.Record) bool{
 	"":           func(r ack.Record) bool { return backlog.IsStuckDelivery(r) && !r.IsOverdue() }, // those have a part of their own
-	stateWaiting: func(r ack.Record) bool { return !backlog.IsFailedCall(r) },
+	stateWaiting: func(r ack.Record) bool { return !inspect.IsFailedCall(r) },
 
 	// Their worker has died during the call.
 	string(ack.EffectIndeterminate): func(r ack.Record) bool { return hasOpenCall(r) && !r.IsReserved() },

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/flow"
-	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -69,7 +69,7 @@ func (i *Item) describeCall(r ack.Record, job, name string) {
 	case isInDoubt(r):
 		i.Note = "Nobody knows whether this call of a job has happened. Ask the other system for its idempotency key, and then decide."
 		return
-	case backlog.IsFailedCall(r):
+	case inspect.IsFailedCall(r):
 		i.Note = "The call has had no effect. Its job decides whether it is made again."
 	case r.State == ack.TerminalFailure:
 		i.Note = "The call was refused or given up, and its job never makes it again."

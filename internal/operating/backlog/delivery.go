@@ -2,11 +2,10 @@ package backlog
 
 import (
 	"cmp"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/port/inspect"
 )
 
 // LongestSilence is after how long without a delivery an unfinished message counts as stuck. It is six times [ack.LongestRetry].
@@ -15,12 +14,6 @@ const LongestSilence = time.Hour
 // IsStuckDelivery reports whether a record needs an operator: nobody knows whether its effect has happened, or its message has stopped
 // coming.
 func IsStuckDelivery(r ack.Record) bool { return hasUnknownOutcome(r) || isSilent(r) }
-
-// IsFailedCall reports whether a record is of a job's call that certainly had no effect. It waits for nothing: its job decides whether
-// the call is made again.
-func IsFailedCall(r ack.Record) bool {
-	return strings.HasPrefix(r.Key, flow.CallPrefix) && (r.State == ack.Received || r.State == ack.Reserved) && !r.Unanswered
-}
 
 // hasUnknownOutcome is also true of a call whose worker has died. The state of such a record changes only with its next reservation.
 func hasUnknownOutcome(r ack.Record) bool {
@@ -36,7 +29,7 @@ func isSilent(r ack.Record) bool {
 // not know the delay after which a broker delivers again.
 func waitingSince(r ack.Record) time.Time {
 	switch {
-	case r.State.IsFinished(), ack.Decide(r).Acknowledge, IsFailedCall(r):
+	case r.State.IsFinished(), ack.Decide(r).Acknowledge, inspect.IsFailedCall(r):
 		return time.Time{}
 	case r.State == ack.EffectIndeterminate: // here and next, deliveries that get no further don't make it younger
 		return cmp.Or(r.AttemptedAt, r.ReceivedAt)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -76,7 +76,7 @@ func NewEvidenceRow(r ack.Record) (EvidenceRow, error) {
 // WaitingAt returns the record's entry in the index of waiting deliveries, or zero. A renewal does not change it.
 func WaitingAt(r ack.Record) time.Time {
 	switch {
-	case r.State != ack.Received && r.State != ack.Reserved && r.State != ack.PendingEffect, backlog.IsFailedCall(r):
+	case r.State != ack.Received && r.State != ack.Reserved && r.State != ack.PendingEffect, inspect.IsFailedCall(r):
 		return time.Time{}
 	case r.ReservedAt.IsZero():
 		return r.ReceivedAt
