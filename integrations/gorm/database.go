@@ -106,7 +106,7 @@ func (d Database) InTx(ctx context.Context, body func(ctx context.Context, tx *T
 
 // inSQLTx runs a transaction of the store on a connection of handle.
 func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.Context, *sql.Tx, engine.Tx) error) error {
-	switch db := unwrap(d.store).(type) {
+	switch db := behindWrapper(d.store).(type) {
 	case postgresStore:
 		return db.OnSQL(handle).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error { return run(ctx, tx.SQL, tx.Tx.Tx) })
 	case sqliteStore:
@@ -117,8 +117,8 @@ func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.
 			return &countersign.MalformedError{Field: "store", Reason: "has another *sql.DB than GORM: pass the result of GORM's DB() to sqlitedb.Migrate and sqlitedb.New"}
 		}
 		return d.store.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-			own, hasOwn := fieldOf[*sql.Tx](unwrap(tx))
-			records, hasRecords := fieldOf[engine.Tx](unwrap(tx))
+			own, hasOwn := fieldOf[*sql.Tx](behindWrapper(tx))
+			records, hasRecords := fieldOf[engine.Tx](behindWrapper(tx))
 			if !hasOwn || !hasRecords {
 				return d.unsupported()
 			}
@@ -128,12 +128,12 @@ func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.
 	return d.unsupported()
 }
 
-// unwrap returns the store or the transaction behind a [store.Wrapper]. It stops at a type that has the methods of a backend itself.
-func unwrap(db any) any {
+// behindWrapper returns the store or the transaction behind a [store.Wrapper]. It stops at a type that has the methods of a backend itself.
+func behindWrapper(db any) any {
 	switch wrapper := db.(type) {
 	case postgresStore, sqliteStore:
 	case interface{ Unwrap() store.Backend }:
-		return unwrap(wrapper.Unwrap())
+		return behindWrapper(wrapper.Unwrap())
 	}
 	return db
 }
