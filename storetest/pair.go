@@ -243,7 +243,7 @@ func (p *pair) compare(c call, via route, want reply) {
 // differs returns how a reply differs from the reference's, or "". User bytes are also compared
 // with the requests, because the reference shares its engine with most stores.
 func (p *pair) differs(got, want reply) (diff string) {
-	if text(got) != text(want) {
+	if !sameText(got, want) {
 		return fmt.Sprintf("wrong reply (error: %v):\n%s", got.err, diffLines(text(want), text(got)))
 	}
 	eachUserBytes(got.Value, func(hash uint64) {

@@ -427,8 +427,8 @@ func (a answer) differs(want answer) string {
 	if a.err != nil {
 		return a.errorDiffers(want)
 	}
-	if got, wanted := text(a.value), text(want.value); got != wanted {
-		return "wrong result:\n" + diffLines(wanted, got)
+	if !sameText(a.value, want.value) {
+		return "wrong result:\n" + diffLines(text(want.value), text(a.value))
 	}
 	if !a.settlement.Settled() {
 		return fmt.Sprintf("the result is not settled: %s", a)

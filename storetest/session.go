@@ -74,7 +74,7 @@ func (s *session) exchange(req any) answer {
 	want := s.model.ask(clone(req))
 	sent := clone(req)
 	got := ask(s.Context(), s.store, sent)
-	if text(sent) != text(req) {
+	if !sameText(sent, req) {
 		s.failf(req, "the store modified the caller's request: %s", describe(sent))
 	}
 	if text(s.last) != s.lastText {

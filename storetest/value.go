@@ -23,6 +23,9 @@ import (
 // errors. Each element of a list of structs has a line of its own.
 func text(v any) string { return strings.TrimSpace(show(reflect.ValueOf(v), "\n")) }
 
+// sameText reports whether two values have the same text. Most are deeply equal, which is far cheaper to see.
+func sameText(a, b any) bool { return reflect.DeepEqual(a, b) || text(a) == text(b) }
+
 func show(v reflect.Value, newline string) string {
 	if !v.IsValid() {
 		return ""
