@@ -76,7 +76,11 @@ func TestWorkingProcess(t *testing.T) {
 		w := occurrence.NewWorker(db, scope, o)
 		w.Handle("send", func(ctx context.Context, o occurrence.Claimed) error {
 			processes.Step()
-			return sendOnce(ctx, db, o)
+			if err := sendOnce(ctx, db, o); err != nil {
+				// Kills have raised the job's attempts, so the backoff of a failure could be ten minutes.
+				return occurrence.NotYet(occurrence.FirstRetry, err)
+			}
+			return nil
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 20*o.Lease)
 		err := w.Run(ctx)
