@@ -66,10 +66,11 @@ var withoutRace = map[string]string{
 // longest are the folders whose tests take longest, in that order. They start first, so that no
 // core is idle at the end.
 var longest = []string{
-	"store/mongo", "store/postgres", "internal/upgrade", "storetest", "store/sqlite", "relay", "occurrence", "once",
-	"internal/testing/suites/differential", "internal/testing/release/conversion", "internal/testing/release/install", "store/memory",
-	"internal/testservers", "cmd/countersign", "eventlog", "internal/testing/suites/simulation", "store/engine",
-	"examples/quickstart", "examples/bbolt", "examples/consumer", "brokers/natsjetstream", "internal/testing/cost",
+	"store/mongo", "store/postgres", "occurrence", "store/sqlite", "storetest", "internal/upgrade", "relay",
+	"internal/testing/release/install", "internal/testing/suites/differential", "once", "internal/testing/cost",
+	"cmd/countersign", "internal/testing/suites/simulation", "examples/quickstart", "internal/testing/release/conversion",
+	"store/engine", "store/memory", "internal/testservers", "eventlog", "examples/tenants", "examples/shop", "ops/console",
+	"examples/bbolt", "examples/consumer", "brokers/natsjetstream",
 }
 
 // earlyFolders is how many of the longest are compiled before all others.
