@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/operating/loopback"
+	"github.com/countersign/countersign/internal/loopback"
 	"github.com/countersign/countersign/ops/console"
 )
 

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/countersign/countersign/internal/operating/loopback"
+	"github.com/countersign/countersign/internal/loopback"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/countersigntest/postgrestest"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )

@@ -454,6 +454,7 @@ func TestDeadlockInNestedTransactionRunsTheHandlerAgain(t *testing.T) {
 func TestStoreCanBeBehindAWrapper(t *testing.T) {
 	onEachSetup(t, func(t *testing.T, s setup) {
 		db, orm := s.open(t, acceptance.NewPlace(t, s.kind))
+		require.NoError(t, orm.AutoMigrate(&Order{}))
 		wrapped := struct{ store.Wrapper }{store.Wrap(db)}
 		require.NoError(t, csgorm.On(wrapped, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error { return create(tx.DB, "a") }))
 		assert.Equal(t, []string{"a"}, takeOrders(t, orm))

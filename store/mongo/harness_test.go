@@ -11,7 +11,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/serverenv"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"

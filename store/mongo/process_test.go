@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/serverenv"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"

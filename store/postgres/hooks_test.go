@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"

@@ -15,7 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )

@@ -12,7 +12,7 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/operating/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
+	{"", "internal/timer", "internal/operating/printable", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port"},
 	{"internal/telemetry", "internal/runner"},
@@ -45,7 +45,7 @@ var floors = [][]string{
 	{"store/memory", "store/sqlite", "store/postgres", "store/mongo", "storetest/netfault", "internal/serverenv", "internal/testing/harness/clusters", "internal/testing/harness/tour"},
 	{"internal/testing/acceptance", "internal/testing/harness/processes", "internal/testing/pulltest", "brokertest", "countersigntest"},
 	{"storetest", "internal/testing/release/peer", "internal/testing/harness/incident", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
-	{"internal/testing/harness/backendtest", "internal/testing/brokerrun"},
+	{"internal/testing/backendtest", "internal/testing/brokerrun"},
 	{"examples/quickstart", "examples/checkout", "examples/orders", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/benchtable", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/tools/sizes", "internal/testing/runtests", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/suites/shards", "internal/testing/harness/sqlitesuite"},
 	{"internal/testing/routers"},
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/testing/harness/backendtest"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
