@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
@@ -46,7 +46,7 @@ func Call[T any](ctx context.Context, db CallStore, job occurrence.Claimed, name
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
 ) (_ T, err error) {
 	var none T
-	c := &call[T]{db: db, job: job, name: name, do: do, lookUp: lookUp, attempt: flow.Of(job), owner: rand.Text()}
+	c := &call[T]{db: db, job: job, name: name, do: do, lookUp: lookUp, attempt: jobstep.Of(job), owner: rand.Text()}
 	if err := c.enter(ctx); err != nil {
 		return none, err
 	}
@@ -55,7 +55,7 @@ func Call[T any](ctx context.Context, db CallStore, job occurrence.Claimed, name
 	if err != nil {
 		return none, err
 	}
-	result, err := flow.Decode[T](stored)
+	result, err := jobstep.Decode[T](stored)
 	if err != nil {
 		return result, c.refuse(err)
 	}
@@ -69,7 +69,7 @@ type call[T any] struct {
 	name    string
 	do      func(ctx context.Context, key string) (T, error)
 	lookUp  func(ctx context.Context, key string) (T, bool, error)
-	attempt *flow.Attempt
+	attempt *jobstep.Attempt
 
 	owner  string // of its reservations, and the id of its attempt
 	form   string // see [JobCall]
@@ -77,19 +77,19 @@ type call[T any] struct {
 }
 
 // run returns the step once it has its result.
-func (c *call[T]) run(ctx context.Context) (flow.Step, error) {
+func (c *call[T]) run(ctx context.Context) (jobstep.Step, error) {
 	if err := c.prepareForm(); err != nil {
-		return flow.Step{}, err
+		return jobstep.Step{}, err
 	}
 	stored, found, err := c.attempt.Stored(c.name, c.job.Epoch, func() ([]receipt.Receipt, error) { return c.readSteps(ctx) })
 	switch {
 	case err != nil:
-		return flow.Step{}, c.attempt.Fail(err)
-	case stored.State == flow.Refused:
-		return flow.Step{}, refusalOfCall(stored)
-	case found && (stored.Result != nil || stored.Kind != flow.Call || stored.State == flow.Erased):
+		return jobstep.Step{}, c.attempt.Fail(err)
+	case stored.State == jobstep.Refused:
+		return jobstep.Step{}, refusalOfCall(stored)
+	case found && (stored.Result != nil || stored.Kind != jobstep.Call || stored.State == jobstep.Erased):
 		return stored, nil
-	case !found || stored.State == flow.NotDone:
+	case !found || stored.State == jobstep.NotDone:
 		return c.begin(ctx)
 	}
 	return c.proceed(ctx)
@@ -102,8 +102,8 @@ func (c *call[T]) enter(ctx context.Context) error {
 		return c.refuse(&countersign.MalformedError{Field: "context, database or function", Reason: "is nil"})
 	case c.job.GlobalID == "":
 		return c.refuse(&countersign.MalformedError{Field: "job", Reason: "was not claimed"})
-	case flow.IsTx(c.db):
-		return c.refuse(flow.ErrInside)
+	case jobstep.IsTx(c.db):
+		return c.refuse(jobstep.ErrInside)
 	}
 	if err := c.attempt.Interrupted(ctx); err != nil {
 		return err
@@ -115,7 +115,7 @@ func (c *call[T]) enter(ctx context.Context) error {
 }
 
 func (c *call[T]) prepareForm() error {
-	form, err := flow.FormOf[T]()
+	form, err := jobstep.FormOf[T]()
 	if err != nil {
 		return c.refuse(err)
 	}
@@ -126,19 +126,19 @@ func (c *call[T]) prepareForm() error {
 }
 
 // begin makes a call that has had no effect so far, if the attempt admits it.
-func (c *call[T]) begin(ctx context.Context) (flow.Step, error) {
+func (c *call[T]) begin(ctx context.Context) (jobstep.Step, error) {
 	if err := c.attempt.Admit(ctx, inDoubt); err != nil {
-		return flow.Step{}, err
+		return jobstep.Step{}, err
 	}
 	return c.proceed(ctx)
 }
 
-func inDoubt(call flow.Step) error {
+func inDoubt(call jobstep.Step) error {
 	return &occurrence.InDoubtError{Step: call.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, call.Record)}
 }
 
 // proceed takes the next safe action for a call without a stored result.
-func (c *call[T]) proceed(ctx context.Context) (flow.Step, error) {
+func (c *call[T]) proceed(ctx context.Context) (jobstep.Step, error) {
 	req := c.admission()
 	req.Owner = c.owner
 	req.Attempt = c.owner
@@ -147,12 +147,12 @@ func (c *call[T]) proceed(ctx context.Context) (flow.Step, error) {
 		req.Terms.Lease = max(time.Until(deadline), time.Second).Truncate(time.Millisecond)
 	}
 	var admitted Admitted
-	err := flow.Save(ctx, func(ctx context.Context) (err error) { // an unknown outcome would put a call in doubt that was never made
+	err := jobstep.Save(ctx, func(ctx context.Context) (err error) { // an unknown outcome would put a call in doubt that was never made
 		admitted, err = c.db.AdmitDelivery(ctx, req)
 		return err
 	})
 	if err != nil {
-		return flow.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.Fail(err)
 	}
 	c.record = admitted.Record
 	isBegun := c.record.Attempt == c.owner
@@ -163,7 +163,7 @@ func (c *call[T]) proceed(ctx context.Context) (flow.Step, error) {
 	case isBegun:
 		return c.send(ctx)
 	case c.record.State == TerminalFailure:
-		return flow.Step{}, Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", c.name, c.record.Operator, c.record.Reason))
+		return jobstep.Step{}, Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", c.name, c.record.Operator, c.record.Reason))
 	case c.record.State == EffectIndeterminate:
 		return c.reconcile(ctx, nil)
 	}
@@ -171,18 +171,18 @@ func (c *call[T]) proceed(ctx context.Context) (flow.Step, error) {
 }
 
 // send makes the call that the ledger has begun, and records how it has ended.
-func (c *call[T]) send(ctx context.Context) (flow.Step, error) {
+func (c *call[T]) send(ctx context.Context) (jobstep.Step, error) {
 	if c.attempt.IsStopping() { // since the call was admitted
 		if err := c.settle(ctx, c.jobCall(), Step{Event: Denied, Value: "the worker was stopping"}); err != nil {
-			return flow.Step{}, c.attempt.Fail(err)
+			return jobstep.Step{}, c.attempt.Fail(err)
 		}
-		return flow.Step{}, c.attempt.Admit(ctx, inDoubt)
+		return jobstep.Step{}, c.attempt.Admit(ctx, inDoubt)
 	}
 	var result T
 	failure := NotDone(c.attempt.Interrupted(ctx))
 	if failure == nil {
 		runner.Call(ctx, c.record.Terms.Lease, &failure, func(ctx context.Context) (err error) {
-			result, err = flow.Inside(ctx, c.attempt, func(ctx context.Context) (T, error) { return c.do(ctx, c.providerKey()) })
+			result, err = jobstep.Inside(ctx, c.attempt, func(ctx context.Context) (T, error) { return c.do(ctx, c.providerKey()) })
 			return err
 		})
 	}
@@ -198,15 +198,15 @@ func (c *call[T]) send(ctx context.Context) (flow.Step, error) {
 	}
 	if isDenied {
 		if err := c.settle(ctx, job, Step{Event: Denied, Value: reason}); err != nil {
-			return flow.Step{}, c.attempt.Fail(err)
+			return jobstep.Step{}, c.attempt.Fail(err)
 		}
 		if job.Refusal != "" {
 			c.attempt.NoteProgress()
 		}
-		return flow.Step{}, failure
+		return jobstep.Step{}, failure
 	}
 	if err := c.settle(ctx, job, Step{Event: ResponseLost, Value: reason}); err != nil {
-		return flow.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.Fail(err)
 	}
 	return c.reconcile(ctx, failure)
 }
@@ -221,70 +221,70 @@ func reasonOfCall(err error) string {
 }
 
 // confirm records that the call has happened. It does so also if the result can't be stored.
-func (c *call[T]) confirm(ctx context.Context, result T) (flow.Step, error) {
-	text, unstorable := flow.Encode(result)
+func (c *call[T]) confirm(ctx context.Context, result T) (jobstep.Step, error) {
+	text, unstorable := jobstep.Encode(result)
 	job := c.jobCall()
 	job.Result = string(text)
-	if err := c.settle(ctx, job, Step{Event: Evidenced, Value: flow.Answered}); err != nil {
-		return flow.Step{}, c.attempt.Fail(err)
+	if err := c.settle(ctx, job, Step{Event: Evidenced, Value: jobstep.Answered}); err != nil {
+		return jobstep.Step{}, c.attempt.Fail(err)
 	}
 	c.attempt.EndDoubt(c.name)
 	if unstorable != nil {
-		return flow.Step{}, c.refuse(unstorable)
+		return jobstep.Step{}, c.refuse(unstorable)
 	}
 	c.attempt.NoteProgress()
-	return flow.Step{State: flow.Done, Result: text}, nil
+	return jobstep.Step{State: jobstep.Done, Result: text}, nil
 }
 
 // readResult returns the outcome of a call that somebody else has settled: an operator, or a worker that has lost its job.
-func (c *call[T]) readResult(ctx context.Context) (flow.Step, error) {
+func (c *call[T]) readResult(ctx context.Context) (jobstep.Step, error) {
 	receipts, err := c.readSteps(ctx)
 	if err != nil {
-		return flow.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.Fail(err)
 	}
-	stored := flow.ByName(receipts)[c.name]
+	stored := jobstep.ByName(receipts)[c.name]
 	switch {
-	case stored.State == flow.Refused:
-		return flow.Step{}, refusalOfCall(stored)
+	case stored.State == jobstep.Refused:
+		return jobstep.Step{}, refusalOfCall(stored)
 	case stored.Result != nil:
 		return stored, nil
 	}
 	var result T
 	found := false
-	if !flow.IsWhole(stored.Evidence) {
+	if !jobstep.IsWhole(stored.Evidence) {
 		result, found, _ = c.ask(ctx)
 	}
 	if !found {
-		result, err = flow.Decode[T](stored)
+		result, err = jobstep.Decode[T](stored)
 	}
 	if err == nil {
-		stored.Result, err = flow.Encode(result)
+		stored.Result, err = jobstep.Encode(result)
 	}
 	if err != nil {
-		return flow.Step{}, c.refuse(err)
+		return jobstep.Step{}, c.refuse(err)
 	}
 	req := receipt.RecordEffect{
-		Effect:   receipt.Effect{Key: flow.Key(c.job.Scope, c.job.ID, flow.Result, c.name), Epoch: c.job.Epoch},
+		Effect:   receipt.Effect{Key: jobstep.Key(c.job.Scope, c.job.ID, jobstep.Result, c.name), Epoch: c.job.Epoch},
 		Response: stored.Result,
 		Step:     receipt.Step{Worker: c.job.Worker, Number: c.job.Number},
 	}
-	err = flow.Save(ctx, func(ctx context.Context) error {
+	err = jobstep.Save(ctx, func(ctx context.Context) error {
 		_, err := c.db.RecordEffect(ctx, req)
 		return err
 	})
 	if err != nil {
-		return flow.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.Fail(err)
 	}
 	c.attempt.NoteProgress()
 	return stored, nil
 }
 
-func refusalOfCall(s flow.Step) error {
+func refusalOfCall(s jobstep.Step) error {
 	return Never(fmt.Errorf("ack: the call of step %.80q was refused for good: %s", s.Name, s.Reason))
 }
 
 func (c *call[T]) readSteps(ctx context.Context) ([]receipt.Receipt, error) {
-	return c.db.ListReceipts(ctx, receipt.ListReceipts{Namespace: flow.Namespace(c.job.Scope), Occurrences: []string{c.job.ID}})
+	return c.db.ListReceipts(ctx, receipt.ListReceipts{Namespace: jobstep.Namespace(c.job.Scope), Occurrences: []string{c.job.ID}})
 }
 
 // admission returns a request with the preset contract of all calls: no attempt limit, no blind repetition, and no expiry.
@@ -299,9 +299,9 @@ func (c *call[T]) admission() AdmitDelivery {
 	return AdmitDelivery{Request: rand.Text(), Key: c.key(), Fingerprints: []Fingerprint{FingerprintOf(1, c.name)}, Delivery: c.job.ID, Terms: terms, Job: job}
 }
 
-func (c *call[T]) key() string { return flow.CallKey(c.job.ID, c.name) }
+func (c *call[T]) key() string { return jobstep.CallKey(c.job.ID, c.name) }
 
-func (c *call[T]) providerKey() string { return flow.ProviderKey(c.job.GlobalID, c.name) }
+func (c *call[T]) providerKey() string { return jobstep.ProviderKey(c.job.GlobalID, c.name) }
 
 func (c *call[T]) jobCall() JobCall { return JobCall{Scope: c.job.Scope, Lease: c.job.Lease} }
 

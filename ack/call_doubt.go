@@ -8,7 +8,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -16,7 +16,7 @@ import (
 var errNoLookUp = errors.New("it has no look-up, so an operator must decide")
 
 // reconcile looks up a call that is in doubt. lost is the error of the call if this attempt has made it.
-func (c *call[T]) reconcile(ctx context.Context, lost error) (flow.Step, error) {
+func (c *call[T]) reconcile(ctx context.Context, lost error) (jobstep.Step, error) {
 	r := c.record // from before the look-up: a request can arrive while that runs
 	result, found, err := c.ask(ctx)
 	switch {
@@ -37,9 +37,9 @@ func (c *call[T]) reconcile(ctx context.Context, lost error) (flow.Step, error) 
 	}
 	req := c.admission()
 	req.Job.Wait = delay
-	return flow.Step{}, c.attempt.Halt(ctx, flow.Halt{
+	return jobstep.Step{}, c.attempt.Halt(ctx, jobstep.Halt{
 		Err:    &occurrence.InDoubtError{Step: c.name, Subject: countersign.NewSubject(countersign.DeliverySubject, r.Key), Err: cmp.Or(err, lost)},
-		Reason: flow.InDoubt,
+		Reason: jobstep.InDoubt,
 		Wait: func(ctx context.Context) error {
 			_, err := c.db.AdmitDelivery(ctx, req)
 			return err
@@ -53,7 +53,7 @@ func (c *call[T]) ask(ctx context.Context) (result T, found bool, err error) {
 		return result, false, errNoLookUp
 	}
 	runner.Call(ctx, DefaultTimeout, &err, func(ctx context.Context) (err error) {
-		result, err = flow.Inside(ctx, c.attempt, func(ctx context.Context) (result T, err error) {
+		result, err = jobstep.Inside(ctx, c.attempt, func(ctx context.Context) (result T, err error) {
 			result, found, err = c.lookUp(ctx, c.providerKey())
 			return result, err
 		})
@@ -64,10 +64,10 @@ func (c *call[T]) ask(ctx context.Context) (result T, found bool, err error) {
 
 // deny records that the look-up has found nothing. Each such call costs the job an attempt, or one that always fails would be made for
 // ever. If as many attempts have failed already, as after a crash, the call is made again at once.
-func (c *call[T]) deny(ctx context.Context) (flow.Step, error) {
+func (c *call[T]) deny(ctx context.Context) (jobstep.Step, error) {
 	reason := c.record.Reason
 	if err := c.settle(ctx, c.jobCall(), Step{Event: Denied}); err != nil {
-		return flow.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.Fail(err)
 	}
 	c.attempt.EndDoubt(c.name)
 	if c.job.Attempt-c.job.UncountedAttempts > c.record.Attempts {
@@ -76,7 +76,7 @@ func (c *call[T]) deny(ctx context.Context) (flow.Step, error) {
 	if reason != "" {
 		reason = ": " + reason
 	}
-	return flow.Step{}, NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", c.name, reason))
+	return jobstep.Step{}, NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", c.name, reason))
 }
 
 // settle records what has become of the latest attempt: [Evidenced], [Denied] or [ResponseLost]. If another worker has taken the job
@@ -87,7 +87,7 @@ func (c *call[T]) settle(ctx context.Context, job JobCall, outcome Step) error {
 		return err
 	}
 	var current Record
-	readErr := flow.Save(ctx, func(ctx context.Context) (err error) {
+	readErr := jobstep.Save(ctx, func(ctx context.Context) (err error) {
 		current, err = c.db.GetEvidence(ctx, c.key())
 		return err
 	})
@@ -111,7 +111,7 @@ func (c *call[T]) recordOutcome(ctx context.Context, job JobCall, outcome Step) 
 		outcome = Step{Event: Absent}
 	}
 	req.Steps = append(req.Steps, outcome, Step{Event: GiveBack})
-	return flow.Save(ctx, func(ctx context.Context) error {
+	return jobstep.Save(ctx, func(ctx context.Context) error {
 		recorded, err := c.db.RecordEvidence(ctx, req)
 		if err == nil {
 			c.record = recorded.Record

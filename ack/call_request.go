@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -31,7 +31,7 @@ func (c JobCall) check(key string) error {
 	if c == (JobCall{}) {
 		return nil
 	}
-	job, name, _ := flow.ParseCallKey(key)
+	job, name, _ := jobstep.ParseCallKey(key)
 	if job == "" || job != c.Lease.ID {
 		return &countersign.MalformedError{Field: "key", Reason: "is not that of a call of the job"}
 	}
@@ -48,7 +48,7 @@ func (c JobCall) check(key string) error {
 		return err
 	}
 	return receipt.RecordEffect{
-		Effect:   receipt.Effect{Key: flow.Key(c.Scope, job, flow.Result, name), Epoch: c.Lease.Epoch},
+		Effect:   receipt.Effect{Key: jobstep.Key(c.Scope, job, jobstep.Result, name), Epoch: c.Lease.Epoch},
 		Response: []byte(c.Result),
 		Step:     receipt.Step{Worker: c.Lease.Worker, Number: c.Lease.Number, Sleep: c.Wait},
 	}.Check()

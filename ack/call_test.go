@@ -12,7 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/receipt"
@@ -94,7 +94,7 @@ func (c *callTest) expect(o occurrence.Occurrence, state occurrence.State, attem
 }
 
 func (c *callTest) record() ack.Record {
-	r, err := c.db.GetEvidence(c.Context(), flow.CallKey(c.id, "charge"))
+	r, err := c.db.GetEvidence(c.Context(), jobstep.CallKey(c.id, "charge"))
 	require.NoError(c, err)
 	return r
 }
@@ -279,7 +279,7 @@ func TestDecisionAboutACallDoesNotEndASleep(t *testing.T) {
 	require.NoError(t, err)
 	job := claimed[0]
 	_, err = c.db.RecordEffect(t.Context(), receipt.RecordEffect{ // a worker of an older release can sleep during a doubt
-		Effect:   receipt.Effect{Key: flow.Key(job.Scope, job.ID, flow.Sleep, "sleep"), Epoch: job.Epoch},
+		Effect:   receipt.Effect{Key: jobstep.Key(job.Scope, job.ID, jobstep.Sleep, "sleep"), Epoch: job.Epoch},
 		Response: []byte("3600000000000"),
 		Step:     receipt.Step{Worker: job.Worker, Number: job.Number, Sleep: time.Hour},
 	})

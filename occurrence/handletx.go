@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/once"
 )
 
@@ -39,7 +39,7 @@ func HandleTx[Payload any, Tx interface {
 			isFirstRun = false
 			pending := &completion{lease: job.Lease}
 			ctx = context.WithValue(ctx, completionKey{}, pending)
-			_, err = flow.Inside(ctx, flow.Of(job), func(ctx context.Context) (struct{}, error) { return struct{}{}, h(ctx, tx, p, job) })
+			_, err = jobstep.Inside(ctx, jobstep.Of(job), func(ctx context.Context) (struct{}, error) { return struct{}{}, h(ctx, tx, p, job) })
 			if err != nil || pending.isWritten {
 				return err
 			}

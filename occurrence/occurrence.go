@@ -8,7 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -158,7 +158,7 @@ type Claimed struct {
 }
 
 // attempt keeps the embedded field unexported.
-type attempt = flow.Carrier
+type attempt = jobstep.Carrier
 
 // Effect returns the identity of an effect of this occurrence, for package
 // [github.com/countersign/countersign/receipt]. However often the occurrence is tried, the effect

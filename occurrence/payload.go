@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
@@ -30,18 +30,18 @@ func decodePayload[Payload any](text []byte) (p Payload, err error) {
 type payloadReader[Payload any] struct {
 	trigger  string
 	isStrict bool // see [JobOptions].StrictPayload
-	fields   flow.Fields
+	fields   jobstep.Fields
 }
 
 func newPayloadReader[Payload any](trigger string, isStrict bool) payloadReader[Payload] {
-	return payloadReader[Payload]{trigger: trigger, isStrict: isStrict, fields: flow.ComparedFields[Payload]()}
+	return payloadReader[Payload]{trigger: trigger, isStrict: isStrict, fields: jobstep.ComparedFields[Payload]()}
 }
 
 // read halts the attempt of job for a payload that must be held, because middleware can hide the error.
 func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []byte) (Payload, error) {
 	p, err := decodePayload[Payload](text)
 	if err != nil && r.isStrict {
-		return p, flow.Of(job).Fail(&flow.MisfitError{Err: err})
+		return p, jobstep.Of(job).Fail(&jobstep.MisfitError{Err: err})
 	}
 	if err != nil {
 		return p, err
@@ -52,7 +52,7 @@ func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []by
 	}
 	err = fmt.Errorf("the payload does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", p, rename.Stored, rename.Wanted)
 	if r.isStrict {
-		return p, flow.Of(job).Fail(&flow.MisfitError{Err: err})
+		return p, jobstep.Of(job).Fail(&jobstep.MisfitError{Err: err})
 	}
 	if t := taskOf(ctx); t != nil {
 		t.warnOfRename(r.trigger, err)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -25,9 +25,9 @@ func (t *task) settle(out outcome) {
 	switch {
 	case cancelled:
 		t.log().Warn("worker: a running job was cancelled")
-	case halt.Reason == flow.InDoubt:
+	case halt.Reason == jobstep.InDoubt:
 		t.log().Warn("worker: a job waits for a call that is in doubt", "error", fmt.Sprint(halt.Err))
-	case halt.Reason == flow.Sleeping, halt.Reason == flow.Stopping, halt.Reason == flow.Blocked, flow.IsMisfit(out.err):
+	case halt.Reason == jobstep.Sleeping, halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked, jobstep.IsMisfit(out.err):
 	case out.err != nil && (!isPostponed || t.logsPostponed):
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
 	}
@@ -57,9 +57,9 @@ func (t *task) report(ctx context.Context, out outcome) error {
 	case reason != "":
 		t.log().Error("worker: a job is held", "error", reason)
 		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: reason, Hold: true})
-	case halt.Reason == flow.Stopping, halt.Reason == flow.Blocked && t.steps.HasProgress():
+	case halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked && t.steps.HasProgress():
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
-	case halt.Reason == flow.Blocked: // as in other attempts, or a call that always loses its answer would be made for ever
+	case halt.Reason == jobstep.Blocked: // as in other attempts, or a call that always loses its answer would be made for ever
 		const text = "a call that was in doubt has ended without a result"
 		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: text, Delay: t.backoff()})
 	case out.err == nil:

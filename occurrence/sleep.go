@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -18,7 +18,7 @@ import (
 // The job sleeps whatever the handler makes of the error, and no other step begins. The sleep begins when the handler has returned,
 // so those of several goroutines follow each other. It ends early if the job is woken: see [Waker]. The rules of [Step] hold.
 func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d time.Duration) (err error) {
-	s := step{job, name, flow.Of(job)}
+	s := step{job, name, jobstep.Of(job)}
 	if err := s.enterOn(ctx, db, true); err != nil {
 		return err
 	}
@@ -27,7 +27,7 @@ func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d ti
 	switch {
 	case err != nil:
 		return err
-	case found && stored.Kind != flow.Sleep:
+	case found && stored.Kind != jobstep.Sleep:
 		return s.refuse(errors.New("an earlier attempt has stored a result under this name"))
 	case found || d <= 0:
 		return nil
@@ -35,11 +35,11 @@ func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d ti
 	if err := s.attempt.Admit(ctx, inDoubt); err != nil {
 		return err
 	}
-	req := s.request(flow.Sleep, strconv.AppendInt(nil, int64(d), 10))
+	req := s.request(jobstep.Sleep, strconv.AppendInt(nil, int64(d), 10))
 	req.Step.Sleep = d
-	return s.attempt.Halt(ctx, flow.Halt{
+	return s.attempt.Halt(ctx, jobstep.Halt{
 		Err:    NotYet(d, fmt.Errorf("the job sleeps in step %q", name)),
-		Reason: flow.Sleeping,
+		Reason: jobstep.Sleeping,
 		Wait: func(ctx context.Context) error {
 			_, err := db.RecordEffect(ctx, req)
 			return err

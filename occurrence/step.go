@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -34,7 +34,7 @@ import (
 // If you have claimed the job without a [Worker], the steps know nothing of each other: use each name once, and stop at an error.
 func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string, do func(ctx context.Context, key string) (T, error)) (_ T, err error) {
 	var none T
-	s := step{job, name, flow.Of(job)}
+	s := step{job, name, jobstep.Of(job)}
 	if err := s.enterOn(ctx, db, do != nil); err != nil {
 		return none, err
 	}
@@ -46,40 +46,40 @@ func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string
 	if found {
 		return resultOf[T](s, stored)
 	}
-	result, err := flow.Inside(ctx, s.attempt, func(ctx context.Context) (T, error) { return do(ctx, flow.ProviderKey(job.GlobalID, name)) })
+	result, err := jobstep.Inside(ctx, s.attempt, func(ctx context.Context) (T, error) { return do(ctx, jobstep.ProviderKey(job.GlobalID, name)) })
 	if err != nil {
 		return none, err
 	}
-	text, err := flow.Encode(result)
+	text, err := jobstep.Encode(result)
 	if err != nil {
 		return none, s.refuse(err)
 	}
 	var saved receipt.Result
-	err = flow.Save(ctx, func(ctx context.Context) (err error) {
-		saved, err = db.RecordEffect(ctx, s.request(flow.Result, text))
+	err = jobstep.Save(ctx, func(ctx context.Context) (err error) {
+		saved, err = db.RecordEffect(ctx, s.request(jobstep.Result, text))
 		return err
 	})
 	if err != nil {
 		return none, s.attempt.Fail(err)
 	}
 	if !saved.AckSafe() { // db is a transaction after all
-		return none, s.refuse(flow.ErrInside)
+		return none, s.refuse(jobstep.ErrInside)
 	}
 	s.attempt.NoteProgress()
-	return resultOf[T](s, flow.StepOf(saved.Receipt))
+	return resultOf[T](s, jobstep.StepOf(saved.Receipt))
 }
 
 // A step is one call of [Step], [StepTx] or [Sleep].
 type step struct {
 	job     Claimed
 	name    string
-	attempt *flow.Attempt
+	attempt *jobstep.Attempt
 }
 
 // enterOn is enter for a step that writes to db directly.
 func (s step) enterOn(ctx context.Context, db receipt.Store, hasFunction bool) error {
-	if flow.IsTx(db) {
-		return s.refuse(flow.ErrInside)
+	if jobstep.IsTx(db) {
+		return s.refuse(jobstep.ErrInside)
 	}
 	return s.enter(ctx, db != nil && hasFunction)
 }
@@ -102,38 +102,38 @@ func (s step) enter(ctx context.Context, hasArguments bool) error {
 }
 
 // begin returns what an earlier attempt has stored under the step's name. If there is nothing and no error, the step may run.
-func (s step) begin(ctx context.Context, read flow.ReadFunc) (stored flow.Step, found bool, err error) {
+func (s step) begin(ctx context.Context, read jobstep.ReadFunc) (stored jobstep.Step, found bool, err error) {
 	stored, found, err = s.findStored(read)
 	if err != nil || found {
 		return stored, found, err
 	}
-	return flow.Step{}, false, s.attempt.Admit(ctx, inDoubt)
+	return jobstep.Step{}, false, s.attempt.Admit(ctx, inDoubt)
 }
 
-func (s step) findStored(read flow.ReadFunc) (stored flow.Step, found bool, err error) {
+func (s step) findStored(read jobstep.ReadFunc) (stored jobstep.Step, found bool, err error) {
 	stored, found, err = s.attempt.Stored(s.name, s.job.Epoch, read)
 	switch {
 	case err != nil:
-		return flow.Step{}, false, s.attempt.Fail(err)
-	case !found || stored.State == flow.NotDone:
-		return flow.Step{}, false, nil
-	case stored.State != flow.Done && stored.State != flow.Erased:
-		return flow.Step{}, false, s.refuse(errors.New("an earlier attempt has made a call with this name: only ack.Call can go on with it"))
+		return jobstep.Step{}, false, s.attempt.Fail(err)
+	case !found || stored.State == jobstep.NotDone:
+		return jobstep.Step{}, false, nil
+	case stored.State != jobstep.Done && stored.State != jobstep.Erased:
+		return jobstep.Step{}, false, s.refuse(errors.New("an earlier attempt has made a call with this name: only ack.Call can go on with it"))
 	}
 	return stored, true, nil
 }
 
-func readReceipts(ctx context.Context, db receipt.Store, job Claimed) flow.ReadFunc {
+func readReceipts(ctx context.Context, db receipt.Store, job Claimed) jobstep.ReadFunc {
 	return func() ([]receipt.Receipt, error) { return db.ListReceipts(ctx, listingOf(job)) }
 }
 
 func listingOf(job Claimed) receipt.ListReceipts {
-	return receipt.ListReceipts{Namespace: flow.Namespace(job.Scope), Occurrences: []string{job.ID}}
+	return receipt.ListReceipts{Namespace: jobstep.Namespace(job.Scope), Occurrences: []string{job.ID}}
 }
 
-func (s step) request(kind flow.Kind, response []byte) receipt.RecordEffect {
+func (s step) request(kind jobstep.Kind, response []byte) receipt.RecordEffect {
 	return receipt.RecordEffect{
-		Effect:   receipt.Effect{Key: flow.Key(s.job.Scope, s.job.ID, kind, s.name), Epoch: s.job.Epoch},
+		Effect:   receipt.Effect{Key: jobstep.Key(s.job.Scope, s.job.ID, kind, s.name), Epoch: s.job.Epoch},
 		Response: response,
 		Step:     receipt.Step{Worker: s.job.Worker, Number: s.job.Number},
 	}
@@ -142,8 +142,8 @@ func (s step) request(kind flow.Kind, response []byte) receipt.RecordEffect {
 // refuse ends the attempt with a mistake of its handler.
 func (s step) refuse(err error) error { return s.attempt.Fail(&StepError{Step: s.name, Err: err}) }
 
-func resultOf[T any](s step, stored flow.Step) (T, error) {
-	result, err := flow.Decode[T](stored)
+func resultOf[T any](s step, stored jobstep.Step) (T, error) {
+	result, err := jobstep.Decode[T](stored)
 	if err != nil {
 		return result, s.refuse(err)
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 )
 
 // doubtDelay is how long a handler waits before it looks again at a call of another job.
@@ -21,18 +21,18 @@ const doubtDelay = 5 * time.Minute
 // result was erased or does not fit T, it is a [*StepError]. After a result that does not fit, the job of OnGiveUp is
 // held, whatever its handler returns, unless that reads the result again with a type that fits.
 func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err error) {
-	stored, found := flow.ByName(o.Receipts)[name]
+	stored, found := jobstep.ByName(o.Receipts)[name]
 	switch {
-	case found && stored.State == flow.Open:
+	case found && stored.State == jobstep.Open:
 		return result, false, NotYet(doubtDelay, inDoubt(stored))
-	case !found || stored.State != flow.Done && stored.State != flow.Erased:
+	case !found || stored.State != jobstep.Done && stored.State != jobstep.Erased:
 		return result, false, nil
 	}
-	result, err = flow.Decode[T](stored)
+	result, err = jobstep.Decode[T](stored)
 	if err != nil {
 		err = &StepError{Step: name, Err: err}
 	}
-	flow.Of(o).NoteRead(name, err)
+	jobstep.Of(o).NoteRead(name, err)
 	return result, err == nil, err
 }
 
@@ -59,7 +59,7 @@ type InDoubtError struct {
 	Err     error               // of the call or its look-up in this attempt, or nil
 }
 
-func inDoubt(call flow.Step) error {
+func inDoubt(call jobstep.Step) error {
 	return &InDoubtError{Step: call.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, call.Record)}
 }
 

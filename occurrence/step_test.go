@@ -13,7 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -104,7 +104,7 @@ func TestStepHasOneKey(t *testing.T) {
 	assert.NotEqual(t, first[0], first[1])
 	assert.Equal(t, first, keys(s), "in the next attempt")
 	assert.NotContains(t, keys(newStepTest(t)), first[0], "in another database")
-	assert.Equal(t, "9bf96d6e7d2989e53aedcc98a6bdb41f", flow.ProviderKey("job", "name"), "keys are stored by other systems")
+	assert.Equal(t, "9bf96d6e7d2989e53aedcc98a6bdb41f", jobstep.ProviderKey("job", "name"), "keys are stored by other systems")
 }
 
 func TestFirstAttemptGetsTheDecodedResult(t *testing.T) {
@@ -417,7 +417,7 @@ func TestErasureDeletesTheResults(t *testing.T) {
 }
 
 func TestStepsOfTheApplicationCannotBeDropped(t *testing.T) {
-	_, err := newStepTest(t).db.DropNamespace(t.Context(), flow.Namespace(countersign.Application("shop")))
+	_, err := newStepTest(t).db.DropNamespace(t.Context(), jobstep.Namespace(countersign.Application("shop")))
 	assert.ErrorIs(t, err, countersign.ErrMalformed)
 }
 

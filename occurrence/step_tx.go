@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -26,7 +26,7 @@ func StepTx[T any, Tx interface {
 	receipt.Store
 }](ctx context.Context, db once.Database[Tx], job Claimed, name string, do func(ctx context.Context, tx Tx) (T, error)) (_ T, err error) {
 	var none T
-	s := step{job, name, flow.Of(job)}
+	s := step{job, name, jobstep.Of(job)}
 	if err := s.enter(ctx, db != nil && do != nil); err != nil {
 		return none, err
 	}
@@ -42,11 +42,11 @@ func StepTx[T any, Tx interface {
 	mayHaveCommitted := false
 	run := func(ctx context.Context, tx Tx) ([]byte, error) {
 		var result T
-		result, failure = flow.Inside(ctx, s.attempt, func(ctx context.Context) (T, error) { return do(ctx, tx) })
+		result, failure = jobstep.Inside(ctx, s.attempt, func(ctx context.Context) (T, error) { return do(ctx, tx) })
 		if failure != nil {
 			return nil, failure
 		}
-		text, err := flow.Encode(result)
+		text, err := jobstep.Encode(result)
 		if err != nil {
 			return nil, &StepError{Step: name, Err: err}
 		}
@@ -70,7 +70,7 @@ func StepTx[T any, Tx interface {
 		return none, s.attempt.Fail(err)
 	}
 	s.attempt.NoteProgress()
-	return resultOf[T](s, flow.StepOf(saved))
+	return resultOf[T](s, jobstep.StepOf(saved))
 }
 
 // commitStep commits what run writes together with its result. If the step has a result already, it commits nothing and returns that.
@@ -81,7 +81,7 @@ func commitStep[Tx interface {
 	var saved receipt.Result
 	err := inJobTx(ctx, db, s.job, func(ctx context.Context, tx Tx) (err error) {
 		if looksFirst { // a second run could fail on the rows of the first
-			saved, err = tx.ReadReceipt(ctx, s.request(flow.Result, nil).Key)
+			saved, err = tx.ReadReceipt(ctx, s.request(jobstep.Result, nil).Key)
 			if _, isNew := errors.AsType[*receipt.UnknownReceiptError](err); !isNew {
 				return err
 			}
@@ -90,7 +90,7 @@ func commitStep[Tx interface {
 		if err != nil {
 			return err
 		}
-		saved, err = tx.RecordEffect(ctx, s.request(flow.Result, text))
+		saved, err = tx.RecordEffect(ctx, s.request(jobstep.Result, text))
 		if err == nil && saved.AlreadyRecorded {
 			return errStepIsStored
 		}

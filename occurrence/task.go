@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 )
@@ -54,7 +54,7 @@ type task struct {
 	ctx      context.Context         // the handler's, without its time limit; a child of leaseCtx
 	stop     context.CancelCauseFunc // ends ctx, but not the lease; only the first cause counts
 
-	steps      flow.Attempt      // the steps of this attempt, and the reason if one of them has ended it
+	steps      jobstep.Attempt   // the steps of this attempt, and the reason if one of them has ended it
 	renewals   renewals          // keeps the renewals from disturbing a long transaction of the handler
 	starvation runner.Starvation // notes whether the handler has waited in vain for the store
 

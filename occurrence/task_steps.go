@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/receipt"
 )
@@ -16,7 +16,7 @@ var errHandlerAborted = errors.New("occurrence: the handler has panicked, or end
 // callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
 func (t *task) callHandler(ctx context.Context) (err error) {
 	job := t.Claimed
-	job.attempt = flow.Carry(ctx, t.leaseCtx, t.stopping, &t.steps)
+	job.attempt = jobstep.Carry(ctx, t.leaseCtx, t.stopping, &t.steps)
 	err = errHandlerAborted
 	defer func() { err = t.awaitSteps(ctx, err) }()
 	return t.handlers[t.Trigger](ctx, job)
@@ -31,7 +31,7 @@ func (t *task) awaitSteps(ctx context.Context, returned error) error {
 	switch {
 	case running == "":
 		return err
-	case returned != nil && !errors.Is(returned, flow.ErrStillRunning):
+	case returned != nil && !errors.Is(returned, jobstep.ErrStillRunning):
 		t.stop(nil)
 	default:
 		t.log().Warn("worker: a handler has returned while one of its steps was running", "step", running)
@@ -55,14 +55,14 @@ func (t *task) withHalt(err error) error {
 
 // reasonToHold says why the job must wait for a deployment or an operator, and what they can do. It is empty if it need not.
 func (t *task) reasonToHold(ctx context.Context, out outcome) (string, error) {
-	if flow.IsMisfit(out.err) {
+	if jobstep.IsMisfit(out.err) {
 		return fmt.Sprintf("the job is held until you deploy code that can read what it has stored: %v", out.err), nil
 	}
 	if t.onlySeemsToProgress(out) {
 		const text = "the job is held, because each of its attempts stores steps under new names: deploy code whose names don't depend on the time or the attempt: %v"
 		return fmt.Sprintf(text, out.err), nil
 	}
-	if out.err != nil && t.steps.Halted().Reason != flow.Blocked {
+	if out.err != nil && t.steps.Halted().Reason != jobstep.Blocked {
 		return "", nil
 	}
 	call, found, err := findDoubt(ctx, &t.steps, t.queue, t.Claimed)
@@ -87,9 +87,9 @@ func (t *task) onlySeemsToProgress(out outcome) bool {
 
 // checkSteps returns an error if the job can't be completed now.
 func (c Claimed) checkSteps(ctx context.Context, tx Queue) error {
-	steps := flow.Of(c)
+	steps := jobstep.Of(c)
 	if name := steps.FindRunning(); name != "" {
-		return steps.Fail(&StepError{Step: name, Err: flow.ErrStillRunning})
+		return steps.Fail(&StepError{Step: name, Err: jobstep.ErrStillRunning})
 	}
 	steps.FailIfUnread()
 	if err := steps.Halted().Err; err != nil { // the handler has ignored the error of a step
@@ -99,11 +99,11 @@ func (c Claimed) checkSteps(ctx context.Context, tx Queue) error {
 	if err != nil || !found {
 		return err
 	}
-	return steps.Halt(ctx, flow.Halt{Err: inDoubt(call), Reason: flow.Blocked})
+	return steps.Halt(ctx, jobstep.Halt{Err: inDoubt(call), Reason: jobstep.Blocked})
 }
 
 // findDoubt returns a call of an earlier attempt that is still in doubt.
-func findDoubt(ctx context.Context, steps *flow.Attempt, q Queue, job Claimed) (call flow.Step, found bool, err error) {
+func findDoubt(ctx context.Context, steps *jobstep.Attempt, q Queue, job Claimed) (call jobstep.Step, found bool, err error) {
 	return steps.FindDoubt(job.Epoch, func() ([]receipt.Receipt, error) {
 		receipts, err := readReceiptsOf(ctx, q, job)
 		if errors.Is(err, countersign.ErrRefused) { // the job must not stay unfinished for that

@@ -12,7 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
@@ -42,7 +42,7 @@ var deliveryNotes = map[ack.State]string{
 
 func deliveryItem(r ack.Record) Item {
 	i := messageDeliveryItem(r)
-	if job, name, isCall := flow.ParseCallKey(r.Key); isCall {
+	if job, name, isCall := jobstep.ParseCallKey(r.Key); isCall {
 		i.describeCall(r, job, name)
 	}
 	i.explainTypeName()

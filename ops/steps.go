@@ -9,7 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -19,17 +19,17 @@ const mostPlacesOfCalls = 500
 
 // addSteps adds the steps, sleeps and calls of a job, and notes in its item what it waits for.
 func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *Item, r *relatives) error {
-	for _, s := range flow.List(o.Receipts) {
+	for _, s := range jobstep.List(o.Receipts) {
 		t.add(stepEntry(o, s))
 		switch {
-		case s.Kind == flow.Result:
+		case s.Kind == jobstep.Result:
 			r.commits = append(r.commits, s.At)
-		case s.Kind == flow.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
+		case s.Kind == jobstep.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
 			i.addNote(fmt.Sprintf("It sleeps in its step %q.", s.Name))
-		case s.Kind == flow.Call:
+		case s.Kind == jobstep.Call:
 			r.others = append(r.others, deliverySubject(s.Record))
 		}
-		if s.State != flow.Open {
+		if s.State != jobstep.Open {
 			continue
 		}
 		call, err := t.db.GetEvidence(ctx, s.Record)
@@ -43,14 +43,14 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *Item,
 	return nil
 }
 
-func stepEntry(o occurrence.Occurrence, s flow.Step) Entry {
+func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
 	e := Entry{At: s.At, Subject: jobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Detail: s.Name + ": " + string(s.State), Payload: s.Result, Error: s.Reason}
-	e.Failed = slices.Contains([]flow.State{flow.NotDone, flow.Refused, flow.GivenUp}, s.State)
+	e.Failed = slices.Contains([]jobstep.State{jobstep.NotDone, jobstep.Refused, jobstep.GivenUp}, s.State)
 	switch {
-	case s.Kind == flow.Call:
+	case s.Kind == jobstep.Call:
 		e.Stage = stageCall
 		e.Link = deliverySubject(s.Record)
-	case s.Kind == flow.Sleep && !s.Until.IsZero():
+	case s.Kind == jobstep.Sleep && !s.Until.IsZero():
 		e.Detail = s.Name + ": until " + s.Until.UTC().Format(time.RFC3339)
 	}
 	return e
@@ -126,7 +126,7 @@ func jobOfCall(i Item) (id string, isCall bool) {
 	if err != nil || kind != countersign.DeliverySubject {
 		return "", false
 	}
-	id, _, isCall = flow.ParseCallKey(names[0])
+	id, _, isCall = jobstep.ParseCallKey(names[0])
 	return id, isCall
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
@@ -84,7 +84,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	if err != nil {
 		return relatives{}, err
 	}
-	if _, _, isCall := flow.ParseCallKey(key); isCall {
+	if _, _, isCall := jobstep.ParseCallKey(key); isCall {
 		t.item(d.item)
 		t.addCall(d.record)
 		return relatives{cause: d.item.Cause}, nil

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -32,7 +32,7 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	}
 	t.add(Entry{At: o.RecordedAt, Subject: i.Subject, Stage: stageJob, What: "recorded", By: string(o.Cause), Link: o.Cause, Detail: withTrace(withOrder(o), o.Trace), Payload: o.Payload})
 	for _, stored := range o.Receipts {
-		if !flow.IsStep(stored.Key) {
+		if !jobstep.IsStep(stored.Key) {
 			t.addReceipt(i.Subject, stored)
 		}
 	}

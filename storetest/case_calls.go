@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 )
@@ -46,7 +46,7 @@ func (f *flowSession) charging(want string, do func() error) occurrence.Handler 
 
 func (f *flowSession) evidence() ack.Record {
 	f.Helper()
-	r, err := f.store.GetEvidence(f.Context(), flow.CallKey(f.id, "charge"))
+	r, err := f.store.GetEvidence(f.Context(), jobstep.CallKey(f.id, "charge"))
 	if err != nil {
 		f.Fatalf("get the evidence: %v", err)
 	}

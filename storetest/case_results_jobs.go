@@ -5,7 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/trigger"
@@ -114,7 +114,7 @@ func (p *pair) holdJob() {
 	p.write("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: p.claimAll(scope)[0].Lease, Delay: time.Microsecond})
 	job := p.claimAll(scope)[0]
 	p.write("RecordEffect", receipt.RecordEffect{
-		Effect:   receipt.Effect{Key: flow.Key(scope, job.ID, flow.Result, "step"), Epoch: job.Epoch},
+		Effect:   receipt.Effect{Key: jobstep.Key(scope, job.ID, jobstep.Result, "step"), Epoch: job.Epoch},
 		Response: []byte("1"),
 		Step:     receipt.Step{Worker: job.Worker, Number: job.Number},
 	})

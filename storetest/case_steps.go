@@ -10,7 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/retention"
@@ -250,7 +250,7 @@ func (f *flowSession) everyKind(runs *int, failure error) occurrence.Handler {
 	return func(ctx context.Context, job occurrence.Claimed) error {
 		_, stepErr := f.count(ctx, job, "count", runs)
 		_, callErr := f.call(ctx, job, counting(runs, nil), nil)
-		_, ownErr := f.store.RecordEffect(ctx, receipt.RecordEffect{Effect: job.Effect(flow.Namespace(f.scope), "step/own"), Response: []byte("1")})
+		_, ownErr := f.store.RecordEffect(ctx, receipt.RecordEffect{Effect: job.Effect(jobstep.Namespace(f.scope), "step/own"), Response: []byte("1")})
 		return errors.Join(stepErr, callErr, ownErr, failure)
 	}
 }
@@ -269,7 +269,7 @@ func pruneSteps(t T, h Harness) {
 		f.retry()
 		f.expect(occurrence.Completed, 1, f.everyKind(&runs, nil))
 		f.prune(policy)
-		if o := f.read(); runs != 2 || len(flow.List(o.Receipts)) != 2 || f.evidence().Key == "" {
+		if o := f.read(); runs != 2 || len(jobstep.List(o.Receipts)) != 2 || f.evidence().Key == "" {
 			t.Fatalf("%d runs of 2 steps, and before its time the job has %+v", runs, o.Receipts)
 		}
 		f.db.clock.pass(2 * day)
@@ -285,7 +285,7 @@ func pruneSteps(t T, h Harness) {
 func dropSteps(t T, h Harness) {
 	f := newFlow(t, h, countersign.DefaultScope())
 	drop := func() {
-		if _, err := f.store.DropNamespace(t.Context(), flow.Namespace(f.scope)); err != nil {
+		if _, err := f.store.DropNamespace(t.Context(), jobstep.Namespace(f.scope)); err != nil {
 			t.Fatalf("drop: %v", err)
 		}
 	}

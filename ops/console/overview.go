@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -214,7 +214,7 @@ func isEarlier(a, b time.Time) bool { return !a.IsZero() && (b.IsZero() || a.Bef
 
 // Label is the group's name on a page.
 func (g *group) Label() string {
-	if g.Kind == ops.GatePlace && g.Name+":" == flow.CallPrefix {
+	if g.Kind == ops.GatePlace && g.Name+":" == jobstep.CallPrefix {
 		return "calls of jobs"
 	}
 	return cmp.Or(g.Name, "(no kind)")

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -109,7 +109,7 @@ func recordOf(s countersign.Subject) record {
 	case countersign.EffectSubject:
 		r.Label = ownerLabel(names[0]) + " " + names[1]
 	case countersign.DeliverySubject:
-		if job, name, isCall := flow.ParseCallKey(names[0]); isCall {
+		if job, name, isCall := jobstep.ParseCallKey(names[0]); isCall {
 			r.Label = "call " + name
 			r.Aside = "of " + jobLabel(job)
 		}

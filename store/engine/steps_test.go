@@ -13,7 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
@@ -64,7 +64,7 @@ func TestFlowGoesOnInAnImportedCopy(t *testing.T) {
 	require.NoError(t, err)
 	assert.Empty(t, violations)
 
-	call, err := copied.GetEvidence(ctx, flow.CallKey(job.ID, "charge"))
+	call, err := copied.GetEvidence(ctx, jobstep.CallKey(job.ID, "charge"))
 	require.NoError(t, err)
 	_, err = ack.Resolve(ctx, copied, ack.Resolution{Record: call, Operator: "ann", Absent: true})
 	require.NoError(t, err)
@@ -105,7 +105,7 @@ func TestStepsThatAnOlderReleaseLeavesArePruned(t *testing.T) {
 	count := func(id string) int {
 		job, err := db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: countersign.DefaultScope(), ID: id})
 		require.NoError(t, err)
-		call, err := db.GetEvidence(ctx, flow.CallKey(id, "charge"))
+		call, err := db.GetEvidence(ctx, jobstep.CallKey(id, "charge"))
 		require.NoError(t, err)
 		return len(job.Receipts) + min(len(call.Key), 1)
 	}
@@ -158,7 +158,7 @@ func TestDecisionInTheTransactionThatReleasesTheJobWakesIt(t *testing.T) {
 		for call.State != ack.EffectIndeterminate {
 			held.letGo <- struct{}{}
 			synctest.Wait()
-			call, err = db.GetEvidence(ctx, flow.CallKey(job.ID, "charge"))
+			call, err = db.GetEvidence(ctx, jobstep.CallKey(job.ID, "charge"))
 			require.NoError(t, err)
 		}
 		both.Go(func() {

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
@@ -278,7 +278,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 		{"index_revision", "sequences", values{"event_store": "shop"}, values{"indexed": large}},
 		{"row_without_parent", "sequences", values{"event_store": "shop"}, values{"sequence_key": large}},
 		{"step_epoch", "effect_receipts", values{"effect": "countersign/step/0"}, values{"epoch": large}},
-		{"call_evidence", "evidence", values{"message_key": flow.CallKey(occurrence.ID(countersign.DefaultScope(), "pay", "paid"), "charge")}, nil},
+		{"call_evidence", "evidence", values{"message_key": jobstep.CallKey(occurrence.ID(countersign.DefaultScope(), "pay", "paid"), "charge")}, nil},
 		{"trigger_schema", "triggers", nil, values{"schema": []byte("{")}},
 	} {
 		t.Run(c.rule, func(t *testing.T) {

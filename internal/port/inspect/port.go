@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -37,7 +37,7 @@ func ReachJobs(ctx context.Context, db occurrence.Operations) (Port, error) {
 // ReachLedger is [port.Reach] for the store that has the ledger of db.
 func ReachLedger(ctx context.Context, db ack.Ledger) (Port, error) {
 	return reach(ctx, db, port.GetEvidence, func(ctx context.Context) error {
-		_, err := db.GetEvidence(ctx, flow.CallPrefix) // no record has this key
+		_, err := db.GetEvidence(ctx, jobstep.CallPrefix) // no record has this key
 		return err
 	})
 }

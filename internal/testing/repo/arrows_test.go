@@ -19,7 +19,7 @@ var floors = [][]string{
 	{"store/engine/internal/registration", "internal/backend/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
-	{"internal/flow"},
+	{"internal/jobstep"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
 	{"occurrence/rules", "ack"},
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},

@@ -11,7 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
@@ -178,7 +178,7 @@ func (w *world) chargeCard(p *process, n int) (string, error) {
 func (w *world) resolveCalls(ctx context.Context, p *process) {
 	for n := range checkouts {
 		books := w.booksOf(n)
-		r, err := w.db.GetEvidence(ctx, flow.CallKey(books.id, "charge"))
+		r, err := w.db.GetEvidence(ctx, jobstep.CallKey(books.id, "charge"))
 		if err != nil || r.State != ack.EffectIndeterminate || books.calls > 0 {
 			continue
 		}
@@ -202,7 +202,7 @@ func (w *world) unfinishedFlows(ctx context.Context) string {
 			return fmt.Sprintf("checkout %d has ended with %+v", n, books)
 		}
 		job, jobErr := w.db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: flowQueue, ID: books.id})
-		r, err := w.db.GetEvidence(ctx, flow.CallKey(books.id, "charge"))
+		r, err := w.db.GetEvidence(ctx, jobstep.CallKey(books.id, "charge"))
 		if errors.Join(jobErr, err) != nil || len(job.Receipts) > 0 || r.Key != "" {
 			return fmt.Sprintf("the steps of checkout %d are not pruned", n)
 		}
@@ -218,5 +218,5 @@ func losesWriteOfFlow(f fault, w driver.Write) bool {
 			return strings.Contains(text, part)
 		})
 	}
-	return f == losesSteps && has("step/reserve") || f == forgetsCalls && (has(flow.CallPrefix) || has("call/charge"))
+	return f == losesSteps && has("step/reserve") || f == forgetsCalls && (has(jobstep.CallPrefix) || has("call/charge"))
 }

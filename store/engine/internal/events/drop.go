@@ -6,7 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
@@ -24,7 +24,7 @@ func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (e
 	if ns == Feed.Namespace {
 		return eventlog.Dropped{}, errFeed
 	}
-	if ns.Name == flow.ApplicationNamespace {
+	if ns.Name == jobstep.ApplicationNamespace {
 		return eventlog.Dropped{}, &countersign.MalformedError{Field: "namespace", Reason: "has the steps of the application's jobs"}
 	}
 	large, err := e.needsSteps(ctx, ns)

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -57,7 +57,7 @@ func (in *inspector) receiptNamespaces(ctx context.Context, scope countersign.Sc
 		return []string{scope.Namespace}, true, nil
 	}
 	after := countersign.Namespace{EventStore: scope.EventStore}
-	known := map[string]bool{flow.ApplicationNamespace: true}
+	known := map[string]bool{jobstep.ApplicationNamespace: true}
 	for range mostWalkedNamespaces {
 		next := table.Find(receiptNamespaceAfter, receipt.Receipt{Key: receipt.Key{Namespace: after}})
 		next.Limit = 1

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	receiptrules "github.com/countersign/countersign/receipt/rules"
@@ -37,7 +37,7 @@ func NewSteps(h *txn.Handle) Steps {
 
 // Record is [receipt.Store.RecordEffect] for a checked request with a [receipt.Step].
 func (s Steps) Record(ctx context.Context, req receipt.RecordEffect) (receipt.Result, error) {
-	if !flow.IsStep(req.Key) || req.ResponseSubject != "" {
+	if !jobstep.IsStep(req.Key) || req.ResponseSubject != "" {
 		return receipt.Result{}, &countersign.MalformedError{Field: "effect", Reason: "is not a step of a job"}
 	}
 	req.Response = bytes.Clone(req.Response)
@@ -74,7 +74,7 @@ func (r *stepRequest) UnknownOutcome(err error) error {
 	return &occurrence.UnknownOutcomeError{Op: "step", Err: err}
 }
 
-func (r *stepRequest) ref() Ref { return Ref{flow.Scope(r.req.Namespace), r.req.Step.Number} }
+func (r *stepRequest) ref() Ref { return Ref{jobstep.Scope(r.req.Namespace), r.req.Step.Number} }
 
 func (r *stepRequest) lease() occurrence.Lease {
 	return occurrence.Lease{ID: r.req.Occurrence, Epoch: r.req.Epoch, Worker: r.req.Step.Worker, Number: r.req.Step.Number}

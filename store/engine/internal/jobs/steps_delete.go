@@ -7,7 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	ackrules "github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -32,14 +32,14 @@ const mostStepsDeleted = 5_000
 func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, rows []schema.OccurrenceRow) error {
 	found := table.Find(receiptKeysOf)
 	for _, row := range rows {
-		found.Add(receipt.Receipt{Key: receipt.Key{Namespace: flow.Namespace(scope), Occurrence: row.ToItem(scope).ID}})
+		found.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: row.ToItem(scope).ID}})
 	}
 	if err := tx.Read(ctx, &found.Read); err != nil {
 		return err
 	}
 	var steps []receipt.Receipt
 	for r := range found.Each {
-		if flow.IsStep(r.Key) && len(steps) < mostStepsDeleted {
+		if jobstep.IsStep(r.Key) && len(steps) < mostStepsDeleted {
 			steps = append(steps, r)
 		}
 	}
@@ -53,8 +53,8 @@ func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, row
 func deleteCalls(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) error {
 	calls := table.Find(lockCall)
 	for _, r := range receipts {
-		if kind, name, _ := flow.Parse(r.Key.Effect); kind == flow.Call {
-			calls.Add(schema.EvidenceRow{Key: flow.CallKey(r.Key.Occurrence, name)})
+		if kind, name, _ := jobstep.Parse(r.Key.Effect); kind == jobstep.Call {
+			calls.Add(schema.EvidenceRow{Key: jobstep.CallKey(r.Key.Occurrence, name)})
 		}
 	}
 	if calls.LookUps.Len() == 0 {
@@ -107,7 +107,7 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 	queues := table.Find(schema.QueueByScope)
 	keys := map[countersign.Scope]int64{}
 	for _, r := range steps {
-		scope := flow.Scope(r.Key.Namespace)
+		scope := jobstep.Scope(r.Key.Namespace)
 		if _, asked := keys[scope]; !asked {
 			keys[scope] = 0
 			queues.Add(schema.QueueRow{Scope: scope})
@@ -126,7 +126,7 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 	for _, r := range steps {
 		if _, asked := isKept[r.Key.Occurrence]; !asked {
 			isKept[r.Key.Occurrence] = false
-			ids.Add(schema.IDRow{Queue: keys[flow.Scope(r.Key.Namespace)], ID: schema.IDOf(r.Key.Occurrence)})
+			ids.Add(schema.IDRow{Queue: keys[jobstep.Scope(r.Key.Namespace)], ID: schema.IDOf(r.Key.Occurrence)})
 		}
 	}
 	if err := db.Read(ctx, &ids.Read); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store"
@@ -41,7 +41,7 @@ type call struct {
 	job      jobs.Locked
 }
 
-func (c call) key(kind flow.Kind) receipt.Key { return flow.Key(c.ref.Scope, c.id, kind, c.name) }
+func (c call) key(kind jobstep.Kind) receipt.Key { return jobstep.Key(c.ref.Scope, c.id, kind, c.name) }
 
 // jobCall returns what the request says about its job. It is zero for an operator.
 func (r *ledgerRequest) jobCall() ack.JobCall {
@@ -63,9 +63,9 @@ func lockCalls(ctx context.Context, tx driver.Tx, h *txn.Handle, requests []*led
 	for _, r := range requests {
 		if c := calls[r]; c.ref != (jobs.Ref{}) {
 			refs = append(refs, c.ref)
-			stored.Add(receipt.Receipt{Key: c.key(flow.Call)})
-			stored.Add(receipt.Receipt{Key: c.key(flow.Result)})
-			b.drops.Add(flow.Namespace(c.ref.Scope))
+			stored.Add(receipt.Receipt{Key: c.key(jobstep.Call)})
+			stored.Add(receipt.Receipt{Key: c.key(jobstep.Result)})
+			b.drops.Add(jobstep.Namespace(c.ref.Scope))
 		}
 	}
 	locked, err := jobs.Lock(ctx, tx, h.Rows, refs, &stored.Read, b.drops.Read())
@@ -86,7 +86,7 @@ func lockCalls(ctx context.Context, tx driver.Tx, h *txn.Handle, requests []*led
 func findCalls(ctx context.Context, tx driver.Tx, requests []*ledgerRequest) (calls map[*ledgerRequest]call, err error) {
 	var unnamed []schema.EvidenceRow
 	for _, r := range requests {
-		id, name, isCall := flow.ParseCallKey(r.key)
+		id, name, isCall := jobstep.ParseCallKey(r.key)
 		job := r.jobCall()
 		isNamed := job != ack.JobCall{}
 		if !isCall || r.admit != nil && !isNamed {
@@ -173,17 +173,17 @@ func (b *callBatch) admit(r *ledgerRequest, c call, known *ack.Record, now time.
 	if err := c.job.Check(req.Job.Lease); err != nil {
 		return ack.Record{}, false, err
 	}
-	if err := b.drops.Check(flow.Namespace(c.ref.Scope)); err != nil {
+	if err := b.drops.Check(jobstep.Namespace(c.ref.Scope)); err != nil {
 		return ack.Record{}, false, err
 	}
 	note, hasNote := b.note(c)
 	if !hasNote && known != nil && !ackrules.IsInDoubt(*known) { // it is left from a job with this id whose namespace was dropped
 		known = nil
 	}
-	if known == nil && hasNote && note.State != flow.NotDone {
+	if known == nil && hasNote && note.State != jobstep.NotDone {
 		return ack.Record{}, false, &store.UnusableError{Reason: fmt.Sprintf("the evidence about call %.120q is missing", r.key)}
 	}
-	if _, hasOutcome := b.receipts[c.key(flow.Result)]; hasOutcome { // a late refusal has come since the job read its steps
+	if _, hasOutcome := b.receipts[c.key(jobstep.Result)]; hasOutcome { // a late refusal has come since the job read its steps
 		req.Attempt = ""
 	}
 	req.Delivery = c.job.Address()
@@ -208,31 +208,31 @@ func (b *callBatch) admit(r *ledgerRequest, c call, known *ack.Record, now time.
 }
 
 // note returns the note of a call. A job that was erased, pruned or dropped has none, and gets no result.
-func (b *callBatch) note(c call) (_ flow.Note, exists bool) {
-	text := b.receipts[c.key(flow.Call)].Response
+func (b *callBatch) note(c call) (_ jobstep.Note, exists bool) {
+	text := b.receipts[c.key(jobstep.Call)].Response
 	if len(text) == 0 || !c.job.KeepsSteps(c.id) {
-		return flow.Note{}, false
+		return jobstep.Note{}, false
 	}
-	return flow.DecodeNote(text), true
+	return jobstep.DecodeNote(text), true
 }
 
 // putNote makes the note say what the record does, and reports whether that changes it. epoch is for a new note.
-func (b *callBatch) putNote(c call, note flow.Note, record ack.Record, epoch uint64, now time.Time) bool {
+func (b *callBatch) putNote(c call, note jobstep.Note, record ack.Record, epoch uint64, now time.Time) bool {
 	switch {
 	case ackrules.IsInDoubt(record):
-		note.State = flow.Open
+		note.State = jobstep.Open
 	case record.State == ack.TerminalFailure:
-		note.State = flow.GivenUp
+		note.State = jobstep.GivenUp
 	case record.State == ack.Reserved:
-		note.State = flow.NotDone
+		note.State = jobstep.NotDone
 	default:
-		note.State = flow.Done
+		note.State = jobstep.Done
 	}
-	if note.State == flow.Done && record.Evidence != flow.Answered {
+	if note.State == jobstep.Done && record.Evidence != jobstep.Answered {
 		note.Evidence = record.Evidence
 	}
 	text, _ := json.Marshal(note) // its JSON was decoded before
-	effect := receipt.Effect{Key: c.key(flow.Call), Epoch: epoch}
+	effect := receipt.Effect{Key: c.key(jobstep.Call), Epoch: epoch}
 	row := receiptrules.DecideRecord(b.receipts, now, receipt.RecordEffect{Effect: effect}).Receipt
 	if string(row.Response) == string(text) {
 		return false
@@ -244,7 +244,7 @@ func (b *callBatch) putNote(c call, note flow.Note, record ack.Record, epoch uin
 
 // putOutcome stores the result or the refusal of a call as its step, unless that has one.
 func (b *callBatch) putOutcome(c call, job ack.JobCall, now time.Time) {
-	req := receipt.RecordEffect{Effect: receipt.Effect{Key: c.key(flow.Result), Epoch: job.Lease.Epoch}, Response: []byte(job.Result)}
+	req := receipt.RecordEffect{Effect: receipt.Effect{Key: c.key(jobstep.Result), Epoch: job.Lease.Epoch}, Response: []byte(job.Result)}
 	if job.Refusal != "" {
 		req.Reasons = []string{job.Refusal}
 		req.Response = []byte("null") // only an erased step has none
@@ -290,13 +290,13 @@ var receiptEpochsOf = table.With(schema.EffectReceiptsOf, table.Show("effect epo
 
 // isAsleep reports whether a job waits because of a sleep, which a wake-up would end.
 func isAsleep(ctx context.Context, tx driver.Tx, c call) (bool, error) {
-	steps := table.Find(receiptEpochsOf, receipt.Receipt{Key: c.key(flow.Sleep)})
+	steps := table.Find(receiptEpochsOf, receipt.Receipt{Key: c.key(jobstep.Sleep)})
 	if err := tx.Read(ctx, &steps.Read); err != nil {
 		return false, err
 	}
 	epoch, _ := c.job.WaitsAfter()
 	return slices.ContainsFunc(steps.Rows(), func(r receipt.Receipt) bool {
-		kind, _, _ := flow.Parse(r.Key.Effect)
-		return kind == flow.Sleep && r.Epoch == epoch
+		kind, _, _ := jobstep.Parse(r.Key.Effect)
+		return kind == jobstep.Sleep && r.Epoch == epoch
 	}), nil
 }

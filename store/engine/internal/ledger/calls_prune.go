@@ -8,7 +8,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
@@ -20,12 +20,12 @@ import (
 // DeleteOrphanedCalls looks at a page of calls after a key, and deletes those that have outlived the steps of their jobs. That happens
 // if a call was still in doubt when its job was pruned or erased, or if its namespace was dropped. next is empty after the last page.
 func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string) (deleted int, next string, err error) {
-	page := table.Find(evidenceAfter, schema.EvidenceRow{Key: max(after, flow.CallPrefix)})
+	page := table.Find(evidenceAfter, schema.EvidenceRow{Key: max(after, jobstep.CallPrefix)})
 	page.Limit = table.PageRows
 	if err := l.db.Read(ctx, &page.Read); err != nil {
 		return 0, after, err
 	}
-	rows := slices.DeleteFunc(page.Rows(), func(row schema.EvidenceRow) bool { return !strings.HasPrefix(row.Key, flow.CallPrefix) })
+	rows := slices.DeleteFunc(page.Rows(), func(row schema.EvidenceRow) bool { return !strings.HasPrefix(row.Key, jobstep.CallPrefix) })
 	if len(rows) == page.Limit {
 		next = rows[len(rows)-1].Key
 	}
@@ -51,7 +51,7 @@ func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string) (deleted 
 // findOrphans returns the calls that are not in doubt, and whose note is gone or erased.
 func findOrphans(ctx context.Context, db driver.Reader, rows []schema.EvidenceRow) ([]schema.EvidenceRow, error) {
 	rows = slices.DeleteFunc(slices.Clone(rows), func(row schema.EvidenceRow) bool {
-		_, _, isCall := flow.ParseCallKey(row.Key)
+		_, _, isCall := jobstep.ParseCallKey(row.Key)
 		record, err := row.Decode(time.Time{})
 		return !isCall || err != nil || ackrules.IsInDoubt(record)
 	})
@@ -65,8 +65,8 @@ func findOrphans(ctx context.Context, db driver.Reader, rows []schema.EvidenceRo
 	notes := table.Find(jobs.ReceiptByKey)
 	for _, row := range rows {
 		if ref := refs[row.Key]; ref != (jobs.Ref{}) {
-			id, name, _ := flow.ParseCallKey(row.Key)
-			notes.Add(receipt.Receipt{Key: flow.Key(ref.Scope, id, flow.Call, name)})
+			id, name, _ := jobstep.ParseCallKey(row.Key)
+			notes.Add(receipt.Receipt{Key: jobstep.Key(ref.Scope, id, jobstep.Call, name)})
 		}
 	}
 	if err := db.Read(ctx, &notes.Read); err != nil {
@@ -74,8 +74,8 @@ func findOrphans(ctx context.Context, db driver.Reader, rows []schema.EvidenceRo
 	}
 	isKept := map[string]bool{}
 	for note := range notes.Each {
-		step := flow.StepOf(note)
-		isKept[step.Record] = step.State != flow.Erased
+		step := jobstep.StepOf(note)
+		isKept[step.Record] = step.State != jobstep.Erased
 	}
 	return slices.DeleteFunc(rows, func(row schema.EvidenceRow) bool { return isKept[row.Key] }), nil
 }

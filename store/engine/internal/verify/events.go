@@ -10,7 +10,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/events"
@@ -152,7 +152,7 @@ func (v *verifier) effectReceipt(r receipt.Receipt) {
 	case len(r.Response) > 0 && !seal.IsSealed(r.Response) && jsonvalue.Check(r.Response, jsonvalue.Limits{Depth: receipt.MaxResponseBytes}) != nil:
 		v.wrong(0, "effect_receipt_response", what, "its response is not JSON")
 	}
-	if flow.IsStep(r.Key) && !v.dropping[r.Key.Namespace] {
+	if jobstep.IsStep(r.Key) && !v.dropping[r.Key.Namespace] {
 		v.step(what, r)
 	}
 	if r.Outcome != receipt.Appended || v.dropping[r.Key.Namespace] {

@@ -1,7 +1,7 @@
 package verify
 
 import (
-	"github.com/countersign/countersign/internal/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -14,10 +14,10 @@ var (
 
 // step compares the receipt of a step with its job. Release 1c69713 prunes and drops jobs without their steps, so those can be left over.
 func (v *verifier) step(what string, r receipt.Receipt) {
-	kind, name, _ := flow.Parse(r.Key.Effect)
+	kind, name, _ := jobstep.Parse(r.Key.Effect)
 	jobID := r.Key.Occurrence
 	epoch := r.Epoch
-	needsEvidence := kind == flow.Call && len(r.Response) > 0 // else it was erased
+	needsEvidence := kind == jobstep.Call && len(r.Response) > 0 // else it was erased
 	check := func(job *schema.OccurrenceRow) {
 		if job == nil || job.Phase > schema.Pruned {
 			return
@@ -28,13 +28,13 @@ func (v *verifier) step(what string, r receipt.Receipt) {
 		if !needsEvidence {
 			return
 		}
-		refer(v, evidenceKey, schema.EvidenceRow{Key: flow.CallKey(jobID, name)}, func(found *schema.EvidenceRow) {
+		refer(v, evidenceKey, schema.EvidenceRow{Key: jobstep.CallKey(jobID, name)}, func(found *schema.EvidenceRow) {
 			if found == nil {
 				v.wrong(0, "call_evidence", what, "the ledger has no record of this call, so it could be made again")
 			}
 		})
 	}
-	refer(v, schema.QueueByScope, schema.QueueRow{Scope: flow.Scope(r.Key.Namespace)}, func(queue *schema.QueueRow) {
+	refer(v, schema.QueueByScope, schema.QueueRow{Scope: jobstep.Scope(r.Key.Namespace)}, func(queue *schema.QueueRow) {
 		if queue == nil {
 			return
 		}

@@ -1,9 +1,9 @@
-// Package flow has what the steps of a job share: packages occurrence and ack run them, the engine stores them, and package ops
+// Package jobstep has what the steps of a job share: packages occurrence and ack run them, the engine stores them, and package ops
 // shows them.
 //
 // A step is an effect receipt with a reserved name. A call also has a record in the ledger, and a second receipt, its note, which
 // says whether the call may have happened. All names here are stored format.
-package flow
+package jobstep
 
 import (
 	"strings"
