@@ -94,6 +94,9 @@ type Occurrence struct {
 	// why. A held job keeps its order key, counts no attempts, and is tried again at growing intervals of up to [LongestRetry].
 	HeldSince time.Time `json:",omitzero"`
 
+	// WaitsFor says in words what a waiting flow waits for, such as a signal. It is empty for other jobs.
+	WaitsFor string `json:",omitzero"`
+
 	Receipts []receipt.Receipt // what was recorded under this occurrence; only [Queue.ReadOccurrence] and [Operations.ObserveOccurrences] look for them
 
 	attempt // of the job that compensates for this one, for [StepResult]

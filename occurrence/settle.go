@@ -16,6 +16,10 @@ func (t *task) settle(out outcome) {
 	if out.err == nil && t.jobState.get() == jobCompleted {
 		return
 	}
+	flowEnd := t.flowEnd.Load()
+	if flowEnd == nil && out.err == nil && jobstep.IsFlow(t.Trigger) {
+		out.err = errFlowSkipped
+	}
 	if out.err != nil && t.starvation.IsOwnFault() {
 		out.err = fmt.Errorf("the handler has waited for its own transaction, in which it must use only that tx and its context: %w", out.err)
 	}
@@ -25,6 +29,7 @@ func (t *task) settle(out outcome) {
 	switch {
 	case cancelled:
 		t.log().Warn("worker: a running job was cancelled")
+	case flowEnd != nil: // a flow logs by itself
 	case halt.Reason == jobstep.InDoubt:
 		t.log().Warn("worker: a job waits for a call that is in doubt", "error", fmt.Sprint(halt.Err))
 	case halt.Reason == jobstep.Sleeping, halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked, jobstep.IsMisfit(out.err):
@@ -32,7 +37,12 @@ func (t *task) settle(out outcome) {
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
 	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, shortestReport)}
-	err := retry.Do(t.leaseCtx, func(ctx context.Context) error { return t.report(ctx, out) })
+	err := retry.Do(t.leaseCtx, func(ctx context.Context) error {
+		if flowEnd != nil {
+			return t.releaseWith(ctx, *flowEnd)
+		}
+		return t.report(ctx, out)
+	})
 	isExpected := cancelled && errors.Is(err, countersign.ErrRefused)
 	if err != nil && !isExpected {
 		t.log().Warn("worker: the outcome of an attempt does not count", "error", err)
@@ -50,10 +60,7 @@ func (t *task) report(ctx context.Context, out outcome) error {
 	case err != nil:
 		return err
 	case halt.Wait != nil && !t.isCancelled():
-		err = halt.Wait(ctx)
-		if lost, ok := errors.AsType[*LeaseLostError](err); ok && lost.State == Cancelled { // frees its order key
-			_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
-		}
+		err = t.releaseWith(ctx, halt.Wait)
 	case reason != "":
 		t.log().Error("worker: a job is held", "error", reason)
 		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: reason, Hold: true})

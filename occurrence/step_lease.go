@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
@@ -68,14 +69,26 @@ func inJobTx[Tx once.Tx](ctx context.Context, db once.Database[Tx], job Claimed,
 	if t == nil || t.Lease != job.Lease {
 		return db.InTx(ctx, body)
 	}
+	return t.guardTx(ctx, func(ctx context.Context, check func() error) error {
+		return db.InTx(ctx, func(ctx context.Context, tx Tx) error {
+			if err := check(); err != nil {
+				return err
+			}
+			return body(ctx, tx)
+		})
+	})
+}
+
+// guardTx runs a transaction again with paused renewals, if the driver repeats its body after a renewal.
+func (t *task) guardTx(ctx context.Context, transact jobstep.Transact) error {
 	before := t.renewals.count.Load()
 	isRepeated := false
-	err := db.InTx(ctx, func(ctx context.Context, tx Tx) error {
+	err := transact(ctx, func() error {
 		if isRepeated && t.renewals.count.Load() != before {
 			return errRenewedMeanwhile
 		}
 		isRepeated = true
-		return body(ctx, tx)
+		return nil
 	})
 	if !errors.Is(err, errRenewedMeanwhile) {
 		return err
@@ -85,5 +98,5 @@ func inJobTx[Tx once.Tx](ctx context.Context, db once.Database[Tx], job Claimed,
 		return err
 	}
 	defer resume()
-	return db.InTx(ctx, body)
+	return transact(ctx, func() error { return nil })
 }

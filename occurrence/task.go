@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -57,6 +58,9 @@ type task struct {
 	steps      jobstep.Attempt   // the steps of this attempt, and the reason if one of them has ended it
 	renewals   renewals          // keeps the renewals from disturbing a long transaction of the handler
 	starvation runner.Starvation // notes whether the handler has waited in vain for the store
+
+	hasFlowBegun atomic.Bool
+	flowEnd      atomic.Pointer[func(ctx context.Context) error] // stores how a run of a flow has ended; nil for other jobs
 
 	leaveHost func()        // tells the process's [jobhost.Link] that the job is over; finish calls it once
 	done      chan struct{} // closed at the end of finish, when the task is no longer in run.tasks

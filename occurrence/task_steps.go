@@ -16,7 +16,7 @@ var errHandlerAborted = errors.New("occurrence: the handler has panicked, or end
 // callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
 func (t *task) callHandler(ctx context.Context) (err error) {
 	job := t.Claimed
-	job.attempt = jobstep.Carry(ctx, t.leaseCtx, t.stopping, &t.steps)
+	job.attempt = jobstep.Carry(ctx, t.leaseCtx, t.stopping, &t.steps, flowHost{t})
 	err = errHandlerAborted
 	defer func() { err = t.awaitSteps(ctx, err) }()
 	return t.handlers[t.Trigger](ctx, job)
@@ -45,6 +45,9 @@ func (t *task) awaitSteps(ctx context.Context, returned error) error {
 
 // withHalt returns the error of a step that has ended the attempt, or else err.
 func (t *task) withHalt(err error) error {
+	if t.flowEnd.Load() != nil { // a flow has dealt with the halts of its calls
+		return err
+	}
 	halt := t.steps.Halted()
 	isPassedOn := halt.Wait == nil && errors.Is(err, halt.Err) // the handler may have added to the error
 	if halt.Err == nil || isPassedOn {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -76,6 +77,8 @@ type Worker struct {
 
 	options     map[string]JobOptions // of typed jobs, by trigger
 	compensated []string              // the triggers with [Job.OnGiveUp]
+
+	flowWorker
 }
 
 // NewWorker returns a worker for a queue. q is a backend, whose [Schedules] the worker
@@ -86,7 +89,9 @@ func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	if scope == (countersign.Scope{}) {
 		scope = countersign.DefaultScope()
 	}
-	return &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}}
+	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}}
+	*jobstep.WorkerOf(w) = jobstep.Worker{Queue: q, Scope: scope}
+	return w
 }
 
 // Handle sets the handler of a trigger. Call it before [Worker.Run]. The worker claims only what it has
@@ -180,8 +185,8 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 		return nil, errNoQueue
 	case ctx == nil:
 		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
-	case w.err != nil:
-		return nil, w.err
+	case w.err != nil || jobstep.WorkerOf(w).Err != nil:
+		return nil, errors.Join(w.err, jobstep.WorkerOf(w).Err)
 	case len(w.handlers) == 0:
 		return nil, &countersign.MalformedError{Field: "worker", Reason: "has no handlers"}
 	case w.o.Lease > 0 && w.o.Lease < shortestLease:

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 // RefusedError says that the handler has refused the message for good: see
@@ -94,6 +95,9 @@ type refusal struct{ err error }
 
 func (r *refusal) Error() string { return fmt.Sprint(r.err) }
 func (r *refusal) Unwrap() error { return r.err }
+
+// Is lets package flow recognise the mark.
+func (r *refusal) Is(target error) bool { return target == runner.ErrRefusal }
 
 // Refuse marks an error as final: a handler returns it to refuse a message for
 // good, as when its order does not exist. Then everything that the handler has

@@ -25,6 +25,7 @@ type Attempt struct {
 	held     context.Context // ends with the lease; nil if no worker runs the attempt
 	stopping <-chan struct{} // closed when the worker is told to stop
 	ended    <-chan struct{} // of the handler's context
+	host     Host
 
 	functions   atomic.Int32 // that run now: see [Inside]
 	hasProgress atomic.Bool
@@ -54,7 +55,8 @@ func (c Carrier) flowAttempt() *Attempt { return c.carried }
 
 // Carry returns the carrier of a worker's attempt. ctx is the handler's, held ends with the job's lease, and stopping is closed
 // when the worker is told to stop.
-func Carry(ctx, held context.Context, stopping <-chan struct{}, a *Attempt) Carrier {
+func Carry(ctx, held context.Context, stopping <-chan struct{}, a *Attempt, host Host) Carrier {
+	a.host = host
 	a.ended = ctx.Done()
 	a.held = held
 	a.stopping = stopping

@@ -16,25 +16,28 @@ type insideKey struct{}
 func Inside[T any](ctx context.Context, a *Attempt, do func(ctx context.Context) (T, error)) (result T, err error) {
 	a.functions.Add(1)
 	defer a.functions.Add(-1)
-	markStack(func() { result, err = do(context.WithValue(ctx, insideKey{}, true)) })
+	MarkStack(func() { result, err = do(context.WithValue(ctx, insideKey{}, true)) })
 	return result, err
 }
 
 func (a *Attempt) isInside(ctx context.Context) bool {
-	return ctx.Value(insideKey{}) != nil || a.functions.Load() > 0 && isStackMarked()
+	return ctx.Value(insideKey{}) != nil || a.functions.Load() > 0 && IsStackMarked()
 }
 
+// MarkStack calls f, so that [IsStackMarked] is true in it.
+//
 //go:noinline
-func markStack(f func()) { f() }
+func MarkStack(f func()) { f() }
 
-// stackMark is the return address that [markStack] leaves on the stack.
+// stackMark is the return address that [MarkStack] leaves on the stack.
 var stackMark = sync.OnceValue(func() uintptr {
 	var caller [1]uintptr
-	markStack(func() { runtime.Callers(2, caller[:]) })
+	MarkStack(func() { runtime.Callers(2, caller[:]) })
 	return caller[0]
 })
 
-func isStackMarked() bool {
+// IsStackMarked reports whether this goroutine is inside a call of [MarkStack].
+func IsStackMarked() bool {
 	var callers [64]uintptr
 	for skip := 0; ; skip += len(callers) {
 		n := runtime.Callers(skip, callers[:])

@@ -54,7 +54,7 @@ func List(receipts []receipt.Receipt) []Step {
 func ByName(receipts []receipt.Receipt) map[string]Step {
 	all := map[string]Step{}
 	for _, r := range receipts {
-		if !IsStep(r.Key) {
+		if kind, _, _ := Parse(r.Key.Effect); !IsStep(r.Key) || kind.IsOfFlow() {
 			continue
 		}
 		s := StepOf(r)

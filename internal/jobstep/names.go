@@ -63,13 +63,14 @@ func Parse(effect string) (kind Kind, name string, ok bool) {
 	rest, isReserved := strings.CutPrefix(effect, effectPrefix)
 	first, name, _ := strings.Cut(rest, "/")
 	kind = Kind(first)
-	if !isReserved || name == "" || kind != Result && kind != Sleep && kind != Call {
+	isKnown := kind == Result || kind == Sleep || kind == Call || kind.IsOfFlow()
+	if !isReserved || name == "" || !isKnown {
 		return "", "", false
 	}
 	return kind, name, true
 }
 
-// IsStep reports whether a receipt belongs to a step.
+// IsStep reports whether a receipt belongs to a step, or to the history of a flow.
 func IsStep(key receipt.Key) bool {
 	_, _, ok := Parse(key.Effect)
 	return ok && isJobID(key.Occurrence)

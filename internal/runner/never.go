@@ -31,3 +31,6 @@ func Unmarked(err error) error {
 	}
 	return err
 }
+
+// ErrRefusal matches the errors that once.Refuse has marked.
+var ErrRefusal = errors.New("the handler has refused the message for good")

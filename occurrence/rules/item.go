@@ -39,11 +39,13 @@ func (i Item) settled(already bool) occurrence.Settled {
 // wait lets the item be claimed again from a time on.
 func (i *Item) wait(due time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = occurrence.Waiting, due, time.Time{}, time.Time{}
+	i.WaitsFor = ""
 }
 
 func (i *Item) end(state occurrence.State, now time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = state, time.Time{}, time.Time{}, now
 	i.HeldSince = time.Time{}
+	i.WaitsFor = ""
 }
 
 // countedAttempts returns the attempts that count against the limit, and for the back-off.

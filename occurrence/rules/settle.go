@@ -3,6 +3,7 @@ package rules
 import (
 	"time"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -75,16 +76,20 @@ func DecideFail(i Item, r occurrence.FailOccurrence, limit int, now time.Time) (
 		return written(i.hold(r.Error, now))
 	}
 	i = i.fail(r.Error, r.Never, limit, now)
-	if i.State == occurrence.Waiting && r.Delay > 0 {
+	if i.State == occurrence.Waiting && r.Delay > 0 && i.HeldSince.IsZero() {
 		i.wait(now.Add(r.Delay).Truncate(time.Microsecond))
 	}
 	return written(i)
 }
 
 func (i Item) fail(text string, never bool, limit int, now time.Time) Item {
+	isLast := never || i.countedAttempts() >= limit
+	if isLast && jobstep.IsFlow(i.Trigger) { // a flow is never quarantined
+		return i.hold(text, now)
+	}
 	i.Failed, i.LastError = true, repeat.ErrorText(text, occurrence.MaxErrorBytes)
 	i.HeldSince = time.Time{}
-	if never || i.countedAttempts() >= limit {
+	if isLast {
 		i.end(occurrence.Quarantined, now)
 	} else {
 		i.wait(now.Add(repeat.Delay(i.countedAttempts(), occurrence.FirstRetry, occurrence.LongestRetry)))
@@ -126,7 +131,7 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 	if !i.holds(r.Lease) {
 		return i.giveBack(r.Lease)
 	}
-	if r.Delay > 0 {
+	if r.Delay > 0 && !jobstep.IsFlow(i.Trigger) {
 		if i.Postponed >= occurrence.MaxPostponements {
 			return written(i.fail("it was postponed too often", false, limit, now))
 		}
@@ -153,9 +158,10 @@ func DecideWake(i Item, now time.Time) (Decision, error) {
 	return written(i)
 }
 
-// DecideRetry decides about an operator's request to try a quarantined occurrence again.
+// DecideRetry decides about an operator's request to try a quarantined occurrence or a held flow again.
 func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision, error) {
-	if i.State != occurrence.Quarantined {
+	isHeldFlow := jobstep.IsFlow(i.Trigger) && i.State == occurrence.Waiting && !i.HeldSince.IsZero()
+	if i.State != occurrence.Quarantined && !isHeldFlow {
 		return Decision{Item: i}, &occurrence.NotQuarantinedError{ID: i.ID, State: i.State}
 	}
 	if !i.GivenUpAt.IsZero() {
@@ -163,6 +169,7 @@ func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision
 	}
 	i.Attempt, i.Failed, i.Postponed = 0, false, 0
 	i.UncountedAttempts = 0
+	i.HeldSince = time.Time{}
 	i.RetriedBy = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
 	i.wait(now)
 	return written(i)

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/store/driver"
@@ -21,6 +22,9 @@ import (
 var (
 	_ inspect.Port = (*storePort)(nil)
 	_ inspect.Port = (*txPort)(nil)
+
+	_ flowstore.Port = (*storePort)(nil)
+	_ flowstore.Port = (*txPort)(nil)
 )
 
 // carrier keeps the embedded field unexported.
@@ -52,7 +56,10 @@ type operations struct {
 	db     driver.Driver
 	sealer *seal.Sealer
 	ledger *Ledger
+	flows  flowstore.Store
 }
+
+func (o *operations) Flows() flowstore.Store { return o.flows }
 
 func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger) }
 

@@ -75,7 +75,7 @@ func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
 	t.truncated = map[schema.Phase]queuerules.Candidate{}
 	tokens, untilToken := row.Bucket().Tokens(c.now)
 	t.lane = queuerules.Lane{
-		Settings: queuerules.WithDefaults(row.Settings),
+		Settings: settingsOf(row),
 		Live:     row.Leases,
 		LiveKeys: map[string]bool{},
 		FirstOf:  map[string]uint64{},

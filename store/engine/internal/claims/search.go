@@ -2,10 +2,12 @@ package claims
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -51,7 +53,19 @@ func newSearch(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState) 
 }
 
 func wantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
-	return len(req.Triggers) == 0 || slices.Contains(req.Triggers, trigger)
+	if len(req.Triggers) == 0 {
+		return !jobstep.IsFlow(trigger) // only its own handler can run a flow
+	}
+	return slices.Contains(req.Triggers, trigger)
+}
+
+// settingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
+func settingsOf(t schema.QueueTriggerRow) occurrence.Settings {
+	settings := queuerules.WithDefaults(t.Settings)
+	if jobstep.IsFlow(t.Trigger) {
+		settings.AttemptLimit = math.MaxInt
+	}
+	return settings
 }
 
 // nextTriggers returns the next due triggers. There can be none although the search is not done.
@@ -186,7 +200,7 @@ func (s *search) dueTriggers(view jobqueue.View, p probe, now time.Time) (due []
 		if untilToken > 0 {
 			s.next = min(s.next, untilToken)
 		}
-		lane := queuerules.Lane{Settings: queuerules.WithDefaults(t.Settings), Live: live[key], Tokens: tokens}
+		lane := queuerules.Lane{Settings: settingsOf(t), Live: live[key], Tokens: tokens}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
 		mayBeExhausted := attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == jobqueue.CountAgain
 		mayQuarantine := mayBeExhausted && t.Paused.At.IsZero()

@@ -14,6 +14,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -90,6 +91,7 @@ func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
 	}
 	if err == nil && r.op == "cancel" {
 		q.changed(jobqueue.CancelNotice(r.scope.EventStore))
+		q.changed(flows.EndNotice(hex.EncodeToString(r.id[:])))
 	}
 	return err
 }
@@ -101,6 +103,8 @@ type queueBatch struct {
 	requests  []*queueRequest
 	queues    map[countersign.Scope]*openQueue
 	revisions map[jobqueue.TriggerKey]trigger.Definition // with the columns of revisionQuery
+
+	flowChanges []flows.Change
 }
 
 // An openQueue is a queue that requests are about to change.
@@ -169,7 +173,10 @@ func executeQueues(known *txn.RowCache, partition txn.Partitioner) txn.ExecuteFu
 		if err := b.giveUp(ctx, tx, now); err != nil {
 			return err
 		}
-		return b.unblockSuccessors(ctx, tx)
+		if err := b.unblockSuccessors(ctx, tx); err != nil {
+			return err
+		}
+		return b.tellFlows(ctx, tx)
 	}
 }
 

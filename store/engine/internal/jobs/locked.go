@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -90,6 +91,11 @@ func (j Locked) Check(lease occurrence.Lease) error {
 // KeepsSteps reports whether this is the job with the id, and has not been pruned.
 func (j Locked) KeepsSteps(id string) bool { return j.item.ID == id && !j.isPruned }
 
+// IsFlow reports whether the job is a flow that has not ended.
+func (j Locked) IsFlow() bool {
+	return jobstep.IsFlow(j.item.Trigger) && j.item.State != occurrence.Completed && j.item.State != occurrence.Cancelled
+}
+
 // WaitsAfter returns the epoch after which the job waits, and whether it does.
 func (j Locked) WaitsAfter() (epoch uint64, waits bool) {
 	return j.item.Epoch, j.item.State == occurrence.Waiting
@@ -136,7 +142,11 @@ type Moves struct{ requests []*queueRequest }
 // Release lets a claimed job wait. Neither an attempt nor a postponement counts.
 func (m *Moves) Release(j Locked, lease occurrence.Lease, wait time.Duration) {
 	m.add(j, "release", func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideRelease(i, occurrence.ReleaseOccurrence{Lease: lease, Until: now.Add(wait)}, s.AttemptLimit, now)
+		d, err := queuerules.DecideRelease(i, occurrence.ReleaseOccurrence{Lease: lease, Until: now.Add(wait)}, s.AttemptLimit, now)
+		if err == nil && wait > 0 && jobstep.IsFlow(i.Trigger) { // a flow's other waits are stored by package flows
+			d.Item.WaitsFor = "a call that is in doubt"
+		}
+		return d, err
 	})
 }
 
@@ -152,7 +162,7 @@ func (m *Moves) NoteProgress(j Locked) {
 
 // Wake makes a waiting job due.
 func (m *Moves) Wake(j Locked) {
-	m.add(j, "run", func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	m.add(j, "resume", func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return queuerules.DecideWake(i, now)
 	})
 }

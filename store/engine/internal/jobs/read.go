@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
@@ -18,6 +19,9 @@ var namespacesAfter = table.NewQuery(schema.EffectReceiptTable, "event_store", "
 func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Occurrence{}, err
+	}
+	if port.Offer(ctx, port.ReadOccurrence, q.port) {
+		return occurrence.Occurrence{}, nil
 	}
 	unknown := &occurrence.UnknownOccurrenceError{ID: req.ID}
 	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: req.Scope})

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -27,6 +28,9 @@ func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.Complete
 		return occurrence.Settled{}, err
 	}
 	return q.settle(ctx, "complete", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+		if flows.IsFlow(i) {
+			return queuerules.Decision{}, errFlowNotEnded
+		}
 		return queuerules.DecideComplete(i, req, now)
 	})
 }
@@ -77,7 +81,7 @@ func (q *Queues) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurren
 		return occurrence.Settled{}, err
 	}
 	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "run", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideWake(i, now)
+		return decideWake(i, req, now)
 	})
 }
 
@@ -115,6 +119,7 @@ func (b *queueBatch) settle(r *queueRequest, now time.Time) {
 	r.Err = err
 	r.HasWrites = d.Writes
 	if d.Writes {
+		b.noteFlowChange(r.op, i.Item)
 		i.Item = d.Item
 		i.dirty = true
 	}

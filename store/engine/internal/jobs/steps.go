@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	receiptrules "github.com/countersign/countersign/receipt/rules"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -37,7 +36,8 @@ func NewSteps(h *txn.Handle) Steps {
 
 // Record is [receipt.Store.RecordEffect] for a checked request with a [receipt.Step].
 func (s Steps) Record(ctx context.Context, req receipt.RecordEffect) (receipt.Result, error) {
-	if !jobstep.IsStep(req.Key) || req.ResponseSubject != "" {
+	kind, _, _ := jobstep.Parse(req.Key.Effect)
+	if !jobstep.IsStep(req.Key) || kind.IsOfFlow() || req.ResponseSubject != "" {
 		return receipt.Result{}, &countersign.MalformedError{Field: "effect", Reason: "is not a step of a job"}
 	}
 	req.Response = bytes.Clone(req.Response)
@@ -89,7 +89,7 @@ func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*stepRequest) error {
 		refs := make([]Ref, len(requests))
 		stored := table.Find(ReceiptByKey)
-		drops := FindDrops(h)
+		drops := erasure.FindDrops(h.MaxDeletes > 0)
 		for i, r := range requests {
 			refs[i] = r.ref()
 			stored.Add(receipt.Receipt{Key: r.req.Key})
@@ -139,39 +139,4 @@ func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 		}
 		return moves.Write(ctx, tx, h)
 	}
-}
-
-// Drops finds out which namespaces are being dropped in several transactions. Those would delete the steps of a new job.
-type Drops struct {
-	read       *table.Read[schema.PropertyRow]
-	isPossible bool
-}
-
-// FindDrops starts the read. It stays empty if the database drops a namespace in one transaction.
-func FindDrops(h *txn.Handle) Drops {
-	return Drops{read: table.Find(schema.PropertyByName), isPossible: h.MaxDeletes > 0}
-}
-
-// Add asks for a namespace.
-func (d Drops) Add(ns countersign.Namespace) {
-	if !d.isPossible {
-		return
-	}
-	name := erasure.NamespaceProperty(ns)
-	if !slices.Contains(d.read.LookUps.Values, any(name)) {
-		d.read.Add(schema.PropertyRow{Name: name})
-	}
-}
-
-// Read returns the read, for the caller to carry out.
-func (d Drops) Read() *driver.Read { return &d.read.Read }
-
-// Check returns an error if the namespace is being dropped.
-func (d Drops) Check(ns countersign.Namespace) error {
-	for row := range d.read.Each {
-		if row.Name == erasure.NamespaceProperty(ns) {
-			return &store.UnavailableError{Reason: "the job's namespace is being dropped"}
-		}
-	}
-	return nil
 }

@@ -15,6 +15,7 @@ import (
 	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -23,10 +24,12 @@ import (
 
 // The record of an [ack.Call] changes together with its job. The job's row is locked first, as pruning and erasure do.
 
+var errFlowCallGivenUp = &countersign.MalformedError{Field: "decision", Reason: "gives up the call of a flow: say whether it has happened"}
+
 // A callBatch is what the requests of a batch do to jobs and their steps.
 type callBatch struct {
 	calls    map[*ledgerRequest]call
-	drops    jobs.Drops
+	drops    erasure.Drops
 	receipts receiptrules.Found
 	changed  []receipt.Key
 	moves    jobs.Moves
@@ -57,7 +60,7 @@ func lockCalls(ctx context.Context, tx driver.Tx, h *txn.Handle, requests []*led
 	if err != nil || calls == nil {
 		return nil, err
 	}
-	b := &callBatch{calls: calls, drops: jobs.FindDrops(h), receipts: receiptrules.Found{}}
+	b := &callBatch{calls: calls, drops: erasure.FindDrops(h.MaxDeletes > 0), receipts: receiptrules.Found{}}
 	var refs []jobs.Ref
 	stored := table.Find(jobs.ReceiptByKey)
 	for _, r := range requests {
@@ -151,6 +154,9 @@ func (b *callBatch) decide(r *ledgerRequest, known *ack.Record, now time.Time) (
 	note, hasNote := b.note(c)
 	if err != nil || !hasNote {
 		return record, false, err
+	}
+	if record.State == ack.TerminalFailure && c.job.IsFlow() {
+		return *known, false, errFlowCallGivenUp
 	}
 	isFoundByHand := record.Evidence != known.Evidence && r.advance.Job == ack.JobCall{}
 	if isFoundByHand {

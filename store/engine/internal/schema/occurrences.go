@@ -107,6 +107,7 @@ type OccurrenceActs struct {
 
 	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
 	HeldSince time.Time `json:",omitzero"` // a completion leaves it behind
+	WaitsFor  string    `json:",omitzero"`
 }
 
 // NewOccurrenceRow returns the row of an item as it is now.
@@ -136,7 +137,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 			r.At = i.HeldUntil.UnixMicro()
 		}
 	}
-	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince}
+	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince, WaitsFor: i.WaitsFor}
 	if done != (OccurrenceActs{}) {
 		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
 	}
@@ -172,6 +173,9 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		i.UncountedAttempts = known.Uncounted
 		if r.Phase < Completed {
 			i.HeldSince = known.HeldSince
+		}
+		if i.State == occurrence.Waiting {
+			i.WaitsFor = known.WaitsFor
 		}
 	}
 	return i

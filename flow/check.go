@@ -1,0 +1,64 @@
+package flow
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// Held is a flow that the code would hold.
+type Held struct {
+	Flow, ID string
+	Scope    countersign.Scope
+	Reason   string
+}
+
+// Check tells before a deployment which unfinished flows the new code would hold. Pass the worker with its handlers, on the database of
+// the running service, in place of calling its Run. Check calls the handlers on the stored histories. It runs no step and writes nothing.
+func Check(ctx context.Context, w *occurrence.Worker) ([]Held, error) {
+	if ctx == nil || w == nil {
+		return nil, &countersign.MalformedError{Field: "context or worker", Reason: "is nil"}
+	}
+	worker := jobstep.WorkerOf(w)
+	switch {
+	case worker.Err != nil:
+		return nil, worker.Err
+	case len(worker.Flows) == 0 || worker.Queue == nil:
+		return nil, &countersign.MalformedError{Field: "worker", Reason: "has no database, or no handler of a flow"}
+	}
+	var all []Held
+	for _, check := range worker.Flows {
+		err := check(ctx, func(h jobstep.HeldFlow) { all = append(all, Held(h)) })
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// check reports the unfinished flows that the program would hold.
+func (p *program) check(ctx context.Context, held func(jobstep.HeldFlow)) error {
+	if err := occurrence.CheckQueueOrStore(p.worker.Scope); err != nil {
+		return err
+	}
+	anyQueue := countersign.DefaultScope() // the probe reads nothing
+	store, err := flowstore.Reach(ctx, p.queue(), anyQueue, occurrence.ID(anyQueue, p.name, p.name))
+	if err != nil {
+		return err
+	}
+	return store.Flows().EachUnfinished(ctx, p.worker.Scope, jobstep.FlowTrigger(p.name), func(stored flowstore.Stored) error {
+		job := stored.Job
+		f := p.newRun(flowstore.Ref{Scope: job.Scope, Name: p.name, ID: job.IdempotencyID})
+		f.load(job.Receipts, stored.Now)
+		f.execute(job.Payload)
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if f.verdict.IsHeld {
+			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: f.verdict.Error})
+		}
+		return nil
+	})
+}

@@ -1,0 +1,129 @@
+package flow
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A Child is a flow that a step has started.
+type Child[Out any] struct {
+	ref  flowstore.Ref
+	step string
+}
+
+// ID returns the child's id, for [Flow.Ref]. It derives from the parent's id and the step's name.
+func (c Child[Out]) ID() string { return c.ref.ID }
+
+func (c Child[Out]) address() flowstore.Ref { return c.ref }
+
+// StartChild is the step that starts a flow in the queue of f. It does not wait for it. If f fails or is cancelled, its unfinished
+// children are cancelled first. If it completes, they go on.
+func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...ChildOption[Out]) (Child[Out], error) {
+	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindChild, Of: d.nameOrEmpty()}, options, d.check())
+	if err != nil {
+		return Child[Out]{}, err
+	}
+	defer f.leave()
+	if !s.isStored() {
+		if err := s.admit(); err != nil {
+			return Child[Out]{}, err
+		}
+		text, err := encodeInput(input)
+		if err != nil {
+			return Child[Out]{}, f.holdForCode("%s can't be made: %v", s, err)
+		}
+		if err := s.startChild(text); err != nil {
+			return Child[Out]{}, err
+		}
+	}
+	f.match(name)
+	s.noteUndo()
+	return Child[Out]{ref: s.child(), step: name}, nil
+}
+
+// UndoChild declares the undo of a child. If the child has completed, its parent starts the other flow with the child's result, and
+// waits for it. Without an undo, the effects of a completed child stay.
+func UndoChild[Out, Any any](undo *Flow[Out, Any]) ChildOption[Out] {
+	return undoOption(undo.check() != nil, func(u *step, text []byte) error {
+		f := u.run
+		if u.isStored() {
+			return f.awaitChildren([]string{u.Name}, "the child that is "+u.String())
+		}
+		if _, err := decodeStored[Out](text); err != nil {
+			return f.suspend(misfit(fmt.Sprintf("step %.80q", u.undoes), flowstore.Outcome{}, err))
+		}
+		u.Of = undo.name
+		if err := u.startChild(text); err != nil {
+			return err
+		}
+		return f.awaitChildren([]string{u.Name}, "the child that is "+u.String())
+	})
+}
+
+func (s *step) child() flowstore.Ref {
+	parent := s.run.ref
+	return flowstore.Ref{Scope: parent.Scope, Name: s.Of, ID: jobstep.ChildID(parent.Job(), s.Name)}
+}
+
+func (s *step) startChild(input []byte) error {
+	f := s.run
+	trigger := jobstep.FlowTrigger(s.Of)
+	record := occurrence.Record{Trigger: trigger, IdempotencyID: s.child().ID, Payload: input, OrderKey: s.orderKey}
+	if err := record.Check(); err != nil {
+		return f.holdForCode("%s can't be made: %v", s, err)
+	}
+	if err := s.checkOrderKey(trigger); err != nil {
+		return err
+	}
+	stored := s.Step
+	updated, err := f.update(flowstore.Update{Step: &stored, IsForward: !s.isUndo(), Start: &flowstore.Start{Input: input, OrderKey: s.orderKey}})
+	if err != nil {
+		return err
+	}
+	s.Step = updated.Step
+	return nil
+}
+
+// checkOrderKey refuses a child that would wait for the end of an ancestor, which may wait for the child.
+func (s *step) checkOrderKey(trigger string) error {
+	f := s.run
+	if s.orderKey == "" {
+		return nil
+	}
+	if err := f.readAncestors(); err != nil {
+		return f.suspend(interrupted(err))
+	}
+	for _, ancestor := range f.ancestors {
+		if ancestor.Trigger == trigger && ancestor.OrderKey == s.orderKey && ancestor.EndedAt.IsZero() {
+			return f.holdForCode("the child of %s would wait for the order key of its ancestor %.120q", s, ancestor.IdempotencyID)
+		}
+	}
+	return nil
+}
+
+// readAncestors reads the jobs of the flow and of those above it, once in a run.
+func (f *Run) readAncestors() error {
+	if f.ancestors != nil {
+		return nil
+	}
+	var all []occurrence.Occurrence
+	for id, hasMore := f.live.job.ID, true; hasMore; {
+		job, err := f.queue().ReadOccurrence(f.live.ctx, occurrence.ReadOccurrence{Scope: f.ref.Scope, ID: id})
+		if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown {
+			break
+		}
+		if err != nil {
+			return err
+		}
+		job.Payload = nil
+		job.Receipts = nil
+		all = append(all, job)
+		id, _, hasMore = jobstep.ParseChildID(job.IdempotencyID)
+	}
+	f.ancestors = all
+	return nil
+}

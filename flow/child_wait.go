@@ -1,0 +1,109 @@
+package flow
+
+import (
+	"fmt"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// An Outcome is how a child has ended.
+type Outcome[Out any] struct {
+	Result Out
+	Err    error // final, or nil
+}
+
+// Wait is the step that waits until the child has ended. It returns the child's result or its final error.
+func (c Child[Out]) Wait(f *Run, name string) (Out, error) {
+	outcomes, err := WaitAll(f, name, []Child[Out]{c})
+	if err != nil {
+		var none Out
+		return none, err
+	}
+	return outcomes[0].Result, outcomes[0].Err
+}
+
+// WaitAll is the step that waits until all the children have ended. It returns their outcomes in the same order. Its own error is never
+// final: a child that has failed has the error in its outcome.
+func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out], error) {
+	s, err := f.begin(name, flowstore.KindWait, "")
+	if err != nil {
+		return nil, err
+	}
+	defer f.leave()
+	var missing []string
+	job := f.ref.Job()
+	for _, c := range children {
+		started := f.stored[c.step]
+		if started == nil || c.ref.ID != jobstep.ChildID(job, c.step) {
+			return nil, f.holdForCode("%s waits for a child that this flow has not started", s)
+		}
+		if started.Outcome == nil {
+			missing = append(missing, c.step)
+		}
+	}
+	if len(missing) > 0 {
+		return nil, s.waitForChildren(missing)
+	}
+
+	// The results are decoded first, so that an operator can still correct one that does not fit.
+	outcomes, misfit := decodeChildren(f, children)
+	if misfit != nil && (s.Outcome != nil || !f.mustUndo()) {
+		return nil, f.suspend(*misfit)
+	}
+	if err := s.complete(func() error { return s.finishForward(flowstore.Outcome{}) }); err != nil {
+		return nil, err
+	}
+	f.match(name)
+	return outcomes, nil
+}
+
+func decodeChildren[Out any](f *Run, children []Child[Out]) ([]Outcome[Out], *verdict) {
+	outcomes := make([]Outcome[Out], len(children))
+	for i, c := range children {
+		stored := *f.stored[c.step].Outcome
+		if stored.Failure != nil {
+			outcomes[i].Err = &finalError{*stored.Failure}
+			continue
+		}
+		result, err := decodeOutcome[Out](stored)
+		if err != nil {
+			v := misfit(fmt.Sprintf("the child of step %.80q", c.step), stored, err)
+			return nil, &v
+		}
+		outcomes[i].Result = result
+	}
+	return outcomes, nil
+}
+
+func (s *step) waitForChildren(missing []string) error {
+	f := s.run
+	if lost, found := f.findLost(missing); found && !f.mustUndo() { // before the admission, so that Check finds it
+		s.matchIfStored()
+		if !f.hasUnasked() {
+			return f.suspend(lost)
+		}
+	}
+	if err := s.admit(); err != nil {
+		return err
+	}
+	return s.suspend(verdict{Release: flowstore.Release{Children: missing, For: "the children in " + s.String()}})
+}
+
+// awaitChildren suspends a flow that is being undone until these children have ended.
+func (f *Run) awaitChildren(missing []string, what string) error {
+	if lost, found := f.findLost(missing); found {
+		return f.suspend(lost)
+	}
+	return f.suspend(verdict{Release: flowstore.Release{Children: missing, For: what}})
+}
+
+// findLost returns the verdict for a child that will never have an outcome by itself.
+func (f *Run) findLost(missing []string) (_ verdict, found bool) {
+	for _, name := range missing {
+		if f.stored[name].Child.IsLost {
+			return hold("the flow is held, because the child of step %.80q was ended without undoing: give the step its outcome", name), true
+		}
+	}
+	return verdict{}, false
+}

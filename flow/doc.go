@@ -1,0 +1,32 @@
+// Package flow runs work of several steps, such as a checkout, so that no effect happens twice and a failure undoes what was done.
+//
+// A flow is a job whose handler runs again from its first line after each wait, retry or crash. Each step stores its outcome, a
+// result or a final error, before the handler sees it. Later runs get the stored outcome, so they take the same branches.
+//
+// # Steps
+//
+//   - [Tx] changes your own rows, exactly once.
+//   - [Step] calls a system that accepts an idempotency key, at least once.
+//   - [Call] calls a system that must not be called twice, such as a bank.
+//   - [Sleep], [Signal.Await], [Child.Wait] and [WaitAll] wait without taking a worker.
+//   - [Flow.StartChild] starts another flow. Steps run one after another, so that is how to work in parallel.
+//
+// Each step has a name of at most 256 bytes, which is used once in a flow. Results and signals are stored as JSON of at most 64 KiB.
+// A flow has at most 10,000 steps, signals and children together.
+//
+// # Errors
+//
+// An error that wraps one from [NewError] is final. A step that returns one says that it had no effect, and the handler can act on it.
+// If the handler returns one, the flow fails, and its steps are undone in reverse order.
+//
+// Any other error of a step is temporary, and the step is tried again later. Meanwhile the run is suspended: each step returns an
+// error that is not final, and what the handler returns is ignored. So return each error that you don't know.
+//
+// # Held flows
+//
+// When a flow can't be sure what to do, it is held: nothing is undone or lost, and operators see the reason. That happens if a step
+// has used up its attempts, if the handler panics or returns an error that is not final, or if the code does not match the flow's
+// history. Code that matches resumes the flow. Use [Since] and [Removed] to change a handler, and [Check] before you deploy it.
+//
+// The guide is docs/flows.md.
+package flow

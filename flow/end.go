@@ -1,0 +1,159 @@
+package flow
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// childrenAtOnce is how many children one transaction cancels.
+const childrenAtOnce = 200
+
+// A pendingUndo is the undo that the code declares for a stored step.
+type pendingUndo struct {
+	of       flowstore.Step
+	settings settings
+}
+
+// noteUndo keeps the undo of a step that has succeeded, or has started a child.
+func (s *step) noteUndo() {
+	if s.undo != nil {
+		s.run.undos = append(s.run.undos, pendingUndo{of: s.Step, settings: s.settings})
+	}
+}
+
+// undoWith calls an undo with the stored result of its step. The handler has read that result, so it fits.
+func undoWith[T any](text []byte, undo func(result T) error) (struct{}, error) {
+	result, err := decodeOutcome[T](flowstore.Outcome{Result: text})
+	if err != nil {
+		return struct{}{}, err
+	}
+	return struct{}{}, undo(result)
+}
+
+// execute calls the handler, and leaves the run with a verdict.
+func (f *Run) execute(input []byte) {
+	if f.verdict != nil { // the history is damaged
+		return
+	}
+	f.sawCancel = f.head.Cancel != nil
+	r := f.callHandler(input)
+	f.mu.Lock()
+	suspended := f.verdict
+	f.mu.Unlock()
+
+	canUndo := (suspended == nil || suspended.givesWay) && !f.hasUnasked() && !f.hasOpenEffect()
+	switch {
+	case f.mustUndo() && canUndo:
+		f.undoAll(cmp.Or(f.head.Undoing, f.cancellation()))
+	case suspended != nil:
+	case r.fault != "":
+		_ = f.holdForCode("%s", r.fault)
+	case f.hasUnasked():
+		_ = f.suspend(f.mismatch("has returned"))
+	case r.failure == nil:
+		_ = f.suspend(verdict{Release: flowstore.Release{End: &flowstore.End{State: flowstore.Completed, Outcome: flowstore.Outcome{Result: r.result}}}})
+	case f.isIrreversible:
+		_ = f.holdForCode("its handler has returned a final error after an irreversible step, so it can be neither completed nor undone: %s", r.failure.Text)
+	default:
+		f.undoAll(&flowstore.End{State: flowstore.Failed, Outcome: flowstore.Outcome{Failure: r.failure}})
+	}
+}
+
+func (f *Run) cancellation() *flowstore.End {
+	if f.head.Cancel == nil {
+		return nil
+	}
+	return f.head.Cancel.End()
+}
+
+// hasOpenEffect reports whether a step that the code has not removed must get its outcome before the flow is undone.
+func (f *Run) hasOpenEffect() bool {
+	for name, stored := range f.stored {
+		if stored.Position > 0 && mayHaveEffect(*stored) && !f.removed[name] {
+			return true
+		}
+	}
+	return false
+}
+
+// undoAll undoes the flow, as far as one run can:
+//
+//  1. It stores that the undoing has begun. From then on no code can take the flow forward.
+//  2. It cancels the unfinished children, and waits for them. Only then is it known which of them have completed.
+//  3. It runs the undos, in reverse order of the history. That can differ from the order of today's code.
+//
+// Each of these can suspend the run. The next one replays the handler to learn the undos again, and goes on.
+func (f *Run) undoAll(end *flowstore.End) {
+	f.overrule()
+	f.sawCancel = true // it can change nothing any more
+	unfinished := f.unfinishedChildren()
+	hasWork := len(f.undos) > 0 || len(unfinished) > 0
+	if hasWork && f.head.Undoing == nil && f.live != nil {
+		if _, err := f.update(flowstore.Update{Undo: end}); err != nil {
+			return
+		}
+		if f.head.Undoing == nil { // an operator has meanwhile given an irreversible step its result
+			_ = f.suspend(verdict{})
+			return
+		}
+	}
+	if len(unfinished) > 0 {
+		_ = f.cancelChildren(unfinished)
+		return
+	}
+	slices.SortFunc(f.undos, func(a, b pendingUndo) int { return cmp.Compare(b.of.Position, a.of.Position) })
+	for _, undo := range f.undos {
+		if undo.of.HasSucceeded() && f.undoOne(undo) != nil {
+			return
+		}
+	}
+	_ = f.suspend(verdict{Release: flowstore.Release{End: end}})
+}
+
+// unfinishedChildren returns the steps whose children have no outcome, in the order of the history.
+func (f *Run) unfinishedChildren() (steps []flowstore.Step) {
+	for _, stored := range f.stored {
+		if stored.Position > 0 && stored.Child != nil && stored.Outcome == nil {
+			steps = append(steps, *stored)
+		}
+	}
+	slices.SortFunc(steps, func(a, b flowstore.Step) int { return cmp.Compare(a.Position, b.Position) })
+	return steps
+}
+
+func (f *Run) cancelChildren(steps []flowstore.Step) error {
+	names := make([]string, len(steps))
+	for i, step := range steps {
+		names[i] = step.Name
+	}
+	for some := range slices.Chunk(steps, childrenAtOnce) {
+		if f.live == nil {
+			break
+		}
+		if _, err := f.update(flowstore.Update{CancelChildren: some}); err != nil {
+			return err
+		}
+	}
+	return f.awaitChildren(names, "the end of its children, which it has cancelled")
+}
+
+// undoOne returns nil once the undo is done.
+func (f *Run) undoOne(undo pendingUndo) error {
+	of := undo.of
+	inherited := undo.settings
+	u := &step{
+		Step:     flowstore.Step{Name: flowstore.UndoName(of.Name), Kind: of.Kind},
+		settings: settings{attempts: inherited.attempts, backoff: inherited.backoff, timeout: inherited.timeout, database: inherited.database},
+		run:      f,
+		undoes:   of.Name,
+	}
+	if stored := f.stored[u.Name]; stored != nil {
+		u.Step = *stored
+	}
+	if u.Outcome != nil && u.Outcome.Failure != nil {
+		return f.suspend(hold("the flow is held, because the child that is %s has failed: do its work by hand, and give the undo its outcome: %s", u, u.Outcome.Failure.Text))
+	}
+	return u.complete(func() error { return inherited.undo(u, of.Outcome.Result) })
+}

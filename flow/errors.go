@@ -1,0 +1,140 @@
+package flow
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+)
+
+// The final errors of the library.
+var (
+	// ErrCancelled is how a cancelled flow or child ends.
+	ErrCancelled = declare(flowstore.NameCancelled, "flow: the flow was cancelled")
+	// ErrTimeout says that no signal has come in time.
+	ErrTimeout = declare(flowstore.NameTimeout, "flow: no signal has come in time")
+	// ErrAttemptsUsedUp is the outcome of an [Optional] step whose attempts have all failed.
+	ErrAttemptsUsedUp = declare(flowstore.NameExhausted, "flow: the step has used up its attempts")
+)
+
+// NewError declares a final error. Its name is also its text. It is stored, so it must not change. You can wrap the error to add
+// details. Of a stored error only the text and the declared errors in it are kept, so [errors.Is] gives the same answer in every run
+// and every process.
+func NewError(name string) error {
+	if strings.HasPrefix(name, flowstore.ReservedPrefix) {
+		return declare("user:"+name, name)
+	}
+	return declare(name, name)
+}
+
+func declare(name, text string) error {
+	const longestName = 256
+	return &finalError{flowstore.Failure{Text: text, Names: []string{repeat.ErrorText(name, longestName)}}}
+}
+
+// IsFinal reports whether err is the outcome of a step or a flow, and not a temporary error. That is so if it wraps an error from
+// [NewError], [once.Refuse], [occurrence.Never] or ack.Never.
+func IsFinal(err error) bool {
+	_, isDeclared := errors.AsType[*finalError](err)
+	_, isRefused := errors.AsType[*once.RefusedError](err)
+	return isDeclared || isRefused || runner.IsNever(err) || errors.Is(err, runner.ErrRefusal)
+}
+
+// A finalError is a declared error, or a stored one.
+type finalError struct{ flowstore.Failure }
+
+func (e *finalError) Error() string { return e.Text }
+
+// Is reports whether the error has all names of a declared or a stored one.
+func (e *finalError) Is(target error) bool {
+	other, ok := target.(*finalError)
+	if !ok || len(other.Names) == 0 {
+		return false
+	}
+	return !slices.ContainsFunc(other.Names, func(name string) bool { return !slices.Contains(e.Names, name) })
+}
+
+// failureOf returns what is stored of a final error.
+func failureOf(err error) *flowstore.Failure {
+	return &flowstore.Failure{Text: textOf(err), Names: appendNames(nil, err)}
+}
+
+func textOf(err error) string { return repeat.ErrorText(fmt.Sprint(err), occurrence.MaxErrorBytes) } // Error can panic
+
+// appendNames appends the names of the declared errors in the tree of err.
+func appendNames(names []string, err error) []string {
+	switch err := err.(type) { //nolint:errorlint // this walks the tree
+	case *finalError:
+		for _, name := range err.Names {
+			if !slices.Contains(names, name) {
+				names = append(names, name)
+			}
+		}
+	case interface{ Unwrap() error }:
+		return appendNames(names, err.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, inner := range err.Unwrap() {
+			names = appendNames(names, inner)
+		}
+	}
+	return names
+}
+
+// errSuspended is what a handler gets from each step once its run is over.
+var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one: %w", countersign.ErrRetryable)
+
+// UnknownError says that no flow with this id was started in the queue. It matches [countersign.ErrRefused].
+type UnknownError struct{ Flow, ID string }
+
+func (e *UnknownError) Error() string {
+	return fmt.Sprintf("flow: %.80q has no flow with id %.120q in this queue", e.Flow, e.ID)
+}
+
+// Is reports whether target is the error's kind.
+func (e *UnknownError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// TooLateError says that a signal or a cancellation can have no effect any more. It matches [countersign.ErrRefused].
+type TooLateError struct{ Flow, ID, Reason string }
+
+func (e *TooLateError) Error() string {
+	return fmt.Sprintf("flow: it is too late for %.80q with id %.120q: %s", e.Flow, e.ID, e.Reason)
+}
+
+// Is reports whether target is the error's kind.
+func (e *TooLateError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// NoResultError says that a flow has ended, and Wait can't say how: it was pruned or erased, its job was cancelled without undoing,
+// or its result does not fit the type. It matches [countersign.ErrRefused].
+type NoResultError struct{ Flow, ID, Reason string }
+
+func (e *NoResultError) Error() string {
+	return fmt.Sprintf("flow: %.80q with id %.120q has no result: %s", e.Flow, e.ID, e.Reason)
+}
+
+// Is reports whether target is the error's kind.
+func (e *NoResultError) Is(target error) bool { return target == countersign.ErrRefused }
+
+// publicError turns a refusal of the store into an error of this package.
+func publicError(err error) error {
+	refused, ok := errors.AsType[*flowstore.RefusedError](err)
+	if !ok {
+		return err
+	}
+	flow := refused.Flow
+	switch refused.Problem { //nolint:exhaustive // only operators meet the others
+	case flowstore.Unknown:
+		return &UnknownError{Flow: flow.Name, ID: flow.ID}
+	case flowstore.TooLate:
+		return &TooLateError{Flow: flow.Name, ID: flow.ID, Reason: refused.Reason}
+	case flowstore.NoResult:
+		return &NoResultError{Flow: flow.Name, ID: flow.ID, Reason: refused.Reason}
+	}
+	return err
+}

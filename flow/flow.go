@@ -1,0 +1,157 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A Flow is a kind of flow, with the types of its input and its result. Make one with [Define]. It is safe for concurrent use, and
+// with any number of stores.
+type Flow[In, Out any] struct {
+	name    string
+	options Options
+}
+
+// Options are the settings of a [Flow]. The zero value is useful.
+type Options struct {
+	// Concurrency and RateLimit limit the runs of these flows, as in [occurrence.JobOptions]. A flow that waits takes no place.
+	Concurrency int
+	RateLimit   occurrence.RateLimit
+
+	// These are the defaults of the steps: see the options with the same names.
+	Attempts int
+	Backoff  func(attempt int) time.Duration
+	Timeout  time.Duration
+}
+
+// Define returns a kind of flow. Its name is stored, so it must not change. It can be that of a job: they don't meet. Define stores
+// nothing, so you can call it for a variable of your package. If anything is malformed, Start and the worker's Run return the error.
+func Define[In, Out any](name string, o Options) *Flow[In, Out] {
+	return &Flow[In, Out]{name: name, options: o}
+}
+
+// Trigger returns the trigger of the flow's jobs, for the functions of package occurrence.
+func (d *Flow[In, Out]) Trigger() string { return jobstep.FlowTrigger(d.nameOrEmpty()) }
+
+func (d *Flow[In, Out]) nameOrEmpty() string {
+	if d == nil {
+		return ""
+	}
+	return d.name
+}
+
+func (d *Flow[In, Out]) check() error {
+	if d == nil {
+		return &countersign.MalformedError{Field: "flow", Reason: "is nil"}
+	}
+	if err := flowstore.CheckName(d.name); err != nil {
+		return err
+	}
+	if d.options.Attempts < 0 || d.options.Timeout < 0 {
+		return &countersign.MalformedError{Field: "flow's attempts or timeout", Reason: "is negative"}
+	}
+	if err := jsonvalue.CheckExported[In](); err != nil {
+		return &countersign.MalformedError{Field: "flow's input", Reason: "can't be stored as JSON: " + err.Error()}
+	}
+	return checkStorable[Out]()
+}
+
+// job returns the kind of job that carries the flow. Its payload stays JSON, because a run compares it with the input's type.
+func (d *Flow[In, Out]) job() *occurrence.Job[json.RawMessage] {
+	// A run has no time limit of its own. Each step has one, and so has the handler between two steps.
+	o := occurrence.JobOptions{Concurrency: d.options.Concurrency, RateLimit: d.options.RateLimit, Timeout: longestTimeout}
+	return occurrence.Define[json.RawMessage](d.Trigger(), o)
+}
+
+// Start records a flow, in a backend or in a transaction. o can be nil. With an ID in it, starting the flow again changes nothing.
+// The errors are those of [occurrence.Job.Record].
+func (d *Flow[In, Out]) Start(ctx context.Context, db occurrence.Recorder, input In, o *occurrence.RecordOptions) (Ref[Out], error) {
+	if err := d.check(); err != nil {
+		return Ref[Out]{}, err
+	}
+	text, err := encodeInput(input)
+	if err != nil {
+		return Ref[Out]{}, err
+	}
+	var options occurrence.RecordOptions
+	if o != nil {
+		options = *o
+	}
+	if _, _, isChild := jobstep.ParseChildID(options.ID); isChild {
+		return Ref[Out]{}, &countersign.MalformedError{Field: "flow's id", Reason: "is that of a child"}
+	}
+	if options.ID == "" && ctx != nil {
+		options.ID = rand.Text()
+		ctx = port.Mark(ctx, func(m *port.Marks) { m.FreshIDs = true })
+	}
+	recorded, err := d.job().Record(ctx, db, text, &options)
+	if err != nil {
+		return Ref[Out]{}, err
+	}
+	ref := d.Ref(options.ID).In(options.Scope)
+	if recorded.ID == ref.address().Job() {
+		return ref, nil
+	}
+	other, err := db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: ref.scope, ID: recorded.ID}) // that has the unique key
+	ref.id = other.IdempotencyID
+	return ref, err
+}
+
+// Handle sets the worker's handler for these flows. The handler must depend only on its input and on the outcomes of its steps. It
+// returns a result to complete the flow, or a final error to fail it.
+func (d *Flow[In, Out]) Handle(w *occurrence.Worker, handler func(f *Run, input In) (Out, error)) {
+	if w == nil {
+		return // its Run returns the error
+	}
+	worker := jobstep.WorkerOf(w)
+	err := d.check()
+	if err == nil && handler == nil {
+		err = &countersign.MalformedError{Field: "handler", Reason: "is nil"}
+	}
+	if err != nil {
+		worker.Err = errors.Join(worker.Err, fmt.Errorf("flow %.80q: %w", d.nameOrEmpty(), err))
+		return
+	}
+	p := &program{name: d.name, defaults: d.options.settings(), worker: worker, handler: onJSON(handler)}
+	worker.Flows = append(worker.Flows, p.check)
+	d.job().Handle(w, p.run)
+}
+
+func (o Options) settings() settings {
+	return settings{
+		attempts: cmp.Or(o.Attempts, occurrence.DefaultAttemptLimit),
+		backoff:  o.Backoff,
+		timeout:  cmp.Or(o.Timeout, occurrence.DefaultTimeout),
+	}
+}
+
+// onJSON returns a handler that takes and returns stored values.
+func onJSON[In, Out any](handler func(f *Run, input In) (Out, error)) func(f *Run, input []byte) ([]byte, error) {
+	return func(f *Run, text []byte) ([]byte, error) {
+		input, err := decodeStored[In](text)
+		if err != nil {
+			return nil, f.holdForCode("its input %v", err)
+		}
+		result, err := handler(f, input)
+		if err != nil {
+			return nil, err
+		}
+		text, err = jobstep.Encode(result)
+		if err != nil {
+			return nil, f.holdForCode("its handler has returned what can't be stored: %v", err)
+		}
+		return text, nil
+	}
+}

@@ -1,0 +1,130 @@
+package flow
+
+import (
+	"cmp"
+	"fmt"
+	"runtime"
+	"runtime/debug"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
+)
+
+// mostIgnored is how many steps a handler can begin after its run was suspended. Then its goroutine is ended, because a loop that
+// repeats a step until it succeeds would never end.
+const mostIgnored = 100
+
+// A returned is what has become of a handler.
+type returned struct {
+	result  []byte
+	failure *flowstore.Failure
+	fault   string // a clause about a handler that has neither
+}
+
+// callHandler runs the handler in a goroutine of its own. It returns when the handler has ended or was abandoned, and no step runs.
+func (f *Run) callHandler(input []byte) returned {
+	f.activeAt = time.Now()
+	ended := make(chan returned, 1)
+	go func() {
+		r := returned{fault: "its handler has ended its goroutine"}
+		defer func() {
+			if p := recover(); p != nil {
+				r = returned{fault: fmt.Sprintf("its handler has panicked: %v\n%s", p, debug.Stack())}
+			}
+			ended <- r
+		}()
+		r = classify(f.handler(f, input))
+	}()
+	r := f.awaitHandler(ended)
+	f.awaitStep()
+	return r
+}
+
+func classify(result []byte, err error) returned {
+	switch {
+	case err == nil:
+		return returned{result: result}
+	case IsFinal(err):
+		return returned{failure: failureOf(err)}
+	}
+	return returned{fault: fmt.Sprintf("its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %v", err)}
+}
+
+// awaitHandler gives up on a handler that takes as long between two steps as a step may take.
+func (f *Run) awaitHandler(ended <-chan returned) returned {
+	limit := f.defaults.limit() + runner.Overtime
+	for left := limit; left > 0; {
+		over, stop := timer.Start(left)
+		select {
+		case r := <-ended:
+			stop()
+			return r
+		case <-over:
+		}
+		f.mu.Lock()
+		left = limit
+		if f.running == "" {
+			left -= time.Since(f.activeAt)
+		}
+		f.mu.Unlock()
+	}
+	return returned{fault: fmt.Sprintf("its handler has neither returned nor made a step for %v", limit)}
+}
+
+// awaitStep lets no more steps begin, and waits for one that a goroutine of the handler has left running.
+func (f *Run) awaitStep() {
+	f.mu.Lock()
+	f.isReturned = true
+	if f.running == "" {
+		f.mu.Unlock()
+		return
+	}
+	f.suspendLocked(mistake("its handler has returned while step %.80q was running: for parallel work, start children", f.running))
+	idle := make(chan struct{})
+	f.idle = idle
+	f.mu.Unlock()
+	<-idle
+}
+
+// enter makes a step the running one. Without an error, it must call [Run.leave].
+func (f *Run) enter(name string) error {
+	if f == nil || f.program == nil {
+		return errNoRun
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case f.verdict != nil || f.isReturned:
+		f.ignored++
+		if f.ignored > mostIgnored {
+			runtime.Goexit()
+		}
+		return errSuspended
+	case f.running != "":
+		f.isNested = jobstep.IsStackMarked()
+		f.suspendLocked(mistake("step %.80q begins while step %.80q is running: steps can't overlap or nest, so start children for parallel work", name, f.running))
+		return errSuspended
+	}
+	f.running = cmp.Or(name, "-")
+	return nil
+}
+
+func (f *Run) hasNestedStep() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.isNested
+}
+
+func (f *Run) leave() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.running = ""
+	f.activeAt = time.Now()
+	if f.idle != nil {
+		close(f.idle)
+		f.idle = nil
+	}
+}

@@ -1,0 +1,128 @@
+package flow
+
+import (
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// An Option changes a step. It fits each of the types below. Those only let the compiler check an undo against its step.
+type Option = func(*settings)
+
+// The options of each kind of step: an [Option], or the undo of that kind.
+type (
+	TxOption[T, X any] func(*settings)
+	StepOption[T any]  func(*settings)
+	CallOption[T any]  func(*settings)
+	ChildOption[T any] func(*settings)
+)
+
+// The options without an argument.
+var (
+	// Irreversible is for a step that can't be taken back, such as shipping. Once it has succeeded, nothing is undone: it is too late
+	// to cancel the flow, and a final error of its handler holds it.
+	Irreversible Option = func(s *settings) { s.isIrreversible = true }
+
+	// Optional is for a step that the flow can do without. If it uses up its attempts, its outcome is [ErrAttemptsUsedUp]. A [Step]
+	// that has an undo or is irreversible can't be optional, because it may have had its effect.
+	Optional Option = func(s *settings) { s.isOptional = true }
+
+	// Repeatable is for a [Step] that only reads. It is not recorded before it runs, which saves a commit.
+	Repeatable Option = func(s *settings) { s.isRepeatable = true }
+)
+
+// Attempts says how often a step is tried before the flow is held. The default is 10. Its undo has as many.
+func Attempts(n int) Option { return func(s *settings) { s.attempts = n } }
+
+// Backoff says how long to wait after an attempt has failed. The first attempt is 1. The default is a second, and twice as long each
+// time, up to ten minutes.
+func Backoff(delay func(attempt int) time.Duration) Option {
+	return func(s *settings) { s.backoff = delay }
+}
+
+// Timeout says when the context of an attempt ends. The default is five minutes.
+func Timeout(d time.Duration) Option { return func(s *settings) { s.timeout = d } }
+
+// OrderKey is for a child. Flows of one kind with the same key run one after another, each until it has ended.
+func OrderKey(key string) Option { return func(s *settings) { s.orderKey = key } }
+
+// longestTimeout stands for no limit. Other durations can be added to it.
+const longestTimeout = runner.LongestCall / 2
+
+// settings are those of one step.
+type settings struct {
+	attempts int
+	backoff  func(attempt int) time.Duration
+	timeout  time.Duration
+	orderKey string
+
+	isIrreversible, isOptional, isRepeatable bool
+
+	// undo makes the step u, which undoes one with this stored result.
+	undo  func(u *step, result []byte) error
+	undos int // how many were given
+
+	database any // the once.Database of a Tx, whose type only its undo knows
+}
+
+// with returns the settings after the options. Their types differ only for the compiler.
+func with[O ~func(*settings)](s settings, options []O) settings {
+	for _, option := range options {
+		if option != nil {
+			option(&s)
+		}
+	}
+	return s
+}
+
+// undoOption returns the option for an undo. isNil says that the user's function is.
+func undoOption(isNil bool, undo func(u *step, result []byte) error) func(*settings) {
+	return func(s *settings) {
+		s.undos++
+		if !isNil {
+			s.undo = undo
+		}
+	}
+}
+
+// check returns an error if a step of a kind can't have the settings.
+func (s settings) check(kind flowstore.Kind) error {
+	hasUndo := s.undos > 0
+	mayNotBeGivenUp := hasUndo || s.isIrreversible
+	switch {
+	case s.attempts < 1 || s.timeout <= 0:
+		return errors.New("has attempts or a timeout that are not positive")
+	case s.undos > 1:
+		return errors.New("has two undos")
+	case hasUndo && s.undo == nil:
+		return errors.New("has an undo that is nil")
+	case hasUndo && s.isIrreversible:
+		return errors.New("is irreversible, and has an undo")
+	case s.isRepeatable && (kind != flowstore.KindStep || mayNotBeGivenUp):
+		return errors.New("can't be repeatable: that is for a Step that only reads")
+	case s.isOptional && kind == flowstore.KindStep && mayNotBeGivenUp:
+		return errors.New("can't be optional: it has an undo or is irreversible, and a failed attempt may have had its effect")
+	case kind == flowstore.KindChild && (s.isOptional || s.isIrreversible):
+		return errors.New("starts a child, which can't be optional or irreversible: give that option to the child's own steps")
+	case s.orderKey != "" && kind != flowstore.KindChild:
+		return errors.New("has an order key, which only a child can have")
+	}
+	return nil
+}
+
+// limit returns the timeout of an attempt.
+func (s settings) limit() time.Duration { return min(s.timeout, longestTimeout) }
+
+// delayAfter returns how long to wait after an attempt has failed. The user's function can panic.
+func (s settings) delayAfter(attempt int) (delay time.Duration) {
+	delay = repeat.Delay(attempt, occurrence.FirstRetry, occurrence.LongestRetry)
+	if s.backoff == nil {
+		return delay
+	}
+	defer func() { _ = recover() }() // the default stands
+	return max(s.backoff(attempt), time.Microsecond)
+}

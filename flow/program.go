@@ -1,0 +1,113 @@
+package flow
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+)
+
+// mostCrashes is how many runs in a row can end with their process before the flow is held.
+const mostCrashes = occurrence.DefaultAttemptLimit
+
+// A program is the code of one kind of flow in one worker.
+type program struct {
+	name     string
+	defaults settings
+	worker   *jobstep.Worker
+	handler  func(f *Run, input []byte) (result []byte, err error)
+}
+
+func (p *program) queue() occurrence.Queue {
+	queue, _ := p.worker.Queue.(occurrence.Queue)
+	return queue
+}
+
+// run is the handler of the flow's job. Its error is only for middleware and telemetry once the run has told the worker what to store.
+func (p *program) run(ctx context.Context, input json.RawMessage, job occurrence.Claimed) error {
+	attempt := jobstep.Of(job)
+	if attempt.Host() == nil {
+		return &countersign.MalformedError{Field: "job", Reason: "is not the one that the worker has passed to its middleware"}
+	}
+	if !attempt.Host().BeginRun() {
+		return occurrence.NotYet(occurrence.FirstRetry, errSuspended)
+	}
+	ref := flowstore.Ref{Scope: job.Scope, Name: p.name, ID: job.IdempotencyID}
+	store, err := flowstore.Reach(ctx, p.queue(), job.Scope, job.ID)
+	if err != nil {
+		return err
+	}
+	f := p.newRun(ref)
+	f.live = &liveRun{ctx: ctx, job: job, attempt: attempt, store: store}
+	if err := f.readHistory(); err != nil {
+		return occurrence.NotYet(occurrence.FirstRetry, err) // the flow is not to blame, so no attempt counts
+	}
+	if crashes := job.Attempt - job.UncountedAttempts - 1; crashes >= mostCrashes {
+		f.suspend(verdict{Release: flowstore.Release{IsHeld: true, KeepsCrashes: true, Error: reasonOfCrashes(crashes)}})
+	} else {
+		f.execute(input)
+	}
+	return f.settle()
+}
+
+func reasonOfCrashes(crashes int) string {
+	return fmt.Sprintf("the flow is held, because %d runs in a row have not ended, and it may be killing its process: fix that, and retry it", crashes)
+}
+
+// readHistory reads the history once. Before a flow's first claim, only signals can have been stored, and a wait notices those.
+func (f *Run) readHistory() error {
+	live := f.live
+	if live.job.Epoch == 1 {
+		return nil
+	}
+	receipts, now, err := live.store.Flows().Read(live.ctx, live.job.Scope, live.job.ID)
+	if err != nil {
+		return err
+	}
+	_, _, _ = live.attempt.Stored("", live.job.Epoch, func() ([]receipt.Receipt, error) { return receipts, nil }) // so that calls don't read them again
+	f.load(receipts, now)
+	return nil
+}
+
+// settle tells the worker what to store, and returns what its middleware sees.
+func (f *Run) settle() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	v := *f.verdict
+	live := f.live
+	switch {
+	case v.IsHeld:
+		live.attempt.Host().Logger().Error("worker: a flow is held", "error", v.Error)
+	case v.doubt != nil:
+		live.attempt.Host().Logger().Warn("worker: a job waits for a call that is in doubt", "error", v.Error)
+	case v.Error != "":
+		live.attempt.Host().Logger().Warn("worker: an attempt has failed", "error", v.Error)
+	}
+
+	v.SawCancel = f.sawCancel
+	v.Signals = len(f.signals)
+	v.Steps = f.count
+	update := flowstore.Update{Flow: f.ref, Lease: live.job.Lease, IsIrreversible: f.isIrreversible, Step: v.step, Length: v.length, Release: &v.Release}
+	live.attempt.Host().SettleWith(func(ctx context.Context) error {
+		if v.doubt != nil {
+			return v.doubt(ctx)
+		}
+		_, err := live.store.Flows().Update(ctx, update)
+		return err
+	})
+
+	switch {
+	case v.End != nil && v.End.Failure != nil:
+		return &finalError{*v.End.Failure}
+	case v.End != nil:
+		return nil
+	case v.Error != "":
+		return fmt.Errorf("flow: %s", v.Error)
+	}
+	return errSuspended
+}

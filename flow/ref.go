@@ -1,0 +1,98 @@
+package flow
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// repeats is how often a request of unknown outcome is sent again.
+const repeats = 6
+
+// A Ref names one flow. Its methods take the backend in which the flow was started.
+type Ref[Out any] struct {
+	name, id string
+	scope    countersign.Scope
+}
+
+// Ref returns the flow with an id, in the default queue. It reads nothing.
+func (d *Flow[In, Out]) Ref(id string) Ref[Out] {
+	return Ref[Out]{name: d.nameOrEmpty(), id: id, scope: countersign.DefaultScope()}
+}
+
+// In returns the flow with the same id in another queue, such as that of a tenant.
+func (r Ref[Out]) In(scope countersign.Scope) Ref[Out] {
+	r.scope = cmp.Or(scope, countersign.DefaultScope())
+	return r
+}
+
+// ID returns the id for [Flow.Ref].
+func (r Ref[Out]) ID() string { return r.id }
+
+func (r Ref[Out]) address() flowstore.Ref {
+	return flowstore.Ref{Scope: r.scope, Name: r.name, ID: r.id}
+}
+
+// Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result, or the error with which it has failed
+// or was cancelled: see [IsFinal]. Among the other errors are [*UnknownError] and [*NoResultError].
+func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
+	var none Out
+	flows, err := reach(ctx, db, r.address())
+	if err != nil {
+		return none, err
+	}
+	end, err := flows.Flows().AwaitEnd(ctx, r.address())
+	if err != nil {
+		return none, publicError(err)
+	}
+	if end.Failure != nil {
+		return none, &finalError{*end.Failure}
+	}
+	result, err := decodeStored[Out](end.Result)
+	if err != nil {
+		return none, &NoResultError{Flow: r.name, ID: r.id, Reason: fmt.Sprintf("its result %v", err)}
+	}
+	return result, nil
+}
+
+// Cancel makes the flow undo its steps and end with [ErrCancelled]. db can be a transaction. The handler does not see it. A sleep or
+// a wait ends at once, but a step that may have had its effect gets its outcome first. If that step is irreversible and succeeds, the
+// flow goes on.
+//
+// You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step, and
+// an [*UnknownError] if there is no such flow.
+func (r Ref[Out]) Cancel(ctx context.Context, db occurrence.Queue, reason string) error {
+	flows, err := reach(ctx, db, r.address())
+	if err != nil {
+		return err
+	}
+	req := flowstore.Cancel{Flow: r.address(), Cancellation: flowstore.Cancellation{Reason: reason}}
+	_, err = sendUntilKnown(ctx, flows, func() (struct{}, error) { return struct{}{}, flows.Flows().Cancel(ctx, req) })
+	return err
+}
+
+// reach checks the arguments of a request about a flow, and returns the store or the transaction that db leads to.
+func reach(ctx context.Context, db occurrence.Queue, flow flowstore.Ref) (flowstore.Port, error) {
+	if ctx == nil || db == nil {
+		return nil, &countersign.MalformedError{Field: "context or database", Reason: "is nil"}
+	}
+	if err := flow.Check(); err != nil {
+		return nil, err
+	}
+	return flowstore.Reach(ctx, db, flow.Scope, flow.Job())
+}
+
+// sendUntilKnown repeats a request while its outcome is unknown. In a transaction, only its owner can do that.
+func sendUntilKnown[R any](ctx context.Context, flows flowstore.Port, send func() (R, error)) (R, error) {
+	times := repeats
+	if flows.IsTx() {
+		times = 0
+	}
+	result, err := repeat.WhileUnknown(ctx, times, send)
+	return result, publicError(err)
+}

@@ -1,0 +1,217 @@
+package flow
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+)
+
+// A Run is one call of a flow's handler. Pass it to the steps.
+type Run struct {
+	// A run goes through these stages:
+	//
+	//  1. It reads the flow's history (program.go).
+	//  2. It calls the handler (handler.go). Each step first looks for its outcome in the history (step.go). The first one that
+	//     has none is the frontier. It may only run if all stored steps have been asked for, and if the flow is not to be undone.
+	//  3. A step that gets no outcome suspends the run with a verdict: wait, try again, or hold. Later steps do nothing.
+	//  4. When the handler has returned, the run decides whether the flow ends, and undoes it if it must (end.go).
+	//  5. The worker stores the verdict, and gives the lease back in the same transaction.
+	//
+	// These invariants keep an effect from happening twice:
+	//
+	//   - The handler sees only stored outcomes, so each run takes the same branches up to the frontier.
+	//   - A step that can have an effect outside of the store is recorded first, so other code can't overlook it.
+	//   - Nothing new is stored, and the flow does not end, while a stored step has not been asked for.
+	//
+	// [Check] makes a run without stages 1 and 5, which stops at the frontier.
+
+	*program
+	ref  flowstore.Ref
+	live *liveRun // nil in a check
+
+	// The running step owns these fields, and after the handler the run itself. There is never more than one such owner.
+	head    flowstore.Head
+	now     time.Time                  // of the store, before the history was read; zero if it was not
+	stored  map[string]*flowstore.Step // with the undos
+	count   int                        // of the stored steps, without the undos
+	signals []flowstore.Signal         // those of the history
+	taken   map[int]bool               // the positions of the signals that an Await has taken
+	used    map[string]bool            // the names that the handler has given; true if that is a stored step and matches it
+	matched int                        // how many of them are true
+	recent  []string                   // the last of them, for the reason of a mismatch
+	removed map[string]bool            // the stored steps that the handler has passed over
+	undos   []pendingUndo
+
+	isIrreversible bool // an irreversible step has succeeded
+	sawCancel      bool
+	ancestors      []occurrence.Occurrence // the flow and those above it; nil until a child has an order key
+
+	// A handler can use goroutines by mistake, so these have a lock.
+	mu         sync.Mutex
+	running    string        // the name of the running step
+	idle       chan struct{} // closed when that ends; nil while nobody waits for it
+	verdict    *verdict      // nil until the run is suspended, or the flow's end is decided
+	isNested   bool          // a step has begun inside the function of another one
+	isReturned bool          // the handler has returned, or was abandoned
+	ignored    int           // how many steps the handler has begun since the run was suspended
+	activeAt   time.Time     // when the handler began, or its last step ended
+}
+
+// A liveRun is what a run has if a worker has claimed its flow.
+type liveRun struct {
+	ctx     context.Context // ends with the lease, and when the worker's time to stop is over
+	job     occurrence.Claimed
+	attempt *jobstep.Attempt
+	store   flowstore.Port
+}
+
+// A verdict is how a run ends.
+type verdict struct {
+	flowstore.Release
+
+	step   *flowstore.Step // is stored together with the release
+	length time.Duration   // see [flowstore.Update]
+
+	doubt func(ctx context.Context) error // releases a flow whose call is in doubt, in place of Release
+
+	// givesWay says that the flow may be undone instead, if the rest of the history allows it.
+	givesWay bool
+}
+
+// ID returns the flow's id, for [Flow.Ref]. Send it along to a system that answers with a webhook.
+func (f *Run) ID() string { return f.ref.ID }
+
+// Scope returns the flow's queue, for [Ref.In].
+func (f *Run) Scope() countersign.Scope { return f.ref.Scope }
+
+func (p *program) newRun(ref flowstore.Ref) *Run {
+	return &Run{program: p, ref: ref, stored: map[string]*flowstore.Step{}, used: map[string]bool{}, removed: map[string]bool{}, taken: map[int]bool{}}
+}
+
+// load takes over a history.
+func (f *Run) load(receipts []receipt.Receipt, now time.Time) {
+	history, err := flowstore.Decode(receipts)
+	if err != nil {
+		f.suspend(hold("the flow is held, because its history can't be read: %v", err))
+		return
+	}
+	f.now = now
+	f.signals = history.Signals
+	f.noteHead(history.Head)
+	for _, step := range history.Steps {
+		f.noteStep(step)
+	}
+}
+
+func (f *Run) noteHead(head flowstore.Head) {
+	f.head = head
+	f.isIrreversible = f.isIrreversible || head.IsIrreversible
+}
+
+// noteStep adds a step to the history, as it is stored now.
+func (f *Run) noteStep(step flowstore.Step) {
+	f.stored[step.Name] = &step
+	f.count = max(f.count, step.Position)
+	if step.Outcome != nil && step.Outcome.Signal > 0 {
+		f.taken[step.Outcome.Signal] = true
+	}
+	if step.IsIrreversible && step.HasSucceeded() {
+		f.isIrreversible = true
+	}
+}
+
+// mustUndo reports whether the flow may not go forward.
+func (f *Run) mustUndo() bool {
+	isCancelled := f.head.Cancel != nil && !f.isIrreversible
+	return f.head.Undoing != nil || isCancelled
+}
+
+// suspend ends the run, and returns the error for the handler. The first verdict counts, but see [Run.overrule].
+func (f *Run) suspend(v verdict) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.suspendLocked(v)
+	return errSuspended
+}
+
+// suspendLocked needs f.mu. A running step can come second, after a mistake in another goroutine. What it has to store is kept.
+func (f *Run) suspendLocked(v verdict) {
+	switch {
+	case f.verdict == nil:
+		f.verdict = &v
+	case f.verdict.step == nil && v.step != nil:
+		f.verdict.step = v.step
+		f.verdict.length = v.length
+	}
+}
+
+// overrule forgets the verdict, so that undos can run.
+func (f *Run) overrule() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.verdict = nil
+}
+
+// hold returns the verdict that holds the flow.
+func hold(format string, args ...any) verdict {
+	return verdict{Release: flowstore.Release{IsHeld: true, Error: fmt.Sprintf(format, args...)}}
+}
+
+// mistake returns the verdict for code that can't go on. Such a flow can still be undone.
+func mistake(format string, args ...any) verdict {
+	v := hold("the flow is held until you deploy other code, because "+format, args...)
+	v.givesWay = true
+	return v
+}
+
+func (f *Run) holdForCode(format string, args ...any) error {
+	return f.suspend(mistake(format, args...))
+}
+
+// update stores a change of the flow. After an error the run is suspended, and the next one reads what has become of the change.
+func (f *Run) update(req flowstore.Update) (flowstore.Updated, error) {
+	var updated flowstore.Updated
+	err := jobstep.Save(f.live.ctx, func(ctx context.Context) (err error) {
+		updated, err = f.live.store.Flows().Update(ctx, f.withLease(req))
+		return err
+	})
+	if err != nil {
+		return flowstore.Updated{}, f.suspend(interrupted(err))
+	}
+	return updated, f.noteUpdate(req, updated)
+}
+
+func (f *Run) withLease(req flowstore.Update) flowstore.Update {
+	req.Flow = f.ref
+	req.Lease = f.live.job.Lease
+	req.IsIrreversible = f.isIrreversible
+	return req
+}
+
+// noteUpdate follows a committed update. It suspends the run if the store has refused to go forward.
+func (f *Run) noteUpdate(req flowstore.Update, updated flowstore.Updated) error {
+	f.noteHead(updated.Head)
+	if updated.IsRefused {
+		return f.suspend(verdict{givesWay: true})
+	}
+	if req.Step == nil {
+		return nil
+	}
+	if f.stored[req.Step.Name] == nil && req.Step.Position > 0 {
+		f.match(req.Step.Name)
+	}
+	f.noteStep(updated.Step)
+	return nil
+}
+
+// interrupted returns the verdict after an error that is not the flow's fault. No attempt counts.
+func interrupted(err error) verdict {
+	return verdict{Release: flowstore.Release{Delay: occurrence.FirstRetry, For: "the database", Error: textOf(err)}}
+}

@@ -1,0 +1,313 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+var errNoRun = &countersign.MalformedError{Field: "run", Reason: "is not the one that a handler has got"}
+
+// A step is one step or undo in one run. Its methods return nil or errSuspended, unless they say otherwise.
+//
+// Each kind of step goes the same way:
+//
+//  1. [Run.begin] takes its name, and compares it with the history.
+//  2. If it has no outcome, [step.admit] decides whether it may run.
+//  3. It runs, and stores its outcome with [step.finish]. Or it suspends the run, such as with [step.fail].
+//  4. [outcomeOf] decodes the stored outcome for the handler, and notes the undo.
+type step struct {
+	flowstore.Step // as it is stored, or is about to be
+	settings
+
+	run    *Run
+	undoes string // the name of the step, if this is its undo
+}
+
+// begin begins a step without options. Without an error, the caller must call [Run.leave].
+func (f *Run) begin(name string, kind flowstore.Kind, of string) (*step, error) {
+	return beginWith(f, flowstore.Step{Name: name, Kind: kind, Of: of}, []Option(nil), nil)
+}
+
+// beginWith begins a step. problem is what is wrong with its other arguments, or nil. Without an error, the caller must call
+// [Run.leave].
+func beginWith[O ~func(*settings)](f *Run, wanted flowstore.Step, options []O, problem error) (*step, error) {
+	if err := f.enter(wanted.Name); err != nil {
+		return nil, err
+	}
+	s := &step{Step: wanted, settings: with(f.defaults, options), run: f}
+	if err := s.prepare(problem); err != nil {
+		f.leave()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *step) prepare(problem error) error {
+	f := s.run
+	if err := f.takeName(s.Name); err != nil {
+		return err
+	}
+	if problem != nil {
+		return f.holdForCode("%s can't be made: %v", s, problem)
+	}
+	if err := s.check(s.Kind); err != nil {
+		return f.holdForCode("%s %v", s, err)
+	}
+	s.Position = f.count + 1
+	if stored := f.stored[s.Name]; stored != nil {
+		if difference := s.compare(*stored); difference != "" {
+			return f.holdForCode("%s %s", s, difference)
+		}
+		s.Step = *stored
+	}
+	if s.Outcome == nil {
+		s.HasUndo = s.HasUndo || s.undo != nil
+		s.IsIrreversible = s.IsIrreversible || s.isIrreversible
+	}
+	return nil
+}
+
+// String names the step in a reason.
+func (s *step) String() string {
+	if s.isUndo() {
+		return fmt.Sprintf("the undo of step %.80q", s.undoes)
+	}
+	return fmt.Sprintf("step %.80q", s.Name)
+}
+
+func (s *step) isUndo() bool { return s.undoes != "" }
+
+func (s *step) isStored() bool { return s.run.stored[s.Name] != nil }
+
+// mayHaveEffect reports whether an open step must get its outcome before the flow is undone.
+func mayHaveEffect(stored flowstore.Step) bool {
+	return stored.Outcome == nil && (stored.IsBegun || stored.IsInDoubt())
+}
+
+// admit decides whether a step without an outcome may run or wait.
+func (s *step) admit() error {
+	f := s.run
+	if !s.isUndo() {
+		if err := s.admitForward(); err != nil {
+			return err
+		}
+	}
+	if s.Retries != f.head.Retries { // an operator has retried the flow
+		s.Retries = f.head.Retries
+		s.Attempts = 0
+		s.IsStuck = false
+	}
+	switch {
+	case s.isExhausted() && !s.canBeGivenUp() && !s.IsInDoubt():
+		return f.suspend(s.holdForOperator())
+	case f.live == nil:
+		return f.suspend(verdict{})
+	}
+	return s.checkWorker()
+}
+
+func (s *step) admitForward() error {
+	f := s.run
+	s.matchIfStored()
+	switch {
+	case f.hasUnasked():
+		return f.suspend(f.mismatch("wants to make " + s.String()))
+	case f.mustUndo() && !mayHaveEffect(s.Step):
+		return f.suspend(verdict{givesWay: true})
+	case !s.isStored() && f.count+f.head.Signals >= flowstore.MaxEntries:
+		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children", s, flowstore.MaxEntries)
+	}
+	return nil
+}
+
+// checkWorker suspends the run if its worker is stopping or has lost the lease.
+func (s *step) checkWorker() error {
+	if s.run.isWorkerGone() {
+		return s.run.suspend(verdict{})
+	}
+	return nil
+}
+
+func (f *Run) isWorkerGone() bool { return f.live.attempt.IsStopping() || f.live.ctx.Err() != nil }
+
+func (s *step) isExhausted() bool { return s.IsStuck || s.Attempts >= s.attempts }
+
+// canBeGivenUp reports whether the step fails for good when its attempts are used up.
+func (s *step) canBeGivenUp() bool {
+	isRisky := s.Kind == flowstore.KindStep && (s.HasUndo || s.IsIrreversible) // in the history, whatever the code says
+	return s.isOptional && !isRisky && !s.IsStuck
+}
+
+func (s *step) holdForOperator() verdict {
+	const remedy = "retry the flow, or give the step its outcome"
+	if s.IsStuck {
+		return hold("the flow is held, because %s has failed for good: %s: %s", s, remedy, s.LastError)
+	}
+	return hold("the flow is held, because %s has used up its %d attempts: %s: %s", s, s.Attempts, remedy, s.LastError)
+}
+
+// store writes the step. isForward says that it must not be written if the flow is to be undone.
+func (s *step) store(isForward bool) error {
+	stored := s.Step
+	updated, err := s.run.update(flowstore.Update{Step: &stored, IsForward: isForward && !s.isUndo()})
+	if err != nil {
+		return err
+	}
+	s.Step = updated.Step
+	return nil
+}
+
+// finish stores the outcome of a step that has had its effect, or never will.
+func (s *step) finish(outcome flowstore.Outcome) error {
+	s.Step = s.withOutcome(outcome)
+	return s.store(false)
+}
+
+// finishForward stores the outcome of a step whose only effect is that, unless the flow is to be undone.
+func (s *step) finishForward(outcome flowstore.Outcome) error {
+	s.Step = s.withOutcome(outcome)
+	return s.store(true)
+}
+
+func (s *step) withOutcome(outcome flowstore.Outcome) flowstore.Step {
+	done := s.Step
+	done.Outcome = &outcome
+	done.LastError = ""
+	return done
+}
+
+// fail ends an attempt whose function has returned an error. If that gives the step an outcome, it returns nil.
+func (s *step) fail(err error) error {
+	f := s.run
+	switch {
+	case IsFinal(err) && s.isUndo():
+		return s.getStuck(err)
+	case IsFinal(err):
+		return s.finish(flowstore.Outcome{Failure: failureOf(err)})
+	case f.live.ctx.Err() != nil, errors.Is(err, errSuspended): // the worker or a nested step has ended the attempt
+		return f.suspend(verdict{})
+	case f.live.attempt.Host().IsStarved(err):
+		return f.suspend(interrupted(err))
+	}
+	s.Attempts++
+	s.LastError = textOf(err)
+	if s.isExhausted() && s.canBeGivenUp() {
+		return s.finish(flowstore.Outcome{Failure: failureOf(fmt.Errorf("%w: %s: %s", ErrAttemptsUsedUp, s, s.LastError))})
+	}
+	if s.isExhausted() {
+		return s.suspend(s.holdForOperator())
+	}
+	return s.suspend(verdict{Release: flowstore.Release{
+		Delay: s.delayAfter(s.Attempts),
+		For:   "the next attempt of " + s.String(),
+		Error: fmt.Sprintf("%s has failed: %s", s, s.LastError),
+	}})
+}
+
+// getStuck holds the flow for an operator, because another attempt can't help.
+func (s *step) getStuck(err error) error {
+	s.IsStuck = true
+	s.LastError = textOf(err)
+	return s.suspend(s.holdForOperator())
+}
+
+// suspend ends the run, and has the step stored with the verdict.
+func (s *step) suspend(v verdict) error {
+	stored := s.Step
+	v.step = &stored
+	return s.run.suspend(v)
+}
+
+// callAside calls a function with the step's time limit. A panic is its error, and so is not returning in time.
+func callAside[T any](ctx context.Context, s *step, do func(ctx context.Context) (T, error)) (T, error) {
+	var result, none T
+	err := runner.CallAside(ctx, s.limit(), func(ctx context.Context) (err error) {
+		result, err = do(ctx)
+		return err
+	})
+	if err != nil { // the function may still be running
+		return none, err
+	}
+	return result, nil
+}
+
+// function describes one of the user's functions of a step.
+func (s *step) function(key string) jobstep.Function {
+	return jobstep.Function{Flow: s.run.ref.Name, ID: s.run.ref.ID, Step: s.Name, Kind: string(s.Kind), Key: key, IsRepeatable: s.isRepeatable}
+}
+
+// intercept calls a user's function, unless a test stands in for it.
+func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (result T, err error) {
+	call := func() (err error) {
+		jobstep.MarkStack(func() { result, err = do() })
+		if f.hasNestedStep() { // the function has done only a part of its work, whatever it says
+			return errSuspended
+		}
+		return err
+	}
+	if f.worker.Intercept == nil {
+		err = call()
+	} else {
+		err = f.worker.Intercept(function, call)
+	}
+	return result, err
+}
+
+// outcomeOf returns the stored outcome of a step to the handler. The error can be final.
+func outcomeOf[T any](s *step) (T, error) {
+	var none T
+	f := s.run
+	if s.Outcome.Failure != nil {
+		f.match(s.Name)
+		return none, &finalError{*s.Outcome.Failure}
+	}
+	result, err := decodeOutcome[T](*s.Outcome)
+	if err != nil {
+		return none, f.suspend(misfit(s.String(), *s.Outcome, err))
+	}
+	f.match(s.Name)
+	f.isIrreversible = f.isIrreversible || s.isIrreversible
+	s.noteUndo()
+	return result, nil
+}
+
+func decodeOutcome[T any](outcome flowstore.Outcome) (result T, err error) {
+	if outcome.Result == nil {
+		return result, nil
+	}
+	return decodeStored[T](outcome.Result)
+}
+
+// misfit returns the verdict for a result that the code can't read. The flow can't be undone either, because an undo needs it.
+func misfit(what string, outcome flowstore.Outcome, err error) verdict {
+	if outcome.Operator != "" {
+		return hold("the flow is held, because the result that an operator has given to %s %v: give it another one", what, err)
+	}
+	return hold("the flow is held until you deploy other code, because the stored result of %s %v", what, err)
+}
+
+// perform is a step with a function: it replays the outcome, or else makes an attempt.
+func perform[T any](s *step, attempt func() error) (T, error) {
+	if err := s.complete(attempt); err != nil {
+		var none T
+		return none, err
+	}
+	return outcomeOf[T](s)
+}
+
+// complete makes an attempt at a step that has no outcome. Without an error, it has one.
+func (s *step) complete(attempt func() error) error {
+	if s.Outcome != nil {
+		return nil
+	}
+	if err := s.admit(); err != nil {
+		return err
+	}
+	return attempt()
+}

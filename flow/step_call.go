@@ -1,0 +1,192 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// Call is the step for a call that must not happen twice, such as a payment. Send key along, so that lookUp can find the call.
+// What do returns means:
+//
+//   - A result: the call has happened.
+//   - A final error: it had no effect, and never will.
+//   - An error from [NotDone]: it had no effect, and is made again later.
+//   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
+//
+// A call in doubt is not made again. The flow waits, and asks lookUp at once and then at growing intervals. If that finds the call, its
+// result counts. If it finds none, that is believed once the request can't be under way any more, after a minute at least. If lookUp is
+// nil or keeps failing, an operator says whether the call has happened.
+func Call[T any](f *Run, name string,
+	do func(ctx context.Context, key string) (T, error),
+	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
+	options ...CallOption[T],
+) (T, error) {
+	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindCall}, options, checkFunction[T](do == nil))
+	if err != nil {
+		var none T
+		return none, err
+	}
+	defer f.leave()
+	return perform[T](s, func() error { return attemptCall(s, do, lookUp) })
+}
+
+// Undo declares the undo of a [Call], such as a refund. It runs as a Call, with a key of its own, and gets the step's result. lookUp
+// says whether the undo with that key has happened, and can be nil.
+func Undo[T any](undo func(ctx context.Context, key string, result T) error, lookUp func(ctx context.Context, key string) (found bool, err error)) CallOption[T] {
+	var find func(ctx context.Context, key string) (struct{}, bool, error)
+	if lookUp != nil {
+		find = func(ctx context.Context, key string) (struct{}, bool, error) {
+			found, err := lookUp(ctx, key)
+			return struct{}{}, found, err
+		}
+	}
+	return undoOption(undo == nil, func(u *step, text []byte) error {
+		return attemptCall(u, func(ctx context.Context, key string) (struct{}, error) {
+			return undoWith(text, func(result T) error { return undo(ctx, key, result) })
+		}, find)
+	})
+}
+
+// NotDone returns the error with which the function of a [Call] says that this call has certainly had no effect, and can be made
+// again. Operators see the reason.
+func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reason))) }
+
+var errNotAllowed = NotDone("the flow was not allowed to make the call again")
+
+// attemptCall lets package ack make the call or look it up. That keeps the evidence in the ledger, and stores a result together with it.
+//
+// A final error is first stored there as "no effect", and then as the step's outcome. After a crash between the two, the call is made
+// again. That is harmless, because it had no effect and the handler has not seen the error.
+func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lookUp func(context.Context, string) (T, bool, error)) error {
+	f := s.run
+	if s.Call.State == jobstep.GivenUp { // by an operator of an older release
+		return f.suspend(hold("the flow is held, because the call of %s was given up, and nobody has said whether it has happened: give the step its outcome", s))
+	}
+	// A call in doubt is only looked up. If it turns out to have had no effect, the next run decides whether to make it again.
+	wasInDoubt := s.IsInDoubt()
+	if err := s.recordCall(); err != nil {
+		return err
+	}
+	function := s.function("")
+	var final atomic.Pointer[error] // the function can outlast this attempt
+	send := func(ctx context.Context, key string) (result T, err error) {
+		if wasInDoubt {
+			return result, errNotAllowed
+		}
+		function := function
+		function.Key = key
+		result, err = callAside(ctx, s, func(ctx context.Context) (T, error) {
+			return intercept(f, function, func() (T, error) { return do(ctx, key) })
+		})
+		if IsFinal(err) {
+			refusal := err
+			final.Store(&refusal)
+			return result, NotDone("it was refused for good")
+		}
+		return result, err
+	}
+
+	job := f.live.job
+	job.Attempt = job.UncountedAttempts                                       // else package ack would repeat a call at once after a crash
+	ctx, cancel := context.WithTimeout(f.live.ctx, s.limit()+runner.Overtime) // tells the ledger how long the call can be under way
+	defer cancel()
+	result, err := ack.Call(ctx, f.callStore(), job, s.Name, send, lookUpAside(s, lookUp)) //nolint:staticcheck // flows share its mechanism
+	if err == nil {
+		return noteResult(s, result)
+	}
+	if halt := f.live.attempt.Halted(); halt.Err != nil {
+		return s.noteHalt(halt)
+	}
+	_, isInDoubt, _ := f.live.attempt.FindDoubt(job.Epoch, nil) // the run has read the steps
+	switch {
+	case isInDoubt: // the worker has ended the run before the look-up
+		return f.suspend(verdict{})
+	case final.Load() != nil:
+		return s.fail(*final.Load())
+	case errors.Is(err, errNotAllowed), IsFinal(err): // an operator has decided since the history was read
+		return f.suspend(verdict{})
+	}
+	return s.fail(err)
+}
+
+// recordCall stores the step before the ledger learns of the call. Before a new attempt, that also finds a cancellation.
+func (s *step) recordCall() error {
+	stored := s.run.stored[s.Name]
+	if !s.IsInDoubt() {
+		return s.store(true)
+	}
+	if stored.HasUndo == s.HasUndo && stored.IsIrreversible == s.IsIrreversible {
+		return nil
+	}
+	return s.store(false)
+}
+
+// lookUpAside returns a look-up that has a time limit of its own. The call before it may have used up the step's.
+func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, error)) func(context.Context, string) (T, bool, error) {
+	if lookUp == nil {
+		return nil
+	}
+	type answer struct {
+		result T
+		found  bool
+	}
+	f := s.run
+	return func(_ context.Context, key string) (T, bool, error) {
+		function := s.function(key)
+		function.IsLookUp = true
+		a, err := callAside(f.live.ctx, s, func(ctx context.Context) (answer, error) {
+			return intercept(f, function, func() (a answer, err error) {
+				a.result, a.found, err = lookUp(ctx, key)
+				return a, err
+			})
+		})
+		return a.result, a.found, err
+	}
+}
+
+// callStore returns the worker's store, or the backend behind it if a wrapper lacks the methods.
+func (f *Run) callStore() ack.CallStore {
+	if db, ok := f.worker.Queue.(ack.CallStore); ok {
+		return db
+	}
+	db, _ := f.live.store.Engine().(ack.CallStore)
+	return db
+}
+
+// noteResult follows a call whose result package ack has stored.
+func noteResult[T any](s *step, result T) error {
+	text, err := jobstep.Encode(result)
+	if err != nil {
+		return s.getStuck(err)
+	}
+	outcome := flowstore.Outcome{Result: text}
+	if s.IsIrreversible { // so that Cancel says from now on that it is too late
+		return s.finish(outcome)
+	}
+	s.Step = s.withOutcome(outcome)
+	s.run.noteStep(s.Step)
+	return nil
+}
+
+// noteHalt suspends the run after package ack has ended the attempt.
+func (s *step) noteHalt(halt jobstep.Halt) error {
+	f := s.run
+	_, isMistake := errors.AsType[*occurrence.StepError](halt.Err)
+	switch {
+	case halt.Reason == jobstep.InDoubt:
+		return f.suspend(verdict{doubt: halt.Wait, Release: flowstore.Release{Error: textOf(halt.Err)}})
+	case halt.Reason == jobstep.Stopping:
+		return f.suspend(verdict{})
+	case isMistake:
+		return f.suspend(hold("the flow is held, because the call of %s has happened, and has no result: give the step its outcome: %v", s, halt.Err))
+	}
+	return f.suspend(interrupted(fmt.Errorf("%s: %w", s, halt.Err)))
+}

@@ -1,0 +1,72 @@
+package flow
+
+import (
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+var errNilFunction = errors.New("its function is nil")
+
+// Step calls do at least once, until it returns a result or a final error. Send key to the other system as its idempotency key. It has
+// 32 hexadecimal digits, and is the same in each attempt. If the other system knows no such keys, use [Call].
+func Step[T any](f *Run, name string, do func(ctx context.Context, key string) (T, error), options ...StepOption[T]) (T, error) {
+	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindStep}, options, checkFunction[T](do == nil))
+	if err != nil {
+		var none T
+		return none, err
+	}
+	defer f.leave()
+	return perform[T](s, func() error { return attemptStep(s, do) })
+}
+
+// UndoStep declares the undo of a [Step]. It runs as a Step, with a key of its own, and gets the step's result.
+func UndoStep[T any](undo func(ctx context.Context, key string, result T) error) StepOption[T] {
+	return undoOption(undo == nil, func(u *step, text []byte) error {
+		return attemptStep(u, func(ctx context.Context, key string) (struct{}, error) {
+			return undoWith(text, func(result T) error { return undo(ctx, key, result) })
+		})
+	})
+}
+
+// checkFunction returns what is wrong with a step's function and the type of its result.
+func checkFunction[T any](isNil bool) error {
+	if isNil {
+		return errNilFunction
+	}
+	return checkStorable[T]()
+}
+
+func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, error)) error {
+	f := s.run
+	if err := s.recordBegin(); err != nil {
+		return err
+	}
+	key := jobstep.ProviderKey(f.live.job.GlobalID, s.Name)
+	function := s.function(key)
+	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (T, error) {
+		return intercept(f, function, func() (T, error) { return do(ctx, key) })
+	})
+	if err != nil {
+		return s.fail(err)
+	}
+	text, err := jobstep.Encode(result)
+	if err != nil {
+		return s.getStuck(err)
+	}
+	return s.finish(flowstore.Outcome{Result: text})
+}
+
+// recordBegin stores that the function of a Step may have run, and what the code declares about it.
+func (s *step) recordBegin() error {
+	stored := s.run.stored[s.Name]
+	isRecorded := s.IsBegun && stored.HasUndo == s.HasUndo && stored.IsIrreversible == s.IsIrreversible
+	if s.isRepeatable || isRecorded {
+		return nil
+	}
+	isForward := !s.IsBegun
+	s.IsBegun = true
+	return s.store(isForward)
+}

@@ -1,0 +1,43 @@
+package jobstep
+
+import "strings"
+
+// A flow is a job with a reserved trigger, whose history is receipts of these kinds. Package flowstore says what is in them. All
+// names here are stored format.
+const (
+	FlowHead   Kind = "flow"        // one for each flow: what is not about a single step
+	FlowStep   Kind = "flow-step"   // a step or an undo
+	FlowSignal Kind = "flow-signal" // a signal that was sent to the flow
+)
+
+const (
+	flowPrefix  = "countersign.flow:"
+	childPrefix = "countersign.child:"
+)
+
+// IsOfFlow reports whether receipts of this kind are a part of a flow's history.
+func (k Kind) IsOfFlow() bool { return k == FlowHead || k == FlowStep || k == FlowSignal }
+
+// FlowTrigger returns the trigger of the flows with a name. No worker of an older release has a handler for it.
+func FlowTrigger(name string) string { return flowPrefix + name }
+
+// FlowName is the inverse of [FlowTrigger]. isFlow is false for the triggers of other jobs.
+func FlowName(trigger string) (name string, isFlow bool) {
+	return strings.CutPrefix(trigger, flowPrefix)
+}
+
+// IsFlow reports whether the jobs of a trigger are flows.
+func IsFlow(trigger string) bool { return strings.HasPrefix(trigger, flowPrefix) }
+
+// ChildID returns the idempotency id of the flow that a step starts. parent is the id of the parent's job.
+func ChildID(parent, step string) string { return childPrefix + parent + "/" + step }
+
+// ParseChildID is the inverse of [ChildID]. Erasure and pruning keep a job's idempotency id, so a child always leads to its parent.
+func ParseChildID(id string) (parent, step string, isChild bool) {
+	rest, isReserved := strings.CutPrefix(id, childPrefix)
+	parent, step, _ = strings.Cut(rest, "/")
+	if !isReserved || step == "" || !isJobID(parent) {
+		return "", "", false
+	}
+	return parent, step, true
+}

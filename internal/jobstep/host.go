@@ -1,0 +1,71 @@
+package jobstep
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/countersign/countersign"
+)
+
+// A Host is what a worker offers to a run of a flow.
+type Host interface {
+	// BeginRun reports whether this is its first call. A middleware can call a handler twice, and a claim has only one run.
+	BeginRun() bool
+
+	// Logger returns the worker's logger, with the attributes of the job.
+	Logger() *slog.Logger
+
+	// GuardTx runs a transaction that locks the job in the end, and keeps the renewals of the lease from disturbing it.
+	GuardTx(ctx context.Context, transact Transact) error
+
+	// IsStarved reports whether an error is explained by a wait in vain for the store.
+	IsStarved(err error) bool
+
+	// SettleWith replaces what the worker stores after the handler has returned. settle must end the lease. It is repeated until the
+	// store accepts or refuses it.
+	SettleWith(settle func(ctx context.Context) error)
+}
+
+// A Transact runs a transaction. Its body must begin with check, and return the error of that.
+type Transact func(ctx context.Context, check func() error) error
+
+// Host returns the worker that runs the attempt, or nil.
+func (a *Attempt) Host() Host { return a.host }
+
+// A Worker has what package flow and its tests need of a worker. It is filled in before the worker runs.
+type Worker struct {
+	Queue any               // an occurrence.Queue
+	Scope countersign.Scope // a queue, or an event store
+
+	Err   error                                                             // of Handle
+	Flows []func(ctx context.Context, held func(flow HeldFlow)) (err error) // compare each kind of flow with its stored histories
+
+	// Intercept is set by package countersigntest. It stands in for each function of a flow's step, and can call it with do.
+	Intercept func(call Function, do func() error) error
+}
+
+// A HeldFlow is a flow that the worker's code would hold.
+type HeldFlow struct {
+	Flow, ID string
+	Scope    countersign.Scope
+	Reason   string
+}
+
+// A Function is one call of a user's function by a flow.
+type Function struct {
+	Flow, ID string // the flow's name and its id
+	Step     string // as it is stored, so that of an undo has a prefix
+	Kind     string // a flowstore.Kind
+	Key      string // that the function gets; empty in a transaction
+
+	IsLookUp     bool
+	IsRepeatable bool
+}
+
+// A WorkerCarrier gives the type that embeds it a [Worker], and no exported method.
+type WorkerCarrier struct{ carried Worker }
+
+func (c *WorkerCarrier) flowWorker() *Worker { return &c.carried }
+
+// WorkerOf returns what a worker carries.
+func WorkerOf(worker interface{ flowWorker() *Worker }) *Worker { return worker.flowWorker() }

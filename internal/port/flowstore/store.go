@@ -1,0 +1,205 @@
+package flowstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+)
+
+// A Store keeps flows. It is that of a database or of a transaction. A request that writes can be repeated after an unknown outcome.
+type Store interface {
+	// Read returns the receipts of a flow, and the store's time.
+	Read(ctx context.Context, scope countersign.Scope, job string) ([]receipt.Receipt, time.Time, error)
+
+	// EachUnfinished calls visit for the flows of a trigger that are unfinished when it begins. scope can be an event store.
+	EachUnfinished(ctx context.Context, scope countersign.Scope, trigger string, visit func(Stored) error) error
+
+	// Update is the only request of the worker that runs a flow. It is refused with the queue's error unless the lease holds.
+	Update(ctx context.Context, req Update) (Updated, error)
+
+	// Send stores a signal, and wakes the flow if it waits for it.
+	Send(ctx context.Context, req Send) (isDuplicate bool, err error)
+
+	// Cancel asks a flow to undo its steps. One that has never run ends at once.
+	Cancel(ctx context.Context, req Cancel) error
+
+	// GiveOutcome ends an open step or undo for an operator, and wakes the flow.
+	GiveOutcome(ctx context.Context, req GiveOutcome) error
+
+	// AwaitEnd blocks until a flow has ended.
+	AwaitEnd(ctx context.Context, flow Ref) (End, error)
+}
+
+// A Port is the port of a store or a transaction of the engine.
+type Port interface {
+	port.Port
+	Flows() Store
+}
+
+// Reach returns the port of the store or the transaction that the calls of db come to.
+func Reach(ctx context.Context, db occurrence.Queue, scope countersign.Scope, job string) (Port, error) {
+	reached, err := port.Reach(ctx, db, port.ReadOccurrence, func(ctx context.Context) error {
+		_, err := db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: scope, ID: job})
+		if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown { // the probe has not come to the store
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	found, ok := reached.(Port)
+	if !ok {
+		return nil, &port.HiddenError{Remedy: port.Remedy(db)}
+	}
+	return found, nil
+}
+
+// A Ref names a flow as its user does.
+type Ref struct {
+	Scope countersign.Scope
+	Name  string
+	ID    string // the idempotency id
+}
+
+// Job returns the id of the flow's job.
+func (r Ref) Job() string { return occurrence.ID(r.Scope, jobstep.FlowTrigger(r.Name), r.ID) }
+
+// Check returns the first error in the reference.
+func (r Ref) Check() error {
+	if err := CheckName(r.Name); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("flow's id", r.ID); err != nil {
+		return err
+	}
+	return r.Scope.Check()
+}
+
+// CheckName returns an error unless a flow can have the name.
+func CheckName(name string) error {
+	return countersign.CheckIdentityWithin("flow's name", name, jobstep.MaxNameBytes)
+}
+
+// Stored is a flow with its input and its history.
+type Stored struct {
+	Job occurrence.Occurrence // with its receipts
+	Now time.Time
+}
+
+// An Update changes a flow for its worker. The parts are carried out in the order of the fields.
+type Update struct {
+	Flow  Ref
+	Lease occurrence.Lease
+
+	// IsIrreversible says that the run knows of an irreversible step that has succeeded.
+	IsIrreversible bool
+	// IsForward refuses the whole update if the flow must be undone: see [Updated].IsRefused.
+	IsForward bool
+
+	// Step is stored, unless it has an outcome or a child already. If it has no Until, it gets the store's time plus Length, unless
+	// that is 0.
+	Step   *Step
+	Length time.Duration
+	// Start is the child of the step.
+	Start *Start
+
+	// Undo begins the undoing, unless that has begun. An accepted cancellation takes its place.
+	Undo *End
+	// CancelChildren are the steps whose children are cancelled, unless it is too late for that.
+	CancelChildren []Step
+
+	// Release ends the lease.
+	Release *Release
+}
+
+// A Start has the input of a child.
+type Start struct {
+	Input    []byte
+	OrderKey string
+}
+
+// A Release ends a run. At most one of End, IsHeld, Delay, IsSleep, Signal and Children is set. With none, the flow is due at once.
+//
+// The flow is also due at once if the run has missed something: a cancellation, a signal, or the end of a child.
+type Release struct {
+	// These say what the run has seen.
+	SawCancel bool
+	Signals   int
+	Steps     int
+
+	End      *End
+	IsHeld   bool          // Error is the reason
+	Delay    time.Duration // until the next attempt of a step
+	IsSleep  bool          // until the Until of the update's step
+	Signal   string        // or until the Until of the update's step, if it has one
+	Children []string      // the names of their steps
+
+	For   string // what the flow waits for, for operators
+	Error string // becomes the job's LastError
+
+	// KeepsCrashes leaves the job's count of attempts as it is. Other releases reset it, because the run has survived.
+	KeepsCrashes bool
+}
+
+// Updated is the result of an [Update].
+type Updated struct {
+	Head      Head
+	Step      Step // as it is stored now
+	IsKept    bool // the step had its outcome or its child before
+	IsRefused bool // see [Update].IsForward
+}
+
+// Send is the request of [Store.Send].
+type Send struct {
+	Flow  Ref
+	Name  string
+	ID    string // of the signal
+	Value []byte
+}
+
+// Cancel is the request of [Store.Cancel]. With an operator, it is listed in the audit log.
+type Cancel struct {
+	Flow Ref
+	Cancellation
+}
+
+// GiveOutcome is the request of [Store.GiveOutcome].
+type GiveOutcome struct {
+	Flow    Ref
+	Step    string  // as it is stored
+	Outcome Outcome // with its operator
+	Reason  string
+}
+
+// A Problem says why a request was refused.
+type Problem int
+
+// The problems of a [RefusedError].
+const (
+	Unknown  Problem = iota // there is no such flow
+	TooLate                 // for a signal, a cancellation or an outcome
+	NoResult                // the flow has ended, and AwaitEnd can't say how
+	NotOpen                 // the step can't get this outcome
+)
+
+// A RefusedError matches [countersign.ErrRefused].
+type RefusedError struct {
+	Flow    Ref
+	Problem Problem
+	Reason  string // a clause about the flow, such as "it has completed"
+}
+
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("flow %.80q with id %.120q: %s", e.Flow.Name, e.Flow.ID, e.Reason)
+}
+
+// Is reports whether target is the error's kind.
+func (e *RefusedError) Is(target error) bool { return target == countersign.ErrRefused }

@@ -1,0 +1,38 @@
+package occurrence
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+
+	"github.com/countersign/countersign/internal/jobstep"
+)
+
+// A flowHost is a task as a flow sees it. It implements [jobstep.Host].
+type flowHost struct{ t *task }
+
+// flowWorker keeps the embedded field of [Worker] unexported.
+type flowWorker = jobstep.WorkerCarrier
+
+func (h flowHost) BeginRun() bool { return !h.t.hasFlowBegun.Swap(true) }
+
+func (h flowHost) Logger() *slog.Logger { return h.t.log() }
+
+func (h flowHost) GuardTx(ctx context.Context, transact jobstep.Transact) error {
+	return h.t.guardTx(ctx, transact)
+}
+
+func (h flowHost) IsStarved(err error) bool { return h.t.starvation.Explains(err) }
+
+func (h flowHost) SettleWith(settle func(ctx context.Context) error) { h.t.flowEnd.Store(&settle) }
+
+var errFlowSkipped = errors.New("occurrence: a middleware has returned nil without calling the handler of a flow")
+
+// releaseWith lets a step or a flow release the job.
+func (t *task) releaseWith(ctx context.Context, release func(ctx context.Context) error) error {
+	err := release(ctx)
+	if lost, ok := errors.AsType[*LeaseLostError](err); ok && lost.State == Cancelled { // frees its order key
+		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
+	}
+	return err
+}

@@ -1,0 +1,99 @@
+package flows
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// write is step 6 of a batch.
+func (b *batch) write(ctx context.Context, tx driver.Tx) error {
+	if err := b.recordChildren(ctx, tx); err != nil {
+		return err
+	}
+	added := table.Insert(schema.EffectReceiptTable)
+	replaced := table.Put(schema.EffectReceiptTable)
+	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
+	ended := map[string][]schema.OccurrenceRow{} // those with an order key, by event store
+	for _, f := range b.flows {
+		changed, err := f.changedReceipts(b.now)
+		if err != nil {
+			return err
+		}
+		for _, r := range changed {
+			if _, exists := f.receipts[r.Key.Effect]; exists {
+				replaced.Add(r)
+			} else {
+				added.Add(r)
+			}
+		}
+		for _, r := range f.newSignals {
+			added.Add(r)
+		}
+		if !f.isJobChanged {
+			continue
+		}
+		row := schema.NewOccurrenceRow(f.queue, f.job, b.now)
+		moved.Add(row)
+		if !f.isUnfinished() && row.OrderKey != "" {
+			ended[f.scope.EventStore] = append(ended[f.scope.EventStore], row)
+		}
+	}
+	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, moved.Write)...); err != nil {
+		return err
+	}
+	for eventStore, rows := range ended {
+		if err := jobqueue.UnblockSuccessors(ctx, tx, eventStore, rows); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// recordChildren records the new children, and gives their numbers to the steps.
+func (b *batch) recordChildren(ctx context.Context, tx driver.Tx) error {
+	jobs := make([]jobqueue.NewJob, len(b.starts))
+	for i, s := range b.starts {
+		jobs[i] = s.job
+	}
+	numbers, err := jobqueue.Add(ctx, tx, jobs, b.now)
+	if err != nil {
+		return err
+	}
+	for i, s := range b.starts {
+		s.step.Child.Number = numbers[i]
+	}
+	return nil
+}
+
+// changedReceipts returns the receipts of the head and of the steps, as far as they have changed.
+func (f *openFlow) changedReceipts(now time.Time) (changed []receipt.Receipt, err error) {
+	for _, name := range slices.Sorted(maps.Keys(f.changedSteps)) {
+		step := f.steps[name]
+		r, err := newReceipt(f.key(jobstep.FlowStep, name), step.Epoch, step.At, step)
+		if err != nil {
+			return nil, err
+		}
+		changed = append(changed, r)
+	}
+	if !f.isHeadChanged {
+		return changed, nil
+	}
+	head, err := newReceipt(f.key(jobstep.FlowHead, flowstore.HeadName), f.job.Epoch, now, &f.head)
+	return append(changed, head), err
+}
+
+func newReceipt[T flowstore.Head | flowstore.Step | flowstore.Signal](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
+	text, err := json.Marshal(content)
+	return receipt.Receipt{Key: key, Outcome: receipt.NoEvents, Epoch: epoch, RecordedAt: at, Response: text}, err
+}

@@ -1,0 +1,125 @@
+package flows
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// A parent that waits marks each child's step with the epoch of its wait, and counts them in its head. So the end of a child reads
+// and writes one step and the head, however many children there are, and only the last one wakes the parent.
+//
+// An older release can cancel or erase a child without telling the parent. So the parent looks again after as long as it has
+// existed, within these limits.
+const (
+	firstRecheck   = time.Hour
+	longestRecheck = 24 * time.Hour
+)
+
+// waitForChildren lets a flow wait, unless all its children have ended, or one of them is lost.
+func (b *batch) waitForChildren(f *openFlow, r flowstore.Release) {
+	var waiting flowstore.Waiting
+	hasLostChild := false
+	for _, name := range r.Children {
+		step := f.steps[name]
+		if step == nil || step.Child == nil || step.Outcome != nil || step.Child.AwaitedIn == f.job.Epoch {
+			continue
+		}
+		job, exists := f.children[step.Child.Number]
+		step.Child.AwaitedIn = f.job.Epoch
+		step.Child.IsLost = !exists || job.Phase >= schema.Completed
+		b.putStep(f, step)
+		waiting.Missing++
+		hasLostChild = hasLostChild || step.Child.IsLost
+		if waiting.HeldChild == "" && len(job.Acts) > 0 && !job.DecodeActs().HeldSince.IsZero() {
+			waiting.HeldChild = name
+		}
+	}
+	if waiting.Missing == 0 || hasLostChild {
+		b.wait(f, b.now, "", r)
+		return
+	}
+	age := b.now.Sub(schema.TimeOfNumber(f.job.Number))
+	b.waitFor(f, b.now.Add(min(max(age, firstRecheck), longestRecheck)), waiting, r)
+}
+
+// describe says what a flow waits for.
+func describe(w flowstore.Waiting) string {
+	if w.HeldChild == "" {
+		return w.For
+	}
+	return fmt.Sprintf("%s, of which %.80q is held", w.For, w.HeldChild)
+}
+
+// parentOf returns the unfinished parent of a flow and the step that has started it, or nil.
+func (b *batch) parentOf(child *openFlow) (*openFlow, *flowstore.Step) {
+	id, name, _ := jobstep.ParseChildID(child.job.IdempotencyID)
+	parent := b.byID[id]
+	if parent == nil || !parent.isUnfinished() || parent.damage != nil {
+		return nil, nil
+	}
+	step := parent.steps[name]
+	if step == nil || step.Child == nil || step.Child.Number != child.job.Number || step.Outcome != nil {
+		return nil, nil
+	}
+	return parent, step
+}
+
+// awaits returns the wait of a flow if that is for the child of a step, or nil.
+func (f *openFlow) awaits(step *flowstore.Step) *flowstore.Waiting {
+	if w := f.waiting(); w != nil && step.Child.AwaitedIn == w.Epoch {
+		return w
+	}
+	return nil
+}
+
+func (b *batch) tellParentOfEnd(child *openFlow) {
+	parent, step := b.parentOf(child)
+	if parent == nil {
+		return
+	}
+	step.Outcome = &child.head.End.Outcome
+	step.At = b.now
+	b.putStep(parent, step)
+	b.noteHeldChild(parent, step, false)
+	w := parent.awaits(step)
+	if w == nil {
+		return
+	}
+	rest := *w
+	rest.Missing--
+	b.changeHead(parent).Wait = &rest
+	if rest.Missing <= 0 {
+		b.wake(parent)
+	}
+}
+
+func (b *batch) tellParentOfHold(child *openFlow) {
+	if parent, step := b.parentOf(child); parent != nil {
+		b.noteHeldChild(parent, step, !child.job.HeldSince.IsZero())
+	}
+}
+
+// noteHeldChild makes a waiting parent's reason name a held child. It names one: the others say it again when they are next tried.
+func (b *batch) noteHeldChild(parent *openFlow, step *flowstore.Step, isHeld bool) {
+	w := parent.awaits(step)
+	if w == nil || !parent.job.DueAt.After(b.now) {
+		return
+	}
+	changed := *w
+	switch {
+	case isHeld && w.HeldChild == "":
+		changed.HeldChild = step.Name
+	case !isHeld && w.HeldChild == step.Name:
+		changed.HeldChild = ""
+	default:
+		return
+	}
+	b.changeHead(parent).Wait = &changed
+	job := parent.job
+	job.WaitsFor = describe(changed)
+	b.putJob(parent, job)
+}

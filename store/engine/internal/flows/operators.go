@@ -1,0 +1,96 @@
+package flows
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// A Change is what an operator's request about jobs has done to the job of a flow.
+type Change struct {
+	Job  queuerules.Item // with its scope, its ids and its number
+	Kind ChangeKind
+}
+
+// A ChangeKind says what has happened to a job.
+type ChangeKind int
+
+// The kinds of changes.
+const (
+	Aborted ChangeKind = iota // it was cancelled or erased, without undoing
+	Retried                   // it was held, and its steps get new attempts
+	Woken                     // its sleep is over, if it sleeps
+)
+
+// Follow changes the histories after the transaction has written such changes of their jobs. The caller wakes the workers of its
+// process, and with [EndNotice] those who wait for aborted flows.
+func Follow(ctx context.Context, tx driver.Tx, rows *txn.RowCache, changes []Change) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	requests := make([]*request, len(changes))
+	for i, c := range changes {
+		requests[i] = &request{operation: c}
+	}
+	return newBatch(rows, false).execute(ctx, tx, requests)
+}
+
+func (c Change) ask(b *batch) {
+	f := b.open(c.Job.Scope, c.Job.ID, c.Job.Number)
+	switch c.Kind {
+	case Aborted:
+		b.openParent(f.scope, c.Job.IdempotencyID)
+	case Woken:
+		f.asksAll = true // only the head knows the name of the sleep
+	case Retried:
+	}
+}
+
+func (c Change) decide(b *batch) error {
+	f := b.byID[c.Job.ID]
+	if f.damage != nil { // the operator's request counts all the same
+		return nil
+	}
+	switch c.Kind {
+	case Aborted:
+		b.loseChild(f)
+		b.notify(EndNotice(f.id))
+	case Retried:
+		b.changeHead(f).Retries++
+	case Woken:
+		b.endSleep(f)
+	}
+	return nil
+}
+
+// loseChild tells the parent of an aborted flow that it will get no outcome.
+func (b *batch) loseChild(child *openFlow) {
+	parent, step := b.parentOf(child)
+	if parent == nil {
+		return
+	}
+	step.Child.IsLost = true
+	b.putStep(parent, step)
+	if parent.awaits(step) != nil {
+		b.wake(parent)
+	}
+}
+
+func (b *batch) endSleep(f *openFlow) {
+	w := f.waiting()
+	if w == nil {
+		return
+	}
+	if step := f.steps[w.Sleep]; step != nil && step.Outcome == nil {
+		step.Outcome = &flowstore.Outcome{}
+		step.At = b.now
+		b.putStep(f, step)
+	}
+}
+
+// IsFlow reports whether a job is a flow.
+func IsFlow(job queuerules.Item) bool { return jobstep.IsFlow(job.Trigger) }

@@ -1,0 +1,156 @@
+package flows
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// GiveOutcome implements [flowstore.Store].
+func (s *flowStore) GiveOutcome(ctx context.Context, req flowstore.GiveOutcome) error {
+	if err := txn.CheckCall(ctx, false, checkOutcome(req)); err != nil {
+		return err
+	}
+	op := &giveOutcome{GiveOutcome: req, job: req.Flow.Job()}
+	return s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job, bytes: len(req.Outcome.Result)})
+}
+
+func checkOutcome(req flowstore.GiveOutcome) error {
+	if err := req.Flow.Check(); err != nil {
+		return err
+	}
+	act := occurrence.CancelOccurrence{Scope: req.Flow.Scope, ID: req.Flow.Job(), Operator: req.Outcome.Operator, Reason: req.Reason}
+	if err := act.Check(); err != nil {
+		return err
+	}
+	result := req.Outcome.Result
+	switch {
+	case result != nil && req.Outcome.Failure != nil:
+		return &countersign.MalformedError{Field: "outcome", Reason: "has both a result and an error"}
+	case len(result) > receipt.MaxResponseBytes:
+		return &countersign.LimitError{Field: "result", Unit: "bytes", Limit: receipt.MaxResponseBytes, Actual: int64(len(result))}
+	case result != nil && jsonvalue.Check(result, jsonvalue.Limits{}) != nil:
+		return &countersign.MalformedError{Field: "result", Reason: "is not JSON"}
+	case req.Outcome.Failure != nil:
+		return countersign.CheckText("error", req.Outcome.Failure.Text, occurrence.MaxErrorBytes)
+	}
+	return nil
+}
+
+type giveOutcome struct {
+	flowstore.GiveOutcome
+	job string
+}
+
+func (g *giveOutcome) ask(b *batch) { b.open(g.Flow.Scope, g.job, 0).asksAll = true }
+
+func (g *giveOutcome) decide(b *batch) error {
+	f := b.byID[g.job]
+	switch {
+	case !f.exists():
+		return unknown(g.Flow)
+	case !f.isUnfinished():
+		return tooLate(g.Flow, describeEnd(f))
+	case f.job.State == occurrence.InProgress && f.job.LeaseUntil.After(b.now):
+		return &store.BusyError{Err: fmt.Errorf("flow %.80q is running, and may be about to store the outcome itself", g.Flow.ID)}
+	}
+	if err := b.checkUsable(f); err != nil {
+		return err
+	}
+	step := f.steps[g.Step]
+	if step == nil {
+		return g.notOpen("does not exist")
+	}
+	if isSame(step.Outcome, g.Outcome) { // the answer was lost
+		return nil
+	}
+	if reason := g.reasonAgainst(f, *step); reason != "" {
+		return g.notOpen(reason)
+	}
+	if f.job.State == occurrence.InProgress { // its worker may still be alive, and must store nothing more
+		b.wait(f, b.now, "", flowstore.Release{})
+		f.job.Epoch++
+	}
+	step.Outcome = &g.Outcome
+	step.At = b.now
+	step.Epoch = f.job.Epoch
+	b.putStep(f, step)
+	if step.HasSucceeded() && step.IsIrreversible {
+		b.passPointOfNoReturn(f)
+	}
+	progress, _ := queuerules.DecideProgress(f.job)
+	b.putJob(f, progress.Item)
+	b.wake(f)
+	b.acts = append(b.acts, acts.Record(b.now, g.Outcome.Operator, g.Reason, "outcome", countersign.NewSubject(countersign.JobSubject, f.id)))
+	return nil
+}
+
+func (g *giveOutcome) notOpen(reason string) error {
+	return &flowstore.RefusedError{Flow: g.Flow, Problem: flowstore.NotOpen, Reason: fmt.Sprintf("its step %.80q %s", g.Step, reason)}
+}
+
+// reasonAgainst says why the step can't get the outcome, or is empty.
+func (g *giveOutcome) reasonAgainst(f *openFlow, step flowstore.Step) string {
+	step = step.WithCall(jobstep.ByName(slices.Collect(maps.Values(f.receipts)))[step.Name])
+	isUndo := flowstore.IsUndo(step.Name)
+	isFailedUndo := isUndo && step.Outcome != nil && step.Outcome.Failure != nil // a child
+	hasResult := step.Kind != flowstore.KindSleep && !isUndo
+	switch {
+	case step.Outcome != nil && !isFailedUndo && !isReplaceable(f, step):
+		return "has its outcome already"
+	case step.HasSucceeded() && g.Outcome.Failure != nil && step.IsIrreversible:
+		return "is irreversible and has succeeded, so it needs a result"
+	case step.Outcome == nil && step.Call.State == jobstep.Open:
+		return "is a call in doubt: resolve the call"
+	case step.Call.State == jobstep.Done && g.Outcome.Failure != nil:
+		return "is a call that has happened, so it needs a result"
+	case step.Kind == flowstore.KindWait:
+		return "only waits for children: give the outcome to the step that has started a child"
+	case step.Outcome == nil && step.Child != nil && !step.Child.IsLost:
+		return "has started a child that is not known to have been ended without undoing"
+	case !hasResult && g.Outcome.Failure != nil:
+		return "can't fail: it can only be done"
+	case hasResult && g.Outcome.Failure == nil && g.Outcome.Result == nil:
+		return "needs a result as JSON, or an error"
+	}
+	return ""
+}
+
+// isReplaceable reports whether a step's outcome is an operator's, on which the flow has not acted. The store does not know the
+// type of a result, so an operator can give one that holds the flow.
+func isReplaceable(f *openFlow, step flowstore.Step) bool {
+	if step.Outcome.Operator == "" || f.job.HeldSince.IsZero() {
+		return false
+	}
+	for _, other := range f.steps {
+		if other.Epoch > step.Epoch {
+			return false
+		}
+	}
+	return true
+}
+
+func isSame(stored *flowstore.Outcome, given flowstore.Outcome) bool {
+	if stored == nil || stored.Operator != given.Operator || (stored.Failure == nil) != (given.Failure == nil) {
+		return false
+	}
+	if given.Failure != nil {
+		return stored.Failure.Text == given.Failure.Text && slices.Equal(stored.Failure.Names, given.Failure.Names)
+	}
+	if stored.Result == nil || given.Result == nil {
+		return stored.Result == nil && given.Result == nil
+	}
+	return string(jsonvalue.Identity(nil, stored.Result, false)) == string(jsonvalue.Identity(nil, given.Result, false))
+}

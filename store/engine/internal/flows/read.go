@@ -1,0 +1,104 @@
+package flows
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var jobsInPhase = table.With(jobqueue.JobsInPhase, table.Show("queue_key number trigger_id idempotency_id"))
+
+// flowsAtOnce is how many histories EachUnfinished reads together.
+const flowsAtOnce = 32
+
+// Read implements [flowstore.Store].
+func (s *flowStore) Read(ctx context.Context, scope countersign.Scope, job string) ([]receipt.Receipt, time.Time, error) {
+	// The time comes first. A run that finds a timeout over must have seen each signal that came before it.
+	now, err := s.handle.DB.Now(ctx)
+	if err != nil {
+		return nil, time.Time{}, err
+	}
+	found := table.Find(schema.EffectReceiptsOf, historyOf(scope, job))
+	if err := s.handle.DB.Read(ctx, &found.Read); err != nil {
+		return nil, time.Time{}, err
+	}
+	return found.Rows(), now, nil
+}
+
+func historyOf(scope countersign.Scope, job string) receipt.Receipt {
+	return receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: job}}
+}
+
+// EachUnfinished implements [flowstore.Store].
+func (s *flowStore) EachUnfinished(ctx context.Context, scope countersign.Scope, trigger string, visit func(flowstore.Stored) error) error {
+	if err := txn.CheckCall(ctx, false, nil); err != nil {
+		return err
+	}
+	view, err := jobqueue.ReadAll(ctx, s.handle.DB, scope)
+	if err != nil {
+		return err
+	}
+	for _, t := range view.Triggers {
+		if t.Trigger != trigger {
+			continue
+		}
+		// One read has all phases, because flows move between them. Pages would miss some.
+		unfinished := table.Find(jobsInPhase)
+		for _, phase := range jobqueue.Unfinished {
+			unfinished.Add(t.In(phase))
+		}
+		if err := s.handle.DB.Read(ctx, &unfinished.Read); err != nil {
+			return err
+		}
+		for first := 0; first < unfinished.Found.Len(); first += flowsAtOnce {
+			var some []schema.OccurrenceRow
+			for i := first; i < min(first+flowsAtOnce, unfinished.Found.Len()); i++ {
+				some = append(some, unfinished.Row(i))
+			}
+			if err := s.visitAll(ctx, view.Scopes[t.Queue], some, visit); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// visitAll reads some jobs together with their histories, and visits those that are still unfinished.
+func (s *flowStore) visitAll(ctx context.Context, scope countersign.Scope, some []schema.OccurrenceRow, visit func(flowstore.Stored) error) error {
+	now, err := s.handle.DB.Now(ctx)
+	if err != nil {
+		return err
+	}
+	jobs := table.Find(schema.OccurrenceAt, some...)
+	receipts := table.Find(schema.EffectReceiptsOf)
+	for _, row := range some {
+		receipts.Add(historyOf(scope, row.ToItem(scope).ID))
+	}
+	if err := s.handle.DB.Read(ctx, &jobs.Read, &receipts.Read); err != nil {
+		return err
+	}
+	byJob := map[string][]receipt.Receipt{}
+	for r := range receipts.Each {
+		byJob[r.Key.Occurrence] = append(byJob[r.Key.Occurrence], r)
+	}
+	for row := range jobs.Each {
+		if !slices.Contains(jobqueue.Unfinished, row.Phase) {
+			continue
+		}
+		job := row.ToItem(scope).Public()
+		job.Receipts = byJob[job.ID]
+		if err := visit(flowstore.Stored{Job: job, Now: now}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,126 @@
+package flows
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+)
+
+// longestWait stands for a wait without an end. The time until then fits a [time.Duration].
+const longestWait = 100 * 365 * 24 * time.Hour
+
+// release ends the lease of a flow's worker. step is that of the same update, or nil.
+func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) {
+	hasMissedCancel := f.head.Cancel != nil && !r.SawCancel
+	hasMissedSignal := r.Signal != "" && f.head.Signals != r.Signals
+	switch {
+	case r.End != nil && r.End.State != flowstore.Completed:
+		b.end(f, endOf(f, r.End))
+		return
+	case r.End != nil && f.head.Cancel == nil && f.head.Undoing == nil:
+		b.end(f, r.End)
+		return
+	case r.End != nil, hasMissedCancel, hasMissedSignal:
+		b.wait(f, b.now, "", r)
+	case r.IsHeld:
+		b.hold(f, r)
+	case r.IsSleep:
+		b.waitFor(f, step.Until, flowstore.Waiting{Sleep: step.Name}, r)
+	case r.Signal != "":
+		b.waitFor(f, cmp.Or(step.Until, b.now.Add(longestWait)), flowstore.Waiting{Signal: r.Signal}, r)
+	case len(r.Children) > 0:
+		b.waitForChildren(f, r)
+	default:
+		b.wait(f, b.now.Add(min(r.Delay, longestWait)), r.For, r)
+	}
+	if r.Steps > f.head.Steps {
+		b.changeHead(f).Steps = r.Steps
+	}
+	b.tellParentOfHold(f)
+	b.notify(jobqueue.Notice(f.scope.EventStore))
+}
+
+// wait lets a claimed flow wait until a time. Neither an attempt nor a postponement counts.
+func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Release) {
+	released, _ := queuerules.DecideRelease(f.job, occurrence.ReleaseOccurrence{Lease: leaseOf(f.job), Until: until}, 0, b.now) // it holds
+	job := released.Item
+	job.LastError = repeat.ErrorText(r.Error, occurrence.MaxErrorBytes)
+	if until.After(b.now) {
+		job.WaitsFor = reason
+	}
+	b.putJob(f, withCrashes(job, r))
+}
+
+// waitFor is wait for a flow that something can wake.
+func (b *batch) waitFor(f *openFlow, until time.Time, what flowstore.Waiting, r flowstore.Release) {
+	what.Epoch = f.job.Epoch
+	what.For = r.For
+	b.changeHead(f).Wait = &what
+	b.wait(f, until, describe(what), r)
+}
+
+func (b *batch) hold(f *openFlow, r flowstore.Release) {
+	held, _ := queuerules.DecideFail(f.job, occurrence.FailOccurrence{Lease: leaseOf(f.job), Error: r.Error, Hold: true}, 0, b.now) // it holds
+	b.putJob(f, withCrashes(held.Item, r))
+}
+
+// withCrashes returns the job with its count of runs that have not ended by themselves.
+func withCrashes(job queuerules.Item, r flowstore.Release) queuerules.Item {
+	if !r.KeepsCrashes {
+		job.UncountedAttempts = job.Attempt
+	}
+	return job
+}
+
+func leaseOf(job queuerules.Item) occurrence.Lease {
+	return occurrence.Lease{ID: job.ID, Epoch: job.Epoch}
+}
+
+// waiting returns what wakes the flow, or nil if it does not wait for anything but its time.
+func (f *openFlow) waiting() *flowstore.Waiting {
+	if w := f.head.Wait; w != nil && w.Epoch == f.job.Epoch && f.job.State == occurrence.Waiting {
+		return w
+	}
+	return nil
+}
+
+// wake makes a flow due, if it waits.
+func (b *batch) wake(f *openFlow) {
+	if woken, _ := queuerules.DecideWake(f.job, b.now); woken.Writes {
+		b.putJob(f, woken.Item)
+		b.notify(jobqueue.Notice(f.scope.EventStore))
+	}
+}
+
+// end ends a flow together with its job. The job of a failed flow is completed, because nothing is left to do.
+func (b *batch) end(f *openFlow, end *flowstore.End) {
+	head := b.changeHead(f)
+	head.End = end
+	head.Wait = nil
+
+	job := f.job
+	job.State = occurrence.Completed
+	job.EndedAt = b.now
+	job.DueAt = time.Time{}
+	job.LeaseUntil = time.Time{}
+	job.HeldSince = time.Time{}
+	job.WaitsFor = ""
+	job.LastError = ""
+	switch {
+	case end.State == flowstore.Failed:
+		job.LastError = repeat.ErrorText("the flow has failed: "+end.Failure.Text, occurrence.MaxErrorBytes)
+	case end.State == flowstore.Cancelled && head.Cancel != nil:
+		job.State = occurrence.Cancelled
+		job.CancelledBy = occurrence.Act{Operator: cmp.Or(head.Cancel.Operator, queuerules.Replacer), Reason: head.Cancel.Reason, At: b.now}
+	}
+	b.putJob(f, job)
+
+	b.tellParentOfEnd(f)
+	b.notify(EndNotice(f.id))
+	b.notify(jobqueue.Notice(f.scope.EventStore)) // its place among the concurrency and its order key are free
+}

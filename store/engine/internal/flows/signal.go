@@ -1,0 +1,93 @@
+package flows
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// Send implements [flowstore.Store].
+func (s *flowStore) Send(ctx context.Context, req flowstore.Send) (isDuplicate bool, err error) {
+	if err := txn.CheckCall(ctx, false, req.Flow.Check()); err != nil {
+		return false, err
+	}
+	op := &send{Send: req, job: req.Flow.Job()}
+	if err := s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job, bytes: len(req.Value)}); err != nil {
+		return false, err
+	}
+	return op.isDuplicate, nil
+}
+
+type send struct {
+	flowstore.Send
+	job string
+
+	isDuplicate bool
+}
+
+func (s *send) ask(b *batch) {
+	b.open(s.Flow.Scope, s.job, 0).askFor(jobstep.FlowSignal, flowstore.SignalKey(s.Name, s.ID))
+}
+
+func (s *send) decide(b *batch) error {
+	f := b.byID[s.job]
+	if !f.exists() {
+		return unknown(s.Flow)
+	}
+	key := f.key(jobstep.FlowSignal, flowstore.SignalKey(s.Name, s.ID))
+	_, s.isDuplicate = f.receipts[key.Effect]
+	switch {
+	case s.isDuplicate:
+		return nil
+	case !f.isUnfinished():
+		return tooLate(s.Flow, describeEnd(f))
+	case f.head.Undoing != nil:
+		return tooLate(s.Flow, "it is being undone")
+	case f.head.Steps+f.head.Signals >= flowstore.MaxEntries:
+		return &countersign.LimitError{Field: "steps, signals and children of the flow", Unit: "items", Limit: flowstore.MaxEntries, Actual: flowstore.MaxEntries + 1}
+	}
+	if err := b.checkUsable(f); err != nil {
+		return err
+	}
+	signal := flowstore.Signal{Name: s.Name, Position: f.head.Signals + 1, Value: s.Value}
+	stored, err := newReceipt(key, f.job.Epoch, b.now, &signal)
+	if err != nil {
+		return err
+	}
+	b.changeHead(f).Signals = signal.Position
+	txn.Put(&f.receipts, key.Effect, stored)
+	f.newSignals = append(f.newSignals, stored)
+	b.touch(f)
+	if w := f.waiting(); w != nil && w.Signal == s.Name {
+		b.wake(f)
+	}
+	return nil
+}
+
+// touch writes a flow's job as it is. A lock alone would not keep out a user's transaction whose snapshot is older: on Postgres above
+// READ COMMITTED, that could lock the row afterwards, and still read the old head.
+func (b *batch) touch(f *openFlow) { b.putJob(f, f.job) }
+
+func unknown(flow flowstore.Ref) error {
+	return &flowstore.RefusedError{Flow: flow, Problem: flowstore.Unknown, Reason: "it was not started in this queue"}
+}
+
+func tooLate(flow flowstore.Ref, reason string) error {
+	return &flowstore.RefusedError{Flow: flow, Problem: flowstore.TooLate, Reason: reason}
+}
+
+// describeEnd says how a flow has ended.
+func describeEnd(f *openFlow) string {
+	switch {
+	case f.head.End == nil && f.isPruned:
+		return "it has ended, and was pruned or erased"
+	case f.head.End == nil:
+		return "its job was ended without undoing"
+	case f.head.End.State == flowstore.Cancelled:
+		return "it was cancelled"
+	}
+	return "it has " + string(f.head.End.State)
+}

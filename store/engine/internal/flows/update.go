@@ -1,0 +1,201 @@
+package flows
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// Update implements [flowstore.Store].
+func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore.Updated, error) {
+	if err := txn.CheckCall(ctx, false, nil); err != nil {
+		return flowstore.Updated{}, err
+	}
+	u := &update{Update: req}
+	r := &request{operation: u, scope: req.Flow.Scope, job: req.Lease.ID}
+	if req.Step != nil && req.Step.Outcome != nil {
+		r.bytes += len(req.Step.Outcome.Result)
+	}
+	if req.Release != nil && req.Release.End != nil {
+		r.bytes += len(req.Release.End.Result)
+	}
+	if req.Start != nil {
+		r.bytes += len(req.Start.Input)
+		u.trace = telemetry.Trace(ctx, s.handle.Telemetry)
+	}
+	if err := s.execute(ctx, r); err != nil {
+		return flowstore.Updated{}, err
+	}
+	if u.stored != nil {
+		u.result.Step = *u.stored
+	}
+	return u.result, nil
+}
+
+type update struct {
+	flowstore.Update
+	trace string // for a child
+
+	result flowstore.Updated
+	stored *flowstore.Step // gets the number of its child after the decision
+}
+
+func (u *update) ask(b *batch) {
+	f := b.open(u.Flow.Scope, u.Lease.ID, u.Lease.Number)
+	if u.Step != nil {
+		f.askFor(jobstep.FlowStep, u.Step.Name)
+	}
+	for _, step := range u.CancelChildren {
+		f.askFor(jobstep.FlowStep, step.Name)
+		b.open(f.scope, childOf(f, step).Job(), step.Child.Number)
+	}
+	if u.Release == nil {
+		return
+	}
+	b.openParent(f.scope, u.Flow.ID)
+	for _, name := range u.Release.Children {
+		f.askFor(jobstep.FlowStep, name)
+		f.awaited = append(f.awaited, name)
+	}
+}
+
+func childOf(parent *openFlow, step flowstore.Step) flowstore.Ref {
+	return flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, step.Name)}
+}
+
+func (u *update) decide(b *batch) error {
+	f := b.byID[u.Lease.ID]
+	u.result = flowstore.Updated{}
+	u.stored = nil
+	if u.hasReleased(f) {
+		return nil
+	}
+	if err := checkLease(f, u.Lease); err != nil {
+		return err
+	}
+	if err := b.checkUsable(f); err != nil {
+		return err
+	}
+	defer func() { u.result.Head = f.head }()
+
+	if u.IsIrreversible {
+		b.passPointOfNoReturn(f)
+	}
+	mustUndo := f.head.Cancel != nil || f.head.Undoing != nil
+	if u.IsForward && mustUndo && !u.isStepStored(f) {
+		u.result.IsRefused = true
+		return nil
+	}
+	if u.Step != nil {
+		u.storeStep(b, f)
+	}
+	if u.Undo != nil && f.head.Undoing == nil && !f.head.IsIrreversible {
+		b.changeHead(f).Undoing = endOf(f, u.Undo)
+	}
+	for _, step := range u.CancelChildren {
+		child := b.byID[childOf(f, step).Job()]
+		if reasonAgainstCancel(child) == "" && child.damage == nil {
+			b.cancel(child, flowstore.Cancellation{Reason: "its parent is being undone"})
+		}
+	}
+	if u.Release != nil {
+		b.release(f, *u.Release, u.stored)
+	}
+	return nil
+}
+
+// hasReleased reports whether the update has ended its lease before, and the answer was lost.
+func (u *update) hasReleased(f *openFlow) bool {
+	isOfLease := f.job.Epoch == u.Lease.Epoch && f.job.Worker == u.Lease.Worker
+	return u.Release != nil && f.exists() && isOfLease && f.job.State != occurrence.InProgress
+}
+
+func checkLease(f *openFlow, lease occurrence.Lease) error {
+	if !f.exists() {
+		return &occurrence.UnknownOccurrenceError{ID: lease.ID}
+	}
+	_, err := queuerules.DecideRenew(f.job, occurrence.RenewLease{Lease: lease}, time.Time{})
+	return err
+}
+
+// isStepStored reports whether the update's step can't change any more. A repeated update must get the answer of the first.
+func (u *update) isStepStored(f *openFlow) bool {
+	if u.Step == nil {
+		return false
+	}
+	stored := f.steps[u.Step.Name]
+	return stored != nil && (stored.Outcome != nil || stored.Child != nil)
+}
+
+func (u *update) storeStep(b *batch, f *openFlow) {
+	if u.isStepStored(f) {
+		u.stored = f.steps[u.Step.Name]
+		u.result.IsKept = true
+		return
+	}
+	step := *u.Step
+	step.At = b.now
+	step.Epoch = u.Lease.Epoch
+	if step.Until.IsZero() && u.Length != 0 {
+		step.Until = b.now.Add(min(max(u.Length, 0), longestWait)).Truncate(time.Microsecond)
+	}
+	if u.Start != nil {
+		step.Child = &flowstore.Child{}
+		b.starts = append(b.starts, start{job: u.newChild(f), step: &step})
+		b.notify(jobqueue.Notice(f.scope.EventStore))
+	}
+	u.stored = &step
+	b.putStep(f, &step)
+	if step.HasSucceeded() && step.IsIrreversible {
+		b.passPointOfNoReturn(f)
+	}
+	if step.Outcome == nil && step.Child == nil {
+		return
+	}
+	if progress, _ := queuerules.DecideProgress(f.job); progress.Writes {
+		b.putJob(f, progress.Item)
+	}
+}
+
+func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
+	child := childOf(parent, *u.Step)
+	return jobqueue.NewJob{
+		Queue: parent.queue,
+		Scope: parent.scope,
+		Cause: countersign.NewSubject(countersign.JobSubject, parent.id),
+		Trace: u.trace,
+		Record: occurrence.Record{
+			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input,
+			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey,
+		},
+	}
+}
+
+// passPointOfNoReturn notes that an irreversible step has succeeded. A cancellation that has waited for its outcome has no effect.
+func (b *batch) passPointOfNoReturn(f *openFlow) {
+	if f.head.IsIrreversible || f.head.Undoing != nil {
+		return
+	}
+	head := b.changeHead(f)
+	head.IsIrreversible = true
+	head.Cancel = nil
+}
+
+// endOf returns how a flow that does not complete ends. The caller of an accepted cancellation was told that it would end so.
+func endOf(f *openFlow, asked *flowstore.End) *flowstore.End {
+	switch {
+	case f.head.Undoing != nil:
+		return f.head.Undoing
+	case f.head.Cancel != nil:
+		return f.head.Cancel.End()
+	}
+	return asked
+}
