@@ -3,65 +3,64 @@ package main
 import (
 	"context"
 	"errors"
+	"time"
 
-	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-// An Order is the payload of a checkout.
+// An Order is the input of a checkout.
 type Order struct {
-	ID    string
-	Item  string
-	Cents int
+	ID           string
+	Item         string
+	Cents        int
+	Card, Backup string
 }
 
-var checkout = occurrence.Define[Order]("checkout", occurrence.JobOptions{Attempts: 5})
+var (
+	checkout = flow.Define[Order, Label]("checkout", flow.Options{})
+	settled  = flow.NewSignal[Settlement]("settled")
+
+	errSoldOut  = flow.NewError("sold out")
+	errDeclined = flow.NewError("declined")
+	errTooHeavy = flow.NewError("too heavy")
+)
 
 func handleCheckouts(worker *occurrence.Worker, db *sqlite.Store, bank *bank, carrier *carrier) {
-	checkout.Handle(worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
-		item, err := occurrence.StepTx(ctx, db, job, "reserve", order.reserve) // your rows, once
+	checkout.Handle(worker, func(f *flow.Run, order Order) (Label, error) {
+		item, err := flow.Tx(f, db, "reserve", order.reserve, flow.UndoTx(order.release))
 		if err != nil {
-			return err
+			return Label{}, err
 		}
-		payment, err := ack.Call(ctx, db, job, "charge", bank.charge(order), bank.find) // never twice
-		if err != nil {
-			return err
-		}
-		_, err = occurrence.Step(ctx, db, job, "ship", func(ctx context.Context, key string) (string, error) {
-			return carrier.ship(ctx, key, item, payment) // at least once, with one key
-		})
-		return err
-	})
-	checkout.OnGiveUp(worker, func(ctx context.Context, order Order, job occurrence.Claimed, failed occurrence.Occurrence) error {
-		_, isReserved, err := occurrence.StepResult[string](failed, "reserve")
-		if isReserved {
-			_, err = occurrence.StepTx(ctx, db, job, "release", order.release)
+		refund := flow.Undo(bank.refund, bank.findRefund)
+		payment, err := flow.Call(f, "charge", bank.charge(order, order.Card), bank.find, refund)
+		if errors.Is(err, errDeclined) { // stored, so the same in every run
+			payment, err = flow.Call(f, "charge-backup", bank.charge(order, order.Backup), bank.find, refund)
 		}
 		if err != nil {
-			return err
+			return Label{}, err // the stock is released
 		}
-		payment, isPaid, err := occurrence.StepResult[Payment](failed, "charge")
-		if isPaid {
-			_, err = ack.Call(ctx, db, job, "refund", bank.refund(payment), bank.find)
+		if _, err := settled.Await(f, "settlement", 7*24*time.Hour); err != nil {
+			return Label{}, err // the payment is refunded, and the stock released
 		}
-		return err
+		return flow.Step(f, "ship", carrier.ship(item, payment), flow.Irreversible)
 	})
 }
 
-func (o Order) reserve(ctx context.Context, tx *sqlite.Tx) (string, error) {
+func (o Order) reserve(ctx context.Context, tx *sqlite.Tx) (item string, err error) {
 	updated, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET available = available - 1 WHERE item = ? AND available > 0", o.Item)
 	if err != nil {
 		return "", err
 	}
 	rows, err := updated.RowsAffected()
 	if err == nil && rows == 0 {
-		return "", occurrence.Never(errors.New("sold out"))
+		return "", errSoldOut
 	}
 	return o.Item, err
 }
 
-func (o Order) release(ctx context.Context, tx *sqlite.Tx) (string, error) {
-	_, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET available = available + 1 WHERE item = ?", o.Item)
-	return o.Item, err
+func (Order) release(ctx context.Context, tx *sqlite.Tx, item string) error {
+	_, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET available = available + 1 WHERE item = ?", item)
+	return err
 }

@@ -4,65 +4,86 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/occurrence"
+	"slices"
 )
 
-// These stand for other systems. They are for one goroutine.
+// These stand for other systems. They are for one goroutine at a time.
 
-const cardLimit = 10_000 // cents
+const expiredCard = "expired"
 
-var errTimeout = errors.New("timeout")
+var errNoAnswer = errors.New("no answer")
 
 // A Payment is a charge, or with a negative amount a refund.
 type Payment struct {
 	ID    string
+	Order string
+	Card  string
 	Cents int
-	key   string
 }
 
 // A bank books each request that it gets, also one with a key that it knows. It loses each answer, and can be asked afterwards.
 type bank struct {
 	payments []Payment
+	keys     []string // of the payments
 }
 
-func (b *bank) charge(o Order) func(context.Context, string) (Payment, error) {
+func (b *bank) charge(o Order, card string) func(context.Context, string) (Payment, error) {
 	return func(_ context.Context, key string) (Payment, error) {
-		if o.Cents > cardLimit {
-			return Payment{}, ack.Never(ack.Safe(errors.New("the card was declined")))
+		if card == expiredCard {
+			return Payment{}, fmt.Errorf("%w: the card has expired", errDeclined)
 		}
-		return b.book(key, o.Cents)
+		return Payment{}, b.book(key, Payment{Order: o.ID, Card: card, Cents: o.Cents})
 	}
 }
 
-func (b *bank) refund(p Payment) func(context.Context, string) (Payment, error) {
-	return func(_ context.Context, key string) (Payment, error) { return b.book(key, -p.Cents) }
+func (b *bank) refund(_ context.Context, key string, p Payment) error {
+	p.Cents = -p.Cents
+	return b.book(key, p)
 }
 
-func (b *bank) book(key string, cents int) (Payment, error) {
-	b.payments = append(b.payments, Payment{ID: fmt.Sprint("payment-", len(b.payments)+1), Cents: cents, key: key})
-	return Payment{}, errTimeout
+func (b *bank) book(key string, p Payment) error {
+	p.ID = fmt.Sprint("payment-", len(b.payments)+1)
+	b.payments = append(b.payments, p)
+	b.keys = append(b.keys, key)
+	return errNoAnswer
 }
 
-func (b *bank) find(_ context.Context, key string) (Payment, bool, error) {
-	for _, p := range b.payments {
-		if p.key == key {
-			return p, true, nil
-		}
+func (b *bank) find(_ context.Context, key string) (_ Payment, found bool, _ error) {
+	i := slices.Index(b.keys, key)
+	if i < 0 {
+		return Payment{}, false, nil
 	}
-	return Payment{}, false, nil
+	return b.payments[i], true, nil
+}
+
+func (b *bank) findRefund(ctx context.Context, key string) (found bool, err error) {
+	_, found, err = b.find(ctx, key)
+	return found, err
+}
+
+// A Label is the result of a checkout.
+type Label struct {
+	Item    string
+	Payment string
 }
 
 // A carrier recognises a repeated request by its key. It takes no anvils.
 type carrier struct {
-	parcels map[string]string // by key
+	parcels []Label
+	keys    []string // of the parcels
 }
 
-func (c *carrier) ship(_ context.Context, key, item string, p Payment) (label string, err error) {
-	if item == "anvil" {
-		return "", occurrence.Never(errors.New("too heavy"))
+func (c *carrier) ship(item string, p Payment) func(context.Context, string) (Label, error) {
+	return func(_ context.Context, key string) (Label, error) {
+		if item == "anvil" {
+			return Label{}, errTooHeavy
+		}
+		if i := slices.Index(c.keys, key); i >= 0 {
+			return c.parcels[i], nil
+		}
+		label := Label{Item: item, Payment: p.ID}
+		c.parcels = append(c.parcels, label)
+		c.keys = append(c.keys, key)
+		return label, nil
 	}
-	c.parcels[key] = item
-	return item + " for " + p.ID, nil
 }
