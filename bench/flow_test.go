@@ -4,149 +4,104 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"os"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	ours "github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/dbos-inc/dbos-transact-golang/dbos"
 	_ "github.com/dbos-inc/dbos-transact-golang/dbos/driver/sqlite"
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 var flowSteps = []string{"reserve", "charge", "ship"}
 
-// BenchmarkFlow runs a flow of three steps that do nothing. Each of 16 callers starts one, and waits until its end is stored.
+// BenchmarkFlow runs a flow of three steps that do nothing. Each of 16 callers starts one, and waits for its result.
 //
 // DBOS runs the flow in the caller's process, which is its fastest way: its queues add a poll and a transaction. Ours goes through the
-// queue. Both sides sync each commit; on SQLite, DBOS does not by default.
+// queue. Both sides sync each commit; on SQLite, DBOS does not by default. DBOS has one kind of step, which is like our repeatable one.
 func BenchmarkFlow(b *testing.B) {
 	for _, kind := range []string{"sqlite", "postgres"} {
+		for _, steps := range []string{"repeatable", "recorded", "calls"} {
+			b.Run(kind+"/"+steps, func(b *testing.B) {
+				db, config := flowStores(b, kind)
+				compareWorkers(b, kind, "flows/s", "x-dbos", newFlow(b, db, steps), newWorkflow(b, config, workflow))
+			})
+		}
+	}
+}
+
+// BenchmarkFlowBesideSteps compares three repeatable steps with those of package occurrence. Those have no result to wait for, so their
+// callers are told by a wrapper of the store, which costs no request.
+func BenchmarkFlowBesideSteps(b *testing.B) {
+	for _, kind := range []string{"sqlite", "postgres"} {
 		b.Run(kind, func(b *testing.B) {
-			config := dbos.Config{AppName: "bench", Logger: slog.New(slog.DiscardHandler)}
-			var db ours.Backend
-			if kind == "sqlite" {
-				db, config.SQLiteSystemDB = sqliteFiles(b)
-			} else {
-				db = postgresStore(b)
-				config.DatabaseURL = os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN") // with its pool of 20 connections
-				config.DatabaseSchema = newSchema(b)
-			}
-			compareWorkers(b, kind, "flows/s", "x-dbos", newFlow(b, db), newWorkflow(b, config))
+			forFlows, _ := flowStores(b, kind)
+			forJobs, _ := flowStores(b, kind)
+			compareWorkers(b, kind, "flows/s", "x-steps", newFlow(b, forFlows, "repeatable"), newJobWithSteps(b, forJobs))
 		})
 	}
 }
 
-const (
-	warmUpJobs = 500
-	jobsOfTurn = 250
-)
+// flowStores returns our store and the settings of DBOS, on one kind of database.
+func flowStores(b *testing.B, kind string) (db ours.Backend, config dbos.Config) {
+	config = dbos.Config{AppName: "bench", Logger: slog.New(slog.DiscardHandler)}
+	if kind == "sqlite" {
+		db, config.SQLiteSystemDB = sqliteFiles(b)
+		return db, config
+	}
+	config.DatabaseURL = os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN") // with its pool of 20 connections
+	config.DatabaseSchema = newSchema(b)
+	return postgresStore(b), config
+}
 
-// compareWorkers reports the median ratio of many short turns, in which the two sides alternate in going first.
-//
-// Postgres keeps a plan that it has made for a table of about 100 jobs, and with which each claim reads all jobs of the queue. Chance
-// decides which connections get it, and autovacuum ends it within a minute. A run is shorter than that, so both sides are analysed first.
-func compareWorkers(b *testing.B, kind, unit, ratio string, ours, theirs func(caller int) error) {
-	sides := []func(caller int) error{ours, theirs}
-	for _, side := range sides {
-		timeCalls(b, min(b.N, warmUpJobs), side)
-	}
-	if kind == "postgres" {
-		analyse(b)
-	}
-	n := min(b.N, jobsOfTurn)
-	var rates, peerRates, ratios []float64
-	for turn := range b.N / n {
-		var rate [2]float64
-		for _, side := range []int{turn % 2, 1 - turn%2} {
-			rate[side] = float64(n) / timeCalls(b, n, sides[side]).Seconds()
+func newFlowWorker(db occurrence.Queue) *occurrence.Worker {
+	return occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+}
+
+func newFlow(b *testing.B, db ours.Backend, steps string) func(caller int) error {
+	checkout := flow.Define[int, int]("checkout", flow.Options{})
+	worker := newFlowWorker(db)
+	checkout.Handle(worker, func(f *flow.Run, caller int) (result int, err error) {
+		do := func(context.Context, string) (int, error) { return caller, nil }
+		for _, name := range flowSteps {
+			switch steps {
+			case "repeatable":
+				result, err = flow.Step(f, name, do, flow.Repeatable)
+			case "recorded":
+				result, err = flow.Step(f, name, do)
+			default:
+				result, err = flow.Call(f, name, do, nil)
+			}
+			if err != nil {
+				return 0, err
+			}
 		}
-		rates = append(rates, rate[0])
-		peerRates = append(peerRates, rate[1])
-		ratios = append(ratios, rate[0]/rate[1])
-	}
-	b.ReportMetric(0, "ns/op") // it would count both sides
-	b.ReportMetric(median(rates), unit)
-	b.ReportMetric(median(peerRates), "peer/s")
-	b.ReportMetric(median(ratios), ratio)
-}
-
-func analyse(b *testing.B) {
-	b.Helper()
-	conn, err := pgx.Connect(b.Context(), os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"))
-	must(b, err)
-	defer conn.Close(b.Context())
-	_, err = conn.Exec(b.Context(), "ANALYSE")
-	must(b, err)
-}
-
-// newSchema returns a name for a schema that is dropped in the end.
-func newSchema(b *testing.B) string {
-	b.Helper()
-	dsn := os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN")
-	if dsn == "" {
-		b.Skip("COUNTERSIGN_TEST_POSTGRES_DSN names no server")
-	}
-	pool, err := pgxpool.New(b.Context(), dsn)
-	must(b, err)
-	schema := fmt.Sprintf("bench_%x", rand.Uint64())
-	b.Cleanup(func() {
-		_, _ = pool.Exec(context.Background(), "DROP SCHEMA IF EXISTS "+schema+" CASCADE")
-		pool.Close()
+		return result, nil
 	})
-	return schema
+	runWorker(b, worker)
+	return func(caller int) error { return startAndWait(db, checkout, caller, caller) }
 }
 
-func postgresStore(b *testing.B) ours.Backend {
-	b.Helper()
-	schema := newSchema(b)
-	db, err := postgres.Open(b.Context(), os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), &postgres.Options{Schema: schema})
-	must(b, err)
-	b.Cleanup(func() { _ = db.Close() })
-	return db
-}
-
-// A callerQueue tells each caller when the completion of its job is stored. The payload of a job is the number of its caller.
-type callerQueue struct {
-	ours.Backend
-	callers sync.Map // by the job's id
-	ended   [callers]chan error
-}
-
-func newCallerQueue(db ours.Backend) *callerQueue {
-	q := &callerQueue{Backend: db}
-	for i := range q.ended {
-		q.ended[i] = make(chan error, 1)
+func startAndWait(db ours.Backend, kind *flow.Flow[int, int], input, want int) error {
+	ref, err := kind.Start(context.Background(), db, input, nil)
+	if err != nil {
+		return err
 	}
-	return q
-}
-
-func (q *callerQueue) CompleteOccurrence(ctx context.Context, req occurrence.CompleteOccurrence) (occurrence.Settled, error) {
-	settled, err := q.Backend.CompleteOccurrence(ctx, req)
-	if caller, ok := q.callers.LoadAndDelete(req.Lease.ID); ok {
-		q.ended[caller.(int)] <- err
+	got, err := ref.Wait(context.Background(), db)
+	if err == nil && got != want {
+		return fmt.Errorf("the flow has returned %d, and not %d", got, want)
 	}
-	return settled, err
+	return err
 }
 
-// runWorker runs a worker until the benchmark ends.
-func runWorker(b *testing.B, worker *occurrence.Worker) {
-	var running sync.WaitGroup
-	running.Go(func() { _ = worker.Run(b.Context()) })
-	b.Cleanup(running.Wait)
-}
-
-func newFlow(b *testing.B, db ours.Backend) func(caller int) error {
+func newJobWithSteps(b *testing.B, db ours.Backend) func(caller int) error {
 	queue := newCallerQueue(db)
-	flow := occurrence.Define[int]("flow", occurrence.JobOptions{})
-	worker := occurrence.NewWorker(queue, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	flow.Handle(worker, func(ctx context.Context, caller int, job occurrence.Claimed) error {
+	checkout := occurrence.Define[int]("checkout", occurrence.JobOptions{})
+	worker := newFlowWorker(queue)
+	checkout.Handle(worker, func(ctx context.Context, caller int, job occurrence.Claimed) error {
 		for _, name := range flowSteps {
 			_, err := occurrence.Step(ctx, db, job, name, func(context.Context, string) (int, error) { return caller, nil })
 			if err != nil {
@@ -158,7 +113,7 @@ func newFlow(b *testing.B, db ours.Backend) func(caller int) error {
 	})
 	runWorker(b, worker)
 	return func(caller int) error {
-		if _, err := flow.Record(context.Background(), db, caller, nil); err != nil {
+		if _, err := checkout.Record(context.Background(), db, caller, nil); err != nil {
 			return err
 		}
 		return <-queue.ended[caller]
@@ -175,14 +130,23 @@ func workflow(ctx dbos.Context, caller int) (int, error) {
 	return caller, nil
 }
 
-func newWorkflow(b *testing.B, config dbos.Config) func(caller int) error {
+// launch starts DBOS with some workflows.
+func launch(b *testing.B, config dbos.Config, workflows ...dbos.Workflow[int, int]) dbos.Context {
 	ctx, err := dbos.NewContext(context.Background(), config)
 	must(b, err)
-	dbos.RegisterWorkflow(ctx, workflow)
+	for _, w := range workflows {
+		dbos.RegisterWorkflow(ctx, w)
+	}
 	must(b, dbos.Launch(ctx))
 	b.Cleanup(func() { _ = dbos.Shutdown(ctx, time.Minute) })
-	return func(caller int) error {
-		handle, err := dbos.RunWorkflow(ctx, workflow, caller)
+	return ctx
+}
+
+// newWorkflow returns a function that runs the first of the workflows.
+func newWorkflow(b *testing.B, config dbos.Config, workflows ...dbos.Workflow[int, int]) func(input int) error {
+	ctx := launch(b, config, workflows...)
+	return func(input int) error {
+		handle, err := dbos.RunWorkflow(ctx, workflows[0], input)
 		if err != nil {
 			return err
 		}
