@@ -139,7 +139,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		base:         base,
 	}
 	s.Retention = prune.New(h, s.Queues, s.Ledger)
-	*p = storePort{operations{h.DB, sealer, s.Ledger, flows.New(h)}, s}
+	*p = storePort{operations{h.DB, sealer, s.Ledger, flows.New(h, &process.jobs.FlowEnds)}, s}
 	return s
 }
 

@@ -77,7 +77,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		carrier:      port.Carry(p),
 		telemetry:    h.Telemetry,
 	}
-	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger, flows.New(h)}, tx: tx}
+	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger, flows.New(h, &process.jobs.FlowEnds)}, tx: tx}
 	if setter, ok := db.(savepoint.Setter); ok {
 		p.savepoints = savepoint.NewStack(setter, settlement)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -15,38 +16,79 @@ import (
 
 var phaseOfJob = table.With(schema.OccurrenceAt, table.Show("queue_key number phase"))
 
-// firstPoll is how soon AwaitEnd looks again at a database without notices. The pauses double, up to [txn.IdlePause].
-const firstPoll = 20 * time.Millisecond
+const (
+	// headStart is how long a flow that this process has started gets to end in this process, before anybody looks at it.
+	headStart = 50 * time.Millisecond
+	// shortestGap is the least time between two looks at a flow.
+	shortestGap = 5 * time.Millisecond
+)
 
-// AwaitEnd implements [flowstore.Store].
+// AwaitEnd implements [flowstore.Store]. It learns of an end in three ways:
+//
+//   - A worker of this process hands it over.
+//   - A notice says that some flow has ended. That can be another one, so the looks keep a gap of an eighth of the time so far.
+//   - It looks from time to time. Where the database has no notices, it does so at that gap.
 func (s *flowStore) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore.End, error) {
 	if err := txn.CheckCall(ctx, false, flow.Check()); err != nil {
 		return flowstore.End{}, err
 	}
 	h := s.handle
 	w := watched{ref: flow, openFlow: openFlow{scope: flow.Scope, id: flow.Job()}}
-	for poll := firstPoll; ; poll = min(2*poll, txn.IdlePause) {
+	local, leave := s.ends.listen(w.id)
+	defer leave()
+	began := time.Now()
+	var early time.Duration
+	if local.hasWorker && !local.startedAt.IsZero() {
+		early = headStart - began.Sub(local.startedAt)
+	}
+	for pause := early; ; {
 		every, err := h.DB.Watch(ctx, h.Shared.Heard) // fails in a transaction, which would keep the flow from ending
 		if err != nil {
 			return flowstore.End{}, err
 		}
-		pause := poll
-		if hasNotices := every >= time.Second; hasNotices {
-			pause = every
+		if end := local.await(ctx, nil, pause); end != nil {
+			return *end, nil
 		}
-		woken, leave := h.Shared.Signals.Listen(EndNotice(w.id))
-		end, err := w.look(ctx, h)
-		if end == nil && err == nil {
-			err = h.Shared.Pause(ctx, h.DB, woken, pause)
-		}
-		leave()
+		lookedAt := time.Now()
+		end, err := w.lookAndListen(ctx, h, local, every)
 		switch {
 		case err != nil:
 			return flowstore.End{}, err
 		case end != nil:
 			return *end, nil
 		}
+		gap := min(max(time.Since(began)/8, shortestGap), txn.IdlePause)
+		pause = gap - time.Since(lookedAt)
 	}
+}
+
+// await waits for a time or a notice. It returns the flow's end if that is handed over meanwhile.
+func (w waiter) await(ctx context.Context, woken <-chan struct{}, most time.Duration) *flowstore.End {
+	if most <= 0 {
+		return nil
+	}
+	due, stop := timer.Start(most)
+	defer stop()
+	select {
+	case end := <-w.ended:
+		return &end
+	case <-woken:
+	case <-due:
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+// lookAndListen looks at the flow. If it has not ended and the database has notices, it waits for one, at most for every.
+func (w *watched) lookAndListen(ctx context.Context, h *txn.Handle, local waiter, every time.Duration) (*flowstore.End, error) {
+	woken, leave := h.Shared.Signals.Listen(EndNotice(w.id))
+	defer leave()
+	end, err := w.look(ctx, h)
+	hasNotices := every >= time.Second
+	if end == nil && err == nil && hasNotices {
+		end = local.await(ctx, woken, every)
+	}
+	return end, err
 }
 
 // A watched flow is one whose end somebody waits for.

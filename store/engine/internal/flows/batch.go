@@ -42,6 +42,7 @@ type batch struct {
 	// These are about the operation that is being decided.
 	hasWrites bool
 	notices   []string
+	ended     []endedFlow
 }
 
 // An openFlow is a flow that a batch has locked.
@@ -95,11 +96,16 @@ func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*request) 
 	for _, r := range requests {
 		b.hasWrites = false
 		b.notices = nil
+		b.ended = nil
 		r.Err = r.decide(b)
 		r.HasWrites = b.hasWrites
 		r.notices = b.notices
 		for _, notice := range b.notices {
 			tx.Notify(notice)
+		}
+		r.ended = b.ended
+		for _, e := range b.ended {
+			tx.Notify(EndNotice(e.job))
 		}
 	}
 	return b.write(ctx, tx)

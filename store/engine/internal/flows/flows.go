@@ -24,14 +24,15 @@ import (
 type flowStore struct {
 	handle  *txn.Handle
 	batcher txn.Executor
+	ends    *Ends
 }
 
 // New returns the flows of a handle.
-func New(h *txn.Handle) flowstore.Store {
+func New(h *txn.Handle, ends *Ends) flowstore.Store {
 	execute := func(ctx context.Context, tx driver.Tx, requests []*request) error {
 		return newBatch(h.Rows, h.MaxDeletes > 0).execute(ctx, tx, requests)
 	}
-	return &flowStore{handle: h, batcher: txn.NewBatcher(h, execute)}
+	return &flowStore{handle: h, batcher: txn.NewBatcher(h, execute), ends: ends}
 }
 
 // An operation is what a request does in a [batch].
@@ -52,6 +53,12 @@ type request struct {
 	job     string
 	bytes   int
 	notices []string // for this process, after the commit
+	ended   []endedFlow
+}
+
+type endedFlow struct {
+	job string
+	end flowstore.End
 }
 
 // Partition implements [txn.Request].
@@ -78,8 +85,12 @@ func (s *flowStore) execute(ctx context.Context, r *request) error {
 	for _, notice := range r.notices {
 		s.handle.Changed(notice)
 	}
+	for _, e := range r.ended {
+		if s.handle.Joined { // it can still be rolled back
+			s.handle.Changed(EndNotice(e.job))
+		} else {
+			s.ends.noteEnd(e.job, e.end)
+		}
+	}
 	return nil
 }
-
-// EndNotice wakes those who wait for the end of a flow.
-func EndNotice(job string) string { return "flow\x1f" + job }

@@ -121,6 +121,6 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	b.putJob(f, job)
 
 	b.tellParentOfEnd(f)
-	b.notify(EndNotice(f.id))
+	b.ended = append(b.ended, endedFlow{f.id, *end})
 	b.notify(jobqueue.Notice(f.scope.EventStore)) // its place among the concurrency and its order key are free
 }

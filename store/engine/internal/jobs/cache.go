@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/claims"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schedules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -23,6 +24,8 @@ type Cache struct {
 	triggers   map[jobqueue.TriggerKey]jobqueue.CompiledTrigger
 	seen       map[schema.QueueTriggerKey]bool // see hasSeen
 	lastNumber uint64                          // see nextNumber
+
+	FlowEnds flows.Ends
 
 	views     jobqueue.Views
 	claims    claims.Cache

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -14,6 +15,12 @@ import (
 // The job of a flow takes the requests of all jobs. This file has what is different for it.
 
 var errFlowNotEnded = &countersign.MalformedError{Field: "job", Reason: "is a flow, which only its handler from package flow can complete"}
+
+func (q *Queues) noteFlowStart(record occurrence.Record, result occurrence.Recorded) {
+	if jobstep.IsFlow(record.Trigger) && !result.AlreadyRecorded {
+		q.cache.FlowEnds.NoteStart(result.ID)
+	}
+}
 
 // decideWake lets an operator who runs a held flow now retry it. Otherwise it would only be held again.
 func decideWake(i queuerules.Item, req occurrence.WakeOccurrence, now time.Time) (queuerules.Decision, error) {

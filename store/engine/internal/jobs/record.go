@@ -91,6 +91,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 				results[i] = r.results[n]
 				if results[i].Err == nil {
 					results[i].Settlement = q.settlement
+					q.noteFlowStart(req.Records[i], results[i])
 				}
 			}
 			return results, nil
