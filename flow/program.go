@@ -89,6 +89,7 @@ func (f *Run) settle() error {
 		live.attempt.Host().Logger().Warn("worker: an attempt has failed", "error", v.Error)
 	}
 
+	f.tellWatcher(v.End)
 	v.SawCancel = f.sawCancel
 	v.Signals = len(f.signals)
 	v.Steps = f.count
@@ -110,4 +111,17 @@ func (f *Run) settle() error {
 		return fmt.Errorf("flow: %s", v.Error)
 	}
 	return errSuspended
+}
+
+// tellWatcher tells a test that the run is over. end is nil unless the flow ends with it.
+func (f *Run) tellWatcher(end *flowstore.End) {
+	watcher := f.worker.Watcher
+	if watcher == nil {
+		return
+	}
+	var result []byte
+	if end != nil {
+		result = end.Result
+	}
+	watcher.AfterRun(jobstep.Function{Scope: f.ref.Scope, Flow: f.ref.Name, ID: f.ref.ID}, end != nil, result)
 }

@@ -109,6 +109,9 @@ func (s *step) admit() error {
 	case f.live == nil:
 		return f.suspend(verdict{})
 	}
+	if watcher := f.worker.Watcher; watcher != nil {
+		watcher.BeforeStep(s.function(""), s.Attempts+1 >= s.attempts)
+	}
 	return s.checkWorker()
 }
 
@@ -239,13 +242,16 @@ func callAside[T any](ctx context.Context, s *step, do func(ctx context.Context)
 
 // function describes one of the user's functions of a step.
 func (s *step) function(key string) jobstep.Function {
-	return jobstep.Function{Flow: s.run.ref.Name, ID: s.run.ref.ID, Step: s.Name, Kind: string(s.Kind), Key: key, IsRepeatable: s.isRepeatable}
+	return jobstep.Function{Scope: s.run.ref.Scope, Flow: s.run.ref.Name, ID: s.run.ref.ID, Step: s.Name, Kind: string(s.Kind), Key: key, IsRepeatable: s.isRepeatable}
 }
 
 // intercept calls a user's function, unless a test stands in for it.
 func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (result T, err error) {
 	call := func() (err error) {
 		jobstep.MarkStack(func() { result, err = do() })
+		if watcher := f.worker.Watcher; watcher != nil {
+			watcher.AfterFunction(function, &result)
+		}
 		if f.hasNestedStep() { // the function has done only a part of its work, whatever it says
 			return errSuspended
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
@@ -14,6 +15,9 @@ import (
 
 // Handled is what [Worker.RunDue] has done, each in the order of the attempts. An occurrence that was tried
 // several times is there several times. The state is that after the attempt.
+//
+// A flow is in Done if it has completed, and in Postponed while it waits. It is in Failed if it has failed, was cancelled or is
+// held, or if an attempt at one of its steps has failed.
 type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, or are quarantined
@@ -100,6 +104,8 @@ func (r *run) handleDue(ctx context.Context, all *Handled) (attempts int, err er
 		switch {
 		case err != nil:
 			return attempts, err
+		case jobstep.IsFlow(o.Trigger):
+			all.addFlow(o)
 		case o.State == Completed:
 			all.Done = append(all.Done, o)
 		case o.Attempt < claimed[0].Attempt:
@@ -107,6 +113,18 @@ func (r *run) handleDue(ctx context.Context, all *Handled) (attempts int, err er
 		default:
 			all.Failed = append(all.Failed, o)
 		}
+	}
+}
+
+// addFlow adds a run of a flow. Its job counts no attempts, and is completed also if the flow has failed.
+func (h *Handled) addFlow(o Occurrence) {
+	switch {
+	case o.LastError != "", o.State == Cancelled:
+		h.Failed = append(h.Failed, o)
+	case o.State == Completed:
+		h.Done = append(h.Done, o)
+	default:
+		h.Postponed = append(h.Postponed, o)
 	}
 }
 

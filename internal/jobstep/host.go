@@ -42,6 +42,20 @@ type Worker struct {
 
 	// Intercept is set by package countersigntest. It stands in for each function of a flow's step, and can call it with do.
 	Intercept func(call Function, do func() error) error
+	// Watcher is set by package countersigntest, or is nil.
+	Watcher Watcher
+}
+
+// A Watcher follows the runs of flows, so that a test can crash them at each step.
+type Watcher interface {
+	// BeforeStep is called when a run turns to a step or an undo that has no outcome, before it stores anything for it.
+	BeforeStep(step Function, isLastAttempt bool)
+
+	// AfterFunction is called inside [Worker].Intercept, when a user's function has returned. result is a pointer to its result.
+	AfterFunction(call Function, result any)
+
+	// AfterRun is called before the worker stores how a run has ended. flow has no step. result is that of a flow that completes.
+	AfterRun(flow Function, isEnd bool, result []byte)
 }
 
 // A HeldFlow is a flow that the worker's code would hold.
@@ -53,6 +67,8 @@ type HeldFlow struct {
 
 // A Function is one call of a user's function by a flow.
 type Function struct {
+	Scope countersign.Scope // the flow's queue
+
 	Flow, ID string // the flow's name and its id
 	Step     string // as it is stored, so that of an undo has a prefix
 	Kind     string // a flowstore.Kind
