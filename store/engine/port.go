@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/seal"
@@ -56,10 +57,10 @@ type operations struct {
 	db     driver.Driver
 	sealer *seal.Sealer
 	ledger *Ledger
-	flows  flowstore.Store
+	queues *Queues
 }
 
-func (o *operations) Flows() flowstore.Store { return o.flows }
+func (o *operations) Flows() flowstore.Store { return jobs.Flows(o.queues) }
 
 func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger) }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/events"
-	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
@@ -139,7 +138,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		base:         base,
 	}
 	s.Retention = prune.New(h, s.Queues, s.Ledger)
-	*p = storePort{operations{h.DB, sealer, s.Ledger, flows.New(h, &process.jobs.FlowEnds)}, s}
+	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues}, s}
 	return s
 }
 

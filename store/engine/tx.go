@@ -11,7 +11,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/events"
-	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
@@ -77,7 +76,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		carrier:      port.Carry(p),
 		telemetry:    h.Telemetry,
 	}
-	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger, flows.New(h, &process.jobs.FlowEnds)}, tx: tx}
+	*p = txPort{operations: operations{h.DB, sealer, tx.Ledger, queues}, tx: tx}
 	if setter, ok := db.(savepoint.Setter); ok {
 		p.savepoints = savepoint.NewStack(setter, settlement)
 	}

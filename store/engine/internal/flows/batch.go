@@ -81,7 +81,7 @@ func newBatch(rows *txn.RowCache, hasSlowDrops bool) *batch {
 	return &batch{rows: rows, drops: erasure.FindDrops(hasSlowDrops), byID: map[string]*openFlow{}}
 }
 
-func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*request) error {
+func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*Request) error {
 	for _, r := range requests {
 		r.ask(b)
 	}

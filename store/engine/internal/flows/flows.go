@@ -14,25 +14,24 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/txn"
-	"github.com/countersign/countersign/store/internal/group"
 )
 
 // A flowStore implements [flowstore.Store].
 type flowStore struct {
-	handle  *txn.Handle
-	batcher txn.Executor
-	ends    *Ends
+	handle *txn.Handle
+	ends   *Ends
+	submit Submit
 }
 
+// A Submit has [Execute] carry out a request in the next transaction of the queues, and returns its verdict after the commit. So the
+// starts, steps and ends of flows share their commits.
+type Submit func(ctx context.Context, r *Request) error
+
 // New returns the flows of a handle.
-func New(h *txn.Handle, ends *Ends) flowstore.Store {
-	execute := func(ctx context.Context, tx driver.Tx, requests []*request) error {
-		return newBatch(h.Rows, h.MaxDeletes > 0).execute(ctx, tx, requests)
-	}
-	return &flowStore{handle: h, batcher: txn.NewBatcher(h, execute), ends: ends}
+func New(h *txn.Handle, ends *Ends, submit Submit) flowstore.Store {
+	return &flowStore{handle: h, ends: ends, submit: submit}
 }
 
 // An operation is what a request does in a [batch].
@@ -43,16 +42,19 @@ type operation interface {
 	decide(b *batch) error
 }
 
-// A request is an operation that can share a transaction with others.
-type request struct {
-	group.Ticket
-	txn.Outcome
-	operation
+// A Request is an operation that can share a transaction with others.
+type Request struct {
+	Scope countersign.Scope
+	Job   string
+	Bytes int // of its values
 
-	scope   countersign.Scope
-	job     string
-	bytes   int
-	notices []string // for this process, after the commit
+	txn.Outcome
+
+	operation
+	hasSlowDrops bool // see [erasure.FindDrops]
+
+	// These are for this process, after the commit.
+	notices []string
 	ended   []endedFlow
 }
 
@@ -61,25 +63,18 @@ type endedFlow struct {
 	end flowstore.End
 }
 
-// Partition implements [txn.Request].
-func (r *request) Partition() string {
-	return txn.NamespacePartition(countersign.Namespace{EventStore: r.scope.EventStore, Name: r.scope.Namespace})
-}
-
-// LockName implements [txn.Request].
-func (r *request) LockName() string { return r.job }
-
-// Bytes implements [group.Member].
-func (r *request) Bytes() int { return r.bytes }
-
-// UnknownOutcome implements [group.Member].
-func (r *request) UnknownOutcome(err error) error {
-	return &occurrence.UnknownOutcomeError{Op: "flow", Err: err}
+// Execute is a [txn.ExecuteFunc].
+func Execute(ctx context.Context, tx driver.Tx, rows *txn.RowCache, requests []*Request) error {
+	if len(requests) == 0 {
+		return nil
+	}
+	return newBatch(rows, requests[0].hasSlowDrops).execute(ctx, tx, requests)
 }
 
 // execute carries out a request. After an error, a batch may still use its operation.
-func (s *flowStore) execute(ctx context.Context, r *request) error {
-	if err := s.batcher.Execute(ctx, r); err != nil {
+func (s *flowStore) execute(ctx context.Context, r *Request) error {
+	r.hasSlowDrops = s.handle.MaxDeletes > 0
+	if err := s.submit(ctx, r); err != nil {
 		return err
 	}
 	for _, notice := range r.notices {

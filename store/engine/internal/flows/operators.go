@@ -29,14 +29,11 @@ const (
 // Follow changes the histories after the transaction has written such changes of their jobs. The caller wakes the workers of its
 // process, and with [EndNotice] those who wait for aborted flows.
 func Follow(ctx context.Context, tx driver.Tx, rows *txn.RowCache, changes []Change) error {
-	if len(changes) == 0 {
-		return nil
-	}
-	requests := make([]*request, len(changes))
+	requests := make([]*Request, len(changes))
 	for i, c := range changes {
-		requests[i] = &request{operation: c}
+		requests[i] = &Request{operation: c}
 	}
-	return newBatch(rows, false).execute(ctx, tx, requests)
+	return Execute(ctx, tx, rows, requests)
 }
 
 func (c Change) ask(b *batch) {

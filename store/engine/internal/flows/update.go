@@ -20,15 +20,15 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 		return flowstore.Updated{}, err
 	}
 	u := &update{Update: req}
-	r := &request{operation: u, scope: req.Flow.Scope, job: req.Lease.ID}
+	r := &Request{operation: u, Scope: req.Flow.Scope, Job: req.Lease.ID}
 	if req.Step != nil && req.Step.Outcome != nil {
-		r.bytes += len(req.Step.Outcome.Result)
+		r.Bytes += len(req.Step.Outcome.Result)
 	}
 	if req.Release != nil && req.Release.End != nil {
-		r.bytes += len(req.Release.End.Result)
+		r.Bytes += len(req.Release.End.Result)
 	}
 	if req.Start != nil {
-		r.bytes += len(req.Start.Input)
+		r.Bytes += len(req.Start.Input)
 		u.trace = telemetry.Trace(ctx, s.handle.Telemetry)
 	}
 	if err := s.execute(ctx, r); err != nil {

@@ -25,7 +25,7 @@ type Cache struct {
 	seen       map[schema.QueueTriggerKey]bool // see hasSeen
 	lastNumber uint64                          // see nextNumber
 
-	FlowEnds flows.Ends
+	flowEnds flows.Ends
 
 	views     jobqueue.Views
 	claims    claims.Cache

@@ -2,23 +2,64 @@ package jobs
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // The job of a flow takes the requests of all jobs. This file has what is different for it.
 
 var errFlowNotEnded = &countersign.MalformedError{Field: "job", Reason: "is a flow, which only its handler from package flow can complete"}
 
+// Flows returns the flows in the queues.
+func Flows(q *Queues) flowstore.Store {
+	return flows.New(q.handle, &q.cache.flowEnds, func(ctx context.Context, r *flows.Request) error {
+		return q.batcher.Execute(ctx, &queueRequest{scope: r.Scope, op: "flow", id: schema.IDOf(r.Job), flow: r})
+	})
+}
+
+// withFlows returns a function that also carries out the requests of flows in a batch.
+func withFlows(rows *txn.RowCache, executeJobs txn.ExecuteFunc[*queueRequest]) txn.ExecuteFunc[*queueRequest] {
+	return func(ctx context.Context, tx driver.Tx, requests []*queueRequest) error {
+		if !slices.ContainsFunc(requests, func(r *queueRequest) bool { return r.flow != nil }) {
+			return executeJobs(ctx, tx, requests)
+		}
+		var ofJobs []*queueRequest
+		var ofFlows []*flows.Request
+		for _, r := range requests {
+			if r.flow == nil {
+				ofJobs = append(ofJobs, r)
+			} else {
+				ofFlows = append(ofFlows, r.flow)
+			}
+		}
+		if len(ofJobs) > 0 {
+			if err := executeJobs(ctx, tx, ofJobs); err != nil {
+				return err
+			}
+		}
+		err := flows.Execute(ctx, tx, rows, ofFlows)
+		for _, r := range requests {
+			if r.flow != nil {
+				r.Outcome = r.flow.Outcome
+			}
+		}
+		return err
+	}
+}
+
 func (q *Queues) noteFlowStart(record occurrence.Record, result occurrence.Recorded) {
 	if jobstep.IsFlow(record.Trigger) && !result.AlreadyRecorded {
-		q.cache.FlowEnds.NoteStart(result.ID)
+		q.cache.flowEnds.NoteStart(result.ID)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 // Queues implements [trigger.Store], [occurrence.Queue] and [occurrence.Operations]. A nil *Queues
 // behaves like a closed store.
 type Queues struct {
+	handle     *txn.Handle
 	db         driver.Driver
 	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
@@ -37,7 +38,8 @@ type Queues struct {
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	q := &Queues{
 		db:         h.DB,
-		batcher:    txn.NewBatcher(h, executeQueues(h.Rows, h.Partition)),
+		batcher:    txn.NewBatcher(h, withFlows(h.Rows, executeQueues(h.Rows, h.Partition))),
+		handle:     h,
 		settlement: h.Settlement,
 		changed:    h.Changed,
 		telemetry:  h.Telemetry,
