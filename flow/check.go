@@ -11,9 +11,10 @@ import (
 
 // Held is a flow that the code would hold.
 type Held struct {
-	Flow, ID string
-	Scope    countersign.Scope
-	Reason   string
+	Flow, ID  string
+	Scope     countersign.Scope
+	Reason    string
+	IsHeldNow bool // it is held already, so the code is not to blame
 }
 
 // Check tells before a deployment which unfinished flows the new code would hold. Pass the worker with its handlers, on the database of
@@ -57,7 +58,7 @@ func (p *program) check(ctx context.Context, held func(jobstep.HeldFlow)) error 
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if f.verdict.IsHeld {
-			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: f.verdict.Error})
+			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: f.verdict.Error, IsHeldNow: !job.HeldSince.IsZero()})
 		}
 		return nil
 	})

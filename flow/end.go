@@ -145,7 +145,7 @@ func (f *Run) undoOne(undo pendingUndo) error {
 	inherited := undo.settings
 	u := &step{
 		Step:     flowstore.Step{Name: flowstore.UndoName(of.Name), Kind: of.Kind},
-		settings: settings{attempts: inherited.attempts, backoff: inherited.backoff, timeout: inherited.timeout, database: inherited.database},
+		settings: settings{attempts: inherited.attempts, backoff: inherited.backoff, timeout: inherited.timeout, lookUpLag: inherited.lookUpLag, database: inherited.database},
 		run:      f,
 		undoes:   of.Name,
 	}

@@ -30,13 +30,13 @@ type Options struct {
 	Concurrency int
 	RateLimit   occurrence.RateLimit
 
-	// These are the defaults of the steps: see the options with the same names.
+	// These are the defaults of the steps: see [Attempts], [Backoff] and [Timeout].
 	Attempts int
 	Backoff  func(attempt int) time.Duration
 	Timeout  time.Duration
 }
 
-// Define returns a kind of flow. Its name is stored, so it must not change. It can be that of a job: they don't meet. Define stores
+// Define returns a kind of flow. Its name is stored, so it must not change. A job with the same name is unrelated. Define stores
 // nothing, so you can call it for a variable of your package. If anything is malformed, Start and the worker's Run return the error.
 func Define[In, Out any](name string, o Options) *Flow[In, Out] {
 	return &Flow[In, Out]{name: name, options: o}
@@ -75,8 +75,8 @@ func (d *Flow[In, Out]) job() *occurrence.Job[json.RawMessage] {
 	return occurrence.Define[json.RawMessage](d.Trigger(), o)
 }
 
-// Start records a flow, in a backend or in a transaction. o can be nil. With an ID in it, starting the flow again changes nothing.
-// The errors are those of [occurrence.Job.Record].
+// Start records a flow, in a backend or in a transaction. o can be nil. With an ID in it, starting the flow again changes nothing,
+// and with another input that is an [*occurrence.IDConflictError]. The errors are those of [occurrence.Job.Record].
 func (d *Flow[In, Out]) Start(ctx context.Context, db occurrence.Recorder, input In, o *occurrence.RecordOptions) (Ref[Out], error) {
 	if err := d.check(); err != nil {
 		return Ref[Out]{}, err

@@ -47,6 +47,10 @@ func Backoff(delay func(attempt int) time.Duration) Option {
 // Timeout says when the context of an attempt ends. The default is five minutes.
 func Timeout(d time.Duration) Option { return func(s *settings) { s.timeout = d } }
 
+// LookUpLag is for a [Call] whose look-up can miss a call that has just happened, as a search index does. "Not found" is believed only
+// so long after the call's timeout. It also holds for the undo.
+func LookUpLag(d time.Duration) Option { return func(s *settings) { s.lookUpLag = d } }
+
 // OrderKey is for a child. Flows of one kind with the same key run one after another, each until it has ended.
 func OrderKey(key string) Option { return func(s *settings) { s.orderKey = key } }
 
@@ -55,10 +59,11 @@ const longestTimeout = runner.LongestCall / 2
 
 // settings are those of one step.
 type settings struct {
-	attempts int
-	backoff  func(attempt int) time.Duration
-	timeout  time.Duration
-	orderKey string
+	attempts  int
+	backoff   func(attempt int) time.Duration
+	timeout   time.Duration
+	lookUpLag time.Duration
+	orderKey  string
 
 	isIrreversible, isOptional, isRepeatable bool
 
@@ -96,6 +101,8 @@ func (s settings) check(kind flowstore.Kind) error {
 	switch {
 	case s.attempts < 1 || s.timeout <= 0:
 		return errors.New("has attempts or a timeout that are not positive")
+	case s.lookUpLag < 0 || (s.lookUpLag > 0 && kind != flowstore.KindCall):
+		return errors.New("has a lag of its look-up, but that is negative or it is no Call")
 	case s.undos > 1:
 		return errors.New("has two undos")
 	case hasUndo && s.undo == nil:

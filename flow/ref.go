@@ -3,6 +3,7 @@ package flow
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/countersign/countersign"
@@ -38,8 +39,8 @@ func (r Ref[Out]) address() flowstore.Ref {
 	return flowstore.Ref{Scope: r.scope, Name: r.name, ID: r.id}
 }
 
-// Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result, or the error with which it has failed
-// or was cancelled: see [IsFinal]. Among the other errors are [*UnknownError] and [*NoResultError].
+// Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result, the final error with which it has
+// failed, or [ErrCancelled]: see [IsFinal]. Among the other errors are [*UnknownError] and [*NoResultError].
 func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	var none Out
 	flows, err := reach(ctx, db, r.address())
@@ -50,6 +51,27 @@ func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	if err != nil {
 		return none, publicError(err)
 	}
+	return r.resultOf(end)
+}
+
+// Result is Wait without waiting. db can be a transaction.
+func (r Ref[Out]) Result(ctx context.Context, db occurrence.Queue) (result Out, hasEnded bool, err error) {
+	flows, err := reach(ctx, db, r.address())
+	if err != nil {
+		return result, false, err
+	}
+	end, err := flows.Flows().ReadEnd(ctx, r.address())
+	if end == nil {
+		err = publicError(err)
+		_, hasEnded = errors.AsType[*NoResultError](err)
+		return result, hasEnded, err
+	}
+	result, err = r.resultOf(*end)
+	return result, true, err
+}
+
+func (r Ref[Out]) resultOf(end flowstore.End) (Out, error) {
+	var none Out
 	if end.Failure != nil {
 		return none, &finalError{*end.Failure}
 	}

@@ -148,7 +148,10 @@ func (s *step) canBeGivenUp() bool {
 }
 
 func (s *step) holdForOperator() verdict {
-	const remedy = "retry the flow, or give the step its outcome"
+	remedy := "retry the flow, or give the step its outcome"
+	if s.run.mustUndo() && !s.isUndo() {
+		remedy += " (it is cancelled, and is undone once this step has an outcome)"
+	}
 	if s.IsStuck {
 		return hold("the flow is held, because %s has failed for good: %s: %s", s, remedy, s.LastError)
 	}

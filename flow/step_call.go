@@ -22,7 +22,8 @@ import (
 //   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
 //
 // A call in doubt is not made again. The flow waits, and asks lookUp at once and then at growing intervals. If that finds the call, its
-// result counts. If it finds none, that is believed once the request can't be under way any more, after a minute at least. If lookUp is
+// result counts. If it finds none, that is believed once the request can't be under way any more, after a minute at least: see
+// [LookUpLag]. If lookUp is
 // nil or keeps failing, an operator says whether the call has happened.
 func Call[T any](f *Run, name string,
 	do func(ctx context.Context, key string) (T, error),
@@ -59,7 +60,10 @@ func Undo[T any](undo func(ctx context.Context, key string, result T) error, loo
 // again. Operators see the reason.
 func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reason))) }
 
-var errNotAllowed = NotDone("the flow was not allowed to make the call again")
+var (
+	errNotAllowed = NotDone("the flow was not allowed to make the call again")
+	errMayLag     = errors.New("its look-up has not found it, but may lag behind")
+)
 
 // attemptCall lets package ack make the call or look it up. That keeps the evidence in the ledger, and stores a result together with it.
 //
@@ -139,6 +143,8 @@ func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, 
 		found  bool
 	}
 	f := s.run
+	// The step was stored before its last attempt began. If this run makes that attempt, the run's time is earlier still.
+	mayLag := s.lookUpLag > 0 && f.now.Before(s.At.Add(s.limit()).Add(s.lookUpLag))
 	return func(_ context.Context, key string) (T, bool, error) {
 		function := s.function(key)
 		function.IsLookUp = true
@@ -148,6 +154,9 @@ func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, 
 				return a, err
 			})
 		})
+		if err == nil && !a.found && mayLag {
+			err = errMayLag
+		}
 		return a.result, a.found, err
 	}
 }

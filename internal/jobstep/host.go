@@ -60,9 +60,10 @@ type Watcher interface {
 
 // A HeldFlow is a flow that the worker's code would hold.
 type HeldFlow struct {
-	Flow, ID string
-	Scope    countersign.Scope
-	Reason   string
+	Flow, ID  string
+	Scope     countersign.Scope
+	Reason    string
+	IsHeldNow bool
 }
 
 // A Function is one call of a user's function by a flow.

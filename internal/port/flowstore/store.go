@@ -35,6 +35,9 @@ type Store interface {
 
 	// AwaitEnd blocks until a flow has ended.
 	AwaitEnd(ctx context.Context, flow Ref) (End, error)
+
+	// ReadEnd returns how a flow has ended, or nil if it has not.
+	ReadEnd(ctx context.Context, flow Ref) (*End, error)
 }
 
 // A Port is the port of a store or a transaction of the engine.

@@ -62,6 +62,15 @@ func (s *flowStore) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore
 	}
 }
 
+// ReadEnd implements [flowstore.Store].
+func (s *flowStore) ReadEnd(ctx context.Context, flow flowstore.Ref) (*flowstore.End, error) {
+	if err := txn.CheckCall(ctx, false, flow.Check()); err != nil {
+		return nil, err
+	}
+	w := watched{ref: flow, openFlow: openFlow{scope: flow.Scope, id: flow.Job()}}
+	return w.look(ctx, s.handle)
+}
+
 // await waits for a time or a notice. It returns the flow's end if that is handed over meanwhile.
 func (w waiter) await(ctx context.Context, woken <-chan struct{}, most time.Duration) *flowstore.End {
 	if most <= 0 {

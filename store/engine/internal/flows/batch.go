@@ -30,9 +30,10 @@ import (
 //  5. The operations decide one after another. Each sees what the earlier ones have changed.
 //  6. The batch records the new children, and writes what has changed (batch_write.go).
 type batch struct {
-	rows  *txn.RowCache
-	drops erasure.Drops
-	now   time.Time
+	rows         *txn.RowCache
+	hasSlowDrops bool
+	drops        erasure.Drops
+	now          time.Time
 
 	flows  []*openFlow // in the order in which they were asked for
 	byID   map[string]*openFlow
@@ -65,10 +66,11 @@ type openFlow struct {
 	awaited  []string                        // the steps whose children it is about to wait for
 	children map[uint64]schema.OccurrenceRow // the jobs of those that have no outcome, by number
 
-	isJobChanged  bool
-	isHeadChanged bool
-	changedSteps  map[string]bool
-	newSignals    []receipt.Receipt
+	isJobChanged    bool
+	isJustCompleted bool // nothing else has changed in its job
+	isHeadChanged   bool
+	changedSteps    map[string]bool
+	newSignals      []receipt.Receipt
 }
 
 // A start is a child to record.
@@ -78,7 +80,7 @@ type start struct {
 }
 
 func newBatch(rows *txn.RowCache, hasSlowDrops bool) *batch {
-	return &batch{rows: rows, drops: erasure.FindDrops(hasSlowDrops), byID: map[string]*openFlow{}}
+	return &batch{rows: rows, hasSlowDrops: hasSlowDrops, drops: erasure.FindDrops(hasSlowDrops), byID: map[string]*openFlow{}}
 }
 
 func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*Request) error {
@@ -160,6 +162,7 @@ func (b *batch) changeHead(f *openFlow) *flowstore.Head {
 func (b *batch) putJob(f *openFlow, job queuerules.Item) {
 	b.hasWrites = true
 	f.isJobChanged = true
+	f.isJustCompleted = false
 	f.job = job
 }
 

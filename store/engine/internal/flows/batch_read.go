@@ -58,23 +58,33 @@ func (keys queueKeys) recall(known *txn.RowCache, scope countersign.Scope) {
 }
 
 // read has steps 2 to 4 of a batch.
+//
+// It first trusts the keys that the queues had when they were seen last. A job that is found under such a key confirms it, unless
+// the database drops a namespace in several transactions, which leave jobs behind for a while.
 func (b *batch) read(ctx context.Context, tx driver.Tx) error {
 	keys := queueKeys{}
 	for _, f := range b.flows {
 		keys.recall(b.rows, f.scope)
 	}
-	for {
+	for checksKeys := b.hasSlowDrops; ; checksKeys = true {
 		numbers, err := b.readNumbers(ctx, tx, keys)
 		if err != nil {
 			return err
 		}
 		jobs, locked := b.findJobs(keys, numbers)
 		some, all := b.findReceipts()
-		queues := keys.find()
+		queues := table.Find(schema.QueueByScope)
+		if checksKeys {
+			queues = keys.find()
+		}
 		if err := tx.Read(ctx, &jobs.Read, &queues.Read, &some.Read, &all.Read, b.drops.Read()); err != nil {
 			return err
 		}
-		if !keys.correct(b.rows, queues) {
+		areKeysRight := jobs.Found.Len() == len(b.flows)
+		if checksKeys {
+			areKeysRight = keys.correct(b.rows, queues)
+		}
+		if !areKeysRight {
 			continue
 		}
 		for row := range jobs.Each {

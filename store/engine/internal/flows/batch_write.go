@@ -24,6 +24,7 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 	added := table.Insert(schema.EffectReceiptTable)
 	replaced := table.Put(schema.EffectReceiptTable)
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
+	completed := table.Update(schema.OccurrenceTable, jobqueue.CompleteOccurrence)
 	ended := map[string][]schema.OccurrenceRow{} // those with an order key, by event store
 	for _, f := range b.flows {
 		changed, err := f.changedReceipts(b.now)
@@ -44,12 +45,16 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 			continue
 		}
 		row := schema.NewOccurrenceRow(f.queue, f.job, b.now)
-		moved.Add(row)
+		if f.isJustCompleted {
+			completed.Add(row)
+		} else {
+			moved.Add(row)
+		}
 		if !f.isUnfinished() && row.OrderKey != "" {
 			ended[f.scope.EventStore] = append(ended[f.scope.EventStore], row)
 		}
 	}
-	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, moved.Write)...); err != nil {
+	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, moved.Write, completed.Write)...); err != nil {
 		return err
 	}
 	for eventStore, rows := range ended {

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -59,8 +60,9 @@ type Request struct {
 }
 
 type endedFlow struct {
-	job string
-	end flowstore.End
+	eventStore string
+	job        string
+	end        flowstore.End
 }
 
 // Execute is a [txn.ExecuteFunc].
@@ -81,7 +83,8 @@ func (s *flowStore) execute(ctx context.Context, r *Request) error {
 		s.handle.Changed(notice)
 	}
 	for _, e := range r.ended {
-		if s.handle.Joined { // it can still be rolled back
+		s.handle.Changed(jobqueue.Notice(e.eventStore)) // its place among the concurrency is free
+		if s.handle.Joined {                            // it can still be rolled back
 			s.handle.Changed(EndNotice(e.job))
 		} else {
 			s.ends.noteEnd(e.job, e.end)

@@ -118,9 +118,10 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 		job.State = occurrence.Cancelled
 		job.CancelledBy = occurrence.Act{Operator: cmp.Or(head.Cancel.Operator, queuerules.Replacer), Reason: head.Cancel.Reason, At: b.now}
 	}
+	isJustCompleted := job.State == occurrence.Completed && !f.isJobChanged && job.LastError == f.job.LastError
 	b.putJob(f, job)
+	f.isJustCompleted = isJustCompleted
 
 	b.tellParentOfEnd(f)
-	b.ended = append(b.ended, endedFlow{f.id, *end})
-	b.notify(jobqueue.Notice(f.scope.EventStore)) // its place among the concurrency and its order key are free
+	b.ended = append(b.ended, endedFlow{f.scope.EventStore, f.id, *end})
 }

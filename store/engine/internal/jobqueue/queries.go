@@ -20,10 +20,11 @@ var (
 
 // The queries and updates of jobs.
 var (
-	NumberByID     = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
-	LockOccurrence = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at"))
-	LastOccurrence = table.NewQuery(schema.OccurrenceTable, "queue_key", "", table.Reversed, table.Show("queue_key number"))
-	MoveOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
+	NumberByID         = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
+	LockOccurrence     = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at"))
+	LastOccurrence     = table.NewQuery(schema.OccurrenceTable, "queue_key", "", table.Reversed, table.Show("queue_key number"))
+	MoveOccurrence     = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
+	CompleteOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
 
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	DueIndex        = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number trigger_id phase at attempt priority order_key"))

@@ -357,7 +357,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 	added := table.Insert(schema.OccurrenceTable)
 	ids := table.Insert(schema.IDTable)
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
-	done := table.Update(schema.OccurrenceTable, completeOccurrence)
+	done := table.Update(schema.OccurrenceTable, jobqueue.CompleteOccurrence)
 	for scope, queue := range b.queues {
 		var dirty []*openItem
 		for _, i := range queue.items {

@@ -6,8 +6,7 @@ import (
 )
 
 var (
-	idsOf              = table.NewQuery(schema.IDTable, "queue_key", "")
-	completeOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
+	idsOf = table.NewQuery(schema.IDTable, "queue_key", "")
 )
 
 var (
