@@ -18,5 +18,5 @@
 // another worker has claimed in the meantime.
 //
 // But its handler can still have effects outside the queue, such as a second mail. To write your own rows
-// only once, use [HandleTx]. For several effects, use [Step] and [StepTx]. For events, see [Claimed.Effect].
+// only once, use [HandleTx]. For several effects, use package flow. For events, see [Claimed.Effect].
 package occurrence

@@ -13,7 +13,7 @@ import (
 // exactly once. db is the worker's store. h can run again, as in [once.Do], but only one run is committed.
 // A worker that has lost its lease commits nothing.
 //
-// The transaction is open while h runs, so don't call other systems in it: use [Job.Handle] and steps.
+// The transaction is open while h runs, so don't call other systems in it: use [Job.Handle], or package flow.
 func HandleTx[Payload any, Tx interface {
 	once.Tx
 	Queue

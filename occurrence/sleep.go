@@ -17,6 +17,8 @@ import (
 //
 // The job sleeps whatever the handler makes of the error, and no other step begins. The sleep begins when the handler has returned,
 // so those of several goroutines follow each other. It ends early if the job is woken: see [Waker]. The rules of [Step] hold.
+//
+// Deprecated: Use flow.Sleep in a flow. A job without steps can wait with [NotYet].
 func Sleep(ctx context.Context, db receipt.Store, job Claimed, name string, d time.Duration) (err error) {
 	s := step{job, name, jobstep.Of(job)}
 	if err := s.enterOn(ctx, db, true); err != nil {

@@ -20,6 +20,8 @@ const doubtDelay = 5 * time.Minute
 // If a call is in doubt, the error is an [*InDoubtError] in a [NotYet]: a handler that returns it runs again after five minutes. If the
 // result was erased or does not fit T, it is a [*StepError]. After a result that does not fit, the job of OnGiveUp is
 // held, whatever its handler returns, unless that reads the result again with a type that fits.
+//
+// Deprecated: In a flow, declare the undo beside its step, such as with flow.Undo. It gets the step's result.
 func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err error) {
 	stored, found := jobstep.ByName(o.Receipts)[name]
 	switch {

@@ -21,6 +21,8 @@ var errStepIsStored = errors.New("occurrence: the step has a result already")
 //
 // do can run again, as in [once.Do], but only one run is committed. The transaction is open while it runs, so don't call other
 // systems in it. The rules of [Step] hold.
+//
+// Deprecated: Use flow.Tx in a flow, or [HandleTx] for a job that only writes your rows. See [Step] for the reason.
 func StepTx[T any, Tx interface {
 	once.Tx
 	receipt.Store

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
@@ -36,7 +37,7 @@ var bouncingOrders = []string{orderID(1001), orderID(1003), orderID(1005)} // th
 func orderID(n int) string { return fmt.Sprint("order-", n) }
 
 var (
-	checkout    = occurrence.Define[Order]("checkout", occurrence.JobOptions{Concurrency: 3})
+	checkout    = flow.Define[Order, string]("checkout", flow.Options{Concurrency: 3})
 	askToReview = occurrence.Define[Order]("ask-for-review", occurrence.JobOptions{})
 	salesReport = occurrence.Define[struct{}]("sales-report", occurrence.JobOptions{})
 )
@@ -99,7 +100,7 @@ func (s *liveShop[T]) placeOrder(ctx context.Context, order Order) error {
 		return err
 	}
 	_, err = once.Do(ctx, s.db, once.Message{Handler: "place-order", ID: order.ID, Body: body}, func(ctx context.Context, tx T) (Confirmation, error) {
-		if _, err := checkout.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}); err != nil {
+		if _, err := checkout.Start(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}); err != nil {
 			return Confirmation{}, err
 		}
 		return Confirmation{Order: order.ID}, relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: order.ID, ID: "placed", Payload: body})
@@ -107,25 +108,24 @@ func (s *liveShop[T]) placeOrder(ctx context.Context, order Order) error {
 	return err
 }
 
-// checkOut is a flow with steps.
-func (s *liveShop[T]) checkOut(ctx context.Context, order Order, job occurrence.Claimed) error {
-	_, err := occurrence.Step(ctx, s.db, job, "check-address", func(ctx context.Context, _ string) (string, error) {
+// checkOut is the handler of a flow.
+func (s *liveShop[T]) checkOut(f *flow.Run, order Order) (parcel string, err error) {
+	_, err = flow.Step(f, "check-address", func(ctx context.Context, _ string) (string, error) {
 		return "deliverable", callOut(ctx)
-	})
+	}, flow.Repeatable)
 	if err != nil {
-		return err
+		return "", err
 	}
-	_, err = ack.Call(ctx, s.db, job, "charge", func(ctx context.Context, _ string) (string, error) {
+	_, err = flow.Call(f, "charge", func(ctx context.Context, _ string) (string, error) {
 		if order.ID == orderID(doubtfulOrder) && s.failsOnce("charge") {
 			return "", ack.Safe(errors.New("the payment provider did not answer in time"))
 		}
 		return "ch_" + rand.Text()[:10], callOut(ctx)
 	}, nil) // this provider can't be asked, so an operator must decide
 	if err != nil {
-		return err
+		return "", err
 	}
-	_, err = occurrence.StepTx(ctx, s.db, job, "ship", func(ctx context.Context, tx T) (string, error) { return ship(ctx, tx, order) })
-	return err
+	return flow.Tx(f, s.db, "ship", func(ctx context.Context, tx T) (string, error) { return ship(ctx, tx, order) }, flow.Irreversible)
 }
 
 // ship creates a parcel, and records the jobs that follow.
