@@ -12,6 +12,7 @@
 //   - once: message handlers that are safe to retry
 //   - idempotency: the same for HTTP handlers
 //   - occurrence: jobs, workers and schedules
+//   - flow: work of several steps, such as a checkout, with undos, signals and children
 //   - durable: objects with a state, such as an order; relay publishes their messages, and projection makes read models
 //   - eventlog: an event log with observers; with receipt, an append is safe to retry
 //   - ack: messages that are acknowledged only after their effect is proved

@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -46,6 +47,7 @@ var errorKinds = map[error][]error{
 		&trigger.SchemaError{}, &trigger.ComplianceError{},
 		&occurrence.UnknownTriggerError{}, &occurrence.IDConflictError{}, &occurrence.ScheduleConflictError{}, &occurrence.PayloadInvalidError{}, &occurrence.UnknownOccurrenceError{}, &occurrence.LeaseLostError{},
 		&occurrence.NotQuarantinedError{}, &occurrence.FinishedError{}, &occurrence.NotWaitingError{}, &occurrence.GivenUpError{}, &occurrence.StepError{},
+		&flow.UnknownError{}, &flow.TooLateError{}, &flow.NoResultError{},
 		&relay.LeaseLostError{}, &relay.NotParkedError{}, &ack.RefusedError{}, ack.ErrNoEvidence,
 		&ops.UnknownSubjectError{}, &receipt.UnknownReceiptError{}, &store.StatementError{}, &store.UnsupportedError{}, store.ErrNestedTransaction,
 	},

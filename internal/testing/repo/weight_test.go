@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -58,4 +59,13 @@ func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
 		assert.Empty(t, instancesIn(pkg), "%s can reach these types from engine.Store or engine.Tx. "+
 			"Look at their fields, and at the signatures of all their methods, and so on. Make such a method a function.", pkg)
 	}
+}
+
+// A newcomer reads the whole documentation of package flow in ten minutes, at 300 words a minute.
+func TestDocumentationOfFlowsIsShort(t *testing.T) {
+	text, err := exec.CommandContext(t.Context(), "go", "doc", "-all", libraryPath+"flow").Output()
+	require.NoError(t, err)
+	require.Contains(t, string(text), "func Call[")
+	words := regexp.MustCompile(`\S*\pL\S*`).FindAll(text, -1)
+	assert.LessOrEqual(t, len(words), 3000, "move rare cases to docs/contract.md, or export less")
 }

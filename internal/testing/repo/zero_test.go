@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
@@ -43,6 +44,7 @@ var zeros = []any{
 	(*relay.Relay)(nil), &relay.Relay{}, relay.New(nil, nil, relay.Options{}), (*relay.HTTPPublisher)(nil), &relay.HTTPPublisher{},
 	(*observe.Monitor)(nil), &observe.Monitor{}, observe.New(nil, observe.Options{}),
 	(*ack.Gate)(nil), &ack.Gate{}, (*ack.Attempt)(nil), &ack.Attempt{}, ack.Contract{}, ack.Record{},
+	(*flow.Flow[int, int])(nil), &flow.Flow[int, int]{}, flow.Ref[int]{}, flow.Child[int]{}, flow.Signal[int]{}, &flow.Run{},
 	(*projection.Projection)(nil), &projection.Projection{}, projection.New(nil, "", nil, projection.Options{}), projection.NewLatest(nil, "", nil, projection.Options{}),
 }
 
@@ -62,6 +64,8 @@ var functions = []any{
 	countersign.KindOf, countersign.WithoutKind,
 	retention.Run, retention.PruneAll, relay.New, relay.NewTx[*memory.Tx], relay.Rejected, relay.Never,
 	ack.NewGate, ack.Once[int, *memory.Tx], ack.Atomic[*memory.Tx], ack.Jobs, ack.Resolve, ack.LookUpEffect, ack.NotDone, ack.NotReached, ack.Never, ack.Decide, ack.FingerprintOf,
+	flow.Tx[int, *memory.Tx], flow.Step[int], flow.Call[int], flow.Sleep, flow.WaitAll[int], flow.Since, flow.Removed, flow.Check, flow.IsFinal,
+	flow.UndoTx[int, *memory.Tx], flow.UndoStep[int], flow.Undo[int], flow.UndoChild[int, int],
 	projection.Read, projection.Wait, projection.Reconcile, projection.ReconcileAll, projection.Moves, projection.NewTx[*memory.Tx],
 }
 

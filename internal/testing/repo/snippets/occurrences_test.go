@@ -99,7 +99,7 @@ func TestJobsGiveUp(t *testing.T) {
 		return occurrence.Never(errors.New("no address"))
 	})
 	SendInvoice.OnGiveUp(w, func(ctx context.Context, i Invoice, job occurrence.Claimed, failed occurrence.Occurrence) error {
-		log.Println("printing instead:", failed.LastError) // failed also has the results of the steps
+		log.Println("printing instead:", failed.LastError)
 		return printer.Send(ctx, job.GlobalID, i)
 	})
 	countersigntest.Work(t, w)
