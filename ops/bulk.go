@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -97,7 +98,7 @@ func (d Decision) checkForAll(n int) error {
 	case d.Action == Found && d.Evidence == "":
 		return errNoEvidence
 	}
-	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes))
+	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), d.checkOutcome())
 }
 
 // isRefusal reports whether an error is about one record, so that others can still be done.
@@ -114,6 +115,9 @@ type notOfferedError struct {
 }
 
 func (e *notOfferedError) Error() string {
+	if e.action == Cancel && slices.Contains(e.item.Actions, Abort) {
+		return "It is a flow: undo it, or abort it to undo nothing."
+	}
 	return cmp.Or(e.item.Note, fmt.Sprintf("It is %s, and does not offer %s.", e.item.State, e.action))
 }
 
@@ -130,7 +134,7 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 		return seen, err
 	case now.Seen != seen.Seen || now.Seen == "" && seen.State != "" && now.State != seen.State:
 		return now, &ChangedError{Subject: seen.Subject}
-	case !slices.Contains(now.Actions, d.Action):
+	case !slices.Contains(now.Actions, d.Action) && d.Action != GiveOutcome: // only the history knows whether a step is open
 		return now, &notOfferedError{d.Action, now}
 	}
 	d.Subject = seen.Subject
@@ -140,7 +144,7 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 
 // locate finds the queue of a job that [List] has returned, without a search in all queues. Its id is a hash of what the item shows.
 func (l *look) locate(ctx context.Context, i Item) error {
-	idempotencyID, isJob := strings.CutPrefix(i.Title, i.Name+" ")
+	idempotencyID, isJob := strings.CutPrefix(i.Title, inspect.Label(i.Name)+" ")
 	if !isJob {
 		return nil
 	}

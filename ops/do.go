@@ -30,6 +30,12 @@ type Decision struct {
 
 	Evidence string // for [Found]: the id under which the other system knows the effect
 	DryRun   bool   // do everything in a transaction, and roll it back
+
+	// These are for [GiveOutcome]. Step is the name of a step: see [Story].OpenSteps. It gets either a result or a final error, which
+	// says that it has had no effect. With neither, the decision says that the undo of the step was done by hand.
+	Step    string
+	Result  string // as JSON
+	Failure string // the name that flow.NewError has got, so that errors.Is finds it in the handler
 }
 
 var (
@@ -40,7 +46,7 @@ var (
 
 // Do carries out a decision, and returns how the record is after that. If the store refuses it, the error matches
 // [countersign.ErrRefused], or one of the other kinds if it can succeed later. If the record is not as it was seen, the error is a
-// [*ChangedError].
+// [*ChangedError]. [Cancel] is refused for a flow, because it would undo nothing: choose [Undo] or [Abort].
 func Do(ctx context.Context, db store.Backend, d Decision) (Item, error) {
 	if err := check(ctx, db); err != nil {
 		return Item{}, err
@@ -53,6 +59,9 @@ func Do(ctx context.Context, db store.Backend, d Decision) (Item, error) {
 		return Item{}, err
 	}
 	if err := l.checkSeen(ctx, d); err != nil {
+		return Item{}, err
+	}
+	if err := l.checkCancel(ctx, d); err != nil {
 		return Item{}, err
 	}
 	var item Item
@@ -76,7 +85,7 @@ func (d Decision) act() (act, []string, error) {
 	case d.Reason == "":
 		return nil, nil, errNoReason
 	}
-	return carryOut, names, nil
+	return carryOut, names, d.checkOutcome()
 }
 
 // checkSeen refuses a decision about a job or an effect that has changed. The acts of the other kinds do that themselves. One that has
@@ -147,7 +156,7 @@ type act func(ctx context.Context, l *look, d Decision, names []string) error
 
 // acts are all actions, by the kind of their subjects.
 var acts = map[string]map[Action]act{
-	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob},
+	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob, Undo: undoFlow, Abort: settleJob, GiveOutcome: giveOutcome},
 	countersign.MessageSubject:   {Erase: eraseMessage},
 	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect, Erase: eraseEffect},
 	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition, Erase: erasePartition},

@@ -17,9 +17,10 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// Find returns the records with this id, such as your order's number: owners, jobs, schedules, messages of once.Do, deliveries with their
-// dead letters, and partitions that are stuck or have skipped an event. It also finds triggers by their name, all jobs with a unique key
-// (the latest first), and the unfinished jobs with an order key. For a unique key, it reads all jobs of its trigger that are not pruned.
+// Find returns the records with this id, such as your order's number: owners, jobs, flows, schedules, messages of once.Do, deliveries with
+// their dead letters, and partitions that are stuck or have skipped an event. It also finds triggers by their name or that of their
+// flows, all jobs with a unique key (the latest first), and the unfinished jobs with an order key.
+// For a unique key, it reads all jobs of its trigger that are not pruned.
 //
 // The id must be whole: see [Search] and [Scan]. An HTTP request is found by its key alone if
 // [github.com/countersign/countersign/idempotency.Options] has no Caller; else the id is the caller in quotes, a space and the key.
@@ -145,7 +146,11 @@ func (l *look) findDeliveries(ctx context.Context, id string) (items []Item, err
 		return nil, err
 	}
 	for _, r := range found {
-		items = append(items, deliveryItem(r))
+		i := deliveryItem(r)
+		if err := l.checkCall(ctx, &i); err != nil {
+			return nil, err
+		}
+		items = append(items, i)
 	}
 	refused, err := l.reader.FindRefused(ctx, storedKey(id))
 	if err != nil {
@@ -282,7 +287,11 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 		byKind[countersign.OwnerSubject] = append(byKind[countersign.OwnerSubject], ownerItem(head, durable.Closing{}))
 	}
 	for _, r := range found.Deliveries {
-		byKind[countersign.DeliverySubject] = append(byKind[countersign.DeliverySubject], deliveryItem(r))
+		i := deliveryItem(r)
+		if err := s.checkCall(ctx, &i); err != nil {
+			return err
+		}
+		byKind[countersign.DeliverySubject] = append(byKind[countersign.DeliverySubject], i)
 	}
 	match := deadletter.Match{ID: prefix, IsPrefix: true, Limit: mostOfKind + 1}
 	failing, err := s.findFailing(ctx, match)

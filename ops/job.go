@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -32,7 +33,7 @@ func giveUpOf(o occurrence.Occurrence) occurrence.ReadOccurrence {
 
 func (l *look) jobItem(o occurrence.Occurrence) Item {
 	i := Item{
-		Subject: jobSubject(o.ID), Title: o.Trigger + " " + o.IdempotencyID, State: string(o.State), Since: o.EndedAt, Error: o.LastError,
+		Subject: jobSubject(o.ID), Title: titleOf(o), State: string(o.State), Since: o.EndedAt, Error: o.LastError,
 		Name: o.Trigger, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: o.Attempt,
 	}
 	switch o.State {
@@ -61,6 +62,9 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 	}
 	if i.Actions != nil { // each attempt has a new epoch; a renewed lease changes nothing that matters
 		i.Seen = mark(i.State, strconv.FormatUint(o.Epoch, 10))
+	}
+	if jobstep.IsFlow(o.Trigger) {
+		i.describeFlow(o, l.now)
 	}
 	return i
 }
@@ -145,12 +149,16 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 	if err != nil {
 		return nil, err
 	}
-	req := inspect.ListJobs{Scopes: scopes, Trigger: trigger, State: cmp.Or(f.State, occurrence.Quarantined), Newest: f.Newest}
+	req := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: cmp.Or(f.State, occurrence.Quarantined), Newest: f.Newest}
 	if req.State != occurrence.Waiting && req.State != occurrence.InProgress {
 		req.Since = f.Since
 	}
-	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, State: occurrence.Waiting, Held: true}
+	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Held: true}
 	switch {
+	case f.State == stateFailed:
+		req.State = occurrence.Completed
+		req.Flows = true
+		return []part{l.jobPart(countersign.JobSubject, req, f.Since).onlyIn(stateFailed)}, nil
 	case f.State == stateHeld:
 		return []part{l.jobPart(stateHeld, held, f.Since)}, nil
 	case f.State == "" && !f.Newest:

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -29,7 +30,7 @@ type Filter struct {
 	Limit int    // 0 is 100; at most 10,000
 	After string // Next of the page before, which had the same filter
 
-	Name   string    // only items with this [Item].Name, such as the jobs of a trigger in all queues
+	Name   string    // only items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name
 	Tenant string    // only items with this [Item].Tenant
 	Since  time.Time // only items whose [Item].Since is this time or later; waiting and claimed jobs count from their recording
 	Newest bool      // of quarantined, completed or cancelled jobs, the one that has ended last comes first
@@ -65,7 +66,7 @@ type lister struct {
 
 // listers are in the order of a list of all kinds.
 var listers = []lister{
-	{countersign.JobSubject, []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld}, true, jobParts},
+	{countersign.JobSubject, []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld, stateFailed}, true, jobParts},
 	{countersign.EffectSubject, []string{stateParked, stateRetrying, statePending}, false, effectParts},
 	{countersign.PartitionSubject, []string{stateQuarantined, stateRetrying}, true, partitionParts},
 	{countersign.DeliverySubject, []string{string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting, stateFailing, stateDeadLetter}, false, deliveryParts},
@@ -75,7 +76,8 @@ var listers = []lister{
 
 // States returns the values of [Filter].State for a kind of subjects, or nil if [List] doesn't have the kind.
 //
-// Most are an [Item].State. Of jobs, "waiting" also has the held ones. Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
+// Most are an [Item].State. Of jobs, "waiting" also has the held ones, and "completed" also has the flows that have "failed".
+// Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
 // attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
 // calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
 // of the kind message. "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
@@ -108,8 +110,8 @@ const (
 // The jobs of all queues are in one order: waiting ones in that of their claims, with delayed ones at the end; claimed ones by the end of
 // their leases; all others by the time at which they have ended.
 //
-// Go on until Next is empty: a page can be short. The last one can be empty, and with a Name, a Since or a State of another kind than
-// job, so can others.
+// Go on until Next is empty: a page can be short. The last one can be empty, and with a Name, a Since, the State "failed" or a State of
+// another kind than job, so can others.
 // A filter that makes no sense is a [*countersign.MalformedError].
 func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err := check(ctx, db); err != nil {
@@ -166,7 +168,7 @@ func (f Filter) check() error {
 
 // hasName reports whether the filter lets a name and a tenant pass.
 func (f Filter) hasName(name, tenant string) bool {
-	return (f.Name == "" || f.Name == name) && (f.Tenant == "" || f.Tenant == tenant)
+	return (f.Name == "" || inspect.IsNamed(name, f.Name)) && (f.Tenant == "" || f.Tenant == tenant)
 }
 
 // has reports whether the filter lets an item pass, whatever its state.
@@ -181,6 +183,14 @@ func (f Filter) keep(items []Item) []Item {
 type part struct {
 	place string // names the part in the cursor; without spaces
 	list  func(ctx context.Context, after string, limit int) (items []Item, next string, err error)
+}
+
+// onlyIn returns the part without the items that are in another state.
+func (p part) onlyIn(state string) part {
+	return part{p.place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+		items, next, err := p.list(ctx, after, limit)
+		return keepState(items, state), next, err
+	}}
 }
 
 // mostAtOnce returns the greatest limit of one read. Each read of jobs looks at all triggers, so a page of them takes only one.
@@ -215,7 +225,7 @@ func readParts(ctx context.Context, parts []part, f Filter) (Page, error) {
 		}
 		parts = parts[first:]
 	}
-	mayBeEmpty := f.Name != "" || !f.Since.IsZero() || f.State != "" && f.Kind != countersign.JobSubject
+	mayBeEmpty := f.Name != "" || !f.Since.IsZero() || f.State == stateFailed || f.State != "" && f.Kind != countersign.JobSubject
 	page := Page{Items: []Item{}}
 	for _, p := range parts {
 		for reads := 0; reads == 0 || after != ""; reads++ {
@@ -265,11 +275,11 @@ func firstItems(sorted []Item, limit int) (items []Item, next string) {
 	return sorted, ""
 }
 
-// queuesOf returns the queues that a filter chooses, and the name of its trigger. It has none if Trigger and Name differ.
+// queuesOf returns the queues that a filter chooses, and the name in its Trigger. It has none if Trigger and Name differ.
 func queuesOf(ctx context.Context, l *look, f Filter) (scopes []countersign.Scope, trigger string, err error) {
 	if f.Trigger == "" {
 		scopes, err = l.scopes(ctx)
-		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasName(f.Name, s.Namespace) }), f.Name, err
+		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasName(f.Name, s.Namespace) }), "", err
 	}
 	kind, names, err := f.Trigger.Parse()
 	if err != nil {

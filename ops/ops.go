@@ -22,9 +22,9 @@ import (
 type Action string
 
 const (
-	Retry  Action = "retry"   // try a quarantined job, a parked effect or a partition again
+	Retry  Action = "retry"   // try a quarantined job, a held flow, a parked effect or a partition again
 	Skip   Action = "skip"    // give up a parked effect, or leave out the event at which a partition fails
-	Cancel Action = "cancel"  // end a job for good
+	Cancel Action = "cancel"  // end a job for good. A flow takes Undo or Abort instead
 	Found  Action = "found"   // the effect of a delivery has happened: see Decision.Evidence
 	Absent Action = "absent"  // it has not happened, and the message is handled again when it comes
 	GiveUp Action = "give_up" // nobody handles the delivery again
@@ -33,6 +33,10 @@ const (
 	Close  Action = "close"   // close an owner for good
 	Erase  Action = "erase"   // delete the data of a record; an owner, a job or a schedule ends with that
 	Run    Action = "run"     // let a waiting job be due now
+
+	Undo        Action = "undo"    // cancel a flow: it undoes its steps, and then ends
+	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
+	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
 )
 
 // An Item is a record as it is now.
@@ -55,6 +59,10 @@ type Item struct {
 	Cause    countersign.Subject `json:"cause,omitzero"`
 	Attempts int                 `json:"attempts,omitzero"`
 	Due      time.Time           `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease
+
+	// Flow is the name of the flow, if the job is one. Its State can also be "failed", or "ended" once it is pruned.
+	Flow     string `json:"flow,omitzero"`
+	WaitsFor string `json:"waits_for,omitzero"` // what a flow waits for, in words
 }
 
 // UnknownSubjectError says that the store has no record with this name. It matches [countersign.ErrRefused].

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -35,7 +36,7 @@ func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	}
 	for n := max(first, 0); n < len(req.Scopes); n++ {
 		scope := req.Scopes[n]
-		some, err := p.db.ListOccurrences(ctx, occurrence.ListOccurrences{Scope: scope, Trigger: req.Trigger, State: req.State, Limit: req.Limit, After: after})
+		some, err := p.db.ListOccurrences(ctx, occurrence.ListOccurrences{Scope: scope, Trigger: cmp.Or(req.Trigger, req.Name), State: req.State, Limit: req.Limit, After: after})
 		if err != nil {
 			return page, err
 		}

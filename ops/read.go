@@ -66,22 +66,31 @@ func (l *look) read(ctx context.Context, s countersign.Subject) (Item, error) {
 }
 
 func (l *look) readJob(ctx context.Context, id string) (Item, error) {
-	place, err := l.requireJob(ctx, id)
+	o, err := l.readJobHead(ctx, id)
 	if err != nil {
 		return Item{}, err
+	}
+	items, err := l.jobItems(ctx, []occurrence.Occurrence{o})
+	if err != nil {
+		return Item{}, err
+	}
+	return items[0], nil
+}
+
+// readJobHead returns a job without its payload and its receipts, or an [*UnknownSubjectError].
+func (l *look) readJobHead(ctx context.Context, id string) (occurrence.Occurrence, error) {
+	place, err := l.requireJob(ctx, id)
+	if err != nil {
+		return occurrence.Occurrence{}, err
 	}
 	jobs, err := l.reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{place})
 	if err != nil {
-		return Item{}, err
+		return occurrence.Occurrence{}, err
 	}
-	items, err := l.jobItems(ctx, jobs)
-	if err != nil {
-		return Item{}, err
+	if len(jobs) == 0 {
+		return occurrence.Occurrence{}, &UnknownSubjectError{Subject: jobSubject(id)}
 	}
-	if len(items) == 0 {
-		return Item{}, &UnknownSubjectError{Subject: jobSubject(id)}
-	}
-	return items[0], nil
+	return jobs[0], nil
 }
 
 func messageItem(a once.Answered) Item {
@@ -163,6 +172,9 @@ func (l *look) readDelivery(ctx context.Context, key string) (d delivery, err er
 		return d, err
 	case d.record.Key != "":
 		d.item = deliveryItem(d.record)
+		if err := l.checkCall(ctx, &d.item); err != nil {
+			return d, err
+		}
 	case len(d.refused) > 0:
 		d.item = refusedItem(d.refused[0])
 	case len(d.letters) > 0:

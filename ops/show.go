@@ -29,6 +29,8 @@ type Story struct {
 	Entries []Entry  `json:"entries"`          // what has happened, in the order of time
 	Earlier int      `json:"earlier,omitzero"` // entries before these that were left out
 	Unknown []string `json:"unknown,omitzero"` // what the store can't know, in sentences
+
+	OpenSteps []OpenStep `json:"open_steps,omitempty"` // if the record itself is a flow
 }
 
 // An Entry is something that has happened, or that is due.
@@ -80,8 +82,9 @@ const (
 )
 
 // Show tells the story of a record: of a message of once.Do its answer and the jobs that it has recorded, with their steps, errors,
-// receipts and the acts of operators; of a job or an effect also what has caused it; of an owner its messages and effects. It only reads,
-// and says in Unknown where it has stopped looking. If there is no such record, the error is an [*UnknownSubjectError].
+// receipts and the acts of operators; of a job or an effect also what has caused it; of a flow its steps, signals, undos, children and
+// end; of an owner its messages and effects. It only reads, and says in Unknown where it has stopped looking.
+// If there is no such record, the error is an [*UnknownSubjectError].
 func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o ShowOptions) (Story, error) {
 	if err := check(ctx, db); err != nil {
 		return Story{}, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/store"
 )
@@ -21,6 +22,9 @@ type Backlog struct {
 	Running int       `json:"running"`
 	Stuck   int       `json:"stuck"`         // what an operator must decide about: see [List]
 	Note    string    `json:"note,omitzero"` // what is wrong, as far as the store knows
+
+	Flow     string `json:"flow,omitzero"`      // if the jobs are flows, their name
+	WaitsFor string `json:"waits_for,omitzero"` // see [Place].WaitsFor
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
@@ -61,6 +65,10 @@ func backlogOf(p Place) Backlog {
 		b.Kind = countersign.JobSubject
 		b.Name = string(p.Subject)
 		b.Waiting += p.Later
+		b.WaitsFor = p.WaitsFor
+		if name, isFlow := jobstep.FlowName(p.Name); isFlow {
+			b.Flow = name
+		}
 	case RelayPlace:
 		b.Kind = countersign.EffectSubject
 	case ProjectionPlace, ObserverPlace:

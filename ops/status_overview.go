@@ -60,6 +60,9 @@ type Place struct {
 	Paused   bool                `json:"paused,omitzero"`
 	Note     string              `json:"note,omitzero"`  // what is wrong, as far as the store knows
 	Error    string              `json:"error,omitzero"` // of the failure that Note tells of. It can quote a payload
+
+	// WaitsFor says in words what the flows among Later wait for, and how many. Of many flows, it describes a sample.
+	WaitsFor string `json:"waits_for,omitzero"`
 }
 
 // Age returns how long the oldest work has waited at a time of the store, or 0 if none waits.

@@ -63,7 +63,7 @@ func isInDoubt(r ack.Record) bool {
 
 // describeCall changes the item of a delivery into that of a job's call, for which no message comes.
 func (i *Item) describeCall(r ack.Record, job, name string) {
-	i.Title = "call " + name
+	i.Title = "call " + inspect.StepLabel(name)
 	i.Cause = jobSubject(job)
 	switch {
 	case isInDoubt(r):
@@ -108,13 +108,15 @@ func (l *look) nameJobsOfCalls(ctx context.Context, items []Item) error {
 	if err != nil {
 		return err
 	}
-	titles := map[string]string{}
+	byID := map[string]occurrence.Occurrence{}
 	for _, o := range jobs {
-		titles[o.ID] = l.jobItem(o).Title
+		byID[o.ID] = o
 	}
 	for n, i := range items {
-		if id, isCall := jobOfCall(i); isCall && titles[id] != "" {
-			items[n].Title += " of " + titles[id]
+		id, _ := jobOfCall(i)
+		if o, isFound := byID[id]; isFound {
+			items[n].Title += " of " + titleOf(o)
+			items[n].checkCaller(o)
 		}
 	}
 	return nil

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -36,13 +38,14 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 			t.addReceipt(i.Subject, stored)
 		}
 	}
-	if err := t.addSteps(ctx, o, &i, &r); err != nil {
+	add := t.addPlainJob
+	if jobstep.IsFlow(o.Trigger) {
+		add = t.addFlow
+	}
+	if err := add(ctx, o, i, &r); err != nil {
 		return relatives{}, err
 	}
-	t.item(i)
-	t.addProgress(o)
 	t.noteAct(i.Subject, Retry, o.RetriedBy)
-	t.noteAct(i.Subject, Cancel, o.CancelledBy)
 	if o.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
 		r.until = o.EndedAt
 		if o.State == occurrence.Waiting || o.State == occurrence.InProgress {
@@ -65,6 +68,17 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	return r, err
 }
 
+// addPlainJob adds the item of a job that is no flow, its steps, and how far it has come.
+func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i Item, r *relatives) error {
+	if err := t.addSteps(ctx, o, &i, r); err != nil {
+		return err
+	}
+	t.item(i)
+	t.addProgress(o)
+	t.noteAct(i.Subject, Cancel, o.CancelledBy)
+	return nil
+}
+
 // readWholeJob returns a job with its payload and its receipts.
 func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occurrence, err error) {
 	place, err := t.requireJob(ctx, id)
@@ -79,6 +93,9 @@ func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occu
 	}
 	if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown {
 		return o, &UnknownSubjectError{Subject: jobSubject(id)}
+	}
+	if jobstep.IsFlow(o.Trigger) && o.State == occurrence.Completed && len(o.Payload) == 0 { // as the reader returns it
+		o.LastError = cmp.Or(o.LastError, inspect.UnknownEnd)
 	}
 	if err == nil && !hasAllReceipts {
 		t.unknown("Receipts in namespaces that have neither events nor jobs can be missing.")
@@ -116,7 +133,7 @@ func (t *teller) addProgress(o occurrence.Occurrence) {
 
 // withOrder says what the job is, and whether it waits for others.
 func withOrder(o occurrence.Occurrence) string {
-	text := o.Trigger + " " + o.IdempotencyID
+	text := titleOf(o)
 	if o.OrderKey != "" {
 		text += ", after earlier ones with the order key " + o.OrderKey
 	}

@@ -7,7 +7,9 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/trigger"
 )
@@ -16,6 +18,11 @@ func triggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 	i := Item{Subject: triggerSubject(scope, t.Trigger), State: stateActive, Actions: []Action{Pause}, Name: t.Trigger, Tenant: scope.Namespace}
 	i.Title = fmt.Sprintf("%d waiting, %d of at most %d running, %d quarantined",
 		t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Settings.LiveLeases, t.Counts[occurrence.Quarantined])
+	if name, isFlow := jobstep.FlowName(t.Trigger); isFlow {
+		i.Flow = name
+		i.Title = fmt.Sprintf("%s: %d waiting, %d of at most %d running",
+			inspect.Label(t.Trigger), t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Settings.LiveLeases)
+	}
 	if t.Settings.Paused.Operator != "" {
 		i.State = statePaused
 		i.Since = t.Settings.Paused.At
@@ -61,7 +68,7 @@ func (l *look) triggerItems(ctx context.Context, scopes []countersign.Scope, nam
 			return nil, err
 		}
 		for _, t := range triggers {
-			if name == "" || t.Trigger == name {
+			if name == "" || inspect.IsNamed(t.Trigger, name) {
 				items = append(items, triggerItem(scope, t))
 			}
 		}
@@ -84,7 +91,7 @@ func triggerParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 			if err != nil {
 				return nil, "", err
 			}
-			found = slices.DeleteFunc(found, func(i Item) bool { return i.Subject <= countersign.Subject(after) })
+			found = slices.DeleteFunc(found, func(i Item) bool { return i.Subject <= countersign.Subject(after) || (name != "" && i.Name != name) })
 			items = append(items, keepState(f.keep(found), string(f.State))...)
 		}
 		slices.SortFunc(items, compareSubjects)

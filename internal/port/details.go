@@ -26,6 +26,10 @@ type Detail struct {
 	IsCut  bool                // there is more than was counted
 
 	Held, HeldLater int // of a trigger: its held jobs, and how many of them are among Later
+
+	// These are of a trigger whose jobs are flows.
+	Waits      map[string]int // a sample of those among Later that are not held, by what they wait for
+	HoldReason string         // of the oldest held one
 }
 
 // A Backlog names a trigger or a kind of effects by Name alone, and an observer by all fields.

@@ -67,6 +67,7 @@ type Place struct {
 	Paused   bool
 	Note     string
 	Error    string
+	WaitsFor string
 }
 
 // A Report is one look at a store.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -39,12 +40,12 @@ func (r *reader) readTriggers(ctx context.Context, scope countersign.Scope) erro
 	for _, t := range triggers {
 		detail, _ := details.Get(port.Backlog{Name: t.Trigger})
 		r.report.Jobs = append(r.report.Jobs, Jobs{scope, t})
-		r.add(triggerPlace(scope, t, detail))
+		r.add(triggerPlace(scope, t, detail, r.report.Now))
 	}
 	return nil
 }
 
-func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail port.Detail) Place {
+func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail port.Detail, now time.Time) Place {
 	p := Place{
 		Kind:    Trigger,
 		Name:    t.Trigger,
@@ -70,11 +71,15 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	if t.Settings.RateLimit != (occurrence.RateLimit{}) && p.Waiting > 0 {
 		p.addNote("it has a rate limit")
 	}
-	if p.Held > 0 {
+	isFlow := jobstep.IsFlow(t.Trigger)
+	if p.Held > 0 && !isFlow {
 		p.addNote("%s", counted(p.Held, "job is held", "jobs are held"))
 	}
 	if t.Abandoned > 0 {
 		p.addNote("%s", counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
+	}
+	if isFlow {
+		p.describeFlows(detail, now)
 	}
 	return p
 }

@@ -25,7 +25,8 @@ type Reader interface {
 	ListJobs(ctx context.Context, req ListJobs) (occurrence.Page, error)
 
 	// FindJobs returns the jobs that have this idempotency id, those with this unique key, the unfinished ones with this order key, and
-	// the queues that have a trigger with this name. For a unique key, it looks at all jobs of the key's trigger that are not pruned.
+	// the queues that have a trigger with this name: see [IsNamed]. For a unique key, it looks at all jobs of the key's trigger that are
+	// not pruned.
 	FindJobs(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.Occurrence, withTrigger []countersign.Scope, err error)
 
 	// FindSchedules returns the schedules with this id, by their queues.
@@ -67,6 +68,8 @@ type Reader interface {
 type ListJobs struct {
 	Scopes  []countersign.Scope
 	Trigger string // empty is all
+	Name    string // empty is all; otherwise see [IsNamed]
+	Flows   bool   // only flows
 	State   occurrence.State
 	Held    bool      // of the waiting jobs only the held ones, in the order of their recording
 	Since   time.Time // only for jobs that have ended

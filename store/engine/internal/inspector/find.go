@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -28,8 +29,10 @@ func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 	if err != nil {
 		return nil, nil, err
 	}
+	hasTrigger := map[int64]bool{} // a kind of jobs and a kind of flows can have one name
 	for _, t := range triggers {
-		if t.Trigger == id {
+		if inspect.IsNamed(t.Trigger, id) && !hasTrigger[t.Queue] {
+			hasTrigger[t.Queue] = true
 			withTrigger = append(withTrigger, in.scopes[t.Queue])
 		}
 	}

@@ -1,12 +1,14 @@
 package inspector
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
@@ -106,7 +108,11 @@ func (in *inspector) readJobs(ctx context.Context, query *table.Query[schema.Occ
 	}
 	var jobs []occurrence.Occurrence
 	for row := range read.Each {
-		jobs = append(jobs, row.ToItem(in.scopes[row.Queue]).Public())
+		job := row.ToItem(in.scopes[row.Queue]).Public()
+		if row.Phase == schema.Completed+schema.Pruned && jobstep.IsFlow(job.Trigger) {
+			job.LastError = cmp.Or(job.LastError, inspect.UnknownEnd)
+		}
+		jobs = append(jobs, job)
 	}
 	return jobs, nil
 }

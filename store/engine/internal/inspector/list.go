@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -122,7 +123,11 @@ func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 // triggersOf returns the triggers that a list chooses.
 func (in *inspector) triggersOf(ctx context.Context, req inspect.ListJobs) ([]schema.QueueTriggerRow, error) {
 	triggers, err := in.triggersIn(ctx, req.Scopes)
-	return slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return req.Trigger != "" && t.Trigger != req.Trigger }), err
+	return slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool {
+		isOther := req.Trigger != "" && t.Trigger != req.Trigger
+		hasOtherName := req.Name != "" && !inspect.IsNamed(t.Trigger, req.Name)
+		return isOther || hasOtherName || (req.Flows && !jobstep.IsFlow(t.Trigger))
+	}), err
 }
 
 var highestPosition = table.Position{math.MaxInt64, math.MaxInt64, math.MaxInt64}

@@ -85,6 +85,10 @@ type tally struct {
 	oldest  waitingJob
 
 	held, heldLater int // of the delayed jobs, those that are held; and of these, those that are not due
+
+	firstHeld  uint64         // the least number of a held job
+	holdReason string         // of that job, if it is a flow
+	waits      map[string]int // see [port.Detail]
 }
 
 // jobCounts come from one snapshot.
@@ -126,6 +130,12 @@ func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 	if err := countHeld(ctx, db, tallies, now); err != nil {
 		return nil, err
 	}
+	if err := readHoldReasons(ctx, db, tallies); err != nil {
+		return nil, err
+	}
+	if err := sampleWaits(ctx, db, tallies, now); err != nil {
+		return nil, err
+	}
 	all := map[int64][]*tally{}
 	for _, t := range tallies {
 		if t.hasJobs || t.hasSettings() {
@@ -143,6 +153,9 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 		Held:      t.held,
 		HeldLater: t.heldLater,
 		IsCut:     t.isCut || due+t.later > occurrence.MaxCount,
+
+		Waits:      t.waits,
+		HoldReason: t.holdReason,
 	}
 	if !t.oldest.since.IsZero() {
 		d.Oldest = countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, t.Trigger, t.oldest.idempotencyID))
@@ -258,6 +271,9 @@ func countHeld(ctx context.Context, db driver.Reader, tallies []*tally, now time
 	byKey := talliesByKey(tallies)
 	for _, row := range held {
 		t := byKey[row.QueueTrigger()]
+		if t.held == 0 || row.Number < t.firstHeld {
+			t.firstHeld = row.Number
+		}
 		t.held++
 		if row.At > now.UnixMicro() {
 			t.heldLater++

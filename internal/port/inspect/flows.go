@@ -1,0 +1,40 @@
+package inspect
+
+import (
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+const flowLabel = "flow:"
+
+// Label returns what operators call a trigger: "flow:checkout" for the flows with the name checkout, and otherwise the trigger itself.
+func Label(trigger string) string {
+	if name, isFlow := jobstep.FlowName(trigger); isFlow {
+		return flowLabel + name
+	}
+	return trigger
+}
+
+// IsNamed reports whether an operator can mean a trigger with a name. That of a flow also has its [Label], and the flow's own name.
+func IsNamed(trigger, name string) bool {
+	flow, isFlow := jobstep.FlowName(trigger)
+	return trigger == name || (isFlow && (flow == name || flowLabel+flow == name))
+}
+
+// StepLabel returns what operators call the step with a stored name. That of an undo is reserved.
+func StepLabel(name string) string {
+	if step, isUndo := strings.CutPrefix(name, flowstore.UndoName("")); isUndo {
+		return "undo of " + step
+	}
+	return name
+}
+
+// IsEndless reports whether the due time of a flow stands for a wait without a timeout. That is stored as a wait of 100 years.
+func IsEndless(due, now time.Time) bool { return due.Sub(now) > 50*365*24*time.Hour }
+
+// UnknownEnd is the LastError with which a [Reader] returns the completed job of a flow that was pruned or erased. Only its error has
+// told a failed flow from a completed one.
+const UnknownEnd = "the store no longer knows whether the flow has completed or failed"

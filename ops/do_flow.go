@@ -1,0 +1,122 @@
+package ops
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+var errCancelsFlow = &countersign.MalformedError{
+	Field: "action", Reason: "is cancel, and the job is a flow: choose undo to cancel it and undo its steps, or abort to end it at once and undo nothing",
+}
+
+// checkCancel refuses [Cancel] for an unfinished flow. Whoever cancels a flow expects its undos to run.
+func (l *look) checkCancel(ctx context.Context, d Decision) error {
+	if d.Action != Cancel {
+		return nil
+	}
+	_, names, _ := d.Subject.Parse() // only jobs have this action
+	o, err := l.readJobHead(ctx, names[0])
+	if err == nil && jobstep.IsFlow(o.Trigger) && !hasEnded(o) {
+		return errCancelsFlow
+	}
+	return err
+}
+
+// A reachedFlow is a flow with the store or the transaction that has it.
+type reachedFlow struct {
+	job   occurrence.Occurrence
+	ref   flowstore.Ref
+	store flowstore.Store
+}
+
+// reachFlow returns the flow that a decision is about. id is that of its job.
+func (l *look) reachFlow(ctx context.Context, d Decision, id string) (reachedFlow, error) {
+	if err := countersign.CheckIdentity("operator", d.Operator); err != nil { // without one, the store would record no act
+		return reachedFlow{}, err
+	}
+	o, err := l.readJobHead(ctx, id)
+	if err != nil {
+		return reachedFlow{}, err
+	}
+	name, isFlow := jobstep.FlowName(o.Trigger)
+	if !isFlow {
+		return reachedFlow{}, &notOfferedError{d.Action, Item{Note: fmt.Sprintf("%s is not a flow, and only flows offer %s.", d.Subject, d.Action)}}
+	}
+	p, err := flowstore.Reach(ctx, l.db, o.Scope, o.ID)
+	if port.IsHidden(err) {
+		err = unsupported(l.db, "decisions about flows")
+	}
+	if err != nil {
+		return reachedFlow{}, err
+	}
+	return reachedFlow{job: o, ref: flowstore.Ref{Scope: o.Scope, Name: name, ID: o.IdempotencyID}, store: p.Flows()}, nil
+}
+
+func undoFlow(ctx context.Context, l *look, d Decision, names []string) error {
+	f, err := l.reachFlow(ctx, d, names[0])
+	if err != nil {
+		return err
+	}
+	return f.store.Cancel(ctx, flowstore.Cancel{Flow: f.ref, Cancellation: flowstore.Cancellation{Operator: d.Operator, Reason: d.Reason}})
+}
+
+func giveOutcome(ctx context.Context, l *look, d Decision, names []string) error {
+	f, err := l.reachFlow(ctx, d, names[0])
+	if err != nil {
+		return err
+	}
+	if f.job.State == occurrence.InProgress && f.job.LeaseUntil.After(l.now) {
+		return &notOfferedError{d.Action, Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
+	}
+	req := flowstore.GiveOutcome{Flow: f.ref, Step: d.Step, Outcome: flowstore.Outcome{Operator: d.Operator}, Reason: d.Reason}
+	switch {
+	case d.Result != "":
+		req.Outcome.Result = json.RawMessage(d.Result)
+	case d.Failure != "":
+		req.Outcome.Failure = &flowstore.Failure{Text: d.Failure, Names: []string{d.Failure}}
+	default: // only this form reaches an undo, so a late result for the step can't pass for one
+		req.Step, err = f.undoOrStep(ctx, d.Step)
+		if err != nil {
+			return err
+		}
+	}
+	return f.store.GiveOutcome(ctx, req)
+}
+
+// undoOrStep returns the stored name of a step's undo if that has begun, and otherwise that of the step.
+func (f reachedFlow) undoOrStep(ctx context.Context, step string) (string, error) {
+	receipts, _, err := f.store.Read(ctx, f.job.Scope, f.job.ID)
+	if err != nil {
+		return "", err
+	}
+	history, _ := flowstore.Decode(receipts) // the store refuses any outcome for a damaged one
+	undo := flowstore.UndoName(step)
+	if slices.ContainsFunc(history.Steps, func(s flowstore.Step) bool { return s.Name == undo }) {
+		return undo, nil
+	}
+	return step, nil
+}
+
+// checkOutcome returns what is wrong with the fields for [GiveOutcome], whatever the flow.
+func (d Decision) checkOutcome() error {
+	switch {
+	case d.Action != GiveOutcome:
+		return nil
+	case d.Result != "" && d.Failure != "":
+		return &countersign.MalformedError{Field: "outcome", Reason: "has both a result and an error"}
+	case d.Result != "" && !json.Valid([]byte(d.Result)):
+		return &countersign.MalformedError{Field: "result", Reason: "is not JSON: a text needs its quotes"}
+	}
+	if err := countersign.CheckText("error's name", d.Failure, jobstep.MaxNameBytes); err != nil {
+		return err
+	}
+	return countersign.CheckIdentityWithin("step", d.Step, jobstep.MaxNameBytes)
+}

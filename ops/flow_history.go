@@ -1,0 +1,166 @@
+package ops
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// An OpenStep is a step of a flow that can get its outcome from [GiveOutcome].
+type OpenStep struct {
+	Name   string `json:"name"`          // for [Decision].Step
+	IsUndo bool   `json:"undo,omitzero"` // it is the undo of that step, so it takes neither a result nor an error
+}
+
+// A history is that of one flow, with what is needed to explain its steps.
+type history struct {
+	flowstore.History
+	job occurrence.Occurrence
+	now time.Time
+
+	undoes    map[string]string                // the names of the steps, by the stored names of their undos
+	children  map[string]occurrence.Occurrence // by the stored names of their steps; only those that were read
+	last      int                              // the position of the last step
+	lastEpoch uint64                           // in which a step was written
+}
+
+func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {
+	decoded, err := flowstore.Decode(o.Receipts)
+	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}}
+	for _, s := range h.Steps {
+		h.last = max(h.last, s.Position)
+		h.lastEpoch = max(h.lastEpoch, s.Epoch)
+		if s.Position > 0 {
+			h.undoes[flowstore.UndoName(s.Name)] = s.Name
+		}
+	}
+	return h, err
+}
+
+// nameOf returns the name of a step, or of the step that an undo belongs to.
+func (h *history) nameOf(s flowstore.Step) string { return cmp.Or(h.undoes[s.Name], s.Name) }
+
+// childOf returns where the child is that a step has started.
+func (h *history) childOf(s flowstore.Step) occurrence.ReadOccurrence {
+	scope := h.job.Scope
+	return occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, jobstep.FlowTrigger(s.Of), jobstep.ChildID(h.job.ID, s.Name))}
+}
+
+// stateOf says in words how a step is. They have no colon, because the console finds the step's name before the last one.
+func (h *history) stateOf(s flowstore.Step) string {
+	switch {
+	case s.HasSucceeded() && s.Outcome.Signal > 0:
+		return fmt.Sprint("done, with signal ", s.Outcome.Signal)
+	case s.HasSucceeded():
+		return "done"
+	case s.Outcome != nil:
+		return "failed"
+	case s.Kind == flowstore.KindSleep && h.isSleepOver(s):
+		return "done"
+	case s.Child != nil:
+		return h.stateOfChild(s)
+	case s.Call.State == jobstep.Done:
+		return "has happened, and has no result yet"
+	case s.IsInDoubt() && h.job.State != occurrence.InProgress:
+		return "in doubt"
+	case hasEnded(h.job) || h.isLeftBehind(s):
+		return "left without an outcome"
+	case s.IsStuck && s.Retries == h.Retries:
+		return "failed for good"
+	case !s.Until.IsZero():
+		return "waits until " + s.Until.UTC().Format(time.RFC3339)
+	case s.Kind == flowstore.KindAwait, s.Kind == flowstore.KindWait:
+		return "waits"
+	}
+	return "open"
+}
+
+// isSleepOver is needed because the end of a sleep is not stored.
+func (h *history) isSleepOver(s flowstore.Step) bool {
+	isInterrupted := h.Cancel != nil || h.job.State == occurrence.Cancelled
+	switch {
+	case s.Position < h.last:
+		return true
+	case isInterrupted:
+		return false
+	}
+	return !h.now.Before(s.Until)
+}
+
+// isLeftBehind reports whether the flow no longer needs the outcome of an open step: its code has passed over it, or it is being undone.
+func (h *history) isLeftBehind(s flowstore.Step) bool {
+	return s.Position > 0 && s.Child == nil && (s.Position < h.last || h.Undoing != nil)
+}
+
+func (h *history) stateOfChild(s flowstore.Step) string {
+	child, isKnown := h.children[s.Name]
+	switch {
+	case s.Child.IsLost:
+		return "ended without undoing"
+	case !isKnown:
+		return "started"
+	case !child.HeldSince.IsZero():
+		return "held"
+	case hasEnded(child):
+		return "ended"
+	}
+	return "started"
+}
+
+// openSteps returns the steps to which an operator can give an outcome. It follows the rules of the store, which has the last word.
+func (h *history) openSteps() (open []OpenStep) {
+	if hasEnded(h.job) {
+		return nil
+	}
+	for _, s := range h.Steps {
+		if h.isOpen(s) {
+			open = append(open, OpenStep{Name: h.nameOf(s), IsUndo: flowstore.IsUndo(s.Name)})
+		}
+	}
+	return open[:min(len(open), maxItems)]
+}
+
+func (h *history) isOpen(s flowstore.Step) bool {
+	isUndo := flowstore.IsUndo(s.Name)
+	switch {
+	case s.Outcome != nil && isUndo:
+		return s.Outcome.Failure != nil // the child that was to undo the step has failed
+	case s.Outcome != nil: // an operator's result may not fit the step's type
+		return s.Outcome.Operator != "" && s.Epoch == h.lastEpoch && !h.job.HeldSince.IsZero()
+	case s.Child != nil:
+		return s.Child.IsLost
+	case s.Call.State == jobstep.Open: // the call is resolved instead
+		return false
+	}
+	return s.Kind != flowstore.KindSleep && s.Kind != flowstore.KindWait && !h.isLeftBehind(s)
+}
+
+// checkHistory corrects the actions of a flow's item, and notes what only its history knows.
+func (i *Item) checkHistory(h *history) {
+	if hasEnded(h.job) {
+		if h.End == nil && h.job.State == occurrence.Cancelled && len(h.job.Payload) > 0 {
+			i.addNote("It was ended at once, and its steps were not undone.")
+		}
+		return
+	}
+	i.removeAction(GiveOutcome)
+	if len(h.openSteps()) > 0 && h.job.State == occurrence.Waiting {
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), GiveOutcome)
+	}
+	switch {
+	case h.IsIrreversible:
+		i.addNote("An irreversible step has succeeded, so it can't be undone.")
+	case h.Cancel != nil:
+		i.addNote("It was cancelled, and ends when its steps are undone.")
+	case h.Undoing != nil:
+		i.addNote("It has failed, and ends when its steps are undone.")
+	default:
+		return
+	}
+	i.removeAction(Undo)
+}

@@ -1,0 +1,248 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A history can have 10,000 entries, and each child has one of its own. These limits keep the flow itself in view.
+const (
+	mostEntriesOfRelative = 40 // steps, and signals, of a flow that is not the story's own record
+	mostChildren          = 20 // that become items. The entries link to all
+	mostCalls             = 10 // that are told besides those in doubt
+)
+
+// stepWords are the values of [Entry].What for the kinds of steps.
+var stepWords = map[flowstore.Kind]string{
+	flowstore.KindTx: "tx", flowstore.KindStep: "step", flowstore.KindCall: "call", flowstore.KindSleep: "sleep",
+	flowstore.KindAwait: "await", flowstore.KindSince: "since", flowstore.KindChild: "child", flowstore.KindWait: "wait",
+}
+
+// addFlow adds a flow's item, its history, and the items of some children.
+func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r *relatives) error {
+	h, err := newHistory(o, t.now)
+	if err != nil {
+		t.unknown("The history of %s is damaged, and is not shown. Run countersign verify.", i.Subject)
+	}
+	steps, signals := h.Steps, h.Signals
+	if len(t.story.Items) == 0 {
+		t.story.OpenSteps = h.openSteps()
+	} else if max(len(steps), len(signals)) > mostEntriesOfRelative {
+		t.unknown("Only the last steps and signals of %s are shown here. Its own story has all.", i.Subject)
+		steps = steps[max(len(steps)-mostEntriesOfRelative, 0):]
+		signals = signals[max(len(signals)-mostEntriesOfRelative, 0):]
+	}
+	if err := t.readChildren(ctx, h, steps); err != nil {
+		return err
+	}
+	t.addSignals(h, signals)
+	t.addStepsOfFlow(h, steps)
+	t.addEndOfFlow(h, i)
+	i.checkHistory(h)
+	if err := t.addCallsOfFlow(ctx, steps, &i, r); err != nil {
+		return err
+	}
+	for _, s := range steps {
+		if s.Kind == flowstore.KindTx && s.HasSucceeded() {
+			r.commits = append(r.commits, s.At)
+		}
+	}
+	t.item(i)
+	t.addChildren(h, steps)
+	return nil
+}
+
+// readChildren reads the jobs of the children that some steps have started, without their histories.
+func (t *teller) readChildren(ctx context.Context, h *history, steps []flowstore.Step) error {
+	var places []occurrence.ReadOccurrence
+	for _, s := range steps {
+		if s.Child != nil {
+			places = append(places, h.childOf(s))
+		}
+	}
+	for some := range slices.Chunk(places, mostOfOneRead) {
+		jobs, err := t.reader.FindJobsAt(ctx, some)
+		if err != nil {
+			return err
+		}
+		for _, child := range jobs {
+			_, step, _ := jobstep.ParseChildID(child.IdempotencyID)
+			h.children[step] = child
+		}
+	}
+	return nil
+}
+
+// addChildren adds the items of the children that matter most, and keeps the story from telling the history of any.
+func (t *teller) addChildren(h *history, steps []flowstore.Step) {
+	var items []Item
+	for _, s := range steps {
+		if child, isKnown := h.children[s.Name]; isKnown {
+			items = append(items, t.jobItem(child))
+		}
+	}
+	order := []string{string(occurrence.InProgress), stateWaiting, string(occurrence.Cancelled), stateFailed, stateHeld} // the most urgent is last
+	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(slices.Index(order, b.State), slices.Index(order, a.State)) })
+	shown := min(len(items), mostChildren, max(maxItems-len(t.story.Items), 0))
+	for _, i := range items[:shown] {
+		t.item(i)
+	}
+	if shown < len(items) {
+		t.unknown("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, jobSubject(h.job.ID))
+	}
+	for _, s := range h.Steps {
+		if s.Child != nil {
+			t.told[jobSubject(h.childOf(s).ID)] = true
+		}
+	}
+}
+
+// addCallsOfFlow adds the last calls to the relatives, and notes those that are in doubt.
+func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *Item, r *relatives) error {
+	calls := slices.DeleteFunc(slices.Clone(steps), func(s flowstore.Step) bool { return s.Call.Record == "" })
+	for n, s := range calls {
+		subject := deliverySubject(s.Call.Record)
+		isOpen := s.Call.State == jobstep.Open
+		if isOpen || n >= len(calls)-mostCalls {
+			r.others = append(r.others, subject)
+		}
+		if !isOpen {
+			continue
+		}
+		call, err := t.db.GetEvidence(ctx, s.Call.Record)
+		if err != nil {
+			return err
+		}
+		if isInDoubt(call) {
+			i.addNote(fmt.Sprintf("Nobody knows whether one of its calls has happened. Resolve %s.", subject))
+		}
+	}
+	return nil
+}
+
+// addStepsOfFlow adds the steps, then why the flow is undone, and then the undos. Entries with the same time keep that order.
+func (t *teller) addStepsOfFlow(h *history, steps []flowstore.Step) {
+	undos := slices.IndexFunc(steps, func(s flowstore.Step) bool { return s.Position == 0 })
+	if undos < 0 {
+		undos = len(steps)
+	}
+	for _, s := range steps[:undos] {
+		t.add(h.entryOf(s))
+	}
+	t.add(h.causeOfUndoing())
+	for _, s := range steps[undos:] {
+		t.add(h.entryOf(s))
+	}
+}
+
+// entryOf returns the entry of a step or an undo. It has the time of the step's last change, but that of a child has its start.
+func (h *history) entryOf(s flowstore.Step) Entry {
+	e := Entry{At: s.At, Subject: jobSubject(h.job.ID), Stage: stageStep, What: cmp.Or(stepWords[s.Kind], stageStep), Error: s.LastError}
+	if flowstore.IsUndo(s.Name) {
+		e.What = "undo_" + e.What
+	}
+	facts := []string{h.stateOf(s)}
+	if s.Attempts > 0 {
+		facts = append(facts, plural(s.Attempts, "failed attempt"))
+	}
+	if s.IsIrreversible {
+		facts = append(facts, "irreversible")
+	}
+	e.Detail = h.nameOf(s) + ": " + strings.Join(facts, ", ")
+	if s.Call.Record != "" {
+		e.Stage = stageCall
+		e.Link = deliverySubject(s.Call.Record)
+	}
+	if s.Child != nil {
+		e.Link = jobSubject(h.childOf(s).ID)
+		e.At = cmp.Or(h.children[s.Name].RecordedAt, s.At)
+		e.Failed = s.Child.IsLost && s.Outcome == nil
+	}
+	if outcome := s.Outcome; outcome != nil {
+		e.By = outcome.Operator
+		e.Payload = outcome.Result
+		e.Error = errorOf(*outcome)
+	}
+	e.Failed = e.Failed || e.Error != ""
+	return e
+}
+
+func errorOf(o flowstore.Outcome) string {
+	if o.Failure == nil {
+		return ""
+	}
+	return o.Failure.Text
+}
+
+func (t *teller) addSignals(h *history, signals []flowstore.Signal) {
+	takenBy := map[int]string{}
+	for _, s := range h.Steps {
+		if s.Outcome != nil && s.Outcome.Signal > 0 {
+			takenBy[s.Outcome.Signal] = s.Name
+		}
+	}
+	for _, s := range signals {
+		state := "not taken"
+		if step, isTaken := takenBy[s.Position]; isTaken {
+			state = fmt.Sprintf("taken by step %q", step)
+		}
+		detail := fmt.Sprintf("%s, number %d, %s", s.Name, s.Position, state)
+		t.add(Entry{At: s.At, Subject: jobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})
+	}
+}
+
+// addEndOfFlow adds how a flow has ended, or what comes next.
+func (t *teller) addEndOfFlow(h *history, i Item) {
+	o := h.job
+	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: i.State}
+	switch {
+	case o.State == occurrence.InProgress:
+		e.At = o.LeaseUntil
+		e.What = "lease_ends"
+		e.By = o.Worker
+		e.Planned = true
+	case o.State == occurrence.Waiting:
+		e.At = i.Due // zero, and so left out, for a wait without a timeout
+		e.What = "due"
+		e.Planned = true
+	case h.End != nil:
+		e.Payload = h.End.Result
+		e.Error = errorOf(h.End.Outcome)
+		e.Failed = h.End.State == flowstore.Failed
+	case len(o.Payload) > 0: // else it was pruned, and may have been undone
+		t.noteAct(i.Subject, Cancel, o.CancelledBy)
+	}
+	t.add(e)
+}
+
+// causeOfUndoing returns the entry for the cancellation or the failure, or the zero value. Their times are not stored, so it has that of
+// the first undo.
+func (h *history) causeOfUndoing() Entry {
+	e := Entry{Subject: jobSubject(h.job.ID), Stage: stageJob, What: "undoing"}
+	switch {
+	case h.Cancel != nil:
+		e.By = h.Cancel.Operator
+		e.Detail = "it was cancelled by this time"
+		if e.By == "" { // an operator's reason is in the act
+			e.Error = h.Cancel.Reason // the application's text can quote a payload
+		}
+	case h.Undoing != nil:
+		e.Detail = "it has failed by this time"
+		e.Error = errorOf(h.Undoing.Outcome)
+		e.Failed = true
+	default:
+		return Entry{}
+	}
+	e.At = cmp.Or(h.job.EndedAt, h.now)
+	if first := slices.IndexFunc(h.Steps, func(s flowstore.Step) bool { return s.Position == 0 }); first >= 0 {
+		e.At = h.entryOf(h.Steps[first]).At
+	}
+	return e
+}
