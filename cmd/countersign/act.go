@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/user"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -48,7 +49,7 @@ func act(a ops.Action) func(ctx context.Context, c *call) (refused bool, err err
 }
 
 func (c *call) decision(a ops.Action) ops.Decision {
-	return ops.Decision{Action: a, Operator: c.operator, Reason: c.reason, Evidence: c.evidence, DryRun: c.dryRun}
+	return ops.Decision{Action: a, Operator: c.operator, Reason: c.reason, Evidence: c.evidence, DryRun: c.dryRun, Step: c.step, Result: c.result, Failure: c.failure}
 }
 
 // actOnEach carries out an action for the records that the arguments name.
@@ -59,7 +60,7 @@ func (c *call) actOnEach(ctx context.Context, a ops.Action) (refused bool, err e
 		case isMalformed && m.Field == "seen":
 			return false, fmt.Errorf("-seen is missing: it says what you have looked at. To see the whole command: %s", c.line("show", arg))
 		case err == nil:
-			if err := c.printDone(i); err != nil {
+			if err := c.printDone(a, i); err != nil {
 				return false, err
 			}
 		case isRefusal(err) && len(c.args) > 1: // the others can still be done
@@ -81,19 +82,24 @@ func (c *call) actOn(ctx context.Context, a ops.Action, arg string) (_ ops.Item,
 	if needsSeen(d.Subject) || len(c.args) == 1 { // one mark can't be that of several records
 		d.Seen = c.seen
 	}
-	return ops.Do(ctx, c.db.backend, d)
+	i, err := ops.Do(ctx, c.db.backend, d)
+	return i, c.explainCancel(d, err)
 }
 
-func (c *call) printDone(i ops.Item) error {
+func (c *call) printDone(a ops.Action, i ops.Item) error {
 	if c.json {
 		return c.printJSON(struct {
 			ops.Item
 			DryRun bool `json:"dry_run,omitzero"`
 		}{i, c.dryRun})
 	}
-	text := "is now " + cmp.Or(i.State, "done")
+	state := cmp.Or(i.State, "done")
+	if slices.Contains(i.Actions, ops.Abort) { // the flow has not ended
+		state = cmp.Or(flowEffects[a], state)
+	}
+	text := "is now " + state
 	if c.dryRun {
-		text = "would be " + cmp.Or(i.State, "done") + "; nothing was changed"
+		text = "would be " + state + "; nothing was changed"
 	}
 	fmt.Fprintln(c.out, clean(fmt.Sprintf("%s %s", i.Subject, text)))
 	return nil

@@ -25,6 +25,10 @@ var targets = map[ops.Action]ops.Filter{
 	ops.Found:  {Kind: countersign.DeliverySubject},
 	ops.Absent: {Kind: countersign.DeliverySubject, State: "effect_indeterminate"},
 	ops.GiveUp: {Kind: countersign.DeliverySubject, State: "effect_indeterminate"},
+
+	ops.Undo:        {Kind: countersign.JobSubject},
+	ops.Abort:       {Kind: countersign.JobSubject},
+	ops.GiveOutcome: {Kind: countersign.JobSubject, State: "held"},
 }
 
 // isBulk reports whether the call has a filter, instead of the names of records.
@@ -88,7 +92,7 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 	var marks []string
 	progress := c.progress()
 	_, err := c.eachItem(ctx, f, 0, func(i ops.Item) error {
-		offers := slices.Contains(i.Actions, a)
+		offers := isOffered(i, a)
 		isOtherKind := f.Kind == "" && f.State == "" && !slices.Contains([]string{countersign.JobSubject, countersign.EffectSubject, countersign.PartitionSubject}, kindOf(i.Subject))
 		isDue := a == ops.Run && i.State == string(occurrence.Waiting)
 		if !offers && (isOtherKind || isDue) {
@@ -139,7 +143,25 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 	if err != nil && outcome.Done == 0 && !isRefused {
 		return false, err
 	}
+	if a == ops.Cancel && slices.ContainsFunc(outcome.Refused, func(i ops.Item) bool { return slices.Contains(i.Actions, ops.Abort) }) {
+		c.note("for flows, use countersign undo, or add -without-undo to end them at once")
+	}
 	return isRefused, cmp.Or(c.printOutcome(outcome), err)
+}
+
+// isOffered reports whether the item of a list may take an action. Only its history says whether a flow has an open step.
+func isOffered(i ops.Item, a ops.Action) bool {
+	return slices.Contains(i.Actions, a) || (a == ops.GiveOutcome && slices.Contains(i.Actions, ops.Abort))
+}
+
+func reasonAgainst(i ops.Item, a ops.Action) string {
+	switch {
+	case a == ops.Cancel && slices.Contains(i.Actions, ops.Abort):
+		return "it is a flow: use undo, or add -without-undo"
+	case i.Flow == "" && (a == ops.Undo || a == ops.Abort || a == ops.GiveOutcome):
+		return "it is not a flow"
+	}
+	return cmp.Or(i.Note, "it is "+i.State)
 }
 
 func count(n int, what string) string {
@@ -158,8 +180,8 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 	}
 	fmt.Fprintf(c.out, "\nwould %s %d of %s; nothing was changed\n", c.name, p.Offers, count(p.Total, "record"))
 	for _, i := range p.Items {
-		if !slices.Contains(i.Actions, a) {
-			fmt.Fprintln(c.out, clean(fmt.Sprintf("not %s: %s", i.Subject, cmp.Or(i.Note, "it is "+i.State))))
+		if !isOffered(i, a) {
+			fmt.Fprintln(c.out, clean(fmt.Sprintf("not %s: %s", i.Subject, reasonAgainst(i, a))))
 		}
 	}
 	fmt.Fprintf(c.out, "to do it only if they are still the same, replace -dry-run by: -all -seen %s\n", p.Seen)

@@ -81,7 +81,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "retry", args: "SUBJECT... | TRIGGER", about: "Try quarantined jobs, parked effects or partitions again, or all quarantined jobs of a trigger.", example: `-reason "the mail server is back" send-invoice`,
+		name: "retry", args: "SUBJECT... | TRIGGER", about: "Try quarantined jobs, held flows, parked effects or partitions again, or all such jobs of a trigger.", example: `-reason "the mail server is back" send-invoice`,
 		access: writes, own: isRecord, min: 1, most: anyNumber, run: act(ops.Retry), flags: selecting,
 	},
 	{
@@ -93,8 +93,16 @@ var commands = []command{
 		access: writes, own: isSubject, min: 1, most: anyNumber, run: act(ops.Skip), flags: selecting,
 	},
 	{
-		name: "cancel", args: "SUBJECT...", about: "End jobs for good.", example: `-reason "the order was a test" job/8f0c`,
-		access: writes, own: isRecord, min: 1, most: anyNumber, run: act(ops.Cancel), flags: selecting,
+		name: "cancel", args: "SUBJECT...", about: "End jobs for good, and undo nothing. For a flow, see undo.", example: `-reason "the order was a test" job/8f0c`,
+		access: writes, own: isRecord, min: 1, most: anyNumber, run: cancelJobs, flags: cancelling,
+	},
+	{
+		name: "undo", args: "SUBJECT...", about: "Cancel flows: each undoes its steps, and then ends.", example: `-reason "the customer has called" job/8f0c`,
+		access: writes, own: isRecord, min: 1, most: anyNumber, run: act(ops.Undo), flags: selecting,
+	},
+	{
+		name: "outcome", args: "SUBJECT", about: "Give a step of a flow its result or its error, or say that its undo was done by hand.", example: `-step ship -result '{"id":"L7"}' -reason "shipped by hand" job/8f0c`,
+		access: writes, own: isRecord, min: 1, most: 1, run: giveOutcome, flags: givingOutcome,
 	},
 	{
 		name: "resolve", args: "SUBJECT", about: "Say what became of the effect of a delivery, after you have asked the other system.", example: `-evidence ch_1234 -seen 5f0a7c21 -reason "found in the provider's list" delivery/shop%2Fpayments:order-42`,

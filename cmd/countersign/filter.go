@@ -41,8 +41,8 @@ func stateNamed(word string) occurrence.State {
 
 func filtering(o *options, f *flag.FlagSet) {
 	f.StringVar(&o.state, "state", "", "only records in this `state`, instead of those that need somebody. Of jobs: waiting, running, completed,\n"+
-		"quarantined or cancelled. For another kind, any word makes the command print its states")
-	f.StringVar(&o.trigger, "trigger", "", "only jobs or schedules of the trigger with this `name`, in all tenants")
+		"quarantined, cancelled, held or failed. For another kind, any word makes the command print its states")
+	f.StringVar(&o.trigger, "trigger", "", "only jobs or schedules of the trigger, and flows, with this `name`, in all tenants")
 	f.StringVar(&o.group, "name", "", "only effects of this kind, partitions of this observer, or deliveries of the gate with this `name`")
 	f.StringVar(&o.tenant, "tenant", "", "only records of the namespace with this `name`")
 	f.Var(&o.since, "since", "only records that came into their state since this `time`, as in 12h, 1w or 2026-03-01")

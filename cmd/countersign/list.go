@@ -60,7 +60,11 @@ func (c *call) printItems(all []ops.Item) error {
 	}
 	out := c.table("SUBJECT", "STATE", "SINCE", "TITLE", "ERROR")
 	for _, i := range all {
-		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), i.Title, firstLine(i.Error))
+		remark := i.Error
+		if remark == "" && i.WaitsFor != "" {
+			remark = "waits for " + i.WaitsFor
+		}
+		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), i.Title, firstLine(remark))
 	}
 	return out.Flush()
 }

@@ -61,6 +61,10 @@ type options struct {
 	operator, reason string
 	seen, evidence   string
 	absent, giveUp   bool
+	step             string
+	result, failure  string
+	done             bool
+	withoutUndo      bool
 	payload          bool
 	keys, keysTables string
 	replace          bool
@@ -196,5 +200,6 @@ func usage(w io.Writer) {
 	_ = t.Flush() // what can't be written can't be complained about
 	fmt.Fprintf(w, "\nName the database before the other arguments, or set %s or %s.\n", databaseVariable, commonVariable)
 	fmt.Fprintf(w, "A SUBJECT names a record, as in job/ID or effect/OWNER/ID: status, list and show print them. The beginning of a job's id will do.\n")
+	fmt.Fprintf(w, "A TRIGGER is a kind of job. Flows have their own name, and flow:NAME leaves out the jobs with that name.\n")
 	fmt.Fprintf(w, "countersign COMMAND -h has an example and the flags.\n")
 }

@@ -30,24 +30,12 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 		errorOf[i.Subject] = i.Error
 		numbers[i.Subject] = fmt.Sprint(n + 1)
 		fmt.Fprintf(c.out, "%d  %s\n", n+1, clean(strings.TrimSpace(string(i.Subject)+"  "+i.Title)))
-		state := i.State
-		if !i.Since.IsZero() {
-			state += ", " + agoOf(i.Since) + " ago"
-		}
-		if due := dueOf(i); due != "" {
-			state += ", " + due
-		}
-		fmt.Fprintf(c.out, "   %s\n", clean(state))
-		for line := range strings.Lines(i.Error) {
-			fmt.Fprintf(c.out, "   | %s\n", clean(strings.TrimSuffix(line, "\n")))
-		}
-		if i.Note != "" {
-			fmt.Fprintf(c.out, "   %s\n", clean(i.Note))
-		}
-		if n == 0 || i.Error != "" || i.State == "paused" || slices.Contains(i.Actions, ops.Found) {
-			for _, a := range i.Actions {
-				fmt.Fprintf(c.out, "   %s:\n     %s\n", meanings[a], c.suggest(i, a))
-			}
+		c.printState(i)
+		switch {
+		case n == 0:
+			c.printCommands(i, s.OpenSteps)
+		case i.Error != "" || i.State == "paused" || slices.Contains(i.Actions, ops.Found):
+			c.printCommands(i, nil)
 		}
 	}
 	fmt.Fprintln(c.out)
@@ -74,12 +62,47 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 	return false, nil
 }
 
+// printState prints how a record is, with its error and its note.
+func (c *call) printState(i ops.Item) {
+	state := i.State
+	if !i.Since.IsZero() {
+		state += ", " + agoOf(i.Since) + " ago"
+	}
+	if i.WaitsFor != "" {
+		state += " for " + i.WaitsFor
+	}
+	if due := dueOf(i); due != "" {
+		state += ", " + due
+	}
+	fmt.Fprintf(c.out, "   %s\n", clean(state))
+	for line := range strings.Lines(i.Error) {
+		fmt.Fprintf(c.out, "   | %s\n", clean(strings.TrimSuffix(line, "\n")))
+	}
+	if i.Note != "" {
+		fmt.Fprintf(c.out, "   %s\n", clean(i.Note))
+	}
+}
+
+// printCommands prints a command for each action of a record. open is nil unless the story is that of this record.
+func (c *call) printCommands(i ops.Item, open []ops.OpenStep) {
+	for _, a := range i.Actions {
+		switch {
+		case a != ops.GiveOutcome:
+			fmt.Fprintf(c.out, "   %s:\n     %s\n", meanings[a], c.suggest(i, a))
+		case open != nil:
+			c.printOutcomeCommands(i.Subject, open)
+		default:
+			fmt.Fprintf(c.out, "   to see its steps:\n     %s\n", c.line("show", string(i.Subject)))
+		}
+	}
+}
+
 // meanings say what each action is good for.
 var meanings = map[ops.Action]string{
 	ops.Retry: "to try it again", ops.Skip: "to leave it out for good", ops.Cancel: "to end it for good",
 	ops.Found: "if its effect has happened", ops.Absent: "if its effect has not happened, so that it is handled again", ops.GiveUp: "if nobody may try again",
 	ops.Pause: "to let no more jobs begin", ops.Resume: "to let jobs begin again", ops.Close: "to refuse all later commits", ops.Erase: "to delete its data",
-	ops.Run: "to run it now",
+	ops.Run: "to run it now", ops.Undo: "to cancel it and undo its steps", ops.Abort: "to end it at once, and undo nothing",
 }
 
 // What a person has to fill in.
@@ -98,6 +121,8 @@ func (c *call) suggest(i ops.Item, a ops.Action) string {
 		name, flags = "resolve", []string{"-absent"}
 	case ops.GiveUp:
 		name, flags = "resolve", []string{"-give-up"}
+	case ops.Abort:
+		name, flags = "cancel", []string{"-without-undo"}
 	}
 	if needsSeen(i.Subject) && a != ops.Retry && a != ops.Erase {
 		flags = append(flags, "-seen", i.Seen)

@@ -46,16 +46,22 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	}
 	t := c.table("KIND", "NAME", "WAITING", "SINCE", "RUNNING", "STUCK", "NOTE")
 	for _, b := range all {
-		t.row(b.Kind, b.Name, fmt.Sprint(b.Waiting), ageAt(now, b.Since), fmt.Sprint(b.Running), fmt.Sprint(b.Stuck), firstLine(b.Note))
+		kind, name := namesOf(b)
+		t.row(kind, name, fmt.Sprint(b.Waiting), ageAt(now, b.Since), fmt.Sprint(b.Running), fmt.Sprint(b.Stuck), firstLine(b.Note))
 	}
 	if err := t.Flush(); err != nil {
+		return false, err
+	}
+	c.printWaits(all)
+	if err := c.printHeldFlows(ctx, all); err != nil {
 		return false, err
 	}
 	if len(late) > 0 {
 		fmt.Fprintf(c.out, "\nlate, for more than %s:\n", shortDuration(maxAge))
 	}
 	for _, b := range late {
-		fmt.Fprintf(c.out, "  %s %s\n", b.Kind, clean(b.Name))
+		kind, name := namesOf(b)
+		fmt.Fprintf(c.out, "  %s %s\n", kind, clean(name))
 	}
 	switch {
 	case stuck == 1:

@@ -19,6 +19,7 @@ type verb struct {
 	Done        string
 	Consequence string
 	IsFinal     bool // it can't be taken back
+	NeedsTick   bool // the operator must also confirm that nothing is undone
 	isRemedy    bool // it is the usual way to get work going again
 }
 
@@ -35,6 +36,18 @@ var verbs = map[ops.Action]verb{
 	ops.Cancel: {
 		Label: "Cancel", Confirm: "Cancel for good", BulkLabel: "Cancel all", Done: "Cancelled", IsFinal: true,
 		Consequence: "The job ends and is never run again. What it has done so far is not undone.",
+	},
+	ops.Undo: {
+		Label: "Cancel and undo", Confirm: "Cancel and undo", BulkLabel: "Cancel and undo all", Done: "Cancelled with undoing", IsFinal: true,
+		Consequence: "The flow cancels its children, runs the undos of its steps, such as a refund, and then ends. A step that may have had its effect gets its outcome first.",
+	},
+	ops.Abort: {
+		Label: "End without undoing", Confirm: "End without undoing", BulkLabel: "End all without undoing", Done: "Ended without undoing", IsFinal: true, NeedsTick: true,
+		Consequence: "The flow ends at once, and none of its undos runs: what it has charged or reserved stays so. Its children go on, and its parent is held. Usually you want to cancel and undo it instead.",
+	},
+	ops.GiveOutcome: {
+		Label: "Give outcome", Confirm: "Give the outcome", Done: "Outcome given", IsFinal: true,
+		Consequence: "The step is not tried again, and the flow goes on as if it had ended so. First find out what the step has really done.",
 	},
 	ops.Skip: {
 		Label: "Skip", Confirm: "Skip for good", BulkLabel: "Skip all", Done: "Skipped", IsFinal: true,
@@ -70,6 +83,7 @@ type actionPage struct {
 	Call          string // how the other system knows the call
 	IsOffered     bool
 	NeedsEvidence bool
+	OpenSteps     openSteps // only for an outcome
 	Seen          string
 	FormURL       string
 	Form          decisionForm
@@ -78,11 +92,15 @@ type actionPage struct {
 // A decisionForm is what an operator has typed.
 type decisionForm struct {
 	Reason, Evidence string
+	Outcome          outcomeForm
 	Objection        string // why it was not accepted
 }
 
 func decisionFormOf(r *request, action ops.Action) decisionForm {
 	form := decisionForm{Reason: strings.TrimSpace(r.PostForm.Get("reason")), Evidence: strings.TrimSpace(r.PostForm.Get("evidence"))}
+	if action == ops.GiveOutcome {
+		form.Outcome = outcomeFormOf(r)
+	}
 	text, isMalformed := malformedInput(countersign.CheckText("reason", form.Reason, audit.MaxReasonBytes))
 	switch {
 	case form.Reason == "":
@@ -91,6 +109,10 @@ func decisionFormOf(r *request, action ops.Action) decisionForm {
 		form.Objection = "The " + text + "."
 	case action == ops.Found && form.Evidence == "":
 		form.Objection = "Give the id under which the other system knows the call."
+	case verbs[action].NeedsTick && r.PostForm.Get("without_undo") == "":
+		form.Objection = "Tick the box to confirm that nothing is undone."
+	case action == ops.GiveOutcome && !form.Outcome.isComplete():
+		form.Objection = "Choose an outcome. A result and an error need their value."
 	}
 	return form
 }
@@ -115,6 +137,9 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 		Verb: v, Record: r.record(item), IsOffered: slices.Contains(item.Actions, action), NeedsEvidence: action == ops.Found,
 		Seen: item.Seen, FormURL: actionLink(item.Subject, action), Form: form,
 	}
+	if action == ops.GiveOutcome {
+		data.OpenSteps = story.OpenSteps
+	}
 	if i := slices.IndexFunc(story.Items, func(other ops.Item) bool { return other.Subject == item.Cause }); i >= 0 {
 		data.Cause = new(r.record(story.Items[i]))
 	}
@@ -137,7 +162,7 @@ func doAction(r *request) (response, error) {
 		return actionResponse(r, http.StatusBadRequest, form)
 	}
 	item := ops.Item{Subject: countersign.Subject(r.query.Get("subject")), Seen: r.PostForm.Get("seen")}
-	outcome, err := r.store.do(r.Context(), ops.Decision{Action: action, Reason: form.Reason, Evidence: form.Evidence}, item)
+	outcome, err := r.store.do(r.Context(), form.Outcome.addTo(ops.Decision{Action: action, Reason: form.Reason, Evidence: form.Evidence}), item)
 	text, isMalformed := malformedInput(err)
 	switch {
 	case isMalformed:
@@ -146,6 +171,9 @@ func doAction(r *request) (response, error) {
 	case err != nil:
 		return response{}, err
 	case outcome.Done > 0:
+		if action == ops.Abort { // as the audit log has it
+			action = ops.Cancel
+		}
 		return response{redirect: extend(storyLink(item.Subject), "done", string(action))}, nil
 	case len(outcome.Refused) > 0:
 		form.Objection = "Nothing was done. " + cmp.Or(outcome.Refused[0].Error, "The store has refused it.")

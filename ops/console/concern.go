@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -48,7 +49,9 @@ func headline(g *group) string {
 	if g.Stuck > g.Held {
 		parts = append(parts, count(g.Stuck-g.Held, g.words.oneStuck, g.words.stuck))
 	}
-	if g.Held > 0 {
+	if g.Held > 0 && jobstep.IsFlow(g.Name) {
+		parts = append(parts, count(g.Held, "flow is held", "flows are held"))
+	} else if g.Held > 0 {
 		parts = append(parts, count(g.Held, "job is held", "jobs are held"))
 	}
 	if g.isLate {

@@ -29,11 +29,11 @@ type Operator struct {
 	// Name is what the audit log records. It is required: see [countersign.CheckIdentity].
 	Name string
 
-	// MayAct lets the operator retry, run, cancel, skip, pause, resume and resolve.
+	// MayAct lets the operator retry, run, cancel, undo, skip, pause, resume and resolve, and give a step its outcome.
 	MayAct bool
 
-	// MaySeePayloads shows payloads, answers, responses and the results of steps. It also shows the errors of your handlers, because
-	// they can quote a payload. Every operator sees ids, and the reasons in the audit log.
+	// MaySeePayloads shows payloads, answers, responses and the results and signals of steps. It also shows the errors of your handlers,
+	// because they can quote a payload. Every operator sees ids, and the reasons in the audit log.
 	MaySeePayloads bool
 }
 

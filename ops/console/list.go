@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -24,7 +25,7 @@ type listKind struct {
 }
 
 var listKinds = []listKind{
-	{countersign.JobSubject, "Jobs", "j", "Work in the queues. A quarantined job waits for your decision, and a held one usually for a deployment.", "Trigger", "Needs somebody", true},
+	{countersign.JobSubject, "Jobs", "j", "Jobs and flows. A quarantined job waits for your decision, and a held one for what its error says.", "Trigger", "Needs somebody", true},
 	{countersign.EffectSubject, "Effects", "e", "Messages in the outbox. A parked one waits for your decision.", "Kind", "Parked", false},
 	{countersign.DeliverySubject, "Deliveries", "d", "Messages and external calls whose outcome is open.", "Gate", "Needs somebody", false},
 	{countersign.PartitionSubject, "Partitions", "p", "Sources of events at which a projection or an observer fails.", "Observer", "Needs somebody", true},
@@ -95,7 +96,7 @@ func showList(r *request) (response, error) {
 	}
 	if _, names, err := f.Trigger.Parse(); err == nil && len(names) == 3 {
 		data.TriggerTenant = names[1]
-		data.TriggerName = names[2]
+		data.TriggerName = inspect.Label(names[2])
 	}
 	if f.Kind == countersign.JobSubject && f.State == occurrence.Waiting {
 		running := all

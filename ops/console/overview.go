@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -181,6 +182,7 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.Failed += p.Failed
 	g.AtLeast = g.AtLeast || p.AtLeast
 	g.Note = cmp.Or(g.Note, p.Note)
+	g.WaitsFor = cmp.Or(g.WaitsFor, p.WaitsFor)
 	g.Error = cmp.Or(g.Error, shorten(p.Error, maxErrorBytes))
 	if p.Paused {
 		g.Paused = true
@@ -216,6 +218,9 @@ func isEarlier(a, b time.Time) bool { return !a.IsZero() && (b.IsZero() || a.Bef
 func (g *group) Label() string {
 	if g.Kind == ops.GatePlace && g.Name+":" == jobstep.CallPrefix {
 		return "calls of jobs"
+	}
+	if g.Kind == ops.TriggerPlace {
+		return inspect.Label(g.Name)
 	}
 	return cmp.Or(g.Name, "(no kind)")
 }

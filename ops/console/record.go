@@ -3,6 +3,7 @@ package console
 import (
 	"cmp"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -58,6 +59,7 @@ var states = map[string]state{
 	"terminal_failure":       {"Given up", warning},
 	"effect_indeterminate":   {"In doubt", bad},
 	"quarantined":            {Tone: bad},
+	"failed":                 {Tone: warning},
 	"held":                   {Tone: bad},
 	"parked":                 {Tone: bad},
 	"failing":                {Tone: bad},
@@ -83,6 +85,7 @@ type record struct {
 	Attempts int
 	Error    string
 	Note     string
+	WaitsFor string
 	Buttons  []button // none if the operator may not act
 }
 
@@ -110,9 +113,11 @@ func recordOf(s countersign.Subject) record {
 		r.Label = ownerLabel(names[0]) + " " + names[1]
 	case countersign.DeliverySubject:
 		if job, name, isCall := jobstep.ParseCallKey(names[0]); isCall {
-			r.Label = "call " + name
+			r.Label = "call " + inspect.StepLabel(name)
 			r.Aside = "of " + jobLabel(job)
 		}
+	case countersign.TriggerSubject:
+		r.Label = inspect.Label(names[2])
 	case countersign.PartitionSubject:
 		r.Label = names[3] + " " + names[4]
 	}
@@ -133,6 +138,9 @@ func (r *request) record(item ops.Item) record {
 	} else {
 		rec.Aside = cmp.Or(rec.Aside, item.Title)
 	}
+	if rec.Kind == countersign.TriggerSubject { // the title of flows begins with their name
+		rec.Aside = strings.TrimPrefix(rec.Aside, rec.Label+": ")
+	}
 	if item.Tenant != countersign.DefaultScope().Namespace {
 		rec.Tenant = item.Tenant
 	}
@@ -145,6 +153,7 @@ func (r *request) record(item ops.Item) record {
 	rec.Attempts = item.Attempts
 	rec.Error = item.Error
 	rec.Note = item.Note
+	rec.WaitsFor = item.WaitsFor
 	for _, action := range item.Actions {
 		if v, offered := verbs[action]; offered && r.operator.MayAct {
 			rec.Buttons = append(rec.Buttons, button{Label: v.Label, URL: actionLink(item.Subject, action), IsPrimary: v.isRemedy})
@@ -159,6 +168,8 @@ func (r *request) rows(items []ops.Item) []record {
 	for i, item := range items {
 		records[i] = r.record(item)
 		records[i].Error = shorten(item.Error, maxErrorBytes)
+		// Only a flow's own story offers this, so that it is not hit in place of its neighbour.
+		records[i].Buttons = slices.DeleteFunc(records[i].Buttons, func(b button) bool { return b.URL == actionLink(item.Subject, ops.Abort) })
 	}
 	return records
 }

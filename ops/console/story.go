@@ -52,6 +52,7 @@ type timelineRow struct {
 	IsNow   bool
 
 	*ops.Entry
+	Tag         string // its stage, or the kind of its step
 	Label       string
 	Explanation string
 	Record      record
@@ -126,6 +127,10 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record) []tim
 	for _, e := range append(past, planned...) {
 		row := timelineRow{Entry: &e, Record: known(e.Subject), IsNewRecord: last == nil || last.Subject != e.Subject}
 		row.Label, row.Explanation = describe(e, row.Record)
+		row.Tag = e.Stage
+		if isStep(e, row.Record) {
+			row.Tag = strings.ReplaceAll(e.What, "_", " ")
+		}
 		if linked := known(e.Link); linked.URL != "" {
 			row.Linked = &linked
 		}
@@ -146,10 +151,13 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record) []tim
 	return rows
 }
 
+func isStep(e ops.Entry, r record) bool {
+	return r.Kind == countersign.JobSubject && (e.Stage == "step" || e.Stage == "call")
+}
+
 // describe returns the headline of an entry, and what else there is to say about it.
 func describe(e ops.Entry, r record) (label, explanation string) {
-	isStep := r.Kind == countersign.JobSubject && (e.Stage == "step" || e.Stage == "call")
-	if end := strings.LastIndex(e.Detail, ": "); isStep && end >= 0 { // its name, and its state
+	if end := strings.LastIndex(e.Detail, ": "); isStep(e, r) && end >= 0 { // its name, and its state
 		return e.Detail[:end], strings.ReplaceAll(e.Detail[end+2:], "_", " ")
 	}
 	if e.Stage == "act" {

@@ -1,0 +1,150 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops"
+)
+
+// What a person has to fill in for an outcome.
+const (
+	placeholderResult = "JSON"
+	placeholderError  = "NAME"
+)
+
+// mostHeldShown is for how many kinds of flows status explains a held one. mostStepsShown is for how many open steps show prints commands.
+const (
+	mostHeldShown  = 3
+	mostStepsShown = 3
+)
+
+func cancelling(o *options, f *flag.FlagSet) {
+	selecting(o, f)
+	f.BoolVar(&o.withoutUndo, "without-undo", false, "required for flows: they end at once, and their steps are not undone. See countersign undo")
+}
+
+func givingOutcome(o *options, f *flag.FlagSet) {
+	selecting(o, f)
+	f.StringVar(&o.step, "step", "", "the `name` of the step, as show prints it")
+	f.StringVar(&o.result, "result", "", "the step has had its effect, and this `JSON` is its result")
+	f.StringVar(&o.failure, "error", "", "it has had none, and fails with the error that flow.NewError has declared with this `name`")
+	f.BoolVar(&o.done, "done", false, "the undo of the step was done by hand")
+}
+
+func cancelJobs(ctx context.Context, c *call) (bool, error) {
+	if c.withoutUndo {
+		return act(ops.Abort)(ctx, c)
+	}
+	return act(ops.Cancel)(ctx, c)
+}
+
+func giveOutcome(ctx context.Context, c *call) (bool, error) {
+	chosen := slices.DeleteFunc([]bool{c.result != "", c.failure != "", c.done}, func(isSet bool) bool { return !isSet })
+	switch {
+	case c.step == "":
+		return false, c.misused("-step must name the step")
+	case len(chosen) != 1:
+		return false, c.misused("one of -result, -error and -done must be there")
+	case c.failure == placeholderError:
+		return false, c.misused("-error must be the name of a declared error")
+	}
+	return act(ops.GiveOutcome)(ctx, c)
+}
+
+// explainCancel adds both commands to the refusal to cancel a flow. It returns other errors as they are.
+func (c *call) explainCancel(d ops.Decision, err error) error {
+	m, isMalformed := errors.AsType[*countersign.MalformedError](err)
+	if d.Action != ops.Cancel || !isMalformed || m.Field != "action" || kindOf(d.Subject) != countersign.JobSubject {
+		return err
+	}
+	i := ops.Item{Subject: d.Subject}
+	return &flowRefusal{fmt.Sprintf("nothing was changed, because %s is a flow\n%s: %s\n%s: %s",
+		d.Subject, meanings[ops.Undo], c.suggest(i, ops.Undo), meanings[ops.Abort], c.suggest(i, ops.Abort))}
+}
+
+// A flowRefusal matches [countersign.ErrRefused].
+type flowRefusal struct{ text string }
+
+func (e *flowRefusal) Error() string        { return e.text }
+func (e *flowRefusal) Is(target error) bool { return target == countersign.ErrRefused }
+
+// flowEffects say what an action leads to that leaves the rest to a worker. The flow's state does not show it yet.
+var flowEffects = map[ops.Action]string{
+	ops.Undo:        "cancelled, and a worker undoes its steps",
+	ops.GiveOutcome: "given the outcome, and a worker goes on with it",
+}
+
+// printOutcomeCommands prints the commands that give the open steps of a flow their outcomes.
+func (c *call) printOutcomeCommands(flow countersign.Subject, open []ops.OpenStep) {
+	for _, s := range open[:min(len(open), mostStepsShown)] {
+		suggest := func(meaning string, flags ...string) {
+			args := slices.Concat([]string{"-step", s.Name}, flags, []string{"-reason", placeholderReason, string(flow)})
+			fmt.Fprintf(c.out, "   %s:\n     %s\n", clean(fmt.Sprintf(meaning, s.Name)), c.line("outcome", args...))
+		}
+		if s.IsUndo {
+			suggest("if you have undone step %q by hand", "-done")
+			continue
+		}
+		suggest("to give step %q its result", "-result", placeholderResult)
+		suggest("if step %q has had no effect, to let it fail with a declared error", "-error", placeholderError)
+	}
+}
+
+// namesOf returns the kind and the name under which status prints a backlog.
+func namesOf(b ops.Backlog) (kind, name string) {
+	_, names, err := countersign.Subject(b.Name).Parse()
+	if b.Flow == "" || err != nil {
+		return b.Kind, b.Name
+	}
+	name = inspect.Label(jobstep.FlowTrigger(b.Flow))
+	if usual := countersign.DefaultScope(); names[0] != usual.EventStore || names[1] != usual.Namespace {
+		name += " in " + names[0] + "/" + names[1]
+	}
+	return "flow", name
+}
+
+// printWaits prints what flows wait for. That is too long for the table.
+func (c *call) printWaits(all []ops.Backlog) {
+	all = slices.DeleteFunc(slices.Clone(all), func(b ops.Backlog) bool { return b.WaitsFor == "" })
+	if len(all) > 0 {
+		fmt.Fprintln(c.out, "\nflows wait for:")
+	}
+	for _, b := range all {
+		_, name := namesOf(b)
+		fmt.Fprintf(c.out, "  %s: %s\n", clean(name), clean(b.WaitsFor))
+	}
+}
+
+// printHeldFlows prints the oldest held flow of the first kinds that have one, with its reason and the commands that help.
+func (c *call) printHeldFlows(ctx context.Context, all []ops.Backlog) error {
+	all = slices.DeleteFunc(slices.Clone(all), func(b ops.Backlog) bool { return b.Flow == "" || b.Stuck == 0 })
+	for _, b := range all[:min(len(all), mostHeldShown)] {
+		page, err := ops.List(ctx, c.db.backend, ops.Filter{Trigger: countersign.Subject(b.Name), State: "held", Limit: 1})
+		if err != nil {
+			return err
+		}
+		if len(page.Items) == 0 { // it has gone on meanwhile
+			continue
+		}
+		story, err := ops.Show(ctx, c.db.backend, page.Items[0].Subject, ops.ShowOptions{Limit: 1})
+		if err != nil {
+			return err
+		}
+		i := story.Items[0]
+		fmt.Fprintf(c.out, "\n%s  %s\n", i.Subject, clean(i.Title))
+		c.printState(i)
+		i.Actions = slices.DeleteFunc(i.Actions, func(a ops.Action) bool { return a == ops.Abort }) // it is no remedy
+		c.printCommands(i, story.OpenSteps)
+		if b.Stuck > 1 {
+			fmt.Fprintf(c.out, "   to try all %d again:\n     %s\n", b.Stuck, c.line("retry", "-reason", placeholderReason, b.Name))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,53 @@
+package console
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/ops"
+)
+
+// The values of the field "outcome".
+const (
+	outcomeResult = "result"
+	outcomeError  = "error"
+	outcomeDone   = "done"
+)
+
+// An outcomeForm is what an operator has typed for [ops.GiveOutcome].
+type outcomeForm struct{ Step, Kind, Value string }
+
+func outcomeFormOf(r *request) outcomeForm {
+	return outcomeForm{Step: r.PostForm.Get("step"), Kind: r.PostForm.Get("outcome"), Value: strings.TrimSpace(r.PostForm.Get("value"))}
+}
+
+// isComplete keeps an empty field from meaning that an undo was done.
+func (f outcomeForm) isComplete() bool {
+	hasValue := f.Kind == outcomeResult || f.Kind == outcomeError
+	return f.Kind == outcomeDone || (hasValue && f.Value != "")
+}
+
+// addTo returns the decision with the outcome.
+func (f outcomeForm) addTo(d ops.Decision) ops.Decision {
+	d.Step = f.Step
+	switch f.Kind {
+	case outcomeResult:
+		d.Result = f.Value
+	case outcomeError:
+		d.Failure = f.Value
+	}
+	return d
+}
+
+// openSteps are the choices of the form.
+type openSteps []ops.OpenStep
+
+// HasUndo reports whether one of them is an undo.
+func (o openSteps) HasUndo() bool {
+	return slices.ContainsFunc(o, func(s ops.OpenStep) bool { return s.IsUndo })
+}
+
+// HasStep reports whether one of them is no undo.
+func (o openSteps) HasStep() bool {
+	return slices.ContainsFunc(o, func(s ops.OpenStep) bool { return !s.IsUndo })
+}
