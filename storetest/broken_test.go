@@ -37,6 +37,7 @@ type fault struct {
 	immune     bool           // killing its server does nothing
 	medium     *memory.Medium // of all databases
 	wire       wireFault      // of a server that is reached over the network; see remote_test.go
+	driver     *driverFault   // below the engine, in place of all others; see concurrent_driver_test.go
 }
 
 type next func(ctx context.Context, req any) (any, error)
@@ -46,6 +47,7 @@ type data struct {
 	medium *memory.Medium
 	server server
 	ended  context.Context // ends with the case
+	rows   sync.Mutex      // see concurrentDriver
 	sync.Mutex
 	kept map[any]any
 }
@@ -77,6 +79,9 @@ func (f fault) harness() Harness {
 					f.opened(d)
 				}
 				s := memory.OpenWith(d.medium, &memory.Options{Clock: o.Clock, Faults: o.Faults, Keys: o.Keys})
+				if f.driver != nil {
+					return f.driver.open(s, &d.rows), nil
+				}
 				b := &broken{Backend: s, handle: s, data: d, clock: o.Clock, fault: f}
 				if o.Dial == nil {
 					return b, nil

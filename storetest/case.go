@@ -19,6 +19,7 @@ const (
 	NeedAudit        Need = "audit.Store and once.Answers of the backend"
 	NeedTransactions Need = "store.Transactor of the backend"
 	NeedAnswers      Need = "once.Tx of the backend's transactions"
+	NeedFlows        Need = "package engine behind the backend and its transactions, for flows"
 	NeedPlant        Need = "Plant of the harness"
 	NeedKill         Need = "Kill of the harness"
 	NeedWire         Need = "Wire of the harness"
@@ -26,7 +27,7 @@ const (
 )
 
 // needs are all needs, in the order in which suite/not_implemented lists them.
-var needs = []Need{NeedOwners, NeedEvents, NeedObservers, NeedReceipts, NeedQueues, NeedRelays, NeedProjections, NeedEvidence, NeedClosing, NeedRetention, NeedAudit, NeedTransactions, NeedAnswers, NeedPlant, NeedKill, NeedWire, NeedFaults}
+var needs = []Need{NeedOwners, NeedEvents, NeedObservers, NeedReceipts, NeedQueues, NeedRelays, NeedProjections, NeedEvidence, NeedClosing, NeedRetention, NeedAudit, NeedTransactions, NeedAnswers, NeedFlows, NeedPlant, NeedKill, NeedWire, NeedFaults}
 
 // A Case tests one promise of the contract. Run it alone with go test -run.
 type Case struct {
@@ -46,6 +47,6 @@ func (c Case) String() string { return c.Group + "/" + c.Name }
 func Cases() []Case {
 	return slices.Concat(
 		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
-		recoverCases, onceCases, stepCases, progressCases, callCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases,
+		recoverCases, onceCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases,
 	)
 }

@@ -31,6 +31,7 @@ var resultScripts = []resultScript{
 	{name: "personal_data", needs: []Need{NeedReceipts, NeedQueues}, run: comparePersonalData},
 	{name: "observers", needs: []Need{NeedObservers}, run: compareObservers},
 	{name: "jobs", needs: []Need{NeedQueues, NeedReceipts, NeedAudit, NeedRetention}, run: compareJobs},
+	{name: "flows", needs: []Need{NeedQueues, NeedReceipts, NeedFlows}, run: compareFlows, isHeavy: true},
 	{name: "schedules", needs: []Need{NeedQueues}, run: compareSchedules},
 	{name: "evidence", needs: []Need{NeedEvidence, NeedOwners, NeedClosing, NeedAudit, NeedRetention}, run: compareLedger},
 	{name: "answers", needs: []Need{NeedAnswers, NeedAudit, NeedRetention}, run: compareAnswers},

@@ -106,7 +106,9 @@ func (d *database) handleWith(o OpenOptions) *handle {
 
 // openHandle is like handle, but returns the error. It may be called from any goroutine.
 func (d *database) openHandle(ctx context.Context, o OpenOptions) (*handle, error) {
-	o.Clock = d.clock
+	if o.Clock == nil {
+		o.Clock = d.clock
+	}
 	b, err := d.open(ctx, o)
 	if err != nil {
 		return nil, err

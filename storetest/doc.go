@@ -63,6 +63,11 @@
 // space and key order. Every field, order and page must equal that of package store/memory.
 // It also sends filters with cursors, puts bounds at their edges, and reads pages of over 1,000 records.
 //
+// The group "flows" runs package flow, whose requests have no public methods. It needs a backend that
+// is built on package engine. A wrapper around that, or around its transactions, must pass the context
+// of ReadOccurrence on. The cases of races stop a run between two steps, and try each order in which
+// it and a signal or a cancellation can reach the database.
+//
 // Cases that leave something to chance have fixed counts: see [Harness.Rounds]. They log what they
 // ran, and a seed. The flag -rapid.seed repeats their choices, but not the order of goroutines.
 //
@@ -116,5 +121,6 @@
 // For a rule, first see whether a random history can find the fault: add the missing value or request to
 // random.go, to random_queue.go for the work queue, to case_relay.go for effects, or to case_evidence.go for the evidence of messages. If the fault needs a certain value, add it to a list in case_values.go or
 // case_constraints.go. A test of callers that disturb each other goes into the case file of its
-// subject. In each case, add a store with the fault to mutants_*_test.go.
+// subject. In each case, add a store with the fault to mutants_*_test.go. A fault that only flows meet
+// is one of the driver: see concurrent_driver_test.go.
 package storetest

@@ -20,8 +20,8 @@ type Backend interface {
 // OpenOptions are the options with which a case opens a handle. The zero value means
 // the backend's defaults.
 type OpenOptions struct {
-	// Clock replaces the store's clock. All handles of a case get the same one. Nil
-	// means the store's own clock.
+	// Clock replaces the store's clock. The clocks of all handles of a case show the same
+	// time. Nil means the store's own clock.
 	//
 	// A store with events must use Clock, even if it normally uses the server's time,
 	// because cases compare times and move the clock. Read the clock when the store

@@ -54,7 +54,7 @@ func casesOf(groups []string) ([]Case, error) {
 // runAll runs the cases whose needs are met, and lists the others.
 func runAll(t T, h Harness, cases []Case) {
 	t.Helper()
-	has := metNeeds(t, h)
+	has := metNeeds(t, h, cases)
 	missing := map[Need][]Case{}
 	var together, alone []Case
 	for _, c := range cases {
@@ -128,7 +128,7 @@ func named(some, all []Case) (names []string) {
 }
 
 // metNeeds opens the store and reports which needs the backend and the harness meet.
-func metNeeds(t T, h Harness) map[Need]bool {
+func metNeeds(t T, h Harness, cases []Case) map[Need]bool {
 	t.Helper()
 	if h.New == nil {
 		t.Fatalf("Harness.New is nil")
@@ -143,7 +143,10 @@ func metNeeds(t T, h Harness) map[Need]bool {
 	if err != nil {
 		t.Fatalf("run an empty transaction: %v", err)
 	}
+	// Only a request shows whether there are flows, and a backend that is run with some groups may not be ready for it.
+	wantsFlows := slices.ContainsFunc(cases, func(c Case) bool { return slices.Contains(c.Needs, NeedFlows) })
 	return map[Need]bool{
+		NeedFlows:  wantsFlows && hasFlows(t.Context(), b),
 		NeedOwners: has.Owners, NeedEvents: has.Events, NeedObservers: has.Events && has.Observers, NeedReceipts: has.Events && has.Receipts,
 		NeedQueues: has.Queues, NeedRelays: has.Relays, NeedProjections: has.Projections, NeedEvidence: has.Evidence, NeedClosing: has.Closing, NeedRetention: has.Retention, NeedAudit: has.Audit, NeedTransactions: has.Transactions, NeedAnswers: answers,
 		NeedPlant: h.Plant != nil, NeedKill: h.Kill != nil, NeedWire: h.Wire, NeedFaults: h.Faults,

@@ -32,7 +32,7 @@ func TestConformanceInTheShardedLayout(t *testing.T) {
 	})
 	h := harness(d)
 	h.Rounds = backendtest.Limit(3)
-	backendtest.RunMode(t, h, "random", "once", "transactions",
+	backendtest.RunMode(t, h, "random", "once", "transactions", "flows",
 		"evidence/dead_letters_are_erased_and_expire", "evidence/provisional_letters_end_with_their_failure", "evidence/failed_attempts_count_until_the_answer")
 }
 

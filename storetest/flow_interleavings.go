@@ -1,0 +1,155 @@
+package storetest
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+)
+
+// A race of a flow has two sides: a run that has read its history and is about to write, and a request from outside. The cases stop
+// the run in its handler, and then try each order in which the two can reach the database.
+//
+// A sound store often lets one side wait for the other's transaction. The suite can't see that, so it lets the transaction go on after
+// a moment. If the other side was only slow, the case has tried another order, which must be right too.
+const moment = 100 * time.Millisecond
+
+// A flowRequest is a signal or a cancellation, sent to a handle or in a transaction.
+type flowRequest func(ctx context.Context, db occurrence.Queue) error
+
+// inBackground calls f in another goroutine. wait returns its error, and done is closed when it has returned.
+func (w *flowWorld) inBackground(f func() error) (wait func() error, done <-chan struct{}) {
+	ended := make(chan struct{})
+	var err error
+	w.background.Go(func() {
+		defer close(ended)
+		err = f()
+	})
+	return func() error {
+		<-ended
+		return err
+	}, ended
+}
+
+// awaitMoment returns when done is closed, or after a moment.
+func awaitMoment(done <-chan struct{}) {
+	select {
+	case <-done:
+	case <-time.After(moment):
+	}
+}
+
+// A pausedWorker stands in a handler.
+type pausedWorker struct {
+	resume func() // can be called again
+	wait   func() error
+	done   <-chan struct{} // is closed when the worker has run all that is due
+}
+
+// pauseWorker starts a worker, and returns when a handler has called pause. Later calls of pause return at once.
+func (w *flowWorld) pauseWorker(hd *handle, code func(pause func()) flowCode) pausedWorker {
+	w.Helper()
+	paused := make(chan struct{})
+	resumed := make(chan struct{})
+	pause := sync.OnceFunc(func() {
+		close(paused)
+		select {
+		case <-resumed:
+		case <-w.Context().Done():
+		}
+	})
+	wait, done := w.inBackground(func() error {
+		_, err := w.runDue(hd, countersign.DefaultScope(), code(pause))
+		return err
+	})
+	select {
+	case <-paused:
+	case <-done:
+		w.Fatalf("no flow has come to the step of the race (error: %v)", wait())
+	}
+	return pausedWorker{resume: sync.OnceFunc(func() { close(resumed) }), wait: wait, done: done}
+}
+
+// finish lets the worker run all that is due.
+func (w *flowWorld) finish(p pausedWorker) {
+	w.Helper()
+	p.resume()
+	w.must("run the due flows", p.wait())
+}
+
+// An interleaving sends a request on a handle while a worker goes on. It returns the request's error.
+type interleaving struct {
+	name string
+	send func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error
+}
+
+var interleavings = []interleaving{
+	{"request first", func(w *flowWorld, hd *handle, _ pausedWorker, request flowRequest) error {
+		return request(w.Context(), hd)
+	}},
+	{"run during the open transaction of the request", func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error {
+		return w.atomically(hd, func(ctx context.Context, tx store.Backend) error {
+			if err := request(ctx, tx); err != nil {
+				return err
+			}
+			p.resume()
+			awaitMoment(p.done)
+			return nil
+		})
+	}},
+	{"request in a transaction that is older than the run", func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error {
+		return w.atomically(hd, func(ctx context.Context, tx store.Backend) error {
+			if _, err := tx.ReadQueue(ctx, countersign.DefaultScope()); err != nil { // some databases take their snapshot now
+				return err
+			}
+			p.resume()
+			awaitMoment(p.done)
+			return request(ctx, tx)
+		})
+	}},
+	{"run first", func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error {
+		w.finish(p)
+		return request(w.Context(), hd)
+	}},
+}
+
+// interleave runs the due flow until its handler pauses, and sends a request from another handle as it goes on. Then it runs
+// what has become due, and returns the request's error.
+func (w *flowWorld) interleave(i interleaving, code func(pause func()) flowCode, request flowRequest) error {
+	w.Helper()
+	p := w.pauseWorker(w.store, code)
+	err := i.send(w, w.db.pool()(1), p, request)
+	w.finish(p)
+	w.work(code(func() {}))
+	return err
+}
+
+// A meetingClock makes the transactions of several handles overlap. A store asks for the time between its reads and its writes, so
+// the clock holds each caller there for a moment, until all have come.
+type meetingClock struct {
+	*testClock
+	missing atomic.Int64 // how many have not come; nobody waits if it is not positive
+	met     chan struct{}
+}
+
+func newMeetingClock(c *testClock) *meetingClock {
+	return &meetingClock{testClock: c, met: make(chan struct{})}
+}
+
+// expect begins the meeting. There is only one.
+func (c *meetingClock) expect(callers int) { c.missing.Store(int64(callers)) }
+
+// Now implements [countersign.Clock].
+func (c *meetingClock) Now() time.Time {
+	switch missing := c.missing.Add(-1); {
+	case missing == 0:
+		close(c.met)
+	case missing > 0:
+		awaitMoment(c.met)
+	}
+	return c.testClock.Now()
+}
