@@ -105,6 +105,7 @@ func (f *Run) load(receipts []receipt.Receipt, now time.Time) {
 	f.now = now
 	f.signals = history.Signals
 	f.noteHead(history.Head)
+	f.sawCancel = history.Cancel != nil
 	for _, step := range history.Steps {
 		f.noteStep(step)
 	}
