@@ -7,7 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/stretchr/testify/require"
 )
 
@@ -132,4 +134,20 @@ func TestFlowThatKeepsKillingItsProcessIsHeld(t *testing.T) {
 		w.work(w.deploy(h))
 		w.requireResult("parcel")
 	})
+}
+
+func TestCancelIsTooLateOnceTheLedgerKnowsOfAnIrreversibleCall(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "ship", w.bookAndLose("parcel"), nil, flow.Irreversible)
+	})
+	w.work(worker)
+	record, err := w.db.GetEvidence(t.Context(), jobstep.CallKey(w.job().ID, "ship"))
+	require.NoError(t, err)
+	_, err = ack.Resolve(t.Context(), w.db, ack.Resolution{Record: record, Operator: "operator", Reason: "tracked", Evidence: "parcel"})
+	require.NoError(t, err)
+	require.ErrorAs(t, ref.Cancel(t.Context(), w.db, ""), new(*flow.TooLateError))
+	w.work(worker)
+	w.requireResult("parcel")
 }
