@@ -14,6 +14,9 @@ type Eraser interface {
 	// occurrence is completed, it is cancelled as by [Operations.CancelOccurrence]. If it was given
 	// up, the job that compensates for it is erased too.
 	//
+	// A flow is erased with its history and all its descendants. That takes several transactions, so
+	// repeat the request after an [*UnknownOutcomeError] or a crash.
+	//
 	// The trigger and the idempotency id stay, so that it never runs again: recording it with any
 	// payload is AlreadyRecorded. If there was nothing left to delete, Already is set. If there is no
 	// occurrence with this id, the error is an [*UnknownOccurrenceError].

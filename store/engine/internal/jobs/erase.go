@@ -3,10 +3,13 @@ package jobs
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -23,10 +26,18 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 		return occurrence.Settled{}, err
 	}
 	var result occurrence.Settled
+	var job storedJob
 	err := q.change(ctx, "erase", func(ctx context.Context, tx driver.Tx) (err error) {
-		result, err = eraseJob(ctx, tx, req)
+		job, err = lockJob(ctx, tx, req.Scope, req.ID)
+		if err != nil || jobstep.IsFlow(job.row.Trigger) {
+			return err
+		}
+		result, err = eraseJob(ctx, tx, req, job)
 		return err
 	})
+	if err == nil && jobstep.IsFlow(job.row.Trigger) {
+		result, err = q.eraseFlow(ctx, req, job.row)
+	}
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -36,13 +47,29 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 	return result, nil
 }
 
-// eraseJob erases a job, and the one that compensates for it.
-func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
-	id, before, err := lockJob(ctx, tx, req.Scope, req.ID)
+// A storedJob is both rows of a job.
+type storedJob struct {
+	id  schema.IDRow
+	row schema.OccurrenceRow
+}
+
+// isErased reports whether an erasure has written the rows. Release 1c69713 leaves the unique key.
+func (j storedJob) isErased() bool { return j.id.Sum == [32]byte{} && j.row.UniqueKey == "" }
+
+// erasedID returns the row of the id without the hash, from which a short payload could be guessed.
+func (j storedJob) erasedID() schema.IDRow {
+	j.id.Sum = [32]byte{}
+	return j.id
+}
+
+// eraseJob erases a locked job, and the one that compensates for it.
+func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence, job storedJob) (occurrence.Settled, error) {
+	before := job.row
+	found, err := readJobReceipts(ctx, tx, req.Scope, req.ID)
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
-	receipts, err := eraseJobReceipts(ctx, tx, req.Scope, req.ID)
+	receipts, err := eraseReceipts(ctx, tx, found)
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -52,11 +79,15 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence)
 	}
 	row := erasedJob(before, req, eventrules.Microseconds(now))
 	item := row.ToItem(req.Scope)
-	result := occurrence.Settled{State: item.State, Already: id.Sum == [32]byte{} && receipts.Len() == 0 && before.UniqueKey == ""}
+	result := occurrence.Settled{State: item.State, Already: job.isErased() && receipts.Len() == 0}
 	if !before.GivenUpAt.IsZero() {
 		giveUpJob := req
 		giveUpJob.ID = item.GiveUpID()
-		erased, err := eraseJob(ctx, tx, giveUpJob)
+		second, err := lockJob(ctx, tx, req.Scope, giveUpJob.ID)
+		if err != nil {
+			return occurrence.Settled{}, err
+		}
+		erased, err := eraseJob(ctx, tx, giveUpJob, second)
 		if err != nil {
 			return occurrence.Settled{}, err
 		}
@@ -68,15 +99,18 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence)
 	if err := passOnUniqueKey(ctx, tx, before); err != nil {
 		return occurrence.Settled{}, err
 	}
-	id.Sum = [32]byte{} // a short payload could be guessed from its hash
 	tx.Notify(jobqueue.CancelNotice(req.Scope.EventStore))
 	tx.Notify(jobqueue.Notice(req.Scope.EventStore))
-	act := acts.Record(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
-	err = tx.Write(ctx, table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, id).Write, receipts, act)
+	err = tx.Write(ctx, table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, job.erasedID()).Write, receipts, recordErasure(req, now))
 	if err != nil || !before.EndedAt.IsZero() {
 		return result, err
 	}
 	return result, jobqueue.UnblockSuccessors(ctx, tx, req.Scope.EventStore, []schema.OccurrenceRow{before})
+}
+
+// recordErasure returns the entry in the audit log.
+func recordErasure(req occurrence.EraseOccurrence, now time.Time) driver.Write {
+	return acts.Record(now, req.Operator, req.Reason, "erase", countersign.NewSubject(countersign.JobSubject, req.ID))
 }
 
 var latestKeys = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Reversed, table.Show("queue_key number unique_key"))
@@ -111,52 +145,54 @@ func passOnUniqueKey(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow
 	return tx.Write(ctx, table.Put(schema.UniqueKeyTable, key).Write)
 }
 
-// lockJob locks an occurrence, and returns both of its rows.
-func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (schema.IDRow, schema.OccurrenceRow, error) {
+// lockJob locks an occurrence.
+func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (storedJob, error) {
 	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 	if err := tx.Read(ctx, &queue.Read); err != nil {
-		return schema.IDRow{}, schema.OccurrenceRow{}, err
+		return storedJob{}, err
 	}
 	ids := table.Find(jobqueue.NumberByID)
 	for row := range queue.Each {
 		ids.Add(schema.IDRow{Queue: row.Key, ID: schema.IDOf(id)})
 	}
 	if err := tx.Read(ctx, &ids.Read); err != nil {
-		return schema.IDRow{}, schema.OccurrenceRow{}, err
+		return storedJob{}, err
 	}
 	job := table.Find(lockNumber)
 	for row := range ids.Each {
 		job.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
 	}
 	if err := tx.Read(ctx, &job.Read, &ids.Read); err != nil { // the id again, as it is under the lock
-		return schema.IDRow{}, schema.OccurrenceRow{}, err
+		return storedJob{}, err
 	}
 	if job.Found.Len() == 0 || ids.Found.Len() == 0 {
-		return schema.IDRow{}, schema.OccurrenceRow{}, &occurrence.UnknownOccurrenceError{ID: id}
+		return storedJob{}, &occurrence.UnknownOccurrenceError{ID: id}
 	}
-	return ids.Row(0), job.Row(0), nil
+	return storedJob{id: ids.Row(0), row: job.Row(0)}, nil
 }
 
-// eraseJobReceipts returns the write that empties the receipts of an occurrence. They stay, so that
-// a handler that still runs can't repeat an effect. It deletes the records of its calls at once.
-func eraseJobReceipts(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (driver.Write, error) {
-	found, err := readJobReceipts(ctx, tx, scope, id)
-	if err != nil {
-		return driver.Write{}, err
-	}
-	if err := deleteCalls(ctx, tx, found); err != nil {
+// eraseReceipts returns the write that empties receipts of locked jobs. They stay, so that
+// a handler that still runs can't repeat an effect. It deletes the records of their calls at once.
+func eraseReceipts(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) (driver.Write, error) {
+	if err := deleteCalls(ctx, tx, receipts); err != nil {
 		return driver.Write{}, err
 	}
 	emptied := table.Put(schema.EffectReceiptTable)
-	for _, r := range found {
-		hasReasons := len(r.Reasons) > 0 && !slices.Equal(r.Reasons, erasedReasons)
-		if hasReasons {
+	for _, r := range receipts {
+		if isErased(r) {
+			continue
+		}
+		if len(r.Reasons) > 0 {
 			r.Reasons = erasedReasons
 		}
-		if hasReasons || len(r.Response) > 0 {
-			r.Response = nil
-			emptied.Add(r)
-		}
+		r.Response = nil
+		emptied.Add(r)
 	}
 	return emptied.Write, nil
+}
+
+// isErased reports whether a receipt has no content.
+func isErased(r receipt.Receipt) bool {
+	hasReasons := len(r.Reasons) > 0 && !slices.Equal(r.Reasons, erasedReasons)
+	return !hasReasons && len(r.Response) == 0
 }

@@ -27,6 +27,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	}
 	const most = 1_000
 	limit := cmp.Or(req.Limit, most)
+	var withMoreSteps []schema.OccurrenceRow
 	err = q.change(ctx, "prune", func(ctx context.Context, tx driver.Tx) error {
 		count = 0
 		now, err := tx.Now(ctx)
@@ -48,7 +49,8 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		if err := freeUniqueKeys(ctx, tx, held.Rows()); err != nil {
 			return err
 		}
-		if err := deleteSteps(ctx, tx, req.Scope, held.Rows()); err != nil {
+		withMoreSteps, err = deleteSteps(ctx, tx, req.Scope, held.Rows())
+		if err != nil {
 			return err
 		}
 		cut := table.Update(schema.OccurrenceTable, pruneOccurrence)
@@ -64,6 +66,9 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 		return tx.Write(ctx, cut.Write)
 	})
 	if err != nil {
+		return 0, err
+	}
+	if err := q.deleteOtherSteps(ctx, req.Scope, withMoreSteps); err != nil {
 		return 0, err
 	}
 	return count, nil

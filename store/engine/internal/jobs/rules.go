@@ -37,6 +37,21 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 	return row
 }
 
+// erasedFlow is [erasedJob] for a flow that has ended. The reason of its cancellation can come from a customer, and what it has waited
+// for names its steps. The audit log keeps the reasons of operators.
+func erasedFlow(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now time.Time) schema.OccurrenceRow {
+	row = erasedJob(row, req, now)
+	if len(row.Acts) == 0 {
+		return row
+	}
+	known := row.DecodeActs()
+	known.Cancelled.Reason = ""
+	known.Retried.Reason = ""
+	known.WaitsFor = ""
+	row.Acts, _ = json.Marshal(known) // texts and times can always be encoded
+	return row
+}
+
 // configured returns the settings of a trigger after a request. What the request leaves zero stays as it is.
 func configured(settings occurrence.Settings, req occurrence.ConfigureTrigger, now time.Time) occurrence.Settings {
 	settings.AttemptLimit = cmp.Or(req.AttemptLimit, settings.AttemptLimit)

@@ -25,28 +25,59 @@ var (
 	namesAndPhase  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id"))
 )
 
-// mostStepsDeleted limits the transaction that prunes jobs. Retention finds the other steps with [DeleteOrphanedSteps].
+// mostStepsDeleted limits a transaction that prunes jobs.
 const mostStepsDeleted = 5_000
 
-// deleteSteps deletes the steps of jobs that the transaction has locked, and prunes.
-func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, rows []schema.OccurrenceRow) error {
+// deleteSteps deletes the steps of jobs that the transaction has locked, and prunes. It returns the jobs that have more steps than fit.
+func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, rows []schema.OccurrenceRow) (rest []schema.OccurrenceRow, err error) {
 	found := table.Find(receiptKeysOf)
+	byID := make(map[string]schema.OccurrenceRow, len(rows))
 	for _, row := range rows {
-		found.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: row.ToItem(scope).ID}})
+		id := row.ToItem(scope).ID
+		byID[id] = row
+		found.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: id}})
 	}
 	if err := tx.Read(ctx, &found.Read); err != nil {
-		return err
+		return nil, err
 	}
 	var steps []receipt.Receipt
 	for r := range found.Each {
-		if jobstep.IsStep(r.Key) && len(steps) < mostStepsDeleted {
+		row, isFirstOfRest := byID[r.Key.Occurrence]
+		switch {
+		case !jobstep.IsStep(r.Key):
+		case len(steps) < mostStepsDeleted:
 			steps = append(steps, r)
+		case isFirstOfRest:
+			rest = append(rest, row)
+			delete(byID, r.Key.Occurrence)
 		}
 	}
 	if err := deleteCalls(ctx, tx, steps); err != nil {
-		return err
+		return nil, err
 	}
-	return tx.Write(ctx, table.Delete(schema.EffectReceiptTable, steps...).Write)
+	return rest, tx.Write(ctx, table.Delete(schema.EffectReceiptTable, steps...).Write)
+}
+
+// deleteOtherSteps deletes the steps that did not fit into the transaction that has pruned their jobs. After a failure or a crash,
+// retention finds them with [DeleteOrphanedSteps].
+func (q *Queues) deleteOtherSteps(ctx context.Context, scope countersign.Scope, pruned []schema.OccurrenceRow) error {
+	for len(pruned) > 0 {
+		var rest []schema.OccurrenceRow
+		err := q.change(ctx, "prune", func(ctx context.Context, tx driver.Tx) (err error) {
+			held := table.Find(lockEnded, pruned...)
+			if err := tx.Read(ctx, &held.Read); err != nil {
+				return err
+			}
+			isNew := func(row schema.OccurrenceRow) bool { return row.Phase < schema.Pruned } // since a drop of the namespace
+			rest, err = deleteSteps(ctx, tx, scope, slices.DeleteFunc(held.Rows(), isNew))
+			return err
+		})
+		if err != nil {
+			return q.afterCommit("prune", err)
+		}
+		pruned = rest
+	}
+	return nil
 }
 
 // deleteCalls deletes the records of the calls among the receipts. A call in doubt stays for an operator, without its reason.

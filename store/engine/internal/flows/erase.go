@@ -1,0 +1,170 @@
+package flows
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A flow's history names its children. Once that is pruned, or erased by an older release, the only link is the child's idempotency
+// id, which stays for ever. A child is recorded in its parent's queue while the parent runs, and jobs are numbered in the order in
+// which they are recorded. So the jobs of that time are searched, and no link has to be stored or pruned.
+
+var (
+	endOfJob   = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id epoch ended_at"))
+	namesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id idempotency_id recorded_at"))
+)
+
+// clockSlack is how far the store's clock can have been set back between the start of a child and the end of its parent.
+const clockSlack = time.Minute
+
+// A Member is one flow of a [Family].
+type Member struct {
+	ID       string // of its job
+	Number   uint64
+	Receipts int // how many it had when it had ended
+}
+
+// A Family finds a flow and all its descendants, for an erasure.
+type Family struct {
+	DB    driver.Reader
+	Scope countersign.Scope
+	Queue int64
+
+	// Stop ends the jobs of unfinished members, because they could start more children.
+	Stop func(ctx context.Context, unfinished []Member) error
+}
+
+// Find returns the family of a flow, each member before its children. All of them have ended by then.
+func (f Family) Find(ctx context.Context, root Member) ([]Member, error) {
+	var all []Member
+	for next := []Member{root}; len(next) > 0; {
+		g := generation{unlinked: map[string]bool{}}
+		for some := range slices.Chunk(next, flowsAtOnce) {
+			if err := f.read(ctx, some, &g); err != nil {
+				return nil, err
+			}
+		}
+		if err := f.search(ctx, &g); err != nil {
+			return nil, err
+		}
+		all = append(all, g.members...)
+		next = g.children
+		slices.SortFunc(next, func(a, b Member) int { return cmp.Compare(a.Number, b.Number) }) // the order of locking
+	}
+	return all, nil
+}
+
+// A generation is the members that are equally far from the root.
+type generation struct {
+	members  []Member
+	children []Member
+
+	// unlinked has the ids of the members whose histories can't name their children. Those have numbers after first, and were
+	// recorded no later than until.
+	unlinked map[string]bool
+	first    uint64
+	until    time.Time
+}
+
+// read stops some members, and adds them to their generation. It leaves out those whose namespace was dropped.
+func (f Family) read(ctx context.Context, members []Member, g *generation) error {
+	jobs := table.Find(endOfJob)
+	receipts := table.Find(schema.EffectReceiptsOf)
+	for _, m := range members {
+		jobs.Add(schema.OccurrenceRowAt(f.Queue, m.Number))
+		receipts.Add(historyOf(f.Scope, m.ID))
+	}
+	// One read sees one state, so the history of a job that is not pruned is whole.
+	if err := f.DB.Read(ctx, &jobs.Read, &receipts.Read); err != nil {
+		return err
+	}
+	rows := map[Member]schema.OccurrenceRow{}
+	for row := range jobs.Each {
+		rows[Member{ID: row.ToItem(f.Scope).ID, Number: row.Number}] = row
+	}
+	var existing, unfinished []Member
+	for _, m := range members {
+		row, exists := rows[m]
+		if !exists {
+			continue
+		}
+		existing = append(existing, m)
+		if row.Phase == schema.Quarantined || slices.Contains(jobqueue.Unfinished, row.Phase) {
+			unfinished = append(unfinished, m)
+		}
+	}
+	if len(unfinished) > 0 {
+		if err := f.Stop(ctx, unfinished); err != nil {
+			return err
+		}
+		return f.read(ctx, existing, g)
+	}
+	histories := map[string][]receipt.Receipt{}
+	for r := range receipts.Each {
+		histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
+	}
+	for _, m := range existing {
+		g.add(f.Scope, m, rows[m], histories[m.ID])
+	}
+	return nil
+}
+
+// add adds a member that has ended, and the children that its history names.
+func (g *generation) add(scope countersign.Scope, m Member, job schema.OccurrenceRow, receipts []receipt.Receipt) {
+	m.Receipts = len(receipts)
+	g.members = append(g.members, m)
+	if job.Epoch == 0 { // it has never run
+		return
+	}
+	history, damage := flowstore.Decode(receipts)
+	if damage != nil || history.IsErased || job.Phase > schema.Pruned {
+		g.unlinked[m.ID] = true
+		g.first = cmp.Or(g.first, m.Number) // the members come in the order of their numbers
+		if job.EndedAt.After(g.until) {
+			g.until = job.EndedAt
+		}
+		return
+	}
+	for _, step := range history.Steps {
+		if step.Child != nil {
+			child := flowstore.Ref{Scope: scope, Name: step.Of, ID: jobstep.ChildID(m.ID, step.Name)}
+			g.children = append(g.children, Member{ID: child.Job(), Number: step.Child.Number})
+		}
+	}
+}
+
+// search adds the children of the unlinked members.
+func (f Family) search(ctx context.Context, g *generation) error {
+	if len(g.unlinked) == 0 {
+		return nil
+	}
+	last := schema.OccurrenceRowAt(f.Queue, g.first)
+	for !last.RecordedAt.After(g.until.Add(clockSlack)) {
+		page := table.Find(namesAfter, last)
+		page.Limit = table.PageRows
+		if err := f.DB.Read(ctx, &page.Read); err != nil {
+			return err
+		}
+		for last = range page.Each {
+			parent, _, _ := jobstep.ParseChildID(last.IdempotencyID)
+			if g.unlinked[parent] && jobstep.IsFlow(last.Trigger) {
+				g.children = append(g.children, Member{ID: last.ToItem(f.Scope).ID, Number: last.Number})
+			}
+		}
+		if page.Found.Len() < page.Limit {
+			break
+		}
+	}
+	return nil
+}

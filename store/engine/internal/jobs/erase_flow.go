@@ -1,0 +1,239 @@
+package jobs
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+const (
+	flowsErasedAtOnce    = 100
+	receiptsErasedAtOnce = 2_000 // unless the database has a limit of its own
+)
+
+// A flowErasure erases a flow and its descendants. They can be too many for one transaction, so it has these steps:
+//
+//  1. From the flow downwards, it cancels the unfinished members of the family, and finds their children: see [flows.Family]. A member
+//     that has ended starts no further child, and its parent has ended before it, so nothing is held but the parent of the flow itself.
+//  2. From the last descendant upwards, it empties the receipts of the members, and then erases their jobs.
+//
+// So a flow keeps its keys, and its history leads to its children, until all below it is erased. No progress is stored: after a failure,
+// the same request finds what is left.
+type flowErasure struct {
+	queues *Queues
+	req    occurrence.EraseOccurrence
+	queue  int64
+
+	state      occurrence.State // of the flow itself, once it is erased
+	hasWritten bool             // a transaction has committed, and with it the entry in the audit log
+}
+
+// eraseFlow erases the flow that has this row.
+func (q *Queues) eraseFlow(ctx context.Context, req occurrence.EraseOccurrence, row schema.OccurrenceRow) (occurrence.Settled, error) {
+	e := &flowErasure{queues: q, req: req, queue: row.Queue}
+	err := e.run(ctx, flows.Member{ID: req.ID, Number: row.Number})
+	switch {
+	case err != nil && e.hasWritten:
+		return occurrence.Settled{}, q.afterCommit("erase", err)
+	case err != nil:
+		return occurrence.Settled{}, err
+	case e.state == "": // its namespace was dropped meanwhile
+		return occurrence.Settled{}, &occurrence.UnknownOccurrenceError{ID: req.ID}
+	}
+	return occurrence.Settled{State: e.state, Already: !e.hasWritten}, nil
+}
+
+func (e *flowErasure) run(ctx context.Context, root flows.Member) error {
+	if port.MarksOf(ctx).DryRun { // the family can be too large for its transaction
+		if err := e.stop(ctx, []flows.Member{root}); err != nil {
+			return err
+		}
+		return e.erase(ctx, []flows.Member{root})
+	}
+	family := flows.Family{DB: e.queues.db, Scope: e.req.Scope, Queue: e.queue, Stop: e.stop}
+	members, err := family.Find(ctx, root)
+	if err != nil {
+		return err
+	}
+	for len(members) > 0 {
+		first := e.firstOfLastBatch(members)
+		if err := e.erase(ctx, members[first:]); err != nil {
+			return err
+		}
+		members = members[:first]
+	}
+	return nil
+}
+
+func (e *flowErasure) mostReceipts() int {
+	return cmp.Or(e.queues.handle.MaxDeletes, receiptsErasedAtOnce)
+}
+
+// firstOfLastBatch returns where the last members begin that fit into one transaction. If none does, that is the last one.
+func (e *flowErasure) firstOfLastBatch(members []flows.Member) int {
+	first := len(members) - 1
+	receipts := members[first].Receipts
+	for first > 0 && len(members)-first < flowsErasedAtOnce {
+		receipts += members[first-1].Receipts
+		if receipts > e.mostReceipts() {
+			break
+		}
+		first--
+	}
+	return first
+}
+
+// stop cancels the jobs of some members, without undoing.
+func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
+	eventStore := e.req.Scope.EventStore
+	err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
+		moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
+		var ended []schema.OccurrenceRow
+		var aborted []flows.Change
+		for _, job := range jobs {
+			item := job.row.ToItem(e.req.Scope)
+			decision, err := queuerules.DecideCancel(item, occurrence.CancelOccurrence(e.req), now)
+			if err != nil { // it has ended meanwhile
+				continue
+			}
+			moved.Add(schema.NewOccurrenceRow(e.queue, decision.Item, now))
+			ended = append(ended, job.row)
+			aborted = append(aborted, flows.Change{Job: item, Kind: flows.Aborted})
+		}
+		if len(ended) == 0 {
+			return false, nil
+		}
+		tx.Notify(jobqueue.CancelNotice(eventStore))
+		tx.Notify(jobqueue.Notice(eventStore))
+		if err := tx.Write(ctx, moved.Write); err != nil {
+			return false, err
+		}
+		if err := jobqueue.UnblockSuccessors(ctx, tx, eventStore, ended); err != nil {
+			return false, err
+		}
+		return true, flows.Follow(ctx, tx, e.queues.rows, aborted)
+	})
+	if err != nil {
+		return err
+	}
+	e.queues.changed(jobqueue.CancelNotice(eventStore))
+	e.queues.changed(jobqueue.Notice(eventStore))
+	for _, m := range members {
+		e.queues.changed(flows.EndNotice(m.ID))
+	}
+	return nil
+}
+
+// erase erases some members that have ended. The last transaction finds no further receipt to empty, and erases their jobs.
+func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
+	for hasMore := true; hasMore; {
+		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
+			ids := make([]string, len(jobs))
+			for i, job := range jobs {
+				ids[i] = job.row.ToItem(e.req.Scope).ID
+			}
+			receipts, err := readJobReceipts(ctx, tx, e.req.Scope, ids...)
+			if err != nil {
+				return false, err
+			}
+			receipts = slices.DeleteFunc(receipts, isErased)
+			hasMore = len(receipts) > e.mostReceipts() && !port.MarksOf(ctx).DryRun
+			emptied, err := eraseReceipts(ctx, tx, receipts[:min(len(receipts), e.mostReceipts())])
+			if err != nil {
+				return false, err
+			}
+			if err := tx.Write(ctx, emptied); err != nil || hasMore {
+				return true, err
+			}
+			hasErased, err := e.eraseJobs(ctx, tx, jobs, now)
+			return hasErased || emptied.Len() > 0, err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// eraseJobs erases the rows of jobs that have ended, and reports whether any of them had something left.
+func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
+	rows := table.Put(schema.OccurrenceTable)
+	ids := table.Put(schema.IDTable)
+	for _, job := range jobs {
+		item := job.row.ToItem(e.req.Scope)
+		if item.ID == e.req.ID {
+			e.state = item.State
+		}
+		row := erasedFlow(job.row, e.req, now)
+		if job.isErased() && bytes.Equal(row.Acts, job.row.Acts) { // an older release leaves the reasons
+			continue
+		}
+		if err := passOnUniqueKey(ctx, tx, job.row); err != nil {
+			return false, err
+		}
+		rows.Add(row)
+		ids.Add(job.erasedID())
+	}
+	return rows.Rows.Len() > 0, tx.Write(ctx, rows.Write, ids.Write)
+}
+
+// A jobsChange changes locked jobs, and reports whether it has written anything.
+type jobsChange func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (hasWrites bool, err error)
+
+// change runs one transaction of the erasure. The first one that writes also records the act.
+func (e *flowErasure) change(ctx context.Context, members []flows.Member, body jobsChange) error {
+	var hasWrites bool
+	err := e.queues.change(ctx, "erase", func(ctx context.Context, tx driver.Tx) error {
+		jobs, err := e.lock(ctx, tx, members)
+		if err != nil {
+			return err
+		}
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		hasWrites, err = body(ctx, tx, jobs, eventrules.Microseconds(now))
+		if err != nil || !hasWrites || e.hasWritten {
+			return err
+		}
+		return tx.Write(ctx, recordErasure(e.req, now))
+	})
+	e.hasWritten = e.hasWritten || (hasWrites && err == nil)
+	return err
+}
+
+// lock locks the jobs of some members, and leaves out those whose namespace was dropped.
+func (e *flowErasure) lock(ctx context.Context, tx driver.Tx, members []flows.Member) ([]storedJob, error) {
+	rows := table.Find(lockNumber)
+	ids := table.Find(jobqueue.NumberByID)
+	for _, m := range members {
+		rows.Add(schema.OccurrenceRowAt(e.queue, m.Number))
+		ids.Add(schema.IDRow{Queue: e.queue, ID: schema.IDOf(m.ID)})
+	}
+	if err := tx.Read(ctx, &rows.Read, &ids.Read); err != nil {
+		return nil, err
+	}
+	byNumber := map[uint64]schema.IDRow{}
+	for id := range ids.Each {
+		byNumber[id.Number] = id
+	}
+	var jobs []storedJob
+	for row := range rows.Each {
+		if id, isMember := byNumber[row.Number]; isMember {
+			jobs = append(jobs, storedJob{id: id, row: row})
+		}
+	}
+	return jobs, nil
+}
