@@ -176,6 +176,7 @@ func (c *queueCheck) job(o *schema.OccurrenceRow) {
 	})
 	item := o.ToItem(c.scope)
 	c.identity(what, item, o.Phase > schema.Pruned)
+	c.noteFlow(o, item.ID)
 	if !o.GivenUpAt.IsZero() {
 		refer(c.verifier, jobByID, schema.IDRow{Queue: c.key, ID: schema.IDOf(item.GiveUpID())}, func(found *schema.IDRow) {
 			if found == nil {
@@ -199,14 +200,14 @@ func (c *queueCheck) identity(what string, i queuerules.Item, isPruned bool) {
 	isEmpty := len(i.Payload) == 0
 	number := i.Number
 	kind := string(i.Kind)
-	hasEnded := i.State == occurrence.Completed || i.State == occurrence.Cancelled
+	isEnded := hasEnded(i)
 	refer(c.verifier, jobByID, schema.IDRow{Queue: c.key, ID: schema.IDOf(i.ID)}, func(id *schema.IDRow) {
 		switch {
 		case id == nil || id.Number != number:
 			c.wrong(c.key, "occurrence_ids", what, "its id does not lead to it, so it could be recorded again")
 		case id.Kind != kind:
 			c.wrong(c.key, "occurrence_kind", what, "it is of kind %q, and was recorded with %q", kind, id.Kind)
-		case isEmpty && (isPruned || hasEnded && id.Sum == [32]byte{}):
+		case isEmpty && (isPruned || isEnded && id.Sum == [32]byte{}):
 		case isPruned || id.Sum != sum:
 			c.wrong(c.key, "occurrence_payload", what, "its payload is not the one that was recorded, or was not deleted")
 		}

@@ -61,6 +61,9 @@ func (v *verifier) resolveIfFull(ctx context.Context) error {
 
 // resolve runs the checks that wait, and those that they add, in their order.
 func (v *verifier) resolve(ctx context.Context) error {
+	if err := v.checkFlows(ctx); err != nil {
+		return err
+	}
 	for len(v.references) > 0 {
 		waiting := v.references
 		v.references = nil

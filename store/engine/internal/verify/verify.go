@@ -66,6 +66,7 @@ type verifier struct {
 	rest     bool // no parent has the rows that are looked at
 
 	references []reference      // checks that wait for a look-up
+	flows      []pendingFlow    // whose histories are read before the next look-up
 	unmarked   map[int64]string // the ids of owners whose marks must be searched for, by their keys
 
 	projections    []schema.ObserverRow

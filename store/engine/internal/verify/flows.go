@@ -1,0 +1,136 @@
+package verify
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	stateOfFlow  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id epoch"))
+	receiptByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
+)
+
+// flowsAtOnce is how many histories are read together.
+const flowsAtOnce = 32
+
+// A pendingFlow is a flow that the scan of its queue has passed.
+type pendingFlow struct {
+	key   jobqueue.JobKey
+	scope countersign.Scope
+	id    string
+}
+
+func (f pendingFlow) receipt(kind jobstep.Kind, name string) receipt.Receipt {
+	return receipt.Receipt{Key: jobstep.Key(f.scope, f.id, kind, name)}
+}
+
+// noteFlow has the history of a job checked later, if it is a flow. What pruning has left of a history means nothing.
+func (c *queueCheck) noteFlow(o *schema.OccurrenceRow, id string) {
+	if jobstep.IsFlow(o.Trigger) && o.Phase < schema.Pruned && !c.dropping[jobstep.Namespace(c.scope)] {
+		c.flows = append(c.flows, pendingFlow{key: jobqueue.KeyOf(*o), scope: c.scope, id: id})
+	}
+}
+
+// checkFlows checks the flows that wait for it.
+func (v *verifier) checkFlows(ctx context.Context) error {
+	pending := v.flows
+	v.flows = nil
+	for some := range slices.Chunk(pending, flowsAtOnce) {
+		if err := v.checkSomeFlows(ctx, some); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSomeFlows reads the jobs again together with their histories. One read sees one state, so a busy flow never looks wrong.
+func (v *verifier) checkSomeFlows(ctx context.Context, some []pendingFlow) error {
+	jobs := table.Find(stateOfFlow)
+	receipts := table.Find(schema.EffectReceiptsOf)
+	byKey := map[jobqueue.JobKey]pendingFlow{}
+	for _, f := range some {
+		byKey[f.key] = f
+		jobs.Add(schema.OccurrenceRowAt(f.key.Queue, f.key.Number))
+		receipts.Add(f.receipt(jobstep.FlowHead, flowstore.HeadName))
+	}
+	if err := v.db.Read(ctx, &jobs.Read, &receipts.Read); err != nil {
+		return err
+	}
+	histories := map[string][]receipt.Receipt{}
+	for r := range receipts.Each {
+		histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
+	}
+	for row := range jobs.Each {
+		f := byKey[jobqueue.KeyOf(row)]
+		if job := row.ToItem(f.scope); job.ID == f.id && row.Phase < schema.Pruned {
+			v.flow(f, job, histories[f.id])
+		}
+	}
+	return nil
+}
+
+func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.Receipt) {
+	name, _ := jobstep.FlowName(job.Trigger)
+	what := fmt.Sprintf("flow %q with id %q", name, job.IdempotencyID)
+	history, err := flowstore.Decode(receipts)
+	if err != nil {
+		v.wrong(f.key.Queue, "flow_history", what, "%v", err)
+		return
+	}
+	if rule, detail := checkFlow(job, history); rule != "" {
+		v.wrong(f.key.Queue, rule, what, "%s", detail)
+		return
+	}
+	for _, step := range history.Steps {
+		if step.Child != nil {
+			v.child(f, what, step, !hasEnded(job) && step.Outcome == nil)
+		}
+	}
+}
+
+// child verifies that the child of a step exists. Pruning and erasure keep its row.
+func (v *verifier) child(parent pendingFlow, what string, step flowstore.Step, isAwaitable bool) {
+	name := step.Name
+	child := parent
+	child.key.Number = step.Child.Number
+	child.id = flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, name)}.Job()
+	refer(v, stateOfFlow, schema.OccurrenceRowAt(child.key.Queue, child.key.Number), func(row *schema.OccurrenceRow) {
+		switch {
+		case row == nil || row.ToItem(child.scope).ID != child.id:
+			v.wrong(parent.key.Queue, "flow_child", what, "the child of step %q does not exist", name)
+		case isAwaitable && row.Phase >= schema.Completed:
+			v.copyOfOutcome(parent, child, what, name)
+		}
+	})
+}
+
+// copyOfOutcome verifies that a parent has the outcome of a child that has ended by itself. The child may have ended since the parent's
+// history was read, so the step is read again after the child's head.
+func (v *verifier) copyOfOutcome(parent, child pendingFlow, what, name string) {
+	refer(v, receiptByKey, child.receipt(jobstep.FlowHead, flowstore.HeadName), func(stored *receipt.Receipt) {
+		if stored == nil {
+			return
+		}
+		if head, err := flowstore.DecodeHead(*stored); err != nil || head.End == nil { // it was erased, or ended without undoing
+			return
+		}
+		refer(v, receiptByKey, parent.receipt(jobstep.FlowStep, name), func(stored *receipt.Receipt) {
+			if stored == nil {
+				return
+			}
+			if step, err := flowstore.DecodeStep(*stored); err == nil && step.Outcome == nil {
+				v.wrong(parent.key.Queue, "flow_child", what, "the child of step %q has ended, and the step lacks its outcome", name)
+			}
+		})
+	})
+}
