@@ -26,6 +26,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -321,6 +322,9 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 		if version != folderOf1c69713 {
 			finishShopJobs(t, db, clock)
 			finishOutbox(t, db)
+		}
+		if version != folderOf1c69713 && version != release.Third.Short() {
+			finishFlows(t, db, clock)
 		}
 		goOn(t, db)
 		checkRecords(t, db)

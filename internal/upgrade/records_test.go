@@ -105,6 +105,7 @@ func (f *filling) secondPart() {
 	f.debouncedJobs()
 	f.outbox()
 	f.letters()
+	f.flows()
 }
 
 func (f *filling) commit(c durable.Commit) {
@@ -427,6 +428,7 @@ func read(t *testing.T, db processes.Database) content {
 		}
 	}
 	readLetters(t, db, all)
+	readFlows(t, db, all)
 	return all
 }
 
