@@ -25,10 +25,7 @@ func onlyPort(db any, depth int) (only Port) {
 	if depth == 0 || !isWhole(db) {
 		return nil
 	}
-	t := reflect.TypeOf(db)
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
+	t := typeOf(db)
 	if isBackend(t) {
 		return Carried(db)
 	}
@@ -48,6 +45,15 @@ func onlyPort(db any, depth int) (only Port) {
 		only = p
 	}
 	return only
+}
+
+// typeOf returns the type of db, or that to which it points.
+func typeOf(db any) reflect.Type {
+	t := reflect.TypeOf(db)
+	if t.Kind() == reflect.Pointer {
+		return t.Elem()
+	}
+	return t
 }
 
 // isBackend reports whether a type is of a package below store. Those have one store, although some have two handles of it.

@@ -48,7 +48,7 @@ type Port interface {
 
 // Reach returns the port of the store or the transaction that the calls of db come to.
 func Reach(ctx context.Context, db occurrence.Queue, scope countersign.Scope, job string) (Port, error) {
-	reached, err := port.Reach(ctx, db, port.ReadOccurrence, func(ctx context.Context) error {
+	reached, err := port.ReachForWrite(ctx, db, port.ReadOccurrence, func(ctx context.Context) error {
 		_, err := db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: scope, ID: job})
 		if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown { // the probe has not come to the store
 			return nil
