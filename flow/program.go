@@ -104,10 +104,10 @@ func (f *Run) settle() error {
 
 	switch {
 	case v.End != nil && v.End.Failure != nil:
-		return &finalError{*v.End.Failure}
+		return fmt.Errorf("%w: %w", countersign.ErrRefused, &finalError{*v.End.Failure}) // an answer, and no fault for metrics
 	case v.End != nil:
 		return nil
-	case v.Error != "":
+	case v.Error != "" && v.doubt == nil:
 		return fmt.Errorf("flow: %s", v.Error)
 	}
 	return errSuspended
