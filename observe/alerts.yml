@@ -48,7 +48,8 @@ groups:
           summary: "{{ $value }} jobs {{ $labels.trigger }} in the queue {{ $labels.queue }} are held"
           description: >-
             `countersign list` has their subjects, and `countersign show SUBJECT` says what the code can't go on with. Deploy a fix or roll
-            back. The jobs then resume by themselves within ten minutes.
+            back. The jobs then resume by themselves within ten minutes. A flow can also be held for an operator: `countersign status` prints
+            the commands.
 
       - alert: CountersignScheduleLate
         expr: max by (job, queue, schedule) (countersign_schedules_oldest_age_seconds) > 600

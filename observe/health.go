@@ -21,9 +21,9 @@ type Limits struct {
 	// and both JobAge and EffectAge are set, it is the longer of them. Otherwise 0 is no limit, and so is a negative one.
 	Age time.Duration
 
-	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a quarantined partition, a parked effect, a
-	// schedule that records no jobs, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a delivery
-	// was refused or given up.
+	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held flow, a
+	// quarantined partition, a parked effect, a schedule that records no jobs, or a delivery that is in doubt or has stopped coming. It
+	// also does so for an hour after a delivery was refused or given up.
 	Stuck bool
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/retention"
@@ -76,5 +77,19 @@ func TestRefusalIsUnhealthyForAnHour(t *testing.T) {
 			assert.Contains(t, body, `"refused":1`)
 			database.Advance(time.Hour)
 		}
+	})
+}
+
+func TestOnlyHeldFlowsAreUnhealthy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := incident.NewReturns(t, "").DB
+		m := observe.New(db, observe.Options{})
+		code, body := get(t, m.Handler(observe.Limits{Age: time.Nanosecond}))
+		assert.Equal(t, http.StatusOK, code, body)
+		assert.Contains(t, body, `"waiting":1,"oldest_seconds":0,"quarantined":0,"held":1`)
+		code, body = get(t, m.Handler(observe.Limits{Stuck: true}))
+		assert.Equal(t, http.StatusServiceUnavailable, code)
+		assert.Contains(t, body, "records that need an operator: 1")
+		assert.NotContains(t, body, incident.Secret)
 	})
 }

@@ -49,7 +49,7 @@ func (i *Item) describeFlow(o occurrence.Occurrence, now time.Time) {
 	i.removeAction(Cancel)
 	if i.State == stateHeld {
 		i.Actions = []Action{Retry, GiveOutcome}
-		i.Note = "Nothing is undone or lost while it is held. Its error says what helps. After a deployment, it goes on by itself."
+		i.Note = "Nothing is undone or lost while it is held. Its error says what helps."
 		// Replays give a held flow new epochs, and change nothing. The stack of a panic can differ between them.
 		reason, _, _ := strings.Cut(o.LastError, "\n")
 		i.Seen = mark(stateHeld, strconv.FormatInt(o.HeldSince.UnixMicro(), 10)+reason)

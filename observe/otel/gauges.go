@@ -61,7 +61,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 			age: age("countersign.erasures.oldest_age", "How long ago the oldest unfinished erasure began."),
 		},
 	}
-	g.jobsHeld = count("countersign.jobs.held", "{job}", "Jobs that wait for a deployment, because the code can't go on with what they have stored.")
+	g.jobsHeld = count("countersign.jobs.held", "{job}", "Jobs and flows that can't go on, and wait for a deployment or an operator.")
 	g.messagesUnknown = count("countersign.messages.unknown_outcome", "{message}", "Messages of which nobody knows whether their effect has happened.")
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")

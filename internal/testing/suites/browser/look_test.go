@@ -84,6 +84,12 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("unknown", ann+"?page=story&subject=owner/order-99")
 	visit("nothing", ann+"?page=search&q=order-99")
 
+	returns, _ := serve(t, incident.NewReturns(t, suffix).DB)
+	visit("flows", returns)
+	visit("story-flow", "", "flow:return return-2")
+	visit("outcome", "", "Give outcome")
+	visit("abort", "", "Back to the story", "End without undoing")
+
 	db := countersigntest.Memory(t).Open()
 	empty, _ := serve(t, db)
 	visit("empty", empty)
