@@ -18,6 +18,8 @@ type Database[S Store] struct {
 	t    testing.TB
 	open func(context.Context, Options) (S, error)
 
+	tracker *tracker // nil outside of [CrashFlows]
+
 	mu     sync.Mutex
 	now    time.Time
 	faults []Fault // of the next commits
@@ -41,6 +43,10 @@ func New[S Store](t testing.TB, open func(ctx context.Context, o Options) (S, er
 		t.Fatalf("countersigntest: the function that opens the store is nil")
 	}
 	d := &Database[S]{t: t, open: open, now: time.Now().UTC().Truncate(time.Microsecond)}
+	if run, isInScenario := t.(*crashRun); isInScenario {
+		d.tracker = run.tracker
+		run.addClock(d)
+	}
 	t.Cleanup(d.checkFaults)
 	return d
 }

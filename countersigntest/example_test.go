@@ -112,7 +112,7 @@ func ExampleWork() {
 	// 1 done
 }
 
-// A flow sleeps for a day, and the test does not.
+// A job sleeps for a day, and the test does not.
 func ExampleDatabase_Set() {
 	test := countersigntest.Memory(t)
 	db := test.Open()

@@ -46,6 +46,11 @@ func (d *Database[S]) Kill() {
 
 // fault is what a store asks that was opened after so many kills.
 func (d *Database[S]) fault(process int, commits bool) (refused, lost error) {
+	if d.tracker != nil {
+		if err := d.tracker.refusal(commits); err != nil {
+			return err, nil
+		}
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if process != d.kills {

@@ -37,6 +37,7 @@ type recorder struct {
 func (r *recorder) Errorf(format string, args ...any) { r.failures += fmt.Sprintf(format, args...) }
 func (r *recorder) Cleanup(f func())                  { r.cleanups = append(r.cleanups, f) }
 func (r *recorder) Failed() bool                      { return r.failures != "" }
+func (r *recorder) FailNow()                          { runtime.Goexit() }
 func (r *recorder) Fatalf(format string, args ...any) {
 	r.Errorf(format, args...)
 	runtime.Goexit()

@@ -1,6 +1,7 @@
 package countersigntest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -17,13 +19,28 @@ import (
 // Work runs all jobs of the worker that are due, in this goroutine: see [occurrence.Worker.RunDue]. Handlers can
 // use t. To see the retries, move the clock and call it again. If the process is killed, Work returns what was
 // handled before. Any other error of the database fails the test: to get it, call RunDue yourself.
+//
+// A flow runs until it waits, and a held one does not fail the test. Its handler and its steps have goroutines of
+// their own, so they must not call t.Fatal. To take flows further, use [Database.RunFlows].
 func Work(t testing.TB, w *occurrence.Worker) occurrence.Handled {
 	t.Helper()
-	handled, err := w.RunDue(t.Context())
-	if err != nil && !errors.Is(err, errKilled) {
+	handled, _ := work(t, w)
+	return handled
+}
+
+func work(t testing.TB, w *occurrence.Worker) (handled occurrence.Handled, isKilled bool) {
+	t.Helper()
+	var err error
+	if run, isInScenario := t.(*crashRun); isInScenario {
+		handled, err = run.work(w)
+	} else {
+		handled, err = w.RunDue(t.Context())
+	}
+	isKilled = errors.Is(err, errKilled)
+	if err != nil && !isKilled {
 		t.Fatalf("countersigntest: run the jobs that are due: %v", err)
 	}
-	return handled
+	return handled, isKilled
 }
 
 // A Job is a recorded job with its payload as a Go value.
@@ -34,6 +51,7 @@ type Job[P any] struct {
 
 // Jobs returns the jobs that were recorded for a trigger, in this order, whatever has become of them. If there are
 // not exactly so many, the test fails. They are in the queue [countersign.DefaultScope], unless you name another one.
+// For flows, pass the flow's Trigger. The payload is then its input.
 func Jobs[P any](t testing.TB, db occurrence.Operations, trigger string, want int, queue ...countersign.Scope) []Job[P] {
 	t.Helper()
 	if len(queue) == 0 {
@@ -48,6 +66,9 @@ func Jobs[P any](t testing.TB, db occurrence.Operations, trigger string, want in
 			}
 			for _, o := range page.Occurrences {
 				name := fmt.Sprintf("%s %q (%s)", o.Trigger, o.IdempotencyID, o.State)
+				if flow, isFlow := jobstep.FlowName(o.Trigger); isFlow {
+					name = fmt.Sprintf("flow %s %q (%s), whose Trigger is %q", flow, o.IdempotencyID, stateOfFlow(o), o.Trigger)
+				}
 				all.names = append(all.names, name)
 				if o.Trigger == trigger {
 					all.records = append(all.records, Job[P]{o, decode[P](t, name, o.Payload)})
@@ -59,6 +80,14 @@ func Jobs[P any](t testing.TB, db occurrence.Operations, trigger string, want in
 		}
 	}
 	return all.exactly(t, want, "jobs of trigger %q", trigger)
+}
+
+// stateOfFlow says more than the state of a flow's job, which is completed also if the flow has failed.
+func stateOfFlow(o occurrence.Occurrence) string {
+	if o.LastError == "" && o.WaitsFor != "" {
+		return "waits for " + o.WaitsFor
+	}
+	return cmp.Or(o.LastError, string(o.State))
 }
 
 // An Effect is a pending effect with its payload as a Go value.

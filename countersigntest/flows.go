@@ -1,0 +1,264 @@
+package countersigntest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// These limits make a test fail that would otherwise never end.
+const (
+	mostRuns      = 2_000          // of one flow in one call
+	mostIdleRuns  = 3              // in a row that fail, and store neither an attempt nor an outcome
+	mostIdleStops = 1_000          // of the clock for other jobs, while no flow has a time to wait for
+	longestDoubt  = 24 * time.Hour // after a call can't be under way any more
+)
+
+// RunFlows runs the worker's jobs, and moves the clock from one due time to the next, until each flow has ended or waits for a signal.
+// So sleeps and retries pass at once. It stops before any timeout of an Await, so a signal that you send next is in time.
+//
+// It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, or has a call
+// that stays in doubt. To look at such a flow, use [Work].
+func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Occurrence) {
+	d.t.Helper()
+	m := newMover(d.t, d, w)
+	for m.work() {
+		m.checkRuns()
+		next := earliest(m.due.flow, m.due.job)
+		reachesTimeout := !m.due.timeout.IsZero() && !next.Before(m.due.timeout)
+		if m.due.flow.IsZero() || reachesTimeout {
+			break
+		}
+		d.Set(next)
+	}
+	return m.unfinished()
+}
+
+// RunFlowsFor is like [Database.RunFlows], but lets exactly so much time pass. Timeouts within that time fire. Use it to stop in the
+// middle of a sleep, to let only one timeout fire, and for flows that never end.
+func (d *Database[S]) RunFlowsFor(w *occurrence.Worker, length time.Duration) (unfinished []occurrence.Occurrence) {
+	d.t.Helper()
+	end := d.Now().Add(length)
+	m := newMover(d.t, d, w)
+	for m.work() && d.Now().Before(end) {
+		d.Set(earliest(m.due.flow, m.due.timeout, m.due.job, end))
+	}
+	return m.unfinished()
+}
+
+// FinishFlows is like [Database.RunFlows], but lets all timeouts fire, and returns when all flows have ended. Then Wait of a flow
+// returns at once. The test also fails if a flow would wait for ever.
+func (d *Database[S]) FinishFlows(w *occurrence.Worker) {
+	d.t.Helper()
+	m := newMover(d.t, d, w)
+	for idleStops := 0; m.work() && len(m.flows) > 0; {
+		m.checkRuns()
+		if earliest(m.due.flow, m.due.timeout).IsZero() { // only another job can still send a signal
+			idleStops++
+		}
+		next := earliest(m.due.flow, m.due.timeout, m.due.job)
+		if next.IsZero() || idleStops > mostIdleStops {
+			d.t.Fatalf("countersigntest: these flows would wait for ever:%s", listWaits(m.flows))
+		}
+		d.Set(next)
+	}
+}
+
+// A clock is the [Database] of any store.
+type clock interface {
+	Now() time.Time
+	Advance(by time.Duration)
+}
+
+// A mover runs the flows of a worker for one call of a [Database], which moves the clock between its rounds.
+type mover struct {
+	t      testing.TB
+	clock  clock
+	worker *occurrence.Worker
+
+	progress map[string]progress // by the ids of the flows that have run in this call
+
+	// These are as of the last round.
+	flows []storedJob // the unfinished ones
+	due   dueTimes
+}
+
+// dueTimes are the next times at which something happens by itself. Each is zero if there is none.
+type dueTimes struct {
+	flow    time.Time // a flow begins, or goes on after a sleep, a back-off, a lease or a rate limit
+	timeout time.Time // of an Await
+	job     time.Time // another job is due
+}
+
+// progress tells whether a flow gets anywhere.
+type progress struct {
+	runs     int
+	idleRuns int // see [mostIdleRuns]
+	writes   int // how many steps, attempts and outcomes it has stored
+}
+
+func newMover(t testing.TB, c clock, w *occurrence.Worker) *mover {
+	return &mover{t: t, clock: c, worker: w, progress: map[string]progress{}}
+}
+
+// work makes one round: it runs what is due, and finds out what is due next. It returns false if the test has killed the process.
+func (m *mover) work() (isAlive bool) {
+	m.t.Helper()
+	m.flows = nil
+	m.due = dueTimes{}
+	handled, isKilled := work(m.t, m.worker)
+	if isKilled {
+		return false
+	}
+	for _, job := range slices.Concat(handled.Failed, handled.Postponed) {
+		if jobstep.IsFlow(job.Trigger) {
+			m.noteRun(withHistory(m.t, job))
+		}
+	}
+	for _, backlog := range handled.Left {
+		m.noteDue(backlog.Trigger, backlog.NextAt)
+	}
+	store := storeOf(m.t, m.worker)
+	for _, job := range store.list(store.scope, occurrence.Waiting, occurrence.InProgress) {
+		if jobstep.IsFlow(job.Trigger) {
+			m.checkFlow(store, job, handled.Left)
+			m.flows = append(m.flows, job)
+		}
+		m.noteJob(job)
+	}
+	return true
+}
+
+// noteRun follows a run after which a flow has not completed.
+func (m *mover) noteRun(flow storedJob) {
+	m.t.Helper()
+	if step, found := flow.find(isLockedOut); found { // each further attempt would wait for seconds of real time
+		m.t.Fatalf("countersigntest: %s of %s waits for its own transaction, in which it must use only its tx: %s", describeStep(step.Name), flow, step.LastError)
+	}
+	p := m.progress[flow.ID]
+	p.runs++
+	p.idleRuns++
+	_, isInDoubt := flow.callInDoubt()
+	writes := flow.countWrites()
+	if writes != p.writes || flow.LastError == "" || isInDoubt || !flow.EndedAt.IsZero() {
+		p.idleRuns = 0
+	}
+	p.writes = writes
+	m.progress[flow.ID] = p
+	if p.idleRuns >= mostIdleRuns && flow.HeldSince.IsZero() {
+		m.t.Fatalf("countersigntest: %s fails again and again, and gets no further: %s", flow, flow.LastError)
+	}
+}
+
+// isLockedOut reports whether a Tx has failed with SQLite's error for a second writer. Jobs run one at a time here, so the first writer is
+// the step itself.
+func isLockedOut(step flowstore.Step) bool {
+	return step.Kind == flowstore.KindTx && strings.Contains(step.LastError, "database is locked")
+}
+
+func (m *mover) noteJob(job storedJob) {
+	wait := job.wait()
+	switch {
+	case job.State == occurrence.InProgress:
+		m.noteDue(job.Trigger, job.LeaseUntil)
+	case wait.Missing > 0: // its children wake it
+	case wait.Signal != "":
+		if timeout := job.timeout(); timeout.After(m.clock.Now()) {
+			m.due.timeout = earliest(m.due.timeout, timeout)
+		}
+	default:
+		m.noteDue(job.Trigger, job.DueAt)
+	}
+}
+
+func (m *mover) noteDue(trigger string, at time.Time) {
+	switch {
+	case !at.After(m.clock.Now()): // something else than the time holds it back
+	case jobstep.IsFlow(trigger):
+		m.due.flow = earliest(m.due.flow, at)
+	default:
+		m.due.job = earliest(m.due.job, at)
+	}
+}
+
+// checkFlow fails the test if an unfinished flow needs a person. One that did so before this call gets another run first, because the
+// test may have deployed other code.
+func (m *mover) checkFlow(store flowStore, flow storedJob, left []occurrence.Backlog) {
+	m.t.Helper()
+	isDue := flow.State == occurrence.Waiting && !flow.DueAt.After(m.clock.Now())
+	hasHandler := slices.ContainsFunc(left, func(b occurrence.Backlog) bool { return b.Trigger == flow.Trigger })
+	if isDue && !hasHandler && flow.OrderKey == "" {
+		m.t.Fatalf("countersigntest: %s is due, and the worker does not run it: call the flow's Handle with a worker on this database", flow)
+	}
+	if m.progress[flow.ID].runs == 0 {
+		return
+	}
+	if !flow.HeldSince.IsZero() {
+		m.t.Fatalf("countersigntest: %s: %s", flow, flow.LastError)
+	}
+	step, isInDoubt := flow.callInDoubt()
+	if !isInDoubt {
+		return
+	}
+	switch call := store.readCall(step); {
+	case call.Terms.Effect == ack.ExternalWithoutLookup:
+		m.t.Fatalf("countersigntest: %s waits for an operator: the call of %s is in doubt, and has no look-up: %s", flow, describeStep(step.Name), call.Reason)
+	case m.clock.Now().Sub(call.DeliveryEnds) > longestDoubt:
+		m.t.Fatalf("countersigntest: %s waits for an operator: the call of %s is in doubt, and its look-up keeps failing", flow, describeStep(step.Name))
+	}
+}
+
+// checkRuns fails the test if a flow seems to have no end.
+func (m *mover) checkRuns() {
+	m.t.Helper()
+	for _, flow := range m.flows {
+		if m.progress[flow.ID].runs > mostRuns {
+			m.t.Fatalf("countersigntest: %s has not ended after %d runs, and waits for %s: for a flow without an end, use RunFlowsFor", flow, mostRuns, flow.WaitsFor)
+		}
+	}
+}
+
+func (m *mover) unfinished() (all []occurrence.Occurrence) {
+	for _, flow := range m.flows {
+		all = append(all, flow.Occurrence)
+	}
+	return all
+}
+
+func listWaits(flows []storedJob) string {
+	lines := make([]string, len(flows))
+	for i, flow := range flows {
+		what := flow.WaitsFor
+		if what == "" {
+			what = "its order key, a limit or the end of a pause"
+		}
+		lines[i] = fmt.Sprintf("%s waits for %s", flow, what)
+	}
+	return indent(lines)
+}
+
+// indent returns the first lines of a list, for the end of a message.
+func indent(lines []string) string {
+	const most = 20
+	if len(lines) > most {
+		lines = append(lines[:most:most], fmt.Sprintf("and %d more", len(lines)-most))
+	}
+	return "\n\t" + strings.Join(lines, "\n\t")
+}
+
+// earliest returns the earliest of the times that are not zero, or zero.
+func earliest(times ...time.Time) (first time.Time) {
+	for _, at := range times {
+		if first.IsZero() || (!at.IsZero() && at.Before(first)) {
+			first = at
+		}
+	}
+	return first
+}

@@ -1,0 +1,191 @@
+package countersigntest
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A flowStore is the store of a worker, behind any wrappers. Its errors fail the test.
+type flowStore struct {
+	t     testing.TB
+	db    engine
+	flows flowstore.Store
+	scope countersign.Scope // the worker's queue, or its event store
+}
+
+type engine interface {
+	occurrence.Queue
+	occurrence.Operations
+	occurrence.Waker
+	ack.Ledger
+}
+
+func storeOf(t testing.TB, w *occurrence.Worker) flowStore {
+	t.Helper()
+	worker := jobstep.WorkerOf(w)
+	s := flowStore{t: t, scope: worker.Scope}
+	queue, _ := worker.Queue.(occurrence.Queue) // the worker has run
+	anyQueue := countersign.DefaultScope()      // the probe reads nothing
+	port, err := flowstore.Reach(t.Context(), queue, anyQueue, occurrence.ID(anyQueue, "probe", "probe"))
+	s.must("reach the worker's store", err)
+	s.db, _ = port.Engine().(engine)
+	s.flows = port.Flows()
+	if s.db == nil {
+		t.Fatalf("countersigntest: the worker's store is a transaction")
+	}
+	return s
+}
+
+func (s flowStore) must(action string, err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatalf("countersigntest: %s: %v", action, err)
+	}
+}
+
+// list returns the jobs with some states in a queue or an event store, in the order in which they were recorded. The state "" and the
+// zero scope stand for all.
+func (s flowStore) list(within countersign.Scope, states ...occurrence.State) (all []storedJob) {
+	s.t.Helper()
+	queues, err := s.db.ListQueues(s.t.Context())
+	s.must("list the queues", err)
+	for _, queue := range queues {
+		isWithin := within == queue || within == countersign.Scope{EventStore: queue.EventStore} || within == countersign.Scope{}
+		if !isWithin {
+			continue
+		}
+		for _, state := range states {
+			all = append(all, s.listQueue(queue, state)...)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b storedJob) int { return cmp.Compare(a.Number, b.Number) })
+	return all
+}
+
+func (s flowStore) listQueue(queue countersign.Scope, state occurrence.State) (all []storedJob) {
+	s.t.Helper()
+	for req := (occurrence.ListOccurrences{Scope: queue, State: state}); ; {
+		page, err := s.db.ListOccurrences(s.t.Context(), req)
+		s.must("list the jobs", err)
+		for _, job := range page.Occurrences {
+			if jobstep.IsFlow(job.Trigger) && job.Epoch > 0 {
+				job.Receipts, _, err = s.flows.Read(s.t.Context(), job.Scope, job.ID)
+				s.must("read the history of a flow", err)
+			}
+			all = append(all, withHistory(s.t, job))
+		}
+		req.After = page.Next
+		if req.After == "" {
+			return all
+		}
+	}
+}
+
+func (s flowStore) read(flow flowstore.Ref) storedJob {
+	s.t.Helper()
+	job, err := s.db.ReadOccurrence(s.t.Context(), occurrence.ReadOccurrence{Scope: flow.Scope, ID: flow.Job()})
+	s.must("read a flow", err)
+	return withHistory(s.t, job)
+}
+
+func (s flowStore) readCall(step flowstore.Step) ack.Record {
+	s.t.Helper()
+	call, err := s.db.GetEvidence(s.t.Context(), step.Call.Record)
+	s.must("read the evidence of a call", err)
+	return call
+}
+
+// A storedJob is a job, with its history if it is a flow.
+type storedJob struct {
+	occurrence.Occurrence
+	history flowstore.History
+}
+
+func withHistory(t testing.TB, job occurrence.Occurrence) storedJob {
+	t.Helper()
+	history, err := flowstore.Decode(job.Receipts)
+	if err != nil {
+		t.Fatalf("countersigntest: %v", err)
+	}
+	return storedJob{Occurrence: job, history: history}
+}
+
+func (j storedJob) ref() flowstore.Ref {
+	name, _ := jobstep.FlowName(j.Trigger)
+	return flowstore.Ref{Scope: j.Scope, Name: name, ID: j.IdempotencyID}
+}
+
+// String names a flow in a message.
+func (j storedJob) String() string { return describeFlow(j.ref()) }
+
+// wait returns what wakes the flow. It is zero if the job waits only for its time.
+func (j storedJob) wait() flowstore.Waiting {
+	if w := j.history.Wait; w != nil && w.Epoch == j.Epoch {
+		return *w
+	}
+	return flowstore.Waiting{}
+}
+
+// timeout returns when the flow stops waiting for a signal, or zero.
+func (j storedJob) timeout() time.Time {
+	for _, step := range slices.Backward(j.history.Steps) {
+		if step.Kind == flowstore.KindAwait && step.Outcome == nil {
+			return step.Until
+		}
+	}
+	return time.Time{}
+}
+
+func (j storedJob) step(name string) (_ flowstore.Step, found bool) {
+	return j.find(func(s flowstore.Step) bool { return s.Name == name })
+}
+
+func (j storedJob) callInDoubt() (_ flowstore.Step, found bool) {
+	return j.find(flowstore.Step.IsInDoubt)
+}
+
+func (j storedJob) find(isWanted func(flowstore.Step) bool) (_ flowstore.Step, found bool) {
+	i := slices.IndexFunc(j.history.Steps, isWanted)
+	if i < 0 {
+		return flowstore.Step{}, false
+	}
+	return j.history.Steps[i], true
+}
+
+// countWrites returns a number that grows with each step, failed attempt and outcome.
+func (j storedJob) countWrites() (n int) {
+	for _, step := range j.history.Steps {
+		n += 1 + step.Attempts
+		if step.Outcome != nil {
+			n++
+		}
+	}
+	return n
+}
+
+func describeFlow(flow flowstore.Ref) string {
+	if _, step, isChild := jobstep.ParseChildID(flow.ID); isChild {
+		return fmt.Sprintf("flow %q (the child of %s)", flow.Name, describeStep(step))
+	}
+	if flow.Scope != countersign.DefaultScope() {
+		return fmt.Sprintf("flow %q with id %q in queue %v", flow.Name, flow.ID, flow.Scope)
+	}
+	return fmt.Sprintf("flow %q with id %q", flow.Name, flow.ID)
+}
+
+func describeStep(name string) string {
+	if undone, isUndo := strings.CutPrefix(name, flowstore.UndoName("")); isUndo {
+		return fmt.Sprintf("the undo of step %q", undone)
+	}
+	return fmt.Sprintf("step %q", name)
+}
