@@ -83,7 +83,7 @@ func newBatch(rows *txn.RowCache, hasSlowDrops bool) *batch {
 	return &batch{rows: rows, hasSlowDrops: hasSlowDrops, drops: erasure.FindDrops(hasSlowDrops), byID: map[string]*openFlow{}}
 }
 
-func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*Request) error {
+func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*request) error {
 	for _, r := range requests {
 		r.ask(b)
 	}

@@ -19,7 +19,7 @@ func (s *flowStore) Cancel(ctx context.Context, req flowstore.Cancel) error {
 		return err
 	}
 	op := &cancel{Cancel: req, job: req.Flow.Job()}
-	return s.execute(ctx, &Request{operation: op, Scope: req.Flow.Scope, Job: op.job})
+	return s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job})
 }
 
 type cancel struct {

@@ -28,7 +28,7 @@ type flowStore struct {
 
 // A Submit has [Execute] carry out a request in the next transaction of the queues, and returns its verdict after the commit. So the
 // starts, steps and ends of flows share their commits.
-type Submit func(ctx context.Context, r *Request) error
+type Submit func(ctx context.Context, scope countersign.Scope, job string, r Request) error
 
 // New returns the flows of a handle.
 func New(h *txn.Handle, ends *Ends, submit Submit) flowstore.Store {
@@ -43,11 +43,19 @@ type operation interface {
 	decide(b *batch) error
 }
 
-// A Request is an operation that can share a transaction with others.
-type Request struct {
-	Scope countersign.Scope
-	Job   string
-	Bytes int // of its values
+// A Request is an operation that can share a transaction with others. It is an interface, because users' packages can reach the
+// queues' requests, and would compile the tables of a batch again: see package table.
+type Request interface {
+	// Bytes returns the size of its values.
+	Bytes() int
+	// Decided returns what the last [Execute] has made of it.
+	Decided() txn.Outcome
+}
+
+type request struct {
+	scope countersign.Scope
+	job   string
+	bytes int
 
 	txn.Outcome
 
@@ -59,6 +67,10 @@ type Request struct {
 	ended   []endedFlow
 }
 
+func (r *request) Bytes() int { return r.bytes }
+
+func (r *request) Decided() txn.Outcome { return r.Outcome }
+
 type endedFlow struct {
 	eventStore string
 	job        string
@@ -66,17 +78,21 @@ type endedFlow struct {
 }
 
 // Execute is a [txn.ExecuteFunc].
-func Execute(ctx context.Context, tx driver.Tx, rows *txn.RowCache, requests []*Request) error {
-	if len(requests) == 0 {
+func Execute(ctx context.Context, tx driver.Tx, rows *txn.RowCache, submitted []Request) error {
+	if len(submitted) == 0 {
 		return nil
+	}
+	requests := make([]*request, len(submitted))
+	for i, r := range submitted {
+		requests[i] = r.(*request) //nolint:forcetypeassert // there is no other
 	}
 	return newBatch(rows, requests[0].hasSlowDrops).execute(ctx, tx, requests)
 }
 
 // execute carries out a request. After an error, a batch may still use its operation.
-func (s *flowStore) execute(ctx context.Context, r *Request) error {
+func (s *flowStore) execute(ctx context.Context, r *request) error {
 	r.hasSlowDrops = s.handle.MaxDeletes > 0
-	if err := s.submit(ctx, r); err != nil {
+	if err := s.submit(ctx, r.scope, r.job, r); err != nil {
 		return err
 	}
 	for _, notice := range r.notices {

@@ -29,9 +29,9 @@ const (
 // Follow changes the histories after the transaction has written such changes of their jobs. The caller wakes the workers of its
 // process, and with [EndNotice] those who wait for aborted flows.
 func Follow(ctx context.Context, tx driver.Tx, rows *txn.RowCache, changes []Change) error {
-	requests := make([]*Request, len(changes))
+	requests := make([]Request, len(changes))
 	for i, c := range changes {
-		requests[i] = &Request{operation: c}
+		requests[i] = &request{operation: c}
 	}
 	return Execute(ctx, tx, rows, requests)
 }

@@ -24,7 +24,7 @@ func (s *flowStore) GiveOutcome(ctx context.Context, req flowstore.GiveOutcome) 
 		return err
 	}
 	op := &giveOutcome{GiveOutcome: req, job: req.Flow.Job()}
-	return s.execute(ctx, &Request{operation: op, Scope: req.Flow.Scope, Job: op.job, Bytes: len(req.Outcome.Result)})
+	return s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job, bytes: len(req.Outcome.Result)})
 }
 
 func checkOutcome(req flowstore.GiveOutcome) error {

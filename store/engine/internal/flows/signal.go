@@ -15,7 +15,7 @@ func (s *flowStore) Send(ctx context.Context, req flowstore.Send) (isDuplicate b
 		return false, err
 	}
 	op := &send{Send: req, job: req.Flow.Job()}
-	if err := s.execute(ctx, &Request{operation: op, Scope: req.Flow.Scope, Job: op.job, Bytes: len(req.Value)}); err != nil {
+	if err := s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job, bytes: len(req.Value)}); err != nil {
 		return false, err
 	}
 	return op.isDuplicate, nil

@@ -20,15 +20,15 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 		return flowstore.Updated{}, err
 	}
 	u := &update{Update: req}
-	r := &Request{operation: u, Scope: req.Flow.Scope, Job: req.Lease.ID}
+	r := &request{operation: u, scope: req.Flow.Scope, job: req.Lease.ID}
 	if req.Step != nil && req.Step.Outcome != nil {
-		r.Bytes += len(req.Step.Outcome.Result)
+		r.bytes += len(req.Step.Outcome.Result)
 	}
 	if req.Release != nil && req.Release.End != nil {
-		r.Bytes += len(req.Release.End.Result)
+		r.bytes += len(req.Release.End.Result)
 	}
 	if req.Start != nil {
-		r.Bytes += len(req.Start.Input)
+		r.bytes += len(req.Start.Input)
 		u.trace = telemetry.Trace(ctx, s.handle.Telemetry)
 	}
 	if err := s.execute(ctx, r); err != nil {

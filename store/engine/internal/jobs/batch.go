@@ -43,7 +43,7 @@ type queueRequest struct {
 	result occurrence.Settled
 	act    occurrence.Act // of an operator, or zero
 
-	flow *flows.Request // in place of all but scope, id and op
+	flow flows.Request // in place of all but scope, id and op
 
 	txn.Outcome
 }
@@ -64,7 +64,7 @@ func (r *queueRequest) LockName() string {
 // Bytes implements [group.Member].
 func (r *queueRequest) Bytes() (n int) {
 	if r.flow != nil {
-		return r.flow.Bytes
+		return r.flow.Bytes()
 	}
 	for _, p := range r.records {
 		n += len(p.Payload)

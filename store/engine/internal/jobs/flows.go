@@ -22,8 +22,8 @@ var errFlowNotEnded = &countersign.MalformedError{Field: "job", Reason: "is a fl
 
 // Flows returns the flows in the queues.
 func Flows(q *Queues) flowstore.Store {
-	return flows.New(q.handle, &q.cache.flowEnds, func(ctx context.Context, r *flows.Request) error {
-		return q.batcher.Execute(ctx, &queueRequest{scope: r.Scope, op: "flow", id: schema.IDOf(r.Job), flow: r})
+	return flows.New(q.handle, &q.cache.flowEnds, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {
+		return q.batcher.Execute(ctx, &queueRequest{scope: scope, op: "flow", id: schema.IDOf(job), flow: r})
 	})
 }
 
@@ -34,7 +34,7 @@ func withFlows(rows *txn.RowCache, executeJobs txn.ExecuteFunc[*queueRequest]) t
 			return executeJobs(ctx, tx, requests)
 		}
 		var ofJobs []*queueRequest
-		var ofFlows []*flows.Request
+		var ofFlows []flows.Request
 		for _, r := range requests {
 			if r.flow == nil {
 				ofJobs = append(ofJobs, r)
@@ -50,7 +50,7 @@ func withFlows(rows *txn.RowCache, executeJobs txn.ExecuteFunc[*queueRequest]) t
 		err := flows.Execute(ctx, tx, rows, ofFlows)
 		for _, r := range requests {
 			if r.flow != nil {
-				r.Outcome = r.flow.Outcome
+				r.Outcome = r.flow.Decided()
 			}
 		}
 		return err
