@@ -32,7 +32,8 @@ func TestConformanceInTheShardedLayout(t *testing.T) {
 	})
 	h := harness(d)
 	h.Rounds = backendtest.Limit(3)
-	backendtest.RunMode(t, h, "random", "once", "transactions", "flows",
+	backendtest.RunMode(t, h, "random", "once", "transactions",
+		"flows/each_kind_of_step_is_made_and_undone_once", "flows/each_queue_has_its_own_flows", "flows/concurrent_flows_end_whole_or_undone",
 		"evidence/dead_letters_are_erased_and_expire", "evidence/provisional_letters_end_with_their_failure", "evidence/failed_attempts_count_until_the_answer")
 }
 

@@ -377,10 +377,10 @@ func TestDriver(t *testing.T) {
 func TestConformanceThroughTx(t *testing.T) {
 	server := serverDSN(t)
 	t.Run("pgx", func(t *testing.T) {
-		backendtest.RunMode(t, throughTx(server, beginPgx), backendtest.RandomTransactions)
+		backendtest.RunMode(t, throughTx(server, beginPgx), backendtest.RandomTransactions, backendtest.FlowRequests)
 	})
 	t.Run("sql", func(t *testing.T) {
-		backendtest.RunMode(t, throughTx(server, beginSQL), backendtest.RandomTransactions)
+		backendtest.RunMode(t, throughTx(server, beginSQL), backendtest.RandomTransactions, backendtest.FlowRequests)
 	})
 }
 

@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,7 +14,9 @@ import (
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -37,6 +40,36 @@ func TestConformanceAtHigherLevels(t *testing.T) {
 			h := harness(serverDSN(t), 5, func(dsn string) string { return atLevel(dsn, level) })
 			backendtest.RunMode(t, h, "concurrency", "once", "steps", "flows", "transactions")
 		})
+	}
+}
+
+// A caller's transaction can have an older snapshot than the last run of a flow. It must then fail, and not miss that run.
+func TestConformanceThroughTxAtHigherLevels(t *testing.T) {
+	for _, level := range levels[1:] {
+		t.Run(string(level), func(t *testing.T) {
+			cases := storetest.Cases()
+			for _, name := range []string{"flows/a_signal_meets_the_beginning_of_its_wait", "flows/a_cancellation_meets_the_completion"} {
+				race := cases[slices.IndexFunc(cases, func(c storetest.Case) bool { return c.String() == name })]
+				t.Run(name, func(t *testing.T) { race.Run(t, throughTx(serverDSN(t), beginAt(level))) })
+			}
+		})
+	}
+}
+
+// beginAt is for a caller who tries again if the commit fails.
+func beginAt(level pgx.TxIsoLevel) beginner {
+	return func(ctx context.Context, s *postgres.Store) (*postgres.Tx, func() error, func() error, error) {
+		tx, err := s.Pool().BeginTx(ctx, pgx.TxOptions{IsoLevel: level})
+		if err != nil {
+			return nil, nil, nil, err
+		}
+		commit := func() error {
+			if err := tx.Commit(ctx); err != nil {
+				return &store.BusyError{Err: err}
+			}
+			return nil
+		}
+		return s.Tx(tx), commit, func() error { return tx.Rollback(ctx) }, nil
 	}
 }
 

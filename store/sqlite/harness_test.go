@@ -61,7 +61,7 @@ func TestConformanceThroughTx(t *testing.T) {
 				return callersTx{s}, err
 			}
 		},
-	}, backendtest.RandomTransactions)
+	}, backendtest.RandomTransactions, backendtest.FlowRequests)
 }
 
 // TestConformanceOnCallersHandle runs on a handle that the store was given, with

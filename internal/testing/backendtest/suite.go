@@ -22,6 +22,9 @@ var ConcurrentGroups = []string{"concurrency", "transactions", "once", "handle"}
 // RandomTransactions is the case that sends all kinds of requests inside of transactions.
 const RandomTransactions = "random/transactions_follow_the_contract"
 
+// FlowRequests is the case that starts, signals and cancels flows inside of transactions.
+const FlowRequests = "flows/requests_commit_with_their_transaction"
+
 func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" }
 
 // Limit returns n as a count for package storetest. Under make thorough it returns 0, which means
