@@ -1,0 +1,213 @@
+package differential
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// The same random requests to flows must get the same answers from all stores, and leave the same jobs and histories.
+func TestFlowsDoTheSameOnAllStores(t *testing.T) {
+	t.Parallel()
+	const firstSeed = 5 // its flows end in each way
+	want := make([][]string, cmp.Or(backendtest.Limit(1), 20))
+	for i := range want {
+		want[i] = playFlows(t, memoryHarness(), firstSeed+i)
+	}
+	for name, harness := range map[string]func(t *testing.T) storetest.Harness{
+		"sqlite":   func(*testing.T) storetest.Harness { return sqliteHarness() },
+		"postgres": func(t *testing.T) storetest.Harness { return postgresHarness(serverenv.Postgres.Address(t)) },
+		"mongo":    func(t *testing.T) storetest.Harness { return mongoHarness(serverenv.Mongo.Address(t)) },
+	} {
+		for i := range want {
+			seed := firstSeed + i
+			t.Run(fmt.Sprint(name, "/seed ", seed), func(t *testing.T) { assert.Equal(t, want[i], playFlows(t, harness(t), seed)) })
+		}
+	}
+}
+
+var errDeclined = flow.NewError("declined")
+
+// A flowPlay sends random requests to one store, and notes what it sees.
+type flowPlay struct {
+	t      *testing.T
+	db     store.Backend
+	clock  *movedClock
+	random *rand.Rand
+	log    []string
+
+	started    int
+	isBankDown bool
+	card       string // the name of a step, which a deployment can change
+}
+
+func playFlows(t *testing.T, h storetest.Harness, seed int) []string {
+	const requests = 100
+	clock := &movedClock{now: time.Date(2040, 1, 2, 3, 4, 5, 0, time.UTC)}
+	opened, err := h.New(t)(t.Context(), storetest.OpenOptions{Clock: clock})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, opened.Close()) }()
+
+	p := &flowPlay{t: t, db: backendOf(t, opened), clock: clock, random: rand.New(rand.NewPCG(uint64(seed), 0))}
+	worker := newQuietWorker(p.db)
+	orderFlow.Handle(worker, p.order)
+	partFlow.Handle(worker, p.part)
+	p.start()
+	for range requests {
+		p.request(worker)
+		clock.advance(time.Second)
+	}
+	p.noteHistories()
+	assert.Empty(t, brokenRules(t, engineOf(opened)), "seed %d", seed)
+	return p.log
+}
+
+func (p *flowPlay) note(format string, args ...any) {
+	p.log = append(p.log, fmt.Sprintf(format, args...))
+}
+
+func (p *flowPlay) order(f *flow.Run, _ string) (string, error) {
+	charge := func(context.Context, string) (string, error) {
+		if p.isBankDown {
+			return "", flow.NotDone("the bank is down")
+		}
+		p.note("charge %s", f.ID())
+		return "charge", nil
+	}
+	refund := func(context.Context, string, string) error {
+		p.note("refund %s", f.ID())
+		return nil
+	}
+	_, _ = flow.Tx(f, anyDatabase{p.db, unwrapped}, "reserve", func(context.Context, anyTx) (string, error) { return "stock", nil })
+	_, _ = flow.Call(f, p.card, charge, nil, flow.Undo(refund, nil), flow.Attempts(2))
+	quick, _ := partFlow.StartChild(f, "quick", "0s")
+	slow, _ := partFlow.StartChild(f, "slow", "30m")
+	_, _ = flow.WaitAll(f, "parts", []flow.Child[string]{quick, slow})
+	payment, err := paidSignal.Await(f, "payment", 24*time.Hour)
+	if payment == "declined" {
+		return "", errDeclined
+	}
+	return payment, err
+}
+
+func (p *flowPlay) part(f *flow.Run, input string) (string, error) {
+	length, err := time.ParseDuration(input)
+	if err != nil {
+		return "", err
+	}
+	return input, flow.Sleep(f, "work", length)
+}
+
+func (p *flowPlay) pick(values ...string) string { return values[p.random.IntN(len(values))] }
+
+func (p *flowPlay) start() {
+	o := occurrence.RecordOptions{ID: fmt.Sprint(p.started), OrderKey: p.pick("", "customer")}
+	p.started++
+	require.NoError(p.t, errorOf(orderFlow.Start(p.t.Context(), p.db, "lamp", &o)))
+}
+
+// request does one thing, mostly to one of the latest flows.
+func (p *flowPlay) request(worker *occurrence.Worker) {
+	ctx := p.t.Context()
+	ref := orderFlow.Ref(fmt.Sprint(p.started - 1 - p.random.IntN(3)))
+	switch n := p.random.IntN(20); {
+	case n < 2:
+		p.start()
+	case n < 5:
+		isDuplicate, err := paidSignal.SendOnce(ctx, p.db, ref, p.pick("a", "b"), p.pick("paid", "paid", "declined"))
+		p.note("send to %s: %t, %v", ref.ID(), isDuplicate, err)
+	case n < 6:
+		p.note("cancel %s: %v", ref.ID(), ref.Cancel(ctx, p.db, "no longer wanted"))
+	case n < 9:
+		p.operate(ref)
+	case n < 10:
+		pruned, err := retention.PruneAll(ctx, p.db.(retention.Store), retention.Policy{Jobs: 24 * time.Hour}, nil)
+		p.note("prune: %d, %v", pruned.Jobs, err)
+	case n < 11:
+		result, hasEnded, err := ref.Result(ctx, p.db)
+		p.note("result of %s: %q, %t, %v", ref.ID(), result, hasEnded, err)
+	default:
+		p.work(worker)
+	}
+}
+
+// operate sends an operator's request about the job of a flow, or about that of its child.
+func (p *flowPlay) operate(ref flow.Ref[string]) {
+	ctx := p.t.Context()
+	act := occurrence.CancelOccurrence{Scope: countersign.DefaultScope(), Operator: "ann"}
+	act.ID = occurrence.ID(act.Scope, orderFlow.Trigger(), ref.ID())
+	if p.random.IntN(2) == 0 {
+		act.ID = occurrence.ID(act.Scope, partFlow.Trigger(), jobstep.ChildID(act.ID, "slow"))
+	}
+	var err error
+	action := p.pick("retry", "wake", "wake", "abort", "erase")
+	switch action {
+	case "retry":
+		_, err = p.db.RetryQuarantined(ctx, occurrence.RetryQuarantined(act))
+	case "wake":
+		_, err = p.db.(occurrence.Waker).WakeOccurrence(ctx, occurrence.WakeOccurrence(act))
+	case "abort":
+		_, err = p.db.CancelOccurrence(ctx, act)
+	case "erase":
+		_, err = p.db.(occurrence.Eraser).EraseOccurrence(ctx, occurrence.EraseOccurrence(act))
+	}
+	p.note("%s %s: %v", action, act.ID, err)
+}
+
+// work lets time pass, and runs what is due then. Now and then the bank is down, or the code does not match.
+func (p *flowPlay) work(worker *occurrence.Worker) {
+	pauses := []time.Duration{0, time.Minute, time.Hour, 13 * time.Hour}
+	p.clock.advance(pauses[p.random.IntN(len(pauses))])
+	p.isBankDown = p.random.IntN(4) == 0
+	p.card = p.pick("card", "card", "card", "card", "card", "renamed card")
+	p.note("%d runs", runDue(p.t, worker))
+	for _, job := range p.jobs() {
+		p.note("%s: %s in epoch %d, due at %v, held since %v, waits for %q: %s", job.IdempotencyID, job.State, job.Epoch, job.DueAt, job.HeldSince, job.WaitsFor, job.LastError)
+	}
+}
+
+func (p *flowPlay) jobs() []occurrence.Occurrence {
+	page, err := p.db.ListOccurrences(p.t.Context(), occurrence.ListOccurrences{Scope: countersign.DefaultScope()})
+	require.NoError(p.t, err)
+	return page.Occurrences
+}
+
+func (p *flowPlay) noteHistories() {
+	for _, listed := range p.jobs() {
+		job, err := p.db.ReadOccurrence(p.t.Context(), occurrence.ReadOccurrence{Scope: listed.Scope, ID: listed.ID})
+		require.NoError(p.t, err)
+		history, err := flowstore.Decode(job.Receipts)
+		require.NoError(p.t, err)
+		p.note("head of %s: %s", job.IdempotencyID, jsonOf(p.t, history.Head))
+		p.note("signals: %s", jsonOf(p.t, history.Signals))
+		for _, step := range history.Steps {
+			if step.Child != nil {
+				step.Child.Number = 0 // each store chooses its own
+			}
+			p.note("step %q at %v: %s", step.Name, step.At, jsonOf(p.t, step))
+		}
+	}
+}
+
+func jsonOf[T any](t *testing.T, value T) []byte {
+	text, err := json.Marshal(value)
+	require.NoError(t, err)
+	return text
+}

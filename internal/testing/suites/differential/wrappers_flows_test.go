@@ -1,0 +1,265 @@
+package differential
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest"
+	"github.com/countersign/countersign/trigger"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var (
+	orderFlow  = flow.Define[string, string]("order", flow.Options{})
+	partFlow   = flow.Define[string, string]("part", flow.Options{})
+	paidSignal = flow.NewSignal[string]("paid")
+)
+
+// anyTx is the transaction of an [anyDatabase].
+type anyTx struct {
+	store.Backend
+	once.Tx
+}
+
+// anyDatabase is a [once.Database] on any backend, whose transactions have a wrapper.
+type anyDatabase struct {
+	db   store.Backend
+	wrap func(store.Backend) store.Backend
+}
+
+func (d anyDatabase) InTx(ctx context.Context, body func(context.Context, anyTx) error) error {
+	return store.Atomically(ctx, d.db, func(ctx context.Context, tx store.Backend) error {
+		return body(ctx, anyTx{d.wrap(tx), tx.(once.Tx)})
+	})
+}
+
+func unwrapped(db store.Backend) store.Backend { return db }
+
+func newQuietWorker(db occurrence.Queue) *occurrence.Worker {
+	return occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Lease: occurrence.MaxLease, Logger: slog.New(slog.DiscardHandler)})
+}
+
+// runDue returns the number of runs.
+func runDue(t *testing.T, worker *occurrence.Worker) int {
+	t.Helper()
+	handled, err := worker.RunDue(t.Context())
+	require.NoError(t, err)
+	return len(handled.Done) + len(handled.Failed) + len(handled.Postponed)
+}
+
+func waitFor(t *testing.T, ref flow.Ref[string], db occurrence.Queue) (string, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	return ref.Wait(ctx, db)
+}
+
+// A router has no embedded store, and only the methods of [occurrence.Recorder]. It asks a function where each call goes.
+type router struct {
+	to func(ctx context.Context) store.Backend
+}
+
+func (r router) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+	return r.to(ctx).RecordOccurrences(ctx, req)
+}
+
+func (r router) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
+	return r.to(ctx).ClaimOccurrences(ctx, req)
+}
+
+func (r router) RenewLease(ctx context.Context, req occurrence.RenewLease) (occurrence.Settled, error) {
+	return r.to(ctx).RenewLease(ctx, req)
+}
+
+func (r router) CompleteOccurrence(ctx context.Context, req occurrence.CompleteOccurrence) (occurrence.Settled, error) {
+	return r.to(ctx).CompleteOccurrence(ctx, req)
+}
+
+func (r router) FailOccurrence(ctx context.Context, req occurrence.FailOccurrence) (occurrence.Settled, error) {
+	return r.to(ctx).FailOccurrence(ctx, req)
+}
+
+func (r router) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
+	return r.to(ctx).ReleaseOccurrence(ctx, req)
+}
+
+func (r router) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
+	return r.to(ctx).ReadOccurrence(ctx, req)
+}
+
+func (r router) RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error) {
+	return r.to(ctx).RegisterTriggers(ctx, req)
+}
+
+func (r router) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]trigger.Definition, error) {
+	return r.to(ctx).ReadTriggers(ctx, req)
+}
+
+func TestFlowsRunBehindWrappers(t *testing.T) {
+	t.Parallel()
+	wrappers := maps.Clone(wholeWrappers)
+	maps.Copy(wrappers, plainWrappers)
+	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
+		db := backendOf(t, opened)
+		for name, wrap := range wrappers {
+			runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
+		}
+		runFlowsBehind(t, "named field", router{func(context.Context) store.Backend { return db }}, anyDatabase{db, unwrapped})
+	})
+}
+
+// runFlowsBehind completes one flow with each kind of step, and cancels another.
+func runFlowsBehind(t *testing.T, name string, db occurrence.Recorder, transactions anyDatabase) {
+	var effects []string
+	have := func(effect string) (string, error) {
+		effects = append(effects, effect)
+		return effect, nil
+	}
+	worker := newQuietWorker(db)
+	orderFlow.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		_, _ = flow.Tx(f, transactions, "reserve", func(context.Context, anyTx) (string, error) { return have("stock") })
+		refund := flow.Undo(func(context.Context, string, string) error { return errorOf(have("refund")) }, nil)
+		_, _ = flow.Call(f, "card", func(context.Context, string) (string, error) { return have("charge") }, nil, refund)
+		child, _ := partFlow.StartChild(f, "pack", "box")
+		_, _ = child.Wait(f, "packed")
+		return paidSignal.Await(f, "payment", 0)
+	})
+	partFlow.Handle(worker, func(f *flow.Run, box string) (string, error) {
+		return flow.Step(f, "fold", func(context.Context, string) (string, error) { return have(box) })
+	})
+	start := func() flow.Ref[string] {
+		ref, err := orderFlow.Start(t.Context(), db, "lamp", nil)
+		require.NoError(t, err, name)
+		runDue(t, worker)
+		return ref
+	}
+	paid := start()
+	cancelled := start()
+	held, err := flow.Check(t.Context(), worker)
+	require.NoError(t, err, name)
+	assert.Empty(t, held, name)
+
+	require.NoError(t, paidSignal.Send(t.Context(), db, paid, "paid"), name)
+	require.NoError(t, cancelled.Cancel(t.Context(), db, "no longer wanted"), name)
+	runDue(t, worker)
+	require.Equal(t, []string{"stock", "charge", "box", "stock", "charge", "box", "refund"}, effects, name)
+	result, err := waitFor(t, paid, db)
+	require.NoError(t, err, name)
+	assert.Equal(t, "paid", result, name)
+	require.ErrorIs(t, errorOf(waitFor(t, cancelled, db)), flow.ErrCancelled, name)
+}
+
+type transactionKey struct{}
+
+// transactionOr returns the transaction of a context, or else db.
+func transactionOr(ctx context.Context, db store.Backend) store.Backend {
+	if tx, ok := ctx.Value(transactionKey{}).(store.Backend); ok {
+		return tx
+	}
+	return db
+}
+
+// These wrappers lead the calls about jobs to the transaction of their context. They need no field for that.
+type (
+	joiningWrapper      struct{ store.Wrapper }
+	plainJoiningWrapper struct{ store.Backend }
+)
+
+func (w joiningWrapper) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+	return transactionOr(ctx, w.Wrapper).RecordOccurrences(ctx, req)
+}
+
+func (w joiningWrapper) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
+	return transactionOr(ctx, w.Wrapper).ReadOccurrence(ctx, req)
+}
+
+func (w plainJoiningWrapper) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+	return transactionOr(ctx, w.Backend).RecordOccurrences(ctx, req)
+}
+
+func (w plainJoiningWrapper) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
+	return transactionOr(ctx, w.Backend).ReadOccurrence(ctx, req)
+}
+
+func TestRequestsToFlowsFollowAWrapperToItsTransaction(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
+		db := backendOf(t, opened)
+		worker := newQuietWorker(db)
+		orderFlow.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+			_, _ = paidSignal.Await(f, "first", 0)
+			return paidSignal.Await(f, "second", 0)
+		})
+		require.NoError(t, errorOf(orderFlow.Start(t.Context(), db, "registers the trigger", nil)))
+		runDue(t, worker)
+
+		for name, wrapper := range map[string]occurrence.Recorder{
+			"whole":       joiningWrapper{store.Wrap(db)},
+			"plain":       plainJoiningWrapper{db},
+			"named field": router{func(ctx context.Context) store.Backend { return transactionOr(ctx, db) }},
+		} {
+			ref := orderFlow.Ref(name)
+			for i, request := range []func(ctx context.Context) error{
+				func(ctx context.Context) error {
+					return errorOf(orderFlow.Start(ctx, wrapper, "lamp", &occurrence.RecordOptions{ID: name}))
+				},
+				func(ctx context.Context) error { return paidSignal.Send(ctx, wrapper, ref, "paid") },
+				func(ctx context.Context) error { return ref.Cancel(ctx, wrapper, "no longer wanted") },
+			} {
+				for wantRuns, end := range []error{assert.AnError, nil} {
+					err := store.Atomically(t.Context(), db, func(ctx context.Context, tx store.Backend) error {
+						require.NoError(t, request(context.WithValue(ctx, transactionKey{}, tx)), "%s, request %d", name, i)
+						return end
+					})
+					require.ErrorIs(t, err, end, "%s, request %d", name, i)
+					require.Equal(t, wantRuns, runDue(t, worker), "%s, request %d", name, i)
+				}
+			}
+			require.ErrorIs(t, errorOf(waitFor(t, ref, wrapper)), flow.ErrCancelled, name)
+		}
+	})
+}
+
+// A hidingWrapper does not pass the context of a read on, so nothing shows where its calls go.
+type hidingWrapper struct{ store.Backend }
+
+func (w hidingWrapper) ReadOccurrence(_ context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
+	return w.Backend.ReadOccurrence(context.Background(), req)
+}
+
+func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
+	t.Parallel()
+	opened := openEmpty(t, memoryHarness())
+	db := backendOf(t, opened)
+	hiding := hidingWrapper{db}
+	ref, err := orderFlow.Start(t.Context(), db, "lamp", nil)
+	require.NoError(t, err)
+	before := exportOf(t, engineOf(opened))
+	for _, err := range []error{
+		paidSignal.Send(t.Context(), hiding, ref, "paid"),
+		ref.Cancel(t.Context(), hiding, "no longer wanted"),
+		errorOf(waitFor(t, ref, hiding)),
+	} {
+		require.ErrorIs(t, err, countersign.ErrRefused)
+		assert.Regexp(t, `hidingWrapper.*store\.Wrapper`, err.Error())
+	}
+	assert.Equal(t, before, exportOf(t, engineOf(opened)))
+
+	// A worker stores the reason with the flow.
+	handler := func(_ *flow.Run, input string) (string, error) { return input, nil }
+	worker := newQuietWorker(hiding)
+	orderFlow.Handle(worker, handler)
+	handled, err := worker.RunDue(t.Context())
+	require.NoError(t, err)
+	require.Len(t, handled.Failed, 1)
+	assert.Equal(t, occurrence.Waiting, handled.Failed[0].State)
+	assert.Regexp(t, `hidingWrapper.*store\.Wrapper`, handled.Failed[0].LastError)
+}
