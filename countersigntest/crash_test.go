@@ -212,6 +212,52 @@ func TestCrashFlowsPassesRightFlows(t *testing.T) {
 	}
 }
 
+// The parent fails while one child has completed, one sleeps, and one has a child of its own.
+func TestCrashFlowsPassesAFamilyThatIsUndone(t *testing.T) {
+	giveBack := flow.Define[string, string]("give-back", flow.Options{Concurrency: 1})
+	countersigntest.CrashFlows(t, func(t testing.TB) any {
+		w := newWorld(t)
+		w.deploy(func(f *flow.Run, _ string) (string, error) {
+			for _, name := range []string{"quick", "slow", "nested"} {
+				if _, err := child.StartChild(f, name, name, flow.UndoChild(giveBack)); err != nil {
+					return "", err
+				}
+			}
+			_, err := approved.Await(f, "approval", 7*day)
+			return "", errors.Join(err, errDeclined)
+		}, func(f *flow.Run, input string) (string, error) {
+			if input == "nested" {
+				c, err := child.StartChild(f, "inner", "slow")
+				if err != nil {
+					return "", err
+				}
+				return c.Wait(f, "wait")
+			}
+			_, err := flow.Step(f, "book", w.bank.bookOnce(input), flow.UndoStep(func(ctx context.Context, key, what string) error {
+				_, err := w.bank.bookOnce("-"+what)(ctx, key)
+				return err
+			}))
+			if err != nil || input == "quick" {
+				return input, err
+			}
+			return sleeper(f, input)
+		})
+		giveBack.Handle(w.worker, func(f *flow.Run, what string) (string, error) {
+			return flow.Step(f, "give-back", w.bank.bookOnce("-"+what))
+		})
+		w.RunFlows(w.worker)
+		w.approve("yes")
+		w.FinishFlows(w.worker)
+
+		var booked []string
+		for _, e := range w.bank.entries {
+			booked = append(booked, e.what)
+		}
+		require.ElementsMatch(t, []string{"quick", "slow", "slow", "-slow", "-slow", "-quick"}, booked)
+		return w.bank
+	})
+}
+
 func TestCrashFlowsMakesFourRunsForEachCall(t *testing.T) {
 	for _, calls := range []int{1, 5} {
 		failed, runs := crash(t, func(w *world) {

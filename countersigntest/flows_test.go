@@ -303,6 +303,18 @@ func TestTxThatUsesTheOuterHandleOfSQLiteFailsTheTestAtOnce(t *testing.T) {
 	assert.Equal(t, 1, attempts)
 }
 
+func TestFlowThatGetsNoFurtherFailsTheTest(t *testing.T) {
+	assert.Contains(t, failures(t, func(t testing.TB) {
+		w := newWorld(t)
+		refuse := func(occurrence.Handler) occurrence.Handler {
+			return func(context.Context, occurrence.Claimed) error { return errBusy }
+		}
+		worker := occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler), Middleware: []func(occurrence.Handler) occurrence.Handler{refuse}})
+		parent.Handle(worker, sleeper)
+		w.RunFlows(worker)
+	}), "fails again and again")
+}
+
 func TestWorkAndJobsKnowFlows(t *testing.T) {
 	w := newWorld(t)
 	w.deploy(func(f *flow.Run, _ string) (string, error) {
