@@ -35,9 +35,9 @@ func undoWith[T any](text []byte, undo func(result T) error) (struct{}, error) {
 // execute calls the handler, and leaves the run with a verdict.
 func (f *Run) execute(input []byte) {
 	if f.verdict != nil { // the history is damaged
+		f.sawCancel = true // or a cancellation would make it due again at once, for ever
 		return
 	}
-	f.sawCancel = f.head.Cancel != nil
 	r := f.callHandler(input)
 	f.mu.Lock()
 	suspended := f.verdict
@@ -71,7 +71,7 @@ func (f *Run) cancellation() *flowstore.End {
 // hasOpenEffect reports whether a step that the code has not removed must get its outcome before the flow is undone.
 func (f *Run) hasOpenEffect() bool {
 	for name, stored := range f.stored {
-		if stored.Position > 0 && mayHaveEffect(*stored) && !f.removed[name] {
+		if stored.Position > 0 && f.mayHaveEffect(*stored) && !f.removed[name] {
 			return true
 		}
 	}

@@ -91,7 +91,7 @@ func (f *Run) settle() error {
 
 	f.tellWatcher(v.End)
 	v.SawCancel = f.sawCancel
-	v.Signals = len(f.signals)
+	v.Signals = f.sawSignals
 	v.Steps = f.count
 	update := flowstore.Update{Flow: f.ref, Lease: live.job.Lease, IsIrreversible: f.isIrreversible, Step: v.step, Length: v.length, Release: &v.Release}
 	live.attempt.Host().SettleWith(func(ctx context.Context) error {

@@ -51,6 +51,7 @@ type Run struct {
 
 	isIrreversible bool // an irreversible step has succeeded
 	sawCancel      bool
+	sawSignals     int                     // how many the head had when the history was read
 	ancestors      []occurrence.Occurrence // the flow and those above it; nil until a child has an order key
 
 	// A handler can use goroutines by mistake, so these have a lock.
@@ -105,6 +106,8 @@ func (f *Run) load(receipts []receipt.Receipt, now time.Time) {
 	f.now = now
 	f.signals = history.Signals
 	f.noteHead(history.Head)
+	f.sawCancel = history.Cancel != nil
+	f.sawSignals = history.Head.Signals
 	for _, step := range history.Steps {
 		f.noteStep(step)
 	}

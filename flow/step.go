@@ -85,9 +85,10 @@ func (s *step) isUndo() bool { return s.undoes != "" }
 
 func (s *step) isStored() bool { return s.run.stored[s.Name] != nil }
 
-// mayHaveEffect reports whether an open step must get its outcome before the flow is undone.
-func mayHaveEffect(stored flowstore.Step) bool {
-	return stored.Outcome == nil && (stored.IsBegun || stored.IsInDoubt())
+// mayHaveEffect reports whether an open step must get its outcome before the flow is undone. Once that has begun, none may: the step
+// was removed, or its run has never learned that it was recorded.
+func (f *Run) mayHaveEffect(stored flowstore.Step) bool {
+	return f.head.Undoing == nil && stored.Outcome == nil && (stored.IsBegun || stored.IsInDoubt())
 }
 
 // admit decides whether a step without an outcome may run or wait.
@@ -121,7 +122,7 @@ func (s *step) admitForward() error {
 	switch {
 	case f.hasUnasked():
 		return f.suspend(f.mismatch("wants to make " + s.String()))
-	case f.mustUndo() && !mayHaveEffect(s.Step):
+	case f.mustUndo() && !f.mayHaveEffect(s.Step):
 		return f.suspend(verdict{givesWay: true})
 	case !s.isStored() && f.count+f.head.Signals >= flowstore.MaxEntries:
 		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children", s, flowstore.MaxEntries)

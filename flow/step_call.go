@@ -87,7 +87,7 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		}
 		function := function
 		function.Key = key
-		result, err = callAside(ctx, s, func(ctx context.Context) (T, error) {
+		result, err = callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
 			return intercept(f, function, func() (T, error) { return do(ctx, key) })
 		})
 		if IsFinal(err) {
@@ -119,6 +119,16 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		return f.suspend(verdict{})
 	}
 	return s.fail(err)
+}
+
+// callToItsEnd is [callAside] that waits for the step's whole time limit, also if ctx ends earlier. The ledger counts its minute from
+// the return, so a function that ignores its context could otherwise have its effect after the call was made again.
+func callToItsEnd[T any](ctx context.Context, s *step, do func(ctx context.Context) (T, error)) (T, error) {
+	return callAside(context.WithoutCancel(ctx), s, func(context.Context) (T, error) {
+		ctx, cancel := context.WithTimeout(ctx, s.limit())
+		defer cancel()
+		return do(ctx)
+	})
 }
 
 // recordCall stores the step before the ledger learns of the call. Before a new attempt, that also finds a cancellation.

@@ -41,6 +41,7 @@ type meteredDB struct {
 	}
 	statements, rows, bytes atomic.Int64
 
+	onlyTable      string                 // if it is set, rows and bytes are counted only for this table
 	countsCommands bool                   // the client counts the statements, because one read can send many
 	afterRead      atomic.Pointer[func()] // is called while the rows of a read are in memory
 }
@@ -115,6 +116,9 @@ func (m *meteredDB) read(ctx context.Context, from driver.Reader, reads []*drive
 		m.statements.Add(1)
 	}
 	for _, r := range reads {
+		if m.onlyTable != "" && r.Table.Name != m.onlyTable {
+			continue
+		}
 		m.rows.Add(int64(r.Found.Len()))
 		m.bytes.Add(int64(driver.BytesOf(r.Found.Values...)))
 	}

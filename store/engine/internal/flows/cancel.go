@@ -2,8 +2,11 @@ package flows
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -28,7 +31,7 @@ type cancel struct {
 }
 
 func (c *cancel) ask(b *batch) {
-	b.open(c.Flow.Scope, c.job, 0)
+	b.open(c.Flow.Scope, c.job, 0).asksAll = true
 	b.openParent(c.Flow.Scope, c.Flow.ID)
 }
 
@@ -47,11 +50,32 @@ func (c *cancel) decide(b *batch) error {
 	if reason := reasonAgainstCancel(f); reason != "" {
 		return tooLate(c.Flow, reason)
 	}
+	if f.hasIrreversibleCall() {
+		return tooLate(c.Flow, reasonIrreversible)
+	}
 	b.cancel(f, c.Cancellation)
 	if c.Operator != "" {
 		b.acts = append(b.acts, acts.Record(b.now, c.Operator, c.Reason, "undo", countersign.NewSubject(countersign.JobSubject, f.id)))
 	}
 	return nil
+}
+
+const reasonIrreversible = "an irreversible step has succeeded"
+
+// hasIrreversibleCall reports whether the ledger has confirmed an irreversible call. The head says so only after the flow's next write.
+func (f *openFlow) hasIrreversibleCall() bool {
+	calls := f.calls()
+	for name, step := range f.steps {
+		if step.IsIrreversible && step.Outcome == nil && calls[name].State == jobstep.Done {
+			return true
+		}
+	}
+	return false
+}
+
+// calls returns what package ack has stored, for a flow that has asked for its whole history.
+func (f *openFlow) calls() map[string]jobstep.Step {
+	return jobstep.ByName(slices.Collect(maps.Values(f.receipts)))
 }
 
 // reasonAgainstCancel says why a cancellation would change nothing, or is empty.
@@ -62,7 +86,7 @@ func reasonAgainstCancel(f *openFlow) string {
 	case f.head.Cancel != nil:
 		return "it was cancelled"
 	case f.head.IsIrreversible:
-		return "an irreversible step has succeeded"
+		return reasonIrreversible
 	case f.head.Undoing != nil:
 		return "it has failed, and is being undone"
 	}

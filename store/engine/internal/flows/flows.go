@@ -6,7 +6,7 @@
 //     or the end of a child: whichever comes second sees the first.
 //   - A child ends in the transaction that gives its parent a copy of the outcome. A parent that still has no copy of a child whose
 //     job has ended knows that the child was ended without undoing.
-//   - The work of a request does not grow with the history. Only an operator's outcome reads all of it.
+//   - The work of a request does not grow with the history. Only a user's cancellation and operators read all of it.
 package flows
 
 import (

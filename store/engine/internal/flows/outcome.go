@@ -3,7 +3,6 @@ package flows
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/countersign/countersign"
@@ -103,7 +102,7 @@ func (g *giveOutcome) notOpen(reason string) error {
 
 // reasonAgainst says why the step can't get the outcome, or is empty.
 func (g *giveOutcome) reasonAgainst(f *openFlow, step flowstore.Step) string {
-	step = step.WithCall(jobstep.ByName(slices.Collect(maps.Values(f.receipts)))[step.Name])
+	step = step.WithCall(f.calls()[step.Name])
 	isUndo := flowstore.IsUndo(step.Name)
 	isFailedUndo := isUndo && step.Outcome != nil && step.Outcome.Failure != nil // a child
 	hasResult := step.Kind != flowstore.KindSleep && !isUndo

@@ -1,0 +1,153 @@
+package flow_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/stretchr/testify/require"
+)
+
+var errLost = errors.New("connection reset")
+
+func (w *world) bookAndLose(what string) func(context.Context, string) (string, error) {
+	return func(ctx context.Context, key string) (string, error) {
+		_, _ = w.book(what)(ctx, key)
+		return "", errLost
+	}
+}
+
+func TestCallWhoseAnswerIsLostIsLookedUp(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", w.bookAndLose("card"), w.find)
+	}))
+	w.requireResult("card")
+	w.requireBooked("card")
+}
+
+func TestFinalErrorOfALookUpSettlesNothing(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	isDown := true
+	lookUp := func(ctx context.Context, key string) (string, bool, error) {
+		if isDown {
+			return "", false, errDeclined
+		}
+		return w.find(ctx, key)
+	}
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", w.bookAndLose("card"), lookUp, w.refund(), flow.Optional, flow.Attempts(1))
+	})
+	w.work(worker, times(20, day)...)
+	require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+	w.work(worker, day)
+	require.Equal(t, "a call that is in doubt", w.job().WaitsFor)
+
+	isDown = false
+	w.work(worker, day)
+	w.requireFailure(flow.ErrCancelled)
+	w.requireBooked("card", "-card")
+}
+
+func TestCallThatHadNoEffectIsNotMadeAgainAfterACancellation(t *testing.T) {
+	for name, first := range map[string]error{"not done": flow.NotDone("busy"), "lost on the way": errLost} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			ref := w.start()
+			calls := 0
+			worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+				return flow.Call(f, "card", func(context.Context, string) (string, error) {
+					calls++
+					return "", first
+				}, w.find, w.refund())
+			})
+			w.work(worker)
+			require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+			w.work(worker, times(5, time.Minute)...)
+			w.requireFailure(flow.ErrCancelled)
+			require.Equal(t, 1, calls)
+		})
+	}
+}
+
+func TestLookUpThatLagsIsNotBelievedTooEarly(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	indexedAt := w.Now().Add(50 * time.Minute)
+	search := func(ctx context.Context, key string) (string, bool, error) {
+		if w.Now().Before(indexedAt) {
+			return "", false, nil
+		}
+		return w.find(ctx, key)
+	}
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", w.bookAndLose("card"), search, flow.LookUpLag(time.Hour))
+	}), times(70, time.Minute)...)
+	w.requireResult("card")
+	w.requireBooked("card")
+}
+
+func TestLookUpThatLagsIsBelievedInTheEnd(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	begin := w.Now()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", func(ctx context.Context, key string) (string, error) {
+			if w.Now().Equal(begin) {
+				return "", errLost
+			}
+			return w.book("card")(ctx, key)
+		}, w.find, flow.LookUpLag(time.Hour))
+	}), times(9, 10*time.Minute)...)
+	w.requireResult("card")
+}
+
+func TestFlowThatKeepsKillingItsProcessIsHeld(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.start()
+		runs := 0
+		isFixed := false
+		h := func(f *flow.Run, _ string) (string, error) {
+			if runs++; !isFixed {
+				w.Kill()
+			}
+			return flow.Step(f, "ship", w.book("parcel"))
+		}
+		for range 15 {
+			_, _ = w.deploy(h).RunDue(t.Context())
+			w.db = w.Open()
+			w.Advance(time.Hour)
+		}
+		w.requireHeld("killing its process")
+		require.Equal(t, 10, runs)
+
+		isFixed = true
+		w.retry()
+		w.work(w.deploy(h))
+		w.requireResult("parcel")
+	})
+}
+
+func TestCancelIsTooLateOnceTheLedgerKnowsOfAnIrreversibleCall(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "ship", w.bookAndLose("parcel"), nil, flow.Irreversible)
+	})
+	w.work(worker)
+	record, err := w.db.GetEvidence(t.Context(), jobstep.CallKey(w.job().ID, "ship"))
+	require.NoError(t, err)
+	_, err = ack.Resolve(t.Context(), w.db, ack.Resolution{Record: record, Operator: "operator", Reason: "tracked", Evidence: "parcel"})
+	require.NoError(t, err)
+	require.ErrorAs(t, ref.Cancel(t.Context(), w.db, ""), new(*flow.TooLateError))
+	w.work(worker)
+	w.requireResult("parcel")
+}

@@ -1,0 +1,125 @@
+package flow_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/stretchr/testify/require"
+)
+
+// fanOut returns a handler that starts a part for each name, and waits for all. It notes their ids.
+func fanOut(ids map[string]string, names []string, options ...flow.ChildOption[string]) handler {
+	return func(f *flow.Run, _ string) (string, error) {
+		var children []flow.Child[string]
+		for _, name := range names {
+			child, _ := part.StartChild(f, name, name, options...)
+			ids[name] = child.ID()
+			children = append(children, child)
+		}
+		outcomes, err := flow.WaitAll(f, "all", children)
+		return fmt.Sprint(outcomes), err
+	}
+}
+
+func TestParentIsWokenOnceAndGetsEachOutcome(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	runs := 0
+	w.work(w.deploy(func(f *flow.Run, input string) (string, error) {
+		runs++
+		return fanOut(map[string]string{}, []string{"a", "bb", "ccc"})(f, input)
+	}, func(f *flow.Run, name string) (string, error) {
+		_ = flow.Sleep(f, "work", time.Duration(len(name))*time.Minute)
+		if name == "bb" {
+			return "", errDeclined
+		}
+		return name, nil
+	}), times(3, time.Minute)...)
+	w.requireResult("[{a <nil>} { declined} {ccc <nil>}]")
+	require.Equal(t, 2, runs)
+}
+
+func TestParentUndoesItsChildrenBeforeItsOwnSteps(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	unpack := flow.Define[string, string]("unpack", flow.Options{})
+	worker := w.deploy(func(f *flow.Run, input string) (string, error) {
+		_ = w.charge(f, "card")
+		return fanOut(map[string]string{}, []string{"quick", "slow", "failed"}, flow.UndoChild(unpack))(f, input)
+	}, func(f *flow.Run, name string) (string, error) {
+		if name == "failed" {
+			return "", errDeclined
+		}
+		_ = w.charge(f, name)
+		if name == "slow" {
+			return settled.Await(f, "never", 0)
+		}
+		return name, nil
+	})
+	unpack.Handle(worker, func(f *flow.Run, name string) (string, error) { return flow.Step(f, "unpack", w.book("unpack "+name)) })
+	w.work(worker)
+	require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+	w.work(worker)
+	w.requireFailure(flow.ErrCancelled)
+	w.requireBooked("card", "quick", "slow", "-slow", "unpack quick", "-card")
+}
+
+func TestChildrenOfACompletedParentGoOn(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		child, err := part.StartChild(f, "survey", "")
+		return child.ID(), err
+	}, thenSleep(func(*flow.Run) {})), day)
+	id, err := w.result()
+	require.NoError(t, err)
+	result, err := part.Ref(id).Wait(t.Context(), w.db)
+	require.NoError(t, err)
+	require.Equal(t, "done", result)
+
+	_, err = part.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: id})
+	require.ErrorAs(t, err, new(*countersign.MalformedError))
+}
+
+func TestParentNamesItsHeldChildAndIsHeldByALostOne(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	ids := map[string]string{}
+	parent := fanOut(ids, []string{"a", "b"})
+	w.work(w.deploy(parent, func(f *flow.Run, name string) (string, error) {
+		if name == "b" {
+			return "", errors.New("bug")
+		}
+		return settled.Await(f, "never", 0)
+	}))
+	require.Equal(t, `the children in step "all", of which "b" is held`, w.job().WaitsFor)
+
+	fixed := w.deploy(parent, func(f *flow.Run, _ string) (string, error) { return settled.Await(f, "never", 0) })
+	w.work(fixed, time.Minute)
+	require.Equal(t, `the children in step "all"`, w.job().WaitsFor)
+
+	lost := w.jobOf(part.Trigger(), ids["a"])
+	_, err := w.db.CancelOccurrence(t.Context(), occurrence.CancelOccurrence{Scope: lost.Scope, ID: lost.ID, Operator: "operator"})
+	require.NoError(t, err)
+	w.work(fixed)
+	w.requireHeld(`child of step "a" was ended without undoing`)
+	_, err = part.Ref(ids["a"]).Wait(t.Context(), w.db)
+	require.ErrorAs(t, err, new(*flow.NoResultError))
+}
+
+func TestChildMayNotWaitForTheOrderKeyOfAnAncestor(t *testing.T) {
+	w := newWorld(t)
+	_, err := checkout.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "order", OrderKey: "customer"})
+	require.NoError(t, err)
+	ids := map[string]string{}
+	w.work(w.deploy(fanOut(ids, []string{"a"}, flow.OrderKey("customer")), func(f *flow.Run, _ string) (string, error) {
+		_, err := checkout.StartChild(f, "again", "", flow.OrderKey("customer"))
+		return "", err
+	}))
+	require.Contains(t, w.jobOf(part.Trigger(), ids["a"]).LastError, `the order key of its ancestor "order"`)
+}

@@ -1,0 +1,75 @@
+package flow_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/stretchr/testify/require"
+)
+
+func TestSignalsAreKeptAndTakenInOrder(t *testing.T) {
+	w := newWorld(t)
+	ctx := t.Context()
+	ref := w.start()
+	for i, id := range []string{"z", "a", "z"} {
+		isDuplicate, err := settled.SendOnce(ctx, w.db, ref, id, id)
+		require.NoError(t, err)
+		require.Equal(t, i == 2, isDuplicate)
+	}
+	worker := w.deploy(func(f *flow.Run, _ string) (all string, _ error) {
+		for i := range 3 {
+			value, _ := settled.Await(f, fmt.Sprint(i), 0)
+			all += value
+		}
+		return all, nil
+	})
+	w.work(worker)
+	require.NoError(t, flow.NewSignal[int]("other").Send(ctx, w.db, ref, 1))
+	require.Zero(t, w.work(worker, 3650*day), "neither another signal nor time wakes it")
+	require.NoError(t, settled.Send(ctx, w.db, ref, "!"))
+	w.work(worker)
+	w.requireResult("za!")
+
+	isDuplicate, err := settled.SendOnce(ctx, w.db, ref, "a", "a")
+	require.NoError(t, err)
+	require.True(t, isDuplicate, "also after the end")
+	require.ErrorAs(t, settled.Send(ctx, w.db, ref, ""), new(*flow.TooLateError))
+	require.ErrorAs(t, settled.Send(ctx, w.db, checkout.Ref("other"), ""), new(*flow.UnknownError))
+}
+
+func TestSignalAfterATimeoutStaysForTheNextAwait(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, err := settled.Await(f, "first", day)
+		_ = flow.Sleep(f, "pause", day)
+		second, _ := settled.Await(f, "second", -time.Second)
+		return fmt.Sprint(errors.Is(err, flow.ErrTimeout), " ", second), nil
+	})
+	w.work(worker, day)
+	require.NoError(t, settled.Send(t.Context(), w.db, ref, "late"))
+	require.Zero(t, w.work(worker, time.Hour), "a signal does not end a sleep")
+	w.work(worker, day)
+	w.requireResult("true late")
+}
+
+func TestSleepKeepsItsTimeUnlessAnOperatorEndsIt(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	sleepFor := func(d time.Duration) handler {
+		return func(f *flow.Run, _ string) (string, error) { return "awake", flow.Sleep(f, "pause", d) }
+	}
+	w.work(w.deploy(sleepFor(30 * day)))
+	w.work(w.deploy(sleepFor(0)), day)
+	require.Equal(t, `the end of the sleep in step "pause"`, w.job().WaitsFor)
+
+	_, err := w.db.WakeOccurrence(t.Context(), occurrence.WakeOccurrence{Scope: countersign.DefaultScope(), ID: w.job().ID})
+	require.NoError(t, err)
+	w.work(w.deploy(sleepFor(30 * day)))
+	w.requireResult("awake")
+}
