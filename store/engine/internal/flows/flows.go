@@ -30,7 +30,9 @@ type flowStore struct {
 // starts, steps and ends of flows share their commits.
 type Submit func(ctx context.Context, scope countersign.Scope, job string, r Request) error
 
-// New returns the flows of a handle.
+// New returns the flows of a handle. If it were inlined, its callers would compile the tables of a batch again.
+//
+//go:noinline
 func New(h *txn.Handle, ends *Ends, submit Submit) flowstore.Store {
 	return &flowStore{handle: h, ends: ends, submit: submit}
 }
