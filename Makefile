@@ -157,9 +157,15 @@ chaos: ## run MESSAGES messages (100000) through the faults of three MongoDB nod
 thorough-here:
 	@COUNTERSIGN_TEST_THOROUGH=1 $(RUNTESTS) -race off -timeout 0 $(MODULES)
 
+SIMULATE = GOGC=800 $(GO) test ./internal/testing/suites/$(1) -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
+
 .PHONY: simulate
 simulate: ## simulate SEEDS histories with faults (100000), or print the steps of one SEED
-	@GOGC=800 $(GO) test ./internal/testing/suites/simulation -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
+	@$(call SIMULATE,simulation)
+
+.PHONY: simulate-flows
+simulate-flows: ## do so for flows, with deployments, cancellations and operators
+	@$(call SIMULATE,simulation/flows)
 
 .PHONY: prepare-release
 prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
@@ -214,6 +220,9 @@ bench-here: bench-readme-here
 	@$(GO) test -run '^$$' -bench OldSnapshot -benchtime 20000x -timeout 60m ./store/postgres
 	@cd bench && $(GO) test -run '^$$' -bench 'Record$$|Work|Relay$$|Gate' -benchtime 20000x -timeout 60m . && $(GO) test -run '^$$' -bench 'RecordMany|Start' -benchtime 100x -timeout 60m .
 	@cd bench && $(GO) test -run '^$$' -bench 'Flow|TypedJob' -benchtime 10000x -timeout 60m .
+	@cd bench && $(GO) test -run '^$$' -bench Signal -benchtime 200x -timeout 60m . && $(GO) test -run '^$$' -bench Children -benchtime 5x -timeout 60m .
+	@$(GO) test -run '^$$' -bench IdleBesideFlows -benchtime 1000000x -timeout 60m ./internal/testing/cost
+	@$(GO) test -run '^$$' -bench ReadsOfChildren -benchtime 1x -timeout 60m ./internal/testing/cost
 	@cd bench && $(GO) test -run '^$$' -bench RelayDrain -benchtime 40000x -timeout 60m .
 	@cd bench && $(GO) test -run '^$$' -bench RelayBacklog -benchtime 20000x -timeout 60m .
 	@$(GO) test -run '^$$' -bench Heap -benchtime 1x -timeout 60m ./internal/testing/cost

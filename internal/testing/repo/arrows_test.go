@@ -47,7 +47,7 @@ var floors = [][]string{
 	{"internal/testing/acceptance", "internal/testing/harness/processes", "internal/testing/pulltest", "brokertest", "countersigntest"},
 	{"storetest", "internal/testing/release/peer", "internal/testing/harness/incident", "internal/testing/harness/flowshop", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
 	{"internal/testing/backendtest", "internal/testing/brokerrun"},
-	{"examples/quickstart", "examples/checkout", "examples/orders", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/benchtable", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/tools/sizes", "internal/testing/runtests", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/suites/shards", "internal/testing/harness/sqlitesuite"},
+	{"examples/quickstart", "examples/checkout", "examples/orders", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/benchtable", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/suites/simulation/flows", "internal/testing/tools/sizes", "internal/testing/runtests", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/suites/shards", "internal/testing/harness/sqlitesuite"},
 	{"internal/testing/routers"},
 }
 

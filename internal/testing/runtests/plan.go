@@ -53,6 +53,7 @@ var withoutRace = map[string]string{
 	"examples/bbolt":                                 allTests,
 	"internal/testing/suites/differential":           "^Test(StoresHoldTheSame|MongoErasesManyRecords|BadExportsAreCheap)$",
 	"internal/testing/suites/simulation":             "^Test(Simulation|PlantedFaultsAreFound|MissingGuardsAreFound)$",
+	"internal/testing/suites/simulation/flows":       "^Test(Simulation|MissingRulesAreFound)$",
 	"internal/testing/suites/sqlitedrivers/beside":   allTests,
 	"internal/testing/suites/sqlitedrivers/glebarez": allTests,
 	"internal/testing/suites/sqlitedrivers/mattn":    allTests,

@@ -1,0 +1,236 @@
+package flows
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// longestTransit is how long after its function has returned a request can still arrive. The library allows for a minute.
+const longestTransit = 55 * time.Second
+
+// indexLag is how long a look-up that lags misses a call.
+const indexLag = 5 * time.Minute
+
+var errTimeout = errors.New("simulation: no answer")
+
+// A bank is all the systems outside. It recognises the key of a Step, and makes a Call as often as it is asked to.
+type bank struct {
+	accepted   map[string]bool // by key; false if a Step was declined
+	acceptedAt map[string]time.Time
+	late       []lateRequest // in the order in which they were sent
+}
+
+// A lateRequest arrives after its sender has given up.
+type lateRequest struct {
+	request
+	key string
+	at  time.Time
+}
+
+// A request is what a step or an undo asks of the bank, or of the user's own tables.
+type request struct {
+	run       *run
+	statement statement
+	effect    *effect
+	step      string // as it is stored
+}
+
+func (req request) isUndo() bool { return flowstore.IsUndo(req.step) }
+
+// undo returns the request that takes this one back. token is from the result that the undo has got.
+func (req request) undo(token string) request {
+	w := req.run.world
+	if token != req.effect.token() {
+		w.locked(func() { w.fail("the undo of step %q of %s gets the result %q", req.step, req.run.books.key, token) })
+	}
+	req.step = flowstore.UndoName(req.step)
+	return req
+}
+
+// begin checks that the function of the request may begin. It needs the world's lock.
+func (req request) begin() {
+	r := req.run
+	b := r.books
+	w := r.world
+	w.latest = req.statement.id
+	r.beginFunction(req.step, req.isUndo())
+	if req.isUndo() {
+		if b.firstUndoAt.IsZero() {
+			b.firstUndoAt = w.Now()
+		}
+		return
+	}
+	// A run that was claimed earlier may not know yet.
+	isUndoing := !b.firstUndoAt.IsZero() && r.claimedAt.After(b.firstUndoAt)
+	isCancelled := w.mustEndCancelled(b) && r.claimedAt.After(b.cancellation.at)
+	switch {
+	case isUndoing:
+		w.fail("step %q takes %s forward after its undoing has begun", req.step, b.key)
+	case isCancelled && req.statement.kind != keyedKind:
+		w.fail("step %q of %s is tried after the cancellation", req.step, b.key)
+	case w.mustEndCancelled(b) && req.statement.kind != txKind && !b.cancellation.begun[req.step]:
+		w.fail("step %q of %s begins after the cancellation", req.step, b.key)
+	}
+}
+
+// declare notes what the code says about the effect, because that must count from now on.
+func (req request) declare() {
+	if req.isUndo() {
+		return
+	}
+	e := req.effect
+	e.isKeyed = req.statement.kind == keyedKind
+	e.owesUndo = e.owesUndo || req.statement.hasUndo
+	e.isIrreversible = e.isIrreversible || req.statement.isIrreversible
+}
+
+// write is the function of a Tx. It writes before it fails, so only a rollback keeps the books right.
+func (req request) write(tx *userTx) error {
+	r := req.run
+	w := r.world
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	req.begin()
+	tx.onCommit(func() {
+		if !req.isUndo() && w.mustEndCancelled(r.books) {
+			w.fail("step %q of %s commits after the cancellation", req.step, r.books.key)
+		}
+		req.declare()
+		w.book(r.books, req.step)
+	})
+	w.show("%s writes %q of %s: %s", r.name, req.step, r.books.key, tx.answer)
+	switch req.fitted(tx.answer) {
+	case granted:
+		return nil
+	case declined:
+		return fmt.Errorf("the rows forbid it: %w", errDeclined)
+	}
+	return errTimeout
+}
+
+// fitted returns an answer that the request can get. Once the faults are over, undos succeed.
+func (req request) fitted(a answer) answer {
+	if a == declined && req.isUndo() && req.run.world.isCalm() {
+		return granted
+	}
+	return a
+}
+
+// send is the function of a Step or a Call.
+func (req request) send(ctx context.Context, key string) error {
+	r := req.run
+	w := r.world
+	w.locked(func() {
+		if r.isDead {
+			return
+		}
+		req.begin()
+		req.declare()
+		if before := r.books.keys[req.step]; before != "" && before != key {
+			w.fail("step %q of %s has two keys", req.step, r.books.key)
+		}
+		r.books.keys[req.step] = key
+	})
+	turn := r.awaitTurn(req.step)
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	a := req.fitted(turn.answer)
+	w.show("%s sends %q of %s: %s", r.name, req.step, r.books.key, a)
+	switch {
+	case r.isDead, a == unheard:
+		return errTimeout
+	case a == busy && ctx.Err() != nil:
+		return ctx.Err()
+	case a == busy:
+		return flow.NotDone("the bank is busy")
+	case a == delayed:
+		w.bank.late = append(w.bank.late, lateRequest{request: req, key: key, at: w.Now().Add(turn.transit)})
+		return errTimeout
+	}
+	isAccepted := req.arrive(key, a != declined)
+	switch {
+	case turn.fate == killedAfter:
+		r.kill()
+		return errTimeout
+	case a == unanswered:
+		return errTimeout
+	case a == panicked:
+		panic("the answer can't be read")
+	case !isAccepted:
+		return fmt.Errorf("the bank says no: %w", errDeclined)
+	}
+	return nil
+}
+
+// arrive lets the bank decide. isWilling says how, unless it knows the key of a Step.
+func (req request) arrive(key string, isWilling bool) (isAccepted bool) {
+	w := req.run.world
+	isKeyed := req.statement.kind == keyedKind
+	if before, isKnown := w.bank.accepted[key]; isKnown && isKeyed {
+		return before
+	}
+	if isWilling {
+		w.book(req.run.books, req.step)
+		w.bank.acceptedAt[key] = w.Now()
+	}
+	if isWilling || (isKeyed && !req.isUndo()) {
+		w.bank.accepted[key] = isWilling
+	}
+	return isWilling
+}
+
+// deliverLate lets the requests arrive whose time has come.
+func (w *world) deliverLate() {
+	w.bank.late = slices.DeleteFunc(w.bank.late, func(l lateRequest) bool {
+		isDue := !l.at.After(w.Now())
+		if isDue {
+			l.arrive(l.key, true)
+		}
+		return isDue
+	})
+}
+
+// lookUp says whether a Call has arrived.
+func (req request) lookUp(key string) (found bool, err error) {
+	r := req.run
+	w := r.world
+	turn := r.awaitTurn("a look-up")
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r.functions++
+	w.show("%s looks %q of %s up: %s", r.name, req.step, r.books.key, turn.answer)
+	switch {
+	case r.isDead, turn.answer == unheard, turn.answer == busy:
+		return false, errTimeout
+	case turn.answer == declined: // settles nothing
+		return false, errDeclined
+	case req.statement.mayLag && w.Now().Sub(w.bank.acceptedAt[key]) < indexLag:
+		return false, nil
+	}
+	return w.bank.accepted[key], nil
+}
+
+// read is the function of a repeatable step.
+func (r *run) read(step string) (int, error) {
+	w := r.world
+	w.locked(func() {
+		if !r.isDead {
+			r.beginFunction(step, false)
+		}
+	})
+	turn := r.awaitTurn(step)
+	switch turn.answer {
+	case granted:
+		return turn.number, nil
+	case declined:
+		return 0, errDeclined
+	}
+	return 0, errTimeout
+}

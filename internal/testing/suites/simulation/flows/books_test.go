@@ -1,0 +1,140 @@
+package flows
+
+import (
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// flowBooks are what has really happened for one flow. The library can't reach them.
+type flowBooks struct {
+	key  string // see [note.key]
+	role role
+	job  occurrence.Occurrence // as it was listed last; zero before that
+
+	effects map[string]*effect // by id
+	byStep  map[string]*effect // by the stored names of steps and undos
+	keys    map[string]string  // that the bank has got, by the same names
+	undone  []*effect          // in that order
+
+	outcomes  map[string]string    // that handlers have seen, by step
+	reachedAt map[string]time.Time // of sleeps and Awaits
+	cutShort  map[string]bool      // the steps that an operator or a version has passed over
+	signals   int                  // that were accepted
+	taken     map[int]string       // the step that has taken each signal
+
+	firstRunAt  time.Time
+	firstUndoAt time.Time // when the function of an undo has first begun
+
+	cancellation *cancellation // the first one that was accepted
+	wasTooLate   bool          // for a cancellation
+	isAborted    bool          // by an operator, without undoing
+	isSettled    bool          // an operator has decided that it completes, after an irreversible step and a final error
+
+	owesUndo              bool // its parent has declared an undo
+	isAmendedByHand       bool
+	wasAwaited            bool
+	hasSucceededForParent bool
+}
+
+// A cancellation is a call of Cancel that has returned nil.
+type cancellation struct {
+	at    time.Time
+	begun map[string]bool // the steps of the history at that time
+}
+
+// An effect is what one round of a statement is to do once, such as a charge.
+type effect struct {
+	id        string
+	statement int
+	flow      *flowBooks
+	insteadOf *effect // the one for which it is the fallback, or nil
+	hasLookUp bool
+
+	// These say how any code that has asked for it has declared it.
+	isKeyed, owesUndo, isIrreversible, wasOptional bool
+
+	step      string // that has booked it
+	isBooked  bool
+	isUndone  bool
+	hasFailed bool // a handler was told that it has not happened
+}
+
+// token returns the bank's answer.
+func (e *effect) token() string { return e.flow.key + " " + e.id }
+
+// isLoose reports whether the flow may lose track of the effect. That is so for a Step with nothing to undo, if it is given up or removed.
+func (e *effect) isLoose() bool { return e.isKeyed && !e.owesUndo && !e.isIrreversible }
+
+func (w *world) booksOf(key string) *flowBooks {
+	if w.books[key] == nil {
+		w.books[key] = &flowBooks{
+			key: key, effects: map[string]*effect{}, byStep: map[string]*effect{}, keys: map[string]string{},
+			outcomes: map[string]string{}, reachedAt: map[string]time.Time{}, cutShort: map[string]bool{}, taken: map[int]string{},
+		}
+	}
+	return w.books[key]
+}
+
+// parentKey returns the key of the flow that has started this one, or "".
+func (b *flowBooks) parentKey() string {
+	key := strings.TrimSuffix(b.key, "/undo")
+	return key[:max(strings.LastIndex(key, "/"), 0)]
+}
+
+// hasCancelledWithin reports whether a user has cancelled a flow or one below it.
+func (w *world) hasCancelledWithin(key string) bool {
+	for _, b := range w.books {
+		if b.cancellation != nil && strings.HasPrefix(b.key, key) {
+			return true
+		}
+	}
+	return false
+}
+
+func (b *flowBooks) effect(s statement, round int) *effect {
+	id := s.idIn(round)
+	if b.effects[id] == nil {
+		b.effects[id] = &effect{id: id, statement: s.id, flow: b, hasLookUp: s.hasLookUp}
+	}
+	return b.effects[id]
+}
+
+// name returns the effect of a step, and notes that the step and its undo are about it.
+func (b *flowBooks) name(step string, s statement, round int) *effect {
+	e := b.effect(s, round)
+	e.wasOptional = e.wasOptional || s.isOptional
+	if b.byStep[step] == nil {
+		b.byStep[step] = e
+		b.byStep[flowstore.UndoName(step)] = e
+	}
+	return e
+}
+
+// isDone reports whether a step or an undo has had its effect.
+func (b *flowBooks) isDone(step string) bool {
+	if flowstore.IsUndo(step) {
+		return b.byStep[step].isUndone
+	}
+	return b.byStep[step] != nil && b.byStep[step].isBooked // a step that only reads has no effect
+}
+
+// book lets a step or an undo have its effect.
+func (w *world) book(b *flowBooks, step string) {
+	e := b.byStep[step]
+	w.show("the books of %s get %q", b.key, step)
+	switch {
+	case b.isDone(step):
+		w.fail("effect %s of %s happens twice: as %q, it had been booked as %q", e.id, b.key, step, e.step)
+	case !flowstore.IsUndo(step):
+		e.isBooked = true
+		e.step = step
+	case !e.isBooked:
+		w.fail("effect %s of %s is undone, and has not happened", e.id, b.key)
+	default:
+		e.isUndone = true
+		b.undone = append(b.undone, e)
+	}
+}

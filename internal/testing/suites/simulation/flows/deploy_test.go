@@ -1,0 +1,160 @@
+package flows
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
+)
+
+const mostVersions = 4
+
+func (w *world) addVersion(v version) {
+	v.build = build{number: len(w.versions)}
+	w.versions = append(w.versions, v)
+	w.deployed = v
+	for r, handler := range v.handlers {
+		for _, s := range handler {
+			w.show("version %d of %s: %v", v.number, definitions[r].Trigger(), s)
+		}
+	}
+}
+
+// deploy rolls out new code or an earlier version. Processes that are at work stop, crash, or go on with what they have.
+func (w *world) deploy() {
+	if len(w.versions) == mostVersions || (len(w.versions) > 1 && w.oneIn(2)) {
+		w.deployed = pick(w.Rand, w.versions...)
+		w.show("version %d is deployed again", w.deployed.number)
+	} else {
+		w.deployChange()
+	}
+	w.isCheckDue = w.oneIn(2)
+	for _, p := range w.processes {
+		if p.isBusy && !p.isDead {
+			pick(w.Rand, p.shutDown, p.kill, func() {})()
+		}
+	}
+}
+
+// deployChange also checks that Since and Removed keep the code matching each history that it matched before.
+func (w *world) deployChange() {
+	before := w.versions[w.deployed.number]
+	after, c := w.revise(before, w.latest)
+	w.show("a deployment %s", c)
+	w.addVersion(after)
+	if c != addGuarded && c != removeDeclared {
+		return
+	}
+	for _, held := range w.check(w.deployed) {
+		isSame := func(other flow.Held) bool { return other.ID == held.ID }
+		if strings.Contains(held.Reason, "does not match") && !slices.ContainsFunc(w.check(before), isSame) {
+			w.fail("a deployment that %s holds %s: %s", c, held.ID, held.Reason)
+		}
+	}
+}
+
+// deployNext tries the next version for flows that are held, with its mistakes repaired.
+func (w *world) deployNext() {
+	w.deployed = w.versions[(w.deployed.number+1)%len(w.versions)]
+	w.deployed.isFixed = true
+	w.show("version %d is deployed with its mistakes repaired", w.deployed.number)
+}
+
+// A readOnlyDriver is that of flow.Check.
+type readOnlyDriver struct{ driver.Driver }
+
+func (readOnlyDriver) Transact(context.Context, func(context.Context, driver.Tx) error) error {
+	return errors.New("simulation: Check writes")
+}
+
+// check returns the flows that a version would hold. The caller does not have the world's lock.
+func (w *world) check(code version) []flow.Held {
+	var checker *process
+	w.locked(func() {
+		if w.checkers[code.build] == nil {
+			p := &process{world: w, name: "the checker", code: code, isChecker: true, claim: &claim{}}
+			p.open(readOnlyDriver{engine.DriverOf(w.db.Store)})
+			w.checkers[code.build] = p
+		}
+		checker = w.checkers[code.build]
+	})
+	held, err := flow.Check(w.ctx, checker.worker)
+	w.locked(func() { w.must(err) })
+	return held
+}
+
+// A claim is what is known about one run of a worker.
+type claim struct {
+	claimedAt time.Time
+	functions int    // of steps, undos and look-ups that have begun
+	lastStep  string // the one step whose function has begun since the worker was told to stop
+}
+
+// watch is the workers' middleware. It compares some runs with what flow.Check says just before them.
+func (p *process) watch(next occurrence.Handler) occurrence.Handler {
+	w := p.world
+	return func(ctx context.Context, job occurrence.Claimed) error {
+		c := &claim{claimedAt: w.Now()}
+		var isCompared bool
+		var transactions int
+		w.locked(func() {
+			w.show("%s runs %s in epoch %d", p.name, shortID(job.IdempotencyID), job.Epoch)
+			p.claim = c
+			w.claims++
+			hasCrashedTooOften := job.Attempt-job.UncountedAttempts > occurrence.DefaultAttemptLimit
+			isCompared = (w.isCheckDue || w.claims%16 == 0) && !p.failsRead && !p.isStopping && !hasCrashedTooOften
+			w.isCheckDue = false
+			transactions = p.transactions
+		})
+		var predicted string
+		if isCompared {
+			predicted = reasonFor(job, w.check(p.code))
+		}
+		err := next(ctx, job)
+		w.locked(func() {
+			w.show("%s has run it: %s", p.name, firstLine(fmt.Sprint(err)))
+			if isCompared {
+				w.compareRun(job, predicted, c, p.transactions > transactions, err)
+			}
+		})
+		return err
+	}
+}
+
+func reasonFor(job occurrence.Claimed, all []flow.Held) string {
+	for _, held := range all {
+		if held.ID == job.IdempotencyID {
+			return firstLine(held.Reason) // a stack can follow
+		}
+	}
+	return ""
+}
+
+// compareRun checks a run against the reason that Check has predicted, or "". Check can't know what follows a new step.
+func (w *world) compareRun(job occurrence.Claimed, predicted string, c *claim, hasWritten bool, err error) {
+	actual := fmt.Sprint(err)
+	switch {
+	case predicted != "" && c.functions > 0:
+		w.fail("%s makes a step, though Check has said: %s", job.IdempotencyID, predicted)
+	case c.functions > 0, hasWritten:
+	case predicted != "" && !strings.Contains(actual, predicted):
+		w.fail("the run of %s ends with %q, though Check has said: %s", job.IdempotencyID, actual, predicted)
+	case predicted == "" && strings.Contains(actual, "is held"):
+		w.fail("Check has not said of %s: %s", job.IdempotencyID, actual)
+	}
+}
+
+func firstLine(text string) string {
+	line, _, _ := strings.Cut(text, "\n")
+	return line
+}
+
+// shortID leaves out most of a parent's id.
+func shortID(id string) string { return id[max(strings.Index(id, "/")-4, 0):] }

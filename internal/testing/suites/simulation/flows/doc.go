@@ -1,0 +1,19 @@
+// Package flows simulates flows. A seed makes up their code, and runs it through package flow on the memory backend. Meanwhile
+// processes crash, stall and stop, replies and answers are lost, users cancel and send signals, operators step in, and other code is
+// deployed and rolled back. Then the faults end, and all flows must end too.
+//
+// The bank keeps its own books, and the checks use those:
+//
+//   - No effect happens twice, under whatever name or key.
+//   - A flow that has ended by itself is whole, or wholly undone in reverse order.
+//   - Each other flow says what it waits for, and that has not happened yet.
+//   - A cancellation that was accepted ends the flow, unless an irreversible step had begun. No handler sees it.
+//   - Each run sees the same outcomes, and does what flow.Check has said.
+//
+// Time is virtual, and one goroutine decides who goes on next. So a seed that fails can be run again:
+//
+//	make simulate-flows SEEDS=100000
+//	make simulate-flows SEED=4711
+//
+// In make thorough, a test takes one rule after another out of the library's source, and demands that a seed fails.
+package flows

@@ -1,0 +1,283 @@
+package flows
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/countersign/countersign/flow"
+)
+
+// attempts is how often each step is tried. It is small, so that steps use them up.
+const attempts = 2
+
+var (
+	definitions = [roles]*flow.Flow[note, note]{
+		order:     flow.Define[note, note]("order", flow.Options{Attempts: attempts}),
+		part:      flow.Define[note, note]("part", flow.Options{Attempts: attempts}),
+		piece:     flow.Define[note, note]("piece", flow.Options{Attempts: attempts}),
+		amendment: flow.Define[note, note]("amendment", flow.Options{Attempts: attempts}),
+	}
+	webhook = flow.NewSignal[int]("webhook")
+
+	errDeclined = flow.NewError("declined")
+	errGivenUp  = flow.NewError("given up")
+)
+
+// A note is the input and the result of each flow.
+type note struct {
+	Flow     string `json:"flow"`          // what the flow is for, whatever the step that has started it is called
+	OwesUndo bool   `json:"undo,omitzero"` // that step has declared an undo
+
+	Effects     []string `json:"effects,omitzero"`   // that the handler has seen succeed
+	IsSuspended bool     `json:"suspended,omitzero"` // the handler has seen an error that is not final
+}
+
+// key returns what the books call the flow with this input.
+func (n note) key(r role) string {
+	if r == amendment {
+		return n.Flow + "/undo"
+	}
+	return n.Flow
+}
+
+// The results of steps. The second has the field of the first under another name, and the third can stand for both.
+type (
+	oldResult struct {
+		ID string `json:"id"`
+	}
+	newResult struct {
+		Ref string `json:"ref"`
+	}
+	eitherResult struct {
+		ID  string `json:"id"`
+		Ref string `json:"ref"`
+	}
+)
+
+type result[T any] interface {
+	with(token string) T
+	token() string
+}
+
+func (oldResult) with(token string) oldResult       { return oldResult{token} }
+func (newResult) with(token string) newResult       { return newResult{token} }
+func (eitherResult) with(token string) eitherResult { return eitherResult{token, token} }
+
+func (r oldResult) token() string    { return r.ID }
+func (r newResult) token() string    { return r.Ref }
+func (r eitherResult) token() string { return cmp.Or(r.ID, r.Ref) }
+
+// A run is one call of a handler.
+type run struct {
+	*process
+	*claim
+	f      *flow.Run
+	role   role
+	books  *flowBooks
+	result note
+}
+
+// handler returns the function that interprets the process's code for a role.
+func (p *process) handler(of role) func(*flow.Run, note) (note, error) {
+	return func(f *flow.Run, input note) (note, error) {
+		r := &run{process: p, claim: p.claim, f: f, role: of, result: note{Flow: input.key(of)}}
+		p.world.locked(func() {
+			r.books = p.world.booksOf(r.result.Flow)
+			r.books.firstRunAt = cmp.Or(r.books.firstRunAt, r.claimedAt)
+		})
+		for _, s := range p.code.handlers[of] {
+			err := r.execute(s)
+			if flow.IsFinal(err) && p.code.isFixed && r.books.isSettled {
+				break
+			}
+			if err != nil {
+				return note{}, err
+			}
+		}
+		return r.result, nil
+	}
+}
+
+func (r *run) execute(s statement) error {
+	if s.isGuarded && !flow.Since(r.f, fmt.Sprint("since ", s.id)) {
+		return nil
+	}
+	if s.isRemoved {
+		r.passOver(s)
+		return nil
+	}
+	if s.kind == childrenKind {
+		return r.react(s, 0, r.startChildren(s))
+	}
+	for round := range s.times {
+		if err := r.react(s, round, r.step(s, round)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s statement) nameIn(round int) string { return s.name + "." + strconv.Itoa(round) }
+
+func (s statement) idIn(round int) string { return strconv.Itoa(s.id) + "." + strconv.Itoa(round) }
+
+func (s statement) nameOfWait() string { return s.name + ".wait" }
+
+func (r *run) passOver(s statement) {
+	for round := range s.times {
+		r.remove(s.nameIn(round))
+		if s.fallback != nil {
+			r.remove(s.fallback.nameIn(round))
+		}
+	}
+	if s.kind == childrenKind {
+		r.remove(s.nameOfWait())
+	}
+}
+
+func (r *run) remove(step string) {
+	flow.Removed(r.f, step)
+	r.world.locked(func() { r.books.cutShort[step] = true })
+}
+
+func (r *run) react(s statement, round int, err error) error {
+	switch {
+	case err == nil, s.onError == ignore:
+		return nil
+	case s.onError == giveUp:
+		return fmt.Errorf("%w: %s", errGivenUp, err.Error())
+	case s.onError == fallBack:
+		r.world.locked(func() { r.books.effect(*s.fallback, round).insteadOf = r.books.effect(s, round) })
+		return r.step(*s.fallback, round)
+	}
+	return err
+}
+
+func (r *run) step(s statement, round int) error {
+	name := s.nameIn(round)
+	switch {
+	case s.hasEffect():
+		return r.makeEffect(s, round)
+	case s.kind == readKind:
+		read := func(context.Context, string) (int, error) { return r.read(name) }
+		value, err := flow.Step(r.f, name, read, flow.Repeatable, optionIf(s.isOptional, flow.Optional))
+		return r.see(name, strconv.Itoa(value), err)
+	case s.kind == sleepKind:
+		r.beginWait(name)
+		err := flow.Sleep(r.f, name, s.length)
+		if err == nil {
+			r.endWait(name, s.length)
+		}
+		return r.see(name, "", err)
+	case s.kind == awaitKind:
+		r.beginWait(name)
+		value, err := webhook.Await(r.f, name, s.length)
+		if errors.Is(err, flow.ErrTimeout) {
+			r.endWait(name, s.length)
+		}
+		if err == nil {
+			r.takeSignal(name, value)
+		}
+		return r.see(name, strconv.Itoa(value), err)
+	case s.kind == failKind:
+		return errGivenUp
+	case r.code.isFixed:
+		return nil
+	case s.kind == panicKind:
+		panic("a mistake")
+	}
+	return errors.New("a mistake")
+}
+
+func optionIf(applies bool, option flow.Option) flow.Option {
+	if !applies {
+		return nil
+	}
+	return option
+}
+
+func (r *run) makeEffect(s statement, round int) error {
+	req := request{run: r, statement: s, step: s.nameIn(round)}
+	r.world.locked(func() { req.effect = r.books.name(req.step, s, round) })
+	var token string
+	var err error
+	switch {
+	case r.code.isFixed:
+		token, err = makeStep[eitherResult](req)
+	case s.isReshaped:
+		token, err = makeStep[newResult](req)
+	default:
+		token, err = makeStep[oldResult](req)
+	}
+	r.seeEffect(req, token, err)
+	if err == nil {
+		r.result.Effects = append(r.result.Effects, req.effect.id)
+	}
+	return r.see(req.step, token, err)
+}
+
+// makeStep makes a Tx, a Step or a Call whose result has the type T.
+func makeStep[T result[T]](req request) (token string, err error) {
+	var got T
+	answer := got.with(req.effect.token())
+	s := req.statement
+	f := req.run.f
+	irreversible := optionIf(s.isIrreversible, flow.Irreversible)
+	optional := optionIf(s.isOptional, flow.Optional)
+	send := func(ctx context.Context, key string) (T, error) { return answer, req.send(ctx, key) }
+	sendUndo := func(ctx context.Context, key string, of T) error { return req.undo(of.token()).send(ctx, key) }
+
+	switch s.kind {
+	case txKind:
+		write := func(_ context.Context, tx *userTx) (T, error) { return answer, req.write(tx) }
+		undo := flow.UndoTx(func(_ context.Context, tx *userTx, of T) error { return req.undo(of.token()).write(tx) })
+		got, err = flow.Tx(f, req.run.process, req.step, write, irreversible, optional, optionIf(s.hasUndo, undo))
+	case keyedKind:
+		got, err = flow.Step(f, req.step, send, irreversible, optional, optionIf(s.hasUndo, flow.UndoStep(sendUndo)))
+	default:
+		find := func(_ context.Context, key string) (T, bool, error) {
+			found, err := req.lookUp(key)
+			return answer, found, err
+		}
+		findUndo := func(_ context.Context, key string) (bool, error) { return req.lookUp(key) }
+		if !s.hasLookUp {
+			find = nil
+			findUndo = nil
+		}
+		lag := optionIf(s.mayLag, flow.LookUpLag(2*indexLag))
+		got, err = flow.Call(f, req.step, send, find, irreversible, optional, lag, optionIf(s.hasUndo, flow.Undo(sendUndo, findUndo)))
+	}
+	return got.token(), err
+}
+
+// startChildren returns the first error of a child.
+func (r *run) startChildren(s statement) error {
+	undo := optionIf(s.hasUndo, flow.UndoChild(definitions[amendment]))
+	var children []flow.Child[note]
+	var keys []string
+	for n := range s.times {
+		input := note{Flow: r.books.key + "/" + s.idIn(n), OwesUndo: s.hasUndo}
+		child, err := definitions[r.role+1].StartChild(r.f, s.nameIn(n), input, undo)
+		if r.see(s.nameIn(n), child.ID(), err) != nil {
+			return err
+		}
+		r.result.Effects = append(r.result.Effects, input.Flow)
+		children = append(children, child)
+		keys = append(keys, input.Flow)
+	}
+	if s.isDetached {
+		return nil
+	}
+	outcomes, err := flow.WaitAll(r.f, s.nameOfWait(), children)
+	if r.see(s.nameOfWait(), "", err) != nil {
+		return err
+	}
+	for n, outcome := range outcomes {
+		r.seeChild(keys[n], outcome)
+		err = cmp.Or(err, outcome.Err)
+	}
+	return err
+}

@@ -1,0 +1,188 @@
+package flows
+
+import (
+	"encoding/json"
+	"errors"
+	"strconv"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+)
+
+const operator = "operator"
+
+// help does for each flow what it waits for, if that is not its time. It reports whether a flow may be due now.
+func (w *world) help(unfinished []*flowBooks, histories []flowstore.History) (hasWoken bool) {
+	needsOtherCode := false
+	for i, b := range unfinished {
+		history := histories[i]
+		wait := currentWait(b.job, history)
+		switch {
+		case b.job.State != occurrence.Waiting:
+		case wait != nil && wait.Signal != "" && (w.oneIn(2) || w.isCalm()):
+			w.signal(b)
+			hasWoken = true
+		case w.resolveCall(b, history):
+			hasWoken = true
+		case b.job.HeldSince.IsZero():
+		case w.repair(b, history):
+			hasWoken = true
+		default:
+			b.isSettled = history.IsIrreversible
+			needsOtherCode = true
+		}
+	}
+	if needsOtherCode && !hasWoken && len(w.waiters) == 0 {
+		w.deployNext()
+	}
+	return hasWoken
+}
+
+// resolveCall says by the books whether a call in doubt has happened, once no request is under way.
+func (w *world) resolveCall(b *flowBooks, history flowstore.History) (isResolved bool) {
+	if len(w.waiters) > 0 || len(w.bank.late) > 0 {
+		return false
+	}
+	for _, step := range history.Steps {
+		if step.Outcome != nil || step.Call.State != jobstep.Open {
+			continue
+		}
+		e := b.byStep[step.Name]
+		if e.hasLookUp && !w.strikes(20) {
+			return false
+		}
+		record, err := w.db.GetEvidence(w.ctx, jobstep.CallKey(b.job.ID, step.Name))
+		w.must(err)
+		resolution := ack.Resolution{Record: record, Operator: operator, Absent: !b.isDone(step.Name)}
+		if !resolution.Absent {
+			resolution.Evidence = e.token()
+		}
+		if !resolution.Absent && !flowstore.IsUndo(step.Name) {
+			resolution.Evidence = w.resultOf(e)
+		}
+		_, err = ack.Resolve(w.ctx, w.db, resolution)
+		w.show("an operator resolves %q of %s, which is absent: %t: %v", step.Name, b.key, resolution.Absent, err)
+		if _, isReserved := errors.AsType[*ack.ReservedError](err); !isReserved {
+			w.must(err)
+		}
+		return err == nil
+	}
+	return false
+}
+
+func (w *world) resultOf(e *effect) string {
+	text, err := json.Marshal(eitherResult{}.with(e.token()))
+	w.must(err)
+	return string(text)
+}
+
+// repair does what the reason of a held flow asks an operator to do. It returns false if the flow needs other code.
+func (w *world) repair(b *flowBooks, history flowstore.History) bool {
+	if b.job.Attempt-b.job.UncountedAttempts >= occurrence.DefaultAttemptLimit {
+		w.isPoisoned = false
+		w.retry(b)
+		return true
+	}
+	if !strings.Contains(b.job.LastError, "its outcome") {
+		return false
+	}
+	for _, step := range history.Steps {
+		isNamed := strings.Contains(b.job.LastError, strconv.Quote(step.Name)) || flowstore.IsUndo(step.Name)
+		isOpen := step.Outcome == nil
+		isFailedUndo := flowstore.IsUndo(step.Name) && !isOpen && !step.HasSucceeded()
+		isExhausted := isOpen && !step.IsInDoubt() && (step.IsStuck || step.Attempts >= attempts)
+		switch {
+		case !isNamed:
+			continue
+		case isFailedUndo, step.Child != nil && isOpen && step.Child.IsLost:
+			w.writeOffChild(b, step)
+		case isExhausted && w.oneIn(2):
+			w.retry(b)
+		case isExhausted:
+			w.finishByHand(b, step)
+		default:
+			continue
+		}
+		return true
+	}
+	return false
+}
+
+// decide carries out an operator's decision about a flow.
+func (w *world) decide(b *flowBooks, d ops.Decision) {
+	w.show("an operator decides about %s: %s %s %s%s", b.key, d.Action, d.Step, d.Result, d.Failure)
+	d.Subject = countersign.NewSubject(countersign.JobSubject, b.job.ID)
+	d.Operator = operator
+	d.Reason = "the books say so"
+	_, err := ops.Do(w.ctx, w.db, d)
+	w.must(err)
+}
+
+func (w *world) retry(b *flowBooks) { w.decide(b, ops.Decision{Action: ops.Retry}) }
+
+// outcomeFor returns the decision that a step has failed, or that an undo was done by hand.
+func outcomeFor(step flowstore.Step) ops.Decision {
+	if name, isUndo := strings.CutPrefix(step.Name, flowstore.UndoName("")); isUndo {
+		return ops.Decision{Action: ops.GiveOutcome, Step: name}
+	}
+	return ops.Decision{Action: ops.GiveOutcome, Step: step.Name, Failure: errDeclined.Error()}
+}
+
+// finishByHand settles a step with the bank, and gives it that outcome. The bank then knows the key, so a late request changes nothing.
+func (w *world) finishByHand(b *flowBooks, step flowstore.Step) {
+	isUndo := flowstore.IsUndo(step.Name)
+	if !b.isDone(step.Name) && (isUndo || w.oneIn(2)) {
+		w.bookByHand(b, step)
+	}
+	d := outcomeFor(step)
+	if b.isDone(step.Name) && !isUndo {
+		d.Failure = ""
+		d.Result = w.resultOf(b.byStep[step.Name])
+	}
+	if step.Kind == flowstore.KindStep {
+		w.bank.accepted[b.keys[step.Name]] = b.isDone(step.Name)
+	}
+	w.decide(b, d)
+}
+
+func (w *world) bookByHand(b *flowBooks, step flowstore.Step) {
+	mayHappen := flowstore.IsUndo(step.Name) || (b.byStep[step.Name] != nil && b.cancellation == nil && b.firstUndoAt.IsZero())
+	if mayHappen {
+		w.book(b, step.Name)
+	}
+}
+
+// writeOffChild gives the step of a child that was aborted, or has failed as an undo, its outcome.
+func (w *world) writeOffChild(b *flowBooks, step flowstore.Step) {
+	for _, child := range w.flows {
+		if child.job.IdempotencyID == jobstep.ChildID(b.job.ID, step.Name) {
+			child.isAmendedByHand = child.role == amendment
+		}
+	}
+	w.decide(b, outcomeFor(step))
+}
+
+// meddle lets an operator do what no flow has asked for: run one now, or end it without undoing.
+func (w *world) meddle(b *flowBooks) {
+	if !b.job.EndedAt.IsZero() {
+		return
+	}
+	if w.oneIn(2) {
+		w.decide(b, ops.Decision{Action: ops.Abort})
+		b.isAborted = true
+		return
+	}
+	if wait := currentWait(b.job, w.historyOf(b)); wait != nil {
+		b.cutShort[wait.Sleep] = true
+	}
+	_, err := w.db.WakeOccurrence(w.ctx, occurrence.WakeOccurrence{Scope: queue, ID: b.job.ID, Operator: operator})
+	w.show("an operator runs %s now: %v", b.key, err)
+	if !errors.Is(err, countersign.ErrRefused) {
+		w.must(err)
+	}
+}

@@ -1,0 +1,150 @@
+package flows
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"testing/synctest"
+
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
+)
+
+// interfere lets somebody act between two turns, and reports whether they have. They prefer the moments in which a flow waits, or a
+// process is about to repeat a request.
+func (w *world) interfere(isIdle bool) bool {
+	weight := 1
+	if isIdle || w.hasJustLost {
+		weight = 4
+	}
+	w.hasJustLost = false
+	switch {
+	case w.claims == 0 && !w.oneIn(10):
+		return false
+	case w.strikes(weight * w.rates.deploy):
+		w.deploy()
+	case w.strikes(weight * w.rates.cancel):
+		w.cancel(w.anyFlow())
+	case w.strikes(weight * w.rates.signal):
+		w.signal(w.anyFlow())
+	case w.strikes(w.rates.meddle):
+		w.meddle(w.anyFlow())
+	case !isIdle && w.deepest > order && len(w.waiters) == 1 && w.strikes(10): // parents and children run side by side
+		w.startWorker()
+	default:
+		return false
+	}
+	return true
+}
+
+func (w *world) anyFlow() *flowBooks {
+	w.listUnfinished()
+	return pick(w.Rand, w.flows...)
+}
+
+func (b *flowBooks) ref() flow.Ref[note] { return definitions[b.role].Ref(b.job.IdempotencyID) }
+
+// A lossyDriver loses the reply to its first commit.
+type lossyDriver struct {
+	driver.Driver
+	hasLost bool
+}
+
+func (d *lossyDriver) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	err := d.Driver.Transact(ctx, body)
+	if err != nil || d.hasLost {
+		return err
+	}
+	d.hasLost = true
+	return &driver.UnknownOutcomeError{Err: errLost}
+}
+
+// asUser sends a request alone, in a transaction, or through a connection that loses a reply.
+func (w *world) asUser(send func(ctx context.Context, db occurrence.Queue) error) error {
+	switch {
+	case w.strikes(w.rates.loss) && len(w.waiters) == 0: // the pause before the repetition would let their timers fire
+		defer synctest.Wait()
+		err := send(w.ctx, engine.New(&lossyDriver{Driver: engine.DriverOf(w.db.Store)}, engine.Options{}))
+		if err == nil {
+			return nil
+		}
+	case w.oneIn(3):
+		return w.db.InTx(w.ctx, func(ctx context.Context, tx *memory.Tx) error { return send(ctx, tx) })
+	}
+	return send(w.ctx, w.db)
+}
+
+func isTooLate(err error) bool {
+	_, is := errors.AsType[*flow.TooLateError](err)
+	return is
+}
+
+func (w *world) cancel(b *flowBooks) {
+	history := w.historyOf(b)
+	err := w.asUser(func(ctx context.Context, db occurrence.Queue) error {
+		return b.ref().Cancel(ctx, db, "the customer has left")
+	})
+	w.show("a user cancels %s: %v", b.key, err)
+	if isTooLate(err) {
+		b.wasTooLate = true
+		return
+	}
+	w.must(err)
+	hasHappened := func(step flowstore.Step) bool {
+		return step.IsIrreversible && (step.HasSucceeded() || step.Call.State == jobstep.Done)
+	}
+	isRepeated := history.Cancel != nil // and so gets the answer of the first
+	if history.IsIrreversible || (!isRepeated && slices.ContainsFunc(history.Steps, hasHappened)) {
+		w.fail("%s accepts a cancellation after an irreversible step", b.key)
+	}
+	if b.cancellation != nil {
+		return
+	}
+	b.cancellation = &cancellation{at: w.Now(), begun: map[string]bool{}}
+	for _, step := range history.Steps {
+		b.cancellation.begun[step.Name] = true
+	}
+}
+
+// mustEndCancelled reports whether a cancellation was accepted, and no irreversible step that had begun by then has happened.
+func (w *world) mustEndCancelled(b *flowBooks) bool {
+	if b.cancellation == nil {
+		return false
+	}
+	for _, e := range b.effects {
+		if e.isBooked && w.irreversible[e.statement] && b.cancellation.begun[e.step] {
+			return false
+		}
+	}
+	return true
+}
+
+// signal sends a flow its next signal, and sometimes sends that again.
+func (w *world) signal(b *flowBooks) {
+	number := b.signals + 1
+	var isDuplicate bool
+	send := func(ctx context.Context, db occurrence.Queue) (err error) {
+		isDuplicate, err = webhook.SendOnce(ctx, db, b.ref(), strconv.Itoa(number), number)
+		return err
+	}
+	err := w.asUser(send)
+	w.show("a user sends signal %d to %s: %v", number, b.key, err)
+	if isTooLate(err) {
+		return
+	}
+	w.must(err)
+	b.signals = number
+	if !w.strikes(20) {
+		return
+	}
+	w.must(w.asUser(send))
+	if !isDuplicate {
+		w.fail("signal %d of %s is accepted twice", number, b.key)
+	}
+}
