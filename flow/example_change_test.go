@@ -28,19 +28,21 @@ func startWithOldCode(ctx context.Context, db *memory.Store, id string) {
 	runDueFlows(ctx, worker)
 }
 
-// The new code sends a mail in place of a fax. The flow that was under way gets no mail, and completes.
+// The new code sends a mail in place of a fax. The flow that has sent its fax gets no mail, and completes.
 func ExampleSince() {
 	ctx := context.Background()
 	db := memory.New()
 	startWithOldCode(ctx, db, "ann")
 
 	worker := newQuietWorker(db)
-	Application.Handle(worker, func(f *flow.Run, name string) (bool, error) {
-		flow.Removed(f, "fax")
+	Application.Handle(worker, func(f *flow.Run, name string) (_ bool, err error) {
 		if flow.Since(f, "mail-instead-of-fax") {
-			if _, err := flow.Step(f, "mail", printStep("mail for "+name)); err != nil {
-				return false, err
-			}
+			_, err = flow.Step(f, "mail", printStep("mail for "+name))
+		} else {
+			_, err = flow.Step(f, "fax", printStep("fax for "+name)) // delete it when the old flows have ended
+		}
+		if err != nil {
+			return false, err
 		}
 		return Approved.Await(f, "approval", 0)
 	})
@@ -53,6 +55,26 @@ func ExampleSince() {
 	// Output:
 	// fax for ann
 	// mail for bob
+	// true <nil>
+}
+
+// The new code sends no fax. The flow that has sent one passes over that step.
+func ExampleRemoved() {
+	ctx := context.Background()
+	db := memory.New()
+	startWithOldCode(ctx, db, "ann")
+
+	worker := newQuietWorker(db)
+	Application.Handle(worker, func(f *flow.Run, _ string) (bool, error) {
+		flow.Removed(f, "fax")
+		return Approved.Await(f, "approval", 0)
+	})
+
+	panicOn(Approved.Send(ctx, db, Application.Ref("ann"), true))
+	runDueFlows(ctx, worker)
+	fmt.Println(Application.Ref("ann").Wait(ctx, db))
+	// Output:
+	// fax for ann
 	// true <nil>
 }
 
