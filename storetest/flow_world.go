@@ -147,10 +147,19 @@ func (w *flowWorld) work(code flowCode) int {
 	return runs
 }
 
-// atomically repeats a transaction while that can help. It may be called from any goroutine.
-func (w *flowWorld) atomically(hd *handle, body func(ctx context.Context, tx store.Backend) error) error {
-	_, err := retryUntilDone(w.Context(), func() (struct{}, error) { return struct{}{}, databaseOf(hd).Atomically(w.Context(), body) })
+// A patientDB repeats a transaction while that can help. A backend may leave that to its caller after a conflict. A step would then
+// wait for its next attempt, and the clock stands still.
+type patientDB struct{ hd *handle }
+
+// InTx implements [github.com/countersign/countersign/once.Database].
+func (d patientDB) InTx(ctx context.Context, body func(ctx context.Context, tx onceTx) error) error {
+	_, err := retryUntilDone(ctx, func() (struct{}, error) { return struct{}{}, databaseOf(d.hd).InTx(ctx, body) })
 	return err
+}
+
+// atomically runs a user's transaction. It may be called from any goroutine.
+func (w *flowWorld) atomically(hd *handle, body func(ctx context.Context, tx store.Backend) error) error {
+	return patientDB{hd}.InTx(w.Context(), func(ctx context.Context, tx onceTx) error { return body(ctx, tx.Backend) })
 }
 
 // jobOf returns the request that reads the job of an order in the default queue.
@@ -235,13 +244,13 @@ func reserve(f *flow.Run, hd *handle) error {
 		return "stock", writeRow(ctx, tx, f.ID(), "stock")
 	}
 	undo := func(ctx context.Context, tx onceTx, row string) error { return writeRow(ctx, tx, f.ID(), "-"+row) }
-	_, err := flow.Tx(f, databaseOf(hd), "reserve", do, flow.UndoTx(undo))
+	_, err := flow.Tx(f, patientDB{hd}, "reserve", do, flow.UndoTx(undo))
 	return err
 }
 
 // ship is an irreversible Tx that writes the row "parcel". It calls meanwhile in its transaction.
 func ship(f *flow.Run, hd *handle, meanwhile func()) (string, error) {
-	return flow.Tx(f, databaseOf(hd), "ship", func(ctx context.Context, tx onceTx) (string, error) {
+	return flow.Tx(f, patientDB{hd}, "ship", func(ctx context.Context, tx onceTx) (string, error) {
 		err := writeRow(ctx, tx, f.ID(), "parcel")
 		meanwhile()
 		return "parcel", err
