@@ -27,18 +27,17 @@ import (
 func TestFlowsDoTheSameOnAllStores(t *testing.T) {
 	t.Parallel()
 	const firstSeed = 5 // its flows end in each way
-	want := make([][]string, cmp.Or(backendtest.Limit(1), 20))
-	for i := range want {
-		want[i] = playFlows(t, memoryHarness(), firstSeed+i)
+	want := map[uint64][]string{}
+	for seed := uint64(firstSeed); len(want) < cmp.Or(backendtest.Limit(1), 20); seed++ {
+		want[seed] = playFlows(t, memoryHarness(), seed)
 	}
 	for name, harness := range map[string]func(t *testing.T) storetest.Harness{
 		"sqlite":   func(*testing.T) storetest.Harness { return sqliteHarness() },
 		"postgres": func(t *testing.T) storetest.Harness { return postgresHarness(serverenv.Postgres.Address(t)) },
 		"mongo":    func(t *testing.T) storetest.Harness { return mongoHarness(serverenv.Mongo.Address(t)) },
 	} {
-		for i := range want {
-			seed := firstSeed + i
-			t.Run(fmt.Sprint(name, "/seed ", seed), func(t *testing.T) { assert.Equal(t, want[i], playFlows(t, harness(t), seed)) })
+		for seed := range want {
+			t.Run(fmt.Sprint(name, "/seed ", seed), func(t *testing.T) { assert.Equal(t, want[seed], playFlows(t, harness(t), seed)) })
 		}
 	}
 }
@@ -58,14 +57,14 @@ type flowPlay struct {
 	card       string // the name of a step, which a deployment can change
 }
 
-func playFlows(t *testing.T, h storetest.Harness, seed int) []string {
+func playFlows(t *testing.T, h storetest.Harness, seed uint64) []string {
 	const requests = 100
 	clock := &movedClock{now: time.Date(2040, 1, 2, 3, 4, 5, 0, time.UTC)}
 	opened, err := h.New(t)(t.Context(), storetest.OpenOptions{Clock: clock})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, opened.Close()) }()
 
-	p := &flowPlay{t: t, db: backendOf(t, opened), clock: clock, random: rand.New(rand.NewPCG(uint64(seed), 0))}
+	p := &flowPlay{t: t, db: backendOf(t, opened), clock: clock, random: rand.New(rand.NewPCG(seed, 0))}
 	worker := newQuietWorker(p.db)
 	orderFlow.Handle(worker, p.order)
 	partFlow.Handle(worker, p.part)
