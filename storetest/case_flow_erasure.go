@@ -1,0 +1,261 @@
+package storetest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+)
+
+// flowErasureCases are about what is deleted with a flow, and what stays.
+var flowErasureCases = []Case{
+	erasureCase("erasure_covers_the_history_and_all_descendants", eraseFlows),
+	erasureCase("erasure_finds_the_descendants_of_pruned_flows", erasePrunedFlows),
+	erasureCase("an_erased_child_holds_its_parent_unless_it_had_ended", eraseChildren),
+	flowCase("a_dropped_flow_leaves_nothing_to_the_next", dropFlows),
+}
+
+// personal is in each value that an erasure must delete.
+const personal = "personal"
+
+func erasureCase(name string, run func(w *flowWorld)) Case {
+	return flowCase(name, func(w *flowWorld) {
+		if _, canErase := w.store.backend.(occurrence.Eraser); !canErase {
+			w.Logf("not checked: the backend is no occurrence.Eraser")
+			return
+		}
+		run(w)
+	})
+}
+
+// familyCode gives each order the children "quick", which completes, and "slow", which waits. Each of them starts a child that nobody
+// waits for, and so does the flow that undoes "quick".
+func (w *flowWorld) familyCode() flowCode {
+	refund := flow.Undo(func(context.Context, string, string) error { return nil }, nil)
+	charge := func(context.Context, string) (string, error) { return personal, nil }
+	return flowCode{
+		order: func(f *flow.Run, _ string) (string, error) {
+			_, _ = flow.Call(f, "charge", charge, nil, refund)
+			quick, _ := partFlow.StartChild(f, "quick", personal+" quick", flow.UndoChild(returnFlow))
+			slow, _ := partFlow.StartChild(f, "slow", personal+" slow")
+			outcomes, err := flow.WaitAll(f, "parts", []flow.Child[string]{quick, slow})
+			if err != nil {
+				return "", err
+			}
+			return outcomes[0].Result, nil
+		},
+		part: func(f *flow.Run, input string) (string, error) {
+			if input != personal {
+				_, _ = partFlow.StartChild(f, "last", personal)
+			}
+			if strings.HasSuffix(input, "quick") {
+				return input, nil
+			}
+			return paidSignal.Await(f, "payment", 0)
+		},
+		undoPart: func(f *flow.Run, input string) (string, error) {
+			_, err := partFlow.StartChild(f, "last", personal)
+			return input, err
+		},
+	}
+}
+
+// startFamily starts an order of [flowWorld.familyCode], and runs it until it waits.
+func (w *flowWorld) startFamily(id string, scope countersign.Scope) flow.Ref[string] {
+	w.Helper()
+	ref, err := orderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: id, Scope: scope, OrderKey: personal + " " + id})
+	w.must("start a flow", err)
+	w.send(ref, personal)
+	w.workIn(scope)
+	return ref
+}
+
+func (w *flowWorld) workIn(scope countersign.Scope) {
+	w.Helper()
+	_, err := w.runDue(w.store, scope, w.familyCode())
+	w.must("run the due flows", err)
+}
+
+func erasureOf(scope countersign.Scope, job string) occurrence.EraseOccurrence {
+	return occurrence.EraseOccurrence{Scope: scope, ID: job, Operator: "ann", Reason: "asked"}
+}
+
+// erase erases a job twice. Only the second time finds nothing.
+func (w *flowWorld) erase(scope countersign.Scope, job string) {
+	w.Helper()
+	for _, isRepeated := range []bool{false, true} {
+		erased, err := w.store.backend.(occurrence.Eraser).EraseOccurrence(w.Context(), erasureOf(scope, job))
+		w.must("erase a flow", err)
+		if erased.Already != isRepeated {
+			w.Fatalf("repeated: %t, and the erasure returns %+v", isRepeated, erased)
+		}
+	}
+}
+
+// expectErased wants so many jobs of a queue to have ended without personal data, and so many others.
+func (w *flowWorld) expectErased(scope countersign.Scope, wantErased, wantOthers int) {
+	w.Helper()
+	page, err := w.store.ListOccurrences(w.Context(), occurrence.ListOccurrences{Scope: scope})
+	w.must("list the jobs", err)
+	var others []string
+	for _, listed := range page.Occurrences {
+		job, err := w.store.ReadOccurrence(w.Context(), occurrence.ReadOccurrence{Scope: scope, ID: listed.ID})
+		w.must("read a job", err)
+		content := fmt.Sprint(string(job.Payload), job.OrderKey, job.LastError, job.CancelledBy.Reason)
+		for _, r := range job.Receipts {
+			content += string(r.Response)
+		}
+		if content != "" || job.Cause != "" || job.EndedAt.IsZero() {
+			others = append(others, job.IdempotencyID+": "+content)
+		}
+	}
+	if erased := len(page.Occurrences) - len(others); erased != wantErased || len(others) != wantOthers {
+		w.Fatalf("want %d erased jobs and %d others, got %d and %q", wantErased, wantOthers, erased, others)
+	}
+}
+
+func (w *flowWorld) expectCalls(want int) {
+	w.Helper()
+	page, err := w.store.ListEvidence(w.Context(), ack.ListEvidence{})
+	w.must("list the evidence", err)
+	if len(page.Records) != want {
+		w.Fatalf("want the evidence of %d calls, got %+v", want, page.Records)
+	}
+}
+
+func (w *flowWorld) expectNoResult(ref flow.Ref[string]) {
+	w.Helper()
+	ctx, cancel := context.WithTimeout(w.Context(), patience(w))
+	defer cancel()
+	_, err := ref.Wait(ctx, w.store)
+	if _, hasNoResult := errors.AsType[*flow.NoResultError](err); !hasNoResult {
+		w.Errorf("flow %q: want a *flow.NoResultError, got %v", ref.ID(), err)
+	}
+}
+
+func eraseFlows(w *flowWorld) {
+	const members, undoers = 5, 2
+	for i, scope := range []countersign.Scope{countersign.DefaultScope(), countersign.Application("shop")} {
+		jobOf := func(ref flow.Ref[string]) string { return occurrence.ID(scope, orderFlow.Trigger(), ref.ID()) }
+		w.startFamily("other", scope)
+		waiting := w.startFamily("waiting", scope)
+		undone := w.startFamily("undone", scope)
+		w.must("cancel", undone.Cancel(w.Context(), w.store, "a "+personal+" reason"))
+		w.workIn(scope)
+		w.expectWait(undone, "", flow.ErrCancelled)
+		w.expectCalls(i + 4)
+
+		err := w.atomically(w.store, func(ctx context.Context, tx store.Backend) error {
+			if eraser, canErase := tx.(occurrence.Eraser); canErase {
+				if _, err := eraser.EraseOccurrence(ctx, erasureOf(scope, jobOf(waiting))); err != nil {
+					return err
+				}
+			}
+			return errBody
+		})
+		if !errors.Is(err, errBody) {
+			w.Fatalf("erase in a transaction: %v", err)
+		}
+		w.expectErased(scope, 0, 3*members+undoers)
+
+		w.background.Go(func() { w.expectNoResult(waiting) })
+		w.erase(scope, jobOf(waiting))
+		w.erase(scope, jobOf(undone))
+		w.background.Wait()
+		w.expectNoResult(undone)
+		w.startAgain(waiting, scope)
+		w.expectErased(scope, 2*members+undoers, members)
+		w.expectCalls(i + 1)
+	}
+}
+
+// startAgain checks that an erased flow takes no signal, and that it can be started again without an error.
+func (w *flowWorld) startAgain(ref flow.Ref[string], scope countersign.Scope) {
+	w.Helper()
+	_, err := orderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: ref.ID(), Scope: scope})
+	w.must("start an erased flow", err)
+	if _, isTooLate := errors.AsType[*flow.TooLateError](paidSignal.Send(w.Context(), w.store, ref, personal)); !isTooLate {
+		w.Errorf("a signal to an erased flow must be too late")
+	}
+	w.workIn(scope)
+}
+
+func childJob(parent, step string) string {
+	return occurrence.ID(countersign.DefaultScope(), partFlow.Trigger(), jobstep.ChildID(parent, step))
+}
+
+func (w *flowWorld) pruneAfter(age time.Duration) {
+	w.Helper()
+	w.db.clock.pass(age + time.Second)
+	_, err := retention.PruneAll(w.Context(), w.store.backend.(retention.Store), retention.Policy{Jobs: age}, nil)
+	w.must("prune", err)
+}
+
+func erasePrunedFlows(w *flowWorld) {
+	scope := countersign.DefaultScope()
+	completed := w.startFamily("completed", scope)
+	w.db.clock.pass(day)
+	waiting := w.startFamily("waiting", scope)
+	w.send(partFlow.Ref(jobstep.ChildID(jobOf(completed).ID, "slow")), personal)
+	w.workIn(scope)
+	w.expectEnd(completed, personal+" quick", nil)
+	w.pruneAfter(day)
+	w.expectNoResult(completed)
+
+	w.erase(scope, jobOf(completed).ID) // only its grandchildren still have their input
+	w.expectErased(scope, 5, 5)
+	w.erase(scope, jobOf(waiting).ID) // the link to one grandchild was in the history of "quick"
+	w.expectErased(scope, 10, 0)
+}
+
+func eraseChildren(w *flowWorld) {
+	scope := countersign.DefaultScope()
+	ofEnded := w.startFamily("ended", scope)
+	w.erase(scope, childJob(jobOf(ofEnded).ID, "quick"))
+	w.expectErased(scope, 2, 3)
+	w.send(partFlow.Ref(jobstep.ChildID(jobOf(ofEnded).ID, "slow")), personal)
+	w.workIn(scope)
+	w.expectEnd(ofEnded, personal+" quick", nil)
+
+	ofUnfinished := w.startFamily("unfinished", scope)
+	w.erase(scope, childJob(jobOf(ofUnfinished).ID, "slow"))
+	w.workIn(scope)
+	w.expectHeld(ofUnfinished)
+	w.expectErased(scope, 4, 6)
+}
+
+func dropFlows(w *flowWorld) {
+	scope := countersign.DefaultScope()
+	code := w.familyCode()
+	order := code.order
+	code.order = func(f *flow.Run, input string) (string, error) {
+		_, _ = flow.Call(f, "deposit", w.book("deposit"), nil)
+		return order(f, input)
+	}
+	for range 2 {
+		ref, err := orderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: "order"})
+		w.must("start a flow", err)
+		w.work(code)
+		w.expectBooked("deposit")
+		w.expectWaiting(ref)
+		w.expectErased(scope, 0, 5)
+
+		_, err = w.store.DropNamespace(w.Context(), jobstep.Namespace(scope))
+		w.must("drop the namespace", err)
+		w.expectErased(scope, 0, 0)
+		if _, isUnknown := errors.AsType[*flow.UnknownError](paidSignal.Send(w.Context(), w.store, ref, personal)); !isUnknown {
+			w.Fatalf("a dropped flow must be unknown")
+		}
+	}
+	w.pruneAfter(day)
+	w.expectCalls(0)
+}
