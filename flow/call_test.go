@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/once"
 	"github.com/stretchr/testify/require"
 )
 
@@ -150,4 +151,24 @@ func TestCancelIsTooLateOnceTheLedgerKnowsOfAnIrreversibleCall(t *testing.T) {
 	require.ErrorAs(t, ref.Cancel(t.Context(), w.db, ""), new(*flow.TooLateError))
 	w.work(worker)
 	w.requireResult("parcel")
+}
+
+func TestMarkOfANilErrorDoesNotCountAsPaid(t *testing.T) {
+	for _, mark := range []func(error) error{ack.NotDone, ack.NotReached, ack.Never, once.Refuse} {
+		w := newWorld(t)
+		w.start()
+		w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+			_, _ = flow.Call(f, "card", failWith(mark(nil)), w.find, flow.Attempts(2))
+			return flow.Step(f, "ship", w.book("parcel"))
+		}), times(10, time.Hour)...)
+		w.requireHeld("neither a result nor an error")
+		w.requireBooked()
+	}
+}
+
+func TestBlankResultThatTheLookUpConfirmsCounts(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	require.Equal(t, 1, w.work(w.deploy(func(f *flow.Run, _ string) (string, error) { return flow.Call(f, "card", w.book(""), w.find) })))
+	w.requireResult("")
 }

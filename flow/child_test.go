@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/require"
 )
 
@@ -122,4 +123,33 @@ func TestChildMayNotWaitForTheOrderKeyOfAnAncestor(t *testing.T) {
 		return "", err
 	}))
 	require.Contains(t, w.jobOf(part.Trigger(), ids["a"]).LastError, `the order key of its ancestor "order"`)
+}
+
+func TestRetryStartsAFailedUndoChildAgain(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	unpack := flow.Define[string, string]("unpack", flow.Options{})
+	worker := w.deploy(func(f *flow.Run, input string) (string, error) {
+		_, _ = fanOut(map[string]string{}, []string{"box"}, flow.UndoChild(unpack))(f, input)
+		return "", errDeclined
+	}, func(_ *flow.Run, name string) (string, error) { return name, nil })
+	tries := 0
+	unpack.Handle(worker, func(f *flow.Run, name string) (string, error) {
+		if tries++; tries < 3 {
+			return "", flow.NewError("closed")
+		}
+		return flow.Step(f, "unpack", w.book("unpack "+name))
+	})
+	for want := range 2 {
+		w.work(worker, day, day)
+		w.requireHeld(`the undo of step "box" has failed`, "closed")
+		require.Equal(t, want+1, tries)
+		w.retry()
+	}
+	w.work(worker)
+	w.requireFailure(errDeclined)
+	w.requireBooked("unpack box")
+	found, err := engine.Verify(t.Context(), w.db.Store, nil)
+	require.NoError(t, err)
+	require.Empty(t, found.Inconsistencies)
 }

@@ -42,14 +42,14 @@ func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out
 			missing = append(missing, c.step)
 		}
 	}
-	if len(missing) > 0 {
-		return nil, s.waitForChildren(missing)
-	}
 
-	// The results are decoded first, so that an operator can still correct one that does not fit.
+	// The results are decoded first, so that Check finds one that does not fit, and an operator can still correct it.
 	outcomes, misfit := decodeChildren(f, children)
 	if misfit != nil && (s.Outcome != nil || !f.mustUndo()) {
 		return nil, f.suspend(*misfit)
+	}
+	if len(missing) > 0 {
+		return nil, s.waitForChildren(missing)
 	}
 	if err := s.complete(func() error { return s.finishForward(flowstore.Outcome{}) }); err != nil {
 		return nil, err
@@ -58,9 +58,13 @@ func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out
 	return outcomes, nil
 }
 
+// decodeChildren returns the outcomes of the children that have ended, or the verdict for one that does not fit.
 func decodeChildren[Out any](f *Run, children []Child[Out]) ([]Outcome[Out], *verdict) {
 	outcomes := make([]Outcome[Out], len(children))
 	for i, c := range children {
+		if f.stored[c.step].Outcome == nil {
+			continue
+		}
 		stored := *f.stored[c.step].Outcome
 		if stored.Failure != nil {
 			outcomes[i].Err = &finalError{*stored.Failure}

@@ -149,11 +149,24 @@ func (f *Run) undoOne(undo pendingUndo) error {
 		run:      f,
 		undoes:   of.Name,
 	}
-	if stored := f.stored[u.Name]; stored != nil {
+	stored := f.lastUndo(of.Name)
+	switch {
+	case stored == nil:
+	case stored.Outcome == nil || stored.HasSucceeded():
 		u.Step = *stored
-	}
-	if u.Outcome != nil && u.Outcome.Failure != nil {
-		return f.suspend(hold("the flow is held, because the child that is %s has failed: do its work by hand, and give the undo its outcome: %s", u, u.Outcome.Failure.Text))
+	case stored.Retries == f.head.Retries:
+		const text = "the flow is held, because the child that is %s has failed: retry the flow, or give the step its outcome: %s"
+		return f.suspend(hold(text, u, stored.Outcome.Failure.Text))
+	default: // an operator has retried the flow, so another child takes the place of the failed one
+		u.Name = flowstore.UndoName(stored.Name)
 	}
 	return u.complete(func() error { return inherited.undo(u, of.Outcome.Result) })
+}
+
+// lastUndo returns the stored undo of a step, or nil. Only a child can have several: see [flowstore.UndoName].
+func (f *Run) lastUndo(name string) (last *flowstore.Step) {
+	for next := f.stored[flowstore.UndoName(name)]; next != nil; next = f.stored[flowstore.UndoName(next.Name)] {
+		last = next
+	}
+	return last
 }

@@ -3,7 +3,6 @@ package flow_test
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"runtime"
 	"testing"
 	"testing/synctest"
@@ -156,9 +155,7 @@ func TestMiddlewareCannotEndOrQuarantineAFlow(t *testing.T) {
 				_, _ = flow.Step(f, "label", w.book("label"))
 				return settled.Await(f, "settlement", 0)
 			}
-			worker := occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{
-				Logger: slog.New(slog.DiscardHandler), Middleware: []func(occurrence.Handler) occurrence.Handler{middleware},
-			})
+			worker := w.newWorker(middleware)
 			checkout.Handle(worker, h)
 			w.work(worker, times(15, time.Hour)...)
 			require.Equal(t, occurrence.Waiting, w.job().State)

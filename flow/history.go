@@ -32,8 +32,27 @@ func Since(f *Run, name string) bool {
 		return true
 	case f.hasUnasked():
 		return false
+	case f.endsWithRemovedEffect():
+		return false
 	}
 	return s.admit() == nil && s.finishForward(flowstore.Outcome{}) == nil
+}
+
+// endsWithRemovedEffect reports whether the history ends with removed steps, of which one may have had an effect. Such a flow has
+// passed a Since that follows them, because the new code may stand in for them.
+func (f *Run) endsWithRemovedEffect() bool {
+	byPosition := map[int]*flowstore.Step{}
+	for name := range f.removed {
+		byPosition[f.stored[name].Position] = f.stored[name]
+	}
+	for position := f.count; byPosition[position] != nil; position-- {
+		stored := byPosition[position]
+		hasFunction := stored.Kind == flowstore.KindTx || stored.Kind == flowstore.KindStep || stored.Kind == flowstore.KindCall
+		if stored.Child != nil || (hasFunction && stored.HasSucceeded()) || f.mayHaveEffect(*stored) {
+			return true
+		}
+	}
+	return false
 }
 
 // Removed declares a step that the handler no longer makes, in the place where it was. Flows that have it in their history pass over
@@ -61,7 +80,7 @@ func Removed(f *Run, name string) {
 // reasonToKeep says why a stored step can't be passed over, or is empty.
 func (f *Run) reasonToKeep(stored flowstore.Step) string {
 	isOpen := stored.Outcome == nil
-	undo := f.stored[flowstore.UndoName(stored.Name)]
+	undo := f.lastUndo(stored.Name)
 	isUndone := undo != nil && undo.HasSucceeded()
 	mayComplete := isOpen && stored.Child != nil
 	switch {
@@ -110,7 +129,7 @@ func (f *Run) hasUnasked() bool { return f.matched < f.count }
 
 // compare returns a clause about the difference between a stored step and the code's, or "".
 func (s *step) compare(stored flowstore.Step) string {
-	undo := s.run.stored[flowstore.UndoName(s.Name)]
+	undo := s.run.lastUndo(s.Name)
 	needsUndo := stored.HasUndo || (undo != nil && !undo.HasSucceeded())
 	switch {
 	case stored.Kind != s.Kind:
@@ -137,7 +156,8 @@ func (f *Run) mismatch(action string) verdict {
 		names = append(names, stored.Name)
 	}
 	const text = "the flow is held, because its code does not match its history. The history has %s, which the code has not asked for. " +
-		"The code has asked for %s, and %s. Deploy code that matches: see flow.Since and flow.Removed"
+		"The code has asked for %s, and %s. Deploy code that matches: see flow.Since and flow.Removed. " +
+		"If the code has not changed, it depends on the time, on chance or on the order of a map"
 	return hold(text, listOf(names, len(unasked)), listOf(f.recent, len(f.used)), action)
 }
 

@@ -191,3 +191,20 @@ func TestCheckRunsNoStepAndWritesNothing(t *testing.T) {
 	w.requireBooked()
 	require.Equal(t, before, w.job())
 }
+
+func TestNewStepDoesNotRepeatTheRemovedOneThatItReplaces(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, _ = flow.Call(f, "old", w.book("old"), w.find)
+		panic("the history ends here")
+	}))
+	w.work(w.deploy(thenSleep(func(f *flow.Run) {
+		flow.Removed(f, "old")
+		if flow.Since(f, "new-bank") {
+			_ = w.charge(f, "new")
+		}
+	})), time.Hour, day)
+	w.requireResult("done")
+	w.requireBooked("old")
+}

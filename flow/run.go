@@ -216,5 +216,5 @@ func (f *Run) noteUpdate(req flowstore.Update, updated flowstore.Updated) error 
 
 // interrupted returns the verdict after an error that is not the flow's fault. No attempt counts.
 func interrupted(err error) verdict {
-	return verdict{Release: flowstore.Release{Delay: occurrence.FirstRetry, For: "the database", Error: textOf(err)}}
+	return verdict{Release: flowstore.Release{Delay: occurrence.FirstRetry, For: "its next run", Error: textOf(err)}}
 }

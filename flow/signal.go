@@ -68,29 +68,40 @@ func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) 
 	}
 	defer f.leave()
 	signal, hasSignal := f.nextSignal(g.name)
-	if s.Outcome == nil && hasSignal && !f.mustUndo() { // before the admission, so that Check finds it
+	isLate := hasSignal && !s.Until.IsZero() && signal.At.After(s.Until)
+	if s.Outcome == nil && hasSignal && !isLate {
 		if _, err := decodeStored[T](signal.Value); err != nil {
 			var none T
-			s.matchIfStored()
-			return none, f.holdForCode("signal %.80q for %s %v", g.name, s, err)
+			return none, s.holdForSignal(signal, timeout, err)
 		}
 	}
 	return perform[T](s, func() error {
 		switch {
-		case hasSignal:
+		case hasSignal && !isLate:
 			return s.finishForward(flowstore.Outcome{Result: signal.Value, Signal: signal.Position})
-		case !s.Until.IsZero() && !f.now.Before(s.Until):
+		case isLate, !s.Until.IsZero() && !f.now.Before(s.Until):
 			return s.finishForward(flowstore.Outcome{Failure: failureOf(fmt.Errorf("%w: signal %.80q in %s", ErrTimeout, g.name, s))})
 		}
-		return s.await(timeout)
+		return s.await(timeout, verdict{Release: flowstore.Release{Signal: s.Of, For: fmt.Sprintf("signal %.80q in %s", s.Of, s)}})
 	})
 }
 
-func (s *step) await(timeout time.Duration) error {
-	if s.isStored() { // its timeout was fixed when it began
-		timeout = 0
+// holdForSignal holds the flow for a signal that does not fit. The sender can be at fault, so an operator must be able to get past it.
+func (s *step) holdForSignal(signal flowstore.Signal, timeout time.Duration, misfit error) error {
+	if err := s.admitForward(); err != nil {
+		return err
 	}
-	return s.suspend(verdict{length: timeout, Release: flowstore.Release{Signal: s.Of, For: fmt.Sprintf("signal %.80q in %s", s.Of, s)}})
+	s.Misfit = signal.Position
+	const text = "the flow is held, because signal %.80q for %s %v: deploy code that can read it, or give the step its outcome"
+	return s.await(timeout, hold(text, signal.Name, s, misfit))
+}
+
+// await suspends the run, and stores the step with its timeout.
+func (s *step) await(timeout time.Duration, v verdict) error {
+	if !s.isStored() { // else its timeout was fixed when it began
+		v.length = timeout
+	}
+	return s.suspend(v)
 }
 
 // nextSignal returns the oldest signal with a name that no step has taken.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/require"
 )
@@ -72,4 +73,47 @@ func TestSleepKeepsItsTimeUnlessAnOperatorEndsIt(t *testing.T) {
 	require.NoError(t, err)
 	w.work(w.deploy(sleepFor(30 * day)))
 	w.requireResult("awake")
+}
+
+func TestSignalAfterTheTimeoutLosesEvenIfNoWorkerHasRun(t *testing.T) {
+	for delay, want := range map[time.Duration]string{time.Hour: "paid", 2 * day: "too late"} {
+		w := newWorld(t)
+		ref := w.start()
+		worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+			value, err := settled.Await(f, "settlement", day)
+			if errors.Is(err, flow.ErrTimeout) {
+				return "too late", nil
+			}
+			return value, err
+		})
+		w.work(worker)
+		w.Advance(delay)
+		require.NoError(t, settled.Send(t.Context(), w.db, ref, "paid"))
+		w.Advance(3 * day)
+		w.work(worker)
+		w.requireResult(want)
+	}
+}
+
+func TestOutcomeOfAnOperatorTakesThePlaceOfASignalThatDoesNotFit(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	require.NoError(t, flow.NewSignal[int]("settled").Send(t.Context(), w.db, ref, 42))
+	require.NoError(t, settled.Send(t.Context(), w.db, ref, "b"))
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		first, _ := settled.Await(f, "first", 0)
+		second, err := settled.Await(f, "second", 0)
+		return first + second, err
+	})
+	w.work(worker)
+	w.requireHeld(`signal "settled" for step "first" does not fit`)
+
+	job := w.job()
+	store, err := flowstore.Reach(t.Context(), w.db, job.Scope, job.ID)
+	require.NoError(t, err)
+	require.NoError(t, store.Flows().GiveOutcome(t.Context(), flowstore.GiveOutcome{
+		Flow: flowstore.Ref{Scope: job.Scope, Name: "checkout", ID: "order"}, Step: "first", Outcome: flowstore.Outcome{Result: []byte(`"a"`), Operator: "operator"},
+	}))
+	w.work(worker)
+	w.requireResult("ab")
 }

@@ -135,10 +135,15 @@ func (s *step) checkWorker() error {
 	if s.run.isWorkerGone() {
 		return s.run.suspend(verdict{})
 	}
+	if ctx := s.run.live.ctx; ctx.Err() != nil {
+		return s.run.suspend(interrupted(fmt.Errorf("a middleware has ended the run before %s: %w", s, context.Cause(ctx))))
+	}
 	return nil
 }
 
-func (f *Run) isWorkerGone() bool { return f.live.attempt.IsStopping() || f.live.ctx.Err() != nil }
+func (f *Run) isWorkerGone() bool {
+	return f.live.attempt.IsStopping() || f.live.attempt.Host().IsInterrupted()
+}
 
 func (s *step) isExhausted() bool { return s.IsStuck || s.Attempts >= s.attempts }
 
@@ -186,20 +191,28 @@ func (s *step) withOutcome(outcome flowstore.Outcome) flowstore.Step {
 	done := s.Step
 	done.Outcome = &outcome
 	done.LastError = ""
+	done.Misfit = 0
 	return done
 }
 
 // fail ends an attempt whose function has returned an error. If that gives the step an outcome, it returns nil.
 func (s *step) fail(err error) error {
 	f := s.run
+	host := f.live.attempt.Host()
+	delay, isPostponed := host.Postponement(err)
 	switch {
 	case IsFinal(err) && s.isUndo():
 		return s.getStuck(err)
 	case IsFinal(err):
 		return s.finish(flowstore.Outcome{Failure: failureOf(err)})
-	case f.live.ctx.Err() != nil, errors.Is(err, errSuspended): // the worker or a nested step has ended the attempt
+	case host.IsInterrupted(), errors.Is(err, errSuspended): // the worker or a nested step has ended the attempt
 		return f.suspend(verdict{})
-	case f.live.attempt.Host().IsStarved(err):
+	case isPostponed:
+		return s.suspend(verdict{Release: flowstore.Release{Delay: delay, For: "the next attempt of " + s.String()}})
+	case host.IsStarved(err) && s.Kind == flowstore.KindTx:
+		s.IsContended = true
+		return s.suspend(interrupted(err))
+	case host.IsStarved(err):
 		return f.suspend(interrupted(err))
 	}
 	s.Attempts++

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"sync/atomic"
 
 	"github.com/countersign/countersign/ack"
@@ -16,7 +17,7 @@ import (
 // Call is the step for a call that must not happen twice, such as a payment. Send key along, so that lookUp can find the call.
 // What do returns means:
 //
-//   - A result: the call has happened.
+//   - A result: the call has happened. A zero struct, string or pointer is first confirmed by lookUp, if there is one.
 //   - A final error: it had no effect, and never will.
 //   - An error from [NotDone]: it had no effect, and is made again later.
 //   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
@@ -62,6 +63,7 @@ func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reaso
 
 var (
 	errNotAllowed = NotDone("the flow was not allowed to make the call again")
+	errBlank      = ack.Safe(errors.New("its function has returned neither a result nor an error"))
 	errMayLag     = errors.New("its look-up has not found it, but may lag behind")
 )
 
@@ -90,6 +92,9 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		result, err = callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
 			return intercept(f, function, func() (T, error) { return do(ctx, key) })
 		})
+		if err == nil && lookUp != nil && isBlank(result) {
+			return result, errBlank
+		}
 		if IsFinal(err) {
 			refusal := err
 			final.Store(&refusal)
@@ -119,6 +124,19 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		return f.suspend(verdict{})
 	}
 	return s.fail(err)
+}
+
+// isBlank reports whether a result is the zero value of a type in which that says nothing. A function returns it without an error if
+// it wraps an error that is nil, as in ack.NotDone(err) after a request that has arrived and was declined.
+func isBlank[T any](result T) bool {
+	value := reflect.ValueOf(&result).Elem()
+	switch value.Kind() { //nolint:exhaustive // a zero of the others is an answer
+	case reflect.Struct:
+		return value.NumField() > 0 && value.IsZero()
+	case reflect.String, reflect.Pointer, reflect.Interface:
+		return value.IsZero()
+	}
+	return false
 }
 
 // callToItsEnd is [callAside] that waits for the step's whole time limit, also if ctx ends earlier. The ledger counts its minute from

@@ -277,3 +277,36 @@ func TestFlowHasALimitOfEntries(t *testing.T) {
 
 	require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
 }
+
+func TestNotYetPostponesAStepWithoutAnAttempt(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	runs := w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Step(f, "poll", failWith(occurrence.NotYet(time.Hour, nil)), flow.Attempts(1))
+	}), times(6, 30*time.Minute)...)
+	require.Equal(t, 4, runs)
+	require.Zero(t, w.job().HeldSince)
+}
+
+func TestDeadlineOfAMiddlewareCostsAnAttempt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.start()
+		limit := func(next occurrence.Handler) occurrence.Handler {
+			return func(ctx context.Context, job occurrence.Claimed) error {
+				ctx, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				return next(ctx, job)
+			}
+		}
+		worker := w.newWorker(limit)
+		checkout.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+			return flow.Step(f, "slow", func(ctx context.Context, _ string) (string, error) {
+				<-ctx.Done()
+				return "", ctx.Err()
+			}, flow.Attempts(2))
+		})
+		w.work(worker, time.Second)
+		w.requireHeld("used up its 2 attempts")
+	})
+}

@@ -74,6 +74,15 @@ func attemptTx[T any, X interface {
 
 	body := func(ctx context.Context, tx X, report *txReport) error {
 		*report = txReport{request: request}
+		store, err := flowstore.Reach(ctx, tx, job.Scope, job.ID)
+		if err != nil {
+			return err
+		}
+		if open.IsContended {
+			if _, err := store.Flows().Update(ctx, flowstore.Update{Flow: request.Flow, Lease: request.Lease}); err != nil {
+				return err
+			}
+		}
 		result, err := intercept(f, function, func() (T, error) { return do(ctx, tx) })
 		if err != nil {
 			report.failure = err
@@ -86,15 +95,18 @@ func attemptTx[T any, X interface {
 		}
 		done := open.withOutcome(flowstore.Outcome{Result: text})
 		report.request.Step = &done
-		store, err := flowstore.Reach(ctx, tx, job.Scope, job.ID)
-		if err != nil {
-			return err
-		}
 		report.updated, err = store.Flows().Update(ctx, report.request)
 		if err == nil && (report.updated.IsRefused || report.updated.IsKept) {
 			return errNotStored
 		}
 		return err
+	}
+	if s.IsContended { // a renewal would wait for the lock
+		resume, err := f.live.attempt.Host().PauseRenewals(f.live.ctx)
+		if err != nil {
+			return f.suspend(interrupted(err))
+		}
+		defer resume()
 	}
 	report, err := callAside(f.live.ctx, s, func(ctx context.Context) (report txReport, _ error) {
 		err := f.live.attempt.Host().GuardTx(runner.ForHandler(ctx), func(ctx context.Context, check func() error) error {

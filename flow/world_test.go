@@ -45,8 +45,8 @@ func newWorld(t *testing.T) *world {
 	return &world{Database: test, t: t, db: test.Open(), byKey: map[string]string{}}
 }
 
-func (w *world) newWorker() *occurrence.Worker {
-	return occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+func (w *world) newWorker(middleware ...func(occurrence.Handler) occurrence.Handler) *occurrence.Worker {
+	return occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler), Middleware: middleware})
 }
 
 // deploy returns a worker with a handler for checkouts, and optionally one for parts.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 )
@@ -20,6 +21,20 @@ func (h flowHost) Logger() *slog.Logger { return h.t.log() }
 
 func (h flowHost) GuardTx(ctx context.Context, transact jobstep.Transact) error {
 	return h.t.guardTx(ctx, transact)
+}
+
+func (h flowHost) PauseRenewals(ctx context.Context) (resume func(), err error) {
+	return h.t.pauseRenewals(ctx)
+}
+
+func (h flowHost) IsInterrupted() bool { return h.t.ctx.Err() != nil }
+
+func (flowHost) Postponement(err error) (delay time.Duration, isPostponed bool) {
+	early, isPostponed := errors.AsType[*notYet](err)
+	if !isPostponed {
+		return 0, false
+	}
+	return early.delay, true
 }
 
 func (h flowHost) IsStarved(err error) bool { return h.t.starvation.Explains(err) }

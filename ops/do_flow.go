@@ -98,9 +98,8 @@ func (f reachedFlow) undoOrStep(ctx context.Context, step string) (string, error
 		return "", err
 	}
 	history, _ := flowstore.Decode(receipts) // the store refuses any outcome for a damaged one
-	undo := flowstore.UndoName(step)
-	if slices.ContainsFunc(history.Steps, func(s flowstore.Step) bool { return s.Name == undo }) {
-		return undo, nil
+	for slices.ContainsFunc(history.Steps, func(s flowstore.Step) bool { return s.Name == flowstore.UndoName(step) }) {
+		step = flowstore.UndoName(step)
 	}
 	return step, nil
 }

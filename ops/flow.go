@@ -44,7 +44,6 @@ func (i *Item) describeFlow(o occurrence.Occurrence, now time.Time) {
 	}
 	if inspect.IsEndless(i.Due, now) {
 		i.Due = time.Time{}
-		i.removeAction(Run)
 	}
 	i.removeAction(Cancel)
 	if i.State == stateHeld {

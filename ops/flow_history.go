@@ -35,9 +35,7 @@ func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {
 	for _, s := range h.Steps {
 		h.last = max(h.last, s.Position)
 		h.lastEpoch = max(h.lastEpoch, s.Epoch)
-		if s.Position > 0 {
-			h.undoes[flowstore.UndoName(s.Name)] = s.Name
-		}
+		h.undoes[flowstore.UndoName(s.Name)] = h.nameOf(s)
 	}
 	return h, err
 }
@@ -129,7 +127,8 @@ func (h *history) isOpen(s flowstore.Step) bool {
 	isUndo := flowstore.IsUndo(s.Name)
 	switch {
 	case s.Outcome != nil && isUndo:
-		return s.Outcome.Failure != nil // the child that was to undo the step has failed
+		isReplaced := slices.ContainsFunc(h.Steps, func(other flowstore.Step) bool { return other.Name == flowstore.UndoName(s.Name) })
+		return s.Outcome.Failure != nil && !isReplaced // the child that was to undo the step has failed
 	case s.Outcome != nil: // an operator's result may not fit the step's type
 		return s.Outcome.Operator != "" && s.Epoch == h.lastEpoch && !h.job.HeldSince.IsZero()
 	case s.Child != nil:

@@ -3,6 +3,7 @@ package jobstep
 import (
 	"context"
 	"log/slog"
+	"time"
 
 	"github.com/countersign/countersign"
 )
@@ -17,6 +18,15 @@ type Host interface {
 
 	// GuardTx runs a transaction that locks the job in the end, and keeps the renewals of the lease from disturbing it.
 	GuardTx(ctx context.Context, transact Transact) error
+
+	// PauseRenewals takes a long lease, for a transaction that locks the job from its beginning. Call resume after it.
+	PauseRenewals(ctx context.Context) (resume func(), err error)
+
+	// IsInterrupted reports whether the worker has ended the handler's context: it is stopping, or has lost the job.
+	IsInterrupted() bool
+
+	// Postponement returns the delay in an error of occurrence.NotYet.
+	Postponement(err error) (delay time.Duration, isPostponed bool)
 
 	// IsStarved reports whether an error is explained by a wait in vain for the store.
 	IsStarved(err error) bool

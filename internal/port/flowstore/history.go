@@ -143,6 +143,11 @@ type Step struct {
 	IsStuck   bool   `json:"stuck,omitzero"`
 	Retries   int    `json:"retries,omitzero"`
 
+	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
+	IsContended bool `json:"contended,omitzero"`
+	// Misfit is the position of a signal that an open Await can't read. An operator's outcome takes its place.
+	Misfit int `json:"misfit,omitzero"`
+
 	Until   time.Time `json:"until,omitzero"` // the end of a sleep, or the timeout of an Await
 	Child   *Child    `json:"child,omitzero"`
 	Outcome *Outcome  `json:"outcome,omitzero"` // for a child, a copy of how it has ended
@@ -173,6 +178,8 @@ const ReservedPrefix = "countersign."
 const undoPrefix = ReservedPrefix + "undo:"
 
 // UndoName returns the name under which the undo of a step is stored. It is no longer than the limit of a step's name.
+//
+// A child that has failed can't run again. If it is an undo, a retry starts another one, which has the UndoName of that undo.
 func UndoName(step string) string {
 	if len(undoPrefix)+len(step) > jobstep.MaxNameBytes {
 		return undoPrefix + digest.Of("countersign/flow-undo/v1", step)

@@ -27,6 +27,9 @@ func IsNamed(trigger, name string) bool {
 // StepLabel returns what operators call the step with a stored name. That of an undo is reserved.
 func StepLabel(name string) string {
 	if step, isUndo := strings.CutPrefix(name, flowstore.UndoName("")); isUndo {
+		if flowstore.IsUndo(step) {
+			return "repeated " + strings.TrimPrefix(StepLabel(step), "repeated ")
+		}
 		return "undo of " + step
 	}
 	return name

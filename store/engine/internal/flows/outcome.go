@@ -82,7 +82,9 @@ func (g *giveOutcome) decide(b *batch) error {
 		b.wait(f, b.now, "", flowstore.Release{})
 		f.job.Epoch++
 	}
-	step.Outcome = &g.Outcome
+	outcome := g.Outcome
+	outcome.Signal = step.Misfit
+	step.Outcome = &outcome
 	step.At = b.now
 	step.Epoch = f.job.Epoch
 	b.putStep(f, step)

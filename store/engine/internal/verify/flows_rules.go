@@ -60,6 +60,7 @@ func checkSteps(h flowstore.History) string {
 		case isUndo && h.Undoing == nil:
 			return fmt.Sprintf("it has %q, and could still go forward", step.Name)
 		case isUndo:
+			undoNames[flowstore.UndoName(step.Name)] = step.Child != nil // a retry replaces a child that has failed
 			continue
 		case step.Position != count+1:
 			return fmt.Sprintf("step %q has position %d, where %d is expected", step.Name, step.Position, count+1)
