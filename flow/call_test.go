@@ -3,6 +3,8 @@ package flow_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -171,4 +173,48 @@ func TestBlankResultThatTheLookUpConfirmsCounts(t *testing.T) {
 	w.start()
 	require.Equal(t, 1, w.work(w.deploy(func(f *flow.Run, _ string) (string, error) { return flow.Call(f, "card", w.book(""), w.find) })))
 	w.requireResult("")
+}
+
+func TestCallWhoseFunctionStillRunsIsNotMadeAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.start()
+		arrives := make(chan struct{})
+		worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+			return flow.Call(f, "card", func(ctx context.Context, key string) (string, error) {
+				<-arrives
+				return w.book("card")(ctx, key)
+			}, w.find, flow.Timeout(time.Second))
+		})
+		w.work(worker, times(5, day)...)
+		close(arrives)
+		synctest.Wait()
+		w.work(worker, day)
+		w.requireResult("card")
+		w.requireBooked("card")
+	})
+}
+
+func TestFinalErrorOfAnAttemptThatWasCutOffIsNotBelieved(t *testing.T) {
+	for name, cutOff := range map[string]func(ctx context.Context) error{
+		"by the step's timeout": func(ctx context.Context) error {
+			<-ctx.Done()
+			return errDeclined
+		},
+		"by the client's timeout": func(context.Context) error { return fmt.Errorf("%w: %w", errDeclined, os.ErrDeadlineExceeded) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t)
+				w.start()
+				w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+					return flow.Call(f, "card", func(ctx context.Context, key string) (string, error) {
+						_, _ = w.book("card")(ctx, key)
+						return "", cutOff(ctx)
+					}, w.find)
+				}))
+				w.requireResult("card")
+			})
+		})
+	}
 }

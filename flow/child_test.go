@@ -151,5 +151,12 @@ func TestRetryStartsAFailedUndoChildAgain(t *testing.T) {
 	w.requireBooked("unpack box")
 	found, err := engine.Verify(t.Context(), w.db.Store, nil)
 	require.NoError(t, err)
-	require.Empty(t, found.Inconsistencies)
+	require.Empty(t, found)
+}
+
+func TestStartOfAChildCanBeIrreversible(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	w.work(w.deploy(fanOut(map[string]string{}, []string{"ship"}, flow.Irreversible), thenSleep(func(*flow.Run) {})))
+	require.ErrorAs(t, ref.Cancel(t.Context(), w.db, ""), new(*flow.TooLateError))
 }

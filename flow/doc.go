@@ -17,7 +17,7 @@
 // # Errors
 //
 // An error that wraps one from [NewError] is final. A step that returns one says that it had no effect, and the handler can act on it.
-// If the handler returns one, the flow fails, and its steps are undone in reverse order.
+// It is not believed after the step's context has ended. If the handler returns one, the flow fails, and its steps are undone in reverse order.
 //
 // Any other error of a step is temporary, and the step is tried again later. Meanwhile the run is suspended: each step returns an
 // error that is not final, and what the handler returns is ignored. So return each error that you don't know.

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -59,6 +60,21 @@ func (e *finalError) Is(target error) bool {
 		return false
 	}
 	return !slices.ContainsFunc(other.Names, func(name string) bool { return !slices.Contains(e.Names, name) })
+}
+
+// distrust makes a final error temporary if its attempt was cut off. A function that wraps each error of its client in a final one
+// would otherwise say "no effect" about a request that may have arrived.
+func distrust(err error, isCutOff bool) error {
+	if !isCutOff || !IsFinal(err) {
+		return err
+	}
+	return fmt.Errorf("the attempt was cut off, so its error is not final: %s", textOf(err))
+}
+
+// isTimeout reports whether err says that somebody has stopped waiting for an answer.
+func isTimeout(err error) bool {
+	var timeout interface{ Timeout() bool }
+	return errors.Is(err, context.Canceled) || (errors.As(err, &timeout) && timeout.Timeout())
 }
 
 // failureOf returns what is stored of a final error.

@@ -24,7 +24,8 @@ type (
 // The options without an argument.
 var (
 	// Irreversible is for a step that can't be taken back, such as shipping. Once it has succeeded, nothing is undone: it is too late
-	// to cancel the flow, and a final error of its handler holds it.
+	// to cancel the flow, and a final error of its handler holds it. A child's steps don't bind its parent, but starting a
+	// child can be irreversible too.
 	Irreversible Option = func(s *settings) { s.isIrreversible = true }
 
 	// Optional is for a step that the flow can do without. If it uses up its attempts, its outcome is [ErrAttemptsUsedUp]. A [Step]
@@ -113,8 +114,8 @@ func (s settings) check(kind flowstore.Kind) error {
 		return errors.New("can't be repeatable: that is for a Step that only reads")
 	case s.isOptional && kind == flowstore.KindStep && mayNotBeGivenUp:
 		return errors.New("can't be optional: it has an undo or is irreversible, and a failed attempt may have had its effect")
-	case kind == flowstore.KindChild && (s.isOptional || s.isIrreversible):
-		return errors.New("starts a child, which can't be optional or irreversible: give that option to the child's own steps")
+	case kind == flowstore.KindChild && s.isOptional:
+		return errors.New("starts a child, which can't be optional: act on the child's error")
 	case s.orderKey != "" && kind != flowstore.KindChild:
 		return errors.New("has an order key, which only a child can have")
 	}

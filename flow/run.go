@@ -125,7 +125,7 @@ func (f *Run) noteStep(step flowstore.Step) {
 	if step.Outcome != nil && step.Outcome.Signal > 0 {
 		f.taken[step.Outcome.Signal] = true
 	}
-	if step.IsIrreversible && step.HasSucceeded() {
+	if step.IsPointOfNoReturn() {
 		f.isIrreversible = true
 	}
 }

@@ -201,18 +201,15 @@ func (s *step) fail(err error) error {
 	host := f.live.attempt.Host()
 	delay, isPostponed := host.Postponement(err)
 	switch {
+	case host.IsInterrupted(), errors.Is(err, errSuspended): // the worker or a nested step has ended the attempt
+		return f.suspend(verdict{})
 	case IsFinal(err) && s.isUndo():
 		return s.getStuck(err)
 	case IsFinal(err):
 		return s.finish(flowstore.Outcome{Failure: failureOf(err)})
-	case host.IsInterrupted(), errors.Is(err, errSuspended): // the worker or a nested step has ended the attempt
-		return f.suspend(verdict{})
 	case isPostponed:
 		return s.suspend(verdict{Release: flowstore.Release{Delay: delay, For: "the next attempt of " + s.String()}})
-	case host.IsStarved(err) && s.Kind == flowstore.KindTx:
-		s.IsContended = true
-		return s.suspend(interrupted(err))
-	case host.IsStarved(err):
+	case host.IsStarved(err) && s.Kind != flowstore.KindTx: // the function of a Tx has its transaction, and can wait for that itself
 		return f.suspend(interrupted(err))
 	}
 	s.Attempts++

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"sync/atomic"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -64,6 +63,7 @@ func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reaso
 var (
 	errNotAllowed = NotDone("the flow was not allowed to make the call again")
 	errBlank      = ack.Safe(errors.New("its function has returned neither a result nor an error"))
+	errAbandoned  = errors.New("its function has ignored its timeout and may still make it, so an operator must say that it has not happened")
 	errMayLag     = errors.New("its look-up has not found it, but may lag behind")
 )
 
@@ -82,7 +82,7 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		return err
 	}
 	function := s.function("")
-	var final atomic.Pointer[error] // the function can outlast this attempt
+	var final error
 	send := func(ctx context.Context, key string) (result T, err error) {
 		if wasInDoubt {
 			return result, errNotAllowed
@@ -90,14 +90,18 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		function := function
 		function.Key = key
 		result, err = callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
-			return intercept(f, function, func() (T, error) { return do(ctx, key) })
+			result, err := intercept(f, function, func() (T, error) { return do(ctx, key) })
+			return result, distrust(err, ctx.Err() != nil || isTimeout(err))
 		})
+		if errors.Is(err, runner.ErrStuck) {
+			s.IsAbandoned = true
+			_ = s.store(false) // if this fails, so does the ledger's next write, and the call counts as that of a crashed worker
+		}
 		if err == nil && lookUp != nil && isBlank(result) {
 			return result, errBlank
 		}
 		if IsFinal(err) {
-			refusal := err
-			final.Store(&refusal)
+			final = err
 			return result, NotDone("it was refused for good")
 		}
 		return result, err
@@ -118,8 +122,8 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	switch {
 	case isInDoubt: // the worker has ended the run before the look-up
 		return f.suspend(verdict{})
-	case final.Load() != nil:
-		return s.fail(*final.Load())
+	case final != nil:
+		return s.fail(final)
 	case errors.Is(err, errNotAllowed), IsFinal(err): // an operator has decided since the history was read
 		return f.suspend(verdict{})
 	}
@@ -153,6 +157,7 @@ func callToItsEnd[T any](ctx context.Context, s *step, do func(ctx context.Conte
 func (s *step) recordCall() error {
 	stored := s.run.stored[s.Name]
 	if !s.IsInDoubt() {
+		s.IsAbandoned = false
 		return s.store(true)
 	}
 	if stored.HasUndo == s.HasUndo && stored.IsIrreversible == s.IsIrreversible {
@@ -182,7 +187,11 @@ func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, 
 				return a, err
 			})
 		})
-		if err == nil && !a.found && mayLag {
+		switch {
+		case err != nil, a.found:
+		case s.IsAbandoned:
+			err = errAbandoned
+		case mayLag:
 			err = errMayLag
 		}
 		return a.result, a.found, err

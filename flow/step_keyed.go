@@ -46,8 +46,10 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	}
 	key := jobstep.ProviderKey(f.live.job.GlobalID, s.Name)
 	function := s.function(key)
+	isRepeatable := s.isRepeatable
 	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (T, error) {
-		return intercept(f, function, func() (T, error) { return do(ctx, key) })
+		result, err := intercept(f, function, func() (T, error) { return do(ctx, key) })
+		return result, distrust(err, ctx.Err() != nil && !isRepeatable)
 	})
 	if err != nil {
 		return s.fail(err)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -65,7 +66,7 @@ func TestFinalErrorIsTheSameInEveryRun(t *testing.T) {
 	errOther := flow.NewError("other")
 	for name, final := range map[string]error{
 		"wrapped": fmt.Errorf("card 42: %w", errDeclined),
-		"joined":  errors.Join(context.Canceled, errOther, errDeclined),
+		"joined":  errors.Join(io.EOF, errOther, errDeclined),
 		"never":   occurrence.Never(errDeclined),
 		"refused": once.Refuse(errDeclined),
 	} {
@@ -75,7 +76,7 @@ func TestFinalErrorIsTheSameInEveryRun(t *testing.T) {
 			var seen []string
 			w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
 				_, err := flow.Call(f, "card", failWith(final), w.find)
-				seen = append(seen, fmt.Sprint(err, errors.Is(err, errDeclined), errors.Is(err, context.Canceled)))
+				seen = append(seen, fmt.Sprint(err, errors.Is(err, errDeclined), errors.Is(err, io.EOF)))
 				if errors.Is(err, errDeclined) {
 					_ = w.charge(f, "backup")
 				}
@@ -309,4 +310,23 @@ func TestDeadlineOfAMiddlewareCostsAnAttempt(t *testing.T) {
 		w.work(worker, time.Second)
 		w.requireHeld("used up its 2 attempts")
 	})
+}
+
+func TestStopDoesNotFailAFlow(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	ctx, stop := context.WithCancel(t.Context())
+	ship := func(ctx context.Context, _ string) (string, error) {
+		stop()
+		<-ctx.Done()
+		return "", fmt.Errorf("%w: %w", errDeclined, ctx.Err())
+	}
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Step(f, "ship", ship, flow.Repeatable, flow.Attempts(1))
+	})
+	_, err := worker.RunDue(ctx)
+	require.ErrorIs(t, err, context.Canceled)
+	ship = w.book("parcel")
+	w.work(worker)
+	w.requireResult("parcel")
 }

@@ -140,6 +140,9 @@ func (s *step) noteTx(report txReport) error {
 		return s.getStuck(report.unstorable)
 	case report.failure == nil && errors.Is(report.err, countersign.ErrUnknownOutcome):
 		return f.suspend(verdict{}) // the next run reads whether it has committed
+	case report.failure == nil && f.live.attempt.Host().IsStarved(report.err):
+		s.IsContended = true
+		return s.suspend(interrupted(report.err))
 	}
 	return s.fail(report.err)
 }

@@ -290,7 +290,7 @@ func TestStoryOfManyChildrenKeepsTheHeldOneInView(t *testing.T) {
 func TestFlowIsUndoneOrAbortedButNotCancelled(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	first, second := s.start("a"), s.start("b")
-	assert.Equal(t, []ops.Action{ops.GiveOutcome, ops.Undo, ops.Abort}, s.item(first).Actions)
+	assert.Equal(t, []ops.Action{ops.Run, ops.GiveOutcome, ops.Undo, ops.Abort}, s.item(first).Actions)
 	require.ErrorIs(t, s.do(first, ops.Decision{Action: ops.Cancel}), countersign.ErrRefused)
 	outcome, err := ops.DoAll(t.Context(), s.db, decide(ops.Cancel), listAll(t, s.db, ops.Filter{State: "waiting"}), nil)
 	require.NoError(t, err)

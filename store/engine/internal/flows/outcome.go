@@ -88,7 +88,7 @@ func (g *giveOutcome) decide(b *batch) error {
 	step.At = b.now
 	step.Epoch = f.job.Epoch
 	b.putStep(f, step)
-	if step.HasSucceeded() && step.IsIrreversible {
+	if step.IsPointOfNoReturn() {
 		b.passPointOfNoReturn(f)
 	}
 	progress, _ := queuerules.DecideProgress(f.job)

@@ -154,7 +154,7 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 	}
 	u.stored = &step
 	b.putStep(f, &step)
-	if step.HasSucceeded() && step.IsIrreversible {
+	if step.IsPointOfNoReturn() {
 		b.passPointOfNoReturn(f)
 	}
 	if step.Outcome == nil && step.Child == nil {
