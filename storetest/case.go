@@ -47,6 +47,6 @@ func (c Case) String() string { return c.Group + "/" + c.Name }
 func Cases() []Case {
 	return slices.Concat(
 		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
-		recoverCases, onceCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases,
+		recoverCases, onceCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, flowErasureCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases,
 	)
 }
