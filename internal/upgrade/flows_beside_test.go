@@ -54,6 +54,7 @@ func TestFlowsBesideTheRelease(t *testing.T) {
 		run   func(besideRelease)
 	}{
 		{"its workers and tools keep them", countersign.Application("flows"), besideRelease.keepFlows},
+		{"its claims without a trigger pass them over", countersign.Namespace{EventStore: peer.EventStore, Name: "a"}.Scope(), besideRelease.claimAnything},
 		{"its operators cancel children", countersign.DefaultScope(), func(b besideRelease) { b.endChildren("cancel") }},
 		{"its operators erase children", countersign.DefaultScope(), func(b besideRelease) { b.endChildren("erase") }},
 		{"its operators erase parents", countersign.DefaultScope(), besideRelease.eraseParents},
@@ -173,6 +174,47 @@ func (b besideRelease) keepFlows() {
 		b.Finish()
 		checkRecords(t, copied)
 	})
+}
+
+// claimAnything lets the release complete all jobs that it gets, as ack.Jobs does without triggers.
+func (b besideRelease) claimAnything() {
+	t := b.t
+	older := b.start()
+	claimsNothing := func() {
+		t.Helper()
+		done, err := older.Do(t.Context(), peer.Work)
+		require.NoError(t, err)
+		require.Empty(t, done)
+	}
+	b.Pay(b.Job(flowshop.Parent, "quick", "label"))
+	claimsNothing()
+
+	pause := occurrence.ConfigureTrigger{Scope: b.Scope, Trigger: flowshop.Label.Trigger(), Pause: true, Operator: "ann"}
+	settings, err := b.db.ConfigureTrigger(t.Context(), pause)
+	require.NoError(t, err)
+	assert.Equal(t, "ann", settings.Paused.Operator)
+	settings, err = b.db.ConfigureTrigger(t.Context(), occurrence.ConfigureTrigger{Scope: b.Scope, Trigger: pause.Trigger, Resume: true, Operator: "ann"})
+	require.NoError(t, err)
+	assert.Zero(t, settings.Paused)
+	claimsNothing()
+
+	// If its own operator resumes the trigger, the next claim of this version pauses it again.
+	b.do("resume", "-reason", "asked", string(countersign.NewSubject(countersign.TriggerSubject, b.Scope.EventStore, b.Scope.Namespace, pause.Trigger)))
+	b.Run()
+	b.Pay(b.Job(flowshop.Parent, "slow", "label"))
+	claimsNothing()
+	b.verify()
+	triggers, err := b.db.ReadQueue(t.Context(), b.Scope)
+	require.NoError(t, err)
+	for _, status := range triggers {
+		assert.Zero(t, status.Settings.Paused, status.Trigger)
+	}
+
+	_, err = b.db.DropNamespace(t.Context(), jobstep.Namespace(b.Scope))
+	require.NoError(t, err)
+	_, err = flowshop.Order.Start(t.Context(), b.db, "new", &occurrence.RecordOptions{Scope: b.Scope})
+	require.NoError(t, err)
+	claimsNothing()
 }
 
 func (b besideRelease) giveOutcome(order, step, result string) {

@@ -67,7 +67,7 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 		if row := compensated[jobqueue.CompensatedKey(t.Key())]; row.RateLimit.Count > 0 {
 			limiting = row
 		}
-		if limiting.RateLimit.Count > 0 && limiting.Paused.At.IsZero() && t.Paused.At.IsZero() {
+		if limiting.RateLimit.Count > 0 && limiting.OwnSettings().Paused.At.IsZero() && t.OwnSettings().Paused.At.IsZero() {
 			_, backlog.Wait = limiting.Bucket().Tokens(now)
 			backlog.NextAt = now.Add(backlog.Wait).UTC()
 		}

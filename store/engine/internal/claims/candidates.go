@@ -40,8 +40,12 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	isLocked := map[*claimTrigger]bool{}
 	defined := table.Put(schema.QueueTriggerTable)
 	for row := range locked.Each {
-		if lacksDefinition(row, c.request) {
+		isRedefined := lacksDefinition(row, c.request)
+		if isRedefined {
 			row = withDefinition(row, c.request.Definitions[row.Trigger], c.now)
+		}
+		if isRedefined || row.LacksGuard() { // an operator of an older release can have resumed the trigger
+			row = row.Guarded(c.now)
 			defined.Add(row)
 		}
 		t := c.trigger(row.Key())

@@ -61,7 +61,7 @@ func wantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
 
 // settingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
 func settingsOf(t schema.QueueTriggerRow) occurrence.Settings {
-	settings := queuerules.WithDefaults(t.Settings)
+	settings := queuerules.WithDefaults(t.OwnSettings())
 	if jobstep.IsFlow(t.Trigger) {
 		settings.AttemptLimit = math.MaxInt
 	}
@@ -203,7 +203,7 @@ func (s *search) dueTriggers(view jobqueue.View, p probe, now time.Time) (due []
 		lane := queuerules.Lane{Settings: settingsOf(t), Live: live[key], Tokens: tokens}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
 		mayBeExhausted := attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == jobqueue.CountAgain
-		mayQuarantine := mayBeExhausted && t.Paused.At.IsZero()
+		mayQuarantine := mayBeExhausted && lane.Settings.Paused.At.IsZero()
 		if lane.HasRoom() || mayQuarantine || lacksDefinition(t, s.request) { // a new definition can raise the limits
 			due = append(due, dueTrigger{t, view.Scopes[t.Queue], phases[key], p.shortcut.bounds[key]})
 		}

@@ -163,12 +163,12 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 	return d
 }
 
-func (t *tally) hasSettings() bool { return queuerules.WithDefaults(t.Settings) != defaultSettings }
+func (t *tally) hasSettings() bool { return queuerules.WithDefaults(t.OwnSettings()) != defaultSettings }
 
 func (t *tally) status(states []occurrence.State) occurrence.TriggerStatus {
 	status := occurrence.TriggerStatus{
 		Trigger:      t.Trigger,
-		Settings:     queuerules.WithDefaults(t.Settings),
+		Settings:     queuerules.WithDefaults(t.OwnSettings()),
 		Counts:       map[occurrence.State]int{},
 		WaitingSince: t.oldest.since,
 		Abandoned:    t.abandoned,

@@ -20,7 +20,7 @@ type (
 		countersign.Scope
 	}
 
-	// A QueueTriggerRow has the settings of a trigger in a queue. Claims lock it.
+	// A QueueTriggerRow has the settings of a trigger in a queue. Claims lock it. For its pause, ask [QueueTriggerRow.OwnSettings].
 	QueueTriggerRow struct {
 		Queue   int64
 		Trigger string
