@@ -2,10 +2,12 @@ package flow
 
 import (
 	"context"
+	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -14,7 +16,7 @@ type Held struct {
 	Flow, ID  string
 	Scope     countersign.Scope
 	Reason    string
-	IsHeldNow bool // it is held already, so the code is not to blame
+	IsHeldNow bool // it is held for this reason already, so the deployment changes nothing
 }
 
 // Check tells before a deployment which unfinished flows the new code would hold. Pass the worker with its handlers, on the database of
@@ -58,8 +60,15 @@ func (p *program) check(ctx context.Context, held func(jobstep.HeldFlow)) error 
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if f.verdict.IsHeld {
-			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: f.verdict.Error, IsHeldNow: !job.HeldSince.IsZero()})
+			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: f.verdict.Error, IsHeldNow: isHeldFor(job, f.verdict.Error)})
 		}
 		return nil
 	})
+}
+
+// isHeldFor reports whether a job is held for a reason. Only its first line counts, because the stack of a panic differs between builds.
+func isHeldFor(job occurrence.Occurrence, reason string) bool {
+	stored, _, _ := strings.Cut(job.LastError, "\n")
+	first, _, _ := strings.Cut(repeat.ErrorText(reason, occurrence.MaxErrorBytes), "\n")
+	return !job.HeldSince.IsZero() && stored == first
 }

@@ -71,6 +71,8 @@ func TestCodeThatDoesNotMatchHoldsTheFlowUntilItIsRolledBack(t *testing.T) {
 
 			w.work(w.deploy(c.code(w)), times(30, time.Hour)...)
 			w.requireHeld(append(c.reason, held[0].Reason)...)
+			require.True(t, w.check(c.code(w))[0].IsHeldNow)
+			require.False(t, w.check(func(*flow.Run, string) (string, error) { panic("another fault") })[0].IsHeldNow)
 			w.work(w.deploy(first), 10*time.Minute)
 			w.requireResult("done")
 			w.requireBooked("card")
