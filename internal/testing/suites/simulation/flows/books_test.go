@@ -1,6 +1,8 @@
 package flows
 
 import (
+	"cmp"
+	"strconv"
 	"strings"
 	"time"
 
@@ -10,7 +12,7 @@ import (
 
 // flowBooks are what has really happened for one flow. The library can't reach them.
 type flowBooks struct {
-	key  string // see [note.key]
+	key  string // see [world.keyOf]
 	role role
 	job  occurrence.Occurrence // as it was listed last; zero before that
 
@@ -34,6 +36,7 @@ type flowBooks struct {
 	isSettled    bool          // an operator has decided that it completes, after an irreversible step and a final error
 
 	owesUndo              bool // its parent has declared an undo
+	amendments            int  // that were started for it
 	isAmendedByHand       bool
 	wasAwaited            bool
 	hasSucceededForParent bool
@@ -78,9 +81,23 @@ func (w *world) booksOf(key string) *flowBooks {
 	return w.books[key]
 }
 
+// keyOf returns what the books call a flow. An amendment that has failed is replaced after a retry, so those have numbers. flow.Check
+// does not tell the id, but only the last of them can be unfinished.
+func (w *world) keyOf(r role, input note, id string) string {
+	if r != amendment {
+		return input.Flow
+	}
+	child := w.booksOf(input.Flow)
+	number := strings.Count(id, flowstore.UndoName(""))
+	child.amendments = max(child.amendments, number)
+	return child.keyOfAmendment(cmp.Or(number, child.amendments))
+}
+
+func (b *flowBooks) keyOfAmendment(number int) string { return b.key + "/undo" + strconv.Itoa(number) }
+
 // parentKey returns the key of the flow that has started this one, or "".
 func (b *flowBooks) parentKey() string {
-	key := strings.TrimSuffix(b.key, "/undo")
+	key, _, _ := strings.Cut(b.key, "/undo")
 	return key[:max(strings.LastIndex(key, "/"), 0)]
 }
 

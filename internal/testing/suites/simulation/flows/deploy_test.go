@@ -92,6 +92,7 @@ func (w *world) check(code version) []flow.Held {
 
 // A claim is what is known about one run of a worker.
 type claim struct {
+	id        string // of the flow; empty in a check
 	claimedAt time.Time
 	functions int    // of steps, undos and look-ups that have begun
 	lastStep  string // the one step whose function has begun since the worker was told to stop
@@ -101,7 +102,7 @@ type claim struct {
 func (p *process) watch(next occurrence.Handler) occurrence.Handler {
 	w := p.world
 	return func(ctx context.Context, job occurrence.Claimed) error {
-		c := &claim{claimedAt: w.Now()}
+		c := &claim{id: job.IdempotencyID, claimedAt: w.Now()}
 		var isCompared bool
 		var transactions int
 		w.locked(func() {

@@ -126,14 +126,19 @@ func (w *world) checkUndone(b *flowBooks, endings map[*flowBooks]ending) {
 		if child.role == amendment {
 			continue
 		}
-		undo := w.books[child.key+"/undo"]
+		undo := w.books[child.keyOfAmendment(child.amendments)]
+		for number := 1; number < child.amendments; number++ {
+			if earlier := w.books[child.keyOfAmendment(number)]; endings[earlier].err == nil || earlier.isAmendedByHand {
+				w.fail("%s was undone twice", child.key)
+			}
+		}
 		hasCompleted := endings[child].err == nil
 		isAmended := undo != nil && (undo.isAmendedByHand || endings[undo].err == nil)
 		isLate := child.job.EndedAt.After(b.job.EndedAt) || (!b.firstUndoAt.IsZero() && child.job.EndedAt.After(b.firstUndoAt))
 		switch {
 		case isLate:
 			w.fail("%s was undone before %s had ended", b.key, child.key)
-		case undo != nil && !hasCompleted:
+		case child.amendments > 0 && !hasCompleted:
 			w.fail("%s was undone, and had not completed", child.key)
 		case hasCompleted && child.owesUndo && !isAmended:
 			w.fail("%s has not completed, and its child %s stays", b.key, child.key)

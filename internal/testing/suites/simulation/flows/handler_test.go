@@ -35,14 +35,6 @@ type note struct {
 	IsSuspended bool     `json:"suspended,omitzero"` // the handler has seen an error that is not final
 }
 
-// key returns what the books call the flow with this input.
-func (n note) key(r role) string {
-	if r == amendment {
-		return n.Flow + "/undo"
-	}
-	return n.Flow
-}
-
 // The results of steps. The second has the field of the first under another name, and the third can stand for both.
 type (
 	oldResult struct {
@@ -83,8 +75,9 @@ type run struct {
 // handler returns the function that interprets the process's code for a role.
 func (p *process) handler(of role) func(*flow.Run, note) (note, error) {
 	return func(f *flow.Run, input note) (note, error) {
-		r := &run{process: p, claim: p.claim, f: f, role: of, result: note{Flow: input.key(of)}}
+		r := &run{process: p, claim: p.claim, f: f, role: of}
 		p.world.locked(func() {
+			r.result.Flow = p.world.keyOf(of, input, r.id)
 			r.books = p.world.booksOf(r.result.Flow)
 			r.books.firstRunAt = cmp.Or(r.books.firstRunAt, r.claimedAt)
 		})

@@ -3,6 +3,7 @@ package flows
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -94,11 +95,14 @@ func (w *world) repair(b *flowBooks, history flowstore.History) bool {
 	for _, step := range history.Steps {
 		isNamed := strings.Contains(b.job.LastError, strconv.Quote(step.Name)) || flowstore.IsUndo(step.Name)
 		isOpen := step.Outcome == nil
-		isFailedUndo := flowstore.IsUndo(step.Name) && !isOpen && !step.HasSucceeded()
+		isReplaced := slices.ContainsFunc(history.Steps, func(other flowstore.Step) bool { return other.Name == flowstore.UndoName(step.Name) })
+		isFailedUndo := flowstore.IsUndo(step.Name) && !isOpen && !step.HasSucceeded() && !isReplaced
 		isExhausted := isOpen && !step.IsInDoubt() && (step.IsStuck || step.Attempts >= attempts)
 		switch {
 		case !isNamed:
 			continue
+		case isFailedUndo && w.oneIn(2):
+			w.retry(b)
 		case isFailedUndo, step.Child != nil && isOpen && step.Child.IsLost:
 			w.writeOffChild(b, step)
 		case isExhausted && w.oneIn(2):
@@ -127,8 +131,8 @@ func (w *world) retry(b *flowBooks) { w.decide(b, ops.Decision{Action: ops.Retry
 
 // outcomeFor returns the decision that a step has failed, or that an undo was done by hand.
 func outcomeFor(step flowstore.Step) ops.Decision {
-	if name, isUndo := strings.CutPrefix(step.Name, flowstore.UndoName("")); isUndo {
-		return ops.Decision{Action: ops.GiveOutcome, Step: name}
+	if flowstore.IsUndo(step.Name) {
+		return ops.Decision{Action: ops.GiveOutcome, Step: strings.ReplaceAll(step.Name, flowstore.UndoName(""), "")}
 	}
 	return ops.Decision{Action: ops.GiveOutcome, Step: step.Name, Failure: errDeclined.Error()}
 }

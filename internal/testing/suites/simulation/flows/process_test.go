@@ -54,7 +54,7 @@ func (w *world) newProcess(code version) *process {
 }
 
 func (p *process) open(db driver.Driver) {
-	p.Store = engine.New(db, engine.Options{BusyTimeout: time.Minute})
+	p.Store = engine.New(db, engine.Options{BusyTimeout: time.Hour})
 	o := occurrence.WorkerOptions{ID: p.name, Logger: silent, Middleware: []func(occurrence.Handler) occurrence.Handler{p.watch}}
 	p.worker = occurrence.NewWorker(p, queue, o)
 	for r, definition := range definitions {

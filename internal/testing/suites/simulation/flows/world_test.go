@@ -269,7 +269,7 @@ func (w *world) meet(job occurrence.Occurrence) *flowBooks {
 	for definitions[r].Trigger() != job.Trigger {
 		r++
 	}
-	b := w.booksOf(input.key(r))
+	b := w.booksOf(w.keyOf(r, input, job.IdempotencyID))
 	if b.job.ID != "" {
 		w.fail("%s was started twice", b.key)
 	}
