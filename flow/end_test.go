@@ -31,7 +31,7 @@ func TestUndosRunInReverseOrderOfTheHistory(t *testing.T) {
 func TestFlowThatIsBeingUndoneNeverGoesForward(t *testing.T) {
 	w := newWorld(t)
 	ref := w.start()
-	var undoErr error = errors.New("down")
+	undoErr := errors.New("down")
 	label := func(f *flow.Run) {
 		_, _ = flow.Step(f, "label", w.book("label"), flow.UndoStep(func(ctx context.Context, key, what string) error {
 			if undoErr != nil {

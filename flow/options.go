@@ -10,16 +10,20 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// An Option changes a step. It fits each of the types below. Those only let the compiler check an undo against its step.
+// An Option changes a step. It fits each kind of step, whose own type of options lets the compiler check an undo.
 type Option = func(*settings)
 
-// The options of each kind of step: an [Option], or the undo of that kind.
-type (
-	TxOption[T, X any] func(*settings)
-	StepOption[T any]  func(*settings)
-	CallOption[T any]  func(*settings)
-	ChildOption[T any] func(*settings)
-)
+// A TxOption is an [Option] or an [UndoTx].
+type TxOption[T, X any] func(*settings)
+
+// A StepOption is an [Option] or an [UndoStep].
+type StepOption[T any] func(*settings)
+
+// A CallOption is an [Option] or an [Undo].
+type CallOption[T any] func(*settings)
+
+// A ChildOption is an [Option] or an [UndoChild].
+type ChildOption[T any] func(*settings)
 
 // The options without an argument.
 var (

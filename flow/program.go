@@ -48,7 +48,7 @@ func (p *program) run(ctx context.Context, input json.RawMessage, job occurrence
 		return occurrence.NotYet(occurrence.FirstRetry, err) // the flow is not to blame, so no attempt counts
 	}
 	if crashes := job.Attempt - job.UncountedAttempts - 1; crashes >= mostCrashes {
-		f.suspend(verdict{Release: flowstore.Release{IsHeld: true, KeepsCrashes: true, Error: reasonOfCrashes(crashes)}})
+		_ = f.suspend(verdict{Release: flowstore.Release{IsHeld: true, KeepsCrashes: true, Error: reasonOfCrashes(crashes)}})
 	} else {
 		f.execute(input)
 	}

@@ -100,7 +100,7 @@ func (p *program) newRun(ref flowstore.Ref) *Run {
 func (f *Run) load(receipts []receipt.Receipt, now time.Time) {
 	history, err := flowstore.Decode(receipts)
 	if err != nil {
-		f.suspend(hold("the flow is held, because its history can't be read: %v", err))
+		_ = f.suspend(hold("the flow is held, because its history can't be read: %v", err))
 		return
 	}
 	f.now = now

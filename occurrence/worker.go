@@ -89,9 +89,8 @@ func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	if scope == (countersign.Scope{}) {
 		scope = countersign.DefaultScope()
 	}
-	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}}
-	*jobstep.WorkerOf(w) = jobstep.Worker{Queue: q, Scope: scope}
-	return w
+	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope})
+	return &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
 }
 
 // Handle sets the handler of a trigger. Call it before [Worker.Run]. The worker claims only what it has

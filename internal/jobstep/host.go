@@ -92,6 +92,9 @@ type Function struct {
 // A WorkerCarrier gives the type that embeds it a [Worker], and no exported method.
 type WorkerCarrier struct{ carried Worker }
 
+// CarryWorker returns the carrier of a worker.
+func CarryWorker(w Worker) WorkerCarrier { return WorkerCarrier{w} }
+
 func (c *WorkerCarrier) flowWorker() *Worker { return &c.carried }
 
 // WorkerOf returns what a worker carries.

@@ -163,7 +163,9 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 	return d
 }
 
-func (t *tally) hasSettings() bool { return queuerules.WithDefaults(t.OwnSettings()) != defaultSettings }
+func (t *tally) hasSettings() bool {
+	return queuerules.WithDefaults(t.OwnSettings()) != defaultSettings
+}
 
 func (t *tally) status(states []occurrence.State) occurrence.TriggerStatus {
 	status := occurrence.TriggerStatus{
