@@ -157,13 +157,18 @@ func TestCancelIsTooLateOnceTheLedgerKnowsOfAnIrreversibleCall(t *testing.T) {
 
 func TestMarkOfANilErrorDoesNotCountAsPaid(t *testing.T) {
 	for _, mark := range []func(error) error{ack.NotDone, ack.NotReached, ack.Never, once.Refuse} {
+		calls := 0
 		w := newWorld(t)
 		w.start()
 		w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
-			_, _ = flow.Call(f, "card", failWith(mark(nil)), w.find, flow.Attempts(2))
+			_, _ = flow.Call(f, "card", func(context.Context, string) (string, error) {
+				calls++
+				return "", mark(nil)
+			}, w.find)
 			return flow.Step(f, "ship", w.book("parcel"))
 		}), times(10, time.Hour)...)
-		w.requireHeld("neither a result nor an error")
+		require.Equal(t, "a call that is in doubt", w.job().WaitsFor)
+		require.Equal(t, 1, calls, "it may as well have succeeded")
 		w.requireBooked()
 	}
 }

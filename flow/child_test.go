@@ -154,9 +154,26 @@ func TestRetryStartsAFailedUndoChildAgain(t *testing.T) {
 	require.Empty(t, found)
 }
 
-func TestStartOfAChildCanBeIrreversible(t *testing.T) {
-	w := newWorld(t)
-	ref := w.start()
-	w.work(w.deploy(fanOut(map[string]string{}, []string{"ship"}, flow.Irreversible), thenSleep(func(*flow.Run) {})))
-	require.ErrorAs(t, ref.Cancel(t.Context(), w.db, ""), new(*flow.TooLateError))
+func TestIrreversibleChildGetsItsOutcomeBeforeACancellation(t *testing.T) {
+	for _, end := range []error{nil, errDeclined} {
+		w := newWorld(t)
+		ref := w.start()
+		worker := w.deploy(func(f *flow.Run, input string) (string, error) {
+			_ = w.charge(f, "card")
+			return fanOut(map[string]string{}, []string{"ship"}, flow.Irreversible)(f, input)
+		}, func(f *flow.Run, _ string) (string, error) {
+			_ = flow.Sleep(f, "carrier", day)
+			return "parcel", end
+		})
+		w.work(worker)
+		require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+		w.work(worker, time.Hour, day)
+		if end == nil {
+			w.requireResult("[{parcel <nil>}]")
+			w.requireBooked("card")
+		} else {
+			w.requireFailure(flow.ErrCancelled)
+			w.requireBooked("card", "-card")
+		}
+	}
 }

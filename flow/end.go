@@ -80,7 +80,7 @@ func (f *Run) hasOpenEffect() bool {
 
 // undoAll undoes the flow, as far as one run can:
 //
-//  1. It stores that the undoing has begun. From then on no code can take the flow forward.
+//  1. Once no irreversible child can complete any more, it stores that the undoing has begun. From then on no code can take the flow forward.
 //  2. It cancels the unfinished children, and waits for them. Only then is it known which of them have completed.
 //  3. It runs the undos, in reverse order of the history. That can differ from the order of today's code.
 //
@@ -89,6 +89,10 @@ func (f *Run) undoAll(end *flowstore.End) {
 	f.overrule()
 	f.sawCancel = true // it can change nothing any more
 	unfinished := f.unfinishedChildren()
+	if names := irreversibleAmong(unfinished); len(names) > 0 && f.head.Undoing == nil {
+		_ = f.awaitChildren(names, "the end of its irreversible children, before it can be undone")
+		return
+	}
 	hasWork := len(f.undos) > 0 || len(unfinished) > 0
 	if hasWork && f.head.Undoing == nil && f.live != nil {
 		if _, err := f.update(flowstore.Update{Undo: end}); err != nil {
@@ -121,6 +125,15 @@ func (f *Run) unfinishedChildren() (steps []flowstore.Step) {
 	}
 	slices.SortFunc(steps, func(a, b flowstore.Step) int { return cmp.Compare(a.Position, b.Position) })
 	return steps
+}
+
+func irreversibleAmong(steps []flowstore.Step) (names []string) {
+	for _, step := range steps {
+		if step.IsIrreversible {
+			names = append(names, step.Name)
+		}
+	}
+	return names
 }
 
 func (f *Run) cancelChildren(steps []flowstore.Step) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
 )
 
 var errNoRun = &countersign.MalformedError{Field: "run", Reason: "is not the one that a handler has got"}
@@ -208,7 +209,8 @@ func (s *step) fail(err error) error {
 	case IsFinal(err):
 		return s.finish(flowstore.Outcome{Failure: failureOf(err)})
 	case isPostponed:
-		return s.suspend(verdict{Release: flowstore.Release{Delay: delay, For: "the next attempt of " + s.String()}})
+		s.LastError = textOf(err)
+		return s.suspend(verdict{Release: flowstore.Release{Delay: max(delay, occurrence.FirstRetry), For: "the next attempt of " + s.String()}})
 	case host.IsStarved(err) && s.Kind != flowstore.KindTx: // the function of a Tx has its transaction, and can wait for that itself
 		return f.suspend(interrupted(err))
 	}

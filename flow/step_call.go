@@ -16,7 +16,7 @@ import (
 // Call is the step for a call that must not happen twice, such as a payment. Send key along, so that lookUp can find the call.
 // What do returns means:
 //
-//   - A result: the call has happened. A zero struct, string or pointer is first confirmed by lookUp, if there is one.
+//   - A result: the call has happened. A zero struct, string or pointer is in doubt until lookUp finds it, if there is a lookUp.
 //   - A final error: it had no effect, and never will.
 //   - An error from [NotDone]: it had no effect, and is made again later.
 //   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
@@ -62,8 +62,6 @@ func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reaso
 
 var (
 	errNotAllowed = NotDone("the flow was not allowed to make the call again")
-	errBlank      = ack.Safe(errors.New("its function has returned neither a result nor an error"))
-	errAbandoned  = errors.New("its function has ignored its timeout and may still make it, so an operator must say that it has not happened")
 	errMayLag     = errors.New("its look-up has not found it, but may lag behind")
 )
 
@@ -94,11 +92,10 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 			return result, distrust(err, ctx.Err() != nil || isTimeout(err))
 		})
 		if errors.Is(err, runner.ErrStuck) {
-			s.IsAbandoned = true
-			_ = s.store(false) // if this fails, so does the ledger's next write, and the call counts as that of a crashed worker
+			return result, s.keepDoubt("its function has ignored its timeout, and may still make it")
 		}
 		if err == nil && lookUp != nil && isBlank(result) {
-			return result, errBlank
+			return result, s.keepDoubt("its function has returned neither a result nor an error")
 		}
 		if IsFinal(err) {
 			final = err
@@ -108,8 +105,10 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	}
 
 	job := f.live.job
-	job.Attempt = job.UncountedAttempts                                       // else package ack would repeat a call at once after a crash
-	ctx, cancel := context.WithTimeout(f.live.ctx, s.limit()+runner.Overtime) // tells the ledger how long the call can be under way
+	job.Attempt = job.UncountedAttempts // else package ack would repeat a call at once after a crash
+
+	// The deadline tells the ledger how long the call can be under way.
+	ctx, cancel := context.WithTimeout(f.live.ctx, s.limit()+runner.Overtime)
 	defer cancel()
 	result, err := ack.Call(ctx, f.callStore(), job, s.Name, send, lookUpAside(s, lookUp)) //nolint:staticcheck // flows share its mechanism
 	if err == nil {
@@ -128,6 +127,13 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		return f.suspend(verdict{})
 	}
 	return s.fail(err)
+}
+
+// keepDoubt returns the error for a call that only a look-up which finds it, or an operator, can settle.
+func (s *step) keepDoubt(reason string) error {
+	s.Doubt = reason
+	_ = s.store(false) // if this fails, so does the ledger's next write, and the call counts as that of a crashed worker
+	return ack.Safe(errors.New(reason))
 }
 
 // isBlank reports whether a result is the zero value of a type in which that says nothing. A function returns it without an error if
@@ -157,7 +163,7 @@ func callToItsEnd[T any](ctx context.Context, s *step, do func(ctx context.Conte
 func (s *step) recordCall() error {
 	stored := s.run.stored[s.Name]
 	if !s.IsInDoubt() {
-		s.IsAbandoned = false
+		s.Doubt = ""
 		return s.store(true)
 	}
 	if stored.HasUndo == s.HasUndo && stored.IsIrreversible == s.IsIrreversible {
@@ -189,8 +195,8 @@ func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, 
 		})
 		switch {
 		case err != nil, a.found:
-		case s.IsAbandoned:
-			err = errAbandoned
+		case s.Doubt != "":
+			err = fmt.Errorf("its look-up has not found it, but %s, so an operator must decide", s.Doubt)
 		case mayLag:
 			err = errMayLag
 		}

@@ -47,9 +47,11 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	key := jobstep.ProviderKey(f.live.job.GlobalID, s.Name)
 	function := s.function(key)
 	isRepeatable := s.isRepeatable
+	isRisky := s.HasUndo || s.IsIrreversible
 	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (T, error) {
 		result, err := intercept(f, function, func() (T, error) { return do(ctx, key) })
-		return result, distrust(err, ctx.Err() != nil && !isRepeatable)
+		isCutOff := (ctx.Err() != nil && !isRepeatable) || (isRisky && isTimeout(err))
+		return result, distrust(err, isCutOff)
 	})
 	if err != nil {
 		return s.fail(err)

@@ -145,8 +145,8 @@ type Step struct {
 
 	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
 	IsContended bool `json:"contended,omitzero"`
-	// IsAbandoned says that the function of a Call has not returned, and may still make it. A look-up can't rule that out.
-	IsAbandoned bool `json:"abandoned,omitzero"`
+	// Doubt says why a look-up that finds nothing can't rule a Call out. It is empty if it can.
+	Doubt string `json:"doubt,omitzero"`
 	// Misfit is the position of a signal that an open Await can't read. An operator's outcome takes its place.
 	Misfit int `json:"misfit,omitzero"`
 
@@ -169,10 +169,8 @@ type Child struct {
 // HasSucceeded reports whether the step has a result.
 func (s Step) HasSucceeded() bool { return s.Outcome != nil && s.Outcome.Failure == nil }
 
-// IsPointOfNoReturn reports whether the step is irreversible, and has succeeded or has started its child.
-func (s Step) IsPointOfNoReturn() bool {
-	return s.IsIrreversible && (s.HasSucceeded() || s.Child != nil)
-}
+// IsPointOfNoReturn reports whether the step is irreversible and has succeeded.
+func (s Step) IsPointOfNoReturn() bool { return s.IsIrreversible && s.HasSucceeded() }
 
 // IsInDoubt reports whether the step is a call without an outcome that may have happened.
 func (s Step) IsInDoubt() bool {

@@ -84,6 +84,9 @@ func (b *batch) tellParentOfEnd(child *openFlow) {
 	step.Outcome = &child.head.End.Outcome
 	step.At = b.now
 	b.putStep(parent, step)
+	if step.IsPointOfNoReturn() {
+		b.passPointOfNoReturn(parent)
+	}
 	b.noteHeldChild(parent, step, false)
 	w := parent.awaits(step)
 	if w == nil {
