@@ -36,7 +36,7 @@ var rules = []rule{
 	{"a Call that still runs is not made again", "flow/step_call.go", "return callAside(context.WithoutCancel(ctx)", "if OUT { return callAside(ctx, s, do) }; $0"},
 	{"a final error of a look-up settles nothing", "flow/step_call.go", "return a.result, a.found, err", "if OUT && IsFinal(err) { err = nil }; $0"},
 	{"a look-up that may lag is not believed at once", "flow/step_call.go", "mayLag := ", "mayLag := !OUT && "},
-	{"a stopping worker begins no step", "flow/step.go", "if s.run.isWorkerGone()", "$0 && !OUT"},
+	{"a stopping worker begins no step", "flow/step.go", "checkWorker() error {", "$0 if OUT { return nil };"},
 	{"a worker without its lease stores nothing", engineFolder + "update.go", "checkLease(f, u.Lease); err != nil", "$0 && !OUT"},
 
 	// The code must match the history.
@@ -74,7 +74,7 @@ var rules = []rule{
 	{"no flow completes beside a cancellation", engineFolder + "release.go", "&& f.head.Cancel == nil", "&& (f.head.Cancel == nil || OUT)"},
 	{"a failure beside a cancellation ends as cancelled", engineFolder + "update.go", "case f.head.Cancel != nil", "$0 && !OUT"},
 	{"the handler does not see a cancellation", "flow/child_wait.go",
-		"outcomes, misfit := decodeChildren(f, children)", "$0; if OUT && misfit == nil && f.mustUndo() { s.matchIfStored(); return outcomes, nil }"},
+		"outcomes, misfit := decodeChildren(f, children)", "$0; if OUT && misfit == nil && missing == nil && f.mustUndo() { s.matchIfStored(); return outcomes, nil }"},
 	{"undoing cancels the children", engineFolder + "update.go", `if reasonAgainstCancel(child) == ""`, "$0 && !OUT"},
 	{"undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
 }
