@@ -52,9 +52,13 @@ func (w *world) deployChange() {
 	if c != addGuarded && c != removeDeclared {
 		return
 	}
-	for _, held := range w.check(w.deployed) {
+	check := func(code version) (all []flow.Held) {
+		w.yield(func() { all = w.check(code) })
+		return all
+	}
+	for _, held := range check(w.deployed) {
 		isSame := func(other flow.Held) bool { return other.ID == held.ID }
-		if strings.Contains(held.Reason, "does not match") && !slices.ContainsFunc(w.check(before), isSame) {
+		if strings.Contains(held.Reason, "does not match") && !slices.ContainsFunc(check(before), isSame) {
 			w.fail("a deployment that %s holds %s: %s", c, held.ID, held.Reason)
 		}
 	}

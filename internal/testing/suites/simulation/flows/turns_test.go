@@ -167,7 +167,7 @@ func (w *world) advance(to time.Time) {
 	if isNoticed {
 		length = min(length, time.Minute) // a process whose timers fire can go on in between
 		w.show("%v pass for all", length)
-		time.Sleep(length)
+		w.sleep(length)
 		return
 	}
 	w.show("%v pass for the store", length)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strconv"
-	"testing/synctest"
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -69,8 +68,9 @@ func (d *lossyDriver) Transact(ctx context.Context, body func(context.Context, d
 func (w *world) asUser(send func(ctx context.Context, db occurrence.Queue) error) error {
 	switch {
 	case w.strikes(w.rates.loss) && len(w.waiters) == 0: // the pause before the repetition would let their timers fire
-		defer synctest.Wait()
-		err := send(w.ctx, engine.New(&lossyDriver{Driver: engine.DriverOf(w.db.Store)}, engine.Options{}))
+		var err error
+		db := engine.New(&lossyDriver{Driver: engine.DriverOf(w.db.Store)}, engine.Options{})
+		w.yield(func() { err = send(w.ctx, db) })
 		if err == nil {
 			return nil
 		}

@@ -20,8 +20,8 @@ import (
 // mostTurns is how long a history can be. Most need less than a hundred.
 const mostTurns = 3000
 
-// A world is one history. Its own goroutine makes all random choices, and acts only while all others are blocked. So it needs no lock.
-// The others take the lock, because one moment can wake several of them.
+// A world is one history. Its own goroutine makes all random choices, and begins to act only when all others are blocked. It keeps
+// the lock meanwhile, so that those whom it wakes wait for it.
 type world struct {
 	author
 	ctx   context.Context
@@ -128,8 +128,10 @@ func (w *world) startOrders() {
 
 // run gives turns until all flows have ended, or something is wrong.
 func (w *world) run() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	for ; w.turns < mostTurns; w.turns++ {
-		synctest.Wait()
+		w.yield(func() {})
 		w.ahead.Add(int64(time.Millisecond)) // so that times say what came first
 		w.deliverLate()
 		if w.wrong != "" {
@@ -142,12 +144,12 @@ func (w *world) run() {
 		case waiting != nil:
 			w.giveTurn(waiting)
 		case !isIdle:
-			time.Sleep(time.Second)
+			w.sleep(time.Second)
 		case !w.moveOn():
 			return
 		}
 	}
-	synctest.Wait()
+	w.yield(func() {})
 	w.fail("long after the last fault, these flows have not ended: %s", w.describeUnfinished())
 }
 
@@ -293,6 +295,17 @@ func (w *world) describeUnfinished() (text string) {
 	}
 	return text
 }
+
+// yield gives the lock up while do runs, and until the other goroutines are blocked again.
+func (w *world) yield(do func()) {
+	w.mu.Unlock()
+	defer w.mu.Lock()
+	do()
+	synctest.Wait()
+}
+
+// sleep lets time pass for the processes too.
+func (w *world) sleep(length time.Duration) { w.yield(func() { time.Sleep(length) }) }
 
 func (w *world) locked(do func()) {
 	w.mu.Lock()
