@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -33,15 +34,20 @@ func BenchmarkFlow(b *testing.B) {
 	}
 }
 
-// BenchmarkFlowBesideSteps compares three repeatable steps with those of package occurrence. Those have no result to wait for, so their
-// callers are told by a wrapper of the store, which costs no request.
+// BenchmarkFlowBesideSteps compares three repeatable steps with those of package occurrence. A job has no result to wait for, so its
+// caller is told by a wrapper of the store, which costs no request. It either stores no result, or does so in a fourth step.
 func BenchmarkFlowBesideSteps(b *testing.B) {
 	for _, kind := range []string{"sqlite", "postgres"} {
-		b.Run(kind, func(b *testing.B) {
-			forFlows, _ := flowStores(b, kind)
-			forJobs, _ := flowStores(b, kind)
-			compareWorkers(b, kind, "flows/s", "x-steps", newFlow(b, forFlows, "repeatable"), newJobWithSteps(b, forJobs))
-		})
+		for _, job := range []struct {
+			name  string
+			steps []string
+		}{{"without-result", flowSteps}, {"with-result", append(slices.Clone(flowSteps), "result")}} {
+			b.Run(kind+"/"+job.name, func(b *testing.B) {
+				forFlows, _ := flowStores(b, kind)
+				forJobs, _ := flowStores(b, kind)
+				compareWorkers(b, kind, "flows/s", "x-steps", newFlow(b, forFlows, "repeatable"), newJobWithSteps(b, forJobs, job.steps))
+			})
+		}
 	}
 }
 
@@ -97,12 +103,12 @@ func startAndWait(db ours.Backend, kind *flow.Flow[int, int], input, want int) e
 	return err
 }
 
-func newJobWithSteps(b *testing.B, db ours.Backend) func(caller int) error {
+func newJobWithSteps(b *testing.B, db ours.Backend, steps []string) func(caller int) error {
 	queue := newCallerQueue(db)
 	checkout := occurrence.Define[int]("checkout", occurrence.JobOptions{})
 	worker := newFlowWorker(queue)
 	checkout.Handle(worker, func(ctx context.Context, caller int, job occurrence.Claimed) error {
-		for _, name := range flowSteps {
+		for _, name := range steps {
 			_, err := occurrence.Step(ctx, db, job, name, func(context.Context, string) (int, error) { return caller, nil })
 			if err != nil {
 				return err

@@ -180,15 +180,31 @@ func (f *Run) holdForCode(format string, args ...any) error {
 
 // update stores a change of the flow. After an error the run is suspended, and the next one reads what has become of the change.
 func (f *Run) update(req flowstore.Update) (flowstore.Updated, error) {
+	req = f.withLease(req)
+	if req.Step != nil {
+		req.Known = f.knowledgeOf(req.Step.Name)
+	}
 	var updated flowstore.Updated
 	err := jobstep.Save(f.live.ctx, func(ctx context.Context) (err error) {
-		updated, err = f.live.store.Flows().Update(ctx, f.withLease(req))
+		updated, err = f.live.store.Flows().Update(ctx, req)
+		req.Known = flowstore.MayBeStored
 		return err
 	})
 	if err != nil {
 		return flowstore.Updated{}, f.suspend(interrupted(err))
 	}
 	return updated, f.noteUpdate(req, updated)
+}
+
+// knowledgeOf says how a step is stored that the run is about to write.
+func (f *Run) knowledgeOf(name string) flowstore.Knowledge {
+	switch stored := f.stored[name]; {
+	case stored == nil:
+		return flowstore.NotStored
+	case stored.Outcome == nil && stored.Child == nil:
+		return flowstore.StoredOpen
+	}
+	return flowstore.MayBeStored
 }
 
 func (f *Run) withLease(req flowstore.Update) flowstore.Update {
@@ -200,7 +216,9 @@ func (f *Run) withLease(req flowstore.Update) flowstore.Update {
 
 // noteUpdate follows a committed update. It suspends the run if the store has refused to go forward.
 func (f *Run) noteUpdate(req flowstore.Update, updated flowstore.Updated) error {
-	f.noteHead(updated.Head)
+	if updated.Head != nil {
+		f.noteHead(*updated.Head)
+	}
 	if updated.IsRefused {
 		return f.suspend(verdict{givesWay: true})
 	}

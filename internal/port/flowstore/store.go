@@ -111,6 +111,9 @@ type Update struct {
 	// that is 0.
 	Step   *Step
 	Length time.Duration
+	// Known saves the read of the step. Only its worker writes an open step while the lease holds, so the run knows how it is stored,
+	// unless it repeats a request.
+	Known Knowledge
 	// Start is the child of the step.
 	Start *Start
 
@@ -122,6 +125,16 @@ type Update struct {
 	// Release ends the lease.
 	Release *Release
 }
+
+// A Knowledge is what a run knows about how a step is stored.
+type Knowledge int
+
+// What a run can know.
+const (
+	MayBeStored Knowledge = iota
+	NotStored
+	StoredOpen
+)
 
 // A Start has the input of a child.
 type Start struct {
@@ -154,10 +167,10 @@ type Release struct {
 
 // Updated is the result of an [Update].
 type Updated struct {
-	Head      Head
-	Step      Step // as it is stored now
-	IsKept    bool // the step had its outcome or its child before
-	IsRefused bool // see [Update].IsForward
+	Head      *Head // nil if the update did not depend on it
+	Step      Step  // as it is stored now
+	IsKept    bool  // the step had its outcome or its child before
+	IsRefused bool  // see [Update].IsForward
 }
 
 // Send is the request of [Store.Send].

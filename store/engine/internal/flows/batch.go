@@ -59,6 +59,7 @@ type openFlow struct {
 	damage   error // of a receipt that can't be decoded
 
 	asked    []receipt.Key // besides the head
+	asksHead bool
 	asksAll  bool
 	receipts map[string]receipt.Receipt // by effect: those that were found, and those that will be written
 	steps    map[string]*flowstore.Step
@@ -113,8 +114,15 @@ func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*request) 
 	return b.write(ctx, tx)
 }
 
-// open asks for a flow. number is that of its job, or 0 if the caller does not know it.
+// open asks for a flow's job and its head.
 func (b *batch) open(scope countersign.Scope, id string, number uint64) *openFlow {
+	f := b.lock(scope, id, number)
+	f.asksHead = true
+	return f
+}
+
+// lock asks for a flow's job. number is that of the job, or 0 if the caller does not know it.
+func (b *batch) lock(scope countersign.Scope, id string, number uint64) *openFlow {
 	f := b.byID[id]
 	if f == nil {
 		f = &openFlow{scope: scope, id: id}

@@ -152,12 +152,13 @@ func (b *batch) findReceipts() (some, all *table.Read[receipt.Receipt]) {
 	some = table.Find(receiptByKey)
 	all = table.Find(schema.EffectReceiptsOf)
 	for _, f := range b.flows {
-		head := receipt.Receipt{Key: f.key(jobstep.FlowHead, flowstore.HeadName)}
 		if f.asksAll {
-			all.Add(head)
+			all.Add(historyOf(f.scope, f.id))
 			continue
 		}
-		some.Add(head)
+		if f.asksHead {
+			some.Add(receipt.Receipt{Key: f.key(jobstep.FlowHead, flowstore.HeadName)})
+		}
 		for _, key := range f.asked {
 			some.Add(receipt.Receipt{Key: key})
 		}

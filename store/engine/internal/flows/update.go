@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -49,8 +50,9 @@ type update struct {
 }
 
 func (u *update) ask(b *batch) {
-	f := b.open(u.Flow.Scope, u.Lease.ID, u.Lease.Number)
-	if u.Step != nil {
+	f := b.lock(u.Flow.Scope, u.Lease.ID, u.Lease.Number)
+	f.asksHead = f.asksHead || u.needsHead()
+	if u.Step != nil && u.Known == flowstore.MayBeStored {
 		f.askFor(jobstep.FlowStep, u.Step.Name)
 	}
 	for _, step := range u.CancelChildren {
@@ -65,6 +67,12 @@ func (u *update) ask(b *batch) {
 		f.askFor(jobstep.FlowStep, name)
 		f.awaited = append(f.awaited, name)
 	}
+}
+
+// needsHead reports whether the update can depend on the head or change it. The outcome of most steps does neither.
+func (u *update) needsHead() bool {
+	isOnlyStep := u.Step != nil && u.Undo == nil && u.Release == nil
+	return !isOnlyStep || u.IsForward || u.IsIrreversible || u.Step.IsIrreversible
 }
 
 func childOf(parent *openFlow, step flowstore.Step) flowstore.Ref {
@@ -84,7 +92,9 @@ func (u *update) decide(b *batch) error {
 	if err := b.checkUsable(f); err != nil {
 		return err
 	}
-	defer func() { u.result.Head = f.head }()
+	if u.needsHead() {
+		defer func() { u.result.Head = new(f.head) }()
+	}
 
 	if u.IsIrreversible {
 		b.passPointOfNoReturn(f)
@@ -151,6 +161,10 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 		step.Child = &flowstore.Child{}
 		b.starts = append(b.starts, start{job: u.newChild(f), step: &step})
 		b.notify(jobqueue.Notice(f.scope.EventStore))
+	}
+	if u.Known == flowstore.StoredOpen {
+		key := f.key(jobstep.FlowStep, step.Name)
+		txn.Put(&f.receipts, key.Effect, receipt.Receipt{Key: key}) // so that it is replaced
 	}
 	u.stored = &step
 	b.putStep(f, &step)
