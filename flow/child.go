@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
@@ -28,17 +29,11 @@ func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...Chi
 		return Child[Out]{}, err
 	}
 	defer f.leave()
-	if !s.isStored() {
-		if err := s.admit(); err != nil {
-			return Child[Out]{}, err
-		}
-		text, err := encodeInput(input)
-		if err != nil {
-			return Child[Out]{}, f.holdForCode("%s can't be made: %v", s, err)
-		}
-		if err := s.startChild(text); err != nil {
-			return Child[Out]{}, err
-		}
+	text, problem := encodeInput(input)
+	if s.isStored() {
+		s.noteInput(text)
+	} else if err := s.startNewChild(text, problem); err != nil {
+		return Child[Out]{}, err
 	}
 	f.match(name)
 	f.isIrreversible = f.isIrreversible || (s.isIrreversible && s.HasSucceeded())
@@ -68,6 +63,40 @@ func UndoChild[Out, Any any](undo *Flow[Out, Any]) ChildOption[Out] {
 func (s *step) child() flowstore.Ref {
 	parent := s.run.ref
 	return flowstore.Ref{Scope: parent.Scope, Name: s.Of, ID: jobstep.ChildID(parent.Job(), s.Name)}
+}
+
+// An input can differ between runs without harm, as after a deployment that has added a field. But if children are named by a counter
+// and their items come in another order, a stored step stands for the wrong item, and its own item would get a second child.
+
+// noteInput follows the replay of a child.
+func (s *step) noteInput(input []byte) {
+	if s.InputSum != s.sumOf(input) {
+		s.run.displaced[s.InputSum] = s.Name
+	}
+}
+
+func (s *step) sumOf(input []byte) string {
+	const digits = 24
+	return digest.Of("countersign/flow-input/v1", s.Of, string(input))[:digits]
+}
+
+// startNewChild starts the child of a step that is not stored. problem is why its input can't be.
+func (s *step) startNewChild(input []byte, problem error) error {
+	f := s.run
+	if err := s.admitForward(); err != nil {
+		return err
+	}
+	if problem != nil {
+		return f.holdForCode("%s can't be made: %v", s, problem)
+	}
+	s.InputSum = s.sumOf(input)
+	if other, isRepeated := f.displaced[s.InputSum]; isRepeated {
+		return f.holdForCode("%s would start the child of step %.80q again, and that step now has another input: name each child by its item", s, other)
+	}
+	if err := s.admit(); err != nil {
+		return err
+	}
+	return s.startChild(input)
 }
 
 func (s *step) startChild(input []byte) error {

@@ -177,3 +177,24 @@ func TestIrreversibleChildGetsItsOutcomeBeforeACancellation(t *testing.T) {
 		}
 	}
 }
+
+func TestItemDoesNotGetASecondChildUnderAnotherName(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	payAll := func(people ...string) *occurrence.Worker {
+		return w.deploy(func(f *flow.Run, _ string) (string, error) {
+			for i, person := range people {
+				_, _ = part.StartChild(f, fmt.Sprint("pay-", i), person)
+				_ = flow.Sleep(f, fmt.Sprint("pause-", i), day)
+			}
+			return "done", nil
+		}, func(f *flow.Run, person string) (string, error) { return "", w.charge(f, person) })
+	}
+	w.work(payAll("ann", "bob"))
+	w.work(payAll("bob", "ann"), day)
+	w.requireHeld(`the child of step "pay-0" again`)
+
+	w.work(payAll("ann, as newer code writes her", "bob"), day, day)
+	w.requireResult("done")
+	w.requireBooked("ann", "bob")
+}

@@ -49,6 +49,8 @@ type Run struct {
 	removed map[string]bool            // the stored steps that the handler has passed over
 	undos   []pendingUndo
 
+	displaced map[string]string // the steps of children that were asked for with another input, by the hash of the stored one
+
 	isIrreversible bool // an irreversible step has succeeded
 	sawCancel      bool
 	sawSignals     int                     // how many the head had when the history was read
@@ -93,7 +95,7 @@ func (f *Run) ID() string { return f.ref.ID }
 func (f *Run) Scope() countersign.Scope { return f.ref.Scope }
 
 func (p *program) newRun(ref flowstore.Ref) *Run {
-	return &Run{program: p, ref: ref, stored: map[string]*flowstore.Step{}, used: map[string]bool{}, removed: map[string]bool{}, taken: map[int]bool{}}
+	return &Run{program: p, ref: ref, stored: map[string]*flowstore.Step{}, used: map[string]bool{}, removed: map[string]bool{}, displaced: map[string]string{}, taken: map[int]bool{}}
 }
 
 // load takes over a history.

@@ -143,6 +143,8 @@ type Step struct {
 	IsStuck   bool   `json:"stuck,omitzero"`
 	Retries   int    `json:"retries,omitzero"`
 
+	// InputSum is a short hash of the input of a child.
+	InputSum string `json:"input,omitzero"`
 	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
 	IsContended bool `json:"contended,omitzero"`
 	// Doubt says why a look-up that finds nothing can't rule a Call out. It is empty if it can.
