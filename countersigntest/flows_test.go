@@ -67,11 +67,6 @@ func (l *ledger) refund(ctx context.Context, key, what string) error {
 	return err
 }
 
-func (l *ledger) findRefund(ctx context.Context, key string) (bool, error) {
-	_, found, err := l.find(ctx, key)
-	return found, err
-}
-
 func failWith(err error) func(context.Context, string) (string, error) {
 	return func(context.Context, string) (string, error) { return "", err }
 }

@@ -9,7 +9,7 @@ import (
 
 // compareFlows lets a flow wait in both stores, and compares its job and its history.
 func compareFlows(p *pair) {
-	if !canRunFlows(p, p.tested.handle.(Backend)) {
+	if !canRunFlows(p, p.tested.handle) {
 		return
 	}
 	longName := strings.Repeat("é", 80) // twice that is more than a short text column holds
