@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261226143040-53dbf3e12708
+	github.com/countersign/countersign v0.0.0-20261226171049-e3afb8c72f03
 	go.etcd.io/bbolt v1.4.3
 )
 
