@@ -268,9 +268,11 @@ func TestFlowHasALimitOfEntries(t *testing.T) {
 	require.NoError(t, settled.Send(t.Context(), w.db, ref, "counts too"))
 	steps := 0
 	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
-		for steps = 0; flow.Since(f, fmt.Sprint(steps)); steps++ {
+		for steps = 0; ; steps++ {
+			if _, err := flow.Step(f, fmt.Sprint(steps), failWith(nil), flow.Repeatable); err != nil {
+				return "", err
+			}
 		}
-		return "", nil
 	}))
 	w.requireHeld("at most 10000")
 	require.Equal(t, 9_999, steps)

@@ -23,6 +23,7 @@ import (
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/trigger"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/event"
@@ -40,6 +41,8 @@ type meteredDB struct {
 		Advance(time.Duration)
 	}
 	statements, rows, bytes atomic.Int64
+
+	pool *pgxpool.Pool // only on Postgres
 
 	onlyTable      string                 // if it is set, rows and bytes are counted only for this table
 	countsCommands bool                   // the client counts the statements, because one read can send many
@@ -65,7 +68,9 @@ func openMetered(t testing.TB, backend string) *meteredDB {
 		m.clock = d
 	case "postgres":
 		d := postgrestest.New(t, "")
-		s = d.Open().Store
+		db := d.Open()
+		s = db.Store
+		m.pool = db.Pool()
 		m.clock = d
 	case "mongo":
 		database := m.connectMongo(t)

@@ -134,6 +134,10 @@ func BenchmarkIdleBesideFlows(b *testing.B) {
 			addWaitingFlows(b, few.newProcess(), 300)
 			many := openMetered(b, backend)
 			addWaitingFlows(b, many.newProcess(), b.N)
+			if many.pool != nil { // until autovacuum comes, a claim steps over the index entries that the flows have left while they ran
+				_, err := many.pool.Exec(b.Context(), "VACUUM (ANALYZE)")
+				require.NoError(b, err)
+			}
 			var took [2]time.Duration
 			var rows [2]int64
 			for range 20 {

@@ -69,10 +69,14 @@ func (u *update) ask(b *batch) {
 	}
 }
 
-// needsHead reports whether the update can depend on the head or change it. The outcome of most steps does neither.
+// needsHead reports whether the update can depend on the head or change it. The outcome of most steps does neither, but a long
+// run must learn now and then how many signals count against its limit.
 func (u *update) needsHead() bool {
-	isOnlyStep := u.Step != nil && u.Undo == nil && u.Release == nil
-	return !isOnlyStep || u.IsForward || u.IsIrreversible || u.Step.IsIrreversible
+	const stepsBetweenHeads = 64
+	if u.Step == nil || u.Undo != nil || u.Release != nil {
+		return true
+	}
+	return u.IsForward || u.IsIrreversible || u.Step.IsIrreversible || u.Step.Position%stepsBetweenHeads == 0
 }
 
 func childOf(parent *openFlow, step flowstore.Step) flowstore.Ref {
