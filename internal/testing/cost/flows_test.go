@@ -135,7 +135,7 @@ func BenchmarkIdleBesideFlows(b *testing.B) {
 			many := openMetered(b, backend)
 			addWaitingFlows(b, many.newProcess(), b.N)
 			if many.pool != nil { // until autovacuum comes, a claim steps over the index entries that the flows have left while they ran
-				_, err := many.pool.Exec(b.Context(), "VACUUM (ANALYZE)")
+				_, err := many.pool.Exec(b.Context(), "VACUUM (ANALYSE)")
 				require.NoError(b, err)
 			}
 			var took [2]time.Duration
