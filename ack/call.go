@@ -43,7 +43,7 @@ type CallStore interface {
 // id becomes the result, or its field "id", or its only string. After an operator has given the call up, the error is a [Never].
 //
 // Deprecated: Use flow.Call in a flow, also if the call is its only step. Here a later attempt can take another branch after an
-// error, and a renamed call is made again. docs/deploying.md says how to move a job.
+// error, and a renamed call is made again. docs/run/deploying.md says how to move a job.
 func Call[T any](ctx context.Context, db CallStore, job occurrence.Claimed, name string,
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),

@@ -13,5 +13,5 @@
 // If all that a message must do is to write to your own database, [Once] is simpler: it needs no contract.
 //
 // What it does not do: a call to another system is not a part of any transaction. What a gate can promise about it
-// depends on whether that system knows idempotency keys, or can be asked. The guide is docs/acknowledgment.md.
+// depends on whether that system knows idempotency keys, or can be asked. The guide is docs/advanced/gates.md.
 package ack

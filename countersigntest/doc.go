@@ -14,5 +14,5 @@
 // [Database.RunFlows] takes flows through their sleeps and retries, and [CrashFlows] crashes them at each step.
 //
 // Each database has a package of its own, so that your tests depend only on the one that you use. The guide is
-// docs/testing.md.
+// docs/guides/testing.md.
 package countersigntest

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The code of docs/testing.md.
+// The code of docs/guides/testing.md.
 
 func buyBook(ctx context.Context, db *sqlite.Store, messageID string) (string, error) {
 	return once.Do(ctx, db, once.Message{Handler: "buy-book", ID: messageID}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {

@@ -9,5 +9,5 @@
 //
 // Package [github.com/countersign/countersign/durable/proof] compares the histories of owners,
 // and [github.com/countersign/countersign/durable/rules] is for those who implement a store.
-// The guide is docs/owners.md.
+// The guide is docs/advanced/owners.md.
 package durable

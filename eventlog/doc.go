@@ -9,7 +9,7 @@
 // cursor commit together. If you need to retry an append safely,
 // make it with a receipt: see package [github.com/countersign/countersign/receipt].
 //
-// The guide is docs/events.md, the contract is part II, section 5, of docs/contract.md.
+// The guide is docs/advanced/events.md, the contract is part II, section 5, of docs/reference/contract.md.
 // Package [github.com/countersign/countersign/eventlog/rules] is for those who
 // implement a store.
 package eventlog

@@ -28,5 +28,5 @@
 // has used up its attempts, if the handler panics or returns an error that is not final, or if the code does not match the flow's
 // history. Code that matches resumes the flow. Use [Since] and [Removed] to change a handler, and [Check] before you deploy it.
 //
-// The guide is docs/flows.md.
+// The guide is docs/guides/flows.md.
 package flow

@@ -6,7 +6,7 @@
 // Put [Middleware] in front of the handlers that you have, and get the transaction with [Tx]. Or write
 // a handler that takes the transaction and returns an error, and wrap it with [Handler]. Both follow the
 // IETF draft draft-ietf-httpapi-idempotency-key-header, and store the responses with [once.Do]. The
-// guide is docs/http.md.
+// guide is docs/guides/http.md.
 //
 // # Keys
 //

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. They need the metrics of observe/otel. docs/observing.md explains them.
+# Alert rules for Prometheus. They need the metrics of observe/otel. docs/run/observing.md explains them.
 # "job" is the label that Prometheus gives to each service.
 groups:
   - name: countersign

@@ -26,7 +26,7 @@ var firstKey = map[string]int{"With": 0, "Info": 1, "Warn": 1, "Error": 1, "Info
 
 // Nobody adds a key to the log without a line in the guide.
 func TestLogKeysAreDocumented(t *testing.T) {
-	guide, keys := readText(t, "../docs/observing.md"), map[string]bool{}
+	guide, keys := readText(t, "../docs/run/observing.md"), map[string]bool{}
 	for _, folder := range []string{"occurrence", "relay", "ack", "eventlog", "retention", "idempotency", "projection", "once"} {
 		files, err := filepath.Glob("../" + folder + "/*.go")
 		require.NoError(t, err)

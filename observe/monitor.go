@@ -4,7 +4,7 @@
 //	http.Handle("/health", monitor.Handler(observe.Limits{}))
 //
 // Package [github.com/countersign/countersign/observe/otel] has metrics and traces for OpenTelemetry. The guide is
-// docs/observing.md.
+// docs/run/observing.md.
 package observe
 
 import (

@@ -37,7 +37,7 @@ type Schedule struct {
 	// Cron has five fields: minute, hour, day of the month, month, day of the week. With six, the first is the second.
 	// Or it is one of @hourly, @daily, @weekly, @monthly and @yearly, or an interval such as "@every 30s", which is
 	// counted from 1970 in UTC. It can begin with a time zone: "CRON_TZ=Europe/Berlin 0 8 * * MON-FRI".
-	// If neither field for days is *, a day needs to match only one of them. The guide is docs/schedules.md.
+	// If neither field for days is *, a day needs to match only one of them. The guide is docs/guides/schedules.md.
 	Cron string
 	// TimeZone is a name such as "Europe/Berlin"; empty is UTC. When clocks change, a tick at a fixed hour
 	// still comes once. A schedule for all 24 hours follows the clock, so it ticks in a repeated hour too.

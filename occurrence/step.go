@@ -34,7 +34,7 @@ import (
 // If you have claimed the job without a [Worker], the steps know nothing of each other: use each name once, and stop at an error.
 //
 // Deprecated: Use flow.Step in a flow. Here errors are not stored, so a later attempt can take another branch, and a renamed step runs
-// again. docs/deploying.md says how to move a job.
+// again. docs/run/deploying.md says how to move a job.
 func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string, do func(ctx context.Context, key string) (T, error)) (_ T, err error) {
 	var none T
 	s := step{job, name, jobstep.Of(job)}

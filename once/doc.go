@@ -4,7 +4,7 @@
 // run again.
 //
 // Call [Do] with a [Message] and your handler. It works with *sqlite.Store,
-// *postgres.Store, *mongo.Store and *memory.Store. The guide is docs/once.md. ([Database],
+// *postgres.Store, *mongo.Store and *memory.Store. The guide is docs/guides/messages.md. ([Database],
 // [Tx], [Key] and [Record] are for authors of backends.)
 //
 // Calls to other systems are not part of the transaction. A handler that runs again

@@ -5,7 +5,7 @@
 // An effect is identified by the occurrence that it belongs to (for example the id of a
 // job or message) and by its own name. A handler usually calls [GetOrPropose].
 // [Append], [Record], [Get] and [List] are the single steps. The contract is part II,
-// section 6, of docs/contract.md.
+// section 6, of docs/reference/contract.md.
 //
 // For the steps of a job, use Step and StepTx of package occurrence. Their receipts have names that begin with "countersign/".
 //

@@ -9,7 +9,7 @@
 // Before you set a policy, set the time of publication in every message: [github.com/countersign/countersign/once.Message].PublishedAt and
 // [github.com/countersign/countersign/durable.Inbox].PublishedAt. The record of a message without this time is kept for ever, and
 // new messages without it are refused after old records of their handler or owner were deleted. For messages of once.Do that have
-// no such time, there is PublishedNow. The guide is docs/retention.md.
+// no such time, there is PublishedNow. The guide is docs/run/retention.md.
 //
 // Never deleted: the history and the snapshot of an owner, effects that are not published, events and effect receipts, and the ids
 // of jobs. To delete an owner, see [github.com/countersign/countersign/durable.Operations].

@@ -9,12 +9,12 @@
 //   - [github.com/countersign/countersign/store/memory]
 //
 // To connect another database, write a driver for it: see
-// [github.com/countersign/countersign/store/driver], and the guide docs/drivers.md.
+// [github.com/countersign/countersign/store/driver], and the guide docs/advanced/backends.md.
 //
 // # Methods
 //
 // The Store and the Tx of every backend have these methods. Each link leads to their
-// documentation, and docs/methods.md has a line about each.
+// documentation, and docs/reference/methods.md has a line about each.
 //
 //   - [once.Answers]: ReadAnswer, FindAnswers
 //   - [trigger.Store]: RegisterTriggers, ReadTriggers

@@ -1,5 +1,5 @@
 // Package storetest is the conformance suite for backends. If you connect another database,
-// run it to prove that your backend behaves like the others. The guide is docs/drivers.md.
+// run it to prove that your backend behaves like the others. The guide is docs/advanced/backends.md.
 //
 //	func TestConformance(t *testing.T) {
 //		storetest.Run(t, storetest.Harness{

@@ -8,7 +8,7 @@
 //	countersign retry -reason "the mail server is back" SUBJECT
 //	countersign console                    # all of that in a browser
 //
-// Run countersign -h for all commands, and countersign COMMAND -h for one of them. The guide is docs/operating.md.
+// Run countersign -h for all commands, and countersign COMMAND -h for one of them. The guide is docs/run/operating.md.
 //
 // The exit code is 0 if all is well, 1 if status or verify has found a problem or something was refused, and 2 after an error.
 package main

@@ -23,7 +23,7 @@ const progressPause = 2 * time.Second
 // migrateToShards is migrate -shard.
 func (c *call) migrateToShards(ctx context.Context) error {
 	if !isMongo(c.database) {
-		return c.misused("-shard is for MongoDB: docs/scaling.md says how the other databases grow")
+		return c.misused("-shard is for MongoDB: docs/run/scaling.md says how the other databases grow")
 	}
 	clientOptions, err := mongouri.ClientOptions(c.database)
 	if err != nil {

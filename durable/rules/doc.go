@@ -13,5 +13,5 @@
 // To decide several requests in one transaction, read one slice for each owner and
 // call [Slice.Apply] after each plan, so that the next request sees it.
 //
-// The contract is part I, sections 2 and 3, of docs/contract.md.
+// The contract is part I, sections 2 and 3, of docs/reference/contract.md.
 package rules

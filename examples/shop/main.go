@@ -102,7 +102,7 @@ var orderMachine = durable.Machine[Order, Order, Order]{
 	},
 }
 
-// changeOrder gives an order its next state and announces it, in the caller's transaction. See docs/owners.md and docs/egress.md.
+// changeOrder gives an order its next state and announces it, in the caller's transaction. See docs/advanced/owners.md and docs/guides/outbox.md.
 func changeOrder(ctx context.Context, tx *sqlite.Tx, messageID string, next Order) error {
 	body, err := json.Marshal(next)
 	if err != nil {
@@ -136,7 +136,7 @@ func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, broker re
 		return nil, err
 	}
 	s := &shop{db: db, charge: charge, routes: http.NewServeMux()}
-	retries := idempotency.Options{Caller: customer, Compare: idempotency.CompareContent} // see docs/http.md
+	retries := idempotency.Options{Caller: customer, Compare: idempotency.CompareContent} // see docs/guides/http.md
 	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
 	s.routes.HandleFunc("GET /sales", s.showSales)
 	s.worker = occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})

@@ -4,7 +4,7 @@
 // Code that uses a global *gorm.DB with the handler's context joins the transaction through a [JoiningPool].
 //
 // It works on Postgres, and on SQLite with gorm.io/driver/sqlite or github.com/glebarez/sqlite. It
-// registers no SQLite driver. The guide is docs/stack.md.
+// registers no SQLite driver. The guide is docs/guides/stack.md.
 package csgorm
 
 import (

@@ -4,7 +4,7 @@
 //	monitor := observe.New(db, observe.Options{})
 //	err = otel.RegisterGauges(monitor, otel.Options{})
 //
-// The guide docs/observing.md lists the metrics. Alert rules and a dashboard for them are in the folder observe.
+// The guide docs/run/observing.md lists the metrics. Alert rules and a dashboard for them are in the folder observe.
 package otel
 
 import (

@@ -40,7 +40,7 @@ type Tx struct {
 func (t Tx) Telemetry() countersign.Telemetry { return t.telemetry }
 
 // Join returns the store in a transaction that is open already. Its results are
-// provisional until committed is called. docs/drivers.md says what db must do.
+// provisional until committed is called. docs/advanced/backends.md says what db must do.
 func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx, committed func()) {
 	base := s.base
 	if base == nil {

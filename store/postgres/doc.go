@@ -73,7 +73,7 @@
 //   - as many as your pool has, while that waits for a silent host without a connect_timeout
 //
 // So a store for each tenant, with its own [Options.Schema], costs no connection: see "A schema for
-// each tenant" in docs/database.md. [Store.OnSQL] uses the same ones, whatever the handle.
+// each tenant" in docs/run/databases.md. [Store.OnSQL] uses the same ones, whatever the handle.
 //
 // # Contexts and lost connections
 //
@@ -112,5 +112,5 @@
 // caller's context limits its time.
 //
 // Times follow the server's clock. A request that reads no rows under a lock uses an estimate of
-// it: see "Time" in docs/contract.md.
+// it: see "Time" in docs/reference/contract.md.
 package postgres

@@ -39,7 +39,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// limits are the constants of docs/limits.md.
+// limits are the constants of docs/reference/limits.md.
 var limits = map[string]any{
 	"ack.DefaultConcurrency":          ack.DefaultConcurrency,
 	"ack.DefaultLease":                ack.DefaultLease,
@@ -159,7 +159,7 @@ var limits = map[string]any{
 
 func TestPageOfLimitsHasTheValuesOfTheConstants(t *testing.T) {
 	t.Chdir(root)
-	page, err := os.ReadFile("docs/limits.md")
+	page, err := os.ReadFile("docs/reference/limits.md")
 	require.NoError(t, err)
 	valueAndConstants := regexp.MustCompile("(?m)^\\|.*\\| (.+) \\| `(.+)` \\|$")
 	var listed []string
@@ -226,7 +226,7 @@ func TestEveryLimitIsListed(t *testing.T) {
 	require.Contains(t, constants, "once.MaxAnswerBytes")
 	for _, name := range constants {
 		if limitName.MatchString(name) {
-			assert.NotNil(t, limits[name], "add %s to limits and to docs/limits.md", name)
+			assert.NotNil(t, limits[name], "add %s to limits and to docs/reference/limits.md", name)
 		}
 	}
 }

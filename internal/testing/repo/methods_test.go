@@ -27,7 +27,7 @@ func methodsOf[T any]() []string {
 
 func TestPageOfMethodsIsComplete(t *testing.T) {
 	t.Chdir(root)
-	page, err := os.ReadFile("docs/methods.md")
+	page, err := os.ReadFile("docs/reference/methods.md")
 	require.NoError(t, err)
 	methodAndHandles := regexp.MustCompile("(?m)^\\| `(\\w+)` \\| ([^|]+) \\|")
 	listed := map[string][]string{} // by the names in the column "on"

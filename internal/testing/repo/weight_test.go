@@ -67,5 +67,5 @@ func TestDocumentationOfFlowsIsShort(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(text), "func Call[")
 	words := regexp.MustCompile(`\S*\pL\S*`).FindAll(text, -1)
-	assert.LessOrEqual(t, len(words), 3000, "move rare cases to docs/contract.md, or export less")
+	assert.LessOrEqual(t, len(words), 3000, "move rare cases to docs/reference/contract.md, or export less")
 }

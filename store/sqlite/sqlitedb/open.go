@@ -100,7 +100,7 @@ var (
 // Several processes can do so at the same time.
 //
 // path can also be what you give to sql.Open, such as "shop.db?_txlock=immediate" or
-// "file:shop.db?_busy_timeout=5000". docs/database.md lists the parameters. If a file has that whole
+// "file:shop.db?_busy_timeout=5000". docs/run/databases.md lists the parameters. If a file has that whole
 // text as its name, Open takes that file.
 //
 // It uses the driver that your program has registered as "sqlite", which must be modernc's or
@@ -119,7 +119,7 @@ var (
 // If a table, a column or an index of the library was dropped or changed, Open and [New] return a
 // [*store.UnusableError] that names it.
 //
-// Open converts a store of release 72a88a7: see docs/converting.md.
+// Open converts a store of release 72a88a7: see docs/run/upgrading.md.
 func Open(ctx context.Context, path string, opts *Options) (*Store, error) {
 	name, options, err := checkOpen(ctx, path, opts)
 	if err != nil {

@@ -132,7 +132,7 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 	})
 }
 
-// Nothing in a SQLite file can stop this process. docs/converting.md says what it can do.
+// Nothing in a SQLite file can stop this process. docs/run/upgrading.md says what it can do.
 func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
 	t.Parallel()
 	at := newPlace(t, "sqlite")

@@ -31,7 +31,7 @@ import (
 // knows what is gone must get an error and read again, so in the end every record builds on the one
 // before it, no fence was given twice, and observers have seen every event that there is.
 //
-// A caller can only notice a restore while the log is shorter than it remembers (docs/guarantees.md).
+// A caller can only notice a restore while the log is shorter than it remembers (docs/reference/guarantees.md).
 // So an appender that has noticed waits for the other one and for the observer.
 func TestOlderCopyIsRestoredUnderRunningCallers(t *testing.T) {
 	t.Parallel()

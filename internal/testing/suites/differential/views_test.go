@@ -598,7 +598,7 @@ func TestOnlyTextIsShownAsText(t *testing.T) {
 // Each query of the guide finds what it promises, on both databases.
 func TestQueriesOfTheGuide(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../../../docs/queries.md")
+	guide, err := os.ReadFile("../../../../docs/reference/queries.md")
 	require.NoError(t, err)
 	finds := map[string][]string{ // parts of the rows
 		"Why is this customer's order stuck?": {

@@ -1,3 +1,3 @@
-// Package stack tests the recipes of docs/stack.md, and the drivers of database/sql for Postgres, with
+// Package stack tests the recipes of docs/guides/stack.md, and the drivers of database/sql for Postgres, with
 // the real libraries. It is a module of its own, so that the library depends on none of them.
 package stack

@@ -16,7 +16,7 @@ import (
 	"github.com/uptrace/bun/dialect/pgdialect"
 )
 
-// docs/stack.md quotes the lines that differ between the libraries.
+// docs/guides/stack.md quotes the lines that differ between the libraries.
 
 type Order struct{ ID string }
 

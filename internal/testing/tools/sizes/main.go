@@ -1,5 +1,5 @@
 // Command sizes measures how many rows and bytes the library stores for a message, a job, an effect and an event. It prints the table of
-// docs/database.md.
+// docs/run/databases.md.
 //
 //	go run ./internal/testing/tools/sizes                               # SQLite
 //	go run ./internal/testing/tools/sizes postgres://localhost/postgres # and Postgres, in a schema that is dropped in the end
