@@ -33,7 +33,6 @@ var withoutRace = map[string]string{
 	"brokers/natsjetstream":               "^TestKilled",
 	"brokers/pubsub":                      "^TestKilled",
 	"brokers/sqs":                         "^TestKilled",
-	"brokers/watermill":                   "^TestKilled",
 	"examples/consumer":                   allTests,
 	"examples/quickstart":                 allTests,
 	"examples/tenants":                    allTests,
@@ -48,6 +47,10 @@ var withoutRace = map[string]string{
 	"occurrence":                          "^TestKilled",
 	"once":                                "^TestKilled",
 	"relay":                               "^TestKilled",
+
+	// The detector finds a race in watermill-nats 2.1.3: its subscriber closes a channel without waiting
+	// for the goroutines that send on it. TestSource runs the same cases with the detector.
+	"brokers/watermill": "^Test(Killed|SourceOnNATS)",
 
 	// These repeat, at length, code that other tests run with the detector.
 	"examples/bbolt":                                 allTests,
