@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
@@ -87,6 +88,7 @@ func TestMongo(t *testing.T) {
 func onBackend[T transaction, S backend[T]](t *testing.T, create func(testing.TB) *countersigntest.Database[S]) {
 	test := create(t)
 	db := test.Open()
+	expectNothing(t, db)
 	reserve := func(id string) (runs int, err error) {
 		answer, err := once.Do(t.Context(), db, once.Message{Handler: "reserve", ID: id}, func(ctx context.Context, tx T) (string, error) {
 			runs++
@@ -110,6 +112,7 @@ func onBackend[T transaction, S backend[T]](t *testing.T, create func(testing.TB
 	require.NoError(t, err)
 	assert.Equal(t, 1, runs)
 	assert.Equal(t, "reserved 1", countersigntest.Answer[string](t, db, "reserve", "1"))
+	assert.Contains(t, failures(t, func(t testing.TB) { countersigntest.NoAnswer(t, db, "reserve", "1") }), `has an answer, want none: "reserved 1"`)
 	job := countersigntest.Jobs[invoice](t, db, "send-invoice", 1)[0]
 	assert.Equal(t, invoice{1}, job.Payload)
 	assert.Equal(t, test.Now(), job.RecordedAt)
@@ -203,6 +206,19 @@ func onBackend[T transaction, S backend[T]](t *testing.T, create func(testing.TB
 	countersigntest.Jobs[invoice](t, db, "send-invoice", 5)
 	_, err = dead.RecordOccurrences(t.Context(), occurrence.RecordOccurrences{Scope: countersign.DefaultScope(), Records: []occurrence.Record{{Trigger: "send-invoice", IdempotencyID: "7", Payload: []byte("{}")}}})
 	require.ErrorIs(t, err, countersign.ErrClosed, "it stays dead")
+
+	checkOutbox(t, db)
+}
+
+// Every assertion can expect nothing of a store that has never seen the name.
+func expectNothing(t *testing.T, db store.Backend) {
+	assert.Empty(t, countersigntest.Jobs[invoice](t, db, "send-invoice", 0))
+	assert.Empty(t, countersigntest.Jobs[invoice](t, db, "send-invoice", 0, countersign.Application("shop")))
+	assert.Empty(t, countersigntest.Outbox[invoice](t, db, "paid", 0))
+	assert.Empty(t, countersigntest.Effects[invoice](t, db, "order", "paid", 0))
+	assert.Empty(t, countersigntest.Effects[invoice](t, db, relay.OwnerOfKey("ada"), "paid", 0))
+	assert.Empty(t, countersigntest.Events[invoice](t, db, eventlog.Log(countersign.Namespace{EventStore: "shop", Name: "europe"}), "paid", 0))
+	countersigntest.NoAnswer(t, db, "reserve", "1")
 }
 
 func TestEvents(t *testing.T) {
@@ -241,7 +257,11 @@ func TestFailures(t *testing.T) {
 		`(waiting) does not fit int: json`:                                                                       func(t testing.TB) { countersigntest.Jobs[int](t, db, "send-invoice", 1) },
 		`list the jobs: countersign: the store is`:                                                               func(t testing.TB) { countersigntest.Jobs[int](t, closed, "send-invoice", 1) },
 		`0 pending effects of kind "mail" of own`:                                                                func(t testing.TB) { countersigntest.Effects[int](t, db, "order", "mail", 1) },
-		`read the effects of owner "nobody"`:                                                                     func(t testing.TB) { countersigntest.Effects[int](t, db, "nobody", "mail", 0) },
+		`read the effects of owner "nobody"`:                                                                     func(t testing.TB) { countersigntest.Effects[int](t, closed, "nobody", "mail", 0) },
+		`of owner "nobody", which does not exist, want 1`:                                                        func(t testing.TB) { countersigntest.Effects[int](t, db, "nobody", "mail", 1) },
+		`was refused, want no answer: no stock`:                                                                  func(t testing.TB) { countersigntest.NoAnswer(t, db, "h", "refused") },
+		`read the answer to message "2" of handle`:                                                               func(t testing.TB) { countersigntest.NoAnswer(t, closed, "h", "2") },
+		`list the outbox messages: countersign: t`:                                                               func(t testing.TB) { countersigntest.Outbox[int](t, closed, "paid", 0) },
 		`read the events: countersign: the store`:                                                                func(t testing.TB) { countersigntest.Events[int](t, closed, log, "paid", 0) },
 		`message "1" of handler "h" has no answer`:                                                               func(t testing.TB) { countersigntest.Answer[int](t, db, "h", "1") },
 		`"refused" of handler "h" was refused: no`:                                                               func(t testing.TB) { countersigntest.Answer[int](t, db, "h", "refused") },

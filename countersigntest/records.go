@@ -96,13 +96,18 @@ type Effect[P any] struct {
 	Payload P
 }
 
-// Effects returns the effects of a kind that wait in an owner's outbox. If there are not exactly so many, the test
-// fails. The kind "" is that of effects without one.
+// Effects returns the effects of a kind that wait in a durable owner's outbox. If there are not exactly so many, the test
+// fails. The kind "" is that of effects without one. An owner that does not exist has no effects.
+//
+// For the messages of relay.Send, use [Outbox].
 func Effects[P any](t testing.TB, db durable.Store, owner, kind string, want int) []Effect[P] {
 	t.Helper()
 	var all found[Effect[P]]
 	for req := (durable.ReadPending{Owner: owner}); ; {
 		page, err := db.ReadPending(t.Context(), req)
+		if unknown := new(durable.UnknownOwnerError); errors.As(err, &unknown) {
+			return all.exactly(t, want, "pending effects of kind %q of owner %q, which does not exist", kind, owner)
+		}
 		if err != nil {
 			t.Fatalf("countersigntest: read the effects of owner %q: %v", owner, err)
 		}
@@ -145,6 +150,7 @@ func Events[C any](t testing.TB, db eventlog.Reader, sequence eventlog.Sequence,
 }
 
 // Answer returns the answer that a message got from [once.Do]. If it has none, or was refused, the test fails.
+// To expect none, use [NoAnswer].
 func Answer[A any](t testing.TB, db once.Answers, handler, messageID string) A {
 	t.Helper()
 	name := fmt.Sprintf("message %q of handler %q", messageID, handler)
@@ -158,6 +164,22 @@ func Answer[A any](t testing.TB, db once.Answers, handler, messageID string) A {
 		t.Fatalf("countersigntest: %s was refused: %s", name, answered.Answer)
 	}
 	return decode[A](t, name, answered.Answer)
+}
+
+// NoAnswer fails the test if [once.Do] has stored an answer or a refusal for a message. A message without either is
+// handled when it is delivered again.
+func NoAnswer(t testing.TB, db once.Answers, handler, messageID string) {
+	t.Helper()
+	name := fmt.Sprintf("message %q of handler %q", messageID, handler)
+	answered, err := db.ReadAnswer(t.Context(), handler, messageID)
+	switch {
+	case err != nil:
+		t.Fatalf("countersigntest: read the answer to %s: %v", name, err)
+	case answered != nil && answered.Refused:
+		t.Fatalf("countersigntest: %s was refused, want no answer: %s", name, answered.Answer)
+	case answered != nil:
+		t.Fatalf("countersigntest: %s has an answer, want none: %s", name, answered.Answer)
+	}
 }
 
 // decode decodes JSON. A []byte gets the bytes as they are, and no bytes are the zero value.
