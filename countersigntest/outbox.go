@@ -56,7 +56,7 @@ func listSent(ctx context.Context, db store.Backend) ([]inspect.Effect, error) {
 	if err != nil {
 		return nil, err
 	}
-	return p.NewReader().ListSent(ctx)
+	return p.ListSent(ctx)
 }
 
 // compareSent is the order of [Outbox]. The store keeps no order between keys, and the test's clock often stands still.

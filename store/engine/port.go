@@ -66,6 +66,11 @@ func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger
 
 func (o *operations) NewReader() inspect.Reader { return inspector.New(o.db, o.sealer) }
 
+// ListSent implements [inspect.Port].
+func (o *operations) ListSent(ctx context.Context) ([]inspect.Effect, error) {
+	return inspector.ListSent(ctx, o.db)
+}
+
 func (o *operations) ListHandlers(ctx context.Context, prefix string) ([]string, error) {
 	return answers.ListHandlers(ctx, o.db, prefix)
 }

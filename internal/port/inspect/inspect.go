@@ -53,10 +53,6 @@ type Reader interface {
 	// ListEffects returns a page of the effects that have no receipt and are not parked, without payloads. A page before the last can be empty.
 	ListEffects(ctx context.Context, req ListEffects) (effects []Effect, next string, err error)
 
-	// ListSent returns all stored messages of relay.Send with their payloads, in no particular order. Of their status, only
-	// RequestedAt is set. It reads the whole outbox, so it is for tests.
-	ListSent(ctx context.Context) ([]Effect, error)
-
 	// ReadPartitions returns what each request finds: by Key, with Source or After. All have the first one's Limit, Source and Skipped,
 	// which needs a Source.
 	ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error)

@@ -6,17 +6,18 @@ import (
 
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var effectsAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id")
 
-// ListSent implements [inspect.Reader]. It reads the effects before their owners, so that a concurrent Send can't add a message
+// ListSent implements [inspect.Port]. It reads the effects before their owners, so that a concurrent Send can't add a message
 // whose owner is not known.
-func (in *inspector) ListSent(ctx context.Context) ([]inspect.Effect, error) {
+func ListSent(ctx context.Context, db driver.Reader) ([]inspect.Effect, error) {
 	byOwner := map[int64][]relay.EffectStatus{}
-	err := table.EachPage(ctx, in.db, effectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
+	err := table.EachPage(ctx, db, effectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
 		for row := range page.Each {
 			byOwner[row.Owner] = append(byOwner[row.Owner], relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt})
 		}
@@ -26,7 +27,7 @@ func (in *inspector) ListSent(ctx context.Context) ([]inspect.Effect, error) {
 		return nil, err
 	}
 	var sent []inspect.Effect
-	err = table.EachPage(ctx, in.db, ownerNamesAfter, schema.OwnerRow{Key: math.MinInt64}, func(page *table.Read[schema.OwnerRow]) error {
+	err = table.EachPage(ctx, db, ownerNamesAfter, schema.OwnerRow{Key: math.MinInt64}, func(page *table.Read[schema.OwnerRow]) error {
 		for owner := range page.Each {
 			if !owner.IsReserved() {
 				continue
