@@ -105,6 +105,8 @@ func (w *Worker) Handle(trigger string, h Handler) {
 		w.err = errors.Join(w.err, &countersign.MalformedError{Field: fmt.Sprintf("trigger %.80q", trigger), Reason: "has two handlers"})
 	default:
 		w.handlers[trigger] = h
+		carried := jobstep.WorkerOf(w)
+		carried.Triggers = append(carried.Triggers, trigger)
 	}
 }
 
@@ -187,7 +189,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	case w.err != nil || jobstep.WorkerOf(w).Err != nil:
 		return nil, errors.Join(w.err, jobstep.WorkerOf(w).Err)
 	case len(w.handlers) == 0:
-		return nil, &countersign.MalformedError{Field: "worker", Reason: "has no handlers"}
+		return nil, jobstep.ErrNoHandlers
 	case w.o.Lease > 0 && w.o.Lease < shortestLease:
 		return nil, &countersign.MalformedError{Field: "worker's lease", Reason: "is shorter than " + shortestLease.String()}
 	case w.o.Concurrency < 0 || w.o.Timeout < 0 || w.o.StopTimeout < 0 || w.o.RateLimitWait < 0:

@@ -42,10 +42,15 @@ type Transact func(ctx context.Context, check func() error) error
 // Host returns the worker that runs the attempt, or nil.
 func (a *Attempt) Host() Host { return a.host }
 
-// A Worker has what package flow and its tests need of a worker. It is filled in before the worker runs.
+// ErrNoHandlers is the error of a worker that was given nothing to do, and no malformed handler either. Package app allows that.
+var ErrNoHandlers error = &countersign.MalformedError{Field: "worker", Reason: "has no handlers: call Handle of a job or a flow before Run"}
+
+// A Worker has what the packages flow, countersigntest and app need of a worker. It is filled in before the worker runs.
 type Worker struct {
 	Queue any               // an occurrence.Queue
 	Scope countersign.Scope // a queue, or an event store
+
+	Triggers []string // that have a handler
 
 	Err   error                                                             // of Handle
 	Flows []func(ctx context.Context, held func(flow HeldFlow)) (err error) // compare each kind of flow with its stored histories

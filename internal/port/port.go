@@ -20,6 +20,9 @@ type Port interface {
 	// Savepoints returns nil unless the port is that of a transaction that has savepoints.
 	Savepoints() *savepoint.Stack
 
+	// Connections returns the size of the pool that the transactions of handlers share, or 0 if there is no such limit.
+	Connections() int
+
 	// Letters returns the dead letters and the failed attempts.
 	Letters() deadletter.Store
 

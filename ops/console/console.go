@@ -69,7 +69,7 @@ func New(db store.Backend, o Options) (http.Handler, error) {
 	case db == nil:
 		return nil, &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	case o.Authenticate == nil:
-		return nil, &countersign.MalformedError{Field: "Options.Authenticate", Reason: "is nil: it must say who the operator is"}
+		return nil, &countersign.MalformedError{Field: "Options.Authenticate", Reason: "is nil: set it to a function that says who the operator is, or pass console.BasicAuth a password that is not empty"}
 	case o.MaxAge < 0:
 		return nil, &countersign.MalformedError{Field: "Options.MaxAge", Reason: "is negative"}
 	case o.Timeout < 0:

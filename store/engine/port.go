@@ -34,10 +34,12 @@ type carrier = port.Carrier
 // A storePort is the port of a [Store].
 type storePort struct {
 	operations
-	store Store
+	store       Store
+	connections int // see [Options]
 }
 
 func (p *storePort) Engine() any                { return p.store }
+func (p *storePort) Connections() int           { return p.connections }
 func (*storePort) IsTx() bool                   { return false }
 func (*storePort) Savepoints() *savepoint.Stack { return nil }
 
@@ -49,6 +51,7 @@ type txPort struct {
 }
 
 func (p *txPort) Engine() any                  { return p.tx }
+func (*txPort) Connections() int               { return 0 }
 func (*txPort) IsTx() bool                     { return true }
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
 

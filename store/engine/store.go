@@ -89,6 +89,10 @@ type Options struct {
 	// Newer is called when the tables are not as they should be. It returns a [*store.SchemaVersionError] if a later release has
 	// changed them so that this one can't use them, or else nil. It can be nil.
 	Newer func(ctx context.Context) error
+
+	// Connections is the size of the pool, if each open transaction of a handler takes one of its connections. Package app warns if
+	// it is small. 0 is no limit.
+	Connections int
 }
 
 // New returns a store on a database.
@@ -138,7 +142,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		base:         base,
 	}
 	s.Retention = prune.New(h, s.Queues, s.Ledger)
-	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues}, s}
+	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues}, s, opts.Connections}
 	return s
 }
 

@@ -264,7 +264,7 @@ func newStore(pool *pgxpool.Pool, options Options) *Store {
 		priority:    make(chan struct{}, 1),
 		reserveTurn: reserveTurn{taken: make(chan struct{}, 1)},
 	}
-	s.Store = engine.New(options.Faults.Wrap(database{s}), engine.Options{BusyTimeout: options.BusyTimeout, Telemetry: options.Telemetry, Keys: options.Keys, Remote: true, Newer: s.newer})
+	s.Store = engine.New(options.Faults.Wrap(database{s}), engine.Options{BusyTimeout: options.BusyTimeout, Telemetry: options.Telemetry, Keys: options.Keys, Remote: true, Newer: s.newer, Connections: int(pool.Stat().MaxConns())})
 	return s
 }
 

@@ -27,7 +27,7 @@ var floors = [][]string{
 	{"internal/operating/backlog"},
 	{"ops", "store/driver", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
 	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate"},
-	{"store/engine/internal/table"},
+	{"store/engine/internal/table", "app"},
 	{"store/engine/internal/schema"},
 	{"store/engine/internal/txn"},
 	{"store/engine/internal/acts", "store/engine/internal/jobqueue"},

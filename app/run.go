@@ -1,0 +1,132 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/retention"
+)
+
+// windingUp is how long a part may take after its own stop timeout, to store outcomes and to answer its broker.
+const windingUp = 5 * time.Second
+
+// Run runs the service until ctx ends or a part fails. It returns nil after a clean stop, and otherwise the first error. To stop
+// on a signal, pass the context of [os/signal.NotifyContext].
+//
+// Run stops the parts in stages, so that each can finish with the help of the later ones:
+//
+//  1. The servers of [Service.Serve] finish their requests, and the functions of [Service.Add] return.
+//  2. The worker finishes its jobs.
+//  3. The relay publishes the outbox messages that have been committed so far.
+//  4. The servers of [Service.ServeAdmin] stop.
+//
+// Work that outlasts [Options].StopTimeout in its stage is cancelled, and another process does it again. If it then does not return,
+// the stop is not clean.
+//
+// An outage of the database or of the broker is no failure: the parts log it, and try again. Run also checks the set-up, and logs a
+// warning with the remedy for each thing that looks wrong. These checks never keep the service from running.
+func (s *Service) Run(ctx context.Context) error {
+	if err := s.begin(ctx); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // a stop before the start is clean
+	}
+	listening, err := s.listen(ctx)
+	if err != nil {
+		return err
+	}
+	failure := &s.mistakes
+	intake := newStage(ctx, failure)
+	handlers := newStage(ctx, failure)
+	outbox := newStage(ctx, failure)
+	admin := newStage(ctx, failure)
+
+	s.warnOfOptions(ctx)
+	intake.start("the checks of the set-up", s.keepChecking)
+	if s.options.Role.doesWork() {
+		s.startWork(intake, handlers, outbox)
+	}
+	for _, l := range listening {
+		stage := intake
+		if l.isAdmin {
+			stage = admin
+		}
+		stage.start("the HTTP server on "+l.address(), func(ctx context.Context) error { return s.serve(ctx, l) })
+	}
+	s.news().InfoContext(ctx, "app: the service is running", "role", s.options.Role, "addresses", addressesOf(listening))
+
+	select {
+	case <-ctx.Done():
+	case <-failure.occurred:
+	}
+	s.health.isStopping.Store(true)
+	s.news().InfoContext(ctx, "app: the service is stopping")
+	intake.stop(s.options.StopTimeout)
+	handlers.stop(s.options.Worker.StopTimeout)
+	if outbox.isRunning() {
+		s.awaitOutbox(context.WithoutCancel(ctx))
+	}
+	outbox.stop(s.options.Relay.StopTimeout)
+	admin.stop(s.options.StopTimeout)
+	return failure.get()
+}
+
+// begin returns what is wrong with the call or the set-up. It ends the time in which the service can be set up.
+func (s *Service) begin(ctx context.Context) error {
+	switch {
+	case !s.isMade():
+		return &countersign.MalformedError{Field: "service", Reason: "is not initialised: make it with app.New"}
+	case ctx == nil:
+		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	case s.db == nil:
+		return &countersign.MalformedError{Field: "store", Reason: "is nil: pass what the Open of your backend returns"}
+	case s.Worker == nil:
+		return &countersign.MalformedError{Field: "Service.Worker", Reason: "is nil: keep the one that app.New has made"}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.hasBegun {
+		return &countersign.MalformedError{Field: "Service.Run", Reason: "was called twice: make a new service with app.New"}
+	}
+	s.hasBegun = true
+	if err := s.options.check(); err != nil {
+		return err
+	}
+	if _, canPrune := s.db.(retention.Store); !canPrune && s.prunes() {
+		return &countersign.MalformedError{Field: "app.Options.Keep", Reason: "needs a store that can delete old records: " + port.Remedy(s.db)}
+	}
+	return s.mistakes.get()
+}
+
+func (s *Service) prunes() bool {
+	return s.options.Role.doesWork() && s.options.policy() != retention.Policy{}
+}
+
+// startWork starts the parts that the role Web leaves out.
+func (s *Service) startWork(intake, handlers, outbox *stage) {
+	if s.options.Publisher != nil {
+		outbox.start("the relay", relay.New(s.db, s.options.Publisher, s.options.Relay).Run)
+	}
+	handlers.start("the worker", func(ctx context.Context) error {
+		err := s.Worker.Run(ctx)
+		if errors.Is(err, jobstep.ErrNoHandlers) { // a service need not have jobs
+			return nil
+		}
+		return err
+	})
+	if pruned, canPrune := s.db.(retention.Store); canPrune && s.prunes() {
+		intake.start("retention", func(ctx context.Context) error {
+			return retention.Run(ctx, pruned, s.options.policy(), s.options.Logger)
+		})
+	}
+	for i, run := range s.functions {
+		intake.start(fmt.Sprintf("function %d of Service.Add", i+1), run)
+	}
+}

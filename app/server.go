@@ -1,0 +1,172 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"github.com/countersign/countersign/internal/runner"
+)
+
+const (
+	headerTimeout = 10 * time.Second      // for a server that has none
+	lastMoment    = time.Second           // how long handlers have to return after their contexts have ended
+	handlersPoll  = 10 * time.Millisecond // how often they are counted meanwhile
+
+	healthPath = "/healthz"
+)
+
+// A server is an HTTP server of the user.
+type server struct {
+	*http.Server
+	isAdmin  bool
+	listener net.Listener // once Run has opened it
+}
+
+func (s server) address() string { return s.listener.Addr().String() }
+
+func (s server) hasTLS() bool {
+	c := s.TLSConfig
+	return c != nil && (len(c.Certificates) > 0 || c.GetCertificate != nil || c.GetConfigForClient != nil)
+}
+
+func addressesOf(servers []server) []string {
+	addresses := make([]string, len(servers))
+	for i, s := range servers {
+		addresses[i] = s.address()
+	}
+	return addresses
+}
+
+// listen opens the ports of all servers, or of none. It comes before all work, so a process that can't listen has claimed nothing.
+func (s *Service) listen(ctx context.Context) ([]server, error) {
+	var listening []server
+	for _, next := range s.servers {
+		address := cmp.Or(next.Addr, ":http")
+		if next.hasTLS() {
+			address = cmp.Or(next.Addr, ":https")
+		}
+		var err error
+		next.listener, err = new(net.ListenConfig).Listen(context.WithoutCancel(ctx), "tcp", address)
+		if err != nil {
+			for _, opened := range listening {
+				_ = opened.listener.Close() // it has accepted nothing
+			}
+			return nil, fmt.Errorf("app: %w: give each HTTP server of each process a free address, such as \":8080\"", err)
+		}
+		listening = append(listening, next)
+	}
+	return listening, nil
+}
+
+// serve runs a server until ctx ends, and then shuts it down.
+func (s *Service) serve(ctx context.Context, srv server) error {
+	requests, endRequests := context.WithCancel(context.WithoutCancel(ctx))
+	defer endRequests()
+	running := s.adopt(requests, srv)
+
+	served := make(chan error, 1)
+	go func() {
+		defer func() { _ = srv.listener.Close() }() // ServeTLS leaves it open after an error in its configuration
+		if srv.hasTLS() {
+			served <- srv.ServeTLS(srv.listener, "", "")
+		} else {
+			served <- srv.Serve(srv.listener)
+		}
+	}()
+	select {
+	case err := <-served:
+		if !errors.Is(err, http.ErrServerClosed) {
+			s.mistakes.set(fmt.Errorf("app: the HTTP server on %s has failed: %w", srv.address(), err))
+		}
+		<-ctx.Done() // the requests that it has accepted end with the others
+	case <-ctx.Done():
+		defer func() { <-served }()
+	}
+
+	draining, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.options.StopTimeout)
+	defer cancel()
+	isDrained := !errors.Is(srv.Shutdown(draining), context.DeadlineExceeded)
+	if cutOff := running.Load(); !isDrained && cutOff > 0 {
+		s.warnings().WarnContext(ctx, "app: requests have outlasted Options.StopTimeout, and are cancelled", "requests", cutOff)
+	}
+	endRequests()
+	_ = srv.Close() // its only error is that of the listener, which is closed already
+
+	// Shutdown does not wait for handlers that have hijacked their connections, such as those of WebSockets. They get their
+	// moment too, but they can't be expected to watch the request's context.
+	if haveReturned := awaitHandlers(requests, running); !haveReturned && !isDrained {
+		return &OverrunError{Part: "a handler", Waited: s.options.StopTimeout + lastMoment}
+	}
+	return nil
+}
+
+// adopt prepares a user's server, and returns the number of its handlers that are running. Their contexts end with requests.
+func (s *Service) adopt(requests context.Context, srv server) *atomic.Int64 {
+	if srv.ReadHeaderTimeout == 0 && srv.ReadTimeout == 0 {
+		srv.ReadHeaderTimeout = headerTimeout
+	}
+
+	usersBase := srv.BaseContext
+	srv.BaseContext = func(listener net.Listener) context.Context {
+		if usersBase == nil {
+			return requests
+		}
+		base, cancel := context.WithCancel(usersBase(listener))
+		context.AfterFunc(requests, cancel)
+		return base
+	}
+
+	handler := srv.Handler
+	if handler == nil {
+		handler = http.DefaultServeMux
+	}
+	if !srv.isAdmin && !s.options.Role.servesAPI() {
+		handler = s.onlyProbes(handler)
+	}
+	running := new(atomic.Int64)
+	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		running.Add(1)
+		defer running.Add(-1)
+		handler.ServeHTTP(w, r)
+	})
+	return running
+}
+
+// awaitHandlers reports whether all handlers have returned within lastMoment.
+func awaitHandlers(ctx context.Context, running *atomic.Int64) bool {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastMoment)
+	defer cancel()
+	for running.Load() > 0 {
+		if err := runner.Sleep(ctx, handlersPoll); err != nil {
+			return running.Load() == 0
+		}
+	}
+	return true
+}
+
+// onlyProbes returns the handler of an API's server in the role Worker. Only a ServeMux can say where a request would go without
+// serving it, so there is a fixed path for other routers.
+func (s *Service) onlyProbes(api http.Handler) http.Handler {
+	mux, isMux := api.(*http.ServeMux)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var route http.Handler
+		if isMux {
+			route, _ = mux.Handler(r)
+		}
+		_, isProbe := route.(probe)
+		switch {
+		case isProbe:
+			route.ServeHTTP(w, r)
+		case r.URL.Path == healthPath:
+			s.Health().ServeHTTP(w, r)
+		default:
+			http.Error(w, "this process has the role worker, and answers only probes such as "+healthPath, http.StatusServiceUnavailable)
+		}
+	})
+}

@@ -1,0 +1,109 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net/http"
+	"sync"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+)
+
+// A Service runs the parts of one process. Make it with [New], set it up, and call [Service.Run] once.
+type Service struct {
+	// Worker handles jobs, schedules and flows. Give it your handlers before you call Run.
+	Worker *occurrence.Worker
+
+	// Monitor reads what waits in the store. [Service.Alerts] uses it, and your metrics can share its reads.
+	Monitor *observe.Monitor
+
+	db      store.Backend
+	options Options
+	health  health
+
+	mu        sync.Mutex
+	hasBegun  bool // Run was called, so the fields below no longer change
+	functions []func(context.Context) error
+	servers   []server
+	mistakes  firstError // in the calls that set the service up
+}
+
+// New returns a service on a store. It starts nothing and reads nothing. If an option is malformed, [Service.Run] returns the error.
+//
+// The service does not close the store. Close it after Run has returned.
+func New(db store.Backend, o Options) *Service {
+	o = o.withDefaults()
+	return &Service{
+		Worker:   occurrence.NewWorker(db, o.Scope, o.Worker),
+		Monitor:  observe.New(db, observe.Options{}),
+		db:       db,
+		options:  o,
+		health:   health{db: db},
+		mistakes: firstError{occurred: make(chan struct{})},
+	}
+}
+
+// Add adds a function that runs beside the worker, such as a consumer of a broker, a projection or an observer. It does not run in
+// the role [Web].
+//
+// The function's context ends when the service stops. The function must then return, with nil or with the context's error. Any
+// other error, also a panic, stops the service, and [Service.Run] returns it. If the function returns nil early, the service goes on.
+func (s *Service) Add(run func(ctx context.Context) error) {
+	s.setUp("Add", run == nil, func() { s.functions = append(s.functions, run) })
+}
+
+// Serve adds the HTTP server of your API. The service listens on its Addr, serves TLS if its TLSConfig has a certificate, and shuts
+// it down at the stop. If the server has no time limit for reading headers, it gets one of 10 seconds.
+//
+// In the role [Worker], the server answers only probes, so that one deployment template fits all roles. These are the path /healthz,
+// and the routes of an [http.ServeMux] that lead to [Service.Health] or [Service.Alerts]. All other requests get the status 503.
+func (s *Service) Serve(api *http.Server) {
+	s.setUp("Serve", api == nil, func() { s.addServer(server{Server: api}) })
+}
+
+// ServeAdmin adds an HTTP server for your own team, with such routes as metrics, alerts and the console. Unlike the server of
+// [Service.Serve], it answers all its routes in every role, and it stops last.
+func (s *Service) ServeAdmin(admin *http.Server) {
+	s.setUp("ServeAdmin", admin == nil, func() { s.addServer(server{Server: admin, isAdmin: true}) })
+}
+
+func (s *Service) addServer(added server) {
+	for _, known := range s.servers {
+		if known.Server == added.Server {
+			s.mistakes.set(&countersign.MalformedError{Field: "HTTP server", Reason: "was added twice: make a new http.Server for each address"})
+			return
+		}
+	}
+	s.servers = append(s.servers, added)
+}
+
+// setUp makes a change, unless the call is a mistake. That becomes the error of Run, also of one that has begun: a part that was
+// left out in silence would be found much later.
+func (s *Service) setUp(method string, isNil bool, change func()) {
+	if !s.isMade() {
+		return // Run returns the error
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case isNil:
+		s.mistakes.set(&countersign.MalformedError{Field: "argument of Service." + method, Reason: "is nil"})
+	case s.hasBegun:
+		s.mistakes.set(&countersign.MalformedError{Field: "Service." + method, Reason: "was called after Run: call it before"})
+	default:
+		change()
+	}
+}
+
+// isMade reports whether the service comes from New.
+func (s *Service) isMade() bool { return s != nil && s.mistakes.occurred != nil }
+
+// warnings returns the logger for warnings and errors.
+func (s *Service) warnings() *slog.Logger { return cmp.Or(s.options.Logger, slog.Default()) }
+
+// news returns the logger for lines that need no attention.
+func (s *Service) news() *slog.Logger { return cmp.Or(s.options.Logger, slog.New(slog.DiscardHandler)) }
