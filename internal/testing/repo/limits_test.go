@@ -19,6 +19,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
@@ -55,6 +56,7 @@ var limits = map[string]any{
 	"ack.MaxPageLimit":                ack.MaxPageLimit,
 	"ack.MaxReasonBytes":              ack.MaxReasonBytes,
 	"ack.MaxSteps":                    ack.MaxSteps,
+	"app.DefaultStopTimeout":          app.DefaultStopTimeout,
 	"audit.DefaultPageLimit":          audit.DefaultPageLimit,
 	"audit.MaxPageLimit":              audit.MaxPageLimit,
 	"audit.MaxReasonBytes":            audit.MaxReasonBytes,
@@ -93,10 +95,13 @@ var limits = map[string]any{
 	"eventlog.MaxTags":                eventlog.MaxTags,
 	"jsonschema.MaxDepth":             jsonschema.MaxDepth,
 	"jsonschema.MaxExponent":          jsonschema.MaxExponent,
+	"jsonschema.MaxInPlaceDepth":      jsonschema.MaxInPlaceDepth,
 	"jsonschema.MaxNumberLength":      jsonschema.MaxNumberLength,
+	"jsonschema.MaxPatternSize":       jsonschema.MaxPatternSize,
 	"jsonschema.MaxSchemaBytes":       jsonschema.MaxSchemaBytes,
 	"jsonschema.MaxSchemaValues":      jsonschema.MaxSchemaValues,
 	"jsonschema.MaxValues":            jsonschema.MaxValues,
+	"jsonschema.MaxVisits":            jsonschema.MaxVisits,
 	"memory.BusyTimeout":              memory.BusyTimeout,
 	"mongo.DefaultBusyTimeout":        mongo.DefaultBusyTimeout,
 	"mongo.DefaultDatabase":           mongo.DefaultDatabase,
