@@ -24,10 +24,10 @@ func readText(t *testing.T, path string) string {
 // firstKey is where the keys begin in the arguments of a logger's methods.
 var firstKey = map[string]int{"With": 0, "Info": 1, "Warn": 1, "Error": 1, "InfoContext": 2, "WarnContext": 2, "ErrorContext": 2, "Log": 3}
 
-// Nobody adds a key to the log without a line in the guide.
+// Nobody adds a key to the log without a line in the reference.
 func TestLogKeysAreDocumented(t *testing.T) {
-	guide, keys := readText(t, "../docs/run/observing.md"), map[string]bool{}
-	for _, folder := range []string{"occurrence", "relay", "ack", "eventlog", "retention", "idempotency", "projection", "once"} {
+	guide, keys := readText(t, "../docs/reference/telemetry.md"), map[string]bool{}
+	for _, folder := range []string{"occurrence", "relay", "ack", "eventlog", "retention", "idempotency", "projection", "once", "app"} {
 		files, err := filepath.Glob("../" + folder + "/*.go")
 		require.NoError(t, err)
 		for _, path := range files {
@@ -43,6 +43,9 @@ func TestLogKeysAreDocumented(t *testing.T) {
 				}
 				method, _ := call.Fun.(*ast.SelectorExpr)
 				if method == nil {
+					return true
+				}
+				if receiver, _ := method.X.(*ast.Ident); receiver != nil && receiver.Name == "http" { // http.Error logs nothing
 					return true
 				}
 				first, logs := firstKey[method.Sel.Name]

@@ -121,7 +121,7 @@ func TestAlerts(t *testing.T) {
 		content, err := os.ReadFile("../alerts.yml")
 		require.NoError(t, err)
 		require.NoError(t, yaml.Unmarshal(content, &file))
-		guide, err := os.ReadFile("../../docs/run/observing.md")
+		guide, err := os.ReadFile("../../docs/reference/telemetry.md")
 		require.NoError(t, err)
 		command, label := regexp.MustCompile("`countersign (status|list|show SUBJECT)`"), regexp.MustCompile(`\$labels\.(\w+)`)
 		known := exported(t)

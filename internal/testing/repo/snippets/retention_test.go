@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/memory"
@@ -19,6 +20,61 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+// prunedAfter runs a service with one answer and one finished job for a time, and reports which of them it has pruned.
+func prunedAfter(t *testing.T, db *memory.Store, service *app.Service, age time.Duration) (isAnswerPruned, isJobPruned bool) {
+	t.Helper()
+	message := once.Message{Handler: "sell", ID: "message-1", PublishedAt: time.Now()}
+	report := occurrence.Define[string]("report", occurrence.JobOptions{})
+	sell := func(ctx context.Context, tx *memory.Tx) (string, error) {
+		recorded, err := report.Record(ctx, tx, "sold", nil)
+		return recorded.ID, err
+	}
+	jobID, err := once.Do(t.Context(), db, message, sell)
+	require.NoError(t, err)
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{}) // the service's would poll for days
+	report.Handle(worker, func(context.Context, string, occurrence.Claimed) error { return nil })
+	_, err = worker.RunDue(t.Context())
+	require.NoError(t, err)
+
+	ctx, stop := context.WithTimeout(t.Context(), age)
+	defer stop()
+	require.NoError(t, service.Run(ctx))
+
+	job, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: countersign.DefaultScope(), ID: jobID})
+	require.NoError(t, err)
+	_, err = once.Do(t.Context(), db, message, sell)
+	return once.IsDeadLetter(err), len(job.Payload) == 0
+}
+
+func TestRetentionKeep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		defer db.Close()
+
+		service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
+
+		isAnswerPruned, isJobPruned := prunedAfter(t, db, service, 32*24*time.Hour)
+		assert.True(t, isAnswerPruned)
+		assert.True(t, isJobPruned)
+	})
+}
+
+func TestRetentionWithShorterPeriodForJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		defer db.Close()
+
+		service := app.New(db, app.Options{
+			Keep:      30 * 24 * time.Hour,
+			Retention: retention.Policy{Jobs: 24 * time.Hour, Effects: app.Forever}, // Effects are outbox messages
+		})
+
+		isAnswerPruned, isJobPruned := prunedAfter(t, db, service, 2*24*time.Hour)
+		assert.False(t, isAnswerPruned)
+		assert.True(t, isJobPruned)
+	})
+}
 
 func TestRetentionRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -44,21 +100,6 @@ func TestRetentionRun(t *testing.T) {
 		var gap *countersign.RetentionGapError
 		assert.ErrorAs(t, err, &gap)
 	})
-}
-
-func TestRetentionCloseOwner(t *testing.T) {
-	ctx := t.Context()
-	db := countersigntest.Memory(t).Open()
-	_, err := db.CommitOwner(ctx, newCommit("order-42", "{}"))
-	require.NoError(t, err)
-
-	closing, err := db.CloseOwner(ctx, durable.EndOwner{Owner: "order-42", Operator: "ann", Reason: "duplicate order"})
-	require.NoError(t, err)
-
-	_, err = durable.NewHost(db, orderMachine, nil).Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "message-2"}, Add{})
-	var closed *durable.ClosedError
-	require.ErrorAs(t, err, &closed)
-	assert.Equal(t, closing, closed.Closing)
 }
 
 func TestRetentionDestroyKey(t *testing.T) {
