@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/http"
 	"net/url"
 	"syscall"
@@ -14,11 +13,11 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -28,30 +27,6 @@ func newChargeSource(t *testing.T, db store.Backend) ack.Source {
 	t.Helper()
 	require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "charge", "order-42", 1999))
 	return ack.Jobs(db, countersign.DefaultScope(), "charge")
-}
-
-func newContextUntilQueueIsEmpty(t *testing.T, db occurrence.Operations) context.Context {
-	return newContextUntil(t, func(ctx context.Context) error {
-		for queue, err := range db.ObserveOccurrences(ctx, occurrence.ObserveOccurrences{Scope: countersign.DefaultScope()}) {
-			if err != nil || len(queue.Occurrences) == 0 {
-				return err
-			}
-		}
-		return ctx.Err()
-	})
-}
-
-func TestAcknowledgmentOnce(t *testing.T) {
-	db := openShop(t, "CREATE TABLE orders (id TEXT)")
-	source := newChargeSource(t, db)
-	ctx := newContextUntilQueueIsEmpty(t, db)
-
-	err := ack.Once(ctx, source, db, "place-order", func(ctx context.Context, tx *sqlite.Tx, m ack.Message) (Confirmation, error) {
-		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders (id) VALUES (?)", m.Key)
-		return Confirmation{Order: m.Key}, err
-	}, ack.Options{})
-	require.ErrorIs(t, err, context.Canceled)
-	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM orders"))
 }
 
 // A fakeProvider remembers the idempotency keys of its charges.
@@ -67,29 +42,38 @@ func (p *fakeProvider) Charge(_ context.Context, _ []byte, key string) (provider
 	return providerCharge{ID: "ch_1"}, p.failure
 }
 
-// findCharge is the look-up of a provider that can't tell yet.
-func findCharge(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{}, nil }
+// Find is the look-up of a provider that can't tell yet.
+func (p *fakeProvider) Find(context.Context, string) (providerCharge, error) {
+	return providerCharge{}, nil
+}
 
-func runPaymentGate(ctx context.Context, db ack.Ledger, source ack.Source, provider *fakeProvider) error {
+func runPaymentGate(ctx context.Context, db store.Backend, source ack.Source, provider *fakeProvider) error {
+	service := app.New(db, app.Options{})
+
+	findCharge := func(ctx context.Context, r ack.Record) (ack.Finding, error) {
+		charge, err := provider.Find(ctx, r.ProviderKey)
+		return ack.Finding{Evidence: charge.ID}, err // without an id, the gate asks again later
+	}
 	gate, err := ack.NewGate(db, ack.Contract{
 		Version:        1,
 		OperationScope: "shop/payments",
 		RequiredEffect: "the customer is charged once",
 		Effect:         ack.ExternalWithKey,
 		EvidenceSource: "charges of the payment provider",
-		Lookup:         findCharge, // asks the provider what became of a charge
-		Confirms:       true,       // the broker confirms acknowledgments
+		Lookup:         findCharge,        // asks the provider what became of a charge
+		Confirms:       source.Confirms(), // whether the broker confirms acknowledgments
 		Retry:          ack.RetryPolicy{AttemptLimit: 10},
 		Retention:      ack.Retention{Redelivery: 7 * 24 * time.Hour, Evidence: 30 * 24 * time.Hour},
-	}, ack.Options{Logger: slog.Default()})
+	}, ack.Options{})
 	if err != nil {
 		return err // names everything that is wrong with the contract
 	}
-	err = gate.Run(ctx, source, func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
+	chargeCustomer := func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
 		charge, err := provider.Charge(ctx, a.Payload, a.ProviderKey) // the idempotency key
 		return ack.Evidence{ID: charge.ID}, err
-	})
-	return err
+	}
+	service.Add(func(ctx context.Context) error { return gate.Run(ctx, source, chargeCustomer) })
+	return service.Run(ctx)
 }
 
 // chargeOneOrder runs the gate for a minute of synctest's clock. The store's clock stands still, so there is one delivery.
@@ -97,7 +81,7 @@ func chargeOneOrder(t *testing.T, provider *fakeProvider) *memory.Store {
 	db := countersigntest.Memory(t).Open()
 	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 	defer stop()
-	require.ErrorIs(t, runPaymentGate(ctx, db, newChargeSource(t, db), provider), context.DeadlineExceeded)
+	require.NoError(t, runPaymentGate(ctx, db, newChargeSource(t, db), provider))
 	return db
 }
 
@@ -116,11 +100,11 @@ func TestAcknowledgmentOperator(t *testing.T) {
 		ctx := t.Context()
 		db := chargeOneOrder(t, &fakeProvider{failure: errors.New("timeout")})
 
-		uncertain, err := db.ListEvidence(ctx, ack.ListEvidence{State: ack.EffectIndeterminate}) // nobody knows
+		uncertain, err := db.ListEvidence(ctx, ack.ListEvidence{State: ack.EffectIndeterminate}) // in doubt
 		require.NoError(t, err)
 		failed, err := db.ListEvidence(ctx, ack.ListEvidence{State: ack.TerminalFailure}) // given up
 		require.NoError(t, err)
-		confirmed, err := db.ListEvidence(ctx, ack.ListEvidence{State: ack.EffectConfirmed}) // must come again to be acknowledged
+		confirmed, err := db.ListEvidence(ctx, ack.ListEvidence{State: ack.EffectConfirmed}) // to be acknowledged at the next delivery
 		require.NoError(t, err)
 		refused, err := db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{}) // malformed, too late, out of deliveries, or with the key of another message
 		require.NoError(t, err)

@@ -2,13 +2,17 @@ package snippets_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -28,7 +32,7 @@ func newOrderPlaced() eventlog.Event {
 func newOrderLog(t *testing.T, db store.Backend) *eventlog.Client {
 	t.Helper()
 	var types []eventlog.EventType
-	for _, id := range []string{"order-placed", "registered", "renamed"} {
+	for _, id := range []string{"order-placed", "invoice-created", "registered", "renamed"} {
 		types = append(types, eventlog.EventType{ID: id, Schema: []byte("true")})
 	}
 	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: types})
@@ -121,7 +125,7 @@ func TestEventsScope(t *testing.T) {
 	mine := eventlog.Filter{Source: "order-42"}
 	tail, err := orders.Tail(ctx, mine)
 	require.NoError(t, err)
-	// decide …
+	// read the order's events, and decide
 	_, err = orders.Append(ctx, event, eventlog.Scope{Source: "order-42", Expected: tail.Expected()})
 	require.NoError(t, err)
 
@@ -171,17 +175,19 @@ func TestEventsObserver(t *testing.T) {
 	_, err := newOrderLog(t, db).Append(ctx, newOrderPlaced())
 	require.NoError(t, err)
 	var updated string
-	updateBalance := func(_ context.Context, source string, number uint64) error {
+	updateSearchIndex := func(_ context.Context, source string, number uint64) error {
 		updated = fmt.Sprint(source, " at ", number)
 		stop()
 		return nil
 	}
+	service := app.New(db, app.Options{})
 
-	handle := func(ctx context.Context, d eventlog.Delivery) error { return updateBalance(ctx, d.Source, d.Number) }
-	observer, err := eventlog.NewObserver(db, handle, eventlog.ObserverOptions{Name: "balances", Sequence: eventlog.Log(ns)})
+	search, err := eventlog.NewObserver(db, func(ctx context.Context, d eventlog.Delivery) error {
+		return updateSearchIndex(ctx, d.Source, d.Number)
+	}, eventlog.ObserverOptions{Name: "search", Sequence: eventlog.Log(ns)})
 	require.NoError(t, err)
-	err = observer.Run(ctx) // until ctx ends
-	require.ErrorIs(t, err, context.Canceled)
+	service.Add(search.Run)
+	require.NoError(t, service.Run(ctx))
 	assert.Equal(t, "order-42 at 0", updated)
 }
 
@@ -196,18 +202,66 @@ func TestEventsTxObserver(t *testing.T) {
 			return err
 		}
 		err = eventlog.WaitObserved(ctx, db, eventlog.ObserverKey{Sequence: eventlog.Log(ns), Name: "balances"}, res.Last)
-		// now the balances include the event
+		// if err is nil, the balances include the event
 		return err
 	})
+	service := app.New(db, app.Options{})
 
-	observer, err := eventlog.NewTxObserver(db, func(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
+	balances, err := eventlog.NewTxObserver(db, func(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
 		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, 1) ON CONFLICT DO UPDATE SET amount = amount + 1", d.Source)
 		return err
 	}, eventlog.ObserverOptions{Name: "balances", Sequence: eventlog.Log(ns)})
 	require.NoError(t, err)
-	err = observer.Run(ctx)
-	require.ErrorIs(t, err, context.Canceled)
+	service.Add(balances.Run)
+	require.NoError(t, service.Run(ctx))
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT amount FROM balances"))
+}
+
+// The first mail fails, and the price rises with each look at it. The store follows synctest's clock, so the retry is not waited for.
+func TestEventsReceiptOfAJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		defer db.Close()
+		ns := europe
+		newOrderLog(t, db)
+		ctx, stop := newRunContext(t)
+		cents := 0
+		currentPrice := func(string) int {
+			cents += 100
+			return cents
+		}
+		var mails []string
+		sendMail := func(_ context.Context, _ string, invoice []byte) error {
+			mails = append(mails, string(invoice))
+			if len(mails) == 1 {
+				return errors.New("the mail server is down")
+			}
+			stop()
+			return nil
+		}
+		service := app.New(db, app.Options{})
+
+		createInvoice := occurrence.Define[Order]("create-invoice", occurrence.JobOptions{})
+
+		createInvoice.Handle(service.Worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
+			out, err := receipt.GetOrPropose(ctx, db, job.Effect(ns, "invoice"), func(context.Context) (receipt.Proposal, error) {
+				invoice, err := json.Marshal(Invoice{Order: order.ID, Cents: currentPrice(order.Item)})
+				event := eventlog.Event{Type: "invoice-created", Source: order.ID, Content: invoice}
+				return receipt.Proposal{Events: []eventlog.Event{event}, Response: invoice}, err
+			})
+			if err != nil {
+				return err
+			}
+			return sendMail(ctx, job.GlobalID, out.Receipt.Response) // the same invoice in every attempt
+		})
+
+		_, err := createInvoice.Record(ctx, db, Order{ID: "order-42", Item: "book"}, nil)
+		require.NoError(t, err)
+		require.NoError(t, service.Run(ctx))
+		const invoice = `{"Order":"order-42","Cents":100}`
+		assert.Equal(t, []string{invoice, invoice}, mails)
+		countersigntest.Events[Invoice](t, db, eventlog.Log(ns), "invoice-created", 1)
+	})
 }
 
 func TestEventsReceipt(t *testing.T) {
@@ -217,15 +271,14 @@ func TestEventsReceipt(t *testing.T) {
 	newOrderLog(t, db)
 	events := []eventlog.Event{newOrderPlaced()}
 
-	for epoch := range uint64(2) {
-		response := fmt.Append(nil, epoch)
-		out, err := receipt.GetOrPropose(ctx, db, receipt.Effect{
-			Key:   receipt.Key{Namespace: ns, Occurrence: "order-42", Effect: "invoice-created"},
-			Epoch: epoch, // of the lease under which this attempt works, or 0
-		}, func(context.Context) (receipt.Proposal, error) {
+	for attempt := range 2 {
+		response := fmt.Append(nil, attempt)
+		propose := func(context.Context) (receipt.Proposal, error) {
 			return receipt.Proposal{Events: events, Response: response}, nil
-		})
-		// out.Receipt is the same on every attempt, byte for byte
+		}
+
+		effect := receipt.Effect{Key: receipt.Key{Namespace: ns, Occurrence: "order-42", Effect: "invoice"}}
+		out, err := receipt.GetOrPropose(ctx, db, effect, propose)
 		require.NoError(t, err)
 		assert.Equal(t, "0", string(out.Receipt.Response))
 	}
@@ -263,7 +316,7 @@ func TestEventsInHandler(t *testing.T) {
 	event := newOrderPlaced()
 	for range 2 {
 		_, err := once.Do(ctx, db, once.Message{Handler: "place-order", ID: "message-1"}, func(ctx context.Context, tx *memory.Tx) (uint64, error) {
-			res, err := orders.In(tx).Append(ctx, event) // orders is the client from above
+			res, err := orders.In(tx).Append(ctx, event)
 			return res.Last, err
 		})
 		require.NoError(t, err)

@@ -65,20 +65,54 @@ func readPosition(t *testing.T, db durable.Store, owner string) uint64 {
 func TestOwnersHandle(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
-	for _, id := range []string{"message-1", "message-1", "message-2"} {
-		msg := newAddBook(id)
-
-		orders := durable.NewHost(db, orderMachine, nil)
-		grant, err := orders.Acquire(ctx, "order-42") // once, when this process begins to work on the order
-		require.NoError(t, err)
-		res, err := orders.Handle(ctx, grant, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
-		require.NoError(t, err)
-		if res.AckSafe() {
+	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
+	deliver := func(msg *commandMessage) string {
+		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}
+		res, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, inbox, msg.Command)
+		switch {
+		case res.AckSafe(): // committed, by this call or by an earlier one
 			msg.Ack()
+		case durable.RefusesDelivery(err): // no redelivery can succeed
+			msg.Reject()
+		default:
+			msg.Retry()
 		}
-		assert.Equal(t, "ack", msg.told)
+		return msg.told
+	}
+	for _, id := range []string{"message-1", "message-1", "message-2"} {
+		assert.Equal(t, "ack", deliver(newAddBook(id)))
 	}
 	countersigntest.Effects[Add](t, db, "order-42", "stock.reserve", 2)
+
+	_, err := orders.Acquire(ctx, "order-42")
+	require.NoError(t, err)
+	assert.Equal(t, "retry", deliver(newAddBook("message-3")), "the grant has no fence")
+
+	_, err = db.CloseOwner(ctx, durable.EndOwner{Owner: "order-42", Operator: "ann", Reason: "duplicate order"})
+	require.NoError(t, err)
+	assert.Equal(t, "reject", deliver(newAddBook("message-3")))
+	assert.Equal(t, "ack", deliver(newAddBook("message-2")))
+}
+
+func TestOwnersAcquire(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	takeOver := func(msg *commandMessage) error {
+		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}
+
+		orders := durable.NewHost(db, orderMachine, nil)
+		grant, err := orders.Acquire(ctx, "order-42") // once, when this process starts to work on the order
+		if err != nil {
+			return err
+		}
+		res, err := orders.Handle(ctx, grant, inbox, msg.Command)
+		assert.True(t, res.AckSafe())
+		return err
+	}
+	for _, id := range []string{"message-1", "message-1", "message-2"} {
+		require.NoError(t, takeOver(newAddBook(id)))
+	}
+	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
 }
 
 func TestOwnersWithOwnRows(t *testing.T) {
@@ -91,10 +125,10 @@ func TestOwnersWithOwnRows(t *testing.T) {
 			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", msg.Command.Item); err != nil {
 				return false, err
 			}
-			orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
+			orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true})
 			_, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
 			if durable.RefusesDelivery(err) {
-				return false, once.Refuse(err) // otherwise the message would come again for ever
+				return false, once.Refuse(err) // otherwise the message would be redelivered for ever
 			}
 			return true, err
 		})

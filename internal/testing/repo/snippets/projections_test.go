@@ -4,10 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"strconv"
 	"testing"
 
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
@@ -40,20 +40,19 @@ func TestProjectionsEntities(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	commit := newCommit("shelf-1", `{"Type":"item-added","Item":"cup","Left":12}`, `{"Type":"item-sold","Item":"cup","Left":11}`, `{}`)
 	ctx := newContextUntil(t, func(ctx context.Context) error {
-		done, err := db.CommitOwner(ctx, commit) // Host.Handle has the same result
+		done, err := db.CommitOwner(ctx, commit)
 		if err != nil {
 			return err
 		}
-		err = projection.Wait(ctx, db, "stock", "shelf-1", done.Through) // use a context with a time limit
-		return err
+		return projection.Wait(ctx, db, "stock", "shelf-1", done.Through)
 	})
 
-	// in a process of its own, or in a goroutine: it runs until ctx ends
-	err := projection.New(db, "stock", stock, projection.Options{Logger: slog.Default()}).Run(ctx)
-	require.ErrorIs(t, err, context.Canceled)
+	service := app.New(db, app.Options{})
+	service.Add(projection.New(db, "stock", stock, projection.Options{}).Run)
+	require.NoError(t, service.Run(ctx))
 
 	ctx = t.Context()
-	shelf, err := projection.Read(ctx, db, "stock", "shelf-1") // Entries, and the position up to which they are complete
+	shelf, err := projection.Read(ctx, db, "stock", "shelf-1") // shelf.Entries and shelf.Through
 	require.NoError(t, err)
 	assert.Equal(t, []proof.Entry{{EntityID: "cup", Value: "11"}}, shelf.Entries)
 
@@ -73,33 +72,44 @@ func TestProjectionsEntities(t *testing.T) {
 
 func TestProjectionsOwnTables(t *testing.T) {
 	db := openShop(t, "CREATE TABLE sales (owner TEXT, item TEXT)")
-	done, err := db.CommitOwner(t.Context(), newCommit("order-42", `{"Item":"book"}`, `{"Item":"book"}`))
-	require.NoError(t, err)
-	ctx := newContextUntil(t, func(ctx context.Context) error { return projection.Wait(ctx, db, "sales", "order-42", done.Through) })
+	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
+	inbox := durable.Inbox{ID: "message-1"}
+	ctx := newContextUntil(t, func(ctx context.Context) error {
+		res, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, inbox, Add{Item: "book"})
+		if err != nil {
+			return err
+		}
+		err = projection.Wait(ctx, db, "sales", "order-42", res.Through)
+		return err
+	})
+	service := app.New(db, app.Options{})
 
-	p := projection.NewTx(db, "sales", func(ctx context.Context, tx *sqlite.Tx, owner string, records []durable.Record) error {
+	sales := projection.NewTx(db, "sales", func(ctx context.Context, tx *sqlite.Tx, owner string, records []durable.Record) error {
 		if len(records) == 0 { // the owner was erased
 			_, err := tx.SQL.ExecContext(ctx, "DELETE FROM sales WHERE owner = ?", owner)
 			return err
 		}
 		for _, r := range records {
-			sold, err := orderMachine.Decode(owner, r) // the event, also if an older version has written it
+			added, err := orderMachine.Decode(owner, r) // also converts events of older versions
 			if err != nil {
 				return err
 			}
-			if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO sales (owner, item) VALUES (?, ?)", owner, sold.Item); err != nil {
+			if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO sales (owner, item) VALUES (?, ?)", owner, added.Item); err != nil {
 				return err
 			}
 		}
 		return nil
 	}, projection.Options{})
-	err = p.Run(ctx)
-	require.ErrorIs(t, err, context.Canceled)
-	assert.Equal(t, 2, queryNumber(t, db.DB(), "SELECT count(*) FROM sales WHERE item = 'book'"))
+	service.Add(sales.Run)
+	require.NoError(t, service.Run(ctx))
+	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM sales WHERE item = 'book'"))
 
+	published := durable.TerminalReceipt{ID: "reserve-0", EffectID: "reserve-0", Outcome: durable.Applied, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1}}
+	_, err := db.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-42", Receipt: published}) // a pending effect would delay the erasure
+	require.NoError(t, err)
 	_, err = db.EraseOwner(t.Context(), durable.EndOwner{Owner: "order-42", Operator: "ann"})
 	require.NoError(t, err)
-	require.NoError(t, p.CatchUp(t.Context()))
+	require.NoError(t, sales.CatchUp(t.Context()))
 	assert.Zero(t, queryNumber(t, db.DB(), "SELECT count(*) FROM sales"))
 }
 
