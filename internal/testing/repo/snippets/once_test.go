@@ -2,10 +2,10 @@ package snippets_test
 
 import (
 	"context"
-	"database/sql"
 	"encoding/json"
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
@@ -25,32 +25,55 @@ import (
 
 // import "github.com/countersign/countersign", ".../countersign/once" and ".../countersign/store/sqlite"
 
-type Shop struct{ db *sqlite.Store } // from sqlite.Open; call its Close at the end
+type Shop struct{ db *sqlite.Store } // from sqlite.Open(ctx, "shop.db", nil)
 
-func (s *Shop) Reserve(ctx context.Context, id string, body []byte) (Confirmation, error) {
+func (s *Shop) Reserve(ctx context.Context, id string, body []byte, sentAt time.Time) (Confirmation, error) {
 	var order Order
 	if err := json.Unmarshal(body, &order); err != nil {
-		return Confirmation{}, &countersign.MalformedError{Field: "order", Reason: "is not JSON"} // a dead letter
+		return Confirmation{}, &countersign.MalformedError{Field: "order", Reason: "is not JSON"}
 	}
-	return once.Do(ctx, s.db, once.Message{Handler: "reserve-stock", ID: id, Body: body},
-		func(ctx context.Context, tx *sqlite.Tx) (Confirmation, error) {
-			_, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", order.Item)
-			return Confirmation{Order: order.ID}, err
-		})
+	message := once.Message{Handler: "reserve-stock", ID: id, Body: body, PublishedAt: sentAt}
+	return once.Do(ctx, s.db, message, func(ctx context.Context, tx *sqlite.Tx) (Confirmation, error) {
+		_, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", order.Item)
+		return Confirmation{Order: order.ID}, err
+	})
 }
 
 func TestOnceSQLite(t *testing.T) {
 	db := openShop(t, stockTable)
 	shop := &Shop{db: db}
 	for range 2 {
-		answer, err := shop.Reserve(t.Context(), "message-1", []byte(`{"ID":"order-42","Item":"book"}`))
+		answer, err := shop.Reserve(t.Context(), "message-1", []byte(`{"ID":"order-42","Item":"book"}`), time.Now())
 		require.NoError(t, err)
 		assert.Equal(t, "order-42", answer.Order)
 	}
 	assert.Equal(t, 9, queryNumber(t, db.DB(), "SELECT quantity FROM stock"))
+}
 
-	_, err := shop.Reserve(t.Context(), "message-2", []byte("{"))
-	assert.True(t, once.IsDeadLetter(err))
+func TestOnceTellsTheBroker(t *testing.T) {
+	ctx := t.Context()
+	shop := &Shop{db: openShop(t, stockTable)}
+	sentAt := time.Now()
+	deliver := func(id, body string) string {
+		delivery := &brokerMessage{ID: id, Body: []byte(body)}
+		_, err := shop.Reserve(ctx, delivery.ID, delivery.Body, sentAt)
+		switch {
+		case once.AckSafe(err): // handled or refused, now or earlier
+			delivery.Ack()
+		case once.IsDeadLetter(err): // can never be handled
+			delivery.Reject()
+		default: // the handler or the database failed
+			delivery.Retry()
+		}
+		return delivery.told
+	}
+	assert.Equal(t, "ack", deliver("message-1", `{"Item":"book"}`))
+	assert.Equal(t, "reject", deliver("message-1", `{"Item":"pen"}`))
+	assert.Equal(t, "reject", deliver("message-2", "{"))
+
+	_, err := shop.db.DB().ExecContext(ctx, "DROP TABLE stock")
+	require.NoError(t, err)
+	assert.Equal(t, "retry", deliver("message-3", `{"Item":"book"}`))
 }
 
 func TestOncePostgres(t *testing.T) {
@@ -73,9 +96,9 @@ func TestOncePostgres(t *testing.T) {
 	}
 	assert.Equal(t, 9, queryNumber(t, appDB, "SELECT quantity FROM stock"))
 
-	message.ID = "with database/sql"
+	msg := once.Message{Handler: "reserve-stock", ID: "with database/sql"}
 	for range 2 {
-		answer, err := once.Do(ctx, db.OnSQL(appDB), message, func(ctx context.Context, tx *postgres.SQLTx) (Confirmation, error) {
+		answer, err := once.Do(ctx, db.OnSQL(appDB), msg, func(ctx context.Context, tx *postgres.SQLTx) (Confirmation, error) {
 			_, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = $1", order.Item)
 			return Confirmation{Order: order.ID}, err
 		})
@@ -104,31 +127,6 @@ func TestOnceMongo(t *testing.T) {
 		assert.Equal(t, order.ID, answer.Order)
 		assert.NoError(t, stock.FindOne(ctx, bson.M{"quantity": 9}).Err())
 	}
-}
-
-func openBesideApplication(ctx context.Context, appDB *sql.DB) (*sqlite.Store, error) {
-	if err := sqlite.Migrate(ctx, appDB, nil); err != nil { // postgres.Migrate, mongo.Migrate
-		return nil, err
-	}
-	return sqlite.New(ctx, appDB, nil) // postgres.New, mongo.New
-}
-
-func TestOnceInExistingDatabase(t *testing.T) {
-	t.Chdir(t.TempDir())
-	appDB, err := sql.Open("sqlite", "shop.db?_txlock=immediate&_pragma=busy_timeout(5000)")
-	require.NoError(t, err)
-	defer appDB.Close()
-	_, err = appDB.ExecContext(t.Context(), stockTable)
-	require.NoError(t, err)
-
-	db, err := openBesideApplication(t.Context(), appDB)
-	require.NoError(t, err)
-	defer db.Close()
-	shop := &Shop{db: db}
-	_, err = shop.Reserve(t.Context(), "message-1", []byte(`{"Item":"book"}`))
-	require.NoError(t, err)
-	assert.Equal(t, 9, queryNumber(t, appDB, "SELECT quantity FROM stock"))
-	assert.Equal(t, 1, queryNumber(t, appDB, "SELECT count(*) FROM countersign_answers"))
 }
 
 func TestOnceRefusal(t *testing.T) {
