@@ -1,0 +1,139 @@
+package app_test
+
+import (
+	"context"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/countersigntest/postgrestest"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestStoredWorkThatNobodyDoesIsReportedOnce(t *testing.T) {
+	invoice := occurrence.Define[string]("invoice", occurrence.JobOptions{})
+	tenant := countersign.Scope{EventStore: countersign.DefaultScope().EventStore, Namespace: "acme"}
+	record := func(job *occurrence.Job[string], scope countersign.Scope) func(context.Context, store.Backend) error {
+		return func(ctx context.Context, db store.Backend) error {
+			_, err := job.Record(ctx, db, "", &occurrence.RecordOptions{Scope: scope})
+			return err
+		}
+	}
+	send := func(ctx context.Context, db store.Backend) error {
+		return relay.Send(ctx, db, relay.Message{Kind: "paid"})
+	}
+	schedule := func(ctx context.Context, db store.Backend) error { return invoice.Schedule(ctx, db, "* * * * *", "") }
+	startFlow := func(ctx context.Context, db store.Backend) error {
+		_, err := flow.Define[string, string]("checkout", flow.Options{}).Start(ctx, db, "", nil)
+		return err
+	}
+	for name, c := range map[string]struct {
+		options app.Options
+		store   func(context.Context, store.Backend) error
+		want    []string // in the one warning; nil if there is none
+	}{
+		"no publisher":   {store: send, want: []string{"Options.Publisher", "kind=paid"}},
+		"kind left out":  {app.Options{Publisher: nowhere, Relay: relay.Options{Kinds: []string{"sent"}}}, send, []string{"Relay.Kinds", "kind=paid"}},
+		"publisher":      {options: app.Options{Publisher: nowhere}, store: send},
+		"no handler":     {store: record(invoice, countersign.Scope{}), want: []string{"call Handle", "trigger=invoice"}},
+		"schedule":       {store: schedule, want: []string{"call Handle", "trigger=invoice"}},
+		"flow":           {store: startFlow, want: []string{"call Handle", "checkout"}},
+		"handler":        {store: record(mail, countersign.Scope{})},
+		"tenant's queue": {store: record(mail, tenant), want: []string{"Options.Scope", "namespace=acme"}},
+		"all tenants":    {options: app.Options{Scope: countersign.Scope{EventStore: tenant.EventStore}}, store: record(mail, tenant)},
+		"only web":       {app.Options{Role: app.Web}, record(mail, countersign.Scope{}), []string{"role worker or both", "trigger=mail"}},
+	} {
+		for _, when := range []string{"before the start", "after the start"} {
+			t.Run(name+" "+when, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					db := newStore(t)
+					var log journal
+					c.options.Keep = app.Forever
+					c.options.Logger = log.logger()
+					service := app.New(db, c.options)
+					mail.Handle(service.Worker, ignoreMail)
+					if when == "after the start" {
+						start(t, service)
+						synctest.Wait()
+					}
+					require.NoError(t, c.store(t.Context(), db))
+					if when == "before the start" {
+						start(t, service)
+						synctest.Wait()
+						assert.Equal(t, c.want != nil && c.options.Role != app.Web, len(log.warnings()) == 1, "it is reported at once")
+					}
+					time.Sleep(10 * time.Minute)
+					if c.want == nil {
+						assert.Empty(t, log.warnings())
+					} else {
+						log.requireOne(t, c.want...)
+					}
+				})
+			})
+		}
+	}
+}
+
+// runBriefly runs a service until it has checked its options.
+func runBriefly(t *testing.T, service *app.Service) {
+	server, url := newServer(http.NotFoundHandler())
+	service.ServeAdmin(server)
+	stop := start(t, service)
+	url()
+	require.NoError(t, stop())
+}
+
+func TestMissingRetentionIsReported(t *testing.T) {
+	var log journal
+	runBriefly(t, app.New(newStore(t), app.Options{Logger: log.logger(), Keep: app.Forever}))
+	runBriefly(t, app.New(newStore(t), app.Options{Logger: log.logger(), Role: app.Web}))
+	assert.Empty(t, log.warnings())
+	runBriefly(t, app.New(newStore(t), app.Options{Logger: log.logger()}))
+	log.requireOne(t, "set Options.Keep")
+}
+
+func TestSmallPoolIsReported(t *testing.T) {
+	config := postgrestest.New(t, "").Open().Pool().Config()
+	for _, c := range []struct {
+		connections int32
+		concurrency int
+		hasAPI      bool
+		isSmall     bool
+	}{
+		{connections: 4, isSmall: true},
+		{connections: 4, concurrency: 3},
+		{connections: 4, concurrency: 3, hasAPI: true, isSmall: true},
+		{connections: 10, hasAPI: true},
+	} {
+		config.MaxConns = c.connections
+		pool, err := pgxpool.NewWithConfig(t.Context(), config.Copy())
+		require.NoError(t, err)
+		t.Cleanup(pool.Close)
+		db, err := postgres.New(t.Context(), pool, nil)
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, db.Close()) })
+
+		var log journal
+		service := app.New(store.Wrap(db), app.Options{Keep: app.Forever, Logger: log.logger(), Worker: occurrence.WorkerOptions{Concurrency: c.concurrency}})
+		if c.hasAPI {
+			server, _ := newServer(nil)
+			service.Serve(server)
+		}
+		runBriefly(t, service)
+		if c.isSmall {
+			log.requireOne(t, "pool_max_conns", "connections=4")
+		} else {
+			assert.Empty(t, log.warnings(), c)
+		}
+	}
+}

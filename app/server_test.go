@@ -1,0 +1,97 @@
+package app_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/observe"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// bodyOf calls the handler that a running service has given to a server.
+func bodyOf(t *testing.T, server *http.Server, path string) string {
+	recorder := httptest.NewRecorder()
+	server.Handler.ServeHTTP(recorder, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, nil))
+	return recorder.Body.String()
+}
+
+func TestWorkerServesOnlyProbesAndItsAdminServer(t *testing.T) {
+	const refusal = "has the role worker"
+	for _, role := range []app.Role{app.Web, app.Worker, app.Both} {
+		service := app.New(newStore(t), app.Options{Role: role, Keep: app.Forever})
+		mux := http.NewServeMux()
+		mux.Handle("GET /ready", service.Health())
+		mux.Handle("GET /alerts", service.Alerts(observe.Limits{}))
+		mux.HandleFunc("GET /orders", func(http.ResponseWriter, *http.Request) {})
+		api, apiURL := newServer(mux)
+		otherRouter, otherURL := newServer(http.HandlerFunc(mux.ServeHTTP))
+		admin, adminURL := newServer(mux)
+		service.Serve(api)
+		service.Serve(otherRouter)
+		service.ServeAdmin(admin)
+		stop := start(t, service)
+
+		want := map[bool]int{false: http.StatusOK, true: http.StatusServiceUnavailable}[role == app.Worker]
+		assert.Equal(t, want, get(t.Context(), apiURL()+"/orders"), role)
+		assert.Equal(t, want, get(t.Context(), otherURL()+"/orders"), role)
+		assert.Equal(t, http.StatusOK, get(t.Context(), adminURL()+"/orders"), role)
+		assert.Equal(t, role == app.Worker, strings.Contains(bodyOf(t, api, "/orders"), refusal), role)
+		assert.NotContains(t, bodyOf(t, api, "/ready"), refusal)
+		assert.Contains(t, bodyOf(t, api, "/alerts"), `"healthy"`)
+		assert.NotContains(t, bodyOf(t, otherRouter, "/healthz"), refusal)
+		require.NoError(t, stop())
+		assert.Equal(t, 10*time.Second, api.ReadHeaderTimeout)
+	}
+}
+
+func TestSlowRequestsAreCancelledAtTheStop(t *testing.T) {
+	for name, watchesContext := range map[string]bool{"a stream": true, "a handler that hangs": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var log journal
+			service := app.New(newStore(t), app.Options{Keep: app.Forever, StopTimeout: time.Millisecond, Logger: log.logger()})
+			began := make(chan struct{})
+			server, url := newServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				close(began)
+				if watchesContext {
+					<-r.Context().Done()
+				} else {
+					<-t.Context().Done()
+				}
+			}))
+			service.Serve(server)
+			stop := start(t, service)
+			go get(t.Context(), url())
+			<-began
+			if err := stop(); watchesContext {
+				require.NoError(t, err)
+			} else {
+				require.ErrorAs(t, err, new(*app.OverrunError))
+			}
+			log.requireOne(t, "StopTimeout", "requests=1")
+		})
+	}
+}
+
+func TestServerWithACertificateServesTLS(t *testing.T) {
+	donor := httptest.NewTLSServer(nil)
+	defer donor.Close()
+	service := app.New(newStore(t), app.Options{Keep: app.Forever})
+	server, url := newServer(http.NotFoundHandler())
+	server.TLSConfig = donor.TLS.Clone()
+	service.Serve(server)
+	stop := start(t, service)
+
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, strings.Replace(url(), "http", "https", 1), nil)
+	require.NoError(t, err)
+	response, err := donor.Client().Do(request)
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+	assert.Equal(t, http.StatusNotFound, response.StatusCode)
+	require.NoError(t, stop())
+}
