@@ -1,0 +1,148 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"net/http"
+
+	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+// schema creates the shop's own tables. It runs at every start.
+const schema = `
+CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, quantity INTEGER NOT NULL, cents INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, customer TEXT NOT NULL, item TEXT NOT NULL,
+	quantity INTEGER NOT NULL, cents INTEGER NOT NULL, status TEXT NOT NULL);
+INSERT OR IGNORE INTO stock VALUES ('book', 1000, 1999);`
+
+// An Order is a row of the table orders, and the payload of its job and its outbox messages.
+type Order struct {
+	ID       string `json:"id"`
+	Customer string `json:"customer"`
+	Item     string `json:"item"`
+	Quantity int    `json:"quantity"`
+	Cents    int    `json:"cents"`  // for all items together
+	Status   string `json:"status"` // placed, and then paid or declined
+}
+
+// chargeJob charges up to 20 customers at the same time, in all processes together.
+var chargeJob = occurrence.Define[Order]("charge", occurrence.JobOptions{Concurrency: 20})
+
+// A chargeFunc asks a payment provider for money. Send the key as the provider's idempotency key: it is the same in each attempt.
+type chargeFunc func(ctx context.Context, key string, o Order) (paid bool, err error)
+
+type shop struct {
+	db      *sqlite.Store
+	charge  chargeFunc
+	routes  *http.ServeMux
+	service *app.Service
+}
+
+// newShop connects the handlers. It starts nothing, so that tests can call the routes and the worker themselves.
+func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, options app.Options) (*shop, error) {
+	if _, err := db.DB().ExecContext(ctx, schema); err != nil {
+		return nil, err
+	}
+	s := &shop{db: db, charge: charge, routes: http.NewServeMux(), service: app.New(db, options)}
+	chargeJob.Handle(s.service.Worker, s.handleCharge)
+
+	retries := idempotency.Options{Caller: customer, Compare: idempotency.CompareContent} // see docs/guides/http.md
+	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
+	s.routes.HandleFunc("GET /orders/{id}", s.showOrder)
+	s.routes.Handle("GET /healthz", s.service.Health())
+	return s, nil
+}
+
+// customer returns who has sent a request. Put your authentication here: this one trusts the header, which a proxy has to set.
+func customer(r *http.Request) string { return r.Header.Get("X-Forwarded-User") }
+
+// placeOrder serves POST /orders. What it writes with tx and its response are committed together, once for each Idempotency-Key.
+func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
+	var wanted struct {
+		Item     string `json:"item"`
+		Quantity int    `json:"quantity"`
+	}
+	if err := json.NewDecoder(r.Body).Decode(&wanted); err != nil || wanted.Quantity < 1 {
+		http.Error(w, "send JSON with an item and a positive quantity", http.StatusBadRequest)
+		return nil
+	}
+	o := Order{ID: rand.Text(), Customer: customer(r), Item: wanted.Item, Quantity: wanted.Quantity, Status: "placed"}
+	err := tx.SQL.QueryRowContext(r.Context(), `UPDATE stock SET quantity = quantity - ?1
+		WHERE item = ?2 AND quantity >= ?1 RETURNING cents * ?1`, o.Quantity, o.Item).Scan(&o.Cents)
+	if errors.Is(err, sql.ErrNoRows) {
+		return once.Refuse(errors.New("not enough in stock")) // status 409, also for each retry
+	}
+	if err != nil {
+		return err // rolls back; the client gets status 503 and tries again
+	}
+	if err := saveOrder(r.Context(), tx, o); err != nil {
+		return err
+	}
+	if _, err := chargeJob.Record(r.Context(), tx, o, &occurrence.RecordOptions{ID: o.ID}); err != nil {
+		return err
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(http.StatusCreated)
+	return json.NewEncoder(w).Encode(o)
+}
+
+// saveOrder stores an order and announces its status, in the caller's transaction. The messages of one order are published in order.
+func saveOrder(ctx context.Context, tx *sqlite.Tx, o Order) error {
+	_, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT DO UPDATE SET status = excluded.status",
+		o.ID, o.Customer, o.Item, o.Quantity, o.Cents, o.Status)
+	if err != nil {
+		return err
+	}
+	payload, err := json.Marshal(o)
+	if err != nil {
+		return err
+	}
+	return relay.Send(ctx, tx, relay.Message{Kind: "orders." + o.Status, Key: o.ID, Payload: payload})
+}
+
+// handleCharge handles the job "charge". After an error, the worker tries again later.
+func (s *shop) handleCharge(ctx context.Context, o Order, job occurrence.Claimed) error {
+	paid, err := s.charge(ctx, job.GlobalID, o) // before the transaction, because it can take long
+	if err != nil {
+		return err
+	}
+	return s.db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
+		o.Status = "paid"
+		if !paid {
+			o.Status = "declined"
+			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity + ? WHERE item = ?", o.Quantity, o.Item); err != nil {
+				return err
+			}
+		}
+		if err := saveOrder(ctx, tx, o); err != nil {
+			return err
+		}
+		return job.Complete(ctx, tx) // so that the items are put back once
+	})
+}
+
+// showOrder serves GET /orders/{id}. It only reads, so it is an ordinary handler.
+func (s *shop) showOrder(w http.ResponseWriter, r *http.Request) {
+	o := Order{ID: r.PathValue("id"), Customer: customer(r)}
+	err := s.db.DB().QueryRowContext(r.Context(), "SELECT item, quantity, cents, status FROM orders WHERE id = ? AND customer = ?", o.ID, o.Customer).
+		Scan(&o.Item, &o.Quantity, &o.Cents, &o.Status)
+	switch {
+	case errors.Is(err, sql.ErrNoRows):
+		http.NotFound(w, r)
+	case err != nil:
+		slog.ErrorContext(r.Context(), "an order could not be read", "error", err)
+		http.Error(w, "try again", http.StatusServiceUnavailable)
+	default:
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(o) // the client may be gone
+	}
+}
