@@ -136,6 +136,7 @@ func TestQuotedCodeCompiles(t *testing.T) {
 	t.Chdir(root)
 	all := pages(t)
 	require.NotEmpty(t, findGoBlocks(all["README.md"]))
+	delete(all, "docs/tutorial.md") // internal/testing/suites/tutorial builds and runs its code
 	for name, text := range all {
 		for _, block := range findGoBlocks(text) {
 			if err := block.check(); err != nil {

@@ -41,6 +41,7 @@ var withoutRace = map[string]string{
 	"internal/testing/release/conversion": allTests,
 	"internal/testing/release/install":    allTests,
 	"internal/testing/suites/shards":      allTests,
+	"internal/testing/suites/tutorial":    allTests,
 	"internal/upgrade":                    allTests,
 	"observe/checks":                      allTests,
 	"observe/checks/traces":               allTests,
