@@ -22,8 +22,6 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-// The code of docs/README.md.
-
 // openShop returns a new database with a table of orders, and a function that deletes it.
 func openShop() (db *sqlite.Store, remove func()) {
 	folder, err := os.MkdirTemp("", "countersign-")

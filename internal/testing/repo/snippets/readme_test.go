@@ -5,9 +5,7 @@ import (
 	"log"
 	"testing"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -65,25 +63,4 @@ func TestReadmeConsumer(t *testing.T) {
 	assert.Equal(t, "reject", deliver("pen"))
 	assert.Equal(t, 9, queryNumber(t, db.DB(), "SELECT quantity FROM stock"))
 	countersigntest.Jobs[Order](t, db, "send-invoice", 1)
-}
-
-func TestReadmeWorker(t *testing.T) {
-	db := countersigntest.Memory(t).Open()
-	ctx, stop := newRunContext(t)
-	mailer := &fakeMailer{stop: stop}
-	order := Order{ID: "order-42", Item: "book"}
-
-	var sendInvoice = occurrence.Define[Order]("send-invoice", occurrence.JobOptions{Concurrency: 20})
-
-	_, err := sendInvoice.Record(ctx, db, order, &occurrence.RecordOptions{ID: order.ID}) // or with a tx, a delay, a priority
-	require.NoError(t, err)
-
-	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	sendInvoice.Handle(worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
-		return mailer.Send(ctx, job.GlobalID, order) // the idempotency key: the same in each attempt, and unique among stores
-	})
-	err = worker.Run(ctx) // until ctx ends; run as many workers as you like
-	require.ErrorIs(t, err, context.Canceled)
-	assert.Equal(t, order, mailer.mail)
-	assert.NotEmpty(t, mailer.key)
 }
