@@ -24,6 +24,8 @@ type Expression struct {
 	every  time.Duration       // of @every, which needs no other field
 	fields robfig.SpecSchedule // for a wall clock that never changes: UTC stands for it
 	zone   *time.Location
+
+	lastDays lastDays // further days of the month
 }
 
 // Parse reads an expression. zone is used unless the expression names the same one; empty is UTC. The error is a
@@ -38,7 +40,7 @@ func Parse(text, zone string) (Expression, error) {
 	if len(words) > 0 && strings.EqualFold(words[0], "@every") {
 		e.every, err = parseInterval(strings.Join(words[1:], ""))
 	} else {
-		e.fields, err = parseFields(words)
+		e.fields, e.lastDays, err = parseFields(words)
 	}
 	if err != nil {
 		return Expression{}, &countersign.MalformedError{Field: ExpressionField, Reason: fmt.Sprintf("can't be read: %.200v", err)}
@@ -49,7 +51,8 @@ func Parse(text, zone string) (Expression, error) {
 
 // Equal reports whether two expressions are spellings of the same one.
 func (e Expression) Equal(other Expression) bool {
-	return e.every == other.every && e.fields == other.fields && (e.every > 0 || e.zone.String() == other.zone.String())
+	hasSameFields := e.fields == other.fields && e.lastDays == other.lastDays
+	return e.every == other.every && hasSameFields && (e.every > 0 || e.zone.String() == other.zone.String())
 }
 
 // Next returns the first tick after a time, in UTC. It returns the zero time if the expression never ticks.
@@ -94,7 +97,7 @@ func (e Expression) firstIn(p period, from time.Time) time.Time {
 
 // firstWithOffset returns the first time from a time on at which a clock with this offset from UTC matches.
 func (e Expression) firstWithOffset(offset time.Duration, from time.Time) time.Time {
-	wall := e.fields.Next(from.UTC().Add(offset - time.Second))
+	wall := e.nextOnClock(from.UTC().Add(offset - time.Second))
 	if wall.IsZero() {
 		return wall
 	}

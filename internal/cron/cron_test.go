@@ -33,7 +33,7 @@ func TestSpellingsAreEqual(t *testing.T) {
 	groups := [][]string{
 		{"0 8 * * 0", "0 8 * * 7", "0 8 * * Sunday", "0 8 ? * SUN", "0 0 8 * * 7-7", " 0\t8 * * sun\n", "CRON_TZ=utc 0 8 * * 0"},
 		{"0 8 * * 0,6", "0 8 * * SAT-SUN", "0 8 * * 6-7", "0 8 * * Saturday,Sunday"},
-		{"0 8 * * *", "0 8 * * 1-7", "0 8 * * MON-SUN", "0 8 * * 0-7", "0 8 1-31 1-12 *", "0 8 1-31 * MON", "0 8 5 * 0-6"},
+		{"0 8 * * *", "0 8 * * 1-7", "0 8 * * MON-SUN", "0 8 * * 0-7", "0 8 1-31 1-12 *", "0 8 1-31 * MON", "0 8 5 * 0-6", "0 8 *,L * *", "0 8 L * 0-6"},
 		{"0 8 * * 1,3,5", "0 8 * * 1/2", "0 8 * * Monday-Friday/2"},
 		{"0 8 * * 0,1,3,5", "0 8 * * 1-7/2"},
 		{"0 8 * * 0-2", "0 8 * * 7-2", "0 8 * * sun-tues"},
@@ -43,6 +43,11 @@ func TestSpellingsAreEqual(t *testing.T) {
 		{"@every 36h", "@EVERY 1d 12h", "TZ=Europe/Berlin @every 2160m"},
 		{"CRON_TZ=America/New_York @daily", "tz=america/new_york 0 0 * * *"},
 		{"@daily"},
+		{"0 8 L * *", "0 8 l * ?", "0 0 8 L * ?", "0 8 L-0 * *", "0 8 L,L * *"},
+		{"0 8 L-1 * *"},
+		{"0 8 15,L * *", "0 8 L, 15 * *"},
+		{"0 8 15 * *"},
+		{"0 8 28-31 * *", "0 8 28-L * *"},
 		{"0 8,20 * * *", "0 8, 20 * * *", "0 8 ,20 * * *", "0 8 , 20 * * *", "0 0 8, 20 * * *", "0 8,20, * * *"},
 		{"0 8 * * 1,2", "0 8 * * Mon, Tue"},
 	}
@@ -59,7 +64,8 @@ func TestSpellingsAreEqual(t *testing.T) {
 func TestMistakesAreRefused(t *testing.T) {
 	for _, text := range []string{
 		"", "* * * *", "* * * * * * *", "60 * * * *", "0 24 * * *", "0 8 * * 8", "0 8 * * 1-8", "0 8 0 * *", "0 8 * * mo", "0 8 * * 1-2-3", "0 8 * * 1-5/0",
-		"0 8 L * *", "0 12 * * ? *", "0 8 ? * 2 *", "@reboot", "@daily now", "@every", "@every 0s", "@every -1h", "@every 1500ms", "@every 999999d", "@every day",
+		"0 8 LW * *", "0 8 L-31 * *", "0 8 L- * *", "0 8 L-+1 * *", "0 8 L/2 * *", "0 8 5L * *", "0 8 -L * *", "0 8 * * L", "0 8 * * 5L", "0 L * * *", "0 8 * L *",
+		"0 12 * * ? *", "0 8 ? * 2 *", "@reboot", "@daily now", "@every", "@every 0s", "@every -1h", "@every 1500ms", "@every 999999d", "@every day",
 		"TZ=", "TZ=UTC", "TZ= @daily", "TZ=UTC TZ=UTC @daily", "TZ=UTC TZ=UTC * * * *", "TZ=Local @daily", "TZ=local @daily", "CRON_TZ=Mars/Olympus @daily",
 	} {
 		_, err := Parse(text, "")
@@ -72,7 +78,7 @@ func TestMistakesAreRefused(t *testing.T) {
 func TestErrorNamesTheField(t *testing.T) {
 	for text, want := range map[string]string{
 		"0 24 * * *":      `the hour is "24": write values from 0 to 23`,
-		"0 0 L * *":       `the day of the month is "L": write values from 1 to 31`,
+		"0 0 LW * *":      `the day of the month is "LW": write values from 1 to 31`,
 		"0 8 * * MON–FRI": `the day of the week is "MON–FRI": write values from 0 to 6`,
 		"0 8 * * * 2027":  "of six fields the first is the second",
 	} {
@@ -83,7 +89,7 @@ func TestErrorNamesTheField(t *testing.T) {
 
 func TestSomeExpressionsNeverTick(t *testing.T) {
 	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	for _, text := range []string{"0 0 30 2 *", "* * 31 4,6 *", ", * * * *", "0 0 , * *", "0 0 * , *"} {
+	for _, text := range []string{"0 0 30 2 *", "* * 31 4,6 *", ", * * * *", "0 0 , * *", "0 0 * , *", "0 0 L-29 2 *", "0 0 L , *"} {
 		assert.Zero(t, mustParse(t, text, "Europe/Berlin").Next(now), text)
 	}
 	assert.Equal(t, time.Date(2028, 2, 28, 23, 0, 0, 0, time.UTC), mustParse(t, "0 0 29 2 *", "Europe/Berlin").Next(now))

@@ -1,6 +1,7 @@
 package cron
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -19,6 +20,9 @@ const (
 	allWeekdays = 1<<7 - 1
 )
 
+// noValues is what the parser reads as a field that nothing matches.
+const noValues = ","
+
 var parser = robfig.NewParser(robfig.SecondOptional | robfig.Minute | robfig.Hour | robfig.Dom | robfig.Month | robfig.Dow | robfig.Descriptor)
 
 // A field is a cycle of values.
@@ -28,6 +32,7 @@ type field struct {
 	names       []string // from first on
 	isDay       bool
 	wrapsAtEnd  bool // last+1 is another name of first
+	hasLastDays bool // it takes L
 }
 
 // The fields of an expression with seconds.
@@ -35,25 +40,29 @@ var fields = []field{
 	{title: "second", last: 59},
 	{title: "minute", last: 59},
 	{title: "hour", last: 23},
-	{title: "day of the month", first: 1, last: 31, isDay: true},
+	{title: "day of the month", first: 1, last: 31, isDay: true, hasLastDays: true},
 	{title: "month", first: 1, last: 12, names: strings.Fields("january february march april may june july august september october november december")},
 	{title: "day of the week", last: 6, names: strings.Fields("sunday monday tuesday wednesday thursday friday saturday"), isDay: true, wrapsAtEnd: true},
 }
 
-func parseFields(words []string) (robfig.SpecSchedule, error) {
-	text, err := rewrite(joinLists(words))
+func parseFields(words []string) (robfig.SpecSchedule, lastDays, error) {
+	text, last, err := rewrite(joinLists(words))
 	if err != nil {
-		return robfig.SpecSchedule{}, err
+		return robfig.SpecSchedule{}, 0, err
 	}
 	parsed, err := parser.Parse(text)
 	if err != nil {
-		return robfig.SpecSchedule{}, err
+		return robfig.SpecSchedule{}, 0, err
 	}
 	spec, ok := parsed.(*robfig.SpecSchedule)
 	if !ok {
-		return robfig.SpecSchedule{}, errors.New("it has no fields")
+		return robfig.SpecSchedule{}, 0, errors.New("it has no fields")
 	}
-	return normalise(*spec), nil
+	normal := normalise(*spec)
+	if normal.Dom&star != 0 { // it has all days anyway
+		last = 0
+	}
+	return normal, last, nil
 }
 
 // joinLists removes the spaces in lists, or "0 8, 20 * * *" would have six fields and tick at 20:08. Five words stay
@@ -66,30 +75,34 @@ func joinLists(words []string) []string {
 	return strings.Fields(strings.ReplaceAll(text, " ,", ","))
 }
 
-// rewrite returns an expression in the syntax of the parser.
-func rewrite(words []string) (string, error) {
+// rewrite returns an expression in the syntax of the parser, and the days that have no spelling there.
+func rewrite(words []string) (string, lastDays, error) {
 	text := strings.ToLower(strings.Join(words, " "))
 	switch {
 	case strings.HasPrefix(text, "@"):
-		return text, nil
+		return text, 0, nil
 	case len(words) != len(fields) && len(words) != len(fields)-1:
-		return "", fmt.Errorf("it has %d fields; write 5, or 6 with the seconds first", len(words))
+		return "", 0, fmt.Errorf("it has %d fields; write 5, or 6 with the seconds first", len(words))
 	}
 	rewritten := strings.Fields(text)
+	var last lastDays
 	for i, f := range fields[len(fields)-len(words):] {
 		if len(words) == len(fields) && !f.isDay && strings.Contains(words[i], "?") { // its author's sixth field is the year
-			return "", errors.New("of six fields the first is the second, and only the days can be ?")
+			return "", 0, errors.New("of six fields the first is the second, and only the days can be ?")
 		}
 		items := strings.Split(rewritten[i], ",")
+		if f.hasLastDays {
+			last, items = cutLastDays(items)
+		}
 		for n, item := range items {
 			items[n] = f.rewrite(item)
 		}
-		rewritten[i] = strings.Join(items, ",")
+		rewritten[i] = cmp.Or(strings.Join(items, ","), noValues)
 		if !isReadable(rewritten[i], i, len(words)) {
-			return "", f.mistake(words[i], len(words) == len(fields))
+			return "", 0, f.mistake(words[i], len(words) == len(fields))
 		}
 	}
-	return strings.Join(rewritten, " "), nil
+	return strings.Join(rewritten, " "), last, nil
 }
 
 // isReadable reports whether the parser takes a text as the field at an index, of so many.
@@ -102,6 +115,9 @@ func isReadable(text string, index, count int) bool {
 
 func (f field) mistake(text string, hasSeconds bool) error {
 	advice := fmt.Sprintf("write values from %d to %d, with * , - or /", f.first, f.last)
+	if f.hasLastDays {
+		advice += "; L is the last day, and L-1 the day before it"
+	}
 	if hasSeconds {
 		advice += "; of six fields the first is the second"
 	}
