@@ -20,9 +20,11 @@ type Client struct {
 	scope countersign.Scope
 }
 
-// NewClient returns a client of a queue. q is a backend, or a transaction of one. If the scope is
-// malformed, the first call returns the error.
-func NewClient(q Queue, scope countersign.Scope) *Client { return &Client{queue: q, scope: scope} }
+// NewClient returns a client of a queue. q is a backend, or a transaction of one. The zero scope is
+// [countersign.DefaultScope]. If the scope is malformed, the first call returns the error.
+func NewClient(q Queue, scope countersign.Scope) *Client {
+	return &Client{queue: q, scope: queueOf(scope)}
+}
 
 // In returns a client of the same queue that works in a transaction.
 func (c *Client) In(tx Queue) *Client {
@@ -131,9 +133,7 @@ func Configure(ctx context.Context, db interface {
 	if db == nil {
 		return errNoQueue
 	}
-	if req.Scope == (countersign.Scope{}) {
-		req.Scope = countersign.DefaultScope()
-	}
+	req.Scope = queueOf(req.Scope)
 	for {
 		_, err := db.ConfigureTrigger(ctx, req)
 		if _, unknown := errors.AsType[*UnknownTriggerError](err); !unknown || req.Scope != countersign.DefaultScope() {

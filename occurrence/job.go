@@ -1,7 +1,6 @@
 package occurrence
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -76,10 +75,25 @@ func (j *Job[Payload]) check() error {
 	return j.options.definition().check(j.trigger)
 }
 
+// checkCall returns the first error in the job, and in the arguments that all its requests have.
+func (j *Job[Payload]) checkCall(ctx context.Context, db any) error {
+	if err := j.check(); err != nil {
+		return err
+	}
+	if db == nil {
+		return errNoQueue
+	}
+	if ctx == nil {
+		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	}
+	return nil
+}
+
 // RecordOptions are the options of [Job.Record]. The zero value records a new job that is due at once.
 type RecordOptions struct {
 	// ID makes the job unique for ever: recording it again changes nothing, even after it has ended. With
 	// another payload, that is an [*IDConflictError]. If it is empty, each call records a new job.
+	// [Job.Ref] finds the job by this id.
 	ID string
 
 	// UniqueKey makes the job unique while it waits for its first attempt: recording another one with this
@@ -89,6 +103,11 @@ type RecordOptions struct {
 	UniqueKey string
 	// Replace cancels the waiting job with the UniqueKey, and records this one. With a Delay, that debounces.
 	Replace bool
+	// MaxDelay limits the debouncing of Replace: this job is due no later than MaxDelay after the first of the records that it
+	// stands for, by the store's clock. So a steady stream of records can't postpone the work for ever. If that time has passed
+	// already, its priority is raised by one, so that it does not go to the end of a backlog again. Once a job has begun or was
+	// cancelled, the next record starts a new wait. 0 is no limit.
+	MaxDelay time.Duration
 
 	Delay time.Duration // until it is due, by the store's clock
 	At    time.Time     // when it is due; an alternative to Delay
@@ -111,14 +130,8 @@ type Recorder interface {
 // The errors are those of [Client.Record]. If you call it again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.
 func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *RecordOptions) (Recorded, error) {
-	if err := j.check(); err != nil {
+	if err := j.checkCall(ctx, tx); err != nil {
 		return Recorded{}, err
-	}
-	if tx == nil {
-		return Recorded{}, errNoQueue
-	}
-	if ctx == nil {
-		return Recorded{}, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
 	if o == nil {
 		o = &RecordOptions{}
@@ -129,9 +142,9 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	}
 	record := Record{
 		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
-		Priority: o.Priority, OrderKey: o.OrderKey, UniqueKey: o.UniqueKey, Replace: o.Replace,
+		Priority: o.Priority, OrderKey: o.OrderKey, UniqueKey: o.UniqueKey, Replace: o.Replace, MaxDelay: o.MaxDelay,
 	}
-	client := Client{queue: tx, scope: cmp.Or(o.Scope, countersign.DefaultScope())}
+	client := Client{queue: tx, scope: queueOf(o.Scope)}
 	if o.ID == "" {
 		record.IdempotencyID = rand.Text()
 		ctx = port.Mark(ctx, func(m *port.Marks) { m.FreshIDs = true })

@@ -147,6 +147,8 @@ type Claimed struct {
 
 	UncountedAttempts int `json:",omitzero"` // as in [Occurrence], when the job was claimed
 
+	OrderKey string `json:",omitzero"` // as in [Record]
+
 	// GlobalID is the idempotency key to send to another system, such as a broker or a payment
 	// provider: 64 hexadecimal digits. It is the same in each attempt, and in a restored or imported
 	// copy of the database. Unlike ID, it differs between two databases that have recorded the same
@@ -195,8 +197,9 @@ func (c Claimed) Complete(ctx context.Context, tx Queue) error {
 const idTag = "countersign/occurrence/v1"
 
 // ID returns the id of an occurrence. It is a SHA-256 of the scope, the trigger and your own id,
-// in hexadecimal digits. So you know the id before the occurrence is recorded.
+// in hexadecimal digits. So you know the id before the occurrence is recorded. The zero scope is [countersign.DefaultScope].
 func ID(scope countersign.Scope, trigger, idempotencyID string) string {
+	scope = queueOf(scope)
 	kind := "namespace"
 	if scope.Application {
 		kind = "application"

@@ -46,11 +46,10 @@ func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []by
 	if err != nil {
 		return p, err
 	}
-	rename, isRenamed := r.fields.FindRenamed(text)
-	if !isRenamed {
+	err = r.checkFields(text)
+	if err == nil {
 		return p, nil
 	}
-	err = fmt.Errorf("the payload does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", p, rename.Stored, rename.Wanted)
 	if r.isStrict {
 		return p, jobstep.Of(job).Fail(&jobstep.MisfitError{Err: err})
 	}
@@ -58,6 +57,16 @@ func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []by
 		t.warnOfRename(r.trigger, err)
 	}
 	return p, nil
+}
+
+// checkFields returns an error if a field of the payload seems renamed.
+func (r payloadReader[Payload]) checkFields(text []byte) error {
+	rename, isRenamed := r.fields.FindRenamed(text)
+	if !isRenamed {
+		return nil
+	}
+	var p Payload
+	return fmt.Errorf("the payload does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", p, rename.Stored, rename.Wanted)
 }
 
 // warnOfRename logs once for each trigger in a run, because a deployment can meet millions of such payloads.

@@ -35,6 +35,8 @@ type Record struct {
 	UniqueKey string `json:",omitzero"`
 	// Replace cancels that other occurrence instead, and records this one.
 	Replace bool `json:",omitzero"`
+	// MaxDelay limits how long replacements postpone the work: see [RecordOptions]. It requires Replace. 0 is no limit.
+	MaxDelay time.Duration `json:",omitzero"`
 }
 
 // Check returns the first error in the record: a [*countersign.MalformedError], a
@@ -82,6 +84,10 @@ func (r Record) check() error {
 		return &countersign.MalformedError{Field: "record", Reason: "has both a delay and a time"}
 	case r.Replace && r.UniqueKey == "":
 		return &countersign.MalformedError{Field: "record", Reason: "is to replace another one, and has no unique key"}
+	case r.MaxDelay < 0:
+		return &countersign.MalformedError{Field: "record's MaxDelay", Reason: "is negative"}
+	case r.MaxDelay > 0 && !r.Replace:
+		return &countersign.MalformedError{Field: "record", Reason: "has a MaxDelay, which only limits debouncing: set UniqueKey and Replace too, or leave it out"}
 	}
 	return r.checkPayload()
 }
@@ -114,7 +120,7 @@ type RecordOccurrences struct {
 // Check returns the first error in the scope, and in the number and size of the records. Each record
 // is checked by itself.
 func (r RecordOccurrences) Check() error {
-	if err := r.Scope.Check(); err != nil {
+	if err := checkQueue(r.Scope); err != nil {
 		return err
 	}
 	size := 0
@@ -174,14 +180,6 @@ func (r ClaimOccurrences) Check() error {
 	return checkLease(r.Lease)
 }
 
-// CheckQueueOrStore returns the first error in a scope that is a queue, or an event store with all its queues.
-func CheckQueueOrStore(s countersign.Scope) error {
-	if s.Namespace == "" && !s.Application {
-		return countersign.CheckIdentity("event store", s.EventStore)
-	}
-	return s.Check()
-}
-
 func checkLease(d time.Duration) error {
 	if d < 0 || d > 0 && d < time.Microsecond {
 		return &countersign.MalformedError{Field: "lease", Reason: "is shorter than a microsecond"}
@@ -200,7 +198,7 @@ func (l Lease) check(scope countersign.Scope) error {
 }
 
 func checkID(scope countersign.Scope, id string) error {
-	if err := scope.Check(); err != nil {
+	if err := checkQueue(scope); err != nil {
 		return err
 	}
 	if b, err := hex.DecodeString(id); err != nil || len(b) != 32 || hex.EncodeToString(b) != id {
@@ -340,7 +338,7 @@ func (r ListOccurrences) Check() error {
 	if !validPlace.MatchString(r.After) {
 		return &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 	}
-	if err := r.Scope.Check(); err != nil {
+	if err := checkQueue(r.Scope); err != nil {
 		return err
 	}
 	if err := countersign.CheckIdentity("trigger", cmp.Or(r.Trigger, "-")); err != nil {
@@ -432,7 +430,7 @@ type ConfigureTrigger struct {
 
 // Check returns the first error in the request.
 func (r ConfigureTrigger) Check() error {
-	if err := r.Scope.Check(); err != nil {
+	if err := checkQueue(r.Scope); err != nil {
 		return err
 	}
 	if err := countersign.CheckIdentity("trigger", r.Trigger); err != nil {
@@ -476,7 +474,7 @@ type PruneOccurrences struct {
 
 // Check returns the first error in the request.
 func (r PruneOccurrences) Check() error {
-	if err := r.Scope.Check(); err != nil {
+	if err := checkQueue(r.Scope); err != nil {
 		return err
 	}
 	switch {

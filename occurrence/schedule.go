@@ -37,6 +37,7 @@ type Schedule struct {
 	// Cron has five fields: minute, hour, day of the month, month, day of the week. With six, the first is the second.
 	// Or it is one of @hourly, @daily, @weekly, @monthly and @yearly, or an interval such as "@every 30s", which is
 	// counted from 1970 in UTC. It can begin with a time zone: "CRON_TZ=Europe/Berlin 0 8 * * MON-FRI".
+	// In the day of the month, L is the last day, and L-2 is two days before it.
 	// If neither field for days is *, a day needs to match only one of them. The guide is docs/guides/schedules.md.
 	Cron string
 	// TimeZone is a name such as "Europe/Berlin"; empty is UTC. When clocks change, a tick at a fixed hour
@@ -148,7 +149,7 @@ type SetSchedule struct {
 
 // Check returns the first error in the request.
 func (r SetSchedule) Check() error {
-	if err := cmp.Or(r.Scope, countersign.DefaultScope()).Check(); err != nil {
+	if err := checkQueue(r.Scope); err != nil {
 		return err
 	}
 	return r.Schedule.Check()
@@ -181,7 +182,7 @@ type RemoveSchedule struct {
 
 // Check returns the first error in the request.
 func (r RemoveSchedule) Check() error {
-	if err := cmp.Or(r.Scope, countersign.DefaultScope()).Check(); err != nil {
+	if err := checkQueue(r.Scope); err != nil {
 		return err
 	}
 	if err := countersign.CheckIdentity("trigger", cmp.Or(r.Trigger, "-")); err != nil {

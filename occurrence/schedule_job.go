@@ -74,22 +74,18 @@ func (j *Job[Payload]) Unschedule(ctx context.Context, db Scheduler, o ...*Sched
 
 // scheduleRequest checks a call, and returns what its options say.
 func (j *Job[Payload]) scheduleRequest(ctx context.Context, db Scheduler, options []*ScheduleOptions) (SetSchedule, error) {
-	if err := j.check(); err != nil {
+	if err := j.checkCall(ctx, db); err != nil {
 		return SetSchedule{}, err
 	}
 	var o ScheduleOptions
 	switch {
-	case db == nil:
-		return SetSchedule{}, errNoQueue
-	case ctx == nil:
-		return SetSchedule{}, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	case len(options) > 1:
 		return SetSchedule{}, &countersign.MalformedError{Field: "schedule's options", Reason: "are given more than once"}
 	case len(options) == 1 && options[0] != nil:
 		o = *options[0]
 	}
 	s := Schedule{ID: cmp.Or(o.ID, j.trigger), Trigger: j.trigger, TimeZone: o.TimeZone, Missed: o.Missed, SkipIfUnfinished: o.SkipIfUnfinished}
-	return SetSchedule{Scope: cmp.Or(o.Scope, countersign.DefaultScope()), Schedule: s}, nil
+	return SetSchedule{Scope: queueOf(o.Scope), Schedule: s}, nil
 }
 
 func repeatWhileUnknown(ctx context.Context, send func() error) error {

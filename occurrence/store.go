@@ -10,6 +10,8 @@ import (
 
 // Queue is what producers and workers need. Every backend implements it.
 //
+// In every request, the zero scope is [countersign.DefaultScope].
+//
 // All methods are safe for concurrent use and share no memory with the caller. If a request is invalid,
 // the error is a [*countersign.MalformedError]. If it is too large, the error is a
 // [*countersign.LimitError]. Package [github.com/countersign/countersign/store] describes the errors of
@@ -46,7 +48,7 @@ type Queue interface {
 	ReadOccurrence(ctx context.Context, req ReadOccurrence) (Occurrence, error)
 }
 
-// Operations is what operators need. Every backend implements it. The rules for concurrency and errors
+// Operations is what operators need. Every backend implements it. The rules for scopes, concurrency and errors
 // are those of [Queue].
 type Operations interface {
 	// ListOccurrences returns a page of a queue, or of its occurrences in one state. Waiting occurrences

@@ -40,7 +40,7 @@ type NotWaitingError struct {
 }
 
 func (e *NotWaitingError) Error() string {
-	return fmt.Sprintf("occurrence: %s is %s, not waiting", e.ID, e.State)
+	return fmt.Sprintf("occurrence: job %s is %s, not waiting: only a waiting job can be run now", e.ID, e.State)
 }
 
 // Is reports whether target is the error's kind.

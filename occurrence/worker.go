@@ -48,7 +48,7 @@ type WorkerOptions struct {
 	RateLimitWait time.Duration
 
 	Middleware []func(Handler) Handler // the first one is called first
-	Logger     *slog.Logger            // for failed attempts and errors of the database; nil is [slog.Default]
+	Logger     *slog.Logger            // for failed attempts, quarantines and errors of the database; nil is [slog.Default]
 }
 
 // A Handler handles an occurrence. It can be called again for the same one, with another Attempt, so
@@ -56,7 +56,8 @@ type WorkerOptions struct {
 //
 //   - nil if the work is done,
 //   - [NotYet] if it is too early: the attempt doesn't count,
-//   - [Never] if trying again can't help: the occurrence is quarantined at once,
+//   - [Never] if trying again can't help: the occurrence is quarantined at once. The same holds for
+//     [github.com/countersign/countersign/once.Refuse], and for the refusal that a once.Do in the handler returns,
 //   - any other error if the attempt has failed. A panic has failed, too.
 //
 // If the handler fails after it has waited in vain for a connection or a lock of the store, that is
@@ -86,9 +87,7 @@ type Worker struct {
 // queues of that event store, including those that are created later. The zero scope is
 // [countersign.DefaultScope]. If anything is malformed, [Worker.Run] returns the error.
 func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
-	if scope == (countersign.Scope{}) {
-		scope = countersign.DefaultScope()
-	}
+	scope = queueOf(scope)
 	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope})
 	return &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
 }
@@ -159,7 +158,7 @@ type LeaseExpiredError struct {
 }
 
 func (e *LeaseExpiredError) Error() string {
-	return fmt.Sprintf("occurrence: the lease of %s was not renewed in time: %v", e.ID, e.Err)
+	return fmt.Sprintf("occurrence: the lease of job %s was not renewed in time, so another worker may run it: return from the handler, and check the connection to the database: %v", e.ID, e.Err)
 }
 
 // Is reports whether target is the error's kind.
@@ -173,7 +172,7 @@ func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Er
 type OverrunError struct{ Occurrences []Claimed }
 
 func (e *OverrunError) Error() string {
-	return fmt.Sprintf("occurrence: the worker has stopped, and the handlers of %d occurrences are still running", len(e.Occurrences))
+	return fmt.Sprintf("occurrence: the worker has stopped, and the handlers of %d jobs are still running: let handlers return when their context ends, or raise WorkerOptions.StopTimeout", len(e.Occurrences))
 }
 
 // Is reports whether target is the error's kind.

@@ -18,6 +18,10 @@ import (
 var typedJobCases = []Case{
 	{Group: "queues", Name: "unique_key_holds_until_the_first_attempt", Needs: []Need{NeedQueues}, Run: holdUniqueKey},
 	{Group: "queues", Name: "debounced_job_replaces_the_waiting_one", Needs: []Need{NeedQueues}, Run: debounceJobs},
+	{Group: "queues", Name: "debounced_job_has_a_longest_wait", Needs: []Need{NeedQueues}, Run: limitDebouncing},
+	{Group: "queues", Name: "overdue_debounced_job_passes_a_backlog", Needs: []Need{NeedQueues}, Run: debounceBehindBacklog},
+	{Group: "queues", Name: "job_is_read_and_cancelled_by_its_own_id", Needs: []Need{NeedQueues, NeedTransactions}, Run: referToJobs},
+	{Group: "queues", Name: "zero_scope_is_the_default_queue", Needs: []Need{NeedQueues}, Run: leaveOutScopes},
 	{Group: "queues", Name: "racing_records_share_a_unique_key", Needs: []Need{NeedQueues, NeedTransactions}, Run: raceForUniqueKey},
 	{Group: "queues", Name: "duplicate_keeps_the_waiting_job_from_beginning", Needs: []Need{NeedQueues, NeedTransactions}, Run: holdJobOfUniqueKey},
 	{Group: "queues", Name: "rate_limit_holds_over_all_workers", Needs: []Need{NeedQueues}, Run: limitRate},
@@ -131,6 +135,99 @@ func debounceJobs(t T, h Harness) {
 	s.recordJob(4, debounced)
 	if state := s.readJob(running.ID).State; state != occurrence.InProgress {
 		t.Errorf("a running job was replaced: it is %s", state)
+	}
+}
+
+func limitDebouncing(t T, h Harness) {
+	s := newSession(t, h)
+	limited := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, MaxDelay: 150 * time.Second}
+	first := s.readJob(s.recordJob(0, occurrence.RecordOptions{UniqueKey: "user-7", Delay: time.Minute}).ID)
+	deadline := first.RecordedAt.Add(limited.MaxDelay)
+	for n := range int64(3) {
+		s.db.clock.pass(40 * time.Second)
+		s.claimDefined(occurrence.Definition{}, 0, "while records keep coming")
+		job := s.readJob(s.recordJob(n+1, limited).ID)
+		want := job.RecordedAt.Add(limited.Delay)
+		if n == 2 {
+			want = deadline
+		}
+		if !job.DueAt.Equal(want) || !job.NotBefore.Equal(want) || job.Priority != 0 {
+			t.Fatalf("replacement %d: want it due at %v, with its own priority: %+v", n+1, want, job)
+		}
+	}
+	s.db.clock.pass(31 * time.Second)
+	if running := s.claimDefined(occurrence.Definition{}, 1, "after the longest wait")[0]; string(running.Payload) != "3" {
+		t.Errorf("want the last payload, got %s", running.Payload)
+	}
+	if next := s.readJob(s.recordJob(4, limited).ID); next.DueAt.Sub(next.RecordedAt) != limited.Delay {
+		t.Errorf("want a new wait after the job has begun: %+v", next)
+	}
+	limited.UniqueKey = "user-8"
+	limited.Delay = time.Hour
+	if long := s.readJob(s.recordJob(5, limited).ID); long.DueAt.Sub(long.RecordedAt) != limited.MaxDelay {
+		t.Errorf("want the limit to hold for the first record too: %+v", long)
+	}
+}
+
+// debounceBehindBacklog replaces a job faster than a worker gets through the jobs before it.
+func debounceBehindBacklog(t T, h Harness) {
+	s := newSession(t, h)
+	limited := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, MaxDelay: 2 * time.Minute}
+	s.recordJob(1, limited)
+	s.db.clock.pass(3 * time.Minute)
+	s.recordJob(0, occurrence.RecordOptions{})
+	s.recordJob(2, limited)
+	last := s.recordJob(3, limited)
+	claimed, err := s.store.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w"})
+	if err != nil || len(claimed) != 1 || claimed[0].ID != last.ID {
+		t.Fatalf("want the overdue job first, got %+v, %v", claimed, err)
+	}
+	if priority := s.readJob(last.ID).Priority; priority != 1 {
+		t.Errorf("want the priority raised once, got %d", priority)
+	}
+}
+
+func referToJobs(t T, h Harness) {
+	s := newSession(t, h)
+	ctx := t.Context()
+	s.recordJob(7, occurrence.RecordOptions{ID: "mine"})
+	ref := numberJob.Ref("mine").In(work1)
+	expect := func(db occurrence.Queue, want occurrence.State, when string) {
+		t.Helper()
+		if job, err := ref.Read(ctx, db); err != nil || job.State != want || job.Payload != 7 {
+			t.Errorf("%s: want the job %s, got %+v, %v", when, want, job, err)
+		}
+	}
+	errRollBack := errors.New("roll back")
+	cancelInTx := func(end error) error {
+		return s.store.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+			if err := numberJob.Ref("other").In(work1).Cancel(ctx, tx, ""); !is[*occurrence.UnknownOccurrenceError](err) {
+				return fmt.Errorf("cancel an unknown job: %w", err)
+			}
+			for range 2 {
+				if err := ref.Cancel(ctx, tx, "paid"); err != nil {
+					return err
+				}
+			}
+			if job, err := ref.Read(ctx, tx); err != nil || job.State != occurrence.Cancelled {
+				return fmt.Errorf("the transaction sees the job %s: %w", job.State, err)
+			}
+			return end
+		})
+	}
+	if err := cancelInTx(errRollBack); !errors.Is(err, errRollBack) {
+		t.Fatalf("cancel and roll back: %v", err)
+	}
+	expect(s.store, occurrence.Waiting, "after a rollback")
+	if err := cancelInTx(nil); err != nil {
+		t.Fatalf("cancel and commit: %v", err)
+	}
+	expect(s.store, occurrence.Cancelled, "after the commit")
+	if _, err := s.store.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: work1, State: occurrence.Cancelled}); err != nil {
+		t.Fatalf("prune: %v", err)
+	}
+	if job, err := ref.Read(ctx, s.store); err != nil || job.HasPayload || job.CancelledBy.Reason != "paid" {
+		t.Errorf("want a pruned job with its reason and without its payload, got %+v, %v", job, err)
 	}
 }
 

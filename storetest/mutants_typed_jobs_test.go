@@ -1,10 +1,12 @@
 package storetest
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -27,6 +29,11 @@ var typedJobMutants = []mutant{
 		}
 	})},
 	{"replaces no job", "queues/debounced_job_replaces_the_waiting_one", eachRecord(func(r *occurrence.Record) { r.Replace = false })},
+	{"debounces for ever", "queues/debounced_job_has_a_longest_wait queues/overdue_debounced_job_passes_a_backlog", eachRecord(func(r *occurrence.Record) { r.MaxDelay = 0 })},
+	{"reads no payloads", "queues/job_is_read_and_cancelled_by_its_own_id", returns(func(_ *broken, _ occurrence.ReadOccurrence, o *occurrence.Occurrence, _ *error) { o.Payload = nil })},
+	{"takes a zero scope for that of an application", "queues/zero_scope_is_the_default_queue", sends(func(_ *broken, r *occurrence.ReadOccurrence) {
+		r.Scope = cmp.Or(r.Scope, countersign.Application("default"))
+	})},
 	{"ignores the delay of a record", inDelays, eachRecord(func(r *occurrence.Record) { r.Delay = 0 })},
 	{"ignores the delay of a failure", inDelays, sends(func(_ *broken, r *occurrence.FailOccurrence) { r.Delay = 0 })},
 	{"ignores the time of a release", inDelays, sends(func(_ *broken, r *occurrence.ReleaseOccurrence) { r.Until = time.Time{} })},

@@ -50,7 +50,7 @@ type Store interface {
 
 // RegisterTriggers is the request of [Store.RegisterTriggers].
 type RegisterTriggers struct {
-	EventStore string
+	EventStore string // empty is that of [countersign.DefaultScope]
 	Triggers   []Trigger
 	// KeepExisting registers only the triggers that are new. The others keep their schemas and names.
 	KeepExisting bool
@@ -68,7 +68,7 @@ type Registered struct {
 // Check returns the first error in the request: a [*countersign.MalformedError], a
 // [*countersign.LimitError], a [*SchemaError] or a [*ComplianceError].
 func (r RegisterTriggers) Check() error {
-	if err := countersign.CheckIdentity("event store", r.EventStore); err != nil {
+	if err := checkEventStore(r.EventStore); err != nil {
 		return err
 	}
 	if n := len(r.Triggers); n == 0 {
@@ -110,14 +110,18 @@ func (r RegisterTriggers) Check() error {
 
 // ReadTriggers is the request of [Store.ReadTriggers].
 type ReadTriggers struct {
-	EventStore string
+	EventStore string // empty is that of [countersign.DefaultScope]
 	ID         string // of one trigger, with all its revisions; if it is empty, the newest revision of each
 }
 
 // Check returns the first error in the names.
 func (r ReadTriggers) Check() error {
-	if err := countersign.CheckIdentity("event store", r.EventStore); err != nil {
+	if err := checkEventStore(r.EventStore); err != nil {
 		return err
 	}
 	return countersign.CheckIdentity("trigger", cmp.Or(r.ID, "-"))
+}
+
+func checkEventStore(name string) error {
+	return countersign.CheckIdentity("event store", cmp.Or(name, countersign.DefaultScope().EventStore))
 }

@@ -1,4 +1,5 @@
-// Package reserved names the owners that carry the messages of relay.Send. The names are stored, so they never change.
+// Package reserved names the owners that carry the messages of relay.Send, and the operator that stands for a user's code. The names
+// are stored, so they never change.
 package reserved
 
 import "strings"

@@ -145,6 +145,7 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i.State, i.Worker, i.LeaseUntil, i.DueAt = occurrence.InProgress, r.Worker, now.Add(lease(r.Lease)), time.Time{}
 	i.Attempt++
 	i.Epoch++
+	i.FirstRecordedAt = time.Time{}
 	i.WaitsFor = ""
 	i.Failed = false
 	return i

@@ -17,6 +17,10 @@ type Item struct {
 	// HeldUntil is the end of the lease under which the item was cancelled. Its order key and its place
 	// among the live leases are taken until then. It is zero once its worker has given them back.
 	HeldUntil time.Time
+
+	// FirstRecordedAt is when the first of the items was recorded that this one has replaced, directly or through others. It is zero
+	// if there are none, and once the item has begun or ended.
+	FirstRecordedAt time.Time
 }
 
 // Public returns the item as users see it.
@@ -44,6 +48,7 @@ func (i *Item) wait(due time.Time) {
 
 func (i *Item) end(state occurrence.State, now time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = state, time.Time{}, time.Time{}, now
+	i.FirstRecordedAt = time.Time{}
 	i.HeldSince = time.Time{}
 	i.WaitsFor = ""
 }

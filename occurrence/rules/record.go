@@ -85,7 +85,17 @@ func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Pr
 		i.NotBefore = p.NotBefore.UTC().Truncate(time.Microsecond)
 		i.DueAt = i.NotBefore
 	}
+	i.limitDelay(now, p.MaxDelay)
 	return i, occurrence.Recorded{ID: p.ID}
+}
+
+// limitDelay makes a new item due no later than maxDelay after a time. 0 is no limit.
+func (i *Item) limitDelay(since time.Time, maxDelay time.Duration) {
+	latest := since.Add(maxDelay).Truncate(time.Microsecond)
+	if maxDelay > 0 && latest.Before(i.DueAt) {
+		i.NotBefore = latest
+		i.DueAt = latest
+	}
 }
 
 // Replacer is the operator in [occurrence.Occurrence].CancelledBy of a job that a later one has replaced.
@@ -100,4 +110,19 @@ func Replace(i Item, byID string, now time.Time) Item {
 	i.CancelledBy = occurrence.Act{Operator: Replacer, Reason: "replaced by job " + byID, At: now}
 	i.end(occurrence.Cancelled, now)
 	return i
+}
+
+// Succeed returns a new item as the successor of one that it replaces. maxDelay is that of its record.
+//
+// The successor continues the wait that the first item of the chain has begun. A due time alone would not end that wait: items of one
+// priority are claimed in the order of their recording, so behind a backlog each successor would be replaced before its turn. An
+// overdue one therefore gets the next higher priority.
+func Succeed(added, replaced Item, maxDelay time.Duration) Item {
+	added.FirstRecordedAt = cmp.Or(replaced.FirstRecordedAt, replaced.RecordedAt)
+	added.limitDelay(added.FirstRecordedAt, maxDelay)
+	isOverdue := maxDelay > 0 && added.RecordedAt.Sub(added.FirstRecordedAt) >= maxDelay
+	if isOverdue {
+		added.Priority = min(added.Priority+1, occurrence.MaxPriority)
+	}
+	return added
 }

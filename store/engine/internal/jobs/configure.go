@@ -17,6 +17,7 @@ import (
 
 // ConfigureTrigger implements [occurrence.Operations].
 func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureTrigger) (occurrence.Settings, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settings{}, err
 	}

@@ -21,6 +21,7 @@ type FollowUps struct{ *Queues }
 
 // RecordOccurrences implements [occurrence.Queue]. A job can be a duplicate although its result does not say so.
 func (f FollowUps) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := f.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}

@@ -22,6 +22,7 @@ var erasedReasons = []string{"erased"}
 
 // EraseOccurrence implements [occurrence.Eraser].
 func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}

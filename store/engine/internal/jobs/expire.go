@@ -16,6 +16,7 @@ var dueIndexWorkers = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_
 
 // ExpireWorker implements [occurrence.Operations].
 func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) (count int, err error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}

@@ -25,6 +25,7 @@ var (
 
 // ListOccurrences implements [occurrence.Operations].
 func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurrences) (occurrence.Page, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Page{}, err
 	}

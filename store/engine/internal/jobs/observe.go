@@ -13,6 +13,7 @@ import (
 
 // ObserveOccurrences implements [occurrence.Operations].
 func (q *Queues) ObserveOccurrences(ctx context.Context, req occurrence.ObserveOccurrences) iter.Seq2[occurrence.Snapshot, error] {
+	req.Scope = queueOf(req.Scope)
 	return func(yield func(occurrence.Snapshot, error) bool) {
 		if err := q.check(ctx, req.Check()); err != nil {
 			yield(occurrence.Snapshot{}, err)

@@ -18,6 +18,7 @@ var (
 
 // PruneOccurrences implements [occurrence.Operations].
 func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccurrences) (count int, err error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}

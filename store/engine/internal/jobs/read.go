@@ -17,6 +17,7 @@ var namespacesAfter = table.NewQuery(schema.EffectReceiptTable, "event_store", "
 
 // ReadOccurrence implements [occurrence.Queue].
 func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Occurrence{}, err
 	}

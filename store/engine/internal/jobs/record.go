@@ -21,6 +21,7 @@ import (
 
 // RecordOccurrences implements [occurrence.Queue].
 func (q *Queues) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) (all []occurrence.Recorded, err error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
@@ -125,7 +126,7 @@ func (b *queueBatch) record(r *queueRequest, now time.Time) {
 			continue
 		}
 		item := &openItem{Item: *added, dirty: true}
-		if duplicate, ok := queue.takeUniqueKey(item, p.Replace, now); !ok {
+		if duplicate, ok := queue.takeUniqueKey(item, p.Record, now); !ok {
 			r.results[n] = duplicate
 			continue
 		}

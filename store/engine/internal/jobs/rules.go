@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -16,6 +17,10 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 	decision, err := queuerules.DecideCancel(row.ToItem(req.Scope), occurrence.CancelOccurrence(req), now)
 	if err == nil { // else it has ended before
 		row = schema.NewOccurrenceRow(row.Queue, decision.Item, now)
+	}
+	if known := row.DecodeActs(); known.Cancelled.Operator == reserved.Application { // its reason can come from a customer
+		known.Cancelled.Reason = ""
+		row.Acts, _ = json.Marshal(known) // texts and times can always be encoded
 	}
 	running := row.IsHeld() && row.At > now.UnixMicro()
 	if running && row.OrderKey != "" {

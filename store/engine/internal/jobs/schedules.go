@@ -1,7 +1,6 @@
 package jobs
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -30,7 +29,7 @@ func (q *Queues) RemoveSchedule(ctx context.Context, req occurrence.RemoveSchedu
 
 // ListSchedules implements [occurrence.Schedules].
 func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]occurrence.ScheduleStatus, error) {
-	scope = cmp.Or(scope, countersign.DefaultScope())
+	scope = queueOf(scope)
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}
@@ -43,6 +42,7 @@ func (q *Queues) ListSchedules(ctx context.Context, scope countersign.Scope) ([]
 
 // TickSchedules implements [occurrence.Schedules].
 func (q *Queues) TickSchedules(ctx context.Context, scope countersign.Scope) (time.Duration, error) {
+	scope = queueOf(scope)
 	if err := q.check(ctx, occurrence.CheckQueueOrStore(scope)); err != nil {
 		return 0, err
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/flows"
@@ -14,6 +15,7 @@ import (
 
 // RenewLease implements [occurrence.Queue].
 func (q *Queues) RenewLease(ctx context.Context, req occurrence.RenewLease) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -24,6 +26,7 @@ func (q *Queues) RenewLease(ctx context.Context, req occurrence.RenewLease) (occ
 
 // CompleteOccurrence implements [occurrence.Queue].
 func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.CompleteOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -37,6 +40,7 @@ func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.Complete
 
 // FailOccurrence implements [occurrence.Queue].
 func (q *Queues) FailOccurrence(ctx context.Context, req occurrence.FailOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -47,6 +51,7 @@ func (q *Queues) FailOccurrence(ctx context.Context, req occurrence.FailOccurren
 
 // ReleaseOccurrence implements [occurrence.Queue].
 func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -57,6 +62,7 @@ func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOc
 
 // RetryQuarantined implements [occurrence.Operations].
 func (q *Queues) RetryQuarantined(ctx context.Context, req occurrence.RetryQuarantined) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -67,16 +73,22 @@ func (q *Queues) RetryQuarantined(ctx context.Context, req occurrence.RetryQuara
 
 // CancelOccurrence implements [occurrence.Operations].
 func (q *Queues) CancelOccurrence(ctx context.Context, req occurrence.CancelOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
-	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "cancel", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	var by occurrence.Act
+	if req.Operator != reserved.Application { // the audit log is for people, and keeps its reasons after an erasure
+		by = occurrence.Act{Operator: req.Operator, Reason: req.Reason}
+	}
+	return q.settleFor(ctx, by, "cancel", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return queuerules.DecideCancel(i, req, now)
 	})
 }
 
 // WakeOccurrence implements [occurrence.Waker].
 func (q *Queues) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}

@@ -20,6 +20,7 @@ func (q *Queues) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
 
 // ReadQueue implements [occurrence.Operations].
 func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occurrence.TriggerStatus, error) {
+	scope = queueOf(scope)
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}

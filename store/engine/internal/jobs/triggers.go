@@ -24,6 +24,7 @@ var (
 
 // RegisterTriggers implements [trigger.Store].
 func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTriggers) (trigger.Registered, error) {
+	req.EventStore = eventStoreOf(req.EventStore)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return trigger.Registered{}, err
 	}
@@ -88,6 +89,7 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 
 // ReadTriggers implements [trigger.Store].
 func (q *Queues) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]trigger.Definition, error) {
+	req.EventStore = eventStoreOf(req.EventStore)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}

@@ -19,7 +19,10 @@ import (
 // A record with a unique key locks the row of that key, and the job that holds it. So no claim takes that job before the
 // record's transaction has ended, and its handler sees what else the transaction has written.
 
-var lockUniqueKey = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "", table.Locked)
+var (
+	lockUniqueKey = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "", table.Locked)
+	holderAt      = table.With(phaseAt, table.Show("queue_key number phase epoch recorded_at"))
+)
 
 // A uniqueKey is one of a trigger in a queue.
 type uniqueKey struct{ trigger, key string }
@@ -58,7 +61,7 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	// A handler can lock its job for long, so those that have begun are left alone.
-	phases := table.Find(phaseAt)
+	phases := table.Find(holderAt)
 	byNumber := map[jobqueue.JobKey]*openKey{}
 	for row := range keys.Each {
 		key := b.queues[scopes[row.Queue]].uniqueKeys[uniqueKey{row.Trigger, row.Key}]
@@ -70,8 +73,10 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 		return err
 	}
 	holders := table.Find(jobqueue.LockOccurrence)
+	recordedAt := map[jobqueue.JobKey]time.Time{} // it never changes, so the locking read can leave it out
 	for row := range phases.Each {
 		if row.Epoch == 0 && row.Phase < schema.Leased {
+			recordedAt[jobqueue.KeyOf(row)] = row.RecordedAt
 			holders.Add(row)
 		}
 	}
@@ -85,6 +90,7 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 		if items[id] == nil { // else another request settles it
 			items[id] = &openItem{Item: item, exists: true}
 		}
+		items[id].RecordedAt = recordedAt[jobqueue.KeyOf(row)]
 		byNumber[jobqueue.KeyOf(row)].holder = items[id]
 	}
 	return nil
@@ -98,15 +104,16 @@ func sortUniqueKeys(rows []schema.UniqueKeyRow) {
 }
 
 // takeUniqueKey gives a new job its unique key, if it has one. If another job keeps the key, it returns the result of a duplicate.
-func (queue *openQueue) takeUniqueKey(added *openItem, replace bool, now time.Time) (duplicate occurrence.Recorded, ok bool) {
+func (queue *openQueue) takeUniqueKey(added *openItem, record occurrence.Record, now time.Time) (duplicate occurrence.Recorded, ok bool) {
 	if added.UniqueKey == "" {
 		return occurrence.Recorded{}, true
 	}
 	key := queue.uniqueKeys[uniqueKey{added.Trigger, added.UniqueKey}]
 	if holder := key.holder; holder != nil && holder.HoldsUniqueKey() {
-		if !replace {
+		if !record.Replace {
 			return occurrence.Recorded{ID: holder.ID, AlreadyRecorded: true}, false
 		}
+		added.Item = queuerules.Succeed(added.Item, holder.Item, record.MaxDelay)
 		holder.Item = queuerules.Replace(holder.Item, added.ID, now)
 		holder.dirty = true
 	}

@@ -108,6 +108,8 @@ type OccurrenceActs struct {
 	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
 	HeldSince time.Time `json:",omitzero"` // a completion leaves it behind
 	WaitsFor  string    `json:",omitzero"`
+
+	FirstRecordedAt time.Time `json:",omitzero"` // see [queuerules.Item]
 }
 
 // NewOccurrenceRow returns the row of an item as it is now.
@@ -138,6 +140,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 		}
 	}
 	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince, WaitsFor: i.WaitsFor}
+	done.FirstRecordedAt = i.FirstRecordedAt
 	if done != (OccurrenceActs{}) {
 		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
 	}
@@ -176,6 +179,7 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		}
 		if i.State == occurrence.Waiting {
 			i.WaitsFor = known.WaitsFor
+			i.FirstRecordedAt = known.FirstRecordedAt
 		}
 	}
 	return i

@@ -1,0 +1,127 @@
+package occurrence
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/reserved"
+)
+
+// A Ref names one job by the ID that you gave it in [RecordOptions]. Make one with [Job.Ref]. Its methods take the backend in which the
+// job was recorded, or a transaction of it.
+type Ref[Payload any] struct {
+	job   *Job[Payload]
+	id    string
+	scope countersign.Scope
+}
+
+// Ref returns the job with an id, in the default queue. It reads nothing. id is the ID of [RecordOptions], which a handler sees as
+// [Claimed].IdempotencyID.
+func (j *Job[Payload]) Ref(id string) Ref[Payload] {
+	return Ref[Payload]{job: j, id: id, scope: countersign.DefaultScope()}
+}
+
+// In returns the job with the same id in another queue, such as that of a tenant.
+func (r Ref[Payload]) In(scope countersign.Scope) Ref[Payload] {
+	r.scope = queueOf(scope)
+	return r
+}
+
+// ID returns the id for [Job.Ref].
+func (r Ref[Payload]) ID() string { return r.id }
+
+// A Status is a job as [Ref.Read] has found it. The embedded [Occurrence] has its State, Attempt, DueAt and LastError.
+type Status[Payload any] struct {
+	Occurrence
+
+	Payload    Payload // zero unless HasPayload is set
+	HasPayload bool    // false if the job was pruned or erased, or if Read has returned an error
+}
+
+// Read returns the job's state and its payload. A job that was pruned or erased still has a state, but no payload. A job that a later
+// one has replaced is [Cancelled], and the reason in its CancelledBy names that one.
+//
+// The error is an [*UnknownOccurrenceError] if no job has this id. That is also so if its record was a duplicate of a waiting job
+// with the same UniqueKey. If the payload does not fit the type, as described at [JobOptions].StrictPayload, the error is a
+// [*countersign.MalformedError], and the status has all other fields.
+func (r Ref[Payload]) Read(ctx context.Context, db Queue) (Status[Payload], error) {
+	if err := r.check(ctx, db); err != nil {
+		return Status[Payload]{}, err
+	}
+	stored, err := db.ReadOccurrence(ctx, ReadOccurrence{Scope: r.scope, ID: r.storedID()})
+	if err != nil {
+		return Status[Payload]{}, r.describe(err)
+	}
+	status := Status[Payload]{Occurrence: stored}
+	if len(stored.Payload) == 0 {
+		return status, nil
+	}
+	p, err := decodePayload[Payload](stored.Payload)
+	if err == nil && r.job.options.StrictPayload {
+		err = newPayloadReader[Payload](r.job.trigger, true).checkFields(stored.Payload)
+	}
+	if err != nil {
+		return status, r.describe(&countersign.MalformedError{Field: "payload", Reason: "can't be read: " + err.Error()})
+	}
+	status.Payload = p
+	status.HasPayload = true
+	return status, nil
+}
+
+// A canceller has the one method of [Operations] that [Ref.Cancel] needs.
+type canceller interface {
+	CancelOccurrence(ctx context.Context, req CancelOccurrence) (Settled, error)
+}
+
+// Cancel ends a waiting, running or quarantined job for good. In a transaction, that takes effect with the commit. If the job is
+// running, its handler's context ends, and the transaction of [HandleTx] can't commit. What the handler has done elsewhere stays, and
+// [Job.OnGiveUp] does not run. The id stays known, so recording it again changes nothing.
+//
+// reason can be empty. It is stored in the job's CancelledBy, with the operator "countersign:application". Unlike an operator's
+// cancellation, this one is not in the audit log, and an erasure of the job deletes its reason.
+//
+// You can repeat Cancel: it returns nil for a job that is cancelled already, or was replaced. The error is a [*FinishedError] if the
+// job has completed, an [*UnknownOccurrenceError] as in [Ref.Read], and a [*GivenUpError] while another job compensates for it. A
+// wrapper of the store must have the method CancelOccurrence.
+func (r Ref[Payload]) Cancel(ctx context.Context, db Queue, reason string) error {
+	if err := r.check(ctx, db); err != nil {
+		return err
+	}
+	operations, ok := db.(canceller)
+	if !ok {
+		return r.describe(&port.HiddenError{Remedy: port.Remedy(db)})
+	}
+	req := CancelOccurrence{Scope: r.scope, ID: r.storedID(), Operator: reserved.Application, Reason: reason}
+	err := repeatWhileUnknown(ctx, func() error {
+		_, err := operations.CancelOccurrence(ctx, req)
+		return err
+	})
+	finished, hasEnded := errors.AsType[*FinishedError](err)
+	if hasEnded && finished.State == Cancelled {
+		return nil
+	}
+	return r.describe(err)
+}
+
+func (r Ref[Payload]) check(ctx context.Context, db Queue) error {
+	if err := r.job.checkCall(ctx, db); err != nil {
+		return err
+	}
+	if r.id == "" {
+		return &countersign.MalformedError{Field: "job's id", Reason: "is empty: pass the ID that the job got in RecordOptions"}
+	}
+	return countersign.CheckIdentity("job's id", r.id)
+}
+
+func (r Ref[Payload]) storedID() string { return ID(r.scope, r.job.trigger, r.id) }
+
+// describe adds the user's names to an error, because the store knows the job only by their hash.
+func (r Ref[Payload]) describe(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("job %.80q with id %.120q: %w", r.job.trigger, r.id, err)
+}
