@@ -34,7 +34,7 @@ func (t *task) attempt() bool {
 		t.abandon()
 		return false
 	}
-	return t.answer(e, err)
+	return t.answer(e, withJobRefusal(t.delivery, err))
 }
 
 // call calls the handler. If that does not return in time, the error is [runner.ErrStuck], and its evidence is stored when it comes.

@@ -195,7 +195,7 @@ func (c *call[T]) send(ctx context.Context) (jobstep.Step, error) {
 	_, isDenied := errors.AsType[*notDone](failure)
 	reason := reasonOfCall(failure)
 	job := c.jobCall()
-	if runner.IsNever(failure) {
+	if jobstep.IsHopeless(failure) {
 		isDenied = true
 		job.Refusal = cmp.Or(reason, "refused")
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/memory"
@@ -395,4 +396,11 @@ func TestLateRefusalPreventsTheNextCall(t *testing.T) {
 		require.ErrorIs(t, <-ended, errBankIsAway)
 		return c.pay(ctx, job)
 	}), occurrence.Quarantined, 2, 0)
+}
+
+func TestRefusedCallQuarantinesItsJob(t *testing.T) {
+	c := newCallTest(t, 10, once.Refuse(errBankIsAway))
+	job := c.after(0, c.pay)
+	assert.Equal(t, occurrence.Quarantined, job.State)
+	assert.Len(t, c.keys, 1)
 }

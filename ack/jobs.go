@@ -1,9 +1,11 @@
 package ack
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"log/slog"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -16,6 +18,9 @@ import (
 // Jobs returns a source of the library's own work queue. The key of a message is the job's id, and its schema version is the revision of
 // its trigger. A job is completed when the message is acknowledged, and quarantined when it is rejected. Without triggers it
 // delivers all jobs of the queue.
+//
+// A job is also quarantined if its handler returns [github.com/countersign/countersign/once.Refuse], unless you have wrapped the
+// [Delivery]. The zero scope is [countersign.DefaultScope].
 //
 // If an operator cancels a running job, its handler's context ends with an [*occurrence.LeaseLostError], unless you have wrapped
 // the [Delivery]. Evidence of an external effect that the handler still returns is stored. An open transaction is rolled back.
@@ -38,14 +43,18 @@ type jobs struct {
 func (*jobs) Confirms() bool { return true }
 
 func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
+	log := cmp.Or(port.MarksOf(ctx).Logger, slog.Default())
+	linked := port.Mark(ctx, func(m *port.Marks) {
+		m.Link = j.link
+		m.Logger = log
+	})
 	for {
-		linked := port.Mark(ctx, func(m *port.Marks) { m.Link = j.link })
 		claimed, err := j.queue.ClaimOccurrences(linked, j.claim)
 		if err != nil {
 			return nil, err
 		}
 		if len(claimed) > 0 {
-			return &job{queue: j.queue, running: &j.running, Claimed: claimed[0]}, nil
+			return &job{queue: j.queue, running: &j.running, log: log, Claimed: claimed[0]}, nil
 		}
 	}
 }
@@ -53,6 +62,7 @@ func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
 type job struct {
 	queue   occurrence.Queue
 	running *runningJobs
+	log     *slog.Logger
 	occurrence.Claimed
 }
 
@@ -75,7 +85,8 @@ func (j *job) Ack(ctx context.Context) (bool, error) {
 }
 
 func (j *job) Nack(ctx context.Context, _ string, delay time.Duration) error {
-	_, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay})
+	result, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay})
+	j.logQuarantine(result)
 	if lost, ok := errors.AsType[*occurrence.LeaseLostError](err); ok && lost.State == occurrence.Cancelled {
 		return nil // the queue has taken the job back
 	}
@@ -88,6 +99,7 @@ func (j *job) Extend(ctx context.Context) error {
 }
 
 func (j *job) Reject(ctx context.Context, reason string) error {
-	_, err := j.queue.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: j.Scope, Lease: j.Lease, Error: reason, Never: true})
+	result, err := j.queue.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: j.Scope, Lease: j.Lease, Error: reason, Never: true})
+	j.logQuarantine(result)
 	return err
 }

@@ -11,7 +11,8 @@ import (
 
 // HandleTx sets a handler whose rows commit together with the completion of its job, so they are written
 // exactly once. db is the worker's store. h can run again, as in [once.Do], but only one run is committed.
-// A worker that has lost its lease commits nothing.
+// A worker that has lost its lease commits nothing. If h returns an error, its rows are rolled back, and the error counts as that
+// of a [Handler]: after [once.Refuse] or [Never], the job is quarantined at once.
 //
 // The transaction is open while h runs, so don't call other systems in it: use [Job.Handle], or package flow.
 func HandleTx[Payload any, Tx interface {

@@ -64,7 +64,10 @@ func (r *run) begin(ctx context.Context) (end func()) {
 // claimTasks sends one claim, and holds the leases that it gets.
 func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
 	defer r.link.Withdraw(nil)
-	linked := port.Mark(ctx, func(m *port.Marks) { m.Link = r.link })
+	linked := port.Mark(ctx, func(m *port.Marks) {
+		m.Link = r.link
+		m.Logger = r.o.Logger
+	})
 	claimed, err := r.queue.ClaimOccurrences(linked, r.claim)
 	r.unsure = r.unsure || errors.Is(err, countersign.ErrUnknownOutcome)
 	tasks := make([]*task, len(claimed))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -53,7 +54,7 @@ func (t *task) settle(out outcome) {
 // the handler's error, which may ignore or hide it.
 func (t *task) report(ctx context.Context, out outcome) error {
 	early, isEarly := errors.AsType[*notYet](out.err)
-	isHopeless := runner.IsNever(out.err)
+	isHopeless := jobstep.IsHopeless(out.err)
 	halt := t.steps.Halted()
 	reason, err := t.reasonToHold(ctx, out)
 	switch {
@@ -68,19 +69,42 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case halt.Reason == jobstep.Blocked: // as in other attempts, or a call that always loses its answer would be made for ever
 		const text = "a call that was in doubt has ended without a result"
-		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: text, Delay: t.backoff()})
+		err = t.failAttempt(ctx, text, false)
 	case out.err == nil:
 		_, err = t.queue.CompleteOccurrence(ctx, CompleteOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case isEarly:
-		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: early.delay})
+		err = t.postpone(ctx, early.delay, out.err)
 	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
-	case t.state.get().hasReturned() && t.starvation.Explains(out.err):
-		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: FirstRetry})
+	case !isHopeless && t.state.get().hasReturned() && t.starvation.Explains(out.err):
+		err = t.postpone(ctx, FirstRetry, out.err)
 	default:
-		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: fmt.Sprint(out.err), Never: isHopeless, Delay: t.backoff()})
+		err = t.failAttempt(ctx, fmt.Sprint(out.err), isHopeless)
 	}
 	return err
+}
+
+// failAttempt stores that the attempt has failed. After the last one, that quarantines the job.
+func (t *task) failAttempt(ctx context.Context, reason string, isHopeless bool) error {
+	result, err := t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: reason, Never: isHopeless, Delay: t.backoff()})
+	if err == nil && result.State == Quarantined {
+		t.logQuarantine(reason)
+	}
+	return err
+}
+
+// postpone lets the job wait. After [MaxPostponements] that counts as a failed attempt, so it can quarantine the job too.
+func (t *task) postpone(ctx context.Context, delay time.Duration, cause error) error {
+	result, err := t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: delay})
+	if err == nil && result.State == Quarantined {
+		t.logQuarantine(fmt.Sprint("it was postponed too often: ", cause))
+	}
+	return err
+}
+
+func (t *task) logQuarantine(reason string) {
+	isGivenUp := t.claim.Definitions[t.Trigger].GivesUp
+	jobhost.Quarantine{ID: t.ID, Trigger: t.Trigger, IdempotencyID: t.IdempotencyID, Attempt: t.Attempt, Reason: reason, IsGivenUp: isGivenUp}.Log(t.o.Logger)
 }
 
 // backoff returns the delay that the job's own function gives for this attempt, or 0 for the default.

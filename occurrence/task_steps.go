@@ -7,7 +7,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -84,7 +83,7 @@ const mostForsaken = 30
 // asks only for the items that are left looks the same.
 func (t *task) onlySeemsToProgress(out outcome) bool {
 	_, isPostponed := errors.AsType[*notYet](out.err)
-	hasFailed := out.err != nil && !isPostponed && !runner.IsNever(out.err) && t.steps.Halted().Err == nil && !out.wasStopped
+	hasFailed := out.err != nil && !isPostponed && !jobstep.IsHopeless(out.err) && t.steps.Halted().Err == nil && !out.wasStopped
 	return hasFailed && t.steps.HasProgress() && t.UncountedAttempts >= mostForsaken-1 && t.steps.CountForsaken() >= mostForsaken
 }
 

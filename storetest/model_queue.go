@@ -252,7 +252,7 @@ func (m *model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 		case p.queue.allows(w, p.i, settings, m.now()):
 			w.claim(r, m.now())
 			claimed = append(claimed, occurrence.Claimed{
-				Scope: w.Scope, Lease: occurrence.Lease{ID: w.ID, Epoch: w.Epoch, Worker: r.Worker}, Trigger: w.Trigger, IdempotencyID: w.IdempotencyID, Kind: w.Kind, Payload: w.Payload,
+				Scope: w.Scope, Lease: occurrence.Lease{ID: w.ID, Epoch: w.Epoch, Worker: r.Worker}, OrderKey: w.OrderKey, Trigger: w.Trigger, IdempotencyID: w.IdempotencyID, Kind: w.Kind, Payload: w.Payload,
 				Revision: w.Revision, Attempt: w.Attempt, RecordedAt: w.RecordedAt, NotBefore: w.NotBefore, LeaseUntil: w.LeaseUntil,
 			})
 		}

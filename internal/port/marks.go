@@ -2,6 +2,7 @@ package port
 
 import (
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -35,6 +36,8 @@ type Marks struct {
 	FreshIDs bool
 	// Link connects the claims of a worker with the other jobs of its process.
 	Link *jobhost.Link
+	// Logger is that of the worker or consumer that asks for jobs. It learns of the jobs that are quarantined on its behalf.
+	Logger *slog.Logger
 	// ScheduleWatcher learns what TickSchedules finds.
 	ScheduleWatcher jobhost.ScheduleWatcher
 

@@ -7,6 +7,7 @@ import (
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -29,6 +30,8 @@ type claim struct {
 	now time.Time
 	// claimed are the leases that were written, at most request.Max. They count only after the commit.
 	claimed []occurrence.Claimed
+	// quarantined are the jobs that the transaction has quarantined. They are logged after the commit.
+	quarantined []jobhost.Quarantine
 	// blocked is how many jobs the transaction has blocked.
 	blocked int
 	// isContended says that due jobs may be left because of others' locks: a trigger was locked, or the repicks are used up.
@@ -90,6 +93,7 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		if c.hasGivenUp {
 			cl.handle.Changed(jobqueue.Notice(req.Scope.EventStore))
 		}
+		c.logQuarantines(port.MarksOf(ctx).Logger)
 		for i := range c.claimed {
 			c.claimed[i].AskedAt = asked
 			c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)

@@ -48,9 +48,12 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			t.skipped[p.Number] = true
 			hasSkipped = true
 		case p.Quarantine || !row.GivenUpAt.IsZero(): // older releases let an operator retry a job that was given up
-			exhausted := queuerules.Exhaust(row.ToItem(t.scope), c.now)
+			job := row.ToItem(t.scope)
+			exhausted := queuerules.Exhaust(job, c.now)
 			moved.Add(schema.NewOccurrenceRow(t.Queue, exhausted, c.now))
-			if jobqueue.NeedsGivingUp(exhausted, t.QueueTriggerRow) {
+			needsGivingUp := jobqueue.NeedsGivingUp(exhausted, t.QueueTriggerRow)
+			c.noteQuarantine(job, needsGivingUp)
+			if needsGivingUp {
 				failed = append(failed, jobqueue.FailedJob{Queue: t.Queue, Item: exhausted})
 			}
 			quarantined = append(quarantined, row)
@@ -125,6 +128,6 @@ func claimedOf(i queuerules.Item) occurrence.Claimed {
 		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
 		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
 		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
-		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil,
+		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey,
 	}
 }

@@ -1,0 +1,29 @@
+package jobhost
+
+import (
+	"log/slog"
+
+	"github.com/countersign/countersign"
+)
+
+// A Quarantine is a job that has just been quarantined.
+type Quarantine struct {
+	ID, Trigger, IdempotencyID string
+	Attempt                    int
+	Reason                     string // empty if it must not be logged
+	IsGivenUp                  bool   // another job compensates for it, so it can't be retried
+}
+
+// Log tells the operators. All quarantines are logged here, so that one alert finds them.
+func (q Quarantine) Log(log *slog.Logger) {
+	subject := countersign.NewSubject(countersign.JobSubject, q.ID)
+	log = log.With("subject", subject, "trigger", q.Trigger, "idempotency_id", q.IdempotencyID, "attempt", q.Attempt)
+	if q.Reason != "" {
+		log = log.With("error", q.Reason)
+	}
+	if q.IsGivenUp {
+		log.Error("worker: a job is quarantined, and its OnGiveUp handler takes over: check the outcome, then cancel the job in the console or with `countersign cancel`")
+		return
+	}
+	log.Error("worker: a job is quarantined, and will not run again by itself: fix the cause, then retry or cancel it in the console or with `countersign retry` or `countersign cancel`")
+}
