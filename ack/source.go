@@ -78,8 +78,8 @@ const (
 )
 
 func (o Options) prepare() (Options, error) {
-	if o.Concurrency < 0 || o.StopTimeout < 0 || o.ReconcileEvery < 0 || o.KeepRefusals < 0 || o.MaxExtension < 0 || o.AttemptLimit < 0 {
-		return o, &countersign.MalformedError{Field: "option", Reason: "is negative"}
+	if name := o.negativeField(); name != "" {
+		return o, &countersign.MalformedError{Field: "option", Reason: "is negative: set ack.Options." + name + " to a positive value, or leave it out"}
 	}
 	if err := countersign.CheckRetentionPeriod("option KeepRefusals", o.KeepRefusals); err != nil {
 		return o, err
@@ -103,6 +103,25 @@ func (o Options) prepare() (Options, error) {
 		o.Logger = slog.New(warnings{slog.Default().Handler()})
 	}
 	return o, nil
+}
+
+// negativeField returns the name of the first option that is negative, or "".
+func (o Options) negativeField() string {
+	switch {
+	case o.Concurrency < 0:
+		return "Concurrency"
+	case o.StopTimeout < 0:
+		return "StopTimeout"
+	case o.ReconcileEvery < 0:
+		return "ReconcileEvery"
+	case o.KeepRefusals < 0:
+		return "KeepRefusals"
+	case o.MaxExtension < 0:
+		return "MaxExtension"
+	case o.AttemptLimit < 0:
+		return "AttemptLimit"
+	}
+	return ""
 }
 
 // warnings is a handler that drops what is less than a warning.

@@ -49,7 +49,7 @@ func New(client *kgo.Client, o Options) *Publisher {
 	}
 	check := sync.OnceValue(func() error {
 		if client == nil {
-			return &countersign.MalformedError{Field: "client", Reason: "is nil"}
+			return &countersign.MalformedError{Field: "client", Reason: "is nil: pass the result of kgo.NewClient to kafka.New"}
 		}
 		return checkPublisher(clientOf(client))
 	})
@@ -59,14 +59,14 @@ func New(client *kgo.Client, o Options) *Publisher {
 // Publish implements [relay.Publisher].
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if p.check == nil {
-		return &countersign.MalformedError{Field: "publisher", Reason: "was not made by kafka.New"}
+		return &countersign.MalformedError{Field: "publisher", Reason: "was not made by kafka.New: call that with your client"}
 	}
 	if err := p.check(); err != nil {
 		return err
 	}
 	record := kgo.Record{Topic: p.o.Topic(pub), Value: append([]byte{}, pub.Effect.Payload.Bytes...)}
 	if !isTopicName(record.Topic) {
-		return relay.Never(&countersign.MalformedError{Field: "topic", Reason: fmt.Sprintf("%.300q is not a valid name", record.Topic)})
+		return relay.Never(&countersign.MalformedError{Field: "topic", Reason: fmt.Sprintf("%.300q is not a valid name: use only letters, digits, dots, - and _ in the Kind, or choose the topic with kafka.Options.Topic", record.Topic)})
 	}
 	if key := broker.OrderKey(pub); key != "" {
 		record.Key = []byte(key)

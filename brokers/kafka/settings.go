@@ -33,9 +33,9 @@ func (p *problems) addIf(found bool, setting, reason string) {
 // that its consumer keeps the bodies of rejected records.
 func checkSource(c *client, o SourceOptions, hasStore bool) error {
 	var p problems
-	p.addIf(option[string](c, kgo.ConsumerGroup) == "", "client's kgo.ConsumerGroup", "is not set, so no offset can be committed")
+	p.addIf(option[string](c, kgo.ConsumerGroup) == "", "client's kgo.ConsumerGroup", "is not set, so no offset can be committed: pass kgo.ConsumerGroup with a name to kgo.NewClient")
 	p.addIf(!option[bool](c, kgo.DisableAutoCommit), "client's kgo.DisableAutoCommit",
-		"is not set, so the client commits records that nobody has handled")
+		"is not set, so the client commits records that nobody has handled: pass kgo.DisableAutoCommit() to kgo.NewClient")
 	p.addIf(option[int8](c, kgo.FetchIsolationLevel) == 0, "client's kgo.FetchIsolationLevel",
 		"is ReadUncommitted, which delivers the records of aborted transactions: use kgo.ReadCommitted()")
 	p.addIf(followsEnd(option[kgo.Offset](c, kgo.ConsumeStartOffset)), "client's kgo.ConsumeStartOffset",
@@ -44,12 +44,12 @@ func checkSource(c *client, o SourceOptions, hasStore bool) error {
 	p.addIf(followsEnd(reset) && reset != kgo.NoResetOffset(), "client's kgo.ConsumeResetOffset",
 		"depends on the end of a partition, so it skips records that the broker still has: leave it out")
 	topics := c.topics()
-	p.addIf(len(topics) == 0 && !option[bool](c, kgo.ConsumeRegex), "client's kgo.ConsumeTopics", "is not set")
+	p.addIf(len(topics) == 0 && !option[bool](c, kgo.ConsumeRegex), "client's kgo.ConsumeTopics", "is not set: pass kgo.ConsumeTopics with your topics to kgo.NewClient")
 	switch {
 	case o.DeadLetter != "":
-		p.addIf(!isTopicName(o.DeadLetter), deadLetterOption, "is not a valid name of a topic")
+		p.addIf(!isTopicName(o.DeadLetter), deadLetterOption, "is not a valid name of a topic: use only letters, digits, dots, - and _")
 		p.addIf(slices.Contains(topics, o.DeadLetter) || c.matches(o.DeadLetter), deadLetterOption,
-			"is a topic that the client consumes, so a rejected record would come again for ever")
+			"is a topic that the client consumes, so a rejected record would come again for ever: choose another topic")
 		p = append(p, checkProducer(c))
 	case !o.DropRejected && !hasStore:
 		p = append(p, broker.NoDeadLetter(module))
@@ -80,10 +80,10 @@ func (c *client) matches(topic string) bool {
 func checkProducer(c *client) error {
 	var p problems
 	p.addIf(option[kgo.Acks](c, kgo.RequiredAcks) != kgo.AllISRAcks(), "client's kgo.RequiredAcks",
-		"is not AllISRAcks, so a record can be lost after it was reported as written")
-	p.addIf(option[string](c, kgo.TransactionalID) != "", "client's kgo.TransactionalID", "is set, but records are written outside of transactions")
-	p.addIf(option[bool](c, kgo.ManualFlushing), "client's kgo.ManualFlushing", "is set, so no record would be sent")
-	p.addIf(option[bool](c, kgo.DefaultProduceTopicAlways), "client's kgo.DefaultProduceTopicAlways", "is set, so records would go to the wrong topic")
+		"is not AllISRAcks, so a record can be lost after it was reported as written: leave it out")
+	p.addIf(option[string](c, kgo.TransactionalID) != "", "client's kgo.TransactionalID", "is set, but records are written outside of transactions: use a client without it")
+	p.addIf(option[bool](c, kgo.ManualFlushing), "client's kgo.ManualFlushing", "is set, so no record would be sent: leave it out")
+	p.addIf(option[bool](c, kgo.DefaultProduceTopicAlways), "client's kgo.DefaultProduceTopicAlways", "is set, so records would go to the wrong topic: leave it out")
 	return errors.Join(p...)
 }
 

@@ -18,7 +18,7 @@ func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg 
 		return err
 	}
 	if drops {
-		return fmt.Errorf("pubsub: %s has no subscription", topic)
+		return fmt.Errorf("pubsub: %s has no subscription: create one, so that the topic keeps the dead letters", topic)
 	}
 	original := publishableAttributes(msg.GetAttributes())
 	letter := &pubsubpb.PubsubMessage{Data: msg.GetData(), Attributes: maps.Clone(original), OrderingKey: msg.GetOrderingKey()}

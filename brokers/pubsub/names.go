@@ -44,7 +44,7 @@ func fullName(client *gcppubsub.Client, collection, field, nameOrID string) (str
 		name = "projects/" + client.Project() + "/" + collection + "/" + name
 	}
 	if match := resourceName.FindStringSubmatch(name); match == nil || match[1] != collection {
-		return "", &countersign.MalformedError{Field: field, Reason: fmt.Sprintf("is %.300q, which is no id or name of %s", nameOrID, collection)}
+		return "", &countersign.MalformedError{Field: field, Reason: fmt.Sprintf("is %.300q, which is no id or name of %s: use only letters, digits and the characters -_.~+%% in an id", nameOrID, collection)}
 	}
 	return name, nil
 }

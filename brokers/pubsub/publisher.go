@@ -55,7 +55,7 @@ func New(client *gcppubsub.Client, o Options) *Publisher {
 // Publish implements [relay.Publisher]. It can be called concurrently.
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if p == nil || p.client == nil {
-		return &countersign.MalformedError{Field: "pubsub.Publisher", Reason: "has no client"}
+		return &countersign.MalformedError{Field: "pubsub.Publisher", Reason: "has no client: make it with pubsub.New, and pass a client that is not nil"}
 	}
 	topic, err := fullName(p.client, topics, p.field, p.options.Topic(pub))
 	if err != nil {

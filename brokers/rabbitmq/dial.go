@@ -23,7 +23,7 @@ func (d Dial) connect() (*amqp.Connection, error) {
 	case err != nil:
 		return nil, fmt.Errorf("rabbitmq: dial: %w", err)
 	case conn == nil:
-		return nil, &countersign.MalformedError{Field: "rabbitmq.Dial", Reason: "has returned neither a connection nor an error"}
+		return nil, &countersign.MalformedError{Field: "rabbitmq.Dial", Reason: "has returned neither a connection nor an error: return the results of amqp.Dial"}
 	case conn.IsRecoveryEnabled():
 		closeConnection(conn)
 		return nil, &countersign.MalformedError{

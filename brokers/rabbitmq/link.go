@@ -63,7 +63,8 @@ func (l *link) send(ctx context.Context, m outgoing) error {
 	select {
 	case returned, isOpen := <-ch.returned:
 		if isOpen {
-			return fmt.Errorf("rabbitmq: no queue is bound to the exchange %q with the routing key %q: %s", m.exchange, m.routingKey, returned.ReplyText)
+			return fmt.Errorf("rabbitmq: no queue is bound to the exchange %q with the routing key %q: %s: declare the queue and its binding",
+				m.exchange, m.routingKey, returned.ReplyText)
 		}
 	default:
 	}

@@ -65,7 +65,7 @@ const maxNameBytes = 255
 // Publish implements [relay.Publisher].
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if p.sender == nil {
-		return &countersign.MalformedError{Field: "rabbitmq.Dial", Reason: "is nil"}
+		return &countersign.MalformedError{Field: "rabbitmq.Dial", Reason: "is nil: pass rabbitmq.New a function that calls amqp.Dial"}
 	}
 	m := outgoing{exchange: p.o.Exchange(pub), routingKey: p.o.RoutingKey(pub)}
 	// The client would notice that in the middle of a frame, and close the connection.

@@ -80,9 +80,9 @@ func checkOptions(queue string, o SourceOptions) error {
 	case queue == "" || len(queue) > maxNameBytes:
 		return &countersign.MalformedError{Field: "queue", Reason: "must have a name of 1 to 255 bytes"}
 	case len(o.DeadLetter) > maxNameBytes:
-		return &countersign.MalformedError{Field: deadLetterOption, Reason: "has more than 255 bytes"}
+		return &countersign.MalformedError{Field: deadLetterOption, Reason: "has more than 255 bytes: choose a shorter name"}
 	case o.DeadLetter == queue:
-		return &countersign.MalformedError{Field: deadLetterOption, Reason: "is the source's own queue, so a rejected message would come again for ever"}
+		return &countersign.MalformedError{Field: deadLetterOption, Reason: "is the source's own queue, so a rejected message would come again for ever: choose another queue"}
 	}
 	return nil
 }
@@ -94,7 +94,7 @@ func checkQueue(conn *amqp.Connection, queue string, o SourceOptions, hasStore b
 		return queueSettings{}, broker.Closed(module, err)
 	}
 	if hasCode(err, amqp.ResourceLocked) {
-		return queueSettings{}, &countersign.MalformedError{Field: "queue's exclusive", Reason: "is true, so it belongs to another connection and ends with it"}
+		return queueSettings{}, &countersign.MalformedError{Field: "queue's exclusive", Reason: "is true, so it belongs to another connection and ends with it: declare the queue with exclusive set to false"}
 	}
 	if err != nil && !hasCode(err, amqp.AccessRefused) {
 		return queueSettings{}, err
@@ -110,8 +110,8 @@ func checkQueue(conn *amqp.Connection, queue string, o SourceOptions, hasStore b
 		}
 	}
 	_, hasExchange := q.deadLetterExchange()
-	refuseIf(!q.isDurable, "queue's durable", "is false, so a restart of the broker deletes its messages")
-	refuseIf(q.isAutoDelete, "queue's auto_delete", "is true, so a lost connection deletes its messages")
+	refuseIf(!q.isDurable, "queue's durable", "is false, so a restart of the broker deletes its messages: declare the queue as durable")
+	refuseIf(q.isAutoDelete, "queue's auto_delete", "is true, so a lost connection deletes its messages: declare the queue with autoDelete set to false")
 	refuseIf(q.arguments[amqp.QueueTypeArg] == amqp.QueueTypeStream, "queue's x-queue-type",
 		"is stream, which does not remember acknowledgments: use a quorum or a classic queue")
 	refuseIf(q.deliveryLimit() > 0 && !hasExchange, "queue's "+deliveryLimitArgument,

@@ -49,7 +49,7 @@ func New(client *awssqs.Client, o Options) *Publisher {
 // Publish implements [relay.Publisher]. It can be called concurrently.
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if p == nil || p.client == nil {
-		return &countersign.MalformedError{Field: "sqs.Publisher", Reason: "has no client"}
+		return &countersign.MalformedError{Field: "sqs.Publisher", Reason: "has no client: make it with sqs.New, and pass a client that is not nil"}
 	}
 	queue := p.queue(pub)
 	if err := checkQueue(p.field, queue); err != nil {

@@ -139,7 +139,7 @@ func (s *settings) check(needsNoQueue bool) error {
 	case s.deadLetter == "" && !needsNoQueue:
 		return broker.NoDeadLetter("sqs")
 	case s.deadLetter == s.url || s.siblingURL(s.deadLetter) == s.url:
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the queue itself, so a rejected message would come for ever"}
+		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the queue itself, so a rejected message would come for ever: choose another queue"}
 	}
 	return nil
 }
