@@ -40,7 +40,8 @@ func (t *task) attempt() bool {
 // call calls the handler. If that does not return in time, the error is [runner.ErrStuck], and its evidence is stored when it comes.
 func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 	a.Payload = bytes.Clone(a.Payload) // the dead letter needs what was sent
-	proved := make(chan Evidence, 1)   // closed when the handler has ended
+	a.Headers = a.Headers.clone()
+	proved := make(chan Evidence, 1) // closed when the handler has ended
 	err := runner.CallAside(t.ctx, limit, func(ctx context.Context) (err error) {
 		defer close(proved)
 		if t.c.OutputVersion != nil {

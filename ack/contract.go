@@ -49,9 +49,22 @@ type Message struct {
 	// Keeper says who keeps the body if the message is rejected or exhausted. By default, the store does.
 	Keeper Keeper
 
-	// OrderKey names the messages that one consumer handles one at a time, in the order of their delivery. A message that fails holds
-	// up the later ones until it succeeds or is rejected. It is empty if the message needs no order, or if the source keeps that itself.
+	// Kind tells kinds of messages apart, in the same way on every broker. It is the Kind that was given to relay.Send, also where
+	// all kinds share one queue or topic. A message of another sender has the value of its header Countersign-Kind, or else its Subject.
+	Kind string
+	// Subject is where the message was published: the subject of NATS, the topic of Kafka or Pub/Sub, the routing key of RabbitMQ, or
+	// the name of an SQS queue.
+	Subject string
+	// Headers are the message's headers or attributes. Like Kind and Subject, they are no part of its identity: a message with a
+	// known Key and the same Payload is a repetition, whatever they are. Each call of a handler gets its own copy.
+	Headers Headers
+
+	// OrderKey is the Key that was given to relay.Send, or the key by which the broker orders the message, or empty. One consumer
+	// handles the messages of an order key one at a time, in the order of their delivery. A message that fails holds up the later ones
+	// until it succeeds or is rejected.
 	OrderKey string
+	// OrderedBySource says that the consumer leaves the order to the source and its broker, and only passes OrderKey on to the handler.
+	OrderedBySource bool
 
 	// Traceparent and Tracestate are the message's headers of W3C Trace Context, or empty. The handler continues that
 	// trace if the store has a [countersign.Telemetry]. Malformed values are ignored.

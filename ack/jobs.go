@@ -15,8 +15,8 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// Jobs returns a source of the library's own work queue. The key of a message is the job's id, and its schema version is the revision of
-// its trigger. A job is completed when the message is acknowledged, and quarantined when it is rejected. Without triggers it
+// Jobs returns a source of the library's own work queue. The key of a message is the job's id, its Kind and its Subject are the job's
+// trigger, and its schema version is the revision of that. A job is completed when the message is acknowledged, and quarantined when it is rejected. Without triggers it
 // delivers all jobs of the queue.
 //
 // A job is also quarantined if its handler returns [github.com/countersign/countersign/once.Refuse], unless you have wrapped the
@@ -74,6 +74,7 @@ func (j *job) Message() Message {
 	trace := telemetry.Stored(j.Trace)
 	return Message{
 		ID: j.ID, Key: j.ID, Payload: j.Payload, SchemaVersion: j.Revision, ReceiveCount: int(j.Epoch), PublishedAt: published, Deadline: j.LeaseUntil,
+		Kind: j.Trigger, Subject: j.Trigger,
 		Traceparent: trace.Parent, Tracestate: trace.State,
 		Keeper: KeptByBroker, // a quarantined job keeps its payload
 	}

@@ -51,7 +51,7 @@ func (r *receiver) stopFetching(ctx context.Context, s BufferedSource, handle fu
 	for _, d := range fetched {
 		m := d.Message()
 		isExpiring := !m.ExpiresAt.IsZero() && time.Until(m.ExpiresAt) < longestExpiryMargin
-		if deliveryLimit(s) != 0 || m.LastDelivery || isExpiring || m.OrderKey != "" {
+		if deliveryLimit(s) != 0 || m.LastDelivery || isExpiring || m.needsTurn() {
 			handle(d)
 			continue
 		}

@@ -2,6 +2,7 @@ package ack
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/port/deadletter"
@@ -29,14 +30,8 @@ type Envelope struct {
 	Body       []byte
 }
 
-// A Header belongs to an [Envelope]. Names can repeat.
-type Header struct {
-	Name  string
-	Value []byte
-}
-
-// An EnvelopeDelivery is a [Delivery] that knows more of its message than a handler needs. The dead letter of any other delivery has
-// only the Key, the OrderKey and the Payload.
+// An EnvelopeDelivery is a [Delivery] whose message has another form at the broker than for the handler, such as an encoded body.
+// The dead letter of any other delivery is made from its [Message].
 type EnvelopeDelivery interface {
 	Delivery
 
@@ -52,15 +47,29 @@ func contentOf(d Delivery) deadletter.Content {
 	case rekeyedDelivery:
 		return contentOf(d.Delivery)
 	case EnvelopeDelivery:
-		e := d.Envelope()
-		content := deadletter.Content{Subject: e.Subject, OrderKey: e.RoutingKey, Body: e.Body}
-		for _, h := range e.Headers {
-			content.Headers = append(content.Headers, deadletter.Header(h))
-		}
-		return content
+		return d.Envelope().content()
 	}
-	m := d.Message()
-	return deadletter.Content{OrderKey: []byte(m.OrderKey), Body: m.Payload}
+	return envelopeOf(d.Message()).content()
+}
+
+// headerKind is the header from which the library's sources read the Kind.
+const headerKind = "Countersign-Kind"
+
+// envelopeOf returns the envelope of a delivery that has none of its own. It has the Kind too, wherever the source has found that.
+func envelopeOf(m Message) Envelope {
+	e := Envelope{Subject: m.Subject, RoutingKey: []byte(m.OrderKey), Headers: m.Headers, Body: m.Payload}
+	if m.Kind != "" && m.Kind != m.Subject && m.Headers.Get(headerKind) == "" {
+		e.Headers = append(slices.Clip(e.Headers), Header{Name: headerKind, Value: []byte(m.Kind)})
+	}
+	return e
+}
+
+func (e Envelope) content() deadletter.Content {
+	content := deadletter.Content{Subject: e.Subject, OrderKey: e.RoutingKey, Body: e.Body}
+	for _, h := range e.Headers {
+		content.Headers = append(content.Headers, deadletter.Header(h))
+	}
+	return content
 }
 
 // A recorder stores what must stay of a message that leaves its broker unhandled.

@@ -14,7 +14,7 @@ import (
 
 // Once receives messages until ctx or the source ends, handles each with [once.Do], and then acknowledges it. What the handler
 // writes with tx commits together with its answer, once. handler is the name for [once.Message]; the message's Key is its id.
-// Nobody gets the answer, so it can be a struct{}.
+// Nobody gets the answer, so it can be a struct{}. To handle several kinds of messages, switch on [Message].Kind.
 //
 //   - To refuse a message for good, return [once.Refuse]: it is then acknowledged.
 //   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is

@@ -61,6 +61,7 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, runs 
 		own := m
 		own.Key = key
 		own.Payload = bytes.Clone(m.Payload) // the next run and the dead letter need what was sent
+		own.Headers = m.Headers.clone()
 		return c.handler(ctx, tx, own)
 	}
 	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)

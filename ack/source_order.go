@@ -23,6 +23,9 @@ import (
 // When the consumer stops, the first delivery that is given back closes its line. Those behind it are given back one by one, so that
 // the broker can keep their order. That begins when the source fetches no more, or they would come straight back.
 
+// needsTurn reports whether the consumer keeps the order of the message.
+func (m Message) needsTurn() bool { return m.OrderKey != "" && !m.OrderedBySource }
+
 // A turn is a position in a line.
 type turn struct {
 	orderKey string

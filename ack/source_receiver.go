@@ -49,7 +49,7 @@ type receiver struct {
 	fetchingEnded chan struct{}   // closed when the source has no open request any more
 }
 
-var errNoDelivery = errors.New("the source has returned neither a delivery nor an error")
+var errNoDelivery = errors.New("the source has returned neither a delivery nor an error: its Receive must wait until it has one of them")
 
 // run hands deliveries to handle until ctx or the source ends. Then it waits for those that are being
 // handled, whose context ends some time after ctx.
@@ -105,12 +105,12 @@ func (r *receiver) newHold(d Delivery, limit int, isBuffered bool, freePlace fun
 	m := d.Message()
 	canBeLost := limit != 0 || m.LastDelivery || !m.ExpiresAt.IsZero()
 	waitsForEver := isBuffered && m.Deadline.IsZero()
-	if !r.holdsAll && !canBeLost && !waitsForEver && m.OrderKey == "" && r.keeper == KeptByStore {
+	if !r.holdsAll && !canBeLost && !waitsForEver && !m.needsTurn() && r.keeper == KeptByStore {
 		return nil
 	}
 	m.Keeper = cmp.Or(m.Keeper, r.keeper)
 	h := newHeldDelivery(d, m, limit, r.holdFor, freePlace)
-	if m.OrderKey != "" {
+	if m.needsTurn() {
 		h.turn = r.lines.join(h)
 		if m.ReceiveCount > 1 { // the consumer before may have left a copy
 			r.recorder.sweepCopies()

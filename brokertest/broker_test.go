@@ -2,10 +2,13 @@ package brokertest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -16,7 +19,10 @@ import (
 	"github.com/countersign/countersign/relay"
 )
 
-const fakeMaxBytes = 1000
+const (
+	fakeMaxBytes = 1000
+	fakeSubject  = "orders"
+)
 
 var errDown = errors.New("the broker is down")
 
@@ -43,7 +49,7 @@ type fakeMessage struct {
 }
 
 func fakeHarness(fault string, lease time.Duration) Harness {
-	return Harness{Lease: lease, OrdersKeys: true, Idle: time.Minute, Broker: "a queue in memory", New: func(*testing.T) Queue {
+	return Harness{Lease: lease, OrdersKeys: true, DescribesMessages: true, Idle: time.Minute, Broker: "a queue in memory", New: func(*testing.T) Queue {
 		b := &fakeBroker{fault: fault, lease: lease, deadLetters: &fakeBroker{}}
 		return Queue{
 			Publish:           func(_ context.Context, key string, payload []byte) error { return b.add(key, payload, 0) },
@@ -51,6 +57,10 @@ func fakeHarness(fault string, lease time.Duration) Harness {
 			PublishWithVersion: func(_ context.Context, key string, payload []byte, version uint32) error {
 				return b.add(key, payload, version)
 			},
+			PublishWithHeaders: func(_ context.Context, key string, payload []byte, headers map[string]string) error {
+				return b.addMessage(ack.Message{Key: key, Payload: payload, Headers: broker.EnvelopeHeaders(maps.All(headers))})
+			},
+			Subject:                  fakeSubject,
 			Source:                   b.source,
 			SourceWithoutDeadLetters: b.source,
 			Recreate: func(context.Context) error {
@@ -135,7 +145,8 @@ func (b *fakeBroker) publish(_ context.Context, p relay.Publication) error {
 		time.AfterFunc(time.Second, func() { _ = b.add(p.ID, payload.Bytes, payload.SchemaVersion) })
 		return nil
 	}
-	err := b.addMessage(ack.Message{Key: p.ID, OrderKey: p.Key(), Payload: payload.Bytes, SchemaVersion: payload.SchemaVersion})
+	headers := ack.Headers{{Name: relay.HeaderKind, Value: []byte(p.Effect.Kind)}}
+	err := b.addMessage(ack.Message{Key: p.ID, OrderKey: p.Key(), Headers: headers, Payload: payload.Bytes, SchemaVersion: payload.SchemaVersion})
 	switch b.fault {
 	case "publisher does not wait":
 		return nil
@@ -277,7 +288,25 @@ func (s *fakeSource) read(stored *fakeMessage) ack.Message {
 		m.Key = m.ID
 		m.IDIsPosition = s.fault != "position is unique"
 	}
+	m.Subject = fakeSubject
+	m.Kind = cmp.Or(m.Headers.Get(relay.HeaderKind), m.Subject)
 	switch s.fault {
+	case "nothing is described":
+		m.Kind = ""
+		m.Subject = ""
+		m.Headers = nil
+	case "subject is the kind":
+		m.Kind = m.Subject
+	case "subject is lost":
+		m.Subject = ""
+	case "headers are lost":
+		m.Headers = nil
+	case "order key is trimmed":
+		m.OrderKey = strings.TrimSpace(m.OrderKey)
+	case "only the first delivery has a kind":
+		if m.ReceiveCount > 1 {
+			m.Kind = ""
+		}
 	case "payload is trimmed":
 		m.Payload = bytes.TrimSpace(m.Payload)
 	case "version is lost":
@@ -375,8 +404,10 @@ func (d *fakeDelivery) Reject(ctx context.Context, reason string) error {
 		err = d.source.deadLetters.add("", m.Payload, 0)
 	case "dead letter is text":
 		err = d.source.deadLetters.add(m.Key, bytes.ToValidUTF8(m.Payload, nil), m.SchemaVersion)
-	default:
+	case "dead letter loses its kind":
 		err = d.source.deadLetters.add(m.Key, m.Payload, m.SchemaVersion)
+	default:
+		err = d.source.deadLetters.addMessage(ack.Message{Key: m.Key, OrderKey: m.OrderKey, Headers: m.Headers, Payload: m.Payload, SchemaVersion: m.SchemaVersion})
 	}
 	if err != nil && d.source.fault != "acknowledged before its dead letter" {
 		return errors.Join(err, d.Nack(ctx, reason, time.Second))

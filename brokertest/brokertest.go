@@ -32,6 +32,10 @@ type Harness struct {
 	// [ack.Message].OrderKey, or keeps the order itself.
 	OrdersKeys bool
 
+	// DescribesMessages says that the source sets [ack.Message].Kind, Subject, Headers and OrderKey. Without it, the cases about
+	// them are skipped, unless the source shows that it does: by Queue.PublishWithHeaders, or by the header Countersign-Kind.
+	DescribesMessages bool
+
 	Unordered bool // the broker delivers in any order
 	Parallel  bool // the queues are independent, also of each other's Restart, so cases can run at the same time
 
@@ -55,6 +59,10 @@ type Queue struct {
 	PublishWithoutKey func(ctx context.Context, payload []byte) error
 	// PublishWithVersion is like Publish, and sets the [ack.Message].SchemaVersion.
 	PublishWithVersion func(ctx context.Context, key string, payload []byte, version uint32) error
+	// PublishWithHeaders is like Publish, and sets these headers, as a sender does who knows nothing of this library.
+	PublishWithHeaders func(ctx context.Context, key string, payload []byte, headers map[string]string) error
+	// Subject is the [ack.Message].Subject of the queue's messages. If it is empty, any is accepted.
+	Subject string
 	// Recreate deletes the queue, and creates an empty one of the same name for later sources and publications.
 	Recreate func(ctx context.Context) error
 	// LimitDeliveries makes the broker deliver each message at most limit times to later sources.
@@ -122,6 +130,10 @@ var cases = []testCase{
 
 	{"messages_of_a_key_keep_their_order_through_a_failure", false, keepKeyOrder},
 	{"failing_message_uses_no_delivery_of_its_neighbour", false, spareNeighbour},
+
+	{"sent_message_keeps_its_kind_and_key", false, keepKindAndKey},
+	{"dead_letter_keeps_its_kind_and_key", false, keepKindOfDeadLetter},
+	{"foreign_message_shows_its_subject_and_headers", false, showForeignHeaders},
 
 	{"published_bytes_stay_bytes", false, publishOddPayloads},
 	{"sent_messages_arrive_with_any_key", false, sendMessages},

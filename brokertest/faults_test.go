@@ -60,6 +60,13 @@ var faults = []struct {
 	{"destination is claimed", "rejected_message_is_kept_in_the_store", fakeLease, "the store has the dead letters"},
 	{"order key is lost", "messages_of_a_key_keep_their_order_through_a_failure", fakeLease, "succeeded have"},
 	{"deliveries are counted for the whole queue", "failing_message_uses_no_delivery_of_its_neighbour", fakeLease, "succeeded have"},
+	{"nothing is described", "sent_message_keeps_its_kind_and_key", fakeLease, `has the Kind ""`},
+	{"subject is the kind", "sent_message_keeps_its_kind_and_key", fakeLease, `has the Kind "orders"`},
+	{"order key is trimmed", "sent_message_keeps_its_kind_and_key", fakeLease, "has the OrderKey"},
+	{"only the first delivery has a kind", "sent_message_keeps_its_kind_and_key", 0, `has the Kind ""`},
+	{"dead letter loses its kind", "dead_letter_keeps_its_kind_and_key", fakeLease, `has the Kind "orders"`},
+	{"subject is lost", "foreign_message_shows_its_subject_and_headers", fakeLease, "has the Subject"},
+	{"headers are lost", "foreign_message_shows_its_subject_and_headers", fakeLease, "has the header"},
 	{"publisher sends text", "published_bytes_stay_bytes", fakeLease, "has arrived as"},
 	{"publisher needs a key", "sent_messages_arrive_with_any_key", fakeLease, "has not arrived"},
 	{"publisher overtakes", "publications_of_an_owner_keep_their_order", fakeLease, "at the places"},
@@ -97,6 +104,29 @@ func TestBrokerWithoutOrderPassesIfItSaysSo(t *testing.T) {
 		if c.name != "publications_of_an_owner_keep_their_order" {
 			t.Run(c.name, func(t *testing.T) { runInVirtualTime(t, c, h) })
 		}
+	}
+}
+
+// A source that sets no Kind must pass with the harness that was written for it.
+func TestSourceThatDescribesNothingIsNotFailed(t *testing.T) {
+	h := fakeHarness("nothing is described", fakeLease)
+	h.DescribesMessages = false
+	newFake := h.New
+	h.New = func(t *testing.T) Queue {
+		t.Helper()
+		q := newFake(t)
+		q.PublishWithHeaders = nil
+		q.Subject = ""
+		return q
+	}
+	for _, run := range []func(*queue){keepKindAndKey, keepKindOfDeadLetter, showForeignHeaders} {
+		t.Run("", func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				defer func() { assert.True(t, t.Skipped()) }()
+				t.Cleanup(func() { time.Sleep(time.Minute) })
+				run(newQueue(t, h))
+			})
+		})
 	}
 }
 

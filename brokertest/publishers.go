@@ -47,13 +47,17 @@ type inbox struct {
 	messages []ack.Message
 }
 
-func (q *queue) openInbox() *inbox {
+func (in *inbox) add(m ack.Message) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.messages = append(in.messages, m)
+}
+
+func (q *queue) openInbox() *inbox { return q.openInboxOf(q.source, newDatabase()) }
+
+func (q *queue) openInboxOf(s ack.Source, db *database) *inbox {
 	in := &inbox{}
-	q.consume(q.source, newDatabase(), 1, func(_ context.Context, m ack.Message) {
-		in.mu.Lock()
-		defer in.mu.Unlock()
-		in.messages = append(in.messages, m)
-	})
+	q.consume(s, db, 1, func(_ context.Context, m ack.Message) { in.add(m) })
 	return in
 }
 

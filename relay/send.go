@@ -15,11 +15,11 @@ const MaxKeyBytes = 400
 
 // A Message is what [Send] stores for a [Publisher].
 type Message struct {
-	// Kind is the topic or subject, unless the publisher chooses another. It is required.
+	// Kind is the topic or subject, unless the publisher chooses another. It is required. A consumer gets it as ack.Message.Kind.
 	Kind string
 
 	// Key is optional. Messages with the same key are published one after another, whatever their kinds, in the order in
-	// which their transactions commit. A message without a key waits for no other.
+	// which their transactions commit. A message without a key waits for no other. A consumer gets it as ack.Message.OrderKey.
 	Key string
 
 	// Payload reaches the publisher unchanged. It can be empty, and has at most [durable.MaxPayloadBytes].

@@ -2,8 +2,10 @@ package kafka
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -17,13 +19,10 @@ import (
 
 func (s *source) message(e *entry, hasStore bool) ack.Message {
 	r := e.record
-	m := broker.ReadHeaders(func(yield func(name, value string) bool) {
-		for _, h := range r.Headers {
-			if !yield(h.Key, string(h.Value)) {
-				return
-			}
-		}
-	})
+	m := broker.ReadHeaders(headerTexts(r))
+	if hasStore { // a loop of the user's may compare whole messages
+		describe(&m, r)
+	}
 	m.ID = e.partition.id.position(r.Offset)
 	m.ReceiveCount = e.deliveries
 	// ExpiresAt stays zero. Retention deletes whole segments, long after a record's own time or never, and a failing record
@@ -45,6 +44,44 @@ func (s *source) message(e *entry, hasStore bool) ack.Message {
 		m.IDIsPosition = true
 	}
 	return m
+}
+
+// describe sets the fields by which a handler tells messages apart.
+func describe(m *ack.Message, r *kgo.Record) {
+	m.Kind = cmp.Or(m.Kind, originalTopic(r), r.Topic)
+	m.Subject = r.Topic
+	m.Headers = headersOf(r)
+	m.OrderKey = cmp.Or(string(r.Key), broker.ReadOrderKey(headerTexts(r)))
+	m.OrderedBySource = true
+}
+
+// originalTopic returns the topic from which a dead letter was copied, or "".
+func originalTopic(r *kgo.Record) string {
+	for name, value := range headerTexts(r) {
+		if name == HeaderOrigin {
+			topic, _, _ := strings.Cut(value, "/")
+			return topic
+		}
+	}
+	return ""
+}
+
+func headerTexts(r *kgo.Record) iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for _, h := range r.Headers {
+			if !yield(h.Key, string(h.Value)) {
+				return
+			}
+		}
+	}
+}
+
+func headersOf(r *kgo.Record) ack.Headers {
+	var headers ack.Headers
+	for _, h := range r.Headers {
+		headers = append(headers, ack.Header{Name: h.Key, Value: h.Value})
+	}
+	return headers
 }
 
 // keeper returns who keeps a rejected record. A loop of the user's gets the zero value for a dead-letter topic: it has no
@@ -71,11 +108,7 @@ var _ ack.EnvelopeDelivery = (*delivery)(nil)
 
 func (d *delivery) Envelope() ack.Envelope {
 	r := d.entry.record
-	e := ack.Envelope{Subject: r.Topic, RoutingKey: r.Key, Body: r.Value}
-	for _, h := range r.Headers {
-		e.Headers = append(e.Headers, ack.Header{Name: h.Key, Value: h.Value})
-	}
-	return e
+	return ack.Envelope{Subject: r.Topic, RoutingKey: r.Key, Headers: headersOf(r), Body: r.Value}
 }
 
 func (d *delivery) Ack(context.Context) (bool, error) {
@@ -114,6 +147,9 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	}
 	original := d.entry.record
 	added := map[string]string{HeaderID: d.message.Key, HeaderReason: broker.Reason(reason), HeaderOrigin: d.message.ID}
+	if topic := originalTopic(original); topic != "" && broker.ReadKind(headerTexts(original)) == "" {
+		added[HeaderKind] = topic // the header that says so is replaced
+	}
 	kept := slices.DeleteFunc(slices.Clone(original.Headers), func(h kgo.RecordHeader) bool {
 		return strings.EqualFold(h.Key, HeaderID) || h.Key == HeaderReason || h.Key == HeaderOrigin
 	})

@@ -26,8 +26,8 @@ type SourceOptions struct {
 	// takes the header [HeaderID]. If the result is empty, the key is the record's position, such as "orders/3/17": see
 	// [ack.Message].IDIsPosition. It must not change the record.
 	Key func(r *kgo.Record) string
-	// Payload returns what the handler gets. Nil takes the record's Value, which is nil for a tombstone. Set it if the handler needs
-	// the record's Key, its topic or a header. The result must be the same each time, and it must not change the record.
+	// Payload returns what the handler gets. Nil takes the record's Value, which is nil for a tombstone. The payload also tells a
+	// repetition from a conflict. The result must be the same each time, and it must not change the record.
 	Payload func(r *kgo.Record) []byte
 
 	// Logger gets the problems that the source outlasts, such as brokers that are away, failed commits, and records that the broker has
@@ -38,6 +38,8 @@ type SourceOptions struct {
 // Source returns the records of a client's topics, for [ack.Gate.Run] and [ack.Once]. Nothing else may poll the client or commit with it.
 //
 //   - Records with the same key are delivered one at a time, in their order. Others are handled concurrently, also within a partition.
+//   - A handler gets the topic as [ack.Message].Subject, the record's key as OrderKey, and its Headers. A loop of your own around
+//     Receive finds them in the [ack.EnvelopeDelivery].
 //   - An offset is committed when all records before it are acknowledged or rejected. That happens in the background, so
 //     acknowledgments are not confirmed. After a crash or a rebalance, records that were finished can come again.
 //   - A record that is given back waits in the source, and so do the later ones of its key. A partition is paused while

@@ -107,6 +107,14 @@ func (o *topic) queue() brokertest.Queue {
 		PublishWithVersion: func(ctx context.Context, key string, payload []byte, version uint32) error {
 			return o.publish(ctx, key, payload, kgo.RecordHeader{Key: kafka.HeaderSchemaVersion, Value: []byte(strconv.Itoa(int(version)))})
 		},
+		PublishWithHeaders: func(ctx context.Context, key string, payload []byte, headers map[string]string) error {
+			var list []kgo.RecordHeader
+			for name, value := range headers {
+				list = append(list, kgo.RecordHeader{Key: name, Value: []byte(value)})
+			}
+			return o.publish(ctx, key, payload, list...)
+		},
+		Subject:           o.name,
 		PublishWithoutKey: func(ctx context.Context, payload []byte) error { return o.send(ctx, &kgo.Record{Value: payload}) },
 		Source: func() ack.Source {
 			return &lateSource{make: func() ack.Source {
@@ -153,6 +161,7 @@ func TestSuite(t *testing.T) {
 			h = brokertest.Harness{Broker: "Kafka 3, one node", Client: "franz-go with short times", Parallel: true}
 		}
 		h.OrdersKeys = true
+		h.DescribesMessages = true
 		h.New = func(t *testing.T) brokertest.Queue {
 			return c.topic(t, 1, "max.message.bytes", strconv.Itoa(maxBytes)).queue()
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 // A dead letter has the data and the headers of its message, except those that begin with "Nats-", and these. If that makes it too
-// large, it has only the data.
+// large, it has only the data and, if there is room, its kind and its order key.
 const (
 	HeaderID      = "Countersign-Id" // the key that its message had; a source takes it as the key again
 	HeaderReason  = "Countersign-Reason"
@@ -21,11 +21,11 @@ const (
 
 const deadLetterOption = module + ".SourceOptions.DeadLetter"
 
-var errOwnDeadLetter = &countersign.MalformedError{Field: deadLetterOption, Reason: "is a subject of the consumer, so a rejected message would come again for ever"}
+var errOwnDeadLetter = &countersign.MalformedError{Field: deadLetterOption, Reason: "is a subject of the consumer, so a rejected message would come again for ever: choose a subject outside the consumer's FilterSubjects"}
 
 func (s *source) checkDeadLetter() error {
 	if s.o.DeadLetter != "" && !isSubject(s.o.DeadLetter) {
-		return &countersign.MalformedError{Field: deadLetterOption, Reason: "is no subject to which a message can be sent"}
+		return &countersign.MalformedError{Field: deadLetterOption, Reason: "is no subject to which a message can be sent: use one without wildcards and spaces, such as orders.dead"}
 	}
 	return broker.CheckDeadLetter(module, s.o.DeadLetter, s.o.DeadLetterPublisher != nil)
 }
@@ -50,9 +50,24 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	header.Set(HeaderID, d.m.Key)
 	header.Set(HeaderReason, broker.Reason(reason))
 	header.Set(HeaderSubject, d.msg.Subject())
-	_, err := o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.msg.Data(), Header: header})
+	if originalSubject(d.msg) == d.m.Kind { // the header that said so was just replaced
+		header.Set(HeaderKind, d.m.Kind)
+	}
+	publish := func(header nats.Header) error {
+		_, err := o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.msg.Data(), Header: header})
+		return err
+	}
+	err := publish(header)
 	if isTooLarge(err) {
-		_, err = o.DeadLetterPublisher.PublishMsg(ctx, &nats.Msg{Subject: o.DeadLetter, Data: d.msg.Data()})
+		short := nats.Header{}
+		setHeaders(short, broker.KindAndKeyHeaders(d.m))
+		err = publish(short)
+	}
+	if isTooLarge(err) {
+		err = publish(nil)
 	}
 	return err
 }
+
+// originalSubject returns the subject from which a dead letter was copied, or "".
+func originalSubject(msg jetstream.Msg) string { return msg.Headers().Get(HeaderSubject) }

@@ -2,6 +2,7 @@ package natsjetstream
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -59,6 +60,9 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 	} else {
 		m.OrderKey = broker.ReadOrderKey(allHeaders(msg.Headers()))
 	}
+	m.Kind = cmp.Or(broker.ReadKind(allHeaders(msg.Headers())), originalSubject(msg), msg.Subject())
+	m.Subject = msg.Subject()
+	m.Headers = broker.EnvelopeHeaders(allHeaders(msg.Headers()))
 	m.ExpiresAt = s.expiry(msg, m.PublishedAt)
 	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
 	d := &delivery{msg: msg, m: m, source: s, deletions: a.deletions}

@@ -26,11 +26,13 @@ import (
 )
 
 // The headers of a message, besides Nats-Msg-Id, which has [relay.Publication].ID. NATS replaces line breaks in
-// headers by spaces, and removes white space at both ends.
+// headers by spaces, and removes white space at both ends. A kind or a key that this would change is also sent in the header
+// Countersign-Kind-Escaped or Countersign-Key-Escaped, escaped as in a URL.
 const (
 	HeaderOwner         = "Countersign-Owner"
 	HeaderKey           = "Countersign-Key"    // only of a [relay.Message] that has a Key
 	HeaderEffect        = "Countersign-Effect" // the effect's id, which is unique for its owner
+	HeaderKind          = "Countersign-Kind"   // of a [relay.Message], and of an effect whose subject is not its kind
 	HeaderSchemaVersion = "Countersign-Schema-Version"
 	HeaderCodecVersion  = "Countersign-Codec-Version"
 )
@@ -67,7 +69,7 @@ func New(js jetstream.Publisher, o Options) *Publisher {
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	subject := p.o.Subject(pub)
 	if !isSubject(subject) {
-		return relay.Never(fmt.Errorf("%w %q", jetstream.ErrInvalidSubject, subject))
+		return relay.Never(fmt.Errorf("%w %q: use a Kind without wildcards and spaces, or choose the subject with natsjetstream.Options.Subject", jetstream.ErrInvalidSubject, subject))
 	}
 	payload := pub.Effect.Payload
 	msg := &nats.Msg{Subject: subject, Data: payload.Bytes, Header: nats.Header{
@@ -80,6 +82,10 @@ func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if key := broker.MessageKey(pub); key != "" {
 		msg.Header.Set(HeaderKey, key)
 	}
+	if kind := pub.Effect.Kind; kind != subject || broker.IsMessage(pub) {
+		msg.Header.Set(HeaderKind, kind)
+	}
+	setHeaders(msg.Header, broker.EscapedHeaders(pub))
 	traceparent, tracestate := relay.TraceHeaders(ctx, pub)
 	if traceparent != "" {
 		msg.Header.Set(headerTraceparent, traceparent)
@@ -96,7 +102,16 @@ func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if isTooLarge(err) {
 		return broker.TooLarge(msg.Size(), 0, err)
 	}
+	if errors.Is(err, jetstream.ErrNoStreamResponse) {
+		return fmt.Errorf("%w: check that a stream has the subject %q, and create one if none has", err, subject)
+	}
 	return err
+}
+
+func setHeaders(header nats.Header, values map[string]string) {
+	for name, value := range values {
+		header.Set(name, value)
+	}
 }
 
 func isTooLarge(err error) bool {

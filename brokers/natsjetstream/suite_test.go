@@ -121,7 +121,7 @@ func TestSource(t *testing.T) {
 	t.Parallel()
 	const lease = 500 * time.Millisecond
 	brokertest.Run(t, brokertest.Harness{
-		Lease: lease, Idle: 2500 * time.Millisecond, Parallel: true, OrdersKeys: true,
+		Lease: lease, Idle: 2500 * time.Millisecond, Parallel: true, OrdersKeys: true, DescribesMessages: true,
 		Broker: "nats-server " + server.VERSION + ", one server, file storage, explicit acknowledgments", Client: "nats.go " + nats.Version,
 		New: func(t *testing.T) brokertest.Queue {
 			t.Helper()
@@ -137,6 +137,15 @@ func TestSource(t *testing.T) {
 					_, err := n.js.PublishMsg(ctx, &nats.Msg{Subject: q.name, Data: payload, Header: header}, jetstream.WithMsgID(key))
 					return err
 				},
+				PublishWithHeaders: func(ctx context.Context, key string, payload []byte, headers map[string]string) error {
+					msg := &nats.Msg{Subject: q.name, Data: payload, Header: nats.Header{}}
+					for name, value := range headers {
+						msg.Header.Set(name, value)
+					}
+					_, err := n.js.PublishMsg(ctx, msg, jetstream.WithMsgID(key))
+					return err
+				},
+				Subject: q.name,
 				Recreate: func(ctx context.Context) error {
 					if err := q.delete(ctx); err != nil {
 						return err

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"path"
 	"time"
 
 	"cloud.google.com/go/pubsub/v2/apiv1/pubsubpb"
@@ -101,9 +102,17 @@ func (s *settings) read(config *pubsubpb.Subscription, dropRejected bool) {
 	}
 }
 
+// subject returns the id of the topic, or that of the subscription if the topic is unknown.
+func (s *settings) subject() string {
+	if s.topic == "" || s.isOrphaned {
+		return path.Base(s.name)
+	}
+	return path.Base(s.topic)
+}
+
 func (s *subscription) checkConfig(config *pubsubpb.Subscription, deadLetter string) error {
 	if config.GetDetached() {
-		return broker.Closed("pubsub", errors.New("the subscription is detached from its topic"))
+		return broker.Closed("pubsub", errors.New("the subscription is detached from its topic: create a new one"))
 	}
 	if setting := exportSetting(config); setting != "" {
 		return &countersign.MalformedError{Field: "subscription's " + setting, Reason: "is set, so its messages go elsewhere: use a pull subscription"}
@@ -115,7 +124,7 @@ func (s *subscription) checkConfig(config *pubsubpb.Subscription, deadLetter str
 		}
 	}
 	if deadLetter == config.GetTopic() && config.GetFilter() == "" {
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the subscription's own topic, so a rejected message would come for ever"}
+		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the subscription's own topic, so a rejected message would come for ever: choose another topic"}
 	}
 	return nil
 }

@@ -47,6 +47,8 @@ type SourceOptions struct {
 //
 //   - The subscription's AckDeadlineSeconds is the lease. Only the consumer extends it, up to its cap. For a gate, make it at
 //     least as long as the contract's lease, which is 30 seconds by default.
+//   - A handler gets the attributes as [ack.Message].Headers, and the id of the topic as Subject. If the source may not read the
+//     subscription, or its topic is deleted, the Subject is the id of the subscription.
 //   - With EnableMessageOrdering, the messages of an ordering key are handled one after another, and one that fails holds up its key.
 //   - A message that is given back comes again after the delay, which is at most ten minutes. Pub/Sub counts deliveries only
 //     with a DeadLetterPolicy. Without one, the delay doesn't grow: give the subscription a RetryPolicy.
@@ -187,13 +189,22 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 	switch key := msg.GetOrderingKey(); {
 	case key != "" && known.isOrdered:
 		m.Group = key
+		m.OrderKey = key
+		m.OrderedBySource = true
 	case key != "" && !known.wasRead: // the consumer keeps the order, whether Pub/Sub does or not
 		m.OrderKey = key
 	case s.options.OrderKey != nil:
 		m.OrderKey = s.options.OrderKey(msg)
 	default:
 		m.OrderKey = broker.ReadOrderKey(maps.All(attributes))
+		if m.OrderKey == "" && key != "" { // the handler gets it, but the subscription has not asked for an order
+			m.OrderKey = key
+			m.OrderedBySource = true
+		}
 	}
+	m.Subject = known.subject()
+	m.Kind = cmp.Or(m.Kind, m.Subject)
+	m.Headers = broker.EnvelopeHeaders(maps.All(attributes))
 	m.Keeper = broker.Keeper(known.deadLetter != "", s.options.DropRejected)
 	m.Envelope = func() ack.Envelope {
 		headers := broker.EnvelopeHeaders(maps.All(attributes))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"testing"
 	"time"
@@ -31,8 +32,9 @@ func TestSuite(t *testing.T) {
 				brokertest.Run(t, brokertest.Harness{
 					Broker: "pstest, " + name, Client: "cloud.google.com/go/pubsub/v2", Lease: suiteLease, Unordered: !isStrict, Parallel: true,
 					// pstest never removes a message that it has forwarded, so that holds up its key. The model has the tests of ordered subscriptions.
-					OrdersKeys: !isStrict,
-					New:        func(t *testing.T) brokertest.Queue { return suiteQueue(t, isStrict) },
+					OrdersKeys:        !isStrict,
+					DescribesMessages: true,
+					New:               func(t *testing.T) brokertest.Queue { return suiteQueue(t, isStrict) },
 				})
 			})
 		})
@@ -58,6 +60,12 @@ func suiteQueue(t *testing.T, isStrict bool) brokertest.Queue {
 		PublishWithVersion: func(ctx context.Context, key string, payload []byte, version uint32) error {
 			return q.send(ctx, "key", payload, texts{pubsub.HeaderID: key, pubsub.HeaderSchemaVersion: fmt.Sprint(version)})
 		},
+		PublishWithHeaders: func(ctx context.Context, key string, payload []byte, headers map[string]string) error {
+			all := texts{pubsub.HeaderID: key}
+			maps.Copy(all, headers)
+			return q.send(ctx, "key", payload, all)
+		},
+		Subject: q.id,
 		PublishWithoutKey: func(ctx context.Context, payload []byte) error {
 			if len(payload) == 0 { // a message needs data or an attribute
 				return q.send(ctx, "", payload, texts{"eventType": "OBJECT_DELETE"})

@@ -2,9 +2,9 @@ package rabbitmq
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
-	"iter"
 	"maps"
 	"sync/atomic"
 	"time"
@@ -37,17 +37,6 @@ func (s *session) newEntry(msg amqp.Delivery) *entry {
 		e.orderKey = broker.ReadOrderKey(headerTexts(msg.Headers))
 	}
 	return e
-}
-
-// headerTexts yields all headers. The text of one is "" if it is of another type.
-func headerTexts(headers amqp.Table) iter.Seq2[string, string] {
-	return func(yield func(name, value string) bool) {
-		for name, value := range headers {
-			if !yield(name, textOf(value)) {
-				return
-			}
-		}
-	}
 }
 
 func (e *entry) id() string { return fmt.Sprintf("%s/%d", e.msg.ConsumerTag, e.msg.DeliveryTag) }
@@ -84,8 +73,11 @@ func (s *session) deliver(e *entry) (ack.Delivery, error) {
 	isCopied := s.hasDeadLetters() && (!s.hasStore || !s.isDeadLetterRefused.Load())
 	keeper := broker.Keeper(isCopied, s.source.o.DropRejected)
 	m.Keeper = ack.KeptByStore
-	if s.hasStore {
+	if s.hasStore { // a loop of the user's may compare whole messages
 		m.Keeper = keeper
+		m.Subject = cmp.Or(msg.RoutingKey, s.source.queue)
+		m.Kind = cmp.Or(originalKind(msg), m.Subject)
+		m.Headers = headersOf(msg)
 	}
 	return &delivery{session: s, entry: e, message: m, keeper: keeper}, nil
 }
@@ -128,17 +120,6 @@ func (s *session) takeLastDeliveries() (last []ack.Delivery) {
 	return nil
 }
 
-// textOf returns the text of a header, or "" if it is of another type.
-func textOf(value any) string {
-	switch value := value.(type) {
-	case string:
-		return value
-	case []byte:
-		return string(value)
-	}
-	return ""
-}
-
 func (s *session) hasDeadLetters() bool {
 	return s.source.o.DeadLetter != "" || s.settings.takesDeadLetters(s.source.queue)
 }
@@ -157,16 +138,7 @@ func (d *delivery) Message() ack.Message { return d.message }
 // Envelope leaves out the headers that change from one delivery to the next.
 func (d *delivery) Envelope() ack.Envelope {
 	msg := d.entry.msg
-	texts := map[string]string{}
-	for name, value := range copyOf(msg).Headers {
-		if text := textOf(value); text != "" || value == "" {
-			texts[name] = text
-		} else {
-			texts[name] = fmt.Sprint(value)
-		}
-	}
-	delete(texts, movesHeader)
-	return ack.Envelope{Subject: d.session.source.queue, RoutingKey: []byte(msg.RoutingKey), Headers: broker.EnvelopeHeaders(maps.All(texts)), Body: msg.Body}
+	return ack.Envelope{Subject: d.session.source.queue, RoutingKey: []byte(msg.RoutingKey), Headers: headersOf(msg), Body: msg.Body}
 }
 
 func (d *delivery) Ack(context.Context) (bool, error) {
@@ -237,6 +209,11 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	}
 	err := s.sender.send(ctx, letter)
 	if isTooLarge(err) { // only headers count towards the size of a frame
+		letter.Headers = tableOf(broker.KindAndKeyHeaders(d.message))
+		letter.Headers[HeaderReason] = broker.Reason(reason)
+		err = s.sender.send(ctx, letter)
+	}
+	if isTooLarge(err) {
 		letter.Headers = amqp.Table{HeaderReason: broker.Reason(reason)}
 		err = s.sender.send(ctx, letter)
 	}
@@ -251,6 +228,9 @@ func copyOf(msg amqp.Delivery) amqp.Publishing {
 	delete(headers, "CC")
 	delete(headers, countHeader)
 	delete(headers, rotationHeader)
+	if kind := originalKind(msg); kind != "" && broker.ReadKind(headerTexts(headers)) == "" {
+		headers[HeaderKind] = kind // the header that says so is replaced
+	}
 	headers[HeaderExchange] = msg.Exchange
 	headers[HeaderRoutingKey] = msg.RoutingKey
 	return amqp.Publishing{

@@ -43,6 +43,11 @@ type SourceOptions struct {
 // acknowledgments. The source connects again if its connection or channel is closed, for example by the broker's consumer timeout. Messages that
 // were in flight then come again.
 //
+// A handler gets the routing key as [ack.Message].Subject, or the queue's name if that is empty. Its Headers also have [HeaderExchange],
+// [HeaderRoutingKey], and the properties type, content-type, content-encoding, correlation-id, reply-to and app-id. An array becomes a
+// repeated header, a table becomes JSON, and a timestamp is given as in RFC 3339. A loop of your own around Receive finds all
+// that in the [ack.EnvelopeDelivery].
+//
 // A quorum queue drops a message after 20 failed deliveries by default, or after fewer by a policy. It counts each lost connection
 // and each stop as one. So:
 //

@@ -75,6 +75,14 @@ func (q *queue) forSuite() brokertest.Queue {
 		PublishWithVersion: func(ctx context.Context, key string, payload []byte, version uint32) error {
 			return q.send(ctx, amqp.Publishing{MessageId: key, Body: payload, Headers: amqp.Table{rabbitmq.HeaderSchemaVersion: fmt.Sprint(version)}})
 		},
+		PublishWithHeaders: func(ctx context.Context, key string, payload []byte, headers map[string]string) error {
+			table := amqp.Table{}
+			for name, value := range headers {
+				table[name] = value
+			}
+			return q.send(ctx, amqp.Publishing{MessageId: key, Body: payload, Headers: table})
+		},
+		Subject:           q.name,
 		PublishWithoutKey: func(ctx context.Context, payload []byte) error { return q.send(ctx, amqp.Publishing{Body: payload}) },
 		Source:            q.source,
 		DeadLetters: func() ack.Source {
@@ -110,7 +118,7 @@ func TestSuite(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			brokertest.Run(t, brokertest.Harness{
-				Broker: "RabbitMQ, one node, a " + name + " queue", Client: "amqp091-go", Parallel: true, OrdersKeys: true,
+				Broker: "RabbitMQ, one node, a " + name + " queue", Client: "amqp091-go", Parallel: true, OrdersKeys: true, DescribesMessages: true,
 				Idle: 11 * time.Second, // longer than the client's heartbeat
 				New:  func(t *testing.T) brokertest.Queue { return newQueue(t, arguments).forSuite() },
 			})

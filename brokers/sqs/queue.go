@@ -21,11 +21,17 @@ func checkQueue(field, queue string) error {
 		return nil
 	}
 	u, err := url.Parse(queue)
-	if err == nil && u.Host != "" && queueName.MatchString(queue[strings.LastIndex(queue, "/")+1:]) {
+	if err == nil && u.Host != "" && queueName.MatchString(nameOf(queue)) {
 		return nil
 	}
-	return &countersign.MalformedError{Field: field, Reason: fmt.Sprintf("is %.200q, which is neither the URL nor the name of a queue (letters, digits, - and _)", queue)}
+	return &countersign.MalformedError{
+		Field:  field,
+		Reason: fmt.Sprintf("is %.200q, which is neither the URL nor the name of a queue (letters, digits, - and _): set it to one of these", queue),
+	}
 }
+
+// nameOf returns the name of a queue, which is the end of its URL.
+func nameOf(queue string) string { return queue[strings.LastIndex(queue, "/")+1:] }
 
 // isFIFO needs no permission: the name of every FIFO queue has this suffix, and no other one.
 func isFIFO(queue string) bool { return strings.HasSuffix(queue, ".fifo") }

@@ -1,6 +1,7 @@
 package sqs
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"strconv"
@@ -36,6 +37,8 @@ type SourceOptions struct {
 //
 //   - An acknowledgment deletes the message. It is confirmed only within the visibility timeout: later, SQS accepts the stale
 //     receipt handle and may keep the message.
+//   - A handler gets the queue's name as [ack.Message].Subject, and the message attributes as Headers. SNS passes its attributes on
+//     only with raw message delivery. Without that, they are part of the payload.
 //   - The visibility timeout is the lease. Extensions and delays end 12 hours after the message was received, as SQS demands.
 //   - On a FIFO queue, the messages of a group are handled one after another, and one that fails holds up its group.
 //   - A rejected message is copied to the dead-letter queue, and deleted only after that. The copy gets [HeaderID] and
@@ -174,11 +177,16 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 	switch {
 	case isFIFO(s.url): // on a standard queue, a group is only a tenant
 		m.Group = group
+		m.OrderKey = keyOfGroup(group, msg)
+		m.OrderedBySource = true
 	case q.options.OrderKey == nil:
 		m.OrderKey = broker.ReadOrderKey(attributeTexts(msg.MessageAttributes))
 	case isDecoded:
 		m.OrderKey = q.options.OrderKey(decoded())
 	}
+	m.Subject = nameOf(s.url)
+	m.Kind = cmp.Or(m.Kind, m.Subject)
+	m.Headers = broker.EnvelopeHeaders(attributeTexts(msg.MessageAttributes))
 	m.Keeper = broker.Keeper(s.deadLetter != "", q.options.DropRejected)
 	m.Envelope = func() ack.Envelope {
 		headers := broker.EnvelopeHeaders(attributeTexts(msg.MessageAttributes))
@@ -191,6 +199,17 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 		}
 	}
 	return m
+}
+
+// keyOfGroup returns the order key of a message of a FIFO queue. If a relay has published it, the group can be the hash of its key, or
+// a stand-in because it has none.
+func keyOfGroup(group string, msg types.Message) string {
+	key := broker.ReadOrderKey(attributeTexts(msg.MessageAttributes))
+	_, isFromRelay := msg.MessageAttributes[HeaderOwner]
+	if isFromRelay || (key != "" && fifoID(key) == group) {
+		return key
+	}
+	return group
 }
 
 func systemAttribute(msg types.Message, name types.MessageSystemAttributeName) string {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 	"sync"
@@ -36,7 +37,8 @@ func TestSuite(t *testing.T) {
 					newServer(t) // skips without a server
 					brokertest.Run(t, brokertest.Harness{
 						Broker: name + ", " + kind, Client: "aws-sdk-go-v2", Lease: suiteLease, Idle: 3 * time.Second, Unordered: suffix == standard, Parallel: true, OrdersKeys: true,
-						New: func(t *testing.T) brokertest.Queue { return suiteQueue(newServer(t), suffix) },
+						DescribesMessages: true,
+						New:               func(t *testing.T) brokertest.Queue { return suiteQueue(newServer(t), suffix) },
 					})
 				})
 			})
@@ -65,6 +67,12 @@ func suiteQueue(s server, suffix string) brokertest.Queue {
 		PublishWithVersion: func(ctx context.Context, key string, payload []byte, version uint32) error {
 			return q.send(ctx, group, string(payload), texts{sqs.HeaderID: key, sqs.HeaderSchemaVersion: fmt.Sprint(version)})
 		},
+		PublishWithHeaders: func(ctx context.Context, key string, payload []byte, headers map[string]string) error {
+			all := texts{sqs.HeaderID: key}
+			maps.Copy(all, headers)
+			return q.send(ctx, group, string(payload), all)
+		},
+		Subject: q.name(),
 		PublishWithoutKey: func(ctx context.Context, payload []byte) error {
 			if !xmlText.Match(payload) {
 				return errors.ErrUnsupported

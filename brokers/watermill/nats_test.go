@@ -141,6 +141,7 @@ func TestSourceOnNATS(t *testing.T) {
 	t.Parallel()
 	brokertest.Run(t, brokertest.Harness{
 		Broker: "nats-server " + server.VERSION, Client: "watermill-nats", Parallel: true, OrdersKeys: true, // without a Lease, because Watermill extends nothing
+		DescribesMessages: true,
 		New: func(t *testing.T) brokertest.Queue {
 			t.Helper()
 			n := newNode(t)
@@ -151,8 +152,14 @@ func TestSourceOnNATS(t *testing.T) {
 			return brokertest.Queue{
 				Publish: q.publish,
 				Source: func() ack.Source {
-					return watermill.Source(messages, watermill.SourceOptions{DeadLetter: dead.name, DeadLetterPublisher: c.publisher})
+					return watermill.Source(messages, watermill.SourceOptions{Topic: q.name, DeadLetter: dead.name, DeadLetterPublisher: c.publisher})
 				},
+				PublishWithHeaders: func(_ context.Context, key string, payload []byte, headers map[string]string) error {
+					msg := message.NewMessage(key, payload)
+					msg.Metadata = headers
+					return c.publisher.Publish(q.name, msg)
+				},
+				Subject: q.name,
 				PublishWithoutKey: func(_ context.Context, payload []byte) error {
 					_, err := c.js.Publish(q.name, payload)
 					return err

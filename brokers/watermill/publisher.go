@@ -13,6 +13,7 @@ package watermill
 import (
 	"context"
 	"errors"
+	"maps"
 	"strconv"
 
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -76,6 +77,7 @@ func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if key := broker.MessageKey(pub); key != "" {
 		msg.Metadata.Set(MetadataKey, key)
 	}
+	maps.Copy(msg.Metadata, broker.EscapedHeaders(pub)) // the broker may be NATS
 	traceparent, tracestate := relay.TraceHeaders(ctx, pub)
 	if traceparent != "" {
 		msg.Metadata.Set(metadataTraceparent, traceparent)

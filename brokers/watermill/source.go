@@ -21,6 +21,10 @@ import (
 
 // SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
+	// Topic is the topic that you have subscribed to. Handlers get it as [ack.Message].Subject, and as the Kind of a message that names
+	// none. It is optional, but Watermill's messages don't know their topic.
+	Topic string
+
 	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
 	// clients than Watermill usually lack.
 	Key func(msg *message.Message) string
@@ -45,6 +49,7 @@ type SourceOptions struct {
 //     records stay in the state acknowledgment_pending, and a message that comes again is acknowledged without a second effect.
 //   - It can't reject a message. A rejected one is acknowledged, after it was copied to [SourceOptions].DeadLetter or to the store.
 //   - A message without a key is given back, and the consumer ends with a [*countersign.MalformedError]. Set [SourceOptions].Key.
+//   - A handler gets the metadata as [ack.Message].Headers.
 //   - The schema version is that of [MetadataSchemaVersion], or 0.
 //   - Many of its subscribers deliver the next message only after the answer to the one before, and none can be asked to wait
 //     longer.
@@ -115,6 +120,8 @@ func (s *source) nackAfter(msg *message.Message, delay time.Duration) {
 
 func (*source) Confirms() bool { return false }
 
+var errChannelClosed = errors.New("the channel of Subscribe is closed: keep the subscriber and its context open until the consumer has ended")
+
 func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 	if err := broker.CheckDeadLetter(module, s.o.DeadLetter, s.o.DeadLetterPublisher != nil); err != nil {
 		return nil, err
@@ -122,7 +129,7 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 	select {
 	case msg, open := <-s.messages:
 		if !open {
-			return nil, countersign.ErrClosed
+			return nil, broker.Closed(module, errChannelClosed)
 		}
 		return s.delivery(msg)
 	case <-ctx.Done():
@@ -149,6 +156,9 @@ func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
 	} else {
 		m.OrderKey = broker.ReadOrderKey(maps.All(msg.Metadata))
 	}
+	m.Kind = cmp.Or(broker.ReadKind(maps.All(msg.Metadata)), s.o.Topic)
+	m.Subject = s.o.Topic
+	m.Headers = broker.EnvelopeHeaders(maps.All(msg.Metadata))
 	m.Traceparent = findMetadata(msg, metadataTraceparent)
 	m.Tracestate = findMetadata(msg, metadataTracestate)
 	if version, err := strconv.ParseUint(msg.Metadata.Get(MetadataSchemaVersion), 10, 32); err == nil {
@@ -185,7 +195,7 @@ var errAnswered = errors.New("watermill: the message was answered before")
 func (d *delivery) Message() ack.Message { return d.m }
 
 func (d *delivery) Envelope() ack.Envelope {
-	return ack.Envelope{Headers: broker.EnvelopeHeaders(maps.All(d.msg.Metadata)), Body: d.msg.Payload}
+	return ack.Envelope{Subject: d.m.Subject, Headers: broker.EnvelopeHeaders(maps.All(d.msg.Metadata)), Body: d.msg.Payload}
 }
 
 func (d *delivery) Ack(context.Context) (bool, error) {

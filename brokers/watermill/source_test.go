@@ -47,6 +47,12 @@ func TestSource(t *testing.T) {
 				published <- msg
 				return nil
 			},
+			PublishWithHeaders: func(_ context.Context, key string, payload []byte, headers map[string]string) error {
+				msg := message.NewMessage(key, payload)
+				msg.Metadata = headers
+				published <- msg
+				return nil
+			},
 			Close:  func(context.Context) error { return broker.Close() },
 			Source: func() ack.Source { return watermill.Source(messages, watermill.SourceOptions{}) }, // the consumers share the channel
 		}

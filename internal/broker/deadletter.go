@@ -16,9 +16,9 @@ import (
 func CheckDeadLetter(module, destination string, hasPublisher bool) error {
 	switch {
 	case destination != "" && !hasPublisher:
-		return &countersign.MalformedError{Field: module + ".SourceOptions.DeadLetterPublisher", Reason: "is nil, and DeadLetter is set"}
+		return &countersign.MalformedError{Field: module + ".SourceOptions.DeadLetterPublisher", Reason: "is nil, and DeadLetter is set: set it to the client that publishes the dead letters, or leave both out"}
 	case destination == "" && hasPublisher:
-		return &countersign.MalformedError{Field: module + ".SourceOptions.DeadLetter", Reason: "is empty, and DeadLetterPublisher is set"}
+		return &countersign.MalformedError{Field: module + ".SourceOptions.DeadLetter", Reason: "is empty, and DeadLetterPublisher is set: set it to the destination of the dead letters, or leave both out"}
 	}
 	return nil
 }
@@ -46,7 +46,7 @@ func WarnOfDrop(ctx context.Context, module string) {
 	}
 }
 
-// EnvelopeHeaders returns headers for an [ack.Envelope], sorted by name so that each delivery of a message has the same.
+// EnvelopeHeaders returns headers for an [ack.Envelope] or an [ack.Message], sorted by name so that each delivery has the same.
 func EnvelopeHeaders(headers iter.Seq2[string, string]) []ack.Header {
 	var all []ack.Header
 	for name, value := range headers {

@@ -64,6 +64,9 @@ func RemoveTrace(headers map[string]string) bool {
 // OrderKey returns the key under which a broker keeps publications in order. It is empty if they need no order.
 func OrderKey(p relay.Publication) string { return p.Key() }
 
+// IsMessage reports whether a publication is a [relay.Message], and not the effect of an owner.
+func IsMessage(p relay.Publication) bool { return reserved.IsOwner(p.Owner) }
+
 // MessageKey returns the Key of a [relay.Message]. It is empty for the effect of an owner, which has [HeaderOwner] for that.
 func MessageKey(p relay.Publication) string {
 	if key := p.Key(); key != p.Owner {
@@ -72,13 +75,13 @@ func MessageKey(p relay.Publication) string {
 	return ""
 }
 
-// ReadHeaders returns a message with the Key, the SchemaVersion and the trace that the headers have.
+// ReadHeaders returns a message with the Key, the Kind, the SchemaVersion and the trace that the headers have.
 // It ignores the case of names, which some senders and transports change.
 //
 // The message is [ack.KeptByBroker], because the released modules that call it don't start without a destination or DropRejected.
 // Newer ones set the [Keeper] afterwards.
 func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
-	m := ack.Message{Keeper: ack.KeptByBroker}
+	m := ack.Message{Kind: ReadKind(headers), Keeper: ack.KeptByBroker}
 	var version string
 	for name, value := range headers {
 		readHeader(&m.Key, HeaderID, name, value)
@@ -94,12 +97,13 @@ func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
 
 // ReadOrderKey returns the [OrderKey] with which a message was published, or "". Other senders can set [HeaderKey] to get an order.
 func ReadOrderKey(headers iter.Seq2[string, string]) string {
-	var key, owner string
+	var key, escaped, owner string
 	for name, value := range headers {
 		readHeader(&key, HeaderKey, name, value)
+		readHeader(&escaped, HeaderEscapedKey, name, value)
 		readHeader(&owner, HeaderOwner, name, value)
 	}
-	return cmp.Or(key, reserved.KeyOf(owner))
+	return cmp.Or(unescape(escaped), key, reserved.KeyOf(owner))
 }
 
 // readHeader sets a field if the header is the wanted one. The exact name wins.

@@ -1,4 +1,4 @@
-// Package pulltest runs consumers for the tests of SQS and Pub/Sub. It works with the clock of synctest too.
+// Package pulltest runs consumers for the tests of the brokers' modules. It works with the clock of synctest too.
 package pulltest
 
 import (
