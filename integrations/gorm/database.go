@@ -27,8 +27,8 @@ type Database struct {
 	orm   *gorm.DB
 }
 
-// A Tx is a handler's transaction. It also has the methods of the store's own transactions, such as
-// Record: the documentation of package [store] lists them under "Methods".
+// A Tx is a handler's transaction. It also has the other methods of the store's own transactions:
+// the documentation of package [store] lists them under "Methods".
 type Tx struct {
 	// DB has your configuration, plugins and hooks, and the handler's context. Use it in one goroutine
 	// at a time, and only until the handler returns.
@@ -50,6 +50,16 @@ var (
 	_ once.Database[*Tx] = Database{}
 	_ store.Backend      = (*Tx)(nil)
 )
+
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
+//
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
+}
 
 // On returns the database to pass to [once.Do]. db is one of these:
 //

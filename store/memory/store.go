@@ -21,14 +21,21 @@ func NewMedium() *Medium {
 	return &Medium{kv.NewDatabase(&state{}, kv.Options{BusyTimeout: BusyTimeout, Poll: time.Second})}
 }
 
-// Store is a handle on a medium. The zero Store is closed.
+// Store is a handle on a medium. The zero Store is closed. Its everyday methods are [kv.Backend.InTx], which runs a
+// function in a transaction, and [kv.Backend.Close]:
 //
-// Package [github.com/countersign/countersign/store] lists its methods under "Methods".
+//	func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx) error) error
+//	func (s *Store) Close() error
+//
+// Package [github.com/countersign/countersign/store] lists the others under "Methods".
 type Store = kv.Backend
 
-// Tx is a backend in one transaction of [kv.Backend.InTx].
+// Tx is a backend in one transaction of [kv.Backend.InTx]. Its method [kv.Tx.Record] records a job, which a worker runs only
+// if the transaction commits:
 //
-// Package [github.com/countersign/countersign/store] lists its methods under "Methods".
+//	func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error
+//
+// Package [github.com/countersign/countersign/store] lists the others under "Methods".
 type Tx = kv.Tx
 
 // New returns a store on a medium of its own.

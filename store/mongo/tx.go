@@ -25,6 +25,12 @@ import (
 // The documentation of package [store] lists them under "Methods".
 type Tx struct {
 	engine.Tx
+	*txState // nil in the zero Tx
+}
+
+// A txState is the part of a [Tx] that changes. It is behind a pointer because [Tx.Record] copies the Tx: like the method
+// that it forwards to, it must stay in the method set of the value.
+type txState struct {
 	committed func() // says that the results are settled
 	s         *Store
 	open      sessionTransaction
@@ -44,8 +50,18 @@ var (
 	_ once.Tx       = (*Tx)(nil)
 )
 
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
+//
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
+}
+
 func (s *Store) newTx(session *mongo.Session, settled *countersign.Settlement) *Tx {
-	t := &Tx{s: s, open: currentTransaction(session)}
+	t := &Tx{txState: &txState{s: s, open: currentTransaction(session)}}
 	var of engine.Store
 	if s != nil {
 		of = s.Store
@@ -96,6 +112,9 @@ func (s *Store) Tx(ctx context.Context) *Tx {
 // Committed tells the library that the session's CommitTransaction has returned nil. Call it
 // only then. From now on AckSafe of the results is true, and the Tx can't be used any more.
 func (t *Tx) Committed() {
+	if t.txState == nil {
+		return
+	}
 	t.end()
 	if t.committed != nil {
 		t.committed()

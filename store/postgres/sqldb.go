@@ -28,6 +28,16 @@ type SQLTx struct {
 	SQL *sql.Tx
 }
 
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
+//
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t SQLTx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
+}
+
 // OnSQL is for applications that use Postgres through database/sql. Its InTx, and so
 // package once, gives the body a *sql.Tx of your db, which must lead to the database of the store.
 // The first InTx on a handle compares the store's id, and returns a [*countersign.MalformedError] if the

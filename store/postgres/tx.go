@@ -41,6 +41,12 @@ type Tx struct {
 	PGX pgx.Tx
 
 	engine.Tx
+	*txState // nil in the zero Tx
+}
+
+// A txState is the part of a [Tx] that changes. It is behind a pointer because [Tx.Record] copies the Tx: like the method
+// that it forwards to, it must stay in the method set of the value.
+type txState struct {
 	committed func() // makes AckSafe of the results true; called only when the commit is certain
 	store     *Store
 	s         session   // a *bufferedSession only as long as every statement of the body passes through this package
@@ -62,6 +68,16 @@ var (
 	_ store.Backend = (*Tx)(nil)
 	_ once.Tx       = (*Tx)(nil)
 )
+
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
+//
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
+}
 
 // Tx lets requests join a transaction that you have begun on the store's database. They
 // commit together with your own statements, or not at all. After your Commit has returned
@@ -102,7 +118,7 @@ func (s *Store) join(none bool) *Tx {
 }
 
 func (s *Store) newTx(settled *countersign.Settlement) *Tx {
-	t := &Tx{store: s}
+	t := &Tx{txState: &txState{store: s}}
 	var of engine.Store
 	if s != nil {
 		of = s.Store
@@ -118,7 +134,7 @@ func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 // Committed waits for the standby, for about [Options.BusyTimeout] at most. Without its confirmation
 // the outcome is unknown, and AckSafe stays false. Inside [Store.InTx], Committed does nothing.
 func (t *Tx) Committed() {
-	if t.body != nil {
+	if t.txState == nil || t.body != nil {
 		return
 	}
 	t.end()

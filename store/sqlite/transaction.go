@@ -33,6 +33,16 @@ var (
 	_ once.Tx       = (*Tx)(nil)
 )
 
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
+//
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
+}
+
 func wrapTx(inner *sqlitedb.Tx) *Tx {
 	return &Tx{SQL: inner.SQL, Tx: inner.Tx, inner: inner}
 }

@@ -35,6 +35,12 @@ type Tx struct {
 	SQL *sql.Tx
 
 	engine.Tx
+	*txState // nil in the zero Tx
+}
+
+// A txState is the part of a [Tx] that changes. It is behind a pointer because [Tx.Record] copies the Tx: like the method
+// that it forwards to, it must stay in the method set of the value.
+type txState struct {
 	committed func() // says that the results are settled
 	store     *Store
 	s         session
@@ -50,6 +56,16 @@ var (
 	_ store.Backend = (*Tx)(nil)
 	_ once.Tx       = (*Tx)(nil)
 )
+
+// Record records a job in this transaction, so that a worker runs it only if the transaction commits. trigger is the job kind,
+// and payload is encoded as JSON. Recording the same trigger and id again changes nothing, even after that job has ended. If
+// the payload differs, the error is an [*github.com/countersign/countersign/occurrence.IDConflictError].
+//
+// The job is in the default queue. For a typed payload, a delay or another queue, pass this transaction to
+// [github.com/countersign/countersign/occurrence.Job.Record] instead.
+func (t Tx) Record(ctx context.Context, trigger, id string, payload any) error {
+	return t.Tx.Record(ctx, trigger, id, payload)
+}
 
 // Tx lets requests join a transaction that you have begun on the store's database. They
 // commit together with your own statements, or not at all. After your Commit has returned
@@ -81,7 +97,7 @@ func (s *Store) Tx(tx *sql.Tx) *Tx {
 }
 
 func (s *Store) newTx(settled *countersign.Settlement) *Tx {
-	t := &Tx{store: s}
+	t := &Tx{txState: &txState{store: s}}
 	var of engine.Store
 	if s != nil {
 		of = s.Store
@@ -97,7 +113,7 @@ func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 // On macOS it first flushes the drive's cache, unless your connections have PRAGMA fullfsync. If
 // that fails, it logs a warning, and AckSafe stays false.
 func (t *Tx) Committed() {
-	if t.guard != nil {
+	if t.txState == nil || t.guard != nil {
 		return
 	}
 	t.end()
