@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -164,4 +165,15 @@ func ExampleNew() {
 		return postgres.New(ctx, pool, &postgres.Options{Clock: o.Clock, Faults: o.Faults})
 	})
 	_ = test.Open()
+}
+
+// Outbox finds the messages of a kind, whatever their keys. It can also expect none.
+func ExampleOutbox() {
+	db := countersigntest.Memory(t).Open()
+	_ = relay.Send(t.Context(), db, relay.Message{Kind: "invoiced", Key: "customer-7", Payload: []byte(`{"Cents":1999}`)})
+
+	invoiced := countersigntest.Outbox[Invoice](t, db, "invoiced", 1)[0]
+	fmt.Println(invoiced.Key, invoiced.Payload.Cents)
+	countersigntest.Outbox[any](t, db, "refunded", 0)
+	// Output: customer-7 1999
 }

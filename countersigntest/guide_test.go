@@ -2,46 +2,118 @@ package countersigntest_test
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"testing"
+	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
 
-// The code of docs/guides/testing.md.
+// The code of docs/guides/testing.md and docs/reference/testing.md.
+
+var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptions{})
+
+// A Sale is the payload of the outbox message "book.sold".
+type Sale struct{ Order string }
 
 func buyBook(ctx context.Context, db *sqlite.Store, messageID string) (string, error) {
 	return once.Do(ctx, db, once.Message{Handler: "buy-book", ID: messageID}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
 		if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET books = books - 1"); err != nil {
 			return "", err
 		}
-		return "sold", tx.Record(ctx, "send-invoice", messageID, Invoice{Order: messageID, Cents: 1999})
+		if _, err := SendInvoice.Record(ctx, tx, Invoice{Order: messageID, Cents: 1999}, nil); err != nil {
+			return "", err
+		}
+		sale, err := json.Marshal(Sale{Order: messageID})
+		if err != nil {
+			return "", err
+		}
+		return "sold", relay.Send(ctx, tx, relay.Message{Kind: "book.sold", Key: messageID, Payload: sale})
 	})
+}
+
+func createStock(t *testing.T, db *sqlite.Store) {
+	t.Helper()
+	_, err := db.DB().Exec("CREATE TABLE stock (books INTEGER); INSERT INTO stock VALUES (10)")
+	require.NoError(t, err)
 }
 
 func TestBuyBook(t *testing.T) {
 	test := sqlitetest.New(t)
 	db := test.Open()
-	_, err := db.DB().Exec("CREATE TABLE stock (books INTEGER); INSERT INTO stock VALUES (10)")
-	require.NoError(t, err)
+	createStock(t, db) // your own tables
 
-	answer, err := buyBook(t.Context(), db, "message-1")
-	require.NoError(t, err)
-	require.Equal(t, "sold", answer)
+	for range 2 { // the message is delivered twice
+		answer, err := buyBook(t.Context(), db, "message-1")
+		require.NoError(t, err)
+		require.Equal(t, "sold", answer)
+	}
 
-	invoice := countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)[0] // there is exactly one
-	require.Equal(t, 1999, invoice.Payload.Cents)
+	invoices := countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)
+	require.Equal(t, 1999, invoices[0].Payload.Cents)
+	countersigntest.Outbox[Sale](t, db, "book.sold", 1)
+	countersigntest.Outbox[any](t, db, "book.refunded", 0)
+}
+
+// A busyMailer fails the first time.
+type busyMailer struct{ calls int }
+
+func (m *busyMailer) sendInvoice(context.Context, Invoice, occurrence.Claimed) error {
+	m.calls++
+	if m.calls == 1 {
+		return errors.New("the mail server is busy")
+	}
+	return nil
+}
+
+func TestInvoiceIsRetried(t *testing.T) {
+	test := sqlitetest.New(t)
+	db := test.Open()
+	createStock(t, db)
+	_, err := buyBook(t.Context(), db, "message-1")
+	require.NoError(t, err)
+	mailer := &busyMailer{}
+
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	SendInvoice.Handle(worker, mailer.sendInvoice) // a fake that fails the first time
+
+	require.Len(t, countersigntest.Work(t, worker).Failed, 1)
+	test.Advance(time.Hour) // the retry is due
+	require.Len(t, countersigntest.Work(t, worker).Done, 1)
+}
+
+func TestBuyBookAfterCrash(t *testing.T) {
+	test := sqlitetest.New(t)
+	db := test.Open()
+	createStock(t, db)
+
+	test.FailCommits(countersigntest.KilledAfter)
+	_, err := buyBook(t.Context(), db, "message-1")
+	require.False(t, once.AckSafe(err))
+
+	db = test.Open() // the next process gets the message again
+	_, err = buyBook(t.Context(), db, "message-1")
+	require.NoError(t, err)
+	countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)
 }
 
 func TestEveryFault(t *testing.T) {
-	for _, fault := range []countersigntest.Fault{countersigntest.Unavailable, countersigntest.LostReply, countersigntest.KilledBefore, countersigntest.KilledAfter} {
+	faults := []countersigntest.Fault{
+		countersigntest.Unavailable, countersigntest.LostReply,
+		countersigntest.KilledBefore, countersigntest.KilledAfter,
+	}
+	for _, fault := range faults {
 		test := sqlitetest.New(t)
 		db := test.Open()
-		_, err := db.DB().Exec("CREATE TABLE stock (books INTEGER); INSERT INTO stock VALUES (10)")
-		require.NoError(t, err)
+		createStock(t, db)
 
 		test.FailCommits(fault)
 		for {
