@@ -453,8 +453,8 @@ type ListEvidence struct {
 	Overdue bool
 
 	// Waiting, instead of a State or Overdue, lists all unfinished records that are in none of those states. The one with the oldest
-	// reservation is first, After can't be a key, and a page before the last can be empty. A record that only release 1c69713 has
-	// written can be missing until a gate has reconciled it.
+	// reservation is first, After can't be a key, and a page before the last can be empty. After an upgrade, a record can be missing
+	// until a gate has reconciled it: see docs/run/upgrading.md.
 	Waiting bool
 }
 

@@ -1,5 +1,3 @@
-// Package audit lists what operators have done: who has retried, skipped, cancelled, paused, closed or erased something, and
-// why. Every store records this in the same transaction as the change.
 package audit
 
 import (

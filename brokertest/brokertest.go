@@ -1,5 +1,3 @@
-// Package brokertest tests an [ack.Source] and a [relay.Publisher]: it is for brokers what package storetest is for stores. Call [Run] in a test of
-// your own. The guide is docs/guides/brokers.md.
 package brokertest
 
 import (

@@ -1,8 +1,3 @@
-// Package conformance embeds the language-neutral test data of the library's contracts:
-// fixtures, golden vectors, and the JSON Schemas of the fixtures.
-//
-// README.md in this directory explains how to replay the fixtures. To test a backend in
-// Go you do not need this package: package storetest replays the fixtures.
 package conformance
 
 import (

@@ -1,18 +1,25 @@
-// Package countersigntest helps you to test code that uses countersign. A test gets a database of its own,
-// sets its clock, makes commits fail, and runs jobs without a background worker:
+// Package countersigntest helps you to test code that uses countersign. Each test gets its own database and clock, can make
+// commits fail, and runs jobs and flows without a background worker.
 //
-//	test := sqlitetest.New(t) // or countersigntest.Memory, postgrestest.New, mongotest.New
+// Start with these:
+//
+//   - [Memory] returns a [Database] for one test. So does New in the packages sqlitetest, postgrestest and mongotest.
+//   - [Jobs], [Outbox] and [Answer] check what your code has committed.
+//   - [Work] runs the jobs that are due, and [Database.Advance] moves the clock.
+//   - [Database.RunFlows] takes flows through their sleeps and retries, and [CrashFlows] crashes them at each step.
+//   - [Database.FailCommits] makes the next commits fail.
+//
+// For example:
+//
+//	test := sqlitetest.New(t)
 //	db := test.Open()
 //
-//	test.FailCommits(countersigntest.LostReply)
 //	placeOrder(ctx, db, "order-42") // your code
 //
-//	invoice := countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)[0]
-//	test.Advance(time.Hour)
-//	handled := countersigntest.Work(t, worker) // your *occurrence.Worker
+//	invoice := countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)[0] // there is exactly one
+//	countersigntest.Outbox[Refund](t, db, "refunded", 0)                  // there is none
+//	handled := countersigntest.Work(t, worker)                            // your *occurrence.Worker
 //
-// [Database.RunFlows] takes flows through their sleeps and retries, and [CrashFlows] crashes them at each step.
-//
-// Each database has a package of its own, so that your tests depend only on the one that you use. The guide is
-// docs/guides/testing.md.
+// The guide is docs/guides/testing.md. Each database has a package of its own, so that your tests depend only on the one
+// that you use.
 package countersigntest

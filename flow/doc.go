@@ -1,5 +1,21 @@
 // Package flow runs work of several steps, such as a checkout, so that no effect happens twice and a failure undoes what was done.
 //
+// Start with [Define], [Flow.Handle] and [Flow.Start], and build the handler from [Tx], [Step] and [Call]:
+//
+//	var Checkout = flow.Define[Order, Label]("checkout", flow.Options{})
+//
+//	Checkout.Handle(worker, func(f *flow.Run, order Order) (Label, error) {
+//		item, err := flow.Tx(f, db, "reserve", order.reserve, flow.UndoTx(order.release))
+//		if err != nil {
+//			return Label{}, err
+//		}
+//		return flow.Step(f, "ship", carrier.ship(item))
+//	})
+//
+//	ref, err := Checkout.Start(ctx, tx, order, nil)
+//
+// The guide is docs/guides/flows.md.
+//
 // A flow is a job whose handler runs again from its first line after each wait, retry or crash. Each step stores its outcome, a
 // result or a final error, before the handler sees it. Later runs get the stored outcome, so they take the same branches.
 //
@@ -27,6 +43,4 @@
 // When a flow can't be sure what to do, it is held: nothing is undone or lost, and operators see the reason. That happens if a step
 // has used up its attempts, if the handler panics or returns an error that is not final, or if the code does not match the flow's
 // history. Code that matches resumes the flow. Use [Since] and [Removed] to change a handler, and [Check] before you deploy it.
-//
-// The guide is docs/guides/flows.md.
 package flow

@@ -1,12 +1,25 @@
-// Package idempotency makes HTTP handlers safe to retry. The client sends a header
-// Idempotency-Key, and sends the same key with each retry. What the handler writes to the
-// database and its response commit in one transaction, once. Every retry gets that response,
-// and the handler does not run again.
+// Package idempotency makes HTTP handlers safe to retry. What a handler writes to the database commits together with its
+// response, and each retry with the same Idempotency-Key header gets that response without running the handler again.
 //
-// Put [Middleware] in front of the handlers that you have, and get the transaction with [Tx]. Or write
-// a handler that takes the transaction and returns an error, and wrap it with [Handler]. Both follow the
-// IETF draft draft-ietf-httpapi-idempotency-key-header, and store the responses with [once.Do]. The
-// guide is docs/guides/http.md.
+// Start with these:
+//
+//   - [Handler] wraps a function that takes the transaction and returns an error.
+//   - [Options].Caller tells your clients apart, so that they can't see each other's responses.
+//   - [Middleware] protects handlers that you already have. They get the transaction from [Tx].
+//
+// For example:
+//
+//	placeOrder := func(w http.ResponseWriter, r *http.Request, tx *postgres.Tx) error {
+//		if _, err := tx.PGX.Exec(r.Context(), "INSERT INTO orders (item) VALUES ($1)", r.FormValue("item")); err != nil {
+//			return err // rolls back, and the client can try again
+//		}
+//		w.WriteHeader(http.StatusCreated)
+//		return nil
+//	}
+//	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customer}))
+//
+// The guide is docs/guides/http.md. The package follows the IETF draft draft-ietf-httpapi-idempotency-key-header, and
+// stores the responses with [once.Do].
 //
 // # Keys
 //

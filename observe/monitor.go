@@ -1,10 +1,3 @@
-// Package observe reports what waits in a store, and whether the store answers: for health checks, metrics and alerts.
-//
-//	monitor := observe.New(db, observe.Options{})
-//	http.Handle("/health", monitor.Handler(observe.Limits{}))
-//
-// Package [github.com/countersign/countersign/observe/otel] has metrics and traces for OpenTelemetry. The guide is
-// docs/run/observing.md.
 package observe
 
 import (

@@ -1,22 +1,50 @@
-// Package occurrence is a durable work queue in the database that you already have.
+// Package occurrence runs background jobs from a durable queue in the database that you already have. In its API, a job is
+// called an occurrence, and a job kind is called a trigger.
 //
-// An occurrence is a job, and a trigger names its kind. Workers claim it, and retry it if it fails.
-// After too many failed attempts it is quarantined until an operator retries or cancels it.
+// Start with these:
+//
+//   - [Define] declares a job kind, with the type of its payload and its [JobOptions].
+//   - [Job.Record] adds a job, usually in your own transaction. [RecordOptions] can delay or debounce it.
+//   - [NewWorker] returns a [Worker]. Give it handlers with [Job.Handle], and start it with [Worker.Run]. A service of
+//     package app has a worker already.
+//   - [Job.Schedule] records a job on a cron schedule.
+//
+// For example:
 //
 //	var SendInvoice = occurrence.Define[Order]("send-invoice", occurrence.JobOptions{Concurrency: 20})
 //
-//	res, err := SendInvoice.Record(ctx, tx, order, nil) // in your transaction
+//	_, err := SendInvoice.Record(ctx, tx, order, nil) // the job runs only if tx commits
 //
-//	w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-//	SendInvoice.Handle(w, func(ctx context.Context, order Order, job occurrence.Claimed) error { … })
-//	err = w.Run(ctx)
+//	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+//	SendInvoice.Handle(worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
+//		return mailer.Send(ctx, job.GlobalID, order) // the id is the same in each attempt
+//	})
+//	err = worker.Run(ctx) // until ctx ends
+//
+// The guides are docs/guides/jobs.md and docs/guides/schedules.md.
+//
+// # When a handler fails
+//
+// A job whose handler returns an error is retried later. After too many failed attempts it is quarantined, which means that it
+// waits until an operator retries or cancels it. Return [Never] to quarantine a job at once, or [NotYet] to postpone it without
+// using up an attempt. [Job.OnGiveUp] sets a handler for jobs that get no further attempt.
 //
 // # Guarantees
 //
-// A recorded occurrence is handled at least once. Each claim increases the epoch of the occurrence, and
-// the store rejects requests with an older epoch. So a paused worker can't change an occurrence that
-// another worker has claimed in the meantime.
+// A recorded job is handled at least once. Each claim by a worker increases the job's epoch, and the store rejects requests
+// with an older epoch. So a worker that was paused can't change a job that another worker has claimed in the meantime.
 //
-// But its handler can still have effects outside the queue, such as a second mail. To write your own rows
-// only once, use [HandleTx]. For several effects, use package flow. For events, see [Claimed.Effect].
+// Its handler can still have effects outside the queue, such as a second mail. To write your own rows exactly once, use
+// [HandleTx]. For several effects, use package [github.com/countersign/countersign/flow]. To append events, see [Claimed.Effect].
+//
+// # Names that you can skip
+//
+// Most of this package is the protocol between workers and stores, which the names above use for you.
+//
+//   - [Queue] and its requests, such as [ClaimOccurrences], [RenewLease] and [CompleteOccurrence], are for authors of backends
+//     and of their own workers. So are the Check methods.
+//   - [Operations] and its requests, such as [ListOccurrences] and [RetryQuarantined], are for operators' tools. The console
+//     and package ops are easier to use.
+//   - [Client], [Handle] and [Schedules] work with jobs that have no definition.
+//   - [Step], [StepTx], [StepResult] and [Sleep] are deprecated. Use package flow.
 package occurrence

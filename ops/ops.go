@@ -1,10 +1,3 @@
-// Package ops finds what is stuck, shows what has happened to a record, and retries, skips or cancels it. The command countersign
-// and the console show what these functions return. Your application can call them too, for example from an admin page:
-//
-//	page, err := ops.List(ctx, db, ops.Filter{})
-//	item, err := ops.Do(ctx, db, ops.Decision{Action: ops.Retry, Subject: page.Items[0].Subject, Operator: user, Reason: reason})
-//
-// The store records each decision with its operator and reason: see package [github.com/countersign/countersign/audit].
 package ops
 
 import (

@@ -1,3 +1,18 @@
-// Package projection keeps read models of durable owners: it follows their histories, and stores what you make of
-// them together with how far it has come.
+// Package projection keeps read models of durable owners up to date. It follows their histories, and stores what you compute
+// from them together with how far it has come.
+//
+// Start with these:
+//
+//   - [NewTx] returns a projection into your own tables, and [New] one that the store keeps for [Read].
+//   - [Projection.Run] keeps it up to date.
+//   - [Wait] returns when it has caught up with a write of yours.
+//
+// For example:
+//
+//	totals := projection.NewTx(db, "totals", func(ctx context.Context, tx *postgres.Tx, owner string, records []durable.Record) error {
+//		return addToTotals(ctx, tx.PGX, owner, records) // commits together with the checkpoint
+//	}, projection.Options{})
+//	err := totals.Run(ctx)
+//
+// The guide is docs/advanced/projections.md. [Store], [SaveCheckpoint] and [ReadProgress] are for authors of backends.
 package projection

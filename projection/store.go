@@ -67,8 +67,8 @@ type Progress struct {
 	Checkpoint proof.Checkpoint
 
 	// Paged says that [ReadProgress].SkipPages has left out the entries. Checkpoint then has only Through, which is that of
-	// the pages. Continue it with [SaveCheckpoint].Steps. The checkpoint with its entries can be further, after a process
-	// of release 1c69713 has run the projection.
+	// the pages. Continue it with [SaveCheckpoint].Steps. The checkpoint with its entries can be further ahead during an
+	// upgrade: see docs/run/upgrading.md.
 	Paged bool
 }
 

@@ -1,13 +1,20 @@
-// Package receipt makes effects safe to retry. It records the first committed outcome
-// of an effect. A retry doesn't run the effect again: it gets the recorded outcome,
-// with the same response, byte for byte.
+// Package receipt makes effects, such as an append to the event log, safe to retry. It records the first committed outcome of an
+// effect, and a retry gets that outcome with the same response, byte for byte.
 //
-// An effect is identified by the occurrence that it belongs to (for example the id of a
-// job or message) and by its own name. A handler usually calls [GetOrPropose].
-// [Append], [Record], [Get] and [List] are the single steps. The contract is part II,
-// section 6, of docs/reference/contract.md.
+// Start with [GetOrPropose], which returns the receipt of an [Effect], or else commits your [Proposal] together with a new receipt:
 //
-// For the steps of a job, use Step and StepTx of package occurrence. Their receipts have names that begin with "countersign/".
+//	res, err := receipt.GetOrPropose(ctx, db, job.Effect(ns, "invoice-created"), func(ctx context.Context) (receipt.Proposal, error) {
+//		return receipt.Proposal{Events: []eventlog.Event{created}, Response: number}, nil
+//	})
+//
+// The guide is docs/advanced/events.md, and the contract is part II, section 6, of docs/reference/contract.md.
+//
+// An effect is identified by its own name and by the occurrence that it belongs to, for example the id of a job or a message.
+// [Append], [Record], [Get] and [List] are the individual operations. [Store] and [Step] are for
+// authors of backends.
+//
+// For work of several steps, use package [github.com/countersign/countersign/flow]. The receipts of the library's own steps have
+// names that begin with "countersign/".
 //
 // A receipt of your own does not guarantee everything:
 //

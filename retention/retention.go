@@ -1,18 +1,3 @@
-// Package retention deletes old records, so that a store does not grow for ever.
-//
-//	err := retention.Run(ctx, db, retention.Policy{Answers: 7 * 24 * time.Hour, Inbox: 7 * 24 * time.Hour}, logger) // until ctx ends
-//
-// Keep a record longer than its message can still be delivered: count retries, outages and dead-letter queues that somebody
-// replays. A message that comes later is refused with a [*countersign.RetentionGapError], and your handler does not run: without the
-// record, nobody can know whether it was handled before.
-//
-// Before you set a policy, set the time of publication in every message: [github.com/countersign/countersign/once.Message].PublishedAt and
-// [github.com/countersign/countersign/durable.Inbox].PublishedAt. The record of a message without this time is kept for ever, and
-// new messages without it are refused after old records of their handler or owner were deleted. For messages of once.Do that have
-// no such time, there is PublishedNow. The guide is docs/run/retention.md.
-//
-// Never deleted: the history and the snapshot of an owner, effects that are not published, events and effect receipts, and the ids
-// of jobs. To delete an owner, see [github.com/countersign/countersign/durable.Operations].
 package retention
 
 import (

@@ -1,15 +1,17 @@
-// Package store has what all backends share: their interfaces, [Atomically], and the
-// errors for a database that is busy, closed or can't be reached.
+// Package store has what all backends share: their interfaces, and the errors for a database that is busy, closed or
+// unreachable. To open a database, use store/postgres, store/sqlite, store/mongo or store/memory.
 //
-// A backend is one of these packages:
+// Start with [Backend], the interface for code that works on any of them, and [Atomically], which runs a transaction there:
 //
-//   - [github.com/countersign/countersign/store/sqlite]
-//   - [github.com/countersign/countersign/store/postgres]
-//   - [github.com/countersign/countersign/store/mongo]
-//   - [github.com/countersign/countersign/store/memory]
+//	err := store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) error {
+//		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Payload: body})
+//	})
 //
-// To connect another database, write a driver for it: see
-// [github.com/countersign/countersign/store/driver], and the guide docs/advanced/backends.md.
+// The guide is docs/run/databases.md.
+//
+// [Wrap] lets you intercept the calls of a store: see docs/advanced/wrapping.md. [CheckContext], [CheckHandle] and [CapabilitiesOf]
+// are for authors of backends. To connect another database, write a [github.com/countersign/countersign/store/driver]
+// for it, as docs/advanced/backends.md explains.
 //
 // # Methods
 //

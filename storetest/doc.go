@@ -1,5 +1,7 @@
-// Package storetest is the conformance suite for backends. If you connect another database,
-// run it to prove that your backend behaves like the others. The guide is docs/advanced/backends.md.
+// Package storetest is the conformance suite for backends. It is only for authors of backends, who run it to prove that theirs
+// behaves like the others.
+//
+// Start with [Run], which you call in a test of your own with a [Harness]:
 //
 //	func TestConformance(t *testing.T) {
 //		storetest.Run(t, storetest.Harness{
@@ -11,6 +13,9 @@
 //			},
 //		})
 //	}
+//
+// The guide is docs/advanced/backends.md. To test an application, use package
+// [github.com/countersign/countersign/countersigntest] instead.
 //
 // The package has these entry points:
 //

@@ -1,4 +1,3 @@
-// Package rules has the rules of a ledger as pure functions. It is for authors of stores.
 package rules
 
 import (

@@ -1,6 +1,7 @@
-// Package kafka connects Apache Kafka to gates, to [ack.Once] and to relays, through a client of franz-go that you have made.
+// Package kafka consumes from and publishes to Apache Kafka, through a franz-go client that you have created.
 //
-// [Source] receives the records of a consumer group. [New] returns a [Publisher] for [relay.New]. One client can serve both:
+// Start with [Source], which receives the records of a consumer group for [ack.Once], and [New], which returns a [Publisher]
+// for the outbox. One client can serve both:
 //
 //	client, err := kgo.NewClient(
 //		kgo.SeedBrokers("localhost:9092"),
@@ -9,6 +10,11 @@
 //		kgo.DisableAutoCommit(),
 //		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 //	)
+//	publisher := kafka.New(client, kafka.Options{}) // for app.Options or relay.New
+//	source := kafka.Source(client, kafka.SourceOptions{DeadLetter: "orders.dead"})
+//	err = ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
+//
+// The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
 package kafka
 
 // The headers of a record. A record also has the [relay.TraceHeaders].

@@ -1,15 +1,3 @@
-// Package natsjetstream connects NATS JetStream. Give a [Source] to [ack.Once] or a gate. Give a [Publisher] to
-// [relay.New], for the messages of [relay.Send] and the effects of durable owners.
-//
-// Each effect becomes one message. Its data are the bytes of the effect's payload, and it has the [relay.TraceHeaders].
-//
-//   - Each effect is stored in the stream at least once, and those of one owner in their order. The effect gets
-//     its receipt only after the server has acknowledged the message.
-//   - The same effect always has the same Nats-Msg-Id. The stream removes repetitions that come within its
-//     duplicate window, which is two minutes by default. After a longer outage a repetition can be stored too, and
-//     out of order. Then consumers recognise it by that header.
-//   - An effect is parked if no retry can help: its subject is invalid, or the message is larger than the server
-//     or the stream allows. Everything else is retried, for example if no stream takes the subject yet.
 package natsjetstream
 
 import (

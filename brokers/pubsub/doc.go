@@ -1,9 +1,19 @@
-// Package pubsub connects Google Cloud Pub/Sub: [Source] feeds a gate or [ack.Once], and [Publisher] takes the messages of a
-// relay. Both work on a client that you have made. Topics and subscriptions are named by their id in the client's project, or
-// by their full name, such as "projects/shop/topics/orders".
+// Package pubsub consumes from and publishes to Google Cloud Pub/Sub, through a client that you have created.
 //
-// They make single requests, and don't use the client's Subscriber and Publisher. So nothing extends a delivery beyond your
-// cap, a failure pauses no ordering key, and there is nothing to stop.
+// Start with [Source], which receives the messages of a subscription for [ack.Once], and [New], which returns a [Publisher]
+// for the outbox:
+//
+//	publisher := pubsub.New(client, pubsub.Options{}) // for app.Options or relay.New
+//	source := pubsub.Source(client, "orders", pubsub.SourceOptions{DeadLetter: "rejected"})
+//	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
+//
+// The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
+//
+// You name a topic or a subscription by its id in the client's project, or by its full name, such as
+// "projects/shop/topics/orders".
+//
+// Sources and publishers make single requests, and don't use the client's Subscriber and Publisher. So nothing extends a delivery
+// beyond the limit that you have set, a failure pauses no ordering key, and there is nothing that you have to stop.
 //
 // The package was tested on pstest and on a model of the documented limits, not on Google Cloud.
 package pubsub

@@ -1,9 +1,15 @@
-// Package rabbitmq connects RabbitMQ to gates, to [ack.Once] and to relays, with the client amqp091-go.
+// Package rabbitmq consumes from and publishes to RabbitMQ, through the client amqp091-go.
 //
-// [Source] receives the messages of a queue. [New] returns a [Publisher] for [relay.New]. A connection of that client does not
-// survive a restart of the broker, so both take a function that makes one:
+// Start with [Source], which receives the messages of a queue for [ack.Once], and [New], which returns a [Publisher] for the
+// outbox. A connection of that client does not survive a restart of the broker, so both take a [Dial] function:
 //
 //	dial := func() (*amqp.Connection, error) { return amqp.Dial("amqp://localhost") }
+//	publisher := rabbitmq.New(dial, rabbitmq.Options{}) // for app.Options or relay.New
+//	defer publisher.Close()
+//	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{DeadLetter: "orders.dead"})
+//	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
+//
+// The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
 package rabbitmq
 
 // The headers of a message. A message also has the [relay.TraceHeaders].

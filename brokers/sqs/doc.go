@@ -1,9 +1,19 @@
-// Package sqs connects Amazon SQS: [Source] feeds a gate or [ack.Once], and [Publisher] takes the messages of a relay.
-// Both work with standard and FIFO queues, on a client that you have made. A queue is named by its URL, or by its name,
-// which needs the permission sqs:GetQueueUrl.
+// Package sqs consumes from and publishes to Amazon SQS, through a client that you have created. It works with standard and
+// FIFO queues.
 //
-// SQS takes only bodies of XML characters, and no empty one. Such a payload, JSON for example, is the body as it is.
-// Any other one is encoded, and marked with the attribute [HeaderEncoding]. A source returns the original bytes.
+// Start with [Source], which receives the messages of a queue for [ack.Once], and [New], which returns a [Publisher] for the
+// outbox:
+//
+//	publisher := sqs.New(client, sqs.Options{}) // for app.Options or relay.New
+//	source := sqs.Source(client, "orders", sqs.SourceOptions{DeadLetter: "rejected"})
+//	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
+//
+// The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
+//
+// You name a queue by its URL, or by its name, which needs the permission sqs:GetQueueUrl.
+//
+// SQS accepts only bodies that consist of XML characters and are not empty. Such a payload, JSON for example, is sent as it is.
+// Any other payload is encoded, and marked with the attribute [HeaderEncoding]. A source returns the original bytes.
 //
 // The package was tested on ElasticMQ and on a model of the documented limits, not on AWS.
 package sqs

@@ -1,13 +1,3 @@
-// Package watermill connects every broker that Watermill has a client for. Give a [Source] to [ack.Once] or a gate. Give a
-// [Publisher] to [relay.New], for the messages of [relay.Send] and the effects of durable owners.
-//
-// Each effect becomes one message. Its payload are the bytes of the effect's payload, and its metadata have the [relay.TraceHeaders].
-//
-//   - Each effect is published at least once, and those of one owner in their order. The effect gets its receipt
-//     after the Publish method of Watermill's publisher has returned nil. If that publisher is asynchronous, messages
-//     can be lost in a crash. So configure it to wait for the broker.
-//   - The same effect always has the same message UUID. Receivers recognise repetitions by it.
-//   - An effect without a topic is parked. After any other error it is retried.
 package watermill
 
 import (

@@ -1,4 +1,3 @@
-// Package mongotest gives a test a MongoDB database of its own.
 package mongotest
 
 import (

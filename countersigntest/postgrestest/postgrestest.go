@@ -1,4 +1,3 @@
-// Package postgrestest gives a test a Postgres database of its own.
 package postgrestest
 
 import (

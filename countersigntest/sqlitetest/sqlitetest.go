@@ -1,4 +1,3 @@
-// Package sqlitetest gives a test a SQLite file of its own.
 package sqlitetest
 
 import (

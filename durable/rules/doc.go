@@ -1,6 +1,11 @@
-// Package rules decides what a store writes for the requests of package
-// [github.com/countersign/countersign/durable]. It is for those who implement a
-// store; applications need only package durable.
+// Package rules decides what a store writes for the requests of package [github.com/countersign/countersign/durable].
+// It is only for authors of backends.
+//
+// Start with [DecideCommit], which takes a [Slice] of the stored records and returns a [Plan]:
+//
+//	plan, err := rules.DecideCommit(slice, commit)
+//
+// The guide is docs/advanced/backends.md.
 //
 // All rules are pure functions. A store carries out a request in one transaction:
 //

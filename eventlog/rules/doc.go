@@ -1,6 +1,12 @@
-// Package rules decides what a store writes for the requests of package
-// [github.com/countersign/countersign/eventlog]. It is for those who implement a
-// store; applications need only package eventlog.
+// Package rules decides what a store writes for the requests of package [github.com/countersign/countersign/eventlog].
+// It is only for authors of backends.
+//
+// Start with [Catalog.Prepare] and [DecideAppend], which decide about an append:
+//
+//	prepared, err := catalog.Prepare(req)
+//	plan, err := rules.DecideAppend(slice, prepared)
+//
+// The guide is docs/advanced/backends.md.
 //
 // All rules are pure functions. The store reads records in a transaction, calls a
 // rule with them and the request, and writes the plan that the rule returns, or

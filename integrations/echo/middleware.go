@@ -1,6 +1,3 @@
-// Package csecho makes the handlers of echo v4 safe to retry, as [idempotency.Middleware] does for
-// net/http. For echo v5, import [github.com/countersign/countersign/integrations/echo/echov5]. The
-// guide is docs/guides/http.md.
 package csecho
 
 import (

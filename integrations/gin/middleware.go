@@ -1,5 +1,3 @@
-// Package csgin makes the handlers of gin safe to retry, as [idempotency.Middleware] does for
-// net/http. The guide is docs/guides/http.md.
 package csgin
 
 import (

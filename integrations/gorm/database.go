@@ -1,10 +1,3 @@
-// Package csgorm gives the handlers of [once.Do] and of package idempotency a *gorm.DB. What they
-// write with it commits together with their answer, once.
-//
-// Code that uses a global *gorm.DB with the handler's context joins the transaction through a [JoiningPool].
-//
-// It works on Postgres, and on SQLite with gorm.io/driver/sqlite or github.com/glebarez/sqlite. It
-// registers no SQLite driver. The guide is docs/guides/stack.md.
 package csgorm
 
 import (

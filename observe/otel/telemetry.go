@@ -1,10 +1,3 @@
-// Package otel sends metrics and traces of countersign to OpenTelemetry.
-//
-//	db, err := sqlite.Open(ctx, "shop.db", &sqlite.Options{Telemetry: otel.New(otel.Options{})})
-//	monitor := observe.New(db, observe.Options{})
-//	err = otel.RegisterGauges(monitor, otel.Options{})
-//
-// The guide docs/run/observing.md lists the metrics. Alert rules and a dashboard for them are in the folder observe.
 package otel
 
 import (

@@ -1,8 +1,11 @@
-// Package rules decides what a store writes for the requests of package
-// [github.com/countersign/countersign/occurrence]. It is for those who implement a store;
-// applications need only package occurrence.
+// Package rules decides what a store writes for the requests of package [github.com/countersign/countersign/occurrence].
+// It is only for authors of backends.
 //
-// The rules are pure functions: the store reads an [Item] in a transaction, calls a rule, and
-// writes the item that it returns. Package [github.com/countersign/countersign/store/engine] does so
+// Start with [DecideRecord], [DecideClaim] and [DecideComplete], which take a job through its life. The rules are pure
+// functions. The store reads an [Item] in a transaction, calls a rule, and writes the item that it returns:
+//
+//	decision, err := rules.DecideComplete(item, req, now)
+//
+// The guide is docs/advanced/backends.md. Package [github.com/countersign/countersign/store/engine] calls the rules
 // for every backend.
 package rules

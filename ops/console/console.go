@@ -1,11 +1,3 @@
-// Package console is a web interface for whoever is on call. It shows what is stuck and why, tells the story of a record as a
-// timeline, and retries, cancels or resolves records. It is built on package [github.com/countersign/countersign/ops].
-//
-//	page, err := console.New(db, console.Options{Authenticate: authenticate})
-//	mux.Handle("/admin/jobs/", page)
-//
-// The handler works under any path and behind any proxy, with or without [net/http.StripPrefix]: it ignores the path, and its links
-// change only the query. It starts no goroutines and keeps nothing between requests, so any process can answer any request.
 package console
 
 import (

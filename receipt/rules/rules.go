@@ -1,11 +1,3 @@
-// Package rules decides what a store writes for the requests of package
-// [github.com/countersign/countersign/receipt]. It is for those who implement a
-// store; applications need only package receipt.
-//
-// The rules are pure functions, as in package
-// [github.com/countersign/countersign/eventlog/rules]: the store reads records in a
-// transaction, calls a rule, and writes its [Plan]. Package
-// [github.com/countersign/countersign/store] does so for every backend.
 package rules
 
 import (

@@ -1,6 +1,3 @@
-// Package rules decides what a store writes for the requests of package
-// [github.com/countersign/countersign/relay]. It is for those who implement a store; applications
-// need only package relay.
 package rules
 
 import (

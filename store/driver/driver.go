@@ -1,10 +1,3 @@
-// Package driver is the boundary between countersign and a database. A driver stores
-// rows in tables. It knows nothing about owners, events or receipts: package
-// [github.com/countersign/countersign/store/engine] describes their tables, and
-// carries out every request with the few operations of this package.
-//
-// For an ordered key-value store there is a driver already: package
-// [github.com/countersign/countersign/store/driver/kv].
 package driver
 
 import (

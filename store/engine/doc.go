@@ -1,9 +1,14 @@
-// Package engine carries out the requests of all domains on any database: it reads the
-// records that a request depends on, asks a rule, and writes the rule's plan. The
-// database is a [driver.Driver], which knows none of the domains.
+// Package engine carries out the library's requests on any database. It is only for authors of backends.
 //
-// It is for authors of backends. A backend embeds a [Store], and a [Tx] in its
-// transactions.
+// Start with [New], which returns a [Store] on your [driver.Driver], and [Join], which returns a [Tx] for an open transaction. A
+// backend embeds these two types:
 //
-// The domains, such as [Owners] and [Queues], are aliases of types in the packages below internal.
+//	type Store struct{ engine.Store }
+//
+//	db := &Store{engine.New(myDriver, engine.Options{})}
+//
+// The guide is docs/advanced/backends.md.
+//
+// For each request, the engine reads the records that it depends on, asks a rule, and writes the rule's plan. The driver knows
+// none of the domains. The domains, such as [Owners] and [Queues], are aliases of types in the packages below internal.
 package engine

@@ -1,17 +1,34 @@
-// Package mongo stores everything in MongoDB 8.0 or newer, through mongo-driver v2. It needs
-// a replica set, of which one node is enough: a standalone server has no transactions and is
-// refused.
+// Package mongo stores everything in MongoDB 8.0 or newer, through mongo-driver v2. It needs a replica set, of which one node is
+// enough, because a standalone server has no transactions.
 //
-// Its tests run on MongoDB 8.0: on one node, on three, and on shards behind two routers. None has run on Atlas.
+// Start with these:
 //
-// [Open] connects to the servers. Pass the store to
-// [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
-// runs your own writes and the library's in one transaction.
+//   - [Open] connects, and returns the [Store] that you pass to the other packages.
+//   - [Store.InTx] runs your own writes and the library's in one transaction.
+//   - [Tx.Record] records a job in that transaction.
+//
+// For example:
+//
+//	db, err := mongo.Open(ctx, os.Getenv("MONGO_URI"), nil)
+//	if err != nil {
+//		return err
+//	}
+//	defer db.Close()
+//
+//	err = db.InTx(ctx, func(ctx context.Context, tx *mongo.Tx) error {
+//		if _, err := db.Database().Collection("orders").InsertOne(ctx, order); err != nil { // ctx carries the transaction
+//			return err
+//		}
+//		return tx.Record(ctx, "send-invoice", order.ID, order)
+//	})
+//
+// The guide is docs/run/mongodb.md. The package is tested on MongoDB 8.0: on one node, on three, and on shards behind two
+// routers. It has not been tested on Atlas.
 //
 // # Methods
 //
-// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
-// not show here. Package [github.com/countersign/countersign/store] lists them all:
+// [Store] and [Tx] have more methods for messages, jobs, owners, events and operators than go doc
+// shows here. Package [github.com/countersign/countersign/store] lists them all:
 //
 //	go doc github.com/countersign/countersign/store
 //

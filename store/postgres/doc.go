@@ -1,15 +1,33 @@
-// Package postgres stores everything in a schema of a PostgreSQL database, through pgx v5.
-// Any number of stores and processes can use one schema at the same time. It is tested on
-// PostgreSQL 14, 15 and 18.
+// Package postgres stores everything in a schema of a PostgreSQL database, through pgx v5. Any number of processes can use one
+// schema at the same time.
 //
-// [Open] connects to a database. Pass the store to
-// [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
-// runs your own statements and the library's in one transaction.
+// Start with these:
+//
+//   - [Open] connects, and returns the [Store] that you pass to the other packages.
+//   - [Store.InTx] runs your own statements and the library's in one transaction.
+//   - A [Tx] has that transaction in its field PGX, and [Tx.Record] records a job in it.
+//
+// For example:
+//
+//	db, err := postgres.Open(ctx, os.Getenv("DATABASE_URL"), nil)
+//	if err != nil {
+//		return err
+//	}
+//	defer db.Close()
+//
+//	err = db.InTx(ctx, func(ctx context.Context, tx *postgres.Tx) error {
+//		if _, err := tx.PGX.Exec(ctx, "INSERT INTO orders (id) VALUES ($1)", order.ID); err != nil {
+//			return err
+//		}
+//		return tx.Record(ctx, "send-invoice", order.ID, order)
+//	})
+//
+// The guide is docs/run/postgres.md. The package is tested on PostgreSQL 14, 15 and 18.
 //
 // # Methods
 //
-// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
-// not show here. Package [github.com/countersign/countersign/store] lists them all:
+// [Store] and [Tx] have more methods for messages, jobs, owners, events and operators than go doc
+// shows here. Package [github.com/countersign/countersign/store] lists them all:
 //
 //	go doc github.com/countersign/countersign/store
 //
@@ -73,7 +91,7 @@
 //   - as many as your pool has, while that waits for a silent host without a connect_timeout
 //
 // So a store for each tenant, with its own [Options.Schema], costs no connection: see "A schema for
-// each tenant" in docs/run/databases.md. [Store.OnSQL] uses the same ones, whatever the handle.
+// each tenant" in docs/run/postgres.md. [Store.OnSQL] uses the same ones, whatever the handle.
 //
 // # Contexts and lost connections
 //
@@ -108,7 +126,7 @@
 // types, stream type and source type, and compares the rest. So the cost depends on what
 // that index finds, and not on the size of the log.
 //
-// [eventlog.Store.DropNamespace] is one transaction, however much it deletes. Only the
+// DropNamespace is one transaction, however much it deletes. Only the
 // caller's context limits its time.
 //
 // Times follow the server's clock. A request that reads no rows under a lock uses an estimate of

@@ -1,14 +1,33 @@
-// Package sqlite stores everything in a SQLite file, through modernc.org/sqlite. Several
-// stores and processes can use one file at the same time.
+// Package sqlite stores everything in a SQLite file, through modernc.org/sqlite. Several processes can use one file at the
+// same time.
 //
-// [Open] opens a file. Pass the store to
-// [github.com/countersign/countersign/once.Do] to handle each message once. [Store.InTx]
-// runs your own statements and the library's in one transaction.
+// Start with these:
+//
+//   - [Open] opens a file, and returns the [Store] that you pass to the other packages.
+//   - [Store.InTx] runs your own statements and the library's in one transaction.
+//   - A [Tx] has that transaction in its field SQL, and [Tx.Record] records a job in it.
+//
+// For example:
+//
+//	db, err := sqlite.Open(ctx, "shop.db", nil)
+//	if err != nil {
+//		return err
+//	}
+//	defer db.Close()
+//
+//	err = db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
+//		if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders (id) VALUES (?)", order.ID); err != nil {
+//			return err
+//		}
+//		return tx.Record(ctx, "send-invoice", order.ID, order)
+//	})
+//
+// The guide is docs/run/sqlite.md.
 //
 // # Methods
 //
-// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
-// not show here. Package [github.com/countersign/countersign/store] lists them all:
+// [Store] and [Tx] have more methods for messages, jobs, owners, events and operators than go doc
+// shows here. Package [github.com/countersign/countersign/store] lists them all:
 //
 //	go doc github.com/countersign/countersign/store
 //
@@ -51,7 +70,7 @@
 // types, stream type and source type, and compares the rest. So the cost depends on what
 // that index finds, and not on the size of the log.
 //
-// [eventlog.Store.DropNamespace] is one transaction. Other writers wait for it, so drop a
+// DropNamespace is one transaction. Other writers wait for it, so drop a
 // large namespace when there is little traffic.
 //
 // Times are those of the host.

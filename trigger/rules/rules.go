@@ -1,5 +1,3 @@
-// Package rules decides what a store writes when triggers are registered. It is for those who
-// implement a store; applications need only package trigger.
 package rules
 
 import (

@@ -1,5 +1,3 @@
-// Package csecho makes the handlers of echo v5 safe to retry, as [idempotency.Middleware] does for
-// net/http. The guide is docs/guides/http.md.
 package csecho
 
 import (

@@ -1,7 +1,3 @@
-// Package kv makes a backend of any ordered key-value store. It needs only a [Store]: reading one
-// state, and writing all or nothing. Package
-// [github.com/countersign/countersign/store/memory] is made with it, and examples/bbolt shows it
-// on a file.
 package kv
 
 import (

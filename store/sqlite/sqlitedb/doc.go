@@ -1,14 +1,22 @@
-// Package sqlitedb is the SQLite backend for programs that have a SQLite driver already. It works
-// like package [github.com/countersign/countersign/store/sqlite], on the same files, but registers
-// no driver. Call [Migrate] and [New] with your *sql.DB.
+// Package sqlitedb is the SQLite backend for programs that have a SQLite driver already. It works like package
+// [github.com/countersign/countersign/store/sqlite], on the same files, but registers no driver.
+//
+// Start with [Migrate], which creates the tables through your *sql.DB, and [New], which returns a [Store] on it:
+//
+//	if err := sqlitedb.Migrate(ctx, appDB, nil); err != nil {
+//		return err
+//	}
+//	db, err := sqlitedb.New(ctx, appDB, nil)
+//
+// The guide is docs/run/sqlite.md.
 //
 // Use only one driver for a file in a process. Two copies of SQLite don't see each other's locks,
 // and lose commits.
 //
 // # Methods
 //
-// [Store] and [Tx] have methods for messages, jobs, owners, events and operators that go doc does
-// not show here. Package [github.com/countersign/countersign/store] lists them all:
+// [Store] and [Tx] have more methods for messages, jobs, owners, events and operators than go doc
+// shows here. Package [github.com/countersign/countersign/store] lists them all:
 //
 //	go doc github.com/countersign/countersign/store
 //

@@ -1,0 +1,24 @@
+// Package natsjetstream consumes from and publishes to NATS JetStream.
+//
+// Start with [Source], which receives the messages of a JetStream consumer for [ack.Once], and [New], which returns a
+// [Publisher] for the outbox:
+//
+//	publisher := natsjetstream.New(js, natsjetstream.Options{}) // for app.Options or relay.New
+//	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{DeadLetter: "orders.dead", DeadLetterPublisher: js})
+//	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
+//
+// The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
+//
+// # Publishing
+//
+// Each outbox message, and each effect of a durable owner, becomes one NATS message. Its data is the unchanged payload, and it
+// has the [relay.TraceHeaders].
+//
+//   - Each message is stored in the stream at least once, and those with the same key or owner in their order. It counts as
+//     published only after the server has acknowledged it.
+//   - The same message always has the same Nats-Msg-Id. The stream removes repetitions within its duplicate window, which
+//     is two minutes by default. After a longer outage a repetition can be stored too, and out of order. Consumers then
+//     recognise it by that header.
+//   - A message is parked for an operator if no retry can help: its subject is invalid, or it is larger than the server or
+//     the stream allows. Everything else is retried, for example if no stream takes the subject yet.
+package natsjetstream

@@ -1,0 +1,13 @@
+// Package csecho makes the handlers of echo v4 safe to retry, as [idempotency.Middleware] does for net/http.
+//
+// Start with [Idempotent], which is the middleware, and [Caller], which tells your clients apart:
+//
+//	customer := csecho.Caller(func(c echo.Context) string { return c.Get("customer").(string) })
+//	e.Use(authenticate, csecho.Idempotent(db, idempotency.Options{Caller: customer}))
+//	e.POST("/orders", func(c echo.Context) error {
+//		tx := idempotency.Tx[*postgres.Tx](c.Request().Context())
+//		return placeOrder(c, tx)
+//	})
+//
+// The guide is docs/guides/http.md. For echo v5, import [github.com/countersign/countersign/integrations/echo/echov5].
+package csecho

@@ -1,0 +1,8 @@
+// Package rules decides what a store writes when triggers are registered. It is only for authors of backends.
+//
+// Start with [DecideRegistration], a pure function that returns the revisions to write:
+//
+//	put, revisions := rules.DecideRegistration(newest, req, now)
+//
+// The guide is docs/advanced/backends.md.
+package rules
