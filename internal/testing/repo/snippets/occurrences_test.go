@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
@@ -16,8 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// import "github.com/countersign/countersign", ".../countersign/occurrence" and ".../countersign/store/sqlite"
+// import "github.com/countersign/countersign/occurrence"
+
 var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptions{Concurrency: 20})
+
+var Remind = occurrence.Define[Order]("remind", occurrence.JobOptions{})
 
 var Reindex = occurrence.Define[string]("reindex", occurrence.JobOptions{})
 
@@ -27,7 +31,6 @@ func TestJobsRecordAndHandle(t *testing.T) {
 	mailer := &fakeMailer{stop: stop}
 	order := Order{ID: "order-42", Item: "book"}
 
-	// in a transaction: once.Do gives you a tx, and so does db.InTx
 	err := db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
 		if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders (id) VALUES (?)", order.ID); err != nil {
 			return err
@@ -37,15 +40,58 @@ func TestJobsRecordAndHandle(t *testing.T) {
 	})
 	require.NoError(t, err)
 
-	// in a worker process, or in the same one
-	w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	SendInvoice.Handle(w, func(ctx context.Context, i Invoice, job occurrence.Claimed) error {
+	service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
+	SendInvoice.Handle(service.Worker, func(ctx context.Context, i Invoice, job occurrence.Claimed) error {
 		return mailer.Send(ctx, job.GlobalID, i)
 	})
-	err = w.Run(ctx) // until ctx ends
-	require.ErrorIs(t, err, context.Canceled)
+	err = service.Run(ctx)
+	require.NoError(t, err)
 	assert.Equal(t, Invoice{Order: "order-42", Cents: 1999}, mailer.mail)
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM orders"))
+}
+
+func TestJobsOwnWorker(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	ctx, stop := newRunContext(t)
+	mailer := &fakeMailer{stop: stop}
+	sendInvoice := func(ctx context.Context, i Invoice, job occurrence.Claimed) error {
+		return mailer.Send(ctx, job.GlobalID, i)
+	}
+	_, err := SendInvoice.Record(ctx, db, Invoice{Order: "order-42"}, nil)
+	require.NoError(t, err)
+
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	SendInvoice.Handle(worker, sendInvoice)
+	err = worker.Run(ctx) // until ctx ends
+	require.ErrorIs(t, err, context.Canceled)
+	assert.Equal(t, Invoice{Order: "order-42"}, mailer.mail)
+}
+
+func TestJobsReadAndCancel(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	order := Order{ID: "order-42"}
+	inTx := func(body func(tx *memory.Tx) error) {
+		require.NoError(t, db.InTx(ctx, func(_ context.Context, tx *memory.Tx) error { return body(tx) }))
+	}
+	inTx(func(tx *memory.Tx) error {
+		// when the order is placed
+		_, err := Remind.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID, Delay: 72 * time.Hour})
+		return err
+	})
+	inTx(func(tx *memory.Tx) error {
+		// when it is paid
+		err := Remind.Ref(order.ID).Cancel(ctx, tx, "the order was paid")
+		if _, isTooLate := errors.AsType[*occurrence.FinishedError](err); isTooLate {
+			return nil // the reminder has been sent
+		}
+		return err
+	})
+	// at any time
+	job, err := Remind.Ref(order.ID).Read(ctx, db)
+	require.NoError(t, err)
+	assert.Equal(t, occurrence.Cancelled, job.State)
+	assert.Equal(t, order, job.Payload)
 }
 
 func TestJobsLiveLeases(t *testing.T) {
@@ -64,12 +110,12 @@ func TestJobsLiveLeases(t *testing.T) {
 func TestJobsCompleteWithOwnRows(t *testing.T) {
 	db := openShop(t, "CREATE TABLE invoices (id TEXT)")
 	require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "send-invoice", "order-42", Invoice{Order: "order-42"}))
-	w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	occurrence.HandleTx(SendInvoice, w, db, func(ctx context.Context, tx *sqlite.Tx, i Invoice, _ occurrence.Claimed) error {
+	service := app.New(db, app.Options{})
+	occurrence.HandleTx(SendInvoice, service.Worker, db, func(ctx context.Context, tx *sqlite.Tx, i Invoice, _ occurrence.Claimed) error {
 		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO invoices (id) VALUES (?)", i.Order)
 		return err
 	})
-	assert.Len(t, countersigntest.Work(t, w).Done, 1)
+	assert.Len(t, countersigntest.Work(t, service.Worker).Done, 1)
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM invoices"))
 }
 
@@ -79,7 +125,9 @@ func TestJobsDebounce(t *testing.T) {
 	userID := "user-7"
 	for range 3 {
 		require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
-			_, err := Reindex.Record(ctx, tx, userID, &occurrence.RecordOptions{UniqueKey: userID, Delay: time.Minute, Replace: true})
+			_, err := Reindex.Record(ctx, tx, userID, &occurrence.RecordOptions{
+				UniqueKey: userID, Replace: true, Delay: time.Minute, MaxDelay: 10 * time.Minute,
+			})
 			return err
 		}))
 	}
@@ -94,14 +142,14 @@ func TestJobsGiveUp(t *testing.T) {
 	printer := &fakeMailer{stop: func() {}}
 	_, err := SendInvoice.Record(t.Context(), db, Invoice{Order: "order-42"}, nil)
 	require.NoError(t, err)
-	w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	SendInvoice.Handle(w, func(context.Context, Invoice, occurrence.Claimed) error {
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	SendInvoice.Handle(worker, func(context.Context, Invoice, occurrence.Claimed) error {
 		return occurrence.Never(errors.New("no address"))
 	})
-	SendInvoice.OnGiveUp(w, func(ctx context.Context, i Invoice, job occurrence.Claimed, failed occurrence.Occurrence) error {
+	SendInvoice.OnGiveUp(worker, func(ctx context.Context, i Invoice, job occurrence.Claimed, failed occurrence.Occurrence) error {
 		log.Println("printing instead:", failed.LastError)
 		return printer.Send(ctx, job.GlobalID, i)
 	})
-	countersigntest.Work(t, w)
+	countersigntest.Work(t, worker)
 	assert.Equal(t, Invoice{Order: "order-42"}, printer.mail)
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
@@ -14,20 +14,47 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+type ReportArgs struct{ Region string }
+
+var Report = occurrence.Define[ReportArgs]("daily-report", occurrence.JobOptions{})
+
+func TestScheduleRunsAJob(t *testing.T) {
+	ctx := t.Context()
+	test := countersigntest.Memory(t)
+	test.Set(time.Date(2127, 1, 6, 6, 0, 0, 0, time.UTC))
+	db := test.Open()
+	service := app.New(db, app.Options{})
+	var reports []string
+	sendReport := func(_ context.Context, region string, until time.Time) error {
+		reports = append(reports, region+" "+until.Format(time.DateTime))
+		return nil
+	}
+
+	Report.Handle(service.Worker, func(ctx context.Context, args ReportArgs, job occurrence.Claimed) error {
+		return sendReport(ctx, args.Region, job.ScheduledAt())
+	})
+	err := Report.Schedule(ctx, db, "CRON_TZ=Europe/Berlin 0 8 * * MON-FRI", ReportArgs{Region: "north"})
+	require.NoError(t, err)
+
+	test.Advance(3 * time.Hour)
+	countersigntest.Work(t, service.Worker)
+	require.Equal(t, []string{"north 2127-01-06 07:00:00"}, reports)
+}
+
 func TestEachTickStartsAFlow(t *testing.T) {
 	test := sqlitetest.New(t)
 	db := test.Open()
-	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	service := app.New(db, app.Options{})
 	monthly := occurrence.Define[struct{}]("monthly", occurrence.JobOptions{})
 	billing := flow.Define[time.Time, bool]("billing", flow.Options{})
 	var billed []time.Time
-	billing.Handle(worker, func(f *flow.Run, tick time.Time) (bool, error) {
+	billing.Handle(service.Worker, func(f *flow.Run, tick time.Time) (bool, error) {
 		return flow.Step(f, "bill", func(context.Context, string) (bool, error) {
 			billed = append(billed, tick)
 			return true, nil
 		})
 	})
-	occurrence.HandleTx(monthly, worker, db, func(ctx context.Context, tx *sqlite.Tx, _ struct{}, job occurrence.Claimed) error {
+	occurrence.HandleTx(monthly, service.Worker, db, func(ctx context.Context, tx *sqlite.Tx, _ struct{}, job occurrence.Claimed) error {
 		_, err := billing.Start(ctx, tx, job.ScheduledAt(), nil)
 		return err
 	})
@@ -36,7 +63,7 @@ func TestEachTickStartsAFlow(t *testing.T) {
 	year, month, _ := test.Now().UTC().Date()
 	tick := time.Date(year, month+1, 1, 0, 0, 0, 0, time.UTC)
 	test.Set(tick)
-	countersigntest.Work(t, worker)
-	countersigntest.Work(t, worker)
+	countersigntest.Work(t, service.Worker)
+	countersigntest.Work(t, service.Worker)
 	require.Equal(t, []time.Time{tick}, billed)
 }
