@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -59,6 +60,7 @@ func workBeside(t *testing.T, commit release.Commit) {
 		}
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
+		p.keepTicksOfTheLastDay(at)
 		checkIndexes(t, db)
 	})
 }
@@ -189,4 +191,30 @@ func checkIndexes(t *testing.T, db processes.Database) {
 			assert.ElementsMatch(t, wanted, slices.Collect(slices.Chunk(all.Found.Values, len(table.Columns))), index.Name)
 		}
 	}
+}
+
+// keepTicksOfTheLastDay lets the release look first at a schedule that it can't read, and that has missed two ticks.
+func (p pair) keepTicksOfTheLastDay(at processes.Place) {
+	clock := newClock(time.Date(2024, 1, 15, 0, 0, 0, 0, time.UTC))
+	use(p.T, at, clock, func(db processes.Database) {
+		monthly := occurrence.Schedule{ID: "monthly", Trigger: "monthly", Cron: "0 8 L * *", Missed: occurrence.MissedAll}
+		require.NoError(p, db.SetSchedule(p.Context(), occurrence.SetSchedule{Schedule: monthly}))
+		for range 2 {
+			p.do(p.older, peer.Tick)
+		}
+		stored, err := db.ListSchedules(p.Context(), countersign.DefaultScope())
+		require.NoError(p, err)
+		require.Len(p, stored, 1)
+		assert.Empty(p, stored[0].LastError)
+
+		clock.add(50 * 24 * time.Hour)
+		p.do(peer.Worker{DB: db}, peer.Tick)
+		page, err := db.ListOccurrences(p.Context(), occurrence.ListOccurrences{Trigger: monthly.Trigger})
+		require.NoError(p, err)
+		var ticks []string
+		for _, job := range page.Occurrences {
+			ticks = append(ticks, job.IdempotencyID)
+		}
+		assert.Equal(p, []string{"schedule/monthly/2024-01-31T08:00:00Z", "schedule/monthly/2024-02-29T08:00:00Z"}, ticks)
+	})
 }

@@ -43,6 +43,7 @@ var Writes = []Verb{Handle, Commit, Append, Record, Admit}
 const (
 	Prepare  Verb = "prepare"  // registers what the others need
 	Schedule Verb = "schedule" // sets an hourly schedule in the namespace of each id
+	Tick     Verb = "tick"     // records the ticks that are due in the default queue
 	Finish   Verb = "finish"   // finishes the deliveries that Admit has reserved
 	Work     Verb = "work"     // completes the jobs that are due
 	Publish  Verb = "publish"  // publishes the effects that are due
@@ -64,6 +65,9 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 	switch verb {
 	case Prepare:
 		return nil, w.prepare(ctx)
+	case Tick:
+		_, err := w.DB.TickSchedules(ctx, countersign.DefaultScope())
+		return nil, err
 	case Work:
 		return w.work(ctx)
 	case Publish:
