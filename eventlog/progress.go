@@ -39,6 +39,10 @@ func (h *hold) fail(e Recorded, attempt int, err error) {
 	h.o.Logger.WarnContext(h.ctx, "observer: a delivery failed", "subject", subject, "number", e.Number, "attempt", attempt, "error", err)
 	h.passOver(e)
 	_, isOutage := errors.AsType[*outage](err)
+	if attempt > MaxRetries && !isOutage { // as the store decides when it gets this progress
+		h.o.Logger.ErrorContext(h.ctx, "observer: a partition is quarantined, and its events wait until you act: fix the cause and run countersign retry",
+			"subject", subject, "number", e.Number, "attempt", attempt, "error", err)
+	}
 	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number, Failed: true, Error: fmt.Sprint(err), Attempt: attempt, Outage: isOutage}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -67,6 +68,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.Parked = run.logParked })
 	publishing, end := runner.WithGrace(ctx, run.o.StopTimeout)
 	defer end()
 	publishing, closePool := withHTTPPool(publishing, run.o.Concurrency)
@@ -81,6 +83,11 @@ func (r *Relay) Run(ctx context.Context) error {
 	return runner.Poll(ctx, claim, func(err error) {
 		run.o.Logger.WarnContext(ctx, "relay: claiming again", "error", err)
 	})
+}
+
+func (r *run) logParked(owner, effect, reason string) {
+	r.o.Logger.Error("relay: an outbox message is parked, and is not published until you act: fix the cause and run countersign retry, or countersign skip to drop it",
+		"subject", countersign.NewSubject(countersign.EffectSubject, owner, effect), "owner", owner, "error", reason)
 }
 
 // gathering is how long a relay waits after a claim that found something, so that the next one finds more. What has

@@ -40,6 +40,8 @@ type Marks struct {
 	Logger *slog.Logger
 	// ScheduleWatcher learns what TickSchedules finds.
 	ScheduleWatcher jobhost.ScheduleWatcher
+	// Parked learns of each effect that a relay's claim or settlement has parked.
+	Parked func(owner, effect, reason string)
 
 	// DryRun is for a transaction that will be rolled back. The engine leaves out deletions that could be too large for it.
 	DryRun bool

@@ -63,6 +63,8 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		})
 		if err != nil {
 			c.withdraw()
+		} else {
+			reportParks(ctx, c.parks)
 		}
 		if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {
 			c.held = len(found)

@@ -33,6 +33,7 @@ type effectClaim struct {
 
 	// Its result.
 	claimed []relay.Claimed
+	parks   []parkReport
 	held    int // owners that somebody else has locked, that may not run now, or whose time has not quite come
 }
 
@@ -40,6 +41,7 @@ type effectClaim struct {
 func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candidate) error {
 	c.withdraw()
 	c.held = 0
+	c.parks = nil
 	timers, err := c.lock(ctx, tx, found)
 	if err != nil {
 		return err
@@ -197,6 +199,7 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 		}
 		if chosen.parked != nil {
 			w.park(*chosen.parked, chosen.reason, c.now)
+			c.parks = append(c.parks, parkReport{c.owners[owner].ID, chosen.parked.ID, chosen.reason})
 		}
 		if chosen.wakesRelays {
 			tx.Notify(ownerrows.EffectsNotice)

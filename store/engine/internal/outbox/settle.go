@@ -46,6 +46,7 @@ func (r *Relays) execute(ctx context.Context, req *relayRequest) (relay.Settled,
 	if err := r.batcher.Execute(ctx, req); err != nil {
 		return relay.Settled{}, err
 	}
+	reportParks(ctx, req.parks)
 	if req.more {
 		r.changed(ownerrows.EffectsNotice)
 	}
@@ -66,6 +67,7 @@ type relayRequest struct {
 	txn.Outcome
 	more     bool      // there are more effects to publish
 	leaseEnd time.Time // after a renewal
+	parks    []parkReport
 }
 
 // Partition implements [txn.Request].
@@ -112,6 +114,7 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 			r.Err = nil
 			r.HasWrites = false
 			r.more = false
+			r.parks = nil
 			b.Requests = append(b.Requests, &ownerrows.Request{Touch: r.touch(), Rule: lockOnly}) // also if there are no receipts
 			r.isOptimistic = false
 		}
@@ -208,11 +211,16 @@ func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerrows.Request)
 		e, isPending := pendingEffect(s, result.EffectID)
 		switch {
 		case isPending && receipt.Err != nil:
-			d.writes.park(schema.EffectRow{Owner: key, Effect: e}, receipt.Err.Error(), d.now)
+			d.park(r, e, receipt.Err.Error())
 		case receipt.Writes() && result.Outcome == durable.Rejected && result.Reason != "":
 			d.writes.reject(schema.EffectKey{Owner: key, ID: result.EffectID}, result.Reason, d.now)
 		}
 	}
+}
+
+func (d *relayDecisions) park(r *relayRequest, e durable.Effect, reason string) {
+	d.writes.park(schema.EffectRow{Owner: d.Owners[r.owner].Key, Effect: e}, reason, d.now)
+	r.parks = append(r.parks, parkReport{r.owner, e.ID, reason})
 }
 
 func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerrows.Request) {
@@ -236,7 +244,7 @@ func (d *relayDecisions) settle(r *relayRequest, receipts []*ownerrows.Request) 
 	r.leaseEnd = next.At
 	d.receive(r, receipts)
 	if e, isPending := pendingEffect(s, r.settle.Failed); isPending && r.settle.Park {
-		d.writes.park(schema.EffectRow{Owner: key, Effect: e}, next.LastError, d.now)
+		d.park(r, e, next.LastError)
 	}
 	lease.OwnerLease = next
 	d.touched[key] = true
