@@ -3,6 +3,8 @@ package countersign
 import (
 	"errors"
 	"fmt"
+
+	"github.com/countersign/countersign/internal/remedy"
 )
 
 // The four kinds of error. Each error of this module that a caller can act on
@@ -72,7 +74,10 @@ var ErrClosed error = closed{}
 
 type closed struct{}
 
-func (closed) Error() string        { return "countersign: the store is closed" }
+func (closed) Error() string {
+	return "countersign: the store is closed; get it from Open, and call Close only after everything that uses it has returned"
+}
+
 func (closed) Is(target error) bool { return target == ErrRetryable }
 
 // ErrMalformed is matched by [*MalformedError] and [*LimitError]. Every store refuses
@@ -80,14 +85,16 @@ func (closed) Is(target error) bool { return target == ErrRetryable }
 var ErrMalformed = errors.New("countersign: malformed")
 
 // MalformedError says that a value breaks a rule of the contract. It is returned before
-// anything is read or written. It matches [ErrMalformed] and [ErrRefused].
+// anything is read or written. It matches [ErrMalformed] and [ErrRefused]. For the usual
+// mistakes, its text also says what to do.
 type MalformedError struct {
 	Field  string // what is malformed, as in "inbox id"
 	Reason string // why, as in "is empty"
 }
 
 func (e *MalformedError) Error() string {
-	return fmt.Sprintf("countersign: %s %s", e.Field, e.Reason)
+	problem := e.Field + " " + e.Reason
+	return "countersign: " + problem + remedy.Clause(problem)
 }
 
 // Is reports whether target is the error's kind.
@@ -106,7 +113,8 @@ type LimitError struct {
 }
 
 func (e *LimitError) Error() string {
-	return fmt.Sprintf("countersign: %s has %d %s, the limit is %d", e.Field, e.Actual, e.Unit, e.Limit)
+	problem := fmt.Sprintf("%s has %d %s, the limit is %d", e.Field, e.Actual, e.Unit, e.Limit)
+	return "countersign: " + problem + remedy.Clause(problem)
 }
 
 // Is reports whether target is the error's kind.

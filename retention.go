@@ -17,9 +17,10 @@ type RetentionGapError struct {
 
 func (e *RetentionGapError) Error() string {
 	if e.PublishedAt.IsZero() {
-		return fmt.Sprintf("countersign: message %.80q for %.80q does not say when it was published, and old records are deleted", e.ID, e.Of)
+		return fmt.Sprintf("countersign: message %.80q for %.80q does not say when it was published, and old records are deleted; set its PublishedAt", e.ID, e.Of)
 	}
-	return fmt.Sprintf("countersign: message %.80q for %.80q was published at %s, and records until %s are deleted",
+	return fmt.Sprintf("countersign: message %.80q for %.80q was published at %s, and records until %s are deleted; "+
+		"check by hand whether it was handled, and keep records for longer than messages can arrive",
 		e.ID, e.Of, e.PublishedAt.UTC().Format(time.RFC3339), e.PrunedThrough.UTC().Format(time.RFC3339))
 }
 

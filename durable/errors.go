@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/reserved"
 )
 
 // An IdentityKind says which kind of identity was reused with other content.
@@ -29,6 +30,10 @@ func (e *IdentityConflictError) Error() string {
 	if e.Kind == OwnerIdentity {
 		return fmt.Sprintf("durable: owner %q exists in the other mode", e.Owner)
 	}
+	if e.Kind == EffectIdentity && reserved.IsOwner(e.Owner) { // the caller has used relay.Send, and knows nothing of owners
+		return fmt.Sprintf("relay: outbox message %q with key %q was sent before with another kind or payload; give each new message its own ID, or leave ID empty",
+			e.ID, reserved.KeyOf(e.Owner))
+	}
 	return fmt.Sprintf("durable: owner %q: %s id %q is known with other content", e.Owner, e.Kind, e.ID)
 }
 
@@ -39,7 +44,9 @@ func (e *IdentityConflictError) Is(target error) bool { return target == counter
 // [countersign.ErrRefused].
 type UnknownOwnerError struct{ Owner string }
 
-func (e *UnknownOwnerError) Error() string { return fmt.Sprintf("durable: unknown owner %q", e.Owner) }
+func (e *UnknownOwnerError) Error() string {
+	return fmt.Sprintf("durable: unknown owner %q; check the id, or create the owner first", e.Owner)
+}
 
 // Is reports whether target is the error's kind.
 func (e *UnknownOwnerError) Is(target error) bool { return target == countersign.ErrRefused }
@@ -57,7 +64,7 @@ func (e *StaleFenceError) Error() string {
 	if e.Fence > e.Current {
 		return fmt.Sprintf("durable: owner %q: fence %d was never given, the current one is %d", e.Owner, e.Fence, e.Current)
 	}
-	return fmt.Sprintf("durable: owner %q: fence %d is not the current fence %d: another holder has acquired the owner", e.Owner, e.Fence, e.Current)
+	return fmt.Sprintf("durable: owner %q: fence %d is not the current fence %d: another holder has acquired the owner; stop working on it, or acquire it again", e.Owner, e.Fence, e.Current)
 }
 
 // Is reports whether target is the error's kind.
@@ -72,7 +79,7 @@ type PositionConflictError struct {
 }
 
 func (e *PositionConflictError) Error() string {
-	return fmt.Sprintf("durable: owner %q: expected position %d, is at %d", e.Owner, e.Expected, e.Actual)
+	return fmt.Sprintf("durable: owner %q: expected position %d, is at %d; load the owner and decide again", e.Owner, e.Expected, e.Actual)
 }
 
 // Is reports whether target is the error's kind.

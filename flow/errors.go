@@ -104,13 +104,13 @@ func appendNames(names []string, err error) []string {
 }
 
 // errSuspended is what a handler gets from each step once its run is over.
-var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one: %w", countersign.ErrRetryable)
+var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one; return this error from the handler: %w", countersign.ErrRetryable)
 
 // UnknownError says that no flow with this id was started in the queue. It matches [countersign.ErrRefused].
 type UnknownError struct{ Flow, ID string }
 
 func (e *UnknownError) Error() string {
-	return fmt.Sprintf("flow: %.80q has no flow with id %.120q in this queue", e.Flow, e.ID)
+	return fmt.Sprintf("flow: %.80q has no flow with id %.120q in this queue; start it with this id in RecordOptions.ID, and use Ref.In if it has a Scope", e.Flow, e.ID)
 }
 
 // Is reports whether target is the error's kind.

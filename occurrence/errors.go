@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/remedy"
 )
 
 // UnknownTriggerError says that the trigger is not registered in the event store. Nothing was
@@ -12,7 +13,7 @@ import (
 type UnknownTriggerError struct{ EventStore, Trigger string }
 
 func (e *UnknownTriggerError) Error() string {
-	return fmt.Sprintf("occurrence: trigger %.80q is not registered in event store %.80q", e.Trigger, e.EventStore)
+	return fmt.Sprintf("occurrence: trigger %.80q is not registered in event store %.80q; record the job with a job kind from occurrence.Define, or call RegisterTriggers first", e.Trigger, e.EventStore)
 }
 
 // Is reports whether target is the error's kind.
@@ -23,7 +24,7 @@ func (e *UnknownTriggerError) Is(target error) bool { return target == countersi
 type IDConflictError struct{ Trigger, IdempotencyID string }
 
 func (e *IDConflictError) Error() string {
-	return fmt.Sprintf("occurrence: %.80q of trigger %.80q was recorded before with another payload", e.IdempotencyID, e.Trigger)
+	return fmt.Sprintf("occurrence: job %.80q of kind %.80q was recorded before with another payload; give each new job its own ID, and repeat a job with the same payload", e.IdempotencyID, e.Trigger)
 }
 
 // Is reports whether target is the error's kind.
@@ -57,6 +58,9 @@ func (e *PayloadInvalidError) Error() string {
 		}
 		fmt.Fprintf(&b, "; at %.80q: %s", v.Pointer, v.Message)
 	}
+	if len(e.Violations) > 0 {
+		b.WriteString(remedy.Clause(e.Violations[0].Message))
+	}
 	return b.String()
 }
 
@@ -68,7 +72,7 @@ func (e *PayloadInvalidError) Is(target error) bool { return target == countersi
 type UnknownOccurrenceError struct{ ID string }
 
 func (e *UnknownOccurrenceError) Error() string {
-	return fmt.Sprintf("occurrence: there is no %s in this queue", e.ID)
+	return fmt.Sprintf("occurrence: there is no job %s in this queue; check its id, its job kind and the Scope that it was recorded in", e.ID)
 }
 
 // Is reports whether target is the error's kind.
@@ -84,7 +88,7 @@ type LeaseLostError struct {
 }
 
 func (e *LeaseLostError) Error() string {
-	return fmt.Sprintf("occurrence: the lease of %s in epoch %d was lost: the occurrence is %s in epoch %d", e.Lease.ID, e.Lease.Epoch, e.State, e.Current)
+	return fmt.Sprintf("occurrence: the lease of job %s in epoch %d was lost: the job is %s in epoch %d; stop working on it", e.Lease.ID, e.Lease.Epoch, e.State, e.Current)
 }
 
 // Is reports whether target is the error's kind.
@@ -98,7 +102,7 @@ type NotQuarantinedError struct {
 }
 
 func (e *NotQuarantinedError) Error() string {
-	return fmt.Sprintf("occurrence: %s is %s, not quarantined", e.ID, e.State)
+	return fmt.Sprintf("occurrence: job %s is %s, not quarantined; only a quarantined job can be retried", e.ID, e.State)
 }
 
 // Is reports whether target is the error's kind.
@@ -111,7 +115,9 @@ type FinishedError struct {
 	State State
 }
 
-func (e *FinishedError) Error() string { return fmt.Sprintf("occurrence: %s is %s", e.ID, e.State) }
+func (e *FinishedError) Error() string {
+	return fmt.Sprintf("occurrence: job %s is %s; a job that has ended can't be cancelled", e.ID, e.State)
+}
 
 // Is reports whether target is the error's kind.
 func (e *FinishedError) Is(target error) bool { return target == countersign.ErrRefused }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/remedy"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -34,7 +35,7 @@ type IDConflictError struct {
 }
 
 func (e *IDConflictError) Error() string {
-	return fmt.Sprintf("once: handler %q knows message id %q with another body", e.Handler, e.ID)
+	return fmt.Sprintf("once: handler %q knows message id %q with another body; give each new message its own ID, and repeat a message with exactly the same Body", e.Handler, e.ID)
 }
 
 // Is reports whether target is the error's kind.
@@ -51,7 +52,11 @@ type UnreadableAnswerError struct {
 }
 
 func (e *UnreadableAnswerError) Error() string {
-	return fmt.Sprintf("once: handler %q has answered message %q, and the answer can't be read: %v", e.Handler, e.ID, e.Err)
+	text := fmt.Sprintf("once: handler %q has answered message %q, and the answer can't be read: %v", e.Handler, e.ID, e.Err)
+	if errors.Is(e.Err, ErrErased) {
+		return text
+	}
+	return text + "; keep the answer's type compatible with the JSON that is stored"
 }
 
 // Is reports whether target is the error's kind.
@@ -156,7 +161,9 @@ func IsDeadLetter(err error) bool {
 // [countersign.ErrMalformed], so that no message is a dead letter for it.
 type UsageError struct{ Reason string }
 
-func (e *UsageError) Error() string { return "once: Do was called wrongly: " + e.Reason }
+func (e *UsageError) Error() string {
+	return "once: Do was called wrongly: " + e.Reason + remedy.Clause(e.Reason)
+}
 
 // Is reports whether target is the error's kind.
 func (e *UsageError) Is(target error) bool { return target == countersign.ErrRefused }

@@ -1,11 +1,13 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/remedy"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -26,13 +28,29 @@ func (c *constant) Is(target error) bool { return target == c.kind }
 var (
 	// ErrTxDone says that the transaction has ended, and that the request wrote nothing. It
 	// matches [countersign.ErrRetryable]: repeat the whole transaction.
-	ErrTxDone error = &constant{text: "store: the transaction has ended", kind: countersign.ErrRetryable, cause: runner.ErrAborted}
+	ErrTxDone error = &constant{
+		text:  "store: the transaction has ended; use a tx only until the function that received it returns, and leave Commit and Rollback to whoever began it",
+		kind:  countersign.ErrRetryable,
+		cause: runner.ErrAborted,
+	}
 
 	// ErrNestedTransaction says that a call inside a transaction's body would wait for
 	// that transaction for ever. Use the tx that the body gets. It matches
 	// [countersign.ErrRefused].
-	ErrNestedTransaction error = &constant{text: "store: the call would wait for its own transaction, use the body's tx", kind: countersign.ErrRefused}
+	ErrNestedTransaction error = &constant{
+		text: "store: the call would wait for its own transaction; inside once.Do, InTx or a handler with a transaction, " +
+			"pass the tx that your function receives instead of the store, or make the call after the transaction has ended",
+		kind: countersign.ErrRefused,
+	}
 )
+
+// describe returns the text of an error whose cause can be nil.
+func describe(reason string, cause error) string {
+	if cause == nil {
+		return "store: " + reason
+	}
+	return fmt.Sprintf("store: %s: %v", reason, cause)
+}
 
 // NotTakenError says that the caller's context ended before the store took the request.
 // Nothing was written. It matches [countersign.ErrRetryable] and unwraps to the
@@ -40,7 +58,11 @@ var (
 type NotTakenError struct{ Err error }
 
 func (e *NotTakenError) Error() string {
-	return fmt.Sprintf("store: the request was not taken: %v", e.Err)
+	text := fmt.Sprintf("store: the request was not taken: %v", e.Err)
+	if !errors.Is(e.Err, context.DeadlineExceeded) {
+		return text
+	}
+	return text + "; check that the database can be reached, or give the context more time"
 }
 
 // Is reports whether target is the error's kind.
@@ -58,10 +80,11 @@ type BusyError struct {
 }
 
 func (e *BusyError) Error() string {
-	if e.Err == nil {
-		return fmt.Sprintf("store: busy for %v", e.Waited)
+	text := describe(fmt.Sprintf("busy for %v", e.Waited), e.Err)
+	if e.Waited == 0 { // a conflict, which no long transaction has caused
+		return text + "; try again"
 	}
-	return fmt.Sprintf("store: busy for %v: %v", e.Waited, e.Err)
+	return text + "; try again, keep transactions short, and inside one use only the tx and the ctx that your function receives"
 }
 
 // Is reports whether target is the error's kind.
@@ -81,10 +104,7 @@ type UnavailableError struct {
 }
 
 func (e *UnavailableError) Error() string {
-	if e.Err == nil {
-		return "store: " + e.Reason
-	}
-	return fmt.Sprintf("store: %s: %v", e.Reason, e.Err)
+	return describe(e.Reason, e.Err) + remedy.Clause(e.Reason)
 }
 
 // Is reports whether target is the error's kind.
@@ -103,10 +123,7 @@ type UnusableError struct {
 }
 
 func (e *UnusableError) Error() string {
-	if e.Err == nil {
-		return "store: " + e.Reason
-	}
-	return fmt.Sprintf("store: %s: %v", e.Reason, e.Err)
+	return describe(e.Reason, e.Err) + remedy.Clause(e.Reason)
 }
 
 // Is reports whether target is the error's kind.
@@ -138,9 +155,9 @@ type ReadOnlyError struct{ Err error } // the driver's error, or nil
 
 func (e *ReadOnlyError) Error() string {
 	if e.Err == nil {
-		return "store: opened for reading only"
+		return "store: opened for reading only; to write, open it with Open instead of OpenReadOnly, and without mode=ro"
 	}
-	return fmt.Sprintf("store: read only: %v", e.Err)
+	return fmt.Sprintf("store: read only: %v; check that this is the primary server, or a file that this user may write to", e.Err)
 }
 
 // Is reports whether target is the error's kind.
@@ -163,11 +180,11 @@ type SchemaVersionError struct {
 func (e *SchemaVersionError) Error() string {
 	switch {
 	case e.Found == 0:
-		return fmt.Sprintf("store: no schema of this library: call Migrate, which makes version %d", e.Known)
+		return fmt.Sprintf("store: no schema of this library: call Migrate, which makes version %d, or use Open, which creates the tables", e.Known)
 	case e.Found < e.Known:
 		return fmt.Sprintf("store: the schema has version %d: call Migrate or run countersign migrate, which makes version %d", e.Found, e.Known)
 	default:
-		return fmt.Sprintf("store: the schema has version %d and needs a library that knows version %d, this one knows %d", e.Found, e.Oldest, e.Known)
+		return fmt.Sprintf("store: the schema has version %d and needs a library that knows version %d, this one knows %d; upgrade the library", e.Found, e.Oldest, e.Known)
 	}
 }
 

@@ -34,6 +34,13 @@ func Call(ctx context.Context, limit time.Duration, err *error, handler func(ctx
 	*err = handler(ctx)
 	_ = IsNever(*err) || errors.Is(*err, ErrStuck) // an error that panics when it is unwrapped or compared does so here
 	if *err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		*err = fmt.Errorf("the handler was stopped after %v: %w", limit, *err)
+		*err = stoppedAfter(limit, *err)
 	}
+}
+
+func stoppedAfter(limit time.Duration, err error) error {
+	if limit < time.Millisecond {
+		return fmt.Errorf("the handler was stopped after %v: %w; give its timeout a unit, as in %d * time.Second", limit, err, int64(limit))
+	}
+	return fmt.Errorf("the handler was stopped after %v: %w", limit, err)
 }
