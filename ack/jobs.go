@@ -74,7 +74,7 @@ func (j *job) Message() Message {
 	trace := telemetry.Stored(j.Trace)
 	return Message{
 		ID: j.ID, Key: j.ID, Payload: j.Payload, SchemaVersion: j.Revision, ReceiveCount: int(j.Epoch), PublishedAt: published, Deadline: j.LeaseUntil,
-		Kind: j.Trigger, Subject: j.Trigger,
+		Kind: j.Trigger, Subject: j.Trigger, OrderKey: j.OrderKey, OrderedBySource: true,
 		Traceparent: trace.Parent, Tracestate: trace.State,
 		Keeper: KeptByBroker, // a quarantined job keeps its payload
 	}

@@ -134,7 +134,7 @@ func TestDeadLetterWithoutAnEnvelopeKeepsTheKind(t *testing.T) {
 	})
 }
 
-func TestKindOfAJobIsItsTrigger(t *testing.T) {
+func TestMessageOfAJobHasItsTriggerAndOrderKey(t *testing.T) {
 	db := newStore()
 	scope := countersign.DefaultScope()
 	require.NoError(t, occurrence.Configure(t.Context(), db.Store, occurrence.ConfigureTrigger{Trigger: "charge", LiveLeases: 1}))
@@ -144,6 +144,8 @@ func TestKindOfAJobIsItsTrigger(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, "charge", d.Message().Kind)
 	assert.Equal(t, "charge", d.Message().Subject)
+	assert.Equal(t, "order-42", d.Message().OrderKey)
+	assert.True(t, d.Message().OrderedBySource)
 }
 
 func TestNegativeOptionIsNamed(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 // writes with tx commits together with its answer, once. handler is the name for [once.Message]; the message's Key is its id.
 // Nobody gets the answer, so it can be a struct{}. To handle several kinds of messages, switch on [Message].Kind.
 //
-//   - To refuse a message for good, return [once.Refuse]: it is then acknowledged.
+//   - To refuse a message for good, return [once.Refuse]: it is then acknowledged. A job of [Jobs] is quarantined instead.
 //   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
 //     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
 //     its body.
@@ -91,6 +91,9 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	}
 	failure := tried.err
 	handlerFailed := tried.handlerFailed || tried.hasLostTransaction()
+	if c.quarantineRefusedJob(ctx, d, failure) {
+		return
+	}
 	if once.AckSafe(failure) {
 		c.acknowledge(ctx, d, failure)
 		return

@@ -55,7 +55,10 @@ var errNoDelivery = errors.New("the source has returned neither a delivery nor a
 // handled, whose context ends some time after ctx.
 func (r *receiver) run(ctx context.Context, s Source) error {
 	r.warnOfLimit(ctx, s)
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.KeepsLetters = true })
+	ctx = port.Mark(ctx, func(m *port.Marks) {
+		m.KeepsLetters = true
+		m.Logger = r.options.Logger
+	})
 	handling, end := runner.WithGrace(ctx, r.options.StopTimeout)
 	defer end()
 	draining, endDraining := runner.WithGrace(ctx, max(r.options.StopTimeout/2, 1))
