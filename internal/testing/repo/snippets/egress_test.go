@@ -2,16 +2,66 @@ package snippets_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"testing"
+	"time"
 
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+type Purchase struct{ ID, Item string }
+
+func saveAndAnnounce(ctx context.Context, db *sqlite.Store, order Purchase) error {
+	payload, err := json.Marshal(order)
+	if err != nil {
+		return err
+	}
+	return db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
+		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders VALUES (?, ?)", order.ID, order.Item)
+		if err != nil {
+			return err
+		}
+		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: order.ID, Payload: payload})
+	})
+}
+
+func TestEgressSendToAnHTTPService(t *testing.T) {
+	ctx, stop := newRunContext(t)
+	db := openShop(t, "CREATE TABLE orders (id TEXT PRIMARY KEY, item TEXT)")
+	require.NoError(t, saveAndAnnounce(ctx, db, Purchase{ID: "order-42", Item: "book"}))
+	received := make(chan http.Header, 1)
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case received <- r.Header:
+		default:
+		}
+		stop()
+	}))
+	defer receiver.Close()
+	webhookURL := receiver.URL
+
+	run := func() error {
+		publisher := &relay.HTTPPublisher{URL: webhookURL, Header: http.Header{"Content-Type": {"application/json"}}}
+		service := app.New(db, app.Options{Publisher: publisher, Keep: 30 * 24 * time.Hour})
+		return service.Run(ctx)
+	}
+	require.NoError(t, run())
+	require.Len(t, received, 1)
+	header := <-received
+	assert.Equal(t, "orders.placed", header.Get("Countersign-Kind"))
+	assert.Equal(t, "order-42", header.Get("Countersign-Key"))
+	assert.NotEmpty(t, header.Get("Idempotency-Key"))
+}
 
 // commitDecision has a machine of order-42 make this decision.
 func commitDecision(t *testing.T, db durable.Store, decision durable.Decision[Added]) {
@@ -39,7 +89,6 @@ func TestEgressRelay(t *testing.T) {
 	decision := durable.Decision[Added]{Events: events, Effects: []durable.EffectRequest{{ID: "confirm", Kind: "mail.confirm", Payload: mail}}}
 	commitDecision(t, db, decision)
 
-	// in a process of its own, or in the same one; run as many as you like
 	err := relay.New(db, publisher, relay.Options{}).Run(ctx)
 	require.ErrorIs(t, err, context.Canceled)
 	assert.Equal(t, "mail.confirm", published.Kind)
@@ -91,7 +140,7 @@ func TestEgressLatestValue(t *testing.T) {
 	commitDecision(t, db, decision)
 
 	p := projection.NewLatest(db, "stock to the shop window", func(ctx context.Context, v durable.LatestValue) error {
-		return shopWindow.Put(ctx, v.Owner, v.Position, v.Payload.Bytes) // ignores a lower position: it can come late
+		return shopWindow.Put(ctx, v.Owner, v.Position, v.Payload.Bytes) // must ignore a lower position, which can arrive late
 	}, projection.Options{})
 	err := p.Run(ctx)
 	require.ErrorIs(t, err, context.Canceled)
