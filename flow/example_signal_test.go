@@ -23,7 +23,7 @@ func ExampleSignal_Send() {
 	panicOn(err)
 
 	webhook := func(eventID string, settlement Settlement) {
-		answer, err := once.Do(ctx, db, once.Message{Handler: "bank-webhook", ID: eventID}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
+		answer, err := once.Do(ctx, db, once.Message{Handler: "bank-webhook", ID: eventID, PublishedNow: true}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
 			err := Settled.Send(ctx, tx, Checkout.Ref(order.ID), settlement)
 			if _, isLate := errors.AsType[*flow.TooLateError](err); isLate {
 				return "ignored", nil // another delivery would not help
