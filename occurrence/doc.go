@@ -8,6 +8,7 @@
 //   - [NewWorker] returns a [Worker]. Give it handlers with [Job.Handle], and start it with [Worker.Run]. A service of
 //     package app has a worker already.
 //   - [Job.Schedule] records a job on a cron schedule.
+//   - [Job.Ref] finds a job by your own id, so that you can read or cancel it.
 //
 // For example:
 //
