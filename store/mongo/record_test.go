@@ -34,7 +34,7 @@ func TestQueriesOfARecord(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// docs/guides/messages.md lists these numbers. It adds one for a write of the handler's.
+// docs/run/mongodb.md lists these numbers. It adds one for a write of the handler's.
 func TestCommandsOfAMessageAndItsCompletion(t *testing.T) {
 	t.Parallel()
 	var seen commands

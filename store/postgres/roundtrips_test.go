@@ -75,7 +75,7 @@ func (s *countedStore) roundTripsOfMessage(t *testing.T) int {
 	})
 }
 
-// docs/guides/messages.md lists these numbers.
+// docs/run/postgres.md lists these numbers.
 func TestRoundTripsOfAMessage(t *testing.T) {
 	parallel(t)
 	for level, want := range map[pgx.TxIsoLevel]int{pgx.ReadCommitted: 3, pgx.RepeatableRead: 6, pgx.Serializable: 5} {

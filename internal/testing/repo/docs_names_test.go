@@ -118,7 +118,8 @@ func TestMentionedTestsAndPathsExist(t *testing.T) {
 	t.Chdir(root)
 	inv := readInventory(t)
 	for name, text := range pages(t) {
-		if name == "CHANGELOG.md" { // it describes older releases, too
+		// The changelog describes older releases too, and the tutorial names the reader's files.
+		if name == "CHANGELOG.md" || name == "docs/tutorial.md" {
 			continue
 		}
 		for i, line := range strings.Split(text, "\n") {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
@@ -53,7 +54,7 @@ var errorKinds = map[error][]error{
 	},
 	countersign.ErrConflict: {&ops.ChangedError{}, &durable.PositionConflictError{}, &projection.CheckpointConflictError{}, &eventlog.ScopesViolatedError{}},
 	countersign.ErrRetryable: {
-		&durable.NotYetError{}, &durable.PendingEffectsError{}, &durable.TurnError{}, &eventlog.ObserverHeldError{}, &eventlog.LeaseExpiredError{}, &eventlog.ObserverRunningError{}, &once.HandlerError{}, &receipt.UnsettledError{}, &occurrence.LeaseExpiredError{}, &relay.LeaseExpiredError{}, &ack.LeaseExpiredError{}, &ack.ReservedError{}, &projection.StoppedError{}, &occurrence.OverrunError{}, &occurrence.InDoubtError{},
+		&durable.NotYetError{}, &durable.PendingEffectsError{}, &durable.TurnError{}, &eventlog.ObserverHeldError{}, &eventlog.LeaseExpiredError{}, &eventlog.ObserverRunningError{}, &once.HandlerError{}, &receipt.UnsettledError{}, &occurrence.LeaseExpiredError{}, &relay.LeaseExpiredError{}, &ack.LeaseExpiredError{}, &ack.ReservedError{}, &projection.StoppedError{}, &occurrence.OverrunError{}, &app.OverrunError{}, &occurrence.InDoubtError{},
 		&store.NotTakenError{}, &store.BusyError{}, &store.UnavailableError{}, &store.UnusableError{}, &store.ReadOnlyError{}, &store.SchemaVersionError{},
 		store.ErrClosed, store.ErrTxDone,
 	},

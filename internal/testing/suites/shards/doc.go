@@ -2,5 +2,5 @@
 // go, by the servers' own counters, and the conversion with the real command.
 //
 // The tests use two shards. With COUNTERSIGN_TEST_THOROUGH=1 they use one, two and four, and more
-// records. With -v they print the counts of docs/run/scaling.md.
+// records. With -v they print the counts of docs/reference/performance.md.
 package shards
