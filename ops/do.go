@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -84,6 +85,8 @@ func (d Decision) act() (act, []string, error) {
 		return nil, nil, &countersign.MalformedError{Field: "action", Reason: fmt.Sprintf("%.40q is not possible for %s", string(d.Action), d.Subject)}
 	case d.Reason == "":
 		return nil, nil, errNoReason
+	case d.Operator == reserved.Application: // its cancellations are not in the audit log
+		return nil, nil, &countersign.MalformedError{Field: "operator", Reason: "is reserved for the application's own code: use your name"}
 	}
 	return carryOut, names, d.checkOutcome()
 }
