@@ -42,11 +42,10 @@ func (s *Service) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	failure := &s.mistakes
-	intake := newStage(ctx, failure)
-	handlers := newStage(ctx, failure)
-	outbox := newStage(ctx, failure)
-	admin := newStage(ctx, failure)
+	intake := newStage(ctx, &s.failure)
+	handlers := newStage(ctx, &s.failure)
+	outbox := newStage(ctx, &s.failure)
+	admin := newStage(ctx, &s.failure)
 
 	s.warnOfOptions(ctx)
 	intake.start("the checks of the set-up", s.keepChecking)
@@ -64,7 +63,7 @@ func (s *Service) Run(ctx context.Context) error {
 
 	select {
 	case <-ctx.Done():
-	case <-failure.occurred:
+	case <-s.failure.occurred:
 	}
 	s.health.isStopping.Store(true)
 	s.news().InfoContext(ctx, "app: the service is stopping")
@@ -75,7 +74,7 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	outbox.stop(s.options.Relay.StopTimeout)
 	admin.stop(s.options.StopTimeout)
-	return failure.get()
+	return s.failure.get()
 }
 
 // begin returns what is wrong with the call or the set-up. It ends the time in which the service can be set up.
@@ -102,7 +101,7 @@ func (s *Service) begin(ctx context.Context) error {
 	if _, canPrune := s.db.(retention.Store); !canPrune && s.prunes() {
 		return &countersign.MalformedError{Field: "app.Options.Keep", Reason: "needs a store that can delete old records: " + port.Remedy(s.db)}
 	}
-	return s.mistakes.get()
+	return s.failure.get()
 }
 
 func (s *Service) prunes() bool {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +34,15 @@ func (s server) address() string { return s.listener.Addr().String() }
 func (s server) hasTLS() bool {
 	c := s.TLSConfig
 	return c != nil && (len(c.Certificates) > 0 || c.GetCertificate != nil || c.GetConfigForClient != nil)
+}
+
+// accept serves connections until the server is closed or fails.
+func (s server) accept() error {
+	defer func() { _ = s.listener.Close() }() // ServeTLS leaves it open after an error in its configuration
+	if s.hasTLS() {
+		return s.ServeTLS(s.listener, "", "")
+	}
+	return s.Serve(s.listener)
 }
 
 func addressesOf(servers []server) []string {
@@ -70,24 +80,14 @@ func (s *Service) serve(ctx context.Context, srv server) error {
 	defer endRequests()
 	running := s.adopt(requests, srv)
 
-	served := make(chan error, 1)
-	go func() {
-		defer func() { _ = srv.listener.Close() }() // ServeTLS leaves it open after an error in its configuration
-		if srv.hasTLS() {
-			served <- srv.ServeTLS(srv.listener, "", "")
-		} else {
-			served <- srv.Serve(srv.listener)
+	var accepting sync.WaitGroup
+	defer accepting.Wait()
+	accepting.Go(func() {
+		if err := srv.accept(); !errors.Is(err, http.ErrServerClosed) {
+			s.failure.set(fmt.Errorf("app: the HTTP server on %s has failed: %w", srv.address(), err))
 		}
-	}()
-	select {
-	case err := <-served:
-		if !errors.Is(err, http.ErrServerClosed) {
-			s.mistakes.set(fmt.Errorf("app: the HTTP server on %s has failed: %w", srv.address(), err))
-		}
-		<-ctx.Done() // the requests that it has accepted end with the others
-	case <-ctx.Done():
-		defer func() { <-served }()
-	}
+	})
+	<-ctx.Done() // also after a failure, so that the requests that it has accepted end in their stage
 
 	draining, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.options.StopTimeout)
 	defer cancel()

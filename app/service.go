@@ -25,11 +25,12 @@ type Service struct {
 	options Options
 	health  health
 
+	failure firstError // of a part, or of a call that sets the service up
+
 	mu        sync.Mutex
 	hasBegun  bool // Run was called, so the fields below no longer change
 	functions []func(context.Context) error
 	servers   []server
-	mistakes  firstError // in the calls that set the service up
 }
 
 // New returns a service on a store. It starts nothing and reads nothing. If an option is malformed, [Service.Run] returns the error.
@@ -38,12 +39,12 @@ type Service struct {
 func New(db store.Backend, o Options) *Service {
 	o = o.withDefaults()
 	return &Service{
-		Worker:   occurrence.NewWorker(db, o.Scope, o.Worker),
-		Monitor:  observe.New(db, observe.Options{}),
-		db:       db,
-		options:  o,
-		health:   health{db: db},
-		mistakes: firstError{occurred: make(chan struct{})},
+		Worker:  occurrence.NewWorker(db, o.Scope, o.Worker),
+		Monitor: observe.New(db, observe.Options{}),
+		db:      db,
+		options: o,
+		health:  health{db: db},
+		failure: firstError{occurred: make(chan struct{})},
 	}
 }
 
@@ -74,7 +75,7 @@ func (s *Service) ServeAdmin(admin *http.Server) {
 func (s *Service) addServer(added server) {
 	for _, known := range s.servers {
 		if known.Server == added.Server {
-			s.mistakes.set(&countersign.MalformedError{Field: "HTTP server", Reason: "was added twice: make a new http.Server for each address"})
+			s.failure.set(&countersign.MalformedError{Field: "HTTP server", Reason: "was added twice: make a new http.Server for each address"})
 			return
 		}
 	}
@@ -91,16 +92,16 @@ func (s *Service) setUp(method string, isNil bool, change func()) {
 	defer s.mu.Unlock()
 	switch {
 	case isNil:
-		s.mistakes.set(&countersign.MalformedError{Field: "argument of Service." + method, Reason: "is nil"})
+		s.failure.set(&countersign.MalformedError{Field: "argument of Service." + method, Reason: "is nil"})
 	case s.hasBegun:
-		s.mistakes.set(&countersign.MalformedError{Field: "Service." + method, Reason: "was called after Run: call it before"})
+		s.failure.set(&countersign.MalformedError{Field: "Service." + method, Reason: "was called after Run: call it before"})
 	default:
 		change()
 	}
 }
 
 // isMade reports whether the service comes from New.
-func (s *Service) isMade() bool { return s != nil && s.mistakes.occurred != nil }
+func (s *Service) isMade() bool { return s != nil && s.failure.occurred != nil }
 
 // warnings returns the logger for warnings and errors.
 func (s *Service) warnings() *slog.Logger { return cmp.Or(s.options.Logger, slog.Default()) }

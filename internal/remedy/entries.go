@@ -55,7 +55,7 @@ var Entries = []Entry{
 	{"worker's lease is shorter than …", giveUnit},
 	{"worker's option is negative", "check the numbers and durations in WorkerOptions, where 0 means the default"},
 	{"cron expression can't be read: it has … fields…", `for example, "0 8 * * *" is every day at 8:00`},
-	{"cron expression can't be read: unrecognized descriptor…", "use @hourly, @daily, @weekly, @monthly, @yearly or @every"},
+	{"cron expression can't be read: unrecognized descriptor…", "use @hourly, @daily, @weekly, @monthly, @yearly or @every"}, //nolint:misspell // the words of the parser
 	{"time zone is unknown", `use a name such as "Europe/Berlin", and import time/tzdata if the machine has no time zone database`},
 
 	// Flows.
