@@ -12,7 +12,7 @@ import (
 
 // refuse ends a delivery that was not admitted. The ledger knows it.
 func (t *task) refuse(why Refusal, reason string) {
-	t.log.ErrorContext(t.ctx, "ack: a message was refused", "refusal", why, "reason", reason)
+	t.log.ErrorContext(t.ctx, refusedLine, "refusal", why, "reason", reason)
 	id, err := t.callDeadLetter(reason)
 	if err != nil {
 		t.postpone(reason, t.c.pause(t.message.ReceiveCount))

@@ -39,6 +39,9 @@ func (c Contract) redact(err error) string {
 	return repeat.ErrorText(text, MaxReasonBytes)
 }
 
+// refusedLine is logged when a message leaves its broker unhandled.
+const refusedLine = "ack: a message was refused, and will not be handled: if you need it, find its dead letter in the console or with `countersign list`, and send it again"
+
 // withoutMark returns the error that [NotDone] has marked.
 func withoutMark(err error) error {
 	if marked, ok := err.(*notDone); ok { //nolint:errorlint // the mark itself
@@ -79,6 +82,9 @@ func describe(err error) (text string, hasText bool) {
 				return text, true
 			}
 		}
+		if coded, hasCode := errors.AsType[sqlError](err); hasCode {
+			name += fmt.Sprintf(" (SQLSTATE %.5s)", coded.SQLState())
+		}
 		return name, false
 	}
 	text = err.Error()
@@ -91,6 +97,12 @@ func describe(err error) (text string, hasText bool) {
 		}
 	}
 	return text, hasText
+}
+
+// An sqlError comes from a driver for Postgres. Its text can quote a row, but its code can't.
+type sqlError interface {
+	error
+	SQLState() string
 }
 
 func isOwn(err error) bool {

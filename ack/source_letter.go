@@ -103,7 +103,7 @@ func (r *receiver) retireTo(ctx context.Context, h *heldDelivery, keeper Keeper,
 		return err
 	}
 	log := r.options.Logger.With("subject", r.subjectOf(h.message), "delivery", identity(h.message.ID))
-	log.ErrorContext(ctx, "ack: a message was refused", "refusal", why, "reason", reason)
+	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
 	h.isSettled = true
 	err := callBroker(ctx, func(ctx context.Context) error {

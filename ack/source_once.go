@@ -95,7 +95,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		return
 	}
 	if once.AckSafe(failure) {
-		c.acknowledge(ctx, d, failure)
+		c.acknowledge(ctx, d, tried)
 		return
 	}
 
@@ -112,6 +112,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 			text += "; " + err.Error()
 		} else if reason = c.whyExhausted(d, attempts); reason != "" {
 			why = Exhausted
+			reason = repeat.ErrorText(reason+": "+text, MaxReasonBytes)
 			isAtLimit = c.isAtLimit(attempts)
 		} else {
 			c.storeProvisionalLetter(ctx, d, text)
@@ -130,7 +131,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		}
 		err := c.receiver.retireTo(ctx, d, keeper, why, reason)
 		if err == nil {
-			c.logger(m).WarnContext(ctx, "ack: a message has failed", "outcome", "rejected", "error", text)
+			c.logFailure(ctx, m, "rejected", tried, text)
 			return
 		}
 		c.logger(m).WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", err)
@@ -147,21 +148,33 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	if d.finished {
 		outcome = "given back"
 	}
-	c.logger(m).WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", text)
+	c.logFailure(ctx, m, outcome, tried, text)
 	c.logBrokerError(ctx, m, outcome, told)
 }
 
 // acknowledge ends the delivery of a message that has an answer. refusal is not nil if that answer is a refusal.
-func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelivery, refusal error) {
+func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelivery, tried onceTry) {
 	const outcome = "acknowledged"
 	told := callBroker(ctx, func(ctx context.Context) error {
 		_, err := d.Ack(ctx)
 		return err
 	})
-	if refusal != nil {
-		c.logger(d.message).WarnContext(ctx, "ack: a message has failed", "outcome", outcome, "error", Contract{}.redact(refusal))
+	if refusal := tried.err; refusal != nil {
+		if _, isSafe := errors.AsType[*safe](tried.returned); isSafe {
+			refusal = tried.returned
+		}
+		c.logFailure(ctx, d.message, outcome, tried, Contract{}.redact(refusal))
 	}
 	c.logBrokerError(ctx, d.message, outcome, told)
+}
+
+// logFailure logs what can be said of a try's error. If that is only a type, it also says how to get more.
+func (c *onceConsumer[Answer, T]) logFailure(ctx context.Context, m Message, outcome string, tried onceTry, text string) {
+	line := "ack: a message has failed"
+	if _, hasText := describe(tried.returned); tried.returned != nil && !hasText {
+		line += "; to log the text of your handler's error, wrap it in ack.Safe"
+	}
+	c.logger(m).WarnContext(ctx, line, "outcome", outcome, "error", text)
 }
 
 func (c *onceConsumer[Answer, T]) logBrokerError(ctx context.Context, m Message, outcome string, err error) {

@@ -13,6 +13,7 @@ import (
 
 // A onceTry is the result of one call of [once.Do].
 type onceTry struct {
+	returned      error // by the last run of the handler. A stored refusal has only its text
 	err           error
 	runs          int  // of the handler; the database can repeat a transaction
 	handlerFailed bool // the error says so, or the handler has not returned in time or at all
@@ -41,7 +42,7 @@ func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) once
 		runner.Call(ctx, limit, &t.err, func(ctx context.Context) error {
 			ctx, stop := withJobCancellation(ctx, d.Delivery)
 			defer stop()
-			err := c.do(ctx, d, &t.runs)
+			err := c.do(ctx, d, &t)
 			isTooSlow := t.runs > 0 && errors.Is(ctx.Err(), context.DeadlineExceeded)
 			t.handlerFailed = isHandlerFailure(err) || isTooSlow
 			t.wasCancelled = errors.Is(ctx.Err(), context.Canceled)
@@ -52,17 +53,19 @@ func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) once
 	return t
 }
 
-// do calls [once.Do], and counts the runs of the handler. It sets d.handledAs to the key that the handler gets.
-func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, runs *int) error {
+// do calls [once.Do], and notes the runs of the handler in t. It sets d.handledAs to the key that the handler gets.
+func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *onceTry) error {
 	m := d.Message()
 	run := func(ctx context.Context, tx T, key string) (Answer, error) {
-		*runs++
+		t.runs++
 		d.handledAs = key
 		own := m
 		own.Key = key
 		own.Payload = bytes.Clone(m.Payload) // the next run and the dead letter need what was sent
 		own.Headers = m.Headers.clone()
-		return c.handler(ctx, tx, own)
+		answer, err := c.handler(ctx, tx, own)
+		t.returned = err
+		return answer, err
 	}
 	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
 	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -18,6 +19,7 @@ const (
 	mostRuns      = 2_000          // of one flow in one call
 	mostIdleRuns  = 3              // in a row that fail, and store neither an attempt nor an outcome
 	mostIdleStops = 1_000          // of the clock for other jobs, while no flow has a time to wait for
+	mostTickStops = 400            // of the clock for one schedule: a year of a daily one
 	longestDoubt  = 24 * time.Hour // after a call can't be under way any more
 )
 
@@ -43,12 +45,16 @@ func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Oc
 
 // RunFlowsFor is like [Database.RunFlows], but lets exactly so much time pass. Timeouts within that time fire. Use it to stop in the
 // middle of a sleep, to let only one timeout fire, and for flows that never end.
+//
+// The clock also stops at the ticks of each schedule, up to 400 of them. The later ones count as missed, as after an outage.
 func (d *Database[S]) RunFlowsFor(w *occurrence.Worker, length time.Duration) (unfinished []occurrence.Occurrence) {
 	d.t.Helper()
 	end := d.Now().Add(length)
 	m := newMover(d.t, d, w)
+	ticks := tickStops{}
 	for m.work() && d.Now().Before(end) {
-		d.Set(earliest(m.due.flow, m.due.timeout, m.due.job, end))
+		tick := ticks.next(storeOf(d.t, w), d.Now())
+		d.Set(earliest(m.due.flow, m.due.timeout, m.due.job, tick, end))
 	}
 	return m.unfinished()
 }
@@ -69,6 +75,36 @@ func (d *Database[S]) FinishFlows(w *occurrence.Worker) {
 		}
 		d.Set(next)
 	}
+}
+
+// tickStops has the ticks of each schedule that the clock was asked to stop at.
+type tickStops map[scheduleKey][]time.Time
+
+type scheduleKey struct {
+	queue countersign.Scope
+	id    string
+}
+
+// next returns the first tick after now of the schedules that have stops left, or zero.
+func (stops tickStops) next(store flowStore, now time.Time) (first time.Time) {
+	store.t.Helper()
+	for _, queue := range store.queues(store.scope) {
+		schedules, err := store.db.ListSchedules(store.t.Context(), queue)
+		store.must("list the schedules", err)
+		for _, schedule := range schedules {
+			tick, err := schedule.Next()
+			store.must("find the next tick of a schedule", err)
+			if !tick.After(now) {
+				continue
+			}
+			key := scheduleKey{queue, schedule.ID}
+			stops[key] = slices.CompactFunc(append(stops[key], tick), time.Time.Equal)
+			if len(stops[key]) <= mostTickStops {
+				first = earliest(first, tick)
+			}
+		}
+	}
+	return first
 }
 
 // A clock is the [Database] of any store.

@@ -26,6 +26,7 @@ type flowStore struct {
 type engine interface {
 	occurrence.Queue
 	occurrence.Operations
+	occurrence.Schedules
 	occurrence.Waker
 	ack.Ledger
 }
@@ -57,19 +58,24 @@ func (s flowStore) must(action string, err error) {
 // zero scope stand for all.
 func (s flowStore) list(within countersign.Scope, states ...occurrence.State) (all []storedJob) {
 	s.t.Helper()
-	queues, err := s.db.ListQueues(s.t.Context())
-	s.must("list the queues", err)
-	for _, queue := range queues {
-		isWithin := within == queue || within == countersign.Scope{EventStore: queue.EventStore} || within == countersign.Scope{}
-		if !isWithin {
-			continue
-		}
+	for _, queue := range s.queues(within) {
 		for _, state := range states {
 			all = append(all, s.listQueue(queue, state)...)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b storedJob) int { return cmp.Compare(a.Number, b.Number) })
 	return all
+}
+
+// queues returns the queues within a scope, as [flowStore.list] means it.
+func (s flowStore) queues(within countersign.Scope) []countersign.Scope {
+	s.t.Helper()
+	queues, err := s.db.ListQueues(s.t.Context())
+	s.must("list the queues", err)
+	return slices.DeleteFunc(queues, func(queue countersign.Scope) bool {
+		isWithin := within == queue || within == countersign.Scope{EventStore: queue.EventStore} || within == countersign.Scope{}
+		return !isWithin
+	})
 }
 
 func (s flowStore) listQueue(queue countersign.Scope, state occurrence.State) (all []storedJob) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/httpchain"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
 
@@ -234,7 +235,15 @@ func (x *exchange[T]) leaveToFramework() response {
 }
 
 func (x *exchange[T]) logFailure(err error) {
-	x.o.logger().WarnContext(x.r.Context(), "idempotency: a request failed", "handler", x.routeForLog(), "error", err)
+	line := "idempotency: a request failed"
+	failure, isOfHandler := errors.AsType[*once.HandlerError](err)
+	switch {
+	case isOfHandler && errors.Is(failure.Err, countersign.ErrRefused):
+		line += "; a retry would be refused again: if the client is at fault, return once.Refuse(err) or respond with 4xx"
+	case !isOfHandler && errors.Is(err, runner.ErrAborted):
+		line += "; to answer a failed statement with your own 4xx, call idempotency.Rollback"
+	}
+	x.o.logger().WarnContext(x.r.Context(), line, "handler", x.routeForLog(), "error", err)
 }
 
 // routeForLog returns the method and the route, or the path if no router has told its pattern.

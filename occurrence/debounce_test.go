@@ -62,7 +62,7 @@ func TestDebouncedFlowHasALongestWait(t *testing.T) {
 
 func TestMaxDelayNeedsReplace(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
-	for _, o := range []occurrence.RecordOptions{{MaxDelay: time.Hour}, {UniqueKey: "k", MaxDelay: time.Hour}, {UniqueKey: "k", Replace: true, MaxDelay: -1}} {
+	for _, o := range []occurrence.RecordOptions{{MaxDelay: time.Hour}, {UniqueKey: "k", MaxDelay: time.Hour}, {UniqueKey: "k", Replace: true, MaxDelay: -1}, {UniqueKey: "k", Replace: true, MaxDelay: 600}} {
 		_, err := reminder.Record(t.Context(), db, 1, &o)
 		assert.ErrorIs(t, err, countersign.ErrMalformed)
 	}

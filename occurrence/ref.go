@@ -123,5 +123,8 @@ func (r Ref[Payload]) describe(err error) error {
 	if err == nil {
 		return nil
 	}
+	if _, isUnknown := errors.AsType[*UnknownOccurrenceError](err); isUnknown {
+		err = fmt.Errorf("%w; a UniqueKey is no id, and a record whose UniqueKey was taken has made no job", err)
+	}
 	return fmt.Errorf("job %.80q with id %.120q: %w", r.job.trigger, r.id, err)
 }

@@ -86,6 +86,8 @@ func (r Record) check() error {
 		return &countersign.MalformedError{Field: "record", Reason: "is to replace another one, and has no unique key"}
 	case r.MaxDelay < 0:
 		return &countersign.MalformedError{Field: "record's MaxDelay", Reason: "is negative"}
+	case r.MaxDelay > 0 && r.MaxDelay < time.Millisecond:
+		return &countersign.MalformedError{Field: "record's MaxDelay", Reason: "is less than a millisecond: give it a unit, as in 10 * time.Minute"}
 	case r.MaxDelay > 0 && !r.Replace:
 		return &countersign.MalformedError{Field: "record", Reason: "has a MaxDelay, which only limits debouncing: set UniqueKey and Replace too, or leave it out"}
 	}

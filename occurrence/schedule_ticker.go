@@ -62,7 +62,7 @@ func (t *ticker) Warn(schedule, lastError string) {
 	}
 	t.warned[schedule] = lastError
 	if lastError == "" {
-		t.log.Warn("worker: a schedule never ticks", "subject", schedule)
+		t.log.Warn("worker: a schedule never ticks, because no date matches its expression: correct its day or its month", "subject", schedule)
 		return
 	}
 	t.log.Warn("worker: a schedule's tick was not recorded", "subject", schedule, "error", lastError)

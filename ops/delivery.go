@@ -104,7 +104,7 @@ var refusals = map[ack.Refusal]string{
 	ack.Malformed:        "Nobody can handle it as it is.",
 	ack.OtherVersion:     "Its record has a fingerprint of a version that the worker doesn't know.",
 	ack.OtherPublication: "Its position in the broker belongs to another message.",
-	ack.Exhausted:        "The broker's last delivery has ended before it was handled. If it is needed, send it again.",
+	ack.Exhausted:        "It has used up its attempts or deliveries without being handled. If it is needed, fix the cause and send it again.",
 }
 
 func refusedItem(d ack.RefusedDelivery) Item {

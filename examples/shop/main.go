@@ -11,7 +11,7 @@
 //	CONSOLE_PASSWORD=secret go run ./examples/shop
 //	curl -H 'X-Forwarded-User: ann' -H 'Idempotency-Key: 1' -H 'Content-Type: application/json' -d '{"item":"book","quantity":2}' localhost:8080/orders
 //
-// The console is then at http://localhost:8081/console. ROLE=web or ROLE=worker runs only that half of the service, and
+// The console is then at http://localhost:8081/console/. ROLE=web or ROLE=worker runs only that half of the service, and
 // API_ADDRESS and ADMIN_ADDRESS choose other addresses.
 package main
 
@@ -67,7 +67,7 @@ func run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		admin.Handle("/console", page)
+		admin.Handle("/console/", page)
 	}
 	s.service.ServeAdmin(newServer(cmp.Or(os.Getenv("ADMIN_ADDRESS"), "localhost:8081"), admin))
 

@@ -61,7 +61,7 @@ func New(db store.Backend, o Options) (http.Handler, error) {
 	case db == nil:
 		return nil, &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	case o.Authenticate == nil:
-		return nil, &countersign.MalformedError{Field: "Options.Authenticate", Reason: "is nil: set it to a function that says who the operator is, or pass console.BasicAuth a password that is not empty"}
+		return nil, &countersign.MalformedError{Field: "Options.Authenticate", Reason: "is nil: it must say who the operator is. If you use console.BasicAuth, its password is empty"}
 	case o.MaxAge < 0:
 		return nil, &countersign.MalformedError{Field: "Options.MaxAge", Reason: "is negative"}
 	case o.Timeout < 0:

@@ -60,8 +60,8 @@ func TestTutorial(t *testing.T) {
 	}
 
 	// The page leaves these to the browser.
-	assert.Contains(t, r.curl(t, "curl -i localhost:8081/console"), "401 Unauthorized")
-	assert.Contains(t, r.curl(t, "curl -u ada:secret localhost:8081/console"), "confirm")
+	assert.Contains(t, r.curl(t, "curl -i localhost:8081/console/"), "401 Unauthorized")
+	assert.Contains(t, r.curl(t, "curl -u ada:secret localhost:8081/console/"), "confirm")
 	r.shop.interrupt(t)
 
 	body := regexp.MustCompile(`(?s)func main\(\) \{\n(.*?)\n\}\n`).FindStringSubmatch(r.files["main.go"])[1]
@@ -76,10 +76,10 @@ func (r *reader) run(t *testing.T, c command) {
 	case c.line == "go mod tidy": // the module has all that it needs. The tests of installation run this command
 	case isStart:
 		r.restart(t, strings.Fields(settings))
-	case c.line == "pkill -9 -x shop":
+	case c.line == "pkill -9 -n -x shop":
 		r.shop.kill()
 		r.shop = nil
-	case strings.HasPrefix(c.line, "go run github.com/nats-io/nats-server/"):
+	case strings.HasPrefix(c.line, "go run github.com/nats-io/nats-server/v2@v"+server.VERSION+" "): // the page names the tested version
 		r.startBroker(t)
 	case c.line == "go test":
 		assert.Contains(t, r.runGo(t, "test"), c.output)

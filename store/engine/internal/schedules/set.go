@@ -37,7 +37,7 @@ func (sc *Scheduler) Set(ctx context.Context, req occurrence.SetSchedule) error 
 	sc.handle.Changed(scheduleNotice(c.scope.EventStore))
 	subject := scheduleSubject(c.scope, c.schedule.ID)
 	if c.neverTicks {
-		slog.WarnContext(ctx, "occurrence: a schedule never ticks", "subject", subject)
+		slog.WarnContext(ctx, "occurrence: a schedule never ticks, because no date matches its expression: correct its day or its month", "subject", subject)
 	}
 	if c.replacesOwnPayload && c.schedule.ID == c.schedule.Trigger { // with an id of the user's, that is on purpose
 		slog.WarnContext(ctx, "occurrence: a schedule has replaced one with another payload that this process had set; to keep both, give each its own ID in ScheduleOptions", "subject", subject)
