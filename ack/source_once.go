@@ -1,6 +1,7 @@
 package ack
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -29,11 +30,20 @@ import (
 //
 // A delivery that has a Deadline is extended while its handler runs, for up to [Options].MaxExtension.
 //
+// In a service of package app, the service's StopTimeout and Logger are the defaults of the options. If the service deletes old
+// answers, a message without a PublishedAt counts as published when it is delivered.
+//
 // If neither db nor its transactions are a [Ledger], a refused delivery is stored as a refusal of [once.Do] instead, under the
 // handler's name with "/refused" at its end. Dead letters and failed attempts are then reached through the context of LockMessage.
 // If that fails too, a rejected body is stored as an answer, under the name with "/dead-letter", and an AttemptLimit is refused
 // with a [*countersign.MalformedError].
 func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database[T], handler string, handle func(ctx context.Context, tx T, m Message) (Answer, error), o Options) error {
+	var service port.Service
+	if ctx != nil {
+		service = port.MarksOf(ctx).Service
+	}
+	o.StopTimeout = cmp.Or(o.StopTimeout, service.StopTimeout)
+	o.Logger = cmp.Or(o.Logger, service.Logger)
 	o, err := o.prepare()
 	switch {
 	case err != nil:
@@ -58,6 +68,7 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 		}
 	}
 	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: letters, failures: newFailureLog(letters, handler, o)}
+	c.datesMessages = service.PrunesAnswers
 	c.receiver = &receiver{
 		options: o, redact: Contract{}.redact, recorder: c, subjectOf: c.subjectOf, holdsAll: true, holdFor: o.MaxExtension,
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
@@ -76,6 +87,10 @@ type onceConsumer[Answer any, T once.Tx] struct {
 	name    string
 	handler func(ctx context.Context, tx T, m Message) (Answer, error)
 	options Options
+
+	// datesMessages gives a message without a time of publication that of its delivery. Otherwise its answer would be kept for ever,
+	// and it would be rejected as soon as the answer to another message was pruned.
+	datesMessages bool
 
 	receiver *receiver
 	letters  letterStore

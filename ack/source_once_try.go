@@ -70,6 +70,7 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *on
 	ctx = telemetry.WithRemote(ctx, m.Traceparent, m.Tracestate)
 	message := once.Message{Handler: c.name, ID: m.Key, Body: m.Payload, PublishedAt: m.PublishedAt}
 	if !m.keyIsPosition() {
+		message.PublishedNow = c.datesMessages && m.PublishedAt.IsZero()
 		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return run(ctx, tx, m.Key) })
 		return err
 	}

@@ -17,6 +17,9 @@ const (
 	// smallestPool is how many connections a process should have, unless it runs fewer handlers than that.
 	smallestPool = 10
 
+	// shortestKeep is the shortest time of retention that does not look like a number without its unit.
+	shortestKeep = time.Minute
+
 	// The store is checked at the start, and again after pauses that double. A new service has stored nothing at its start, and its
 	// developer should see the warning soon after the first request.
 	firstCheckPause   = 5 * time.Second
@@ -31,8 +34,10 @@ const (
 
 // The warnings. Each names its remedy.
 const (
-	warnNoRetention = "app: no retention is set, so the database grows for ever: " +
+	warnNoRetention = "app: no retention is set for some or all records, so the database grows for ever: " +
 		"set Options.Keep to a time that is longer than any retry, such as 30 days, or to app.Forever"
+	warnShortRetention = "app: records are kept for less than a minute, so a later retry is handled again or refused: " +
+		"give Options.Keep and Options.Retention a unit, as in 30 * 24 * time.Hour"
 	warnSmallPool = "app: the connection pool is too small, so handlers will wait for each other: " +
 		"add pool_max_conns=20 to the connection string, or set MaxConns of your pool"
 	warnNoPublisher = "app: outbox messages are waiting, and this service has no publisher: " +
@@ -40,7 +45,7 @@ const (
 	warnKindLeftOut = "app: outbox messages are waiting, and this service has no publisher for their kind: " +
 		"add it to Options.Relay.Kinds, unless another service publishes them"
 	warnNoHandler = "app: jobs or flows are stored, and this service has no handler for their kind: " +
-		"call Handle of that kind with Service.Worker before Run, unless another service handles them"
+		"call Handle of that kind with Service.Worker before Run, unless a consumer or another service handles them"
 	warnOtherQueue = "app: jobs or flows are stored in a queue that this service does not work on: " +
 		"set Options.Scope to that queue or to its whole event store, unless another service handles them"
 	warnNoWorker = "app: work is waiting, and this process has the role web: " +
@@ -51,6 +56,11 @@ const (
 func (s *Service) warnOfOptions(ctx context.Context) {
 	if s.options.Role.doesWork() && !s.options.hasRetention() {
 		s.warnings().WarnContext(ctx, warnNoRetention)
+	}
+	policy := s.options.policy()
+	isShort := func(period time.Duration) bool { return period > 0 && period < shortestKeep }
+	if slices.ContainsFunc([]time.Duration{policy.Answers, policy.Inbox, policy.Jobs, policy.Effects}, isShort) {
+		s.warnings().WarnContext(ctx, warnShortRetention)
 	}
 	if engine := port.Of(s.db); engine != nil {
 		connections := engine.Connections()
@@ -82,14 +92,30 @@ type finding struct {
 	kind    string // of the jobs or the outbox messages
 }
 
-// keepChecking looks for findings until ctx ends. It logs each when it first appears, and again only if it was gone meanwhile.
+// A checker looks for findings. It logs each when it first appears, and again only if it was gone meanwhile.
+type checker struct {
+	*Service
+
+	// These are as of the last check, and nil before the first.
+	known  map[finding]bool
+	oldest map[placeKey]time.Time // when the oldest work of each place became due
+}
+
+type placeKey struct {
+	kind, name string
+	scope      countersign.Scope
+}
+
+func keyOf(p ops.Place) placeKey { return placeKey{kind: p.Kind, name: p.Name, scope: p.Scope} }
+
+// keepChecking checks the store until ctx ends.
 func (s *Service) keepChecking(ctx context.Context) error {
-	var known map[finding]bool // nil until the store has answered
+	c := checker{Service: s}
 	for pause := firstCheckPause; ; pause = min(2*pause, longestCheckPause) {
 		began := time.Now()
 		overview, err := ops.ReadOverview(ctx, s.db)
 		if err == nil { // the other parts report a store that does not answer
-			known = s.warnOfPlaces(ctx, overview, known)
+			c.check(ctx, overview)
 		}
 		if err := runner.Sleep(ctx, max(pause, checkIdleShare*time.Since(began))); err != nil {
 			return err
@@ -97,59 +123,73 @@ func (s *Service) keepChecking(ctx context.Context) error {
 	}
 }
 
-// warnOfPlaces logs the findings that are not known, and returns all present ones.
-func (s *Service) warnOfPlaces(ctx context.Context, overview ops.Overview, known map[finding]bool) map[finding]bool {
-	isFirstCheck := known == nil
+func (c *checker) check(ctx context.Context, overview ops.Overview) {
 	present := map[finding]bool{}
+	oldest := map[placeKey]time.Time{}
+	isAnyJobRunning := slices.ContainsFunc(overview.Places, func(p ops.Place) bool { return p.Kind == ops.TriggerPlace && p.Running > 0 })
 	for _, place := range overview.Places {
-		found, isFound := s.examine(place, place.Age(overview.Now))
-		if !isFound || present[found] {
+		kind, hasWork := unclaimedWork(place)
+		if !hasWork {
 			continue
 		}
-		if known[found] {
+		oldest[keyOf(place)] = place.Since
+		found := finding{warning: c.missingPart(place, kind), kind: kind}
+		if !c.options.Role.doesWork() {
+			found.warning = c.missingWorker(place, overview.Now, isAnyJobRunning)
+		}
+		isFirstCheck := c.known == nil
+		isAboutToBeTaken := !isFirstCheck && place.Later+place.Held == 0 && place.Age(overview.Now) < neglectedAge
+		switch {
+		case found.warning == "" || present[found]:
+		case c.known[found]:
 			present[found] = true
-			continue
-		}
-		if !isFirstCheck && place.Age(overview.Now) < neglectedAge {
-			continue
-		}
-		present[found] = true
-		if place.Kind == ops.RelayPlace {
-			s.warnings().WarnContext(ctx, found.warning, "kind", found.kind)
-		} else {
-			s.warnings().WarnContext(ctx, found.warning, "trigger", found.kind, "event_store", place.Scope.EventStore, "namespace", place.Scope.Namespace)
+		case !isAboutToBeTaken:
+			present[found] = true
+			c.warn(ctx, found, place)
 		}
 	}
-	return present
+	c.known = present
+	c.oldest = oldest
 }
 
-// examine says whether a place has work that this service leaves to nobody.
-func (s *Service) examine(place ops.Place, age time.Duration) (_ finding, isFound bool) {
-	kind, hasWork := unclaimedWork(place)
-	if !hasWork {
-		return finding{}, false
+func (c *checker) warn(ctx context.Context, found finding, place ops.Place) {
+	if place.Kind == ops.RelayPlace {
+		c.warnings().WarnContext(ctx, found.warning, "kind", found.kind)
+		return
 	}
-	worker := jobstep.WorkerOf(s.Worker)
+	c.warnings().WarnContext(ctx, found.warning, "trigger", found.kind, "event_store", place.Scope.EventStore, "namespace", place.Scope.Namespace)
+}
+
+// missingPart returns the warning if this service can't do the work of a place, or "".
+func (c *checker) missingPart(place ops.Place, kind string) string {
+	worker := jobstep.WorkerOf(c.Worker)
 	isOutbox := place.Kind == ops.RelayPlace
-	warning := ""
 	switch {
-	case !s.options.Role.doesWork():
-		// A pause, a rate limit and a failing publisher each leave a note, and are no sign of a missing worker.
-		hasOtherCause := place.Kind != ops.SchedulePlace && place.Note != ""
-		if age >= neglectedAgeOnWeb && !hasOtherCause {
-			warning = warnNoWorker
-		}
-	case isOutbox && s.options.Publisher == nil:
-		warning = warnNoPublisher
-	case isOutbox && !s.publishes(kind):
-		warning = warnKindLeftOut
+	case isOutbox && c.options.Publisher == nil:
+		return warnNoPublisher
+	case isOutbox && !c.publishes(kind):
+		return warnKindLeftOut
 	case isOutbox:
+		return ""
 	case !slices.Contains(worker.Triggers, kind):
-		warning = warnNoHandler
+		return warnNoHandler
 	case !covers(worker.Scope, place.Scope):
-		warning = warnOtherQueue
+		return warnOtherQueue
 	}
-	return finding{warning: warning, kind: kind}, warning != ""
+	return ""
+}
+
+// missingWorker returns the warning if no other process seems to do the work of a place, or "". Old work alone does not show that:
+// a worker can be behind, or busy with other kinds.
+func (c *checker) missingWorker(place ops.Place, now time.Time, isAnyJobRunning bool) string {
+	hasMoved := !c.oldest[keyOf(place)].Equal(place.Since)
+	hasBusyWorker := place.Kind != ops.RelayPlace && isAnyJobRunning
+	// A pause, a rate limit and a failing publisher each leave a note.
+	hasOtherCause := place.Kind != ops.SchedulePlace && place.Note != ""
+	if place.Age(now) < neglectedAgeOnWeb || hasMoved || hasBusyWorker || hasOtherCause {
+		return ""
+	}
+	return warnNoWorker
 }
 
 // unclaimedWork returns the kind of the jobs or the outbox messages at a place, and whether some are left while none is running.

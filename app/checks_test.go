@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -32,6 +33,10 @@ func TestStoredWorkThatNobodyDoesIsReportedOnce(t *testing.T) {
 	send := func(ctx context.Context, db store.Backend) error {
 		return relay.Send(ctx, db, relay.Message{Kind: "paid"})
 	}
+	delay := func(ctx context.Context, db store.Backend) error {
+		_, err := invoice.Record(ctx, db, "", &occurrence.RecordOptions{Delay: 72 * time.Hour})
+		return err
+	}
 	schedule := func(ctx context.Context, db store.Backend) error { return invoice.Schedule(ctx, db, "* * * * *", "") }
 	startFlow := func(ctx context.Context, db store.Backend) error {
 		_, err := flow.Define[string, string]("checkout", flow.Options{}).Start(ctx, db, "", nil)
@@ -46,6 +51,7 @@ func TestStoredWorkThatNobodyDoesIsReportedOnce(t *testing.T) {
 		"kind left out":  {app.Options{Publisher: nowhere, Relay: relay.Options{Kinds: []string{"sent"}}}, send, []string{"Relay.Kinds", "kind=paid"}},
 		"publisher":      {options: app.Options{Publisher: nowhere}, store: send},
 		"no handler":     {store: record(invoice, countersign.Scope{}), want: []string{"call Handle", "trigger=invoice"}},
+		"delayed job":    {store: delay, want: []string{"call Handle", "trigger=invoice"}},
 		"schedule":       {store: schedule, want: []string{"call Handle", "trigger=invoice"}},
 		"flow":           {store: startFlow, want: []string{"call Handle", "checkout"}},
 		"handler":        {store: record(mail, countersign.Scope{})},
@@ -98,8 +104,48 @@ func TestMissingRetentionIsReported(t *testing.T) {
 	runBriefly(t, app.New(newStore(t), app.Options{Logger: log.logger(), Keep: app.Forever}))
 	runBriefly(t, app.New(newStore(t), app.Options{Logger: log.logger(), Role: app.Web}))
 	assert.Empty(t, log.warnings())
-	runBriefly(t, app.New(newStore(t), app.Options{Logger: log.logger()}))
-	log.requireOne(t, "set Options.Keep")
+
+	for want, options := range map[string]app.Options{
+		"set Options.Keep":   {},
+		"some or all":        {Retention: retention.Policy{Jobs: time.Hour}},
+		"less than a minute": {Keep: 30 * 24 * 60 * 60},
+	} {
+		var log journal
+		options.Logger = log.logger()
+		runBriefly(t, app.New(newStore(t), options))
+		log.requireOne(t, want)
+	}
+}
+
+func TestWebDoesNotMissAWorkerThatIsBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		db := newStore(t)
+		for range 100 {
+			time.Sleep(time.Millisecond)
+			require.NoError(t, relay.Send(ctx, db, relay.Message{Kind: "message", Key: "key"}))
+			_, err := mail.Record(ctx, db, "", nil)
+			require.NoError(t, err)
+		}
+		other := occurrence.Define[string]("other", occurrence.JobOptions{})
+		_, err := other.Record(ctx, db, "", nil)
+		require.NoError(t, err)
+
+		slowly := func() error {
+			time.Sleep(4 * time.Second)
+			return nil
+		}
+		publisher := relay.PublisherFunc(func(context.Context, relay.Publication) error { return slowly() })
+		worker := app.New(db, app.Options{Publisher: publisher, Worker: occurrence.WorkerOptions{Concurrency: 1}, Logger: new(journal).logger()})
+		mail.Handle(worker.Worker, func(context.Context, string, occurrence.Claimed) error { return slowly() })
+		other.Handle(worker.Worker, ignoreMail)
+		start(t, worker)
+
+		var log journal
+		start(t, app.New(db, app.Options{Role: app.Web, Logger: log.logger()}))
+		time.Sleep(6 * time.Minute)
+		assert.Empty(t, log.warnings())
+	})
 }
 
 func TestSmallPoolIsReported(t *testing.T) {

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	pingTimeout  = 900 * time.Millisecond // Kubernetes waits for a second by default
+	probeTimeout = 900 * time.Millisecond // Kubernetes waits for a second by default
+	pingTimeout  = 10 * time.Second       // a ping outlives its probe, or it could never finish opening a slow connection
 	pingInterval = time.Second            // how long the result of a ping is used
 
 	// pingName names an answer that does not exist. Reading it costs one look-up, whatever the size of the store.
@@ -74,7 +75,7 @@ type health struct {
 
 // ping reports whether the store has answered lately. Callers share one ping, so a flood of probes does not reach the store.
 func (h *health) ping(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pingTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
 	defer cancel()
 	h.mu.Lock()
 	if h.pinging == nil && time.Since(h.endedAt) >= pingInterval {

@@ -90,3 +90,30 @@ func TestHealthFollowsTheStoreWithinSeconds(t *testing.T) {
 		flood(http.StatusOK)
 	})
 }
+
+// A coldStore needs two seconds to connect, and begins again if it is interrupted.
+type coldStore struct {
+	store.Wrapper
+	isConnected atomic.Bool
+}
+
+func (c *coldStore) ReadAnswer(ctx context.Context, handler, id string) (*once.Answered, error) {
+	if !c.isConnected.Load() {
+		select {
+		case <-time.After(2 * time.Second):
+			c.isConnected.Store(true)
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	return c.Wrapper.ReadAnswer(ctx, handler, id)
+}
+
+func TestHealthOutlastsASlowConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		health := app.New(&coldStore{Wrapper: store.Wrap(newStore(t))}, app.Options{}).Health()
+		assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, health))
+		time.Sleep(10 * time.Second)
+		assert.Equal(t, http.StatusOK, statusOf(t, health))
+	})
+}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net/url"
+	"reflect"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -39,6 +41,8 @@ type Options struct {
 
 	// Keep is how long answers, finished jobs and flows, and published outbox messages are kept. Choose a time that is longer
 	// than any sender goes on retrying. With 0, nothing is deleted, and the service warns of that. [Forever] ends the warning.
+	//
+	// It holds for the whole store, also for the records of other services that use the same tables.
 	Keep time.Duration
 
 	// Retention has other times than Keep for some kinds of records. Its zero fields take the value of Keep.
@@ -57,7 +61,8 @@ type Options struct {
 	// StopTimeout is how long each stage of a stop lets work in progress go on: see [Service.Run]. 0 is DefaultStopTimeout.
 	StopTimeout time.Duration
 
-	// Logger gets the log of all parts. If it is nil, only warnings and errors are logged, to [slog.Default].
+	// Logger gets the log of the service, its worker, its relay, retention, and the consumers of ack.Once. If it is nil, only
+	// warnings and errors are logged, to [slog.Default].
 	Logger *slog.Logger
 }
 
@@ -80,16 +85,41 @@ func (o Options) check() error {
 			Reason: fmt.Sprintf("is %.40q: use %q, %q or %q", string(o.Role), Web, Worker, Both),
 		}
 	}
-	if o.StopTimeout < time.Millisecond {
-		return &countersign.MalformedError{
-			Field:  "app.Options.StopTimeout",
-			Reason: fmt.Sprintf("is %v: use a positive time with a unit, such as 10 * time.Second", o.StopTimeout),
+	err := cmp.Or(
+		checkTimeout("StopTimeout", o.StopTimeout),
+		checkTimeout("Worker.StopTimeout", o.Worker.StopTimeout),
+		checkTimeout("Relay.StopTimeout", o.Relay.StopTimeout),
+		countersign.CheckRetentionPeriod("app.Options.Keep", o.Keep),
+		o.Retention.Check(),
+	)
+	if err == nil && o.Role.doesWork() {
+		err = checkPublisher(o.Publisher)
+	}
+	return err
+}
+
+func checkTimeout(name string, timeout time.Duration) error {
+	if timeout >= time.Millisecond {
+		return nil
+	}
+	return &countersign.MalformedError{
+		Field:  "app.Options." + name,
+		Reason: fmt.Sprintf("is %v: use a positive time with a unit, such as 10 * time.Second", timeout),
+	}
+}
+
+// checkPublisher refuses a publisher that could publish nothing. A relay would park the whole outbox because of it.
+func checkPublisher(p relay.Publisher) error {
+	const field = "app.Options.Publisher"
+	if value := reflect.ValueOf(p); (value.Kind() == reflect.Pointer || value.Kind() == reflect.Func) && value.IsNil() {
+		return &countersign.MalformedError{Field: field, Reason: fmt.Sprintf("is a nil %T: set it to a publisher, or leave it out", p)}
+	}
+	if overHTTP, ok := p.(*relay.HTTPPublisher); ok {
+		if address, err := url.Parse(overHTTP.URL); err != nil || address.Host == "" {
+			return &countersign.MalformedError{Field: field, Reason: "has no valid URL: set HTTPPublisher.URL, as in https://example.com/events"}
 		}
 	}
-	if err := countersign.CheckRetentionPeriod("app.Options.Keep", o.Keep); err != nil {
-		return err
-	}
-	return o.Retention.Check()
+	return nil
 }
 
 // policy returns what retention deletes.
@@ -108,5 +138,8 @@ func (o Options) policy() retention.Policy {
 	}
 }
 
-// hasRetention reports whether the user has decided how long to keep records, if only for ever.
-func (o Options) hasRetention() bool { return o.Keep != 0 || o.Retention != (retention.Policy{}) }
+// hasRetention reports whether the user has decided how long to keep the records that most services have, if only for ever.
+func (o Options) hasRetention() bool {
+	r := o.Retention
+	return o.Keep != 0 || (r.Answers != 0 && r.Jobs != 0 && r.Effects != 0)
+}

@@ -3,6 +3,7 @@ package app
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/internal/port"
@@ -10,23 +11,46 @@ import (
 	"github.com/countersign/countersign/relay"
 )
 
-// outboxPoll is how often a stop looks whether the outbox has been published.
-const outboxPoll = 50 * time.Millisecond
+const (
+	outboxPoll = 50 * time.Millisecond  // how often a stop looks whether the outbox has been published
+	relayLull  = 300 * time.Millisecond // a relay that has published nothing for so long has only failing messages left
+)
+
+// A watchedPublisher knows whether its relay gets anywhere.
+type watchedPublisher struct {
+	relay.Publisher
+
+	running   atomic.Int64
+	succeeded atomic.Int64
+}
+
+func (w *watchedPublisher) Publish(ctx context.Context, p relay.Publication) error {
+	w.running.Add(1)
+	defer w.running.Add(-1)
+	err := w.Publisher.Publish(ctx, p)
+	if err == nil {
+		w.succeeded.Add(1)
+	}
+	return err
+}
 
 // awaitOutbox gives the relay time for the messages that the last handlers have committed. They would not be lost without it, but
 // they would wait for the next process.
 //
-// It waits only for messages from before its first look, because other processes can keep the outbox from ever being empty. It does
-// not wait for a kind whose publisher fails, and for half of the relay's stop timeout at most.
+// It waits only for messages from before its first look, because other processes can keep the outbox from ever being empty. The store
+// tells only whether a kind has a failing message, and not whether it has others. So such a kind is awaited while the relay is busy.
 func (s *Service) awaitOutbox(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, s.options.Relay.StopTimeout/2)
+	ctx, cancel := context.WithTimeout(ctx, s.options.Relay.StopTimeout)
 	defer cancel()
 	var began time.Time // by the store's clock
+	busyAt := time.Now()
 	isAwaited := func(b relay.Backlog) bool {
 		isOld := began.IsZero() || !b.Since.After(began)
-		return b.Owners > 0 && b.Error == "" && isOld && s.publishes(b.Kind)
+		mayMove := b.Error == "" || time.Since(busyAt) < relayLull
+		return b.Owners > 0 && isOld && mayMove && s.publishes(b.Kind)
 	}
 	for {
+		succeeded := s.publisher.succeeded.Load()
 		detailed, details := port.WithDetails(ctx)
 		backlogs, err := s.db.ReadBacklog(detailed)
 		if err != nil {
@@ -40,6 +64,9 @@ func (s *Service) awaitOutbox(ctx context.Context) {
 		}
 		if err := runner.Sleep(ctx, outboxPoll); err != nil {
 			return
+		}
+		if s.publisher.running.Load() > 0 || s.publisher.succeeded.Load() > succeeded {
+			busyAt = time.Now()
 		}
 	}
 }

@@ -42,7 +42,8 @@ func (s *Service) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	intake := newStage(ctx, &s.failure)
+	defer s.refuseLateHandlers()()
+	intake := newStage(s.markForConsumers(ctx), &s.failure)
 	handlers := newStage(ctx, &s.failure)
 	outbox := newStage(ctx, &s.failure)
 	admin := newStage(ctx, &s.failure)
@@ -67,7 +68,7 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	s.health.isStopping.Store(true)
 	s.news().InfoContext(ctx, "app: the service is stopping")
-	intake.stop(s.options.StopTimeout)
+	intake.stop(max(s.options.StopTimeout, DefaultStopTimeout)) // gates and projections have that default of their own
 	handlers.stop(s.options.Worker.StopTimeout)
 	if outbox.isRunning() {
 		s.awaitOutbox(context.WithoutCancel(ctx))
@@ -98,10 +99,30 @@ func (s *Service) begin(ctx context.Context) error {
 	if err := s.options.check(); err != nil {
 		return err
 	}
+	for _, srv := range s.servers {
+		if err := srv.check(); err != nil {
+			return err
+		}
+	}
 	if _, canPrune := s.db.(retention.Store); !canPrune && s.prunes() {
 		return &countersign.MalformedError{Field: "app.Options.Keep", Reason: "needs a store that can delete old records: " + port.Remedy(s.db)}
 	}
 	return s.failure.get()
+}
+
+// refuseLateHandlers makes a call of Handle the error of Run, until allow is called. The running worker would ignore that handler.
+func (s *Service) refuseLateHandlers() (allow func()) {
+	worker := jobstep.WorkerOf(s.Worker)
+	worker.TooLate = func(kind string) {
+		s.failure.set(&countersign.MalformedError{Field: fmt.Sprintf("Handle of %.80q", kind), Reason: "was called after Run: call it before"})
+	}
+	return func() { worker.TooLate = nil }
+}
+
+// markForConsumers returns a context with the settings that a consumer takes from its service.
+func (s *Service) markForConsumers(ctx context.Context) context.Context {
+	settings := port.Service{StopTimeout: s.options.StopTimeout, Logger: s.options.Logger, PrunesAnswers: s.options.policy().Answers > 0}
+	return port.Mark(ctx, func(m *port.Marks) { m.Service = settings })
 }
 
 func (s *Service) prunes() bool {
@@ -111,7 +132,8 @@ func (s *Service) prunes() bool {
 // startWork starts the parts that the role Web leaves out.
 func (s *Service) startWork(intake, handlers, outbox *stage) {
 	if s.options.Publisher != nil {
-		outbox.start("the relay", relay.New(s.db, s.options.Publisher, s.options.Relay).Run)
+		s.publisher.Publisher = s.options.Publisher
+		outbox.start("the relay", relay.New(s.db, &s.publisher, s.options.Relay).Run)
 	}
 	handlers.start("the worker", func(ctx context.Context) error {
 		err := s.Worker.Run(ctx)

@@ -2,11 +2,13 @@ package app_test
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -147,6 +149,40 @@ func TestStopWaitsForNoOutboxThatCannotEmpty(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFailingKeyDoesNotEndThePublicationOfItsKind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newStore(t)
+		var published atomic.Int64
+		publisher := relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
+			if p.Key() == "broken" {
+				return errors.New("no receiver")
+			}
+			time.Sleep(400 * time.Millisecond)
+			published.Add(1)
+			return nil
+		})
+		stop := start(t, app.New(db, app.Options{Publisher: publisher, Logger: new(journal).logger()}))
+		require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "message", Key: "broken"}))
+		time.Sleep(time.Minute)
+		require.NoError(t, relay.Send(t.Context(), db, slices.Repeat([]relay.Message{{Kind: "message", Key: "slow"}}, 20)...))
+		require.NoError(t, stop())
+		assert.EqualValues(t, 20, published.Load())
+	})
+}
+
+func TestFunctionCanWatchTheContextOfRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		service := app.New(newStore(t), app.Options{Keep: app.Forever})
+		service.Add(func(context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		require.NoError(t, service.Run(ctx))
+	})
 }
 
 func TestRunReturnsTheFirstRealError(t *testing.T) {
@@ -313,9 +349,23 @@ func TestMistakesAreRefused(t *testing.T) {
 			mail.Handle(s.Worker, ignoreMail)
 			mail.Handle(s.Worker, ignoreMail)
 		}),
-		"after Run": with(func(s *app.Service) {
+		"Service.Add was called after Run": with(func(s *app.Service) {
 			s.Add(func(context.Context) error {
 				s.Add(func(context.Context) error { return nil })
+				return nil
+			})
+		}),
+		"Relay.StopTimeout is 30ns": app.New(db, app.Options{Relay: relay.Options{StopTimeout: 30}}),
+		"HTTPPublisher.URL":         app.New(db, app.Options{Publisher: &relay.HTTPPublisher{}}),
+		"nil *relay.HTTPPublisher":  app.New(db, app.Options{Publisher: (*relay.HTTPPublisher)(nil)}),
+		"has no certificate": with(func(s *app.Service) {
+			withTLS, _ := newServer(nil)
+			withTLS.TLSConfig = &tls.Config{ClientAuth: tls.RequireAndVerifyClientCert, MinVersion: tls.VersionTLS13}
+			s.ServeAdmin(withTLS)
+		}),
+		`"mail" was called after Run`: with(func(s *app.Service) {
+			s.Add(func(context.Context) error {
+				s.Worker.Handle("mail", func(context.Context, occurrence.Claimed) error { return nil })
 				return nil
 			})
 		}),

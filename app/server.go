@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -19,8 +21,10 @@ const (
 	lastMoment    = time.Second           // how long handlers have to return after their contexts have ended
 	handlersPoll  = 10 * time.Millisecond // how often they are counted meanwhile
 
-	healthPath = "/healthz"
 )
+
+// healthPaths are the usual paths of probes.
+var healthPaths = []string{"/healthz", "/readyz", "/livez"}
 
 // A server is an HTTP server of the user.
 type server struct {
@@ -34,6 +38,17 @@ func (s server) address() string { return s.listener.Addr().String() }
 func (s server) hasTLS() bool {
 	c := s.TLSConfig
 	return c != nil && (len(c.Certificates) > 0 || c.GetCertificate != nil || c.GetConfigForClient != nil)
+}
+
+// check refuses a server that would serve plain HTTP although its user has set up TLS, perhaps to require certificates of clients.
+func (s server) check() error {
+	if s.TLSConfig != nil && !s.hasTLS() {
+		return &countersign.MalformedError{
+			Field:  "TLSConfig of the HTTP server",
+			Reason: "has no certificate: add the result of tls.LoadX509KeyPair to its Certificates, or leave it nil for plain HTTP",
+		}
+	}
+	return nil
 }
 
 // accept serves connections until the server is closed or fails.
@@ -79,6 +94,7 @@ func (s *Service) serve(ctx context.Context, srv server) error {
 	requests, endRequests := context.WithCancel(context.WithoutCancel(ctx))
 	defer endRequests()
 	running := s.adopt(requests, srv)
+	closeUnusedAtShutdown(srv.Server)
 
 	var accepting sync.WaitGroup
 	defer accepting.Wait()
@@ -151,7 +167,7 @@ func awaitHandlers(ctx context.Context, running *atomic.Int64) bool {
 }
 
 // onlyProbes returns the handler of an API's server in the role Worker. Only a ServeMux can say where a request would go without
-// serving it, so there is a fixed path for other routers.
+// serving it, so there are fixed paths for other routers.
 func (s *Service) onlyProbes(api http.Handler) http.Handler {
 	mux, isMux := api.(*http.ServeMux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -163,10 +179,10 @@ func (s *Service) onlyProbes(api http.Handler) http.Handler {
 		switch {
 		case isProbe:
 			route.ServeHTTP(w, r)
-		case r.URL.Path == healthPath:
+		case slices.Contains(healthPaths, r.URL.Path):
 			s.Health().ServeHTTP(w, r)
 		default:
-			http.Error(w, "this process has the role worker, and answers only probes such as "+healthPath, http.StatusServiceUnavailable)
+			http.Error(w, "this process has the role worker, and answers only probes such as /healthz", http.StatusServiceUnavailable)
 		}
 	})
 }

@@ -1,6 +1,9 @@
 package app_test
 
 import (
+	"context"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -43,7 +46,7 @@ func TestWorkerServesOnlyProbesAndItsAdminServer(t *testing.T) {
 		assert.Equal(t, role == app.Worker, strings.Contains(bodyOf(t, api, "/orders"), refusal), role)
 		assert.NotContains(t, bodyOf(t, api, "/ready"), refusal)
 		assert.Contains(t, bodyOf(t, api, "/alerts"), `"healthy"`)
-		assert.NotContains(t, bodyOf(t, otherRouter, "/healthz"), refusal)
+		assert.NotContains(t, bodyOf(t, otherRouter, "/readyz"), refusal)
 		require.NoError(t, stop())
 		assert.Equal(t, 10*time.Second, api.ReadHeaderTimeout)
 	}
@@ -76,6 +79,30 @@ func TestSlowRequestsAreCancelledAtTheStop(t *testing.T) {
 			log.requireOne(t, "StopTimeout", "requests=1")
 		})
 	}
+}
+
+func TestUnusedConnectionIsClosedAtTheStop(t *testing.T) {
+	service := app.New(newStore(t), app.Options{Keep: app.Forever})
+	server, url := newServer(http.NotFoundHandler())
+	server.ReadHeaderTimeout = time.Hour // or that would close it
+	accepted := make(chan struct{})
+	server.ConnState = func(_ net.Conn, state http.ConnState) {
+		if state == http.StateNew {
+			close(accepted)
+		}
+	}
+	service.Serve(server)
+	start(t, service)
+	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", strings.TrimPrefix(url(), "http://"))
+	require.NoError(t, err)
+	defer conn.Close()
+	<-accepted
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	_ = server.Shutdown(ended) // it looks at the connections once, and closes only idle ones itself
+	_, err = conn.Read(make([]byte, 1))
+	assert.ErrorIs(t, err, io.EOF)
 }
 
 func TestServerWithACertificateServesTLS(t *testing.T) {

@@ -21,9 +21,10 @@ type Service struct {
 	// Monitor reads what waits in the store. [Service.Alerts] uses it, and your metrics can share its reads.
 	Monitor *observe.Monitor
 
-	db      store.Backend
-	options Options
-	health  health
+	db        store.Backend
+	options   Options
+	health    health
+	publisher watchedPublisher
 
 	failure firstError // of a part, or of a call that sets the service up
 
@@ -60,8 +61,8 @@ func (s *Service) Add(run func(ctx context.Context) error) {
 // Serve adds the HTTP server of your API. The service listens on its Addr, serves TLS if its TLSConfig has a certificate, and shuts
 // it down at the stop. If the server has no time limit for reading headers, it gets one of 10 seconds.
 //
-// In the role [Worker], the server answers only probes, so that one deployment template fits all roles. These are the path /healthz,
-// and the routes of an [http.ServeMux] that lead to [Service.Health] or [Service.Alerts]. All other requests get the status 503.
+// In the role [Worker], the server answers only probes, so that one deployment template fits all roles. These are the paths /healthz,
+// /readyz and /livez, and the routes of an [http.ServeMux] that lead to [Service.Health] or [Service.Alerts]. All other requests get the status 503.
 func (s *Service) Serve(api *http.Server) {
 	s.setUp("Serve", api == nil, func() { s.addServer(server{Server: api}) })
 }

@@ -49,6 +49,7 @@ func isClosed(done <-chan struct{}) bool {
 type stage struct {
 	ctx     context.Context // has the values of Run's context, and ends only with stop
 	cancel  context.CancelFunc
+	outer   context.Context // that of Run, which a function of the user's can watch instead of its own
 	failure *firstError
 	parts   []part
 }
@@ -60,7 +61,7 @@ type part struct {
 }
 
 func newStage(ctx context.Context, failure *firstError) *stage {
-	s := &stage{failure: failure}
+	s := &stage{outer: ctx, failure: failure}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	return s
 }
@@ -76,7 +77,7 @@ func (s *stage) start(name string, run func(ctx context.Context) error) {
 			if value := recover(); value != nil {
 				err = fmt.Errorf("panic: %v\n%s", value, debug.Stack())
 			}
-			isStopped := s.ctx.Err() != nil && isOnlyCancellation(err)
+			isStopped := isOnly(err, s.ctx.Err()) || isOnly(err, s.outer.Err())
 			if err != nil && !isStopped {
 				s.failure.set(fmt.Errorf("app: %s has failed: %w", name, err))
 			}
@@ -85,16 +86,16 @@ func (s *stage) start(name string, run func(ctx context.Context) error) {
 	}()
 }
 
-// isOnlyCancellation reports whether err says no more than that a context was cancelled. [errors.Is] would also say so of a real
-// error that is joined with the context's, such as that of a last flush.
-func isOnlyCancellation(err error) bool {
+// isOnly reports whether err says no more than ended, which is the error of a context. [errors.Is] would also say so of a real error
+// that is joined with the context's, such as that of a last flush.
+func isOnly(err, ended error) bool {
 	for wrapped := err; wrapped != nil; wrapped = errors.Unwrap(wrapped) {
 		if joined, isJoined := wrapped.(interface{ Unwrap() []error }); isJoined {
-			isReal := func(err error) bool { return !isOnlyCancellation(err) }
+			isReal := func(err error) bool { return !isOnly(err, ended) }
 			return !slices.ContainsFunc(joined.Unwrap(), isReal)
 		}
 	}
-	return errors.Is(err, context.Canceled)
+	return errors.Is(err, ended)
 }
 
 func (s *stage) isRunning() bool {

@@ -61,6 +61,12 @@ type completion struct {
 
 type completionKey struct{}
 
+// isCompleting reports whether ctx is that of a handler of [HandleTx], whose transaction completes the job with this id.
+func isCompleting(ctx context.Context, id string) bool {
+	pending, ok := ctx.Value(completionKey{}).(*completion)
+	return ok && pending.lease.ID == id
+}
+
 func noteCompletion(ctx context.Context, l Lease) {
 	if pending, ok := ctx.Value(completionKey{}).(*completion); ok && pending.lease == l {
 		pending.isWritten = true

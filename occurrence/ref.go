@@ -78,7 +78,8 @@ type canceller interface {
 
 // Cancel ends a waiting, running or quarantined job for good. In a transaction, that takes effect with the commit. If the job is
 // running, its handler's context ends, and the transaction of [HandleTx] can't commit. What the handler has done elsewhere stays, and
-// [Job.OnGiveUp] does not run. The id stays known, so recording it again changes nothing.
+// [Job.OnGiveUp] does not run. The id stays known, so recording it again changes nothing. A job that cancels itself in the
+// transaction of HandleTx completes instead.
 //
 // reason can be empty. It is stored in the job's CancelledBy, with the operator "countersign:application". Unlike an operator's
 // cancellation, this one is not in the audit log, and an erasure of the job deletes its reason.
@@ -89,6 +90,9 @@ type canceller interface {
 func (r Ref[Payload]) Cancel(ctx context.Context, db Queue, reason string) error {
 	if err := r.check(ctx, db); err != nil {
 		return err
+	}
+	if isCompleting(ctx, r.storedID()) { // the cancellation would keep its own transaction from committing
+		return nil
 	}
 	operations, ok := db.(canceller)
 	if !ok {

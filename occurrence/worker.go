@@ -98,6 +98,8 @@ func (w *Worker) Handle(trigger string, h Handler) {
 	switch {
 	case w == nil || w.handlers == nil:
 		return // Run returns the error
+	case jobstep.WorkerOf(w).TooLate != nil:
+		jobstep.WorkerOf(w).TooLate(trigger)
 	case h == nil:
 		w.err = errors.Join(w.err, &countersign.MalformedError{Field: fmt.Sprintf("handler of trigger %.80q", trigger), Reason: "is nil"})
 	case w.handlers[trigger] != nil:

@@ -52,6 +52,9 @@ type Worker struct {
 
 	Triggers []string // that have a handler
 
+	// TooLate is set while a service of package app runs the worker. Handle then calls it, and sets no handler.
+	TooLate func(trigger string)
+
 	Err   error                                                             // of Handle
 	Flows []func(ctx context.Context, held func(flow HeldFlow)) (err error) // compare each kind of flow with its stored histories
 

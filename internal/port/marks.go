@@ -12,7 +12,7 @@ import (
 )
 
 // Marks travel with a public call in its context, from one of our packages to a store or a source. They are no arguments, because
-// the signatures are frozen, and a user's wrapper must see the call. No mark makes a call write what it would not write without it.
+// the signatures are frozen, and a user's wrapper must see the call. No mark makes a read write.
 // ARCHITECTURE.md lists who sets each one, and who reads it.
 type Marks struct {
 	// Urgent is for short requests that running handlers depend on, such as the renewal of a lease. A store does not let them queue
@@ -54,12 +54,22 @@ type Marks struct {
 	// Details receive what the engine knows about backlogs.
 	Details *Details
 
+	// Service has the settings of the service that runs a consumer. A function of Service.Add has no other parameter than its context.
+	Service Service
+
 	// KeepsLetters tells a source that its caller keeps rejected messages as dead letters, so the source can't lose them.
 	KeepsLetters bool
 	// Capacity tells a source how many more deliveries its caller can begin at once.
 	Capacity func() int
 
 	probe *probe // see find_probe.go
+}
+
+// A Service has what a consumer takes from the options of package app. It is zero outside of a service.
+type Service struct {
+	StopTimeout   time.Duration // for a consumer that has none
+	Logger        *slog.Logger  // likewise; can be nil
+	PrunesAnswers bool
 }
 
 // A Lease is a *runner.Lease, whose package imports this one.
