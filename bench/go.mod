@@ -5,7 +5,7 @@ go 1.26.0
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.1
 	github.com/ThreeDotsLabs/watermill-sql/v4 v4.1.2
-	github.com/countersign/countersign v0.0.0-20261226192748-2f4ed62ef8f6
+	github.com/countersign/countersign v0.0.0-20261226194414-64d84aadbf16
 	github.com/dbos-inc/dbos-transact-golang v1.9.0
 	github.com/hallgren/eventsourcing/core v0.5.2
 	github.com/hallgren/eventsourcing/eventstore/sql v0.7.0
