@@ -57,7 +57,7 @@ func New(js jetstream.Publisher, o Options) *Publisher {
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	subject := p.o.Subject(pub)
 	if !isSubject(subject) {
-		return relay.Never(fmt.Errorf("%w %q: use a Kind without wildcards and spaces, or choose the subject with natsjetstream.Options.Subject", jetstream.ErrInvalidSubject, subject))
+		return relay.Never(fmt.Errorf("%w %q", jetstream.ErrInvalidSubject, subject))
 	}
 	payload := pub.Effect.Payload
 	msg := &nats.Msg{Subject: subject, Data: payload.Bytes, Header: nats.Header{
