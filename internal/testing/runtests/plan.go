@@ -72,7 +72,7 @@ var withoutRace = map[string]string{
 // core is idle at the end.
 var longest = []string{
 	"store/mongo", "store/postgres", "occurrence", "store/sqlite", "storetest", "internal/upgrade", "relay",
-	"internal/testing/release/install", "internal/testing/suites/differential", "once", "internal/testing/cost",
+	"internal/testing/release/install", "internal/testing/suites/tutorial", "internal/testing/suites/differential", "once", "internal/testing/cost",
 	"cmd/countersign", "internal/testing/suites/simulation", "examples/quickstart", "internal/testing/release/conversion",
 	"store/engine", "store/memory", "internal/testservers", "eventlog", "examples/tenants", "examples/shop", "ops/console",
 	"examples/bbolt", "examples/consumer", "brokers/natsjetstream",
