@@ -60,7 +60,7 @@ func TestTutorial(t *testing.T) {
 	}
 
 	// The page leaves these to the browser.
-	assert.Contains(t, r.curl(t, "curl -i localhost:8081/console/"), "401 Unauthorized")
+	assert.Contains(t, r.curl(t, "curl -i localhost:8081/console/"), "HTTP/1.1 401")
 	assert.Contains(t, r.curl(t, "curl -u ada:secret localhost:8081/console/"), "confirm")
 	r.shop.interrupt(t)
 
