@@ -49,7 +49,7 @@ func StartShards(t testing.TB, layout Layout) *Sharded {
 	for i := range cluster.Routers {
 		cluster.Routers[i] = startMongoNode(t, "mongos", url.Values{"config": {config.seeds()}})
 	}
-	cluster.Routers[0].Run("balancerStop", 1, nil)
+	cluster.setUp("balancerStop", 1)
 	if layout.ConfigShard {
 		cluster.Routers[0].Run("transitionFromDedicatedConfigServer", 1, nil)
 		cluster.Shards = []string{"config"}
@@ -59,6 +59,18 @@ func StartShards(t testing.TB, layout Layout) *Sharded {
 		cluster.AddShard()
 	}
 	return cluster
+}
+
+// setUp repeats an idempotent command until it succeeds. A node that has just started takes connections before it knows its peers.
+func (s *Sharded) setUp(command string, value any) {
+	s.t.Helper()
+	Await(s.t, command, func() bool {
+		_, err := s.Routers[0].try(command, value, nil)
+		if err != nil {
+			s.t.Log(command+":", err)
+		}
+		return err == nil
+	})
 }
 
 // URI names both routers.
@@ -75,7 +87,7 @@ func (s *Sharded) AddShardOf(nodes int) string {
 	s.t.Helper()
 	name := fmt.Sprintf("shard%d", len(s.Shards))
 	set := startReplicaSet(s.t, name, "shardsvr", nodes, s.layout.Settings)
-	s.Routers[0].Run("addShard", set.seeds(), nil)
+	s.setUp("addShard", set.seeds())
 	s.Shards = append(s.Shards, name)
 	s.Sets = append(s.Sets, set)
 	return name
