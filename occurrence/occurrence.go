@@ -94,6 +94,10 @@ type Occurrence struct {
 	// why. A held job keeps its order key, counts no attempts, and is tried again at growing intervals of up to [LongestRetry].
 	HeldSince time.Time `json:",omitzero"`
 
+	// FailingSince is the time of the first of the attempts that have failed in a row, while the job is unfinished or quarantined.
+	// A stored step, a postponement and an operator's retry each end such a row.
+	FailingSince time.Time `json:",omitzero"`
+
 	// WaitsFor says in words what a waiting flow waits for, such as a signal. It is empty for other jobs.
 	WaitsFor string `json:",omitzero"`
 

@@ -33,6 +33,8 @@ type Filter struct {
 	Name   string    // only items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name
 	Tenant string    // only items with this [Item].Tenant
 	Since  time.Time // only items whose [Item].Since is this time or later; waiting and claimed jobs count from their recording
+	Until  time.Time // only items before this time, which is compared like Since
+	Error  string    // only items whose error has this text, or is in the group with this Pattern
 	Newest bool      // of quarantined, completed or cancelled jobs, the one that has ended last comes first
 }
 

@@ -25,7 +25,7 @@ const (
 	Resume Action = "resume"  // let them begin again
 	Close  Action = "close"   // close an owner for good
 	Erase  Action = "erase"   // delete the data of a record; an owner, a job or a schedule ends with that
-	Run    Action = "run"     // let a waiting job be due now
+	Run    Action = "run"     // let a waiting job be due now, or end the delay of an effect that has failed
 
 	Undo        Action = "undo"    // cancel a flow: it undoes its steps, and then ends
 	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
@@ -52,6 +52,10 @@ type Item struct {
 	Cause    countersign.Subject `json:"cause,omitzero"`
 	Attempts int                 `json:"attempts,omitzero"`
 	Due      time.Time           `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease
+
+	// Wait says why a waiting or held job does not run: "due", "scheduled", "retrying", "sleeping", "awaiting_signal",
+	// "awaiting_children", "in_doubt", "held", "rate_limited" or "behind_order_key". Each is also a State of a [Filter].
+	Wait string `json:"wait,omitzero"`
 
 	// Flow is the name of the flow, if the job is one. Its State can also be "failed", or "ended" once it is pruned.
 	Flow     string `json:"flow,omitzero"`

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
 )
 
 // Details receive what the engine knows about a backlog beyond the result of ReadQueue, ReadBacklog or ListObservers.
@@ -26,6 +27,21 @@ type Detail struct {
 	IsCut  bool                // there is more than was counted
 
 	Held, HeldLater int // of a trigger: its held jobs, and how many of them are among Later
+
+	// ByWait has the waiting jobs of a trigger, by the reason of their wait.
+	ByWait map[jobwait.Wait]int
+
+	// These are about the unfinished jobs of a trigger whose last attempt has failed, without the held ones.
+	Failing      int
+	FailingSince time.Time           // the first failure of the one that has been failing longest
+	FailingJob   countersign.Subject // that job
+	FailingError string              // its last error
+
+	// These are of a kind of effects.
+	Pending      int       // the effects that are due and have no receipt, also those behind another one of their owner
+	IsPendingCut bool      // there are more of them than were counted
+	Retrying     int       // of Pending, those whose last attempt has failed
+	RetryAt      time.Time // the first of their next attempts
 
 	// These are of a trigger whose jobs are flows.
 	Waits      map[string]int // a sample of those among Later that are not held, by what they wait for

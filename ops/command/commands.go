@@ -57,14 +57,7 @@ var commands = []command{
 			f.BoolVar(&o.newest, "newest", false, "of jobs that have ended, the last one comes first")
 		},
 	},
-	{
-		name: "find", args: "ID", about: "Find the records that have an id of yours, such as the number of an order.", example: "order-42",
-		min: 1, most: 1, run: find, flags: func(o *options, f *flag.FlagSet) {
-			printing(o, f)
-			f.BoolVar(&o.prefix, "prefix", false, "also owners, messages and deliveries whose ids begin with ID")
-			f.BoolVar(&o.scan, "scan", false, "read the names of all records, and also find those that have ID as a part; use it before you erase a person")
-		},
-	},
+	findCommand,
 	{
 		name: "show", args: "SUBJECT", about: "Tell the story of a record: what has caused it, what has happened, and what you can do.", example: "message/reserve-stock/order-42",
 		own: (*call).isRecord, min: 1, most: 1, run: printStory, flags: func(o *options, f *flag.FlagSet) {
@@ -121,14 +114,12 @@ var commands = []command{
 		name: "resume", args: "TRIGGER...", about: "Let jobs of a trigger begin again.", example: `-reason "the provider is back" trigger/default/default/send-invoice`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Resume), flags: selecting,
 	},
+	limitsCommand,
 	{
 		name: "close", args: "OWNER...", about: "Close owners for good: every later commit is refused.", example: `-reason "moved to the new system" owner/order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Close), flags: acting,
 	},
-	{
-		name: "erase", args: "SUBJECT...", about: "Delete the data of records: answers, dead letters and errors. Owners, jobs and schedules end for good.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
-		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Erase), flags: acting,
-	},
+	eraseCommand,
 	{
 		name: "confirm-keys", about: "Bind the store to a key store. Data whose key is not there then counts as erased.", example: `-keys keys.db -reason "all customers so far were erased" shop.db`,
 		access: Write, run: confirmKeys, flags: func(o *options, f *flag.FlagSet) {

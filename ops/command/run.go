@@ -63,6 +63,11 @@ type options struct {
 	answers, inbox   age
 	jobs, effects    age
 	maxAge           age
+	failsWith        string
+	until            moment
+
+	eraseOptions
+	limitsOptions
 }
 
 // A call is one run of a command.

@@ -27,6 +27,12 @@ type Operator struct {
 	// MaySeePayloads shows payloads, answers, responses and the results and signals of steps. It also shows the errors of your handlers,
 	// because they can quote a payload. Every operator sees ids, and the reasons in the audit log.
 	MaySeePayloads bool
+
+	// MayErase lets the operator erase the data of an id for good. MayAct does not include it.
+	MayErase bool
+
+	// MayChangeLimits lets the operator change the concurrency and the rate limit of job kinds. MayAct does not include it.
+	MayChangeLimits bool
 }
 
 // Options are the options of [New]. Only Authenticate is required.
@@ -99,7 +105,17 @@ type request struct {
 // A route makes the responses of one value of the parameter "page".
 type route struct {
 	get  func(*request) (response, error)
-	post func(*request) (response, error) // nil if the page changes nothing. Else the whole route needs [Operator].MayAct
+	post func(*request) (response, error) // nil if the page changes nothing
+
+	// refuse returns an error if the operator lacks the right for the whole route. It is nil if every operator may use it.
+	refuse func(Operator) error
+}
+
+func needsMayAct(o Operator) error {
+	if !o.MayAct {
+		return errReadOnly
+	}
+	return nil
 }
 
 var routes = map[string]route{
@@ -108,8 +124,10 @@ var routes = map[string]route{
 	"search":   {get: showSearch},
 	"story":    {get: showStory},
 	"audit":    {get: showAudit},
-	"action":   {get: previewAction, post: doAction},
-	"bulk":     {get: previewBulk, post: doBulk},
+	"action":   {get: previewAction, post: doAction, refuse: needsMayAct},
+	"bulk":     {get: previewBulk, post: doBulk, refuse: needsMayAct},
+	"erase":    eraseRoute,
+	"limits":   limitsRoute,
 }
 
 // ServeHTTP implements [http.Handler].
@@ -141,11 +159,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func dispatch(w http.ResponseWriter, r *request) (response, error) {
 	page, known := routes[cmp.Or(r.query.Get("page"), "overview")]
-	switch {
-	case !known || r.query.Has("file"):
+	if !known || r.query.Has("file") {
 		return response{}, errNoPage
-	case page.post != nil && !r.operator.MayAct:
-		return response{}, errReadOnly
+	}
+	if page.refuse != nil {
+		if err := page.refuse(r.operator); err != nil {
+			return response{}, err
+		}
+	}
+	switch {
 	case isRead(r.Request):
 		return page.get(r)
 	case page.post == nil:

@@ -11,7 +11,7 @@ import (
 // Each row draws its own part, because only the browser knows how high a row is.
 const (
 	maxLanes   = 5 // further records share the last one
-	numColours = 6 // the classes c1 to c6 in console.css
+	numColours = 6 // the classes c1 to c6 in the style sheet
 	laneWidth  = 16
 	nodeY      = 22
 )

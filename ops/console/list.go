@@ -3,7 +3,6 @@ package console
 import (
 	"net/url"
 	"slices"
-	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -147,24 +146,4 @@ func (r *request) bulkButtons(f ops.Filter, items []ops.Item) []button {
 		}
 	}
 	return buttons
-}
-
-// A searchPage is the data of search.html.
-type searchPage struct {
-	Text    string
-	Records []record
-	HasMore bool
-}
-
-func showSearch(r *request) (response, error) {
-	data := searchPage{Text: r.query.Get("q")}
-	if strings.TrimSpace(data.Text) != "" {
-		page, err := r.store.search(r.Context(), data.Text)
-		if _, isNoID := malformedInput(err); err != nil && !isNoID { // what can't be an id finds nothing
-			return response{}, err
-		}
-		data.Records = r.rows(page.Items)
-		data.HasMore = page.Next != ""
-	}
-	return response{template: "search", title: "Search", data: data}, nil
 }

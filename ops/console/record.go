@@ -17,7 +17,7 @@ import (
 // maxErrorBytes is how much of an error a table shows. The story has all of it.
 const maxErrorBytes = 300
 
-// A tone is the colour of something, and a class in console.css.
+// A tone is the colour of something, and a class in the style sheet.
 type tone string
 
 const (

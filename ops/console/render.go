@@ -16,7 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/printable"
 )
 
-//go:embed templates static
+//go:embed templates static styles
 var files embed.FS
 
 // The system's table of types can be missing or wrong, and with nosniff a browser trusts it.
@@ -37,6 +37,27 @@ type staticFile struct {
 	version string // changes with the content, so that browsers can keep the file
 }
 
+func newStaticFile(content []byte) staticFile {
+	return staticFile{content: content, version: fmt.Sprintf("%.6x", sha256.Sum256(content))}
+}
+
+// joinStyles returns the files of the folder styles as one style sheet, in the order of their names.
+func joinStyles() ([]byte, error) {
+	entries, err := files.ReadDir("styles")
+	if err != nil {
+		return nil, err
+	}
+	var all []byte
+	for _, entry := range entries {
+		content, err := files.ReadFile("styles/" + entry.Name())
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, content...)
+	}
+	return all, nil
+}
+
 func loadSite(command string) (*site, error) {
 	s := &site{pages: map[string]*template.Template{}, static: map[string]staticFile{}}
 	static, err := files.ReadDir("static")
@@ -48,8 +69,13 @@ func loadSite(command string) (*site, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.static[entry.Name()] = staticFile{content: content, version: fmt.Sprintf("%.6x", sha256.Sum256(content))}
+		s.static[entry.Name()] = newStaticFile(content)
 	}
+	styles, err := joinStyles()
+	if err != nil {
+		return nil, err
+	}
+	s.static["console.css"] = newStaticFile(styles)
 	pages, err := fs.Glob(files, "templates/pages/*.html")
 	if err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -84,9 +85,10 @@ type ListJobs struct {
 	Name    string // empty is all; otherwise see [IsNamed]
 	Flows   bool   // only flows
 	State   occurrence.State
-	Held    bool      // of the waiting jobs only the held ones, in the order of their recording
-	Since   time.Time // only for jobs that have ended
-	Newest  bool      // only for jobs that have ended
+	Held    bool         // of the waiting jobs only the held ones, in the order of their recording
+	Wait    jobwait.Wait // of the waiting jobs only those with this reason. A page before the last can then be short or empty
+	Since   time.Time    // only for jobs that have ended
+	Newest  bool         // only for jobs that have ended
 	Limit   int
 	After   string
 }

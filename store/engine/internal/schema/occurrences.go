@@ -112,6 +112,8 @@ type OccurrenceActs struct {
 	HeldSince time.Time `json:",omitzero"` // a completion leaves it behind
 	WaitsFor  string    `json:",omitzero"`
 
+	FailingSince time.Time `json:",omitzero"` // see [occurrence.Occurrence]
+
 	FirstRecordedAt time.Time `json:",omitzero"` // see [queuerules.Item]
 
 	Children int `json:",omitzero"` // of a pruned flow that is deleted with the last of them: how many are still stored

@@ -1,0 +1,85 @@
+package console
+
+import (
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops"
+)
+
+// A verb has the words for an action.
+type verb struct {
+	Label       string
+	BulkLabel   string // empty if each record needs a decision of its own
+	Confirm     string // on the button that does it
+	Done        string
+	Consequence string
+	IsFinal     bool // it can't be taken back
+	NeedsTick   bool // the operator must also confirm that nothing is undone
+	isRemedy    bool // it is the usual way to get work going again
+}
+
+// verbs are the actions that the console offers. Closing and erasing are left to the command.
+var verbs = map[ops.Action]verb{
+	ops.Retry: {
+		Label: "Retry", Confirm: "Retry", BulkLabel: "Retry all", Done: "Retried", isRemedy: true,
+		Consequence: "The work is tried again. Repair the cause first, or it fails the same way.",
+	},
+	ops.Run: {
+		Label: "Run now", Confirm: "Run now", BulkLabel: "Run all now", Done: "Made due",
+		Consequence: "The job is due at once. It still needs a worker, and waits for a paused trigger and for earlier jobs with its order key.",
+	},
+	ops.Cancel: {
+		Label: "Cancel", Confirm: "Cancel for good", BulkLabel: "Cancel all", Done: "Cancelled", IsFinal: true,
+		Consequence: "The job ends and is never run again. What it has done so far is not undone.",
+	},
+	ops.Undo: {
+		Label: "Cancel and undo", Confirm: "Cancel and undo", BulkLabel: "Cancel and undo all", Done: "Cancelled with undoing", IsFinal: true,
+		Consequence: "The flow cancels its children, runs the undos of its steps, such as a refund, and then ends. A step that may have had its effect gets its outcome first.",
+	},
+	ops.Abort: {
+		Label: "End without undoing", Confirm: "End without undoing", BulkLabel: "End all without undoing", Done: "Ended without undoing", IsFinal: true, NeedsTick: true,
+		Consequence: "The flow ends at once, and none of its undos runs: what it has charged or reserved stays so. Its children go on, and its parent is held. Usually you want to cancel and undo it instead.",
+	},
+	ops.GiveOutcome: {
+		Label: "Give outcome", Confirm: "Give the outcome", Done: "Outcome given", IsFinal: true,
+		Consequence: "The step is not tried again, and the flow goes on as if it had ended so. First find out what the step has really done.",
+	},
+	ops.Skip: {
+		Label: "Skip", Confirm: "Skip for good", BulkLabel: "Skip all", Done: "Skipped", IsFinal: true,
+		Consequence: "The effect or event that fails is left out, and its receiver never gets it. Later ones go on.",
+	},
+	ops.Pause: {
+		Label: "Pause", Confirm: "Pause", BulkLabel: "Pause all", Done: "Paused",
+		Consequence: "No more jobs of the trigger begin until somebody resumes it. Running jobs go on, and new ones are still recorded.",
+	},
+	ops.Resume: {
+		Label: "Resume", Confirm: "Resume", BulkLabel: "Resume all", Done: "Resumed", isRemedy: true,
+		Consequence: "The waiting jobs of the trigger can begin again.",
+	},
+	ops.Found: {
+		Label: "It happened", Confirm: "Confirm that it happened", Done: "Resolved as happened", IsFinal: true,
+		Consequence: "You confirm that the other system has carried out the call. It is not made again, and the work goes on.",
+	},
+	ops.Absent: {
+		Label: "It did not happen", Confirm: "Make the call again", BulkLabel: "None happened", Done: "Resolved as not happened", IsFinal: true,
+		Consequence: "You confirm that the other system has not carried out the call. It is made again: if you are wrong, it happens twice.",
+	},
+	ops.GiveUp: {
+		Label: "Give up", Confirm: "Give up for good", BulkLabel: "Give up all", Done: "Given up", IsFinal: true,
+		Consequence: "The message is never handled again, whether its call has happened or not.",
+	},
+}
+
+// sendNow has the words for [ops.Run] on an outbox message.
+var sendNow = verb{
+	Label: "Send now", Confirm: "Send now", BulkLabel: "Send all now", Done: "Made due", isRemedy: true,
+	Consequence: "The delay after its last failure ends. A relay sends it at once, and then the messages that wait behind it.",
+}
+
+// verbFor returns the words for an action on a kind of records, and whether the console offers it.
+func verbFor(kind string, action ops.Action) (verb, bool) {
+	if kind == countersign.EffectSubject && action == ops.Run {
+		return sendNow, true
+	}
+	v, isOffered := verbs[action]
+	return v, isOffered
+}
