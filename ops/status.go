@@ -25,6 +25,15 @@ type Backlog struct {
 
 	Flow     string `json:"flow,omitzero"`      // if the jobs are flows, their name
 	WaitsFor string `json:"waits_for,omitzero"` // see [Place].WaitsFor
+
+	// [Place] explains these.
+	Waits        WaitCounts `json:"waits,omitzero"`
+	Failing      int        `json:"failing,omitzero"`
+	FailingSince time.Time  `json:"failing_since,omitzero"`
+	Messages     int        `json:"messages,omitzero"`
+	RetryAt      time.Time  `json:"retry_at,omitzero"`
+	AtLeast      bool       `json:"at_least,omitzero"`
+	Error        string     `json:"error,omitzero"` // Note ends with it too
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
@@ -56,7 +65,22 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 var statusOrder = map[string]int{TriggerPlace: 0, SchedulePlace: 0, RelayPlace: 1, ProjectionPlace: 2, ObserverPlace: 2, GatePlace: 3, ErasurePlace: 4}
 
 func backlogOf(p Place) Backlog {
-	b := Backlog{Kind: p.Kind, Name: p.Name, Waiting: p.Waiting, Since: p.Since, Running: p.Running, Stuck: p.Stuck, Note: p.Note}
+	b := Backlog{
+		Kind:         p.Kind,
+		Name:         p.Name,
+		Waiting:      p.Waiting,
+		Since:        p.Since,
+		Running:      p.Running,
+		Stuck:        p.Stuck,
+		Note:         p.Note,
+		Waits:        p.Waits,
+		Failing:      p.Failing,
+		FailingSince: p.FailingSince,
+		Messages:     p.Messages,
+		RetryAt:      p.RetryAt,
+		AtLeast:      p.AtLeast,
+		Error:        p.Error,
+	}
 	if p.Error != "" {
 		b.Note += ": " + p.Error
 	}

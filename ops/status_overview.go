@@ -63,6 +63,18 @@ type Place struct {
 
 	// WaitsFor says in words what the flows among Later wait for, and how many. Of many flows, it describes a sample.
 	WaitsFor string `json:"waits_for,omitzero"`
+
+	// Waits has the waiting jobs of a trigger by reason: those among Waiting, Later and Held, except the ones that have lost their worker.
+	Waits WaitCounts `json:"waits,omitzero"`
+
+	// Failing counts the jobs or outbox messages whose last attempt has failed, and that will be tried again. Held jobs are not among them.
+	Failing      int                 `json:"failing,omitzero"`
+	FailingSince time.Time           `json:"failing_since,omitzero"` // the first failure of the job that has been failing longest
+	FailingItem  countersign.Subject `json:"failing_item,omitzero"`  // that job, or an outbox message that fails. Error is its error
+
+	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
+	Messages int       `json:"messages,omitzero"` // the outbox messages that are due
+	RetryAt  time.Time `json:"retry_at,omitzero"` // the first of the next attempts of Failing
 }
 
 // Age returns how long the oldest work has waited at a time of the store, or 0 if none waits.
@@ -95,17 +107,19 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 }
 
 // NeedsAttention returns the places that need somebody, in this order: those with work that is stuck, with work that has waited longer
-// than maxAge, with a failure in the last 24 hours, and those that are paused. Within each group, the oldest work is first. A maxAge of 0
-// is 10 minutes.
+// than maxAge, with work that fails and is tried again, with a failure in the last 24 hours, and those that are paused. Within each
+// group, the oldest work is first. A maxAge of 0 is 10 minutes.
 func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 	maxAge = cmp.Or(maxAge, defaultMaxAge)
-	var stuck, late, failed, paused []Place
+	var stuck, late, failing, failed, paused []Place
 	for _, p := range o.Places {
 		switch {
 		case p.Stuck > 0:
 			stuck = append(stuck, p)
 		case p.Age(o.Now) > maxAge:
 			late = append(late, p)
+		case p.Failing > 0:
+			failing = append(failing, p)
 		case !p.FailedAt.IsZero() && o.Now.Sub(p.FailedAt) < recentFailure:
 			failed = append(failed, p)
 		case p.Paused:
@@ -113,7 +127,7 @@ func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 		}
 	}
 	all := []Place{}
-	for _, group := range [][]Place{stuck, late, failed, paused} {
+	for _, group := range [][]Place{stuck, late, failing, failed, paused} {
 		slices.SortStableFunc(group, func(a, b Place) int { return cmp.Compare(b.Age(o.Now), a.Age(o.Now)) })
 		all = append(all, group...)
 	}

@@ -68,6 +68,15 @@ type Place struct {
 	Note     string
 	Error    string
 	WaitsFor string
+
+	Waits WaitCounts
+
+	Failing      int
+	FailingSince time.Time
+	FailingItem  countersign.Subject
+
+	Messages int
+	RetryAt  time.Time
 }
 
 // A Report is one look at a store.

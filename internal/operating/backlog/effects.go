@@ -43,14 +43,20 @@ func relayPlace(b relay.Backlog, detail port.Detail) Place {
 		Waiting: b.Owners,
 		Later:   detail.Later,
 		Stuck:   b.Parked,
-		AtLeast: detail.IsCut,
+		AtLeast: detail.IsCut || detail.IsPendingCut,
 		Since:   b.Since,
 		Oldest:  detail.Oldest,
 		Next:    detail.Next,
 		Error:   b.Error,
+
+		Messages: detail.Pending,
+		Failing:  detail.Retrying,
+		RetryAt:  detail.RetryAt,
 	}
 	if b.Error != "" {
-		p.addNote("%s is tried again", countersign.NewSubject(countersign.EffectSubject, b.FailingOwner, b.FailingEffect))
+		p.Failing = max(p.Failing, 1) // a store without details tells of one
+		p.FailingItem = countersign.NewSubject(countersign.EffectSubject, b.FailingOwner, b.FailingEffect)
+		p.addNote("%s is tried again", p.FailingItem)
 	}
 	return p
 }

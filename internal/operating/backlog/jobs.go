@@ -61,6 +61,7 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 		Oldest:  detail.Oldest,
 		Next:    detail.Next,
 		Paused:  t.Settings.Paused.Operator != "",
+		Waits:   AddWaits(WaitCounts{}, detail.ByWait),
 	}
 	if p.Later == 0 && p.Held > 0 { // only held jobs are delayed
 		p.Next = time.Time{}
@@ -81,7 +82,21 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	if isFlow {
 		p.describeFlows(detail, now)
 	}
+	p.addFailingJobs(detail)
 	return p
+}
+
+// addFailingJobs makes a job late from its first failure on. Each retry has a new due time, so by that alone it would never be late.
+func (p *Place) addFailingJobs(detail port.Detail) {
+	if detail.Failing == 0 {
+		return
+	}
+	p.Failing = detail.Failing
+	p.FailingSince = detail.FailingSince
+	p.FailingItem = detail.FailingJob
+	p.Error = detail.FailingError
+	p.noteWaiting(detail.FailingSince, detail.FailingJob)
+	p.addNote("%s failing", counted(p.Failing, "job is", "jobs are"))
 }
 
 func (r *reader) readSchedules(ctx context.Context, scope countersign.Scope) error {
