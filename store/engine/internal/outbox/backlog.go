@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	relayErrorColumns = "owner_key kind effect_id attempts last_error"
+	relayErrorColumns = "owner_key kind at relay effect_id attempts last_error"
 	effectTimeColumns = "owner_key effect_id kind not_before phase committed_at"
 
 	// hiddenRows is how many marks and leases are read of a kind that the backlog of other kinds hides.
@@ -46,6 +46,8 @@ type kindBacklog struct {
 	relay.Backlog
 	detail          port.Detail
 	owners          map[int64]bool
+	failed          map[int64]bool // those of them whose first effect has failed
+	dueTimers       int            // that no claim has queued yet
 	oldest, failing schema.EffectKey
 }
 
@@ -75,6 +77,11 @@ func (r *Relays) ReadBacklog(ctx context.Context) ([]relay.Backlog, error) {
 		return nil, err
 	}
 	details := port.MarksOf(ctx).Details
+	if details != nil {
+		if err := kinds.countPending(ctx, r.db, leads.now, !isCut); err != nil {
+			return nil, err
+		}
+	}
 	details.SetNow(leads.now)
 	all := []relay.Backlog{}
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
@@ -117,10 +124,10 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		}
 		return asked[owner]
 	}
-	lastErrors := map[schema.EffectKey]string{}
+	tried := map[schema.EffectKey]relayrules.OwnerLease{}
 	for _, row := range leads.leases {
 		ask(row.Owner)
-		lastErrors[schema.EffectKey{Owner: row.Owner, ID: row.EffectID}] = row.LastError
+		tried[schema.EffectKey{Owner: row.Owner, ID: row.EffectID}] = row.OwnerLease
 	}
 	dueMarks := 0
 	for _, row := range leads.marks {
@@ -139,7 +146,10 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		return false, err
 	}
 	for row := range first.Each {
-		k.of(row.Kind).addWaiting(row, lastErrors[schema.EffectKey{Owner: row.Owner, ID: row.ID}])
+		k.of(row.Kind).addWaiting(row)
+		if lease := tried[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; lease.LastError != "" {
+			k.of(row.Kind).addFailed(row, lease)
+		}
 	}
 	for row := range timers.Each {
 		switch {
@@ -147,7 +157,8 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		case row.NotBefore.After(leads.now):
 			k.of(row.Kind).addLater(row)
 		default:
-			k.of(row.Kind).addWaiting(row, "")
+			k.of(row.Kind).addWaiting(row)
+			k.of(row.Kind).dueTimers++
 		}
 	}
 	for row := range parked.Each {
@@ -211,13 +222,13 @@ func (k kindBacklogs) name(ctx context.Context, db driver.Reader) error {
 
 func (k kindBacklogs) of(kind string) *kindBacklog {
 	if k[kind] == nil {
-		k[kind] = &kindBacklog{Backlog: relay.Backlog{Kind: kind}, owners: map[int64]bool{}}
+		k[kind] = &kindBacklog{Backlog: relay.Backlog{Kind: kind}, owners: map[int64]bool{}, failed: map[int64]bool{}}
 	}
 	return k[kind]
 }
 
-// addWaiting counts an effect that is due. lastError is why it has failed, if it has.
-func (b *kindBacklog) addWaiting(row schema.EffectRow, lastError string) {
+// addWaiting counts an effect that is due.
+func (b *kindBacklog) addWaiting(row schema.EffectRow) {
 	key := schema.EffectKey{Owner: row.Owner, ID: row.ID}
 	b.owners[row.Owner] = true
 	b.Owners = len(b.owners)
@@ -229,10 +240,20 @@ func (b *kindBacklog) addWaiting(row schema.EffectRow, lastError string) {
 		b.Since = since
 		b.oldest = key
 	}
-	if lastError != "" && b.Error == "" {
-		b.failing = key
+}
+
+// addFailed counts a waiting effect whose last attempt has failed. lease is that of its owner.
+func (b *kindBacklog) addFailed(row schema.EffectRow, lease relayrules.OwnerLease) {
+	b.failed[row.Owner] = true
+	b.detail.Retrying = len(b.failed)
+	isFirst := b.detail.RetryAt.IsZero() || lease.At.Before(b.detail.RetryAt)
+	if lease.Relay == "" && isFirst { // otherwise an attempt is under way, and the time is the end of its lease
+		b.detail.RetryAt = lease.At
+	}
+	if b.Error == "" {
+		b.failing = schema.EffectKey{Owner: row.Owner, ID: row.ID}
 		b.FailingEffect = row.ID
-		b.Error = lastError
+		b.Error = lease.LastError
 	}
 }
 
