@@ -3,63 +3,14 @@ package command
 import (
 	"errors"
 	"fmt"
-	"regexp"
-	"strconv"
-	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/operating/timetext"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
 
-const (
-	day     = age(24 * time.Hour)
-	mostAge = 100 * 365 * day
-)
-
-var errNoTime = errors.New("it must be like 12h, 30d, 1w, 2026-03-01 or '2026-03-01 14:30'")
-
-// longUnit matches weeks or days at the beginning of a duration.
-var longUnit = regexp.MustCompile(`^\+?(\d+(?:\.\d+)?)([wd])`)
-
-// parseDuration is [time.ParseDuration] with weeks and days, as in 1w or 1d12h. The result is not negative.
-func parseDuration(text string) (time.Duration, error) {
-	days := 0.0
-	rest := text
-	for m := longUnit.FindStringSubmatch(rest); m != nil; m = longUnit.FindStringSubmatch(rest) {
-		n, err := strconv.ParseFloat(m[1], 64)
-		if err != nil {
-			return 0, errNoTime
-		}
-		if m[2] == "w" {
-			n *= 7
-		}
-		days += n
-		rest = rest[len(m[0]):]
-	}
-	if rest == "" && text != "" {
-		rest = "0"
-	}
-	d, err := time.ParseDuration(rest)
-	sum := d + time.Duration(days*float64(day))
-	if err != nil || d < 0 || days > float64(mostAge/day) || sum < 0 {
-		return 0, errNoTime
-	}
-	return sum, nil
-}
-
-// parseDate reads a date, with or without a time and a zone. The default zone is UTC, in which the command prints all times.
-func parseDate(text string) (time.Time, error) {
-	text = strings.Replace(strings.TrimSuffix(strings.ToUpper(text), " UTC"), "T", " ", 1)
-	for _, clock := range []string{"", " 15:04", " 15:04:05"} {
-		for _, zone := range []string{"", "Z07:00", "Z0700", "Z07", " Z07:00", " Z0700"} {
-			if t, err := time.Parse(time.DateOnly+clock+zone, text); err == nil && t.Year() >= 1970 && (clock != "" || zone == "") {
-				return t, nil
-			}
-		}
-	}
-	return time.Time{}, errNoTime
-}
+const day = age(24 * time.Hour)
 
 // An age is a flag with a duration. A date stands for its age when the command starts.
 type age time.Duration
@@ -77,8 +28,8 @@ func (a *age) String() string {
 
 // Set implements [flag.Value].
 func (a *age) Set(text string) error {
-	d, err := parseDuration(text)
-	if date, dateErr := parseDate(text); dateErr == nil {
+	d, err := timetext.ParseDuration(text)
+	if date, dateErr := timetext.ParseDate(text); dateErr == nil {
 		d = time.Since(date)
 		err = nil
 		if d <= 0 {
@@ -106,7 +57,7 @@ func (m *moment) String() string {
 // Set implements [flag.Value].
 func (m *moment) Set(text string) error {
 	*m = moment{}
-	if date, err := parseDate(text); err == nil {
+	if date, err := timetext.ParseDate(text); err == nil {
 		m.date = date
 		return nil
 	}

@@ -3,6 +3,7 @@ package console
 import (
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
@@ -30,7 +31,16 @@ func extend(link string, pairs ...string) string {
 func listLink(kind string) string { return link("page", "list", "kind", kind) }
 
 func filterLink(page string, f ops.Filter) string {
-	return link("page", page, "kind", f.Kind, "state", string(f.State), "name", f.Name, "tenant", f.Tenant, "trigger", string(f.Trigger), "after", f.After)
+	return link("page", page, "kind", f.Kind, "state", string(f.State), "name", f.Name, "tenant", f.Tenant, "trigger", string(f.Trigger),
+		"error", f.Error, "since", timeParameter(f.Since), "until", timeParameter(f.Until), "after", f.After)
+}
+
+// timeParameter is never an age. So the next page and the preview of a bulk action have the bounds of the page that links to them.
+func timeParameter(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format("2006-01-02 15:04:05.999999999")
 }
 
 func bulkLink(f ops.Filter, action ops.Action) string {
