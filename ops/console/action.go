@@ -23,6 +23,7 @@ type actionPage struct {
 	Seen          string
 	FormURL       string
 	Form          decisionForm
+	First         []ops.Act // of another operator, if that is why the action is not possible
 }
 
 // A decisionForm is what an operator has typed.
@@ -32,7 +33,15 @@ type decisionForm struct {
 	Objection        string // why it was not accepted
 }
 
+// actionOf returns the action of a request with its words, and whether the console offers it.
+func actionOf(r *request) (ops.Action, verb, bool) {
+	action := ops.Action(r.query.Get("action"))
+	v, offered := verbFor(recordOf(countersign.Subject(r.query.Get("subject"))).Kind, action)
+	return action, v, offered
+}
+
 func decisionFormOf(r *request, action ops.Action) decisionForm {
+	_, v, _ := actionOf(r)
 	form := decisionForm{Reason: strings.TrimSpace(r.PostForm.Get("reason")), Evidence: strings.TrimSpace(r.PostForm.Get("evidence"))}
 	if action == ops.GiveOutcome {
 		form.Outcome = outcomeFormOf(r)
@@ -45,7 +54,7 @@ func decisionFormOf(r *request, action ops.Action) decisionForm {
 		form.Objection = "The " + text + "."
 	case action == ops.Found && form.Evidence == "":
 		form.Objection = "Give the id under which the other system knows the call."
-	case verbs[action].NeedsTick && r.PostForm.Get("without_undo") == "":
+	case v.NeedsTick && r.PostForm.Get("without_undo") == "":
 		form.Objection = "Tick the box to confirm that nothing is undone."
 	case action == ops.GiveOutcome && !form.Outcome.isComplete():
 		form.Objection = "Choose an outcome. A result and an error need their value."
@@ -59,8 +68,7 @@ func previewAction(r *request) (response, error) {
 
 // actionResponse shows a record as it is now, with the form if it offers the action.
 func actionResponse(r *request, status int, form decisionForm) (response, error) {
-	action := ops.Action(r.query.Get("action"))
-	v, offered := verbs[action]
+	action, v, offered := actionOf(r)
 	if !offered {
 		return response{}, errNoAction
 	}
@@ -71,7 +79,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	item := story.Items[0]
 	data := actionPage{
 		Verb: v, Record: r.record(item), IsOffered: slices.Contains(item.Actions, action), NeedsEvidence: action == ops.Found,
-		Seen: item.Seen, FormURL: actionLink(item.Subject, action), Form: form,
+		Seen: item.Seen, FormURL: extend(actionLink(item.Subject, action), "known", knownUntil(story)), Form: form,
 	}
 	if action == ops.GiveOutcome {
 		data.OpenSteps = story.OpenSteps
@@ -84,13 +92,18 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	}
 	if status == http.StatusBadRequest { // the operator has decided about the record as it was, and only corrects the form
 		data.Seen = r.PostForm.Get("seen")
+		data.FormURL = extend(actionLink(item.Subject, action), "known", r.query.Get("known"))
+	}
+	if status == http.StatusConflict || !data.IsOffered {
+		seen := ops.Item{Subject: item.Subject, Seen: r.PostForm.Get("seen")}
+		data.First = r.store.whoWasFirst(r.Context(), action, parseKnown(r.query.Get("known")), seen)
 	}
 	return response{status: status, template: "action", title: v.Label + ": " + data.Record.Label, data: data}, nil
 }
 
 func doAction(r *request) (response, error) {
-	action := ops.Action(r.query.Get("action"))
-	if _, offered := verbs[action]; !offered {
+	action, _, offered := actionOf(r)
+	if !offered {
 		return response{}, errNoAction
 	}
 	form := decisionFormOf(r, action)

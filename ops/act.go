@@ -1,0 +1,45 @@
+package ops
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+)
+
+// An Act is an [audit.Act] as operators read it.
+type Act struct {
+	At       time.Time           `json:"at"`
+	Operator string              `json:"operator"`
+	Action   string              `json:"action"`
+	Subject  countersign.Subject `json:"subject"`
+	Reason   string              `json:"reason"`
+
+	// Title names the record with your own id, as in "call charge of checkout order-4711". Only [NameActs] sets it.
+	Title string `json:"title,omitzero"`
+}
+
+func newAct(a audit.Act) Act {
+	return Act{At: a.At, Operator: a.Operator, Action: a.Action, Subject: a.Subject, Reason: a.Reason}
+}
+
+// deeds say what an operator has done with a record.
+var deeds = map[Action]string{
+	Retry: "retried it", Skip: "skipped it", Cancel: "cancelled it", Run: "made it due", Undo: "cancelled it with undoing",
+	Found: "confirmed that it has happened", Absent: "confirmed that it has not happened", GiveUp: "gave it up",
+	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
+}
+
+// String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.
+func (a Act) String() string {
+	deed := cmp.Or(deeds[Action(a.Action)], "changed it ("+a.Action+")")
+	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, formatTime(a.At))
+	if a.Reason == "" {
+		return text
+	}
+	return text + ": " + a.Reason
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }

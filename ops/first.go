@@ -1,0 +1,178 @@
+package ops
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+)
+
+const (
+	mostExplained = 20    // records that WhoWasFirst reads
+	newestActs    = 50    // it reads so many acts first, which is nearly always enough
+	olderActs     = 1_000 // and then so many more
+	mostEpochs    = 1_000 // of a job, that are compared with a mark
+
+	// rivalWithin is how old a decision about the same question can be, and still count as a colleague's answer to the same incident.
+	rivalWithin = 15 * time.Minute
+)
+
+// WhoWasFirst tells the second of two operators about the first. Call it when an action was not done, because its records have changed
+// or ended. It returns the latest act on each of these records, and leaves out a record that a worker has changed.
+//
+// Each item needs its Subject, and its Seen if you have that. after is a time up to which the operator knew all acts on the records,
+// such as the time of the preview. A later act is always returned. If after is zero, an act is returned if the record's state shows
+// it, or if it has decided the same question in the last 15 minutes.
+//
+// It looks at the first 20 items, in the newest 1,050 acts of the audit log and in the records themselves.
+func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []Item, after time.Time) ([]Act, error) {
+	if err := check(ctx, db); err != nil || len(items) == 0 {
+		return nil, err
+	}
+	l, err := newLook(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	items = distinct(items)
+	items = items[:min(len(items), mostExplained)]
+	logged, err := l.readLatestActs(ctx, items)
+	if err != nil {
+		return nil, err
+	}
+	var first []Act
+	for _, seen := range items {
+		c := change{action: action, seen: seen.Seen, after: after, now: l.now, act: logged[seen.Subject]}
+		if err := l.readChange(ctx, seen.Subject, &c); err != nil && !isGone(err) {
+			return nil, err
+		}
+		if c.isByOperator() {
+			first = append(first, newAct(c.act))
+		}
+	}
+	return first, nil
+}
+
+// readLatestActs returns the latest act on each item, as far as the end of the audit log has one. The log has no index of subjects.
+func (l *look) readLatestActs(ctx context.Context, items []Item) (map[countersign.Subject]audit.Act, error) {
+	latest := map[countersign.Subject]audit.Act{}
+	req := audit.ListActs{Newest: true}
+	for _, req.Limit = range []int{newestActs, olderActs} {
+		page, err := l.db.ListActs(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		for _, a := range page.Acts {
+			_, hasLater := latest[a.Subject]
+			if !hasLater && slices.ContainsFunc(items, func(i Item) bool { return i.Subject == a.Subject }) {
+				latest[a.Subject] = a
+			}
+		}
+		if page.Next == "" || len(latest) == len(items) {
+			break
+		}
+		req.After = page.Next
+	}
+	return latest, nil
+}
+
+// A change is what is known about a record that is not as an operator has seen it.
+type change struct {
+	action     Action // that the operator wanted
+	seen       string
+	after, now time.Time
+
+	act audit.Act // the latest one on the record; zero if none is known
+
+	// isShown says that the record's state proves the act: no worker has moved it since, or none could have ended the state that was seen.
+	isShown bool
+}
+
+// questions are the actions that answer the same question about a record.
+var questions = [][]Action{{Found, Absent, GiveUp}, {Retry, Skip, GiveOutcome}, {Run}}
+
+func (c *change) isByOperator() bool {
+	done := Action(c.act.Action)
+	switch {
+	case c.act.Operator == "":
+		return false
+	case done == Erase:
+		return true
+	case !c.after.IsZero(): // two acts can have the same time
+		return c.act.At.After(c.after) || (c.act.At.Equal(c.after) && c.isShown)
+	}
+	isRival := slices.ContainsFunc(questions, func(answers []Action) bool {
+		return slices.Contains(answers, c.action) && slices.Contains(answers, done)
+	})
+	return c.isShown || (isRival && c.now.Sub(c.act.At) <= rivalWithin)
+}
+
+// noteAct takes an act that the record has itself, unless the log has a later one.
+func (c *change) noteAct(s countersign.Subject, action Action, a occurrence.Act) {
+	if a.Operator != "" && a.Operator != reserved.Application && a.At.After(c.act.At) {
+		c.act = audit.Act{At: a.At, Operator: a.Operator, Action: string(action), Subject: s, Reason: a.Reason}
+	}
+}
+
+// readChange adds what the record says about its change.
+func (l *look) readChange(ctx context.Context, s countersign.Subject, c *change) error {
+	kind, names, err := s.Parse()
+	if err != nil {
+		return err
+	}
+	switch kind {
+	case countersign.JobSubject:
+		o, err := l.readJobHead(ctx, names[0])
+		c.noteJob(o)
+		return err
+	case countersign.DeliverySubject:
+		r, err := l.db.GetEvidence(ctx, names[0])
+		c.noteAct(s, "resolve", occurrence.Act{Operator: r.Operator, Reason: r.OperatorReason, At: r.OperatorAt})
+		c.isShown = Action(c.act.Action) != Absent || !r.AttemptedAt.After(c.act.At) // the other decisions are final
+		return err
+	case countersign.EffectSubject:
+		wasParked := c.action == Retry || c.action == Skip
+		c.isShown = Action(c.act.Action) == Skip || (Action(c.act.Action) == Retry && wasParked)
+	case countersign.TriggerSubject:
+		_, paused, err := l.readTrigger(ctx, scopeOf(names[0], names[1]), names[2])
+		c.noteAct(s, Pause, paused)
+		c.isShown = true // no worker changes its settings
+		return err
+	case countersign.OwnerSubject:
+		c.isShown = true // both of its acts are final
+	}
+	return nil
+}
+
+func (c *change) noteJob(o occurrence.Occurrence) {
+	s := jobSubject(o.ID)
+	c.noteAct(s, Retry, o.RetriedBy)
+	// A cancellation is the job's last change, also if the log has another act with the same time.
+	if Action(c.act.Action) != Undo && Action(c.act.Action) != Erase && o.CancelledBy.Operator != "" {
+		c.act = audit.Act{}
+		c.noteAct(s, Cancel, o.CancelledBy)
+	}
+	done := Action(c.act.Action)
+	isUntouched := o.State == occurrence.Waiting && !o.DueAt.After(c.act.At)
+	isUndoNews := done == Undo && (c.after.IsZero() || c.action == Undo) // else the operator knew of it, and a worker has ended the flow
+	c.isShown = done == Cancel || isUndoNews || isUntouched || (done == Retry && c.wasQuarantined(o))
+}
+
+// wasQuarantined reports whether the operator has seen a job in quarantine, which only an operator can end.
+func (c *change) wasQuarantined(o occurrence.Occurrence) bool {
+	if c.seen == "" {
+		return c.action == Retry && !jobstep.IsFlow(o.Trigger)
+	}
+	for epoch := o.Epoch - min(o.Epoch, mostEpochs); epoch <= o.Epoch; epoch++ {
+		if c.seen == mark(string(occurrence.Quarantined), strconv.FormatUint(epoch, 10)) {
+			return true
+		}
+	}
+	return false
+}
