@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -32,8 +33,9 @@ type Outcome struct {
 // are not used.
 //
 // The items are the preview: take them from [List] or [Search], and show them first. Each needs its Subject and its Seen. DoAll reads
-// each record again just before its turn, and leaves it alone if it has changed or does not offer the action. It touches no other record,
-// and none twice, so it ends although retried records fail again.
+// each record again just before its turn, and leaves it alone if it has changed or does not offer the action. A job whose item has a Wait
+// has also changed if it now waits for another reason. DoAll touches no other record, and none twice, so it ends although retried records
+// fail again.
 //
 // progress is called after each record, and can be nil. It must not change the slices of its argument.
 //
@@ -132,7 +134,7 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 	switch {
 	case err != nil:
 		return seen, err
-	case now.Seen != seen.Seen || now.Seen == "" && seen.State != "" && now.State != seen.State:
+	case hasChanged(seen, now):
 		return now, &ChangedError{Subject: seen.Subject}
 	case !slices.Contains(now.Actions, d.Action) && d.Action != GiveOutcome: // only the history knows whether a step is open
 		return now, &notOfferedError{d.Action, now}
@@ -140,6 +142,22 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 	d.Subject = seen.Subject
 	d.Seen = now.Seen
 	return now, l.do(ctx, d, nil)
+}
+
+// hasChanged reports whether a record is no longer what the operator has chosen.
+func hasChanged(seen, now Item) bool {
+	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State
+	return now.Seen != seen.Seen || hasOtherState || hasOtherWait(jobwait.Wait(seen.Wait), jobwait.Wait(now.Wait))
+}
+
+// hasOtherWait ignores what only other jobs have changed, because the action itself does that: when it cancels the first job of an
+// order key, the second one moves up. A rate limit comes and goes with each job that begins.
+func hasOtherWait(seen, now jobwait.Wait) bool {
+	isReady := func(w jobwait.Wait) bool { return w == jobwait.Due || w == jobwait.RateLimited }
+	if seen == "" || seen == jobwait.Ordered || (isReady(seen) && isReady(now)) {
+		return false
+	}
+	return now != seen
 }
 
 // locate finds the queue of a job that [List] has returned, without a search in all queues. Its id is a hash of what the item shows.

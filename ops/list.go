@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -34,7 +35,7 @@ type Filter struct {
 	Tenant string    // only items with this [Item].Tenant
 	Since  time.Time // only items whose [Item].Since is this time or later; waiting and claimed jobs count from their recording
 	Until  time.Time // only items before this time, which is compared like Since
-	Error  string    // only items whose error has this text, or is in the group with this Pattern
+	Error  string    // only the items of the [ErrorGroup] with this Pattern; or any other text that their error has, in upper or lower case
 	Newest bool      // of quarantined, completed or cancelled jobs, the one that has ended last comes first
 }
 
@@ -58,39 +59,66 @@ const (
 	stateWaiting     = "waiting"
 )
 
-// A lister makes the parts of the list of one kind.
+type (
+	partsFunc func(ctx context.Context, l *look, f Filter) ([]part, error)
+	countFunc func(ctx context.Context, l *look, f Filter, t tally) error
+)
+
+// A lister makes the parts of the list of one kind, and counts its records.
 type lister struct {
 	kind      string
-	states    []string
 	hasTenant bool
-	parts     func(ctx context.Context, l *look, f Filter) ([]part, error)
+	parts     partsFunc
+	count     countFunc
 }
 
 // listers are in the order of a list of all kinds.
 var listers = []lister{
-	{countersign.JobSubject, []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld, stateFailed}, true, jobParts},
-	{countersign.EffectSubject, []string{stateParked, stateRetrying, statePending}, false, effectParts},
-	{countersign.PartitionSubject, []string{stateQuarantined, stateRetrying}, true, partitionParts},
-	{countersign.DeliverySubject, []string{string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting, stateFailing, stateDeadLetter}, false, deliveryParts},
-	{countersign.ScheduleSubject, []string{stateActive, stateFailing}, true, scheduleParts},
-	{countersign.TriggerSubject, []string{stateActive, statePaused}, true, triggerParts},
+	{countersign.JobSubject, true, jobParts, countJobs},
+	{countersign.EffectSubject, false, effectParts, countEffects},
+	{countersign.PartitionSubject, true, partitionParts, countPartitions},
+	{countersign.DeliverySubject, false, deliveryParts, countDeliveries},
+	{countersign.ScheduleSubject, true, scheduleParts, countItems(scheduleParts)},
+	{countersign.TriggerSubject, true, triggerParts, countItems(triggerParts)},
+}
+
+var statesOfKinds = map[string][]string{
+	countersign.JobSubject:       jobStates(),
+	countersign.EffectSubject:    {stateParked, stateRetrying, statePending},
+	countersign.PartitionSubject: {stateQuarantined, stateRetrying},
+	countersign.DeliverySubject:  {string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting, stateFailing, stateDeadLetter},
+	countersign.ScheduleSubject:  {stateActive, stateFailing},
+	countersign.TriggerSubject:   {stateActive, statePaused},
+}
+
+// jobStates has the reasons of waits last, so that the older states keep their positions.
+func jobStates() []string {
+	states := []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld, stateFailed}
+	return append(states, slices.DeleteFunc(waitStates(), func(state string) bool { return state == stateHeld })...)
+}
+
+// waitStates returns the states that are reasons for which jobs wait.
+func waitStates() (states []string) {
+	for _, reason := range jobwait.All() {
+		states = append(states, string(reason))
+	}
+	return states
+}
+
+// isUnfinishedState reports whether the jobs of a state wait or run.
+func isUnfinishedState(state occurrence.State) bool {
+	return state == occurrence.Waiting || state == occurrence.InProgress || slices.Contains(jobwait.All(), jobwait.Wait(state))
 }
 
 // States returns the values of [Filter].State for a kind of subjects, or nil if [List] doesn't have the kind.
 //
 // Most are an [Item].State. Of jobs, "waiting" also has the held ones, and "completed" also has the flows that have "failed".
+// Each [Item].Wait is a state too, which has the waiting jobs with that reason.
 // Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
 // attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
 // calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
 // of the kind message. "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
-func States(kind string) []string {
-	for _, k := range listers {
-		if k.kind == kind {
-			return slices.Clone(k.states)
-		}
-	}
-	return nil
-}
+func States(kind string) []string { return slices.Clone(statesOfKinds[kind]) }
 
 var errCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 
@@ -112,22 +140,12 @@ const (
 // The jobs of all queues are in one order: waiting ones in that of their claims, with delayed ones at the end; claimed ones by the end of
 // their leases; all others by the time at which they have ended.
 //
-// Go on until Next is empty: a page can be short. The last one can be empty, and with a Name, a Since, the State "failed" or a State of
-// another kind than job, so can others.
+// Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
+// State "failed", the reason of a wait, or a State of another kind than job.
 // A filter that makes no sense is a [*countersign.MalformedError].
 func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
-	if err := check(ctx, db); err != nil {
-		return Page{}, err
-	}
 	f.Limit = cmp.Or(f.Limit, 100)
-	if f.Trigger != "" || f.State != "" {
-		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
-	}
-	if err := f.check(); err != nil {
-		return Page{}, err
-	}
-	ctx = port.WithSurvey(ctx)
-	l, err := newLook(ctx, db)
+	ctx, l, err := beginList(ctx, db, &f)
 	if err != nil {
 		return Page{}, err
 	}
@@ -145,10 +163,22 @@ func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	return page, nil
 }
 
+// beginList gives a filter its default kind and checks it. It returns the context and the look with which to read its records.
+func beginList(ctx context.Context, db store.Backend, f *Filter) (context.Context, *look, error) {
+	if f.Trigger != "" || f.State != "" {
+		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
+	}
+	if err := cmp.Or(check(ctx, db), f.check()); err != nil {
+		return nil, nil, err
+	}
+	ctx = port.WithSurvey(ctx)
+	l, err := newLook(ctx, db)
+	return ctx, l, err
+}
+
 func (f Filter) check() error {
 	states := States(f.Kind)
 	hasTriggers := f.Kind == countersign.JobSubject || f.Kind == countersign.ScheduleSubject || f.Kind == countersign.TriggerSubject
-	isUnfinished := f.State == occurrence.Waiting || f.State == occurrence.InProgress || f.State == stateHeld
 	switch {
 	case f.Limit < 0 || f.Limit > occurrence.MaxPageLimit:
 		return &countersign.MalformedError{Field: "limit", Reason: fmt.Sprint("is not between 0 and ", occurrence.MaxPageLimit)}
@@ -158,13 +188,17 @@ func (f Filter) check() error {
 		return &countersign.MalformedError{Field: "kind", Reason: "is not job, schedule or trigger: only these have a trigger to choose"}
 	case f.State != "" && !slices.Contains(states, string(f.State)):
 		return &countersign.MalformedError{Field: "state", Reason: fmt.Sprintf("of a %s is one of %s", f.Kind, strings.Join(states, ", "))}
-	case f.Newest && (f.Kind != countersign.JobSubject || isUnfinished):
+	case f.Newest && (f.Kind != countersign.JobSubject || isUnfinishedState(f.State)):
 		return &countersign.MalformedError{Field: "newest", Reason: "is only for jobs that have ended"}
+	case !f.Until.IsZero() && f.Until.Before(f.Since):
+		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
 	}
 	return cmp.Or(
 		countersign.CheckText("name", f.Name, countersign.MaxIdentityBytes),
 		countersign.CheckText("tenant", f.Tenant, countersign.MaxIdentityBytes),
 		countersign.CheckTime("since", f.Since),
+		countersign.CheckTime("until", f.Until),
+		countersign.CheckText("error", f.Error, occurrence.MaxErrorBytes),
 	)
 }
 
@@ -173,8 +207,27 @@ func (f Filter) hasName(name, tenant string) bool {
 	return (f.Name == "" || inspect.IsNamed(name, f.Name)) && (f.Tenant == "" || f.Tenant == tenant)
 }
 
-// has reports whether the filter lets an item pass, whatever its state.
-func (f Filter) has(i Item) bool { return f.hasName(i.Name, i.Tenant) && !i.Since.Before(f.Since) }
+// hasTime reports whether the filter lets a time pass. A zero time is unknown, and passes only if the filter asks for none.
+func (f Filter) hasTime(t time.Time) bool {
+	if t.Before(f.Since) {
+		return false
+	}
+	return f.Until.IsZero() || (!t.IsZero() && t.Before(f.Until))
+}
+
+// has reports whether the filter lets an item pass, whatever its state and its error.
+func (f Filter) has(i Item) bool { return f.hasName(i.Name, i.Tenant) && f.hasTime(i.Since) }
+
+// mayPassOver reports whether a read for the filter can find nothing, although more records follow.
+func (f Filter) mayPassOver() bool {
+	if f.Name != "" || f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
+		return true
+	}
+	if f.Kind != countersign.JobSubject {
+		return f.State != ""
+	}
+	return f.State == stateFailed || (f.State != stateHeld && slices.Contains(waitStates(), string(f.State)))
+}
 
 // keep returns the items that the filter lets pass.
 func (f Filter) keep(items []Item) []Item {
@@ -205,7 +258,7 @@ func (p part) mostAtOnce() int {
 
 func partsOf(ctx context.Context, l *look, f Filter) (all []part, err error) {
 	for _, k := range listers {
-		if f.Kind != "" && f.Kind != k.kind || f.Tenant != "" && !k.hasTenant {
+		if (f.Kind != "" && f.Kind != k.kind) || (f.Tenant != "" && !k.hasTenant) {
 			continue
 		}
 		some, err := k.parts(ctx, l, f)
@@ -227,11 +280,10 @@ func readParts(ctx context.Context, parts []part, f Filter) (Page, error) {
 		}
 		parts = parts[first:]
 	}
-	mayBeEmpty := f.Name != "" || !f.Since.IsZero() || f.State == stateFailed || f.State != "" && f.Kind != countersign.JobSubject
 	page := Page{Items: []Item{}}
 	for _, p := range parts {
 		for reads := 0; reads == 0 || after != ""; reads++ {
-			hasReadEnough := reads >= mostReadsOfPart && (mayBeEmpty || len(page.Items) > 0)
+			hasReadEnough := reads >= mostReadsOfPart && (f.mayPassOver() || len(page.Items) > 0)
 			if len(page.Items) == f.Limit || hasReadEnough {
 				page.Next = p.place + " " + after
 				return page, nil
@@ -240,11 +292,48 @@ func readParts(ctx context.Context, parts []part, f Filter) (Page, error) {
 			if err != nil {
 				return Page{}, err
 			}
+			items = slices.DeleteFunc(items, func(i Item) bool { return !f.hasError(i) })
 			page.Items = append(page.Items, items...)
 			after = next
 		}
 	}
 	return page, nil
+}
+
+// visitParts calls visit for the first items of each part: for at most limit, so that a long part hides no other. It reports whether
+// some part can have more.
+func visitParts(ctx context.Context, parts []part, limit int, visit func(Item)) (isCut bool, err error) {
+	for _, p := range parts {
+		hasMore, err := p.visit(ctx, limit, visit)
+		if err != nil {
+			return false, err
+		}
+		isCut = isCut || hasMore
+	}
+	return isCut, nil
+}
+
+func (p part) visit(ctx context.Context, limit int, visit func(Item)) (hasMore bool, err error) {
+	after := ""
+	for range mostReadsOfPart {
+		// It asks for one more than it needs, since a full page has a cursor even if nothing follows.
+		items, next, err := p.list(ctx, after, min(limit+1, mostOfOneRead))
+		if err != nil {
+			return false, err
+		}
+		for _, i := range items {
+			if limit == 0 {
+				return true, nil
+			}
+			limit--
+			visit(i)
+		}
+		if next == "" {
+			return false, nil
+		}
+		after = next
+	}
+	return true, nil
 }
 
 // sortedPart makes a part of a list that is read as a whole. Its order is that of the subjects.
@@ -263,7 +352,7 @@ func sortedPart(place string, read func(ctx context.Context) ([]Item, error)) pa
 			first++
 		}
 		items, next = firstItems(all[first:], limit)
-		return items, next, nil
+		return slices.Clone(items), next, nil // the caller can change them
 	}}
 }
 

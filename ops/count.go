@@ -1,0 +1,192 @@
+package ops
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+)
+
+// A StateCount says how many records [List] has for one State of a [Filter].
+type StateCount struct {
+	State   string `json:"state"`
+	Count   int    `json:"count"`
+	AtLeast bool   `json:"at_least,omitzero"` // there can be more than were counted
+}
+
+// mostListed is how many records of one state are counted, if they must be read for that.
+const mostListed = 1_000
+
+// Count returns how many records of a kind are in each state. Of the filter, it uses Kind, Name, Tenant and Trigger.
+//
+// The first count is that of the empty state, which is the only one if the filter has no kind. The others are in the order of [States].
+// States overlap as their lists do: "waiting" is the sum of the reasons for which jobs wait. Completed, cancelled and failed jobs are not
+// counted, nor are the states that the store can't tell apart. Large numbers are cut, as in [Status].
+func Count(ctx context.Context, db store.Backend, f Filter) ([]StateCount, error) {
+	ctx, l, err := beginList(ctx, db, &f)
+	if err != nil {
+		return nil, err
+	}
+	f = Filter{Kind: f.Kind, Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger}
+	sums := tally{}
+	states := countedStates(f.Kind)
+	for _, k := range listers {
+		if f.Kind != "" && f.Kind != k.kind {
+			continue
+		}
+		if f.Tenant != "" && !k.hasTenant {
+			sums.begin(states...)
+			continue
+		}
+		if err := k.count(ctx, l, f, sums); err != nil {
+			return nil, err
+		}
+	}
+	var counts []StateCount
+	for _, state := range states {
+		if sum, isCounted := sums[state]; isCounted {
+			counts = append(counts, sum)
+		}
+	}
+	return counts, nil
+}
+
+func countedStates(kind string) []string { return append([]string{""}, States(kind)...) }
+
+// A tally has the states that were counted.
+type tally map[string]StateCount
+
+// begin notes states as counted, even if no record follows.
+func (t tally) begin(states ...string) {
+	for _, state := range states {
+		t.add(state, 0, false)
+	}
+}
+
+func (t tally) add(state string, n int, isCut bool) {
+	t[state] = StateCount{State: state, Count: t[state].Count + n, AtLeast: t[state].AtLeast || isCut}
+}
+
+// countJobs takes its numbers from the request that status makes, so the two agree.
+func countJobs(ctx context.Context, l *look, f Filter, t tally) error {
+	scopes, trigger, err := queuesOf(ctx, l, f)
+	if err != nil {
+		return err
+	}
+	t.begin("", stateWaiting, string(occurrence.InProgress), stateQuarantined)
+	if l.port != nil {
+		t.begin(waitStates()...)
+	}
+	focus := make(map[countersign.Scope]bool, len(scopes))
+	for _, scope := range scopes {
+		focus[scope] = true
+	}
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.Focus = focus })
+	for _, scope := range scopes {
+		ctx, details := port.WithDetails(ctx)
+		triggers, err := l.db.ReadQueue(ctx, scope)
+		if err != nil {
+			return err
+		}
+		for _, status := range triggers {
+			if (trigger == "" || status.Trigger == trigger) && f.hasName(status.Trigger, scope.Namespace) {
+				detail, _ := details.Get(port.Backlog{Name: status.Trigger})
+				t.addTrigger(status, detail)
+			}
+		}
+	}
+	return nil
+}
+
+func (t tally) addTrigger(status occurrence.TriggerStatus, detail port.Detail) {
+	for _, state := range []occurrence.State{occurrence.Waiting, occurrence.InProgress, occurrence.Quarantined} {
+		t.add(string(state), status.Counts[state], status.Counts[state] >= occurrence.MaxCount)
+	}
+	quarantined := status.Counts[occurrence.Quarantined]
+	t.add("", quarantined+detail.Held, quarantined >= occurrence.MaxCount)
+	if detail.ByWait == nil {
+		return
+	}
+	for _, reason := range jobwait.All() {
+		t.add(string(reason), detail.ByWait[reason], detail.IsCut)
+	}
+}
+
+// countEffects takes its numbers from the request that status makes.
+func countEffects(ctx context.Context, l *look, f Filter, t tally) error {
+	ctx, details := port.WithDetails(ctx)
+	backlogs, err := l.db.ReadBacklog(ctx)
+	if err != nil {
+		return err
+	}
+	t.begin("", stateParked)
+	for _, b := range backlogs {
+		if f.hasName(b.Kind, "") {
+			detail, _ := details.Get(port.Backlog{Name: b.Kind})
+			t.add("", b.Parked, detail.IsCut)
+			t.add(stateParked, b.Parked, detail.IsCut)
+		}
+	}
+	if l.port == nil {
+		return nil
+	}
+	t.begin(stateRetrying, statePending)
+	for _, kind := range details.Names() {
+		if f.hasName(kind, "") {
+			detail, _ := details.Get(port.Backlog{Name: kind})
+			t.add(stateRetrying, detail.Retrying, detail.IsCut)
+			t.add(statePending, detail.Pending+detail.Later, detail.IsCut || detail.IsPendingCut)
+		}
+	}
+	return nil
+}
+
+func countPartitions(ctx context.Context, l *look, f Filter, t tally) error {
+	observers, err := l.failingObservers(ctx, f)
+	t.begin("", stateQuarantined, stateRetrying)
+	for _, o := range observers {
+		t.add("", o.Quarantined+o.Retrying, false)
+		t.add(stateQuarantined, o.Quarantined, false)
+		t.add(stateRetrying, o.Retrying, false)
+	}
+	return err
+}
+
+// countDeliveries reads each list, because they overlap, and an item does not say in which ones it is.
+func countDeliveries(ctx context.Context, l *look, f Filter, t tally) error {
+	for _, state := range countedStates(f.Kind) {
+		f.State = occurrence.State(state)
+		parts, err := deliveryParts(ctx, l, f)
+		if err != nil {
+			return err
+		}
+		n := 0
+		isCut, err := visitParts(ctx, parts, mostListed, func(Item) { n++ })
+		if err != nil {
+			return err
+		}
+		t.add(state, n, isCut)
+	}
+	return nil
+}
+
+// countItems counts a kind whose list has all its records by default, each in one state.
+func countItems(partsOfKind partsFunc) countFunc {
+	return func(ctx context.Context, l *look, f Filter, t tally) error {
+		parts, err := partsOfKind(ctx, l, f)
+		if err != nil {
+			return err
+		}
+		isCut, err := visitParts(ctx, parts, mostListed, func(i Item) {
+			t.add("", 1, false)
+			t.add(i.State, 1, false)
+		})
+		for _, state := range countedStates(f.Kind) {
+			t.add(state, 0, isCut)
+		}
+		return err
+	}
+}

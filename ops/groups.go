@@ -1,0 +1,148 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/store"
+)
+
+// ErrorGroups is what [GroupErrors] returns.
+type ErrorGroups struct {
+	Groups []ErrorGroup `json:"groups"`       // the largest first
+	Read   int          `json:"read"`         // how many records were looked at, also those without an error
+	IsCut  bool         `json:"cut,omitzero"` // there can be more records, so groups can be larger or missing
+}
+
+// An ErrorGroup is the records whose errors differ only in ids and numbers.
+type ErrorGroup struct {
+	// Pattern is their error with * for each id and number, as in «order * has no address». As the Error of the same [Filter], it lists
+	// exactly this group. Like an error, it can quote a payload. Don't store it: another release can have other patterns.
+	Pattern string `json:"pattern"`
+
+	Count   int  `json:"count"`
+	Example Item `json:"example"` // the one whose Since is latest
+
+	// First and Last are the earliest and the latest Since of the items. They are zero if none has one.
+	First time.Time `json:"first,omitzero"`
+	Last  time.Time `json:"last,omitzero"`
+}
+
+// defaultGrouped is the Limit of GroupErrors.
+const defaultGrouped = 5_000
+
+// GroupErrors groups the records that [List] has for a filter by their errors. Records without an error are in no group.
+//
+// It looks at no more than the filter's Limit of records in each state, which is 5,000 by default. Of jobs that have ended, such as
+// quarantined ones, it takes the newest, so that old failures don't hide those of the latest deployment. Of other records it takes the
+// first of the list. After and Newest are not used.
+func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, error) {
+	f.Limit = cmp.Or(f.Limit, defaultGrouped)
+	f.Newest = false
+	ctx, l, err := beginList(ctx, db, &f)
+	if err != nil {
+		return ErrorGroups{}, err
+	}
+	parts, err := newestParts(ctx, l, f)
+	if err != nil {
+		return ErrorGroups{}, err
+	}
+	var result ErrorGroups
+	groups := map[string]ErrorGroup{}
+	isCut, err := visitParts(ctx, parts, f.Limit, func(i Item) {
+		result.Read++
+		if i.Error != "" && f.hasError(i) {
+			pattern := errorgroup.Pattern(i.Error, ownIDs(i)...)
+			groups[pattern] = groups[pattern].with(pattern, i)
+		}
+	})
+	if err != nil {
+		return ErrorGroups{}, err
+	}
+	result.IsCut = isCut
+	result.Groups = slices.AppendSeq([]ErrorGroup{}, maps.Values(groups))
+	slices.SortFunc(result.Groups, compareGroups)
+	if err := l.nameExamples(ctx, result.Groups); err != nil {
+		return ErrorGroups{}, err
+	}
+	return result, nil
+}
+
+// newestParts is partsOf with the jobs that have ended in reverse order, if the store can do that.
+func newestParts(ctx context.Context, l *look, f Filter) ([]part, error) {
+	parts, err := partsOf(ctx, l, f)
+	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State)
+	if err != nil || !hasEndedJobs || l.port == nil {
+		return parts, err
+	}
+	f.Kind = countersign.JobSubject
+	f.Newest = true
+	newest, err := partsOf(ctx, l, f)
+	others := slices.DeleteFunc(parts, func(p part) bool { return p.place == countersign.JobSubject })
+	return append(newest, others...), err
+}
+
+// with returns the group with one more item.
+func (g ErrorGroup) with(pattern string, i Item) ErrorGroup {
+	if g.Count == 0 || i.Since.After(g.Last) {
+		g.Example = i
+		g.Last = i.Since
+	}
+	if !i.Since.IsZero() && (g.First.IsZero() || i.Since.Before(g.First)) {
+		g.First = i.Since
+	}
+	g.Pattern = pattern
+	g.Count++
+	return g
+}
+
+func compareGroups(a, b ErrorGroup) int {
+	return cmp.Or(cmp.Compare(b.Count, a.Count), b.Last.Compare(a.Last), cmp.Compare(a.Pattern, b.Pattern))
+}
+
+// nameExamples makes the examples equal to the items of a list.
+func (l *look) nameExamples(ctx context.Context, groups []ErrorGroup) error {
+	examples := make([]Item, len(groups))
+	for n, g := range groups {
+		examples[n] = g.Example
+	}
+	err := l.nameJobsOfCalls(ctx, examples)
+	for n := range groups {
+		groups[n].Example = examples[n]
+	}
+	return err
+}
+
+// hasError reports whether the filter lets the error of an item pass.
+func (f Filter) hasError(i Item) bool {
+	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, ownIDs(i)...)
+}
+
+// ownIDs returns the ids that the application has given to a record.
+func ownIDs(i Item) []string {
+	kind, names, err := i.Subject.Parse()
+	if err != nil {
+		return nil
+	}
+	last := names[len(names)-1]
+	switch kind {
+	case countersign.JobSubject:
+		return []string{strings.TrimPrefix(i.Title, inspect.Label(i.Name)+" ")}
+	case countersign.EffectSubject: // the id of an effect is mostly a word that all owners use
+		if reserved.IsOwner(names[0]) {
+			return []string{reserved.KeyOf(names[0])}
+		}
+		return names[:1]
+	case countersign.DeliverySubject:
+		return []string{strings.TrimPrefix(last, gateOf(last)+":")}
+	}
+	return []string{last}
+}
