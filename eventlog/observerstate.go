@@ -14,7 +14,7 @@ const (
 	FirstRetry       = time.Second      // the delay after a partition's first failure
 	LongestRetry     = 10 * time.Minute // the delay doubles with each failure, up to this
 	MaxRetries       = 10               // of a partition; if the last one fails, it is quarantined
-	MaxErrorBytes    = 4 << 10          // of an error's text; a longer one is truncated
+	MaxErrorBytes    = 4 << 10          // of an error's text; a longer one loses its middle
 	MaxPartitionSave = 10_000           // partitions of one SaveObserver
 
 	DefaultConcurrency     = 16               // of ObserverOptions

@@ -37,7 +37,7 @@ func NewError(name string) error {
 
 func declare(name, text string) error {
 	const longestName = 256
-	return &finalError{flowstore.Failure{Text: text, Names: []string{repeat.ErrorText(name, longestName)}}}
+	return &finalError{flowstore.Failure{Text: text, Names: []string{repeat.Beginning(name, longestName)}}}
 }
 
 // IsFinal reports whether err is the outcome of a step or a flow, and not a temporary error. That is so if it wraps an error from

@@ -26,7 +26,7 @@ const (
 	DefaultLiveLeases   = 1
 	MaxPriority         = 1_000_000 // and the least one is the negative of this
 	MaxPostponements    = 1_000     // how often a handler can say "not yet"; after that it counts as a failure
-	MaxErrorBytes       = 4 << 10   // of an error's text; a longer one is cut
+	MaxErrorBytes       = 4 << 10   // of an error's text; a longer one loses its middle
 	DefaultPageLimit    = 100
 	MaxPageLimit        = 10_000
 	MaxPageBytes        = 8 << 20 // a page ends after this, with at least one occurrence

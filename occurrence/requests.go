@@ -237,7 +237,7 @@ func (r CompleteOccurrence) Check() error { return r.Lease.check(r.Scope) }
 type FailOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
-	Error string // what went wrong; a text longer than MaxErrorBytes is cut
+	Error string // what went wrong; a text longer than MaxErrorBytes loses its middle
 	Never bool   // trying again can't help: quarantine it now
 
 	// Delay is the time until the next attempt. 0 is [FirstRetry], doubled with each attempt up to [LongestRetry].

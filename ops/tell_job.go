@@ -45,6 +45,9 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err := add(ctx, o, i, &r); err != nil {
 		return relatives{}, err
 	}
+	if err := t.addFailures(ctx, o); err != nil {
+		return relatives{}, err
+	}
 	t.noteAct(i.Subject, Retry, o.RetriedBy)
 	if o.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
 		r.until = o.EndedAt
@@ -105,8 +108,8 @@ func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occu
 
 // addProgress adds how a job has ended, or what comes next.
 func (t *teller) addProgress(o occurrence.Occurrence) {
-	if o.Epoch > 1 {
-		t.unknown("Only the last error of a job is stored, and not when each attempt began. The logs of the workers have more.")
+	if hasEnded(o) && o.Attempt > 1 {
+		t.unknown("A job that is completed or cancelled keeps only its last error. The logs of the workers have more.")
 	}
 	e := Entry{At: o.EndedAt, Subject: jobSubject(o.ID), Stage: stageJob, What: string(o.State), Detail: "after " + plural(o.Attempt, "attempt")}
 	switch o.State {
@@ -127,6 +130,11 @@ func (t *teller) addProgress(o occurrence.Occurrence) {
 	case occurrence.Quarantined:
 		e.Error = o.LastError
 		e.Failed = true
+	case occurrence.Completed, occurrence.Cancelled:
+		if o.LastError != "" {
+			e.Detail += ", and this was the last error"
+			e.Error = o.LastError
+		}
 	}
 	t.add(e)
 }

@@ -32,7 +32,7 @@ func answerError(res *http.Response, secrets *urlSecrets) error {
 		return nil
 	}
 	secrets.add(res.Header.Get("Location"))
-	reason := repeat.ErrorText(secrets.redact(string(body)), maxReasonBytes)
+	reason := repeat.Beginning(secrets.redact(string(body)), maxReasonBytes)
 	answer := fmt.Errorf("the receiver answered %d %s: %s", status, http.StatusText(status), reason)
 	switch status {
 	case http.StatusBadRequest, http.StatusGone, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType:

@@ -18,7 +18,7 @@ const (
 	MaxKinds         = 100              // of a relay
 	MaxPageLimit     = 1_000
 	DefaultPageLimit = 100
-	MaxErrorBytes    = 4 << 10 // of an error's text; a longer one is truncated
+	MaxErrorBytes    = 4 << 10 // of an error's text; a longer one loses its middle
 
 	DefaultAttemptLimit = 50               // of an effect, before it is parked: after about seven hours
 	FirstRetry          = time.Second      // the delay after the first failure

@@ -261,7 +261,7 @@ func (s *session) sendErrorTexts() {
 	}
 	long := strings.Repeat("é", eventlog.MaxErrorBytes)
 	for sent, kept := range map[string]string{
-		"plain": "plain", "a\x00b": "a", "é\xff\xfe": "é", strings.Repeat("\xff\x00", 5000): "", long: long[:eventlog.MaxErrorBytes-utf8.UTFMax],
+		"plain": "plain", "a\x00b": "a", "é\xff\xfe": "é", strings.Repeat("\xff\x00", 5000): "", long: long[:eventlog.MaxErrorBytes/2-2*utf8.UTFMax],
 	} {
 		p := failure("a", 1)
 		p.Error = sent

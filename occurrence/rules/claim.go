@@ -172,6 +172,7 @@ func candidatesByQueue(lanes []*Lane, after *Candidate) (queues [][]Pick) {
 
 // Claim leases an item that was picked to a worker.
 func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
+	i = withLostLease(i)
 	i.State, i.Worker, i.LeaseUntil, i.DueAt = occurrence.InProgress, r.Worker, now.Add(lease(r.Lease)), time.Time{}
 	i.Attempt++
 	i.Epoch++
@@ -183,10 +184,19 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 
 // Exhaust quarantines an item whose attempts are used up.
 func Exhaust(i Item, now time.Time) Item {
+	i = withLostLease(i)
 	if i.State == occurrence.InProgress {
 		i.LastError = "lease ended"
 	}
 	i.Failed = false
 	i.end(occurrence.Quarantined, now)
+	return i
+}
+
+// withLostLease notes the attempt of a worker that has never said how it has ended, if there is one.
+func withLostLease(i Item) Item {
+	if i.State == occurrence.InProgress {
+		i.Failures = i.Failures.With("lease ended: its worker has died, or could not reach the store", i.LeaseUntil)
+	}
 	return i
 }

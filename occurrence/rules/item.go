@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -21,6 +22,9 @@ type Item struct {
 	// FirstRecordedAt is when the first of the items was recorded that this one has replaced, directly or through others. It is zero
 	// if there are none, and once the item has begun or ended.
 	FirstRecordedAt time.Time
+
+	// Failures has the errors of the recent attempts. They are not stored once the item is completed or cancelled.
+	Failures failurelog.Log
 
 	// HasGeneratedID says that the library has made the idempotency id up, so that nobody records it again. It is stored with the id,
 	// and is set only in an item that is about to be inserted.
@@ -54,6 +58,9 @@ func (i *Item) end(state occurrence.State, now time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = state, time.Time{}, time.Time{}, now
 	i.FirstRecordedAt = time.Time{}
 	i.HeldSince = time.Time{}
+	if state != occurrence.Quarantined {
+		i.FailingSince = time.Time{}
+	}
 	i.WaitsFor = ""
 }
 

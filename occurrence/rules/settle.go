@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
@@ -88,6 +89,8 @@ func (i Item) fail(text string, never bool, limit int, now time.Time) Item {
 		return i.hold(text, now)
 	}
 	i.Failed, i.LastError = true, repeat.ErrorText(text, occurrence.MaxErrorBytes)
+	i.Failures = i.Failures.With(i.LastError, now)
+	i.FailingSince = cmp.Or(i.FailingSince, now)
 	i.HeldSince = time.Time{}
 	if isLast {
 		i.end(occurrence.Quarantined, now)
@@ -102,8 +105,9 @@ func (i Item) hold(text string, now time.Time) Item {
 	i.Failed = true
 	i.LastError = repeat.ErrorText(text, occurrence.MaxErrorBytes)
 	i.Attempt--
-	if i.HeldSince.IsZero() {
+	if i.HeldSince.IsZero() { // later looks at a held item are no attempts
 		i.HeldSince = now
+		i.Failures = i.Failures.With(i.LastError, now)
 	}
 	i.wait(now.Add(min(max(now.Sub(i.HeldSince), occurrence.FirstRetry), occurrence.LongestRetry)))
 	return i
@@ -123,6 +127,7 @@ func DecideProgress(i Item) (Decision, error) {
 		return repeated(i)
 	}
 	i.UncountedAttempts = uncounted
+	i.FailingSince = time.Time{}
 	return written(i)
 }
 
@@ -136,6 +141,9 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 			return written(i.fail("it was postponed too often", false, limit, now))
 		}
 		i.Postponed++
+	}
+	if r.Delay > 0 || r.Until.After(now) { // its handler has asked for the wait. A worker that stops asks for none
+		i.FailingSince = time.Time{}
 	}
 	i.Attempt--
 	i.HeldSince = time.Time{}
@@ -169,6 +177,7 @@ func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision
 	}
 	i.Attempt, i.Failed, i.Postponed = 0, false, 0
 	i.UncountedAttempts = 0
+	i.FailingSince = time.Time{}
 	i.HeldSince = time.Time{}
 	i.RetriedBy = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
 	i.wait(now)

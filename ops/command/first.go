@@ -61,5 +61,7 @@ type precededError struct {
 	first ops.Act
 }
 
-func (e *precededError) Error() string { return fmt.Sprintf("%v\nsomebody was first: %s", e.error, e.first) }
+func (e *precededError) Error() string {
+	return fmt.Sprintf("%v\nsomebody was first: %s", e.error, e.first)
+}
 func (e *precededError) Unwrap() error { return e.error }

@@ -1,8 +1,7 @@
 package wire
 
 import (
-	"unicode/utf8"
-
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
@@ -43,11 +42,9 @@ func EncodeFailOccurrence(r occurrence.FailOccurrence) (*pb.FailOccurrenceReques
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	// The store makes the last cut, so send a little more than it keeps.
-	text := cutText(r.Error, occurrence.MaxErrorBytes+utf8.UTFMax)
 	return &pb.FailOccurrenceRequest{
 		Lease: EncodeLease(r.Scope, r.Lease),
-		Error: text,
+		Error: repeat.ErrorText(r.Error, occurrence.MaxErrorBytes),
 		Never: r.Never,
 		Delay: EncodeDuration(r.Delay),
 		Hold:  r.Hold,

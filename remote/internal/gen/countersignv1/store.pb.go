@@ -2522,12 +2522,14 @@ type Occurrence struct {
 	// Is set while it waits for a deployment.
 	HeldSince *timestamppb.Timestamp `protobuf:"bytes,24,opt,name=held_since,json=heldSince,proto3" json:"held_since,omitempty"`
 	// What a flow waits for, in words.
-	WaitsFor      string     `protobuf:"bytes,25,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
-	RetriedBy     *Act       `protobuf:"bytes,26,opt,name=retried_by,json=retriedBy,proto3" json:"retried_by,omitempty"`
-	CancelledBy   *Act       `protobuf:"bytes,27,opt,name=cancelled_by,json=cancelledBy,proto3" json:"cancelled_by,omitempty"`
-	Cause         string     `protobuf:"bytes,28,opt,name=cause,proto3" json:"cause,omitempty"`
-	Trace         string     `protobuf:"bytes,29,opt,name=trace,proto3" json:"trace,omitempty"`
-	Receipts      []*Receipt `protobuf:"bytes,30,rep,name=receipts,proto3" json:"receipts,omitempty"`
+	WaitsFor    string     `protobuf:"bytes,25,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	RetriedBy   *Act       `protobuf:"bytes,26,opt,name=retried_by,json=retriedBy,proto3" json:"retried_by,omitempty"`
+	CancelledBy *Act       `protobuf:"bytes,27,opt,name=cancelled_by,json=cancelledBy,proto3" json:"cancelled_by,omitempty"`
+	Cause       string     `protobuf:"bytes,28,opt,name=cause,proto3" json:"cause,omitempty"`
+	Trace       string     `protobuf:"bytes,29,opt,name=trace,proto3" json:"trace,omitempty"`
+	Receipts    []*Receipt `protobuf:"bytes,30,rep,name=receipts,proto3" json:"receipts,omitempty"`
+	// The time of the first of the attempts that have failed in a row.
+	FailingSince  *timestamppb.Timestamp `protobuf:"bytes,31,opt,name=failing_since,json=failingSince,proto3" json:"failing_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2768,6 +2770,13 @@ func (x *Occurrence) GetTrace() string {
 func (x *Occurrence) GetReceipts() []*Receipt {
 	if x != nil {
 		return x.Receipts
+	}
+	return nil
+}
+
+func (x *Occurrence) GetFailingSince() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FailingSince
 	}
 	return nil
 }
@@ -6671,7 +6680,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\atrigger\x18\x03 \x01(\tR\atrigger\x12%\n" +
-	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xf0\b\n" +
+	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xb1\t\n" +
 	"\n" +
 	"Occurrence\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -6711,7 +6720,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\fcancelled_by\x18\x1b \x01(\v2\x13.countersign.v1.ActR\vcancelledBy\x12\x14\n" +
 	"\x05cause\x18\x1c \x01(\tR\x05cause\x12\x14\n" +
 	"\x05trace\x18\x1d \x01(\tR\x05trace\x123\n" +
-	"\breceipts\x18\x1e \x03(\v2\x17.countersign.v1.ReceiptR\breceipts\"e\n" +
+	"\breceipts\x18\x1e \x03(\v2\x17.countersign.v1.ReceiptR\breceipts\x12?\n" +
+	"\rfailing_since\x18\x1f \x01(\v2\x1a.google.protobuf.TimestampR\ffailingSince\"e\n" +
 	"\x03Act\x12\x1a\n" +
 	"\boperator\x18\x01 \x01(\tR\boperator\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12*\n" +
@@ -7199,121 +7209,122 @@ var file_countersign_v1_store_proto_depIdxs = []int32{
 	35,  // 55: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
 	35,  // 56: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
 	59,  // 57: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	84,  // 58: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
-	0,   // 59: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	85,  // 60: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	84,  // 61: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
-	34,  // 62: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
-	0,   // 63: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 64: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	40,  // 65: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	44,  // 66: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	84,  // 67: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 68: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	43,  // 69: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	45,  // 70: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	47,  // 71: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	59,  // 72: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	60,  // 73: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	44,  // 74: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 75: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	49,  // 76: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	52,  // 77: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	43,  // 78: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 79: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	47,  // 80: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	54,  // 81: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	85,  // 82: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 83: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	59,  // 84: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 85: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	59,  // 86: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 87: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	84,  // 88: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	62,  // 89: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	63,  // 90: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	64,  // 91: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	65,  // 92: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	66,  // 93: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	67,  // 94: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	68,  // 95: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	69,  // 96: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	70,  // 97: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	71,  // 98: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	72,  // 99: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	73,  // 100: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	75,  // 101: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	76,  // 102: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	75,  // 103: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	75,  // 104: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	77,  // 105: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	69,  // 106: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	69,  // 107: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	78,  // 108: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	80,  // 109: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	82,  // 110: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	82,  // 111: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	82,  // 112: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	83,  // 113: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	83,  // 114: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	20,  // 115: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	0,   // 116: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	85,  // 117: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	74,  // 118: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	79,  // 119: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	81,  // 120: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	45,  // 121: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 122: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	1,   // 123: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 124: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 125: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 126: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 127: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 128: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 129: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 130: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	25,  // 131: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	26,  // 132: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	27,  // 133: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	30,  // 134: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	31,  // 135: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	33,  // 136: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	36,  // 137: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	38,  // 138: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	39,  // 139: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	41,  // 140: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	46,  // 141: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	50,  // 142: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	53,  // 143: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	55,  // 144: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	57,  // 145: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 146: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 147: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 148: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 149: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 150: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 151: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	22,  // 152: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	32,  // 153: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	32,  // 154: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	28,  // 155: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	32,  // 156: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	32,  // 157: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	34,  // 158: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	37,  // 159: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	32,  // 160: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	32,  // 161: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	42,  // 162: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	48,  // 163: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	51,  // 164: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	56,  // 165: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	56,  // 166: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	58,  // 167: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	146, // [146:168] is the sub-list for method output_type
-	124, // [124:146] is the sub-list for method input_type
-	124, // [124:124] is the sub-list for extension type_name
-	124, // [124:124] is the sub-list for extension extendee
-	0,   // [0:124] is the sub-list for field type_name
+	84,  // 58: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	84,  // 59: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	0,   // 60: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
+	85,  // 61: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	84,  // 62: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	34,  // 63: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
+	0,   // 64: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 65: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	40,  // 66: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	44,  // 67: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	84,  // 68: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 69: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	43,  // 70: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	45,  // 71: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	47,  // 72: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	59,  // 73: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	60,  // 74: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	44,  // 75: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 76: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	49,  // 77: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	52,  // 78: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	43,  // 79: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 80: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	47,  // 81: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	54,  // 82: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
+	85,  // 83: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
+	1,   // 84: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	59,  // 85: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 86: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	59,  // 87: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 88: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	84,  // 89: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	62,  // 90: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	63,  // 91: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	64,  // 92: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	65,  // 93: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	66,  // 94: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	67,  // 95: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	68,  // 96: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	69,  // 97: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	70,  // 98: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	71,  // 99: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	72,  // 100: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	73,  // 101: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	75,  // 102: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	76,  // 103: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	75,  // 104: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	75,  // 105: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	77,  // 106: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	69,  // 107: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	69,  // 108: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	78,  // 109: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	80,  // 110: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	82,  // 111: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	82,  // 112: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	82,  // 113: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	83,  // 114: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	83,  // 115: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	20,  // 116: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	0,   // 117: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	85,  // 118: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	74,  // 119: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	79,  // 120: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	81,  // 121: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	45,  // 122: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 123: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	1,   // 124: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 125: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 126: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 127: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 128: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 129: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 130: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 131: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	25,  // 132: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	26,  // 133: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	27,  // 134: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	30,  // 135: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	31,  // 136: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	33,  // 137: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	36,  // 138: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	38,  // 139: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	39,  // 140: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	41,  // 141: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	46,  // 142: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	50,  // 143: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	53,  // 144: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	55,  // 145: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	57,  // 146: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 147: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 148: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 149: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 150: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 151: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 152: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	22,  // 153: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	32,  // 154: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	32,  // 155: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	28,  // 156: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	32,  // 157: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	32,  // 158: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	34,  // 159: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	37,  // 160: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	32,  // 161: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	32,  // 162: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	42,  // 163: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	48,  // 164: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	51,  // 165: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	56,  // 166: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	56,  // 167: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	58,  // 168: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	147, // [147:169] is the sub-list for method output_type
+	125, // [125:147] is the sub-list for method input_type
+	125, // [125:125] is the sub-list for extension type_name
+	125, // [125:125] is the sub-list for extension extendee
+	0,   // [0:125] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }

@@ -18,6 +18,9 @@ const longestWait = 100 * 365 * 24 * time.Hour
 func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) {
 	hasMissedCancel := f.head.Cancel != nil && !r.SawCancel
 	hasMissedSignal := r.Signal != "" && f.head.Signals != r.Signals
+	if step != nil && step.Attempts <= 1 { // earlier failures were those of another step
+		f.job.FailingSince = time.Time{}
+	}
 	switch {
 	case r.End != nil && r.End.State != flowstore.Completed:
 		b.end(f, endOf(f, r.End))
@@ -50,6 +53,11 @@ func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Re
 	released, _ := queuerules.DecideRelease(f.job, occurrence.ReleaseOccurrence{Lease: leaseOf(f.job), Until: until}, 0, b.now) // it holds
 	job := released.Item
 	job.LastError = repeat.ErrorText(r.Error, occurrence.MaxErrorBytes)
+	job.FailingSince = time.Time{}
+	if r.Error != "" {
+		job.FailingSince = cmp.Or(f.job.FailingSince, b.now)
+		job.Failures = job.Failures.With(job.LastError, b.now)
+	}
 	if until.After(b.now) {
 		job.WaitsFor = reason
 	}
@@ -109,6 +117,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	job.DueAt = time.Time{}
 	job.LeaseUntil = time.Time{}
 	job.HeldSince = time.Time{}
+	job.FailingSince = time.Time{}
 	job.WaitsFor = ""
 	job.LastError = ""
 	switch {
@@ -118,7 +127,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 		job.State = occurrence.Cancelled
 		job.CancelledBy = occurrence.Act{Operator: cmp.Or(head.Cancel.Operator, queuerules.Replacer), Reason: head.Cancel.Reason, At: b.now}
 	}
-	isJustCompleted := job.State == occurrence.Completed && !f.isJobChanged && job.LastError == f.job.LastError
+	isJustCompleted := job.State == occurrence.Completed && !f.isJobChanged && job.LastError == f.job.LastError && job.Failures == ""
 	b.putJob(f, job)
 	f.isJustCompleted = isJustCompleted
 

@@ -22,6 +22,10 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 		known.Cancelled.Reason = ""
 		row.Acts, _ = json.Marshal(known) // texts and times can always be encoded
 	}
+	if known := row.DecodeActs(); known.Failures != "" { // an older release has completed it under a lease of this one
+		known.Failures = ""
+		row.Acts, _ = json.Marshal(known) // texts and times can always be encoded
+	}
 	running := row.IsHeld() && row.At > now.UnixMicro()
 	if running && row.OrderKey != "" {
 		known := row.DecodeActs()

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -48,6 +49,12 @@ const (
 	Cancelled   Phase = 6  // but see [OccurrenceRow.IsHeld]
 	Pruned      Phase = 10 // is added to completed and cancelled
 )
+
+// KeepsFailures reports whether the jobs of a phase have the errors of their recent attempts.
+//
+// An error can quote a payload, and older releases leave the column acts as it is when they prune or erase a job that is completed or
+// cancelled. So such a job must not have them. Before those releases erase any other job they cancel it, which writes the column anew.
+func (p Phase) KeepsFailures() bool { return p < Completed || p == Quarantined }
 
 // The tables and common queries of jobs. The due index is stored as occurrences_agenda.
 var (
@@ -112,7 +119,9 @@ type OccurrenceActs struct {
 	HeldSince time.Time `json:",omitzero"` // a completion leaves it behind
 	WaitsFor  string    `json:",omitzero"`
 
-	FailingSince time.Time `json:",omitzero"` // see [occurrence.Occurrence]
+	// These are stored only in some phases: see [Phase.KeepsFailures].
+	FailingSince time.Time      `json:",omitzero"`
+	Failures     failurelog.Log `json:",omitzero"`
 
 	FirstRecordedAt time.Time `json:",omitzero"` // see [queuerules.Item]
 
@@ -153,6 +162,10 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	}
 	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince, WaitsFor: i.WaitsFor}
 	done.FirstRecordedAt = i.FirstRecordedAt
+	if r.Phase.KeepsFailures() {
+		done.FailingSince = i.FailingSince
+		done.Failures = i.Failures
+	}
 	if done != (OccurrenceActs{}) {
 		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
 	}
@@ -186,6 +199,10 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		i.RetriedBy = known.Retried
 		i.CancelledBy = known.Cancelled
 		i.UncountedAttempts = known.Uncounted
+		if r.Phase.KeepsFailures() {
+			i.FailingSince = known.FailingSince
+			i.Failures = known.Failures
+		}
 		if r.Phase < Completed {
 			i.HeldSince = known.HeldSince
 		}

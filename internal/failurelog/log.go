@@ -1,0 +1,83 @@
+// Package failurelog is the stored format of the recent failures of a job.
+//
+// A log is a JSON array inside the job's column acts. Claims and counts read that column for many jobs, so a log is small, and stays
+// text until somebody adds to it or shows it.
+package failurelog
+
+import (
+	"encoding/json"
+	"time"
+
+	"github.com/countersign/countersign/internal/repeat"
+)
+
+// The limits of a log. The oldest failures make room for a new one.
+const (
+	MaxFailures   = 10
+	MaxErrorBytes = 512
+
+	// maxBytes is what a whole log should fit. It always has its latest failure.
+	maxBytes = 4 << 10
+)
+
+// A Log has the recent failures of a job, the oldest first. The empty log has none.
+type Log string
+
+// A Failure is one attempt that has failed, or several in a row with the same error.
+type Failure struct {
+	Error string    `json:"error"`
+	At    time.Time `json:"at"` // of the last of them
+
+	// Repeats is how many attempts came after the first one, which has failed at FirstAt. Both are zero for a single attempt.
+	Repeats int       `json:"repeats,omitzero"`
+	FirstAt time.Time `json:"first_at,omitzero"`
+}
+
+// Shorten returns an error as a log has it.
+func Shorten(text string) string { return repeat.ErrorText(text, MaxErrorBytes) }
+
+// Failures returns the failures of a log. A damaged log has none.
+func (l Log) Failures() []Failure {
+	var all []Failure
+	if l == "" || json.Unmarshal([]byte(l), &all) != nil {
+		return nil
+	}
+	return all
+}
+
+// With returns the log after one more failure.
+func (l Log) With(text string, now time.Time) Log {
+	all := l.Failures()
+	next := Failure{Error: Shorten(text), At: now}
+	if last := len(all) - 1; last >= 0 && all[last].Error == next.Error {
+		next.Repeats = all[last].Repeats + 1
+		next.FirstAt = all[last].FirstAt
+		if next.Repeats == 1 {
+			next.FirstAt = all[last].At
+		}
+		all = all[:last]
+	}
+	all = append(all, next)
+	all = all[max(len(all)-MaxFailures, 0):]
+	for {
+		encoded, _ := json.Marshal(all) // texts and the store's times can always be encoded
+		if len(encoded) <= maxBytes || len(all) == 1 {
+			return Log(encoded)
+		}
+		all = all[1:]
+	}
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (l Log) MarshalJSON() ([]byte, error) {
+	if l == "" {
+		return []byte("[]"), nil
+	}
+	return []byte(l), nil
+}
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (l *Log) UnmarshalJSON(encoded []byte) error {
+	*l = Log(encoded)
+	return nil
+}

@@ -1,0 +1,46 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign/internal/failurelog"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// addFailures adds the recent failures of a job. It reads nothing for one that can't have any.
+func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence) error {
+	reader, hasFailures := t.reader.(inspect.FailureReader)
+	isFirstAttempt := o.Epoch <= 1 && o.LastError == ""
+	if !hasFailures || isFirstAttempt || hasEnded(o) {
+		return nil
+	}
+	failures, err := reader.ReadFailures(ctx, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
+	if err != nil {
+		return err
+	}
+	told := 0
+	for n, f := range failures {
+		told += 1 + f.Repeats
+		isLastError := n == len(failures)-1 && f.Error == failurelog.Shorten(o.LastError)
+		if isLastError && f.Repeats == 0 && o.State != occurrence.InProgress { // the entry of its state has that error in full
+			continue
+		}
+		e := Entry{At: f.At, Subject: jobSubject(o.ID), Stage: stageJob, What: "attempt_failed", Error: f.Error, Failed: true}
+		if f.Repeats > 0 {
+			e.Detail = fmt.Sprintf("%d times in a row, first at %s", 1+f.Repeats, f.FirstAt.UTC().Format(time.RFC3339))
+		}
+		t.add(e)
+	}
+	ended := o.Attempt
+	if o.State == occurrence.InProgress {
+		ended--
+	}
+	if told < ended && o.LastError != "" && !jobstep.IsFlow(o.Trigger) { // the attempts of a flow are its runs
+		t.unknown("Only the recent errors of a job are stored. The logs of the workers have more.")
+	}
+	return nil
+}
