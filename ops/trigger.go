@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/operating/ratetext"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -22,6 +23,9 @@ func triggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 		i.Flow = name
 		i.Title = fmt.Sprintf("%s: %d waiting, %d of at most %d running",
 			inspect.Label(t.Trigger), t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Settings.LiveLeases)
+	}
+	if rate := t.Settings.RateLimit; rate != (occurrence.RateLimit{}) {
+		i.Title += ", rate limit " + ratetext.Limit(rate)
 	}
 	if t.Settings.Paused.Operator != "" {
 		i.State = statePaused

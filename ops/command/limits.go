@@ -1,6 +1,223 @@
 package command
 
-// limitsOptions are the flags that only limits has.
-type limitsOptions struct{}
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
 
-var limitsCommand = command{name: "limits", about: "Change the concurrency or the rate limit of a job kind.", flags: printing}
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/ratetext"
+	"github.com/countersign/countersign/internal/operating/timetext"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+)
+
+// limitsOptions are the flags that only limits has.
+type limitsOptions struct {
+	concurrency int
+	rateLimit   occurrence.RateLimit
+	noRateLimit bool
+	resetLimits bool
+}
+
+var limitsCommand = command{
+	name: "limits", args: "[TRIGGER]", about: "Print the concurrency and the rate limit of job kinds, or change those of one kind in one tenant.",
+	example: `-concurrency 5 -rate 100/m -reason "the provider is slow" send-invoice`,
+	access:  itself, own: (*call).isSubject, most: 1, run: runLimits, flags: limiting,
+}
+
+func limiting(o *options, f *flag.FlagSet) {
+	acting(o, f)
+	f.Func("concurrency", "let this `number` of jobs run at the same time, over all workers", o.setConcurrency)
+	f.Func("rate", "let jobs begin at this `rate` at most, as in 10/s, 100/m, 500/15m or 2000/d; none removes the limit", o.setRate)
+	f.IntVar(&o.rateLimit.Burst, "burst", 0, "with -rate: so many jobs can begin at once after a pause; 0 spreads them over the period")
+	f.BoolVar(&o.resetLimits, "reset", false, "set both limits to what the code says")
+	f.StringVar(&o.tenant, "tenant", "", "only in the namespace with this `name`; a change needs it if several have the job kind")
+	f.StringVar(&o.seen, "seen", "", "refuse the change unless the limits still have this `mark`, which -json prints")
+}
+
+func (o *limitsOptions) setConcurrency(text string) error {
+	n, err := strconv.Atoi(text)
+	if err != nil || n < 1 {
+		return errors.New("it must be a whole number from 1 to 1000000. To let no job begin, use pause")
+	}
+	o.concurrency = n
+	return nil
+}
+
+var errNoRate = errors.New("it must be like 10/s, 100/m, 500/15m or 2000/d, or none")
+
+func (o *limitsOptions) setRate(text string) error {
+	if text == "none" {
+		o.noRateLimit = true
+		return nil
+	}
+	number, per, _ := strings.Cut(text, "/")
+	count, err := strconv.Atoi(number)
+	if err != nil || count < 1 {
+		return errNoRate
+	}
+	o.rateLimit.Count = count
+	o.rateLimit.Period, err = parsePeriod(per)
+	return err
+}
+
+// parsePeriod reads a duration, or a unit alone, as in "m", "min" and "minute".
+func parsePeriod(text string) (time.Duration, error) {
+	for _, unit := range ratetext.Units() {
+		if text != "" && strings.HasPrefix(unit.Name, text) {
+			return unit.Period, nil
+		}
+	}
+	period, err := timetext.ParseDuration(text)
+	if err != nil {
+		return 0, errNoRate
+	}
+	return period, nil
+}
+
+// runLimits opens the store itself, because printing must work with a login that may only read.
+func runLimits(ctx context.Context, c *call) (_ bool, err error) {
+	isChange := c.limitsOptions != limitsOptions{}
+	access := Read
+	if isChange {
+		access = Write
+	}
+	if err := c.checkLimitsFlags(isChange); err != nil {
+		return false, err
+	}
+	if c.db, err = c.open(ctx, access); err != nil {
+		return false, err
+	}
+	defer func() { err = errors.Join(err, c.db.Close()) }()
+	kinds, err := c.namedLimits(ctx)
+	if err != nil {
+		return false, err
+	}
+	if isChange {
+		return false, c.changeLimits(ctx, kinds)
+	}
+	return false, c.printLimits(kinds)
+}
+
+func (c *call) checkLimitsFlags(isChange bool) error {
+	switch {
+	case !isChange && c.reason != "":
+		return c.misused("nothing is to be changed: add -concurrency, -rate or -reset")
+	case !isChange:
+		return nil
+	case len(c.args) == 0:
+		return c.misused("name the job kind whose limits are to be changed")
+	case c.rateLimit.Burst != 0 && c.rateLimit.Count == 0:
+		return c.misused("-burst needs a -rate")
+	case strings.TrimSpace(c.reason) == "" || c.reason == placeholderReason:
+		return c.misused("-reason must say why")
+	}
+	return nil
+}
+
+// namedLimits returns the limits of the job kinds that the argument and -tenant name. With an argument, there is at least one.
+func (c *call) namedLimits(ctx context.Context) ([]ops.KindLimits, error) {
+	f := ops.Filter{Tenant: c.tenant}
+	switch {
+	case len(c.args) == 0:
+	case isSubject(c.args[0]):
+		f.Trigger = countersign.Subject(c.args[0])
+	default:
+		f.Name = c.args[0]
+	}
+	kinds, err := ops.ReadLimits(ctx, c.db, f)
+	if err == nil && len(kinds) == 0 && len(c.args) > 0 {
+		where := ""
+		if c.tenant != "" {
+			where = fmt.Sprintf(" in the tenant %q", c.tenant)
+		}
+		return nil, fmt.Errorf("there is no job kind %q%s\nto see all: %s", c.args[0], where, c.line("limits"))
+	}
+	return kinds, err
+}
+
+func (c *call) printLimits(kinds []ops.KindLimits) error {
+	if c.json {
+		for _, k := range kinds {
+			if err := c.printJSON(k); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	t := c.table("JOB KIND", "TENANT", "CONCURRENCY", "RATE LIMIT", "LAST CHANGE")
+	for _, k := range kinds {
+		var codeConcurrency, codeRate string
+		if k.Code != nil {
+			codeConcurrency = strconv.Itoa(k.Code.Concurrency)
+			codeRate = ratetext.Limit(k.Code.RateLimit)
+		}
+		concurrency := withSource(strconv.Itoa(k.Concurrency), k.ConcurrencyFrom, codeConcurrency)
+		rate := withSource(ratetext.Limit(k.RateLimit), k.RateLimitFrom, codeRate)
+		t.row(inspect.Label(k.Name), k.Tenant, concurrency, rate, describeLimitsAct(k.LastChange))
+	}
+	return t.Flush()
+}
+
+// withSource is as in "5 (override; the code says 20)". code is empty if it is not known.
+func withSource(value string, from ops.LimitSource, code string) string {
+	switch {
+	case from == "":
+		return value
+	case from == ops.FromOverride && code != "":
+		return fmt.Sprintf("%s (%s; the code says %s)", value, from, code)
+	}
+	return fmt.Sprintf("%s (%s)", value, from)
+}
+
+func describeLimitsAct(act *ops.Act) string {
+	if act == nil {
+		return ""
+	}
+	return fmt.Sprintf("%s at %s UTC: %s", act.Operator, act.At.UTC().Format(time.DateTime), firstLine(act.Reason))
+}
+
+func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {
+	if len(kinds) > 1 {
+		items := make([]ops.Item, len(kinds))
+		for i, k := range kinds {
+			items[i].Subject = k.Subject
+		}
+		return severalError(fmt.Sprintf("%q names several job kinds, and each has its own limits. Add -tenant, or name one by its subject", c.args[0]), items)
+	}
+	changed, err := ops.ChangeLimits(ctx, c.db, ops.LimitsChange{
+		Subject: kinds[0].Subject, Concurrency: c.concurrency, RateLimit: c.rateLimit, NoRateLimit: c.noRateLimit, Reset: c.resetLimits,
+		Operator: c.operator, Reason: c.reason, Seen: c.seen, DryRun: c.dryRun,
+	})
+	if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
+		return c.nameLastChange(ctx, kinds[0].Subject, err)
+	}
+	if err != nil {
+		return err
+	}
+	verb, end := "now has", ""
+	if c.dryRun {
+		verb, end = "would have", "; nothing was changed"
+	}
+	text := fmt.Sprintf("%s %s concurrency %d (before: %d) and rate limit %s (before: %s)%s", changed.Subject, verb,
+		changed.Concurrency, changed.Before.Concurrency, ratetext.Limit(changed.RateLimit), ratetext.Limit(changed.Before.RateLimit), end)
+	return c.printResult(clean(text), struct {
+		ops.ChangedLimits
+		DryRun bool `json:"dry_run,omitzero"`
+	}{changed, c.dryRun})
+}
+
+// nameLastChange adds to a refusal who has changed the limits last, if that is known.
+func (c *call) nameLastChange(ctx context.Context, subject countersign.Subject, refusal error) error {
+	kinds, err := ops.ReadLimits(ctx, c.db, ops.Filter{Trigger: subject})
+	if err != nil || kinds[0].LastChange == nil {
+		return refusal
+	}
+	return fmt.Errorf("%w\nthe last change was by %s", refusal, describeLimitsAct(kinds[0].LastChange))
+}

@@ -1,3 +1,175 @@
 package console
 
-var limitsRoute = route{get: func(*request) (response, error) { return response{}, errNoPage }}
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/ratetext"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops"
+)
+
+var limitsRoute = route{get: showLimits, post: changeLimits, refuse: needsMayChangeLimits}
+
+var errMayNotChangeLimits = &problem{
+	status: http.StatusForbidden, Icon: "lock", Title: "You may not change limits",
+	Text:    "Nothing was changed. Send this page's link to somebody who may.",
+	Hints:   []string{"Changing limits is a right of its own: Operator.MayChangeLimits."},
+	Buttons: []button{{Label: "See the limits of all job kinds", URL: listLink(countersign.TriggerSubject)}},
+}
+
+func needsMayChangeLimits(o Operator) error {
+	if !o.MayChangeLimits {
+		return errMayNotChangeLimits
+	}
+	return nil
+}
+
+// limitsLink leads to the form of one job kind in one tenant.
+func limitsLink(subject countersign.Subject) string {
+	return link("page", "limits", "subject", string(subject))
+}
+
+// A limitsPage is the data of limits.html. It has either one job kind with its form, or several to choose from.
+type limitsPage struct {
+	Kind    *kindLimits
+	Form    limitsForm
+	IsSaved bool
+
+	Choices []kindLimits
+	Pager   pager
+}
+
+// kindLimits are the limits of a job kind as the page shows them.
+type kindLimits struct {
+	Label, URL        string
+	Tenant            string // empty for the default
+	Concurrency, Rate limit
+	HasCode           bool
+	LastChange        *ops.Act
+}
+
+// A limit is one value in words. Code is empty if the store does not know what the code says.
+type limit struct {
+	Value, Code string
+	From        ops.LimitSource
+}
+
+// IsOverride reports whether somebody has set the value.
+func (l limit) IsOverride() bool { return l.From == ops.FromOverride }
+
+func kindLimitsOf(k ops.KindLimits) kindLimits {
+	shown := kindLimits{Label: inspect.Label(k.Name), URL: limitsLink(k.Subject), HasCode: k.Code != nil, LastChange: k.LastChange}
+	shown.Concurrency = limit{Value: formatNumber(k.Concurrency), From: k.ConcurrencyFrom}
+	shown.Rate = limit{Value: ratetext.Limit(k.RateLimit), From: k.RateLimitFrom}
+	if k.Code != nil {
+		shown.Concurrency.Code = formatNumber(k.Code.Concurrency)
+		shown.Rate.Code = ratetext.Limit(k.Code.RateLimit)
+	}
+	if k.Tenant != countersign.DefaultScope().Namespace {
+		shown.Tenant = k.Tenant
+	}
+	return shown
+}
+
+func showLimits(r *request) (response, error) {
+	f := ops.Filter{Trigger: countersign.Subject(r.query.Get("subject")), Name: r.query.Get("name"), Tenant: r.query.Get("tenant")}
+	kinds, err := r.store.limits(r.Context(), f)
+	if err != nil {
+		return response{}, err
+	}
+	if len(kinds) == 1 {
+		data := limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: limitsFormFor(kinds[0])}
+		data.IsSaved = r.query.Get("done") == kinds[0].Seen // an old link must not confirm a later change
+		return limitsResponse(http.StatusOK, data), nil
+	}
+	var data limitsPage
+	kinds, data.Pager = pageOf(kinds, r.query.Get("from"), link("page", "limits", "name", f.Name, "tenant", f.Tenant))
+	for _, k := range kinds {
+		data.Choices = append(data.Choices, kindLimitsOf(k))
+	}
+	return limitsResponse(http.StatusOK, data), nil
+}
+
+// pageOf returns the rows of one page, from a position on. here is the link of the first page.
+func pageOf[Row any](all []Row, position, here string) ([]Row, pager) {
+	from, _ := strconv.Atoi(position) // what is no number means the first page
+	from = max(min(from, len(all)-1), 0)
+	var p pager
+	if from > 0 {
+		p.FirstURL = here
+	}
+	if from+pageSize < len(all) {
+		p.NextURL = extend(here, "from", strconv.Itoa(from+pageSize))
+	}
+	return all[from:min(from+pageSize, len(all))], p
+}
+
+func limitsResponse(status int, data limitsPage) response {
+	title := "Limits"
+	if data.Kind != nil {
+		title += ": " + data.Kind.Label
+	}
+	return response{status: status, template: "limits", title: title, section: listLink(countersign.TriggerSubject), data: data}
+}
+
+func changeLimits(r *request) (response, error) {
+	subject := countersign.Subject(r.query.Get("subject"))
+	if subject == "" {
+		return response{}, errBadForm
+	}
+	kinds, err := r.store.limits(r.Context(), ops.Filter{Trigger: subject})
+	if err != nil {
+		return response{}, err
+	}
+	form := postedLimitsForm(r, limitsFormFor(kinds[0]))
+	change, objection := form.change(kinds[0])
+	if objection == "" {
+		changed, err := r.store.changeLimits(r.Context(), change)
+		if err == nil {
+			return response{redirect: extend(limitsLink(subject), "done", changed.Seen)}, nil
+		}
+		if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
+			return staleLimits(r, subject, form)
+		}
+		text, isMalformed := malformedInput(err)
+		if !isMalformed {
+			return response{}, err
+		}
+		objection = "The " + text + "."
+	}
+	form.Objection = objection // the form keeps the mark of what the operator has seen
+	return limitsResponse(http.StatusBadRequest, limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: form}), nil
+}
+
+// staleLimits answers a form that came too late, with a new one for the limits as they are now.
+func staleLimits(r *request, subject countersign.Subject, sent limitsForm) (response, error) {
+	kinds, err := r.store.limits(r.Context(), ops.Filter{Trigger: subject})
+	if err != nil {
+		return response{}, err
+	}
+	form := limitsFormFor(kinds[0])
+	form.Reason = sent.Reason
+	form.Objection = "Nothing was changed, because the limits have changed since you looked at them. This is how they are now."
+	if last := kinds[0].LastChange; last != nil {
+		form.Objection += " The last operator who changed them was " + last.Operator + "."
+	}
+	return limitsResponse(http.StatusConflict, limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: form}), nil
+}
+
+func (s operatorStore) limits(ctx context.Context, f ops.Filter) ([]ops.KindLimits, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	return ops.ReadLimits(ctx, s.db, f)
+}
+
+// changeLimits carries out a change in the operator's name.
+func (s operatorStore) changeLimits(ctx context.Context, c ops.LimitsChange) (ops.ChangedLimits, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	c.Operator = s.operator.Name
+	return ops.ChangeLimits(ctx, s.db, c)
+}

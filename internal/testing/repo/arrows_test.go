@@ -22,7 +22,7 @@ var floors = [][]string{
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
 	{"internal/jobstep"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
-	{"occurrence/rules", "ack", "internal/port/flowstore"},
+	{"occurrence/rules", "ack", "internal/port/flowstore", "internal/operating/ratetext"},
 	{"flow", "internal/facade"},
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},
 	{"internal/operating/backlog"},
