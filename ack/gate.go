@@ -258,6 +258,7 @@ func (t *task) proceed() bool {
 		}
 		return t.attempt()
 	default:
+		noteJobFailure(t.delivery, t.record.Reason)
 		return t.giveBack(d.Why, t.c.pause(t.record.Attempts))
 	}
 }

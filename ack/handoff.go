@@ -113,7 +113,7 @@ func (t *task) awaitPublication() bool {
 		}
 		t.progress.Store(true)
 		if runner.Sleep(t.ctx, pause) != nil {
-			return t.giveBack("the effect is not published yet", t.c.pause(t.record.Deliveries))
+			return t.giveBack(reasonUnpublished, t.c.pause(t.record.Deliveries))
 		}
 	}
 }

@@ -63,6 +63,7 @@ type job struct {
 	queue   occurrence.Queue
 	running *runningJobs
 	log     *slog.Logger
+	failure string // see [noteJobFailure]
 	occurrence.Claimed
 }
 
@@ -85,7 +86,8 @@ func (j *job) Ack(ctx context.Context) (bool, error) {
 	return err == nil, err
 }
 
-func (j *job) Nack(ctx context.Context, _ string, delay time.Duration) error {
+func (j *job) Nack(ctx context.Context, reason string, delay time.Duration) error {
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.Setback = j.setbackOf(reason, delay) })
 	result, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay})
 	j.logQuarantine(result)
 	if lost, ok := errors.AsType[*occurrence.LeaseLostError](err); ok && lost.State == occurrence.Cancelled {

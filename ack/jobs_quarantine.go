@@ -33,12 +33,15 @@ func (c *onceConsumer[Answer, T]) quarantineRefusedJob(ctx context.Context, d *h
 	return true
 }
 
-func isJob(d Delivery) bool {
+func isJob(d Delivery) bool { return jobOf(d) != nil }
+
+// jobOf returns the job that a delivery is, or nil.
+func jobOf(d Delivery) *job {
 	if held := heldOf(d); held != nil {
 		d = held.Delivery
 	}
-	_, ok := d.(*job)
-	return ok
+	j, _ := d.(*job)
+	return j
 }
 
 // logQuarantine logs if a request has quarantined the job. The consumer logs the reason, because it knows what to redact.

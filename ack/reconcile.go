@@ -59,7 +59,7 @@ func (t *task) reconcile() bool {
 		level = slog.LevelError
 	}
 	t.log.Log(t.ctx, level, "ack: nobody knows whether an effect has happened", "attempt_id", t.record.Attempt, "reviewer", t.c.Reviewer)
-	return t.giveBack("nobody knows whether the effect has happened", t.c.pause(t.record.Deliveries))
+	return t.giveBack(reasonInDoubt, t.c.pause(t.record.Deliveries))
 }
 
 // Reconciled says how many effects were looked up, and with which result.

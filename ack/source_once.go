@@ -155,6 +155,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	reason = reasonOutage
 	if isOwnFailure {
 		reason = "it could not be handled"
+		noteJobFailure(d, text)
 	}
 	told := callBroker(ctx, func(ctx context.Context) error {
 		return d.Nack(ctx, reason, repeat.Delay(max(backoff, 1), FirstRetry, LongestRetry))

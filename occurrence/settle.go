@@ -8,6 +8,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -80,7 +82,8 @@ func (t *task) report(ctx context.Context, out outcome) error {
 	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case !isHopeless && t.state.get().hasReturned() && t.starvation.Explains(out.err):
-		err = t.postpone(ctx, FirstRetry, out.err)
+		setback := jobwait.Setback{Wait: jobwait.Retrying, Error: fmt.Sprint(out.err)} // no attempt counts, but operators must see it
+		err = t.postpone(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), FirstRetry, out.err)
 	default:
 		err = t.failAttempt(ctx, fmt.Sprint(out.err), isHopeless)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -40,16 +41,7 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 	case occurrence.Quarantined:
 		i.Actions = []Action{Retry, Cancel}
 	case occurrence.Waiting:
-		i.Actions = []Action{Cancel}
-		if _, canWake := l.db.(occurrence.Waker); canWake && o.DueAt.After(l.now) {
-			i.Actions = []Action{Run, Cancel}
-		}
-		i.Since = o.HeldSince
-		i.Due = o.DueAt
-		if !o.HeldSince.IsZero() {
-			i.State = stateHeld
-			i.Note = "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."
-		}
+		l.describeWait(&i, o)
 	case occurrence.InProgress:
 		i.Actions = []Action{Cancel}
 		i.Since = time.Time{}
@@ -60,7 +52,9 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 	case occurrence.Completed: // an error of an earlier attempt is history
 		i.Error = ""
 	}
-	if i.Actions != nil { // each attempt has a new epoch; a renewed lease changes nothing that matters
+	// Each attempt has a new epoch, and only an attempt can begin a sleep or another wait that an operator must know of. A renewed lease,
+	// or a wait that has become "due", changes nothing that matters.
+	if i.Actions != nil {
 		i.Seen = mark(i.State, strconv.FormatUint(o.Epoch, 10))
 	}
 	if jobstep.IsFlow(o.Trigger) {
@@ -92,6 +86,9 @@ func (l *look) jobItems(ctx context.Context, jobs []occurrence.Occurrence) ([]It
 func (l *look) jobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, deliveries []ack.Record) ([]Item, error) {
 	compensating, err := l.findCompensating(ctx, jobs)
 	if err != nil {
+		return nil, err
+	}
+	if err := l.readWaits(ctx, jobs); err != nil {
 		return nil, err
 	}
 	ofJob := map[string][]ack.Record{}
@@ -154,7 +151,10 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 		req.Since = f.Since
 	}
 	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Held: true}
-	switch {
+	switch wait, isWait := waitOf(f.State); {
+	case isWait && wait != jobwait.Held:
+		byWait := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Wait: wait}
+		return []part{l.jobPart(countersign.JobSubject, byWait, f.Since)}, nil
 	case f.State == stateFailed:
 		req.State = occurrence.Completed
 		req.Flows = true
@@ -185,6 +185,9 @@ func (l *look) jobPart(place string, req inspect.ListJobs, since time.Time) part
 			return o.EndedAt.Before(since)
 		})
 		items, err := l.jobItems(ctx, jobs)
+		if req.Wait != "" { // a plain reader returns all waiting jobs, and with any other one a job can have moved on
+			items = slices.DeleteFunc(items, func(i Item) bool { return i.Wait != string(req.Wait) })
+		}
 		return items, page.Next, err
 	}}
 }

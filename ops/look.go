@@ -20,6 +20,7 @@ type look struct {
 
 	queues []countersign.Scope                  // nil until they are read
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
+	waits  map[string]inspect.JobWait           // see [look.readWaits]
 
 	ledger            inspect.Port // see [look.letters]
 	hasAskedForLedger bool
@@ -30,7 +31,7 @@ func newLook(ctx context.Context, db store.Backend) (*look, error) {
 	if err != nil && !port.IsHidden(err) {
 		return nil, err
 	}
-	l := &look{db: db, port: p, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}}
+	l := &look{db: db, port: p, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}, waits: map[string]inspect.JobWait{}}
 	if p != nil {
 		l.reader = p.NewReader()
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -24,6 +25,9 @@ func (plainReader) Now(context.Context) (time.Time, error) { return time.Now(), 
 func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
 	if req.Newest {
 		return page, unsupported(p.db, "Filter.Newest")
+	}
+	if req.Wait == jobwait.RateLimited || req.Wait == jobwait.Ordered { // here such jobs are "due"
+		return page, unsupported(p.db, "a list of the jobs in the state "+string(req.Wait))
 	}
 	if req.Held { // status doesn't count them either
 		return page, nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/internal/port/jobhost"
 )
@@ -44,6 +45,8 @@ type Marks struct {
 	WithoutFlows bool
 	// Trace is stored with the jobs that a remote caller records, in place of the trace of the store's own telemetry.
 	Trace string
+	// Setback tells ReleaseOccurrence that the job is given back after a failure, or with an effect in doubt.
+	Setback jobwait.Setback
 	// Link connects the claims of a worker with the other jobs of its process.
 	Link *jobhost.Link
 	// RemoteBytes is positive in a claim that a server makes for a worker in another process. It limits the size of the claimed jobs.

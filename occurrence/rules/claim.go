@@ -178,6 +178,7 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i.Epoch++
 	i.FirstRecordedAt = time.Time{}
 	i.WaitsFor = ""
+	i.WaitReason = ""
 	i.Failed = false
 	return i
 }

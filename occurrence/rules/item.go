@@ -26,6 +26,10 @@ type Item struct {
 	// Failures has the errors of the recent attempts. They are not stored once the item is completed or cancelled.
 	Failures failurelog.Log
 
+	// WaitReason is what the last run has left the item waiting for, such as "sleeping". It is empty after a failure, after the item was
+	// woken, and while it does not wait.
+	WaitReason string
+
 	// HasGeneratedID says that the library has made the idempotency id up, so that nobody records it again. It is stored with the id,
 	// and is set only in an item that is about to be inserted.
 	HasGeneratedID bool
@@ -52,6 +56,7 @@ func (i Item) settled(already bool) occurrence.Settled {
 func (i *Item) wait(due time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = occurrence.Waiting, due, time.Time{}, time.Time{}
 	i.WaitsFor = ""
+	i.WaitReason = ""
 }
 
 func (i *Item) end(state occurrence.State, now time.Time) {
@@ -62,6 +67,7 @@ func (i *Item) end(state occurrence.State, now time.Time) {
 		i.FailingSince = time.Time{}
 	}
 	i.WaitsFor = ""
+	i.WaitReason = ""
 }
 
 // countedAttempts returns the attempts that count against the limit, and for the back-off.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -150,6 +151,9 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 	i.wait(now.Add(r.Delay))
 	if r.Until.After(now) {
 		i.wait(r.Until.UTC().Truncate(time.Microsecond))
+	}
+	if i.DueAt.After(now) { // without a reason, it would be taken for a sleep that an older release has stored
+		i.WaitReason = string(jobwait.Scheduled)
 	}
 	return written(i)
 }

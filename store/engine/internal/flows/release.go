@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
@@ -60,8 +61,22 @@ func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Re
 	}
 	if until.After(b.now) {
 		job.WaitsFor = reason
+		job.WaitReason = string(reasonOf(r))
 	}
 	b.putJob(f, withCrashes(job, r))
+}
+
+// reasonOf returns why a flow waits that is not due after its release.
+func reasonOf(r flowstore.Release) jobwait.Wait {
+	switch {
+	case r.IsSleep:
+		return jobwait.Sleeping
+	case r.Signal != "":
+		return jobwait.Signal
+	case len(r.Children) > 0:
+		return jobwait.Children
+	}
+	return jobwait.Scheduled // after a failure, its FailingSince comes before that
 }
 
 // waitFor is wait for a flow that something can wake.
@@ -99,7 +114,7 @@ func (f *openFlow) waiting() *flowstore.Waiting {
 
 // wake makes a flow due, if it waits.
 func (b *batch) wake(f *openFlow) {
-	if woken, _ := queuerules.DecideWake(f.job, b.now); woken.Writes {
+	if woken, _ := jobqueue.EndWait(f.job, b.now); woken.Writes {
 		b.putJob(f, woken.Item)
 		b.notify(jobqueue.Notice(f.scope.EventStore))
 	}
@@ -119,6 +134,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	job.HeldSince = time.Time{}
 	job.FailingSince = time.Time{}
 	job.WaitsFor = ""
+	job.WaitReason = ""
 	job.LastError = ""
 	switch {
 	case end.State == flowstore.Failed:

@@ -14,7 +14,7 @@ func CountDueJobs(ctx context.Context, db driver.Reader, triggers []schema.Queue
 	for i, row := range triggers {
 		tallies[i] = &tally{QueueTriggerRow: row}
 	}
-	if err := countJobs(ctx, db, tallies, []schema.Phase{schema.Ready, schema.Delayed}, now); err != nil {
+	if err := countJobs(ctx, db, tallies, countedPhases{plain: []schema.Phase{schema.Ready, schema.Delayed}}, now); err != nil {
 		return nil, err
 	}
 	due := make(map[schema.QueueTriggerKey]int, len(tallies))

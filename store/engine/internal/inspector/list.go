@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -72,8 +73,11 @@ type section struct {
 
 // ListJobs implements [inspect.Reader].
 func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
-	if req.Held {
+	if req.Held || req.Wait == jobwait.Held {
 		return in.listHeld(ctx, req)
+	}
+	if req.Wait != "" {
+		return in.listByWait(ctx, req)
 	}
 	sections := sectionsOf[req.State]
 	var cursor jobCursor
@@ -134,8 +138,13 @@ var highestPosition = table.Position{math.MaxInt64, math.MaxInt64, math.MaxInt64
 
 // between returns the first places between two positions.
 func (s section) between(ctx context.Context, after, before table.Position, n int) ([]schema.OccurrenceRow, error) {
+	return s.firstRows(ctx, placesAfter, after, before, n)
+}
+
+// firstRows is between for a variant of placesAfter that shows more columns.
+func (s section) firstRows(ctx context.Context, query *table.Query[schema.OccurrenceRow], after, before table.Position, n int) ([]schema.OccurrenceRow, error) {
 	merge := table.Merge[schema.OccurrenceRow, dueRange]{
-		Query:   placesAfter,
+		Query:   query,
 		RangeOf: dueRangeOf,
 		Compare: func(a, b schema.OccurrenceRow) int { return positionOf(a).Compare(positionOf(b)) },
 		Within:  func(r schema.OccurrenceRow) bool { return positionOf(r).Compare(before) < 0 },

@@ -81,23 +81,50 @@ func report(ctx context.Context, scope countersign.Scope, tallies []*tally, stat
 type tally struct {
 	schema.QueueTriggerRow
 	jobCounts
+	waitCounts
 	hasJobs bool // in any phase, also one that was not counted
 	oldest  waitingJob
-
-	held, heldLater int // of the delayed jobs, those that are held; and of these, those that are not due
-
-	firstHeld  uint64         // the least number of a held job
-	holdReason string         // of that job, if it is a flow
-	waits      map[string]int // see [port.Detail]
 }
 
-// jobCounts come from one snapshot.
+// jobCounts come from one snapshot, unless they are cut.
 type jobCounts struct {
 	counts    map[schema.Phase]int
 	later     int       // of the delayed jobs, those that are not due
 	next      time.Time // when the first of them is due
 	abandoned int       // of the leased jobs, those whose lease has ended
 	isCut     bool
+
+	lastDelayed    delayedPlace // of the last delayed job that was counted
+	hasMoreDelayed bool         // there can be others after it
+}
+
+type delayedPlace struct {
+	at     int64
+	number uint64
+}
+
+// add counts a job.
+func (c *jobCounts) add(row *schema.OccurrenceRow, now time.Time) {
+	c.counts[row.Phase]++
+	if row.Phase == schema.Delayed {
+		c.lastDelayed = delayedPlace{row.At, row.Number}
+	}
+	hasPassed := row.At <= now.UnixMicro()
+	switch {
+	case row.Phase == schema.Leased && hasPassed:
+		c.abandoned++
+	case row.Phase == schema.Delayed && !hasPassed:
+		if at := time.UnixMicro(row.At).UTC(); c.later == 0 || at.Before(c.next) {
+			c.next = at
+		}
+		c.later++
+	}
+}
+
+// countedPhases are the phases that a count reads.
+type countedPhases struct {
+	plain     []schema.Phase // from the due index alone
+	explained []schema.Phase // with the rows, for their [waitCounts]
 }
 
 // readTallies returns the tallies of triggers by the keys of their queues, with the counts of some states. It leaves out triggers
@@ -114,26 +141,26 @@ func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 	for i, row := range triggers {
 		tallies[i] = &tally{QueueTriggerRow: row}
 	}
-	var phases []schema.Phase
+	phases := countedPhases{explained: jobqueue.Unfinished}
 	for _, state := range states {
-		phases = append(phases, jobqueue.PhasesOf[state]...)
+		if state != occurrence.Waiting && state != occurrence.InProgress {
+			phases.plain = append(phases.plain, jobqueue.PhasesOf[state]...)
+		}
 	}
 	if err := countJobs(ctx, db, tallies, phases, now); err != nil {
 		return nil, err
 	}
+	if err := countMoreDelayed(ctx, db, tallies, now); err != nil {
+		return nil, err
+	}
+	settleReasons(tallies, now)
 	if err := findUsedTriggers(ctx, db, tallies); err != nil {
 		return nil, err
 	}
 	if err := findOldest(ctx, db, tallies, now); err != nil {
 		return nil, err
 	}
-	if err := countHeld(ctx, db, tallies, now); err != nil {
-		return nil, err
-	}
-	if err := readHoldReasons(ctx, db, tallies); err != nil {
-		return nil, err
-	}
-	if err := sampleWaits(ctx, db, tallies, now); err != nil {
+	if err := readErrors(ctx, db, tallies); err != nil {
 		return nil, err
 	}
 	all := map[int64][]*tally{}
@@ -150,12 +177,22 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 	d := port.Detail{
 		Later:     min(t.later, max(occurrence.MaxCount-due, 0)), // the count of waiting jobs is cut as a whole
 		Next:      t.next,
-		Held:      t.held,
-		HeldLater: t.heldLater,
+		Held:      min(t.held, occurrence.MaxCount),
+		HeldLater: min(t.heldLater, occurrence.MaxCount),
 		IsCut:     t.isCut || due+t.later > occurrence.MaxCount,
 
-		Waits:      t.waits,
+		ByWait: cutTo(t.byWait, occurrence.MaxCount),
+
+		Waits:      t.waitsFor,
 		HoldReason: t.holdReason,
+	}
+	if t.failing > 0 {
+		d.Failing = min(t.failing, occurrence.MaxCount)
+		d.FailingSince = t.longestFailing.since
+		d.FailingError = t.longestFailing.lastError
+	}
+	if id := t.longestFailing.idempotencyID; id != "" { // otherwise there is none, or it was deleted after the count
+		d.FailingJob = countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, t.Trigger, id))
 	}
 	if !t.oldest.since.IsZero() {
 		d.Oldest = countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, t.Trigger, t.oldest.idempotencyID))
@@ -208,7 +245,8 @@ var countLimits = []int{16, 128, 1024, occurrence.MaxCount}
 
 // countJobs counts the jobs of triggers in some phases. A trigger that reaches a limit is counted anew with the next one, so that all
 // its counts come from one snapshot.
-func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases []schema.Phase, now time.Time) error {
+func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases countedPhases, now time.Time) error {
+	ranges := len(phases.plain) + len(phases.explained) // of each trigger
 	reached := 0
 	for _, limit := range countLimits {
 		if reached > 0 && len(tallies) > 0 && port.MarksOf(ctx).RoughCounts {
@@ -218,7 +256,7 @@ func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases [
 			return nil
 		}
 		reached = limit
-		for some := range slices.Chunk(tallies, max(countedAtOnce/(limit*len(phases)), 1)) {
+		for some := range slices.Chunk(tallies, max(countedAtOnce/(limit*ranges), 1)) {
 			if err := countUpTo(ctx, db, some, phases, limit, now); err != nil {
 				return err
 			}
@@ -228,60 +266,41 @@ func countJobs(ctx context.Context, db driver.Reader, tallies []*tally, phases [
 	return nil
 }
 
-func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases []schema.Phase, limit int, now time.Time) error {
-	read := table.Find(jobqueue.JobsInPhase)
-	read.Limit = limit
+func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases countedPhases, limit int, now time.Time) error {
+	plain := table.Find(jobqueue.JobsInPhase)
+	plain.Limit = limit
+	explained := table.Find(waitsInPhase)
+	explained.Limit = limit
 	for _, t := range tallies {
 		t.jobCounts = jobCounts{counts: map[schema.Phase]int{}}
-		for _, p := range phases {
-			read.Add(t.In(p))
+		t.waitCounts = newWaitCounts()
+		for _, p := range phases.plain {
+			plain.Add(t.In(p))
+		}
+		for _, p := range phases.explained {
+			explained.Add(t.In(p))
 		}
 	}
-	if err := db.Read(ctx, &read.Read); err != nil {
+	if err := db.Read(ctx, &plain.Read, &explained.Read); err != nil {
 		return err
 	}
 	byKey := talliesByKey(tallies)
-	for row := range read.Each {
+	for row := range plain.Each {
+		byKey[row.QueueTrigger()].add(&row, now)
+	}
+	for row := range explained.Each {
 		t := byKey[row.QueueTrigger()]
-		t.hasJobs = true
-		t.counts[row.Phase]++
-		t.isCut = t.isCut || t.counts[row.Phase] == limit
-		hasPassed := row.At <= now.UnixMicro()
-		switch {
-		case row.Phase == schema.Leased && hasPassed:
-			t.abandoned++
-		case row.Phase == schema.Delayed && !hasPassed:
-			if t.later == 0 {
-				t.next = time.UnixMicro(row.At).UTC()
-			}
-			t.later++
+		t.add(&row, now)
+		t.addUnfinished(&row, now)
+	}
+	for _, t := range tallies {
+		for _, n := range t.counts {
+			t.hasJobs = true
+			t.isCut = t.isCut || n == limit
 		}
+		t.hasMoreDelayed = t.counts[schema.Delayed] == limit
 	}
 	return nil
-}
-
-// countHeld looks only at the triggers that have a delayed job which is due soon enough to be held.
-func countHeld(ctx context.Context, db driver.Reader, tallies []*tally, now time.Time) error {
-	var triggers []schema.QueueTriggerRow
-	for _, t := range tallies {
-		hasDue := t.counts[schema.Delayed] > t.later
-		if hasDue || (t.later > 0 && t.next.Sub(now) <= occurrence.LongestRetry) {
-			triggers = append(triggers, t.QueueTriggerRow)
-		}
-	}
-	held, err := findHeld(ctx, db, triggers, now)
-	byKey := talliesByKey(tallies)
-	for _, row := range held {
-		t := byKey[row.QueueTrigger()]
-		if t.held == 0 || row.Number < t.firstHeld {
-			t.firstHeld = row.Number
-		}
-		t.held++
-		if row.At > now.UnixMicro() {
-			t.heldLater++
-		}
-	}
-	return err
 }
 
 // findUsedTriggers sets hasJobs of the triggers whose jobs were not counted. The row of a trigger is created with its first job, or by

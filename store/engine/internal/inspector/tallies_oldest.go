@@ -1,6 +1,7 @@
 package inspector
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"time"
@@ -13,8 +14,8 @@ import (
 )
 
 var (
-	dueTimesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at order_key idempotency_id due_at"))
-	headsOfOrder  = table.With(jobqueue.FirstOfOrder, table.Show("queue_key number trigger_id phase at order_key not_before due_at"))
+	dueTimesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at order_key idempotency_id recorded_at due_at acts"))
+	headsOfOrder  = table.With(jobqueue.FirstOfOrder, table.Show("queue_key number trigger_id phase at order_key recorded_at not_before due_at acts"))
 )
 
 const (
@@ -141,10 +142,19 @@ func (s *sample) add(row schema.OccurrenceRow) {
 
 // dueTime returns from when on a claim can take an unfinished job, if no other job holds it up.
 func dueTime(row schema.OccurrenceRow) time.Time {
-	if row.Phase == schema.Ready {
-		return row.DueAt
+	due := row.DueAt
+	if row.Phase != schema.Ready {
+		due = time.UnixMicro(row.At).UTC()
 	}
-	return time.UnixMicro(row.At).UTC()
+	if !due.Before(row.RecordedAt) {
+		return due
+	}
+	// It was recorded for a time in the past. A debounced job stands for those that it has replaced, or it would be new for ever.
+	recorded := cmp.Or(row.DecodeActs().FirstRecordedAt, row.RecordedAt)
+	if recorded.After(due) {
+		return recorded
+	}
+	return due
 }
 
 // oldest returns the zero value if no job could run.

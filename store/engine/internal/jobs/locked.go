@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -139,14 +140,18 @@ func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[st
 // Moves are changes of locked jobs that commit together with their steps.
 type Moves struct{ requests []*queueRequest }
 
-// Release lets a claimed job wait. Neither an attempt nor a postponement counts.
-func (m *Moves) Release(j Locked, lease occurrence.Lease, wait time.Duration) {
+// Release lets a claimed job wait, because it sleeps or has a call in doubt. Neither an attempt nor a postponement counts.
+func (m *Moves) Release(j Locked, lease occurrence.Lease, wait time.Duration, reason jobwait.Wait) {
 	m.add(j, "release", func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		d, err := queuerules.DecideRelease(i, occurrence.ReleaseOccurrence{Lease: lease, Until: now.Add(wait)}, s.AttemptLimit, now)
-		if err == nil && wait > 0 && jobstep.IsFlow(i.Trigger) { // a flow's other waits are stored by package flows
-			d.Item.WaitsFor = "a call that is in doubt"
+		if err != nil || wait <= 0 {
+			return d, err
 		}
-		return d, err
+		d.Item.WaitReason = string(reason)
+		if jobstep.IsFlow(i.Trigger) { // a flow's other waits are stored by package flows
+			d.Item.WaitsFor = jobwait.InDoubtWords
+		}
+		return d, nil
 	})
 }
 
@@ -163,7 +168,7 @@ func (m *Moves) NoteProgress(j Locked) {
 // Wake makes a waiting job due.
 func (m *Moves) Wake(j Locked) {
 	m.add(j, "resume", func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideWake(i, now)
+		return jobqueue.EndWait(i, now)
 	})
 }
 

@@ -56,8 +56,9 @@ func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOc
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
+	setback := port.MarksOf(ctx).Setback
 	return q.settle(ctx, "release", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
-		return queuerules.DecideRelease(i, req, s.AttemptLimit, now)
+		return decideRelease(i, req, setback, s.AttemptLimit, now)
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -139,7 +140,7 @@ func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 			}
 			if r.req.Step.Sleep > 0 {
 				r.HasWrites = true
-				moves.Release(locked[refs[i]], r.lease(), r.req.Step.Sleep)
+				moves.Release(locked[refs[i]], r.lease(), r.req.Step.Sleep, jobwait.Sleeping)
 			}
 		}
 		if err := tx.Write(ctx, added.Write); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/receipt"
 	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store"
@@ -207,7 +208,7 @@ func (b *callBatch) admit(r *ledgerRequest, c call, known *ack.Record, now time.
 	if !ackrules.IsInDoubt(record) { // it was resolved while the handler returned
 		req.Job.Wait = 0
 	}
-	b.moves.Release(c.job, req.Job.Lease, req.Job.Wait)
+	b.moves.Release(c.job, req.Job.Lease, req.Job.Wait, jobwait.InDoubt)
 	b.released = append(b.released, c.ref)
 	r.notice = jobs.MovedNotice(c.ref.Scope)
 	return record, true, nil

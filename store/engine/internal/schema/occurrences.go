@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/failurelog"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -123,7 +124,8 @@ type OccurrenceActs struct {
 	FailingSince time.Time      `json:",omitzero"`
 	Failures     failurelog.Log `json:",omitzero"`
 
-	FirstRecordedAt time.Time `json:",omitzero"` // see [queuerules.Item]
+	FirstRecordedAt time.Time    `json:",omitzero"` // see [queuerules.Item]
+	Wait            jobwait.Wait `json:",omitzero"` // see [queuerules.Item].WaitReason
 
 	Children int `json:",omitzero"` // of a pruned flow that is deleted with the last of them: how many are still stored
 }
@@ -162,6 +164,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	}
 	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince, WaitsFor: i.WaitsFor}
 	done.FirstRecordedAt = i.FirstRecordedAt
+	done.Wait = jobwait.Wait(i.WaitReason)
 	if r.Phase.KeepsFailures() {
 		done.FailingSince = i.FailingSince
 		done.Failures = i.Failures
@@ -208,6 +211,7 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		}
 		if i.State == occurrence.Waiting {
 			i.WaitsFor = known.WaitsFor
+			i.WaitReason = string(known.Wait)
 			i.FirstRecordedAt = known.FirstRecordedAt
 		}
 	}

@@ -1,0 +1,38 @@
+package ack
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobwait"
+)
+
+// A consumer counts the attempts of a job itself, and gives it back to the queue after each. The queue would take that for a
+// postponement, and operators would see no failure. So the release says what has happened.
+
+// Reasons of a Nack that are no failures.
+const (
+	reasonInDoubt     = "nobody knows whether the effect has happened"
+	reasonUnpublished = "the effect is not published yet"
+)
+
+// noteJobFailure keeps the redacted error of a handler, if the delivery is a job. The reason of its Nack says only that it has failed.
+func noteJobFailure(d Delivery, text string) {
+	if j := jobOf(d); j != nil {
+		j.failure = text
+	}
+}
+
+// setbackOf returns what the arguments of a Nack mean for the job.
+func (j *job) setbackOf(reason string, delay time.Duration) jobwait.Setback {
+	switch reason {
+	case reasonInDoubt:
+		return jobwait.Setback{Wait: jobwait.InDoubt}
+	case "", reasonUnpublished, reasonReserved, reasonStop:
+		return jobwait.Setback{}
+	}
+	if delay == 0 && j.failure == "" { // it was not tried
+		return jobwait.Setback{}
+	}
+	return jobwait.Setback{Wait: jobwait.Retrying, Error: cmp.Or(j.failure, reason)}
+}

@@ -1,0 +1,63 @@
+package inspect
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A WaitReader is a [Reader] that can tell why jobs wait. Every reader of the engine is one.
+type WaitReader interface {
+	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. It leaves out those that have moved on since they
+	// were read. It reads nothing if none waits, and its reads don't grow with the jobs.
+	ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]JobWait, error)
+}
+
+// A JobWait says why a job waits.
+type JobWait struct {
+	Reason       jobwait.Wait
+	FailingSince time.Time // only if it is retrying
+	IsPaused     bool      // its trigger is
+}
+
+// GuessWait returns why a job waits, as far as its public fields tell. They show no rate limit and no order, and only of a flow a sleep
+// or a call in doubt.
+func GuessWait(o occurrence.Occurrence, now time.Time) JobWait {
+	facts := jobwait.Facts{
+		IsHeld:    !o.HeldSince.IsZero(),
+		Stored:    jobwait.FromWords(o.WaitsFor),
+		HasFailed: !o.FailingSince.IsZero() || (o.LastError != "" && HasOnlyCountedClaims(o)),
+		IsLater:   o.DueAt.After(now),
+	}
+	if facts.Stored == jobwait.Retrying && o.LastError == "" { // the step has postponed its attempt
+		facts.Stored = jobwait.Scheduled
+	}
+	w := JobWait{Reason: facts.Wait()}
+	if w.Reason == jobwait.Retrying {
+		w.FailingSince = FailingSince(o, now)
+	}
+	return w
+}
+
+// HasOnlyCountedClaims reports whether a job was never postponed, put to sleep, held, given back or retried by an operator.
+func HasOnlyCountedClaims(o occurrence.Occurrence) bool { return o.Epoch == uint64(o.Attempt) }
+
+// FailingSince returns since when a job that fails has been failing.
+//
+// Older releases don't store that. If the job has done nothing but fail, it counts from when it could first have run. Otherwise it may
+// have slept for weeks, so it counts only from when its next attempt was due.
+func FailingSince(o occurrence.Occurrence, now time.Time) time.Time {
+	switch {
+	case !o.FailingSince.IsZero():
+		return o.FailingSince
+	case HasOnlyCountedClaims(o) && o.NotBefore.After(o.RecordedAt) && o.NotBefore.Before(now): // an operator can have run it earlier
+		return o.NotBefore
+	case HasOnlyCountedClaims(o) && !o.NotBefore.After(o.RecordedAt):
+		return o.RecordedAt
+	case !o.DueAt.IsZero() && o.DueAt.Before(now):
+		return o.DueAt
+	}
+	return now
+}

@@ -1,0 +1,84 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// waitOf returns the reason that a state of a filter names, if it names one.
+func waitOf(state occurrence.State) (wait jobwait.Wait, isWait bool) {
+	wait = jobwait.Wait(state)
+	return wait, slices.Contains(jobwait.All(), wait)
+}
+
+// readWaits finds out why some jobs wait, for [look.jobItem]. Without it, their items have only what their public fields tell.
+func (l *look) readWaits(ctx context.Context, jobs []occurrence.Occurrence) error {
+	reader, canTell := l.reader.(inspect.WaitReader)
+	if !canTell {
+		return nil
+	}
+	for _, o := range jobs {
+		delete(l.waits, o.ID) // a decision can have changed it
+	}
+	waits, err := reader.ReadWaits(ctx, jobs)
+	maps.Copy(l.waits, waits)
+	return err
+}
+
+// describeWait completes the item of a waiting job.
+func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
+	wait, isKnown := l.waits[o.ID]
+	if !isKnown {
+		wait = inspect.GuessWait(o, l.now)
+	}
+	i.Wait = string(wait.Reason)
+	i.Due = o.DueAt
+	i.Since = wait.FailingSince
+	i.Note = noteOfWait(wait.Reason, o)
+	if wait.Reason == jobwait.Held {
+		i.State = stateHeld
+		i.Since = o.HeldSince
+	}
+	maySleep := !isKnown && wait.Reason == jobwait.Scheduled && o.Epoch > 0 && !jobstep.IsFlow(o.Trigger)
+	if maySleep {
+		i.addNote(`It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)
+	}
+	if wait.IsPaused {
+		i.addNote("Its job kind is paused, so it does not begin until that is resumed.")
+	}
+	i.Actions = []Action{Cancel}
+	if _, canWake := l.db.(occurrence.Waker); canWake && o.DueAt.After(l.now) && endsByRun(wait.Reason) {
+		i.Actions = []Action{Run, Cancel}
+	}
+}
+
+// endsByRun reports whether a job that is run early gets any further. One that waits for a signal, for children or for a decision
+// about a call would only go back to waiting. Not even the timeout of a signal would come sooner.
+func endsByRun(wait jobwait.Wait) bool {
+	return wait != jobwait.Signal && wait != jobwait.Children && wait != jobwait.InDoubt
+}
+
+// noteOfWait returns what an operator could get wrong about a wait, or "".
+func noteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
+	switch wait {
+	case jobwait.Held:
+		return "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."
+	case jobwait.Sleeping:
+		return `It sleeps between two steps. "Run now" ends its sleep, and that can't be taken back.`
+	case jobwait.InDoubt:
+		return "Nobody knows whether one of its calls has happened. It goes on when a look-up or an operator has decided that."
+	case jobwait.RateLimited:
+		return "It waits for its turn under the rate limit of its job kind."
+	case jobwait.Ordered:
+		return fmt.Sprintf("It waits for another unfinished job with the order key %q.", o.OrderKey)
+	default:
+		return ""
+	}
+}

@@ -1,0 +1,189 @@
+package inspector
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	waitsInPhase = table.With(jobqueue.JobsInPhase, table.Show(waitColumns))
+	errorAt      = table.With(schema.OccurrenceAt, table.Show("queue_key number idempotency_id last_error"))
+)
+
+// waitCounts say why the counted jobs of a trigger wait. The count reads all its unfinished jobs, unless it is cut. So it knows the first
+// job of each order key without another read.
+type waitCounts struct {
+	byWait   map[jobwait.Wait]int // until settleReasons, "due" has all jobs that are due by their own facts
+	ordered  []orderedJob         // those of them that have an order key
+	orders   orderKeys
+	waitsFor map[string]int // see Waits of [port.Detail]
+
+	held, heldLater int    // the held jobs; and of these, those that are not due
+	firstHeld       uint64 // the least number of a held job
+	holdReason      string // of that job, if it is a flow
+
+	failing        int
+	longestFailing failingJob
+	mayBeFailing   []failingJob // running jobs that an older release has claimed again: they are failing if they have an error
+}
+
+type orderedJob struct {
+	number    uint64
+	orderKey  string
+	isBlocked bool
+}
+
+type failingJob struct {
+	number uint64
+	since  time.Time
+
+	idempotencyID, lastError string // set by readErrors
+}
+
+func newWaitCounts() waitCounts {
+	return waitCounts{byWait: map[jobwait.Wait]int{}, orders: orderKeys{}, waitsFor: map[string]int{}}
+}
+
+// addUnfinished counts a row with the waitColumns.
+func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
+	if row.OrderKey != "" {
+		c.orders.add(row, now)
+	}
+	f := readOwnFacts(row, now)
+	if row.Phase == schema.Leased {
+		c.addRunning(row, f, now)
+		return
+	}
+	wait := f.Wait()
+	c.byWait[wait]++
+	switch {
+	case wait == jobwait.Held:
+		c.addHeld(row.Number, f.IsLater)
+	case wait == jobwait.Retrying:
+		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
+	case wait == jobwait.Due && row.OrderKey != "":
+		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.IsBlocked()})
+	}
+	if f.IsLater && !f.IsHeld && jobstep.IsFlow(row.Trigger) {
+		c.waitsFor[f.acts.WaitsFor]++
+	}
+}
+
+// addRunning counts a job as failing during its next attempt too. Otherwise health would recover with each attempt.
+func (c *waitCounts) addRunning(row *schema.OccurrenceRow, f ownFacts, now time.Time) {
+	switch {
+	case f.IsHeld:
+	case f.HasFailed:
+		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
+	case row.Attempt-f.acts.Uncounted > 1 && inspect.HasOnlyCountedClaims(row.Occurrence):
+		c.mayBeFailing = append(c.mayBeFailing, failingJob{number: row.Number, since: f.failingSince(row, now)})
+	}
+}
+
+func (c *waitCounts) addHeld(number uint64, isLater bool) {
+	if c.held == 0 || number < c.firstHeld {
+		c.firstHeld = number
+	}
+	c.held++
+	if isLater {
+		c.heldLater++
+	}
+}
+
+func (c *waitCounts) addFailing(job failingJob) {
+	order := cmp.Or(job.since.Compare(c.longestFailing.since), cmp.Compare(job.number, c.longestFailing.number))
+	if c.failing == 0 || order < 0 {
+		c.longestFailing = job
+	}
+	c.failing++
+}
+
+// settleReasons moves the jobs that wait for their order key or for a rate limit out of "due". tallies has whole queues.
+func settleReasons(tallies []*tally, now time.Time) {
+	o := newObstacles(now)
+	for _, t := range tallies {
+		o.triggers[t.Key()] = t.QueueTriggerRow
+		o.running[t.Key()] = t.counts[schema.Leased] - t.abandoned
+		o.orders[t.Key()] = t.orders
+	}
+	for _, t := range tallies {
+		facts := jobwait.Facts{IsRateLimited: o.isRateLimited(t.Key())}
+		withoutKey := t.byWait[jobwait.Due] - len(t.ordered)
+		t.byWait[jobwait.Due] = 0
+		t.byWait[facts.Wait()] += withoutKey
+		for _, job := range t.ordered {
+			// The mark of a claim can be out of date, so it counts only where the job before can have been missed.
+			facts.IsBehindOrderKey = o.isBehind(t.Key(), job.orderKey, job.number) || (t.isCut && job.isBlocked)
+			t.byWait[facts.Wait()]++
+		}
+		t.ordered = nil // a survey keeps its tallies
+		t.orders = nil
+	}
+}
+
+// cutTo returns the counts that are not zero, with a sum of at most limit. It takes from the largest ones, so that the rare reasons,
+// which matter most, stay exact.
+func cutTo(counts map[jobwait.Wait]int, limit int) map[jobwait.Wait]int {
+	cut := maps.Clone(counts)
+	maps.DeleteFunc(cut, func(_ jobwait.Wait, n int) bool { return n == 0 })
+	smallestFirst := slices.SortedFunc(maps.Keys(cut), func(a, b jobwait.Wait) int {
+		return cmp.Or(cmp.Compare(cut[a], cut[b]), cmp.Compare(a, b))
+	})
+	for i, wait := range smallestFirst {
+		cut[wait] = min(cut[wait], limit/(len(smallestFirst)-i))
+		limit -= cut[wait]
+	}
+	return cut
+}
+
+// readErrors reads the errors that the details of triggers have. It reads nothing if no job fails, and no flow is held.
+func readErrors(ctx context.Context, db driver.Reader, tallies []*tally) error {
+	read := table.Find(errorAt)
+	for _, t := range tallies {
+		if t.held > 0 && jobstep.IsFlow(t.Trigger) {
+			read.Add(schema.OccurrenceRowAt(t.Queue, t.firstHeld))
+		}
+		if t.failing > 0 {
+			read.Add(schema.OccurrenceRowAt(t.Queue, t.longestFailing.number))
+		}
+		for _, job := range t.mayBeFailing {
+			read.Add(schema.OccurrenceRowAt(t.Queue, job.number))
+		}
+	}
+	if read.LookUps.Len() == 0 {
+		return nil
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return err
+	}
+	rows := map[jobqueue.JobKey]schema.OccurrenceRow{}
+	for row := range read.Each {
+		rows[jobqueue.KeyOf(row)] = row
+	}
+	for _, t := range tallies {
+		rowOf := func(number uint64) schema.OccurrenceRow { return rows[jobqueue.JobKey{Queue: t.Queue, Number: number}] }
+		for _, job := range t.mayBeFailing {
+			if rowOf(job.number).LastError != "" { // otherwise it has only lost a worker
+				t.addFailing(job)
+			}
+		}
+		if jobstep.IsFlow(t.Trigger) {
+			t.holdReason = rowOf(t.firstHeld).LastError
+		}
+		longest := rowOf(t.longestFailing.number)
+		t.longestFailing.idempotencyID = longest.IdempotencyID
+		t.longestFailing.lastError = longest.LastError
+	}
+	return nil
+}

@@ -1,0 +1,131 @@
+package inspector
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// This file gathers the [jobwait.Facts] of single jobs, for items and lists. Counts gather the same facts from the rows that they read
+// anyway: see tallies_waits.go.
+
+// waitColumns are what [readOwnFacts] needs.
+const waitColumns = "queue_key number trigger_id phase at attempt order_key recorded_at not_before due_at epoch failed postponed acts"
+
+var (
+	waitAt     = table.With(schema.OccurrenceAt, table.Show(waitColumns))
+	waitsAfter = table.With(placesAfter, table.Show(waitColumns))
+)
+
+// ownFacts are what the row of an unfinished job says by itself.
+type ownFacts struct {
+	jobwait.Facts
+	acts schema.OccurrenceActs
+}
+
+func readOwnFacts(row *schema.OccurrenceRow, now time.Time) (f ownFacts) {
+	if len(row.Acts) > 0 {
+		f.acts = row.DecodeActs()
+	}
+	f.IsHeld = !f.acts.HeldSince.IsZero()
+	f.HasFailed = row.Failed || !f.acts.FailingSince.IsZero()
+	f.IsLater = row.Phase == schema.Delayed && row.At > now.UnixMicro()
+	f.Stored = cmp.Or(f.acts.Wait, jobwait.FromWords(f.acts.WaitsFor))
+
+	// Older releases store no reason. If they have delayed a job that has run, and it has neither failed nor been postponed, then one of
+	// its steps has done so. That is nearly always a sleep, which an operator must not end unawares.
+	if f.Stored == "" && row.Epoch > 0 && row.Postponed == 0 && !f.HasFailed {
+		f.Stored = jobwait.Sleeping
+	}
+	return f
+}
+
+// failingSince returns [inspect.FailingSince] of the row that has these facts.
+func (f ownFacts) failingSince(row *schema.OccurrenceRow, now time.Time) time.Time {
+	job := row.Occurrence
+	job.FailingSince = f.acts.FailingSince
+	return inspect.FailingSince(job, now)
+}
+
+// ReadWaits implements [inspect.WaitReader].
+func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]inspect.JobWait, error) {
+	var scopes []countersign.Scope
+	for _, o := range jobs {
+		if o.State == occurrence.Waiting {
+			scopes = append(scopes, o.Scope)
+		}
+	}
+	if len(scopes) == 0 {
+		return map[string]inspect.JobWait{}, nil
+	}
+	if _, err := in.keysOf(ctx, scopes); err != nil {
+		return nil, err
+	}
+	asked := map[jobqueue.JobKey]*occurrence.Occurrence{}
+	read := table.Find(waitAt)
+	for i, o := range jobs {
+		if queue, exists := in.keys[o.Scope]; exists && o.State == occurrence.Waiting {
+			asked[jobqueue.JobKey{Queue: queue, Number: o.Number}] = &jobs[i]
+			read.Add(schema.OccurrenceRowAt(queue, o.Number))
+		}
+	}
+	if err := in.db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	now, err := in.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	rows := read.Rows()
+	waits, err := in.explain(ctx, rows, now)
+	if err != nil {
+		return nil, err
+	}
+	byID := make(map[string]inspect.JobWait, len(rows))
+	for i, row := range rows {
+		job := asked[jobqueue.KeyOf(row)]
+		if row.Phase <= schema.Delayed && row.Epoch == job.Epoch {
+			byID[job.ID] = waits[i]
+		}
+	}
+	return byID, nil
+}
+
+// explain returns why each of some jobs waits. The rows need the waitColumns. It takes two reads at most.
+func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, now time.Time) ([]inspect.JobWait, error) {
+	keys := make([]schema.QueueTriggerKey, len(rows))
+	facts := make([]ownFacts, len(rows))
+	var due []*schema.OccurrenceRow // by their own facts
+	for i := range rows {
+		keys[i] = rows[i].QueueTrigger()
+		facts[i] = readOwnFacts(&rows[i], now)
+		if facts[i].Wait() == jobwait.Due {
+			due = append(due, &rows[i])
+		}
+	}
+	o := newObstacles(now)
+	if err := o.readTriggers(ctx, in.db, keys); err != nil {
+		return nil, err
+	}
+	if err := o.readJobsAhead(ctx, in.db, due); err != nil {
+		return nil, err
+	}
+	waits := make([]inspect.JobWait, len(rows))
+	for i, f := range facts {
+		f.IsBehindOrderKey = o.isBehind(keys[i], rows[i].OrderKey, rows[i].Number)
+		f.IsRateLimited = o.isRateLimited(keys[i])
+		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}
+		if waits[i].Reason == jobwait.Retrying {
+			waits[i].FailingSince = f.failingSince(&rows[i], now)
+		}
+	}
+	return waits, nil
+}
