@@ -72,7 +72,10 @@ func newBulkPage(r *request) (*bulkPage, ops.Action, error) {
 	if v.BulkLabel == "" {
 		return nil, "", errNoAction
 	}
-	f := filterOf(r.query)
+	f, err := r.filter()
+	if err != nil {
+		return nil, "", err
+	}
 	page := &bulkPage{Verb: v, Filter: f}
 	page.Filter.After = ""
 	page.ListURL = filterLink("list", page.Filter)
@@ -108,7 +111,8 @@ func previewBulk(r *request) (response, error) {
 
 // collect adds what the filter finds, as far as it fits into a form. It returns the cursor of the rest.
 func (p *bulkPage) collect(r *request, action ops.Action) (next string, err error) {
-	f := filterOf(r.query)
+	f := p.Filter
+	f.After = r.query.Get("after")
 	if f.Newest { // these jobs have ended, and offer nothing
 		return "", nil
 	}

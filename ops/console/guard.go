@@ -37,6 +37,11 @@ func (h *handler) authenticate(w http.ResponseWriter, r *http.Request) (Operator
 	text := "Sign in to use this console."
 	if err == nil {
 		text += " Options.Authenticate has returned no valid name for you."
+	} else {
+		text += " If you were signed in, your login has ended."
+	}
+	if !isRead(r) {
+		text += " This request has changed nothing."
 	}
 	setSafetyHeaders(w.Header())
 	http.Error(w, text, http.StatusUnauthorized)

@@ -34,6 +34,15 @@ var (
 		status: http.StatusForbidden, Icon: "lock", Title: "You may only read",
 		Text: "Nothing was changed. Send this page's link to somebody who may act.", Buttons: toOverview,
 	}
+	errMayNotAct = &problem{
+		status: http.StatusForbidden, Icon: "lock", Title: "Your rights don't include this action",
+		Text: errReadOnly.Text, Buttons: toOverview,
+	}
+	errErrorFilter = &problem{
+		status: http.StatusForbidden, Icon: "lock", Title: "You may not filter by error",
+		Text:    "Errors are hidden from you, because they can quote a payload. A filter would reveal them.",
+		Buttons: []button{{Label: "See all that needs attention", URL: listLink("")}},
+	}
 	errMethod = &problem{
 		status: http.StatusMethodNotAllowed, Icon: "lock", Title: "This page does not take such a request",
 		Text: "Nothing was changed.", Buttons: toOverview,
@@ -50,7 +59,7 @@ var (
 	}
 	errNoAction = &problem{
 		status: http.StatusBadRequest, Icon: "alert", Title: "The console has no such action",
-		Text: "Nothing was changed. To close or erase a record, use the command countersign.", Buttons: toOverview,
+		Text: "Nothing was changed. To close a record, use the command countersign. Erasing has a page and a right of its own.", Buttons: toOverview,
 	}
 )
 
@@ -62,6 +71,9 @@ func failure(r *request, err error) response {
 		p = databaseProblem(err)
 		p.Buttons = []button{{Label: "Try again", URL: "?" + r.query.Encode(), IsPrimary: true}}
 		res.cause = err
+	}
+	if p == errReadOnly && (r.operator.MayErase || r.operator.MayChangeLimits) {
+		p = errMayNotAct
 	}
 	res.status = p.status
 	res.title = p.Title
@@ -90,6 +102,12 @@ func requestProblem(err error) *problem {
 			p.Buttons = append([]button{search}, toOverview...)
 		}
 		return p
+	}
+	if unsupported, ok := errors.AsType[*store.UnsupportedError](err); ok {
+		return &problem{
+			status: http.StatusNotImplemented, Icon: "database", Title: "This store can't do that",
+			Text: "The store, or a wrapper around it, lacks:", Quote: unsupported.Capability, Buttons: toOverview,
+		}
 	}
 	if text, ok := malformedInput(err); ok {
 		return &problem{status: http.StatusBadRequest, Icon: "alert", Title: "The link is not valid", Text: "It may be cut off, or too old.", Quote: text, Buttons: toOverview}

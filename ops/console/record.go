@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -51,7 +52,6 @@ var states = map[string]state{
 	"rejected":               {Tone: warning},
 	"up_to_date":             {Tone: good},
 	"active":                 {Tone: good},
-	"retrying":               {Tone: warning},
 	"paused":                 {Tone: warning},
 	"refused":                {Tone: warning},
 	"dead_letter":            {Tone: warning},
@@ -60,14 +60,32 @@ var states = map[string]state{
 	"effect_indeterminate":   {"In doubt", bad},
 	"quarantined":            {Tone: bad},
 	"failed":                 {Tone: warning},
-	"held":                   {Tone: bad},
 	"parked":                 {Tone: bad},
 	"failing":                {Tone: bad},
+
+	string(jobwait.Retrying):    {Tone: warning},
+	string(jobwait.Signal):      {Label: "Waiting for a signal"},
+	string(jobwait.Children):    {Label: "Waiting for children"},
+	string(jobwait.InDoubt):     {"In doubt", bad},
+	string(jobwait.Held):        {Tone: bad},
+	string(jobwait.RateLimited): {Label: "Rate-limited"},
+	string(jobwait.Ordered):     {Label: "Behind an order key"},
 }
 
 func stateOf(name string) state {
 	known := states[name]
 	return state{Label: cmp.Or(known.Label, sentence(name)), Tone: cmp.Or(known.Tone, neutral)}
+}
+
+// badgeOf returns the state that pages show for an item. It is more exact than Item.State, whose values are frozen.
+func badgeOf(item ops.Item) string {
+	switch {
+	case strings.HasPrefix(item.Note, inspect.AbandonedNote):
+		return stateAbandoned
+	case item.State == "pending" && item.Error != "": // an outbox message
+		return string(jobwait.Retrying)
+	}
+	return cmp.Or(item.Wait, item.State)
 }
 
 // A record is an item as pages show it.
@@ -79,7 +97,7 @@ type record struct {
 	Tenant  string // empty for the default
 	URL     string // of its story; empty if it has none
 
-	State    string
+	State    string // see [badgeOf]
 	Since    time.Time
 	Due      time.Time
 	Attempts int
@@ -87,6 +105,22 @@ type record struct {
 	Note     string
 	WaitsFor string
 	Buttons  []button // none if the operator may not act
+	Pick     string   // the value of its check box; empty if it has none
+}
+
+// DueLabel says what happens at the time Due.
+func (r record) DueLabel() string {
+	switch r.State {
+	case "claimed":
+		return "lease ends"
+	case stateAbandoned:
+		return "lease ended"
+	case string(jobwait.Retrying):
+		return "next attempt"
+	case string(jobwait.Sleeping):
+		return "wakes"
+	}
+	return "due"
 }
 
 // A button leads to a page. Only that page's form changes something.
@@ -144,10 +178,7 @@ func (r *request) record(item ops.Item) record {
 	if item.Tenant != countersign.DefaultScope().Namespace {
 		rec.Tenant = item.Tenant
 	}
-	rec.State = item.State
-	if strings.HasPrefix(item.Note, inspect.AbandonedNote) {
-		rec.State = stateAbandoned
-	}
+	rec.State = badgeOf(item)
 	rec.Since = item.Since
 	rec.Due = item.Due
 	rec.Attempts = item.Attempts
@@ -155,9 +186,12 @@ func (r *request) record(item ops.Item) record {
 	rec.Note = item.Note
 	rec.WaitsFor = item.WaitsFor
 	for _, action := range item.Actions {
-		if v, offered := verbs[action]; offered && r.operator.MayAct {
+		if v, offered := verbFor(rec.Kind, action); offered && r.operator.MayAct {
 			rec.Buttons = append(rec.Buttons, button{Label: v.Label, URL: actionLink(item.Subject, action), IsPrimary: v.isRemedy})
 		}
+	}
+	if rec.Kind == countersign.TriggerSubject && r.operator.MayChangeLimits {
+		rec.Buttons = append(rec.Buttons, button{Label: "Change limits", URL: link("page", "limits", "subject", string(item.Subject))})
 	}
 	return rec
 }
@@ -167,7 +201,7 @@ func (r *request) rows(items []ops.Item) []record {
 	records := make([]record, len(items))
 	for i, item := range items {
 		records[i] = r.record(item)
-		records[i].Error = shorten(item.Error, maxErrorBytes)
+		records[i].Error = shortenMiddle(item.Error, maxErrorBytes)
 		// Only a flow's own story offers this, so that it is not hit in place of its neighbour.
 		records[i].Buttons = slices.DeleteFunc(records[i].Buttons, func(b button) bool { return b.URL == actionLink(item.Subject, ops.Abort) })
 	}

@@ -26,10 +26,11 @@ var contentTypes = map[string]string{
 	".svg": "image/svg+xml",
 }
 
-// A site has the parsed templates and the static files.
+// A site has what all pages share.
 type site struct {
 	pages  map[string]*template.Template // by the name of their file, without ".html"
 	static map[string]staticFile
+	menu   menu
 }
 
 type staticFile struct {
@@ -95,12 +96,14 @@ func (s *site) functions(command string) template.FuncMap {
 		"file":       func(name string) string { return link("file", name, "v", s.static[name].version) },
 		"line":       lineSpans,
 		"lines":      blockSpans,
+		"exact":      exactValue,
 		"plain":      plainText,
 		"number":     formatNumber,
 		"duration":   formatDuration,
 		"relative":   func(t time.Time) string { return formatRelative(t, time.Now()) },
 		"utc":        func(t time.Time, layout string) string { return t.UTC().Format(layout) },
 		"state":      stateOf,
+		"kindName":   kindName,
 		"relativeTo": formatRelative,
 		"phrases":    phrasesOf,
 		"count":      count,
@@ -146,39 +149,19 @@ type layout struct {
 	Data     any
 }
 
-type menuItem struct {
-	Heading, Icon, Label, Key, URL string
-	IsCurrent                      bool
-}
-
-func menu(section string) []menuItem {
-	items := []menuItem{
-		{Icon: "overview", Label: "Overview", Key: "o", URL: overviewLink},
-		{Icon: "alert", Label: "Needs somebody", Key: "n", URL: listLink("")},
-	}
-	for i, k := range listKinds {
-		item := menuItem{Icon: k.kind, Label: k.title, Key: k.key, URL: listLink(k.kind)}
-		if i == 0 {
-			item.Heading = "Records"
-		}
-		items = append(items, item)
-	}
-	items = append(items, menuItem{Heading: "Operators", Icon: "act", Label: "Audit log", Key: "a", URL: auditLink})
-	for i := range items {
-		items[i].IsCurrent = items[i].URL == section
-	}
-	return items
-}
-
 func (h *handler) write(w http.ResponseWriter, r *request, res response) {
 	if res.redirect != "" { // http.Redirect would add the path, which a proxy or http.StripPrefix may have changed
 		w.Header().Set("Location", res.redirect)
 		w.WriteHeader(http.StatusSeeOther)
 		return
 	}
+	usage := allUsed
+	if res.cause == nil { // the reader has waited for the database once already
+		usage = h.site.menu.usage(r.Context(), r.store)
+	}
 	var page bytes.Buffer
 	err := h.site.pages[res.template].Execute(&page, layout{
-		Title: res.title, Site: h.options.Title, Operator: r.operator, Menu: menu(res.section), Search: r.query.Get("q"), Data: res.data,
+		Title: res.title, Site: h.options.Title, Operator: r.operator, Menu: menuItems(usage, res.section), Search: r.query.Get("q"), Data: res.data,
 	})
 	if err != nil {
 		h.logger().ErrorContext(r.Context(), "countersign: the console could not make a page", "error", err.Error())

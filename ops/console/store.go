@@ -2,10 +2,13 @@ package console
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -33,11 +36,63 @@ func (s operatorStore) overview(ctx context.Context) (ops.Overview, error) {
 }
 
 func (s operatorStore) list(ctx context.Context, f ops.Filter) (ops.Page, error) {
+	if err := s.checkFilter(f); err != nil {
+		return ops.Page{}, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	page, err := ops.List(ctx, s.db, f)
 	s.hideErrors(page.Items)
 	return page, err
+}
+
+func (s operatorStore) counts(ctx context.Context, f ops.Filter) ([]ops.StateCount, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	return ops.Count(ctx, s.db, f)
+}
+
+// errorGroups has no groups for an operator who may not see errors. Even their sizes would tell which records have the same error.
+func (s operatorStore) errorGroups(ctx context.Context, f ops.Filter) (ops.ErrorGroups, error) {
+	if !s.operator.MaySeePayloads {
+		return ops.ErrorGroups{}, s.checkFilter(f)
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	return ops.GroupErrors(ctx, s.db, f)
+}
+
+// now returns the store's time. For a store that does not tell, it is that of this process.
+func (s operatorStore) now(ctx context.Context) (time.Time, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	p, err := inspect.ReachJobs(ctx, s.db)
+	if port.IsHidden(err) {
+		return time.Now(), nil
+	}
+	if err != nil {
+		return time.Time{}, err
+	}
+	return p.NewReader().Now(ctx)
+}
+
+// usage is [inspect.UsageReader.ReadUsage]. It fails for a db that does not lead to exactly one store of the engine.
+func (s operatorStore) usage(ctx context.Context, known inspect.Usage) (inspect.Usage, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	jobs, err := inspect.ReachJobs(ctx, s.db)
+	if err != nil {
+		return known, err
+	}
+	ledger, err := inspect.ReachLedger(ctx, s.db)
+	if err != nil {
+		return known, err
+	}
+	reader, canTell := jobs.NewReader().(inspect.UsageReader)
+	if !canTell || ledger != jobs {
+		return known, errors.ErrUnsupported
+	}
+	return reader.ReadUsage(ctx, known)
 }
 
 func (s operatorStore) search(ctx context.Context, text string) (ops.Page, error) {
@@ -80,6 +135,14 @@ func (s operatorStore) do(ctx context.Context, d ops.Decision, items ...ops.Item
 		}
 	}
 	return outcome, err
+}
+
+// checkFilter refuses a search in errors that the operator may not see. Its results would reveal them, one guess after another.
+func (s operatorStore) checkFilter(f ops.Filter) error {
+	if f.Error != "" && !s.operator.MaySeePayloads {
+		return errErrorFilter
+	}
+	return nil
 }
 
 func (s operatorStore) hideErrors(items []ops.Item) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"html/template"
 	"strconv"
 	"strings"
 	"time"
@@ -59,6 +60,20 @@ func plainText(text string) string {
 	return b.String()
 }
 
+// exactValue is for the value of a field, which must come back as it is. Invisible characters become character references, so that
+// they can't change the direction of the markup around them.
+func exactValue(text string) template.HTML {
+	var b strings.Builder
+	for _, r := range template.HTMLEscapeString(text) {
+		if unicode.IsPrint(r) {
+			b.WriteRune(r)
+		} else {
+			fmt.Fprintf(&b, "&#%d;", r)
+		}
+	}
+	return template.HTML(b.String())
+}
+
 // shorten returns at most limit bytes of a text, and marks the cut.
 func shorten(text string, limit int) string {
 	if len(text) <= limit {
@@ -69,6 +84,21 @@ func shorten(text string, limit int) string {
 		end--
 	}
 	return text[:end] + "…"
+}
+
+// shortenMiddle returns at most limit bytes from both ends of a text, and marks the cut. Go wraps errors from the outside in, so
+// their cause is at the end.
+func shortenMiddle(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	start := len(text) - limit/2
+	for range utf8.UTFMax - 1 {
+		if start < len(text) && !utf8.RuneStart(text[start]) {
+			start++
+		}
+	}
+	return shorten(text, limit/2) + text[start:]
 }
 
 // maxPayloadBytes is how much of each payload a story shows.

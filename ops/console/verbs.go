@@ -1,6 +1,8 @@
 package console
 
 import (
+	"strings"
+
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
 )
@@ -17,7 +19,10 @@ type verb struct {
 	isRemedy    bool // it is the usual way to get work going again
 }
 
-// verbs are the actions that the console offers. Closing and erasing are left to the command.
+// selectedLabel is BulkLabel for the records that an operator has ticked.
+func (v verb) selectedLabel() string { return strings.Replace(v.BulkLabel, " all", " selected", 1) }
+
+// verbs are the actions that the console offers. Closing is left to the command, and erasing has its own page.
 var verbs = map[ops.Action]verb{
 	ops.Retry: {
 		Label: "Retry", Confirm: "Retry", BulkLabel: "Retry all", Done: "Retried", isRemedy: true,
@@ -25,7 +30,7 @@ var verbs = map[ops.Action]verb{
 	},
 	ops.Run: {
 		Label: "Run now", Confirm: "Run now", BulkLabel: "Run all now", Done: "Made due",
-		Consequence: "The job is due at once. It still needs a worker, and waits for a paused trigger and for earlier jobs with its order key.",
+		Consequence: "The job is due at once. It still needs a worker, and waits for a paused job kind and for earlier jobs with its order key.",
 	},
 	ops.Cancel: {
 		Label: "Cancel", Confirm: "Cancel for good", BulkLabel: "Cancel all", Done: "Cancelled", IsFinal: true,
@@ -45,15 +50,15 @@ var verbs = map[ops.Action]verb{
 	},
 	ops.Skip: {
 		Label: "Skip", Confirm: "Skip for good", BulkLabel: "Skip all", Done: "Skipped", IsFinal: true,
-		Consequence: "The effect or event that fails is left out, and its receiver never gets it. Later ones go on.",
+		Consequence: "The outbox message or event that fails is left out, and its receiver never gets it. Later ones go on.",
 	},
 	ops.Pause: {
 		Label: "Pause", Confirm: "Pause", BulkLabel: "Pause all", Done: "Paused",
-		Consequence: "No more jobs of the trigger begin until somebody resumes it. Running jobs go on, and new ones are still recorded.",
+		Consequence: "No more jobs of this kind begin until somebody resumes it. Running jobs go on, and new ones are still recorded.",
 	},
 	ops.Resume: {
 		Label: "Resume", Confirm: "Resume", BulkLabel: "Resume all", Done: "Resumed", isRemedy: true,
-		Consequence: "The waiting jobs of the trigger can begin again.",
+		Consequence: "The waiting jobs of this kind can begin again.",
 	},
 	ops.Found: {
 		Label: "It happened", Confirm: "Confirm that it happened", Done: "Resolved as happened", IsFinal: true,

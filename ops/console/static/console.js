@@ -1,19 +1,45 @@
-// Every page works without this script. It adds the live overview, the progress of bulk actions, and shortcuts.
+// Every page works without this script. It adds the live overview, the progress of bulk actions, comfort for check boxes, and shortcuts.
 // It never turns text into markup: it only takes nodes from pages that the server has made.
 "use strict";
 
 const byID = (id) => document.getElementById(id);
 
-// load returns a page of the console with its status, or null if there is no answer.
-function load(url, form) {
+const requestTimeout = 30000;
+
+// refusals are the statuses with which the console, or what stands before it, asks for a login. 419 and 440 are those of frameworks.
+const refusals = [401, 403, 419, 440];
+
+// send returns the finished request. Its status is 0 if there is no answer that this page may read.
+function send(url, form) {
   return new Promise((resolve) => {
     const request = new XMLHttpRequest();
     request.open(form ? "POST" : "GET", url);
     request.responseType = "document";
-    request.timeout = 30000;
-    request.onloadend = () => resolve(request.response && { page: request.response, ok: request.status === 200 });
+    request.timeout = requestTimeout;
+    request.onloadend = () => resolve(request);
     request.send(form);
   });
+}
+
+// leadsToLogin tells a login page on another origin from an outage. To send, both look the same, because it follows redirects and the
+// browser blocks that one. The console itself never redirects a request for a file.
+async function leadsToLogin() {
+  try {
+    const answer = await fetch("?file=icon.svg", { redirect: "manual", cache: "no-store", signal: AbortSignal.timeout(requestTimeout) });
+    return answer.type === "opaqueredirect" || refusals.includes(answer.status);
+  } catch {
+    return false;
+  }
+}
+
+// load asks for a page of the console. The result has it as page, or else says whether the login has ended.
+async function load(url, form) {
+  const { status, response, responseURL } = await send(url, form);
+  if (status === 0) return { isSignedOut: await leadsToLogin() };
+  if (refusals.includes(status)) return { isSignedOut: true };
+  if (response?.body?.id === "console" && response.getElementById("menu")) return { page: response, ok: status === 200 };
+  const wasRedirected = responseURL !== new URL(url, location.href).href.split("#")[0];
+  return { isSignedOut: status < 300 || (wasRedirected && status < 500) };
 }
 
 // morph makes a node like another one. What is equal stays, and with it the focus and the selection.
@@ -157,11 +183,13 @@ async function keepLive(overview) {
     const start = performance.now();
     const answer = await load(location.href);
     took = Math.min(performance.now() - start, maxGap / 6);
-    const fresh = answer?.ok && answer.page.getElementById("overview");
-    byID("stale").hidden = Boolean(fresh);
+    const fresh = answer.ok && answer.page.getElementById("overview");
+    byID("signed-out").hidden = !answer.isSignedOut;
+    byID("stale").hidden = Boolean(fresh || answer.isSignedOut);
     overview.classList.toggle("is-stale", !fresh);
     if (fresh) {
       morph(overview, fresh);
+      morph(byID("menu"), answer.page.getElementById("menu"));
       addSamples(samples, overview);
       drawCharts(samples, overview);
     }
@@ -189,11 +217,13 @@ function showProgress(main) {
       const form = byID("bulk");
       const fields = new URLSearchParams(new FormData(form));
       fields.set("step", bulkStep);
+      byID("interrupted").hidden = true;
+      byID("bulk-signed-out").hidden = true;
       setRunning(true);
       const answer = await load(form.getAttribute("action"), fields);
-      const fresh = answer?.page.getElementById("bulk") && answer.page.getElementById("main");
-      if (!fresh) {
-        byID("interrupted").hidden = false;
+      const fresh = answer.page?.getElementById("main");
+      if (!fresh) { // the form stays, so the operator can go on with it
+        byID(answer.isSignedOut ? "bulk-signed-out" : "interrupted").hidden = false;
         break;
       }
       const hadFocus = document.activeElement.id === "stop";
@@ -206,6 +236,37 @@ function showProgress(main) {
   });
 }
 
+// Check boxes. Without the script, the box in the heading sends all records of the page. With it, that box ticks the others.
+
+function addSelection(form) {
+  const all = byID("pick-all");
+  const boxes = [...form.querySelectorAll("tbody [name=pick]")];
+  let last = null;
+  const update = () => {
+    const count = boxes.filter((box) => box.checked).length;
+    all.checked = count === boxes.length;
+    all.indeterminate = count > 0 && !all.checked;
+    byID("picked").textContent = `${count} selected`;
+    for (const button of form.querySelectorAll("button[name=action]")) button.disabled = count === 0;
+  };
+  all.removeAttribute("name");
+  all.addEventListener("change", () => {
+    for (const box of boxes) box.checked = all.checked;
+    update();
+  });
+  boxes.forEach((box, i) => {
+    box.addEventListener("click", (event) => {
+      if (event.shiftKey && last !== null) {
+        for (const between of boxes.slice(Math.min(last, i), Math.max(last, i) + 1)) between.checked = box.checked;
+      }
+      last = i;
+      update();
+    });
+  });
+  addEventListener("pageshow", update); // after "Back", the browser restores the ticks
+  update();
+}
+
 // Shortcuts. None of them changes anything.
 
 function focusRow(step) {
@@ -214,14 +275,18 @@ function focusRow(step) {
   rows[current < 0 ? 0 : current + step]?.querySelector("a, summary").focus();
 }
 
+function pickRow() {
+  document.activeElement.closest("[data-row]")?.querySelector("[name=pick]")?.click();
+}
+
 function addShortcuts() {
   const showKeys = () => byID("keys").showModal();
-  const actions = new Map([["/", () => byID("search").select()], ["j", () => focusRow(1)], ["k", () => focusRow(-1)], ["?", showKeys]]);
+  const actions = new Map([["/", () => byID("search").select()], ["j", () => focusRow(1)], ["k", () => focusRow(-1)], ["x", pickRow], ["?", showKeys]]);
   let previous = "";
   byID("show-keys").hidden = false;
   byID("show-keys").addEventListener("click", showKeys);
   addEventListener("keydown", (event) => {
-    if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, dialog[open]")) return; // a closed dialog keeps the focus for a moment
+    if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input:not([type=checkbox]), select, textarea, dialog[open]")) return; // a closed dialog keeps the focus for a moment
     const link = previous === "g" && [...document.querySelectorAll("[data-shortcut]")].find((a) => a.dataset.shortcut === event.key);
     const action = link ? () => link.click() : actions.get(event.key);
     previous = event.key;
@@ -237,3 +302,4 @@ document.querySelector(".side [aria-current]")?.scrollIntoView({ block: "nearest
 addShortcuts();
 if (byID("overview")) keepLive(byID("overview"));
 if (byID("bulk")) showProgress(byID("main"));
+if (byID("pick-all")) addSelection(byID("selection"));

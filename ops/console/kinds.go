@@ -1,0 +1,71 @@
+package console
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
+)
+
+// A listKind is a kind of records that has a list.
+type listKind struct {
+	kind      string // as in [ops.Filter]
+	title     string
+	one       string // what operators call a record
+	key       string // of its shortcut
+	about     string
+	nameLabel string // what Filter.Name means
+	allLabel  string // what the empty state means; it can be the label of another state
+	hasTenant bool
+	hasTimes  bool // its records have a time to filter by
+	isUsed    func(inspect.Usage) bool
+}
+
+const needsAttention = "Needs attention"
+
+var listKinds = []listKind{
+	{
+		kind: countersign.JobSubject, title: "Jobs", one: "job", key: "j", hasTimes: true, nameLabel: "Job kind", allLabel: needsAttention, hasTenant: true,
+		about:  "Jobs and flows. A quarantined job waits for your decision, and a held one for what its error says.",
+		isUsed: func(u inspect.Usage) bool { return u.Jobs },
+	},
+	{
+		kind: countersign.EffectSubject, title: "Outbox", one: "outbox message", key: "e", hasTimes: true, nameLabel: "Kind of message", allLabel: "Parked",
+		about:  "Outbox messages that are not sent yet. A parked one waits for your decision.",
+		isUsed: func(u inspect.Usage) bool { return u.Effects },
+	},
+	{
+		kind: countersign.DeliverySubject, title: "Calls", one: "call", key: "d", hasTimes: true, nameLabel: "Gate", allLabel: needsAttention,
+		about:  "Calls to other systems, and incoming messages, whose outcome is open.",
+		isUsed: func(u inspect.Usage) bool { return u.Deliveries },
+	},
+	{
+		kind: countersign.PartitionSubject, title: "Partitions", one: "partition", key: "p", nameLabel: "Observer", allLabel: needsAttention, hasTenant: true,
+		about:  "Sources of events at which a projection or an observer fails.",
+		isUsed: func(u inspect.Usage) bool { return u.Observers },
+	},
+	{
+		kind: countersign.TriggerSubject, title: "Job kinds", one: "job kind", key: "t", nameLabel: "Job kind", allLabel: "All", hasTenant: true,
+		about:  "While a job kind is paused, none of its jobs begins.",
+		isUsed: func(u inspect.Usage) bool { return u.Jobs },
+	},
+	{
+		kind: countersign.ScheduleSubject, title: "Schedules", one: "schedule", key: "s", nameLabel: "Job kind", allLabel: "All", hasTenant: true,
+		about:  "Jobs that are recorded at fixed times.",
+		isUsed: func(u inspect.Usage) bool { return u.Schedules },
+	},
+}
+
+var everyKind = listKind{title: needsAttention, about: "Everything that has stopped, and waits for a decision.", nameLabel: "Name", allLabel: "All", hasTimes: true}
+
+// listKindOf returns everyKind for a kind that has no list.
+func listKindOf(kind string) listKind {
+	if i := slices.IndexFunc(listKinds, func(k listKind) bool { return k.kind == kind }); i >= 0 {
+		return listKinds[i]
+	}
+	return everyKind
+}
+
+// kindName returns what operators call a record with this kind of subject.
+func kindName(kind string) string { return cmp.Or(listKindOf(kind).one, kind) }

@@ -1,0 +1,129 @@
+package console
+
+import (
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+)
+
+// tabs are the links above a list.
+type tabs struct {
+	States  []tab
+	Reasons []tab // for which jobs wait
+}
+
+type tab struct {
+	Label, URL string
+	Count      string // empty if it is not known
+	Tone       tone   // of the count
+	IsCurrent  bool
+}
+
+// commonWaits have a tab even while no job waits for them.
+var commonWaits = []jobwait.Wait{jobwait.Due, jobwait.Scheduled, jobwait.Retrying}
+
+// tabs returns usable tabs also with an error. They then have no counts.
+func (r *request) tabs(kind listKind, f ops.Filter) (tabs, error) {
+	if f.Kind == "" {
+		return r.kindTabs(f)
+	}
+	counts, err := r.store.counts(r.Context(), f)
+	return stateTabs(kind, f, counts), err
+}
+
+// stateTabs returns a tab for each state of a kind. counts is nil if they are not known.
+func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
+	var all tabs
+	current := f.State
+	names := ops.States(kind.kind)
+	// The default list gets a tab of its own, unless it is the list of one state.
+	if i := slices.IndexFunc(names, func(name string) bool { return stateOf(name).Label == kind.allLabel }); i < 0 {
+		names = slices.Insert(names, 0, "")
+	} else if current == "" {
+		current = occurrence.State(names[i])
+	}
+	for _, name := range names {
+		f.State = occurrence.State(name)
+		badge := stateOf(name)
+		if name == "" {
+			badge = state{Label: kind.allLabel, Tone: neutral}
+		}
+		if badge.Label == needsAttention {
+			badge.Tone = bad
+		}
+		counted, isCounted := countOf(counts, name)
+		t := tab{Label: badge.Label, URL: filterLink("list", f), IsCurrent: f.State == current}
+		if isCounted {
+			t.setCount(f, counted, badge.Tone)
+		}
+		wait := jobwait.Wait(name)
+		isReason := kind.kind == countersign.JobSubject && slices.Contains(jobwait.All(), wait)
+		isCommon := isCounted && slices.Contains(commonWaits, wait)
+		switch {
+		case !isReason:
+			all.States = append(all.States, t)
+		case t.IsCurrent || isCommon || counted.Count > 0 || counts == nil:
+			all.Reasons = append(all.Reasons, t)
+		}
+	}
+	return all
+}
+
+// kindTabs splits what needs attention by its kinds. A kind of which nothing does has no tab.
+func (r *request) kindTabs(f ops.Filter) (tabs, error) {
+	all := []tab{{Label: everyKind.allLabel, URL: filterLink("list", f), IsCurrent: true}}
+	var total ops.StateCount
+	for _, kind := range listKinds {
+		ofKind := f
+		ofKind.Kind = kind.kind
+		switch kind.kind {
+		case countersign.TriggerSubject: // a pause is somebody's decision
+			continue
+		case countersign.ScheduleSubject: // their default list has all of them
+			ofKind.State = "failing"
+		}
+		counts, err := r.store.counts(r.Context(), ofKind)
+		if err != nil {
+			return tabs{States: all[:1]}, err
+		}
+		if counted, _ := countOf(counts, string(ofKind.State)); counted.Count > 0 {
+			t := tab{Label: kind.title, URL: filterLink("list", ofKind)}
+			t.setCount(f, counted, bad)
+			all = append(all, t)
+			total.Count += counted.Count
+			total.AtLeast = total.AtLeast || counted.AtLeast
+		}
+	}
+	all[0].setCount(f, total, bad)
+	return tabs{States: all}, nil
+}
+
+func countOf(counts []ops.StateCount, state string) (ops.StateCount, bool) {
+	if i := slices.IndexFunc(counts, func(c ops.StateCount) bool { return c.State == state }); i >= 0 {
+		return counts[i], true
+	}
+	return ops.StateCount{}, false
+}
+
+// setCount leaves a tab without a count if its list is filtered by error or time: [ops.Count] ignores these, so the number would be wrong.
+func (t *tab) setCount(f ops.Filter, counted ops.StateCount, ifAny tone) {
+	if f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
+		return
+	}
+	t.Count = formatCount(counted.Count, counted.AtLeast)
+	t.Tone = neutral
+	if counted.Count > 0 {
+		t.Tone = ifAny
+	}
+}
+
+// formatCount marks a count that has stopped early.
+func formatCount(n int, atLeast bool) string {
+	if atLeast {
+		return formatNumber(n) + "+"
+	}
+	return formatNumber(n)
+}
