@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -13,9 +14,19 @@ func scheduleSubject(scope countersign.Scope, id string) countersign.Subject {
 	return countersign.NewSubject(countersign.ScheduleSubject, scope.EventStore, scope.Namespace, id)
 }
 
+// scheduleTitle says when a schedule ticks: in words, or else with its expression.
+func scheduleTitle(s occurrence.Schedule) string {
+	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
+		if words := e.Words(); words != "" {
+			return s.Trigger + " " + words
+		}
+	}
+	return strings.TrimSpace(fmt.Sprintf("%s at %s %s", s.Trigger, s.Cron, s.TimeZone))
+}
+
 func scheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) Item {
 	i := Item{
-		Subject: scheduleSubject(scope, s.ID), Title: strings.TrimSpace(fmt.Sprintf("%s at %s %s", s.Trigger, s.Cron, s.TimeZone)), State: stateActive, Error: s.LastError,
+		Subject: scheduleSubject(scope, s.ID), Title: scheduleTitle(s.Schedule), State: stateActive, Error: s.LastError,
 		Name: s.Trigger, Tenant: scope.Namespace,
 	}
 	next, err := s.Next()
@@ -38,7 +49,8 @@ func scheduleParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 		state = stateFailing
 	}
 	scopes, name, err := queuesOf(ctx, l, f)
-	return []part{sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]Item, error) {
+	bySubject := map[countersign.Subject]placedSchedule{}
+	all := sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]Item, error) {
 		items := []Item{}
 		for _, scope := range scopes {
 			schedules, err := l.db.ListSchedules(ctx, scope)
@@ -48,9 +60,33 @@ func scheduleParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 			for _, s := range schedules {
 				if (name == "" || s.Trigger == name) && (state != stateFailing || s.LastError != "") {
 					items = append(items, scheduleItem(scope, s))
+					bySubject[scheduleSubject(scope, s.ID)] = placedSchedule{scope, s}
 				}
 			}
 		}
 		return keepState(f.keep(items), state), nil
-	})}, err
+	})
+	return []part{{all.place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+		items, next, err := all.list(ctx, after, limit)
+		if err != nil {
+			return nil, "", err
+		}
+		return items, next, l.noteLastRuns(ctx, items, bySubject)
+	}}}, err
+}
+
+// noteLastRuns adds the last run to the schedules of one page.
+func (l *look) noteLastRuns(ctx context.Context, items []Item, bySubject map[countersign.Subject]placedSchedule) error {
+	schedules := make([]placedSchedule, len(items))
+	for n, i := range items {
+		schedules[n] = bySubject[i.Subject]
+	}
+	runs, err := l.lastRuns(ctx, schedules, runsOfRow)
+	if err != nil {
+		return err
+	}
+	for n, s := range schedules {
+		items[n].addNote(s.lastRunNote(runs[s.name()]))
+	}
+	return nil
 }

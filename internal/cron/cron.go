@@ -55,6 +55,9 @@ func (e Expression) Equal(other Expression) bool {
 	return e.every == other.every && hasSameFields && (e.every > 0 || e.zone.String() == other.zone.String())
 }
 
+// Zone returns the zone on whose clock the fields are read.
+func (e Expression) Zone() *time.Location { return e.zone }
+
 // Next returns the first tick after a time, in UTC. It returns the zero time if the expression never ticks.
 func (e Expression) Next(after time.Time) time.Time {
 	after = after.Truncate(time.Second)
