@@ -52,6 +52,9 @@ func (s *Service) awaitOutbox(ctx context.Context) {
 	for {
 		succeeded := s.publisher.succeeded.Load()
 		detailed, details := port.WithDetails(ctx)
+		if !began.IsZero() { // only the store's time is needed, and the other details count all pending messages
+			detailed = ctx
+		}
 		backlogs, err := s.db.ReadBacklog(detailed)
 		if err != nil {
 			return

@@ -161,7 +161,7 @@ type act func(ctx context.Context, l *look, d Decision, names []string) error
 var acts = map[string]map[Action]act{
 	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob, Undo: undoFlow, Abort: settleJob, GiveOutcome: giveOutcome},
 	countersign.MessageSubject:   {Erase: eraseMessage},
-	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect, Erase: eraseEffect},
+	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect, Run: sendNow, Erase: eraseEffect},
 	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition, Erase: erasePartition},
 	countersign.ScheduleSubject:  {Erase: eraseSchedule},
 	countersign.DeliverySubject:  {Found: resolveDelivery, Absent: resolveDelivery, GiveUp: resolveDelivery, Erase: eraseDelivery},
@@ -201,6 +201,12 @@ func resolveEffect(ctx context.Context, l *look, d Decision, names []string) err
 		resolve = l.db.SkipParked
 	}
 	_, err := resolve(ctx, relay.ResolveParked{Owner: names[0], EffectID: names[1], Operator: d.Operator, Reason: d.Reason})
+	if _, isNotParked := errors.AsType[*relay.NotParkedError](err); !isNotParked || d.Action != Retry {
+		return err
+	}
+	if e, readErr := l.readEffect(ctx, names[0], names[1]); readErr == nil && e.IsDelayed {
+		return fmt.Errorf("%w: it is tried again by itself; to send it now, use the action run", err)
+	}
 	return err
 }
 

@@ -86,7 +86,7 @@ func (l *look) noteLastRuns(ctx context.Context, items []Item, bySubject map[cou
 		return err
 	}
 	for n, s := range schedules {
-		items[n].addNote(s.lastRunNote(runs[s.name()]))
+		s.noteLastRun(&items[n], runs[s.name()])
 	}
 	return nil
 }

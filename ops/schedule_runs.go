@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -110,16 +111,17 @@ func (l *look) recentTicks(ctx context.Context, schedules []placedSchedule, n in
 	return reader.RecentTicks(ctx, names, n)
 }
 
-// lastRunNote tells of the first of some runs. Its time is on the schedule's own clock, like the title's.
-func (s placedSchedule) lastRunNote(runs []scheduleRun) string {
+// noteLastRun adds the first of some runs to the item of a schedule. Its time is on the schedule's own clock, like the title's.
+func (s placedSchedule) noteLastRun(i *Item, runs []scheduleRun) {
 	if len(runs) == 0 {
-		return "No recent run was found."
+		i.Note = cmp.Or(i.Note, "No recent run was found.") // another note says why
+		return
 	}
 	at := runs[0].at
 	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
 		at = at.In(e.Zone())
 	}
-	return fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].job.State, runs[0].job.Subject)
+	i.addNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].job.State, runs[0].job.Subject))
 }
 
 // tellLastRuns completes the item of a schedule that the story has, and returns the jobs of its last runs, the latest first.
@@ -132,8 +134,8 @@ func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, stat
 	subject := scheduleSubject(scope, s.ID)
 	for n := range t.story.Items {
 		if i := &t.story.Items[n]; i.Subject == subject {
-			i.addNote(fmt.Sprintf("Its expression is %q.", s.Cron))
-			i.addNote(s.lastRunNote(runs[s.name()]))
+			s.noteLastRun(i, runs[s.name()])
+			i.Note = fmt.Sprintf("Its expression is %q. %s", s.Cron, i.Note) // the note can end with a subject
 		}
 	}
 	for _, run := range runs[s.name()] {

@@ -67,7 +67,7 @@ type Operations interface {
 type Backlog struct {
 	Kind   string
 	Owners int       // whose next effect, or a timer that is due, is of this kind; about MaxBacklog in all kinds together are counted
-	Since  time.Time // when the oldest of these effects was committed, or of a timer, became due
+	Since  time.Time // when the oldest of these effects was committed, became due as a timer, or was retried by an operator
 	Parked int       // effects that an operator must decide about; at most MaxBacklog are counted
 
 	// FailingOwner and FailingEffect name one of these effects that is tried again, and Error says why it has failed. They are empty
@@ -300,6 +300,10 @@ type EffectStatus struct {
 	Error    string
 	RetryAt  time.Time
 	ParkedAt time.Time // zero if it is not parked
+
+	// IsDelayed says that its last attempt has failed, and that relays wait until RetryAt. It is false once that time has come, and
+	// while a relay makes the next attempt: RetryAt is then the end of its lease.
+	IsDelayed bool `json:",omitzero"`
 
 	Receipt    *durable.Receipt // without its payload; nil while the effect is pending
 	ReceivedAt time.Time        // the store's time of the receipt

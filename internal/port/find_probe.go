@@ -9,12 +9,13 @@ import (
 // A Call is a public method that answers a probe.
 type Call int
 
-// For a probe of [Reach], the first four read nothing and find nothing. The others are for [Follow].
+// For a probe of [Reach], the first five read nothing and find nothing. The others are for [Follow].
 const (
 	FindOccurrences Call = iota
 	GetEvidence
 	LockMessage
 	ReadOccurrence
+	ListEffects
 
 	ListQueues
 	CountEvidence

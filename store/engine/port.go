@@ -64,6 +64,7 @@ type operations struct {
 	sealer *seal.Sealer
 	ledger *Ledger
 	queues *Queues
+	relays *Relays
 }
 
 func (o *operations) Flows() flowstore.Store { return jobs.Flows(o.queues) }
@@ -91,4 +92,12 @@ func (o *operations) ErasePartition(ctx context.Context, key eventlog.ObserverKe
 
 func (o *operations) EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error) {
 	return outbox.EraseMessage(ctx, o.db, owner, id, act)
+}
+
+func (o *operations) EndEffectDelay(ctx context.Context, owner, id string, act audit.Act) (inspect.DelayResult, error) {
+	return outbox.EndDelay(ctx, o.relays, owner, id, act)
+}
+
+func (o *operations) CountBehind(ctx context.Context, effects []inspect.Effect) ([]inspect.Behind, error) {
+	return outbox.CountBehind(ctx, o.db, effects)
 }

@@ -165,7 +165,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		base:         base,
 	}
 	s.Retention = prune.New(h, s.Queues, s.Ledger)
-	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues}, s, opts.Connections}
+	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues, s.Relays}, s, opts.Connections}
 	return s
 }
 

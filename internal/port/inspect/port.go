@@ -28,6 +28,14 @@ type Port interface {
 
 	// EraseOutboxMessage deletes one message of a reserved owner with its receipt, and records the act. It refuses one that is pending.
 	EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error)
+
+	// EndEffectDelay lets relays claim an effect now that waits for its next attempt, and records the act. For any other effect it
+	// changes nothing, and says why.
+	EndEffectDelay(ctx context.Context, owner, id string, act audit.Act) (DelayResult, error)
+
+	// CountBehind returns what waits behind each of these queued effects, which have different owners. It reads a limited number of rows
+	// for all of them together.
+	CountBehind(ctx context.Context, effects []Effect) ([]Behind, error)
 }
 
 // ReachJobs is [port.Reach] for the store that has the jobs of db.
@@ -51,6 +59,10 @@ func reach(ctx context.Context, db any, call port.Call, send func(ctx context.Co
 	if err != nil {
 		return nil, err
 	}
+	return asPort(db, reached)
+}
+
+func asPort(db any, reached port.Port) (Port, error) {
 	p, ok := reached.(Port)
 	if !ok {
 		return nil, &port.HiddenError{Remedy: port.Remedy(db)}

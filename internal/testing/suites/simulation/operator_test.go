@@ -38,6 +38,7 @@ func (w *world) operate(ctx context.Context, p *process) error {
 		}
 		w.resolveDoubts(ctx, p)
 		w.pauseOrResume(ctx, p)
+		w.sendNow(ctx, p)
 		if w.goesWrong("erasure", 2) {
 			w.erase(ctx, p)
 		}
@@ -78,6 +79,19 @@ func (w *world) resolveDoubts(ctx context.Context, p *process) {
 			decision.Evidence = "charge of " + o.key
 		}
 		w.decide(ctx, p, decision)
+	}
+}
+
+// sendNow ends the delays of outbox messages that have failed. The decision can arrive when a relay has claimed the message again.
+func (w *world) sendNow(ctx context.Context, p *process) {
+	page, err := ops.List(ctx, w.db, ops.Filter{Kind: countersign.EffectSubject, State: "retrying"})
+	if err != nil {
+		return
+	}
+	for _, item := range page.Items {
+		if slices.Contains(item.Actions, ops.Run) {
+			w.decide(ctx, p, ops.Decision{Action: ops.Run, Subject: item.Subject})
+		}
 	}
 }
 

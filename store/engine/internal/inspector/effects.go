@@ -48,6 +48,10 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 	for row := range owners.Each {
 		names[row.Key] = row.ID
 	}
+	now, err := in.db.Now(ctx)
+	if err != nil {
+		return nil, "", err
+	}
 	tried := map[schema.EffectKey]schema.RelayLeaseRow{}
 	for row := range leases.Each {
 		tried[schema.EffectKey{Owner: row.Owner, ID: row.EffectID}] = row
@@ -58,9 +62,7 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 		}
 		status := relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace}
 		if lease, ok := tried[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; ok && row.Phase == schema.EffectQueued {
-			status.Attempts = lease.Attempts
-			status.Error = lease.LastError
-			status.RetryAt = lease.At
+			lease.DescribeAttempts(&status, now)
 		}
 		effects = append(effects, inspect.Effect{Owner: names[row.Owner], EffectStatus: status})
 	}

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	relayErrorColumns = "owner_key kind at relay effect_id attempts last_error"
-	effectTimeColumns = "owner_key effect_id kind not_before phase committed_at"
+	relayErrorColumns = "owner_key kind at relay effect_id attempts last_error through"
+	effectTimeColumns = "owner_key effect_id accepted_at kind not_before phase committed_at"
 
 	// hiddenRows is how many marks and leases are read of a kind that the backlog of other kinds hides.
 	hiddenRows = 4
@@ -30,6 +30,7 @@ var (
 	relayErrorsOfKind = table.NewQuery(schema.RelayLeaseTable, "kind", "", table.Show(relayErrorColumns))
 	firstQueuedTimes  = table.NewQuery(schema.OutboxTable, "owner_key phase", "", table.Show(effectTimeColumns))
 	effectTimes       = table.With(schema.EffectByID, table.Show(effectTimeColumns))
+	resolutions       = table.With(parkedByID, table.Show("owner_key effect_id resolved_at"))
 	ownerNames        = table.With(ownerByKey, table.Show("owner_key owner_id"))
 )
 
@@ -124,10 +125,10 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		}
 		return asked[owner]
 	}
-	tried := map[schema.EffectKey]relayrules.OwnerLease{}
+	leaseOf := map[int64]relayrules.OwnerLease{}
 	for _, row := range leads.leases {
 		ask(row.Owner)
-		tried[schema.EffectKey{Owner: row.Owner, ID: row.EffectID}] = row.OwnerLease
+		leaseOf[row.Owner] = row.OwnerLease
 	}
 	dueMarks := 0
 	for _, row := range leads.marks {
@@ -145,9 +146,13 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 	if err := db.Read(ctx, &first.Read, &timers.Read, &parked.Read); err != nil {
 		return false, err
 	}
+	retriedAt, err := readRetries(ctx, db, first.Rows(), leaseOf)
+	if err != nil {
+		return false, err
+	}
 	for row := range first.Each {
-		k.of(row.Kind).addWaiting(row)
-		if lease := tried[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; lease.LastError != "" {
+		k.of(row.Kind).addWaiting(row, retriedAt[row.Owner])
+		if lease := leaseOf[row.Owner]; lease.EffectID == row.ID && lease.LastError != "" {
 			k.of(row.Kind).addFailed(row, lease)
 		}
 	}
@@ -157,7 +162,7 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		case row.NotBefore.After(leads.now):
 			k.of(row.Kind).addLater(row)
 		default:
-			k.of(row.Kind).addWaiting(row)
+			k.of(row.Kind).addWaiting(row, time.Time{})
 			k.of(row.Kind).dueTimers++
 		}
 	}
@@ -167,6 +172,25 @@ func (k kindBacklogs) follow(ctx context.Context, db driver.Reader, leads outbox
 		}
 	}
 	return max(len(asked), dueMarks) == relay.MaxBacklog, nil
+}
+
+// readRetries returns, by owner, when an operator has last retried the first effect. Only one that was tried before can have been parked.
+func readRetries(ctx context.Context, db driver.Reader, first []schema.EffectRow, leaseOf map[int64]relayrules.OwnerLease) (map[int64]time.Time, error) {
+	read := table.Find(resolutions)
+	for _, row := range first {
+		if leaseOf[row.Owner].IsRepeated(row.Effect) {
+			read.Add(schema.ParkedRow{Owner: row.Owner, Effect: row.ID})
+		}
+	}
+	if read.LookUps.Len() == 0 {
+		return nil, nil
+	}
+	err := db.Read(ctx, &read.Read)
+	retriedAt := map[int64]time.Time{}
+	for row := range read.Each {
+		retriedAt[row.Owner] = row.ResolvedAt
+	}
+	return retriedAt, err
 }
 
 // addHidden adds the first owners of the kinds of which none was among the oldest.
@@ -227,15 +251,13 @@ func (k kindBacklogs) of(kind string) *kindBacklog {
 	return k[kind]
 }
 
-// addWaiting counts an effect that is due.
-func (b *kindBacklog) addWaiting(row schema.EffectRow) {
+// addWaiting counts an effect that is due. If an operator has retried it, it waits since then: no relay could have sent it while
+// it was parked.
+func (b *kindBacklog) addWaiting(row schema.EffectRow, retriedAt time.Time) {
 	key := schema.EffectKey{Owner: row.Owner, ID: row.ID}
 	b.owners[row.Owner] = true
 	b.Owners = len(b.owners)
-	since := row.CommittedAt
-	if row.NotBefore.After(since) {
-		since = row.NotBefore
-	}
+	since := later(later(row.CommittedAt, row.NotBefore), retriedAt)
 	if b.Since.IsZero() || since.Before(b.Since) {
 		b.Since = since
 		b.oldest = key

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -18,6 +19,9 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 		return nil, err
 	}
 	all := []relay.EffectStatus{}
+	if port.Offer(ctx, port.ListEffects, r.port) {
+		return all, nil
+	}
 	owners := table.Find(schema.OwnerByID, schema.OwnerRow{ID: req.Owner})
 	if err := r.db.Read(ctx, &owners.Read); err != nil || owners.Found.Len() == 0 || owners.Row(0).Closed == schema.OwnerErased {
 		return all, err
@@ -53,9 +57,11 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	}
 	for l := range lease.Each {
 		if i, ok := indexByID[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {
-			all[i].Attempts = l.Attempts
-			all[i].Error = l.LastError
-			all[i].RetryAt = l.At
+			now, err := r.db.Now(ctx)
+			if err != nil {
+				return nil, err
+			}
+			l.DescribeAttempts(&all[i], now)
 		}
 	}
 	for p := range parked.Each {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -16,6 +17,7 @@ import (
 // effects, which a published one has left.
 const (
 	maxPending    = 10_000 // effects that one count reads, of all kinds together
+	maxBehind     = 2_000  // effects that are read for a page of a list
 	pendingRounds = 6      // reads of one count
 )
 
@@ -23,6 +25,7 @@ const pendingColumns = "owner_key phase accepted_at effect_id kind not_before"
 
 var (
 	queuedAfter  = table.NewQuery(schema.OutboxTable, "owner_key phase", "accepted_at effect_id", table.Show(pendingColumns))
+	ownerKeys    = table.With(schema.OwnerByID, table.Show("owner_key owner_id"))
 	pendingAfter = table.NewQuery(schema.OutboxTable, "", "owner_key phase accepted_at effect_id", table.Show(pendingColumns))
 )
 
@@ -60,16 +63,42 @@ func (k kindBacklogs) countOfOwners(ctx context.Context, db driver.Reader, _ tim
 	for _, owner := range slices.Sorted(maps.Keys(owners)) {
 		cursors = append(cursors, schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
 	}
-	unfinished, err := EachQueued(ctx, db, cursors, maxPending, func(row schema.EffectRow) { counts[row.Kind]++ })
+	unfinished, err := eachQueued(ctx, db, cursors, maxPending, func(row schema.EffectRow) { counts[row.Kind]++ })
 	return counts, len(unfinished) > 0, err
 }
 
-// EachQueued calls f for the queued effects after some cursors, of which each has another owner. It reads about limit rows at most,
+// CountBehind implements the port's method of that name.
+func CountBehind(ctx context.Context, db driver.Reader, effects []inspect.Effect) ([]inspect.Behind, error) {
+	owners := table.Find(ownerKeys)
+	indexByOwner := map[string]int{}
+	for i, e := range effects {
+		owners.Add(schema.OwnerRow{ID: e.Owner})
+		indexByOwner[e.Owner] = i
+	}
+	if err := db.Read(ctx, &owners.Read); err != nil {
+		return nil, err
+	}
+	var cursors []schema.EffectRow
+	indexByKey := map[int64]int{}
+	for row := range owners.Each {
+		i := indexByOwner[row.ID]
+		indexByKey[row.Key] = i
+		cursors = append(cursors, schema.EffectRow{Owner: row.Key, Phase: schema.EffectQueued, Effect: effects[i].Effect})
+	}
+	behind := make([]inspect.Behind, len(effects))
+	unfinished, err := eachQueued(ctx, db, cursors, maxBehind, func(row schema.EffectRow) { behind[indexByKey[row.Owner]].Count++ })
+	for _, cursor := range unfinished {
+		behind[indexByKey[cursor.Owner]].AtLeast = true
+	}
+	return behind, err
+}
+
+// eachQueued calls f for the queued effects after some cursors, of which each has another owner. It reads about limit rows at most,
 // and returns the cursors of the owners that can have more.
 //
 // A read has one limit for all its look-ups. So each round divides the rows that are left among the owners that are left, and a long
 // queue hides no short one.
-func EachQueued(ctx context.Context, db driver.Reader, cursors []schema.EffectRow, limit int, f func(schema.EffectRow)) (unfinished []schema.EffectRow, err error) {
+func eachQueued(ctx context.Context, db driver.Reader, cursors []schema.EffectRow, limit int, f func(schema.EffectRow)) (unfinished []schema.EffectRow, err error) {
 	for round := 0; round < pendingRounds && len(cursors) > 0 && limit > 0; round++ {
 		read := table.Find(queuedAfter, cursors...)
 		read.Limit = limit/len(cursors) + 1 // one more than its part shows whether an owner has more

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -131,6 +132,31 @@ func routeLease(lease relayrules.OwnerLease, first durable.Effect, now time.Time
 		return lease, true
 	}
 	return lease, false
+}
+
+// decideDelay decides about an operator's request to end the delay of an effect. first is the id of the owner's first queued effect.
+//
+// That is usually the one that has failed. But a parked effect that was retried since comes before it, and after a receipt from
+// elsewhere the next effect inherits the delay. Both wait for nothing else, so their delay can be ended too.
+func decideDelay(e schema.EffectRow, first string, lease schema.RelayLeaseRow, now time.Time) inspect.DelayResult {
+	var outcome inspect.DelayOutcome
+	switch {
+	case e.Phase == schema.EffectParked:
+		outcome = inspect.EffectIsParked
+	case e.Phase == schema.EffectDelayed && e.NotBefore.After(now):
+		outcome = inspect.EffectIsTimer
+	case e.Phase != schema.EffectQueued && e.Phase != schema.EffectDelayed:
+		outcome = inspect.EffectHasEnded
+	case lease.Relay != "" && lease.At.After(now):
+		outcome = inspect.EffectIsLeased
+	case !lease.IsDelayed(now):
+		outcome = inspect.EffectIsDue
+	case first != "" && e.ID != first && e.ID != lease.EffectID:
+		return inspect.DelayResult{Outcome: inspect.EffectIsBehind, First: first}
+	default:
+		outcome = inspect.DelayEnded
+	}
+	return inspect.DelayResult{Outcome: outcome}
 }
 
 func later(a, b time.Time) time.Time {

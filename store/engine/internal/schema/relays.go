@@ -39,6 +39,17 @@ type (
 	}
 )
 
+// IsDelayed reports whether relays leave the owner alone after a failure. While one holds it, At is the end of its lease instead.
+func (r RelayLeaseRow) IsDelayed(now time.Time) bool { return r.Relay == "" && r.At.After(now) }
+
+// DescribeAttempts sets the attempts in the status of the queued effect that the row names.
+func (r RelayLeaseRow) DescribeAttempts(s *relay.EffectStatus, now time.Time) {
+	s.Attempts = r.Attempts
+	s.Error = r.LastError
+	s.RetryAt = r.At
+	s.IsDelayed = r.LastError != "" && r.IsDelayed(now)
+}
+
 // IsRejection reports whether the row only keeps the reason why a receiver has rejected the effect.
 func (r ParkedRow) IsRejection() bool { return r.ResolvedAt.Equal(r.ParkedAt) }
 

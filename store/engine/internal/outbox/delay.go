@@ -1,0 +1,74 @@
+package outbox
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/ownerrows"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// EndDelay is the port's EndEffectDelay.
+//
+// The delay after a failure is only the time in the owner's lease. Relays remember none, and the effects behind the failed one have
+// none of their own. So one write lets all of them go, in their order, also for the relays of older releases.
+func EndDelay(ctx context.Context, r *Relays, owner, id string, act audit.Act) (result inspect.DelayResult, err error) {
+	if err := r.check(ctx, cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("effect id", id), act.Check())); err != nil {
+		return result, err
+	}
+	err = r.change(ctx, "end delay", func(ctx context.Context, tx driver.Tx) (err error) {
+		result, err = endDelay(ctx, tx, owner, id, act)
+		return err
+	})
+	if err != nil {
+		return inspect.DelayResult{}, err
+	}
+	if result.Outcome == inspect.DelayEnded {
+		r.changed(ownerrows.EffectsNotice)
+	}
+	return result, nil
+}
+
+// endDelay is the body of the transaction. The lock of the owner orders it with claims and settlements.
+func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act) (inspect.DelayResult, error) {
+	unknown := inspect.DelayResult{Outcome: inspect.EffectIsUnknown}
+	locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: owner})
+	if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || locked.Row(0).Closed == schema.OwnerErased {
+		return unknown, err
+	}
+	key := locked.Row(0).Key
+	effects := table.Find(effectTimes, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: id}})
+	leases := table.Find(relayLeaseOf, schema.RelayLeaseRow{Owner: key})
+	queued := findFirstQueued([]int64{key})
+	if err := tx.Read(ctx, &effects.Read, &leases.Read, &queued.Read); err != nil || effects.Found.Len() == 0 {
+		return unknown, err
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return unknown, err
+	}
+	now = eventrules.Microseconds(now)
+	var lease schema.RelayLeaseRow
+	for row := range leases.Each {
+		lease = row
+	}
+	var first string
+	for row := range queued.Each {
+		first = row.ID
+	}
+	result := decideDelay(effects.Row(0), first, lease, now)
+	if result.Outcome != inspect.DelayEnded {
+		return result, nil
+	}
+	lease.At = now // the attempts stay, so the effect is parked after as many as before
+	tx.Notify(ownerrows.EffectsNotice)
+	return result, tx.Write(ctx, table.Put(schema.RelayLeaseTable, lease).Write, acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
+}

@@ -1,0 +1,24 @@
+package mongo_test
+
+import (
+	"testing"
+
+	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/stretchr/testify/require"
+)
+
+func TestOutboxOutage(t *testing.T) {
+	t.Parallel()
+	backendtest.OutboxOutage(t, func(t *testing.T) (operator, relays store.Backend) {
+		o := &mongo.Options{Database: serverDatabases(t).take(t), BusyTimeout: patience}
+		open := func() *mongo.Store {
+			s, err := mongo.Open(t.Context(), server(t), o)
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = s.Close() })
+			return s
+		}
+		return open(), open()
+	})
+}
