@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 	"strconv"
@@ -13,10 +14,7 @@ import (
 // A bulk action touches exactly the records of its preview, each as it was then. Their list travels in the form, and each request
 // works off a part of it. So the server keeps nothing, the action always ends, and a form that is sent twice does nothing twice.
 const (
-	maxPreviewItems = 10_000
-	previewPageSize = 250                    // so many fit into a form, however long their ids are
-	maxListBytes    = maxFormBytes - 128<<10 // the rest is for the reason and the records that were left alone
-	maxShownItems   = 10                     // of the preview, and of the records that were left alone
+	maxShownItems = 10 // of the preview, and of the records that were left alone
 
 	// maxWorkTime is when a request stops to take more records. It is well below the usual timeouts of proxies.
 	maxWorkTime = 5 * time.Second
@@ -24,25 +22,43 @@ const (
 
 // A bulkPage is the data of bulk.html: first the preview, then the progress.
 type bulkPage struct {
-	Verb    verb
-	Filter  ops.Filter
-	FormURL string
-	ListURL string
-	Form    decisionForm
+	action      ops.Action
+	Verb        verb
+	Filter      ops.Filter
+	IsSelection bool // the operator has ticked the records, in the list of Filter
+	FormURL     string
+	ListURL     string
+	MoreURL     string // the preview of the records that did not fit into this one
+	Form        decisionForm
 
-	Samples   []record
-	Unoffered int    // records that the filter finds, but that don't offer the action
-	MoreURL   string // the preview of the records that did not fit into this one
-
+	Preview  *preview // nil once the form was sent
 	HasBegun bool
 	Progress progress
 }
 
 // A progress is the state of a bulk action.
 type progress struct {
+	PreviewedAt            time.Time // by the store's clock
 	Done, Changed, Refused int
-	LeftAlone              []countersign.Subject // the first that were changed or refused
+	LeftAlone              []leftAlone `json:"Explained"` // the first that were changed or refused; "LeftAlone" has another type in older forms
 	Remaining              []ops.Item
+}
+
+// A leftAlone is a record that the action has not touched.
+type leftAlone struct {
+	Subject countersign.Subject
+	Title   string
+	First   string // the act of the operator who has changed it
+	Refusal string
+}
+
+// Record returns its name and its link.
+func (l leftAlone) Record() record {
+	rec := recordOf(l.Subject)
+	if rec.Kind == countersign.JobSubject {
+		rec.Label = cmp.Or(l.Title, rec.Label)
+	}
+	return rec
 }
 
 // Total is the number of records in the preview.
@@ -57,117 +73,62 @@ func (p progress) NumLeftAlone() int { return p.Changed + p.Refused }
 // Encoded is the value of the form's field "progress".
 func (p progress) Encoded() (string, error) { return encodeField(p) }
 
-// LeftAloneRecords are the first records that were changed or refused.
-func (p progress) LeftAloneRecords() []record {
-	var records []record
-	for _, subject := range p.LeftAlone {
-		records = append(records, recordOf(subject))
-	}
-	return records
-}
-
-func newBulkPage(r *request) (*bulkPage, ops.Action, error) {
-	action := ops.Action(r.query.Get("action"))
-	v := verbs[action]
-	if v.BulkLabel == "" {
-		return nil, "", errNoAction
-	}
+func newBulkPage(r *request) (*bulkPage, error) {
 	f, err := r.filter()
 	if err != nil {
-		return nil, "", err
+		return nil, err
 	}
-	page := &bulkPage{Verb: v, Filter: f}
-	page.Filter.After = ""
-	page.ListURL = filterLink("list", page.Filter)
-	page.continueAt(action, r.query.Get("more"))
-	return page, action, nil
+	if err := r.store.checkFilter(f); err != nil {
+		return nil, err
+	}
+	action := ops.Action(cmp.Or(r.query.Get("action"), r.PostForm.Get("action"))) // the form of a list has it in its button
+	v, _ := verbFor(f.Kind, action)
+	if v.BulkLabel == "" {
+		return nil, errNoAction
+	}
+	f.After = ""
+	page := &bulkPage{action: action, Verb: v, Filter: f, IsSelection: r.query.Has("selected"), ListURL: filterLink("list", f)}
+	page.continueAt(r.query.Get("more"))
+	return page, nil
 }
 
 // continueAt notes the cursor behind the records of the preview, which is empty if these are all.
-func (p *bulkPage) continueAt(action ops.Action, cursor string) {
-	p.FormURL = extend(bulkLink(p.Filter, action), "more", cursor)
+func (p *bulkPage) continueAt(cursor string) {
+	here := bulkLink(p.Filter, p.action)
+	p.FormURL = extend(here, "more", cursor)
 	p.MoreURL = ""
 	if cursor != "" {
-		p.MoreURL = extend(bulkLink(p.Filter, action), "after", cursor)
+		p.MoreURL = extend(here, "after", cursor)
 	}
+	if p.IsSelection {
+		p.FormURL = extend(here, "selected", "yes")
+	}
+}
+
+// Title says which records the action is for.
+func (p *bulkPage) Title() string {
+	if p.IsSelection {
+		return p.Verb.selectedLabel()
+	}
+	return p.Verb.BulkLabel
 }
 
 func (p *bulkPage) response(status int) response {
-	return response{status: status, template: "bulk", title: p.Verb.BulkLabel, section: listLink(p.Filter.Kind), data: p}
-}
-
-func previewBulk(r *request) (response, error) {
-	page, action, err := newBulkPage(r)
-	if err != nil {
-		return response{}, err
-	}
-	next, err := page.collect(r, action)
-	if err != nil {
-		return response{}, err
-	}
-	page.continueAt(action, next)
-	return page.response(http.StatusOK), nil
-}
-
-// collect adds what the filter finds, as far as it fits into a form. It returns the cursor of the rest.
-func (p *bulkPage) collect(r *request, action ops.Action) (next string, err error) {
-	f := p.Filter
-	f.After = r.query.Get("after")
-	if f.Newest { // these jobs have ended, and offer nothing
-		return "", nil
-	}
-	f.Limit = maxPreviewItems // each page costs a look at all triggers, and mostly one is enough
-	unread := maxPreviewItems
-	size := 0
-	for range maxPreviewItems / previewPageSize {
-		found, err := r.store.list(r.Context(), f)
-		if err != nil {
-			return "", err
-		}
-		offering := slices.DeleteFunc(slices.Clone(found.Items), func(item ops.Item) bool { return !slices.Contains(item.Actions, action) })
-		var items []ops.Item
-		for _, i := range offering { // with the last three fields, a job is found without a search in all queues
-			items = append(items, ops.Item{Subject: i.Subject, Seen: i.Seen, Title: i.Title, Name: i.Name, Tenant: i.Tenant})
-		}
-		encoded, err := encodeField(items)
-		if err != nil {
-			return "", err
-		}
-		isTooLong := size+len(encoded) > maxListBytes
-		if isTooLong && f.Limit > previewPageSize {
-			fitting := len(found.Items) * (maxListBytes >> 10) / (len(encoded)>>10 + 1)
-			f.Limit = max(fitting*9/10, previewPageSize)
-			continue
-		}
-		if isTooLong && size > 0 {
-			break
-		}
-		size += len(encoded)
-		p.Progress.Remaining = append(p.Progress.Remaining, items...)
-		p.Unoffered += len(found.Items) - len(items)
-		for _, sample := range r.rows(offering[:min(len(offering), maxShownItems-len(p.Samples))]) {
-			sample.Buttons = nil
-			p.Samples = append(p.Samples, sample)
-		}
-		f.After = found.Next
-		unread -= len(found.Items)
-		if f.After == "" || unread == 0 {
-			break
-		}
-		f.Limit = min(unread, previewPageSize)
-	}
-	return f.After, nil
+	return response{status: status, template: "bulk", title: p.Title(), section: listLink(p.Filter.Kind), data: p}
 }
 
 func doBulk(r *request) (response, error) {
-	page, action, err := newBulkPage(r)
+	if !r.PostForm.Has("progress") {
+		return previewSelection(r)
+	}
+	page, err := newBulkPage(r)
 	if err != nil {
 		return response{}, err
 	}
 	if decodeField(r.PostForm.Get("progress"), &page.Progress) != nil {
 		return response{}, errBadForm
 	}
-	page.Form = decisionFormOf(r, action)
+	page.Form = decisionFormOf(r, page.action)
 	if page.Form.Objection != "" {
 		return page.response(http.StatusBadRequest), nil
 	}
@@ -175,7 +136,7 @@ func doBulk(r *request) (response, error) {
 	if err != nil || step <= 0 {
 		step = maxPreviewItems
 	}
-	err = page.Progress.advance(r, ops.Decision{Action: action, Reason: page.Form.Reason}, step)
+	err = page.Progress.advance(r, ops.Decision{Action: page.action, Reason: page.Form.Reason}, step)
 	if text, isMalformed := malformedInput(err); isMalformed {
 		page.Form.Objection = "The " + text + "."
 		return page.response(http.StatusBadRequest), nil
@@ -197,14 +158,7 @@ func (p *progress) advance(r *request, d ops.Decision, limit int) error {
 	start := time.Now()
 	for batch := range slices.Chunk(p.Remaining[:min(limit, len(p.Remaining))], batchSize) {
 		outcome, err := r.store.do(r.Context(), d, batch...)
-		p.Done += outcome.Done
-		p.Changed += len(outcome.Changed)
-		p.Refused += len(outcome.Refused)
-		p.LeftAlone = append(p.LeftAlone, outcome.Changed...)
-		for _, item := range outcome.Refused {
-			p.LeftAlone = append(p.LeftAlone, item.Subject)
-		}
-		p.LeftAlone = p.LeftAlone[:min(len(p.LeftAlone), maxShownItems)]
+		p.add(r, d.Action, batch, outcome)
 		if err != nil {
 			p.Remaining = p.Remaining[outcome.Done+len(outcome.Changed)+len(outcome.Refused):]
 			return err
@@ -215,4 +169,40 @@ func (p *progress) advance(r *request, d ops.Decision, limit int) error {
 		}
 	}
 	return nil
+}
+
+// add counts the outcome of a batch.
+func (p *progress) add(r *request, action ops.Action, batch []ops.Item, outcome ops.Outcome) {
+	p.Done += outcome.Done
+	p.Changed += len(outcome.Changed)
+	p.Refused += len(outcome.Refused)
+	var untouched []ops.Item
+	for _, item := range batch {
+		refused := slices.IndexFunc(outcome.Refused, func(other ops.Item) bool { return other.Subject == item.Subject })
+		if refused >= 0 {
+			item.Error = outcome.Refused[refused].Error
+		}
+		if refused >= 0 || slices.Contains(outcome.Changed, item.Subject) {
+			untouched = append(untouched, item)
+		}
+	}
+	p.LeftAlone = append(p.LeftAlone, r.explain(action, p.PreviewedAt, untouched, maxShownItems-len(p.LeftAlone))...)
+}
+
+// explain says of at most limit records why they were left alone. The Error of an item is the store's refusal, and the operator knew
+// all acts until the time known, which can be zero.
+func (r *request) explain(action ops.Action, known time.Time, items []ops.Item, limit int) []leftAlone {
+	if limit <= 0 || len(items) == 0 {
+		return nil
+	}
+	items = items[:min(len(items), limit)]
+	first := r.store.whoWasFirst(r.Context(), action, known, items...)
+	all := make([]leftAlone, len(items))
+	for i, item := range items {
+		all[i] = leftAlone{Subject: item.Subject, Title: item.Title, Refusal: shortenMiddle(item.Error, maxErrorBytes)}
+		if at := slices.IndexFunc(first, func(a ops.Act) bool { return a.Subject == item.Subject }); at >= 0 {
+			all[i].First = first[at].String()
+		}
+	}
+	return all
 }

@@ -89,16 +89,23 @@ func (r *request) filterForm(kind listKind, f ops.Filter) filterForm {
 		NameLabel: kind.nameLabel, HasTenant: kind.hasTenant, HasTimes: kind.hasTimes,
 		HasError: r.operator.MaySeePayloads && f.Kind != countersign.TriggerSubject,
 	}
-	if _, names, err := f.Trigger.Parse(); err == nil && len(names) == 3 {
-		// A name and a tenant can match in several queues, so the form keeps the subject.
-		form.Trigger = string(f.Trigger)
-		form.TriggerOf = inspect.Label(names[2])
-		if tenant := names[1]; tenant != "" && tenant != countersign.DefaultScope().Namespace {
-			form.TriggerOf += " of tenant " + tenant
-		}
-	}
+	form.Trigger = string(f.Trigger) // a name and a tenant can match in several queues, so the form keeps the subject
+	form.TriggerOf = jobKindLabel(f.Trigger)
 	if form.Trigger+form.Name+form.Tenant+form.Error+form.Since+form.Until != "" {
 		form.ClearURL = filterLink("list", ops.Filter{Kind: f.Kind, State: f.State})
 	}
 	return form
+}
+
+// jobKindLabel returns the words for the Trigger of a filter.
+func jobKindLabel(trigger countersign.Subject) string {
+	kind, names, err := trigger.Parse()
+	if err != nil || kind != countersign.TriggerSubject {
+		return string(trigger)
+	}
+	label := inspect.Label(names[2])
+	if tenant := names[1]; tenant != "" && tenant != countersign.DefaultScope().Namespace {
+		label += " of tenant " + tenant
+	}
+	return label
 }

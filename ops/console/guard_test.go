@@ -28,10 +28,15 @@ func TestEveryRouteChecksTheOperator(t *testing.T) {
 			continue
 		}
 		forms++
+		isList := p.url.Query().Get("page") == "list" // a reader gets it without its form
 		action, fields := p.form("reason", "why not", "evidence", "ch_1")
 		assert.Equal(t, http.StatusUnauthorized, p.as("stranger").send(http.MethodPost, action, fields, sameOrigin).status)
 		assert.Equal(t, http.StatusForbidden, p.as("reader").send(http.MethodPost, action, fields, sameOrigin).status)
-		assert.Equal(t, http.StatusForbidden, p.as("reader").get("").status)
+		if isList {
+			assert.NotContains(t, p.as("reader").get("").html, `method="post"`)
+		} else {
+			assert.Equal(t, http.StatusForbidden, p.as("reader").get("").status)
+		}
 		assert.Equal(t, http.StatusMethodNotAllowed, p.send(http.MethodPut, action, fields, sameOrigin).status)
 		p.get(action + "&" + fields.Encode())
 	}

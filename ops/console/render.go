@@ -103,6 +103,7 @@ func (s *site) functions(command string) template.FuncMap {
 		"relative":   func(t time.Time) string { return formatRelative(t, time.Now()) },
 		"utc":        func(t time.Time, layout string) string { return t.UTC().Format(layout) },
 		"state":      stateOf,
+		"jobKind":    jobKindLabel,
 		"kindName":   kindName,
 		"relativeTo": formatRelative,
 		"phrases":    phrasesOf,

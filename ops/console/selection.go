@@ -45,15 +45,15 @@ func (p *listPage) addSelection(r *request, f ops.Filter, items []ops.Item) {
 // pickOf returns the value of a record's check box: which record it is, and how it was seen. The value is ASCII without white space, so
 // browsers send it back unchanged, and the box for a whole page can have several.
 func pickOf(item ops.Item) string {
-	return url.Values{"subject": {string(item.Subject)}, "seen": {item.Seen}, "state": {item.State}}.Encode()
+	return url.Values{"subject": {string(item.Subject)}, "seen": {item.Seen}, "state": {item.State}, "title": {item.Title}}.Encode()
 }
 
-// pickedItems reads the values of the check boxes of one page. The items have a Subject, a Seen and a State.
+// pickedItems reads the values of the check boxes of one page. The items have a Subject, a Seen, a State and a Title.
 func pickedItems(values []string) ([]ops.Item, error) {
 	var picked []ops.Item
 	for _, pick := range strings.Fields(strings.Join(values, " ")) {
 		fields, err := url.ParseQuery(pick)
-		item := ops.Item{Subject: countersign.Subject(fields.Get("subject")), Seen: fields.Get("seen"), State: fields.Get("state")}
+		item := ops.Item{Subject: countersign.Subject(fields.Get("subject")), Seen: fields.Get("seen"), State: fields.Get("state"), Title: fields.Get("title")}
 		if !slices.ContainsFunc(picked, func(other ops.Item) bool { return other.Subject == item.Subject }) {
 			picked = append(picked, item)
 		}

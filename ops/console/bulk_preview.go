@@ -1,0 +1,252 @@
+package console
+
+import (
+	"cmp"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/selection"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+)
+
+const (
+	maxPreviewItems = 10_000
+	previewPageSize = 250                    // so many fit into a form, however long their ids are
+	maxListBytes    = maxFormBytes - 128<<10 // the rest is for the reason and the records that were left alone
+)
+
+// A preview says what a bulk action includes, and what it leaves out.
+type preview struct {
+	Samples   []record
+	Unoffered int // records that were chosen, but that don't offer the action
+
+	NumChanged int         // selected records that are not as they were in the list
+	Changed    []leftAlone // the first of these
+
+	filter  ops.Filter
+	waits   *selection.Tally
+	byState map[string]int
+	byError map[string]int // by pattern; empty if the operator may not see errors
+}
+
+// A share is a number of the preview's records that have something in common.
+type share struct {
+	Of    string
+	Count int
+}
+
+// largestFirst returns at most limit shares.
+func largestFirst(counts map[string]int, limit int) []share {
+	var shares []share
+	for _, of := range slices.Sorted(maps.Keys(counts)) {
+		shares = append(shares, share{Of: of, Count: counts[of]})
+	}
+	slices.SortStableFunc(shares, func(a, b share) int { return cmp.Compare(b.Count, a.Count) })
+	return shares[:min(len(shares), limit)]
+}
+
+// States counts the records by their badges.
+func (p *preview) States() []share { return largestFirst(p.byState, len(p.byState)) }
+
+// Errors counts the records with the most frequent errors.
+func (p *preview) Errors() []share { return largestFirst(p.byError, maxShownGroups) }
+
+// NumRareErrors counts the records whose errors are not among Errors.
+func (p *preview) NumRareErrors() int {
+	n := 0
+	for _, count := range p.byError {
+		n += count
+	}
+	for _, shown := range p.Errors() {
+		n -= shown.Count
+	}
+	return n
+}
+
+// Warnings say what the action does to the waits of jobs, and which jobs it leaves out.
+func (p *preview) Warnings() []string {
+	sentences := p.waits.Sentences()
+	if len(p.waits.Included) > 0 { // the first sentence says the same as States
+		return sentences[1:]
+	}
+	return sentences
+}
+
+// LeftOut leads to the lists of the jobs that the action leaves out. There, it takes them.
+func (p *preview) LeftOut() []button {
+	var lists []button
+	for _, wait := range jobwait.All() {
+		if p.waits.LeftOut[wait] > 0 {
+			f := p.filter
+			f.State = occurrence.State(wait)
+			lists = append(lists, button{Label: stateOf(string(wait)).Label, URL: filterLink("list", f)})
+		}
+	}
+	return lists
+}
+
+// beginPreview notes the store's time before any record is read. Each act after it is news to the operator.
+func (p *bulkPage) beginPreview(r *request) (err error) {
+	p.Preview = &preview{
+		filter: p.Filter, waits: selection.NewTally(string(p.action), string(p.Filter.State)), byState: map[string]int{}, byError: map[string]int{},
+	}
+	p.Progress.PreviewedAt, err = r.store.now(r.Context())
+	return err
+}
+
+// include makes a record part of the action.
+func (p *bulkPage) include(r *request, item ops.Item) {
+	p.Progress.Remaining = append(p.Progress.Remaining, carried(item))
+	p.Preview.byState[badgeOf(item)]++
+	if item.Error != "" && r.operator.MaySeePayloads {
+		p.Preview.byError[p.patternOf(item)]++
+	}
+	if len(p.Preview.Samples) < maxShownItems {
+		sample := r.rows([]ops.Item{item})[0]
+		sample.Buttons = nil
+		p.Preview.Samples = append(p.Preview.Samples, sample)
+	}
+}
+
+// patternOf returns the group of a record's error.
+func (p *bulkPage) patternOf(item ops.Item) string {
+	if errorgroup.IsPattern(p.Filter.Error) {
+		return p.Filter.Error
+	}
+	ownID := strings.TrimPrefix(item.Title, inspect.Label(item.Name)+" ")
+	return errorgroup.Pattern(item.Error, ownID)
+}
+
+// carried returns what the form keeps of a record. With Title, Name and Tenant, a job is found without a search in all queues.
+func carried(i ops.Item) ops.Item {
+	return ops.Item{Subject: i.Subject, Seen: i.Seen, Wait: i.Wait, Title: i.Title, Name: i.Name, Tenant: i.Tenant}
+}
+
+// offering returns the items that offer the page's action.
+func (p *bulkPage) offering(items []ops.Item) []ops.Item {
+	return slices.DeleteFunc(slices.Clone(items), func(item ops.Item) bool { return !slices.Contains(item.Actions, p.action) })
+}
+
+func previewBulk(r *request) (response, error) {
+	page, err := newBulkPage(r)
+	if err != nil {
+		return response{}, err
+	}
+	if page.IsSelection { // its records were in a form. All that the filter finds is not what the operator has chosen
+		return response{redirect: page.ListURL}, nil
+	}
+	if err := page.beginPreview(r); err != nil {
+		return response{}, err
+	}
+	next, err := page.collect(r)
+	if err != nil {
+		return response{}, err
+	}
+	page.continueAt(next)
+	return page.response(http.StatusOK), nil
+}
+
+// collect adds what the filter finds, as far as it fits into a form. It returns the cursor of the rest.
+func (p *bulkPage) collect(r *request) (next string, err error) {
+	f := p.Filter
+	f.After = r.query.Get("after")
+	if f.Newest { // these jobs have ended, and offer nothing
+		return "", nil
+	}
+	f.Limit = maxPreviewItems // each page costs a look at all triggers, and mostly one is enough
+	unread := maxPreviewItems
+	size := 0
+	for range maxPreviewItems / previewPageSize {
+		found, err := r.store.list(r.Context(), f)
+		if err != nil {
+			return "", err
+		}
+		offering := p.offering(found.Items)
+		added, err := sizeInForm(offering)
+		if err != nil {
+			return "", err
+		}
+		isTooLong := size+added > maxListBytes
+		if isTooLong && f.Limit > previewPageSize { // read the same records again, but fewer
+			fitting := len(found.Items) * (maxListBytes >> 10) / (added>>10 + 1)
+			f.Limit = max(fitting*9/10, previewPageSize)
+			continue
+		}
+		if isTooLong && size > 0 {
+			break
+		}
+		size += added
+		p.Preview.Unoffered += len(found.Items) - len(offering)
+		for _, item := range offering {
+			if p.Preview.waits.Take(item.Wait) {
+				p.include(r, item)
+			}
+		}
+		f.After = found.Next
+		unread -= len(found.Items)
+		if f.After == "" || unread == 0 {
+			break
+		}
+		f.Limit = min(unread, previewPageSize)
+	}
+	return f.After, nil
+}
+
+func sizeInForm(items []ops.Item) (int, error) {
+	kept := make([]ops.Item, len(items))
+	for i, item := range items {
+		kept[i] = carried(item)
+	}
+	encoded, err := encodeField(kept)
+	return len(encoded), err
+}
+
+// previewSelection answers the form of a list. It changes nothing, and is a POST only because the ids of a page don't fit into a URL.
+func previewSelection(r *request) (response, error) {
+	page, err := newBulkPage(r)
+	if err != nil {
+		return response{}, err
+	}
+	picked, err := pickedItems(r.PostForm["pick"])
+	if err != nil {
+		return response{}, err
+	}
+	if len(picked) == 0 {
+		return response{}, &problem{
+			status: http.StatusBadRequest, Icon: "alert", Title: "No record is selected", Text: "Nothing was changed. Tick the box of at least one record.",
+			Buttons: []button{{Label: "Back to the list", URL: page.ListURL, IsPrimary: true}},
+		}
+	}
+	page.IsSelection = true
+	page.continueAt("")
+	if err := page.beginPreview(r); err != nil {
+		return response{}, err
+	}
+	f := page.Filter
+	f.After = r.query.Get("after")
+	f.Limit = selectionWindow
+	listed, err := r.store.list(r.Context(), f)
+	if err != nil {
+		return response{}, err
+	}
+	unchanged, changed := findPicked(picked, listed.Items)
+	offering := page.offering(unchanged)
+	page.Preview.Unoffered = len(unchanged) - len(offering)
+	for _, item := range offering {
+		// A tick chooses a job whatever it waits for, so none is left out. The preview still warns of sleeps that end.
+		if item.Wait != "" {
+			page.Preview.waits.Included[jobwait.Wait(item.Wait)]++
+		}
+		page.include(r, item)
+	}
+	page.Preview.NumChanged = len(changed)
+	page.Preview.Changed = r.explain(page.action, time.Time{}, changed, maxShownItems)
+	return page.response(http.StatusOK), nil
+}
