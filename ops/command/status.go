@@ -48,11 +48,12 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	t := c.table("KIND", "NAME", "WAITING", "SINCE", "RUNNING", "STUCK", "NOTE")
 	for _, b := range all {
 		kind, name := namesOf(b)
-		t.row(kind, name, fmt.Sprint(b.Waiting), ageAt(now, b.Since), fmt.Sprint(b.Running), fmt.Sprint(b.Stuck), firstLine(b.Note))
+		t.row(kind, name, waitingCell(b), ageAt(now, b.Since), fmt.Sprint(b.Running), fmt.Sprint(b.Stuck), noteCell(b, now))
 	}
 	if err := t.Flush(); err != nil {
 		return false, err
 	}
+	c.printReasons(all)
 	c.printWaits(all)
 	if err := c.printHeldFlows(ctx, all); err != nil {
 		return false, err

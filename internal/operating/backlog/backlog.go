@@ -191,8 +191,8 @@ func (p *Place) noteWaiting(since time.Time, item countersign.Subject) {
 	}
 }
 
-// counted returns a number with the words for one or for several.
-func counted(n int, one, several string) string {
+// Counted returns a number with the words for one or for several.
+func Counted(n int, one, several string) string {
 	if n == 1 {
 		return "1 " + one
 	}

@@ -23,7 +23,7 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 		p.Next = time.Time{}
 	}
 	if p.Held > 0 { // last, because the error is about it
-		p.addNote("%s", counted(p.Held, "flow is held", "flows are held"))
+		p.addNote("%s", Counted(p.Held, "flow is held", "flows are held"))
 	}
 }
 

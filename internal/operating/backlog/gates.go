@@ -216,22 +216,22 @@ func (t *gateTally) place(isCut bool) Place {
 	p.Failed = t.givenUp + t.Refused
 	p.AtLeast = isCut
 	if t.confirmed > 0 {
-		p.addNote("%s confirmed, and not acknowledged yet", counted(t.confirmed, "effect", "effects"))
+		p.addNote("%s confirmed, and not acknowledged yet", Counted(t.confirmed, "effect", "effects"))
 	}
 	if t.silent > 0 {
-		p.addNote("%s stopped coming", counted(t.silent, "message has", "messages have"))
+		p.addNote("%s stopped coming", Counted(t.silent, "message has", "messages have"))
 	}
 	if t.failing > 0 {
-		p.addNote("%s failing", counted(t.failing, "message is", "messages are"))
+		p.addNote("%s failing", Counted(t.failing, "message is", "messages are"))
 	}
 	if t.givenUp > 0 {
-		p.addNote("%s given up", counted(t.givenUp, "was", "were"))
+		p.addNote("%s given up", Counted(t.givenUp, "was", "were"))
 	}
 	if t.Refused > 0 {
-		p.addNote("%s refused", counted(t.Refused, "delivery was", "deliveries were"))
+		p.addNote("%s refused", Counted(t.Refused, "delivery was", "deliveries were"))
 	}
 	if t.letters > 0 {
-		p.addNote("%s kept", counted(t.letters, "dead letter is", "dead letters are"))
+		p.addNote("%s kept", Counted(t.letters, "dead letter is", "dead letters are"))
 	}
 	return p
 }

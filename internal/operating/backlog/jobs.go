@@ -69,15 +69,13 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	if p.Paused {
 		p.addNote("paused by %s: %s", t.Settings.Paused.Operator, t.Settings.Paused.Reason)
 	}
-	if t.Settings.RateLimit != (occurrence.RateLimit{}) && p.Waiting > 0 {
-		p.addNote("it has a rate limit")
-	}
+	p.describeLimits(t.Settings.RateLimit)
 	isFlow := jobstep.IsFlow(t.Trigger)
 	if p.Held > 0 && !isFlow {
-		p.addNote("%s", counted(p.Held, "job is held", "jobs are held"))
+		p.addNote("%s", Counted(p.Held, "job is held", "jobs are held"))
 	}
 	if t.Abandoned > 0 {
-		p.addNote("%s", counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
+		p.addNote("%s", Counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
 	}
 	if isFlow {
 		p.describeFlows(detail, now)
@@ -86,7 +84,21 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	return p
 }
 
+// describeLimits tells of the jobs that no further worker would help.
+func (p *Place) describeLimits(limit occurrence.RateLimit) {
+	switch {
+	case p.Waits.RateLimited > 0:
+		p.addNote("%s for the rate limit, as planned", Counted(p.Waits.RateLimited, "job waits", "jobs wait"))
+	case limit != (occurrence.RateLimit{}) && p.Waiting > 0:
+		p.addNote("it has a rate limit")
+	}
+	if p.Waits.BehindOrderKey > 0 {
+		p.addNote("%s for an earlier job with the same order key", Counted(p.Waits.BehindOrderKey, "job waits", "jobs wait"))
+	}
+}
+
 // addFailingJobs makes a job late from its first failure on. Each retry has a new due time, so by that alone it would never be late.
+// Its clause must be the last of the note, because the error is about it.
 func (p *Place) addFailingJobs(detail port.Detail) {
 	if detail.Failing == 0 {
 		return
@@ -96,7 +108,11 @@ func (p *Place) addFailingJobs(detail port.Detail) {
 	p.FailingItem = detail.FailingJob
 	p.Error = detail.FailingError
 	p.noteWaiting(detail.FailingSince, detail.FailingJob)
-	p.addNote("%s failing", counted(p.Failing, "job is", "jobs are"))
+	if jobstep.IsFlow(p.Name) {
+		p.addNote("%s failing", Counted(p.Failing, "flow is", "flows are"))
+	} else {
+		p.addNote("%s failing", Counted(p.Failing, "job is", "jobs are"))
+	}
 }
 
 func (r *reader) readSchedules(ctx context.Context, scope countersign.Scope) error {

@@ -50,7 +50,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		p.addNote("no runner holds it")
 	}
 	if o.Retrying > 0 {
-		p.addNote("%s tried again", counted(o.Retrying, "partition is", "partitions are"))
+		p.addNote("%s tried again", Counted(o.Retrying, "partition is", "partitions are"))
 	}
 	return p
 }

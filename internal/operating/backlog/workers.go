@@ -2,6 +2,7 @@ package backlog
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -33,7 +34,12 @@ func (r *reader) readWorkers(ctx context.Context) error {
 		shared := byScope[countersign.Scope{EventStore: p.Scope.EventStore}]
 		if workers := own.workers + shared.workers; workers > 0 && hasWaitingJobs(*p) {
 			seenAt := latest(own.seenAt, shared.seenAt).UTC().Format(time.RFC3339)
-			p.addNote("its queue has %s, last seen at %s", counted(workers, "remote worker", "remote workers"), seenAt)
+			clause := fmt.Sprintf("its queue has %s, last seen at %s", Counted(workers, "remote worker", "remote workers"), seenAt)
+			if p.Error == "" {
+				p.addNote("%s", clause)
+			} else { // the last clause stays the one that the error is about
+				p.Note = clause + "; " + p.Note
+			}
 		}
 	}
 	return nil

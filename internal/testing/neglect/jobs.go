@@ -53,11 +53,12 @@ func (f *filler) quarantine(name string) {
 
 func (f *filler) addJobs() {
 	const year = 365 * 24 * time.Hour
+	const behindOne = "1 job waits for an earlier job with the same order key"
 
-	f.addTrigger("due", "1", ops.Place{Waiting: 1, Since: f.start})
+	f.addTrigger("due", "1", ops.Place{Waiting: 1, Since: f.start, Waits: ops.WaitCounts{Due: 1}})
 	f.record("due", "1", occurrence.Record{})
 
-	f.addTrigger("delayed", "1", ops.Place{Waiting: 1, Later: 1, Since: f.at(3 * time.Hour), Next: f.at(year)})
+	f.addTrigger("delayed", "1", ops.Place{Waiting: 1, Later: 1, Since: f.at(3 * time.Hour), Next: f.at(year), Waits: ops.WaitCounts{Due: 1, Scheduled: 1}})
 	f.record("delayed", "1", occurrence.Record{NotBefore: f.at(3 * time.Hour)})
 	f.record("delayed", "2", occurrence.Record{NotBefore: f.at(year)})
 
@@ -65,35 +66,35 @@ func (f *filler) addJobs() {
 	f.record("abandoned", "1", occurrence.Record{})
 	f.claim("abandoned", time.Minute)
 
-	f.addTrigger("sleeping", "", ops.Place{Waiting: 1, Later: 1, Next: f.at(year)})
+	f.addTrigger("sleeping", "", ops.Place{Waiting: 1, Later: 1, Next: f.at(year), Note: behindOne, Waits: ops.WaitCounts{Scheduled: 1, BehindOrderKey: 1}})
 	f.record("sleeping", "1", occurrence.Record{OrderKey: "key"})
 	f.record("sleeping", "behind it", occurrence.Record{OrderKey: "key"})
 	f.check(f.db.ReleaseOccurrence(f.ctx, occurrence.ReleaseOccurrence{Scope: shop.Scope(), Lease: f.claim("sleeping", 0).Lease, Until: f.at(year)}))
 
-	f.addTrigger("ordered", "other key", ops.Place{Waiting: 3, Since: f.at(4 * time.Hour)})
+	f.addTrigger("ordered", "other key", ops.Place{Waiting: 3, Since: f.at(4 * time.Hour), Note: behindOne, Waits: ops.WaitCounts{Due: 2, BehindOrderKey: 1}})
 	f.record("ordered", "1", occurrence.Record{OrderKey: "key", NotBefore: f.at(5 * time.Hour)})
 	f.record("ordered", "behind it", occurrence.Record{OrderKey: "key"})
 	f.after(4*time.Hour, func() { f.record("ordered", "other key", occurrence.Record{OrderKey: "other"}) })
 
-	f.addTrigger("retried", "2", ops.Place{Waiting: 2, Since: f.at(time.Hour)})
+	f.addTrigger("retried", "2", ops.Place{Waiting: 2, Since: f.at(time.Hour), Waits: ops.WaitCounts{Due: 2}})
 	f.quarantine("retried")
 	f.after(time.Hour, func() { f.record("retried", "2", occurrence.Record{}) })
 	f.after(2*time.Hour, func() {
 		f.check(f.db.RetryQuarantined(f.ctx, occurrence.RetryQuarantined{Scope: shop.Scope(), ID: occurrence.ID(shop.Scope(), "retried", "1"), Operator: "ann"}))
 	})
 
-	f.addTrigger("paused", "1", ops.Place{Waiting: 1, Since: f.start, Paused: true, Note: "paused by ann: no paper"})
+	f.addTrigger("paused", "1", ops.Place{Waiting: 1, Since: f.start, Paused: true, Note: "paused by ann: no paper", Waits: ops.WaitCounts{Due: 1}})
 	f.record("paused", "1", occurrence.Record{})
 	f.check(f.db.ConfigureTrigger(f.ctx, occurrence.ConfigureTrigger{Scope: shop.Scope(), Trigger: "paused", Pause: true, Operator: "ann", Reason: "no paper"}))
 
-	f.addTrigger("limited", "1", ops.Place{Waiting: 1, Since: f.start, Note: "it has a rate limit"})
+	f.addTrigger("limited", "1", ops.Place{Waiting: 1, Since: f.start, Note: "it has a rate limit", Waits: ops.WaitCounts{Due: 1}})
 	f.record("limited", "1", occurrence.Record{})
 	f.check(f.db.ConfigureTrigger(f.ctx, occurrence.ConfigureTrigger{Scope: shop.Scope(), Trigger: "limited", RateLimit: occurrence.RateLimit{Count: 1, Period: time.Hour}}))
 
 	f.addTrigger("quarantined", "", ops.Place{Stuck: 1})
 	f.quarantine("quarantined")
 
-	f.addTrigger("held", "1", ops.Place{Stuck: 1, Held: 1, Since: f.at(occurrence.FirstRetry), Note: "1 job is held"})
+	f.addTrigger("held", "1", ops.Place{Stuck: 1, Held: 1, Since: f.at(occurrence.FirstRetry), Note: "1 job is held", Waits: ops.WaitCounts{Held: 1}})
 	f.record("held", "1", occurrence.Record{})
 	f.check(f.db.FailOccurrence(f.ctx, occurrence.FailOccurrence{Scope: shop.Scope(), Lease: f.claim("held", 0).Lease, Error: "no fit", Hold: true}))
 
@@ -104,6 +105,24 @@ func (f *filler) addJobs() {
 	f.addTrigger("running", "", ops.Place{Running: 1})
 	f.record("running", "1", occurrence.Record{})
 	f.after(Duration, func() { f.claim("running", time.Hour) })
+
+	f.addTrigger("for the past", "1", ops.Place{Waiting: 1, Since: f.at(Duration), Waits: ops.WaitCounts{Due: 1}})
+	f.after(Duration, func() { f.record("for the past", "1", occurrence.Record{NotBefore: f.start}) })
+}
+
+// addFailingJob has a job that is late from its first failure on, and not from its recording or its latest failure.
+func (f *filler) addFailingJob() {
+	const name = "failing"
+	f.addTrigger(name, "1", ops.Place{
+		Waiting: 1, Since: f.at(time.Hour), Waits: ops.WaitCounts{Retrying: 1}, Note: "1 job is failing", Error: "no paper",
+		Failing: 1, FailingSince: f.at(time.Hour), FailingItem: countersign.NewSubject(countersign.JobSubject, occurrence.ID(shop.Scope(), name, "1")),
+	})
+	f.record(name, "1", occurrence.Record{})
+	fail := func() {
+		f.check(f.db.FailOccurrence(f.ctx, occurrence.FailOccurrence{Scope: shop.Scope(), Lease: f.claim(name, 0).Lease, Error: "no paper"}))
+	}
+	f.after(time.Hour, fail)
+	f.after(2*time.Hour, fail)
 }
 
 func (f *filler) addSchedules() {

@@ -32,6 +32,7 @@ type filler struct {
 func Fill(ctx context.Context, db store.Backend, start time.Time, advance func(time.Duration)) ([]ops.Place, error) {
 	f := &filler{ctx: ctx, db: db, start: start.UTC().Truncate(time.Microsecond), steps: map[time.Duration][]func(){}}
 	f.addJobs()
+	f.addFailingJob()
 	f.addSchedules()
 	f.addEffects()
 	f.addProjections()
@@ -56,6 +57,8 @@ func Lines(places []ops.Place) []string {
 		p.Since = p.Since.UTC()
 		p.FailedAt = p.FailedAt.UTC()
 		p.Next = p.Next.UTC()
+		p.FailingSince = p.FailingSince.UTC()
+		p.RetryAt = p.RetryAt.UTC()
 		lines[i] = fmt.Sprintf("%+v", p)
 	}
 	return lines

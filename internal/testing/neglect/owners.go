@@ -27,6 +27,7 @@ func (f *filler) addEffect(kind string, notBefore time.Time, want ops.Place) {
 	want.Name = kind
 	if want.Waiting > 0 {
 		want.Oldest = countersign.NewSubject(countersign.EffectSubject, kind, "e")
+		want.Messages = 1
 	}
 	f.expect(want)
 }
@@ -47,7 +48,10 @@ func (f *filler) addEffects() {
 	f.addEffect("abandoned", time.Time{}, ops.Place{Waiting: 1, Since: f.start})
 	f.claimEffect("abandoned")
 
-	f.addEffect("failing", time.Time{}, ops.Place{Waiting: 1, Since: f.start, Note: "effect/failing/e is tried again", Error: "no route"})
+	f.addEffect("failing", time.Time{}, ops.Place{
+		Waiting: 1, Since: f.start, Note: "effect/failing/e is tried again", Error: "no route",
+		Failing: 1, FailingItem: "effect/failing/e", RetryAt: f.at(relay.FirstRetry),
+	})
 	f.check(f.db.SettleEffects(f.ctx, relay.SettleEffects{Lease: f.claimEffect("failing").Lease, Failed: "e", Error: "no route"}))
 
 	f.addEffect("parked", time.Time{}, ops.Place{Stuck: 1})
