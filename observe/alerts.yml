@@ -22,6 +22,19 @@ groups:
           description: >-
             No other alert can fire now. Look whether the services run and are scraped. Until then, `countersign status` shows what waits.
 
+      # A busy service always has a job that is tried again, so failures count only while their job kind is late.
+      - alert: CountersignJobsFail
+        expr: >-
+          max by (job, queue, trigger) (countersign_jobs_failing) > 0
+          and max by (job, queue, trigger) (countersign_jobs_oldest_age_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} jobs {{ $labels.trigger }} in the queue {{ $labels.queue }} fail, and are tried again"
+          description: >-
+            `countersign status` shows the error of the job that has been failing longest. Correct the cause. The jobs then succeed at
+            their next attempt.
+
       - alert: CountersignJobsWait
         expr: max by (job, queue, trigger) (countersign_jobs_oldest_age_seconds) > 600
         for: 5m
@@ -29,8 +42,9 @@ groups:
         annotations:
           summary: "A job {{ $labels.trigger }} in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
           description: >-
-            Run `countersign status`. If the trigger is paused, resume it. If none of its jobs is in progress, no worker handles it: look for
-            a worker that runs and has a handler for it. Otherwise the workers are too slow: raise its LiveLeases or its rate limit.
+            `countersign status` says why its jobs wait. If the job kind is paused, resume it. If they are retrying, correct the error that it
+            shows. If they are rate_limited, the workers are fine: wait, or raise the rate limit. If they are due and none is running, look
+            for a worker that runs and has a handler for them. If they are due and some are running, raise the concurrency.
 
       - alert: CountersignJobsQuarantined
         expr: max by (job, queue, trigger) (countersign_jobs_quarantined) > 0
@@ -77,8 +91,8 @@ groups:
         annotations:
           summary: "An effect {{ $labels.kind }} has waited for {{ $value | humanizeDuration }}"
           description: >-
-            `countersign status` shows what waits. Look for a relay that runs and serves this kind, and in its log for failed publications. An
-            effect also waits behind an earlier one of the same owner.
+            `countersign status` shows how many outbox messages wait, the relay's last error, and the time of the next attempt. If there
+            is no error, look for a relay that runs and serves this kind. A message also waits behind an earlier one with the same key.
 
       - alert: CountersignEffectsParked
         expr: max by (job, kind) (countersign_effects_parked) > 0

@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/ops"
 )
 
 // Limits say when a store that answers is unhealthy all the same. The zero Limits ask only whether it answers. An age counts from the
-// moment when the work could first have run, by the store's clock.
+// moment when the work could first have run, by the store's clock. That of a job that keeps failing counts from its first failure. A
+// job that waits for a rate limit ages like any other.
 type Limits struct {
 	JobAge    time.Duration // how long a job or a schedule's tick may wait for a worker; 0 is Age, and a negative one is no limit
 	EffectAge time.Duration // how long an effect or a timer may wait for its publication; 0 is Age, and a negative one is no limit
@@ -53,6 +55,9 @@ type waiting struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Quarantined   int     `json:"quarantined"`
 		Held          int     `json:"held,omitzero"`
+
+		Failing int            `json:"failing,omitzero"`
+		Waits   ops.WaitCounts `json:"waits,omitzero"`
 	} `json:"jobs"`
 	Schedules struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
@@ -61,6 +66,8 @@ type waiting struct {
 	Effects struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Parked        int     `json:"parked"`
+		Messages      int     `json:"messages,omitzero"`
+		Failing       int     `json:"failing,omitzero"`
 	} `json:"effects"`
 	Messages struct {
 		UnknownOutcome int     `json:"unknown_outcome"`
@@ -77,6 +84,7 @@ type waiting struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 	} `json:"erasures,omitzero"`
 
+	oldestJobs ops.Place // the trigger with the oldest job
 	stuck      int
 	hasFailure bool // within failureShownFor
 }
@@ -109,7 +117,9 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 }
 
 func (h *health) check(l Limits) {
-	h.checkAge("job", h.Jobs.OldestSeconds, l.JobAge)
+	if problem, isLate := lateness("job", h.Jobs.OldestSeconds, l.JobAge); isLate {
+		h.Problems = append(h.Problems, problem+causeOfWait(h.oldestJobs))
+	}
 	h.checkAge("tick of a schedule", h.Schedules.OldestSeconds, l.JobAge)
 	h.checkAge("effect", h.Effects.OldestSeconds, l.EffectAge)
 	h.checkAge("event of an observer or a projection", h.Observers.OldestSeconds, l.Age)
@@ -124,9 +134,29 @@ func (h *health) check(l Limits) {
 }
 
 func (h *health) checkAge(what string, seconds float64, limit time.Duration) {
-	if limit > 0 && seconds > limit.Seconds() {
-		h.Problems = append(h.Problems, fmt.Sprintf("the oldest %s waits for %.0f seconds, and the limit is %.0f", what, seconds, limit.Seconds()))
+	if problem, isLate := lateness(what, seconds, limit); isLate {
+		h.Problems = append(h.Problems, problem)
 	}
+}
+
+func lateness(what string, seconds float64, limit time.Duration) (problem string, isLate bool) {
+	if limit <= 0 || seconds <= limit.Seconds() {
+		return "", false
+	}
+	return fmt.Sprintf("the oldest %s waits for %.0f seconds, and the limit is %.0f", what, seconds, limit.Seconds()), true
+}
+
+// causeOfWait returns the end of the problem about a trigger's oldest job. It is empty if a worker may be missing.
+func causeOfWait(p ops.Place) string {
+	switch {
+	case p.Paused:
+		return ": its job kind is paused"
+	case p.Failing > 0 && p.Since.Equal(p.FailingSince):
+		return ": it keeps failing"
+	case p.Waits.RateLimited > 0:
+		return ": its job kind is at its rate limit"
+	}
+	return ""
 }
 
 func (s Status) sum(now time.Time) *waiting {
@@ -148,15 +178,14 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 	w.hasFailure = w.hasFailure || !p.FailedAt.IsZero() && now.Sub(p.FailedAt) < failureShownFor
 	switch p.Kind {
 	case ops.TriggerPlace:
-		w.Jobs.Waiting += p.Waiting + p.Later
-		w.Jobs.Quarantined += p.Stuck - p.Held
-		w.Jobs.Held += p.Held
-		w.Jobs.OldestSeconds = max(w.Jobs.OldestSeconds, age)
+		w.addJobs(p, age)
 	case ops.SchedulePlace:
 		w.Schedules.Failing += p.Stuck
 		w.Schedules.OldestSeconds = max(w.Schedules.OldestSeconds, age)
 	case ops.RelayPlace:
 		w.Effects.Parked += p.Stuck
+		w.Effects.Messages += p.Messages
+		w.Effects.Failing += p.Failing
 		w.Effects.OldestSeconds = max(w.Effects.OldestSeconds, age)
 	case ops.ProjectionPlace, ops.ObserverPlace:
 		w.Observers.Quarantined += p.Stuck
@@ -166,6 +195,18 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 		w.Messages.OldestSeconds = max(w.Messages.OldestSeconds, age)
 	case ops.ErasurePlace:
 		w.Erasures.OldestSeconds = max(w.Erasures.OldestSeconds, age)
+	}
+}
+
+func (w *waiting) addJobs(p ops.Place, age float64) {
+	w.Jobs.Waiting += p.Waiting + p.Later
+	w.Jobs.Quarantined += p.Stuck - p.Held
+	w.Jobs.Held += p.Held
+	w.Jobs.Failing += p.Failing
+	w.Jobs.Waits = backlog.AddWaits(w.Jobs.Waits, backlog.ByWait(p.Waits))
+	if age > w.Jobs.OldestSeconds {
+		w.Jobs.OldestSeconds = age
+		w.oldestJobs = p
 	}
 }
 

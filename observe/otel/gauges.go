@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
@@ -38,7 +39,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 	g.ofPlaces = map[string]placeGauges{
 		ops.TriggerPlace: {
 			waiting: count("countersign.jobs.waiting", "{job}", "Jobs that wait for a worker, at most 10000 of each trigger."),
-			age:     age("countersign.jobs.oldest_age", "How long the oldest job has been due, or without its worker."),
+			age:     age("countersign.jobs.oldest_age", "How long the oldest job has been due, failing, or without its worker."),
 			stuck:   count("countersign.jobs.quarantined", "{job}", "Jobs that have failed too often, and wait for an operator."),
 		},
 		ops.SchedulePlace: {
@@ -62,6 +63,9 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 		},
 	}
 	g.jobsHeld = count("countersign.jobs.held", "{job}", "Jobs and flows that can't go on, and wait for a deployment or an operator.")
+	g.jobsByReason = count("countersign.jobs.waiting_by_reason", "{job}", "Waiting jobs and flows, by the reason of their wait.")
+	g.jobsFailing = count("countersign.jobs.failing", "{job}", "Jobs and flows whose last attempt has failed, and that are tried again.")
+	g.effectsWaiting = count("countersign.effects.waiting", "{effect}", "Outbox messages that are due, and not published yet.")
 	g.messagesUnknown = count("countersign.messages.unknown_outcome", "{message}", "Messages of which nobody knows whether their effect has happened.")
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")
@@ -76,6 +80,8 @@ type gauges struct {
 	monitor *observe.Monitor
 
 	up, jobsHeld, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
+
+	jobsByReason, jobsFailing, effectsWaiting metric.Int64Observable
 
 	ofPlaces map[string]placeGauges // by the kind of place
 
@@ -104,6 +110,43 @@ type sum struct {
 	age            float64 // the highest
 	waiting, stuck int64
 	held           int64 // not among stuck
+
+	failingJobs, outboxMessages int64
+	byReason                    map[string]int64 // without the reasons that no job has
+}
+
+func (s *sum) add(p ops.Place, now time.Time) {
+	s.age = max(s.age, p.Age(now).Seconds())
+	s.waiting += int64(p.Waiting + p.Later)
+	s.stuck += int64(p.Stuck - p.Held)
+	s.held += int64(p.Held)
+	s.outboxMessages += int64(p.Messages)
+	if p.Kind != ops.TriggerPlace {
+		return
+	}
+	s.failingJobs += int64(p.Failing)
+	for reason, count := range countsByReason(p.Waits) {
+		if count > 0 {
+			s.byReason[reason] += int64(count)
+		}
+	}
+}
+
+// countsByReason returns the counts by the values of the label "reason". It uses only the core's public API, because this module can
+// run beside a newer core.
+func countsByReason(c ops.WaitCounts) map[string]int {
+	return map[string]int{
+		"due":               c.Due,
+		"scheduled":         c.Scheduled,
+		"retrying":          c.Retrying,
+		"sleeping":          c.Sleeping,
+		"awaiting_signal":   c.AwaitingSignal,
+		"awaiting_children": c.AwaitingChildren,
+		"in_doubt":          c.InDoubt,
+		"held":              c.Held,
+		"rate_limited":      c.RateLimited,
+		"behind_order_key":  c.BehindOrderKey,
+	}
 }
 
 // seriesOf returns the series of a place. Projections are among the observers.
@@ -166,9 +209,7 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 		if of.stuck != nil {
 			o.ObserveInt64(of.stuck, sum.stuck, with)
 		}
-		if sum.held > 0 { // rare, so it costs no series for each trigger
-			o.ObserveInt64(g.jobsHeld, sum.held, with)
-		}
+		g.observeUnlessZero(o, sum, with)
 	}
 	refused := 0
 	for _, p := range status.Overview.Places {
@@ -180,16 +221,34 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 	return nil
 }
 
-func (g *gauges) sums(status observe.Status) map[placeSeries]sum {
+// observeUnlessZero reports the gauges that are 0 for most places. They have a series only while they are not.
+func (g *gauges) observeUnlessZero(o metric.Observer, s *sum, with metric.ObserveOption) {
+	if s.held > 0 {
+		o.ObserveInt64(g.jobsHeld, s.held, with)
+	}
+	if s.failingJobs > 0 {
+		o.ObserveInt64(g.jobsFailing, s.failingJobs, with)
+	}
+	if s.outboxMessages > 0 {
+		o.ObserveInt64(g.effectsWaiting, s.outboxMessages, with)
+	}
+	for reason, count := range s.byReason {
+		o.ObserveInt64(g.jobsByReason, count, with, metric.WithAttributes(attribute.String("reason", reason)))
+	}
+}
+
+func (g *gauges) sums(status observe.Status) map[placeSeries]*sum {
 	now := status.Now()
-	sums := map[placeSeries]sum{}
+	sums := map[placeSeries]*sum{}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, p := range status.Overview.Places {
 		s := seriesOf(p)
 		s.labels = g.limit(s.labels)
-		all := sums[s]
-		sums[s] = sum{max(all.age, p.Age(now).Seconds()), all.waiting + int64(p.Waiting+p.Later), all.stuck + int64(p.Stuck-p.Held), all.held + int64(p.Held)}
+		if sums[s] == nil {
+			sums[s] = &sum{byReason: map[string]int64{}}
+		}
+		sums[s].add(p, now)
 	}
 	return sums
 }

@@ -1,0 +1,99 @@
+package observe_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func checkAge(t *testing.T, db observe.Store) (code int, body string) {
+	t.Helper()
+	return get(t, observe.New(db, observe.Options{}).Handler(observe.Limits{Age: 10 * time.Minute}))
+}
+
+// A worker runs every minute, so no job is ever overdue by its due time alone.
+func TestHealthSaysWhyJobsAreLate(t *testing.T) {
+	for cause, c := range map[string]struct {
+		options occurrence.JobOptions
+		result  error
+		counts  string
+	}{
+		"it keeps failing": {
+			occurrence.JobOptions{Attempts: 25, Backoff: func(int) time.Duration { return time.Minute }},
+			errors.New(incident.Secret),
+			`"failing":20,"waits":{"retrying":20}`,
+		},
+		"its job kind is at its rate limit": {
+			occurrence.JobOptions{RateLimit: occurrence.RateLimit{Count: 1, Period: time.Minute}},
+			nil,
+			`"waits":{"rate_limited":8}`,
+		},
+	} {
+		t.Run(cause, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				database := countersigntest.Memory(t)
+				db := database.Open()
+				job := occurrence.Define[int]("mail", c.options)
+				worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+				job.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return c.result })
+				for i := range 20 {
+					_, err := job.Record(t.Context(), db, i, nil)
+					require.NoError(t, err)
+				}
+				for range 11 {
+					countersigntest.Work(t, worker)
+					code, body := checkAge(t, db)
+					require.Equal(t, http.StatusOK, code, body)
+					database.Advance(time.Minute)
+				}
+				countersigntest.Work(t, worker)
+				code, body := checkAge(t, db)
+				assert.Equal(t, http.StatusServiceUnavailable, code)
+				assert.Contains(t, body, "the oldest job waits for 660 seconds, and the limit is 600: "+cause)
+				assert.Contains(t, body, c.counts)
+				assert.NotContains(t, body, incident.Secret)
+			})
+		})
+	}
+}
+
+func TestJobForThePastIsLateOnlyFromItsRecording(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		database := countersigntest.Memory(t)
+		db := database.Open()
+		job := occurrence.Define[int]("import", occurrence.JobOptions{})
+		_, err := job.Record(t.Context(), db, 1, &occurrence.RecordOptions{At: database.Now().Add(-10 * time.Hour)})
+		require.NoError(t, err)
+		code, body := checkAge(t, db)
+		assert.Equal(t, http.StatusOK, code, body)
+
+		database.Advance(11 * time.Minute)
+		code, body = checkAge(t, db)
+		assert.Equal(t, http.StatusServiceUnavailable, code)
+		assert.Contains(t, body, `"the oldest job waits for 660 seconds, and the limit is 600"`)
+	})
+}
+
+func TestHealthCountsOutboxMessagesAndNotKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := countersigntest.Memory(t).Open()
+		for range 5 {
+			require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "stock", Key: "warehouse"}))
+		}
+		_, body := checkAge(t, db)
+		assert.Contains(t, body, `"parked":0,"messages":5`)
+	})
+}
