@@ -92,7 +92,7 @@ SELECT
   'job' AS kind,
   j.trigger_id || '/' || j.idempotency_id AS name,
   CASE WHEN j.phase = 3 THEN 'claimed' WHEN j.phase = 5 THEN 'quarantined' WHEN j.is_held THEN 'held' ELSE 'waiting' END AS state,
-  pg_catalog.to_timestamp(CASE WHEN j.not_before > j.recorded_at AND pg_catalog.to_timestamp(j.not_before / 1e6) <= pg_catalog.now() THEN j.not_before ELSE j.recorded_at END / 1e6) AS since,
+  pg_catalog.to_timestamp(CASE WHEN j.not_before > j.recorded_at AND j.not_before <= j.now THEN j.not_before ELSE j.recorded_at END / 1e6) AS since,
   pg_catalog.to_timestamp(j.due / 1e6) AS next_attempt_at,
   pg_catalog.to_timestamp(j.ended_at / 1e6) AS stopped_at,
   j.attempt AS attempts,
@@ -100,13 +100,18 @@ SELECT
   CASE
     WHEN j.phase = 5 AND j.given_up_at IS NOT NULL THEN 'it was given up, and an operator must cancel it'
     WHEN j.phase = 5 THEN 'an operator must retry or cancel it'
-    WHEN j.phase = 3 AND pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() THEN 'worker ' || j.worker || ' runs it'
+    WHEN j.phase = 3 AND j.due > j.now THEN 'worker ' || j.worker || ' runs it'
     WHEN j.paused_by IS NOT NULL THEN j.paused_by || ' has paused its trigger'
     WHEN j.is_held THEN 'it is held until the cause in its last error is gone'
     WHEN j.phase = 3 THEN 'its worker has stopped, and no other one has claimed it'
-    WHEN pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() AND j.last_error IS NOT NULL THEN 'it has failed, and is tried again'
-    WHEN pg_catalog.to_timestamp(j.due / 1e6) > pg_catalog.now() THEN 'its time has not come'
-    WHEN j.turn IS NOT NULL THEN 'it waits for an earlier job with its order key'
+    WHEN j.wait_reason = 'in_doubt' THEN 'nobody knows whether one of its calls has happened'
+    WHEN j.wait_reason = 'awaiting_children' THEN 'it waits for its children'
+    WHEN j.wait_reason = 'awaiting_signal' THEN 'it waits for a signal'
+    WHEN j.wait_reason = 'sleeping' THEN 'it sleeps'
+    WHEN j.wait_reason = 'retrying' AND j.due > j.now THEN 'it has failed, and is tried again'
+    WHEN j.wait_reason = 'scheduled' THEN 'its time has not come'
+    WHEN j.is_behind THEN 'it waits for an earlier job with its order key'
+    WHEN j.is_limited THEN 'it waits for the rate limit of its trigger'
     WHEN j.rate_count IS NOT NULL THEN 'no worker has claimed it, and its trigger has a rate limit'
     ELSE 'no worker has claimed it'
   END AS why,
@@ -116,26 +121,111 @@ SELECT
       'countersign/occurrence/v1', j.event_store, CASE j.application WHEN 0 THEN 'namespace' ELSE 'application' END, j.namespace, j.trigger_id, j.idempotency_id
     ]) WITH ORDINALITY AS part (name, n), pg_catalog.convert_to(name, 'UTF8') AS b
   )), 'hex') AS subject,
-  CASE WHEN pg_catalog.to_timestamp(GREATEST(j.due, COALESCE(j.turn, j.due)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(j.due, COALESCE(j.turn, j.due)) / 1e6) END AS waiting_since,
-  j.trigger_id AS place
+  pg_catalog.to_timestamp(LEAST(j.due_since, j.failing_at) / 1e6) AS waiting_since,
+  j.trigger_id AS place,
+  j.wait_reason,
+  pg_catalog.to_timestamp(j.failing_at / 1e6) AS failing_since
 FROM (
-  SELECT
-    q.event_store, q.application, q.namespace, t.paused_by, t.rate_count,
-    o.trigger_id, o.idempotency_id, o.phase, o.recorded_at, o.not_before, o.ended_at, o.given_up_at, o.attempt, o.last_error, o.worker,
-    CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
-    o.phase = 2 AND pg_catalog.position(o.acts, '"HeldSince":'::bytea) > 0 AS is_held,
-    -- A job is no older than the unfinished ones before it with its order key. Compensations come first.
-    CASE WHEN o.phase IN (1, 2) AND o.order_key IS NOT NULL THEN max(CASE
-      WHEN o.phase <> 3 THEN o.due_at
-      WHEN pg_catalog.to_timestamp(o.at / 1e6) > pg_catalog.now() THEN COALESCE(o.not_before, 0)
-      ELSE o.at
-    END) OVER (
-      PARTITION BY o.queue_key, CASE WHEN o.trigger_id LIKE '%:give-up' THEN o.trigger_id ELSE o.trigger_id || ':give-up' END, o.order_key
-      ORDER BY o.trigger_id LIKE '%:give-up' DESC, o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING
-    ) END AS turn
-  FROM {s}.queue_triggers t
-  JOIN {s}.queues q ON q.queue_key = t.queue_key
-  JOIN {s}.occurrences o ON o.queue_key = t.queue_key AND o.trigger_id = t.trigger_id AND o.phase IN (1, 2, 3, 5)
+  SELECT r.*,
+    CASE WHEN GREATEST(r.due, COALESCE(r.turn, 0), r.first_recorded_at) <= r.now AND r.due IS NOT NULL
+      THEN GREATEST(r.due, COALESCE(r.turn, 0), r.first_recorded_at)
+    END AS due_since,
+    CASE WHEN r.wait_reason = 'retrying' OR (r.phase = 3 AND r.is_repeated) THEN COALESCE(
+      r.first_failed_at,
+      -- Older releases don't store the first failure.
+      CASE WHEN r.epoch = r.attempt THEN GREATEST(r.recorded_at, COALESCE(r.not_before, 0)) ELSE LEAST(COALESCE(r.due_at, r.now), r.now) END
+    ) END AS failing_at
+  FROM (
+    -- This is the rule of package jobwait. The first line that applies decides.
+    SELECT f.*,
+      CASE
+        WHEN f.phase NOT IN (1, 2) THEN NULL
+        WHEN f.is_held THEN 'held'
+        WHEN f.stored_wait IN ('in_doubt', 'awaiting_children') THEN f.stored_wait
+        WHEN f.is_later AND f.stored_wait IN ('sleeping', 'awaiting_signal') THEN f.stored_wait
+        WHEN f.failed = 1 OR f.first_failed_at IS NOT NULL OR f.stored_wait = 'retrying' THEN 'retrying'
+        WHEN f.is_later THEN 'scheduled'
+        WHEN f.is_behind THEN 'behind_order_key'
+        WHEN f.is_limited THEN 'rate_limited'
+        ELSE 'due'
+      END AS wait_reason,
+      NOT f.has_hold AND (f.first_failed_at IS NOT NULL OR (f.epoch = f.attempt AND f.counted > 1 AND f.last_error IS NOT NULL)) AS is_repeated
+    FROM (
+      -- Patterns read the JSON in acts, because a cast fails on an operator's reason that has U+0000.
+      SELECT
+        q.event_store, q.application, q.namespace, t.paused_by, t.rate_count, t.is_limited, t.now,
+        o.trigger_id, o.idempotency_id, o.phase, o.recorded_at, o.not_before, o.due_at, o.ended_at, o.given_up_at,
+        o.attempt, o.epoch, o.failed, o.last_error, o.worker,
+        CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
+        o.phase = 2 AND o.at > t.now AS is_later,
+        o.phase = 2 AND pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"HeldSince":"([^"]*)') IS NOT NULL AS is_held,
+        pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"HeldSince":"([^"]*)') IS NOT NULL AS has_hold,
+        o.attempt - COALESCE(pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"Uncounted":([0-9]+)')::bigint, 0) AS counted,
+        (pg_catalog.date_part('epoch', pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"FailingSince":"([^"]*)')::timestamptz) * 1e6)::bigint AS first_failed_at,
+        COALESCE((pg_catalog.date_part('epoch', pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"FirstRecordedAt":"([^"]*)')::timestamptz) * 1e6)::bigint, o.recorded_at) AS first_recorded_at,
+        -- Older releases store only words for what a flow waits for, and nothing for the sleep of a job.
+        COALESCE(pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"Wait":"([^"]*)'), CASE
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') IS NULL THEN CASE
+            WHEN o.epoch > 0 AND o.postponed = 0 AND o.failed = 0 AND pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"FailingSince":"([^"]*)') IS NULL THEN 'sleeping'
+          END
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'the end of the sleep%' THEN 'sleeping'
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'signal %' THEN 'awaiting_signal'
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'the child%' THEN 'awaiting_children'
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'the end of its %' THEN 'awaiting_children'
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'a call that is in doubt%' THEN 'in_doubt'
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'the next attempt%' THEN 'retrying'
+          WHEN pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"WaitsFor":"([^"]*)') LIKE 'its next run%' THEN 'retrying'
+        END) AS stored_wait,
+        -- A job is no older than the unfinished ones before it with its order key. Compensations come first.
+        CASE WHEN o.phase IN (1, 2) AND o.order_key IS NOT NULL THEN max(CASE
+          WHEN o.phase <> 3 THEN o.due_at
+          WHEN o.at > t.now THEN COALESCE(o.not_before, 0)
+          ELSE o.at
+        END) OVER earlier END AS turn,
+        -- It also waits for a later job with its order key that runs.
+        o.order_key IS NOT NULL AND (
+          count(CASE WHEN o.phase <> 5 THEN 1 END) OVER earlier > 0 OR count(CASE WHEN o.phase = 3 AND o.at > t.now THEN 1 END) OVER same_key > 0
+        ) AS is_behind
+      FROM (
+        SELECT t.queue_key, t.trigger_id, t.rate_count, clock.now,
+          -- Only older releases obey the operator countersign.flow.
+          NULLIF(t.paused_by, 'countersign.flow') AS paused_by,
+          NULLIF(t.paused_by, 'countersign.flow') IS NULL AND (t.queue_key, COALESCE(compensated.trigger_id, t.trigger_id)) IN (
+            -- The triggers whose rate limit is in effect: no job may begin now, or one may since a moment ago, and there is room for it.
+            SELECT l.queue_key, l.trigger_id
+            FROM (
+              -- next_start is as in rules.Bucket. The period is in ns, and the times are in µs.
+              SELECT b.*, b.rate_at - (b.size - 1) * ((b.rate_period + 1000 * (b.rate_count - b.smoothing) - 1) / (1000 * (b.rate_count - b.smoothing))) AS next_start
+              FROM (
+                SELECT queue_key, trigger_id, live_leases, rate_count, rate_period, rate_at,
+                  COALESCE(rate_burst, GREATEST(1, LEAST(rate_count * 50000000 / rate_period, rate_count / 20))) AS size,
+                  CASE WHEN rate_burst IS NULL THEN GREATEST(1, LEAST(rate_count * 50000000 / rate_period, rate_count / 20)) - 1 ELSE 0 END AS smoothing,
+                  (pg_catalog.date_part('epoch', pg_catalog.now()) * 1e6)::bigint AS now
+                FROM {s}.queue_triggers
+                WHERE rate_count > 0 AND rate_period > 0 AND rate_at IS NOT NULL AND NULLIF(paused_by, 'countersign.flow') IS NULL
+              ) b
+            ) l
+            WHERE l.now < l.next_start OR (
+              l.now < l.next_start + GREATEST(30000000, LEAST(l.rate_period / l.rate_count / 1000, 300000000))
+              AND GREATEST(l.live_leases, 1) > (
+                SELECT count(*) FROM {s}.occurrences running
+                WHERE running.queue_key = l.queue_key AND running.trigger_id = l.trigger_id AND running.phase = 3 AND running.at > l.now
+              )
+            )
+          ) AS is_limited
+        FROM (SELECT (pg_catalog.date_part('epoch', pg_catalog.now()) * 1e6)::bigint AS now OFFSET 0) clock
+        CROSS JOIN {s}.queue_triggers t
+        -- Compensations share the rate limit of the jobs that they give up.
+        LEFT JOIN {s}.queue_triggers compensated ON t.trigger_id LIKE '%:give-up' AND compensated.rate_count > 0
+          AND compensated.queue_key = t.queue_key AND compensated.trigger_id = pg_catalog.substr(t.trigger_id, 1, GREATEST(pg_catalog.length(t.trigger_id) - 8, 0))
+      ) t
+      JOIN {s}.queues q ON q.queue_key = t.queue_key
+      JOIN {s}.occurrences o ON o.queue_key = t.queue_key AND o.trigger_id = t.trigger_id AND o.phase IN (1, 2, 3, 5)
+      WINDOW
+        same_key AS (PARTITION BY o.queue_key, CASE WHEN o.trigger_id LIKE '%:give-up' THEN o.trigger_id ELSE o.trigger_id || ':give-up' END, o.order_key),
+        earlier AS (same_key ORDER BY o.trigger_id LIKE '%:give-up' DESC, o.number ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING)
+    ) f
+  ) r
 ) j
 UNION ALL
 SELECT
@@ -157,7 +247,9 @@ SELECT
   END,
   p.subject,
   CASE WHEN p.state <> 'parked' AND p.waits_for IS NULL AND pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) END,
-  p.kind
+  p.kind,
+  NULL::text,
+  NULL::timestamptz
 FROM {s}.pending_effects p
 JOIN {s}.owners w ON w.owner_id = p.owner
 JOIN {s}.outbox e ON e.owner_key = w.owner_key AND e.effect_id = p.effect
@@ -187,7 +279,9 @@ SELECT
     WHEN d.state = 'terminal_failure' OR d.reference IS NOT NULL OR d.lease_until > pg_catalog.now() THEN NULL
     ELSE COALESCE(d.lease_until, d.reserved_at, d.received_at)
   END,
-  pg_catalog.left(d.message, GREATEST(pg_catalog.strpos(d.message, ':') - 1, 0))
+  pg_catalog.left(d.message, GREATEST(pg_catalog.strpos(d.message, ':') - 1, 0)),
+  NULL::text,
+  NULL::timestamptz
 FROM {s}.deliveries d
 JOIN {s}.evidence v ON v.message_key = d.message
 WHERE d.state IN ('received', 'reserved', 'pending_effect', 'effect_indeterminate', 'effect_confirmed', 'terminal_failure')
@@ -206,7 +300,9 @@ SELECT
   'it was refused',
   CASE WHEN r.message_key !~ '[^-A-Za-z0-9_.~$&+=:@/]' THEN 'delivery/' || pg_catalog.replace(r.message_key, '/', '%2F') END,
   NULL::timestamptz,
-  pg_catalog.left(r.message_key, GREATEST(pg_catalog.strpos(r.message_key, ':') - 1, 0))
+  pg_catalog.left(r.message_key, GREATEST(pg_catalog.strpos(r.message_key, ':') - 1, 0)),
+  NULL::text,
+  NULL::timestamptz
 FROM {s}.refused_deliveries r
 UNION ALL
 SELECT
@@ -221,7 +317,9 @@ SELECT
   'its handler has failed, and the broker must deliver it again',
   CASE WHEN f.handler || f.message_id !~ '[^-A-Za-z0-9_.~$&+=:@]' THEN 'message/' || f.handler || '/' || f.message_id END,
   pg_catalog.to_timestamp(f.last_at / 1e6),
-  f.handler
+  f.handler,
+  NULL::text,
+  NULL::timestamptz
 FROM {s}.failed_attempts f
 WHERE NOT EXISTS (SELECT 1 FROM {s}.answers a WHERE a.handler = f.handler AND a.message_id = f.message_id)
   -- This row says up to when answers were pruned.
@@ -243,7 +341,9 @@ SELECT
   END,
   subject,
   CASE WHEN state <> 'quarantined' AND retry_at <= pg_catalog.now() THEN retry_at END,
-  observer
+  observer,
+  NULL::text,
+  NULL::timestamptz
 FROM {s}.stuck_partitions
 UNION ALL
 SELECT
@@ -259,7 +359,9 @@ SELECT
   CASE WHEN b.holder IS NOT NULL AND pg_catalog.to_timestamp(b.lease_until / 1e6) > pg_catalog.now() THEN 'runner ' || b.holder || ' catches up' ELSE 'no runner holds it' END,
   NULL::text,
   CASE WHEN b.at IS NOT NULL THEN LEAST(pg_catalog.to_timestamp(GREATEST(b.at, b.fence) / 1e6), pg_catalog.now()) END,
-  b.name
+  b.name,
+  NULL::text,
+  NULL::timestamptz
 FROM (
   -- The time of a replay is not stored.
   SELECT o.name, o.holder, o.lease_until, o.fence,
@@ -320,14 +422,16 @@ SELECT
   CASE WHEN c.last_error IS NULL THEN 'no worker has recorded its tick' ELSE 'it records no jobs' END,
   NULL::text,
   c.tick,
-  c.schedule_id
+  c.schedule_id,
+  NULL::text,
+  NULL::timestamptz
 FROM (
   SELECT schedule_id, through, last_error,
     CASE WHEN wake_at > through AND pg_catalog.to_timestamp(wake_at / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(wake_at / 1e6) END AS tick
   FROM {s}.schedules
 ) c
 WHERE c.tick IS NOT NULL OR c.last_error IS NOT NULL;
-COMMENT ON VIEW {s}.unfinished_work IS 'Everything that waits, is in progress, or needs an operator, and why. stopped_at is about when it failed last. waiting_since is when it could first have run, and null if it is not due. place is its trigger, kind of effects, gate, observer or schedule.';
+COMMENT ON VIEW {s}.unfinished_work IS 'Everything that waits, is in progress, or needs an operator, and why. stopped_at is about when it failed last. waiting_since is when it could first have run, or when a job that keeps failing failed first, and null if it is not due. place is its trigger, kind of effects, gate, observer or schedule. wait_reason is why a job waits, and failing_since is its first failure: both are null for other kinds.';
 
 -- This comes last, because its lock stops all recording until the commit.
 ALTER TABLE {s}.occurrence_ids ADD COLUMN is_generated bigint;
