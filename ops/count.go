@@ -92,9 +92,13 @@ func countJobs(ctx context.Context, l *look, f Filter, t tally) error {
 			return err
 		}
 		for _, status := range triggers {
-			if (trigger == "" || status.Trigger == trigger) && f.hasName(status.Trigger, scope.Namespace) {
-				detail, _ := details.Get(port.Backlog{Name: status.Trigger})
-				t.addTrigger(status, detail)
+			if (trigger != "" && status.Trigger != trigger) || !f.hasName(status.Trigger, scope.Namespace) {
+				continue
+			}
+			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
+			t.addTrigger(status, detail)
+			if l.port != nil {
+				t.addReasons(status, detail)
 			}
 		}
 	}
@@ -107,11 +111,16 @@ func (t tally) addTrigger(status occurrence.TriggerStatus, detail port.Detail) {
 	}
 	quarantined := status.Counts[occurrence.Quarantined]
 	t.add("", quarantined+detail.Held, quarantined >= occurrence.MaxCount)
-	if detail.ByWait == nil {
-		return
+}
+
+// addReasons marks all reasons as cut if some jobs have none, as behind a wrapper that does not pass the context on.
+func (t tally) addReasons(status occurrence.TriggerStatus, detail port.Detail) {
+	unexplained := status.Counts[occurrence.Waiting]
+	for _, n := range detail.ByWait {
+		unexplained -= n
 	}
 	for _, reason := range jobwait.All() {
-		t.add(string(reason), detail.ByWait[reason], detail.IsCut)
+		t.add(string(reason), detail.ByWait[reason], detail.IsCut || unexplained > 0)
 	}
 }
 

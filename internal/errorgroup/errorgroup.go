@@ -64,9 +64,9 @@ func containsFold(text, part string) bool {
 	return strings.Contains(strings.ToLower(text), strings.ToLower(part))
 }
 
-// oneLine returns valid UTF-8 with one space for each run of spaces and control characters.
+// oneLine returns valid UTF-8 with one space for each run of spaces and unprintable characters, so that it can be copied from a terminal.
 func oneLine(text string) string {
-	isGap := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }
+	isGap := func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }
 	return strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "\uFFFD"), isGap), " ")
 }
 

@@ -83,7 +83,7 @@ func (c *call) actOn(ctx context.Context, a ops.Action, arg string) (_ ops.Item,
 		d.Seen = c.seen
 	}
 	i, err := ops.Do(ctx, c.db, d)
-	return i, c.explainCancel(d, err)
+	return i, c.tellFirst(ctx, d, c.explainCancel(d, err))
 }
 
 func (c *call) printDone(a ops.Action, i ops.Item) error {

@@ -6,10 +6,12 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -71,6 +73,9 @@ func (c *call) bulkFilter(ctx context.Context, a ops.Action) (ops.Filter, error)
 	if f.Kind == target.Kind {
 		f.State = cmp.Or(f.State, target.State)
 	}
+	if a == ops.Run && f.Kind == countersign.EffectSubject {
+		f.State = cmp.Or(f.State, stateRetrying)
+	}
 	if f.Trigger != "" { // a typing mistake must not look like success
 		_, err = ops.Show(ctx, c.db, f.Trigger, ops.ShowOptions{})
 	}
@@ -84,18 +89,31 @@ type preview struct {
 	Offers int        `json:"offers"` // the action
 	Seen   string     `json:"seen"`
 	Items  []ops.Item `json:"items"`
+	*selection.Tally
+}
+
+// remarks say which waiting jobs the action takes, and how to get those that it leaves out.
+func (p preview) remarks() []string {
+	remarks := p.Sentences()
+	for _, reason := range slices.Sorted(maps.Keys(p.LeftOut)) {
+		remarks = append(remarks, "To run those too, choose them with -state "+string(reason)+".")
+	}
+	return remarks
 }
 
 // readPreview reads all records of a filter before any is touched, so that none can come again.
 func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (preview, error) {
-	p := preview{DryRun: true, Items: []ops.Item{}}
+	p := preview{DryRun: true, Items: []ops.Item{}, Tally: selection.NewTally(string(a), string(f.State))}
 	var marks []string
 	progress := c.progress()
 	_, err := c.eachItem(ctx, f, 0, func(i ops.Item) error {
 		offers := isOffered(i, a)
 		isOtherKind := f.Kind == "" && f.State == "" && !slices.Contains([]string{countersign.JobSubject, countersign.EffectSubject, countersign.PartitionSubject}, kindOf(i.Subject))
-		isDue := a == ops.Run && i.State == string(occurrence.Waiting)
+		isDue := a == ops.Run && (i.State == string(occurrence.Waiting) || i.State == "pending")
 		if !offers && (isOtherKind || isDue) {
+			return nil
+		}
+		if offers && !p.Take(i.Wait) {
 			return nil
 		}
 		if offers {
@@ -133,7 +151,13 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 		return false, errors.New("-seen is missing: it says what you have looked at, and -dry-run prints it")
 	case c.seen != "" && c.seen != p.Seen:
 		c.complain(errors.New("nothing was changed, because the records are not those that you have seen: look at them again with -dry-run"))
+		c.noteLatestAct(ctx, f)
 		return true, nil
+	}
+	if a == ops.Run && !c.json { // -all needs no preview, so this can be the only place that says it
+		for _, remark := range p.remarks() {
+			c.note(remark)
+		}
 	}
 	progress := c.progress()
 	outcome, err := ops.DoAll(ctx, c.db, c.decision(a), p.Items, func(o ops.Outcome) {
@@ -146,7 +170,8 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 	if a == ops.Cancel && slices.ContainsFunc(outcome.Refused, func(i ops.Item) bool { return slices.Contains(i.Actions, ops.Abort) }) {
 		c.note("for flows, use " + c.program.Name + " undo, or add -without-undo to end them at once")
 	}
-	return isRefused, cmp.Or(c.printOutcome(outcome), err)
+	c.noteFirst(ctx, a, changedItems(p.Items, outcome))
+	return isRefused, cmp.Or(c.printOutcome(outcome, p.Tally), err)
 }
 
 // isOffered reports whether the item of a list may take an action. Only its history says whether a flow has an open step.
@@ -175,10 +200,18 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 	if c.json {
 		return c.printJSON(p)
 	}
-	if err := c.printItems(p.Items); err != nil || p.Total == 0 {
+	if err := c.printItems(p.Items); err != nil {
 		return err
 	}
-	fmt.Fprintf(c.out, "\nwould %s %d of %s; nothing was changed\n", c.name, p.Offers, count(p.Total, "record"))
+	if p.Total > 0 {
+		fmt.Fprintf(c.out, "\nwould %s %d of %s; nothing was changed\n", c.name, p.Offers, count(p.Total, "record"))
+	}
+	for _, remark := range p.remarks() {
+		fmt.Fprintln(c.out, remark)
+	}
+	if p.Total == 0 {
+		return nil
+	}
 	for _, i := range p.Items {
 		if !isOffered(i, a) {
 			fmt.Fprintln(c.out, clean(fmt.Sprintf("not %s: %s", i.Subject, reasonAgainst(i, a))))
@@ -188,9 +221,12 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 	return nil
 }
 
-func (c *call) printOutcome(o ops.Outcome) error {
+func (c *call) printOutcome(o ops.Outcome, waits *selection.Tally) error {
 	if c.json {
-		return c.printJSON(o)
+		return c.printJSON(struct {
+			ops.Outcome
+			*selection.Tally
+		}{o, waits})
 	}
 	for _, s := range o.Changed {
 		fmt.Fprintln(c.out, clean(string(s))+" has changed meanwhile, and was left alone")

@@ -49,7 +49,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "list", args: "[KIND | TRIGGER]", about: "List what needs somebody: everything, one kind (jobs, effects, partitions, deliveries, schedules, triggers), or the jobs of a trigger.", example: "-state waiting send-invoice",
+		name: "list", args: "[KIND | TRIGGER]", about: "List what needs attention: everything, one kind (jobs, outbox, partitions, calls, schedules, kinds), or the jobs of a trigger.", example: "-state waiting send-invoice",
 		own: (*call).isKind, most: 1, run: printList, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.IntVar(&o.limit, "limit", 100, "at most so many; 0 is all")
@@ -57,6 +57,8 @@ var commands = []command{
 			f.BoolVar(&o.newest, "newest", false, "of jobs that have ended, the last one comes first")
 		},
 	},
+	countsCommand,
+	errorsCommand,
 	findCommand,
 	{
 		name: "show", args: "SUBJECT", about: "Tell the story of a record: what has caused it, what has happened, and what you can do.", example: "message/reserve-stock/order-42",
@@ -78,7 +80,7 @@ var commands = []command{
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Retry), flags: selecting,
 	},
 	{
-		name: "run", args: "SUBJECT...", about: "Run waiting jobs now, instead of at their time.", example: `-reason "the customer is waiting" job/8f0c`,
+		name: "run", args: "SUBJECT...", about: "Run waiting jobs now, instead of at their time, or send outbox messages that have failed.", example: `-reason "the customer is waiting" job/8f0c`,
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Run), flags: selecting,
 	},
 	{

@@ -3,6 +3,7 @@ package command
 import (
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"slices"
 	"strings"
@@ -16,19 +17,39 @@ import (
 // taken them for.
 var firstKinds = []string{countersign.JobSubject, countersign.EffectSubject, countersign.PartitionSubject, countersign.DeliverySubject}
 
-// kindNamed returns the kind for a word, also in the plural, or "".
+// kinds are those that list has, with the words that operators use for them.
+var kinds = []struct{ name, word string }{
+	{countersign.JobSubject, "jobs"},
+	{countersign.EffectSubject, "outbox"},
+	{countersign.PartitionSubject, "partitions"},
+	{countersign.DeliverySubject, "calls"},
+	{countersign.ScheduleSubject, "schedules"},
+	{countersign.TriggerSubject, "kinds"},
+}
+
+func wordFor(kind string) string {
+	for _, k := range kinds {
+		if k.name == kind {
+			return k.word
+		}
+	}
+	return kind
+}
+
+// kindNamed returns the kind for its name or the operators' word, in the singular or the plural, or "".
 func kindNamed(word string) string {
-	word = strings.ToLower(word)
-	for _, kind := range []string{word, strings.TrimSuffix(word, "s"), strings.TrimSuffix(word, "ies") + "y"} {
-		if ops.States(kind) != nil {
-			return kind
+	word = strings.Replace(strings.ToLower(word), "job-kind", "kind", 1)
+	forms := []string{word, word + "s", strings.TrimSuffix(word, "s"), strings.TrimSuffix(word, "ies") + "y"}
+	for _, k := range kinds {
+		if slices.Contains(forms, k.name) || slices.Contains(forms, k.word) {
+			return k.name
 		}
 	}
 	return ""
 }
 
 func (c *call) isKind(arg string) bool {
-	return slices.Contains(firstKinds, arg) || isSubject(arg) || kindNamed(arg) != "" && !c.names.IsFile(arg)
+	return slices.Contains(firstKinds, arg) || isSubject(arg) || (kindNamed(arg) != "" && !c.names.IsFile(arg))
 }
 
 // otherStates are words that people know from elsewhere.
@@ -39,24 +60,49 @@ func stateNamed(word string) occurrence.State {
 	return cmp.Or(otherStates[word], occurrence.State(word))
 }
 
-func filtering(o *options, f *flag.FlagSet) {
-	f.StringVar(&o.state, "state", "", "only records in this `state`, instead of those that need somebody. Of jobs: waiting, running, completed,\n"+
-		"quarantined, cancelled, held or failed. For another kind, any word makes the command print its states")
-	f.StringVar(&o.trigger, "trigger", "", "only jobs or schedules of the trigger, and flows, with this `name`, in all tenants")
-	f.StringVar(&o.group, "name", "", "only effects of this kind, partitions of this observer, or deliveries of the gate with this `name`")
+const stateRetrying = "retrying"
+
+// naming has the flags of a filter that don't depend on what has happened to a record.
+func naming(o *options, f *flag.FlagSet) {
+	f.StringVar(&o.trigger, "trigger", "", "only jobs or schedules of the job kind, and flows, with this `name`, in all tenants")
+	f.StringVar(&o.group, "name", "", "only outbox messages of this kind, partitions of this observer, or deliveries of the gate with this `name`")
 	f.StringVar(&o.tenant, "tenant", "", "only records of the namespace with this `name`")
+}
+
+func filtering(o *options, f *flag.FlagSet) {
+	naming(o, f)
+	f.StringVar(&o.state, "state", "", "only records in this `state`, instead of those that need attention. Of jobs: waiting, running, completed,\n"+
+		"quarantined, cancelled or failed, or why they wait: due, scheduled, retrying, sleeping, awaiting_signal,\n"+
+		"awaiting_children, in_doubt, held, rate_limited or behind_order_key.\n"+
+		"For another kind, any word makes the command print its states")
 	f.Var(&o.since, "since", "only records that came into their state since this `time`, as in 12h, 1w or 2026-03-01")
+	f.Var(&o.until, "until", "only records that came into their state before this `time`")
+	errorFlag := "error"
+	if f.Name() == "outcome" { // its -error is the outcome
+		errorFlag = "with-error"
+	}
+	f.Func(errorFlag, "only records whose error has this `text`, or the group with this pattern, as the command errors prints it", o.setError)
+}
+
+// setError refuses an empty text, as that of a variable which is not set. With -all, it would choose every record.
+func (o *options) setError(text string) error {
+	if strings.TrimSpace(text) == "" {
+		return errors.New("it is empty")
+	}
+	o.failsWith = text
+	return nil
 }
 
 // hasFilter reports whether a flag of filtering is set.
 func (o *options) hasFilter() bool {
-	return o.state != "" || o.trigger != "" || o.group != "" || o.tenant != "" || o.since != moment{}
+	hasTime := o.since != moment{} || o.until != moment{}
+	return o.state != "" || o.trigger != "" || o.group != "" || o.tenant != "" || o.failsWith != "" || hasTime
 }
 
 // filter returns the filter of the flags, and of an argument that is a kind or a trigger. arg can be empty. The filter has a Kind only
 // if the argument is one, or else it has the kind ofTriggers if it chooses a trigger.
 func (c *call) filter(ctx context.Context, arg, ofTriggers string) (ops.Filter, error) {
-	f := ops.Filter{State: stateNamed(c.state), Name: c.group, Tenant: c.tenant, Since: c.since.time()}
+	f := ops.Filter{State: stateNamed(c.state), Name: c.group, Tenant: c.tenant, Since: c.since.time(), Until: c.until.time(), Error: c.failsWith}
 	trigger := c.trigger
 	if arg != "" {
 		kind, err := c.kind(ctx, arg)

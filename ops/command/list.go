@@ -60,13 +60,22 @@ func (c *call) printItems(all []ops.Item) error {
 	}
 	out := c.table("SUBJECT", "STATE", "SINCE", "TITLE", "ERROR")
 	for _, i := range all {
-		remark := i.Error
-		if remark == "" && i.WaitsFor != "" {
-			remark = "waits for " + i.WaitsFor
-		}
-		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), i.Title, firstLine(remark))
+		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), i.Title, remarkOn(i))
 	}
 	return out.Flush()
+}
+
+// remarkOn says why an item waits, and what has gone wrong. The column STATE keeps "waiting", which scripts look for.
+func remarkOn(i ops.Item) string {
+	switch {
+	case i.Error == "" && i.WaitsFor != "":
+		return firstLine("waits for " + i.WaitsFor)
+	case i.Wait == "" || i.Wait == i.State:
+		return firstLine(i.Error)
+	case i.Error == "":
+		return i.Wait
+	}
+	return i.Wait + ": " + firstLine(i.Error)
 }
 
 func (c *call) printSchedules(all []ops.Item) error {

@@ -33,6 +33,16 @@ func clean(text string) string {
 // printJSON prints a value in one line.
 func (c *call) printJSON(v any) error { return writeJSON(c.out, v) }
 
+// printEachJSON prints each value in a line of its own.
+func printEachJSON[T any](c *call, values []T) error {
+	for _, v := range values {
+		if err := c.printJSON(v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func writeJSON(w io.Writer, v any) error {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
@@ -81,14 +91,14 @@ func (t table) row(cells ...string) {
 	fmt.Fprintln(t, strings.Join(cells, "\t"))
 }
 
-// firstLine returns the beginning of a text that can be long.
+// firstLine returns the first line of a text that can be long. Of a long line it keeps both ends, because the cause of an error is last.
 func firstLine(text string) string {
-	const most = 120
-	line, _, cut := strings.Cut(text, "\n")
-	if runes := []rune(line); len(runes) > most {
-		line, cut = string(runes[:most]), true
+	const ofEachEnd = 60
+	line, _, hasMoreLines := strings.Cut(text, "\n")
+	if runes := []rune(line); len(runes) > 2*ofEachEnd {
+		line = string(runes[:ofEachEnd]) + "…" + string(runes[len(runes)-ofEachEnd:])
 	}
-	if cut {
+	if hasMoreLines {
 		line += "…"
 	}
 	return line

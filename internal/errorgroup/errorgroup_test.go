@@ -1,0 +1,112 @@
+package errorgroup_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf8"
+
+	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestErrorsThatDifferInIDsAndNumbersHaveOnePattern(t *testing.T) {
+	for want, texts := range map[string][]string{
+		"no field VATNumber":      {"no field VATNumber", " no  field\nVATNumber\n"},
+		"amount * is too low":     {"amount 5 is too low", "amount -12.50 is too low", "amount 1,000.5 is too low"},
+		"order * not found":       {"order 404 not found", "order order-4711 not found", "order 7c9e6679-7425-40de-944b-e07fc1f90ae7 not found", "order 01ARZ3NDEKTSV4RRFFQ69G5FAV not found"},
+		"charge * failed":         {"charge ch_3NqX9a failed", "charge ch_NffrFeUf failed", "charge deadbeef failed", "charge 0xc000012345 failed", "charge aZbQWxcVkLmnOPqr failed"},
+		"dial tcp *: refused":     {"dial tcp 10.0.0.7:5432: refused", "dial tcp 192.168.1.1:80: refused"},
+		"dial tcp [*]:*: refused": {"dial tcp [::1]:5432: refused", "dial tcp [fe80::abcd:beef]:80: refused"},
+		"expired at *":            {"expired at 2026-03-01T12:00:00Z", "expired at 2026-03-01 09:30:00.123+01:00", "expired at Mon, 02 Jan 2006 15:04:05", "expired at Tue Feb 3 10:00:00 2026"},
+		"timeout after *":         {"timeout after 1m30.5s", "timeout after 150µs"},
+		"no mailbox <*>":          {"no mailbox <ann@example.com>", "no mailbox <bob.b+1@mail.example.org>"},
+		`user "*" is blocked`:     {`user "alice" is blocked`, `user "u-17" is blocked`},
+		"tenant_id=* is unknown":  {"tenant_id=acme is unknown", "tenant_id=7 is unknown"},
+		"rows [*] are bad":        {"rows [1] are bad", "rows [1, 2, 3] are bad"},
+		"GET /orders/*/items":     {"GET /orders/17/items", "GET /orders/a9f/items"},
+		"HTTP 5xx for *":          {"HTTP 502 for 17", "HTTP 503 for 404"},
+		"x509: expired * ago":     {"x509: expired 3h ago"},
+		"注文*が見つかりません":             {"注文4711が見つかりません", "注文12が見つかりません"},
+		"заказ №* не найден":      {"заказ №5 не найден", "заказ №٤٧١١ не найден"},
+		"panic: index [*]":        {"panic: index [5]\n\ngoroutine 7 [running]:\nmain.a()", "panic: index [6]\ngoroutine 9 [running]:\nmain.b()"},
+	} {
+		for _, text := range texts {
+			assert.Equal(t, "«"+want+"»", errorgroup.Pattern(text), text)
+		}
+	}
+}
+
+func TestErrorsWithOtherWordsHaveOtherPatterns(t *testing.T) {
+	long := strings.Repeat("row ", 200)
+	seen := map[string]string{}
+	for _, text := range []string{
+		"timeout", "timeout while connecting", "HTTP 500", "HTTP 404", "HTTP 429", "status code: 401", "status code: 403",
+		`column "email" does not exist`, `column "phone" does not exist`, "InvalidAccessKeyID", "SignatureDoesNotMatch",
+		"s3: denied", "ec2: denied", "a\nb", "a\nc", "注文1が見つかりません", "注文1は無効です",
+		long + "expired", long + "revoked", long + "one " + long, long + "two " + long,
+	} {
+		pattern := errorgroup.Pattern(text)
+		assert.NotContains(t, seen, pattern, text)
+		seen[pattern] = text
+	}
+}
+
+func TestOwnIDCountsAsAnIDWithoutADigit(t *testing.T) {
+	assert.Equal(t, "«no plan for *»", errorgroup.Pattern("no plan for acme corp", "acme corp"))
+	assert.Equal(t, "«planning failed for *»", errorgroup.Pattern("planning failed for plan", "plan"))
+	assert.Equal(t, "«HTTP 404»", errorgroup.Pattern("HTTP 404", "404"))
+	assert.Equal(t, "«customer is blocked»", errorgroup.Pattern("customer is blocked", "customer is blocked"))
+}
+
+func TestLongErrorKeepsBothEndsWhereverTheStoreHasCutIt(t *testing.T) {
+	rows := strings.Repeat("row ", 500)
+	pattern := errorgroup.Pattern("send 1 " + rows + "r … ow " + rows + "certificate has expired")
+	assert.Regexp(t, `^«send \* row .*….* certificate has expired»$`, pattern)
+	assert.Equal(t, pattern, errorgroup.Pattern("send 22 "+rows+"ro … w "+rows+"certificate has expired"))
+}
+
+func TestPatternMatchesOnlyItsGroup(t *testing.T) {
+	pattern := errorgroup.Pattern("timeout")
+	assert.True(t, errorgroup.Matches(pattern, "timeout"))
+	assert.False(t, errorgroup.Matches(pattern, "timeout while connecting"))
+	assert.False(t, errorgroup.Matches(pattern, "got «timeout» twice"))
+	assert.False(t, errorgroup.Matches(pattern, ""))
+}
+
+func TestOtherTextMatchesAPartOfTheError(t *testing.T) {
+	assert.True(t, errorgroup.Matches("vatnumber", "no field VATNumber"))
+	assert.True(t, errorgroup.Matches("order * not", "the order 17 not found"))
+	assert.False(t, errorgroup.Matches("order 18", "the order 17 not found"))
+}
+
+func TestRandomIDsFormOneGroup(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 2_000 {
+		at := time.Unix(r.Int64N(1<<32), r.Int64N(1e9)).UTC()
+		uuid := fmt.Sprintf("%08x-%04x-%04x-%04x-%012x", r.Uint32(), r.IntN(1<<16), r.IntN(1<<16), r.IntN(1<<16), r.Int64N(1<<48))
+		text := fmt.Sprintf("job %s of %08x (%g) at %s took %s on %x:%x::%x", uuid, r.Uint32(), r.NormFloat64(), at.Format(time.RFC1123),
+			time.Duration(r.Int64N(1e12)), r.IntN(1<<16), r.IntN(1<<16), r.IntN(1<<16))
+		require.Equal(t, "«job * of * (*) at * UTC took * on *»", errorgroup.Pattern(text), text)
+	}
+}
+
+func FuzzPatternIsShortValidAndFindsItsError(f *testing.F) {
+	for _, text := range []string{"order 1", "\xff\x00", " ", "«a»", "«\n»", strings.Repeat("ü語", 300), "a@b ::: -*- id="} {
+		f.Add(text, "a")
+	}
+	f.Fuzz(func(t *testing.T, text, id string) {
+		if text == "" {
+			return
+		}
+		pattern := errorgroup.Pattern(text, id)
+		require.True(t, utf8.ValidString(pattern))
+		require.LessOrEqual(t, len(pattern), errorgroup.MaxPatternBytes)
+		require.True(t, errorgroup.IsPattern(pattern), pattern)
+		require.Equal(t, pattern, errorgroup.Pattern(pattern, id))
+		require.True(t, errorgroup.Matches(pattern, text, id))
+	})
+}
