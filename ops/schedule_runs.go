@@ -139,7 +139,7 @@ func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, stat
 		}
 	}
 	for _, run := range runs[s.name()] {
-		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "run", Detail: "its job is " + run.job.State, Link: run.job.Subject, Failed: run.job.State == stateQuarantined})
+		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.job.State, Link: run.job.Subject, Failed: run.job.State == stateQuarantined})
 		jobs = append(jobs, run.job.Subject)
 	}
 	return jobs, nil
