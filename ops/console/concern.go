@@ -1,111 +1,111 @@
 package console
 
 import (
-	"slices"
-	"strings"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
 
-// maxConcerns limits the reads of the overview: each concern can cost one.
+// maxConcerns limits the reads of the overview. A concern has a fixed number of findings, and each reads a limited number of records.
 const maxConcerns = 6
 
-// A concern is a group that needs somebody: what is wrong, why, and the buttons that help.
+// A concern is the card of a group that needs attention.
 type concern struct {
 	Group    *group
+	Findings []finding
+}
+
+// A finding is one thing that is wrong: what, why, and the buttons that help.
+type finding struct {
 	Headline string
+	Failures failureGroups
+	Samples  []record // with their errors and buttons
+	First    *record  // instead of a sample, if there are failures
+	Error    string   // if there is no record to show
+	Note     string   // of the place
 	Advice   string
-	Sample   *record // the first record that is stuck
 	Buttons  []button
 }
 
-func (r *request) concerns(groups []*group) ([]concern, error) {
+// A diagnosis collects the findings about one group.
+type diagnosis struct {
+	*request
+	group    *group
+	now      time.Time // the store's
+	findings []finding
+}
+
+func (r *request) concerns(groups []*group, now time.Time) ([]concern, error) {
 	var concerns []concern
 	for _, g := range groups[:min(len(groups), maxConcerns)] {
-		c := concern{Group: g, Headline: headline(g)}
-		if g.Paused && g.Button != nil {
-			c.Buttons = append(c.Buttons, button{Label: g.Button.Label, URL: g.Button.URL, IsPrimary: true})
-		}
-		if g.isLate {
-			c.addLateness()
-		}
-		if (g.Stuck > 0 || g.Failed > 0) && g.words.records != "" {
-			if err := c.addSample(r); err != nil {
+		d := diagnosis{request: r, group: g, now: now}
+		for _, check := range []func() error{d.checkStuck, d.checkHeld, d.checkFailing, d.checkPause, d.checkLateness, d.checkDoubt, d.checkOrder} {
+			if err := check(); err != nil {
 				return nil, err
 			}
 		}
-		if len(c.Buttons) == 0 && g.Kind == ops.SchedulePlace {
-			c.Buttons = append(c.Buttons, button{Label: "See schedules", URL: listLink(g.Kind)})
-		}
-		concerns = append(concerns, c)
+		concerns = append(concerns, concern{Group: g, Findings: d.findings})
 	}
 	return concerns, nil
 }
 
-func headline(g *group) string {
-	var parts []string
-	if g.Stuck > g.Held {
-		parts = append(parts, count(g.Stuck-g.Held, g.words.oneStuck, g.words.stuck))
+func (d *diagnosis) add(f finding) { d.findings = append(d.findings, f) }
+
+// filterFor finds the group's records in a state. If only one tenant needs attention, no other one is read.
+func (d *diagnosis) filterFor(state occurrence.State) ops.Filter {
+	f := d.group.filter()
+	if d.group.Kind == ops.TriggerPlace && len(d.group.urgent) == 1 {
+		f = ops.Filter{Kind: f.Kind, Trigger: d.group.urgent[0].Subject}
 	}
-	if g.Held > 0 && jobstep.IsFlow(g.Name) {
-		parts = append(parts, count(g.Held, "flow is held", "flows are held"))
-	} else if g.Held > 0 {
-		parts = append(parts, count(g.Held, "job is held", "jobs are held"))
-	}
-	if g.isLate {
-		parts = append(parts, "Work has waited for "+formatDuration(g.Age))
-	}
-	switch {
-	case g.Paused && g.Tenants > 1:
-		parts = append(parts, "Paused in "+count(g.paused, "tenant", "tenants"))
-	case g.Paused:
-		parts = append(parts, "Paused, with "+count(g.Waiting, "job", "jobs")+" waiting")
-	}
-	if g.Failed > 0 {
-		parts = append(parts, count(g.Failed, "message was", "messages were")+" refused or given up")
-	}
-	return strings.Join(parts, ". ")
+	f.State = state
+	return f
 }
 
-func (c *concern) addLateness() {
-	g := c.Group
-	c.Advice = "Check that " + g.words.runner + " is running."
-	if g.Running > 0 {
-		c.Advice = "Some of it is running, but the oldest does not get its turn. It may need more concurrency."
+// countJobs is as in "1 flow is held" and "2 jobs are held".
+func (d *diagnosis) countJobs(n int, oneDoes, manyDo string) string {
+	noun := "job"
+	if jobstep.IsFlow(d.group.Name) {
+		noun = "flow"
 	}
-	if url := g.OldestURL(); url != "" {
-		c.Buttons = append(c.Buttons, button{Label: "See the oldest", URL: url})
-	} else if url := g.ListURL(occurrence.Waiting); url != "" {
-		c.Buttons = append(c.Buttons, button{Label: "See what waits", URL: url})
-	}
+	return count(n, noun+" "+oneDoes, noun+"s "+manyDo)
 }
 
-func (c *concern) addSample(r *request) error {
-	g := c.Group
-	f := g.filter()
-	f.Limit = pageSize              // a filter by name can pass over other records
-	if g.Kind == ops.TriggerPlace { // no other tenant needs to be read
-		f = ops.Filter{Kind: f.Kind, Trigger: g.stuckAt, Limit: 1}
-	}
-	page, err := r.store.list(r.Context(), f)
-	if err != nil {
-		return err
-	}
-	all := button{Label: "See all", URL: g.ListURL("")}
-	if len(page.Items) == 0 {
-		c.Buttons = append(c.Buttons, all)
+func (d *diagnosis) checkPause() error {
+	g := d.group
+	if !g.Paused {
 		return nil
 	}
-	c.Sample = &r.rows(page.Items[:1])[0]
-	if g.Stuck+g.Failed == 1 && len(c.Sample.Buttons) > 0 {
-		c.Buttons = append(c.Buttons, c.Sample.Buttons...)
-		return nil
+	f := finding{Headline: "Paused, with " + count(g.Waiting, "job", "jobs") + " waiting", Advice: "None of its jobs begins until somebody resumes it."}
+	if g.Tenants > 1 {
+		f.Headline = "Paused in " + count(g.paused, "tenant", "tenants")
 	}
-	if r.operator.MayAct && slices.Contains(page.Items[0].Actions, ops.Retry) {
-		c.Buttons = append(c.Buttons, button{Label: verbs[ops.Retry].BulkLabel, URL: bulkLink(g.filter(), ops.Retry), IsPrimary: true})
+	for _, p := range g.urgent {
+		if p.Paused && f.Note == "" { // it says who has paused it, and why
+			f.Note = p.Note
+		}
 	}
-	c.Buttons = append(c.Buttons, all)
+	if d.operator.MayAct {
+		resume := g.pauseButton()
+		resume.IsPrimary = true
+		f.Buttons = append(f.Buttons, resume)
+	}
+	d.add(f)
+	return nil
+}
+
+// checkDoubt only points to the calls. They have a card of their own, with the buttons.
+func (d *diagnosis) checkDoubt() error {
+	if n := d.group.Waits.InDoubt; n > 0 {
+		f := d.group.filter()
+		f.State = occurrence.State(jobwait.InDoubt)
+		d.add(finding{
+			Headline: d.countJobs(n, "has a call in doubt", "have a call in doubt"),
+			Advice:   "A retry can't help. Find out whether the call has happened, and say so under Calls.",
+			Buttons:  []button{{Label: "See them", URL: filterLink("list", f)}},
+		})
+	}
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strconv"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/ratetext"
@@ -92,20 +91,6 @@ func showLimits(r *request) (response, error) {
 		data.Choices = append(data.Choices, kindLimitsOf(k))
 	}
 	return limitsResponse(http.StatusOK, data), nil
-}
-
-// pageOf returns the rows of one page, from a position on. here is the link of the first page.
-func pageOf[Row any](all []Row, position, here string) ([]Row, pager) {
-	from, _ := strconv.Atoi(position) // what is no number means the first page
-	from = max(min(from, len(all)-1), 0)
-	var p pager
-	if from > 0 {
-		p.FirstURL = here
-	}
-	if from+pageSize < len(all) {
-		p.NextURL = extend(here, "from", strconv.Itoa(from+pageSize))
-	}
-	return all[from:min(from+pageSize, len(all))], p
 }
 
 func limitsResponse(status int, data limitsPage) response {

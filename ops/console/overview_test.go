@@ -21,19 +21,21 @@ func TestOverviewSaysWhatIsStuckAndWhy(t *testing.T) {
 	concerns, tables, found := strings.Cut(text, "Longest wait")
 	require.True(t, found)
 	for _, concern := range []string{
-		"3 jobs are quarantined send-invoice order-1 smtp: 552 mailbox is full",
-		"1 effect is parked order-6 confirm no template for",
-		"1 delivery needs a decision call charge of checkout order-",
-		"1 partition is quarantined bookkeeping order-7 no account for card",
+		"job kind send-invoice 3 jobs are quarantined 3 smtp: 552 mailbox is full",
+		"1 outbox message is parked order-6 confirm Parked no template for",
+		"1 call needs a decision call charge of checkout order-",
+		"Ask the other system",
+		"1 partition is quarantined bookkeeping order-7 Quarantined no account for card",
 		"export 2 tenants Work has waited for 1 h 59 min",
 		"Check that a worker with a handler for it is running",
 	} {
 		assert.Contains(t, concerns, concern)
 	}
-	for _, place := range []string{"Triggers", "ask-for-review 3 for later", "Relays", "Gates", "Observers", "Schedules"} {
+	for _, place := range []string{"Job kinds", "ask-for-review 3 scheduled", "Outbox", "Calls", "Observers", "Schedules"} {
 		assert.Contains(t, tables, place)
 	}
 	assert.NotContains(t, text, "Work moves")
+	assert.NotContains(t, tables, "Projections", "the shop has none")
 }
 
 func TestOverviewIsGreenOnlyWhileWorkMoves(t *testing.T) {
@@ -50,7 +52,7 @@ func TestOverviewIsGreenOnlyWhileWorkMoves(t *testing.T) {
 
 	database.Advance(time.Second)
 	late := ann.get("")
-	assert.Contains(t, late.text(), "1 place needs somebody")
+	assert.Contains(t, late.text(), "1 problem needs attention")
 	assert.Contains(t, late.click("See the oldest").text(), "export march")
 }
 

@@ -1,0 +1,231 @@
+package console
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+)
+
+const (
+	maxCardGroups  = 3
+	maxCardSamples = 3 // of calls, which need a decision each
+
+	// maxCardFailures is how many records a finding groups. It is less than a list does, because the script keeps loading the overview.
+	maxCardFailures = 1_000
+)
+
+// checkStuck tells of the records that have stopped for good, and wait for a decision.
+func (d *diagnosis) checkStuck() error {
+	g := d.group
+	stuck := g.Stuck - g.Held
+	if stuck+g.Failed == 0 {
+		return nil
+	}
+	f := finding{Headline: stuckHeadline(g, stuck)}
+	var err error
+	switch g.Kind {
+	case ops.SchedulePlace, ops.ErasurePlace: // they have no list of their records
+		f.Note = g.Note
+		f.Error = g.Error
+		if g.Kind == ops.SchedulePlace {
+			f.Buttons = append(f.Buttons, button{Label: "See schedules", URL: listLink(g.Kind)})
+		}
+	case ops.GatePlace:
+		err = d.addCalls(&f)
+	case ops.TriggerPlace:
+		f.Advice = "A quarantined job is not tried again by itself. Repair the cause, and then retry."
+		err = d.addFailures(&f, d.filterFor(occurrence.Quarantined), stuck)
+	default:
+		err = d.addFailures(&f, d.filterFor(""), stuck)
+	}
+	d.add(f)
+	return err
+}
+
+func stuckHeadline(g *group, stuck int) string {
+	var parts []string
+	if stuck > 0 && g.areCallsOfJobs() {
+		parts = append(parts, count(stuck, "call needs a decision", "calls need a decision"))
+	} else if stuck > 0 {
+		parts = append(parts, count(stuck, g.words.oneStuck, g.words.stuck))
+	}
+	if g.Failed > 0 {
+		parts = append(parts, count(g.Failed, "message was", "messages were")+" refused or given up")
+	}
+	return strings.Join(parts, ". ")
+}
+
+func (d *diagnosis) checkHeld() error {
+	g := d.group
+	if g.Held == 0 {
+		return nil
+	}
+	f := finding{
+		Headline: d.countJobs(g.Held, "is held", "are held"),
+		Advice:   "A held job goes on by itself once a deployment has removed the cause in its error.",
+	}
+	if jobstep.IsFlow(g.Name) {
+		f.Advice = "Nothing is undone or lost while a flow is held. Repair the cause and retry, give the step its outcome, or cancel and undo the flow."
+	}
+	err := d.addFailures(&f, d.filterFor(occurrence.State(jobwait.Held)), g.Held)
+	d.add(f)
+	return err
+}
+
+// checkFailing tells of the jobs and outbox messages that fail, and are tried again by themselves.
+func (d *diagnosis) checkFailing() error {
+	g := d.group
+	if g.Failing == 0 {
+		return nil
+	}
+	retrying := d.filterFor(occurrence.State(jobwait.Retrying))
+	var f finding
+	if err := d.addFailures(&f, retrying, g.Failing); err != nil {
+		return err
+	}
+	if len(f.Failures.Groups) == 0 && len(f.Samples) == 0 { // their next attempts are running
+		f.Error = g.Error
+	}
+	if g.Kind == ops.RelayPlace {
+		d.describeFailingOutbox(&f, retrying)
+	} else {
+		d.describeFailingJobs(&f)
+	}
+	d.add(f)
+	return nil
+}
+
+func (d *diagnosis) describeFailingJobs(f *finding) {
+	g := d.group
+	f.Headline = d.countJobs(g.Failing, "is failing", "are failing")
+	if !g.FailingSince.IsZero() {
+		f.Advice = "The first failure was " + formatRelative(g.FailingSince, d.now) + ". "
+	}
+	switch {
+	case g.Paused && g.Tenants == 1:
+		f.Advice += "There is no next attempt while the job kind is paused."
+	case g.Running == 0 && d.isOverdue(*f):
+		f.Advice += "The next attempt is overdue. Check that " + g.words.runner + " is running."
+	default:
+		f.Advice += "Attempts go on by themselves, with growing delays. Once the cause is repaired, you can end the delay."
+	}
+}
+
+func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
+	g := d.group
+	f.Headline = "Sending fails"
+	if waiting := g.Outbox(); waiting != "" {
+		f.Headline += ", with " + waiting + " waiting"
+	}
+	switch {
+	case g.RetryAt.After(d.now):
+		f.Advice = "The next attempt is " + formatRelative(g.RetryAt, d.now) + ". If the receiver is back, you can end the delay."
+	case !g.RetryAt.IsZero() && d.now.Sub(g.RetryAt) > d.maxAge:
+		f.Advice = "The next attempt was due " + formatRelative(g.RetryAt, d.now) + ". Check that " + g.words.runner + " is running."
+	default:
+		f.Advice = "The relay keeps trying."
+	}
+	// Only the first message of each key fails. A button with their number would hide those that follow them.
+	if len(f.Failures.Groups) == 1 {
+		f.Failures.Groups[0].Count = ""
+		f.Failures.Groups[0].Buttons = nil
+	}
+	for i := range f.Samples {
+		f.Samples[i].Buttons = nil
+	}
+	f.Buttons = nil
+	if d.operator.MayAct {
+		f.Buttons = append(f.Buttons, button{Label: sendNow.Label, URL: bulkLink(retrying, ops.Run), IsPrimary: true})
+	}
+	f.Buttons = append(f.Buttons, button{Label: "See all", URL: g.ListURL(occurrence.Waiting)})
+}
+
+// isOverdue reports whether no worker has come for the finding's first record. A list of waiting jobs begins with the due ones.
+func (d *diagnosis) isOverdue(f finding) bool {
+	first := f.First
+	if len(f.Samples) > 0 {
+		first = &f.Samples[0]
+	}
+	return first != nil && !first.Due.IsZero() && d.now.Sub(first.Due) > d.maxAge
+}
+
+// firstItems returns at most limit of the records that a filter finds.
+func (d *diagnosis) firstItems(f ops.Filter, limit int) ([]ops.Item, error) {
+	f.Limit = pageSize // a filter by name or by reason can pass over other records
+	page, err := d.store.list(d.Context(), f)
+	return page.Items[:min(limit, len(page.Items))], err
+}
+
+// addFailures adds the errors of the n records that a filter finds. A single record comes with its own buttons, and several come
+// in groups. Each button for several leads to a preview of just the filter's state.
+func (d *diagnosis) addFailures(f *finding, filter ops.Filter, n int) error {
+	items, err := d.firstItems(filter, 1)
+	if err != nil {
+		return err
+	}
+	f.Samples = d.rows(items)
+	if n == 1 && len(items) == 1 && len(f.Samples[0].Buttons) > 0 {
+		return nil
+	}
+	if n > 1 {
+		if f.Failures, err = d.largestFailureGroups(filter); err != nil {
+			return err
+		}
+	}
+	hasGroups := len(f.Failures.Groups) > 0
+	if len(items) == 1 {
+		f.Samples[0].Buttons = nil
+		if action := bulkRemedy(filter, items[0]); action != "" && d.operator.MayAct {
+			f.Buttons = append(f.Buttons, button{Label: verbs[action].BulkLabel, URL: bulkLink(filter, action), IsPrimary: !hasGroups})
+		}
+		if hasGroups { // the error of the first one can be a rare one
+			f.First = &f.Samples[0]
+			f.Samples = nil
+		}
+	}
+	f.Buttons = append(f.Buttons, button{Label: "See all", URL: filterLink("list", filter)})
+	return nil
+}
+
+// bulkRemedy returns the action that tries the records of a filter again, or "".
+func bulkRemedy(filter ops.Filter, first ops.Item) ops.Action {
+	switch {
+	case slices.Contains(first.Actions, ops.Retry):
+		return ops.Retry
+	case slices.Contains(first.Actions, ops.Run), filter.State == occurrence.State(jobwait.Retrying): // the first can be due already
+		return ops.Run
+	}
+	return ""
+}
+
+// largestFailureGroups has no groups for an operator who may not see errors.
+func (d *diagnosis) largestFailureGroups(filter ops.Filter) (failureGroups, error) {
+	filter.Limit = maxCardFailures
+	all, err := d.failureGroups(filter)
+	shown := min(len(all.Groups), maxCardGroups)
+	all.MoreGroups += len(all.Groups) - shown
+	all.Groups = all.Groups[:shown]
+	return all, err
+}
+
+// addCalls adds the first calls and messages of a gate. They are not grouped, because the answer for one says nothing about the next.
+func (d *diagnosis) addCalls(f *finding) error {
+	filter := d.filterFor("")
+	items, err := d.firstItems(filter, maxCardSamples)
+	if err != nil {
+		return err
+	}
+	f.Samples = d.rows(items)
+	if len(items) > 0 && items[0].State == string(ack.EffectIndeterminate) {
+		f.Advice = "Nobody knows whether such a call has happened, so it is not made again. Ask the other system, and then say what you have found."
+	}
+	if d.group.Stuck+d.group.Failed > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
+		f.Buttons = append(f.Buttons, button{Label: "See all", URL: filterLink("list", filter)})
+	}
+	return nil
+}

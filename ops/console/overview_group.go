@@ -1,0 +1,293 @@
+package console
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+)
+
+// A group is a row of the overview: one place, or the places that have the same name in several tenants. The fields of Place are
+// sums, or those of the place that has waited longest. Unlike that of a place, its Waiting counts outbox messages and not their keys.
+type group struct {
+	ops.Place
+	words   placeKind
+	Tenants int
+	Tenant  string // if there is only one, and it is not the default
+	Keys    int    // that have outbox messages
+	Age     time.Duration
+	Tone    tone
+	Buttons []button
+
+	paused int         // places
+	urgent []ops.Place // those that need attention
+	late   *ops.Place  // of these, the one that has waited longest for its turn; nil if none is late
+}
+
+// groups returns the places of a kind. Those that need attention come first, and the others keep their order while the page is open.
+func (r *request) groups(words placeKind, o ops.Overview, urgent map[ops.Place]bool, byTenant bool) []*group {
+	var groups []*group
+	for _, p := range o.Places { // they are sorted by name
+		if p.Kind != words.kind {
+			continue
+		}
+		if byTenant || len(groups) == 0 || groups[len(groups)-1].Name != p.Name {
+			first := ops.Place{Kind: p.Kind, Name: p.Name, Scope: p.Scope, Sequence: p.Sequence, Subject: p.Subject}
+			groups = append(groups, &group{Place: first, words: words, Tone: good})
+		}
+		groups[len(groups)-1].add(p, o.Now, r.maxAge, urgent[p])
+	}
+	for _, g := range groups {
+		if g.Tenants == 1 && g.Scope != countersign.DefaultScope() {
+			g.Tenant = g.Scope.Namespace
+		}
+		if g.Kind == ops.TriggerPlace && r.operator.MayChangeLimits {
+			g.Buttons = append(g.Buttons, button{Label: "Limits", URL: g.limitsURL()})
+		}
+		if g.Kind == ops.TriggerPlace && r.operator.MayAct {
+			g.Buttons = append(g.Buttons, g.pauseButton())
+		}
+	}
+	slices.SortStableFunc(groups, compareUrgency)
+	return groups
+}
+
+// compareUrgency sorts by colour. Within a colour, what is stuck comes before what fails, and that before the rest.
+func compareUrgency(a, b *group) int {
+	return cmp.Or(
+		cmp.Compare(severity(b.Tone), severity(a.Tone)),
+		cmp.Compare(min(b.Stuck, 1), min(a.Stuck, 1)),
+		cmp.Compare(min(b.Failing, 1), min(a.Failing, 1)),
+	)
+}
+
+func severity(t tone) int { return slices.Index([]tone{good, warning, bad}, t) }
+
+func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent bool) {
+	g.addCounts(p)
+	g.Note = cmp.Or(g.Note, p.Note)
+	g.WaitsFor = cmp.Or(g.WaitsFor, p.WaitsFor)
+	g.Error = cmp.Or(g.Error, shortenMiddle(p.Error, maxErrorBytes))
+	g.FailingItem = cmp.Or(g.FailingItem, p.FailingItem)
+	g.Next = earlier(g.Next, p.Next)
+	g.RetryAt = earlier(g.RetryAt, p.RetryAt)
+	g.FailingSince = earlier(g.FailingSince, p.FailingSince)
+	if isEarlier(p.Since, g.Since) {
+		g.Since = p.Since
+		g.Oldest = p.Oldest
+		g.Age = p.Age(now)
+	}
+	if !isUrgent {
+		return
+	}
+	g.urgent = append(g.urgent, p)
+	isOnlyStuck := p.Stuck > 0 && p.Waiting == 0 && p.Failing == 0 // then it waits for a decision, not for a runner
+	isOld := p.Age(now) > maxAge && !p.Paused && !isOnlyStuck
+	if isOld && !isLateByFailing(p) && (g.late == nil || p.Since.Before(g.late.Since)) {
+		g.late = &p
+	}
+	t := warning
+	if p.Stuck > 0 || (isOld && !isPlannedBacklog(p)) {
+		t = bad
+	}
+	if severity(t) > severity(g.Tone) {
+		g.Tone = t
+	}
+}
+
+func (g *group) addCounts(p ops.Place) {
+	g.Tenants++
+	g.Waiting += max(p.Waiting, p.Messages)
+	g.Later += p.Later
+	g.Running += p.Running
+	g.Stuck += p.Stuck
+	g.Held += p.Held
+	g.Failed += p.Failed
+	g.Failing += p.Failing
+	g.Messages += p.Messages
+	g.Waits = backlog.AddWaits(g.Waits, backlog.ByWait(p.Waits))
+	g.AtLeast = g.AtLeast || p.AtLeast
+	if p.Kind == ops.RelayPlace {
+		g.Keys += p.Waiting
+	}
+	if p.Paused {
+		g.Paused = true
+		g.paused++
+	}
+}
+
+// isLateByFailing reports whether the age of a place is that of work which fails. Then the error explains it, and no runner is missing.
+func isLateByFailing(p ops.Place) bool {
+	return p.Failing > 0 && (p.Kind == ops.RelayPlace || !p.Since.Before(p.FailingSince))
+}
+
+// isPlannedBacklog reports whether only a working rate limit keeps the jobs of a place waiting.
+func isPlannedBacklog(p ops.Place) bool { return p.Waits.RateLimited > 0 && p.Failing == 0 }
+
+// isEarlier takes the zero time for "never".
+func isEarlier(a, b time.Time) bool { return !a.IsZero() && (b.IsZero() || a.Before(b)) }
+
+func earlier(a, b time.Time) time.Time {
+	if isEarlier(b, a) {
+		return b
+	}
+	return a
+}
+
+func (g *group) areCallsOfJobs() bool {
+	return g.Kind == ops.GatePlace && g.Name+":" == jobstep.CallPrefix
+}
+
+// Label is the group's name on a page.
+func (g *group) Label() string {
+	if g.areCallsOfJobs() {
+		return "calls of jobs"
+	}
+	if g.Kind == ops.TriggerPlace {
+		return inspect.Label(g.Name)
+	}
+	return cmp.Or(g.Name, "(no kind)")
+}
+
+// KindLabel goes before the label, unless that says it all.
+func (g *group) KindLabel() string {
+	if g.areCallsOfJobs() {
+		return ""
+	}
+	return g.words.one
+}
+
+// Key names the group for the script, which keeps its samples.
+func (g *group) Key() string {
+	if g.Tenants != 1 {
+		return string(countersign.NewSubject("", g.Kind, g.Name))
+	}
+	return string(countersign.NewSubject("", g.Kind, g.Name, g.Scope.EventStore, g.Scope.Namespace, g.Sequence))
+}
+
+// URL leads to the overview of the places with this name.
+func (g *group) URL() string {
+	here := link("page", "overview", "kind", g.Kind, "name", g.Name)
+	if g.Name == "" { // effects can have no kind
+		here += "&name="
+	}
+	return here
+}
+
+// OldestURL leads to the story of the record that has waited longest, if that is known.
+func (g *group) OldestURL() string { return storyLink(g.Oldest) }
+
+// ListURL leads to the group's records in a state. It is empty if there is no such list.
+func (g *group) ListURL(state occurrence.State) string {
+	f := g.filter()
+	switch {
+	case g.Kind == ops.RelayPlace && state == occurrence.Waiting:
+		f.State = "pending"
+	case g.Kind == ops.TriggerPlace, g.Kind == ops.GatePlace && state == occurrence.Waiting:
+		f.State = state
+	case f.Kind == "" || state != "":
+		return ""
+	}
+	return filterLink("list", f)
+}
+
+// Cell returns the count of the records in a state, as a link if there is a list of them. It has no label if the count is 0.
+func (g *group) Cell(n int, state occurrence.State) button {
+	if n == 0 {
+		return button{}
+	}
+	isCut := g.AtLeast && n == max(g.Waiting, g.Running, g.Stuck) // a count that is cut is the largest
+	return button{Label: formatCount(n, isCut), URL: g.ListURL(state)}
+}
+
+// A reasonCount is the number of records that wait for one reason, with the link to their list.
+type reasonCount struct {
+	Label, URL string
+	Tone       tone
+}
+
+var reasonWords = map[jobwait.Wait]string{
+	jobwait.Due: "due", jobwait.Scheduled: "scheduled", jobwait.Retrying: "retrying", jobwait.Sleeping: "sleeping",
+	jobwait.Signal: "waiting for a signal", jobwait.Children: "waiting for children", jobwait.InDoubt: "in doubt", jobwait.Held: "held",
+	jobwait.RateLimited: "rate-limited", jobwait.Ordered: "behind an order key",
+}
+
+// Reasons returns why the group's records wait. It is empty if the store does not tell.
+func (g *group) Reasons() []reasonCount {
+	counts := backlog.ByWait(g.Waits)
+	if g.Kind == ops.RelayPlace {
+		counts[jobwait.Retrying] = g.Failing
+	}
+	largest := 0
+	for _, n := range counts {
+		largest = max(largest, n)
+	}
+	var reasons []reasonCount
+	for _, wait := range jobwait.All() {
+		if n := counts[wait]; n > 0 {
+			f := g.filter()
+			f.State = occurrence.State(wait)
+			label := formatCount(n, g.AtLeast && n == largest) + " " + reasonWords[wait]
+			reasons = append(reasons, reasonCount{Label: label, URL: filterLink("list", f), Tone: stateOf(string(wait)).Tone})
+		}
+	}
+	return reasons
+}
+
+// HasReasons reports whether Reasons also tells of the jobs whose time has not come.
+func (g *group) HasReasons() bool { return g.Waits != ops.WaitCounts{} }
+
+// Outbox is as in "300 messages in 3 keys". It is empty if no outbox message waits.
+func (g *group) Outbox() string {
+	messages := formatCount(g.Messages, g.AtLeast) + " messages"
+	switch {
+	case g.Keys == 0:
+		return ""
+	case g.Messages == 0: // the store does not tell
+		return "messages in " + count(g.Keys, "key", "keys")
+	case g.Messages == 1:
+		return "1 message"
+	case g.Messages <= g.Keys: // messages without a key count as one each
+		return messages
+	}
+	return messages + " in " + count(g.Keys, "key", "keys")
+}
+
+// filter finds the group's records that need attention.
+func (g *group) filter() ops.Filter {
+	if g.Kind == ops.TriggerPlace && g.Tenants == 1 {
+		return ops.Filter{Kind: g.words.records, Trigger: g.Subject}
+	}
+	f := ops.Filter{Kind: g.words.records, Name: g.Name}
+	if g.Kind == ops.ObserverPlace && g.Tenants == 1 {
+		f.Tenant = g.Scope.Namespace
+	}
+	return f
+}
+
+// limitsURL leads to the form, or to the choice of a tenant.
+func (g *group) limitsURL() string {
+	if g.Tenants > 1 {
+		return link("page", "limits", "name", g.Name)
+	}
+	return limitsLink(g.Subject)
+}
+
+func (g *group) pauseButton() button {
+	action := ops.Pause
+	if g.Paused {
+		action = ops.Resume
+	}
+	b := button{Label: verbs[action].Label, URL: actionLink(g.Subject, action)}
+	if g.Tenants > 1 {
+		b.URL = bulkLink(ops.Filter{Kind: countersign.TriggerSubject, Name: g.Name}, action)
+	}
+	return b
+}
