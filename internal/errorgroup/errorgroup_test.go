@@ -110,3 +110,10 @@ func FuzzPatternIsShortValidAndFindsItsError(f *testing.F) {
 		require.True(t, errorgroup.Matches(pattern, text, id))
 	})
 }
+
+func BenchmarkPatternOfALongError(b *testing.B) {
+	text := "mail to ann@example.com: " + strings.Repeat(`row 17 of "order-4711" has no address, `, 100)
+	for b.Loop() {
+		errorgroup.Pattern(text, "order-4711")
+	}
+}

@@ -31,17 +31,22 @@ var terms = []string{
 	"sqlite3", "uint32", "uint64", "utf-8", "utf8", "x509",
 }
 
+const longestTerm = 7
+
 // dateWords are masked beside a number.
 var dateWords = strings.Fields("Mon Tue Wed Thu Fri Sat Sun Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec AM PM")
 
 // mask replaces the ids and numbers in one line. It runs for thousands of long errors on one page, so regular expressions see only
 // short parts of most texts.
 func mask(text string) string {
-	if strings.Contains(text, "@") {
-		text = mailAddress.ReplaceAllLiteralString(text, placeholder)
-	}
-	var out []byte
+	text = maskMailAddresses(text)
+	out := make([]byte, 0, len(text))
 	for text != "" {
+		if text[0] == ' ' {
+			out = append(out, ' ')
+			text = text[1:]
+			continue
+		}
 		if n := colonAddressLen(text); n > 0 {
 			out = appendPlaceholder(out)
 			text = text[n:]
@@ -55,6 +60,19 @@ func mask(text string) string {
 		text = text[n:]
 	}
 	return string(out)
+}
+
+func maskMailAddresses(text string) string {
+	if !strings.Contains(text, "@") {
+		return text
+	}
+	fields := strings.Split(text, " ")
+	for n, field := range fields {
+		if strings.Contains(field, "@") {
+			fields[n] = mailAddress.ReplaceAllLiteralString(field, placeholder)
+		}
+	}
+	return strings.Join(fields, " ")
 }
 
 // appendWord appends a word or another character, or what stands for it. rest is the text after it.
@@ -111,7 +129,10 @@ const hexDigits = "0123456789abcdefABCDEF"
 
 // colonAddressLen returns the length of the IPv6 or MAC address with which text begins, or 0. Its parts can lack digits.
 func colonAddressLen(text string) int {
-	const longest = 39
+	const longest, longestPart = 39, 4
+	if strings.IndexByte(text[:min(len(text), longestPart+1)], ':') < 0 {
+		return 0
+	}
 	head := text[:min(len(text), longest)]
 	address := head[:len(head)-len(strings.TrimLeft(head, hexDigits+":"))]
 	address = strings.TrimSuffix(address, ":")
@@ -128,7 +149,7 @@ func isStatus(word string) bool {
 // isID reports whether a word is a number or looks like an id.
 func isID(word string) bool {
 	if strings.ContainsFunc(word, unicode.IsDigit) {
-		return !slices.Contains(terms, strings.ToLower(word))
+		return len(word) > longestTerm || !slices.Contains(terms, strings.ToLower(word))
 	}
 	const shortestHash = 7
 	if len(word) < shortestHash {
@@ -166,7 +187,7 @@ func isLabelledID(label []byte, word, rest string) bool {
 }
 
 func isDateWord(label []byte, word, rest string) bool {
-	if !slices.Contains(dateWords, word) {
+	if word[0] < 'A' || word[0] > 'Z' || !slices.Contains(dateWords, word) {
 		return false
 	}
 	rest = strings.TrimLeft(rest, ", ")
