@@ -169,14 +169,14 @@ func TestStatusNamesWhatFlowsWaitFor(t *testing.T) {
 	assert.Regexp(t, `^1 flow is held: .*"render".*no disk`, s.status("part").Note)
 }
 
-func TestStatusSamplesBothEndsOfManyFlows(t *testing.T) {
+func TestStatusTellsWhatManyFlowsWaitFor(t *testing.T) {
 	s := newFlowShop(t, func(_ *flowShop, f *flow.Run, _ string) (string, error) { return settled.Await(f, "settlement", 0) })
 	for n := range 1_100 {
 		_, err := checkoutFlow.Start(t.Context(), s.db, "", &occurrence.RecordOptions{ID: fmt.Sprint(n), Delay: time.Hour})
 		require.NoError(t, err)
 	}
 	s.start("last")
-	assert.Equal(t, `the time of its next run (999); signal "settled" in step "settlement" (1); 101 more are not listed`, s.status("checkout").WaitsFor)
+	assert.Equal(t, `the time of its next run (1100); signal "settled" in step "settlement" (1)`, s.status("checkout").WaitsFor)
 }
 
 func TestFlowsAreFoundByTheirNames(t *testing.T) {
@@ -290,7 +290,7 @@ func TestStoryOfManyChildrenKeepsTheHeldOneInView(t *testing.T) {
 func TestFlowIsUndoneOrAbortedButNotCancelled(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	first, second := s.start("a"), s.start("b")
-	assert.Equal(t, []ops.Action{ops.Run, ops.GiveOutcome, ops.Undo, ops.Abort}, s.item(first).Actions)
+	assert.Equal(t, []ops.Action{ops.GiveOutcome, ops.Undo, ops.Abort}, s.item(first).Actions)
 	require.ErrorIs(t, s.do(first, ops.Decision{Action: ops.Cancel}), countersign.ErrRefused)
 	outcome, err := ops.DoAll(t.Context(), s.db, decide(ops.Cancel), listAll(t, s.db, ops.Filter{State: "waiting"}), nil)
 	require.NoError(t, err)

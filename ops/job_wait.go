@@ -71,7 +71,7 @@ func noteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
 	case jobwait.Held:
 		return "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."
 	case jobwait.Sleeping:
-		return `It sleeps between two steps. "Run now" ends its sleep, and that can't be taken back.`
+		return `"Run now" ends its sleep early, and that can't be taken back.`
 	case jobwait.InDoubt:
 		return "Nobody knows whether one of its calls has happened. It goes on when a look-up or an operator has decided that."
 	case jobwait.RateLimited:

@@ -124,10 +124,12 @@ func DecideProgress(i Item) (Decision, error) {
 	case occurrence.Waiting: // the answer to a call has come late
 		uncounted = i.Attempt
 	}
-	if uncounted <= i.UncountedAttempts {
+	// The failed steps of a flow count no attempts of its job, so only FailingSince shows that there is something to end.
+	hasRecovered := i.State == occurrence.InProgress && !i.FailingSince.IsZero()
+	if uncounted <= i.UncountedAttempts && !hasRecovered {
 		return repeated(i)
 	}
-	i.UncountedAttempts = uncounted
+	i.UncountedAttempts = max(uncounted, i.UncountedAttempts)
 	i.FailingSince = time.Time{}
 	return written(i)
 }

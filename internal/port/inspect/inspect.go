@@ -88,6 +88,7 @@ type ListJobs struct {
 	Held    bool         // of the waiting jobs only the held ones, in the order of their recording
 	Wait    jobwait.Wait // of the waiting jobs only those with this reason. A page before the last can then be short or empty
 	Since   time.Time    // only for jobs that have ended
+	Until   time.Time    // only for jobs that have ended. It only saves reads, so later ones can be returned
 	Newest  bool         // only for jobs that have ended
 	Limit   int
 	After   string

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -92,6 +93,8 @@ func (g *giveOutcome) decide(b *batch) error {
 		b.passPointOfNoReturn(f)
 	}
 	progress, _ := queuerules.DecideProgress(f.job)
+	progress.Item.FailingSince = time.Time{} // the step that has failed has its outcome now
+	progress.Item.Failed = false
 	b.putJob(f, progress.Item)
 	b.wake(f)
 	b.acts = append(b.acts, acts.Record(b.now, g.Outcome.Operator, g.Reason, "outcome", countersign.NewSubject(countersign.JobSubject, f.id)))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -92,24 +93,26 @@ func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	if err != nil {
 		return page, err
 	}
-	lowest := table.LowestPosition
-	if !req.Since.IsZero() {
-		lowest[0] = req.Since.UnixMicro()
-	}
+	lowest, highest := boundsOf(req)
 	var places []schema.OccurrenceRow
 	for n := cursor.section; n < len(sections) && page.Next == ""; n++ {
 		s := section{in, triggers, sections[n]}
 		want := req.Limit - len(places)
 		var some []schema.OccurrenceRow
+		backward := table.Backward[schema.OccurrenceRow]{PositionOf: positionOf, Read: s.between}
 		switch {
 		case req.Newest && hasCursor:
-			some, err = table.Backward[schema.OccurrenceRow]{PositionOf: positionOf, Read: s.between}.Last(ctx, lowest, cursor.last, cursor.first, want)
+			some, err = backward.Last(ctx, lowest, cursor.last, cursor.first, want)
+		case req.Newest && highest != highestPosition:
+			top := highest
+			top[0] += time.Minute.Microseconds() // a first guess of the time that a page covers
+			some, err = backward.Last(ctx, lowest, highest, top, want)
 		case req.Newest:
 			some, err = s.last(ctx, lowest, want)
 		case hasCursor && n == cursor.section:
-			some, err = s.between(ctx, cursor.last, highestPosition, want)
+			some, err = s.between(ctx, cursor.last, highest, want)
 		default:
-			some, err = s.between(ctx, lowest, highestPosition, want)
+			some, err = s.between(ctx, lowest, highest, want)
 		}
 		if err != nil {
 			return page, err
@@ -122,6 +125,22 @@ func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	jobs, err := in.readJobs(ctx, jobHeads, places)
 	page.Occurrences = slices.DeleteFunc(jobs, func(o occurrence.Occurrence) bool { return o.State != req.State }) // it has moved on
 	return page, err
+}
+
+// boundsOf returns the positions between which the jobs of a list are.
+func boundsOf(req inspect.ListJobs) (lowest, highest table.Position) {
+	lowest = table.LowestPosition
+	if !req.Since.IsZero() {
+		lowest[0] = req.Since.UnixMicro()
+	}
+	if req.Until.IsZero() {
+		return lowest, highestPosition
+	}
+	until := req.Until
+	if req.State == occurrence.Cancelled { // one that was running has its place at the end of its lease
+		until = until.Add(occurrence.MaxLease)
+	}
+	return lowest, table.Position{until.UnixMicro(), math.MaxInt64, math.MaxInt64}
 }
 
 // triggersOf returns the triggers that a list chooses.

@@ -1,0 +1,68 @@
+package inspector
+
+import (
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/stretchr/testify/assert"
+)
+
+var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
+
+// olderRow returns a job that was recorded a day ago, has run once, and is due in a minute.
+func olderRow(change func(row *schema.OccurrenceRow)) *schema.OccurrenceRow {
+	row := &schema.OccurrenceRow{Phase: schema.Delayed, At: noon.Add(time.Minute).UnixMicro()}
+	row.RecordedAt = noon.AddDate(0, 0, -1)
+	row.DueAt = noon.Add(time.Minute)
+	row.Epoch = 1
+	change(row)
+	return row
+}
+
+func TestRowsWithoutAStoredReasonGetOne(t *testing.T) {
+	waitsFor := func(text string) func(*schema.OccurrenceRow) {
+		return func(row *schema.OccurrenceRow) { row.Acts = []byte(`{"WaitsFor":"` + text + `"}`) }
+	}
+	for n, c := range []struct {
+		change func(*schema.OccurrenceRow)
+		want   jobwait.Wait
+	}{
+		{func(row *schema.OccurrenceRow) { row.Epoch = 0 }, jobwait.Scheduled},
+		{func(row *schema.OccurrenceRow) { row.Postponed = 1 }, jobwait.Scheduled},
+		{func(row *schema.OccurrenceRow) { row.Failed = true }, jobwait.Retrying},
+		{func(*schema.OccurrenceRow) {}, jobwait.Sleeping},
+		{func(row *schema.OccurrenceRow) { row.At = noon.UnixMicro() }, jobwait.Due},
+		{waitsFor("the end of the sleep in step a"), jobwait.Sleeping},
+		{waitsFor("signal a in step b"), jobwait.Signal},
+		{waitsFor("the children in step a"), jobwait.Children},
+		{waitsFor("the child that is the undo of step a"), jobwait.Children},
+		{waitsFor("the end of its children, which it has cancelled"), jobwait.Children},
+		{waitsFor("a call that is in doubt"), jobwait.InDoubt},
+		{waitsFor("the next attempt of step a"), jobwait.Retrying},
+	} {
+		assert.Equal(t, c.want, readOwnFacts(olderRow(c.change), noon).Wait(), "case %d", n)
+	}
+}
+
+func TestJobThatAnOlderReleaseHasFailedIsNoOlderThanItsWork(t *testing.T) {
+	since := func(change func(*schema.OccurrenceRow)) time.Time {
+		row := olderRow(change)
+		row.Failed = true
+		row.Attempt = 1
+		counts := newWaitCounts()
+		counts.addUnfinished(row, noon)
+		assert.Equal(t, 1, counts.failing)
+		return counts.longestFailing.since
+	}
+	hourAgo := noon.Add(-time.Hour)
+	assert.Equal(t, noon.AddDate(0, 0, -1), since(func(*schema.OccurrenceRow) {}))
+	assert.Equal(t, hourAgo, since(func(row *schema.OccurrenceRow) { row.NotBefore = hourAgo }))
+	assert.Equal(t, noon, since(func(row *schema.OccurrenceRow) { row.Epoch = 2 }), "it may have slept until a moment ago")
+}
+
+func TestCutCountsKeepTheRareReasons(t *testing.T) {
+	counts := map[jobwait.Wait]int{jobwait.Due: 10_000, jobwait.Scheduled: 10_000, jobwait.Retrying: 4, jobwait.Held: 0}
+	assert.Equal(t, map[jobwait.Wait]int{jobwait.Due: 4_998, jobwait.Scheduled: 4_998, jobwait.Retrying: 4}, cutTo(counts, 10_000))
+}
