@@ -107,8 +107,11 @@ func (p *bulkPage) continueAt(cursor string) {
 
 // Title says which records the action is for.
 func (p *bulkPage) Title() string {
-	if p.IsSelection {
+	switch {
+	case p.IsSelection:
 		return p.Verb.selectedLabel()
+	case p.Filter.Error != "":
+		return p.Verb.BulkLabel + " with this error"
 	}
 	return p.Verb.BulkLabel
 }

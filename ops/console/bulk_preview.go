@@ -135,12 +135,13 @@ func (p *bulkPage) offering(items []ops.Item) []ops.Item {
 }
 
 func previewBulk(r *request) (response, error) {
+	if r.query.Has("selected") { // the records were in a form, and all that the filter finds is not what the operator has chosen
+		f, err := r.filter()
+		return response{redirect: filterLink("list", f)}, err
+	}
 	page, err := newBulkPage(r)
 	if err != nil {
 		return response{}, err
-	}
-	if page.IsSelection { // its records were in a form. All that the filter finds is not what the operator has chosen
-		return response{redirect: page.ListURL}, nil
 	}
 	if err := page.beginPreview(r); err != nil {
 		return response{}, err
@@ -224,8 +225,6 @@ func previewSelection(r *request) (response, error) {
 			Buttons: []button{{Label: "Back to the list", URL: page.ListURL, IsPrimary: true}},
 		}
 	}
-	page.IsSelection = true
-	page.continueAt("")
 	if err := page.beginPreview(r); err != nil {
 		return response{}, err
 	}

@@ -50,14 +50,17 @@ func (r *request) failureGroups(f ops.Filter) (failureGroups, error) {
 			all.MoreRecords += g.Count
 			continue
 		}
-		f.Error = g.Pattern
+		group := f
+		group.Error = g.Pattern
 		shown := failureGroup{
-			Count: formatCount(g.Count, found.IsCut), Error: shortenMiddle(g.Example.Error, maxErrorBytes), First: g.First, Last: g.Last, URL: filterLink("list", f),
+			Count: formatCount(g.Count, found.IsCut), Error: shortenMiddle(g.Example.Error, maxErrorBytes), First: g.First, Last: g.Last, URL: filterLink("list", group),
 		}
 		if action, label := remedyOfGroup(f.Kind, g.Example, shown.Count); action != "" && r.operator.MayAct {
-			shown.Buttons = append(shown.Buttons, button{Label: label, URL: bulkLink(f, action), IsPrimary: true})
+			shown.Buttons = append(shown.Buttons, button{Label: label, URL: bulkLink(group, action), IsPrimary: true})
 		}
-		shown.Buttons = append(shown.Buttons, button{Label: "Show", URL: shown.URL})
+		if f.Error != g.Pattern {
+			shown.Buttons = append(shown.Buttons, button{Label: "Show", URL: shown.URL})
+		}
 		all.Groups = append(all.Groups, shown)
 	}
 	return all, nil

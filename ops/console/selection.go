@@ -35,7 +35,7 @@ func (p *listPage) addSelection(r *request, f ops.Filter, items []ops.Item) {
 			picks = append(picks, p.Records[i].Pick)
 		}
 	}
-	p.Selection = selectionForm{URL: filterLink("bulk", f), All: strings.Join(picks, " ")}
+	p.Selection = selectionForm{URL: extend(filterLink("bulk", f), "selected", "yes"), All: strings.Join(picks, " ")}
 	for _, action := range r.bulkActions(items) {
 		v, _ := verbFor(f.Kind, action)
 		p.Selection.Actions = append(p.Selection.Actions, selectionAction{Action: action, Label: v.selectedLabel(), IsRemedy: v.isRemedy})

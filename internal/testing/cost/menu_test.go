@@ -1,0 +1,39 @@
+package cost_test
+
+import (
+	"testing"
+
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestMenuReadsOneRowForEachSectionThatIsNew(t *testing.T) {
+	onEachBackend(t, func(t *testing.T, db *meteredDB) {
+		s := db.newProcess()
+		p, err := inspect.ReachJobs(t.Context(), s)
+		require.NoError(t, err)
+		read := func(known inspect.Usage) (usage inspect.Usage, cost readCost) {
+			cost = db.costOf(func() { usage, err = p.NewReader().(inspect.UsageReader).ReadUsage(t.Context(), known) })
+			require.NoError(t, err)
+			return usage, cost
+		}
+		usage, _ := read(inspect.Usage{})
+		assert.Zero(t, usage)
+
+		registerTriggers(t, s, "due")
+		for i := range 3 {
+			require.NoError(t, record(t.Context(), s, tenant(i).Scope(), jobsOf("due", 0, 2)...))
+			require.NoError(t, relay.Send(t.Context(), s, relay.Message{Kind: "mail"}))
+		}
+		usage, cost := read(usage)
+		assert.Equal(t, inspect.Usage{Jobs: true, Effects: true}, usage)
+		assert.EqualValues(t, 2, cost.rows)
+
+		_, cost = read(usage)
+		assert.Zero(t, cost.rows)
+		_, cost = read(inspect.Usage{Jobs: true, Schedules: true, Effects: true, Deliveries: true, Observers: true})
+		assert.Zero(t, cost.statements)
+	})
+}
