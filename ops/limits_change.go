@@ -45,8 +45,9 @@ type ChangedLimits struct {
 //
 // A changed limit outlasts restarts and deployments. It holds until its own value in the code changes, or somebody changes it again.
 //
-// If the limits are not as they were seen, the error is a [*ChangedError]. Reset is refused with a [*countersign.MalformedError] while
-// the store does not know what the code says. A request that repeats the limits in effect can write nothing.
+// If the limits are not as they were seen, the error is a [*ChangedError]. If db is no [store.Transactor], that check comes just before
+// the write, so two changes in the same instant can both succeed. Reset is refused with a [*countersign.MalformedError] while the store
+// does not know what the code says. Once it knows, a request that repeats the limits in effect writes nothing.
 func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (ChangedLimits, error) {
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err
@@ -60,7 +61,7 @@ func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (Change
 	if err != nil || c.DryRun {
 		return planned, err
 	}
-	if !store.CapabilitiesOf(db).Transactions { // then two operators in the same instant can both succeed
+	if !store.CapabilitiesOf(db).Transactions {
 		return c.apply(ctx, db, req)
 	}
 	var changed ChangedLimits

@@ -149,7 +149,7 @@ func (d *diagnosis) checkOrder() error {
 			return err
 		}
 		if found {
-			f.Samples = d.rows([]ops.Item{ahead})
+			f.Samples = d.rows([]ops.Item{itemAhead(ahead, d.now)})
 			f.Advice = "This job holds the key of the first of them. The next one begins when it has ended."
 		}
 	}
@@ -157,33 +157,43 @@ func (d *diagnosis) checkOrder() error {
 	return nil
 }
 
+// itemAhead has no actions. The job's story has them, but it reads too much for a page that the script keeps loading.
+func itemAhead(job occurrence.Occurrence, now time.Time) ops.Item {
+	item := ops.Item{
+		Subject: countersign.NewSubject(countersign.JobSubject, job.ID),
+		Title:   inspect.Label(job.Trigger) + " " + job.IdempotencyID,
+		State:   string(job.State),
+		Error:   job.LastError,
+	}
+	if job.State == occurrence.Waiting {
+		item.Wait = string(inspect.GuessWait(job, now).Reason)
+	} else if job.LeaseUntil.Before(now) {
+		item.Note = inspect.AbandonedNote
+	}
+	return item
+}
+
 // jobAhead returns the job that holds the order key of another one. It finds none in a store without the private read.
-func (s operatorStore) jobAhead(ctx context.Context, job countersign.Subject) (_ ops.Item, found bool, _ error) {
+func (s operatorStore) jobAhead(ctx context.Context, job countersign.Subject) (_ occurrence.Occurrence, found bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	p, err := inspect.ReachJobs(ctx, s.db)
 	if port.IsHidden(err) {
-		return ops.Item{}, false, nil
+		return occurrence.Occurrence{}, false, nil
 	}
 	if err != nil {
-		return ops.Item{}, false, err
+		return occurrence.Occurrence{}, false, err
 	}
 	reader, canTell := p.NewReader().(inspect.OrderReader)
 	_, names, err := job.Parse()
 	if err != nil || !canTell {
-		return ops.Item{}, false, err
+		return occurrence.Occurrence{}, false, err
 	}
 	places, err := s.db.FindOccurrences(ctx, occurrence.FindOccurrences{ID: names[0]})
 	if err != nil || len(places) == 0 {
-		return ops.Item{}, false, err
+		return occurrence.Occurrence{}, false, err
 	}
 	ahead, found, err := reader.FindJobAhead(ctx, places[0])
-	if err != nil || !found {
-		return ops.Item{}, false, err
-	}
-	story, err := s.story(ctx, countersign.NewSubject(countersign.JobSubject, ahead.ID), shortStory)
-	if err != nil {
-		return ops.Item{}, false, err
-	}
-	return story.Items[0], true, nil
+	s.hide(&ahead.LastError)
+	return ahead, found, err
 }

@@ -181,6 +181,14 @@ func TestCardNamesTheJobThatHoldsAnOrderKey(t *testing.T) {
 	assert.NotContains(t, cards, missingWorkerAdvice)
 }
 
+func TestCardHidesTheErrorOfTheJobThatHoldsAnOrderKey(t *testing.T) {
+	n := newNight(t, occurrence.JobOptions{Backoff: inAnHour})
+	n.record("order", 3, "no VAT number", occurrence.RecordOptions{OrderKey: "customer-7"})
+	n.work()
+	assert.Contains(t, cardsOf(n.ann.get("")), "2 jobs wait behind an order key mail order-0 Retrying no VAT number")
+	assert.NotContains(t, n.ann.as("blind").get("").html, "VAT")
+}
+
 func TestCardOfAPausedKindNamesWhoPausedIt(t *testing.T) {
 	n := newNight(t, occurrence.JobOptions{})
 	n.record("order", 2, "", occurrence.RecordOptions{})
