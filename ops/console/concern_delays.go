@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/operating/ratetext"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -50,13 +51,13 @@ func (d *diagnosis) checkLateness() error {
 
 // explainLateJobs replaces the advice to look for a missing worker, if the store knows better.
 func (d *diagnosis) explainLateJobs(f *finding, p ops.Place) error {
-	if p.Running == 0 {
+	if p.Running == 0 && p.Waits.RateLimited == 0 && hasJobsWithoutReason(p) {
 		running := runningJobsOf(p)
 		firstToExpire, err := d.firstItems(running, 1)
 		if err != nil {
 			return err
 		}
-		if p.Waits.RateLimited == 0 && len(firstToExpire) > 0 && strings.HasPrefix(firstToExpire[0].Note, inspect.AbandonedNote) {
+		if len(firstToExpire) > 0 && strings.HasPrefix(firstToExpire[0].Note, inspect.AbandonedNote) {
 			f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
 			f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: filterLink("list", running)})
 			return nil
@@ -70,6 +71,15 @@ func (d *diagnosis) explainLateJobs(f *finding, p ops.Place) error {
 		return nil
 	}
 	return d.explainLimits(f, p)
+}
+
+// hasJobsWithoutReason is true if jobs have lost their worker, but also if the store does not tell reasons or has cut a count.
+func hasJobsWithoutReason(p ops.Place) bool {
+	withReason := 0
+	for _, n := range backlog.ByWait(p.Waits) {
+		withReason += n
+	}
+	return p.Waiting+p.Later+p.Held > withReason
 }
 
 func runningJobsOf(p ops.Place) ops.Filter {
