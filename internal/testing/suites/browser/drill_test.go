@@ -39,7 +39,7 @@ func serve(t *testing.T, db store.Backend) (ann, reader string) {
 	}
 	router := chi.NewRouter()
 	router.Route("/admin", func(r chi.Router) {
-		r.Mount("/jobs", consoleOf(console.Operator{Name: "ann", MayAct: true, MaySeePayloads: true}))
+		r.Mount("/jobs", consoleOf(console.Operator{Name: "ann", MayAct: true, MaySeePayloads: true, MayErase: true, MayChangeLimits: true}))
 	})
 	router.Handle("/support/*", http.StripPrefix("/support", consoleOf(console.Operator{Name: "bob"})))
 	server := httptest.NewServer(router)

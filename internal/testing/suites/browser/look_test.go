@@ -33,21 +33,8 @@ const (
 func TestEveryPageFitsItsScreen(t *testing.T) {
 	b := openTab(t)
 	suffix := mark + strings.Repeat("W", 80)
-	looks := map[int64][]string{phone: {"dark"}}
 	if *screenshots != "" {
 		suffix = ""
-		looks = map[int64][]string{phone: {"light", "dark"}, desktop: {"light", "dark"}}
-	}
-	look := func(name string) {
-		for width, schemes := range looks {
-			for _, scheme := range schemes {
-				b.setLook(width, scheme)
-				assert.LessOrEqual(t, evaluate[int64](b, "document.documentElement.scrollWidth"), width, name)
-				if *screenshots != "" {
-					b.save(chromedp.FullScreenshot(100), filepath.Join(*screenshots, fmt.Sprint(name, "-", width, "-", scheme, ".png")))
-				}
-			}
-		}
 	}
 	visit := func(name, url string, clicks ...string) {
 		if url != "" {
@@ -56,7 +43,7 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 		for _, text := range clicks {
 			b.click(text)
 		}
-		look(name)
+		b.checkLook(name)
 	}
 
 	shop := incident.New(t, suffix)
@@ -75,7 +62,7 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	b.fill("reason", "the mailbox has room again")
 	b.press("\r")
 	b.await(`document.querySelector("progress")`)
-	look("progress")
+	b.checkLook("progress")
 	shop.Advance(time.Second)
 	shop.Work(t)
 	visit("search", ann+"?page=search&q="+url.QueryEscape(shop.OrderID(incident.Bounced)))
@@ -98,6 +85,24 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("green", empty)
 	require.NoError(t, db.Close())
 	visit("away", empty)
+}
+
+// checkLook checks that the page fits a phone. With -screenshots, it saves the page for a phone and a desktop, light and dark.
+func (b *tab) checkLook(name string) {
+	b.t.Helper()
+	looks := map[int64][]string{phone: {"dark"}}
+	if *screenshots != "" {
+		looks = map[int64][]string{phone: {"light", "dark"}, desktop: {"light", "dark"}}
+	}
+	for width, schemes := range looks {
+		for _, scheme := range schemes {
+			b.setLook(width, scheme)
+			assert.LessOrEqual(b.t, evaluate[int64](b, "document.documentElement.scrollWidth"), width, name)
+			if *screenshots != "" {
+				b.save(chromedp.FullScreenshot(100), filepath.Join(*screenshots, fmt.Sprint(name, "-", width, "-", scheme, ".png")))
+			}
+		}
+	}
 }
 
 func (b *tab) save(shot chromedp.Action[[]byte], file string) {
