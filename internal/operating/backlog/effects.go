@@ -29,7 +29,8 @@ func (r *reader) readEffects(ctx context.Context) error {
 	for _, kind := range details.Names() {
 		detail, _ := details.Get(port.Backlog{Name: kind})
 		hasBacklog := slices.ContainsFunc(backlogs, func(b relay.Backlog) bool { return b.Kind == kind })
-		if !hasBacklog && detail.Later > 0 {
+		hasMessages := detail.Later > 0 || detail.Pending > 0 // the pending ones wait behind messages of other kinds
+		if !hasBacklog && hasMessages {
 			r.add(relayPlace(relay.Backlog{Kind: kind}, detail))
 		}
 	}

@@ -246,13 +246,14 @@ SELECT
     ELSE 'no relay has claimed it'
   END,
   p.subject,
-  CASE WHEN p.state <> 'parked' AND p.waits_for IS NULL AND pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1e6) END,
+  CASE WHEN p.state <> 'parked' AND p.waits_for IS NULL AND pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, 0), COALESCE(k.resolved_at, 0)) / 1e6) <= pg_catalog.now() THEN pg_catalog.to_timestamp(GREATEST(e.committed_at, COALESCE(e.not_before, 0), COALESCE(k.resolved_at, 0)) / 1e6) END,
   p.kind,
   NULL::text,
   NULL::timestamptz
 FROM {s}.pending_effects p
 JOIN {s}.owners w ON w.owner_id = p.owner
 JOIN {s}.outbox e ON e.owner_key = w.owner_key AND e.effect_id = p.effect
+LEFT JOIN {s}.parked_effects k ON k.owner_key = e.owner_key AND k.effect_id = e.effect_id
 UNION ALL
 SELECT
   'delivery',

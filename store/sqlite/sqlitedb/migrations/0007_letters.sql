@@ -206,13 +206,14 @@ SELECT
     ELSE 'no relay has claimed it'
   END,
   p.subject,
-  CASE WHEN p.state <> 'parked' AND p.waits_for IS NULL AND strftime('%Y-%m-%d %H:%M:%f', max(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1000 / 1e3, 'unixepoch') <= strftime('%Y-%m-%d %H:%M:%f', 'now') THEN strftime('%Y-%m-%d %H:%M:%f', max(e.committed_at, COALESCE(e.not_before, e.committed_at)) / 1000 / 1e3, 'unixepoch') END,
+  CASE WHEN p.state <> 'parked' AND p.waits_for IS NULL AND strftime('%Y-%m-%d %H:%M:%f', max(e.committed_at, COALESCE(e.not_before, 0), COALESCE(k.resolved_at, 0)) / 1000 / 1e3, 'unixepoch') <= strftime('%Y-%m-%d %H:%M:%f', 'now') THEN strftime('%Y-%m-%d %H:%M:%f', max(e.committed_at, COALESCE(e.not_before, 0), COALESCE(k.resolved_at, 0)) / 1000 / 1e3, 'unixepoch') END,
   p.kind,
   NULL,
   NULL
 FROM {p}pending_effects p
 CROSS JOIN {p}owners w ON w.owner_id = p.owner
 CROSS JOIN {p}outbox e ON e.owner_key = w.owner_key AND e.effect_id = p.effect
+LEFT JOIN {p}parked_effects k ON k.owner_key = e.owner_key AND k.effect_id = e.effect_id
 UNION ALL
 SELECT
   'delivery',
