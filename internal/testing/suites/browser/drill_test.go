@@ -93,7 +93,7 @@ func TestDrillInABrowser(t *testing.T) {
 			b.submit("reason", "it is in their dashboard")
 			assert.Contains(t, b.text(), "Resolved as happened by ann")
 
-			for _, list := range []string{"Effects", "Partitions"} {
+			for _, list := range []string{"Outbox", "Partitions"} {
 				b.click(list)
 				b.click("Skip")
 				b.submit("reason", "done by hand")
@@ -125,7 +125,7 @@ func TestReaderSeesNoPayloadAndChangesNothing(t *testing.T) {
 	shop := incident.New(t, mark)
 	ann, reader := serve(t, shop.DB)
 	b.open(reader)
-	for _, link := range []string{"send-invoice order-1", "place-order order-1", "Needs somebody", "order-6", "Deliveries", "Triggers", "Overview"} {
+	for _, link := range []string{"send-invoice order-1", "place-order order-1", "Needs attention", "order-6", "Calls", "Job kinds", "Overview"} {
 		b.click(link)
 		assert.NotContains(t, evaluate[string](b, "document.documentElement.outerHTML"), incident.Secret)
 		assert.Zero(t, evaluate[int](b, `document.querySelectorAll("[href*='action=']").length`))
@@ -199,6 +199,6 @@ func TestKeyboardAloneWillDo(t *testing.T) {
 	tabTo("reason")
 	b.press("just joking")
 	b.navigate(chromedp.KeyEvent("\r"))
-	assert.Contains(t, b.text(), "send-invoice order-2 Waiting")
+	assert.Contains(t, b.text(), "send-invoice order-2 Due")
 	assert.Contains(t, b.text(), "Retried by ann: just joking")
 }
