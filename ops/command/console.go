@@ -3,6 +3,7 @@ package command
 import (
 	"context"
 	"errors"
+	"flag"
 	"log/slog"
 	"net/http"
 	"os/signal"
@@ -15,7 +16,16 @@ import (
 	"github.com/countersign/countersign/ops/console"
 )
 
+// allowing adds the flags for the rights that the console's operator lacks by default.
+func allowing(o *options, f *flag.FlagSet) {
+	f.BoolVar(&o.allowErase, "allow-erase", false, "offer to erase the data of an id for good")
+	f.BoolVar(&o.allowLimits, "allow-limits", false, "offer to change the concurrency and the rate limit of job kinds")
+}
+
 func serveConsole(ctx context.Context, c *call) (_ bool, err error) {
+	if c.readOnly && (c.allowErase || c.allowLimits) {
+		return false, c.misused("-read-only can't be combined with -allow-erase or -allow-limits")
+	}
 	if countersign.CheckIdentity("operator", c.operator) != nil {
 		return false, c.misused("-operator must say who you are")
 	}
@@ -28,7 +38,7 @@ func serveConsole(ctx context.Context, c *call) (_ bool, err error) {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	operator := console.Operator{Name: c.operator, MayAct: !c.readOnly, MaySeePayloads: c.payload}
+	operator := console.Operator{Name: c.operator, MayAct: !c.readOnly, MaySeePayloads: c.payload, MayErase: c.allowErase, MayChangeLimits: c.allowLimits}
 	options := console.Options{
 		Authenticate: func(*http.Request) (console.Operator, error) { return operator, nil }, // the server has checked the token and the host
 		MaxAge:       time.Duration(c.maxAge),

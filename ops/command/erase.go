@@ -1,11 +1,190 @@
 package command
 
-import "github.com/countersign/countersign/ops"
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
 
-// eraseOptions are the flags that only erase has.
-type eraseOptions struct{}
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops"
+)
+
+// eraseOptions are the flags that only erase has, and those with which the console gets further rights.
+type eraseOptions struct {
+	eraseID     string
+	wholeID     bool
+	allowErase  bool
+	allowLimits bool
+}
 
 var eraseCommand = command{
-	name: "erase", args: "SUBJECT...", about: "Delete the data of records: answers, dead letters and errors. Owners, jobs and schedules end for good.", example: `-reason "request 17 of the customer" -dry-run owner/customer-9`,
-	access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Erase), flags: acting,
+	name: "erase", args: "SUBJECT... | -id ID", example: `-reason "request 17 of the customer" -dry-run -id customer-9`,
+	about:  "Delete the data of records, or of all that have an id: answers, dead letters and errors. Owners, jobs and schedules end for good.",
+	access: Write, own: (*call).isRecord, most: anyNumber, run: erase, flags: func(o *options, f *flag.FlagSet) {
+		acting(o, f)
+		f.StringVar(&o.eraseID, "id", "", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
+		f.StringVar(&o.seen, "seen", "", "the `mark` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
+		f.StringVar(&o.tenant, "tenant", "", "with -id: only the records of this `namespace`")
+		f.BoolVar(&o.wholeID, "whole", false, "with -id: leave the names alone that have the id only as a part")
+		f.BoolVar(&o.scan, "scan", true, "with -id: read the names of all records; -scan=false reads only indexes, which is quick and can miss some")
+		f.IntVar(&o.limit, "limit", 0, "with -id: refuse an id that has more records than this; the default is 5000")
+	},
+}
+
+func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
+	query := ops.ErasureQuery{ID: c.eraseID, Tenant: c.tenant, Scan: c.scan, WholeID: c.wholeID, Limit: c.limit}
+	switch {
+	case (c.eraseID == "") == (len(c.args) == 0):
+		return false, c.misused("name either subjects, or an id with -id")
+	case c.eraseID != "":
+		return c.eraseByID(ctx, query)
+	case query != ops.ErasureQuery{Scan: true}:
+		return false, c.misused("-tenant, -whole, -scan and -limit need -id")
+	}
+	return act(ops.Erase)(ctx, c)
+}
+
+func (c *call) eraseByID(ctx context.Context, query ops.ErasureQuery) (isIncomplete bool, err error) {
+	if !c.dryRun && (strings.TrimSpace(c.reason) == "" || c.reason == placeholderReason) {
+		return false, c.misused("-reason must say why")
+	}
+	plan, err := ops.PlanErasure(ctx, c.db, query)
+	if query.Scan && errors.Is(err, errors.ErrUnsupported) {
+		return false, fmt.Errorf("%w\nto erase what can be found without a scan, add -scan=false", err)
+	}
+	if err != nil {
+		return false, err
+	}
+	var objection string
+	switch {
+	case plan.IsCut:
+		objection = "the id has too many records: if they are all one person's, raise -limit; else try -whole or -tenant"
+	case c.dryRun:
+		return false, c.printErasurePlan(plan)
+	case c.seen != "" && c.seen != plan.Seen:
+		objection = "the records are not those that you have seen: read them again"
+	case c.seen == "" && len(plan.Warnings) > 0:
+		objection = "the preview has a warning: read the records, and add -seen " + plan.Seen
+	}
+	if objection != "" {
+		err := c.printErasurePlan(plan)
+		c.complain(&refusedErasureError{objection})
+		return true, err
+	}
+	progress := c.progress()
+	outcome, err := ops.EraseAll(ctx, c.db, ops.Decision{Operator: c.operator, Reason: c.reason}, plan, func(erased int) bool {
+		progress.print("%d of %d", erased, len(plan.Records))
+		return true
+	})
+	if err != nil && outcome.Erased > 0 {
+		return false, fmt.Errorf("the erasure has stopped after %s; run it again, and it finds the rest: %w", count(outcome.Erased, "record"), err)
+	}
+	if err != nil {
+		return false, err
+	}
+	return !outcome.IsComplete, c.printErasureOutcome(outcome)
+}
+
+// A refusedErasureError says why the command has not begun an erasure.
+type refusedErasureError struct{ objection string }
+
+func (e *refusedErasureError) Error() string { return "nothing was changed, because " + e.objection }
+
+func (e *refusedErasureError) Is(target error) bool { return target == countersign.ErrRefused }
+
+func (c *call) printErasurePlan(plan ops.ErasurePlan) error {
+	if c.json {
+		return c.printJSON(struct {
+			DryRun bool `json:"dry_run"`
+			ops.ErasurePlan
+		}{true, plan})
+	}
+	var erasable, blocked []ops.ErasureRecord
+	for _, r := range plan.Records {
+		if r.Obstacle == "" {
+			erasable = append(erasable, r)
+		} else {
+			blocked = append(blocked, r)
+		}
+	}
+	c.printErasureRecords("Would be erased", erasable)
+	c.printErasureRecords("Can't be erased now", blocked)
+	c.printLimitsOfErasure(plan)
+	c.printSentences("Warnings", plan.Warnings)
+	_, err := fmt.Fprintf(c.out, "would erase %d of %s; nothing was changed\n", len(erasable), count(len(plan.Records), "record"))
+	if len(erasable) > 0 && !plan.IsCut {
+		fmt.Fprintf(c.out, "to do it only if they are still the same, replace -dry-run by: -seen %s\n", plan.Seen)
+	}
+	return err
+}
+
+func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
+	if c.json {
+		return c.printJSON(o)
+	}
+	c.printErasureRecords("Remains", o.Remains.Records)
+	c.printLimitsOfErasure(o.Remains)
+	verdict := "complete: no record that the scan finds has data any more"
+	switch {
+	case len(o.Remains.Records) > 0:
+		verdict = fmt.Sprintf("NOT complete: %d remaining. Do what the list says, and run this command again", len(o.Remains.Records))
+	case !o.IsComplete:
+		verdict = "NOT known to be complete: the search could not follow all causes. Run this command again with a scan"
+	case !o.Remains.Scan:
+		verdict = "complete, as far as a search without a scan can see"
+	}
+	if o.Erased == 0 && o.IsComplete {
+		verdict += ". If you have expected some, check the id"
+	}
+	_, err := fmt.Fprintf(c.out, "%s erased; %s\n", count(o.Erased, "record"), verdict)
+	return err
+}
+
+func (c *call) printLimitsOfErasure(plan ops.ErasurePlan) {
+	c.printErasureRecords("Left alone, because they may be somebody else's", plan.LeftAlone)
+	c.printSentences("Not searched", plan.Unknown)
+	c.printSentences("Kept by design", plan.Kept)
+}
+
+// remedies are the commands for the actions that can remove the obstacle of an erasure.
+var remedies = map[ops.Action]string{ops.Retry: "retry", ops.Run: "run", ops.Skip: "skip", ops.Cancel: "cancel", ops.Undo: "undo", ops.Found: "resolve"}
+
+func (c *call) printErasureRecords(heading string, records []ops.ErasureRecord) {
+	if len(records) == 0 {
+		return
+	}
+	fmt.Fprintf(c.out, "%s:\n", heading)
+	for _, r := range records {
+		facts := strings.Join(strings.Fields(r.Title+" "+r.State), " ")
+		if r.Tenant != "" && r.Tenant != countersign.DefaultScope().Namespace {
+			facts += ", tenant " + r.Tenant
+		}
+		fmt.Fprintln(c.out, clean(fmt.Sprintf("  %s  %s", r.Subject, facts)))
+		if r.Obstacle == "" {
+			fmt.Fprintln(c.out, "    "+clean(strings.TrimSpace(r.Why+" "+r.Consequence)))
+			continue
+		}
+		fmt.Fprintln(c.out, "    "+clean(r.Obstacle))
+		if r.Error != "" {
+			fmt.Fprintln(c.out, "    error: "+clean(firstLine(r.Error)))
+		}
+		var helping []string
+		for _, a := range r.Actions {
+			if name, helps := remedies[a]; helps {
+				helping = append(helping, name)
+			}
+		}
+		if len(helping) > 0 {
+			fmt.Fprintf(c.out, "    it offers %s: see %s\n", strings.Join(helping, ", "), c.line("show", string(r.Subject)))
+		}
+	}
+	fmt.Fprintln(c.out)
+}
+
+func (c *call) printSentences(heading string, sentences []string) {
+	if len(sentences) > 0 {
+		fmt.Fprintf(c.out, "%s:\n  %s\n\n", heading, strings.Join(sentences, "\n  "))
+	}
 }

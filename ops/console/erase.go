@@ -1,3 +1,313 @@
 package console
 
-var eraseRoute = route{get: func(*request) (response, error) { return response{}, errNoPage }}
+import (
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
+	"github.com/countersign/countersign/ops"
+)
+
+// As in a bulk action, the subjects of the preview travel in the form, and the server keeps nothing. But each request searches again,
+// and erases what it finds among them. So a form that is sent twice does nothing twice, and a changed one reaches no other id's records.
+
+var eraseRoute = route{get: previewErasure, post: doErasure, refuse: needsMayErase}
+
+// maxErasureRows is how many records each list of the page shows.
+const maxErasureRows = 200
+
+var errMayNotErase = &problem{
+	status: http.StatusForbidden, Icon: "lock", Title: "You may not erase",
+	Text:    "Nothing was changed. Erasing needs a right of its own. Send this page's link to somebody who has it.",
+	Hints:   []string{"The program grants it with Operator.MayErase, and countersign console with the flag -allow-erase."},
+	Buttons: toOverview,
+}
+
+func needsMayErase(o Operator) error {
+	if !o.MayErase {
+		return errMayNotErase
+	}
+	return nil
+}
+
+// An erasePage is the data of erase.html: the preview, then the progress, and then the result.
+type erasePage struct {
+	Query    ops.ErasureQuery
+	Form     decisionForm
+	Progress erasureProgress
+
+	IsRunning  bool
+	IsFinished bool
+	IsComplete bool
+	IsTooSlow  bool // the search has not ended within the timeout
+	IsTooLarge bool // for a plan or for a form
+
+	Plan                         ops.ErasurePlan // of the preview, or what remains
+	Erasable, Blocked, LeftAlone erasureList
+	EndsWork                     int // of the erasable records
+	Kinds                        []kindCount
+	Tenants                      []button // narrow the erasure, if it has several
+	HasParts                     bool
+}
+
+// An erasureProgress is the state of an erasure between two requests.
+type erasureProgress struct {
+	Subjects  []countersign.Subject // that the operator has agreed to
+	LeftAlone []ops.ErasureRecord   // for the result: afterwards nothing may lead to them
+	IsPartial bool
+	Erased    int
+}
+
+// Encoded is the value of the form's field "progress".
+func (p erasureProgress) Encoded() (string, error) { return encodeField(p) }
+
+// An erasureList has the first rows of some records.
+type erasureList struct {
+	Rows  []erasureRow
+	Total int
+}
+
+type erasureRow struct {
+	Record                     record
+	Why, Consequence, Obstacle string
+	EndsWork                   bool
+}
+
+type kindCount struct {
+	Label string
+	Count int
+}
+
+func erasureLink(q ops.ErasureQuery) string {
+	flags := map[bool]string{true: "yes"}
+	return link("page", "erase", "id", q.ID, "tenant", q.Tenant, "scan", flags[q.Scan], "whole", flags[q.WholeID])
+}
+
+// URL is that of the preview and of the form.
+func (p *erasePage) URL() string { return erasureLink(p.Query) }
+
+// ScanURL is that of the preview with a scan.
+func (p *erasePage) ScanURL() string {
+	q := p.Query
+	q.Scan = true
+	return erasureLink(q)
+}
+
+// QuickURL is that of the preview without a scan.
+func (p *erasePage) QuickURL() string {
+	q := p.Query
+	q.Scan = false
+	return erasureLink(q)
+}
+
+// WholeURL is that of the preview without the names that have the id only as a part.
+func (p *erasePage) WholeURL() string {
+	q := p.Query
+	q.WholeID = true
+	return erasureLink(q)
+}
+
+// Flags are those of the command for the same erasure.
+func (p *erasePage) Flags() string {
+	quote := func(arg string) string { return "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'" }
+	flags := "-id " + quote(p.Query.ID)
+	if p.Query.Tenant != "" {
+		flags += " -tenant " + quote(p.Query.Tenant)
+	}
+	if p.Query.WholeID {
+		flags += " -whole"
+	}
+	return flags
+}
+
+func newErasePage(r *request) *erasePage {
+	return &erasePage{Query: ops.ErasureQuery{
+		ID: r.query.Get("id"), Tenant: r.query.Get("tenant"), Scan: r.query.Get("scan") == "yes", WholeID: r.query.Get("whole") == "yes",
+	}}
+}
+
+func (p *erasePage) response(status int) response {
+	return response{status: status, template: "erase", title: strings.TrimSpace("Erase " + p.Query.ID), data: p}
+}
+
+func previewErasure(r *request) (response, error) {
+	return newErasePage(r).preview(r, http.StatusOK)
+}
+
+func (p *erasePage) preview(r *request, status int) (response, error) {
+	if p.Query.ID == "" { // the page asks for one
+		return p.response(status), nil
+	}
+	plan, err := r.store.planErasure(r.Context(), p.Query)
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errors.ErrUnsupported) {
+		p.IsTooSlow = true
+		res := p.response(http.StatusServiceUnavailable)
+		res.cause = err
+		return res, nil
+	}
+	if err != nil {
+		return response{}, err
+	}
+	p.show(r, plan)
+	p.Progress = erasureProgress{IsPartial: plan.IsPartial}
+	for _, record := range plan.Records {
+		if record.Obstacle == "" {
+			p.Progress.Subjects = append(p.Progress.Subjects, record.Subject)
+		}
+	}
+	for _, record := range plan.LeftAlone {
+		brief := ops.Item{Subject: record.Subject, Title: record.Title, State: record.State, Tenant: record.Tenant}
+		p.Progress.LeftAlone = append(p.Progress.LeftAlone, ops.ErasureRecord{Item: brief, Why: record.Why})
+	}
+	encoded, err := p.Progress.Encoded()
+	p.IsTooLarge = plan.IsCut || len(encoded) > maxListBytes
+	return p.response(status), err
+}
+
+// show sorts the records of a plan into the page's lists. Those whose erasure ends work come first, so that they are among the rows.
+func (p *erasePage) show(r *request, plan ops.ErasurePlan) {
+	p.Plan = plan
+	var ending, finished, blocked []ops.ErasureRecord
+	var tenants []string
+	for _, record := range slices.Backward(plan.Records) { // causes before what they have caused
+		switch {
+		case record.Obstacle != "":
+			blocked = append(blocked, record)
+		case record.EndsWork:
+			ending = append(ending, record)
+		default:
+			finished = append(finished, record)
+		}
+		if record.Obstacle == "" {
+			p.countKind(record.Item)
+		}
+		if record.Tenant != "" {
+			tenants = append(tenants, record.Tenant)
+		}
+	}
+	p.EndsWork = len(ending)
+	p.Erasable = r.erasureList(append(ending, finished...))
+	p.Blocked = r.erasureList(blocked)
+	p.LeftAlone = r.erasureList(plan.LeftAlone)
+	p.HasParts = p.Query.Scan && !p.Query.WholeID
+	slices.Sort(tenants)
+	if tenants = slices.Compact(tenants); len(tenants) < 2 {
+		return
+	}
+	for _, tenant := range tenants[:min(len(tenants), maxShownItems)] {
+		q := p.Query
+		q.Tenant = tenant
+		p.Tenants = append(p.Tenants, button{Label: tenant, URL: erasureLink(q)})
+	}
+}
+
+var erasedKinds = map[string]string{
+	countersign.JobSubject: "Jobs", countersign.MessageSubject: "Messages", countersign.DeliverySubject: "Deliveries", countersign.OwnerSubject: "Owners and outbox keys",
+	countersign.EffectSubject: "Outbox messages", countersign.ScheduleSubject: "Schedules", countersign.PartitionSubject: "Partitions",
+}
+
+func (p *erasePage) countKind(item ops.Item) {
+	label := erasedKinds[recordOf(item.Subject).Kind]
+	if item.Flow != "" {
+		label = "Flows"
+	}
+	at := slices.IndexFunc(p.Kinds, func(k kindCount) bool { return k.Label == label })
+	if at < 0 {
+		at = len(p.Kinds)
+		p.Kinds = append(p.Kinds, kindCount{Label: label})
+	}
+	p.Kinds[at].Count++
+}
+
+// erasureList returns rows. Only a record with an obstacle has its error and its buttons, because these help to remove that.
+func (r *request) erasureList(records []ops.ErasureRecord) erasureList {
+	list := erasureList{Total: len(records)}
+	for _, e := range records[:min(len(records), maxErasureRows)] {
+		if e.Obstacle == "" {
+			e.Actions = nil
+			e.Error = ""
+		}
+		list.Rows = append(list.Rows, erasureRow{Record: r.rows([]ops.Item{e.Item})[0], Why: e.Why, Consequence: e.Consequence, Obstacle: e.Obstacle, EndsWork: e.EndsWork})
+	}
+	return list
+}
+
+func doErasure(r *request) (response, error) {
+	page := newErasePage(r)
+	if page.Query.ID == "" || decodeField(r.PostForm.Get("progress"), &page.Progress) != nil {
+		return response{}, errBadForm
+	}
+	page.Form = decisionFormOf(r, ops.Erase)
+	if page.Form.Objection == "" && r.PostForm.Get("for_good") == "" {
+		page.Form.Objection = "Tick the box to confirm that this can't be taken back."
+	}
+	if page.Form.Objection != "" {
+		return page.preview(r, http.StatusBadRequest)
+	}
+	plan := ops.ErasurePlan{ErasureQuery: page.Query, LeftAlone: page.Progress.LeftAlone, IsPartial: page.Progress.IsPartial}
+	for _, subject := range page.Progress.Subjects {
+		plan.Records = append(plan.Records, ops.ErasureRecord{Item: ops.Item{Subject: subject}})
+	}
+	step, _ := strconv.Atoi(r.PostForm.Get("step")) // the script asks for small steps, to show them
+	start := time.Now()
+	outcome, err := r.store.eraseAll(r.Context(), page.Form.Reason, plan, func(erased int) bool {
+		return (step <= 0 || erased < step) && time.Since(start) < maxWorkTime
+	})
+	page.Progress.Erased += outcome.Erased
+	if text, isMalformed := malformedInput(err); isMalformed {
+		page.Form.Objection = "Nothing more was erased: " + text + "."
+		return page.preview(r, http.StatusBadRequest)
+	}
+	if err != nil {
+		p := databaseProblem(err)
+		page.IsRunning = true
+		page.Form.Objection = p.Title + ". The erasure is not complete. You can continue later: nothing is done twice."
+		res := page.response(p.status)
+		res.cause = err
+		return res, nil
+	}
+	page.IsRunning = outcome.IsStopped
+	page.IsFinished = !outcome.IsStopped
+	page.IsComplete = outcome.IsComplete
+	page.show(r, outcome.Remains)
+	return page.response(http.StatusOK), nil
+}
+
+func (s operatorStore) planErasure(ctx context.Context, q ops.ErasureQuery) (ops.ErasurePlan, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	plan, err := ops.PlanErasure(ctx, s.db, q)
+	if err != nil && ctx.Err() != nil { // a driver can report that in its own way
+		err = errors.Join(err, ctx.Err())
+	}
+	s.hideErrorsOf(plan)
+	return plan, err
+}
+
+// eraseAll erases in the operator's name, as long as goOn returns true. The timeout holds for each record, and for each search.
+func (s operatorStore) eraseAll(ctx context.Context, reason string, plan ops.ErasurePlan, goOn func(erased int) bool) (ops.ErasureOutcome, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timeout := timer.AfterFunc(2*s.timeout, cancel) // for the first search and the first record
+	defer timeout.Stop()
+	outcome, err := ops.EraseAll(ctx, s.db, ops.Decision{Operator: s.operator.Name, Reason: reason}, plan, func(erased int) bool {
+		timeout.Reset(s.timeout)
+		return goOn(erased)
+	})
+	s.hideErrorsOf(outcome.Remains)
+	return outcome, err
+}
+
+func (s operatorStore) hideErrorsOf(plan ops.ErasurePlan) {
+	for _, records := range [][]ops.ErasureRecord{plan.Records, plan.LeftAlone} {
+		for i := range records {
+			s.hide(&records[i].Error)
+		}
+	}
+}

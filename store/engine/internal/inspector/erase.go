@@ -7,6 +7,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -14,8 +16,41 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// erasedError replaces the error of a partition, which would else look as if it had not failed.
-const erasedError = "erased"
+var sumByID = table.With(numberByID, table.Show("queue_key occurrence_id number payload_sum"))
+
+// ReadErasable implements [inspect.ErasureReader].
+func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) (found []inspect.ErasableJob, err error) {
+	if _, err := in.keysOf(ctx, nil); err != nil {
+		return nil, err
+	}
+	ids := table.Find(sumByID)
+	for _, job := range jobs {
+		if key, ok := in.keys[job.Scope]; ok {
+			ids.Add(schema.IDRow{Queue: key, ID: schema.IDOf(job.ID)})
+		}
+	}
+	if err := in.db.Read(ctx, &ids.Read); err != nil {
+		return nil, err
+	}
+	hasSum := map[[32]byte]bool{}
+	for row := range ids.Each {
+		hasSum[row.ID] = row.Sum != [32]byte{}
+	}
+	rows := table.Find(jobHeads, placesOf(ids.Rows())...)
+	if err := in.db.Read(ctx, &rows.Read); err != nil {
+		return nil, err
+	}
+	for row := range rows.Each {
+		item := row.ToItem(in.scopes[row.Queue])
+		job := inspect.ErasableJob{Occurrence: item.Public(), HeldUntil: item.HeldUntil}
+		job.IsErased = !hasSum[schema.IDOf(item.ID)] && row.UniqueKey == "" // release 1c69713 leaves the unique key
+		if schedule, isTick := scheduleOfTick(row.IdempotencyID); isTick {
+			job.Schedule = schedule
+		}
+		found = append(found, job)
+	}
+	return found, nil
+}
 
 // ErasePartition is the port's method of that name.
 func ErasePartition(ctx context.Context, db driver.Driver, key eventlog.ObserverKey, source string, act audit.Act) error {
@@ -50,8 +85,8 @@ func ErasePartition(ctx context.Context, db driver.Driver, key eventlog.Observer
 func withoutErrors(t *table.Table[schema.PartitionRow], found *table.Read[schema.PartitionRow]) driver.Write {
 	erased := table.Put(t)
 	for row := range found.Each {
-		if row.LastError != "" && row.LastError != erasedError {
-			row.LastError = erasedError
+		if row.LastError != "" && row.LastError != inspect.ErasedText {
+			row.LastError = inspect.ErasedText
 			erased.Add(row)
 		}
 	}

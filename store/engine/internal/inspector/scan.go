@@ -5,11 +5,10 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -26,35 +25,13 @@ var (
 	effectNamesAfter   = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id"))
 )
 
-// isSeparator reports whether a character stands between the parts of a name.
-func isSeparator(r rune) bool { return !unicode.In(r, unicode.Letter, unicode.Number, unicode.Mark) }
-
-// hasPart reports whether id is a name, or one or several whole parts of it.
-func hasPart(name, id string) bool {
-	for from := 0; ; {
-		at := strings.Index(name[from:], id)
-		if at < 0 {
-			return false
-		}
-		start := from + at
-		end := start + len(id)
-		before, _ := utf8.DecodeLastRuneInString(name[:start])
-		after, _ := utf8.DecodeRuneInString(name[end:])
-		beginsPart := start == 0 || isSeparator(before)
-		endsPart := end == len(name) || isSeparator(after)
-		if beginsPart && endsPart {
-			return true
-		}
-		from = start + 1
-	}
-}
-
 // A nameScan collects the records that have an id in one of their names, and what they have caused.
 type nameScan struct {
 	db      driver.Reader
 	id      string
 	found   []countersign.Subject
 	isFound map[countersign.Subject]bool
+	places  map[countersign.Subject]occurrence.ReadOccurrence // of the jobs among them
 	err     error
 }
 
@@ -65,11 +42,11 @@ func (s *nameScan) add(subject countersign.Subject) {
 	}
 }
 
-func (s *nameScan) hasID(name string) bool { return hasPart(name, s.id) }
+func (s *nameScan) hasID(name string) bool { return inspect.HasPart(name, s.id) }
 
 // isRelated reports whether a name has the id as a part, or the id of a job that was found.
 func (s *nameScan) isRelated(name string) bool {
-	for part := range strings.FieldsFuncSeq(name, isSeparator) {
+	for part := range strings.FieldsFuncSeq(name, inspect.IsSeparator) {
 		if len(part) == idDigits && s.isFound[countersign.NewSubject(countersign.JobSubject, part)] {
 			return true
 		}
@@ -99,14 +76,39 @@ func scanNames[R any](ctx context.Context, s *nameScan, q *table.Query[R], after
 	})
 }
 
-// Scan implements [inspect.Reader]. It looks at causes before what they can have caused: messages and deliveries, then jobs, then the
-// outbox. A job can be the cause of one in a queue that was read before, so the jobs are read until no more are found.
+// Scan implements [inspect.Reader].
 func (in *inspector) Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error) {
+	s, err := in.scan(ctx, scopes, id)
+	if err != nil {
+		return nil, err
+	}
+	return s.found, nil
+}
+
+// ScanNames implements [inspect.ErasureReader].
+func (in *inspector) ScanNames(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.ReadOccurrence, others []countersign.Subject, err error) {
+	s, err := in.scan(ctx, scopes, id)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, subject := range s.found {
+		if place, isJob := s.places[subject]; isJob {
+			jobs = append(jobs, place)
+		} else {
+			others = append(others, subject)
+		}
+	}
+	return jobs, others, nil
+}
+
+// scan looks at causes before what they can have caused: messages and deliveries, then jobs, then the outbox. A job can be the cause
+// of one in a queue that was read before, so the jobs are read until no more are found.
+func (in *inspector) scan(ctx context.Context, scopes []countersign.Scope, id string) (*nameScan, error) {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
 		return nil, err
 	}
-	s := &nameScan{db: in.db, id: id, isFound: map[countersign.Subject]bool{}}
+	s := &nameScan{db: in.db, id: id, isFound: map[countersign.Subject]bool{}, places: map[countersign.Subject]occurrence.ReadOccurrence{}}
 	s.messages(ctx)
 	s.deliveries(ctx)
 	for known := -1; known < len(s.found); {
@@ -119,7 +121,7 @@ func (in *inspector) Scan(ctx context.Context, scopes []countersign.Scope, id st
 		s.schedules(ctx, queue, in.scopes[queue])
 	}
 	s.owners(ctx)
-	return s.found, s.err
+	return s, s.err
 }
 
 func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scope) {
@@ -130,7 +132,10 @@ func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scop
 		}
 		names := append(idsOfCause(r.Cause), id, r.UniqueKey, r.OrderKey)
 		if s.isFound[r.Cause] || slices.ContainsFunc(names, s.isRelated) {
-			s.add(countersign.NewSubject(countersign.JobSubject, occurrence.ID(scope, r.Trigger, r.IdempotencyID)))
+			place := occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, r.Trigger, r.IdempotencyID)}
+			subject := countersign.NewSubject(countersign.JobSubject, place.ID)
+			s.places[subject] = place
+			s.add(subject)
 		}
 	})
 }

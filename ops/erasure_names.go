@@ -1,0 +1,100 @@
+package ops
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
+)
+
+// A match says how the names of a record have an id.
+type match int
+
+const (
+	noMatch match = iota
+	partMatch
+	wholeMatch
+)
+
+func matchOf(names []string, id string) match {
+	switch {
+	case slices.Contains(names, id), slices.Contains(names, inspect.WithoutCaller(id)):
+		return wholeMatch
+	case slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(name, id) }):
+		return partMatch
+	}
+	return noMatch
+}
+
+// namesOfSubject returns the ids in a subject that the application has chosen for one record. The names of handlers, gates and job
+// kinds are not among them, and neither are the library's prefixes. An application can set any other text as a cause.
+func namesOfSubject(s countersign.Subject) []string {
+	kind, names, err := s.Parse()
+	if err != nil {
+		return []string{string(s)}
+	}
+	switch kind {
+	case countersign.TriggerSubject:
+		return nil
+	case countersign.OwnerSubject:
+		return []string{nameOfOwner(names[0])}
+	case countersign.EffectSubject:
+		return []string{nameOfOwner(names[0]), names[1]}
+	case countersign.DeliverySubject:
+		if job, _, isCall := jobstep.ParseCallKey(names[0]); isCall {
+			return []string{job}
+		}
+		return []string{names[0][strings.Index(names[0], ":")+1:]}
+	}
+	return names[len(names)-1:]
+}
+
+func nameOfOwner(owner string) string {
+	if id, hasNoKey := strings.CutPrefix(owner, reserved.OwnerOfMessage("")); hasNoKey {
+		return id
+	}
+	return reserved.KeyOf(owner)
+}
+
+// namesOfJob returns the id and the keys of a job. For a child, these are its parent's id and its step.
+func namesOfJob(job inspect.ErasableJob) []string {
+	parent, step, isChild := jobstep.ParseChildID(job.IdempotencyID)
+	switch {
+	case job.Schedule == job.Trigger: // the schedule is named after its job kind
+		return nil
+	case job.Schedule != "":
+		return []string{job.Schedule}
+	case isChild:
+		return []string{parent, step, job.UniqueKey, job.OrderKey}
+	}
+	return []string{job.IdempotencyID, job.UniqueKey, job.OrderKey}
+}
+
+// jobsNamedIn returns the jobs whose ids are parts of some names.
+func jobsNamedIn(names []string) (jobs []countersign.Subject) {
+	for _, name := range names {
+		for part := range strings.FieldsFuncSeq(name, inspect.IsSeparator) {
+			if len(part) == jobIDDigits && isHex(part) {
+				jobs = append(jobs, jobSubject(part))
+			}
+		}
+	}
+	return jobs
+}
+
+var digitRuns = regexp.MustCompile(`[0-9]+`)
+
+// withoutNumbers returns what "customer-7" and "customer-70" have in common.
+func withoutNumbers(name string) string { return digitRuns.ReplaceAllString(name, "0") }
+
+// hasOtherID reports whether a name has a part that differs from id only in its numbers. The names must not have id itself. A bare
+// number has no such relatives: it could be that of anything.
+func hasOtherID(names []string, id string) bool {
+	shape := withoutNumbers(id)
+	isNumber := strings.TrimFunc(shape, func(r rune) bool { return r == '0' || inspect.IsSeparator(r) }) == ""
+	return !isNumber && slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(withoutNumbers(name), shape) })
+}

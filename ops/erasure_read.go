@@ -1,0 +1,184 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/retention"
+)
+
+// readErasable returns those of some jobs that exist, by their ids.
+func (l *look) readErasable(ctx context.Context, places []occurrence.ReadOccurrence) (map[string]inspect.ErasableJob, error) {
+	byID := map[string]inspect.ErasableJob{}
+	if reader, ok := l.reader.(inspect.ErasureReader); ok {
+		jobs, err := reader.ReadErasable(ctx, places)
+		for _, job := range jobs {
+			byID[job.ID] = job
+		}
+		return byID, err
+	}
+	jobs, err := l.reader.FindJobsAt(ctx, places) // with their payloads and receipts, from such a store
+	for _, o := range jobs {
+		job := inspect.ErasableJob{Occurrence: o, IsErased: len(o.Payload) == 0}
+		for _, r := range o.Receipts {
+			job.IsErased = job.IsErased && len(r.Response) == 0
+		}
+		byID[o.ID] = job
+	}
+	return byID, err
+}
+
+// readJobItems sets the items of the jobs among some nodes.
+func (p *planner) readJobItems(ctx context.Context, nodes []*node) error {
+	var jobs []occurrence.Occurrence
+	for _, n := range nodes {
+		if n.job != nil {
+			jobs = append(jobs, n.job.Occurrence)
+		}
+	}
+	items, err := p.jobItems(ctx, jobs)
+	for _, i := range items {
+		p.nodes[i.Subject].item = i
+	}
+	return err
+}
+
+// readNode finds out whether a record has data that an erasure deletes, whether something prevents that, and when it was handled.
+func (p *planner) readNode(ctx context.Context, n *node) error {
+	if n.isRead || n.isCause {
+		return nil
+	}
+	n.isRead = true
+	if n.job != nil {
+		p.readJobNode(n)
+		return nil
+	}
+	_, names, err := n.subject.Parse()
+	if err != nil {
+		return err
+	}
+	switch n.kind {
+	case countersign.MessageSubject:
+		err = p.readMessageNode(ctx, n)
+	case countersign.DeliverySubject:
+		err = p.readDeliveryNode(ctx, n, names[0])
+	case countersign.OwnerSubject:
+		err = p.readOwnerNode(ctx, n, names[0])
+	case countersign.EffectSubject:
+		err = p.readEffectNode(ctx, n, names[0], names[1])
+	case countersign.PartitionSubject:
+		err = p.readPartitionNode(ctx, n, observerOf(names), names[4])
+	case countersign.ScheduleSubject:
+		n.item, err = p.read(ctx, n.subject)
+		n.hasData = n.item.Name != names[2] // else it is named after its job kind, and not after a person
+	}
+	if isGone(err) {
+		n.hasData = false
+		return nil
+	}
+	return err
+}
+
+func (p *planner) readJobNode(n *node) {
+	job := n.job
+	n.hasData = !job.IsErased
+	switch {
+	case job.State == occurrence.InProgress && job.LeaseUntil.After(p.now):
+		n.obstacle = obstacleRunning
+	case job.HeldUntil.After(p.now):
+		n.hasData = true
+		n.obstacle = obstacleStopping
+	}
+	if job.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
+		n.from = job.RecordedAt
+		n.until = cmp.Or(job.EndedAt, p.now)
+		if n.isFresh || n.obstacle != "" {
+			n.until = p.now
+		}
+	}
+}
+
+func (p *planner) readMessageNode(ctx context.Context, n *node) (err error) {
+	n.item, err = p.read(ctx, n.subject)
+	switch n.item.State {
+	case stateNotAnswered:
+		return err
+	case stateFailing:
+		n.hasData = true
+	case stateRefused: // its transaction was rolled back
+		n.hasData = n.item.Error != ""
+	default:
+		n.hasData = n.item.State != stateErased
+		n.from = n.item.Since.Add(-recordedWithin)
+		n.until = n.item.Since
+	}
+	return err
+}
+
+func isUnerased(errorText string) bool { return errorText != "" && errorText != inspect.ErasedText }
+
+func (p *planner) readDeliveryNode(ctx context.Context, n *node, key string) error {
+	d, err := p.readDelivery(ctx, key)
+	n.item = d.item
+	r := d.record
+	n.hasData = len(d.letters)+len(d.refused) > 0 || isUnerased(r.Reason)
+	if r.Key == "" {
+		return err
+	}
+	if isInDoubt(r) {
+		n.hasData = true
+		n.obstacle = obstacleInDoubt
+	}
+	if _, isCall := jobOfCall(d.item); !isCall {
+		n.from = r.ReceivedAt
+		n.until = cmp.Or(r.AcknowledgedAt, r.EvidencedAt, r.AttemptedAt)
+	}
+	return err
+}
+
+func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) (err error) {
+	n.item, _, err = p.readOwner(ctx, owner)
+	n.hasData = n.item.State != stateErased
+	lister, canList := p.db.(retention.Erasures)
+	if err != nil || n.hasData || !canList {
+		return err
+	}
+	unfinished, err := lister.ListErasures(ctx) // a large erasure can take several transactions
+	n.hasData = slices.ContainsFunc(unfinished, func(e retention.Erasure) bool { return e.Owner == owner })
+	return err
+}
+
+func (p *planner) readEffectNode(ctx context.Context, n *node, owner, id string) error {
+	e, err := p.readEffect(ctx, owner, id)
+	if err != nil {
+		return err
+	}
+	n.item, err = p.read(ctx, n.subject)
+	n.hasData = true
+	switch {
+	case !e.ParkedAt.IsZero():
+		n.obstacle = obstacleParked
+	case e.Receipt == nil:
+		n.obstacle = obstaclePending
+	}
+	return err
+}
+
+func (p *planner) readPartitionNode(ctx context.Context, n *node, key eventlog.ObserverKey, source string) error {
+	i, failed, err := p.readPartition(ctx, key, source)
+	if err != nil {
+		return err
+	}
+	n.item = i
+	skipped, err := p.db.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source, Skipped: true})
+	if failed != nil {
+		skipped = append(skipped, *failed)
+	}
+	n.hasData = slices.ContainsFunc(skipped, func(s eventlog.Partition) bool { return isUnerased(s.LastError) })
+	return err
+}

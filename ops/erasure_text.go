@@ -1,0 +1,141 @@
+package ops
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/reserved"
+)
+
+// The values of [ErasureRecord].Obstacle that name no other record.
+const (
+	obstacleRunning    = "It is running, and its handler can still store data. Wait until the attempt has ended, or cancel it."
+	obstacleStopping   = "It was cancelled, but its handler may still run and store data. Wait until that has returned, or its lease has ended."
+	obstacleInDoubt    = "Nobody knows whether this call has happened, and you may need the data to find out. Resolve it first."
+	obstaclePending    = "This outbox message is not published yet. Wait until a relay has sent it."
+	obstacleParked     = "This outbox message is parked. Retry it or skip it first."
+	obstacleShared     = "It has a unique key, so the requests of others may have been merged into it. Let it finish, or cancel it."
+	obstacleUnsearched = "The search has stopped before it has looked for what this record has caused. Erase the others and search again, or scan."
+	obstacleNew        = "It has appeared or changed since the preview, or could not be erased then. Erase the id again."
+	obstacleRefused    = "The store has refused to erase it. Its error says why."
+)
+
+const unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
+	"A scan finds them, but an erased job may no longer lead to them."
+
+// manyRecords is from how many records on a plan has a warning.
+const manyRecords = 100
+
+func keptByErasure() []string {
+	return []string{
+		"The ids of jobs, messages and owners stay, with their states and times, so that no work is repeated. So do the names of steps, and the evidence of deliveries.",
+		"The audit log keeps its entries and their reasons, and gets one for each erasure.",
+		"Events stay, and so does what observers have made of them. To erase encrypted events, destroy the person's key.",
+		"Your own tables, other systems, logs and backups are not touched.",
+	}
+}
+
+func (p *planner) unknown() []string {
+	all := []string{"Payloads are not searched. A record under another id, such as an order number, is only found if one with this id has caused it. " +
+		"An outbox message is only found by its key or id."}
+	if !p.query.Scan {
+		all = append(all, "Without a scan, these are not found: names that have the id only as a part, finished jobs that have it only as their order key, "+
+			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record.")
+	}
+	if p.port == nil {
+		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
+	}
+	if p.isPartial {
+		all = append(all, unknownCauses)
+	}
+	return all
+}
+
+func (p *planner) warnings(taken []*node) (all []string) {
+	tenants := map[string]bool{}
+	for _, n := range taken {
+		if n.tenant != "" {
+			tenants[n.tenant] = true
+		}
+	}
+	parts := 0
+	for _, n := range p.order {
+		if n.isTaken && n.match == partMatch && (n.hasData || len(n.taken) > 0) {
+			parts++
+		}
+	}
+	switch {
+	case p.isCut:
+		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", plural(p.query.limit(), "record")))
+	case len(taken) >= manyRecords:
+		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", plural(len(taken), "record")))
+	}
+	if parts > 0 && len(taken) > 0 {
+		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", plural(parts, "name")))
+	}
+	if len(tenants) > 1 {
+		all = append(all, fmt.Sprintf("The records belong to %d tenants, in which the id can mean different people.", len(tenants)))
+	}
+	if p.isPartial && len(taken) > 0 {
+		all = append(all, "The search could not follow all causes. Scan before you erase.")
+	}
+	return all
+}
+
+func whyTaken(n, above *node) string {
+	switch {
+	case n.match == wholeMatch:
+		return "It has the id."
+	case n.match == partMatch:
+		return "The id is a part of its name."
+	case above == nil:
+		return "It has run during the erasure."
+	case above.includes(n):
+		return fmt.Sprintf("It belongs to %s.", above.subject)
+	case n.job == nil:
+		return fmt.Sprintf("It is named after %s.", above.subject)
+	}
+	return fmt.Sprintf("It was caused by %s.", above.subject)
+}
+
+func consequenceOf(n *node) (text string, endsWork bool) {
+	switch n.kind {
+	case countersign.JobSubject:
+		return consequenceOfJob(n), !hasEnded(n.job.Occurrence)
+	case countersign.MessageSubject:
+		if n.item.State == stateFailing {
+			return "Its error and its provisional dead letter are deleted. If the message comes again, it is handled.", false
+		}
+		return "Its answer is deleted. If the message comes again, it is not handled.", false
+	case countersign.DeliverySubject:
+		return "Its dead letters, refusals and error are deleted. A dead letter can be the only copy of its message.", false
+	case countersign.EffectSubject:
+		return "The outbox message and its receipt are deleted.", false
+	case countersign.ScheduleSubject:
+		return "The schedule is removed, and all its jobs are erased. Make sure that your program does not set it again.", true
+	case countersign.PartitionSubject:
+		return "The observer's errors are deleted. The events stay.", false
+	}
+	if strings.HasPrefix(string(n.subject), string(ownerSubject(reserved.Prefix))) {
+		return "These outbox messages and their receipts are deleted. Those that are not due yet are never sent.", false
+	}
+	return "The owner is closed for good. Its history, inbox, outbox messages, timers and its part of the projections are deleted.", n.item.State == "open"
+}
+
+func consequenceOfJob(n *node) string {
+	switch isFinished := hasEnded(n.job.Occurrence); {
+	case isFinished && n.isFlow():
+		return "Its input, steps, signals and result are deleted, with those of its children."
+	case isFinished:
+		return "Its payload, errors and steps are deleted."
+	case !n.isFlow():
+		return "The job ends for good, and never runs again. Its payload, errors and steps are deleted."
+	}
+	text := "The flow ends for good with its children, and undoes nothing: what it has charged or reserved stays so. Its input, steps and signals are deleted."
+	if _, _, isChild := jobstep.ParseChildID(n.job.IdempotencyID); isChild && n.erasedWith == nil {
+		text += " If its parent waits for it, the parent is held."
+	}
+	return text
+}
