@@ -285,7 +285,8 @@ func (p *planner) addCallsInDoubt(ctx context.Context, job occurrence.Occurrence
 	var keys []string
 	for _, r := range job.Receipts {
 		if kind, name, _ := jobstep.Parse(r.Key.Effect); kind == jobstep.Call {
-			keys = append(keys, jobstep.CallKey(job.ID, name))
+			_, key, _ := strings.Cut(jobstep.CallKey(job.ID, name), ":") // FindEvidence adds the scope
+			keys = append(keys, key)
 		}
 	}
 	for some := range slices.Chunk(keys, mostOfOneRead) {

@@ -1,0 +1,88 @@
+package main
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func (s *shell) planErasure(flags string) (plan ops.ErasurePlan) {
+	s.Helper()
+	require.NoError(s, json.Unmarshal([]byte(s.run(0, "erase -dry-run -json "+flags)), &plan))
+	return plan
+}
+
+func TestEraseByIDSaysWhatRemainsUntilNoTableHasTheData(t *testing.T) {
+	for _, flags := range []string{"-id " + customer, "-scan=false -id " + customer} {
+		t.Run(flags, func(t *testing.T) {
+			onEachBackend(t, func(s *shell) {
+				s.plantJobs()
+				s.plantSchedule()
+				s.plantMessages()
+				s.plantOwners()
+				s.plantPartitions()
+				out := s.run(exitFound, "erase -reason asked "+flags)
+				for _, text := range []string{"NOT complete", "It is running", "Nobody knows whether this call has happened", "Retry it or skip it first", "Kept by design"} {
+					assert.Contains(s, out, text)
+				}
+				for _, r := range s.planErasure(flags).Records {
+					require.NotEmpty(s, r.Obstacle, r.Subject)
+				}
+				s.removeObstacles(flags)
+				s.run(0, "erase -reason asked -id "+cart)
+
+				var outcome ops.ErasureOutcome
+				require.NoError(s, json.Unmarshal([]byte(s.run(0, "erase -json -reason asked "+flags)), &outcome))
+				assert.True(s, outcome.IsComplete)
+				assert.Empty(s, s.markedTables())
+				assert.Empty(s, s.planErasure("-id "+customer).Records)
+				s.run(0, "verify")
+			})
+		})
+	}
+}
+
+// removeObstacles skips the parked message, resolves the call, and lets the running compensation end.
+func (s *shell) removeObstacles(flags string) {
+	s.run(0, "skip -reason erasure effect/"+customer+"/parked")
+	for _, r := range s.planErasure(flags).Records {
+		if r.State == "effect_indeterminate" {
+			s.run(0, "resolve -absent -reason asked -seen "+r.Seen+" "+string(r.Subject))
+		}
+	}
+	scope := tenant("eu")
+	running, err := s.db.ListOccurrences(s.Context(), occurrence.ListOccurrences{Scope: scope, State: occurrence.InProgress})
+	require.NoError(s, err)
+	for _, o := range running.Occurrences {
+		_, err := s.db.FailOccurrence(s.Context(), occurrence.FailOccurrence{Scope: scope, Lease: occurrence.Lease{ID: o.ID, Epoch: o.Epoch}, Error: marker, Never: true})
+		require.NoError(s, err)
+	}
+}
+
+func TestEraseByIDNeedsTheMarkOfAPreviewWithAWarning(t *testing.T) {
+	s := newShell(t, "sqlite")
+	s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: "order-7"})
+	assert.Contains(t, s.run(exitFound, "erase -reason asked -id 7"), "the preview has a warning")
+	seen := s.planErasure("-id 7").Seen
+	s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: "invoice-7"})
+	assert.Contains(t, s.run(exitFound, "erase -reason asked -id 7 -seen "+seen), "not those that you have seen")
+	seen = s.planErasure("-id 7").Seen
+	assert.Contains(t, s.run(exitFound, "erase -reason asked -id 7 -limit 1 -seen "+seen), "too many records")
+	assert.Contains(t, s.run(0, "erase -reason asked -id 7 -whole"), "0 records erased")
+	assert.Contains(t, s.run(0, "erase -dry-run -id 7"), "would erase 2 of 2 records")
+	assert.Contains(t, s.run(0, "erase -reason asked -id 7 -seen "+seen), "2 records erased; complete")
+	assert.Empty(t, s.markedTables())
+}
+
+func TestEraseTakesEitherSubjectsOrAnID(t *testing.T) {
+	s := newShell(t, "sqlite")
+	job := string(subjectOfJob(s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})))
+	for _, line := range []string{"-reason r", "-reason r -id " + customer + " " + job, "-reason r -tenant us " + job, "-id " + customer, "-reason r -limit -1 -id " + customer} {
+		s.run(exitError, "erase "+line)
+	}
+	assert.NotEmpty(t, s.markedTables())
+}
