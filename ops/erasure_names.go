@@ -64,7 +64,7 @@ func nameOfOwner(owner string) string {
 func namesOfJob(job inspect.ErasableJob) []string {
 	parent, step, isChild := jobstep.ParseChildID(job.IdempotencyID)
 	switch {
-	case job.Schedule == job.Trigger: // the schedule is named after its job kind
+	case job.Schedule != "" && inspect.IsNamed(job.Trigger, job.Schedule): // the schedule is named after its job kind
 		return nil
 	case job.Schedule != "":
 		return []string{job.Schedule}

@@ -61,12 +61,18 @@ type node struct {
 	isTaken    bool
 	why        string
 	obstacle   string
+	isHeldBack bool    // the obstacle is that of another record
 	taken      []*node // those below it that were visited
 	erasedWith *node   // the job whose erasure includes this one
 	leadsTo    *node   // a record below it that stays, and that only it leads to
 }
 
 func (n *node) needsErasure() bool { return n.isTaken && n.hasData }
+
+func (n *node) holdBack(format string, other *node) {
+	n.obstacle = fmt.Sprintf(format, other.subject)
+	n.isHeldBack = true
+}
 
 func (n *node) isFlow() bool { return n.job != nil && jobstep.IsFlow(n.job.Trigger) }
 
@@ -154,6 +160,9 @@ func (p *planner) visit(ctx context.Context, n, above *node) error {
 	if err := p.readNode(ctx, n); err != nil {
 		return err
 	}
+	if n.kind == countersign.ScheduleSubject && !n.hasData { // its jobs are roots themselves, if they have the id
+		return nil
+	}
 	n.isTaken = p.query.Tenant == "" || n.tenant != "" || (above != nil && above.isTaken)
 	n.why = whyTaken(n, above)
 	if !n.isTaken { // but what it has caused can be the tenant's
@@ -222,7 +231,7 @@ func (p *planner) holdBack() {
 	}
 	for _, n := range slices.Backward(p.order) {
 		if n.erasedWith != nil && n.erasedWith.obstacle != "" && n.obstacle == "" {
-			n.obstacle = fmt.Sprintf("It is erased together with %s.", n.erasedWith.subject)
+			n.holdBack("It is erased together with %s.", n.erasedWith)
 		}
 	}
 }
@@ -245,9 +254,9 @@ func (p *planner) holdBackOne(n *node) {
 		switch {
 		case n.obstacle != "":
 		case isIncluded:
-			n.obstacle = fmt.Sprintf("Its erasure includes %s, which can't be erased now.", stays.subject)
+			n.holdBack("Its erasure includes %s, which can't be erased now.", stays)
 		case isOnlyLink && !n.isFoundAfterErasure(p.query.ID):
-			n.obstacle = fmt.Sprintf("It stays until %s is erased, because only it leads there.", stays.subject)
+			n.holdBack("It stays until %s is erased, because only it leads there.", stays)
 		}
 	}
 }
@@ -299,6 +308,9 @@ func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]ErasureRecord
 	records := make([]ErasureRecord, len(nodes))
 	for at, n := range nodes {
 		records[at] = ErasureRecord{Item: n.item, Why: n.why}
+		if n.isHeldBack { // none of its own actions helps
+			records[at].Actions = nil
+		}
 		if n.isTaken {
 			records[at].Obstacle = n.obstacle
 			records[at].Consequence, records[at].EndsWork = consequenceOf(n)

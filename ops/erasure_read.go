@@ -75,7 +75,7 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 		err = p.readPartitionNode(ctx, n, observerOf(names), names[4])
 	case countersign.ScheduleSubject:
 		n.item, err = p.read(ctx, n.subject)
-		n.hasData = n.item.Name != names[2] // else it is named after its job kind, and not after a person
+		n.hasData = !inspect.IsNamed(n.item.Name, names[2]) // else it is named after its job kind, and not after a person
 	}
 	if isGone(err) {
 		n.hasData = false

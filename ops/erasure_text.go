@@ -14,7 +14,7 @@ const (
 	obstacleRunning    = "It is running, and its handler can still store data. Wait until the attempt has ended, or cancel it."
 	obstacleStopping   = "It was cancelled, but its handler may still run and store data. Wait until that has returned, or its lease has ended."
 	obstacleInDoubt    = "Nobody knows whether this call has happened, and you may need the data to find out. Resolve it first."
-	obstaclePending    = "This outbox message is not published yet. Wait until a relay has sent it."
+	obstaclePending    = "This outbox message is not published yet. Wait until a relay has sent it. If it has failed, you can send it now."
 	obstacleParked     = "This outbox message is parked. Retry it or skip it first."
 	obstacleShared     = "It has a unique key, so the requests of others may have been merged into it. Let it finish, or cancel it."
 	obstacleUnsearched = "The search has stopped before it has looked for what this record has caused. Erase the others and search again, or scan."

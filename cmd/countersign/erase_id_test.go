@@ -26,7 +26,7 @@ func TestEraseByIDSaysWhatRemainsUntilNoTableHasTheData(t *testing.T) {
 				s.plantOwners()
 				s.plantPartitions()
 				out := s.run(exitFound, "erase -reason asked "+flags)
-				for _, text := range []string{"NOT complete", "It is running", "Nobody knows whether this call has happened", "Retry it or skip it first", "Kept by design"} {
+				for _, text := range []string{"NOT complete", "Nobody knows whether this call has happened", "Retry it or skip it first", "Kept by design"} {
 					assert.Contains(s, out, text)
 				}
 				for _, r := range s.planErasure(flags).Records {
@@ -46,20 +46,13 @@ func TestEraseByIDSaysWhatRemainsUntilNoTableHasTheData(t *testing.T) {
 	}
 }
 
-// removeObstacles skips the parked message, resolves the call, and lets the running compensation end.
+// removeObstacles skips the parked message, and resolves the call.
 func (s *shell) removeObstacles(flags string) {
 	s.run(0, "skip -reason erasure effect/"+customer+"/parked")
 	for _, r := range s.planErasure(flags).Records {
 		if r.State == "effect_indeterminate" {
 			s.run(0, "resolve -absent -reason asked -seen "+r.Seen+" "+string(r.Subject))
 		}
-	}
-	scope := tenant("eu")
-	running, err := s.db.ListOccurrences(s.Context(), occurrence.ListOccurrences{Scope: scope, State: occurrence.InProgress})
-	require.NoError(s, err)
-	for _, o := range running.Occurrences {
-		_, err := s.db.FailOccurrence(s.Context(), occurrence.FailOccurrence{Scope: scope, Lease: occurrence.Lease{ID: o.ID, Epoch: o.Epoch}, Error: marker, Never: true})
-		require.NoError(s, err)
 	}
 }
 
