@@ -1,0 +1,260 @@
+package inspector
+
+import (
+	"context"
+	"encoding/json"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var (
+	receiptNames = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence", "", table.Show("event_store namespace occurrence effect"))
+	someResults  = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "", table.MaxBytes(mostAnswerBytes))
+)
+
+const (
+	receiptsOfShortJob = 100    // that are read of each job at first
+	receiptsOfLongJob  = 30_000 // a flow has at most three for each step
+	mostLongJobs       = 20     // of one page, whose receipts are read again
+	mostNamesOfTrigger = 32     // that are tried for a step which has stored nothing
+)
+
+// A jobSearch looks for a token among jobs.
+type jobSearch struct {
+	*inspector
+	inspect.FindToken
+	store string // its id
+
+	// A step that has only failed has given out its key, and has no receipt with its name. So the search ends with the names that the
+	// other jobs of each trigger have.
+	names      map[string][]string
+	unfinished []occurrence.Occurrence
+}
+
+// FindJobByToken implements [inspect.TokenFinder].
+func (in *inspector) FindJobByToken(ctx context.Context, scopes []countersign.Scope, req inspect.FindToken) ([]countersign.Subject, error) {
+	storeID, err := in.storeID(ctx)
+	if err != nil || storeID == "" {
+		return nil, err
+	}
+	s := &jobSearch{inspector: in, FindToken: req, store: storeID, names: map[string][]string{}}
+	for _, state := range []occurrence.State{occurrence.Quarantined, occurrence.InProgress, occurrence.Waiting, occurrence.Completed, occurrence.Cancelled} {
+		if found, err := s.searchState(ctx, scopes, state); err != nil || len(found) > 0 {
+			return found, err
+		}
+	}
+	for _, o := range s.unfinished {
+		if s.hasKey(o, s.names[o.Trigger]) {
+			return []countersign.Subject{subjectOfJob(o.ID)}, nil
+		}
+	}
+	return nil, nil
+}
+
+func (s *jobSearch) searchState(ctx context.Context, scopes []countersign.Scope, state occurrence.State) ([]countersign.Subject, error) {
+	isFinished := state == occurrence.Completed || state == occurrence.Cancelled
+	req := inspect.ListJobs{Scopes: scopes, State: state, Newest: isFinished}
+	left := s.Unfinished
+	if isFinished {
+		left = s.Finished
+	}
+	for left > 0 {
+		req.Limit = min(left, table.PageRows)
+		page, err := s.ListJobs(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return o.Epoch == 0 }) // no handler has seen it
+		if found, err := s.searchJobs(ctx, jobs); err != nil || len(found) > 0 || page.Next == "" {
+			return found, err
+		}
+		left -= req.Limit
+		req.After = page.Next
+	}
+	return nil, nil
+}
+
+func (s *jobSearch) searchJobs(ctx context.Context, jobs []occurrence.Occurrence) ([]countersign.Subject, error) {
+	if s.Kind == inspect.GlobalID {
+		at := slices.IndexFunc(jobs, func(o occurrence.Occurrence) bool { return jobstep.GlobalID(s.store, o.ID) == s.Token })
+		if at < 0 {
+			return nil, nil
+		}
+		return []countersign.Subject{subjectOfJob(jobs[at].ID)}, nil
+	}
+	steps, err := s.readSteps(ctx, jobs)
+	if err != nil {
+		return nil, err
+	}
+	if s.Kind == inspect.ProviderKey {
+		return s.findKey(jobs, steps), nil
+	}
+	return s.findEvidence(ctx, jobs, steps)
+}
+
+// A stepName is what the key of a receipt says about a step.
+type stepName struct {
+	name   string
+	isCall bool
+}
+
+// readSteps returns the steps of some jobs, by the jobs' ids. A call can be there twice.
+func (s *jobSearch) readSteps(ctx context.Context, jobs []occurrence.Occurrence) (map[string][]stepName, error) {
+	keys, err := s.readReceiptKeys(ctx, jobs, receiptsOfShortJob)
+	if err != nil {
+		return nil, err
+	}
+	long := slices.DeleteFunc(slices.Clone(jobs), func(o occurrence.Occurrence) bool { return len(keys[o.ID]) < receiptsOfShortJob })
+	more, err := s.readReceiptKeys(ctx, long[:min(len(long), mostLongJobs)], receiptsOfLongJob)
+	if err != nil {
+		return nil, err
+	}
+	steps := map[string][]stepName{}
+	for id, effects := range keys {
+		if all, isLong := more[id]; isLong {
+			effects = all
+		}
+		for _, effect := range effects {
+			kind, name, _ := jobstep.Parse(effect)
+			if kind == jobstep.Result || kind == jobstep.Call || kind == jobstep.FlowStep {
+				steps[id] = append(steps[id], stepName{name: name, isCall: kind == jobstep.Call})
+			}
+		}
+	}
+	return steps, nil
+}
+
+func (s *jobSearch) readReceiptKeys(ctx context.Context, jobs []occurrence.Occurrence, limit int) (map[string][]string, error) {
+	if len(jobs) == 0 {
+		return nil, nil
+	}
+	read := table.Find(receiptNames)
+	read.Limit = limit
+	for _, o := range jobs {
+		read.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(o.Scope), Occurrence: o.ID}})
+	}
+	if err := s.db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	effects := map[string][]string{}
+	for row := range read.Each {
+		effects[row.Key.Occurrence] = append(effects[row.Key.Occurrence], row.Key.Effect)
+	}
+	return effects, nil
+}
+
+func (s *jobSearch) findKey(jobs []occurrence.Occurrence, steps map[string][]stepName) []countersign.Subject {
+	for _, o := range jobs {
+		var names, calls []string
+		for _, step := range steps[o.ID] {
+			names = append(names, step.name)
+			if step.isCall {
+				calls = append(calls, step.name)
+			}
+			if known := s.names[o.Trigger]; len(known) < mostNamesOfTrigger && !slices.Contains(known, step.name) {
+				s.names[o.Trigger] = append(known, step.name)
+			}
+		}
+		if at := s.indexOfKey(o, calls); at >= 0 {
+			return subjectsOfCall(o.ID, calls[at])
+		}
+		if s.hasKey(o, append(names, quotedIn(o.LastError+" "+o.WaitsFor)...)) {
+			return []countersign.Subject{subjectOfJob(o.ID)}
+		}
+		if o.State != occurrence.Completed {
+			s.unfinished = append(s.unfinished, occurrence.Occurrence{ID: o.ID, Trigger: o.Trigger})
+		}
+	}
+	return nil
+}
+
+func (s *jobSearch) hasKey(o occurrence.Occurrence, steps []string) bool {
+	return s.indexOfKey(o, steps) >= 0
+}
+
+func (s *jobSearch) indexOfKey(o occurrence.Occurrence, steps []string) int {
+	if len(steps) == 0 {
+		return -1
+	}
+	globalID := jobstep.GlobalID(s.store, o.ID)
+	return slices.IndexFunc(steps, func(name string) bool { return jobstep.ProviderKey(globalID, name) == s.Token })
+}
+
+var quotedPattern = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
+
+// quotedIn returns the first quoted words of a text. The library quotes the name of a step in its errors.
+func quotedIn(text string) (words []string) {
+	const most = 4
+	for _, quoted := range quotedPattern.FindAllString(text, most) {
+		if word, err := strconv.Unquote(quoted); err == nil {
+			words = append(words, word)
+		}
+	}
+	return words
+}
+
+// findEvidence returns the first call that an operator has confirmed with the token, or whose result it is.
+func (s *jobSearch) findEvidence(ctx context.Context, jobs []occurrence.Occurrence, steps map[string][]stepName) ([]countersign.Subject, error) {
+	records := table.Find(evidenceByKey)
+	results := table.Find(someResults)
+	calls := 0
+	for _, o := range jobs {
+		for _, step := range steps[o.ID] {
+			if !step.isCall || calls == table.PageRows {
+				continue
+			}
+			calls++
+			records.Add(evidenceRow(jobstep.CallKey(o.ID, step.name)))
+			if s.Results {
+				results.Add(receipt.Receipt{Key: jobstep.Key(o.Scope, o.ID, jobstep.Result, step.name)})
+			}
+		}
+	}
+	if calls == 0 {
+		return nil, nil
+	}
+	if err := s.db.Read(ctx, &records.Read, &results.Read); err != nil {
+		return nil, err
+	}
+	if found := deliveriesWithToken(records.Rows(), s.Token); len(found) > 0 {
+		return found, nil
+	}
+	for _, r := range results.Rows() {
+		opened := []receipt.Receipt{r}
+		if s.sealer.OpenReceipts(ctx, opened) != nil { // a result that can't be decrypted must not fail the search for another one
+			continue
+		}
+		if hasID(opened[0].Response, s.Token) {
+			_, name, _ := jobstep.Parse(r.Key.Effect)
+			return subjectsOfCall(r.Key.Occurrence, name), nil
+		}
+	}
+	return nil, ctx.Err()
+}
+
+// hasID reports whether a result is this id, or is an object with it in the field "id".
+func hasID(result []byte, id string) bool {
+	var text string
+	if json.Unmarshal(result, &text) == nil {
+		return text == id
+	}
+	var object struct{ ID string }
+	return json.Unmarshal(result, &object) == nil && object.ID == id
+}
+
+func subjectOfJob(id string) countersign.Subject {
+	return countersign.NewSubject(countersign.JobSubject, id)
+}
+
+func subjectsOfCall(job, name string) []countersign.Subject {
+	return []countersign.Subject{subjectOfJob(job), countersign.NewSubject(countersign.DeliverySubject, jobstep.CallKey(job, name))}
+}
