@@ -19,6 +19,9 @@ type Act struct {
 
 	// Title names the record with your own id, as in "call charge of checkout order-4711". Only [NameActs] sets it.
 	Title string `json:"title,omitzero"`
+
+	// IsGone says that the record was erased, or is an outbox message that is no longer stored. Only [NameActs] sets it.
+	IsGone bool `json:"gone,omitzero"`
 }
 
 func newAct(a audit.Act) Act {
@@ -30,6 +33,7 @@ var deeds = map[Action]string{
 	Retry: "retried it", Skip: "skipped it", Cancel: "cancelled it", Run: "made it due", Undo: "cancelled it with undoing",
 	Found: "confirmed that it has happened", Absent: "confirmed that it has not happened", GiveUp: "gave it up",
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
+	configureAction: "changed its limits",
 }
 
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.

@@ -190,42 +190,21 @@ const (
 //   - the record whose subject it is;
 //   - what [Find] returns;
 //   - the jobs that a remote worker with this name is running;
-//   - jobs whose ids begin with it, if it has at least 4 digits, and owners, messages and deliveries whose ids begin with it.
+//   - jobs whose ids begin with it, if it has at least 4 digits, and owners, messages and deliveries whose ids begin with it;
+//   - if none of these exists, the record that another system knows under it: see below.
 //
 // The text can also be the beginning of a subject of a job, an owner or a delivery, as in "job/8f0c". Spaces around it don't count.
 // Your own id of a job must be whole, because the store has only its hash in an index. Payloads are not searched.
 //
 // At most 25 records of each kind are found by their beginning. If there are more, the page's Next is not empty. It is no cursor: search
 // for a longer text. If no id can be like the text, the page is empty.
+//
+// Other systems know a job by its GlobalID, a step, an undo or a call by its idempotency key, and an effect by its Publication.ID. These
+// are hashes, so Search compares the text with 5,000 unfinished and the latest 1,000 finished records of each state. It compares the
+// evidence of calls, and the ids of outbox messages, with 500 and 100 of them. [Locate] can look at all, and at the results of calls.
 func Search(ctx context.Context, db store.Backend, text string) (Page, error) {
-	if err := check(ctx, db); err != nil {
-		return Page{}, err
-	}
-	text = strings.TrimSpace(text)
-	ctx = port.WithSurvey(ctx)
-	l, err := newLook(ctx, db)
+	s, err := runSearch(ctx, db, text, LocateOptions{})
 	if err != nil {
-		return Page{}, err
-	}
-	s := &search{look: l, page: Page{Items: []Item{}}}
-	kind, names, err := countersign.Subject(text).Parse()
-	if err == nil {
-		if err := s.addSubject(ctx, kind, names); err != nil {
-			return Page{}, err
-		}
-	}
-	if countersign.CheckIdentity("id", text) != nil {
-		return s.page, nil
-	}
-	whole, err := l.find(ctx, text)
-	if err != nil {
-		return Page{}, err
-	}
-	s.add(whole)
-	if err := s.addJobsOfWorker(ctx, text); err != nil {
-		return Page{}, err
-	}
-	if err := s.addBeginning(ctx, "", text); err != nil {
 		return Page{}, err
 	}
 	return s.page, nil
@@ -234,7 +213,61 @@ func Search(ctx context.Context, db store.Backend, text string) (Page, error) {
 // A search collects records, each of them once.
 type search struct {
 	*look
-	page Page
+	page    Page
+	matches int    // how many of the first items the text names exactly
+	note    string // see [Location].Note
+}
+
+func runSearch(ctx context.Context, db store.Backend, text string, o LocateOptions) (*search, error) {
+	if err := check(ctx, db); err != nil {
+		return nil, err
+	}
+	text = strings.TrimSpace(text)
+	ctx = port.WithSurvey(ctx)
+	l, err := newLook(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	s := &search{look: l, page: Page{Items: []Item{}}}
+	kind, names, err := countersign.Subject(text).Parse()
+	isSubject := err == nil
+	if isSubject {
+		if err := s.addSubject(ctx, kind, names); err != nil {
+			return nil, err
+		}
+	}
+	if countersign.CheckIdentity("id", text) != nil {
+		return s, nil
+	}
+	if err := s.addID(ctx, text); err != nil || isSubject || len(s.page.Items) > 0 {
+		return s, err
+	}
+	items, note, err := l.findByToken(ctx, text, o)
+	s.addMatches(items)
+	s.note = note
+	return s, err
+}
+
+// addID adds the records whose ids are a text, or begin with it.
+func (s *search) addID(ctx context.Context, text string) error {
+	whole, err := s.find(ctx, text)
+	if err != nil {
+		return err
+	}
+	s.addMatches(whole)
+	if err := s.addJobsOfWorker(ctx, text); err != nil {
+		return err
+	}
+	return s.addBeginning(ctx, "", text)
+}
+
+// addMatches adds records that the text names exactly. They count as such unless similar ones have come first.
+func (s *search) addMatches(items []Item) {
+	isFirst := s.matches == len(s.page.Items)
+	s.add(items)
+	if isFirst {
+		s.matches = len(s.page.Items)
+	}
 }
 
 func (s *search) add(items []Item) {
@@ -274,7 +307,7 @@ func (s *search) addSubject(ctx context.Context, kind string, names []string) er
 	i, err := s.read(ctx, countersign.NewSubject(kind, names...))
 	switch {
 	case err == nil && i.State != stateNotAnswered:
-		s.add([]Item{i})
+		s.addMatches([]Item{i})
 		return nil
 	case err != nil && !isGone(err):
 		return err

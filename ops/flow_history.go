@@ -23,15 +23,16 @@ type history struct {
 	job occurrence.Occurrence
 	now time.Time
 
-	undoes    map[string]string                // the names of the steps, by the stored names of their undos
-	children  map[string]occurrence.Occurrence // by the stored names of their steps; only those that were read
-	last      int                              // the position of the last step
-	lastEpoch uint64                           // in which a step was written
+	undoes     map[string]string                // the names of the steps, by the stored names of their undos
+	children   map[string]occurrence.Occurrence // by the stored names of their steps; only those that were read
+	childItems map[string]Item                  // of the same children
+	last       int                              // the position of the last step
+	lastEpoch  uint64                           // in which a step was written
 }
 
 func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {
 	decoded, err := flowstore.Decode(o.Receipts)
-	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}}
+	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}, childItems: map[string]Item{}}
 	for _, s := range h.Steps {
 		h.last = max(h.last, s.Position)
 		h.lastEpoch = max(h.lastEpoch, s.Epoch)
@@ -49,27 +50,34 @@ func (h *history) childOf(s flowstore.Step) occurrence.ReadOccurrence {
 	return occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, jobstep.FlowTrigger(s.Of), jobstep.ChildID(h.job.ID, s.Name))}
 }
 
+// Some results of [history.stateOf].
+const (
+	wordsInDoubt = "in doubt"
+	wordsLeft    = "left without an outcome"
+	wordsStuck   = "failed for good"
+)
+
 // stateOf says in words how a step is. They have no colon, because the console finds the step's name before the last one.
 func (h *history) stateOf(s flowstore.Step) string {
 	switch {
 	case s.HasSucceeded() && s.Outcome.Signal > 0:
 		return fmt.Sprint("done, with signal ", s.Outcome.Signal)
 	case s.HasSucceeded():
-		return "done"
+		return stepDone
 	case s.Outcome != nil:
 		return "failed"
 	case s.Kind == flowstore.KindSleep && h.isSleepOver(s):
-		return "done"
+		return stepDone
 	case s.Child != nil:
 		return h.stateOfChild(s)
 	case s.Call.State == jobstep.Done:
 		return "has happened, and has no result yet"
 	case s.IsInDoubt() && h.job.State != occurrence.InProgress:
-		return "in doubt"
+		return wordsInDoubt
 	case hasEnded(h.job) || h.isLeftBehind(s):
-		return "left without an outcome"
+		return wordsLeft
 	case s.IsStuck && s.Retries == h.Retries:
-		return "failed for good"
+		return wordsStuck
 	case !s.Until.IsZero():
 		return "waits until " + s.Until.UTC().Format(time.RFC3339)
 	case s.Kind == flowstore.KindAwait, s.Kind == flowstore.KindWait:

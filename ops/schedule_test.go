@@ -89,3 +89,26 @@ func TestOtherJobsOfItsKindDoNotHideTheLastRun(t *testing.T) {
 		assert.Equal(t, "Last run: 2000-01-01 09:30:00 CET, completed, "+string(reportOf("2000-01-01T08:30:00Z")), d.row().Note)
 	})
 }
+
+func TestScheduleStoryHasItsLastRunsAcrossGaps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newReportDesk(t, "*/15 * * * *")
+		for range 7 {
+			d.workAfter(24*time.Hour + time.Minute) // only the last tick of each day is recorded
+		}
+		story := show(t, d.db, d.row().Subject)
+		assert.Equal(t, `Its expression is "*/15 * * * *". `+d.row().Note, story.Items[0].Note)
+		var want, runs []countersign.Subject
+		for day := 4; day <= 8; day++ {
+			want = append(want, reportOf(fmt.Sprintf("2000-01-0%dT00:00:00Z", day)))
+		}
+		for _, e := range story.Entries {
+			if e.What == "ran" {
+				runs = append(runs, e.Link)
+				assert.Equal(t, "its job is completed", e.Detail)
+			}
+		}
+		assert.Equal(t, want, runs)
+		assert.Len(t, story.Items, 2+len(want), "with the schedule and its job kind")
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -31,6 +32,9 @@ type Story struct {
 	Unknown []string `json:"unknown,omitzero"` // what the store can't know, in sentences
 
 	OpenSteps []OpenStep `json:"open_steps,omitempty"` // if the record itself is a flow
+
+	Verdict Verdict        `json:"verdict,omitzero"` // zero for a job kind or a schedule
+	Flows   []FlowProgress `json:"flows,omitempty"`  // of the first three flows among the items
 }
 
 // An Entry is something that has happened, or that is due.
@@ -71,6 +75,9 @@ const (
 const (
 	maxItems    = 100 // of a story
 	maxSearches = 20  // for jobs that something has recorded
+	maxFlows    = 3   // whose progress a story has
+
+	defaultEntries = 200
 
 	pageSize = 1_000 // of the messages or effects of an owner
 	maxPages = 10
@@ -93,7 +100,17 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 	if err != nil {
 		return Story{}, err
 	}
-	t := &teller{look: l, payloads: o.Payloads, isThorough: o.Limit < 0 || o.Limit > pageSize, told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}}
+	story, err := l.readStory(ctx, subject, o)
+	if err != nil {
+		return Story{}, err
+	}
+	story.finish(o, l.now)
+	return story, nil
+}
+
+// readStory returns a story that needs [Story.finish].
+func (l *look) readStory(ctx context.Context, subject countersign.Subject, o ShowOptions) (Story, error) {
+	t := l.newTeller(o)
 	first, err := t.tell(ctx, subject)
 	if err != nil {
 		return Story{}, err
@@ -105,16 +122,32 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 	if err := t.tellRecorded(ctx, subject, first); err != nil {
 		return Story{}, err
 	}
-	if err := t.tellActs(ctx); err != nil {
-		return Story{}, err
-	}
-	s := &t.story
+	err = t.tellActs(ctx)
+	return t.story, err
+}
+
+// finish sorts and cuts the entries, and adds the verdict.
+func (s *Story) finish(o ShowOptions, now time.Time) {
 	slices.SortStableFunc(s.Entries, func(a, b Entry) int { return a.At.Compare(b.At) })
-	if limit := cmp.Or(o.Limit, 200); limit > 0 && len(s.Entries) > limit {
-		s.Earlier = len(s.Entries) - limit
-		s.Entries = s.Entries[s.Earlier:]
+	s.Earlier = max(len(s.Entries)-o.entries(), 0)
+	s.Entries = s.Entries[s.Earlier:]
+	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
+	s.Verdict = judge{items: s.Items, now: now}.verdict()
+}
+
+// entries returns how many entries a story has at most.
+func (o ShowOptions) entries() int {
+	if o.Limit < 0 {
+		return math.MaxInt
 	}
-	return *s, nil
+	return cmp.Or(o.Limit, defaultEntries)
+}
+
+func (l *look) newTeller(o ShowOptions) *teller {
+	return &teller{
+		look: l, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
+		told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}, descents: new(int),
+	}
 }
 
 // A teller collects a story. Each record is told once.
@@ -122,11 +155,13 @@ type teller struct {
 	*look
 	payloads   bool
 	isThorough bool // the caller wants more than a page
+	mostSteps  int  // in the progress of a flow
 
 	story    Story
 	told     map[countersign.Subject]bool
 	acts     []audit.Act // that the records have themselves
 	searches int
+	descents *int // see [mostDescents]; the tellers of children share it
 }
 
 // relatives say where to look for what belongs to a record.

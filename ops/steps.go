@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -25,6 +27,7 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *Item,
 		case s.Kind == jobstep.Result:
 			r.commits = append(r.commits, s.At)
 		case s.Kind == jobstep.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
+			i.Note = strings.Replace(i.Note, noteOfWait(jobwait.Sleeping, o), "", 1) // a list does not know the step
 			i.addNote(fmt.Sprintf("It sleeps in its step %q.", s.Name))
 		case s.Kind == jobstep.Call:
 			r.others = append(r.others, deliverySubject(s.Record))

@@ -186,6 +186,6 @@ func (t *teller) tellSchedule(ctx context.Context, scope countersign.Scope, id s
 	t.item(i)
 	t.add(Entry{At: status.Through, Subject: i.Subject, Stage: stageJob, What: "ticked", Detail: "up to this time", Error: i.Error, Failed: i.Error != "", Payload: status.Payload})
 	t.add(Entry{At: i.Due, Subject: i.Subject, Stage: stageJob, What: "due", Planned: true})
-	last := occurrence.ID(scope, status.Trigger, status.Tick(status.Through).IdempotencyID) // it exists if that time was a tick
-	return relatives{others: []countersign.Subject{triggerSubject(scope, status.Trigger), jobSubject(last)}}, nil
+	runs, err := t.tellLastRuns(ctx, scope, status)
+	return relatives{others: append([]countersign.Subject{triggerSubject(scope, status.Trigger)}, runs...)}, err
 }

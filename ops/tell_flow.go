@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -32,8 +33,10 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r
 		t.unknown("The history of %s is damaged, and is not shown. Run countersign verify.", i.Subject)
 	}
 	steps, signals := h.Steps, h.Signals
+	mostSteps := min(t.mostSteps, mostEntriesOfRelative)
 	if len(t.story.Items) == 0 {
 		t.story.OpenSteps = h.openSteps()
+		mostSteps = t.mostSteps
 	} else if max(len(steps), len(signals)) > mostEntriesOfRelative {
 		t.unknown("Only the last steps and signals of %s are shown here. Its own story has all.", i.Subject)
 		steps = steps[max(len(steps)-mostEntriesOfRelative, 0):]
@@ -55,8 +58,10 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r
 		}
 	}
 	t.item(i)
-	t.addChildren(h, steps)
-	return nil
+	if len(h.Steps)+len(h.Signals) > 0 {
+		t.story.Flows = append(t.story.Flows, h.progress(mostSteps))
+	}
+	return t.addBlockers(ctx, t.addChildren(h, steps))
 }
 
 // readChildren reads the jobs of the children that some steps have started, without their histories.
@@ -72,24 +77,33 @@ func (t *teller) readChildren(ctx context.Context, h *history, steps []flowstore
 		if err != nil {
 			return err
 		}
-		for _, child := range jobs {
+		items, err := t.jobItems(ctx, jobs)
+		if err != nil {
+			return err
+		}
+		for n, child := range jobs {
 			_, step, _ := jobstep.ParseChildID(child.IdempotencyID)
 			h.children[step] = child
+			h.childItems[step] = items[n]
 		}
 	}
 	return nil
 }
 
-// addChildren adds the items of the children that matter most, and keeps the story from telling the history of any.
-func (t *teller) addChildren(h *history, steps []flowstore.Step) {
+// addChildren adds the items of the children that matter most, and keeps the story from telling the history of any. It returns
+// those that it has added.
+func (t *teller) addChildren(h *history, steps []flowstore.Step) []Item {
 	var items []Item
 	for _, s := range steps {
-		if child, isKnown := h.children[s.Name]; isKnown {
-			items = append(items, t.jobItem(child))
+		if child, isKnown := h.childItems[s.Name]; isKnown {
+			items = append(items, child)
 		}
 	}
-	order := []string{string(occurrence.InProgress), stateWaiting, string(occurrence.Cancelled), stateFailed, stateHeld} // the most urgent is last
-	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(slices.Index(order, b.State), slices.Index(order, a.State)) })
+	order := []string{ // the most urgent is last
+		string(occurrence.InProgress), stateWaiting, string(jobwait.Children), string(occurrence.Cancelled), stateFailed, stateRetrying, stateHeld, string(jobwait.InDoubt),
+	}
+	rank := func(i Item) int { return max(slices.Index(order, i.State), slices.Index(order, i.Wait)) }
+	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(rank(b), rank(a)) })
 	shown := min(len(items), mostChildren, max(maxItems-len(t.story.Items), 0))
 	for _, i := range items[:shown] {
 		t.item(i)
@@ -102,6 +116,7 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 			t.told[jobSubject(h.childOf(s).ID)] = true
 		}
 	}
+	return items[:shown]
 }
 
 // addCallsOfFlow adds the last calls to the relatives, and notes those that are in doubt.
@@ -182,12 +197,7 @@ func errorOf(o flowstore.Outcome) string {
 }
 
 func (t *teller) addSignals(h *history, signals []flowstore.Signal) {
-	takenBy := map[int]string{}
-	for _, s := range h.Steps {
-		if s.Outcome != nil && s.Outcome.Signal > 0 {
-			takenBy[s.Outcome.Signal] = s.Name
-		}
-	}
+	takenBy := h.takers()
 	for _, s := range signals {
 		state := "not taken"
 		if step, isTaken := takenBy[s.Position]; isTaken {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
@@ -17,8 +18,11 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 	if err != nil {
 		return relatives{}, err
 	}
-	i := effectItem(owner, e)
-	t.item(i)
+	items, err := t.effectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: e}})
+	if err != nil {
+		return relatives{}, err
+	}
+	t.item(items[0])
 	requester, err := t.tellRequester(ctx, owner, e.Effect.AcceptedAt)
 	if err != nil {
 		return relatives{}, err

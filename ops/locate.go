@@ -1,0 +1,155 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/store"
+)
+
+// mostStories is how many stories [Locate] reads.
+const mostStories = 5
+
+// LocateOptions are options of [Locate]. The zero value is the default.
+type LocateOptions struct {
+	// ShowOptions are for the stories. With Payloads, the result of a call also counts as its evidence.
+	ShowOptions
+
+	// Scan compares an idempotency key or evidence with all records. Its time grows with the store.
+	Scan bool
+}
+
+// A Location answers the question where something is, such as an order.
+type Location struct {
+	// Matches are the records that the text names: by their subject, their whole id, or a key. Similar are the others that [Search]
+	// finds, such as those whose ids begin with it.
+	Matches []Item `json:"matches"`
+	Similar []Item `json:"similar,omitempty"`
+	HasMore bool   `json:"has_more,omitzero"` // more ids begin with the text
+
+	// Stories has one story for each group of matches that belong together, the one with the worst [Verdict] first. It is empty if
+	// there are more than 5 groups, or if the text names a job kind or a schedule.
+	Stories []Story `json:"stories,omitempty"`
+
+	Note string `json:"note,omitzero"` // why it has found no record, or has no story
+}
+
+// Locate is [Search] with the stories of what it finds. Records belong together if one has caused the other. Outbox messages that have
+// the text as their key belong to the first story.
+func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions) (Location, error) {
+	s, err := runSearch(ctx, db, text, o)
+	if err != nil {
+		return Location{}, err
+	}
+	all := s.page.Items
+	found := Location{Matches: slices.Clip(all[:s.matches]), Similar: all[s.matches:], HasMore: s.page.Next != "", Note: s.note}
+	found.Stories, err = s.tellMatches(ctx, found.Matches, o.ShowOptions)
+	if _, isUnusable := errors.AsType[*store.UnusableError](err); isUnusable { // as without the keys of encrypted payloads, which the matches don't need
+		found.Note = "The stories of these records can't be read. Open one of them to see why."
+		return found, nil
+	}
+	return found, err
+}
+
+// tellMatches returns a story for each group of records that belong together.
+func (l *look) tellMatches(ctx context.Context, matches []Item, o ShowOptions) (stories []Story, err error) {
+	if len(matches) > mostOfKind || slices.ContainsFunc(matches, isSetting) {
+		return nil, nil
+	}
+	// A story has all that its first record has caused. So it begins with a record that nothing else has caused.
+	matches = slices.Clone(matches)
+	slices.SortStableFunc(matches, func(a, b Item) int { return orderOfTelling(a) - orderOfTelling(b) })
+	read := 0
+	for _, match := range matches {
+		if slices.ContainsFunc(stories, func(s Story) bool { return s.has(match.Subject) }) {
+			continue
+		}
+		if read++; read > mostStories {
+			return nil, nil
+		}
+		story, err := l.readStory(ctx, match.Subject, o)
+		if isGone(err) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		at := slices.IndexFunc(stories, func(s Story) bool { return isOutboxKey(match) || s.overlaps(story) })
+		if at < 0 {
+			stories = append(stories, story)
+			continue
+		}
+		stories[at].join(story)
+	}
+	for n := range stories {
+		stories[n].finish(o, l.now)
+	}
+	urgencyOf := func(s Story) urgency { return judge{items: s.Items, now: l.now}.worst().urgency }
+	slices.SortStableFunc(stories, func(a, b Story) int { return cmp.Compare(urgencyOf(b), urgencyOf(a)) })
+	return stories, nil
+}
+
+// isSetting reports whether an item is a job kind or a schedule. Many records that have nothing else in common share one.
+func isSetting(i Item) bool {
+	kind := kindOf(i.Subject)
+	return kind == countersign.TriggerSubject || kind == countersign.ScheduleSubject
+}
+
+// isOutboxKey reports whether an item is the owner that carries messages of relay.Send.
+func isOutboxKey(i Item) bool {
+	kind, names, err := i.Subject.Parse()
+	return err == nil && kind == countersign.OwnerSubject && reserved.IsOwner(names[0])
+}
+
+func kindOf(s countersign.Subject) string {
+	kind, _, _ := s.Parse()
+	return kind
+}
+
+func orderOfTelling(i Item) int {
+	switch {
+	case isOutboxKey(i):
+		return 3
+	case i.Cause != "":
+		return 2
+	case kindOf(i.Subject) == countersign.JobSubject:
+		return 1
+	}
+	return 0
+}
+
+func (s *Story) has(subject countersign.Subject) bool {
+	return slices.ContainsFunc(s.Items, func(i Item) bool { return i.Subject == subject })
+}
+
+// overlaps reports whether two stories are about a common record. That of an owner has its published effects only as entries.
+func (s *Story) overlaps(other Story) bool {
+	return slices.ContainsFunc(other.Items, func(i Item) bool {
+		isTold := s.has(i.Subject) || slices.ContainsFunc(s.Entries, func(e Entry) bool { return e.Subject == i.Subject })
+		return isTold && !isSetting(i)
+	})
+}
+
+// join adds what another story has, and s has not.
+func (s *Story) join(other Story) {
+	type entryKey struct {
+		at           int64
+		subject      countersign.Subject
+		what, detail string
+	}
+	keyOf := func(e Entry) entryKey { return entryKey{e.At.UnixMicro(), e.Subject, e.What, e.Detail} }
+	isTold := map[entryKey]bool{}
+	for _, e := range s.Entries {
+		isTold[keyOf(e)] = true
+	}
+	s.Entries = append(s.Entries, slices.DeleteFunc(other.Entries, func(e Entry) bool { return isTold[keyOf(e)] })...)
+	s.Flows = append(s.Flows, slices.DeleteFunc(other.Flows, func(f FlowProgress) bool {
+		return slices.ContainsFunc(s.Flows, func(own FlowProgress) bool { return own.Subject == f.Subject })
+	})...)
+	s.Items = distinct(append(s.Items, other.Items...))
+	s.Unknown = append(s.Unknown, slices.DeleteFunc(other.Unknown, func(text string) bool { return slices.Contains(s.Unknown, text) })...)
+}

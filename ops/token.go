@@ -1,0 +1,126 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
+)
+
+// How many records of each state a search for a token looks at. Any mistyped id could be evidence, so that search stops earlier.
+const (
+	unfinishedForKey      = 5_000
+	finishedForKey        = 1_000
+	unfinishedForEvidence = 500
+	finishedForEvidence   = 100
+)
+
+// tokenForms recognise the keys that the library makes.
+var tokenForms = map[inspect.TokenKind]*regexp.Regexp{
+	inspect.GlobalID:      regexp.MustCompile(`^[0-9a-f]{64}$`),
+	inspect.ProviderKey:   regexp.MustCompile(`^[0-9a-f]{32}$`),
+	inspect.PublicationID: regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`),
+}
+
+// tokenRequests returns the searches for what a text can be. Evidence can look like a key, so it is always the last.
+func tokenRequests(text string, o LocateOptions) []inspect.FindToken {
+	var all []inspect.FindToken
+	key := strings.ToLower(text) // other systems may print it in capitals
+	for kind, form := range tokenForms {
+		if form.MatchString(key) {
+			all = append(all, inspect.FindToken{Token: key, Kind: kind, Unfinished: unfinishedForKey, Finished: finishedForKey})
+		}
+	}
+	all = append(all, inspect.FindToken{Token: text, Results: o.Payloads, Unfinished: unfinishedForEvidence, Finished: finishedForEvidence})
+	for n := range all {
+		if o.Scan {
+			all[n].Unfinished = math.MaxInt
+			all[n].Finished = math.MaxInt
+		}
+	}
+	return all
+}
+
+// findByToken returns the records that another system knows under a text. If there are none, note says how far it has looked.
+func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (items []Item, note string, err error) {
+	requests := tokenRequests(text, o)
+	isKey := len(requests) > 1
+	finder, canFind := l.reader.(inspect.TokenFinder)
+	if !canFind {
+		return nil, "This store can't be searched for idempotency keys or evidence.", nil
+	}
+	for _, req := range requests {
+		subjects, err := l.searchToken(ctx, finder, req)
+		if err != nil {
+			return nil, "", err
+		}
+		if items, err = l.readMatches(ctx, subjects); err != nil || len(items) > 0 {
+			return items, "", err
+		}
+	}
+	switch {
+	case o.Scan:
+		return nil, "", nil
+	case isKey:
+		note = "An idempotency key is a hash, so it was only compared with the first %d unfinished and the latest %d finished records of each state."
+	default:
+		note = "As the evidence of a call or the id of an outbox message, it was only compared with the first %d unfinished and the latest %d finished records of each state."
+	}
+	return nil, fmt.Sprintf(note, requests[0].Unfinished, requests[0].Finished) + " The command countersign find -scan looks at all.", nil
+}
+
+// searchToken asks the ledger first, because it stores its keys, and has the calls in doubt.
+func (l *look) searchToken(ctx context.Context, finder inspect.TokenFinder, req inspect.FindToken) (found []countersign.Subject, err error) {
+	if req.Kind == inspect.ProviderKey || req.Kind == inspect.OtherToken {
+		if found, err = l.searchLedger(ctx, req); err != nil || len(found) > 0 {
+			return found, err
+		}
+	}
+	if req.Kind == inspect.PublicationID || req.Kind == inspect.OtherToken {
+		if found, err = finder.FindEffectByToken(ctx, req); err != nil || len(found) > 0 || req.Kind == inspect.PublicationID {
+			return found, err
+		}
+	}
+	scopes, err := l.scopes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return finder.FindJobByToken(ctx, scopes, req)
+}
+
+func (l *look) searchLedger(ctx context.Context, req inspect.FindToken) ([]countersign.Subject, error) {
+	if _, err := l.letters(ctx); err != nil || l.ledger == nil {
+		return nil, err
+	}
+	finder, canFind := l.ledger.NewReader().(inspect.TokenFinder)
+	if !canFind {
+		return nil, nil
+	}
+	return finder.FindDeliveryByToken(ctx, req)
+}
+
+// readMatches reads the first records of a search through the user's store, which may hide some. A call comes after its job.
+func (l *look) readMatches(ctx context.Context, subjects []countersign.Subject) (items []Item, err error) {
+	var wanted []Item
+	for _, s := range subjects[:min(len(subjects), mostOfKind)] {
+		if job, isCall := jobOfCall(Item{Subject: s}); isCall {
+			wanted = append(wanted, Item{Subject: jobSubject(job)})
+		}
+		wanted = append(wanted, Item{Subject: s})
+	}
+	for _, w := range distinct(wanted) {
+		i, err := l.read(ctx, w.Subject)
+		if isGone(err) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		items = append(items, i)
+	}
+	return items, l.nameJobsOfCalls(ctx, items)
+}

@@ -1,0 +1,340 @@
+package ops
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A Verdict says in a sentence how the records of a story are. The one in the worst state decides.
+type Verdict struct {
+	// State is, from the worst to the best: "in_doubt", "held", "quarantined", "parked", "failing", "paused", "retrying", "failed",
+	// "running", "waiting", "unknown", "cancelled", "erased" or "done".
+	State string `json:"state"`
+	Text  string `json:"text"` // it never quotes an error or a payload
+
+	// Subject is the record that decides. Its item in the story has the error, and the actions that help.
+	Subject countersign.Subject `json:"subject"`
+
+	NeedsAttention bool `json:"needs_attention,omitzero"` // it does not go on by itself
+}
+
+// A finding is the verdict of one record.
+type finding struct {
+	Verdict
+	urgency urgency
+}
+
+// An urgency orders the states of verdicts.
+type urgency int
+
+const (
+	noSay urgency = iota // another record speaks for this one, as a job does for its calls
+	allDone
+	wasErased
+	wasCancelled
+	notKnown
+	stillWaiting
+	stillRunning
+	hasFailed
+	beingRetried
+	onPause // from here on, somebody must act
+	keepsFailing
+	beenParked
+	inQuarantine
+	onHold
+	jobInDoubt
+	callInDoubt // it has the actions that end the doubt
+)
+
+var verdictStates = map[urgency]string{
+	allDone: "done", wasErased: stateErased, wasCancelled: "cancelled", notKnown: "unknown", stillWaiting: stateWaiting, stillRunning: "running",
+	hasFailed: stateFailed, beingRetried: stateRetrying, onPause: statePaused, keepsFailing: stateFailing, beenParked: stateParked,
+	inQuarantine: stateQuarantined, onHold: stateHeld, jobInDoubt: string(jobwait.InDoubt), callInDoubt: string(jobwait.InDoubt),
+}
+
+// A judge finds the verdict of a story.
+type judge struct {
+	items []Item
+	now   time.Time
+}
+
+// verdict returns the zero value for the story of a job kind or a schedule, whose jobs have nothing to do with each other.
+func (j judge) verdict() Verdict {
+	return j.worst().Verdict
+}
+
+func (j judge) worst() (worst finding) {
+	if isSetting(j.items[0]) {
+		return worst
+	}
+	counts := map[urgency]int{}
+	for _, i := range j.items {
+		v := j.examine(i)
+		counts[v.urgency]++
+		if v.urgency > worst.urgency {
+			worst = v
+		}
+	}
+	if worst.urgency == noSay { // a call whose job is gone
+		worst = finding{Verdict{Subject: j.items[0].Subject, Text: j.nameOf(j.items[0]) + " has no job any more."}, notKnown}
+	}
+	others := len(j.items) - counts[noSay] - 1
+	switch {
+	case others <= 0:
+	case worst.urgency == allDone:
+		worst.Text += " So is everything that belongs to it."
+	case counts[allDone] == others:
+		worst.Text += " Everything else is done."
+	}
+	worst.State = verdictStates[worst.urgency]
+	worst.NeedsAttention = worst.urgency >= onPause
+	return worst
+}
+
+func (j judge) examine(i Item) finding {
+	v := finding{Verdict: Verdict{Subject: i.Subject}}
+	named := i
+	var predicate string
+	switch kindOf(i.Subject) {
+	case countersign.JobSubject:
+		v.urgency, predicate = j.judgeJob(i)
+	case countersign.MessageSubject:
+		v.urgency, predicate = judgeMessage(i)
+	case countersign.EffectSubject:
+		v.urgency, predicate = j.judgeEffect(i)
+	case countersign.DeliverySubject:
+		v.urgency, predicate = judgeDelivery(i)
+		if job, hasJob := j.find(i.Cause); hasJob && v.urgency == callInDoubt {
+			named = job
+		} else if hasJob {
+			v.urgency = noSay
+		}
+	case countersign.OwnerSubject:
+		v.urgency, predicate = judgeOwner(i)
+	case countersign.PartitionSubject:
+		v.urgency, predicate = judgePartition(i)
+	}
+	v.Text = j.nameOf(named) + " " + predicate + "."
+	return v
+}
+
+func (j judge) find(s countersign.Subject) (Item, bool) {
+	at := slices.IndexFunc(j.items, func(i Item) bool { return i.Subject == s })
+	if at < 0 {
+		return Item{}, false
+	}
+	return j.items[at], true
+}
+
+// nameOf returns the subject of a sentence about a record.
+func (j judge) nameOf(i Item) string {
+	kind, names, _ := i.Subject.Parse()
+	switch kind {
+	case countersign.JobSubject:
+		if i.Flow != "" {
+			return "The flow " + j.titleOfFlow(i)
+		}
+		return "The job " + i.Title
+	case countersign.MessageSubject:
+		return "The message " + names[0] + " " + names[1]
+	case countersign.EffectSubject:
+		if reserved.IsOwner(names[0]) {
+			return "The outbox message " + i.Title
+		}
+		return fmt.Sprintf("The outbox message %s of %s", i.Title, names[0])
+	case countersign.OwnerSubject:
+		if reserved.IsOwner(names[0]) {
+			return "Each outbox message " + withKey(names[0])
+		}
+		return "The owner " + names[0]
+	case countersign.PartitionSubject:
+		return fmt.Sprintf("The partition %s of %s", names[4], names[3])
+	case countersign.DeliverySubject:
+		if _, name, isCall := jobstep.ParseCallKey(names[0]); isCall {
+			return "The call " + inspect.StepLabel(name)
+		}
+		return "The message " + names[0]
+	}
+	return string(i.Subject)
+}
+
+// titleOfFlow names the parent of a child as its user does, if the story has that parent.
+func (j judge) titleOfFlow(i Item) string {
+	title := strings.TrimPrefix(i.Title, inspect.Label(jobstep.FlowTrigger("")))
+	for range mostGenerations {
+		at := strings.LastIndex(title, " of "+countersign.JobSubject+"/")
+		if at < 0 {
+			break
+		}
+		short := title[at+len(" of "):]
+		parent := slices.IndexFunc(j.items, func(p Item) bool { return p.Flow != "" && strings.HasPrefix(string(p.Subject), short) })
+		if parent < 0 {
+			break
+		}
+		title = title[:at] + " of " + j.items[parent].Title
+	}
+	return title
+}
+
+func (j judge) judgeJob(i Item) (urgency, string) {
+	switch i.State {
+	case string(occurrence.Completed):
+		return allDone, "is done"
+	case stateEnded:
+		return notKnown, "has ended, and " + inspect.UnknownEnd
+	case stateFailed:
+		return hasFailed, "has failed" + phrase(" at ", i.Since)
+	case string(occurrence.Cancelled):
+		return wasCancelled, "was cancelled" + phrase(" at ", i.Since)
+	case stateQuarantined:
+		return inQuarantine, "is quarantined" + phrase(" since ", i.Since) + ": it has failed, and is not tried again by itself"
+	case stateHeld:
+		return onHold, "is held" + phrase(" since ", i.Since) + ": it can't go on until the cause in its error is gone"
+	case string(occurrence.InProgress):
+		if i.Due.Before(j.now) {
+			return beingRetried, "has lost its worker, and goes on when another one claims it"
+		}
+		return stillRunning, "is running"
+	}
+	return j.judgeWait(i)
+}
+
+func (j judge) judgeWait(i Item) (urgency, string) {
+	wait := jobwait.Wait(i.Wait)
+	isPaused := slices.ContainsFunc(j.items, func(t Item) bool { return t.State == statePaused && t.Name == i.Name && t.Tenant == i.Tenant })
+	switch {
+	case wait == jobwait.InDoubt:
+		return jobInDoubt, "is in doubt: nobody knows whether one of its calls has happened"
+	case isPaused && !i.Due.After(j.now) && !i.Due.IsZero():
+		return onPause, "can't begin, because its job kind is paused"
+	}
+	switch wait {
+	case jobwait.Retrying:
+		return beingRetried, "is retrying" + phrase(" since ", i.Since) + j.nextAttempt(i)
+	case jobwait.Sleeping:
+		return stillWaiting, "sleeps" + phrase(" until ", i.Due)
+	case jobwait.Signal:
+		return stillWaiting, "waits for the " + cmp.Or(i.WaitsFor, "signal") + phrase(", at most until ", i.Due)
+	case jobwait.Children:
+		return stillWaiting, "waits for " + cmp.Or(i.WaitsFor, "its children")
+	case jobwait.RateLimited:
+		return stillWaiting, "waits for the rate limit of its job kind"
+	case jobwait.Ordered:
+		return stillWaiting, "waits behind an earlier job with its order key"
+	}
+	if i.Due.After(j.now) {
+		return stillWaiting, "is scheduled for " + formatTime(i.Due)
+	}
+	return stillWaiting, "is due, and waits for a worker"
+}
+
+func (j judge) nextAttempt(i Item) string {
+	if i.Due.After(j.now) {
+		return ": the next attempt is at " + formatTime(i.Due)
+	}
+	return ": the next attempt is due"
+}
+
+// phrase returns a time behind some words, or "" if it is not known.
+func phrase(words string, t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return words + formatTime(t)
+}
+
+func judgeMessage(i Item) (urgency, string) {
+	switch i.State {
+	case stateRefused:
+		return hasFailed, "was refused by its handler"
+	case stateFailing:
+		if slices.Contains(i.Actions, Erase) {
+			return keepsFailing, "has failed, and has stopped coming"
+		}
+		return beingRetried, "is retrying" + phrase(" since ", i.Since) + ": it is tried again when the broker delivers it"
+	case stateErased:
+		return wasErased, "was handled, and its answer is erased"
+	case stateNotAnswered:
+		return notKnown, "has no answer in this store"
+	}
+	return allDone, "is done"
+}
+
+func (j judge) judgeEffect(i Item) (urgency, string) {
+	switch {
+	case i.State == stateParked:
+		return beenParked, "is parked in the outbox" + phrase(" since ", i.Since) + ": no relay sends it until somebody decides"
+	case i.State == string(durable.Applied):
+		return allDone, "is done"
+	case i.State != statePending:
+		return hasFailed, "was rejected or skipped"
+	case i.Error != "":
+		return beingRetried, "is retrying" + j.nextAttempt(i)
+	case i.Attempts == 0 && i.Due.After(j.now):
+		return stillWaiting, "is scheduled for " + formatTime(i.Due)
+	}
+	return stillWaiting, "waits in the outbox for a relay"
+}
+
+func judgeDelivery(i Item) (urgency, string) {
+	_, names, _ := i.Subject.Parse()
+	_, step, isCall := jobstep.ParseCallKey(names[0])
+	switch {
+	case slices.Contains(i.Actions, Found) && isCall:
+		return callInDoubt, fmt.Sprintf("is in doubt: nobody knows whether the call %s has happened", inspect.StepLabel(step))
+	case slices.Contains(i.Actions, Found):
+		return callInDoubt, "is in doubt: nobody knows whether its call has happened"
+	case isCall:
+		return noSay, ""
+	}
+	switch i.State {
+	case string(ack.Acknowledged), string(ack.AcknowledgmentPending):
+		return allDone, "is done"
+	case string(ack.TerminalFailure):
+		return hasFailed, "was given up, and is never handled again"
+	case stateRefused:
+		return keepsFailing, "was refused, and not handled"
+	case stateDeadLetter:
+		return keepsFailing, "is a dead letter: it has left its broker without being handled"
+	case string(ack.EffectConfirmed):
+		return stillWaiting, "has had its effect, and is finished when the broker delivers it again"
+	}
+	if i.Error != "" {
+		return beingRetried, "is retrying: it is tried again when the broker delivers it"
+	}
+	return stillWaiting, "has arrived, and is not finished yet"
+}
+
+func judgeOwner(i Item) (urgency, string) {
+	switch {
+	case i.State == stateErased:
+		return wasErased, "was erased"
+	case isOutboxKey(i):
+		return allDone, "is done"
+	}
+	return allDone, "is " + i.State + ", and its outbox messages are done"
+}
+
+func judgePartition(i Item) (urgency, string) {
+	switch i.State {
+	case stateQuarantined:
+		return inQuarantine, "is quarantined: its observer has failed at an event, and does not try again by itself"
+	case stateRetrying:
+		return beingRetried, "is retrying: its observer has failed at an event"
+	case "catching_up":
+		return stillRunning, "is catching up"
+	}
+	return allDone, "is up to date"
+}
