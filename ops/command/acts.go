@@ -5,18 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/ops"
 )
-
-// A doneAct is an act in JSON.
-type doneAct struct {
-	At       time.Time           `json:"at"`
-	Operator string              `json:"operator"`
-	Action   string              `json:"action"`
-	Subject  countersign.Subject `json:"subject"`
-	Reason   string              `json:"reason"`
-}
 
 func printActs(ctx context.Context, c *call) (bool, error) {
 	req := audit.ListActs{Since: c.since.time(), Limit: audit.MaxPageLimit, Newest: c.newest}
@@ -26,17 +17,21 @@ func printActs(ctx context.Context, c *call) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		for _, a := range page.Acts {
+		acts, err := ops.NameActs(ctx, c.db, page.Acts)
+		if err != nil {
+			return false, err
+		}
+		for _, a := range acts {
 			if c.json {
-				if err := c.printJSON(doneAct(a)); err != nil {
+				if err := c.printJSON(a); err != nil {
 					return false, err
 				}
 				continue
 			}
 			if out.Writer == nil {
-				out = c.table("TIME (UTC)", "OPERATOR", "ACTION", "SUBJECT", "REASON")
+				out = c.table("TIME (UTC)", "OPERATOR", "ACTION", "SUBJECT", "REASON", "TITLE")
 			}
-			out.row(a.At.UTC().Format(time.DateTime), a.Operator, a.Action, string(a.Subject), a.Reason)
+			out.row(a.At.UTC().Format(time.DateTime), a.Operator, a.Action, string(a.Subject), a.Reason, a.Title)
 		}
 		if req.After = page.Next; req.After == "" {
 			break

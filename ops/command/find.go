@@ -3,62 +3,108 @@ package command
 import (
 	"context"
 	"flag"
+	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/ops"
 )
 
 var findCommand = command{
-	name: "find", args: "ID", about: "Find the records that have an id of yours, such as the number of an order.", example: "order-42",
+	name: "find", args: "ID", about: "Find the records that have an id of yours, such as the number of an order, or an idempotency key.", example: "order-42",
 	min: 1, most: 1, run: find, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
 		f.BoolVar(&o.prefix, "prefix", false, "also owners, messages and deliveries whose ids begin with ID")
-		f.BoolVar(&o.scan, "scan", false, "read the names of all records, and also find those that have ID as a part; use it before you erase a person")
+		f.BoolVar(&o.scan, "scan", false, "read the names of all records, and also find those that have ID as a part; use it before you erase a person, or for an old idempotency key")
 	},
 }
 
+// A foundItem is a line of find in JSON.
+type foundItem struct {
+	ops.Item
+	Verdict ops.Verdict `json:"verdict,omitzero"` // on the line of the record with which a story begins
+}
+
 func find(ctx context.Context, c *call) (bool, error) {
-	all, err := c.findItems(ctx, c.args[0])
+	all, stories, err := c.findItems(ctx, c.args[0])
 	if err != nil {
 		return false, err
 	}
 	if !c.json {
-		return false, c.printItems(all)
+		err := c.printItems(all)
+		for _, s := range stories {
+			c.noteVerdict(s)
+		}
+		return false, err
 	}
 	for _, i := range all {
-		if err := c.printJSON(i); err != nil {
+		line := foundItem{Item: i}
+		if at := slices.IndexFunc(stories, func(s ops.Story) bool { return s.Items[0].Subject == i.Subject }); at >= 0 {
+			line.Verdict = stories[at].Verdict
+		}
+		if err := c.printJSON(line); err != nil {
 			return false, err
 		}
 	}
 	return false, nil
 }
 
-// findItems returns the records with an id. If there are none, the id can be a subject, or the beginning of a job's id.
-func (c *call) findItems(ctx context.Context, id string) ([]ops.Item, error) {
+// noteVerdict prints a verdict beside the output, because scripts read each line of the table as a record.
+func (c *call) noteVerdict(s ops.Story) {
+	c.note(clean(s.Verdict.Text))
+	at := slices.IndexFunc(s.Items, func(i ops.Item) bool { return i.Subject == s.Verdict.Subject })
+	if s.Items[at].Error != "" {
+		c.note("  | " + clean(firstLine(s.Items[at].Error)))
+	}
+	if s.Verdict.NeedsAttention {
+		c.note("  to see what helps: " + c.line("show", string(s.Items[0].Subject)))
+	}
+}
+
+// locate is [ops.Locate] for somebody who can read the whole database. Nothing prints the entries of its stories.
+func (c *call) locate(ctx context.Context, id string) (ops.Location, error) {
+	return ops.Locate(ctx, c.db, id, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true, Limit: 1}, Scan: c.scan})
+}
+
+// findItems returns the records with an id, and their stories. If there are none, the id can be a subject, the beginning of a job's
+// id, or a key that another system knows.
+func (c *call) findItems(ctx context.Context, id string) ([]ops.Item, []ops.Story, error) {
+	var whole []ops.Item
+	var err error
 	switch {
 	case c.scan && c.prefix:
-		return nil, c.misused("-scan can't be combined with -prefix")
+		return nil, nil, c.misused("-scan can't be combined with -prefix")
 	case c.scan:
-		return ops.Scan(ctx, c.db, id)
+		if whole, err = ops.Scan(ctx, c.db, id); err != nil || len(whole) > 0 {
+			return whole, nil, err
+		}
 	case !c.prefix:
-		whole, err := ops.Find(ctx, c.db, id)
-		if err != nil || len(whole) > 0 {
-			return whole, err
+		if whole, err = ops.Find(ctx, c.db, id); err != nil {
+			return nil, nil, err
 		}
 	}
-	page, err := ops.Search(ctx, c.db, id)
+	found, err := c.locate(ctx, id)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	found := page.Items
-	if !c.prefix && !isSubject(id) {
-		found = ofKind(found, countersign.JobSubject)
+	if found.Note != "" {
+		c.note(printable.Advice(found.Note, c.program.Name))
 	}
 	switch {
-	case len(found) < len(page.Items):
+	case len(whole) > 0:
+		return whole, found.Stories, nil
+	case c.scan:
+		return found.Matches, found.Stories, nil
+	}
+	similar := found.Similar
+	if !c.prefix && !isSubject(id) {
+		similar = ofKind(similar, countersign.JobSubject)
+	}
+	switch {
+	case len(similar) < len(found.Similar):
 		c.note("other ids begin with it: " + c.line("find", "-prefix", id))
-	case page.Next != "":
+	case found.HasMore:
 		c.note("there are more: type more of the id")
 	}
-	return found, nil
+	return append(found.Matches, similar...), found.Stories, nil
 }

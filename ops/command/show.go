@@ -9,12 +9,13 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/ops"
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
-	subject, err := c.subject(ctx, c.args[0])
+	subject, err := c.subjectToShow(ctx, c.args[0])
 	if err != nil {
 		return false, err
 	}
@@ -60,15 +61,39 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 	if err := t.Flush(); err != nil {
 		return false, err
 	}
+	for _, f := range s.Flows {
+		if err := c.printFlow(numbers[f.Subject], f); err != nil {
+			return false, err
+		}
+	}
 	for _, u := range s.Unknown {
 		fmt.Fprintf(c.out, "\n%s\n", clean(u))
 	}
+	if s.Verdict.Text != "" { // it comes last, so that no line moves that a script reads
+		fmt.Fprintf(c.out, "\n%s\n", clean(s.Verdict.Text))
+	}
 	return false, nil
+}
+
+// subjectToShow is [call.subject], and also takes an idempotency key, or an id whose records all belong together.
+func (c *call) subjectToShow(ctx context.Context, arg string) (countersign.Subject, error) {
+	subject, err := c.subject(ctx, arg)
+	if err == nil || isSubject(arg) {
+		return subject, err
+	}
+	found, locateErr := c.locate(ctx, arg)
+	if locateErr != nil || len(found.Stories) != 1 {
+		return "", err
+	}
+	return found.Stories[0].Items[0].Subject, nil
 }
 
 // printState prints how a record is, with its error and its note.
 func (c *call) printState(i ops.Item) {
 	state := i.State
+	if i.Wait != "" && i.Wait != i.State && i.WaitsFor == "" {
+		state += " (" + i.Wait + ")"
+	}
 	if !i.Since.IsZero() {
 		state += ", " + agoOf(i.Since) + " ago"
 	}
@@ -92,7 +117,7 @@ func (c *call) printCommands(i ops.Item, open []ops.OpenStep) {
 	for _, a := range i.Actions {
 		switch {
 		case a != ops.GiveOutcome:
-			fmt.Fprintf(c.out, "   %s:\n     %s\n", meanings[a], c.suggest(i, a))
+			fmt.Fprintf(c.out, "   %s:\n     %s\n", meaningOf(i, a), c.suggest(i, a))
 		case open != nil:
 			c.printOutcomeCommands(i.Subject, open)
 		default:
@@ -107,6 +132,16 @@ var meanings = map[ops.Action]string{
 	ops.Found: "if its effect has happened", ops.Absent: "if its effect has not happened, so that it is handled again", ops.GiveUp: "if nobody may try again",
 	ops.Pause: "to let no more jobs begin", ops.Resume: "to let jobs begin again", ops.Close: "to refuse all later commits", ops.Erase: "to delete its data",
 	ops.Run: "to run it now", ops.Undo: "to cancel it and undo its steps", ops.Abort: "to end it at once, and undo nothing",
+}
+
+func meaningOf(i ops.Item, a ops.Action) string {
+	switch {
+	case a == ops.Run && kindOf(i.Subject) == countersign.EffectSubject:
+		return "to send it now"
+	case a == ops.Run && i.Wait == string(jobwait.Sleeping):
+		return "to end its sleep now, which can't be taken back"
+	}
+	return meanings[a]
 }
 
 // What a person has to fill in.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -77,6 +78,10 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 		return response{}, err
 	}
 	item := story.Items[0]
+	if action == ops.Run && item.Wait == string(jobwait.Sleeping) {
+		v.Consequence = "Its sleep ends at once, and its next step runs early. " + v.Consequence
+		v.IsFinal = true
+	}
 	data := actionPage{
 		Verb: v, Record: r.record(item), IsOffered: slices.Contains(item.Actions, action), NeedsEvidence: action == ops.Found,
 		Seen: item.Seen, FormURL: extend(actionLink(item.Subject, action), "known", knownUntil(story)), Form: form,
@@ -87,9 +92,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	if i := slices.IndexFunc(story.Items, func(other ops.Item) bool { return other.Subject == item.Cause }); i >= 0 {
 		data.Cause = new(r.record(story.Items[i]))
 	}
-	if i := slices.IndexFunc(story.Entries, func(e ops.Entry) bool { return e.Subject == item.Subject && e.What == "called" }); i >= 0 {
-		data.Call = story.Entries[i].Detail
-	}
+	data.Call = callOf(story, item.Subject)
 	if status == http.StatusBadRequest { // the operator has decided about the record as it was, and only corrects the form
 		data.Seen = r.PostForm.Get("seen")
 		data.FormURL = extend(actionLink(item.Subject, action), "known", r.query.Get("known"))

@@ -1,23 +1,63 @@
 package console
 
-import "strings"
+import (
+	"context"
+	"strings"
 
-// A searchPage is the data of search.html.
+	"github.com/countersign/countersign/ops"
+)
+
+// A searchPage is the data of search.html. It has a story if all matches belong together, and otherwise lists them.
 type searchPage struct {
-	Text    string
-	Records []record
-	HasMore bool
+	Text     string
+	Story    *storyPage
+	Verdicts []*verdictCard // of several stories
+	Records  []record
+	HasMore  bool
+	Note     string
+	EraseURL string
 }
 
 func showSearch(r *request) (response, error) {
 	data := searchPage{Text: r.query.Get("q")}
-	if strings.TrimSpace(data.Text) != "" {
-		page, err := r.store.search(r.Context(), data.Text)
-		if _, isNoID := malformedInput(err); err != nil && !isNoID { // what can't be an id finds nothing
-			return response{}, err
-		}
-		data.Records = r.rows(page.Items)
-		data.HasMore = page.Next != ""
+	res := response{template: "search", title: "Search", data: &data}
+	id := strings.TrimSpace(data.Text)
+	if id == "" {
+		return res, nil
 	}
-	return response{template: "search", title: "Search", data: data}, nil
+	found, err := r.store.locate(r.Context(), id)
+	if _, isNoID := malformedInput(err); err != nil && !isNoID { // what can't be an id finds nothing
+		return response{}, err
+	}
+	listed := append(found.Matches, found.Similar...)
+	if len(found.Stories) == 1 {
+		data.Story = new(r.storyPage(found.Stories[0]))
+		listed = found.Similar
+	} else {
+		for _, story := range found.Stories {
+			data.Verdicts = append(data.Verdicts, r.verdictOf(story))
+		}
+	}
+	data.Records = r.rows(listed)
+	data.HasMore = found.HasMore
+	data.Note = found.Note
+	if r.operator.MayErase { // that page also finds the id as a part of a name
+		data.EraseURL = link("page", "erase", "id", id)
+	}
+	return res, nil
+}
+
+func (s operatorStore) locate(ctx context.Context, text string) (ops.Location, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	found, err := ops.Locate(ctx, s.db, text, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: s.operator.MaySeePayloads, Limit: shortStory}})
+	s.hideErrors(found.Matches)
+	s.hideErrors(found.Similar)
+	for _, story := range found.Stories {
+		s.hideErrors(story.Items)
+		for i := range story.Entries {
+			s.hide(&story.Entries[i].Error)
+		}
+	}
+	return found, err
 }

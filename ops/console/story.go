@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -24,6 +25,8 @@ const (
 // A storyPage is the data of story.html.
 type storyPage struct {
 	Record     record
+	Verdict    *verdictCard
+	Flows      []flowCard
 	Done       *ops.Entry // what the operator has just done
 	DoneLabel  string
 	Stuck      []record // other records of the story that need somebody
@@ -74,8 +77,26 @@ func showStory(r *request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	data := storyPage{Record: r.record(story.Items[0]), Earlier: story.Earlier, Unknown: story.Unknown}
-	if story.Earlier > 0 && limit == shortStory {
+	data := r.storyPage(story)
+	if limit == longStory {
+		data.EarlierURL = ""
+	}
+	if v := data.Verdict; v != nil { // each button is on the page once
+		data.Record.Buttons = slices.DeleteFunc(data.Record.Buttons, func(b button) bool { return slices.Contains(v.Record.Buttons, b) })
+	}
+	for _, e := range story.Entries {
+		isOwnAct := !e.Planned && e.Subject == data.Record.Subject && e.By == r.operator.Name
+		if isOwnAct && e.What == r.query.Get("done") { // a link alone can't claim it
+			data.Done = &e
+			data.DoneLabel = actLabel(data.Record.Kind, e.What)
+		}
+	}
+	return response{template: "story", title: data.Record.Label, section: listLink(data.Record.Kind), data: data}, nil
+}
+
+func (r *request) storyPage(story ops.Story) storyPage {
+	data := storyPage{Record: r.record(story.Items[0]), Verdict: r.verdictOf(story), Earlier: story.Earlier, Unknown: story.Unknown}
+	if story.Earlier > 0 {
 		data.EarlierURL = extend(data.Record.URL, "entries", strconv.Itoa(longStory))
 	}
 	if data.Record.Kind == countersign.TriggerSubject {
@@ -88,10 +109,13 @@ func showStory(r *request) (response, error) {
 		causes[item.Subject] = item.Cause
 	}
 	for _, other := range r.rows(story.Items[1:]) {
-		if len(data.Stuck) < maxConcerns && (stateOf(other.State).Tone == bad || other.State == "paused") {
+		isStuck := stateOf(other.State).Tone == bad || (other.State == "paused" && story.Verdict.State != "paused")
+		isInVerdict := other.Subject == story.Verdict.Subject || (other.State == "in_doubt" && other.Subject == causes[story.Verdict.Subject])
+		if len(data.Stuck) < maxConcerns && isStuck && !isInVerdict {
 			data.Stuck = append(data.Stuck, other)
 		}
 	}
+	data.Flows = flowCards(story.Flows, records)
 	data.Rows = timeline(story.Entries, records)
 	var colours map[countersign.Subject]int
 	colours, data.GraphWidth = drawGraph(data.Rows, causes)
@@ -104,12 +128,17 @@ func showStory(r *request) (response, error) {
 			data.Began = e.At
 		}
 		data.Took = e.At.Sub(data.Began)
-		if e.Subject == data.Record.Subject && e.What == r.query.Get("done") && e.By == r.operator.Name { // a link alone can't claim it
-			data.Done = &e
-			data.DoneLabel = actLabel(e.What)
-		}
 	}
-	return response{template: "story", title: data.Record.Label, section: listLink(data.Record.Kind), data: data}, nil
+	return data
+}
+
+// callOf returns how the other system knows a call of a story, or "".
+func callOf(story ops.Story, call countersign.Subject) string {
+	at := slices.IndexFunc(story.Entries, func(e ops.Entry) bool { return e.Subject == call && e.What == "called" })
+	if at < 0 {
+		return ""
+	}
+	return story.Entries[at].Detail
 }
 
 // timeline returns what has happened, and then what is planned. A plan can be overdue, and so older than the last entry.
@@ -125,6 +154,9 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record) []tim
 	var rows []timelineRow
 	var last *ops.Entry
 	for _, e := range append(past, planned...) {
+		if e.By == reserved.Application {
+			e.By = "the application"
+		}
 		row := timelineRow{Entry: &e, Record: known(e.Subject), IsNewRecord: last == nil || last.Subject != e.Subject}
 		row.Label, row.Explanation = describe(e, row.Record)
 		row.Tag = e.Stage
@@ -161,7 +193,7 @@ func describe(e ops.Entry, r record) (label, explanation string) {
 		return e.Detail[:end], strings.ReplaceAll(e.Detail[end+2:], "_", " ")
 	}
 	if e.Stage == "act" {
-		return actLabel(e.What), e.Detail
+		return actLabel(r.Kind, e.What), e.Detail
 	}
 	if rest, repeatsLabel := strings.CutPrefix(e.Detail+", ", r.Label+", "); repeatsLabel {
 		return sentence(e.What), strings.TrimSuffix(rest, ", ")

@@ -1,0 +1,106 @@
+package console_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/console"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestPaymentInDoubtIsResolvedInTwoClicksAfterTheSearch(t *testing.T) {
+	shop := incident.New(t, "")
+	ann := newClient(t, shop.DB, "ann")
+	const verdict = "The job checkout order-4 is in doubt: nobody knows whether the call charge has happened."
+	requireInOrder(t, ann.search("order-4").text(), verdict, shop.DoubtfulKey, "It happened", "Timeline", "place-order order-4")
+	requireInOrder(t, ann.search("order-4").click("place-order order-4").text(), verdict, "Timeline")
+	found := ann.search(shop.DoubtfulKey)
+	assert.Contains(t, found.text(), verdict)
+
+	found.click("It happened").submit("reason", "the bank has it", "evidence", "ch_1")
+	shop.Work(t)
+	assert.Contains(t, ann.search("order-4").text(), "Everything else is done.")
+	assert.Contains(t, ann.get("?page=audit").text(), "ann Resolved as happened call charge of checkout order-4")
+}
+
+func TestHeldFlowIsResolvedFromTheSearchWhichShowsItsSteps(t *testing.T) {
+	shop := incident.NewReturns(t, "")
+	ann := newClient(t, shop.DB, "ann")
+	found := ann.search("return-2")
+	requireInOrder(t, found.text(), "The flow return return-2 is held", "the warehouse is away", "Steps", "send-label", "Done", "restock", "Held", "Signals", "arrived", "Taken")
+	assert.NotContains(t, found.text(), "End without undoing")
+	found.click("Give outcome").submit("reason", "asked", "step", "restock", "outcome", "result", "value", `"shelf 7"`)
+	shop.Work(t)
+	assert.Contains(t, ann.search("return-2").text(), "The flow return return-2 is done.")
+
+	undone := ann.search("return-3").text()
+	requireInOrder(t, undone, "has failed", "send-label", "Undone", "Undos", "send-label", "Done")
+	assert.NotContains(t, undone, "countersign.")
+}
+
+func TestSearchHidesErrorsAndButtonsByTheOperatorsRights(t *testing.T) {
+	shop := incident.New(t, "")
+	for n := incident.Bounced; n <= incident.Observed; n++ {
+		found := newClient(t, shop.DB, "reader").search(shop.OrderID(n))
+		assert.Contains(t, found.html, `aria-label="Verdict"`)
+		assert.NotContains(t, found.html, incident.Secret)
+		assert.NotContains(t, found.html, "page=action")
+		assert.NotContains(t, found.html, "page=erase")
+	}
+	handler, err := console.New(shop.DB, console.Options{Authenticate: func(*http.Request) (console.Operator, error) {
+		return console.Operator{Name: "eve", MayErase: true}, nil
+	}})
+	require.NoError(t, err)
+	res := httptest.NewRecorder()
+	handler.ServeHTTP(res, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?page=search&q=order-1", nil))
+	assert.Contains(t, res.Body.String(), `href="?page=erase&amp;id=order-1"`)
+}
+
+func TestSearchListsPrefixesAndSaysHowFarItHasLookedForAKey(t *testing.T) {
+	ann := newClient(t, incident.New(t, "").DB, "ann")
+	prefix := ann.search("order-")
+	assert.Contains(t, prefix.text(), "6 records for order-")
+	assert.NotContains(t, prefix.html, `aria-label="Verdict"`)
+	assert.Contains(t, ann.search(strings.Repeat("ab", 16)).text(), "An idempotency key is a hash")
+}
+
+func TestConflictNamesTheOperatorWhoWasFirstButNoEarlierOne(t *testing.T) {
+	shop := incident.New(t, "")
+	found := newClient(t, shop.DB, "blind").search("order-1")
+	late := found.click("Cancel")
+
+	action, fields := found.click("Retry").form("reason", "there is room again")
+	found.as("ann").send(http.MethodPost, action, fields, sameOrigin)
+	informed := found.click("Cancel")
+	shop.Work(t)
+
+	conflict := late.submit("reason", "a test")
+	assert.Equal(t, http.StatusConflict, conflict.status)
+	assert.Regexp(t, `Somebody was first: ann retried it at .* UTC: there is room again`, conflict.text())
+	assert.Contains(t, found.click("Retry").text(), "Somebody was first: ann", "the link is out of date")
+
+	conflict = informed.submit("reason", "a test")
+	assert.Equal(t, http.StatusConflict, conflict.status)
+	assert.NotContains(t, conflict.text(), "Somebody was first")
+}
+
+func TestAuditLogDoesNotNameWhatWasErased(t *testing.T) {
+	shop := incident.New(t, "")
+	ann := newClient(t, shop.DB, "ann")
+	ann.search("order-1").click("Retry").submit("reason", "repaired")
+	items, err := ops.Find(t.Context(), shop.DB, "order-1")
+	require.NoError(t, err)
+	assert.Contains(t, ann.get("?page=audit").text(), "send-invoice order-1")
+	for _, i := range items {
+		_, err := ops.Do(t.Context(), shop.DB, ops.Decision{Action: ops.Erase, Subject: i.Subject, Operator: "ann", Reason: "asked"})
+		require.NoError(t, err)
+	}
+	log := ann.get("?page=audit").text()
+	assert.Contains(t, log, "ann Erased")
+	assert.NotContains(t, log, "order-1")
+}

@@ -1,0 +1,64 @@
+package console
+
+import (
+	"slices"
+
+	"github.com/countersign/countersign/ops"
+)
+
+// A verdictCard is the data of the template "verdict".
+type verdictCard struct {
+	Text   string
+	Tone   tone
+	Icon   string
+	Record record // that decides, with the buttons that help
+	Call   string // how the other system knows a call in doubt
+
+	IsOwn bool // the record is the one whose story the page shows
+}
+
+// verdictTones are those of the verdicts that don't need attention. The others are neutral.
+var verdictTones = map[string]tone{"done": good, "running": busy, "waiting": busy, "retrying": warning, "failed": warning}
+
+// verdictOf returns nil for a story without a verdict.
+func (r *request) verdictOf(story ops.Story) *verdictCard {
+	v := story.Verdict
+	at := slices.IndexFunc(story.Items, func(i ops.Item) bool { return i.Subject == v.Subject })
+	if at < 0 {
+		return nil
+	}
+	card := &verdictCard{Text: v.Text, Tone: neutral, Icon: "search", Record: r.rows(story.Items[at : at+1])[0], IsOwn: at == 0}
+	if known, hasTone := verdictTones[v.State]; hasTone {
+		card.Tone = known
+	}
+	if v.NeedsAttention {
+		card.Tone = bad
+	}
+	switch card.Tone {
+	case good:
+		card.Icon = "check"
+	case warning, bad:
+		card.Icon = "alert"
+	case busy, neutral:
+		card.Icon = card.Record.Kind
+	}
+	if card.IsOwn { // no other page has all of it
+		card.Record.Error = story.Items[0].Error
+	}
+	if v.State == "paused" {
+		card.Record.Buttons = r.resumeButtons(story.Items, story.Items[at])
+	}
+	if slices.Contains(story.Items[at].Actions, ops.Found) {
+		card.Call = callOf(story, v.Subject)
+	}
+	return card
+}
+
+// resumeButtons returns the buttons of the paused job kind for which a job waits.
+func (r *request) resumeButtons(items []ops.Item, job ops.Item) []button {
+	at := slices.IndexFunc(items, func(i ops.Item) bool { return i.State == "paused" && i.Name == job.Name && i.Tenant == job.Tenant })
+	if at < 0 {
+		return nil
+	}
+	return r.record(items[at]).Buttons
+}
