@@ -150,6 +150,7 @@ func (s *Story) join(other Story) {
 	s.Flows = append(s.Flows, slices.DeleteFunc(other.Flows, func(f FlowProgress) bool {
 		return slices.ContainsFunc(s.Flows, func(own FlowProgress) bool { return own.Subject == f.Subject })
 	})...)
+	s.IsCut = s.IsCut || other.IsCut
 	s.Items = distinct(append(s.Items, other.Items...))
 	s.Unknown = append(s.Unknown, slices.DeleteFunc(other.Unknown, func(text string) bool { return slices.Contains(s.Unknown, text) })...)
 }

@@ -35,6 +35,9 @@ type Story struct {
 
 	Verdict Verdict        `json:"verdict,omitzero"` // zero for a job kind or a schedule
 	Flows   []FlowProgress `json:"flows,omitempty"`  // of the first three flows among the items
+
+	// IsCut says that records can be missing from the items, and so from the verdict, because there are too many. Unknown says where.
+	IsCut bool `json:"cut,omitzero"`
 }
 
 // An Entry is something that has happened, or that is due.
@@ -132,7 +135,7 @@ func (s *Story) finish(o ShowOptions, now time.Time) {
 	s.Earlier = max(len(s.Entries)-o.entries(), 0)
 	s.Entries = s.Entries[s.Earlier:]
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
-	s.Verdict = judge{items: s.Items, now: now}.verdict()
+	s.Verdict = judge{items: s.Items, isCut: s.IsCut, now: now}.verdict()
 }
 
 // entries returns how many entries a story has at most.
@@ -179,6 +182,12 @@ func (t *teller) unknown(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); !slices.Contains(t.story.Unknown, text) {
 		t.story.Unknown = append(t.story.Unknown, text)
 	}
+}
+
+// cut is [teller.unknown] for a limit that leaves records out.
+func (t *teller) cut(format string, args ...any) {
+	t.story.IsCut = true
+	t.unknown(format, args...)
 }
 
 func (t *teller) item(i Item) {
@@ -247,7 +256,7 @@ func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, 
 				continue
 			}
 			if len(t.story.Items) >= maxItems {
-				t.unknown("There is more than is shown here. Look at the last records to see what they have caused.")
+				t.cut("There is more than is shown here. Look at the last records to see what they have caused.")
 				return nil
 			}
 			more, err := t.tell(ctx, s)
@@ -277,7 +286,7 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 	for n, until := range append([]time.Time{r.until}, r.commits...) {
 		t.searches++
 		if t.searches > maxSearches {
-			t.unknown("The jobs that the last records have caused were not looked for. Show these records one by one.")
+			t.cut("The jobs that the last records have caused were not looked for. Show these records one by one.")
 			break
 		}
 		req.Until = until
@@ -297,7 +306,7 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 			break
 		}
 		req.ID = ""
-		t.unknown("Too many jobs were recorded while %s was handled to look at all of them. If you miss one that it has recorded, search for its id.", cause)
+		t.cut("Too many jobs were recorded while %s was handled to look at all of them. If you miss one that it has recorded, search for its id.", cause)
 	}
 	return all, nil
 }

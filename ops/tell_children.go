@@ -19,7 +19,7 @@ func (t *teller) addBlockers(ctx context.Context, children []Item) error {
 			continue
 		}
 		if *t.descents >= mostDescents {
-			t.unknown("Not all children were opened to see what they wait for.")
+			t.cut("Not all children were opened to see what they wait for.")
 			return nil
 		}
 		*t.descents++

@@ -38,7 +38,7 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r
 		t.story.OpenSteps = h.openSteps()
 		mostSteps = t.mostSteps
 	} else if max(len(steps), len(signals)) > mostEntriesOfRelative {
-		t.unknown("Only the last steps and signals of %s are shown here. Its own story has all.", i.Subject)
+		t.cut("Only the last steps and signals of %s are shown here. Its own story has all.", i.Subject)
 		steps = steps[max(len(steps)-mostEntriesOfRelative, 0):]
 		signals = signals[max(len(signals)-mostEntriesOfRelative, 0):]
 	}

@@ -213,7 +213,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	if err != nil || hasAllMessages && hasAllEffects {
 		return err
 	}
-	t.unknown("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
+	t.cut("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
 	pending, err := t.firstPending(ctx, id)
 	for _, e := range pending {
 		add(e)

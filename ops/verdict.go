@@ -67,6 +67,7 @@ var verdictStates = map[urgency]string{
 // A judge finds the verdict of a story.
 type judge struct {
 	items []Item
+	isCut bool // see [Story].IsCut
 	now   time.Time
 }
 
@@ -92,6 +93,8 @@ func (j judge) worst() (worst finding) {
 	}
 	others := len(j.items) - counts[noSay] - 1
 	switch {
+	case j.isCut && worst.urgency < onPause:
+		worst.Text += " Not all records that belong to it were looked at."
 	case others <= 0:
 	case worst.urgency == allDone:
 		worst.Text += " So is everything that belongs to it."

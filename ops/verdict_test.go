@@ -180,3 +180,24 @@ func TestStoryHasTheProgressOfAFlow(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, 2, cut.Flows[0].Earlier)
 }
+
+func TestVerdictOfACutStoryDoesNotSpeakForTheRest(t *testing.T) {
+	db := memory.New()
+	_, err := once.Do(t.Context(), db, once.Message{Handler: "import", ID: "march"}, func(ctx context.Context, tx *memory.Tx) (_ int, err error) {
+		for n := range 120 {
+			err = errors.Join(err, tx.Record(ctx, "row", fmt.Sprint(n), n))
+		}
+		return 0, err
+	})
+	require.NoError(t, err)
+	story := locate(t, db, "march").Stories[0]
+	assert.True(t, story.IsCut)
+	assert.Contains(t, story.Verdict.Text, "Not all records that belong to it were looked at.")
+}
+
+func TestStoreWithoutPrivateReadsHasVerdictsButNoSearchByKey(t *testing.T) {
+	shop := incident.New(t, "")
+	plain := forgetful{shop.DB}
+	assert.Equal(t, "in_doubt", onlyVerdict(t, plain, "order-4").State)
+	assert.Equal(t, "This store can't be searched for idempotency keys or evidence.", locate(t, plain, shop.DoubtfulKey).Note)
+}

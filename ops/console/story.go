@@ -81,8 +81,9 @@ func showStory(r *request) (response, error) {
 	if limit == longStory {
 		data.EarlierURL = ""
 	}
-	if v := data.Verdict; v != nil { // each button is on the page once
-		data.Record.Buttons = slices.DeleteFunc(data.Record.Buttons, func(b button) bool { return slices.Contains(v.Record.Buttons, b) })
+	if v := data.Verdict; v != nil && v.IsOwn && story.Verdict.State != "paused" { // each button is on the page once
+		v.Record.Buttons = data.Record.Buttons
+		data.Record.Buttons = nil
 	}
 	for _, e := range story.Entries {
 		isOwnAct := !e.Planned && e.Subject == data.Record.Subject && e.By == r.operator.Name
