@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	sumByID      = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "", table.Show("queue_key occurrence_id number payload_sum"))
+	numberAndSum = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "", table.Show("queue_key occurrence_id number payload_sum"))
 	ownerKeyByID = table.With(schema.OwnerByID, table.Show("owner_key owner_id closed"))
 	effectKinds  = table.With(schema.EffectByID, table.Show("owner_key effect_id kind"))
 )
@@ -23,7 +23,7 @@ func (in *inspector) NameJobs(ctx context.Context, scopes []countersign.Scope, i
 	if err != nil {
 		return nil, nil, err
 	}
-	numbers := table.Find(sumByID)
+	numbers := table.Find(numberAndSum)
 	for _, id := range ids {
 		for _, queue := range queues {
 			numbers.Add(schema.IDRow{Queue: queue, ID: schema.IDOf(id)})
