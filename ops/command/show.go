@@ -91,9 +91,6 @@ func (c *call) subjectToShow(ctx context.Context, arg string) (countersign.Subje
 // printState prints how a record is, with its error and its note.
 func (c *call) printState(i ops.Item) {
 	state := i.State
-	if i.Wait != "" && i.Wait != i.State && i.WaitsFor == "" {
-		state += " (" + i.Wait + ")"
-	}
 	if !i.Since.IsZero() {
 		state += ", " + agoOf(i.Since) + " ago"
 	}
