@@ -32,7 +32,7 @@ func keptByErasure() []string {
 	return []string{
 		"The ids of jobs, messages and owners stay, with their states and times, so that no work is repeated. So do the names of steps, and the evidence of deliveries.",
 		"The audit log keeps its entries and their reasons, and gets one for each erasure.",
-		"Events stay, and so does what observers have made of them. To erase encrypted events, destroy the person's key.",
+		"Events stay, and so does what observers and projections have made of them. To erase encrypted events, destroy the person's key.",
 		"Your own tables, other systems, logs and backups are not touched.",
 	}
 }
@@ -42,7 +42,8 @@ func (p *planner) unknown() []string {
 		"An outbox message is only found by its key or id."}
 	if !p.query.Scan {
 		all = append(all, "Without a scan, these are not found: names that have the id only as a part, finished jobs that have it only as their order key, "+
-			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record.")
+			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
+			"A scan finds most before the erasure, because an erased job may no longer lead to what it has caused.")
 	}
 	if p.port == nil {
 		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
