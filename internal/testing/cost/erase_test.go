@@ -23,9 +23,11 @@ func TestErasureWithoutAScanDoesNotGrowWithFinishedRecords(t *testing.T) {
 		})
 	}
 	addFinished(t, db, 1, 0, 1100)
+	db.clock.Advance(time.Hour)
+	addFinished(t, db, 1, 1100, 1600) // they fill the last page that the search for caused jobs reads
 	before := costOfPlan()
 	db.clock.Advance(time.Hour)
-	addFinished(t, db, 1, 1100, 2200)
+	addFinished(t, db, 1, 1600, 3200)
 	after := costOfPlan()
 	assert.LessOrEqual(t, after.statements, before.statements)
 	assert.LessOrEqual(t, after.rows, before.rows)
