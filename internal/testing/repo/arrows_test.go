@@ -13,7 +13,7 @@ import (
 // import those on lower floors only.
 var floors = [][]string{
 	{"internal/remedy", "store/driver", "internal/jobwait", "internal/errorgroup"},
-	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/connstring", "internal/operating/commandhook", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
+	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port", "internal/failurelog"},
 	{"internal/telemetry", "internal/runner"},
