@@ -55,6 +55,10 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	for _, kind := range []string{"job", "effect", "delivery", "partition", "trigger", "schedule"} {
 		visit("list-"+kind, ann+"?page=list&kind="+kind)
 	}
+	visit("limits-choice", ann+"?page=limits")
+	visit("limits", ann+"?page=list&kind=trigger", "Change limits")
+	visit("erase", ann+"?page=erase&id="+url.QueryEscape(shop.OrderID(incident.InDoubt)))
+	visit("story-schedule", ann+"?page=list&kind=schedule", "ask-for-review")
 	visit("story-doubt", ann+"?page=search&q=order-4", "place-order")
 	visit("action", "", "It happened")
 	visit("story-effect", ann+"?page=list&kind=effect", "order-6")
@@ -76,6 +80,16 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("story-flow", "", "flow:return return-2")
 	visit("outcome", "", "Give outcome")
 	visit("abort", "", "Back to the story", "End without undoing")
+
+	clock := countersigntest.Memory(t)
+	clock.Set(time.Now().Add(-incident.WaitsDuration))
+	waiting := clock.Open()
+	incident.FillWaits(t, waiting, clock.Advance)
+	waits, _ := serve(t, waiting)
+	visit("waits", waits)
+	visit("list-waiting", waits+"?page=list&kind=job&state=waiting")
+	visit("list-retrying", "", "Retrying")
+	visit("bulk-waiting", waits+"?page=list&kind=job&state=waiting", "Run all now")
 
 	db := countersigntest.Memory(t).Open()
 	empty, _ := serve(t, db)

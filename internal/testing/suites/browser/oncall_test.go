@@ -245,7 +245,7 @@ func theBrokerIsBack(t *testing.T, ann *shift) {
 	}
 	require.NoError(t, s.db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return relay.Send(ctx, tx, messages...) }))
 	s.Set(time.Now())
-	claims, err := s.db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "earlier"})
+	claims, err := s.db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "earlier", Owners: 3})
 	require.NoError(t, err)
 	require.Len(t, claims, 3)
 	for _, c := range claims {

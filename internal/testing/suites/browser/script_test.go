@@ -1,0 +1,83 @@
+package browser_test
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/console"
+)
+
+func TestCheckBoxesChooseRecords(t *testing.T) {
+	b := openTab(t)
+	shop := incident.New(t, mark)
+	ann, _ := serve(t, shop.DB)
+	b.open(ann + "?page=list&kind=job")
+	evaluate[bool](b, `document.getElementById("pick-all").click(), true`)
+	evaluate[bool](b, `document.querySelector("tbody [name=pick]").click(), true`)
+	assert.Contains(t, b.text(), "2 selected")
+	b.checkLook("selection")
+	b.setLook(desktop, "light")
+
+	b.click("Retry selected")
+	b.checkLook("selection-preview")
+	b.fill("reason", "only these")
+	b.press("\r")
+	b.await(`document.querySelector("#bulk h2").textContent === "Finished"`)
+	left, err := ops.List(t.Context(), shop.DB, ops.Filter{Kind: "job"})
+	require.NoError(t, err)
+	require.Len(t, left.Items, 1)
+	assert.Equal(t, "send-invoice "+shop.OrderID(incident.Bounced), left.Items[0].Title)
+}
+
+func TestAnExpiredLoginIsNoOutage(t *testing.T) {
+	b := openTab(t)
+	for name, refusal := range map[string]http.Handler{"401": nil, "redirect": http.RedirectHandler("/login", http.StatusSeeOther)} {
+		t.Run(name, func(t *testing.T) {
+			defer b.lend(t)()
+			var hasExpired atomic.Bool
+			pages, err := console.New(incident.New(t, "").DB, console.Options{
+				Timeout: time.Minute, Unauthenticated: refusal,
+				Authenticate: func(*http.Request) (console.Operator, error) {
+					if hasExpired.Load() {
+						return console.Operator{}, errors.New("no session")
+					}
+					return console.Operator{Name: "ann", MayAct: true}, nil
+				},
+			})
+			require.NoError(t, err)
+			router := http.NewServeMux()
+			router.Handle("/console", pages)
+			router.HandleFunc("/login", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("<p>Who are you?")) })
+			server := httptest.NewServer(router)
+			defer server.Close()
+
+			b.open(server.URL + "/console")
+			hasExpired.Store(true)
+			b.await(`!document.getElementById("signed-out").hidden`)
+			assert.Contains(t, b.text(), "Sign in again")
+			assert.True(t, evaluate[bool](b, `document.getElementById("stale").hidden`))
+			b.checkLook("signed-out")
+			b.setLook(desktop, "light")
+
+			hasExpired.Store(false)
+			b.click("Retry all")
+			hasExpired.Store(true)
+			b.fill("reason", "repaired")
+			b.press("\r")
+			b.await(`!document.getElementById("bulk-signed-out").hidden`)
+			hasExpired.Store(false)
+			evaluate[bool](b, `document.getElementById("go").click(), true`)
+			b.await(`document.querySelector("#bulk h2").textContent === "Finished"`)
+			assert.Contains(t, b.text(), "Retried 3")
+		})
+	}
+}
