@@ -77,6 +77,9 @@ func (t *teller) readChildren(ctx context.Context, h *history, steps []flowstore
 		if err != nil {
 			return err
 		}
+		if err := t.readWaits(ctx, jobs); err != nil {
+			return err
+		}
 		items, err := t.jobItems(ctx, jobs)
 		if err != nil {
 			return err

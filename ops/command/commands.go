@@ -150,6 +150,7 @@ var commands = []command{
 			f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded with each act")
 			f.Var(&o.maxAge, "max-age", "the overview reports work that has waited for longer than this `age`; the default is 10m")
 			f.BoolVar(&o.readOnly, "read-only", false, "offer no actions, and open the store only for reading")
+			allowing(o, f)
 			f.BoolVar(&o.payload, "payload", true, "show payloads and the errors of handlers; -payload=false hides them, because they can have personal data")
 		},
 	},

@@ -62,3 +62,15 @@ func TestConsoleWorksOnAnotherBackend(t *testing.T) {
 	assert.Contains(t, log, "lost the connection to DATABASE")
 	assert.Equal(t, command.Read, s.requests[1].Access)
 }
+
+func TestConsoleGrantsTheFurtherRightsOnlyWithTheirFlags(t *testing.T) {
+	s := newServer(t)
+	s.quarantine("order-1")
+	for flag, want := range map[string][2]bool{"-payload": {false, false}, "-allow-erase": {true, false}, "-allow-limits": {false, true}} {
+		page, _ := s.browse("?page=erase&id=order-1", flag)
+		assert.Equal(t, want, [2]bool{strings.Contains(page, "1 record will be erased"), strings.Contains(page, "may change limits")}, flag)
+	}
+	for _, flag := range []string{"-allow-erase", "-allow-limits"} {
+		assert.Contains(t, s.run(2, "console -read-only "+flag), "can't be combined")
+	}
+}

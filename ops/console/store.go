@@ -95,14 +95,6 @@ func (s operatorStore) usage(ctx context.Context, known inspect.Usage) (inspect.
 	return reader.ReadUsage(ctx, known)
 }
 
-func (s operatorStore) search(ctx context.Context, text string) (ops.Page, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.timeout)
-	defer cancel()
-	page, err := ops.Search(ctx, s.db, text)
-	s.hideErrors(page.Items)
-	return page, err
-}
-
 func (s operatorStore) story(ctx context.Context, subject countersign.Subject, entries int) (ops.Story, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()

@@ -315,10 +315,15 @@ func aCustomerAsksForErasure(t *testing.T, ann *shift) {
 	ann.open(console)
 	ann.submit("q", "customer-7")
 	ann.sees("sync-profile")
-	ann.follow("Erase")
+	ann.follow("Erase this id")
 	ann.sees("sign-up customer-7", "sync-profile")
-	ann.confirm("Erase")
-	ann.sees("remain")
+	ann.fill("reason", "request 17")
+	ann.count()
+	evaluate[bool](ann.tab, `document.querySelector("[name=for_good]").click(), true`)
+	ann.count()
+	ann.do(ann.mouseClick("Erase 5 records"))
+	ann.await(`document.getElementById("erasure-verdict")`)
+	ann.sees("Complete", "What remains by design")
 
 	assert.Equal(t, slices.Repeat([]string{"customer-70"}, 4), jobsWithAddress())
 	assert.Equal(t, address, countersigntest.Answer[string](t, s.db, "sign-up", "customer-70"))
@@ -327,7 +332,7 @@ func aCustomerAsksForErasure(t *testing.T, ann *shift) {
 	assert.NotContains(t, fmt.Sprintf("%s", erased.Answer), address)
 }
 
-// The warehouse has restocked the parcel by hand.
+// The warehouse has restocked the parcel by hand, so its step gets an outcome.
 func aFlowIsHeld(t *testing.T, ann *shift) {
 	returns := incident.NewReturns(t, "")
 	console, _ := serve(t, returns.DB)
@@ -335,8 +340,16 @@ func aFlowIsHeld(t *testing.T, ann *shift) {
 	ann.sees("1 flow is held", "the warehouse is away")
 	ann.submit("q", "return-2")
 	ann.sees("is held", "send-label", "arrived", "restock")
-	ann.follow("Cancel and undo")
-	ann.sees("return-2")
-	ann.confirm("Cancel and undo")
+	ann.follow("Give outcome")
+	ann.sees("restock")
+	ann.count()
+	evaluate[bool](ann.tab, `document.querySelector("[type=radio][value=result]").click(), true`)
+	ann.fill("result", `"restocked by hand"`)
+	ann.confirm("Give the outcome")
+
 	returns.Work(t)
+	flows, err := ops.Find(t.Context(), returns.DB, "return-2")
+	require.NoError(t, err)
+	assert.Equal(t, "completed", flows[0].State)
+	assert.Zero(t, returns.Voided.Load(), "nothing is undone")
 }

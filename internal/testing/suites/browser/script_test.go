@@ -63,7 +63,7 @@ func TestAnExpiredLoginIsNoOutage(t *testing.T) {
 			b.open(server.URL + "/console")
 			hasExpired.Store(true)
 			b.await(`!document.getElementById("signed-out").hidden`)
-			assert.Contains(t, b.text(), "Sign in again")
+			assert.Contains(t, evaluate[string](b, "document.body.innerText"), "Sign in again")
 			assert.True(t, evaluate[bool](b, `document.getElementById("stale").hidden`))
 			b.checkLook("signed-out")
 			b.setLook(desktop, "light")

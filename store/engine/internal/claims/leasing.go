@@ -7,7 +7,7 @@ import (
 	"time"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
@@ -85,9 +85,6 @@ type claimTrigger struct {
 	hadRoom bool
 }
 
-// globalIDTag is a part of every [occurrence.Claimed].GlobalID, so it must never change.
-const globalIDTag = "countersign/occurrence-global/v1"
-
 // leaseBatch leases jobs of a batch of triggers. It returns the claim that has committed. It needs more
 // than one transaction only if it finds nothing but a backlog to block, and that is too long for one.
 func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrences, who claimant, b batch) (*claim, error) {
@@ -110,7 +107,7 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		c.logQuarantines(port.MarksOf(ctx).Logger)
 		for i := range c.claimed {
 			c.claimed[i].AskedAt = asked
-			c.claimed[i].GlobalID = digest.Of(globalIDTag, storeID, c.claimed[i].ID)
+			c.claimed[i].GlobalID = jobstep.GlobalID(storeID, c.claimed[i].ID)
 		}
 		if len(c.claimed) > 0 || c.blocked < maxBlocked {
 			return c, nil
