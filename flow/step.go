@@ -162,6 +162,9 @@ func (s *step) holdForOperator() verdict {
 	if s.IsStuck {
 		return hold("the flow is held, because %s has failed for good: %s: %s", s, remedy, s.LastError)
 	}
+	if s.Attempts == 1 {
+		return hold("the flow is held, because %s has used up its only attempt: %s: %s", s, remedy, s.LastError)
+	}
 	return hold("the flow is held, because %s has used up its %d attempts: %s: %s", s, s.Attempts, remedy, s.LastError)
 }
 

@@ -139,7 +139,10 @@ func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *
 			return err
 		}
 		if isInDoubt(call) {
-			i.addNote(fmt.Sprintf("Nobody knows whether one of its calls has happened. Resolve %s.", subject))
+			if i.Wait != string(jobwait.InDoubt) { // else its note says so
+				i.addNote("Nobody knows whether one of its calls has happened.")
+			}
+			i.addNote(fmt.Sprintf("Resolve %s.", subject))
 		}
 	}
 	return nil

@@ -129,7 +129,7 @@ func (o *onCall) after(out, text string) string {
 func (o *onCall) resolves(status string) {
 	code, out := o.enters(status)
 	require.Equal(o, exitFound, code)
-	_, list := o.enters(o.after(out, "4 need somebody"))
+	_, list := o.enters(o.after(out, "4 need attention"))
 	rows := strings.Split(strings.TrimSpace(list), "\n")[1:]
 	require.Len(o, rows, 4)
 	_, found := o.enters(strings.Replace(status, "status", "find", 1) + " order-42") // as a customer would ask

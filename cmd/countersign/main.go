@@ -1,7 +1,7 @@
 // Command countersign is for operators: it says what is stuck in the store of an application, and why, and acts.
 //
 //	export COUNTERSIGN_DATABASE=shop.db    # or the URL of a Postgres or MongoDB database; DATABASE_URL will do
-//	countersign status                     # what waits, and what needs somebody
+//	countersign status                     # what waits, and what needs attention
 //	countersign list                       # jobs, effects, partitions and deliveries that are stuck
 //	countersign find order-42              # the records that have an id of yours
 //	countersign show SUBJECT               # the whole story of one of them, and what you can do

@@ -45,7 +45,7 @@ func printList(ctx context.Context, c *call) (bool, error) {
 	case c.json:
 		return false, nil
 	case len(all) == 0 && f.Kind == countersign.JobSubject && !c.hasFilter() && arg != "":
-		fmt.Fprintf(c.out, "nothing needs somebody\nto see jobs that wait:\n  %s\n", c.line("list", "-state", string(occurrence.Waiting), arg))
+		fmt.Fprintf(c.out, "nothing needs attention\nto see jobs that wait:\n  %s\n", c.line("list", "-state", string(occurrence.Waiting), arg))
 		return false, nil
 	case len(all) > 0 && f.Kind == countersign.ScheduleSubject:
 		return false, c.printSchedules(all)

@@ -129,7 +129,7 @@ func TestCommandsWorkOnAnotherBackend(t *testing.T) {
 		code   int
 		want   string
 	}{
-		{"status", command.Read, 1, "2 need somebody:\n  shopctl list\n"},
+		{"status", command.Read, 1, "2 need attention:\n  shopctl list\n"},
 		{"list", command.Read, 0, second},
 		{"list " + shopDSN, command.Read, 0, second},
 		{"find order-1", command.Read, 0, first},
@@ -284,7 +284,7 @@ func TestBackendIsToldWhatItLacks(t *testing.T) {
 	}
 
 	s.wrap = func(h *handle) command.Backend { return foreignBackend{h} }
-	assert.Contains(t, s.run(1, "status"), "1 needs somebody")
+	assert.Contains(t, s.run(1, "status"), "1 needs attention")
 	assert.Contains(t, s.run(0, "list"), job)
 	for _, line := range []string{"verify", "export", "import " + copyDSN} {
 		assert.Contains(t, s.run(2, line), "built on package engine", line)

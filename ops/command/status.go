@@ -67,9 +67,9 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	}
 	switch {
 	case stuck == 1:
-		fmt.Fprintf(c.out, "\n1 needs somebody:\n  %s\n", c.line("list"))
+		fmt.Fprintf(c.out, "\n1 needs attention:\n  %s\n", c.line("list"))
 	case stuck > 1:
-		fmt.Fprintf(c.out, "\n%d need somebody:\n  %s\n", stuck, c.line("list"))
+		fmt.Fprintf(c.out, "\n%d need attention:\n  %s\n", stuck, c.line("list"))
 	}
 	return found, nil
 }

@@ -231,7 +231,7 @@ func whereIsTheOrder(t *testing.T, ann *shift) {
 	shop.Work(t)
 	assert.Equal(t, charges, shop.Charges.Load(), "nobody is charged twice")
 	ann.submit("q", shop.OrderID(incident.InDoubt))
-	assert.NotContains(t, evaluate[string](ann.tab, `document.querySelector(".verdict").innerText`), "doubt")
+	assert.NotContains(t, evaluate[string](ann.tab, `document.querySelector(".answer").innerText`), "doubt")
 }
 
 func theBrokerIsBack(t *testing.T, ann *shift) {
@@ -344,7 +344,7 @@ func aFlowIsHeld(t *testing.T, ann *shift) {
 	ann.sees("restock")
 	ann.count()
 	evaluate[bool](ann.tab, `document.querySelector("[type=radio][value=result]").click(), true`)
-	ann.fill("result", `"restocked by hand"`)
+	ann.fill("value", `"restocked by hand"`)
 	ann.confirm("Give the outcome")
 
 	returns.Work(t)
