@@ -210,7 +210,7 @@ func (r *erasureRun) erase(ctx context.Context, n *node) error {
 	err := r.do(ctx, d, nil)
 	_, isUnknown := errors.AsType[*UnknownSubjectError](err)
 	closed, isClosed := errors.AsType[*durable.ClosedError](err)
-	if isUnknown || (isClosed && closed.Closing.ErasedBy != "") { // retention or another operator was faster
+	if isUnknown || (isClosed && closed.ErasedBy != "") { // retention or another operator was faster
 		return nil
 	}
 	return err

@@ -69,9 +69,9 @@ func (s *flowShop) defineByID(o occurrence.JobOptions) *occurrence.Job[string] {
 		case "postpones":
 			return occurrence.NotYet(time.Minute, errors.New("too early"))
 		case "sleeps":
-			return occurrence.Sleep(ctx, s.db, claimed, "nap", time.Minute) //nolint:staticcheck // released programs use it
+			return occurrence.Sleep(ctx, s.db, claimed, "nap", time.Minute)
 		case "doubts":
-			_, err = ack.Call(ctx, s.db, claimed, "charge", fails(errors.New("timeout")), nil) //nolint:staticcheck // likewise
+			_, err = ack.Call(ctx, s.db, claimed, "charge", fails(errors.New("timeout")), nil)
 		}
 		return err
 	})
@@ -244,7 +244,7 @@ func TestRateLimitIsNotBlamedForFullConcurrencyOrAPause(t *testing.T) {
 func TestJobWaitsBehindTheCompensationOfItsOrderKey(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := s.defineByID(occurrence.JobOptions{Attempts: 1})
-	job.OnGiveUp(s.worker, func(context.Context, string, occurrence.Claimed, occurrence.Occurrence) error { //nolint:staticcheck // released programs use it
+	job.OnGiveUp(s.worker, func(context.Context, string, occurrence.Claimed, occurrence.Occurrence) error {
 		return occurrence.NotYet(time.Hour, errors.New("too early"))
 	})
 	s.add(job, "fails", occurrence.RecordOptions{OrderKey: "k"})

@@ -10,7 +10,7 @@ import (
 
 // printFlow prints the steps, children, undos and signals of a flow. number is that of its record in the story.
 func (c *call) printFlow(number string, f ops.FlowProgress) error {
-	heading := "The flow " + number
+	heading := "The flow (record " + number + ")"
 	if f.WaitsFor != "" {
 		heading += " waits for " + f.WaitsFor
 	}

@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign/ops"
@@ -29,7 +30,7 @@ func showSearch(r *request) (response, error) {
 	if _, isNoID := malformedInput(err); err != nil && !isNoID { // what can't be an id finds nothing
 		return response{}, err
 	}
-	listed := append(found.Matches, found.Similar...)
+	listed := slices.Concat(found.Matches, found.Similar)
 	if len(found.Stories) == 1 {
 		data.Story = new(r.storyPage(found.Stories[0]))
 		listed = found.Similar
