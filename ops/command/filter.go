@@ -60,7 +60,10 @@ func stateNamed(word string) occurrence.State {
 	return cmp.Or(otherStates[word], occurrence.State(word))
 }
 
-const stateRetrying = "retrying"
+const (
+	stateFailed   = "failed"
+	stateRetrying = "retrying"
+)
 
 // naming has the flags of a filter that don't depend on what has happened to a record.
 func naming(o *options, f *flag.FlagSet) {
@@ -154,32 +157,87 @@ func (c *call) hasTrigger(ctx context.Context, name string) (bool, error) {
 	return len(ofKind(found, countersign.TriggerSubject)) > 0, err
 }
 
-// eachItem calls f for the items of a filter, and for at most limit if that is not 0. It reports whether there can be more.
-func (c *call) eachItem(ctx context.Context, filter ops.Filter, limit int, f func(ops.Item) error) (hasMore bool, err error) {
-	const atOnce = 1_000
+// A listEnd says why [call.eachItem] has stopped.
+type listEnd int
+
+const (
+	endOfList   listEnd = iota
+	endOfLimit          // there can be more items
+	endOfSearch         // it has read its pages, and has found fewer items than the limit
+)
+
+const (
+	mostOfPage = 1_000
+
+	// A page of a search reads up to 20 times its limit. So these let it look at 20,000 records, and at more for a limit above 100.
+	fewestOfSearchPage = 100
+	pagesOfSearch      = 10 // for each mostOfPage of the limit
+)
+
+// isSearch reports whether a filter can pass over any number of finished records, and may stop early. -name and -since can too, but
+// release 8df8771 reads on with them, and scripts rely on its results.
+func isSearch(f ops.Filter) bool { return f.Error != "" || !f.Until.IsZero() || f.State == stateFailed }
+
+// eachItem calls f for the items of a filter. If limit is not 0, these are at most so many, and a search reads a limited number of pages.
+func (c *call) eachItem(ctx context.Context, filter ops.Filter, limit int, f func(ops.Item) error) (listEnd, error) {
+	if limit > 0 && isSearch(filter) {
+		return c.searchItems(ctx, filter, limit, f)
+	}
 	for count := 0; ; {
-		filter.Limit = atOnce
+		filter.Limit = mostOfPage
 		if limit > 0 {
-			filter.Limit = min(atOnce, limit-count)
+			filter.Limit = min(mostOfPage, limit-count)
 		}
 		page, err := ops.List(ctx, c.db, filter)
 		if err != nil {
-			return false, err
+			return endOfList, err
 		}
 		for _, i := range page.Items {
 			if err := f(i); err != nil {
-				return false, err
+				return endOfList, err
 			}
 		}
 		count += len(page.Items)
 		filter.After = page.Next
 		if page.Next == "" {
-			return false, nil
+			return endOfList, nil
 		}
 		if limit > 0 && count == limit {
 			filter.Limit = 1
 			page, err = ops.List(ctx, c.db, filter)
-			return len(page.Items) > 0 || page.Next != "", err
+			if len(page.Items) > 0 || page.Next != "" {
+				return endOfLimit, err
+			}
+			return endOfList, err
 		}
 	}
+}
+
+// searchItems keeps the size of its pages, because a page that asks for the last few items would look at only a few records.
+func (c *call) searchItems(ctx context.Context, filter ops.Filter, limit int, f func(ops.Item) error) (listEnd, error) {
+	filter.Limit = min(max(limit, fewestOfSearchPage), mostOfPage)
+	left := limit
+	for range pagesOfSearch * ((limit-1)/mostOfPage + 1) {
+		page, err := ops.List(ctx, c.db, filter)
+		if err != nil {
+			return endOfList, err
+		}
+		for _, i := range page.Items {
+			if left == 0 {
+				return endOfLimit, nil
+			}
+			left--
+			if err := f(i); err != nil {
+				return endOfList, err
+			}
+		}
+		switch {
+		case page.Next == "":
+			return endOfList, nil
+		case left == 0:
+			return endOfLimit, nil
+		}
+		filter.After = page.Next
+	}
+	return endOfSearch, nil
 }

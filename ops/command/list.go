@@ -28,7 +28,7 @@ func printList(ctx context.Context, c *call) (bool, error) {
 		f.Kind = countersign.JobSubject
 	}
 	var all []ops.Item
-	hasMore, err := c.eachItem(ctx, f, c.limit, func(i ops.Item) error {
+	end, err := c.eachItem(ctx, f, c.limit, func(i ops.Item) error {
 		if c.json {
 			return c.printJSON(i)
 		}
@@ -38,8 +38,12 @@ func printList(ctx context.Context, c *call) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if hasMore {
+	switch end {
+	case endOfLimit:
 		c.note("there are more: see -limit")
+	case endOfSearch:
+		c.note("it has stopped before it has looked at all records, so more can match: add -limit 0 to read all, or narrow the search with -since")
+	case endOfList:
 	}
 	switch {
 	case c.json:
