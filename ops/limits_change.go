@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/operating/ratetext"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -45,9 +46,9 @@ type ChangedLimits struct {
 //
 // A changed limit outlasts restarts and deployments. It holds until its own value in the code changes, or somebody changes it again.
 //
-// If the limits are not as they were seen, the error is a [*ChangedError]. If db is no [store.Transactor], that check comes just before
-// the write, so two changes in the same instant can both succeed. Reset is refused with a [*countersign.MalformedError] while the store
-// does not know what the code says. Once it knows, a request that repeats the limits in effect writes nothing.
+// If the limits are not as they were seen, the error is a [*ChangedError]. Only if db is no [store.Transactor] and not built on package
+// engine, two changes in the same instant can both pass that check. Reset is refused with a [*countersign.MalformedError] while the
+// store does not know what the code says. Once it knows, a request that repeats the limits in effect writes nothing.
 func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (ChangedLimits, error) {
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err
@@ -146,7 +147,7 @@ func (c LimitsChange) apply(ctx context.Context, db store.Backend, req occurrenc
 	if changed.Limits == changed.Before && changed.Code != nil {
 		return changed, nil
 	}
-	if _, err := db.ConfigureTrigger(ctx, req); err != nil {
+	if _, err := db.ConfigureTrigger(c.markSeen(ctx, req, changed.Before), req); err != nil {
 		return ChangedLimits{}, err
 	}
 	all, err := ReadLimits(ctx, db, Filter{Trigger: c.Subject})
@@ -155,6 +156,19 @@ func (c LimitsChange) apply(ctx context.Context, db store.Backend, req occurrenc
 	}
 	changed.KindLimits = all[0]
 	return changed, nil
+}
+
+// markSeen lets the engine repeat the check of Seen under the kind's lock, for a db that has no transaction to hold it.
+func (c LimitsChange) markSeen(ctx context.Context, req occurrence.ConfigureTrigger, before Limits) context.Context {
+	if c.Seen == "" {
+		return ctx
+	}
+	return port.Mark(ctx, func(m *port.Marks) {
+		m.SeenLimits = &port.SeenLimits{
+			Scope: req.Scope, Trigger: req.Trigger, Concurrency: before.Concurrency, RateLimit: port.RateLimit(before.RateLimit),
+			Refusal: &ChangedError{Subject: c.Subject},
+		}
+	})
 }
 
 func changesRateLimit(req occurrence.ConfigureTrigger) bool {

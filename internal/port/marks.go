@@ -62,6 +62,8 @@ type Marks struct {
 
 	// DryRun is for a transaction that will be rolled back. The engine leaves out deletions that could be too large for it.
 	DryRun bool
+	// SeenLimits makes ConfigureTrigger refuse a change of limits that are no longer those.
+	SeenLimits *SeenLimits
 	// Survey makes ReadQueue and ListSchedules parts of one look at the whole store.
 	Survey *Survey
 	// Focus has the only queues that the survey is going to ask for, so that it reads no others ahead. Nil is all.
@@ -87,6 +89,23 @@ type Service struct {
 	StopTimeout   time.Duration // for a consumer that has none
 	Logger        *slog.Logger  // likewise; can be nil
 	PrunesAnswers bool
+}
+
+// SeenLimits are the limits of a trigger that an operator has based a change on. The engine compares them under the trigger's lock.
+type SeenLimits struct {
+	Scope   countersign.Scope // a wrapper can configure other triggers with the same context
+	Trigger string
+
+	Concurrency int
+	RateLimit   RateLimit
+	Refusal     error // what ConfigureTrigger returns if they differ
+}
+
+// A RateLimit converts to an occurrence.RateLimit, whose package imports this one.
+type RateLimit struct {
+	Count  int
+	Period time.Duration
+	Burst  int
 }
 
 // A JobName is the trigger and the idempotency id of a job.

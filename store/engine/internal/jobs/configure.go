@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -21,6 +22,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settings{}, err
 	}
+	seen := port.MarksOf(ctx).SeenLimits
 	var settings occurrence.Settings
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
 		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: req.Scope})
@@ -47,6 +49,9 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			queueTrigger = row
 			write = table.Put[schema.QueueTriggerRow]
 		}
+		if err := checkSeenLimits(seen, req, queueTrigger.Settings); err != nil {
+			return err
+		}
 		queueTrigger.Settings = configured(queueTrigger.Settings, req, eventrules.Microseconds(now))
 		if req.NoRateLimit && !jobqueue.HasDefinition(queueTrigger) {
 			queueTrigger.Defined = jobqueue.RateLimitRemoved
@@ -67,4 +72,16 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	}
 	q.changed(jobqueue.Notice(req.Scope.EventStore))
 	return settings, nil
+}
+
+// checkSeenLimits refuses a request that is based on other limits than the stored ones. seen can be nil.
+func checkSeenLimits(seen *port.SeenLimits, req occurrence.ConfigureTrigger, stored occurrence.Settings) error {
+	if seen == nil || queueOf(seen.Scope) != req.Scope || seen.Trigger != req.Trigger {
+		return nil
+	}
+	stored = queuerules.WithDefaults(stored)
+	if stored.LiveLeases != seen.Concurrency || stored.RateLimit != occurrence.RateLimit(seen.RateLimit) {
+		return seen.Refusal
+	}
+	return nil
 }
