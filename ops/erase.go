@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -101,7 +102,7 @@ func eraseSchedule(ctx context.Context, l *look, d Decision, names []string) err
 }
 
 func eraseTicks(ctx context.Context, l *look, d Decision, scope countersign.Scope, s occurrence.Schedule) error {
-	ids, err := l.reader.FindTicks(ctx, scope, s)
+	ids, _, err := l.reader.FindTicks(ctx, scope, s, inspect.AllJobs)
 	if err != nil || d.DryRun { // they can be too many for one transaction
 		return err
 	}

@@ -26,6 +26,11 @@ type ErasureQuery struct {
 	// part, such as "welcome-customer-7". Without it, only indexes are read, and [ErasurePlan].Unknown says what that can miss.
 	Scan bool `json:"scan"`
 
+	// Bounded keeps a search without Scan from growing with the finished jobs. For a unique key or a schedule it then looks at the last
+	// 1,000 jobs of a kind in each state, and at those that were replaced under the key. If there are more, the plan IsPartial, or the
+	// schedule has an Obstacle. It has no effect with Scan.
+	Bounded bool `json:"bounded,omitzero"`
+
 	// WholeID leaves the names alone that have the id only as a part, as "jo.ann@example.com" has "ann@example.com".
 	WholeID bool `json:"whole_id,omitzero"`
 
@@ -57,7 +62,7 @@ type ErasurePlan struct {
 	Kept     []string `json:"kept"`               // what every erasure keeps, in sentences
 
 	IsCut     bool   `json:"cut,omitzero"`     // the id has more records than the limit, so [EraseAll] refuses the plan
-	IsPartial bool   `json:"partial,omitzero"` // the search could not follow all causes: only a scan does, and only before the erasure
+	IsPartial bool   `json:"partial,omitzero"` // the search has left out causes or jobs with a unique key: scan before the erasure
 	Seen      string `json:"seen"`             // differs between two plans that would erase different records
 }
 
@@ -257,9 +262,16 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 			remains.LeftAlone = append(remains.LeftAlone, record)
 		}
 	}
-	if (preview.IsPartial || r.isPartial) && !remains.IsPartial {
+	// The erased records no longer lead to where the earlier searches have stopped.
+	gaps := r.gaps()
+	if preview.IsPartial && len(gaps) == 0 && !remains.IsPartial {
+		gaps = []string{unknownEarlier}
+	}
+	for _, gap := range gaps {
 		remains.IsPartial = true
-		remains.Unknown = append(remains.Unknown, unknownCauses)
+		if !slices.Contains(remains.Unknown, gap) {
+			remains.Unknown = append(remains.Unknown, gap)
+		}
 	}
 	remains.Warnings = nil
 	r.outcome.Remains = remains

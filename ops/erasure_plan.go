@@ -109,6 +109,7 @@ func newPlanner(ctx context.Context, db store.Backend, q ErasureQuery, ended []*
 	if err != nil {
 		return nil, err
 	}
+	l.depth = depthOf(q.Bounded, q.Scan)
 	p := &planner{look: l, query: q, nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
 	if err := p.findRoots(ctx); err != nil {
 		return nil, err
@@ -281,7 +282,7 @@ func (p *planner) plan(ctx context.Context) (plan ErasurePlan, err error) {
 			break
 		}
 	}
-	plan = ErasurePlan{ErasureQuery: p.query, IsCut: p.isCut, IsPartial: p.isPartial, Warnings: p.warnings(taken), Unknown: p.unknown(), Kept: keptByErasure()}
+	plan = ErasurePlan{ErasureQuery: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(taken), Unknown: p.unknown(), Kept: keptByErasure()}
 	plan.Records, err = p.recordsOf(ctx, taken)
 	if err != nil {
 		return ErasurePlan{}, err

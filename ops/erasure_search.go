@@ -101,12 +101,13 @@ func (p *planner) findRoots(ctx context.Context) error {
 		return err
 	}
 	id := p.query.ID
-	jobs, _, err := p.reader.FindJobs(ctx, scopes, id) // without the job kinds of that name
+	found, err := p.reader.FindJobs(ctx, scopes, id, p.depth)
 	if err != nil {
 		return err
 	}
-	places := make([]occurrence.ReadOccurrence, len(jobs))
-	for at, o := range jobs {
+	p.isKeyPartial = found.IsPartial
+	places := make([]occurrence.ReadOccurrence, len(found.Jobs))
+	for at, o := range found.Jobs { // without the job kinds of that name
 		places[at] = occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID}
 	}
 	own, err := p.findJob(ctx, id)
@@ -203,7 +204,7 @@ func (p *planner) findBelow(ctx context.Context, n *node) error {
 	case n.kind == countersign.OwnerSubject && n.hasData:
 		return p.findBelowOwner(ctx, n, names[0])
 	case n.kind == countersign.ScheduleSubject && n.hasData:
-		return p.findTicks(ctx, scopeOf(names[0], names[1]), names[2])
+		return p.findTicks(ctx, n, scopeOf(names[0], names[1]), names[2])
 	case n.until.IsZero():
 		return nil
 	case !p.maySearch():
@@ -332,13 +333,16 @@ func (p *planner) findBelowOwner(ctx context.Context, n *node, owner string) err
 }
 
 // findTicks adds the jobs of a schedule. A store that can't find them refuses the erasure of the schedule.
-func (p *planner) findTicks(ctx context.Context, scope countersign.Scope, id string) error {
+func (p *planner) findTicks(ctx context.Context, schedule *node, scope countersign.Scope, id string) error {
 	if _, canFind := p.reader.(inspect.ErasureReader); !canFind || p.query.Scan {
 		return nil
 	}
-	ids, err := p.reader.FindTicks(ctx, scope, occurrence.Schedule{ID: id})
+	ids, isPartial, err := p.reader.FindTicks(ctx, scope, occurrence.Schedule{ID: id}, p.depth)
 	if err != nil {
 		return err
+	}
+	if isPartial { // its erasure would read all jobs of the queue, and take some that the plan lacks
+		schedule.obstacle = obstacleManyJobs
 	}
 	places := make([]occurrence.ReadOccurrence, len(ids))
 	for at, job := range ids {

@@ -18,12 +18,18 @@ const (
 	obstacleParked     = "This outbox message is parked. Retry it or skip it first."
 	obstacleShared     = "It has a unique key, so the requests of others may have been merged into it. Let it finish, or cancel it."
 	obstacleUnsearched = "The search has stopped before it has looked for what this record has caused. Erase the others and search again, or scan."
+	obstacleManyJobs   = "Its tenant has too many jobs for this search to find all that the schedule has recorded. It goes on until you erase it with a scan."
 	obstacleNew        = "It has appeared or changed since the preview, or could not be erased then. Erase the id again."
 	obstacleRefused    = "The store has refused to erase it. Its error says why."
 )
 
-const unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
-	"A scan finds them, but an erased job may no longer lead to them."
+// The sentences of [ErasurePlan].Unknown that go with IsPartial.
+const (
+	unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
+		"A scan finds them, but an erased job may no longer lead to them."
+	unknownKeys    = "The id is a unique key, and its job kind has too many jobs to look at all of them, so older jobs with this key can be missing. A scan finds them."
+	unknownEarlier = "The search before the erasure has not looked at all jobs, so some can be missing. A scan finds most of them."
+)
 
 // manyRecords is from how many records on a plan has a warning.
 const manyRecords = 100
@@ -48,8 +54,16 @@ func (p *planner) unknown() []string {
 	if p.port == nil {
 		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
 	}
+	return append(all, p.gaps()...)
+}
+
+// gaps says where the search has stopped at a limit. An erasure with a gap is not known to be complete.
+func (p *planner) gaps() (all []string) {
 	if p.isPartial {
 		all = append(all, unknownCauses)
+	}
+	if p.isKeyPartial {
+		all = append(all, unknownKeys)
 	}
 	return all
 }
@@ -81,6 +95,9 @@ func (p *planner) warnings(taken []*node) (all []string) {
 	}
 	if p.isPartial && len(taken) > 0 {
 		all = append(all, "The search could not follow all causes. Scan before you erase.")
+	}
+	if p.isKeyPartial {
+		all = append(all, "The search has not looked at all jobs that can have this unique key. Scan to find the older ones.")
 	}
 	return all
 }

@@ -61,10 +61,12 @@ func (l *look) findJobs(ctx context.Context, id string) ([]Item, error) {
 	if err != nil {
 		return nil, err
 	}
-	jobs, withTrigger, err := l.reader.FindJobs(ctx, scopes, id)
+	found, err := l.reader.FindJobs(ctx, scopes, id, l.depth)
 	if err != nil {
 		return nil, err
 	}
+	l.isKeyPartial = found.IsPartial
+	jobs := found.Jobs
 	if len(id) == jobIDDigits && isHex(id) {
 		same, err := l.reader.FindJobsByID(ctx, scopes, id, 1)
 		if err != nil {
@@ -72,7 +74,7 @@ func (l *look) findJobs(ctx context.Context, id string) ([]Item, error) {
 		}
 		jobs = append(same, jobs...)
 	}
-	triggers, err := l.triggerItems(ctx, withTrigger, id)
+	triggers, err := l.triggerItems(ctx, found.WithTrigger, id)
 	if err != nil {
 		return nil, err
 	}
@@ -228,6 +230,7 @@ func runSearch(ctx context.Context, db store.Backend, text string, o LocateOptio
 	if err != nil {
 		return nil, err
 	}
+	l.depth = depthOf(o.Bounded, o.Scan)
 	s := &search{look: l, page: Page{Items: []Item{}}}
 	kind, names, err := countersign.Subject(text).Parse()
 	isSubject := err == nil

@@ -21,6 +21,10 @@ type LocateOptions struct {
 
 	// Scan compares an idempotency key or evidence with all records. Its time grows with the store.
 	Scan bool
+
+	// Bounded keeps the search for a unique key from reading all jobs of its kind. It looks at the last 1,000 of each state, and follows
+	// the jobs that it finds back to those that they have replaced. See [Location].IsPartial. It has no effect with Scan.
+	Bounded bool
 }
 
 // A Location answers the question where something is, such as an order.
@@ -30,6 +34,9 @@ type Location struct {
 	Matches []Item `json:"matches"`
 	Similar []Item `json:"similar,omitempty"`
 	HasMore bool   `json:"has_more,omitzero"` // more ids begin with the text
+
+	// IsPartial says that the text is a unique key, and that a bounded search has not looked at all jobs that can have it.
+	IsPartial bool `json:"partial,omitzero"`
 
 	// Stories has one story for each group of matches that belong together, the one with the worst [Verdict] first. It is empty if
 	// there are more than 5 groups, or if the text names a job kind or a schedule.
@@ -46,7 +53,7 @@ func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions)
 		return Location{}, err
 	}
 	all := s.page.Items
-	found := Location{Matches: slices.Clip(all[:s.matches]), Similar: all[s.matches:], HasMore: s.page.Next != "", Note: s.note}
+	found := Location{Matches: slices.Clip(all[:s.matches]), Similar: all[s.matches:], HasMore: s.page.Next != "", IsPartial: s.isKeyPartial, Note: s.note}
 	found.Stories, err = s.tellMatches(ctx, found.Matches, o.ShowOptions)
 	if _, isUnusable := errors.AsType[*store.UnusableError](err); isUnusable { // as without the keys of encrypted payloads, which the matches don't need
 		found.Note = "The stories of these records can't be read. Open one of them to see why."

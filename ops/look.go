@@ -22,6 +22,9 @@ type look struct {
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
 	waits  map[string]inspect.JobWait           // see [look.readWaits]
 
+	depth        inspect.Depth // of the searches for unique keys and for the jobs of schedules
+	isKeyPartial bool          // such a search for a unique key has not looked at all jobs
+
 	ledger            inspect.Port // see [look.letters]
 	hasAskedForLedger bool
 }
@@ -50,6 +53,14 @@ func (l *look) scopes(ctx context.Context) (_ []countersign.Scope, err error) {
 		l.queues, err = l.db.ListQueues(ctx)
 	}
 	return l.queues, err
+}
+
+// depthOf returns the depth of a search with these options. A scan misses nothing, so it has no bound.
+func depthOf(isBounded, isScan bool) inspect.Depth {
+	if isBounded && !isScan {
+		return inspect.RecentJobs
+	}
+	return inspect.AllJobs
 }
 
 // findJob returns the request that reads a job, or nil if no job has this id.

@@ -58,22 +58,22 @@ func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	return page, nil
 }
 
-func (p plainReader) FindJobs(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.Occurrence, withTrigger []countersign.Scope, err error) {
+func (p plainReader) FindJobs(ctx context.Context, scopes []countersign.Scope, id string, _ inspect.Depth) (found inspect.FoundJobs, err error) {
 	var places []occurrence.ReadOccurrence
 	for _, scope := range scopes {
 		triggers, err := p.db.ReadQueue(ctx, scope)
 		if err != nil {
-			return nil, nil, err
+			return inspect.FoundJobs{}, err
 		}
 		for _, t := range triggers {
 			places = append(places, occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, t.Trigger, id)})
 			if t.Trigger == id {
-				withTrigger = append(withTrigger, scope)
+				found.WithTrigger = append(found.WithTrigger, scope)
 			}
 		}
 	}
-	jobs, err = p.FindJobsAt(ctx, places)
-	return jobs, withTrigger, err
+	found.Jobs, err = p.FindJobsAt(ctx, places)
+	return found, err
 }
 
 func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error) {
@@ -90,8 +90,8 @@ func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Sco
 	return found, nil
 }
 
-func (p plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule) ([]string, error) {
-	return nil, unsupported(p.db, "a search for the jobs of a schedule")
+func (p plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule, inspect.Depth) (ids []string, isPartial bool, err error) {
+	return nil, false, unsupported(p.db, "a search for the jobs of a schedule")
 }
 
 func (p plainReader) Scan(context.Context, []countersign.Scope, string) ([]countersign.Subject, error) {

@@ -115,10 +115,9 @@ func (p *erasePage) WholeURL() string {
 
 // Flags are those of the command for the same erasure.
 func (p *erasePage) Flags() string {
-	quote := func(arg string) string { return "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'" }
-	flags := "-id " + quote(p.Query.ID)
+	flags := "-id " + shellQuoted(p.Query.ID)
 	if p.Query.Tenant != "" {
-		flags += " -tenant " + quote(p.Query.Tenant)
+		flags += " -tenant " + shellQuoted(p.Query.Tenant)
 	}
 	if p.Query.WholeID {
 		flags += " -whole"
@@ -126,9 +125,12 @@ func (p *erasePage) Flags() string {
 	return flags
 }
 
+func shellQuoted(arg string) string { return "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'" }
+
 func newErasePage(r *request) *erasePage {
 	return &erasePage{Query: ops.ErasureQuery{
 		ID: r.query.Get("id"), Tenant: r.query.Get("tenant"), Scan: r.query.Get("scan") == "yes", WholeID: r.query.Get("whole") == "yes",
+		Bounded: true,
 	}}
 }
 

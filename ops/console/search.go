@@ -10,13 +10,14 @@ import (
 
 // A searchPage is the data of search.html. It has a story if all matches belong together, and otherwise lists them.
 type searchPage struct {
-	Text     string
-	Story    *storyPage
-	Verdicts []*verdictCard // of several stories
-	Records  []record
-	HasMore  bool
-	Note     string
-	EraseURL string
+	Text         string
+	Story        *storyPage
+	Verdicts     []*verdictCard // of several stories
+	Records      []record
+	HasMore      bool
+	Note         string
+	FindArgument string // the text as a word of a shell, if the search has not looked at all jobs
+	EraseURL     string
 }
 
 func showSearch(r *request) (response, error) {
@@ -42,6 +43,9 @@ func showSearch(r *request) (response, error) {
 	data.Records = r.rows(listed)
 	data.HasMore = found.HasMore
 	data.Note = found.Note
+	if found.IsPartial {
+		data.FindArgument = shellQuoted(id)
+	}
 	if r.operator.MayErase { // that page also finds the id as a part of a name
 		data.EraseURL = link("page", "erase", "id", id)
 	}
@@ -51,7 +55,8 @@ func showSearch(r *request) (response, error) {
 func (s operatorStore) locate(ctx context.Context, text string) (ops.Location, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	found, err := ops.Locate(ctx, s.db, text, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: s.operator.MaySeePayloads, Limit: shortStory}})
+	shown := ops.ShowOptions{Payloads: s.operator.MaySeePayloads, Limit: shortStory}
+	found, err := ops.Locate(ctx, s.db, text, ops.LocateOptions{ShowOptions: shown, Bounded: true})
 	s.hideErrors(found.Matches)
 	s.hideErrors(found.Similar)
 	for _, story := range found.Stories {

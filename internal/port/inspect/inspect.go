@@ -26,9 +26,8 @@ type Reader interface {
 	ListJobs(ctx context.Context, req ListJobs) (occurrence.Page, error)
 
 	// FindJobs returns the jobs that have this idempotency id, those with this unique key, the unfinished ones with this order key, and
-	// the queues that have a trigger with this name: see [IsNamed]. For a unique key, it looks at all jobs of the key's trigger that are
-	// not pruned.
-	FindJobs(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.Occurrence, withTrigger []countersign.Scope, err error)
+	// the queues that have a trigger with this name: see [IsNamed]. For a unique key, it looks at the jobs of the key's trigger.
+	FindJobs(ctx context.Context, scopes []countersign.Scope, id string, depth Depth) (FoundJobs, error)
 
 	// ListWorkers returns the remote workers that have a stream, as far as the store knows, in no particular order.
 	ListWorkers(ctx context.Context) ([]Worker, error)
@@ -40,8 +39,9 @@ type Reader interface {
 	// FindSchedules returns the schedules with this id, by their queues.
 	FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error)
 
-	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at all such jobs of the queue.
-	FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule) ([]string, error)
+	// FindTicks returns the ids of the jobs that a schedule has recorded, and that are not pruned. It looks at the jobs of the queue.
+	// isPartial says that the depth has left some of those out.
+	FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule, depth Depth) (ids []string, isPartial bool, err error)
 
 	// Scan looks at the names of all records, and returns those that have id as a part of one, and what these have caused.
 	Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error)
@@ -70,6 +70,24 @@ type Reader interface {
 
 	// FindByPrefix returns records whose ids begin with prefix: at most limit of each kind. Those with just that id can be missing.
 	FindByPrefix(ctx context.Context, prefix string, limit int) (Found, error)
+}
+
+// A Depth says at which jobs of a trigger a search looks, if no index leads to those that it wants.
+type Depth int
+
+const (
+	AllJobs    Depth = iota // that are not pruned, so its reads grow with the finished ones
+	RecentJobs              // the last of each state, and for a unique key also those that a found job has replaced
+)
+
+// RecentJobsOfState is how many jobs of a trigger [RecentJobs] means in each state.
+const RecentJobsOfState = 1_000
+
+// FoundJobs is the result of [Reader.FindJobs].
+type FoundJobs struct {
+	Jobs        []occurrence.Occurrence
+	WithTrigger []countersign.Scope
+	IsPartial   bool // the id is a unique key, and the depth has left out jobs of its trigger
 }
 
 // A Worker is a remote worker with a stream. If its server has died, it is still there for some time.

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"strings"
 	"testing"
 	"time"
 
@@ -20,6 +21,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// The ids of what [addKeyAndSchedule] adds.
+const (
+	uniqueKey  = "customer-7"
+	scheduleID = "customer-8"
+)
+
 // consolePages has each page of the console, for a store whose tenants have the triggers "due", "stuck" and "done".
 func consolePages() [][2]string {
 	job := func(trigger string) string { return "job/" + occurrence.ID(tenant(1).Scope(), trigger, "0") }
@@ -33,12 +40,29 @@ func consolePages() [][2]string {
 		{"cancelled", "page=list&kind=job&state=cancelled&name=done"},
 		{"effects", "page=list&kind=effect"},
 		{"outbox", "page=list&kind=effect&state=pending"},
+		{"due", "page=list&kind=job&state=due"},
+		{"retrying", "page=list&kind=job&state=retrying"},
+		{"sleeping", "page=list&kind=job&state=sleeping"},
+		{"behind-order-key", "page=list&kind=job&state=behind_order_key"},
+		{"failed", "page=list&kind=job&state=failed"},
+		{"stuck-with-error", "page=list&kind=job&error=no"},
+		{"completed-with-error", "page=list&kind=job&state=completed&error=rare"},
+		{"outbox-with-error", "page=list&kind=effect&state=retrying&error=rare"},
 		{"deliveries", "page=list&kind=delivery"},
 		{"partitions", "page=list&kind=partition"},
 		{"triggers", "page=list&kind=trigger"},
 		{"schedules", "page=list&kind=schedule"},
 		{"search", "page=search&q=0"},
 		{"search-nothing", "page=search&q=order-42"},
+		{"search-unique-key", "page=search&q=" + uniqueKey},
+		{"search-schedule", "page=search&q=" + scheduleID},
+		{"search-unknown-key", "page=search&q=" + strings.Repeat("a", 64)},
+		{"erase", "page=erase&id=0"},
+		{"erase-nothing", "page=erase&id=order-42"},
+		{"erase-unique-key", "page=erase&id=" + uniqueKey},
+		{"erase-schedule", "page=erase&id=" + scheduleID},
+		{"limits", "page=limits"},
+		{"limits-form", "page=limits&subject=" + url.QueryEscape(string(countersign.NewSubject("trigger", shop.EventStore, tenant(1).Name, "due")))},
 		{"story", "page=story&subject=" + job("stuck")},
 		{"story-completed", "page=story&subject=" + job("done")},
 		{"story-trigger", "page=story&subject=" + url.QueryEscape(string(countersign.NewSubject("trigger", shop.EventStore, tenant(1).Name, "done")))},
@@ -48,16 +72,17 @@ func consolePages() [][2]string {
 	}
 }
 
-func newConsole(t testing.TB, db store.Backend) (get func(query string)) {
+func newConsole(t testing.TB, db store.Backend) (get func(query string) (body string)) {
 	t.Helper()
 	handler, err := console.New(db, console.Options{Timeout: time.Minute, Authenticate: func(*http.Request) (console.Operator, error) {
-		return console.Operator{Name: "ann", MayAct: true, MaySeePayloads: true}, nil
+		return console.Operator{Name: "ann", MayAct: true, MaySeePayloads: true, MayErase: true, MayChangeLimits: true}, nil
 	}})
 	require.NoError(t, err)
-	return func(query string) {
+	return func(query string) string {
 		res := httptest.NewRecorder()
 		handler.ServeHTTP(res, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/?"+query, nil))
 		require.Equal(t, http.StatusOK, res.Code, query)
+		return res.Body.String()
 	}
 }
 
@@ -95,6 +120,15 @@ func publishAll(t *testing.T, s engine.Store) {
 	}
 }
 
+// addKeyAndSchedule adds a job with a unique key and a schedule to the trigger "done" of the first tenant.
+func addKeyAndSchedule(t *testing.T, s engine.Store) {
+	t.Helper()
+	scope := tenant(0).Scope()
+	require.NoError(t, record(t.Context(), s, scope, occurrence.Record{Trigger: "done", IdempotencyID: "keyed", UniqueKey: uniqueKey, Payload: []byte("{}")}))
+	schedule := occurrence.Schedule{ID: scheduleID, Trigger: "done", Cron: "@yearly"}
+	require.NoError(t, s.SetSchedule(t.Context(), occurrence.SetSchedule{Scope: scope, Schedule: schedule}))
+}
+
 func TestNoPageOfTheConsoleGrowsWithFinishedRecords(t *testing.T) {
 	const tenants = 2
 	for _, backend := range []string{"memory", "sqlite"} {
@@ -107,6 +141,7 @@ func TestNoPageOfTheConsoleGrowsWithFinishedRecords(t *testing.T) {
 				require.NoError(t, record(t.Context(), s, tenant(i).Scope(), append(jobsOf("due", 0, 2), jobsOf("stuck", 0, 2)...)...))
 			}
 			settleAll(t, s, countersign.Scope{EventStore: shop.EventStore}, "stuck", occurrence.Quarantined)
+			addKeyAndSchedule(t, s)
 			costs := func() map[string]readCost {
 				all := map[string]readCost{}
 				for _, page := range consolePages() {
@@ -115,10 +150,14 @@ func TestNoPageOfTheConsoleGrowsWithFinishedRecords(t *testing.T) {
 				}
 				return all
 			}
-			addFinished(t, db, tenants, 0, 1100) // they fill each page, and reach the limits of a story's searches
+			// These fill each page, and reach the limits of the searches by cause, key and error. They end at two times, because a list
+			// that goes backwards reads less while all its jobs have one time.
+			addFinished(t, db, tenants, 0, 1100)
+			db.clock.Advance(time.Hour) // the due jobs are late in both measurements, so the overview has the same cards
+			addFinished(t, db, tenants, 1100, 2200)
 			before := costs()
 			db.clock.Advance(time.Hour)
-			addFinished(t, db, tenants, 1100, 2200)
+			addFinished(t, db, tenants, 2200, 3300)
 			for name, after := range costs() {
 				assert.LessOrEqual(t, after.statements, before[name].statements, name)
 				assert.LessOrEqual(t, after.rows, before[name].rows, name)

@@ -24,26 +24,28 @@ var (
 const idDigits = 64
 
 // FindJobs implements [inspect.Reader]. The id of a job is a hash of its queue, its trigger and the idempotency id.
-func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.Occurrence, withTrigger []countersign.Scope, err error) {
+func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, id string, depth inspect.Depth) (inspect.FoundJobs, error) {
 	triggers, err := in.triggersIn(ctx, scopes)
 	if err != nil {
-		return nil, nil, err
+		return inspect.FoundJobs{}, err
 	}
+	var found inspect.FoundJobs
 	hasTrigger := map[int64]bool{} // a kind of jobs and a kind of flows can have one name
 	for _, t := range triggers {
 		if inspect.IsNamed(t.Trigger, id) && !hasTrigger[t.Queue] {
 			hasTrigger[t.Queue] = true
-			withTrigger = append(withTrigger, in.scopes[t.Queue])
+			found.WithTrigger = append(found.WithTrigger, in.scopes[t.Queue])
 		}
 	}
 	places, err := in.placesWithID(ctx, triggers, id)
 	if err != nil {
-		return nil, nil, err
+		return inspect.FoundJobs{}, err
 	}
-	withKey, err := in.placesWithKey(ctx, triggers, id)
+	withKey, isPartial, err := in.placesWithKey(ctx, triggers, id, depth)
 	if err != nil {
-		return nil, nil, err
+		return inspect.FoundJobs{}, err
 	}
+	found.IsPartial = isPartial
 	isFound := map[table.Position]bool{}
 	places = slices.DeleteFunc(append(places, withKey...), func(place schema.OccurrenceRow) bool {
 		name := positionOf(schema.OccurrenceRowAt(place.Queue, place.Number))
@@ -52,13 +54,13 @@ func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 		return isRepeated
 	})
 	for some := range slices.Chunk(places, table.PageRows) {
-		found, err := in.readJobs(ctx, jobHeads, some)
+		jobs, err := in.readJobs(ctx, jobHeads, some)
 		if err != nil {
-			return nil, nil, err
+			return inspect.FoundJobs{}, err
 		}
-		jobs = append(jobs, found...)
+		found.Jobs = append(found.Jobs, jobs...)
 	}
-	return jobs, withTrigger, nil
+	return found, nil
 }
 
 // placesWithID returns the places of the jobs that some triggers have with an idempotency id.

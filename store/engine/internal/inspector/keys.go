@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -16,7 +17,8 @@ import (
 )
 
 // No index leads from a unique key to its earlier jobs, or from a schedule to its ticks. So if a search has found such a key or
-// schedule, it looks at all jobs that still have a payload: those of the key's trigger, or of the schedule's queue.
+// schedule, it looks at all jobs that still have a payload: those of the key's trigger, or of the schedule's queue. For a search
+// that must not grow with them, see keys_recent.go.
 
 // These limit what each search reads of the unfinished jobs. A limit of bytes would cost a statement for each trigger on MongoDB.
 const (
@@ -42,10 +44,10 @@ func startOfPhase(queue int64, trigger string, phase schema.Phase) schema.Occurr
 
 // placesWithKey returns the jobs that have a key, the latest first:
 //
-//   - all with this unique key, as long as the latest one is not pruned;
+//   - all with this unique key, as long as the latest one is not pruned, and as far as the depth goes;
 //   - unfinished ones with this order key;
 //   - those with either among the first jobs of each unfinished phase, because pruning the latest job deletes its unique key.
-func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueTriggerRow, key string) ([]schema.OccurrenceRow, error) {
+func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueTriggerRow, key string, depth inspect.Depth) (places []schema.OccurrenceRow, isPartial bool, err error) {
 	latest := table.Find(numberByKey)
 	ordered := table.Find(jobsOfOrderKey)
 	for _, t := range triggers {
@@ -55,24 +57,33 @@ func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueT
 		ordered.Add(withKey)
 	}
 	if err := in.db.Read(ctx, &latest.Read, &ordered.Read); err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	unfinished, err := in.firstUnfinished(ctx, triggers)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	lacksKey := func(r schema.OccurrenceRow) bool { return r.UniqueKey != key && r.OrderKey != key }
-	places := append(ordered.Rows(), slices.DeleteFunc(unfinished, lacksKey)...)
+	places = append(ordered.Rows(), slices.DeleteFunc(unfinished, lacksKey)...)
 	for row := range latest.Each {
-		all, err := in.placesInTrigger(ctx, row.Queue, row.Trigger, func(r schema.OccurrenceRow) bool { return r.UniqueKey == key })
+		all, hasMore, err := in.placesWithUniqueKey(ctx, row, depth)
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
 		places = append(places, schema.OccurrenceRowAt(row.Queue, row.Number))
 		places = append(places, all...)
+		isPartial = isPartial || hasMore
 	}
 	sortLatestFirst(places, key)
-	return places, nil
+	return places, isPartial, nil
+}
+
+func (in *inspector) placesWithUniqueKey(ctx context.Context, key schema.UniqueKeyRow, depth inspect.Depth) (places []schema.OccurrenceRow, isPartial bool, err error) {
+	if depth == inspect.RecentJobs {
+		return in.recentWithKey(ctx, key)
+	}
+	places, err = in.placesInTrigger(ctx, key.Queue, key.Trigger, func(r schema.OccurrenceRow) bool { return r.UniqueKey == key.Key })
+	return places, false, err
 }
 
 // sortLatestFirst sorts by falling numbers. But a replacement that keeps its job's place has the number before that job's, so jobs
@@ -167,25 +178,35 @@ func (in *inspector) FindSchedules(ctx context.Context, scopes []countersign.Sco
 }
 
 // FindTicks implements [inspect.Reader]. It looks at all triggers, because the schedule can have had another one.
-func (in *inspector) FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule) (ids []string, err error) {
+func (in *inspector) FindTicks(ctx context.Context, scope countersign.Scope, s occurrence.Schedule, depth inspect.Depth) (ids []string, isPartial bool, err error) {
 	triggers, err := in.triggersIn(ctx, []countersign.Scope{scope})
 	if err != nil {
-		return nil, err
-	}
-	isTick := func(r schema.OccurrenceRow) bool {
-		schedule, ok := scheduleOfTick(r.IdempotencyID)
-		return ok && schedule == s.ID
+		return nil, false, err
 	}
 	for _, t := range triggers {
-		places, err := in.placesInTrigger(ctx, t.Queue, t.Trigger, isTick)
+		places, hasMore, err := in.ticksInTrigger(ctx, t, s.ID, depth)
 		if err != nil {
-			return nil, err
+			return nil, false, err
 		}
 		for _, place := range places {
 			ids = append(ids, occurrence.ID(scope, place.Trigger, place.IdempotencyID))
 		}
+		isPartial = isPartial || hasMore
 	}
-	return ids, nil
+	return ids, isPartial, nil
+}
+
+func (in *inspector) ticksInTrigger(ctx context.Context, t schema.QueueTriggerRow, schedule string, depth inspect.Depth) (places []schema.OccurrenceRow, isPartial bool, err error) {
+	isTick := func(r schema.OccurrenceRow) bool {
+		id, ok := scheduleOfTick(r.IdempotencyID)
+		return ok && id == schedule
+	}
+	if depth == inspect.AllJobs {
+		places, err = in.placesInTrigger(ctx, t.Queue, t.Trigger, isTick)
+		return places, false, err
+	}
+	last, cut, err := in.lastInTrigger(ctx, t.Queue, t.Trigger)
+	return slices.DeleteFunc(last, func(r schema.OccurrenceRow) bool { return !isTick(r) }), len(cut) > 0, err
 }
 
 // scheduleOfTick returns the id of the schedule whose tick has this idempotency id: see [occurrence.Schedule.Tick].
