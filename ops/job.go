@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
@@ -43,12 +42,7 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 	case occurrence.Waiting:
 		l.describeWait(&i, o)
 	case occurrence.InProgress:
-		i.Actions = []Action{Cancel}
-		i.Since = time.Time{}
-		i.Due = o.LeaseUntil
-		if o.LeaseUntil.Before(l.now) {
-			i.Note = inspect.AbandonedNote
-		}
+		l.describeRun(&i, o)
 	case occurrence.Completed: // an error of an earlier attempt is history
 		i.Error = ""
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -32,12 +33,44 @@ func (l *look) readWaits(ctx context.Context, jobs []occurrence.Occurrence) erro
 	return err
 }
 
-// describeWait completes the item of a waiting job.
-func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
-	wait, isKnown := l.waits[o.ID]
+// waitOfJob returns what [look.readWaits] has found out about an unfinished job, or else a guess.
+func (l *look) waitOfJob(o occurrence.Occurrence) (wait inspect.JobWait, isKnown bool) {
+	wait, isKnown = l.waits[o.ID]
 	if !isKnown {
 		wait = inspect.GuessWait(o, l.now)
 	}
+	return wait, isKnown
+}
+
+// currentError returns the error that holds a waiting or running job up, or "". The store keeps LastError after a job has recovered.
+// Operators choose jobs by their errors, so such an error belongs only in the story.
+func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
+	hasStepSinceError := o.UncountedAttempts > 0 && o.Attempt <= o.UncountedAttempts
+	switch {
+	case wait.Reason == jobwait.Retrying, wait.Reason == jobwait.Held:
+		return o.LastError
+	case wait.Reason == jobwait.InDoubt && !hasStepSinceError:
+		return o.LastError
+	}
+	return ""
+}
+
+// describeRun completes the item of a claimed job.
+func (l *look) describeRun(i *Item, o occurrence.Occurrence) {
+	wait, _ := l.waitOfJob(o)
+	i.Error = currentError(o, wait)
+	i.Actions = []Action{Cancel}
+	i.Since = time.Time{}
+	i.Due = o.LeaseUntil
+	if o.LeaseUntil.Before(l.now) {
+		i.Note = inspect.AbandonedNote
+	}
+}
+
+// describeWait completes the item of a waiting job.
+func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
+	wait, isKnown := l.waitOfJob(o)
+	i.Error = currentError(o, wait)
 	i.Wait = string(wait.Reason)
 	i.Due = o.DueAt
 	i.Since = wait.FailingSince

@@ -12,20 +12,24 @@ import (
 )
 
 // addFailures adds the recent failures of a job. It reads nothing for one that can't have any.
-func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence) error {
-	reader, hasFailures := t.reader.(inspect.FailureReader)
+func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i Item) error {
 	isFirstAttempt := o.Epoch <= 1 && o.LastError == ""
-	if !hasFailures || isFirstAttempt || hasEnded(o) {
+	if isFirstAttempt || hasEnded(o) {
 		return nil
 	}
-	failures, err := reader.ReadFailures(ctx, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
+	failures, err := t.readFailures(ctx, o)
 	if err != nil {
 		return err
+	}
+	if len(failures) == 0 && i.Error == "" && o.LastError != "" { // an older release has stored the error, and not its time
+		t.add(Entry{
+			At: o.RecordedAt, Subject: i.Subject, Stage: stageJob, What: "attempt_failed", Detail: "at some time after this", Error: o.LastError, Failed: true,
+		})
 	}
 	told := 0
 	for n, f := range failures {
 		told += 1 + f.Repeats
-		isLastError := n == len(failures)-1 && f.Error == failurelog.Shorten(o.LastError)
+		isLastError := n == len(failures)-1 && f.Error == failurelog.Shorten(i.Error)
 		if isLastError && f.Repeats == 0 && o.State != occurrence.InProgress { // the entry of its state has that error in full
 			continue
 		}
@@ -43,4 +47,13 @@ func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence) error
 		t.unknown("Only the recent errors of a job are stored. The logs of the workers have more.")
 	}
 	return nil
+}
+
+// readFailures returns none if the store can't tell them.
+func (t *teller) readFailures(ctx context.Context, o occurrence.Occurrence) ([]failurelog.Failure, error) {
+	reader, hasFailures := t.reader.(inspect.FailureReader)
+	if !hasFailures {
+		return nil, nil
+	}
+	return reader.ReadFailures(ctx, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
 }

@@ -45,7 +45,7 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err := add(ctx, o, i, &r); err != nil {
 		return relatives{}, err
 	}
-	if err := t.addFailures(ctx, o); err != nil {
+	if err := t.addFailures(ctx, o, i); err != nil {
 		return relatives{}, err
 	}
 	t.noteAct(i.Subject, Retry, o.RetriedBy)
@@ -77,7 +77,7 @@ func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i Ite
 		return err
 	}
 	t.item(i)
-	t.addProgress(o)
+	t.addProgress(o, i)
 	t.noteAct(i.Subject, Cancel, o.CancelledBy)
 	return nil
 }
@@ -107,7 +107,7 @@ func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occu
 }
 
 // addProgress adds how a job has ended, or what comes next.
-func (t *teller) addProgress(o occurrence.Occurrence) {
+func (t *teller) addProgress(o occurrence.Occurrence, i Item) {
 	if hasEnded(o) && o.Attempt > 1 {
 		t.unknown("A job that is completed or cancelled keeps only its last error. The logs of the workers have more.")
 	}
@@ -116,7 +116,7 @@ func (t *teller) addProgress(o occurrence.Occurrence) {
 	case occurrence.Waiting:
 		e.At = o.DueAt
 		e.What = "due"
-		e.Error = o.LastError
+		e.Error = i.Error
 		e.Planned = true
 		if o.Attempt == 0 {
 			e.Detail = ""

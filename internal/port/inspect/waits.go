@@ -10,8 +10,9 @@ import (
 
 // A WaitReader is a [Reader] that can tell why jobs wait. Every reader of the engine is one.
 type WaitReader interface {
-	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. It leaves out those that have moved on since they
-	// were read. It reads nothing if none waits, and its reads don't grow with the jobs.
+	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. A running job that has had a failure has an entry
+	// too: its Reason is retrying or held, or empty if it has recovered. ReadWaits leaves out jobs that have moved on since they
+	// were read. It reads nothing if no job needs an entry, and its reads don't grow with the jobs.
 	ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]JobWait, error)
 }
 
@@ -25,6 +26,12 @@ type JobWait struct {
 // GuessWait returns why a job waits, as far as its public fields tell. They show no rate limit and no order, and only of a flow a sleep
 // or a call in doubt.
 func GuessWait(o occurrence.Occurrence, now time.Time) JobWait {
+	if o.State == occurrence.InProgress {
+		if !o.FailingSince.IsZero() || (o.LastError != "" && IsRepeatedAttempt(o)) {
+			return JobWait{Reason: jobwait.Retrying}
+		}
+		return JobWait{}
+	}
 	facts := jobwait.Facts{
 		IsHeld:    !o.HeldSince.IsZero(),
 		Stored:    jobwait.FromWords(o.WaitsFor),
@@ -43,6 +50,11 @@ func GuessWait(o occurrence.Occurrence, now time.Time) JobWait {
 
 // HasOnlyCountedClaims reports whether a job was never postponed, put to sleep, held, given back or retried by an operator.
 func HasOnlyCountedClaims(o occurrence.Occurrence) bool { return o.Epoch == uint64(o.Attempt) }
+
+// IsRepeatedAttempt reports whether the attempt before that of a running job has failed or lost its lease, as far as the counters prove it.
+func IsRepeatedAttempt(o occurrence.Occurrence) bool {
+	return o.Attempt-o.UncountedAttempts > 1 && HasOnlyCountedClaims(o)
+}
 
 // FailingSince returns since when a job that fails has been failing.
 //

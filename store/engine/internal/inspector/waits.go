@@ -55,11 +55,36 @@ func (f ownFacts) failingSince(row *schema.OccurrenceRow, now time.Time) time.Ti
 	return inspect.FailingSince(job, now)
 }
 
+// mayBeFailing reports whether a running job without a stored first failure is failing if it has an error. That is so if an older
+// release has stored the failure. Those releases keep no recent failures, and in a row that has some, the error is an old one.
+func (f ownFacts) mayBeFailing(row *schema.OccurrenceRow) bool {
+	job := row.Occurrence
+	job.UncountedAttempts = f.acts.Uncounted
+	return f.acts.Failures == "" && inspect.IsRepeatedAttempt(job)
+}
+
+// needsWait reports whether [inspect.WaitReader] has an entry for a job.
+func needsWait(o occurrence.Occurrence) bool {
+	hasHadFailure := o.LastError != "" || !o.FailingSince.IsZero()
+	return o.State == occurrence.Waiting || (o.State == occurrence.InProgress && hasHadFailure)
+}
+
+// explainRunning returns the entry of a running job that has had a failure.
+func explainRunning(row *schema.OccurrenceRow, now time.Time) inspect.JobWait {
+	switch f := readOwnFacts(row, now); {
+	case f.IsHeld:
+		return inspect.JobWait{Reason: jobwait.Held}
+	case f.HasFailed, f.mayBeFailing(row):
+		return inspect.JobWait{Reason: jobwait.Retrying}
+	}
+	return inspect.JobWait{}
+}
+
 // ReadWaits implements [inspect.WaitReader].
 func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]inspect.JobWait, error) {
 	var scopes []countersign.Scope
 	for _, o := range jobs {
-		if o.State == occurrence.Waiting {
+		if needsWait(o) {
 			scopes = append(scopes, o.Scope)
 		}
 	}
@@ -72,7 +97,7 @@ func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence
 	asked := map[jobqueue.JobKey]*occurrence.Occurrence{}
 	read := table.Find(waitAt)
 	for i, o := range jobs {
-		if queue, exists := in.keys[o.Scope]; exists && o.State == occurrence.Waiting {
+		if queue, exists := in.keys[o.Scope]; exists && needsWait(o) {
 			asked[jobqueue.JobKey{Queue: queue, Number: o.Number}] = &jobs[i]
 			read.Add(schema.OccurrenceRowAt(queue, o.Number))
 		}
@@ -84,17 +109,26 @@ func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence
 	if err != nil {
 		return nil, err
 	}
-	rows := read.Rows()
-	waits, err := in.explain(ctx, rows, now)
+	byID := make(map[string]inspect.JobWait, len(asked))
+	var waiting []schema.OccurrenceRow
+	for row := range read.Each {
+		switch job := asked[jobqueue.KeyOf(row)]; {
+		case row.Epoch != job.Epoch:
+		case row.Phase <= schema.Delayed && job.State == occurrence.Waiting:
+			waiting = append(waiting, row)
+		case row.Phase == schema.Leased:
+			byID[job.ID] = explainRunning(&row, now)
+		}
+	}
+	if len(waiting) == 0 {
+		return byID, nil
+	}
+	waits, err := in.explain(ctx, waiting, now)
 	if err != nil {
 		return nil, err
 	}
-	byID := make(map[string]inspect.JobWait, len(rows))
-	for i, row := range rows {
-		job := asked[jobqueue.KeyOf(row)]
-		if row.Phase <= schema.Delayed && row.Epoch == job.Epoch {
-			byID[job.ID] = waits[i]
-		}
+	for i, row := range waiting {
+		byID[asked[jobqueue.KeyOf(row)].ID] = waits[i]
 	}
 	return byID, nil
 }
