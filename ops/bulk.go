@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -37,10 +39,14 @@ type Outcome struct {
 // has also changed if it now waits for another reason. DoAll touches no other record, and none twice, so it ends although retried records
 // fail again.
 //
+// A record that was retrying has not changed just because it has failed again: see [Decision].Seen. If its next attempt is due or under
+// way, [Run] is refused with that reason.
+//
 // progress is called after each record, and can be nil. It must not change the slices of its argument.
 //
 // A decision that is wrong for every record is a [*countersign.MalformedError], and nothing is done. After any other error, the outcome
 // has what was done until then. You can call DoAll again with the same items: those that were done count as changed or refused.
+// Only [Run] is done again, for a record that has failed once more.
 func DoAll(ctx context.Context, db store.Backend, d Decision, items []Item, progress func(Outcome)) (Outcome, error) {
 	items = distinct(items)
 	outcome := Outcome{Total: len(items)}
@@ -134,7 +140,9 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 	switch {
 	case err != nil:
 		return seen, err
-	case hasChanged(seen, now):
+	case d.Action == Run && hasNoDelayLeft(seen, now, l.now):
+		return now, &notOfferedError{Run, Item{Note: "Its next attempt is due or under way already, so there is no delay to end."}}
+	case hasChanged(d.Action, seen, now):
 		return now, &ChangedError{Subject: seen.Subject}
 	case !slices.Contains(now.Actions, d.Action) && d.Action != GiveOutcome: // only the history knows whether a step is open
 		return now, &notOfferedError{d.Action, now}
@@ -145,9 +153,19 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 }
 
 // hasChanged reports whether a record is no longer what the operator has chosen.
-func hasChanged(seen, now Item) bool {
+func hasChanged(action Action, seen, now Item) bool {
 	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State
-	return now.Seen != seen.Seen || hasOtherState || hasOtherWait(jobwait.Wait(seen.Wait), jobwait.Wait(now.Wait))
+	return !selection.IsAsSeen(string(action), seen.Seen, now.Seen) || hasOtherState || hasOtherWait(jobwait.Wait(seen.Wait), jobwait.Wait(now.Wait))
+}
+
+// hasNoDelayLeft reports whether a record that was seen in the delay after a failure has come to its next attempt, and is otherwise the same.
+func hasNoDelayLeft(seen, now Item, at time.Time) bool {
+	if seen.Seen == seenOfDelayedEffect() {
+		return now.State == statePending && now.Attempts > 0 && now.Wait == ""
+	}
+	isRunning := now.State == string(occurrence.InProgress)
+	isDue := now.Wait == string(jobwait.Retrying) && !now.Due.After(at)
+	return (isRunning || isDue) && selection.IsAsSeen(string(Run), seen.Seen, now.Seen)
 }
 
 // hasOtherWait ignores what only other jobs have changed, because the action itself does that: when it cancels the first job of an

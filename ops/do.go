@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
@@ -27,6 +28,10 @@ type Decision struct {
 
 	// Seen is that of the [Item] that the operator has looked at. It is required to skip an event of a partition and to decide about a delivery,
 	// because these can change at any time. For a job or an effect it is optional.
+	//
+	// A job or an effect that was retrying is still as it was seen after further failures: for [Run] whatever their errors are, and for
+	// [Cancel], [Undo] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a sleep or a
+	// postponement is always a change.
 	Seen string
 
 	Evidence string // for [Found]: the id under which the other system knows the effect
@@ -99,7 +104,7 @@ func (l *look) checkSeen(ctx context.Context, d Decision) error {
 		return nil
 	}
 	now, err := l.read(ctx, d.Subject)
-	if err == nil && now.Seen != "" && now.Seen != d.Seen {
+	if err == nil && now.Seen != "" && !selection.IsAsSeen(string(d.Action), d.Seen, now.Seen) {
 		return &ChangedError{Subject: d.Subject}
 	}
 	return err

@@ -35,7 +35,7 @@ func effectItem(owner string, s relay.EffectStatus) Item {
 		i.Due = s.RetryAt
 		if s.IsDelayed {
 			i.Actions = []Action{Run}
-			i.Seen = mark(i.State, strconv.FormatInt(s.RetryAt.UnixMicro(), 10)) // each failure sets a new time
+			i.Seen = seenOfDelayedEffect()
 			i.Wait = string(jobwait.Retrying)
 			i.Note = "It is tried again by itself. Send it now (run) to end the delay."
 		}
@@ -44,6 +44,9 @@ func effectItem(owner string, s relay.EffectStatus) Item {
 	}
 	return i
 }
+
+// seenOfDelayedEffect is the same after each failure. Its only action is [Run], for which another failure changes nothing.
+func seenOfDelayedEffect() string { return mark(statePending, string(jobwait.Retrying)) }
 
 // effectItems returns effects as items. Of each one that has failed, the note says how many wait behind it.
 func (l *look) effectItems(ctx context.Context, effects []inspect.Effect) ([]Item, error) {
@@ -97,10 +100,10 @@ func sendNow(ctx context.Context, l *look, d Decision, names []string) error {
 		return err
 	case result.Outcome == inspect.EffectIsUnknown:
 		return &UnknownSubjectError{Subject: subject}
-	case d.Seen != "": // it had a delay when the operator looked
-		return &ChangedError{Subject: subject}
 	case result.Outcome == inspect.EffectIsDue:
 		return nil
+	case d.Seen != "" && result.Outcome != inspect.EffectIsLeased: // it was retrying when the operator looked
+		return &ChangedError{Subject: subject}
 	}
 	return &notOfferedError{Run, Item{Note: whyNotSentNow(owner, result)}}
 }

@@ -113,7 +113,11 @@ func TestSendNowChangesNothingOnceTheDelayIsOver(t *testing.T) {
 		assert.Empty(t, item.Actions)
 		d.Seen = seen.Seen
 		_, err = ops.Do(t.Context(), db, d)
-		assert.ErrorAs(t, err, new(*ops.ChangedError))
+		require.NoError(t, err)
+		outcome, err := ops.DoAll(t.Context(), db, d, []ops.Item{seen}, nil)
+		require.NoError(t, err)
+		require.Len(t, outcome.Refused, 1)
+		assert.Contains(t, outcome.Refused[0].Error, "due or under way already")
 		acts, err := db.ListActs(t.Context(), audit.ListActs{})
 		require.NoError(t, err)
 		assert.Empty(t, acts.Acts)
@@ -238,4 +242,22 @@ func TestPendingCountSaysWhenItIsCut(t *testing.T) {
 	assert.InDelta(t, 10_000, detail.Pending, 10)
 	assert.True(t, detail.IsPendingCut)
 	assert.Equal(t, 7, outboxDetail(t, db, "mail").Pending, "a long queue hides no short one")
+}
+
+func TestSendNowTakesAMessageThatHasFailedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		sendMessages(t, db, "stock", "a", 1)
+		preview := show(t, db, failFirstMessage(t, db, false)).Items[:1]
+		time.Sleep(time.Hour)
+		failFirstMessage(t, db, false)
+		outcome, err := ops.DoAll(t.Context(), db, decide(ops.Run), preview, nil)
+		require.NoError(t, err)
+		assert.Equal(t, ops.Outcome{Total: 1, Done: 1}, outcome)
+
+		failFirstMessage(t, db, true)
+		outcome, err = ops.DoAll(t.Context(), db, decide(ops.Run), preview, nil)
+		require.NoError(t, err)
+		assert.Equal(t, ops.Outcome{Total: 1, Changed: subjects(preview)}, outcome, "it is parked")
+	})
 }

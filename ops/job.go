@@ -9,8 +9,10 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -54,7 +56,23 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 	if jobstep.IsFlow(o.Trigger) {
 		i.describeFlow(o, l.now)
 	}
+	if wait, _ := l.waitOfJob(o); wait.Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
+		i.Seen = seenOfFailing(i, o)
+	}
 	return i
+}
+
+// seenOfFailing returns the Seen of a job that is retrying, or in the attempt after that: see [selection.MarkFor].
+func seenOfFailing(i Item, o occurrence.Occurrence) string {
+	began := o.FailingSince.UnixMicro() // a stored step, a sleep and a postponement each remove it
+	if o.FailingSince.IsZero() {        // older releases don't store it, but each sleep and postponement is a claim that is no attempt
+		began = int64(o.Epoch) - int64(o.Attempt)
+	}
+	streak := mark(string(jobwait.Retrying), fmt.Sprint(began, o.UncountedAttempts))
+	if o.State == occurrence.InProgress { // this attempt may be succeeding, so it has no known cause
+		return selection.JoinMarks(i.Seen, streak, "")
+	}
+	return selection.JoinMarks(i.Seen, streak, mark(streak, errorgroup.Pattern(i.Error, ownIDs(i)...)))
 }
 
 // jobItems returns jobs as they are now, with what their deliveries and their compensation mean for their actions.

@@ -121,7 +121,7 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 		}
 		i.Error = strings.Clone(firstLine(i.Error)) // there can be millions
 		p.Items = append(p.Items, i)
-		marks = append(marks, string(i.Subject)+" "+i.Seen)
+		marks = append(marks, string(i.Subject)+" "+selection.MarkFor(string(a), i.Seen))
 		progress.print("%d records were found", len(p.Items))
 		return nil
 	})

@@ -13,6 +13,7 @@ import (
 
 // A bulk action touches exactly the records of its preview, each as it was then. Their list travels in the form, and each request
 // works off a part of it. So the server keeps nothing, the action always ends, and a form that is sent twice does nothing twice.
+// The exception is "Run now" for a record that has failed again in between: it gets another attempt.
 const (
 	maxShownItems = 10 // of the preview, and of the records that were left alone
 

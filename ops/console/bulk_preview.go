@@ -79,6 +79,9 @@ func (p *preview) Warnings() []string {
 	return sentences
 }
 
+// HasRetrying reports whether the action takes records that can fail again while the operator types.
+func (p *preview) HasRetrying() bool { return p.waits.Included[jobwait.Retrying] > 0 }
+
 // LeftOut leads to the lists of the jobs that the action leaves out. There, it takes them.
 func (p *preview) LeftOut() []button {
 	var lists []button
@@ -235,7 +238,7 @@ func previewSelection(r *request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	unchanged, changed := findPicked(picked, listed.Items)
+	unchanged, changed := findPicked(page.action, picked, listed.Items)
 	offering := page.offering(unchanged)
 	page.Preview.Unoffered = len(unchanged) - len(offering)
 	for _, item := range offering {

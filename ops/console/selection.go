@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -65,10 +66,10 @@ func pickedItems(values []string) ([]ops.Item, error) {
 }
 
 // findPicked returns the picked records that a list still has as they were seen, and the other picked ones.
-func findPicked(picked, listed []ops.Item) (unchanged, changed []ops.Item) {
+func findPicked(action ops.Action, picked, listed []ops.Item) (unchanged, changed []ops.Item) {
 	for _, seen := range picked {
 		i := slices.IndexFunc(listed, func(now ops.Item) bool {
-			return now.Subject == seen.Subject && now.Seen == seen.Seen && now.State == seen.State
+			return now.Subject == seen.Subject && selection.IsAsSeen(string(action), seen.Seen, now.Seen) && now.State == seen.State
 		})
 		if i < 0 {
 			changed = append(changed, seen)

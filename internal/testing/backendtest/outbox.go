@@ -180,7 +180,7 @@ func sendNowKeepsAttemptsAndLeases(o *outage) {
 	leased := o.retrying()[0]
 	assert.Empty(o, leased.Actions, "a relay has it")
 	_, err = ops.Do(o.Context(), o.db, d)
-	assert.ErrorAs(o, err, new(*ops.ChangedError))
+	assert.ErrorContains(o, err, "A relay is sending it")
 	_, err = ops.Do(o.Context(), o.db, sendNow(seen.Subject))
 	assert.ErrorIs(o, err, countersign.ErrRefused)
 	assert.ErrorContains(o, err, "A relay is sending it")

@@ -1,0 +1,43 @@
+package selection
+
+import (
+	"slices"
+	"strings"
+)
+
+// A job that keeps failing gets a new epoch every few seconds, so an operator could never decide about it as it was seen. Its
+// ops.Item.Seen therefore has up to three marks, and each action compares the one that it depends on. Other records have only the first.
+const (
+	exactMark  = iota // any attempt changes it
+	streakMark        // it stays while the job does nothing but fail, also during an attempt
+	causeMark         // it stays while the job fails with errors of one group; a job has none during an attempt
+)
+
+const markSeparator = "."
+
+// ending are the actions that end a job: ops.Cancel, ops.Undo and ops.Abort.
+var ending = []string{"cancel", "undo", "abort"}
+
+// JoinMarks returns the Seen of a job that is failing. cause can be empty.
+func JoinMarks(exact, streak, cause string) string {
+	return strings.TrimSuffix(exact+markSeparator+streak+markSeparator+cause, markSeparator)
+}
+
+// MarkFor returns the part of a Seen on which an action depends.
+func MarkFor(action, seen string) string {
+	marks := strings.Split(seen, markSeparator)
+	switch {
+	case action == run && len(marks) > streakMark:
+		return marks[streakMark]
+	case slices.Contains(ending, action) && len(marks) > causeMark:
+		return marks[causeMark]
+	}
+	return marks[exactMark]
+}
+
+// IsAsSeen reports whether a record is still what an operator has seen, as far as an action depends on it.
+func IsAsSeen(action, seen, now string) bool {
+	exactThen, _, _ := strings.Cut(seen, markSeparator)
+	exactNow, _, _ := strings.Cut(now, markSeparator)
+	return exactThen == exactNow || MarkFor(action, seen) == MarkFor(action, now)
+}
