@@ -154,7 +154,8 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 		c.noteLatestAct(ctx, f)
 		return true, nil
 	}
-	if a == ops.Run && !c.json { // -all needs no preview, so this can be the only place that says it
+	isAllLeftOut := p.Offers == 0 && len(p.LeftOut) > 0 // a script must not take that for success
+	if a == ops.Run && (!c.json || isAllLeftOut) {      // -all needs no preview, so this can be the only place that says it
 		for _, remark := range p.remarks() {
 			c.note(remark)
 		}
@@ -171,7 +172,7 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 		c.note("for flows, use " + c.program.Name + " undo, or add -without-undo to end them at once")
 	}
 	c.noteFirst(ctx, a, changedItems(p.Items, outcome))
-	return isRefused, cmp.Or(c.printOutcome(outcome, p.Tally), err)
+	return isRefused || isAllLeftOut, cmp.Or(c.printOutcome(outcome, p.Tally), err)
 }
 
 // isOffered reports whether the item of a list may take an action. Only its history says whether a flow has an open step.
