@@ -5,6 +5,7 @@
 package failurelog
 
 import (
+	"bytes"
 	"encoding/json"
 	"time"
 
@@ -18,6 +19,9 @@ const (
 
 	// maxBytes is what a whole log should fit. It always has its latest failure.
 	maxBytes = 4 << 10
+
+	// shorterBy is the step by which the earlier errors of a log are shortened until it fits.
+	shorterBy = 64
 )
 
 // A Log has the recent failures of a job, the oldest first. The empty log has none.
@@ -59,13 +63,36 @@ func (l Log) With(text string, now time.Time) Log {
 	}
 	all = append(all, next)
 	all = all[max(len(all)-MaxFailures, 0):]
-	for {
-		encoded, _ := json.Marshal(all) // texts and the store's times can always be encoded
-		if len(encoded) <= maxBytes || len(all) == 1 {
-			return Log(encoded)
+	return fit(all)
+}
+
+// fit returns a log of at most maxBytes. It shortens the earlier errors, and drops failures only if that is not enough, as when the
+// errors consist of control characters. The latest error stays whole, because the next one is compared with it.
+func fit(all []Failure) Log {
+	log := encode(all)
+	for limit := MaxErrorBytes - shorterBy; len(log) > maxBytes && limit > 0; limit -= shorterBy {
+		for i := range all[:len(all)-1] {
+			all[i].Error = repeat.ErrorText(all[i].Error, limit)
 		}
-		all = all[1:]
+		log = encode(all)
 	}
+	for len(log) > maxBytes && len(all) > 1 {
+		all = all[1:]
+		log = encode(all)
+	}
+	return log
+}
+
+func encode(all []Failure) Log { return Log(Marshal(all)) }
+
+// Marshal is [json.Marshal] for texts and times, which can always be encoded. It leaves <, > and & as they are: their escapes take six
+// bytes each, and errors often quote HTML. Use it also for a value that contains a log, because json.Marshal would escape that again.
+func Marshal(v any) []byte {
+	var encoded bytes.Buffer
+	encoder := json.NewEncoder(&encoded)
+	encoder.SetEscapeHTML(false)
+	_ = encoder.Encode(v)
+	return bytes.TrimSuffix(encoded.Bytes(), []byte("\n"))
 }
 
 // MarshalJSON implements [json.Marshaler].

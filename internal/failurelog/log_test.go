@@ -67,3 +67,20 @@ func TestALogIsAnArrayInsideOtherJSON(t *testing.T) {
 func TestADamagedLogBeginsAnew(t *testing.T) {
 	assert.Equal(t, []failurelog.Failure{{Error: "timeout", At: minute(0)}}, failurelog.Log(`{"a":1}`).With("timeout", minute(0)).Failures())
 }
+
+func TestEarlierErrorsAreShortenedBeforeAnyIsDropped(t *testing.T) {
+	for _, filler := range []string{"x", "<td>&", `"ü"`, "<hr>\r\n"} {
+		var log failurelog.Log
+		for n := range 25 {
+			text := fmt.Sprint("send ", strings.Repeat(filler, 5000), ": cause ", n)
+			log = log.With(text, minute(n)).With(text, minute(n))
+		}
+		failures := log.Failures()
+		require.Len(t, failures, failurelog.MaxFailures, filler)
+		for n, f := range failures {
+			assert.Regexp(t, fmt.Sprintf(`(?s)^send .*: cause %d$`, 15+n), f.Error)
+			assert.Equal(t, 1, f.Repeats)
+		}
+		assert.LessOrEqual(t, len(failurelog.Marshal([]failurelog.Log{log})), 4<<10+len("[]"), "it does not grow inside other JSON")
+	}
+}

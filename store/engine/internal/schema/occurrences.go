@@ -170,7 +170,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 		done.Failures = i.Failures
 	}
 	if done != (OccurrenceActs{}) {
-		r.Acts, _ = json.Marshal(done) // texts and times can always be encoded
+		r.Acts = failurelog.Marshal(done)
 	}
 	r.SetWake(i.Scope.EventStore)
 	return r
