@@ -93,3 +93,36 @@ func TestRunningJobHasItsErrorUntilAStepIsStored(t *testing.T) {
 	})
 	assert.Equal(t, []string{"down", ""}, seen)
 }
+
+func TestJobIsFailingFromItsSecondLostLeaseInARow(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	job := s.defineScripted()
+	subject := s.add(job.Job, "a", occurrence.RecordOptions{})
+	first := s.claim()
+	s.claim()
+	assert.Zero(t, s.detail("job").Failing)
+	assert.Empty(t, s.item(subject).Error)
+
+	last := s.claim()
+	detail := s.detail("job")
+	assert.Equal(t, 1, detail.Failing)
+	assert.WithinDuration(t, first.LeaseUntil, detail.FailingSince, 0)
+	assert.Contains(t, detail.FailingError, "its worker has died")
+	assert.Equal(t, detail.FailingError, s.item(subject).Error)
+	stored, err := s.db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{ID: last.Lease.ID})
+	require.NoError(t, err)
+	assert.Empty(t, stored.LastError)
+}
+
+func TestLostLeasesWithProgressInBetweenAreNoFailure(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	job := s.defineScripted()
+	subject := s.add(job.Job, "a", occurrence.RecordOptions{})
+	s.claim()
+	s.attempt(job, s.sleep)
+	s.Advance(14 * 24 * time.Hour)
+	s.claim()
+	s.claim()
+	assert.Zero(t, s.detail("job").Failing)
+	assert.Empty(t, s.item(subject).Error)
+}

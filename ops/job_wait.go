@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -47,6 +48,8 @@ func (l *look) waitOfJob(o occurrence.Occurrence) (wait inspect.JobWait, isKnown
 func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 	hasStepSinceError := o.UncountedAttempts > 0 && o.Attempt <= o.UncountedAttempts
 	switch {
+	case wait.LosesLeases:
+		return failurelog.LostLease
 	case wait.Reason == jobwait.Retrying, wait.Reason == jobwait.Held:
 		return o.LastError
 	case wait.Reason == jobwait.InDoubt && !hasStepSinceError:

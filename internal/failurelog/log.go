@@ -7,6 +7,7 @@ package failurelog
 import (
 	"bytes"
 	"encoding/json"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/repeat"
@@ -24,6 +25,9 @@ const (
 	shorterBy = 64
 )
 
+// LostLease is the error of an attempt whose worker has never said how it has ended.
+const LostLease = "lease ended: its worker has died, or could not reach the store"
+
 // A Log has the recent failures of a job, the oldest first. The empty log has none.
 type Log string
 
@@ -35,6 +39,9 @@ type Failure struct {
 	// Repeats is how many attempts came after the first one, which has failed at FirstAt. Both are zero for a single attempt.
 	Repeats int       `json:"repeats,omitzero"`
 	FirstAt time.Time `json:"first_at,omitzero"`
+
+	// LostEpoch is set if the attempts have lost their leases. It is the epoch of the last of them.
+	LostEpoch uint64 `json:"lost_epoch,omitzero"`
 }
 
 // Shorten returns an error as a log has it.
@@ -51,8 +58,31 @@ func (l Log) Failures() []Failure {
 
 // With returns the log after one more failure.
 func (l Log) With(text string, now time.Time) Log {
+	return l.with(Failure{Error: Shorten(text), At: now})
+}
+
+// WithLostLease returns the log after the attempt of an epoch has lost its lease.
+func (l Log) WithLostLease(epoch uint64, at time.Time) Log {
+	return l.with(Failure{Error: LostLease, At: at, LostEpoch: epoch})
+}
+
+// LastLoss returns the latest failure if that is a lost lease, and otherwise the zero Failure.
+func (l Log) LastLoss() Failure {
+	if !strings.Contains(string(l), LostLease) { // lists ask for many jobs, and few have lost a lease
+		return Failure{}
+	}
 	all := l.Failures()
-	next := Failure{Error: Shorten(text), At: now}
+	if len(all) == 0 || all[len(all)-1].LostEpoch == 0 {
+		return Failure{}
+	}
+	return all[len(all)-1]
+}
+
+// EndsWithLosses reports whether the latest two failures are lost leases.
+func (l Log) EndsWithLosses() bool { return l.LastLoss().Repeats > 0 }
+
+func (l Log) with(next Failure) Log {
+	all := l.Failures()
 	if last := len(all) - 1; last >= 0 && all[last].Error == next.Error {
 		next.Repeats = all[last].Repeats + 1
 		next.FirstAt = all[last].FirstAt

@@ -195,9 +195,18 @@ func Exhaust(i Item, now time.Time) Item {
 }
 
 // withLostLease notes the attempt of a worker that has never said how it has ended, if there is one.
+//
+// Any crash or deployment can cost a healthy job one lease. The job is failing only if two attempts in a row lose theirs, with no step
+// stored by the second one. LastError stays as it is, because programs rely on it being an error of their handler until the quarantine.
 func withLostLease(i Item) Item {
-	if i.State == occurrence.InProgress {
-		i.Failures = i.Failures.With("lease ended: its worker has died, or could not reach the store", i.LeaseUntil)
+	if i.State != occurrence.InProgress {
+		return i
 	}
+	earlier := i.Failures.LastLoss()
+	isInARow := earlier.LostEpoch > 0 && earlier.LostEpoch == i.Epoch-1
+	if isInARow && i.countedAttempts() > 1 {
+		i.FailingSince = cmp.Or(i.FailingSince, earlier.At)
+	}
+	i.Failures = i.Failures.WithLostLease(i.Epoch, i.LeaseUntil)
 	return i
 }

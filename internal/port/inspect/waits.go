@@ -21,6 +21,7 @@ type JobWait struct {
 	Reason       jobwait.Wait
 	FailingSince time.Time // only if it is retrying
 	IsPaused     bool      // its trigger is
+	LosesLeases  bool      // it is retrying because its workers die, so its LastError is empty or an old one
 }
 
 // GuessWait returns why a job waits, as far as its public fields tell. They show no rate limit and no order, and only of a flow a sleep

@@ -149,7 +149,7 @@ FROM (
         WHEN f.is_limited THEN 'rate_limited'
         ELSE 'due'
       END AS wait_reason,
-      NOT f.has_hold AND (f.first_failed_at IS NOT NULL OR (f.epoch = f.attempt AND f.counted > 1 AND f.last_error IS NOT NULL)) AS is_repeated
+      NOT f.has_hold AND (f.first_failed_at IS NOT NULL OR (f.epoch = f.attempt AND f.counted > 1 AND f.last_error IS NOT NULL AND NOT f.has_failures)) AS is_repeated
     FROM (
       -- Patterns read the JSON in acts, because a cast fails on an operator's reason that has U+0000.
       SELECT
@@ -160,6 +160,7 @@ FROM (
         o.phase = 2 AND o.at > t.now AS is_later,
         o.phase = 2 AND pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"HeldSince":"([^"]*)') IS NOT NULL AS is_held,
         pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"HeldSince":"([^"]*)') IS NOT NULL AS has_hold,
+        pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"Failures":') IS NOT NULL AS has_failures,
         o.attempt - COALESCE(pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"Uncounted":([0-9]+)')::bigint, 0) AS counted,
         (pg_catalog.date_part('epoch', pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"FailingSince":"([^"]*)')::timestamptz) * 1e6)::bigint AS first_failed_at,
         COALESCE((pg_catalog.date_part('epoch', pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"FirstRecordedAt":"([^"]*)')::timestamptz) * 1e6)::bigint, o.recorded_at) AS first_recorded_at,

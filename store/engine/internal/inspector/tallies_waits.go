@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -18,7 +18,7 @@ import (
 
 var (
 	waitsInPhase = table.With(jobqueue.JobsInPhase, table.Show(waitColumns))
-	errorAt      = table.With(schema.OccurrenceAt, table.Show("queue_key number idempotency_id last_error"))
+	errorAt      = table.With(schema.OccurrenceAt, table.Show("queue_key number idempotency_id last_error acts"))
 )
 
 // waitCounts say why the counted jobs of a trigger wait. The count reads all its unfinished jobs, unless it is cut. So it knows the first
@@ -86,7 +86,7 @@ func (c *waitCounts) addRunning(row *schema.OccurrenceRow, f ownFacts, now time.
 	case f.IsHeld:
 	case f.HasFailed:
 		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
-	case row.Attempt-f.acts.Uncounted > 1 && inspect.HasOnlyCountedClaims(row.Occurrence):
+	case f.mayBeFailing(row):
 		c.mayBeFailing = append(c.mayBeFailing, failingJob{number: row.Number, since: f.failingSince(row, now)})
 	}
 }
@@ -184,6 +184,9 @@ func readErrors(ctx context.Context, db driver.Reader, tallies []*tally) error {
 		longest := rowOf(t.longestFailing.number)
 		t.longestFailing.idempotencyID = longest.IdempotencyID
 		t.longestFailing.lastError = longest.LastError
+		if longest.DecodeActs().Failures.EndsWithLosses() {
+			t.longestFailing.lastError = failurelog.LostLease
+		}
 	}
 	return nil
 }

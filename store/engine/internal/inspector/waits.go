@@ -75,7 +75,7 @@ func explainRunning(row *schema.OccurrenceRow, now time.Time) inspect.JobWait {
 	case f.IsHeld:
 		return inspect.JobWait{Reason: jobwait.Held}
 	case f.HasFailed, f.mayBeFailing(row):
-		return inspect.JobWait{Reason: jobwait.Retrying}
+		return inspect.JobWait{Reason: jobwait.Retrying, LosesLeases: f.acts.Failures.EndsWithLosses()}
 	}
 	return inspect.JobWait{}
 }
@@ -159,6 +159,7 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}
 		if waits[i].Reason == jobwait.Retrying {
 			waits[i].FailingSince = f.failingSince(&rows[i], now)
+			waits[i].LosesLeases = f.acts.Failures.EndsWithLosses()
 		}
 	}
 	return waits, nil

@@ -105,7 +105,7 @@ FROM (
         WHEN f.is_limited THEN 'rate_limited'
         ELSE 'due'
       END AS wait_reason,
-      NOT f.has_hold AND (f.first_failed_at IS NOT NULL OR (f.epoch = f.attempt AND f.counted > 1 AND f.last_error IS NOT NULL)) AS is_repeated
+      NOT f.has_hold AND (f.first_failed_at IS NOT NULL OR (f.epoch = f.attempt AND f.counted > 1 AND f.last_error IS NOT NULL AND NOT f.has_failures)) AS is_repeated
     FROM (
       SELECT
         t.paused_by, t.rate_count, t.is_limited, t.now,
@@ -115,6 +115,7 @@ FROM (
         o.phase = 2 AND o.at > t.now AS is_later,
         o.phase = 2 AND json_extract(CAST(o.acts AS TEXT), '$.HeldSince') IS NOT NULL AS is_held,
         json_extract(CAST(o.acts AS TEXT), '$.HeldSince') IS NOT NULL AS has_hold,
+        json_type(CAST(o.acts AS TEXT), '$.Failures') IS NOT NULL AS has_failures,
         o.attempt - COALESCE(json_extract(CAST(o.acts AS TEXT), '$.Uncounted'), 0) AS counted,
         -- SQLite would round these times to milliseconds, so their fractions are read apart.
         strftime('%s', substr(json_extract(CAST(o.acts AS TEXT), '$.FailingSince'), 1, 19) || ltrim(substr(json_extract(CAST(o.acts AS TEXT), '$.FailingSince'), 20), '.0123456789')) * 1000000
