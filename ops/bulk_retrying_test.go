@@ -66,13 +66,18 @@ func TestRetryingJobHasNotChangedJustBecauseItHasFailedAgain(t *testing.T) {
 
 func TestRetryingFlowHasChangedOnlyWhenItsStepIsAnotherOne(t *testing.T) {
 	first := fails(errors.New("down"))
-	s := newFlowShop(t, func(_ *flowShop, f *flow.Run, _ string) (string, error) {
+	s := newFlowShop(t, byInput)
+	order := flow.Define[string, string]("order", flow.Options{})
+	order.Handle(s.worker, func(f *flow.Run, _ string) (string, error) {
 		if _, err := flow.Step(f, "reserve", first); err != nil {
 			return "", err
 		}
 		return flow.Step(f, "ship", fails(errors.New("down")))
 	})
-	seen := s.item(s.start("a"))
+	_, err := order.Start(t.Context(), s.db, "", nil)
+	require.NoError(t, err)
+	s.work()
+	seen := listAll(t, s.db, ops.Filter{State: "retrying"})[0]
 	s.Advance(time.Hour)
 	s.work()
 	assert.Equal(t, "done", s.tryOn(ops.Run, seen))

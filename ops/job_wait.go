@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -30,8 +31,34 @@ func (l *look) readWaits(ctx context.Context, jobs []occurrence.Occurrence) erro
 		delete(l.waits, o.ID) // a decision can have changed it
 	}
 	waits, err := reader.ReadWaits(ctx, jobs)
+	if err != nil {
+		return err
+	}
 	maps.Copy(l.waits, waits)
-	return err
+	return l.findOldDoubts(ctx, jobs)
+}
+
+// findOldDoubts corrects the reason of jobs that an older release has left waiting for a call in doubt. Their rows are those of
+// sleeping jobs, so only the calls tell. Such a job is checked again within [ack.LongestRetry], and a longer wait needs no read.
+func (l *look) findOldDoubts(ctx context.Context, jobs []occurrence.Occurrence) error {
+	mayBeInDoubt := func(o occurrence.Occurrence) bool {
+		return l.waits[o.ID].MayBeInDoubt && o.DueAt.Sub(l.now) <= ack.LongestRetry
+	}
+	if !slices.ContainsFunc(jobs, mayBeInDoubt) {
+		return nil
+	}
+	calls, err := l.db.ListEvidence(ctx, ack.ListEvidence{State: ack.EffectIndeterminate, Limit: ack.MaxPageLimit})
+	if err != nil {
+		return err
+	}
+	for _, call := range calls.Records {
+		id, _, _ := jobstep.ParseCallKey(call.Key)
+		if wait := l.waits[id]; wait.MayBeInDoubt {
+			wait.Reason = jobwait.InDoubt
+			l.waits[id] = wait
+		}
+	}
+	return nil
 }
 
 // waitOfJob returns what [look.readWaits] has found out about an unfinished job, or else a guess.
@@ -47,10 +74,13 @@ func (l *look) waitOfJob(o occurrence.Occurrence) (wait inspect.JobWait, isKnown
 // Operators choose jobs by their errors, so such an error belongs only in the story.
 func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 	hasStepSinceError := o.UncountedAttempts > 0 && o.Attempt <= o.UncountedAttempts
+	isJustRetried := o.State == occurrence.Waiting && o.DueAt.Equal(o.RetriedBy.At) && o.Attempt == 0
 	switch {
 	case wait.LosesLeases:
 		return failurelog.LostLease
 	case wait.Reason == jobwait.Retrying, wait.Reason == jobwait.Held:
+		return o.LastError
+	case isJustRetried: // it has not run since its quarantine, so nothing shows that it has recovered
 		return o.LastError
 	case wait.Reason == jobwait.InDoubt && !hasStepSinceError:
 		return o.LastError

@@ -21,6 +21,7 @@ type JobWait struct {
 	Reason       jobwait.Wait
 	FailingSince time.Time // only if it is retrying
 	IsPaused     bool      // its trigger is
+	MayBeInDoubt bool      // an older release has left it waiting, and its row does not tell a sleep from a call in doubt
 	LosesLeases  bool      // it is retrying because its workers die, so its LastError is empty or an old one
 }
 

@@ -29,6 +29,8 @@ var (
 type ownFacts struct {
 	jobwait.Facts
 	acts schema.OccurrenceActs
+
+	isSleepGuessed bool
 }
 
 func readOwnFacts(row *schema.OccurrenceRow, now time.Time) (f ownFacts) {
@@ -44,6 +46,7 @@ func readOwnFacts(row *schema.OccurrenceRow, now time.Time) (f ownFacts) {
 	// its steps has done so. That is nearly always a sleep, which an operator must not end unawares.
 	if f.Stored == "" && row.Epoch > 0 && row.Postponed == 0 && !f.HasFailed {
 		f.Stored = jobwait.Sleeping
+		f.isSleepGuessed = true
 	}
 	return f
 }
@@ -157,6 +160,7 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 		f.IsBehindOrderKey = o.isBehind(keys[i], rows[i].OrderKey, rows[i].Number)
 		f.IsRateLimited = o.isRateLimited(keys[i])
 		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}
+		waits[i].MayBeInDoubt = f.isSleepGuessed && waits[i].Reason == jobwait.Sleeping
 		if waits[i].Reason == jobwait.Retrying {
 			waits[i].FailingSince = f.failingSince(&rows[i], now)
 			waits[i].LosesLeases = f.acts.Failures.EndsWithLosses()
