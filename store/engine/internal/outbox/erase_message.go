@@ -31,7 +31,8 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 			return err
 		}
 		effects := table.Find(schema.EffectByID, schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
-		if err := tx.Read(ctx, &effects.Read); err != nil || effects.Found.Len() == 0 {
+		leases := table.Find(relayLeaseOf, schema.RelayLeaseRow{Owner: locked.Row(0).Key})
+		if err := tx.Read(ctx, &effects.Read, &leases.Read); err != nil || effects.Found.Len() == 0 {
 			return err
 		}
 		found = true
@@ -43,7 +44,15 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 		if err != nil {
 			return err
 		}
+		cleared := table.Put(schema.RelayLeaseTable)
+		for lease := range leases.Each {
+			if lease.EffectID == id && lease.LastError != "" { // it stays until the key's next message is claimed
+				lease.LastError = ""
+				cleared.Add(lease)
+			}
+		}
 		return tx.Write(ctx,
+			cleared.Write,
 			table.Delete(schema.OutboxTable, message).Write,
 			table.Delete(schema.ReceiptTable, schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}}).Write,
 			table.Delete(schema.ParkedTable, schema.ParkedRow{Owner: message.Owner, Effect: id}).Write,
