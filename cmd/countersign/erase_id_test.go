@@ -79,3 +79,14 @@ func TestEraseTakesEitherSubjectsOrAnID(t *testing.T) {
 	}
 	assert.NotEmpty(t, s.markedTables())
 }
+
+func TestEraseRefusesRepeatedAndEmptyFlags(t *testing.T) {
+	s := newShell(t, "sqlite")
+	s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: "order-7"})
+	for flags, want := range map[string]string{
+		"-id order-8 -id order-7": "takes one value", "-id order-7 -tenant=": "it is empty", "-id order-7 -seen=": "it is empty", "order-7": "write -id before it",
+	} {
+		assert.Contains(t, s.run(exitError, "erase -reason asked "+flags), want)
+	}
+	assert.Len(t, s.planErasure("-id order-7").Records, 1)
+}

@@ -24,13 +24,27 @@ var eraseCommand = command{
 	about:  "Delete the data of records, or of all that have an id: answers, dead letters and errors. Owners, jobs and schedules end for good.",
 	access: Write, own: (*call).isRecord, most: anyNumber, run: erase, flags: func(o *options, f *flag.FlagSet) {
 		acting(o, f)
-		f.StringVar(&o.eraseID, "id", "", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
-		f.StringVar(&o.seen, "seen", "", "the `mark` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
-		f.StringVar(&o.tenant, "tenant", "", "with -id: only the records of this `namespace`")
+		singleFlag(f, &o.eraseID, "id", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
+		singleFlag(f, &o.seen, "seen", "the `mark` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
+		singleFlag(f, &o.tenant, "tenant", "with -id: only the records of this `namespace`")
 		f.BoolVar(&o.wholeID, "whole", false, "with -id: leave the names alone that have the id only as a part")
-		f.BoolVar(&o.scan, "scan", true, "with -id: read the names of all records; -scan=false reads only indexes, which is quick and can miss some")
+		f.BoolVar(&o.scan, "scan", true, "with -id: read the names of all records; with -scan=false the preview reads only indexes, which is quick and can miss some")
 		f.IntVar(&o.limit, "limit", 0, "with -id: refuse an id that has more records than this; the default is 5000")
 	},
+}
+
+// singleFlag defines a flag that refuses a second value, which would replace the first, and an empty one, as from an unset variable.
+func singleFlag(f *flag.FlagSet, target *string, name, usage string) {
+	f.Func(name, usage, func(value string) error {
+		switch {
+		case value == "":
+			return errors.New("it is empty")
+		case *target != "":
+			return errors.New("the flag takes one value: run the command once for each")
+		}
+		*target = value
+		return nil
+	})
 }
 
 func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
@@ -43,7 +57,11 @@ func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
 	case query != ops.ErasureQuery{Scan: true}:
 		return false, c.misused("-tenant, -whole, -scan and -limit need -id")
 	}
-	return act(ops.Erase)(ctx, c)
+	isIncomplete, err = act(ops.Erase)(ctx, c)
+	if err != nil && len(c.args) == 1 && !isSubject(c.args[0]) {
+		err = fmt.Errorf("%w\nto erase all records that have an id of yours, write -id before it", err)
+	}
+	return isIncomplete, err
 }
 
 func (c *call) eraseByID(ctx context.Context, query ops.ErasureQuery) (isIncomplete bool, err error) {
@@ -130,10 +148,19 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	switch {
 	case len(o.Remains.Records) > 0:
 		verdict = fmt.Sprintf("NOT complete: %d remaining. Do what the list says, and run this command again", len(o.Remains.Records))
+		if !c.scan {
+			verdict += ", without -scan=false"
+		}
 	case !o.IsComplete:
 		verdict = "NOT known to be complete: the search could not follow all causes. Run this command again with a scan"
 	case !o.Remains.Scan:
 		verdict = "complete, as far as a search without a scan can see"
+	}
+	if o.IsComplete && len(o.Remains.LeftAlone) > 0 {
+		verdict += ", apart from those that were left alone"
+	}
+	if o.IsComplete {
+		verdict += ". Payloads, and outbox messages under other keys, were not searched"
 	}
 	if o.Erased == 0 && o.IsComplete {
 		verdict += ". If you have expected some, check the id"
