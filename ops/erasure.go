@@ -5,14 +5,19 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
 )
 
 // defaultErasureLimit is the default of [ErasureQuery].Limit.
 const defaultErasureLimit = 5_000
+
+// linkScanTimeout limits the scan with which [EraseAll] checks a plan that was made without one.
+const linkScanTimeout = 10 * time.Second
 
 // An ErasureQuery says whose records [PlanErasure] looks for. Only ID is required.
 type ErasureQuery struct {
@@ -28,7 +33,7 @@ type ErasureQuery struct {
 
 	// Bounded keeps a search without Scan from growing with the finished jobs. For a unique key or a schedule it then looks at the last
 	// 1,000 jobs of a kind in each state, and at those that were replaced under the key. If there are more, the plan IsPartial, or the
-	// schedule has an Obstacle. It has no effect with Scan.
+	// schedule has an Obstacle. [EraseAll] does not scan either, and keeps the jobs for which it would. It has no effect with Scan.
 	Bounded bool `json:"bounded,omitzero"`
 
 	// WholeID leaves the names alone that have the id only as a part, as "jo.ann@example.com" has "ann@example.com".
@@ -94,16 +99,26 @@ type ErasureOutcome struct {
 // "customer-7" never takes "customer-70", or a job kind or a handler with that name. Causes are only followed downwards, so the other
 // jobs of a batch that has recorded one for this id are not taken either.
 //
+// White space around the id is removed, with a warning, unless a record has the id with it. A tenant that the store does not know, and
+// the subject of a record in the place of an id, are a [*countersign.MalformedError].
+//
 // On a store that is not built on package engine, a scan is a [*store.UnsupportedError].
 func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (ErasurePlan, error) {
-	if err := cmp.Or(check(ctx, db), q.check()); err != nil {
+	if err := check(ctx, db); err != nil {
 		return ErasurePlan{}, err
 	}
-	p, err := newPlanner(ctx, db, q, nil)
+	p, err := searchTypedID(ctx, db, q)
 	if err != nil {
 		return ErasurePlan{}, err
 	}
-	return p.plan(ctx)
+	if err := cmp.Or(p.checkTenant(ctx), p.refuseSubject(ctx)); err != nil {
+		return ErasurePlan{}, err
+	}
+	plan, err := p.plan(ctx)
+	if plan.ID != q.ID && len(plan.Records) > 0 {
+		plan.Warnings = append(plan.Warnings, "No record has the id with the white space around it. These have it without.")
+	}
+	return plan, err
 }
 
 // EraseAll erases the records of a plan that have no Obstacle, and then looks again. Of d it needs only the Operator and the Reason, and
@@ -112,6 +127,9 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // It searches again before it begins, so the plan may be old. It touches no record that the plan lacks. A record also stays if it is the
 // only link to one that stays, so that a later search finds both. For the same reason you can call EraseAll again after an error or a
 // crash, with the same plan or a new one: it finds the rest, and does nothing twice.
+//
+// An erased job may no longer lead to the jobs that it has recorded. If a plan without Scan has such a job, EraseAll first scans, for at
+// most 10 seconds. What only the scan finds remains, with the jobs that lead to it. If the scan takes longer, all such jobs remain.
 //
 // progress is called after each record with the number of erased ones, and can be nil. If it returns false, EraseAll stops.
 //
@@ -122,21 +140,52 @@ func EraseAll(ctx context.Context, db store.Backend, d Decision, plan ErasurePla
 	if err := cmp.Or(check(ctx, db), plan.check(), d.checkErasure()); err != nil {
 		return ErasureOutcome{}, err
 	}
-	p, err := newPlanner(ctx, db, plan.ErasureQuery, nil)
+	first, err := newPlanner(ctx, db, plan.ErasureQuery, nil)
 	if err != nil {
 		return ErasureOutcome{}, err
 	}
+	p, err := first.protectLinks(ctx)
+	if err != nil {
+		return ErasureOutcome{}, err
+	}
+	plan.IsPartial = plan.IsPartial && p == first // else a scan has closed the gaps
 	if plan.IsCut || p.isCut {
 		limit := int64(plan.limit())
 		return ErasureOutcome{}, &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
 	}
-	run := &erasureRun{planner: p, decision: d, failures: map[countersign.Subject]error{}}
+	run := &erasureRun{planner: p, first: first, decision: d, failures: map[countersign.Subject]error{}}
 	run.keepOthers(plan)
 	if err := run.eraseInOrder(ctx, progress); err != nil || run.outcome.IsStopped {
 		return run.outcome, err
 	}
 	err = run.lookAgain(ctx, plan)
 	return run.outcome, err
+}
+
+// protectLinks returns a planner whose erasure hides nothing from a later scan: one that has scanned, or p with more obstacles.
+func (p *planner) protectLinks(ctx context.Context) (*planner, error) {
+	_, canScan := p.reader.(inspect.ErasureReader)
+	cutsLink := func(n *node) bool { return n.obstacle == "" && n.cutsLink(p.query.ID) }
+	if p.query.Scan || p.isCut || !canScan || !slices.ContainsFunc(p.order, cutsLink) {
+		return p, nil
+	}
+	if !p.query.Bounded {
+		q := p.query
+		q.Scan = true
+		limited, cancel := context.WithTimeout(ctx, linkScanTimeout)
+		defer cancel()
+		scanned, err := newPlanner(limited, p.db, q, nil)
+		if err == nil || limited.Err() == nil || ctx.Err() != nil {
+			return scanned, err
+		}
+	}
+	for _, n := range p.order {
+		if cutsLink(n) {
+			n.obstacle = obstacleUnscanned
+		}
+	}
+	p.holdBack()
+	return p, nil
 }
 
 func (d Decision) checkErasure() error {
@@ -154,6 +203,7 @@ func (d Decision) checkErasure() error {
 // An erasureRun is one call of [EraseAll].
 type erasureRun struct {
 	*planner
+	first    *planner // the search as the plan has made it; the other one can have scanned in addition
 	decision Decision
 	failures map[countersign.Subject]error // the store's refusals
 	ended    []*node                       // jobs that the run has cancelled
@@ -167,7 +217,7 @@ func (r *erasureRun) keepOthers(plan ErasurePlan) {
 		isAgreed[record.Subject] = record.Obstacle == ""
 	}
 	for _, n := range r.order {
-		if n.needsErasure() && !isAgreed[n.subject] {
+		if n.needsErasure() && !isAgreed[n.subject] && n.obstacle == "" {
 			n.obstacle = obstacleNew
 		}
 	}
@@ -248,8 +298,13 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 		record := &remains.Records[at]
 		failure := r.failures[record.Subject]
 		_, hasChanged := errors.AsType[*ChangedError](failure)
+		before := r.nodes[record.Subject]
 		switch {
 		case record.Obstacle != "":
+		case before != nil && (before.obstacle == obstacleUnscanned || before.isHeldBack):
+			record.Obstacle = before.obstacle
+		case before != nil && r.first.nodes[record.Subject] == nil:
+			record.Obstacle = obstacleScanned
 		case failure != nil && !hasChanged:
 			record.Obstacle = obstacleRefused
 			record.Error = failure.Error()

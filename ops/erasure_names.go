@@ -24,6 +24,8 @@ func matchOf(names []string, id string) match {
 	switch {
 	case slices.Contains(names, id), slices.Contains(names, inspect.WithoutCaller(id)):
 		return wholeMatch
+	case slices.ContainsFunc(names, func(name string) bool { return inspect.HasCaller(name, id) }):
+		return wholeMatch
 	case slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(name, id) }):
 		return partMatch
 	}
@@ -86,15 +88,40 @@ func jobsNamedIn(names []string) (jobs []countersign.Subject) {
 	return jobs
 }
 
-var digitRuns = regexp.MustCompile(`[0-9]+`)
+var (
+	digitRuns   = regexp.MustCompile(`[0-9]+`)
+	uuids       = regexp.MustCompile(`(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+	addresses   = regexp.MustCompile(`[\pL\pN._%+-]+@[\pL\pN-]+(\.[\pL\pN-]+)+`)
+	tokens      = regexp.MustCompile(`_[0-9A-Za-z]{10,}`) // as in cus_NffrFeUfNV2Hib
+	generatedID = regexp.MustCompile(`^[A-Z2-7]{26}$`)    // by rand.Text, for a job that is recorded without an id
+)
 
-// withoutNumbers returns what "customer-7" and "customer-70" have in common.
-func withoutNumbers(name string) string { return digitRuns.ReplaceAllString(name, "0") }
+const uuidShape = "UUID"
 
-// hasOtherID reports whether a name has a part that differs from id only in its numbers. The names must not have id itself. A bare
-// number has no such relatives: it could be that of anything.
+// shapeOf returns what "customer-7" and "customer-70" have in common, or two mail addresses, or two UUIDs.
+func shapeOf(name string) string {
+	name = addresses.ReplaceAllString(name, "ADDRESS")
+	name = uuids.ReplaceAllString(name, uuidShape)
+	name = tokens.ReplaceAllString(name, "_0")
+	return digitRuns.ReplaceAllString(name, "0")
+}
+
+// isBareID reports whether an id is only numbers or a UUID. Its shape then does not say whether it is that of a person or of an order.
+func isBareID(id string) bool {
+	shape := shapeOf(id)
+	return shape == uuidShape || strings.TrimFunc(shape, func(r rune) bool { return r == '0' || inspect.IsSeparator(r) }) == ""
+}
+
+// hasOtherID reports whether a name has a part with the shape of id. The names must not have id itself. For a bare id the whole name
+// must have the shape, because most names have some number.
 func hasOtherID(names []string, id string) bool {
-	shape := withoutNumbers(id)
-	isNumber := strings.TrimFunc(shape, func(r rune) bool { return r == '0' || inspect.IsSeparator(r) }) == ""
-	return !isNumber && slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(withoutNumbers(name), shape) })
+	shape, isBare := shapeOf(id), isBareID(id)
+	return slices.ContainsFunc(names, func(name string) bool {
+		return shapeOf(name) == shape || (!isBare && inspect.HasPart(shapeOf(name), shape))
+	})
+}
+
+// isChosenName reports whether the application has chosen a name, and has not made it from the id of a job.
+func isChosenName(name string) bool {
+	return name != "" && !generatedID.MatchString(name) && len(jobsNamedIn([]string{name})) == 0
 }

@@ -41,14 +41,15 @@ type planner struct {
 
 // A node is a record in the graph of a [planner].
 type node struct {
-	subject countersign.Subject
-	kind    string
-	names   []string
-	match   match
-	tenant  string
-	job     *inspect.ErasableJob // nil for the other kinds
-	isCause bool                 // it is only known as the cause of a job, and is not read
-	isFresh bool                 // the erasure has just ended this job, so a scan can't find it by a key
+	subject   countersign.Subject
+	kind      string
+	names     []string
+	match     match
+	tenant    string
+	job       *inspect.ErasableJob // nil for the other kinds
+	isCause   bool                 // it is only known as the cause of a job, and is not read
+	isFresh   bool                 // the erasure has just ended this job, so a scan can't find it by a key
+	isScanned bool                 // a scan has found it, and so also all that it has caused
 
 	// Reading the record sets these.
 	isRead      bool
@@ -63,6 +64,8 @@ type node struct {
 	obstacle   string
 	isHeldBack bool    // the obstacle is that of another record
 	taken      []*node // those below it that were visited
+	doubtful   []*node // those below it that were left alone, and may as well be the person's
+	isIncluded bool    // it belongs to the record above it
 	erasedWith *node   // the job whose erasure includes this one
 	leadsTo    *node   // a record below it that stays, and that only it leads to
 }
@@ -72,6 +75,14 @@ func (n *node) needsErasure() bool { return n.isTaken && n.hasData }
 func (n *node) holdBack(format string, other *node) {
 	n.obstacle = fmt.Sprintf(format, other.subject)
 	n.isHeldBack = true
+}
+
+// ownID returns the application's id of a job, a message or a delivery.
+func (n *node) ownID() string {
+	if n.job != nil {
+		return n.job.IdempotencyID
+	}
+	return n.names[0]
 }
 
 func (n *node) isFlow() bool { return n.job != nil && jobstep.IsFlow(n.job.Trigger) }
@@ -100,6 +111,11 @@ func (n *node) isFoundAfterErasure(id string) bool {
 	return n.match != noMatch && n.kind == countersign.MessageSubject && n.item.State != stateFailing
 }
 
+// cutsLink reports whether its erasure hides from a later scan the jobs that it has caused.
+func (n *node) cutsLink(id string) bool {
+	return n.job != nil && n.needsErasure() && !n.until.IsZero() && !n.isFoundAfterErasure(id)
+}
+
 // isShared reports whether a job was only caused by the id, and has a unique key. Requests of others with that key are merged into it.
 func (n *node) isShared() bool { return n.job != nil && n.match == noMatch && n.job.UniqueKey != "" }
 
@@ -121,6 +137,9 @@ func newPlanner(ctx context.Context, db store.Backend, q ErasureQuery, ended []*
 		if err := p.visit(ctx, n, nil); err != nil {
 			return nil, err
 		}
+	}
+	if err := p.findRemains(ctx); err != nil {
+		return nil, err
 	}
 	p.holdBack()
 	return p, nil
@@ -153,8 +172,11 @@ func (p *planner) visit(ctx context.Context, n, above *node) error {
 	if n.isVisited || p.isCut {
 		return nil
 	}
-	if why := p.whyOthers(n, above); why != "" {
+	if why, isDoubtful := p.whyOthers(n, above); why != "" {
 		p.pass(n, why)
+		if isDoubtful {
+			above.doubtful = append(above.doubtful, n)
+		}
 		return nil
 	}
 	n.isVisited = true
@@ -166,6 +188,7 @@ func (p *planner) visit(ctx context.Context, n, above *node) error {
 	}
 	n.isTaken = p.query.Tenant == "" || n.tenant != "" || (above != nil && above.isTaken)
 	n.why = whyTaken(n, above)
+	n.isIncluded = above != nil && above.includes(n)
 	if !n.isTaken { // but what it has caused can be the tenant's
 		p.pass(n, "It belongs to no tenant.")
 	}
@@ -199,25 +222,25 @@ func (p *planner) visit(ctx context.Context, n, above *node) error {
 	return nil
 }
 
-// whyOthers says why a record may belong to somebody else, or returns "".
-func (p *planner) whyOthers(n, above *node) string {
+// whyOthers says why a record may belong to somebody else, or returns "". isDoubtful says that nothing in its names tells whose it is.
+func (p *planner) whyOthers(n, above *node) (why string, isDoubtful bool) {
 	switch {
 	case above != nil && above.includes(n):
-		return ""
+		return "", false
 	case p.query.Tenant != "" && n.tenant != "" && n.tenant != p.query.Tenant:
-		return "It belongs to another tenant."
+		return "It belongs to another tenant.", false
 	case n.match == wholeMatch, n.isFresh:
-		return ""
+		return "", false
 	case n.match == partMatch && !p.query.WholeID:
-		return ""
+		return "", false
 	case above == nil:
-		return "The id is only a part of its name."
+		return "The id is only a part of its name.", false
 	case n.match == noMatch && hasOtherID(n.names, p.query.ID):
-		return fmt.Sprintf("It was caused by %s, but is named after another id of the same form.", above.subject)
+		return fmt.Sprintf("It was caused by %s, but is named after another id of the same form.", above.subject), isBareID(p.query.ID)
 	case above.isShared():
-		return fmt.Sprintf("It was caused by %s, which has a unique key and so can have worked for others too.", above.subject)
+		return fmt.Sprintf("It was caused by %s, which has a unique key and so can have worked for others too.", above.subject), true
 	}
-	return ""
+	return "", false
 }
 
 func (p *planner) pass(n *node, why string) {

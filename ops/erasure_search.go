@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 )
@@ -175,6 +176,9 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 			p.add(n.job.Cause, names).isCause = true
 		}
 	}
+	for _, n := range p.found {
+		n.isScanned = true
+	}
 	return nil
 }
 
@@ -220,7 +224,10 @@ func (p *planner) findBelow(ctx context.Context, n *node) error {
 			return err
 		}
 	}
-	if p.query.Scan && !n.isFresh {
+	if err := p.findSentBy(ctx, n); err != nil {
+		return err
+	}
+	if n.isScanned && !n.isFresh {
 		return nil
 	}
 	isPartial, err := p.findCausedBy(ctx, n.subject, n.from, n.until)
@@ -243,6 +250,45 @@ func (p *planner) findCausedBy(ctx context.Context, cause countersign.Subject, f
 		return false, err
 	}
 	return found.IsPartial || len(found.Jobs) == occurrence.MaxPageLimit, p.addJobs(ctx, found.Jobs)
+}
+
+// findSentBy adds the outbox messages that the story of a record shows: see [teller.findSent].
+func (p *planner) findSentBy(ctx context.Context, n *node) error {
+	if n.kind == countersign.EffectSubject {
+		return nil
+	}
+	key := strings.TrimPrefix(n.ownID(), inspect.WithoutCaller(""))
+	owner := reserved.OwnerOfKey(key)
+	if key == "" || generatedID.MatchString(key) || durable.CheckOwner(owner) != nil || p.nodes[ownerSubject(owner)] != nil {
+		return nil
+	}
+	for req := (relay.ListEffects{Owner: owner, Limit: pageSize}); ; {
+		page, err := p.db.ListEffects(ctx, req)
+		if err != nil {
+			return err
+		}
+		for _, e := range page {
+			req.After = e.Effect.ID
+			if isBetween(e.RequestedAt, n.from, n.until) {
+				sent := p.addSubject(countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID))
+				sent.from, sent.until = e.RequestedAt, e.ReceivedAt
+				p.link(sent, n.subject)
+			}
+		}
+		if len(page) < pageSize {
+			return nil
+		}
+		if !p.query.Scan {
+			p.isPartial = true
+			return nil
+		}
+	}
+}
+
+// isBetween reports whether an outbox message was committed while a record was handled.
+func isBetween(committed, from, until time.Time) bool {
+	const clockError = 5 * time.Millisecond // a transaction estimates the time of a server again for each request
+	return !committed.Before(from) && !committed.After(until.Add(clockError))
 }
 
 // findBelowJob adds what the handler of a job has stored under the job's id, its compensation, its children and its calls in doubt.

@@ -2,10 +2,10 @@ package ops
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/reserved"
 )
 
@@ -20,7 +20,19 @@ const (
 	obstacleUnsearched = "The search has stopped before it has looked for what this record has caused. Erase the others and search again, or scan."
 	obstacleManyJobs   = "Its tenant has too many jobs for this search to find all that the schedule has recorded. It goes on until you erase it with a scan."
 	obstacleNew        = "It has appeared or changed since the preview, or could not be erased then. Erase the id again."
+	obstacleUnscanned  = "It has run, and only it leads to the jobs that it may have recorded. No scan has looked for those in time. Erase the id with the command, which scans."
+	obstacleScanned    = "Only a scan finds it, so the preview did not have it. Erase the id again, with a scan."
+	obstacleUnsent     = "This outbox message is not published yet, and may have this person's data. If it does, erase it by its subject once it is published or skipped."
 	obstacleRefused    = "The store has refused to erase it. Its error says why."
+)
+
+// The values of [ErasureRecord].Obstacle that name other records.
+const (
+	obstacleAwaited = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
+	obstacleParent  = "It keeps a copy of its child's result, and can have worked for others too. Once it has finished, wait until retention deletes its steps, " +
+		"or erase it with all its children: erase the id %s."
+	obstacleDoubtful = "It has caused %s, which was left alone and may be this person's. If it is, erase the id %s first. " +
+		"If it is not, erase only this record, by its subject, with the command."
 )
 
 // The sentences of [ErasurePlan].Unknown that go with IsPartial.
@@ -45,11 +57,11 @@ func keptByErasure() []string {
 
 func (p *planner) unknown() []string {
 	all := []string{"Payloads are not searched. A record under another id, such as an order number, is only found if one with this id has caused it. " +
-		"An outbox message is only found by its key or id."}
+		"An outbox message is only found by its key or id, or if its key is the id of the record that has sent it."}
 	if !p.query.Scan {
 		all = append(all, "Without a scan, these are not found: names that have the id only as a part, finished jobs that have it only as their order key, "+
 			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
-			"A scan finds most before the erasure, because an erased job may no longer lead to what it has caused.")
+			"A scan finds most of them, so a job that may lead to some is only erased after a scan.")
 	}
 	if p.port == nil {
 		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
@@ -90,6 +102,9 @@ func (p *planner) warnings(taken []*node) (all []string) {
 	if parts > 0 && len(taken) > 0 {
 		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", plural(parts, "name")))
 	}
+	if foreign := countForeignWork(taken); foreign > 0 {
+		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", plural(foreign, "unfinished job")))
+	}
 	if len(tenants) > 1 {
 		all = append(all, fmt.Sprintf("The records belong to %d tenants, in which the id can mean different people.", len(tenants)))
 	}
@@ -100,6 +115,17 @@ func (p *planner) warnings(taken []*node) (all []string) {
 		all = append(all, "The search has not looked at all jobs that can have this unique key. Scan to find the older ones.")
 	}
 	return all
+}
+
+// countForeignWork counts the jobs that an erasure would end although the application has named them after something else.
+func countForeignWork(taken []*node) (count int) {
+	for _, n := range taken {
+		isEnded := n.job != nil && !hasEnded(n.job.Occurrence) && n.obstacle == ""
+		if isEnded && n.match == noMatch && !n.isIncluded && slices.ContainsFunc(n.names, isChosenName) {
+			count++
+		}
+	}
+	return count
 }
 
 func whyTaken(n, above *node) string {
@@ -151,9 +177,5 @@ func consequenceOfJob(n *node) string {
 	case !n.isFlow():
 		return "The job ends for good, and never runs again. Its payload, errors and steps are deleted."
 	}
-	text := "The flow ends for good with its children, and undoes nothing: what it has charged or reserved stays so. Its input, steps and signals are deleted."
-	if _, _, isChild := jobstep.ParseChildID(n.job.IdempotencyID); isChild && n.erasedWith == nil {
-		text += " If its parent waits for it, the parent is held."
-	}
-	return text
+	return "The flow ends for good with its children, and undoes nothing: what it has charged or reserved stays so. Its input, steps and signals are deleted."
 }

@@ -156,7 +156,21 @@ func (p *erasePage) preview(r *request, status int) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
+	return p.offer(r, plan, status)
+}
+
+// offer shows a plan, with the form that confirms it.
+func (p *erasePage) offer(r *request, plan ops.ErasurePlan, status int) (response, error) {
+	p.Query = plan.ErasureQuery // its id can have been trimmed
 	p.show(r, plan)
+	p.agreeTo(plan)
+	encoded, err := p.Progress.Encoded()
+	p.IsTooLarge = plan.IsCut || len(encoded) > maxListBytes
+	return p.response(status), err
+}
+
+// agreeTo begins the progress with the records of a plan that can be erased.
+func (p *erasePage) agreeTo(plan ops.ErasurePlan) {
 	p.Progress = erasureProgress{IsPartial: plan.IsPartial}
 	for _, record := range plan.Records {
 		if record.Obstacle == "" {
@@ -167,9 +181,6 @@ func (p *erasePage) preview(r *request, status int) (response, error) {
 		brief := ops.Item{Subject: record.Subject, Title: record.Title, State: record.State, Tenant: record.Tenant}
 		p.Progress.LeftAlone = append(p.Progress.LeftAlone, ops.ErasureRecord{Item: brief, Why: record.Why})
 	}
-	encoded, err := p.Progress.Encoded()
-	p.IsTooLarge = plan.IsCut || len(encoded) > maxListBytes
-	return p.response(status), err
 }
 
 // show sorts the records of a plan into the page's lists. Those whose erasure ends work come first, so that they are among the rows.
@@ -252,33 +263,64 @@ func doErasure(r *request) (response, error) {
 	if page.Form.Objection != "" {
 		return page.preview(r, http.StatusBadRequest)
 	}
-	plan := ops.ErasurePlan{ErasureQuery: page.Query, LeftAlone: page.Progress.LeftAlone, IsPartial: page.Progress.IsPartial}
-	for _, subject := range page.Progress.Subjects {
+	if page.Query.Scan || page.Progress.Erased > 0 {
+		return page.erase(r)
+	}
+	return page.scanAndErase(r)
+}
+
+// scanAndErase checks the preview of a quick search by a scan. If that can't be done, the erasure keeps the jobs that would need it.
+func (p *erasePage) scanAndErase(r *request) (response, error) {
+	q := p.Query
+	q.Scan = true
+	scanned, err := r.store.planErasure(r.Context(), q)
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errors.ErrUnsupported) {
+		return p.erase(r)
+	}
+	if err != nil {
+		return response{}, err
+	}
+	isNew := func(e ops.ErasureRecord) bool {
+		return e.Obstacle == "" && !slices.Contains(p.Progress.Subjects, e.Subject)
+	}
+	if scanned.IsCut || slices.ContainsFunc(scanned.Records, isNew) {
+		p.Form.Objection = "Nothing was erased yet: a scan of all names has found more records than the preview had. Read them, and confirm again."
+		return p.offer(r, scanned, http.StatusConflict)
+	}
+	p.Query = scanned.ErasureQuery
+	p.agreeTo(scanned)
+	return p.erase(r)
+}
+
+// erase does one step of the erasure.
+func (p *erasePage) erase(r *request) (response, error) {
+	plan := ops.ErasurePlan{ErasureQuery: p.Query, LeftAlone: p.Progress.LeftAlone, IsPartial: p.Progress.IsPartial}
+	for _, subject := range p.Progress.Subjects {
 		plan.Records = append(plan.Records, ops.ErasureRecord{Item: ops.Item{Subject: subject}})
 	}
 	step, _ := strconv.Atoi(r.PostForm.Get("step")) // the script asks for small steps, to show them
 	start := time.Now()
-	outcome, err := r.store.eraseAll(r.Context(), page.Form.Reason, plan, func(erased int) bool {
+	outcome, err := r.store.eraseAll(r.Context(), p.Form.Reason, plan, func(erased int) bool {
 		return (step <= 0 || erased < step) && time.Since(start) < maxWorkTime
 	})
-	page.Progress.Erased += outcome.Erased
+	p.Progress.Erased += outcome.Erased
 	if text, isMalformed := malformedInput(err); isMalformed {
-		page.Form.Objection = "Nothing more was erased: " + text + "."
-		return page.preview(r, http.StatusBadRequest)
+		p.Form.Objection = "Nothing more was erased: " + text + "."
+		return p.preview(r, http.StatusBadRequest)
 	}
 	if err != nil {
-		p := databaseProblem(err)
-		page.IsRunning = true
-		page.Form.Objection = p.Title + ". The erasure is not complete. You can continue later: nothing is done twice."
-		res := page.response(p.status)
+		failure := databaseProblem(err)
+		p.IsRunning = true
+		p.Form.Objection = failure.Title + ". The erasure is not complete. You can continue later: nothing is done twice."
+		res := p.response(failure.status)
 		res.cause = err
 		return res, nil
 	}
-	page.IsRunning = outcome.IsStopped
-	page.IsFinished = !outcome.IsStopped
-	page.IsComplete = outcome.IsComplete
-	page.show(r, outcome.Remains)
-	return page.response(http.StatusOK), nil
+	p.IsRunning = outcome.IsStopped
+	p.IsFinished = !outcome.IsStopped
+	p.IsComplete = outcome.IsComplete
+	p.show(r, outcome.Remains)
+	return p.response(http.StatusOK), nil
 }
 
 func (s operatorStore) planErasure(ctx context.Context, q ops.ErasureQuery) (ops.ErasurePlan, error) {

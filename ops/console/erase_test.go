@@ -76,14 +76,14 @@ func TestErasurePreviewsErasesAndSaysThatItIsComplete(t *testing.T) {
 	require.Equal(t, 3, countUnerased(t, db))
 
 	result := preview.confirmErasure()
-	assert.Contains(t, result.text(), "Complete, as far as the quick search can see 3 records were erased")
+	assert.Contains(t, result.text(), "Complete 3 records were erased")
 	assert.Zero(t, countUnerased(t, db))
 	assert.Contains(t, preview.confirmErasure().text(), "0 records were erased", "the form is sent twice")
 	log, err := db.ListActs(t.Context(), audit.ListActs{})
 	require.NoError(t, err)
 	require.Len(t, log.Acts, 3)
 	assert.Equal(t, "eve", log.Acts[0].Operator)
-	assert.Contains(t, result.click("Scan all names").text(), "There is nothing to erase")
+	assert.Contains(t, result.get(eraseLink).text(), "There is nothing to erase")
 }
 
 func TestErasingNeedsItsOwnRight(t *testing.T) {
@@ -143,6 +143,16 @@ func TestErasureScansOnlyOnRequestAndCanBeNarrowed(t *testing.T) {
 	assert.Contains(t, result.text(), "Complete 1 record was erased")
 	assert.Contains(t, result.text(), "It belongs to another tenant")
 	assert.Equal(t, 2, countUnerased(t, db))
+}
+
+func TestConfirmationScansFirstAndShowsWhatThePreviewHasMissed(t *testing.T) {
+	db := withProfiles(t, 1)
+	recordProfile(t, db, occurrence.RecordOptions{ID: "welcome-customer-7"})
+	larger := clientOf(t, db, eraser).get(eraseLink + "+").confirmErasure()
+	assert.Equal(t, http.StatusConflict, larger.status, "else the script would confirm it")
+	assert.Contains(t, larger.text(), "2 records will be erased")
+	require.Equal(t, 2, countUnerased(t, db))
+	assert.Contains(t, larger.confirmErasure().text(), "Complete 2 records were erased")
 }
 
 func TestErasureTakesOddIDs(t *testing.T) {

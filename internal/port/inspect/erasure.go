@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"context"
+	"strconv"
 	"strings"
 	"time"
 	"unicode"
@@ -33,6 +34,11 @@ const ErasedText = "erased"
 
 // IsSeparator reports whether a character stands between the parts of a name.
 func IsSeparator(r rune) bool { return !unicode.In(r, unicode.Letter, unicode.Number, unicode.Mark) }
+
+// HasCaller reports whether a name is the id that package idempotency gives to a request of this caller.
+func HasCaller(name, caller string) bool {
+	return strings.HasPrefix(name, `"`) && strings.HasPrefix(name, strconv.Quote(caller)+" ")
+}
 
 // HasPart reports whether id is a name, or one or several whole parts of it. id must not be empty.
 func HasPart(name, id string) bool {

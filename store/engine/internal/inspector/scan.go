@@ -42,7 +42,9 @@ func (s *nameScan) add(subject countersign.Subject) {
 	}
 }
 
-func (s *nameScan) hasID(name string) bool { return inspect.HasPart(name, s.id) }
+func (s *nameScan) hasID(name string) bool {
+	return inspect.HasPart(name, s.id) || inspect.HasCaller(name, s.id)
+}
 
 // isRelated reports whether a name has the id as a part, or the id of a job that was found.
 func (s *nameScan) isRelated(name string) bool {

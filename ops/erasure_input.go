@@ -1,0 +1,62 @@
+package ops
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store"
+)
+
+// A mistake in the query finds nothing, and an erasure that finds nothing is complete. So the usual mistakes are repaired or refused.
+
+// searchTypedID searches for an id as it is, or else without the white space that was pasted with it.
+func searchTypedID(ctx context.Context, db store.Backend, q ErasureQuery) (*planner, error) {
+	trimmed := strings.TrimSpace(q.ID)
+	if trimmed != q.ID && q.check() == nil {
+		p, err := newPlanner(ctx, db, q, nil)
+		if err != nil || p.hasWholeMatch() {
+			return p, err
+		}
+	}
+	q.ID = trimmed
+	if err := q.check(); err != nil {
+		return nil, err
+	}
+	return newPlanner(ctx, db, q, nil)
+}
+
+func (p *planner) hasWholeMatch() bool {
+	return slices.ContainsFunc(p.found, func(n *node) bool { return n.match == wholeMatch && !n.isCause })
+}
+
+func (p *planner) checkTenant(ctx context.Context) error {
+	tenant := p.query.Tenant
+	if tenant == "" || slices.ContainsFunc(p.found, func(n *node) bool { return n.tenant == tenant }) {
+		return nil
+	}
+	scopes, err := p.scopes(ctx)
+	if err != nil || slices.ContainsFunc(scopes, func(s countersign.Scope) bool { return s.Namespace == tenant }) {
+		return err
+	}
+	return &countersign.MalformedError{Field: "tenant", Reason: "has no jobs or schedules in this store: check its name"}
+}
+
+// refuseSubject refuses an id that no record has, and that is the subject of one, or the shortened subject of a job.
+func (p *planner) refuseSubject(ctx context.Context) error {
+	if p.hasWholeMatch() {
+		return nil
+	}
+	job, isJob := strings.CutPrefix(strings.TrimSuffix(p.query.ID, "…"), countersign.JobSubject+"/")
+	if !isJob || len(job) < shortIDDigits || !isHex(job) {
+		i, err := p.read(ctx, countersign.Subject(p.query.ID))
+		if isGone(err) || i.State == stateNotAnswered {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return &countersign.MalformedError{Field: "id", Reason: "is the subject of a record: give your own id of the person, or erase that one record by its subject"}
+}

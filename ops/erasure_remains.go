@@ -1,0 +1,181 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/relay"
+)
+
+// findRemains looks, after the walk, at what is next to the records that are taken and may have the person's data. It can as well be
+// somebody else's, so it is not erased. But the erasure is not complete until a person has decided.
+func (p *planner) findRemains(ctx context.Context) error {
+	if p.isCut {
+		return nil
+	}
+	for _, n := range slices.Clone(p.order) {
+		if !n.isTaken {
+			continue
+		}
+		if err := p.checkDoubtful(ctx, n); err != nil {
+			return err
+		}
+		if err := p.checkParent(ctx, n); err != nil {
+			return err
+		}
+	}
+	return p.findUnsent(ctx)
+}
+
+// addRemaining lists a record that stays, and to which a taken one leads.
+func (p *planner) addRemaining(n, above *node, why, obstacle string) {
+	above.taken = append(above.taken, n)
+	if n.isTaken {
+		return
+	}
+	n.isTaken, n.hasData = true, true
+	n.why, n.obstacle = why, obstacle
+	p.order = slices.Insert(p.order, 0, n)
+}
+
+// checkDoubtful keeps a record that has caused one of which nobody knows whose it is. The operator erases one of the two by itself.
+func (p *planner) checkDoubtful(ctx context.Context, n *node) error {
+	for _, below := range n.doubtful {
+		if err := p.readNode(ctx, below); err != nil {
+			return err
+		}
+		if below.isVisited || !below.hasData || n.obstacle != "" {
+			continue
+		}
+		_, names, _ := below.subject.Parse() // the store has made it
+		n.obstacle = fmt.Sprintf(obstacleDoubtful, below.subject, names[len(names)-1])
+	}
+	return nil
+}
+
+// checkParent protects the parent of a child flow if only the child is taken, as with a batch for all customers.
+func (p *planner) checkParent(ctx context.Context, child *node) error {
+	if !child.isFlow() {
+		return nil
+	}
+	id, stepName, isChild := jobstep.ParseChildID(child.job.IdempotencyID)
+	if !isChild {
+		return nil
+	}
+	place := occurrence.ReadOccurrence{Scope: child.job.Scope, ID: id}
+	if err := p.addJobs(ctx, []occurrence.ReadOccurrence{place}); err != nil {
+		return err
+	}
+	parent := p.nodes[jobSubject(id)]
+	if parent == nil || parent.job == nil || parent.isVisited || parent.job.IsErased {
+		return nil
+	}
+	whole, _, err := p.reader.ReadJob(ctx, place)
+	if err != nil {
+		return err
+	}
+	history, damage := flowstore.Decode(whole.Receipts)
+	var outcome *flowstore.Outcome
+	if at := slices.IndexFunc(history.Steps, func(s flowstore.Step) bool { return s.Name == stepName }); at >= 0 {
+		outcome = history.Steps[at].Outcome
+	}
+	isAwaited := !hasEnded(whole) && (outcome == nil || !hasEnded(child.job.Occurrence))
+	if isAwaited && child.obstacle == "" {
+		child.obstacle = fmt.Sprintf(obstacleAwaited, parent.subject)
+	}
+	if damage != nil || hasContent(outcome) {
+		p.addRemaining(parent, child, fmt.Sprintf("It is the parent of %s.", child.subject), fmt.Sprintf(obstacleParent, id))
+		parent.isHeldBack = true
+	}
+	return nil
+}
+
+func hasContent(o *flowstore.Outcome) bool {
+	return o != nil && (o.Failure != nil || !slices.Contains([]string{"", "null", "{}", `""`}, string(o.Result)))
+}
+
+// findUnsent lists the unpublished outbox messages without a key that were committed while a taken job ran. They don't store their
+// cause, and would else be sent after an erasure that was called complete. Only a scan looks for them.
+func (p *planner) findUnsent(ctx context.Context) error {
+	jobs := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return n.job == nil || !n.isTaken || n.until.IsZero() })
+	if !p.query.Scan || len(jobs) == 0 {
+		return nil
+	}
+	unsent, err := p.listUnsent(ctx)
+	if err != nil {
+		return err
+	}
+	listed := 0
+	for _, e := range unsent {
+		at := slices.IndexFunc(jobs, func(n *node) bool { return n.mayHaveSent(e.RequestedAt) })
+		if at < 0 || listed == mostLeftAlone {
+			continue
+		}
+		n := p.addSubject(countersign.NewSubject(countersign.EffectSubject, e.Owner, e.Effect.ID))
+		if n.isVisited || hasOtherID(n.names, p.query.ID) {
+			continue
+		}
+		if err := p.readNode(ctx, n); err != nil {
+			return err
+		}
+		if n.hasData {
+			p.addRemaining(n, jobs[at], fmt.Sprintf("It was sent while %s ran.", jobs[at].subject), obstacleUnsent)
+			listed++
+		}
+	}
+	return nil
+}
+
+// mayHaveSent reports whether a job was probably running at a time. The store does not keep when its attempts ran, and all of a long
+// life would take in everybody's messages. So only its first minute counts, and the last one before its end.
+func (n *node) mayHaveSent(at time.Time) bool {
+	start := n.from
+	if n.job.NotBefore.After(start) {
+		start = n.job.NotBefore
+	}
+	isEarly := isBetween(at, start, start.Add(recordedWithin))
+	isLate := !n.job.EndedAt.IsZero() && at.After(n.job.EndedAt.Add(-recordedWithin))
+	return isBetween(at, n.from, n.until) && (isEarly || isLate)
+}
+
+// listUnsent returns the pending and the parked outbox messages that have no key.
+func (p *planner) listUnsent(ctx context.Context) (all []inspect.Effect, err error) {
+	hasNoKey := func(owner string) bool { return reserved.KeyOf(owner) == "" }
+	for req := (inspect.ListEffects{Limit: pageSize}); ; {
+		page, next, err := p.reader.ListEffects(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, slices.DeleteFunc(page, func(e inspect.Effect) bool { return !hasNoKey(e.Owner) })...)
+		if req.After = next; next == "" {
+			break
+		}
+	}
+	for req := (relay.ListParked{}); ; {
+		page, err := p.db.ListParked(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		for _, parked := range page.Parked {
+			if !hasNoKey(parked.Owner) {
+				continue
+			}
+			e, err := p.readEffect(ctx, parked.Owner, parked.Effect.ID) // for the time of its commit
+			if err != nil && !isGone(err) {
+				return nil, err
+			}
+			all = append(all, inspect.Effect{Owner: parked.Owner, EffectStatus: e})
+		}
+		if req.After = page.Next; page.Next == "" {
+			return all, nil
+		}
+	}
+}
