@@ -203,7 +203,8 @@ const (
 //
 // Other systems know a job by its GlobalID, a step, an undo or a call by its idempotency key, and an effect by its Publication.ID. These
 // are hashes, so Search compares the text with 5,000 unfinished and the latest 1,000 finished records of each state. It compares the
-// evidence of calls, and the ids of outbox messages, with 500 and 100 of them. [Locate] can look at all, and at the results of calls.
+// evidence of calls, and the ids of outbox messages, with 500 and 100 of them. It compares the key of an HTTP request that has a caller
+// with the causes of these jobs, and with 5,000 requests. [Locate] can look at all, and at the results of calls.
 func Search(ctx context.Context, db store.Backend, text string) (Page, error) {
 	s, err := runSearch(ctx, db, text, LocateOptions{})
 	if err != nil {

@@ -111,6 +111,7 @@ func (l *look) jobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 	var items []Item
 	for _, o := range jobs {
 		l.places[o.ID] = occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID}
+		l.noteCancellation(o)
 		i := l.jobItem(o)
 		for _, r := range ofJob[o.ID] {
 			i.checkDelivery(r)

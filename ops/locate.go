@@ -5,13 +5,14 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store"
 )
 
-// mostStories is how many stories [Locate] reads.
+// mostStories is how many stories [Locate] returns. It reads more only while they are short.
 const mostStories = 5
 
 // LocateOptions are options of [Locate]. The zero value is the default.
@@ -38,15 +39,16 @@ type Location struct {
 	// IsPartial says that the text is a unique key, and that a bounded search has not looked at all jobs that can have it.
 	IsPartial bool `json:"partial,omitzero"`
 
-	// Stories has one story for each group of matches that belong together, the one with the worst [Verdict] first. It is empty if
-	// there are more than 5 groups, or if the text names a job kind or a schedule.
+	// Stories has one story for each group of matches that belong together, the one with the worst [Verdict] first. More than 5
+	// groups become one story. Of more than 25 matches, the story has those in the worst state. Stories is empty if the text names a job
+	// kind or a schedule.
 	Stories []Story `json:"stories,omitempty"`
 
 	Note string `json:"note,omitzero"` // why it has found no record, or has no story
 }
 
 // Locate is [Search] with the stories of what it finds. Records belong together if one has caused the other. Outbox messages that have
-// the text as their key belong to the first story.
+// the text as their key or ID belong to the first story, and so do replaced jobs and cancelled reminders.
 func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions) (Location, error) {
 	s, err := runSearch(ctx, db, text, o)
 	if err != nil {
@@ -54,7 +56,7 @@ func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions)
 	}
 	all := s.page.Items
 	found := Location{Matches: slices.Clip(all[:s.matches]), Similar: all[s.matches:], HasMore: s.page.Next != "", IsPartial: s.isKeyPartial, Note: s.note}
-	found.Stories, err = s.tellMatches(ctx, found.Matches, o.ShowOptions)
+	found.Stories, err = s.tellMatches(ctx, strings.TrimSpace(text), found.Matches, o)
 	if _, isUnusable := errors.AsType[*store.UnusableError](err); isUnusable { // as without the keys of encrypted payloads, which the matches don't need
 		found.Note = "The stories of these records can't be read. Open one of them to see why."
 		return found, nil
@@ -63,29 +65,69 @@ func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions)
 }
 
 // tellMatches returns a story for each group of records that belong together.
-func (l *look) tellMatches(ctx context.Context, matches []Item, o ShowOptions) (stories []Story, err error) {
-	if len(matches) > mostOfKind || slices.ContainsFunc(matches, isSetting) {
+func (l *look) tellMatches(ctx context.Context, text string, matches []Item, o LocateOptions) ([]Story, error) {
+	if len(matches) == 0 || slices.ContainsFunc(matches, isSetting) {
 		return nil, nil
 	}
+	sent, err := l.findSentWithID(ctx, text, o)
+	if err != nil {
+		return nil, err
+	}
+	stories, err := l.readGroups(ctx, distinct(slices.Concat(matches, sent)), o.ShowOptions)
+	if err != nil {
+		return nil, err
+	}
+	urgencyOf := func(s Story) urgency { return l.judge(s).worst().urgency }
+	slices.SortStableFunc(stories, func(a, b Story) int { return cmp.Compare(urgencyOf(b), urgencyOf(a)) })
+	if len(stories) > mostStories {
+		for _, other := range stories[1:] {
+			stories[0].join(other)
+		}
+		stories = stories[:1]
+		stories[0].Unknown = append(stories[0].Unknown, "Several of these records have only the id in common: none of them has caused another.")
+	}
+	for n := range stories {
+		l.finish(&stories[n], o.ShowOptions)
+	}
+	if len(stories) > 0 && stories[0].Verdict.State == verdictStates[allDone] {
+		stories[0].Unknown = append(stories[0].Unknown, "Outbox messages don't store their cause. Only those with this id as their key, and recent ones with it as their ID, were looked for.")
+	}
+	return stories, nil
+}
+
+// readGroups reads the stories of some matches, and joins those that belong together.
+func (l *look) readGroups(ctx context.Context, matches []Item, o ShowOptions) (stories []Story, err error) {
+	j := l.judge(Story{Items: matches})
+	isCut := false
+	if len(matches) > mostOfKind {
+		matches = slices.DeleteFunc(slices.Clone(matches), j.hasSuccessor)
+		j.sortWorstFirst(matches)
+		isCut = len(matches) > mostOfKind
+		matches = matches[:min(len(matches), mostOfKind)]
+	}
 	// A story has all that its first record has caused. So it begins with a record that nothing else has caused.
-	matches = slices.Clone(matches)
-	slices.SortStableFunc(matches, func(a, b Item) int { return orderOfTelling(a) - orderOfTelling(b) })
-	read := 0
+	slices.SortStableFunc(matches, func(a, b Item) int { return j.orderOfTelling(a) - j.orderOfTelling(b) })
+	var read, items int
 	for _, match := range matches {
 		if slices.ContainsFunc(stories, func(s Story) bool { return s.has(match.Subject) }) {
 			continue
 		}
-		if read++; read > mostStories {
-			return nil, nil
+		story := Story{Items: []Item{match}, Entries: []Entry{}}
+		if read < mostStories || items < maxItems {
+			story, err = l.readStory(ctx, match.Subject, o)
+		} else {
+			story.cut()
 		}
-		story, err := l.readStory(ctx, match.Subject, o)
 		if isGone(err) {
+			err = nil
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		at := slices.IndexFunc(stories, func(s Story) bool { return isOutboxKey(match) || s.overlaps(story) })
+		read++
+		items += len(story.Items)
+		at := slices.IndexFunc(stories, func(s Story) bool { return isSent(match) || j.isAside(match) || s.overlaps(story) })
 		if at < 0 {
 			stories = append(stories, story)
 			continue
@@ -93,11 +135,15 @@ func (l *look) tellMatches(ctx context.Context, matches []Item, o ShowOptions) (
 		stories[at].join(story)
 	}
 	for n := range stories {
-		stories[n].finish(o, l.now)
+		if isCut {
+			stories[n].cut()
+		}
 	}
-	urgencyOf := func(s Story) urgency { return judge{items: s.Items, now: l.now}.worst().urgency }
-	slices.SortStableFunc(stories, func(a, b Story) int { return cmp.Compare(urgencyOf(b), urgencyOf(a)) })
 	return stories, nil
+}
+
+func (s *Story) cut() {
+	s.join(Story{IsCut: true, Unknown: []string{"Too many records have this id to read the stories of all."}})
 }
 
 // isSetting reports whether an item is a job kind or a schedule. Many records that have nothing else in common share one.
@@ -106,10 +152,10 @@ func isSetting(i Item) bool {
 	return kind == countersign.TriggerSubject || kind == countersign.ScheduleSubject
 }
 
-// isOutboxKey reports whether an item is the owner that carries messages of relay.Send.
-func isOutboxKey(i Item) bool {
+// isSent reports whether an item is a message of relay.Send, or the owner that carries such messages.
+func isSent(i Item) bool {
 	kind, names, err := i.Subject.Parse()
-	return err == nil && kind == countersign.OwnerSubject && reserved.IsOwner(names[0])
+	return err == nil && (kind == countersign.OwnerSubject || kind == countersign.EffectSubject) && reserved.IsOwner(names[0])
 }
 
 func kindOf(s countersign.Subject) string {
@@ -117,9 +163,13 @@ func kindOf(s countersign.Subject) string {
 	return kind
 }
 
-func orderOfTelling(i Item) int {
+func (j judge) orderOfTelling(i Item) int {
 	switch {
-	case isOutboxKey(i):
+	case isSent(i):
+		return 5
+	case j.factsOf(i.Subject).isReplaced:
+		return 4
+	case j.isAside(i):
 		return 3
 	case i.Cause != "":
 		return 2

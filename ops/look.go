@@ -21,6 +21,7 @@ type look struct {
 	queues []countersign.Scope                  // nil until they are read
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
 	waits  map[string]inspect.JobWait           // see [look.readWaits]
+	facts  map[countersign.Subject]*facts       // see [look.factsOf]
 
 	depth        inspect.Depth // of the searches for unique keys and for the jobs of schedules
 	isKeyPartial bool          // such a search for a unique key has not looked at all jobs

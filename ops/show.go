@@ -107,11 +107,11 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 	if err != nil {
 		return Story{}, err
 	}
-	story.finish(o, l.now)
+	l.finish(&story, o)
 	return story, nil
 }
 
-// readStory returns a story that needs [Story.finish].
+// readStory returns a story that needs [look.finish].
 func (l *look) readStory(ctx context.Context, subject countersign.Subject, o ShowOptions) (Story, error) {
 	t := l.newTeller(o)
 	first, err := t.tell(ctx, subject)
@@ -125,17 +125,20 @@ func (l *look) readStory(ctx context.Context, subject countersign.Subject, o Sho
 	if err := t.tellRecorded(ctx, subject, first); err != nil {
 		return Story{}, err
 	}
+	if err := t.openJobs(ctx, &allowance{}); err != nil {
+		return Story{}, err
+	}
 	err = t.tellActs(ctx)
 	return t.story, err
 }
 
 // finish sorts and cuts the entries, and adds the verdict.
-func (s *Story) finish(o ShowOptions, now time.Time) {
+func (l *look) finish(s *Story, o ShowOptions) {
 	slices.SortStableFunc(s.Entries, func(a, b Entry) int { return a.At.Compare(b.At) })
 	s.Earlier = max(len(s.Entries)-o.entries(), 0)
 	s.Entries = s.Entries[s.Earlier:]
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
-	s.Verdict = judge{items: s.Items, isCut: s.IsCut, now: now}.verdict()
+	s.Verdict = l.judge(*s).worst().Verdict
 }
 
 // entries returns how many entries a story has at most.
@@ -149,7 +152,7 @@ func (o ShowOptions) entries() int {
 func (l *look) newTeller(o ShowOptions) *teller {
 	return &teller{
 		look: l, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
-		told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}, descents: new(int),
+		told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
 	}
 }
 
@@ -159,12 +162,15 @@ type teller struct {
 	payloads   bool
 	isThorough bool // the caller wants more than a page
 	mostSteps  int  // in the progress of a flow
+	mostItems  int
+
+	onlyBlockers bool // leave out what the records have recorded or sent, because they don't wait for that
 
 	story    Story
 	told     map[countersign.Subject]bool
 	acts     []audit.Act // that the records have themselves
-	searches int
-	descents *int // see [mostDescents]; the tellers of children share it
+	openings []opening
+	used     *allowance
 }
 
 // relatives say where to look for what belongs to a record.
@@ -243,6 +249,9 @@ func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, 
 		relatives
 	}
 	for next := []open{{subject, r}}; len(next) > 0; next = next[1:] {
+		if t.onlyBlockers {
+			next[0].until = time.Time{}
+		}
 		recorded, err := t.findRecorded(ctx, next[0].subject, next[0].relatives)
 		if err != nil {
 			return err
@@ -255,7 +264,7 @@ func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, 
 			if t.told[s] {
 				continue
 			}
-			if len(t.story.Items) >= maxItems {
+			if len(t.story.Items) >= t.mostItems {
 				t.cut("There is more than is shown here. Look at the last records to see what they have caused.")
 				return nil
 			}
@@ -284,8 +293,8 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 	}
 	req := inspect.FindCaused{Scopes: scopes, Cause: cause, From: r.from, ID: r.id, Limit: maxItems}
 	for n, until := range append([]time.Time{r.until}, r.commits...) {
-		t.searches++
-		if t.searches > maxSearches {
+		t.used.searches++
+		if t.used.searches > maxSearches {
 			t.cut("The jobs that the last records have caused were not looked for. Show these records one by one.")
 			break
 		}

@@ -69,7 +69,9 @@ func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives
 	}
 	t.add(Entry{At: a.At, Subject: s, Stage: stageCommit, What: "answered", Payload: a.Answer})
 	t.unknown("Jobs are only found if they were recorded in the last minute before their message was answered.")
-	return relatives{cause: i.Cause, from: a.At.Add(-recordedWithin), until: a.At, id: strings.TrimPrefix(id, inspect.WithoutCaller(""))}, nil
+	t.factsOf(i.Subject).httpStatus = httpStatusOf(*a)
+	key, _ := inspect.CutCaller(id)
+	return relatives{cause: i.Cause, from: a.At.Add(-recordedWithin), until: a.At, id: key}, nil
 }
 
 func withTrace(text, trace string) string {

@@ -6,62 +6,109 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
 )
 
-// mostDescents is how many children of flows one story opens, to find what keeps them from going on.
-const mostDescents = 8
+// A story has no histories of children, nor of the job that holds an order key. Its verdict depends on them, so it opens these jobs:
+// it reads their own stories, and keeps only the items that are not done.
+const (
+	mostOpened        = 8  // jobs, at all depths together
+	mostItemsOfOpened = 25 // in the story of each
+)
 
-// addBlockers adds the call in doubt, or the stuck descendant, for which one of these children waits. A story has no histories of
-// children, so its verdict would miss them.
-func (t *teller) addBlockers(ctx context.Context, children []Item) error {
-	for _, child := range children {
-		if child.Wait != string(jobwait.InDoubt) && child.Wait != string(jobwait.Children) {
-			continue
-		}
-		if *t.descents >= mostDescents {
-			t.cut("Not all children were opened to see what they wait for.")
+// An opening is a job that the story has yet to open.
+type opening struct {
+	job    countersign.Subject
+	blocks countersign.Subject // the job that waits behind it; empty for a child
+}
+
+// An allowance counts the reads that several tellers share.
+type allowance struct{ searches, opened int }
+
+// findJobAhead notes the job that holds the order key for which another one waits.
+func (t *teller) findJobAhead(ctx context.Context, o occurrence.Occurrence, i Item) error {
+	reader, canTell := t.reader.(inspect.OrderReader)
+	if !canTell || i.Wait != string(jobwait.Ordered) {
+		return nil
+	}
+	ahead, isFound, err := reader.FindJobAhead(ctx, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
+	if isFound {
+		t.places[ahead.ID] = occurrence.ReadOccurrence{Scope: ahead.Scope, ID: ahead.ID}
+		t.openings = append(t.openings, opening{job: jobSubject(ahead.ID), blocks: i.Subject})
+	}
+	return err
+}
+
+// openJobs comes last, so that it can't use up the limits of the story's own records.
+func (t *teller) openJobs(ctx context.Context, used *allowance) error {
+	for _, next := range t.openings {
+		if used.opened >= mostOpened {
+			t.cut("Not all children, or jobs ahead in an order key, were opened to see what they wait for and what they have recorded.")
 			return nil
 		}
-		*t.descents++
-		blockers, err := t.readBlockers(ctx, child.Subject)
-		if err != nil && !isGone(err) {
+		used.opened++
+		if err := t.openJob(ctx, next, used); err != nil && !isGone(err) {
 			return err
-		}
-		for _, i := range blockers {
-			t.item(i)
 		}
 	}
 	return nil
 }
 
-// readBlockers returns the record of a flow that needs attention, after the flow that it belongs to. It returns none if there is none.
-func (t *teller) readBlockers(ctx context.Context, flow countersign.Subject) ([]Item, error) {
+func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error {
 	inner := t.newTeller(ShowOptions{Limit: 1})
-	inner.descents = t.descents
-	r, err := inner.tell(ctx, flow)
+	inner.used = used
+	inner.mostItems = mostItemsOfOpened
+	inner.onlyBlockers = t.onlyBlockers || o.blocks != ""
+	r, err := inner.tell(ctx, o.job)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for _, s := range r.others {
-		if kindOf(s) != countersign.DeliverySubject {
+	if err := inner.tellRecorded(ctx, o.job, r); err != nil {
+		return err
+	}
+	if err := inner.openJobs(ctx, used); err != nil {
+		return err
+	}
+	if inner.story.IsCut {
+		t.cut("Not all that belongs to %s was looked at. Its own story has more.", o.job)
+	}
+	least := wasErased
+	if inner.onlyBlockers { // what has ended, or just waits, is another order's business
+		least = beingRetried
+	}
+	if o.blocks != "" {
+		t.factsOf(o.blocks).ahead = inner.story.Items[0]
+	}
+	for _, i := range t.judge(inner.story).itemsFrom(least) {
+		if slices.ContainsFunc(t.story.Items, func(own Item) bool { return own.Subject == i.Subject }) {
 			continue
 		}
-		call, err := t.read(ctx, s)
-		if err != nil && !isGone(err) {
-			return nil, err
+		if o.blocks != "" {
+			t.factsOf(i.Subject).blocks = o.blocks
 		}
-		if slices.Contains(call.Actions, Found) {
-			inner.item(call)
+		t.told[i.Subject] = true // the children that are no items are marked as told, too
+		t.story.Items = append(t.story.Items, i)
+	}
+	return nil
+}
+
+// itemsFrom returns the records that have at least some urgency, the worst first. Each comes after its causes. The paused job kinds
+// follow, because they have the action that helps.
+func (j judge) itemsFrom(least urgency) (items []Item) {
+	urgent := slices.DeleteFunc(slices.Clone(j.items), func(i Item) bool { return j.examine(i).urgency < least })
+	j.sortWorstFirst(urgent)
+	for _, i := range urgent[:min(len(urgent), mostItemsOfOpened)] {
+		chain := []Item{i}
+		for cause, isKnown := j.find(i.Cause); isKnown && len(chain) < len(j.items); cause, isKnown = j.find(cause.Cause) {
+			chain = slices.Insert(chain, 0, cause)
+		}
+		items = append(items, chain...)
+	}
+	for _, i := range j.items {
+		if i.State == statePaused && len(urgent) > 0 {
+			items = append(items, i)
 		}
 	}
-	j := judge{items: inner.story.Items, now: t.now}
-	v := j.verdict()
-	if !v.NeedsAttention {
-		return nil, nil
-	}
-	blocker, _ := j.find(v.Subject)
-	if cause, isKnown := j.find(blocker.Cause); isKnown {
-		return []Item{cause, blocker}, nil
-	}
-	return []Item{blocker}, nil
+	return distinct(items)
 }

@@ -61,7 +61,8 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r
 	if len(h.Steps)+len(h.Signals) > 0 {
 		t.story.Flows = append(t.story.Flows, h.progress(mostSteps))
 	}
-	return t.addBlockers(ctx, t.addChildren(h, steps))
+	t.addChildren(h, steps)
+	return nil
 }
 
 // readChildren reads the jobs of the children that some steps have started, without their histories.
@@ -93,33 +94,45 @@ func (t *teller) readChildren(ctx context.Context, h *history, steps []flowstore
 	return nil
 }
 
-// addChildren adds the items of the children that matter most, and keeps the story from telling the history of any. It returns
-// those that it has added.
-func (t *teller) addChildren(h *history, steps []flowstore.Step) []Item {
+// addChildren adds the items of the children that matter most, and keeps the story from telling the history of any.
+func (t *teller) addChildren(h *history, steps []flowstore.Step) {
+	lastWait := 0
+	for _, s := range steps {
+		if s.Kind == flowstore.KindWait && s.Outcome != nil {
+			lastWait = max(lastWait, s.Position)
+		}
+	}
 	var items []Item
 	for _, s := range steps {
 		if child, isKnown := h.childItems[s.Name]; isKnown {
+			t.factsOf(child.Subject).isAwaited = s.Position < lastWait
 			items = append(items, child)
 		}
 	}
-	order := []string{ // the most urgent is last
-		string(occurrence.InProgress), stateWaiting, string(jobwait.Children), string(occurrence.Cancelled), stateFailed, stateRetrying, stateHeld, string(jobwait.InDoubt),
+	j := t.judge(Story{Items: items})
+	rank := func(i Item) urgency {
+		if i.Wait == string(jobwait.Children) || i.Wait == string(jobwait.Ordered) { // what it waits for can be stuck
+			return hasFailed
+		}
+		found, _ := j.judgeJob(i)
+		return found
 	}
-	rank := func(i Item) int { return max(slices.Index(order, i.State), slices.Index(order, i.Wait)) }
 	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(rank(b), rank(a)) })
-	shown := min(len(items), mostChildren, max(maxItems-len(t.story.Items), 0))
+	shown := min(len(items), mostChildren, max(t.mostItems-len(t.story.Items), 0))
 	for _, i := range items[:shown] {
+		if !t.told[i.Subject] {
+			t.openings = append(t.openings, opening{job: i.Subject})
+		}
 		t.item(i)
 	}
 	if shown < len(items) {
-		t.unknown("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, jobSubject(h.job.ID))
+		t.cut("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, jobSubject(h.job.ID))
 	}
 	for _, s := range h.Steps {
 		if s.Child != nil {
 			t.told[jobSubject(h.childOf(s).ID)] = true
 		}
 	}
-	return items[:shown]
 }
 
 // addCallsOfFlow adds the last calls to the relatives, and notes those that are in doubt.

@@ -48,6 +48,12 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err := t.addFailures(ctx, o, i); err != nil {
 		return relatives{}, err
 	}
+	if err := t.noteErasure(ctx, o); err != nil {
+		return relatives{}, err
+	}
+	if err := t.findJobAhead(ctx, o, i); err != nil {
+		return relatives{}, err
+	}
 	t.noteAct(i.Subject, Retry, o.RetriedBy)
 	if o.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
 		r.until = o.EndedAt

@@ -150,12 +150,15 @@ func (t *teller) findSent(ctx context.Context, r relatives) (sent []countersign.
 	if r.id == "" || r.until.IsZero() || durable.CheckOwner(owner) != nil {
 		return nil, nil
 	}
-	_, err = t.effects(ctx, owner, func(e relay.EffectStatus) {
+	isAll, err := t.effects(ctx, owner, func(e relay.EffectStatus) {
 		const clockError = 5 * time.Millisecond // a transaction estimates the time of a server again for each request
 		if !e.RequestedAt.Before(r.from) && !e.RequestedAt.After(r.until.Add(clockError)) {
 			sent = append(sent, countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID))
 		}
 	})
+	if !isAll {
+		t.cut("Too many outbox messages have the key %s to look at all of them.", r.id)
+	}
 	if len(sent) > 0 {
 		t.unknown("Outbox messages don't store their cause. Those here have the key %s, and were sent at the same time.", r.id)
 	}
@@ -199,24 +202,43 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 		return err
 	}
 	added := map[string]bool{}
+	var unsent []Item
 	add := func(e relay.EffectStatus) {
 		if added[e.Effect.ID] {
 			return
 		}
 		added[e.Effect.ID] = true
-		if e.Receipt == nil && len(t.story.Items) < maxItems {
-			t.item(effectItem(id, e))
+		if e.Receipt == nil || e.Receipt.Outcome != durable.Applied {
+			unsent = append(unsent, effectItem(id, e))
 		}
 		t.addEffect(id, e, requesters[e.Effect.AcceptedAt])
 	}
 	hasAllEffects, err := t.effects(ctx, id, add)
-	if err != nil || hasAllMessages && hasAllEffects {
+	if err != nil {
 		return err
 	}
-	t.cut("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
-	pending, err := t.firstPending(ctx, id)
-	for _, e := range pending {
-		add(e)
+	if !hasAllMessages || !hasAllEffects {
+		t.cut("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
+		pending, err := t.firstPending(ctx, id)
+		if err != nil {
+			return err
+		}
+		for _, e := range pending {
+			add(e)
+		}
 	}
-	return err
+	t.addUnsent(unsent)
+	return nil
+}
+
+// addUnsent adds the items of effects that were not published. If there are too many, it adds those in the worst state.
+func (t *teller) addUnsent(unsent []Item) {
+	if room := max(t.mostItems-len(t.story.Items), 1); len(unsent) > room {
+		t.cut("Only %d of the outbox messages that were not sent are among the records.", room)
+		t.judge(t.story).sortWorstFirst(unsent)
+		unsent = unsent[:room]
+	}
+	for _, i := range unsent {
+		t.item(i)
+	}
 }

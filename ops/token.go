@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -18,6 +19,9 @@ const (
 	unfinishedForEvidence = 500
 	finishedForEvidence   = 100
 )
+
+// mostRequests is how many HTTP requests a search for the key of an unknown caller looks at.
+const mostRequests = 5_000
 
 // tokenForms recognise the keys that the library makes.
 var tokenForms = map[inspect.TokenKind]*regexp.Regexp{
@@ -62,6 +66,17 @@ func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (i
 			return items, "", err
 		}
 	}
+	limit := mostRequests
+	if o.Scan {
+		limit = math.MaxInt
+	}
+	subjects, err := finder.FindRequestsByKey(ctx, text, limit)
+	if err != nil {
+		return nil, "", err
+	}
+	if items, err = l.readMatches(ctx, subjects); err != nil || len(items) > 0 {
+		return items, "", err
+	}
 	switch {
 	case o.Scan:
 		return nil, "", nil
@@ -70,7 +85,23 @@ func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (i
 	default:
 		note = "As the evidence of a call or the id of an outbox message, it was only compared with the first %d unfinished and the latest %d finished records of each state."
 	}
-	return nil, fmt.Sprintf(note, requests[0].Unfinished, requests[0].Finished) + " The command countersign find -scan looks at all.", nil
+	note += " As the key of an HTTP request with a caller, it was compared with the causes of such jobs, and with %d requests."
+	return nil, fmt.Sprintf(note, requests[0].Unfinished, requests[0].Finished, mostRequests) + " The command countersign find -scan looks at all.", nil
+}
+
+// findSentWithID returns the messages of relay.Send that have a text as their ID, whatever their key is. No index leads to them.
+func (l *look) findSentWithID(ctx context.Context, text string, o LocateOptions) ([]Item, error) {
+	finder, canFind := l.reader.(inspect.TokenFinder)
+	if !canFind || countersign.CheckIdentity("id", text) != nil {
+		return nil, nil
+	}
+	requests := tokenRequests(text, o)
+	subjects, err := finder.FindEffectByToken(ctx, requests[len(requests)-1])
+	if err != nil {
+		return nil, err
+	}
+	items, err := l.readMatches(ctx, subjects)
+	return slices.DeleteFunc(items, func(i Item) bool { return !isSent(i) }), err
 }
 
 // searchToken asks the ledger first, because it stores its keys, and has the calls in doubt.
@@ -114,7 +145,7 @@ func (l *look) readMatches(ctx context.Context, subjects []countersign.Subject) 
 	}
 	for _, w := range distinct(wanted) {
 		i, err := l.read(ctx, w.Subject)
-		if isGone(err) {
+		if isGone(err) || (err == nil && i.State == stateNotAnswered) { // a job can outlive the request that has recorded it
 			continue
 		}
 		if err != nil {

@@ -3,6 +3,7 @@ package ops
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -17,7 +18,8 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// A Verdict says in a sentence how the records of a story are. The one in the worst state decides.
+// A Verdict says in a sentence how the records of a story are. The one in the worst state decides. A replaced job, a reminder that was
+// cancelled before its time, and a child whose end its parent has waited for don't decide for others: the text only mentions them.
 type Verdict struct {
 	// State is, from the worst to the best: "in_doubt", "held", "quarantined", "parked", "failing", "paused", "retrying", "failed",
 	// "running", "waiting", "unknown", "cancelled", "erased" or "done".
@@ -66,24 +68,32 @@ var verdictStates = map[urgency]string{
 
 // A judge finds the verdict of a story.
 type judge struct {
+	*look
 	items []Item
 	isCut bool // see [Story].IsCut
-	now   time.Time
 }
 
-// verdict returns the zero value for the story of a job kind or a schedule, whose jobs have nothing to do with each other.
-func (j judge) verdict() Verdict {
-	return j.worst().Verdict
-}
+func (l *look) judge(s Story) judge { return judge{look: l, items: s.Items, isCut: s.IsCut} }
 
+// worst returns the zero value for the story of a job kind or a schedule, whose jobs have nothing to do with each other.
 func (j judge) worst() (worst finding) {
 	if isSetting(j.items[0]) {
 		return worst
 	}
-	counts := map[urgency]int{}
-	for _, i := range j.items {
+	var asides []finding
+	var judged, done int
+	for n, i := range j.items {
 		v := j.examine(i)
-		counts[v.urgency]++
+		switch {
+		case v.urgency == noSay, n > 0 && j.hasSuccessor(i):
+			continue
+		case n > 0 && j.isAside(i):
+			asides = append(asides, v)
+			continue
+		case v.urgency == allDone:
+			done++
+		}
+		judged++
 		if v.urgency > worst.urgency {
 			worst = v
 		}
@@ -91,19 +101,66 @@ func (j judge) worst() (worst finding) {
 	if worst.urgency == noSay { // a call whose job is gone
 		worst = finding{Verdict{Subject: j.items[0].Subject, Text: j.nameOf(j.items[0]) + " has no job any more."}, notKnown}
 	}
-	others := len(j.items) - counts[noSay] - 1
+	worst.Text = j.behindOrderKey(worst.Subject) + worst.Text
+	// The store does not know the cause of every record, so no sentence speaks of all that belongs to an order.
+	others := judged - 1
 	switch {
-	case j.isCut && worst.urgency < onPause:
-		worst.Text += " Not all records that belong to it were looked at."
-	case others <= 0:
+	case len(asides) > 0 && worst.urgency == allDone:
+		worst.Text += mention(asides)
+	case j.isCut, len(asides) > 0, others <= 0:
+	case worst.urgency == allDone && others == 1:
+		worst.Text += " So is the other record that was found."
 	case worst.urgency == allDone:
-		worst.Text += " So is everything that belongs to it."
-	case counts[allDone] == others:
-		worst.Text += " Everything else is done."
+		worst.Text += fmt.Sprintf(" So are the %d other records that were found.", others)
+	case done == others:
+		worst.Text += " All else that was found is done."
+	}
+	if j.isCut {
+		worst.Text += " Not all records that belong to it were looked at."
 	}
 	worst.State = verdictStates[worst.urgency]
 	worst.NeedsAttention = worst.urgency >= onPause
 	return worst
+}
+
+// isAside reports whether a job has ended without success in a way that is normal for an order that succeeds.
+func (j judge) isAside(i Item) bool {
+	f := j.factsOf(i.Subject)
+	isUnsuccessful := i.State == stateFailed || i.State == stateEnded || i.State == string(occurrence.Cancelled)
+	return isUnsuccessful && !f.isErased && (f.isReplaced || f.isCalledOff || f.isAwaited)
+}
+
+// hasSuccessor reports whether a job was replaced, and the story has one of its kind that was not.
+func (j judge) hasSuccessor(i Item) bool {
+	return j.factsOf(i.Subject).isReplaced && slices.ContainsFunc(j.items, func(other Item) bool {
+		return other.Name == i.Name && !isSetting(other) && !j.factsOf(other.Subject).isReplaced
+	})
+}
+
+// mention returns the sentences about jobs that don't decide.
+func mention(asides []finding) string {
+	worst := slices.MaxFunc(asides, func(a, b finding) int { return cmp.Compare(a.urgency, b.urgency) })
+	if len(asides) == 1 {
+		return " " + worst.Text
+	}
+	return fmt.Sprintf(" %s In all, %d of its jobs have not completed.", worst.Text, len(asides))
+}
+
+// behindOrderKey returns the sentence that leads to a record of another order, or "".
+func (j judge) behindOrderKey(s countersign.Subject) string {
+	waiting, isBlocked := j.find(j.factsOf(s).blocks)
+	if !isBlocked {
+		return ""
+	}
+	return j.nameOf(waiting) + " waits behind an earlier job with its order key. "
+}
+
+func (j judge) sortWorstFirst(items []Item) {
+	urgencies := map[countersign.Subject]urgency{}
+	for _, i := range items {
+		urgencies[i.Subject] = j.examine(i).urgency
+	}
+	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(urgencies[b.Subject], urgencies[a.Subject]) })
 }
 
 func (j judge) examine(i Item) finding {
@@ -114,7 +171,7 @@ func (j judge) examine(i Item) finding {
 	case countersign.JobSubject:
 		v.urgency, predicate = j.judgeJob(i)
 	case countersign.MessageSubject:
-		v.urgency, predicate = judgeMessage(i)
+		v.urgency, predicate = j.judgeMessage(i)
 	case countersign.EffectSubject:
 		v.urgency, predicate = j.judgeEffect(i)
 	case countersign.DeliverySubject:
@@ -125,7 +182,7 @@ func (j judge) examine(i Item) finding {
 			v.urgency = noSay
 		}
 	case countersign.OwnerSubject:
-		v.urgency, predicate = judgeOwner(i)
+		v.urgency, predicate = j.judgeOwner(i)
 	case countersign.PartitionSubject:
 		v.urgency, predicate = judgePartition(i)
 	}
@@ -159,7 +216,7 @@ func (j judge) nameOf(i Item) string {
 		return fmt.Sprintf("The outbox message %s of %s", i.Title, names[0])
 	case countersign.OwnerSubject:
 		if reserved.IsOwner(names[0]) {
-			return "Each outbox message " + withKey(names[0])
+			return "Each outbox message that was found " + withKey(names[0])
 		}
 		return "The owner " + names[0]
 	case countersign.PartitionSubject:
@@ -192,6 +249,14 @@ func (j judge) titleOfFlow(i Item) string {
 }
 
 func (j judge) judgeJob(i Item) (urgency, string) {
+	switch f := j.factsOf(i.Subject); {
+	case f.isErased && i.State == string(occurrence.Completed):
+		return wasErased, "is done, and its data is erased"
+	case f.isErased:
+		return wasErased, "was erased, and never runs again"
+	case f.isReplaced:
+		return wasCancelled, "was replaced by a later job with its unique key" + phrase(" at ", i.Since)
+	}
 	switch i.State {
 	case string(occurrence.Completed):
 		return allDone, "is done"
@@ -216,7 +281,8 @@ func (j judge) judgeJob(i Item) (urgency, string) {
 
 func (j judge) judgeWait(i Item) (urgency, string) {
 	wait := jobwait.Wait(i.Wait)
-	isPaused := slices.ContainsFunc(j.items, func(t Item) bool { return t.State == statePaused && t.Name == i.Name && t.Tenant == i.Tenant })
+	isPaused := j.waits[strings.TrimPrefix(string(i.Subject), countersign.JobSubject+"/")].IsPaused
+	isPaused = isPaused || slices.ContainsFunc(j.items, func(t Item) bool { return t.State == statePaused && t.Name == i.Name && t.Tenant == i.Tenant })
 	switch {
 	case wait == jobwait.InDoubt:
 		return jobInDoubt, "is in doubt: nobody knows whether one of its calls has happened"
@@ -235,6 +301,9 @@ func (j judge) judgeWait(i Item) (urgency, string) {
 	case jobwait.RateLimited:
 		return stillWaiting, "waits for the rate limit of its job kind"
 	case jobwait.Ordered:
+		if ahead := j.factsOf(i.Subject).ahead; ahead.Subject != "" {
+			return stillWaiting, "waits behind " + ahead.Title + ", an earlier job with its order key"
+		}
 		return stillWaiting, "waits behind an earlier job with its order key"
 	}
 	if i.Due.After(j.now) {
@@ -258,7 +327,10 @@ func phrase(words string, t time.Time) string {
 	return words + formatTime(t)
 }
 
-func judgeMessage(i Item) (urgency, string) {
+func (j judge) judgeMessage(i Item) (urgency, string) {
+	if status := j.factsOf(i.Subject).httpStatus; status >= http.StatusBadRequest {
+		return hasFailed, fmt.Sprintf("was answered with the HTTP status %d, and each retry gets the same", status)
+	}
 	switch i.State {
 	case stateRefused:
 		return hasFailed, "was refused by its handler"
@@ -320,14 +392,21 @@ func judgeDelivery(i Item) (urgency, string) {
 	return stillWaiting, "has arrived, and is not finished yet"
 }
 
-func judgeOwner(i Item) (urgency, string) {
+func (j judge) judgeOwner(i Item) (urgency, string) {
+	_, owner, _ := i.Subject.Parse()
+	hasUnsent := slices.ContainsFunc(j.items, func(e Item) bool {
+		kind, names, _ := e.Subject.Parse()
+		return kind == countersign.EffectSubject && names[0] == owner[0] && e.State != string(durable.Applied)
+	})
 	switch {
 	case i.State == stateErased:
 		return wasErased, "was erased"
-	case isOutboxKey(i):
+	case hasUnsent:
+		return noSay, ""
+	case isSent(i):
 		return allDone, "is done"
 	}
-	return allDone, "is " + i.State + ", and its outbox messages are done"
+	return allDone, "is " + i.State + ", and each of its outbox messages that was found is done"
 }
 
 func judgePartition(i Item) (urgency, string) {

@@ -65,7 +65,7 @@ func TestVerdictFollowsAJobWithAnotherIDUntilItIsDone(t *testing.T) {
 	})
 	require.NoError(t, err)
 	text := func() string { return onlyVerdict(t, s.db, "order-1").Text }
-	assert.Regexp(t, `^The job mail mail-77 is scheduled for .* UTC. Everything else is done.$`, text())
+	assert.Regexp(t, `^The job mail mail-77 is scheduled for .* UTC. All else that was found is done.$`, text())
 	s.Advance(time.Hour)
 	assert.Contains(t, text(), "is due, and waits for a worker")
 
@@ -79,7 +79,7 @@ func TestVerdictFollowsAJobWithAnotherIDUntilItIsDone(t *testing.T) {
 	failure = nil
 	s.Advance(time.Hour)
 	s.work()
-	assert.Equal(t, "The message place order-1 is done. So is everything that belongs to it.", text())
+	assert.Equal(t, "The message place order-1 is done. So is the other record that was found.", text())
 }
 
 func TestVerdictSaysWhatAFlowWaitsFor(t *testing.T) {
@@ -135,7 +135,9 @@ func TestUnrelatedMatchesKeepTheirOwnVerdictsAndPrefixesGetNone(t *testing.T) {
 	}
 	many := locate(t, shop.DB, "many")
 	assert.Len(t, many.Matches, 6)
-	assert.Empty(t, many.Stories)
+	require.Len(t, many.Stories, 1)
+	assert.Subset(t, subjects(many.Stories[0].Items), subjects(many.Matches))
+	assert.False(t, many.Stories[0].IsCut)
 }
 
 func TestOutboxMessagesWithTheIDAsKeyBelongToTheStory(t *testing.T) {

@@ -75,8 +75,8 @@ func (c *call) findItems(ctx context.Context, id string) ([]ops.Item, []ops.Stor
 	case c.scan && c.prefix:
 		return nil, nil, c.misused("-scan can't be combined with -prefix")
 	case c.scan:
-		if whole, err = ops.Scan(ctx, c.db, id); err != nil || len(whole) > 0 {
-			return whole, nil, err
+		if whole, err = ops.Scan(ctx, c.db, id); err != nil {
+			return nil, nil, err
 		}
 	case !c.prefix:
 		if whole, err = ops.Find(ctx, c.db, id); err != nil {

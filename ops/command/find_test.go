@@ -24,6 +24,7 @@ func TestFindPrintsTheVerdictBesideItsTable(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(out, "\n"))
 	assert.True(t, strings.HasPrefix(errs, verdict), errs)
 	assert.Contains(t, s.run(0, "show order-1"), verdict)
+	assert.Contains(t, s.run(0, "find -scan order-1"), verdict)
 
 	var line struct {
 		ops.Item

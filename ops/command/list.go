@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -83,13 +84,20 @@ func remarkOn(i ops.Item) string {
 }
 
 func (c *call) printSchedules(all []ops.Item) error {
-	out := c.table("SUBJECT", "STATE", "NEXT (UTC)", "TITLE", "ERROR")
+	out := c.table("SUBJECT", "STATE", "NEXT (UTC)", "TITLE", "ERROR", "LAST RUN")
 	for _, i := range all {
 		next := "never"
 		if !i.Due.IsZero() {
 			next = i.Due.UTC().Format(time.RFC3339)
 		}
-		out.row(string(i.Subject), i.State, next, i.Title, firstLine(i.Error))
+		out.row(string(i.Subject), i.State, next, i.Title, firstLine(i.Error), lastRunOf(i))
 	}
 	return out.Flush()
+}
+
+// lastRunOf returns the time and the state of a schedule's last run, from its note.
+func lastRunOf(schedule ops.Item) string {
+	_, run, _ := strings.Cut(schedule.Note, "Last run: ")
+	run, _, _ = strings.Cut(run, ", "+countersign.JobSubject+"/")
+	return cmp.Or(run, "none found")
 }

@@ -15,11 +15,7 @@ import (
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
-	subject, err := c.subjectToShow(ctx, c.args[0])
-	if err != nil {
-		return false, err
-	}
-	s, err := ops.Show(ctx, c.db, subject, ops.ShowOptions{Payloads: c.payload, Limit: c.limit})
+	s, err := c.storyToShow(ctx, c.args[0])
 	if err != nil {
 		return false, err
 	}
@@ -75,17 +71,28 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 	return false, nil
 }
 
-// subjectToShow is [call.subject], and also takes an idempotency key, or an id whose records all belong together.
-func (c *call) subjectToShow(ctx context.Context, arg string) (countersign.Subject, error) {
+// storyToShow takes what [call.subject] takes, an idempotency key, or an id whose records all belong together. For an id, the story
+// and its verdict are those of find.
+func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
+	o := ops.ShowOptions{Payloads: c.payload, Limit: c.limit}
 	subject, err := c.subject(ctx, arg)
-	if err == nil || isSubject(arg) {
-		return subject, err
+	if !isSubject(arg) {
+		// The result of a call counts as its evidence only with payloads.
+		found, locateErr := ops.Locate(ctx, c.db, arg, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true, Limit: c.limit}})
+		if locateErr == nil && len(found.Stories) == 1 && (err != nil || found.Stories[0].Items[0].Subject == subject) {
+			story := found.Stories[0]
+			for n := range story.Entries {
+				if !c.payload {
+					story.Entries[n].Payload = nil
+				}
+			}
+			return story, nil
+		}
 	}
-	found, locateErr := c.locate(ctx, arg)
-	if locateErr != nil || len(found.Stories) != 1 {
-		return "", err
+	if err != nil {
+		return ops.Story{}, err
 	}
-	return found.Stories[0].Items[0].Subject, nil
+	return ops.Show(ctx, c.db, subject, o)
 }
 
 // printState prints how a record is, with its error and its note.

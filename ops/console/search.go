@@ -14,6 +14,7 @@ type searchPage struct {
 	Story        *storyPage
 	Verdicts     []*verdictCard // of several stories
 	Records      []record
+	HasUntold    bool // some of the records have the id itself, and are not in the story
 	HasMore      bool
 	Note         string
 	FindArgument string // the text as a word of a shell, if the search has not looked at all jobs
@@ -34,7 +35,11 @@ func showSearch(r *request) (response, error) {
 	listed := slices.Concat(found.Matches, found.Similar)
 	if len(found.Stories) == 1 {
 		data.Story = new(r.storyPage(found.Stories[0]))
-		listed = found.Similar
+		untold := slices.DeleteFunc(found.Matches, func(match ops.Item) bool {
+			return slices.ContainsFunc(found.Stories[0].Items, func(i ops.Item) bool { return i.Subject == match.Subject })
+		})
+		data.HasUntold = len(untold) > 0
+		listed = slices.Concat(untold, found.Similar)
 	} else {
 		for _, story := range found.Stories {
 			data.Verdicts = append(data.Verdicts, r.verdictOf(story))

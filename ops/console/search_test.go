@@ -24,7 +24,7 @@ func TestPaymentInDoubtIsResolvedInTwoClicksAfterTheSearch(t *testing.T) {
 
 	found.click("It happened").submit("reason", "the bank has it", "evidence", "ch_1")
 	shop.Work(t)
-	assert.Contains(t, ann.search("order-4").text(), "Everything else is done.")
+	assert.Contains(t, ann.search("order-4").text(), "All else that was found is done.")
 	assert.Contains(t, ann.get("?page=audit").text(), "ann Resolved as happened call charge of checkout order-4")
 }
 

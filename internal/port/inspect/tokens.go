@@ -18,6 +18,10 @@ type TokenFinder interface {
 
 	// FindEffectByToken returns the effect that is published under this id, or those that have it as their own.
 	FindEffectByToken(ctx context.Context, req FindToken) ([]countersign.Subject, error)
+
+	// FindRequestsByKey returns the HTTP requests of all callers that have this Idempotency-Key. It looks at the first limit requests, in
+	// the order of their routes and callers. FindJobByToken also returns a request, if it has recorded one of the jobs.
+	FindRequestsByKey(ctx context.Context, key string, limit int) ([]countersign.Subject, error)
 }
 
 // A TokenKind says what a token can be, by its form.

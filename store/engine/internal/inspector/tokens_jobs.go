@@ -73,6 +73,9 @@ func (s *jobSearch) searchState(ctx context.Context, scopes []countersign.Scope,
 		if err != nil {
 			return nil, err
 		}
+		if requests := requestsOf(page.Occurrences, s.Token); len(requests) > 0 {
+			return requests, nil
+		}
 		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return o.Epoch == 0 }) // no handler has seen it
 		if found, err := s.searchJobs(ctx, jobs); err != nil || len(found) > 0 || page.Next == "" {
 			return found, err

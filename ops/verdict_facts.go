@@ -1,0 +1,69 @@
+package ops
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/once"
+)
+
+// facts are what a verdict must know about a record, and what its item does not say.
+type facts struct {
+	isErased    bool
+	isReplaced  bool // by a later job with its unique key
+	isCalledOff bool // it was recorded for a later time, and cancelled before that, as a reminder is
+	isAwaited   bool // it is a child, and its parent has gone on after a wait
+	httpStatus  int  // of the stored response, if it is a request of package idempotency
+
+	ahead  Item                // the job that holds its order key
+	blocks countersign.Subject // the job that waits for this record only because of an order key
+}
+
+// factsOf returns the facts that a look has collected, for reading and for writing.
+func (l *look) factsOf(s countersign.Subject) *facts {
+	if l.facts == nil {
+		l.facts = map[countersign.Subject]*facts{}
+	}
+	if l.facts[s] == nil {
+		l.facts[s] = &facts{}
+	}
+	return l.facts[s]
+}
+
+// noteCancellation notes why a job was cancelled.
+func (l *look) noteCancellation(o occurrence.Occurrence) {
+	if o.State != occurrence.Cancelled || o.Epoch > 0 {
+		return
+	}
+	f := l.factsOf(jobSubject(o.ID))
+	f.isReplaced = o.CancelledBy.Operator == queuerules.Replacer && strings.HasPrefix(o.CancelledBy.Reason, "replaced")
+	f.isCalledOff = o.NotBefore.After(o.EndedAt)
+}
+
+// noteErasure tells an erased job from a pruned one, if the store can. o must have been read with its payload.
+func (l *look) noteErasure(ctx context.Context, o occurrence.Occurrence) error {
+	reader, canTell := l.reader.(inspect.ErasureReader)
+	if !canTell || !hasEnded(o) || len(o.Payload) > 0 {
+		return nil
+	}
+	found, err := reader.ReadErasable(ctx, []occurrence.ReadOccurrence{{Scope: o.Scope, ID: o.ID}})
+	l.factsOf(jobSubject(o.ID)).isErased = len(found) == 1 && found[0].IsErased
+	return err
+}
+
+// httpStatusOf returns the status of a response that package idempotency has stored, and 0 for any other answer.
+func httpStatusOf(a once.Answered) int {
+	var response struct {
+		Run    string `json:"run"`
+		Status int    `json:"status"`
+	}
+	if !inspect.IsRoute(a.Handler) || json.Unmarshal(a.Answer, &response) != nil || response.Run == "" {
+		return 0
+	}
+	return response.Status
+}
