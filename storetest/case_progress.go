@@ -54,6 +54,7 @@ func resetAttempts(t T, h Harness) {
 		}
 	}
 	attempts := 0
+	var failingSince time.Time
 	for n := range len(steps) + 1 {
 		for failures := 1; failures < limit; failures++ {
 			attempts++
@@ -61,6 +62,11 @@ func resetAttempts(t T, h Harness) {
 			if got := o.Attempt - o.UncountedAttempts; got != failures {
 				t.Fatalf("after %d steps: want %d attempts that count, got %d", n, failures, got)
 			}
+			isFirstFailure := failures == 1
+			if o.FailingSince.Before(failingSince) || o.FailingSince.After(failingSince) != isFirstFailure {
+				t.Fatalf("after %d steps and %d failures: the job is failing since %v, and before it was since %v", n, failures, o.FailingSince, failingSince)
+			}
+			failingSince = o.FailingSince
 			f.db.clock.pass(occurrence.FirstRetry << (failures - 1)) // the back-off has begun again too
 		}
 	}

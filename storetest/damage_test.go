@@ -257,6 +257,9 @@ var excusedDamages = []string{
 	`\.WakeOccurrence\.LeaseUntil`,
 	`\.ObserveOccurrences\..*GivenUpAt`,
 
+	// See isOutsideTheModel.
+	`\.FailingSince\b`,
+
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,
 

@@ -2,6 +2,7 @@ package storetest
 
 import (
 	"maps"
+	"time"
 
 	"github.com/countersign/countersign/occurrence"
 )
@@ -16,6 +17,9 @@ const (
 var progressMutants = []mutant{
 	{"counts all attempts", resetsAttempts, returns(func(_ *broken, _ occurrence.ReadOccurrence, o *occurrence.Occurrence, _ *error) {
 		o.UncountedAttempts = 0
+	})},
+	{"does not say since when a job fails", resetsAttempts, returns(func(_ *broken, _ occurrence.ReadOccurrence, o *occurrence.Occurrence, _ *error) {
+		o.FailingSince = time.Time{}
 	})},
 	{"takes a hold for a failure", holdsJobs, sends(func(_ *broken, r *occurrence.FailOccurrence) { r.Hold = false })},
 	{"claims compensations apart from their jobs", compensatesInOrder + " " + compensatesInLimits, sends(func(_ *broken, r *occurrence.ClaimOccurrences) {

@@ -115,12 +115,16 @@ func orEmpty(s string) string {
 	return s
 }
 
+// isOutsideTheModel reports whether a field is left out of comparisons. The wording of a message is no part of the contract. An adapter
+// that decides about jobs by itself can leave FailingSince zero, so that field has a case of its own.
+func isOutsideTheModel(field string) bool { return field == "Message" || field == "FailingSince" }
+
 func showStruct(v reflect.Value, newline string) string {
 	var parts []string
 	indented := newline + "  "
 	for _, f := range exportedFields(v.Type()) {
 		field := v.Field(f.index)
-		if f.name == "Message" || field.IsZero() {
+		if isOutsideTheModel(f.name) || field.IsZero() {
 			continue
 		}
 		value := show(field, indented)
