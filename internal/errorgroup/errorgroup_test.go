@@ -1,8 +1,10 @@
 package errorgroup_test
 
 import (
+	"encoding/base64"
 	"fmt"
 	"math/rand/v2"
+	"runtime/debug"
 	"strings"
 	"testing"
 	"time"
@@ -15,24 +17,37 @@ import (
 
 func TestErrorsThatDifferInIDsAndNumbersHaveOnePattern(t *testing.T) {
 	for want, texts := range map[string][]string{
-		"no field VATNumber":      {"no field VATNumber", " no  field\nVATNumber\n"},
-		"amount * is too low":     {"amount 5 is too low", "amount -12.50 is too low", "amount 1,000.5 is too low"},
-		"order * not found":       {"order 404 not found", "order order-4711 not found", "order 7c9e6679-7425-40de-944b-e07fc1f90ae7 not found", "order 01ARZ3NDEKTSV4RRFFQ69G5FAV not found"},
-		"charge * failed":         {"charge ch_3NqX9a failed", "charge ch_NffrFeUf failed", "charge deadbeef failed", "charge 0xc000012345 failed", "charge aZbQWxcVkLmnOPqr failed"},
-		"dial tcp *: refused":     {"dial tcp 10.0.0.7:5432: refused", "dial tcp 192.168.1.1:80: refused"},
-		"dial tcp [*]:*: refused": {"dial tcp [::1]:5432: refused", "dial tcp [fe80::abcd:beef]:80: refused"},
-		"expired at *":            {"expired at 2026-03-01T12:00:00Z", "expired at 2026-03-01 09:30:00.123+01:00", "expired at Mon, 02 Jan 2006 15:04:05", "expired at Tue Feb 3 10:00:00 2026"},
-		"timeout after *":         {"timeout after 1m30.5s", "timeout after 150µs"},
-		"no mailbox <*>":          {"no mailbox <ann@example.com>", "no mailbox <bob.b+1@mail.example.org>"},
-		`user "*" is blocked`:     {`user "alice" is blocked`, `user "u-17" is blocked`},
-		"tenant_id=* is unknown":  {"tenant_id=acme is unknown", "tenant_id=7 is unknown"},
-		"rows [*] are bad":        {"rows [1] are bad", "rows [1, 2, 3] are bad"},
-		"GET /orders/*/items":     {"GET /orders/17/items", "GET /orders/a9f/items"},
-		"HTTP 5xx for *":          {"HTTP 502 for 17", "HTTP 503 for 404"},
-		"x509: expired * ago":     {"x509: expired 3h ago"},
-		"注文*が見つかりません":             {"注文4711が見つかりません", "注文12が見つかりません"},
-		"заказ №* не найден":      {"заказ №5 не найден", "заказ №٤٧١١ не найден"},
-		"panic: index [*]":        {"panic: index [5]\n\ngoroutine 7 [running]:\nmain.a()", "panic: index [6]\ngoroutine 9 [running]:\nmain.b()"},
+		"no field VATNumber":               {"no field VATNumber", " no  field\nVATNumber\n"},
+		"amount * is too low":              {"amount 5 is too low", "amount -12.50 is too low", "amount 1,000.5 is too low"},
+		"order * not found":                {"order 404 not found", "order order-4711 not found", "order 7c9e6679-7425-40de-944b-e07fc1f90ae7 not found", "order 01ARZ3NDEKTSV4RRFFQ69G5FAV not found"},
+		"charge * failed":                  {"charge ch_3NqX9a failed", "charge ch_NffrFeUf failed", "charge deadbeef failed", "charge 0xc000012345 failed", "charge aZbQWxcVkLmnOPqr failed"},
+		"dial tcp *: refused":              {"dial tcp 10.0.0.7:5432: refused", "dial tcp 192.168.1.1:80: refused"},
+		"dial tcp [*]:*: refused":          {"dial tcp [::1]:5432: refused", "dial tcp [fe80::abcd:beef]:80: refused"},
+		"expired at *":                     {"expired at 2026-03-01T12:00:00Z", "expired at 2026-03-01 09:30:00.123+01:00", "expired at Mon, 02 Jan 2006 15:04:05", "expired at Tue Feb 3 10:00:00 2026"},
+		"timeout after *":                  {"timeout after 1m30.5s", "timeout after 150µs"},
+		"no mailbox <*>":                   {"no mailbox <ann@example.com>", "no mailbox <bob.b+1@mail.example.org>"},
+		`user "*" is blocked`:              {`user "alice" is blocked`, `user "u-17" is blocked`},
+		"tenant_id=* is unknown":           {"tenant_id=acme is unknown", "tenant_id=7 is unknown"},
+		"rows [*] are bad":                 {"rows [1] are bad", "rows [1, 2, 3] are bad"},
+		"GET /orders/*/items":              {"GET /orders/17/items", "GET /orders/a9f/items", "GET /orders/01ARZ3NDEKTSV4RRFFQ69G5FAV/items"},
+		"HTTP 5xx for *":                   {"HTTP 502 for 17", "HTTP 503 for 404"},
+		`for type uuid: "*"`:               {`for type uuid: "alice"`, `for type uuid: "a \"b\" c"`, `for type uuid: "17"`},
+		`Atoi: parsing "*": bad`:           {`Atoi: parsing "bob"` + ": bad", `Atoi: parsing "1 000 €": bad`},
+		`Get "https://crm.example/*": EOF`: {`Get "https://crm.example/users/ann": EOF`, `Get "https://crm.example?sig=Zk%2Fq%3D": EOF`},
+		"GET http://*: EOF":                {"GET http://10.0.0.1:80/a/b: EOF", "GET http://10.0.0.2: EOF"},
+		"HostID: *, slow down":             {"HostID: Uuag1LuByRx9e6j5/Onimru+KnJ/C1NPcfTWAtRPfTaOFg==, slow down", "HostID: /Ab/9xQw3ErT7yUi0oPa+sDf+, slow down"},
+		`unknown skus ["*"]`:               {`unknown skus ["a-1"]`, `unknown skus ["a-1" "a-2" "a-3"]`, `unknown skus ["red", "dark blue"]`},
+		`rows ['*'] are bad`:               {`rows ['a1'] are bad`, `rows ['a1', 'a2'] are bad`},
+		`no table "events_*"`:              {`no table "events_2026_03"`, `no table "events_7"`, `no table "events_af3"`},
+		"query returned * rows":            {"query returned 404 rows", "query returned 2 rows"},
+		"count returned *":                 {"count returned 200", "count returned 499", "count returned 4711"},
+		"coupon code * is used":            {"coupon code 404 is used", "coupon code 23505 is used"},
+		"error *: bad row":                 {"error 404: bad row", "error 1062: bad row"},
+		"bank returned 5xx":                {"bank returned 502", "bank returned 503"},
+		"x509: expired * ago":              {"x509: expired 3h ago"},
+		"注文*が見つかりません":                      {"注文4711が見つかりません", "注文12が見つかりません"},
+		"заказ №* не найден":               {"заказ №5 не найден", "заказ №٤٧١١ не найден"},
+		"panic: index [*]":                 {"panic: index [5]\n\ngoroutine 7 [running]:\nmain.a()", "panic: index [6]\ngoroutine 9 [running]:\nmain.b()"},
 	} {
 		for _, text := range texts {
 			assert.Equal(t, "«"+want+"»", errorgroup.Pattern(text), text)
@@ -46,6 +61,12 @@ func TestErrorsWithOtherWordsHaveOtherPatterns(t *testing.T) {
 	for _, text := range []string{
 		"timeout", "timeout while connecting", "HTTP 500", "HTTP 404", "HTTP 429", "status code: 401", "status code: 403",
 		`column "email" does not exist`, `column "phone" does not exist`, "InvalidAccessKeyID", "SignatureDoesNotMatch",
+		"bank returned 402", "bank returned 503", "bank responded with 401 for it", "bank responded with 429 for it",
+		"response code: 401", "response code: 429", `{"code":401}`, `{"code":429}`, "SQLSTATE 23505", "SQLSTATE 40001", "SQLSTATE 22P02",
+		"exit status 1", "exit status 137", "error code 17", "error code 18", "Error 1062 (23000): no", "Error 1213 (40001): no",
+		`column "address_line1" is missing`, `column "vat_id2" is missing`, "no such column: line1", "no such column: vat2",
+		`bank says "card expired"`, `bank says "no funds"`, `missing ["email"]`, `missing ["phone"]`, `{"error":"declined"}`, `{"error":"expired"}`,
+		"https://crm.example/a: EOF", "https://bank.example/a: EOF", "/Billing/v2/CreateInvoice", "/Billing/v2/CancelInvoice",
 		"s3: denied", "ec2: denied", "a\nb", "a\nc", "注文1が見つかりません", "注文1は無効です",
 		long + "expired", long + "revoked", long + "one " + long, long + "two " + long,
 	} {
@@ -60,6 +81,45 @@ func TestOwnIDCountsAsAnIDWithoutADigit(t *testing.T) {
 	assert.Equal(t, "«planning failed for *»", errorgroup.Pattern("planning failed for plan", "plan"))
 	assert.Equal(t, "«HTTP 404»", errorgroup.Pattern("HTTP 404", "404"))
 	assert.Equal(t, "«customer is blocked»", errorgroup.Pattern("customer is blocked", "customer is blocked"))
+}
+
+func TestOwnIDThatIsACommonWordStaysInsideASentence(t *testing.T) {
+	const text = "no such host, it is not in a zone"
+	for _, id := range []string{"de", "no", "it", "is", "in", "a"} {
+		assert.Equal(t, "«"+text+"»", errorgroup.Pattern(text, id), id)
+		assert.Equal(t, "«no rates for *: it is late»", errorgroup.Pattern("no rates for "+id+": it is late", id), id)
+	}
+	assert.Equal(t, "«order * is not a draft»", errorgroup.Pattern("order a is not a draft", "a"))
+}
+
+type customer struct{ address, card *string }
+
+func (c customer) addressText() string { return *c.address }
+func (c customer) cardText() string    { return *c.card }
+
+func panicOf(f func() string) (text string) {
+	defer func() { text = fmt.Sprintf("panic: %v\n%s", recover(), debug.Stack()) }()
+	return f()
+}
+
+func TestPanicsAreGroupedByTheFunctionThatHasPanicked(t *testing.T) {
+	pattern := errorgroup.Pattern(panicOf(customer{}.addressText))
+	assert.Regexp(t, `nil pointer dereference \(in errorgroup_test.customer.addressText\)»$`, pattern)
+	assert.NotEqual(t, pattern, errorgroup.Pattern(panicOf(customer{}.cardText)))
+	assert.Equal(t, pattern, errorgroup.Pattern(panicOf(func() string {
+		defer func() { panic(recover()) }()
+		return customer{}.addressText()
+	})), "by another path, and passed on")
+}
+
+func TestRandomBase64FormsOneGroup(t *testing.T) {
+	r := rand.NewChaCha8([32]byte{})
+	for n := range 1_000 {
+		id := make([]byte, 32+n%32)
+		_, _ = r.Read(id)
+		text := "HostID: " + base64.StdEncoding.EncodeToString(id) + ", slow down"
+		require.Equal(t, "«HostID: *, slow down»", errorgroup.Pattern(text), text)
+	}
 }
 
 func TestLongErrorKeepsBothEndsWhereverTheStoreHasCutIt(t *testing.T) {
@@ -95,7 +155,7 @@ func TestRandomIDsFormOneGroup(t *testing.T) {
 }
 
 func FuzzPatternIsShortValidAndFindsItsError(f *testing.F) {
-	for _, text := range []string{"order 1", "\xff\x00", " ", "«a»", "«\n»", strings.Repeat("ü語", 300), "a@b ::: -*- id="} {
+	for _, text := range []string{"order 1", "\xff\x00", " ", "«a»", "«\n»", strings.Repeat("ü語", 300), "a@b ::: -*- id=", `id "\`, "://", "\ngoroutine \npanic(\n(\n\xff("} {
 		f.Add(text, "a")
 	}
 	f.Fuzz(func(t *testing.T, text, id string) {

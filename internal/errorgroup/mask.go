@@ -1,6 +1,8 @@
 package errorgroup
 
 import (
+	"bytes"
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,19 +13,9 @@ import (
 var (
 	mailAddress = regexp.MustCompile(`[\pL\d._%+*-]+@[\pL\d*-]+(\.[\pL\d*-]+)*`)
 
-	// statusLabel matches the end of the text before an HTTP status.
-	statusLabel = regexp.MustCompile(`(?i)(\bhttp(/\*)?( error)?|status([ _]?code)?)"?[ :=]+$`)
-
-	// idLabel matches the end of the text before a value that is an id. Other quoted words stay, because they are mostly the names of
-	// fields, columns and constraints, which tell one cause from another.
-	idLabel = regexp.MustCompile(`(\b(?i:id|user|username|customer|account|order|invoice|tenant|owner|sku|token)|_(?i:id)|[a-z]I[Dd])("?:? ?["'` + "`" + `]|=)$`)
-
 	// prefixedID matches an id such as cus_NffrFeUf, which can lack digits by chance.
 	prefixedID = regexp.MustCompile(`^[a-z]{2,5}_[A-Za-z]{6,}$`)
 )
-
-// labelBytes is how much of the text before a word can be its label.
-const labelBytes = 16
 
 // terms are words with digits that are no ids.
 var terms = []string{
@@ -39,27 +31,49 @@ var dateWords = strings.Fields("Mon Tue Wed Thu Fri Sat Sun Jan Feb Mar Apr May 
 // mask replaces the ids and numbers in one line. It runs for thousands of long errors on one page, so regular expressions see only
 // short parts of most texts.
 func mask(text string) string {
-	text = maskMailAddresses(text)
+	text = maskMailAddresses(maskURLs(text))
 	out := make([]byte, 0, len(text))
-	for text != "" {
-		if text[0] == ' ' {
+	for at := 0; at < len(text); {
+		before, rest := text[:at], text[at:]
+		if rest[0] == ' ' {
 			out = append(out, ' ')
-			text = text[1:]
+			at++
 			continue
 		}
-		if n := colonAddressLen(text); n > 0 {
+		if n := cmp.Or(colonAddressLen(rest), base64Len(before, rest), quotedValueLen(before, rest)); n > 0 {
 			out = appendPlaceholder(out)
-			text = text[n:]
+			at += n
 			continue
 		}
-		n := wordLen(text)
+		n := wordLen(rest)
 		if n == 0 {
-			_, n = utf8.DecodeRuneInString(text)
+			_, n = utf8.DecodeRuneInString(rest)
 		}
-		out = appendWord(out, text[:n], text[n:])
-		text = text[n:]
+		out = appendWord(out, before, rest[:n], rest[n:])
+		at += n
 	}
 	return string(out)
+}
+
+// maskURLs keeps only the scheme and the host of each URL. Nothing tells a slug or a signature from the other parts of a path or a query.
+func maskURLs(text string) string {
+	var out strings.Builder
+	for {
+		before, after, isFound := strings.Cut(text, "://")
+		if !isFound {
+			return out.String() + text
+		}
+		address := after
+		if end := strings.IndexAny(after, " <>\"`"); end >= 0 {
+			address = after[:end]
+		}
+		address = strings.TrimRight(address, ".,:;')]")
+		text = after[len(address):]
+		if end := strings.IndexAny(address, "/?#"); end >= 0 {
+			address = address[:end] + "/" + placeholder
+		}
+		out.WriteString(before + "://" + address)
+	}
 }
 
 func maskMailAddresses(text string) string {
@@ -75,23 +89,53 @@ func maskMailAddresses(text string) string {
 	return strings.Join(fields, " ")
 }
 
-// appendWord appends a word or another character, or what stands for it. rest is the text after it.
-func appendWord(out []byte, word, rest string) []byte {
-	label := out[max(len(out)-labelBytes, 0):]
+// appendWord appends a word or another character, or what stands for it. before and rest are the original text around it.
+func appendWord(out []byte, before, word, rest string) []byte {
 	switch {
-	case isStatus(word) && statusLabel.Match(label):
+	case word == placeholder, isAssignedID(before, word), isDateWord(out, word, rest):
+		return appendPlaceholder(out)
+	case !isID(word):
+		return append(out, word...)
+	case isHTTPStatus(before, word, rest):
 		// 404 and 429 need different repairs, but one outage gives 502, 503 and 504 by turns.
 		if word[0] == '5' {
 			word = "5xx"
 		}
-	case word == placeholder, isID(word), isLabelledID(label, word, rest), isDateWord(label, word, rest):
-		return appendPlaceholder(out)
+		return append(out, word...)
+	case isErrorCode(before, word, rest):
+		return append(out, word...)
+	case isNameLabel(labelOf(before)):
+		return appendName(out, word)
 	}
-	return append(out, word...)
+	return appendPlaceholder(out)
 }
 
+// appendName appends the name of a column or the like without its numbers, so that address_line1 differs from vat_id2, but the table
+// events_2026 not from events_2027.
+func appendName(out []byte, name string) []byte {
+	for n, part := range strings.Split(name, "_") {
+		if n > 0 {
+			out = append(out, '_')
+		}
+		letters := strings.TrimRight(part, digits)
+		isRandom := isID(letters) || strings.Trim(letters, hexDigits) == ""
+		switch {
+		case !isID(part):
+			out = append(out, part...)
+		case isRandom:
+			out = appendPlaceholder(out)
+		default:
+			out = append(out, letters+placeholder...)
+		}
+	}
+	return out
+}
+
+// quotedItems are the texts between the first placeholder in a list of quoted ids and the next.
+var quotedItems = [][]byte{[]byte(`*" "`), []byte(`*","`), []byte(`*", "`), []byte(`*','`), []byte(`*', '`)}
+
 // appendPlaceholder joins the placeholder with a sign before it, and with the previous one if only punctuation is between them. So an
-// address, a time or a list of numbers is one placeholder, however many parts it has.
+// address, a time or a list of ids is one placeholder, however many parts it has.
 func appendPlaceholder(out []byte) []byte {
 	const separators, mostSeparators = " .,:/+-_%", 2
 	for n := 0; n <= mostSeparators && n < len(out); n++ {
@@ -101,6 +145,11 @@ func appendPlaceholder(out []byte) []byte {
 		}
 		if strings.IndexByte(separators, last) < 0 {
 			break
+		}
+	}
+	for _, item := range quotedItems {
+		if bytes.HasSuffix(out, item) {
+			return out[:len(out)-len(item)+len(placeholder)]
 		}
 	}
 	if n := len(out); n > 0 && (out[n-1] == '-' || out[n-1] == '+') {
@@ -125,7 +174,10 @@ func wordLen(text string) (n int) {
 	return n
 }
 
-const hexDigits = "0123456789abcdefABCDEF"
+const (
+	digits    = "0123456789"
+	hexDigits = digits + "abcdefABCDEF"
+)
 
 // colonAddressLen returns the length of the IPv6 or MAC address with which text begins, or 0. Its parts can lack digits.
 func colonAddressLen(text string) int {
@@ -142,8 +194,40 @@ func colonAddressLen(text string) int {
 	return len(address)
 }
 
-func isStatus(word string) bool {
-	return len(word) == 3 && word >= "100" && word <= "599" && strings.Trim(word, "0123456789") == ""
+func isBase64Byte(c byte) bool {
+	isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
+	return isLetter || ('0' <= c && c <= '9') || c == '+' || c == '/'
+}
+
+// base64Len returns the length of the base64 with which text begins, or 0. Its parts between + and / can lack digits.
+func base64Len(before, text string) int {
+	const shortest = 20
+	if before != "" && isBase64Byte(before[len(before)-1]) {
+		return 0
+	}
+	n := 0
+	for n < len(text) && isBase64Byte(text[n]) {
+		n++
+	}
+	if n < shortest {
+		return 0
+	}
+	body := text[:n]
+	rest := strings.TrimLeft(text[n:], "=")
+	token := text[:len(text)-len(rest)]
+	isAssignment := token != body && wordLen(rest) > 0
+	isPath := !strings.ContainsAny(token, "+=") && slices.ContainsFunc(strings.Split(body, "/"), isPlainWord)
+	hasBothCases := body != strings.ToLower(body) && body != strings.ToUpper(body)
+	if isAssignment || isPath || !hasBothCases || !strings.ContainsAny(token, digits+"+=") {
+		return 0
+	}
+	return len(token)
+}
+
+// isPlainWord reports whether a part of a path is too long to lack digits and inner capitals by chance.
+func isPlainWord(part string) bool {
+	const shortest = 5
+	return len(part) >= shortest && !strings.ContainsFunc(part[1:], func(r rune) bool { return !unicode.IsLower(r) })
 }
 
 // isID reports whether a word is a number or looks like an id.
@@ -176,45 +260,12 @@ func hasRandomCase(word string) bool {
 	return letters >= shortest && 3*upper >= letters && 4*lower >= letters
 }
 
-// isLabelledID reports whether a word is the whole value in a text such as user "alice" or id=alice.
-func isLabelledID(label []byte, word, rest string) bool {
-	if len(label) == 0 || wordLen(word) == 0 {
-		return false
-	}
-	last := label[len(label)-1]
-	isQuoted := strings.IndexByte("\"'`", last) >= 0 && rest != "" && rest[0] == last
-	return (isQuoted || last == '=') && idLabel.Match(label)
-}
-
-func isDateWord(label []byte, word, rest string) bool {
+// isDateWord reports whether a word is a part of a date. out is the pattern so far.
+func isDateWord(out []byte, word, rest string) bool {
 	if word[0] < 'A' || word[0] > 'Z' || !slices.Contains(dateWords, word) {
 		return false
 	}
 	rest = strings.TrimLeft(rest, ", ")
 	next := rest[:wordLen(rest)]
-	return strings.HasSuffix(string(label), placeholder+" ") || isID(next) || slices.Contains(dateWords, next)
-}
-
-// maskOwnID replaces an id where it is not a part of a longer word. An error that is nothing but the id keeps it, since no other word
-// could tell its group from another.
-func maskOwnID(text, id string) string {
-	if id == "" || id == text || !strings.Contains(text, id) || mask(id) == placeholder {
-		return text
-	}
-	var out strings.Builder
-	for {
-		before, after, isFound := strings.Cut(text, id)
-		out.WriteString(before)
-		if !isFound {
-			return out.String()
-		}
-		previous, _ := utf8.DecodeLastRuneInString(out.String())
-		next, _ := utf8.DecodeRuneInString(after)
-		if isWordRune(previous) || isWordRune(next) {
-			out.WriteString(id)
-		} else {
-			out.WriteString(placeholder)
-		}
-		text = after
-	}
+	return bytes.HasSuffix(out, []byte(placeholder+" ")) || isID(next) || slices.Contains(dateWords, next)
 }

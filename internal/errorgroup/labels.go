@@ -1,0 +1,176 @@
+package errorgroup
+
+import (
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// The word before a value is its label. It tells what the value alone can't: 404 is a status or an order, and "email" is a column or
+// a user. Without a known label, a number is masked and a word stays.
+
+// labelBytes is how much of the text before a value is searched for its label.
+const labelBytes = 48
+
+const quotes = "\"'`"
+
+func isQuote(c byte) bool { return strings.IndexByte(quotes, c) >= 0 }
+
+// cutLabel returns the last word of a text that ends as in `user `, `user="` or `"users": ["`, and the text before that word.
+func cutLabel(text string) (before, label string) {
+	text = strings.TrimRight(text[max(len(text)-labelBytes, 0):], " :=["+quotes)
+	before = strings.TrimRightFunc(text, isWordRune)
+	return strings.TrimSuffix(before, "_"), text[len(before):]
+}
+
+func labelOf(text string) string {
+	_, label := cutLabel(text)
+	return label
+}
+
+// isIDLabel reports whether a label, in the singular or the plural, names ids.
+func isIDLabel(label string) bool {
+	label = strings.TrimSuffix(label, "s")
+	switch strings.ToLower(label) {
+	case "id", "user", "username", "customer", "account", "order", "invoice", "tenant", "owner", "product", "sku", "slug", "token":
+		return true
+	}
+	stem := strings.TrimSuffix(strings.TrimSuffix(label, "ID"), "Id")
+	return stem != label && stem != "" && unicode.IsLower(rune(stem[len(stem)-1])) // as in orderID, but not in INVALID
+}
+
+// isNameLabel reports whether a label names a part of a schema. Such names tell one cause from another.
+func isNameLabel(label string) bool {
+	switch strings.ToLower(label) {
+	case "column", "field", "constraint", "relation", "table", "property", "attribute", "parameter":
+		return true
+	}
+	return false
+}
+
+// isAssignedID reports whether a word is the value in a text such as id=alice.
+func isAssignedID(before, word string) bool {
+	return strings.HasSuffix(before, "=") && wordLen(word) > 0 && isIDLabel(labelOf(before))
+}
+
+// quotedValueLen returns the length of the id or the input with which text begins, if before ends with its opening quote. Of a list
+// it takes all items. Other quoted words stay, because they are mostly names and messages.
+func quotedValueLen(before, text string) int {
+	if before == "" || !isQuote(before[len(before)-1]) {
+		return 0
+	}
+	quote := before[len(before)-1]
+	before = before[:len(before)-1]
+	isOpening := before != "" && strings.IndexByte(" :=[", before[len(before)-1]) >= 0
+	if !isOpening || !isValueLabel(before) {
+		return 0
+	}
+	end := closingQuote(text, quote)
+	for end >= 0 && strings.HasSuffix(before, "[") {
+		next := strings.TrimLeft(text[end+1:], ", ")
+		if next == "" || next[0] != quote {
+			break
+		}
+		n := closingQuote(next[1:], quote)
+		if n < 0 {
+			break
+		}
+		end = len(text) - len(next) + 1 + n
+	}
+	return max(end, 0)
+}
+
+// closingQuote returns the index of the first quote that is not escaped, or -1.
+func closingQuote(text string, quote byte) int {
+	for at := 0; at < len(text); at++ {
+		switch text[at] {
+		case quote:
+			return at
+		case '\\':
+			at++
+		}
+	}
+	return -1
+}
+
+// isValueLabel reports whether a text ends with the label of an id, or of an input that strconv, time or a database could not parse.
+func isValueLabel(text string) bool {
+	before, label := cutLabel(text)
+	switch {
+	case isIDLabel(label), label == "parsing", label == "parse", label == "value", label == "entry":
+		return true
+	case label == "time":
+		return labelOf(before) == "parsing"
+	}
+	isAfterType := strings.Contains(before, "for type ") || strings.Contains(before, "for enum ")
+	return isAfterType && strings.HasSuffix(text, ": ")
+}
+
+func isNumber(word string) bool { return strings.Trim(word, digits) == "" }
+
+// isHTTPStatus reports whether a word is plainly an HTTP status.
+func isHTTPStatus(before, word, rest string) bool {
+	if len(word) != 3 || !isNumber(word) || word < "100" || word > "599" {
+		return false
+	}
+	// A label such as "returned" also comes before counts and amounts.
+	isFailure := (word >= "400" && word <= "431") || (word >= "500" && word <= "511")
+	isLikely := isFailure && !isCount(rest)
+
+	earlier, label := cutLabel(before)
+	previous := strings.ToLower(labelOf(earlier))
+	switch strings.ToLower(label) {
+	case "http", "status", "statuscode":
+		return true
+	case "code":
+		isAlone := previous == "" // as in JSON, and unlike a coupon code
+		return slices.Contains([]string{"status", "response", "http"}, previous) || (isAlone && isLikely)
+	case "error":
+		return previous == "http" || (label == "Error" && isLikely)
+	case "returned", "responded", "replied", "answered", "response":
+		return isLikely
+	case "with":
+		return isLikely && slices.Contains([]string{"responded", "replied", "answered", "failed"}, previous)
+	}
+	return isHTTPVersion(before)
+}
+
+// isHTTPVersion reports whether a text ends as in "HTTP/1.1 ".
+func isHTTPVersion(text string) bool {
+	return strings.HasSuffix(text, " ") && strings.HasSuffix(strings.TrimRight(text[:len(text)-1], digits+"."), "HTTP/")
+}
+
+// isCount reports whether the text after a number goes on with a unit or with decimals.
+func isCount(rest string) bool {
+	if len(rest) < 2 {
+		return false
+	}
+	next := rest[1 : 1+wordLen(rest[1:])]
+	switch {
+	case next == "":
+		return false
+	case rest[0] != ' ':
+		return isNumber(next)
+	}
+	isReason := next != strings.ToLower(next) && next != strings.ToUpper(next) // as in 404 Not Found, but not in 404 EUR
+	return !isReason && !slices.Contains(prepositions, next)
+}
+
+var prepositions = strings.Fields("after and at for from in on to when while with")
+
+// isErrorCode reports whether a word is plainly the code of an error of a database, a process or an API.
+func isErrorCode(before, word, rest string) bool {
+	const longest = 5 // longer ones are references to one failure
+	if len(word) > longest {
+		return false
+	}
+	earlier, label := cutLabel(before)
+	switch strings.ToLower(label) {
+	case "sqlstate", "errno", "errorcode":
+		return true
+	case "code", "status":
+		previous := strings.ToLower(labelOf(earlier))
+		return previous == "error" || previous == "exit"
+	}
+	return label == "Error" && len(word) == 4 && strings.HasPrefix(rest, " (") // MySQL's "Error 1062 (23000)"
+}
