@@ -26,9 +26,10 @@ type Limits struct {
 type LimitSource string
 
 const (
-	FromCode     LimitSource = "code"     // it is what the options of the job or the flow say
-	FromOverride LimitSource = "override" // [ChangeLimits] or [occurrence.Configure] has set it
-	FromDefault  LimitSource = "default"  // nobody has set it, and no worker has brought options so far
+	FromCode      LimitSource = "code"       // it is what the options of the job or the flow say
+	FromOverride  LimitSource = "override"   // [ChangeLimits] has set it, and it holds until an operator changes or resets it
+	FromConfigure LimitSource = "configured" // [occurrence.Configure] has set it, or an older release has ended an override. The program can change it
+	FromDefault   LimitSource = "default"    // nobody has set it, and no worker has brought options so far
 )
 
 // KindLimits are the limits of a job kind in one tenant.
@@ -143,30 +144,36 @@ func limitsOf(s inspect.TriggerSettings) KindLimits {
 	k := KindLimits{Subject: triggerSubject(s.Scope, s.Trigger), Name: s.Trigger, Tenant: s.Scope.Namespace}
 	k.Concurrency = cmp.Or(s.Stored.LiveLeases, occurrence.DefaultLiveLeases)
 	k.RateLimit = s.Stored.RateLimit
-	k.ConcurrencyFrom = FromOverride
-	k.RateLimitFrom = FromOverride
 	if s.Code != nil {
 		k.Code = &Limits{Concurrency: cmp.Or(s.Code.LiveLeases, occurrence.DefaultConcurrency), RateLimit: s.Code.RateLimit}
-		k.compareWithCode()
-		return k
 	}
-	if s.Stored.LiveLeases == 0 {
-		k.ConcurrencyFrom = FromDefault
-	}
-	if k.RateLimit == (occurrence.RateLimit{}) && !s.IsRateLimitRemoved {
-		k.RateLimitFrom = FromDefault
-	}
+	k.ConcurrencyFrom = concurrencySource(s, k)
+	k.RateLimitFrom = rateLimitSource(s, k)
 	return k
 }
 
-// compareWithCode notes the limits that equal those of the code. The store keeps no other trace of where a value comes from.
-func (k *KindLimits) compareWithCode() {
-	if k.Concurrency == k.Code.Concurrency {
-		k.ConcurrencyFrom = FromCode
+func concurrencySource(s inspect.TriggerSettings, k KindLimits) LimitSource {
+	switch {
+	case s.IsConcurrencyOverridden:
+		return FromOverride
+	case k.Code != nil && k.Concurrency == k.Code.Concurrency:
+		return FromCode
+	case k.Code == nil && s.Stored.LiveLeases == 0:
+		return FromDefault
 	}
-	if k.RateLimit == k.Code.RateLimit {
-		k.RateLimitFrom = FromCode
+	return FromConfigure
+}
+
+func rateLimitSource(s inspect.TriggerSettings, k KindLimits) LimitSource {
+	switch {
+	case s.IsRateLimitOverridden:
+		return FromOverride
+	case k.Code != nil && k.RateLimit == k.Code.RateLimit:
+		return FromCode
+	case k.Code == nil && k.RateLimit == (occurrence.RateLimit{}) && !s.IsRateLimitRemoved:
+		return FromDefault
 	}
+	return FromConfigure
 }
 
 const (

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/operating/ratetext"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -27,7 +28,7 @@ type LimitsChange struct {
 	Concurrency int // from 1 to 1,000,000. To let no job begin, use [Pause]
 	RateLimit   occurrence.RateLimit
 	NoRateLimit bool // remove the rate limit
-	Reset       bool // instead of the fields above: take both limits from [KindLimits].Code
+	Reset       bool // instead of the fields above: give both limits back to the program
 
 	Operator string // who decides; the caller must have authenticated them
 	Reason   string // required
@@ -44,11 +45,16 @@ type ChangedLimits struct {
 // ChangeLimits changes the concurrency or the rate limit of a job kind or a flow in one tenant. The audit log gets the old and the new
 // values in the same transaction. Running workers obey from their next claim on, and jobs that have begun go on.
 //
-// A changed limit outlasts restarts and deployments. It holds until its own value in the code changes, or somebody changes it again.
+// A changed limit holds until an operator changes or resets it, whatever the code's options say, and whatever [occurrence.Configure]
+// sets without an Operator. Reset takes the latest options. If the store knows none, it takes what Configure has set last, or else the
+// defaults. If there is no override either, it is refused with a [*countersign.MalformedError]. A request that repeats an override
+// writes nothing.
+//
+// On a store that is not built on package engine, and after a worker of an older release has claimed the kind with options, a limit
+// holds only until the program changes that same limit.
 //
 // If the limits are not as they were seen, the error is a [*ChangedError]. Only if db is no [store.Transactor] and not built on package
-// engine, two changes in the same instant can both pass that check. Reset is refused with a [*countersign.MalformedError] while the
-// store does not know what the code says. Once it knows, a request that repeats the limits in effect writes nothing.
+// engine, two changes in the same instant can both pass that check.
 func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (ChangedLimits, error) {
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err
@@ -58,9 +64,9 @@ func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (Change
 		return ChangedLimits{}, err
 	}
 	// This refuses an unknown tenant before the lock below would create its queue.
-	planned, _, err := c.plan(ctx, db, req)
+	planned, err := c.plan(ctx, db, req)
 	if err != nil || c.DryRun {
-		return planned, err
+		return planned.result(), err
 	}
 	if !store.CapabilitiesOf(db).Transactions {
 		return c.apply(ctx, db, req)
@@ -116,67 +122,119 @@ func (c LimitsChange) request() (occurrence.ConfigureTrigger, error) {
 	return req, req.Check()
 }
 
-// plan reads the limits, and returns what they will be, with the complete request that makes them so.
-func (c LimitsChange) plan(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (ChangedLimits, occurrence.ConfigureTrigger, error) {
+// A limitsPlan has the limits before and after a change, and the complete request that makes them so.
+type limitsPlan struct {
+	before, after KindLimits
+	req           occurrence.ConfigureTrigger
+}
+
+// plan reads the limits, and works out the change.
+func (c LimitsChange) plan(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (limitsPlan, error) {
 	all, err := ReadLimits(ctx, db, Filter{Trigger: c.Subject})
 	if err != nil {
-		return ChangedLimits{}, req, err
+		return limitsPlan{}, err
 	}
 	now := all[0]
-	switch {
-	case c.Seen != "" && !now.isAsSeen(c.Seen):
-		return ChangedLimits{}, req, &ChangedError{Subject: c.Subject}
-	case c.Reset && now.Code == nil:
-		return ChangedLimits{}, req, errUnknownCode
-	case c.Reset:
-		req.LiveLeases = now.Code.Concurrency
-		req.RateLimit = now.Code.RateLimit
-		req.NoRateLimit = now.Code.RateLimit == occurrence.RateLimit{}
+	if c.Seen != "" && !now.isAsSeen(c.Seen) {
+		return limitsPlan{}, &ChangedError{Subject: c.Subject}
 	}
-	planned := ChangedLimits{KindLimits: now.after(req), Before: now.Limits}
-	req.Reason = fmt.Sprintf("%s (%s)", c.Reason, describeChange(planned, req))
-	return planned, req, nil
+	p := limitsPlan{before: now, after: now.overridden(req), req: req}
+	if c.Reset {
+		if err := p.reset(ctx, db); err != nil {
+			return limitsPlan{}, err
+		}
+	}
+	p.req.Reason = fmt.Sprintf("%s (%s)", c.Reason, p.describe(c.Reset))
+	return p, nil
+}
+
+// reset makes the plan give both limits back to the program.
+func (p *limitsPlan) reset(ctx context.Context, db store.Backend) error {
+	if code := p.before.Code; code != nil {
+		p.req.LiveLeases = code.Concurrency
+		p.req.RateLimit = code.RateLimit
+		p.req.NoRateLimit = code.RateLimit == occurrence.RateLimit{}
+		p.after.setLimits(KindLimits{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
+		return nil
+	}
+	if p.before.ConcurrencyFrom != FromOverride && p.before.RateLimitFrom != FromOverride {
+		return errUnknownCode
+	}
+	// The request needs no values, because the store has kept those that the overrides hide.
+	hidden, err := readHiddenLimits(ctx, db, p.req)
+	p.after.setLimits(hidden)
+	return err
+}
+
+// readHiddenLimits returns the limits that a job kind would have without its overrides.
+func readHiddenLimits(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (KindLimits, error) {
+	l, err := newLook(ctx, db)
+	if err != nil {
+		return KindLimits{}, err
+	}
+	reader, ok := l.reader.(inspect.SettingsReader)
+	if !ok {
+		return KindLimits{}, errUnknownCode
+	}
+	all, err := reader.ReadSettings(ctx, []countersign.Scope{req.Scope})
+	if err != nil {
+		return KindLimits{}, err
+	}
+	for _, s := range all {
+		if s.Trigger == req.Trigger {
+			return limitsOf(inspect.TriggerSettings{Stored: s.Program, Code: s.Code, IsRateLimitRemoved: s.IsRateLimitRemoved}), nil
+		}
+	}
+	return KindLimits{}, errUnknownCode
+}
+
+func (p *limitsPlan) result() ChangedLimits {
+	return ChangedLimits{KindLimits: p.after, Before: p.before.Limits}
+}
+
+// changesNothing is false for an override with the value in effect, because that keeps the program from changing it.
+func (p *limitsPlan) changesNothing() bool {
+	hasSameSources := p.after.ConcurrencyFrom == p.before.ConcurrencyFrom && p.after.RateLimitFrom == p.before.RateLimitFrom
+	return hasSameSources && p.after.Limits == p.before.Limits
 }
 
 func (c LimitsChange) apply(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (ChangedLimits, error) {
-	changed, req, err := c.plan(ctx, db, req)
+	p, err := c.plan(ctx, db, req)
 	if err != nil {
 		return ChangedLimits{}, err
 	}
-	// Before the first options, even an equal value is a change: it takes the place of the one that they will bring.
-	if changed.Limits == changed.Before && changed.Code != nil {
-		return changed, nil
+	if p.changesNothing() {
+		return p.result(), nil
 	}
-	if _, err := db.ConfigureTrigger(c.markSeen(ctx, req, changed.Before), req); err != nil {
+	if _, err := db.ConfigureTrigger(c.mark(ctx, p), p.req); err != nil {
 		return ChangedLimits{}, err
 	}
 	all, err := ReadLimits(ctx, db, Filter{Trigger: c.Subject})
 	if err != nil {
 		return ChangedLimits{}, err
 	}
-	changed.KindLimits = all[0]
-	return changed, nil
+	p.after = all[0]
+	return p.result(), nil
 }
 
-// markSeen lets the engine repeat the check of Seen under the kind's lock, for a db that has no transaction to hold it.
-func (c LimitsChange) markSeen(ctx context.Context, req occurrence.ConfigureTrigger, before Limits) context.Context {
-	if c.Seen == "" {
-		return ctx
-	}
-	return port.Mark(ctx, func(m *port.Marks) {
-		m.SeenLimits = &port.SeenLimits{
-			Scope: req.Scope, Trigger: req.Trigger, Concurrency: before.Concurrency, RateLimit: port.RateLimit(before.RateLimit),
-			Refusal: &ChangedError{Subject: c.Subject},
+// mark tells the engine that the request is an override or a reset. It also lets the engine repeat the check of Seen under the kind's
+// lock, for a db that has no transaction to hold it.
+func (c LimitsChange) mark(ctx context.Context, p limitsPlan) context.Context {
+	change := &port.LimitsChange{Scope: p.req.Scope, Trigger: p.req.Trigger, IsReset: c.Reset}
+	if c.Seen != "" {
+		change.Seen = &port.SeenLimits{
+			Concurrency: p.before.Concurrency, RateLimit: port.RateLimit(p.before.RateLimit), Refusal: &ChangedError{Subject: c.Subject},
 		}
-	})
+	}
+	return port.Mark(ctx, func(m *port.Marks) { m.LimitsChange = change })
 }
 
 func changesRateLimit(req occurrence.ConfigureTrigger) bool {
 	return req.NoRateLimit || req.RateLimit != occurrence.RateLimit{}
 }
 
-// after returns the limits after a request.
-func (k KindLimits) after(req occurrence.ConfigureTrigger) KindLimits {
+// overridden returns the limits with those of a request as overrides.
+func (k KindLimits) overridden(req occurrence.ConfigureTrigger) KindLimits {
 	if req.LiveLeases != 0 {
 		k.Concurrency = req.LiveLeases
 		k.ConcurrencyFrom = FromOverride
@@ -185,20 +243,24 @@ func (k KindLimits) after(req occurrence.ConfigureTrigger) KindLimits {
 		k.RateLimit = req.RateLimit
 		k.RateLimitFrom = FromOverride
 	}
-	if k.Code != nil {
-		k.compareWithCode()
-	}
 	return k
 }
 
-// describeChange returns the old and the new value of each limit that a request names.
-func describeChange(c ChangedLimits, req occurrence.ConfigureTrigger) string {
+// setLimits copies the limits and their sources.
+func (k *KindLimits) setLimits(from KindLimits) {
+	k.Limits = from.Limits
+	k.ConcurrencyFrom = from.ConcurrencyFrom
+	k.RateLimitFrom = from.RateLimitFrom
+}
+
+// describe returns the old and the new value of each limit that the change names.
+func (p *limitsPlan) describe(isReset bool) string {
 	var parts []string
-	if req.LiveLeases != 0 {
-		parts = append(parts, fmt.Sprintf("concurrency from %d to %d", c.Before.Concurrency, c.Concurrency))
+	if isReset || p.req.LiveLeases != 0 {
+		parts = append(parts, fmt.Sprintf("concurrency from %d to %d", p.before.Concurrency, p.after.Concurrency))
 	}
-	if changesRateLimit(req) {
-		parts = append(parts, fmt.Sprintf("rate limit from %s to %s", ratetext.Limit(c.Before.RateLimit), ratetext.Limit(c.RateLimit)))
+	if isReset || changesRateLimit(p.req) {
+		parts = append(parts, fmt.Sprintf("rate limit from %s to %s", ratetext.Limit(p.before.RateLimit), ratetext.Limit(p.after.RateLimit)))
 	}
 	return strings.Join(parts, "; ")
 }

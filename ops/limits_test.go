@@ -1,6 +1,7 @@
 package ops_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -111,6 +113,100 @@ func TestChangedConcurrencyHoldsForNewProcessesUntilItIsReset(t *testing.T) {
 
 	assert.Equal(t, ops.FromCode, m.mustChange(ops.LimitsChange{Reset: true}).ConcurrencyFrom)
 	assert.Equal(t, 3, m.claim(code))
+}
+
+func (m mailer) configure(req occurrence.ConfigureTrigger) {
+	m.t.Helper()
+	req.Trigger = "mail"
+	require.NoError(m.t, occurrence.Configure(m.t.Context(), m.db, req))
+}
+
+func TestOverrideHoldsWhileVersionsWithOtherOptionsClaimByTurns(t *testing.T) {
+	m := newMailer(t)
+	old := occurrence.Definition{}
+	canary := occurrence.Definition{LiveLeases: 50, RateLimit: perHour(30)}
+	m.claim(old)
+	m.mustChange(ops.LimitsChange{Concurrency: 2})
+	for _, code := range []occurrence.Definition{canary, old, canary} {
+		m.Advance(time.Hour)
+		assert.Equal(t, 2, m.claim(code))
+		assert.Equal(t, code.RateLimit, mailLimits(t, m.db).RateLimit, "the other limit follows the code")
+	}
+	assert.Equal(t, ops.FromOverride, mailLimits(t, m.db).ConcurrencyFrom)
+
+	assert.Equal(t, ops.Limits{Concurrency: 50, RateLimit: perHour(30)}, m.mustChange(ops.LimitsChange{Reset: true}).Limits)
+	m.claim(occurrence.Definition{LiveLeases: 60})
+	assert.Equal(t, ops.Limits{Concurrency: 60}, mailLimits(t, m.db).Limits)
+}
+
+func TestOverrideWithTheValuesOfTheCodeHoldsUntilItIsReset(t *testing.T) {
+	m := newMailer(t)
+	code := occurrence.Definition{LiveLeases: 5}
+	next := occurrence.Definition{LiveLeases: 50, RateLimit: perHour(30)}
+	m.claim(code)
+	m.mustChange(ops.LimitsChange{Concurrency: 5, NoRateLimit: true})
+	m.claim(next)
+	assert.Equal(t, ops.Limits{Concurrency: 5}, mailLimits(t, m.db).Limits)
+
+	m.claim(code)
+	m.mustChange(ops.LimitsChange{Reset: true})
+	m.claim(next)
+	assert.Equal(t, ops.Limits{Concurrency: 50, RateLimit: perHour(30)}, mailLimits(t, m.db).Limits)
+}
+
+func TestConfigureAtARestartTakesEffectOnlyAfterTheReset(t *testing.T) {
+	m := newMailer(t)
+	m.configure(occurrence.ConfigureTrigger{LiveLeases: 20})
+	m.mustChange(ops.LimitsChange{Concurrency: 2})
+	m.configure(occurrence.ConfigureTrigger{LiveLeases: 30, RateLimit: perHour(9)})
+	now := mailLimits(t, m.db)
+	assert.Equal(t, ops.Limits{Concurrency: 2, RateLimit: perHour(9)}, now.Limits)
+	assert.Equal(t, ops.FromOverride, now.ConcurrencyFrom)
+	assert.Equal(t, ops.FromConfigure, now.RateLimitFrom)
+
+	reset := m.mustChange(ops.LimitsChange{Reset: true})
+	assert.Equal(t, ops.Limits{Concurrency: 30, RateLimit: perHour(9)}, reset.Limits)
+	assert.Equal(t, ops.FromConfigure, reset.ConcurrencyFrom)
+	assert.Contains(t, reset.LastChange.Reason, "concurrency from 2 to 30")
+}
+
+func TestConfigureInAnOperatorsNameReplacesOnlyTheOverrideThatItNames(t *testing.T) {
+	m := newMailer(t)
+	m.mustChange(ops.LimitsChange{Concurrency: 2, RateLimit: perHour(9)})
+	m.configure(occurrence.ConfigureTrigger{Pause: true, Operator: "bob", Reason: "look"})
+	m.configure(occurrence.ConfigureTrigger{Resume: true, LiveLeases: 7, Operator: "bob", Reason: "better"})
+	now := mailLimits(t, m.db)
+	assert.Equal(t, ops.Limits{Concurrency: 7, RateLimit: perHour(9)}, now.Limits)
+	assert.Equal(t, ops.FromConfigure, now.ConcurrencyFrom)
+	assert.Equal(t, ops.FromOverride, now.RateLimitFrom)
+}
+
+func TestOverrideSurvivesExportAndImport(t *testing.T) {
+	m := newMailer(t)
+	m.mustChange(ops.LimitsChange{Concurrency: 2})
+	violations, err := engine.Verify(t.Context(), m.db.Store, nil)
+	require.NoError(t, err)
+	assert.Empty(t, violations, "before the first claim")
+	m.claim(occurrence.Definition{LiveLeases: 20})
+	var export bytes.Buffer
+	require.NoError(t, engine.Export(t.Context(), m.db.Store, &export))
+
+	m.Database = countersigntest.Memory(t)
+	m.db = m.Open()
+	require.NoError(t, engine.Import(t.Context(), m.db.Store, &export))
+	m.Advance(time.Hour)
+	assert.Equal(t, 2, m.claim(occurrence.Definition{LiveLeases: 50}))
+	violations, err = engine.Verify(t.Context(), m.db.Store, nil)
+	require.NoError(t, err)
+	assert.Empty(t, violations)
+}
+
+func TestResetBeforeTheFirstClaimLeavesNoTrace(t *testing.T) {
+	m := newMailer(t)
+	m.mustChange(ops.LimitsChange{Concurrency: 7, NoRateLimit: true})
+	assert.Equal(t, ops.FromDefault, m.mustChange(ops.LimitsChange{Reset: true}).ConcurrencyFrom)
+	m.claim(occurrence.Definition{LiveLeases: 50, RateLimit: perHour(2)})
+	assert.Equal(t, ops.Limits{Concurrency: 50, RateLimit: perHour(2)}, mailLimits(t, m.db).Limits)
 }
 
 func TestLimitsThatAreSetBeforeTheFirstClaimOutlastIt(t *testing.T) {
@@ -243,5 +339,6 @@ func TestLimitsCanBeChangedBehindAWrapperWithoutTransactions(t *testing.T) {
 	_, err := ops.ChangeLimits(t.Context(), wrapped, signedByAnn(ops.LimitsChange{Concurrency: 3, Seen: mailLimits(t, wrapped).Seen}))
 	require.NoError(t, err)
 	assert.Equal(t, 3, m.claim(occurrence.Definition{}))
+	assert.Zero(t, m.claim(occurrence.Definition{LiveLeases: 50}))
 	assert.Len(t, m.acts(), 1)
 }

@@ -62,8 +62,8 @@ type Marks struct {
 
 	// DryRun is for a transaction that will be rolled back. The engine leaves out deletions that could be too large for it.
 	DryRun bool
-	// SeenLimits makes ConfigureTrigger refuse a change of limits that are no longer those.
-	SeenLimits *SeenLimits
+	// LimitsChange tells ConfigureTrigger that an operator overrides or resets the limits of a trigger.
+	LimitsChange *LimitsChange
 	// Survey makes ReadQueue and ListSchedules parts of one look at the whole store.
 	Survey *Survey
 	// Focus has the only queues that the survey is going to ask for, so that it reads no others ahead. Nil is all.
@@ -91,11 +91,16 @@ type Service struct {
 	PrunesAnswers bool
 }
 
-// SeenLimits are the limits of a trigger that an operator has based a change on. The engine compares them under the trigger's lock.
-type SeenLimits struct {
+// A LimitsChange makes the limits of a request hold, whatever the program sets afterwards.
+type LimitsChange struct {
 	Scope   countersign.Scope // a wrapper can configure other triggers with the same context
 	Trigger string
+	IsReset bool        // it ends all overrides instead
+	Seen    *SeenLimits // can be nil
+}
 
+// SeenLimits are the limits of a trigger that an operator has based a change on. The engine compares them under the trigger's lock.
+type SeenLimits struct {
 	Concurrency int
 	RateLimit   RateLimit
 	Refusal     error // what ConfigureTrigger returns if they differ

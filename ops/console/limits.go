@@ -57,8 +57,23 @@ type limit struct {
 	From        ops.LimitSource
 }
 
-// IsOverride reports whether somebody has set the value.
+// IsOverride reports whether an operator's value holds against the program.
 func (l limit) IsOverride() bool { return l.From == ops.FromOverride }
+
+// IsConfigured reports whether the value was set outside the options, but the program can change it.
+func (l limit) IsConfigured() bool { return l.From == ops.FromConfigure }
+
+// HasOverride reports whether one of the limits is an override.
+func (k kindLimits) HasOverride() bool { return k.Concurrency.IsOverride() || k.Rate.IsOverride() }
+
+// FollowsProgram reports whether the store is sure that no limit is an override.
+func (k kindLimits) FollowsProgram() bool { return k.Concurrency.From != "" && !k.HasOverride() }
+
+// CanReset reports whether a reset would change anything.
+func (k kindLimits) CanReset() bool {
+	isConfigured := k.Concurrency.IsConfigured() || k.Rate.IsConfigured()
+	return k.HasOverride() || (k.HasCode && isConfigured)
+}
 
 func kindLimitsOf(k ops.KindLimits) kindLimits {
 	shown := kindLimits{Label: inspect.Label(k.Name), URL: limitsLink(k.Subject), HasCode: k.Code != nil, LastChange: k.LastChange}

@@ -92,6 +92,7 @@ func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection st
 	}
 	// A colleague may have set the same values. The store decides whether the form is stale, and the operator learns who was first.
 	c.Concurrency = now.Concurrency
+	c.DryRun = true // it must not become an override
 	return c, ""
 }
 

@@ -63,6 +63,18 @@ func TestOperatorChangesRemovesAndResetsLimits(t *testing.T) {
 	assert.Contains(t, removed.submit("reset", "yes", "reason", "over").text(), "Concurrency 20 from the code Rate limit 100 per 15 minutes from the code")
 }
 
+func TestPageTellsAnOverrideFromWhatTheProgramHasConfigured(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	require.NoError(t, occurrence.Configure(t.Context(), db, occurrence.ConfigureTrigger{Trigger: "mail", LiveLeases: 20}))
+	form := newLimiter(t, db, "lee").get(mailLimitsLink)
+	assert.Contains(t, form.text(), "Concurrency 20 configured")
+	assert.NotContains(t, form.text(), "Reset to the code")
+
+	lowered := form.submit("concurrency", "2", "reason", "slow")
+	requireInOrder(t, lowered.text(), "Concurrency 2 override", "Reset to the code")
+	requireInOrder(t, lowered.submit("reset", "yes", "reason", "over").text(), "Concurrency 20 configured", "No override holds now")
+}
+
 func TestFormKeepsTheCodesRateLimitBeforeTheFirstClaim(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	recordMail(t, db, countersign.DefaultScope())

@@ -22,4 +22,8 @@ type TriggerSettings struct {
 
 	// IsRateLimitRemoved says that the first definition will not bring its rate limit.
 	IsRateLimitRemoved bool
+
+	// An overridden limit was set by an operator. Program is Stored as it would be without that.
+	IsConcurrencyOverridden, IsRateLimitOverridden bool
+	Program                                        occurrence.Settings
 }

@@ -12,11 +12,13 @@ import (
 // lacksDefinition reports whether a claim brings another definition of a trigger than its row has.
 func lacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
 	d, ok := req.Definitions[row.Trigger]
-	return ok && row.Defined != schema.EncodeDefinition(d)
+	return ok && row.ProgramDefined() != schema.EncodeDefinition(d)
 }
 
-// withDefinition returns the row of a trigger after a claim has applied its definition.
-func withDefinition(row schema.QueueTriggerRow, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
+// withDefinition returns the row of a trigger after a claim has applied its definition. What an operator has overridden stays: during
+// a rolling deployment, the old and the new definition are applied by turns.
+func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
+	row := stored.WithoutOverrides()
 	switch {
 	case jobqueue.HasDefinition(row):
 		row.Settings = redefined(row.Settings, withDefaultLimits(row.Definition()), withDefaultLimits(d))
@@ -25,8 +27,9 @@ func withDefinition(row schema.QueueTriggerRow, d occurrence.Definition, now tim
 	default: // its jobs have run without a definition, so the options are new in the code
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
-	row.RateAt = row.Bucket().Fit(now)
 	row.Defined = schema.EncodeDefinition(d)
+	row = row.WithOverrides(stored.Overrides(), stored.Settings)
+	row.RateAt = row.Bucket().Fit(now)
 	return row
 }
 

@@ -30,7 +30,11 @@ func (in *inspector) ReadSettings(ctx context.Context, scopes []countersign.Scop
 		}
 		for row := range read.Each {
 			settings := inspect.TriggerSettings{Scope: in.scopes[row.Queue], Trigger: row.Trigger, Stored: row.OwnSettings()}
-			settings.IsRateLimitRemoved = row.Defined == jobqueue.RateLimitRemoved
+			settings.IsRateLimitRemoved = row.ProgramDefined() == jobqueue.RateLimitRemoved
+			overrides := row.Overrides()
+			settings.IsConcurrencyOverridden = overrides.LiveLeases
+			settings.IsRateLimitOverridden = overrides.RateLimit
+			settings.Program = row.WithoutOverrides().OwnSettings()
 			if jobqueue.HasDefinition(row) {
 				settings.Code = new(row.Definition())
 			}

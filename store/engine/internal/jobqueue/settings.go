@@ -16,5 +16,6 @@ const RateLimitRemoved = `{"NoRateLimit":true}`
 
 // HasDefinition reports whether a definition was ever applied to the row of a trigger.
 func HasDefinition(row schema.QueueTriggerRow) bool {
-	return row.Defined != "" && row.Defined != RateLimitRemoved
+	defined := row.ProgramDefined()
+	return defined != "" && defined != RateLimitRemoved
 }

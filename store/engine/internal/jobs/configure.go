@@ -2,6 +2,7 @@ package jobs
 
 import (
 	"context"
+	"time"
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
@@ -22,7 +23,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settings{}, err
 	}
-	seen := port.MarksOf(ctx).SeenLimits
+	change := limitsChangeOf(ctx, req)
 	var settings occurrence.Settings
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
 		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: req.Scope})
@@ -49,13 +50,10 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			queueTrigger = row
 			write = table.Put[schema.QueueTriggerRow]
 		}
-		if err := checkSeenLimits(seen, req, queueTrigger.Settings); err != nil {
+		if err := checkSeenLimits(change, queueTrigger.Settings); err != nil {
 			return err
 		}
-		queueTrigger.Settings = configured(queueTrigger.Settings, req, eventrules.Microseconds(now))
-		if req.NoRateLimit && !jobqueue.HasDefinition(queueTrigger) {
-			queueTrigger.Defined = jobqueue.RateLimitRemoved
-		}
+		queueTrigger = configuredRow(queueTrigger, req, change, eventrules.Microseconds(now))
 		queueTrigger.RateAt = queueTrigger.Bucket().Fit(eventrules.Microseconds(now))
 		queueTrigger.Leases = jobqueue.CountAgain
 		settings = queuerules.WithDefaults(queueTrigger.OwnSettings())
@@ -74,14 +72,51 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	return settings, nil
 }
 
-// checkSeenLimits refuses a request that is based on other limits than the stored ones. seen can be nil.
-func checkSeenLimits(seen *port.SeenLimits, req occurrence.ConfigureTrigger, stored occurrence.Settings) error {
-	if seen == nil || queueOf(seen.Scope) != req.Scope || seen.Trigger != req.Trigger {
+// limitsChangeOf returns the operator's change that a request carries out, or nil.
+func limitsChangeOf(ctx context.Context, req occurrence.ConfigureTrigger) *port.LimitsChange {
+	change := port.MarksOf(ctx).LimitsChange
+	if change == nil || queueOf(change.Scope) != req.Scope || change.Trigger != req.Trigger {
 		return nil
 	}
+	return change
+}
+
+// checkSeenLimits refuses a change that is based on other limits than the stored ones. change can be nil.
+func checkSeenLimits(change *port.LimitsChange, stored occurrence.Settings) error {
+	if change == nil || change.Seen == nil {
+		return nil
+	}
+	seen := change.Seen
 	stored = queuerules.WithDefaults(stored)
 	if stored.LiveLeases != seen.Concurrency || stored.RateLimit != occurrence.RateLimit(seen.RateLimit) {
 		return seen.Refusal
 	}
 	return nil
+}
+
+// configuredRow returns the row of a trigger after a request. change is nil unless the request comes from ops.ChangeLimits.
+//
+// A request without an operator changes only the values that overrides hide. Programs send one at each start, and a restart during an
+// incident must not undo the operator's limit.
+func configuredRow(stored schema.QueueTriggerRow, req occurrence.ConfigureTrigger, change *port.LimitsChange, now time.Time) schema.QueueTriggerRow {
+	row := stored.WithoutOverrides()
+	overrides := stored.Overrides()
+	setsLeases := req.LiveLeases != 0
+	setsRate := req.NoRateLimit || req.RateLimit != occurrence.RateLimit{}
+	switch {
+	case change != nil && change.IsReset:
+		overrides = schema.Overrides{}
+	case change != nil:
+		overrides.LiveLeases = overrides.LiveLeases || setsLeases
+		overrides.RateLimit = overrides.RateLimit || setsRate
+		return row.WithOverrides(overrides, configured(stored.Settings, req, now))
+	case req.Operator != "": // it is in the audit log, so it must take effect
+		overrides.LiveLeases = overrides.LiveLeases && !setsLeases
+		overrides.RateLimit = overrides.RateLimit && !setsRate
+	}
+	row.Settings = configured(row.Settings, req, now)
+	if req.NoRateLimit && !jobqueue.HasDefinition(row) {
+		row.Defined = jobqueue.RateLimitRemoved
+	}
+	return row.WithOverrides(overrides, stored.Settings)
 }

@@ -28,7 +28,7 @@ type (
 		Leases int // at least as many as there are; a claim counts them near the limit
 
 		RateAt  time.Time // see [queuerules.Bucket]
-		Defined string    // the [occurrence.Definition] that a claim has applied last, in JSON
+		Defined string    // the [occurrence.Definition] that a claim has applied last, in JSON; see also [Overrides]
 
 		// Turn says when a claim has last served the queue through this trigger while others waited, like the number of a job.
 		// It is only a hint: older releases leave it as it is.
@@ -100,7 +100,7 @@ func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}
 }
 
-// Definition returns what the column defined has.
+// Definition returns the definition in the column defined.
 func (r QueueTriggerRow) Definition() (d occurrence.Definition) {
 	if r.Defined != "" {
 		_ = json.Unmarshal([]byte(r.Defined), &d) // a damaged one is replaced by the next claim

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -21,7 +22,7 @@ func (v *verifier) storeID(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = table.Each(ctx, v.db, schema.QueueTriggerTable, func(r schema.QueueTriggerRow) { wasUsed = wasUsed || r.Defined != "" })
+	err = table.Each(ctx, v.db, schema.QueueTriggerTable, func(r schema.QueueTriggerRow) { wasUsed = wasUsed || jobqueue.HasDefinition(r) })
 	if err == nil && wasUsed {
 		v.wrong(0, "store_id", "store", "its id is missing, so effects and jobs would be sent again under other keys")
 	}

@@ -1,0 +1,29 @@
+package schema_test
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestOlderReleaseReadsTheSameDefinitionBesideAnOverride(t *testing.T) {
+	rate := occurrence.RateLimit{Count: 5, Period: time.Minute}
+	full := schema.EncodeDefinition(occurrence.Definition{LiveLeases: 20, RateLimit: rate, GivesUp: true})
+	operators := occurrence.Settings{LiveLeases: 2, RateLimit: rate}
+	both := schema.Overrides{LiveLeases: true, RateLimit: true}
+	for _, defined := range []string{"", "{}", `{"NoRateLimit":true}`, full} {
+		row := schema.QueueTriggerRow{Defined: defined}
+		overridden := row.WithOverrides(both, operators)
+		var read occurrence.Definition
+		require.NoError(t, json.Unmarshal([]byte(overridden.Defined), &read))
+		assert.Equal(t, row.Definition(), read)
+		assert.Equal(t, operators, overridden.Settings)
+		assert.Equal(t, both, overridden.Overrides())
+		assert.Equal(t, row, overridden.WithoutOverrides())
+	}
+}
