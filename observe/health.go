@@ -4,7 +4,10 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack"
@@ -84,7 +87,7 @@ type waiting struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 	} `json:"erasures,omitzero"`
 
-	oldestJobs ops.Place // the trigger with the oldest job
+	jobAges    map[string]float64 // the seconds of the oldest job for each cause of a wait
 	stuck      int
 	hasFailure bool // within failureShownFor
 }
@@ -117,9 +120,7 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 }
 
 func (h *health) check(l Limits) {
-	if problem, isLate := lateness("job", h.Jobs.OldestSeconds, l.JobAge); isLate {
-		h.Problems = append(h.Problems, problem+causeOfWait(h.oldestJobs))
-	}
+	h.checkJobs(l.JobAge)
 	h.checkAge("tick of a schedule", h.Schedules.OldestSeconds, l.JobAge)
 	h.checkAge("effect", h.Effects.OldestSeconds, l.EffectAge)
 	h.checkAge("event of an observer or a projection", h.Observers.OldestSeconds, l.Age)
@@ -133,8 +134,26 @@ func (h *health) check(l Limits) {
 	}
 }
 
+// checkJobs adds one problem with a clause for each cause, so that a job that keeps failing does not hide a missing worker.
+func (h *health) checkJobs(limit time.Duration) {
+	oldestFirst := slices.SortedFunc(maps.Keys(h.jobAges), func(a, b string) int {
+		return cmp.Or(cmp.Compare(h.jobAges[b], h.jobAges[a]), cmp.Compare(a, b))
+	})
+	var clauses []string
+	what := "the oldest job"
+	for _, cause := range oldestFirst {
+		if problem, isLate := lateness(what, h.jobAges[cause], limit); isLate {
+			clauses = append(clauses, problem+cause)
+		}
+		what = "another job"
+	}
+	if len(clauses) > 0 {
+		h.Problems = append(h.Problems, strings.Join(clauses, "; "))
+	}
+}
+
 func (h *health) checkAge(what string, seconds float64, limit time.Duration) {
-	if problem, isLate := lateness(what, seconds, limit); isLate {
+	if problem, isLate := lateness("the oldest "+what, seconds, limit); isLate {
 		h.Problems = append(h.Problems, problem)
 	}
 }
@@ -143,24 +162,19 @@ func lateness(what string, seconds float64, limit time.Duration) (problem string
 	if limit <= 0 || seconds <= limit.Seconds() {
 		return "", false
 	}
-	return fmt.Sprintf("the oldest %s waits for %.0f seconds, and the limit is %.0f", what, seconds, limit.Seconds()), true
+	return fmt.Sprintf("%s waits for %.0f seconds, and the limit is %.0f", what, seconds, limit.Seconds()), true
 }
 
-// causeOfWait returns the end of the problem about a trigger's oldest job. It is empty if a worker may be missing.
-func causeOfWait(p ops.Place) string {
-	switch {
-	case p.Paused:
-		return ": its job kind is paused"
-	case p.Failing > 0 && p.Since.Equal(p.FailingSince):
-		return ": it keeps failing"
-	case p.Waits.RateLimited > 0:
-		return ": its job kind is at its rate limit"
-	}
-	return ""
-}
+// The causes of a wait end the problem about a job.
+const (
+	causeUnknown   = "" // a worker may be missing
+	causePause     = ": its job kind is paused"
+	causeFailure   = ": it keeps failing"
+	causeRateLimit = ": its job kind is at its rate limit"
+)
 
 func (s Status) sum(now time.Time) *waiting {
-	var w waiting
+	w := waiting{jobAges: map[string]float64{}}
 	for _, p := range s.Overview.Places {
 		w.add(p, now)
 	}
@@ -179,6 +193,7 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 	switch p.Kind {
 	case ops.TriggerPlace:
 		w.addJobs(p, age)
+		w.addCauses(backlog.Place(p), now)
 	case ops.SchedulePlace:
 		w.Schedules.Failing += p.Stuck
 		w.Schedules.OldestSeconds = max(w.Schedules.OldestSeconds, age)
@@ -204,9 +219,21 @@ func (w *waiting) addJobs(p ops.Place, age float64) {
 	w.Jobs.Held += p.Held
 	w.Jobs.Failing += p.Failing
 	w.Jobs.Waits = backlog.AddWaits(w.Jobs.Waits, backlog.ByWait(p.Waits))
-	if age > w.Jobs.OldestSeconds {
-		w.Jobs.OldestSeconds = age
-		w.oldestJobs = p
+	w.Jobs.OldestSeconds = max(w.Jobs.OldestSeconds, age)
+}
+
+// addCauses notes how long the jobs of a trigger have been failing, and how long they have waited for their turn.
+func (w *waiting) addCauses(p backlog.Place, now time.Time) {
+	note := func(cause string, since time.Time) { w.jobAges[cause] = max(w.jobAges[cause], Age(now, since)) }
+	if p.Paused {
+		note(causePause, p.Since)
+		return
+	}
+	note(causeFailure, p.FailingSince)
+	if p.RateLimited() > 0 {
+		note(causeRateLimit, p.WithoutFailures().Since)
+	} else {
+		note(causeUnknown, p.WithoutFailures().Since)
 	}
 }
 

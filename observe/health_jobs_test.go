@@ -70,6 +70,27 @@ func TestHealthSaysWhyJobsAreLate(t *testing.T) {
 	}
 }
 
+func TestHealthNamesEachCauseOfLateJobs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		database := countersigntest.Memory(t)
+		db := database.Open()
+		job := occurrence.Define[int]("mail", occurrence.JobOptions{Backoff: func(int) time.Duration { return time.Hour }})
+		worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+		job.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return errors.New("no such user") })
+		_, err := job.Record(t.Context(), db, 1, nil)
+		require.NoError(t, err)
+		countersigntest.Work(t, worker)
+		database.Advance(time.Minute)
+		_, err = job.Record(t.Context(), db, 2, nil)
+		require.NoError(t, err)
+		database.Advance(11 * time.Minute)
+
+		_, body := checkAge(t, db)
+		assert.Contains(t, body, `["the oldest job waits for 720 seconds, and the limit is 600: it keeps failing; `+
+			`another job waits for 660 seconds, and the limit is 600"]`)
+	})
+}
+
 func TestJobForThePastIsLateOnlyFromItsRecording(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		database := countersigntest.Memory(t)

@@ -34,6 +34,9 @@ type Backlog struct {
 	RetryAt      time.Time  `json:"retry_at,omitzero"`
 	AtLeast      bool       `json:"at_least,omitzero"`
 	Error        string     `json:"error,omitzero"` // Note ends with it too
+
+	DueSince           time.Time `json:"due_since,omitzero"`
+	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"`
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
@@ -80,6 +83,9 @@ func backlogOf(p Place) Backlog {
 		RetryAt:      p.RetryAt,
 		AtLeast:      p.AtLeast,
 		Error:        p.Error,
+
+		DueSince:           p.DueSince,
+		RateLimitedRetries: p.RateLimitedRetries,
 	}
 	if p.Error != "" {
 		b.Note += ": " + p.Error

@@ -72,6 +72,10 @@ type Place struct {
 	FailingSince time.Time           `json:"failing_since,omitzero"` // the first failure of the job that has been failing longest
 	FailingItem  countersign.Subject `json:"failing_item,omitzero"`  // that job, or an outbox message that fails. Error is its error
 
+	// These are of a trigger with failing jobs. Its Since can be a first failure, which does not tell whether jobs get their turn.
+	DueSince           time.Time `json:"due_since,omitzero"`            // when the job that has been due longest became due; zero if none is
+	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"` // of Waits.Retrying, those whose delay is over and that wait for the rate limit
+
 	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
 	Messages int       `json:"messages,omitzero"` // the outbox messages that are due
 	RetryAt  time.Time `json:"retry_at,omitzero"` // the first of the next attempts of Failing

@@ -37,6 +37,9 @@ type Detail struct {
 	FailingJob   countersign.Subject // that job
 	FailingError string              // its last error
 
+	// RateLimitedRetries are the retrying jobs of a trigger whose delay is over, and that wait for its rate limit.
+	RateLimitedRetries int
+
 	// These are of a kind of effects.
 	Pending      int       // the effects that are due and have no receipt, also those behind another one of their owner
 	IsPendingCut bool      // there are more of them than were counted

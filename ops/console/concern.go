@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/ops"
 )
 
-// maxConcerns limits the reads of the overview. A concern has a fixed number of findings, and each reads a limited number of records.
+// maxConcerns limits the reads of the overview. A concern has a limited number of findings, and each reads a limited number of records.
 const maxConcerns = 6
 
 // A concern is the card of a group that needs attention.
@@ -28,6 +28,9 @@ type finding struct {
 	Note     string   // of the place
 	Advice   string
 	Buttons  []button
+
+	Tenant      string // that the finding describes, if the group has several
+	MoreTenants int    // with the same cause
 }
 
 // A diagnosis collects the findings about one group.

@@ -17,27 +17,136 @@ import (
 	"github.com/countersign/countersign/ops"
 )
 
-// checkLateness says why work that has not failed does not get its turn. Of several tenants, it explains the one that waits longest.
+// A delayCause is why work that is due does not get its turn.
+type delayCause int
+
+const (
+	noRunner delayCause = iota
+	lostWorker
+	busyRunners
+	fullConcurrency
+	workingRateLimit
+	possibleRateLimit // the store does not tell why jobs wait
+	heldOrderKey
+)
+
+// A delay is the late places of a group that have one cause.
+type delay struct {
+	cause  delayCause
+	oldest ops.Place
+	limits ops.Limits // of oldest, if it is a job kind
+	places int
+}
+
+// checkLateness says why work that is due does not get its turn. Tenants can have different causes, so each cause has a finding.
 func (d *diagnosis) checkLateness() error {
-	g := d.group
-	p := g.late
-	if p == nil {
-		return nil
+	delays, err := d.findDelays()
+	for _, late := range delays {
+		d.add(d.describeDelay(late))
 	}
-	f := finding{Headline: "Work has waited for " + formatDuration(p.Age(d.now)), Advice: "Check that " + g.words.runner + " is running."}
+	return err
+}
+
+// findDelays returns the longest delay first. It takes the same reads for any number of tenants.
+func (d *diagnosis) findDelays() ([]delay, error) {
+	places := slices.SortedStableFunc(slices.Values(d.group.late), func(a, b ops.Place) int { return a.Since.Compare(b.Since) })
+	facts, err := d.readJobFacts(places)
+	if err != nil {
+		return nil, err
+	}
+	var delays []delay
+	for _, p := range places {
+		cause := facts.causeOf(p)
+		if i := slices.IndexFunc(delays, func(other delay) bool { return other.cause == cause }); i >= 0 {
+			delays[i].places++
+		} else {
+			delays = append(delays, delay{cause: cause, oldest: p, limits: facts.limits[p.Subject], places: 1})
+		}
+	}
+	return delays, nil
+}
+
+// jobFacts are what the causes of late jobs depend on, beyond their places.
+type jobFacts struct {
+	limits        map[countersign.Subject]ops.Limits
+	hasLostWorker map[string]bool // by tenant
+}
+
+func (d *diagnosis) readJobFacts(late []ops.Place) (jobFacts, error) {
+	facts := jobFacts{limits: map[countersign.Subject]ops.Limits{}, hasLostWorker: map[string]bool{}}
+	if d.group.Kind != ops.TriggerPlace {
+		return facts, nil
+	}
+	if slices.ContainsFunc(late, hasJobsWithoutReason) {
+		firstToExpire, err := d.firstItems(d.filterFor(occurrence.InProgress), pageSize)
+		if err != nil {
+			return facts, err
+		}
+		for _, item := range firstToExpire {
+			if item.Name == d.group.Name && strings.HasPrefix(item.Note, inspect.AbandonedNote) {
+				facts.hasLostWorker[item.Tenant] = true
+			}
+		}
+	}
+	if !slices.ContainsFunc(late, mayBeLimited) {
+		return facts, nil
+	}
+	kinds, err := d.store.limits(d.Context(), d.filterFor(""))
+	if _, isErased := errors.AsType[*ops.UnknownSubjectError](err); isErased { // since the overview was read
+		return facts, nil
+	}
+	for _, kind := range kinds {
+		facts.limits[kind.Subject] = kind.Limits
+	}
+	return facts, err
+}
+
+// mayBeLimited is false if a place tells by itself that no limit keeps its jobs waiting.
+func mayBeLimited(p ops.Place) bool {
+	return p.Running > 0 || rateLimited(p) > 0 || p.Waits == ops.WaitCounts{}
+}
+
+func rateLimited(p ops.Place) int { return backlog.Place(p).RateLimited() }
+
+func (f jobFacts) causeOf(p ops.Place) delayCause {
+	limits, hasLimits := f.limits[p.Subject]
+	isFirstOfKeyDue := p.Running == 0 && p.Waiting > p.Waits.BehindOrderKey // it can be retrying, and so is not among Waits.Due
+	switch {
+	case rateLimited(p) > 0:
+		return workingRateLimit
+	case p.Running == 0 && hasJobsWithoutReason(p) && f.hasLostWorker[p.Scope.Namespace]:
+		return lostWorker
+	case p.Waits.BehindOrderKey > 0 && p.Waits.Due == 0 && !isFirstOfKeyDue:
+		return heldOrderKey
+	case hasLimits && p.Running >= limits.Concurrency:
+		return fullConcurrency
+	case limits.RateLimit != occurrence.RateLimit{} && p.Waits == ops.WaitCounts{}:
+		return possibleRateLimit
+	case p.Running > 0:
+		return busyRunners
+	}
+	return noRunner
+}
+
+func (d *diagnosis) describeDelay(late delay) finding {
+	g := d.group
+	p := late.oldest
+	f := finding{Headline: "Work has waited for " + formatDuration(p.Age(d.now))}
 	if len(d.findings) == 0 { // the note also tells of what the others have said
 		f.Note = p.Note
 	}
-	switch {
-	case g.Kind == ops.TriggerPlace:
-		if err := d.explainLateJobs(&f, *p); err != nil {
-			return err
-		}
-	case g.Outbox() != "":
-		f.Headline += ": " + g.Outbox()
-	case p.Running > 0:
-		f.Advice = "Some of it is running, but the oldest does not get its turn."
+	if g.Tenants > 1 {
+		f.Tenant = p.Scope.Namespace
+		f.MoreTenants = late.places - 1
 	}
+	if g.Outbox() != "" {
+		f.Headline += ": " + g.Outbox()
+	}
+	isLimit := slices.Contains([]delayCause{fullConcurrency, workingRateLimit, possibleRateLimit}, late.cause)
+	if isLimit && d.operator.MayChangeLimits {
+		f.Buttons = append(f.Buttons, button{Label: "Change limits", URL: limitsLink(p.Subject), IsPrimary: true})
+	}
+	d.adviseOnDelay(&f, late)
 	if url := storyLink(p.Oldest); url != "" {
 		f.Buttons = append(f.Buttons, button{Label: "See the oldest", URL: url})
 	} else if url := g.ListURL(occurrence.Waiting); url != "" {
@@ -45,32 +154,37 @@ func (d *diagnosis) checkLateness() error {
 	} else if g.Kind == ops.SchedulePlace {
 		f.Buttons = append(f.Buttons, button{Label: "See schedules", URL: listLink(g.Kind)})
 	}
-	d.add(f)
-	return nil
+	return f
 }
 
-// explainLateJobs replaces the advice to look for a missing worker, if the store knows better.
-func (d *diagnosis) explainLateJobs(f *finding, p ops.Place) error {
-	if p.Running == 0 && p.Waits.RateLimited == 0 && hasJobsWithoutReason(p) {
-		running := runningJobsOf(p)
-		firstToExpire, err := d.firstItems(running, 1)
-		if err != nil {
-			return err
+func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
+	p := late.oldest
+	concurrency := formatNumber(late.limits.Concurrency)
+	switch late.cause {
+	case noRunner:
+		f.Advice = "Check that " + d.group.words.runner + " is running."
+	case lostWorker:
+		f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
+		f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: filterLink("list", runningJobsOf(p))})
+	case busyRunners:
+		f.Advice = "Some of it is running, but the oldest does not get its turn."
+		if late.limits.Concurrency > 0 {
+			f.Advice = "Jobs are running, and its concurrency of " + concurrency + " has room for more. " +
+				"So the workers are busy: add a worker, or raise WorkerOptions.Concurrency."
 		}
-		if len(firstToExpire) > 0 && strings.HasPrefix(firstToExpire[0].Note, inspect.AbandonedNote) {
-			f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
-			f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: filterLink("list", running)})
-			return nil
-		}
-	}
-	switch {
-	case p.Waits.BehindOrderKey > 0 && p.Waits.Due+p.Waits.RateLimited == 0:
+	case fullConcurrency:
+		f.Advice = "Its concurrency of " + concurrency + " is used up, so more workers would not help. " +
+			"Raise it, or find out why the running jobs take so long."
+		f.Buttons = append(f.Buttons, button{Label: "See what runs", URL: filterLink("list", runningJobsOf(p))})
+	case workingRateLimit:
+		f.Headline = d.countJobs(rateLimited(p), "waits for the rate limit", "wait for the rate limit")
+		f.Note = ""
+		f.Advice = rateLimitAdvice(p, late.limits.RateLimit, d.now)
+	case possibleRateLimit:
+		f.Advice = "Its rate limit of " + ratetext.Limit(late.limits.RateLimit) + " can be the cause. If no job begins at all, a worker is missing."
+	case heldOrderKey:
 		f.Advice = "Jobs with one order key run one at a time, so neither more workers nor more concurrency would help."
-		return nil
-	case p.Running == 0 && p.Waits.Due > 0: // nothing but a worker is missing
-		return nil
 	}
-	return d.explainLimits(f, p)
 }
 
 // hasJobsWithoutReason is true if jobs have lost their worker, but also if the store does not tell reasons or has cut a count.
@@ -86,42 +200,6 @@ func runningJobsOf(p ops.Place) ops.Filter {
 	return ops.Filter{Kind: countersign.JobSubject, Trigger: p.Subject, State: occurrence.InProgress}
 }
 
-// explainLimits says whether the rate limit, the concurrency or the workers' own limit keeps jobs waiting.
-func (d *diagnosis) explainLimits(f *finding, p ops.Place) error {
-	kinds, err := d.store.limits(d.Context(), ops.Filter{Trigger: p.Subject})
-	if _, isErased := errors.AsType[*ops.UnknownSubjectError](err); isErased { // since the overview was read
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	limits := kinds[0].Limits
-	hasRateLimit := limits.RateLimit != occurrence.RateLimit{}
-	hasReasons := p.Waits != ops.WaitCounts{}
-	switch {
-	case p.Waits.RateLimited > 0:
-		f.Headline = d.countJobs(p.Waits.RateLimited, "waits for the rate limit", "wait for the rate limit")
-		f.Note = ""
-		f.Advice = rateLimitAdvice(p, limits.RateLimit, d.now)
-	case p.Running >= limits.Concurrency:
-		f.Advice = "Its concurrency of " + formatNumber(limits.Concurrency) + " is used up, so more workers would not help. " +
-			"Raise it, or find out why the running jobs take so long."
-		f.Buttons = append(f.Buttons, button{Label: "See what runs", URL: filterLink("list", runningJobsOf(p))})
-	case hasRateLimit && !hasReasons:
-		f.Advice = "Its rate limit of " + ratetext.Limit(limits.RateLimit) + " can be the cause. If no job begins at all, a worker is missing."
-	case p.Running > 0:
-		f.Advice = "Jobs are running, and its concurrency of " + formatNumber(limits.Concurrency) + " has room for more. " +
-			"So the workers are busy: add a worker, or raise WorkerOptions.Concurrency."
-		return nil
-	default:
-		return nil
-	}
-	if d.operator.MayChangeLimits {
-		f.Buttons = slices.Insert(f.Buttons, 0, button{Label: "Change limits", URL: limitsLink(p.Subject), IsPrimary: true})
-	}
-	return nil
-}
-
 func rateLimitAdvice(p ops.Place, limit occurrence.RateLimit, now time.Time) string {
 	oldest := "The oldest has waited for " + formatDuration(p.Age(now)) + "."
 	if limit.Count == 0 { // a compensation has the limit of the jobs that it compensates for
@@ -129,7 +207,7 @@ func rateLimitAdvice(p ops.Place, limit occurrence.RateLimit, now time.Time) str
 	}
 	advice := "Jobs begin as fast as the limit of " + ratetext.Limit(limit) + " allows. " + oldest
 	const century = 100 * 365 * 24 * time.Hour
-	left := time.Duration(min(float64(limit.Period)/float64(limit.Count)*float64(p.Waits.RateLimited), float64(century)))
+	left := time.Duration(min(float64(limit.Period)/float64(limit.Count)*float64(rateLimited(p)), float64(century)))
 	if p.AtLeast {
 		return advice + " The backlog needs more than " + formatDuration(left) + "."
 	}

@@ -106,11 +106,13 @@ func (d *diagnosis) describeFailingJobs(f *finding) {
 	if !g.FailingSince.IsZero() {
 		f.Advice = "The first failure was " + formatRelative(g.FailingSince, d.now) + ". "
 	}
+	isFailing := func(p ops.Place) bool { return p.Failing > 0 }
+	isTriedAgain := func(p ops.Place) bool { return p.Failing > 0 && !p.Paused }
 	switch {
-	case g.Paused && g.Tenants == 1:
+	case !slices.ContainsFunc(g.urgent, isTriedAgain):
 		f.Advice += "There is no next attempt while the job kind is paused."
-	case g.Running == 0 && d.isOverdue(*f):
-		f.Advice += "The next attempt is overdue. Check that " + g.words.runner + " is running."
+	case slices.ContainsFunc(g.late, isFailing): // checkLateness has the cause
+		f.Advice += "The next attempts must also wait for their turn: see below."
 	default:
 		f.Advice += "Attempts go on by themselves, with growing delays. Once the cause is repaired, you can end the delay."
 	}
@@ -143,15 +145,6 @@ func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
 		f.Buttons = append(f.Buttons, button{Label: sendNow.Label, URL: bulkLink(retrying, ops.Run), IsPrimary: true})
 	}
 	f.Buttons = append(f.Buttons, button{Label: "See all", URL: g.ListURL(occurrence.Waiting)})
-}
-
-// isOverdue reports whether no worker has come for the finding's first record. A list of waiting jobs begins with the due ones.
-func (d *diagnosis) isOverdue(f finding) bool {
-	first := f.First
-	if len(f.Samples) > 0 {
-		first = &f.Samples[0]
-	}
-	return first != nil && !first.Due.IsZero() && d.now.Sub(first.Due) > d.maxAge
 }
 
 // firstItems returns at most limit of the records that a filter finds.

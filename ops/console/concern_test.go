@@ -100,7 +100,7 @@ func TestOverviewShowsTheFirstFailureAtOnce(t *testing.T) {
 	assert.Equal(t, 2, n.count("scheduled"))
 
 	n.Advance(11 * time.Minute)
-	assert.Contains(t, cardsOf(n.ann.get("")), "The next attempt is overdue. "+missingWorkerAdvice)
+	requireInOrder(t, cardsOf(n.ann.get("")), "12 jobs are failing", "Work has waited for 11 min", missingWorkerAdvice)
 }
 
 func TestCardRetriesTheLargestErrorGroupInTwoClicks(t *testing.T) {
@@ -220,7 +220,7 @@ func TestOutboxCardHasTheTrueSizeTheErrorAndSendNow(t *testing.T) {
 		require.NoError(t, err)
 	}
 	overview := n.ann.get("")
-	requireInOrder(t, overview.text(), "Sending fails, with 300 messages in 3 keys waiting", "connection refused", "The next attempt is in", "Waiting 300")
+	requireInOrder(t, overview.text(), "Sending fails, with 300 messages in 3 keys waiting", "connection refused", "The next attempt is in", "Backlog 300")
 	assert.NotContains(t, overview.text(), "Check that a relay")
 	require.Empty(t, claim())
 	overview.click("Send now").submit("reason", "the broker is back")

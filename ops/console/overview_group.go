@@ -28,7 +28,7 @@ type group struct {
 
 	paused int         // places
 	urgent []ops.Place // those that need attention
-	late   *ops.Place  // of these, the one that has waited longest for its turn; nil if none is late
+	late   []ops.Place // of these, those whose work does not get its turn. Their Since is never a first failure
 }
 
 // groups returns the places of a kind. Those that need attention come first, and the others keep their order while the page is open.
@@ -90,8 +90,10 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.urgent = append(g.urgent, p)
 	isOnlyStuck := p.Stuck > 0 && p.Waiting == 0 && p.Failing == 0 // then it waits for a decision, not for a runner
 	isOld := p.Age(now) > maxAge && !p.Paused && !isOnlyStuck
-	if isOld && !isLateByFailing(p) && (g.late == nil || p.Since.Before(g.late.Since)) {
-		g.late = &p
+	due := ops.Place(backlog.Place(p).WithoutFailures())
+	isFailingOutbox := p.Kind == ops.RelayPlace && p.Failing > 0 // the time of its next attempt tells whether a relay is missing
+	if isOld && due.Age(now) > maxAge && !isFailingOutbox {
+		g.late = append(g.late, due)
 	}
 	t := warning
 	if p.Stuck > 0 || (isOld && !isPlannedBacklog(p)) {
@@ -121,11 +123,6 @@ func (g *group) addCounts(p ops.Place) {
 		g.Paused = true
 		g.paused++
 	}
-}
-
-// isLateByFailing reports whether the age of a place is that of work which fails. Then the error explains it, and no runner is missing.
-func isLateByFailing(p ops.Place) bool {
-	return p.Failing > 0 && (p.Kind == ops.RelayPlace || !p.Since.Before(p.FailingSince))
 }
 
 // isPlannedBacklog reports whether only a working rate limit keeps the jobs of a place waiting.

@@ -75,6 +75,9 @@ type Place struct {
 	FailingSince time.Time
 	FailingItem  countersign.Subject
 
+	DueSince           time.Time
+	RateLimitedRetries int
+
 	Messages int
 	RetryAt  time.Time
 }

@@ -62,6 +62,8 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 		Next:    detail.Next,
 		Paused:  t.Settings.Paused.Operator != "",
 		Waits:   AddWaits(WaitCounts{}, detail.ByWait),
+
+		RateLimitedRetries: detail.RateLimitedRetries,
 	}
 	if p.Later == 0 && p.Held > 0 { // only held jobs are delayed
 		p.Next = time.Time{}
@@ -84,11 +86,23 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	return p
 }
 
+// RateLimited returns how many jobs could begin but for the rate limit, whether or not they have failed before.
+func (p Place) RateLimited() int { return p.Waits.RateLimited + p.RateLimitedRetries }
+
+// WithoutFailures returns the place with the age of the job that has been due longest, which first failures don't count for.
+func (p Place) WithoutFailures() Place {
+	if p.Kind == Trigger && p.Failing > 0 && !p.Since.Equal(p.DueSince) {
+		p.Since = p.DueSince
+		p.Oldest = ""
+	}
+	return p
+}
+
 // describeLimits tells of the jobs that no further worker would help.
 func (p *Place) describeLimits(limit occurrence.RateLimit) {
-	switch {
-	case p.Waits.RateLimited > 0:
-		p.addNote("%s for the rate limit, as planned", Counted(p.Waits.RateLimited, "job waits", "jobs wait"))
+	switch limited := p.RateLimited(); {
+	case limited > 0:
+		p.addNote("%s for the rate limit, as planned", Counted(limited, "job waits", "jobs wait"))
 	case limit != (occurrence.RateLimit{}) && p.Waiting > 0:
 		p.addNote("it has a rate limit")
 	}
@@ -107,6 +121,7 @@ func (p *Place) addFailingJobs(detail port.Detail) {
 	p.FailingSince = detail.FailingSince
 	p.FailingItem = detail.FailingJob
 	p.Error = detail.FailingError
+	p.DueSince = p.Since
 	p.noteWaiting(detail.FailingSince, detail.FailingJob)
 	if jobstep.IsFlow(p.Name) {
 		p.addNote("%s failing", Counted(p.Failing, "flow is", "flows are"))

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -185,6 +186,9 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 
 		Waits:      t.waitsFor,
 		HoldReason: t.holdReason,
+	}
+	if t.isRateLimited {
+		d.RateLimitedRetries = min(t.dueRetries, d.ByWait[jobwait.Retrying])
 	}
 	if t.failing > 0 {
 		d.Failing = min(t.failing, occurrence.MaxCount)

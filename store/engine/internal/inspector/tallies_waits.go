@@ -36,6 +36,9 @@ type waitCounts struct {
 	failing        int
 	longestFailing failingJob
 	mayBeFailing   []failingJob // running jobs that an older release has claimed again: they are failing if they have an error
+
+	dueRetries    int  // the retrying jobs whose delay is over
+	isRateLimited bool // set by settleReasons
 }
 
 type orderedJob struct {
@@ -72,6 +75,9 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 		c.addHeld(row.Number, f.IsLater)
 	case wait == jobwait.Retrying:
 		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
+		if !f.IsLater {
+			c.dueRetries++
+		}
 	case wait == jobwait.Due && row.OrderKey != "":
 		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.IsBlocked()})
 	}
@@ -118,7 +124,8 @@ func settleReasons(tallies []*tally, now time.Time) {
 		o.orders[t.Key()] = t.orders
 	}
 	for _, t := range tallies {
-		facts := jobwait.Facts{IsRateLimited: o.isRateLimited(t.Key())}
+		t.isRateLimited = o.isRateLimited(t.Key())
+		facts := jobwait.Facts{IsRateLimited: t.isRateLimited}
 		withoutKey := t.byWait[jobwait.Due] - len(t.ordered)
 		t.byWait[jobwait.Due] = 0
 		t.byWait[facts.Wait()] += withoutKey
