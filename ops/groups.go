@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store"
@@ -31,6 +32,11 @@ type ErrorGroup struct {
 	Count   int  `json:"count"`
 	Example Item `json:"example"` // the one whose Since is latest
 
+	// Remedy is the action that tries records of the group again: [Retry], or else [Run]. It is empty if none offers either.
+	// RemedyCount is how many of them it takes. A job that is due already, or that was given up, is not among these.
+	Remedy      Action `json:"remedy,omitzero"`
+	RemedyCount int    `json:"remedy_count,omitzero"`
+
 	// First and Last are the earliest and the latest Since of the items. They are zero if none has one.
 	First time.Time `json:"first,omitzero"`
 	Last  time.Time `json:"last,omitzero"`
@@ -42,8 +48,8 @@ const defaultGrouped = 5_000
 // GroupErrors groups the records that [List] has for a filter by their errors. Records without an error are in no group.
 //
 // It looks at no more than the filter's Limit of records in each state, which is 5,000 by default. Of jobs that have ended, such as
-// quarantined ones, it takes the newest, so that old failures don't hide those of the latest deployment. Of other records it takes the
-// first of the list. After and Newest are not used.
+// quarantined ones, it takes the newest, so that old failures don't hide those of the latest deployment. With the State "retrying" it
+// takes the jobs that have begun to fail last. Of other records it takes the first of the list. After and Newest are not used.
 func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, error) {
 	f.Limit = cmp.Or(f.Limit, defaultGrouped)
 	f.Newest = false
@@ -51,17 +57,14 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	if err != nil {
 		return ErrorGroups{}, err
 	}
-	parts, err := newestParts(ctx, l, f)
-	if err != nil {
-		return ErrorGroups{}, err
-	}
 	var result ErrorGroups
 	groups := map[string]ErrorGroup{}
-	isCut, err := visitParts(ctx, parts, f.Limit, func(i Item) {
+	waits := selection.NewTally(string(Run), string(f.State))
+	isCut, err := l.visitNewest(ctx, f, func(i Item) {
 		result.Read++
 		if i.Error != "" && f.hasError(i) {
 			pattern := errorgroup.Pattern(i.Error, ownIDs(i)...)
-			groups[pattern] = groups[pattern].with(pattern, i)
+			groups[pattern] = groups[pattern].with(pattern, i).withRemedy(remedyOf(i, waits))
 		}
 	})
 	if err != nil {
@@ -74,6 +77,33 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 		return ErrorGroups{}, err
 	}
 	return result, nil
+}
+
+// visitNewest is visitParts for the newest records of a filter, as far as the store can tell which these are.
+func (l *look) visitNewest(ctx context.Context, f Filter, visit func(Item)) (isCut bool, err error) {
+	reader, canSort := l.reader.(inspect.LatestFailureReader)
+	if !canSort || f.Kind != countersign.JobSubject || f.State != stateRetrying {
+		parts, err := newestParts(ctx, l, f)
+		if err != nil {
+			return false, err
+		}
+		return visitParts(ctx, parts, f.Limit, visit)
+	}
+	scopes, trigger, err := queuesOf(ctx, l, f)
+	if err != nil {
+		return false, err
+	}
+	jobs, isCut, err := reader.ListLatestFailures(ctx, inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Since: f.Since, Until: f.Until, Limit: f.Limit})
+	if err != nil {
+		return false, err
+	}
+	items, err := l.jobItems(ctx, jobs)
+	for _, i := range items {
+		if i.Wait == stateRetrying { // otherwise it has moved on
+			visit(i)
+		}
+	}
+	return isCut, err
 }
 
 // newestParts is partsOf with the jobs that have ended in reverse order, if the store can do that.
@@ -102,6 +132,30 @@ func (g ErrorGroup) with(pattern string, i Item) ErrorGroup {
 	g.Pattern = pattern
 	g.Count++
 	return g
+}
+
+// withRemedy returns the group with the remedy of one more item. Retry goes first, because a delay ends by itself.
+func (g ErrorGroup) withRemedy(remedy Action) ErrorGroup {
+	switch {
+	case remedy == "":
+	case remedy == g.Remedy:
+		g.RemedyCount++
+	case g.Remedy != Retry:
+		g.Remedy = remedy
+		g.RemedyCount = 1
+	}
+	return g
+}
+
+// remedyOf returns the bulk action that tries an item again, or "".
+func remedyOf(i Item, waits *selection.Tally) Action {
+	switch {
+	case slices.Contains(i.Actions, Retry):
+		return Retry
+	case slices.Contains(i.Actions, Run) && waits.Take(i.Wait):
+		return Run
+	}
+	return ""
 }
 
 func compareGroups(a, b ErrorGroup) int {

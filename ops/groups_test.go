@@ -95,6 +95,46 @@ func TestGroupingPrefersTheNewestAndSaysWhenItHasStopped(t *testing.T) {
 	})
 }
 
+func TestGroupingOfRetryingJobsPrefersThoseThatBeganToFailLast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		fail := func(why string, n int) {
+			runJobsWith(t, db, "mail", numberedIDs(why, n), func(context.Context, occurrence.Claimed) error { return errors.New(why) })
+			time.Sleep(time.Minute)
+		}
+		fail("old", 8)
+		between := time.Now().Add(-time.Second)
+		fail("new", 4)
+
+		sizes, found := sizesOf(t, db, ops.Filter{State: "retrying", Limit: 5})
+		assert.Equal(t, []string{"4 «new»", "1 «old»"}, sizes)
+		assert.True(t, found.IsCut)
+		sizes, found = sizesOf(t, db, ops.Filter{State: "retrying", Limit: 8, Until: between})
+		assert.Equal(t, []string{"8 «old»"}, sizes)
+		assert.False(t, found.IsCut)
+	})
+}
+
+func TestRemedyOfAGroupDoesNotDependOnItsExample(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		for _, id := range []string{"1", "2", "3"} {
+			runJobsWith(t, db, "mail", []string{id}, func(context.Context, occurrence.Claimed) error { return errors.New("down") })
+			time.Sleep(time.Minute)
+		}
+		retrying := ops.Filter{State: "retrying"}
+		_, found := sizesOf(t, db, retrying)
+		_, err := ops.DoAll(t.Context(), db, ops.Decision{Action: ops.Run, Operator: "ann", Reason: "a try"}, []ops.Item{found.Groups[0].Example}, nil)
+		require.NoError(t, err)
+
+		sizes, found := sizesOf(t, db, retrying)
+		require.Equal(t, []string{"3 «down»"}, sizes)
+		assert.NotContains(t, found.Groups[0].Example.Actions, ops.Run)
+		assert.Equal(t, ops.Run, found.Groups[0].Remedy)
+		assert.Equal(t, 2, found.Groups[0].RemedyCount)
+	})
+}
+
 func TestPageOfARareErrorEndsEarlyAndItsCursorGoesOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()

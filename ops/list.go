@@ -31,7 +31,10 @@ type Filter struct {
 	Limit int    // 0 is 100; at most 10,000
 	After string // Next of the page before, which had the same filter
 
-	Name   string    // only items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name
+	// Name chooses the items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name.
+	// "(no kind)" chooses the outbox messages that have none.
+	Name string
+
 	Tenant string    // only items with this [Item].Tenant
 	Since  time.Time // only items whose [Item].Since is this time or later; waiting and claimed jobs count from their recording
 	Until  time.Time // only items before this time, which is compared like Since

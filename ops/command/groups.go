@@ -5,7 +5,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -85,9 +84,9 @@ func (c *call) commandFor(f ops.Filter, g ops.ErrorGroup) string {
 	f.Error = g.Pattern
 	flags := []string{"-reason", placeholderReason, "-all"}
 	switch {
-	case slices.Contains(g.Example.Actions, ops.Retry):
+	case g.Remedy == ops.Retry:
 		return c.filterLine("retry", f, flags...)
-	case f.State == stateRetrying, slices.Contains(g.Example.Actions, ops.Run):
+	case g.Remedy == ops.Run:
 		f.Kind = kindOf(g.Example.Subject)
 		f.State = cmp.Or(f.State, stateNamed(g.Example.State)) // without a state, run has another default than list
 		return c.filterLine("run", f, flags...)

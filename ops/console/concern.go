@@ -31,6 +31,8 @@ type finding struct {
 
 	Tenant      string // that the finding describes, if the group has several
 	MoreTenants int    // with the same cause
+
+	remedy ops.Action // that some of its records offer
 }
 
 // A diagnosis collects the findings about one group.

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"cmp"
+	"errors"
 	"slices"
 	"strings"
 
@@ -113,6 +115,8 @@ func (d *diagnosis) describeFailingJobs(f *finding) {
 		f.Advice += "There is no next attempt while the job kind is paused."
 	case slices.ContainsFunc(g.late, isFailing): // checkLateness has the cause
 		f.Advice += "The next attempts must also wait for their turn: see below."
+	case f.remedy == "":
+		f.Advice += "Attempts go on by themselves, with growing delays."
 	default:
 		f.Advice += "Attempts go on by themselves, with growing delays. Once the cause is repaired, you can end the delay."
 	}
@@ -141,7 +145,7 @@ func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
 		f.Samples[i].Buttons = nil
 	}
 	f.Buttons = nil
-	if d.operator.MayAct {
+	if f.remedy == ops.Run && d.operator.MayAct {
 		f.Buttons = append(f.Buttons, button{Label: sendNow.Label, URL: bulkLink(retrying, ops.Run), IsPrimary: true})
 	}
 	f.Buttons = append(f.Buttons, button{Label: "See all", URL: g.ListURL(occurrence.Waiting)})
@@ -149,18 +153,29 @@ func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
 
 // firstItems returns at most limit of the records that a filter finds.
 func (d *diagnosis) firstItems(f ops.Filter, limit int) ([]ops.Item, error) {
+	page, err := d.firstPage(f)
+	return page.Items[:min(limit, len(page.Items))], err
+}
+
+// firstPage is empty if the store does not have the list. The card can do without it.
+func (d *diagnosis) firstPage(f ops.Filter) (ops.Page, error) {
 	f.Limit = pageSize // a filter by name or by reason can pass over other records
 	page, err := d.store.list(d.Context(), f)
-	return page.Items[:min(limit, len(page.Items))], err
+	if errors.Is(err, errors.ErrUnsupported) {
+		return ops.Page{}, nil
+	}
+	return page, err
 }
 
 // addFailures adds the errors of the n records that a filter finds. A single record comes with its own buttons, and several come
 // in groups. Each button for several leads to a preview of just the filter's state.
 func (d *diagnosis) addFailures(f *finding, filter ops.Filter, n int) error {
-	items, err := d.firstItems(filter, 1)
+	page, err := d.firstPage(filter)
 	if err != nil {
 		return err
 	}
+	f.remedy = d.bulkRemedy(filter, page)
+	items := page.Items[:min(1, len(page.Items))]
 	f.Samples = d.rows(items)
 	if n == 1 && len(items) == 1 && len(f.Samples[0].Buttons) > 0 {
 		return nil
@@ -171,11 +186,14 @@ func (d *diagnosis) addFailures(f *finding, filter ops.Filter, n int) error {
 		}
 	}
 	hasGroups := len(f.Failures.Groups) > 0
+	for _, g := range f.Failures.Groups {
+		f.remedy = cmp.Or(f.remedy, g.remedy)
+	}
+	if f.remedy != "" && d.operator.MayAct {
+		f.Buttons = append(f.Buttons, button{Label: verbs[f.remedy].BulkLabel, URL: bulkLink(filter, f.remedy), IsPrimary: !hasGroups})
+	}
 	if len(items) == 1 {
 		f.Samples[0].Buttons = nil
-		if action := bulkRemedy(filter, items[0]); action != "" && d.operator.MayAct {
-			f.Buttons = append(f.Buttons, button{Label: verbs[action].BulkLabel, URL: bulkLink(filter, action), IsPrimary: !hasGroups})
-		}
 		if hasGroups { // the error of the first one can be a rare one
 			f.First = &f.Samples[0]
 			f.Samples = nil
@@ -185,12 +203,17 @@ func (d *diagnosis) addFailures(f *finding, filter ops.Filter, n int) error {
 	return nil
 }
 
-// bulkRemedy returns the action that tries the records of a filter again, or "".
-func bulkRemedy(filter ops.Filter, first ops.Item) ops.Action {
-	switch {
-	case slices.Contains(first.Actions, ops.Retry):
-		return ops.Retry
-	case slices.Contains(first.Actions, ops.Run), filter.State == occurrence.State(jobwait.Retrying): // the first can be due already
+// bulkRemedy returns the action that tries some records of a filter again, or "" if its preview would have none.
+func (d *diagnosis) bulkRemedy(filter ops.Filter, first ops.Page) ops.Action {
+	for _, action := range []ops.Action{ops.Retry, ops.Run} {
+		if slices.ContainsFunc(first.Items, func(item ops.Item) bool { return slices.Contains(item.Actions, action) }) {
+			return action
+		}
+	}
+	// Records that are due offer nothing, and can fill the page before those in their delay.
+	_, canWake := d.store.db.(occurrence.Waker)
+	hasDelayed := (canWake && d.group.Later > 0) || d.group.Kind == ops.RelayPlace
+	if filter.State == occurrence.State(jobwait.Retrying) && first.Next != "" && hasDelayed {
 		return ops.Run
 	}
 	return ""
@@ -200,6 +223,9 @@ func bulkRemedy(filter ops.Filter, first ops.Item) ops.Action {
 func (d *diagnosis) largestFailureGroups(filter ops.Filter) (failureGroups, error) {
 	filter.Limit = maxCardFailures
 	all, err := d.failureGroups(filter)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return failureGroups{}, nil
+	}
 	shown := min(len(all.Groups), maxCardGroups)
 	all.MoreGroups += len(all.Groups) - shown
 	all.Groups = all.Groups[:shown]

@@ -26,13 +26,24 @@ type failureGroup struct {
 	First, Last time.Time
 	URL         string // of its list
 	Buttons     []button
+
+	remedy ops.Action
 }
 
 // hasFailuresToGroup reports whether groups can say more than the first page of a list does.
 func hasFailuresToGroup(f ops.Filter, page ops.Page) bool {
+	if hasMissedError(f, page) { // grouping can find it among the newest records
+		return true
+	}
 	isOver := f.State == occurrence.Completed || f.State == occurrence.Cancelled
 	hasSeveral := len(page.Items) > 1 || page.Next != ""
 	return !isOver && hasSeveral && slices.ContainsFunc(page.Items, func(item ops.Item) bool { return item.Error != "" })
+}
+
+// hasMissedError reports whether a page of unfinished records has ended before the first one with the filter's error.
+func hasMissedError(f ops.Filter, page ops.Page) bool {
+	isFinished := f.Newest || f.State == "failed"
+	return f.Error != "" && !isFinished && len(page.Items) == 0 && page.Next != ""
 }
 
 func (r *request) failureGroups(f ops.Filter) (failureGroups, error) {
@@ -53,12 +64,14 @@ func (r *request) failureGroups(f ops.Filter) (failureGroups, error) {
 		group := f
 		group.Error = g.Pattern
 		shown := failureGroup{
-			Count: formatCount(g.Count, found.IsCut), Error: shortenMiddle(g.Example.Error, maxErrorBytes), First: g.First, Last: g.Last, URL: filterLink("list", group),
+			Count: formatCount(g.Count, found.IsCut), Error: shortenMiddle(g.Example.Error, maxErrorBytes), First: g.First, Last: g.Last, URL: groupLink(group, g, found.IsCut),
+			remedy: g.Remedy,
 		}
-		if action, label := remedyOfGroup(f.Kind, g.Example, shown.Count); action != "" && r.operator.MayAct {
-			shown.Buttons = append(shown.Buttons, button{Label: label, URL: bulkLink(group, action), IsPrimary: true})
+		if g.Remedy != "" && r.operator.MayAct {
+			label := remedyLabel(f.Kind, g.Remedy, formatCount(g.RemedyCount, found.IsCut))
+			shown.Buttons = append(shown.Buttons, button{Label: label, URL: bulkLink(group, g.Remedy), IsPrimary: true})
 		}
-		if f.Error != g.Pattern {
+		if shown.URL != filterLink("list", f) {
 			shown.Buttons = append(shown.Buttons, button{Label: "Show", URL: shown.URL})
 		}
 		all.Groups = append(all.Groups, shown)
@@ -66,19 +79,25 @@ func (r *request) failureGroups(f ops.Filter) (failureGroups, error) {
 	return all, nil
 }
 
-// remedyOfGroup returns the action that tries the records of a group again, or "".
-func remedyOfGroup(kind string, example ops.Item, count string) (action ops.Action, label string) {
+// groupLink leads to the list of a group. Grouping reads the newest quarantined jobs, and a list begins with the oldest. So if grouping
+// has stopped, the list begins where it has found the first of the group, and not before any number of older failures.
+func groupLink(f ops.Filter, g ops.ErrorGroup, isCut bool) string {
+	if isCut && g.Example.State == string(occurrence.Quarantined) {
+		f.Since = g.First
+	}
+	return filterLink("list", f)
+}
+
+func remedyLabel(kind string, remedy ops.Action, count string) string {
 	these := "these " + count
 	if count == "1" {
 		these = "this one"
 	}
 	switch {
-	case slices.Contains(example.Actions, ops.Retry):
-		return ops.Retry, "Retry " + these
-	case !slices.Contains(example.Actions, ops.Run):
-		return "", ""
+	case remedy == ops.Retry:
+		return "Retry " + these
 	case kind == countersign.EffectSubject:
-		return ops.Run, "Send " + these + " now"
+		return "Send " + these + " now"
 	}
-	return ops.Run, "Run " + these + " now"
+	return "Run " + these + " now"
 }

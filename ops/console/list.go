@@ -11,7 +11,10 @@ import (
 	"github.com/countersign/countersign/ops"
 )
 
-const pageSize = 50
+const (
+	pageSize     = 50
+	longPageSize = 5 * pageSize // less than selectionWindow
+)
 
 // A listPage is the data of list.html.
 type listPage struct {
@@ -33,8 +36,7 @@ func showList(r *request) (response, error) {
 	f, err := r.filter()
 	var page ops.Page
 	if err == nil {
-		f.Limit = pageSize
-		page, err = r.store.list(r.Context(), f)
+		page, err = r.readPage(f)
 	}
 	kind := listKindOf(f.Kind)
 	all := f
@@ -80,6 +82,19 @@ func showList(r *request) (response, error) {
 	}
 	res.cause = cmp.Or(countErr, groupErr)
 	return res, nil
+}
+
+// readPage returns a page of a list. How far [ops.List] searches depends on its limit. So if a page has not reached the filter's
+// error, a longer one goes on, which passes over as many records as grouping reads.
+func (r *request) readPage(f ops.Filter) (ops.Page, error) {
+	f.Limit = pageSize
+	page, err := r.store.list(r.Context(), f)
+	if err != nil || !hasMissedError(f, page) {
+		return page, err
+	}
+	f.Limit = longPageSize
+	f.After = page.Next
+	return r.store.list(r.Context(), f)
 }
 
 // objectionToFilter returns what is wrong with a field that the operator can correct in the form.

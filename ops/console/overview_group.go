@@ -150,7 +150,7 @@ func (g *group) Label() string {
 	if g.Kind == ops.TriggerPlace {
 		return inspect.Label(g.Name)
 	}
-	return cmp.Or(g.Name, "(no kind)")
+	return cmp.Or(g.Name, inspect.NoKind)
 }
 
 // KindLabel goes before the label, unless that says it all.
@@ -263,6 +263,9 @@ func (g *group) filter() ops.Filter {
 		return ops.Filter{Kind: g.words.records, Trigger: g.Subject}
 	}
 	f := ops.Filter{Kind: g.words.records, Name: g.Name}
+	if g.Kind == ops.RelayPlace {
+		f.Name = cmp.Or(g.Name, inspect.NoKind)
+	}
 	if g.Kind == ops.ObserverPlace && g.Tenants == 1 {
 		f.Tenant = g.Scope.Namespace
 	}

@@ -10,6 +10,9 @@ import (
 
 const flowLabel = "flow:"
 
+// NoKind is the name that operators use for the outbox messages without a kind. In a filter, an empty name means all kinds.
+const NoKind = "(no kind)"
+
 // Label returns what operators call a trigger: "flow:checkout" for the flows with the name checkout, and otherwise the trigger itself.
 func Label(trigger string) string {
 	if name, isFlow := jobstep.FlowName(trigger); isFlow {
@@ -21,7 +24,7 @@ func Label(trigger string) string {
 // IsNamed reports whether an operator can mean a trigger with a name. That of a flow also has its [Label], and the flow's own name.
 func IsNamed(trigger, name string) bool {
 	flow, isFlow := jobstep.FlowName(trigger)
-	return trigger == name || (isFlow && (flow == name || flowLabel+flow == name))
+	return trigger == name || (trigger == "" && name == NoKind) || (isFlow && (flow == name || flowLabel+flow == name))
 }
 
 // StepLabel returns what operators call the step with a stored name. That of an undo is reserved.

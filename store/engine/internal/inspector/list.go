@@ -173,8 +173,13 @@ func (s section) firstRows(ctx context.Context, query *table.Query[schema.Occurr
 
 // last returns the last places after a position, the last one first.
 func (s section) last(ctx context.Context, after table.Position, n int) ([]schema.OccurrenceRow, error) {
+	return s.lastRows(ctx, lastPlaces, after, n)
+}
+
+// lastRows is last for a variant of lastPlaces that shows more columns.
+func (s section) lastRows(ctx context.Context, query *table.Query[schema.OccurrenceRow], after table.Position, n int) ([]schema.OccurrenceRow, error) {
 	merge := table.Merge[schema.OccurrenceRow, dueRange]{
-		Query:   lastPlaces,
+		Query:   query,
 		RangeOf: dueRangeOf,
 		Compare: func(a, b schema.OccurrenceRow) int { return positionOf(b).Compare(positionOf(a)) },
 	}
