@@ -150,6 +150,43 @@ func TestPageOfARareErrorEndsEarlyAndItsCursorGoesOn(t *testing.T) {
 	})
 }
 
+func TestListByErrorOfManyTenantsHasEachJobOnceInFullPages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		for _, name := range numberedIDs("tenant-", 300) {
+			scope := countersign.Namespace{EventStore: countersign.DefaultScope().EventStore, Name: name}.Scope()
+			_, err := occurrence.Define[int]("idle", occurrence.JobOptions{}).Record(t.Context(), db, 1, &occurrence.RecordOptions{Scope: scope})
+			require.NoError(t, err)
+		}
+		breakJobs(t, db, "common", numberedIDs("a-", 30)...)
+		breakJobs(t, db, "rare", numberedIDs("b-", 7)...)
+		f := ops.Filter{Error: "rare", Limit: 3}
+
+		page, err := ops.List(t.Context(), db, f)
+		require.NoError(t, err)
+		assert.Len(t, page.Items, 3)
+		assert.Equal(t, listAll(t, db, ops.Filter{})[30:], listAll(t, db, f))
+	})
+}
+
+func TestRetryingJobsAreListedBeforeABacklogIsSearched(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		j := newFailingJob(t, 4)
+		j.attempt(errors.New("timeout"))
+		backlog := occurrence.Define[int]("export", occurrence.JobOptions{})
+		for n := range 2_100 {
+			scope := countersign.Namespace{EventStore: j.place.Scope.EventStore, Name: fmt.Sprint("tenant-", n%1_000)}.Scope()
+			_, err := backlog.Record(t.Context(), j.db, n, &occurrence.RecordOptions{Scope: scope})
+			require.NoError(t, err)
+		}
+		page, err := ops.List(t.Context(), j.db, ops.Filter{State: "retrying"})
+		require.NoError(t, err)
+		require.Len(t, page.Items, 1)
+		assert.Equal(t, j.subject(), page.Items[0].Subject)
+		assert.NotEmpty(t, page.Next, "with so many tenants, a page ends before the backlog does")
+	})
+}
+
 func TestUntilEndsTheTimeThatSinceBegins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()

@@ -141,7 +141,7 @@ const (
 //   - schedules that record no jobs because of an error.
 //
 // The jobs of all queues are in one order: waiting ones in that of their claims, with delayed ones at the end; claimed ones by the end of
-// their leases; all others by the time at which they have ended.
+// their leases; all others by the time at which they have ended. In a list by the reason of a wait, the delayed ones come first.
 //
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
 // State "failed", the reason of a wait, or a State of another kind than job.
@@ -156,7 +156,15 @@ func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err != nil {
 		return Page{}, err
 	}
-	page, err := readParts(ctx, parts, f)
+	queues := 0
+	if f.Kind == "" || f.Kind == countersign.JobSubject {
+		scopes, _, err := queuesOf(ctx, l, f) // the look has them from the parts
+		if err != nil {
+			return Page{}, err
+		}
+		queues = len(scopes)
+	}
+	page, err := readParts(ctx, parts, f, queues)
 	if err != nil {
 		return Page{}, err
 	}
@@ -273,36 +281,6 @@ func partsOf(ctx context.Context, l *look, f Filter) (all []part, err error) {
 	return all, nil
 }
 
-// readParts fills a page from one part after another.
-func readParts(ctx context.Context, parts []part, f Filter) (Page, error) {
-	place, after, _ := strings.Cut(f.After, " ")
-	if f.After != "" {
-		first := slices.IndexFunc(parts, func(p part) bool { return p.place == place })
-		if first < 0 {
-			return Page{}, errCursor
-		}
-		parts = parts[first:]
-	}
-	page := Page{Items: []Item{}}
-	for _, p := range parts {
-		for reads := 0; reads == 0 || after != ""; reads++ {
-			hasReadEnough := reads >= mostReadsOfPart && (f.mayPassOver() || len(page.Items) > 0)
-			if len(page.Items) == f.Limit || hasReadEnough {
-				page.Next = p.place + " " + after
-				return page, nil
-			}
-			items, next, err := p.list(ctx, after, min(f.Limit-len(page.Items), p.mostAtOnce()))
-			if err != nil {
-				return Page{}, err
-			}
-			items = slices.DeleteFunc(items, func(i Item) bool { return !f.hasError(i) })
-			page.Items = append(page.Items, items...)
-			after = next
-		}
-	}
-	return page, nil
-}
-
 // visitParts calls visit for the first items of each part: for at most limit, so that a long part hides no other. It reports whether
 // some part can have more.
 func visitParts(ctx context.Context, parts []part, limit int, visit func(Item)) (isCut bool, err error) {
@@ -320,7 +298,7 @@ func (p part) visit(ctx context.Context, limit int, visit func(Item)) (hasMore b
 	after := ""
 	for range mostReadsOfPart {
 		// It asks for one more than it needs, since a full page has a cursor even if nothing follows.
-		items, next, err := p.list(ctx, after, min(limit+1, mostOfOneRead))
+		items, next, err := p.list(ctx, after, min(limit+1, p.mostAtOnce()))
 		if err != nil {
 			return false, err
 		}

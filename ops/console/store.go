@@ -49,6 +49,7 @@ func (s operatorStore) list(ctx context.Context, f ops.Filter) (ops.Page, error)
 func (s operatorStore) counts(ctx context.Context, f ops.Filter) ([]ops.StateCount, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true }) // as on the overview, because each list has tabs
 	return ops.Count(ctx, s.db, f)
 }
 

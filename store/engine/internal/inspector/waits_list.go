@@ -14,7 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// The reason of a wait has no index. So a list by it goes through the waiting jobs in their usual order, and passes over those with
+// The reason of a wait has no index. So a list by it goes through the waiting jobs, and passes over those with
 // other reasons. It leaves out the triggers and the parts of the due index in which the reason can't occur.
 
 // searchedAtOnce is how many more jobs a page looks at in a phase, if the first ones have not filled it. Then it ends.
@@ -35,8 +35,8 @@ func rangesOf(wait jobwait.Wait, now time.Time) []waitRange {
 		return []waitRange{{schema.Delayed, present, highestPosition}}
 	case jobwait.Due, jobwait.RateLimited, jobwait.Ordered:
 		return []waitRange{ready, {schema.Delayed, table.LowestPosition, present}}
-	default:
-		return []waitRange{ready, {schema.Delayed, table.LowestPosition, highestPosition}}
+	default: // such jobs are mostly delayed, and a backlog of ready ones must not come before them
+		return []waitRange{{schema.Delayed, table.LowestPosition, highestPosition}, ready}
 	}
 }
 
