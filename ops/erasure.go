@@ -33,7 +33,8 @@ type ErasureQuery struct {
 
 	// Bounded keeps a search without Scan from growing with the finished jobs. For a unique key or a schedule it then looks at the last
 	// 1,000 jobs of a kind in each state, and at those that were replaced under the key. If there are more, the plan IsPartial, or the
-	// schedule has an Obstacle. [EraseAll] does not scan either, and keeps the jobs for which it would. It has no effect with Scan.
+	// schedule has an Obstacle. [EraseAll] does not scan either, and keeps the jobs for which it would. Among many tenants it also
+	// searches fewer records for what they have caused, and the others have an Obstacle. It has no effect with Scan.
 	Bounded bool `json:"bounded,omitzero"`
 
 	// WholeID leaves the names alone that have the id only as a part, as "jo.ann@example.com" has "ann@example.com".

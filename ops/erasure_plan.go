@@ -125,7 +125,7 @@ func newPlanner(ctx context.Context, db store.Backend, q ErasureQuery, ended []*
 	if err != nil {
 		return nil, err
 	}
-	l.depth = depthOf(q.Bounded, q.Scan)
+	l.setDepth(q.Bounded, q.Scan)
 	p := &planner{look: l, query: q, nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
 	if err := p.findRoots(ctx); err != nil {
 		return nil, err

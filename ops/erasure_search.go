@@ -237,15 +237,11 @@ func (p *planner) findBelow(ctx context.Context, n *node) error {
 
 func (p *planner) maySearch() bool {
 	p.searches++
-	return p.query.Scan || p.searches <= mostErasureSearches
+	return p.query.Scan || (p.searches <= mostErasureSearches && p.workLeft > 0)
 }
 
 func (p *planner) findCausedBy(ctx context.Context, cause countersign.Subject, from, until time.Time) (isPartial bool, err error) {
-	scopes, err := p.scopes(ctx)
-	if err != nil {
-		return false, err
-	}
-	found, err := p.reader.FindCaused(ctx, inspect.FindCaused{Scopes: scopes, Cause: cause, From: from, Until: until, Limit: occurrence.MaxPageLimit})
+	found, err := p.findCaused(ctx, inspect.FindCaused{Cause: cause, From: from, Until: until, Limit: occurrence.MaxPageLimit})
 	if err != nil {
 		return false, err
 	}
@@ -368,8 +364,12 @@ func (p *planner) findBelowOwner(ctx context.Context, n *node, owner string) err
 		return err
 	}
 	for _, e := range effects { // the cause of such a job keeps the owner's name, so a later scan finds those that are missed here
-		if e.Receipt == nil || !p.maySearch() {
+		if e.Receipt == nil {
 			continue
+		}
+		if !p.maySearch() {
+			p.isPartial = true
+			break
 		}
 		if _, err := p.findCausedBy(ctx, countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID), e.RequestedAt, e.ReceivedAt); err != nil {
 			return err

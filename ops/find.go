@@ -231,7 +231,7 @@ func runSearch(ctx context.Context, db store.Backend, text string, o LocateOptio
 	if err != nil {
 		return nil, err
 	}
-	l.depth = depthOf(o.Bounded, o.Scan)
+	l.setDepth(o.Bounded, o.Scan)
 	s := &search{look: l, page: Page{Items: []Item{}}}
 	kind, names, err := countersign.Subject(text).Parse()
 	isSubject := err == nil

@@ -8,12 +8,16 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store"
 )
 
 // mostStories is how many stories [Locate] returns. It reads more only while they are short.
 const mostStories = 5
+
+// workOfCutStory replaces mostWork if there are too many matches to read all. No search can make that verdict complete.
+const workOfCutStory = 15_000
 
 // LocateOptions are options of [Locate]. The zero value is the default.
 type LocateOptions struct {
@@ -24,7 +28,8 @@ type LocateOptions struct {
 	Scan bool
 
 	// Bounded keeps the search for a unique key from reading all jobs of its kind. It looks at the last 1,000 of each state, and follows
-	// the jobs that it finds back to those that they have replaced. See [Location].IsPartial. It has no effect with Scan.
+	// the jobs that it finds back to those that they have replaced. See [Location].IsPartial. It also limits the search for
+	// what the matches have caused, which asks all tenants: see [Story].IsCut. It has no effect with Scan.
 	Bounded bool
 }
 
@@ -73,7 +78,7 @@ func (l *look) tellMatches(ctx context.Context, text string, matches []Item, o L
 	if err != nil {
 		return nil, err
 	}
-	stories, err := l.readGroups(ctx, distinct(slices.Concat(matches, sent)), o.ShowOptions)
+	stories, err := l.readGroups(ctx, distinct(slices.Concat(matches, sent)), o)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +101,7 @@ func (l *look) tellMatches(ctx context.Context, text string, matches []Item, o L
 }
 
 // readGroups reads the stories of some matches, and joins those that belong together.
-func (l *look) readGroups(ctx context.Context, matches []Item, o ShowOptions) (stories []Story, err error) {
+func (l *look) readGroups(ctx context.Context, matches []Item, o LocateOptions) (stories []Story, err error) {
 	j := l.judge(Story{Items: matches})
 	isCut := false
 	if len(matches) > mostOfKind {
@@ -104,6 +109,9 @@ func (l *look) readGroups(ctx context.Context, matches []Item, o ShowOptions) (s
 		j.sortWorstFirst(matches)
 		isCut = len(matches) > mostOfKind
 		matches = matches[:min(len(matches), mostOfKind)]
+	}
+	if isCut && l.depth == inspect.RecentJobs {
+		l.workLeft = min(l.workLeft, workOfCutStory)
 	}
 	// A story has all that its first record has caused. So it begins with a record that nothing else has caused.
 	slices.SortStableFunc(matches, func(a, b Item) int { return j.orderOfTelling(a) - j.orderOfTelling(b) })
@@ -114,7 +122,7 @@ func (l *look) readGroups(ctx context.Context, matches []Item, o ShowOptions) (s
 		}
 		story := Story{Items: []Item{match}, Entries: []Entry{}}
 		if read < mostStories || items < maxItems {
-			story, err = l.readStory(ctx, match.Subject, o)
+			story, err = l.readStory(ctx, match.Subject, o.ShowOptions)
 		} else {
 			story.cut()
 		}

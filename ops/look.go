@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -9,6 +10,15 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+)
+
+const (
+	// mostWork is how many look-ups and rows a bounded search spends on what records have caused. It takes about a second. The number of
+	// searches alone is no bound, because each of them asks all tenants.
+	mostWork = 120_000
+
+	// settledAfter is how long after its end a handler's transaction is taken to be committed.
+	settledAfter = time.Minute
 )
 
 // A look is one call's view of a store. It remembers what all its reads need.
@@ -26,6 +36,8 @@ type look struct {
 	depth        inspect.Depth // of the searches for unique keys and for the jobs of schedules
 	isKeyPartial bool          // such a search for a unique key has not looked at all jobs
 
+	workLeft int // see [look.findCaused]
+
 	ledger            inspect.Port // see [look.letters]
 	hasAskedForLedger bool
 }
@@ -36,6 +48,7 @@ func newLook(ctx context.Context, db store.Backend) (*look, error) {
 		return nil, err
 	}
 	l := &look{db: db, port: p, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}, waits: map[string]inspect.JobWait{}}
+	l.workLeft = math.MaxInt
 	if p != nil {
 		l.reader = p.NewReader()
 	}
@@ -56,12 +69,25 @@ func (l *look) scopes(ctx context.Context) (_ []countersign.Scope, err error) {
 	return l.queues, err
 }
 
-// depthOf returns the depth of a search with these options. A scan misses nothing, so it has no bound.
-func depthOf(isBounded, isScan bool) inspect.Depth {
+// setDepth decides how far the searches of the look go. A scan misses nothing, so it has no bound.
+func (l *look) setDepth(isBounded, isScan bool) {
+	l.depth = inspect.AllJobs
 	if isBounded && !isScan {
-		return inspect.RecentJobs
+		l.depth = inspect.RecentJobs
+		l.workLeft = mostWork
 	}
-	return inspect.AllJobs
+}
+
+// findCaused searches all queues, and takes that from workLeft. A caller that finds none left must not search, and must say so.
+func (l *look) findCaused(ctx context.Context, req inspect.FindCaused) (found inspect.Caused, err error) {
+	req.Scopes, err = l.scopes(ctx)
+	if err != nil {
+		return found, err
+	}
+	req.IsSettled = req.Until.Before(l.now.Add(-settledAfter))
+	found, err = l.reader.FindCaused(ctx, req)
+	l.workLeft -= found.Work
+	return found, err
 }
 
 // findJob returns the request that reads a job, or nil if no job has this id.

@@ -287,19 +287,15 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 	if r.until.IsZero() {
 		return nil, nil
 	}
-	scopes, err := t.scopes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	req := inspect.FindCaused{Scopes: scopes, Cause: cause, From: r.from, ID: r.id, Limit: maxItems}
+	req := inspect.FindCaused{Cause: cause, From: r.from, ID: r.id, Limit: maxItems}
 	for n, until := range append([]time.Time{r.until}, r.commits...) {
 		t.used.searches++
-		if t.used.searches > maxSearches {
+		if t.used.searches > maxSearches || t.workLeft <= 0 {
 			t.cut("The jobs that the last records have caused were not looked for. Show these records one by one.")
 			break
 		}
 		req.Until = until
-		found, err := t.reader.FindCaused(ctx, req)
+		found, err := t.findCaused(ctx, req)
 		if err != nil {
 			return nil, err
 		}

@@ -119,11 +119,16 @@ type FindCaused struct {
 	From, Until time.Time // when the cause was handled
 	ID          string    // of the cause; if the result is partial, it still has the jobs with this idempotency id
 	Limit       int
+
+	// IsSettled says that all which the cause has recorded was committed before the reader was made. The search may then rely on what
+	// earlier ones have read.
+	IsSettled bool
 }
 
 // Caused is the result of [Reader.FindCaused].
 type Caused struct {
 	Jobs []occurrence.ReadOccurrence // in the order of their recording
+	Work int                         // about how many look-ups and rows it has taken
 
 	// IsPartial says that too many jobs were recorded in that time to look at all of them.
 	IsPartial bool

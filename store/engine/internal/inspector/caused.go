@@ -3,6 +3,7 @@ package inspector
 import (
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -29,18 +30,38 @@ const (
 	numbersAhead = time.Second // how far the number of a job can be ahead of the time
 )
 
+// A causeSearch is one call of FindCaused.
+type causeSearch struct {
+	*inspector
+	isSettled bool
+	known     *gaps // those of the look if it is settled, and else its own
+	work      int
+}
+
+func (in *inspector) newCauseSearch(isSettled bool) *causeSearch {
+	s := &causeSearch{inspector: in, isSettled: isSettled, known: &gaps{}}
+	if isSettled {
+		s.known = &in.gaps
+	}
+	if s.known.ofQueue == nil {
+		s.known.ofQueue = map[int64]gap{}
+	}
+	return s
+}
+
 // FindCaused implements [inspect.Reader]. If the time has too many jobs, it looks at the first ones and at the last ones.
 func (in *inspector) FindCaused(ctx context.Context, req inspect.FindCaused) (found inspect.Caused, err error) {
 	queues, err := in.keysOf(ctx, req.Scopes)
 	if err != nil {
 		return found, err
 	}
+	s := in.newCauseSearch(req.IsSettled)
 	after := max(schema.NumberAt(req.From), 1) - 1
 	until := schema.NumberAt(req.Until.Add(time.Microsecond))
 	end := schema.NumberAt(req.Until.Add(numbersAhead))
 	var rows []schema.OccurrenceRow
 	for window := 1; ; window++ {
-		some, err := in.recordedBetween(ctx, queues, after, end)
+		some, err := s.recordedBetween(ctx, queues, after, end)
 		if err != nil {
 			return found, err
 		}
@@ -62,7 +83,12 @@ func (in *inspector) FindCaused(ctx context.Context, req inspect.FindCaused) (fo
 	if err != nil {
 		return found, err
 	}
-	replacements, hasMore, err := jobqueue.FindReplacements(ctx, in.db, triggers, req.From, req.Until, jobsOfWindow)
+	cancelling, err := s.cancellingSince(ctx, triggers, req.From)
+	if err != nil {
+		return found, err
+	}
+	found.Work = s.work + 2*len(cancelling) // with and without pruned jobs
+	replacements, hasMore, err := jobqueue.FindReplacements(ctx, in.db, cancelling, req.From, req.Until, jobsOfWindow)
 	if err != nil {
 		return found, err
 	}
@@ -73,6 +99,7 @@ func (in *inspector) FindCaused(ctx context.Context, req inspect.FindCaused) (fo
 		if err != nil {
 			return found, err
 		}
+		found.Work += len(triggers)
 		rows = append(rows, some...)
 	}
 	rows = slices.DeleteFunc(rows, func(r schema.OccurrenceRow) bool { return r.Cause != req.Cause })
@@ -101,16 +128,32 @@ func (in *inspector) withSameID(ctx context.Context, triggers []schema.QueueTrig
 }
 
 // recordedBetween returns the first jobs of some queues whose numbers lie between two others.
-func (in *inspector) recordedBetween(ctx context.Context, queues []int64, after, before uint64) ([]schema.OccurrenceRow, error) {
-	lookUps := make([]schema.OccurrenceRow, len(queues))
-	for i, key := range queues {
-		lookUps[i] = schema.OccurrenceRowAt(key, after)
+func (s *causeSearch) recordedBetween(ctx context.Context, queues []int64, after, before uint64) ([]schema.OccurrenceRow, error) {
+	var lookUps []schema.OccurrenceRow
+	first := map[int64]uint64{} // the least number that each queue has returned
+	for _, key := range queues {
+		if !s.known.ofQueue[key].covers(gap{after, before}) {
+			lookUps = append(lookUps, schema.OccurrenceRowAt(key, after))
+			first[key] = math.MaxUint64
+		}
 	}
+	s.work += len(lookUps)
 	merge := table.Merge[schema.OccurrenceRow, int64]{
 		Query:   causesAfter,
 		RangeOf: func(r schema.OccurrenceRow) int64 { return r.Queue },
 		Compare: compareNumbers,
-		Within:  func(r schema.OccurrenceRow) bool { return r.Number < before },
+		Within: func(r schema.OccurrenceRow) bool { // it sees each row that is read
+			s.work++
+			first[r.Queue] = min(first[r.Queue], r.Number)
+			return r.Number < before
+		},
 	}
-	return merge.First(ctx, in.db, lookUps, jobsOfWindow)
+	rows, err := merge.First(ctx, s.db, lookUps, jobsOfWindow)
+	if err != nil {
+		return nil, err
+	}
+	for key, number := range first {
+		s.known.ofQueue[key] = gap{after, number}
+	}
+	return rows, nil
 }

@@ -39,6 +39,7 @@ type inspector struct {
 	keys     map[countersign.Scope]int64 // of all queues; nil until they are read
 	scopes   map[int64]countersign.Scope
 	triggers []schema.QueueTriggerRow // of all queues; nil until they are read
+	gaps     gaps
 }
 
 // New returns a reader for one look at a store.

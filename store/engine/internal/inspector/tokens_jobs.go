@@ -21,6 +21,9 @@ var (
 	someResults  = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "", table.MaxBytes(mostAnswerBytes))
 )
 
+// jobsOfPage is large because each page asks all triggers of all queues again.
+const jobsOfPage = 5_000
+
 const (
 	receiptsOfShortJob = 100    // that are read of each job at first
 	receiptsOfLongJob  = 30_000 // a flow has at most three for each step
@@ -68,7 +71,7 @@ func (s *jobSearch) searchState(ctx context.Context, scopes []countersign.Scope,
 		left = s.Finished
 	}
 	for left > 0 {
-		req.Limit = min(left, table.PageRows)
+		req.Limit = min(left, jobsOfPage)
 		page, err := s.ListJobs(ctx, req)
 		if err != nil {
 			return nil, err
@@ -77,8 +80,13 @@ func (s *jobSearch) searchState(ctx context.Context, scopes []countersign.Scope,
 			return requests, nil
 		}
 		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return o.Epoch == 0 }) // no handler has seen it
-		if found, err := s.searchJobs(ctx, jobs); err != nil || len(found) > 0 || page.Next == "" {
-			return found, err
+		for some := range slices.Chunk(jobs, table.PageRows) {
+			if found, err := s.searchJobs(ctx, some); err != nil || len(found) > 0 {
+				return found, err
+			}
+		}
+		if page.Next == "" {
+			break
 		}
 		left -= req.Limit
 		req.After = page.Next
