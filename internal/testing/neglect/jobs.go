@@ -116,7 +116,7 @@ func (f *filler) addFailingJob() {
 	f.addTrigger(name, "1", ops.Place{
 		Waiting: 1, Since: f.at(time.Hour), Waits: ops.WaitCounts{Retrying: 1}, Note: "1 job is failing", Error: "no paper",
 		Failing: 1, FailingSince: f.at(time.Hour), FailingItem: countersign.NewSubject(countersign.JobSubject, occurrence.ID(shop.Scope(), name, "1")),
-		DueSince: f.at(2 * time.Hour),
+		DueSince: f.at(2*time.Hour + 2*occurrence.FirstRetry), // after its second back-off
 	})
 	f.record(name, "1", occurrence.Record{})
 	fail := func() {
