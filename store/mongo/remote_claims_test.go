@@ -3,6 +3,7 @@ package mongo_test
 import (
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/require"
@@ -30,7 +31,7 @@ func TestClaimsForRemoteWorkersInTheShardedLayout(t *testing.T) {
 func testRemoteClaims(t *testing.T, d *databases) {
 	t.Helper()
 	backendtest.RemoteClaims(t, func(t *testing.T) (servers [2]backendtest.JobStore) {
-		o := &mongo.Options{Database: d.take(t), BusyTimeout: patience}
+		o := &mongo.Options{Database: d.take(t), BusyTimeout: patience, Clock: countersign.SystemClock{}}
 		for i := range servers {
 			s, err := mongo.Open(t.Context(), d.uri, o)
 			require.NoError(t, err)

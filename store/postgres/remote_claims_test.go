@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store/postgres"
 )
@@ -11,7 +12,7 @@ func TestClaimsForRemoteWorkers(t *testing.T) {
 	parallel(t)
 	backendtest.RemoteClaims(t, func(t *testing.T) [2]backendtest.JobStore {
 		dsn := suiteDatabase(t, serverDSN(t))
-		o := postgres.Options{BusyTimeout: patience}
+		o := postgres.Options{BusyTimeout: patience, Clock: countersign.SystemClock{}}
 		return [2]backendtest.JobStore{openApplication(t, dsn, o).Store, openApplication(t, dsn, o).Store}
 	})
 }

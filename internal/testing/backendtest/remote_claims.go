@@ -26,6 +26,9 @@ type JobStore interface {
 }
 
 // RemoteClaims checks the claims that servers make for remote workers. open returns two servers' handles on a new database.
+//
+// Give both the same clock. Otherwise each estimates the time of the database, and on a busy machine a lease that one has just ended is
+// not yet over for the other.
 func RemoteClaims(t *testing.T, open func(t *testing.T) [2]JobStore) {
 	servers := open(t)
 	for i, c := range []struct {
