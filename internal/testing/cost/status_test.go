@@ -204,7 +204,13 @@ func TestBatchesGiveTheAnswersOfSingleQueues(t *testing.T) {
 		assert.Equal(t, began.Add(4*time.Second), ofT[""].WaitingSince)
 
 		looks := []func(store.Backend) (any, error){
-			func(s store.Backend) (any, error) { return ops.Status(t.Context(), s) },
+			func(s store.Backend) (any, error) {
+				backlogs, err := ops.Status(t.Context(), s)
+				for i := range backlogs {
+					backlogs[i].Waits = ops.WaitCounts{} // they come back through the context, which the forgetful store drops
+				}
+				return backlogs, err
+			},
 			func(s store.Backend) (any, error) { return ops.List(t.Context(), s, ops.Filter{}) },
 			func(s store.Backend) (any, error) {
 				return ops.List(t.Context(), s, ops.Filter{State: occurrence.Waiting, Limit: 50})

@@ -116,7 +116,11 @@ func (s *waitSearch) chooseTriggers(ctx context.Context) (err error) {
 func (s *waitSearch) search(ctx context.Context, r waitRange) (last table.Position, hasMore bool, err error) {
 	jobs := section{s.inspector, s.triggers, []schema.Phase{r.phase}}
 	last = r.after
-	for _, limit := range []int{s.req.Limit - len(s.found), searchedAtOnce} {
+	limits := []int{s.req.Limit - len(s.found), searchedAtOnce}
+	if len(s.found) > 0 { // most jobs with the reason were in the first range, so a short read would rarely fill the page
+		limits = limits[1:]
+	}
+	for _, limit := range limits {
 		rows, err := jobs.firstRows(ctx, waitsAfter, last, r.before, limit)
 		if err != nil {
 			return last, false, err
