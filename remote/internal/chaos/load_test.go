@@ -165,11 +165,19 @@ func checkFaultsHaveStruck(t *testing.T, c *cluster) {
 	assert.Positive(t, foundReceipts)
 }
 
-// isDrained reports whether no job waits or runs. A snapshot shows both states at one moment.
+// isDrained reports whether no job waits or runs. A job can move between two lists by state while they are read, and be in neither.
+// So it reads the list of all jobs, in which each keeps its place.
 func (c *cluster) isDrained() bool {
-	for snapshot, err := range c.db.ObserveOccurrences(c.t.Context(), occurrence.ObserveOccurrences{Scope: countersign.DefaultScope(), Limit: 1}) {
+	req := occurrence.ListOccurrences{Scope: countersign.DefaultScope(), Limit: 500}
+	for {
+		page, err := c.db.ListOccurrences(c.t.Context(), req)
 		require.NoError(c.t, err)
-		return len(snapshot.Occurrences) == 0
+		if slices.ContainsFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return o.EndedAt.IsZero() }) {
+			return false
+		}
+		if page.Next == "" {
+			return true
+		}
+		req.After = page.Next
 	}
-	return false
 }
