@@ -21,6 +21,7 @@ type concern struct {
 // A finding is one thing that is wrong: what, why, and the buttons that help.
 type finding struct {
 	Headline string
+	Tooltip  string // the headline in the words of the API, the logs and the subjects, if these differ
 	Failures failureGroups
 	Samples  []record // with their errors and buttons
 	First    *record  // instead of a sample, if there are failures

@@ -28,7 +28,7 @@ func (d *diagnosis) checkStuck() error {
 	if stuck+g.Failed == 0 {
 		return nil
 	}
-	f := finding{Headline: stuckHeadline(g, stuck)}
+	f := finding{Headline: stuckHeadline(g, stuck), Tooltip: stuckInAPIWords(g, stuck)}
 	var err error
 	switch g.Kind {
 	case ops.SchedulePlace, ops.ErasurePlace: // they have no list of their records
@@ -60,6 +60,18 @@ func stuckHeadline(g *group, stuck int) string {
 		parts = append(parts, count(g.Failed, "message was", "messages were")+" refused or given up")
 	}
 	return strings.Join(parts, ". ")
+}
+
+func stuckInAPIWords(g *group, stuck int) string {
+	switch {
+	case stuck == 0:
+		return ""
+	case g.Kind == ops.RelayPlace:
+		return count(stuck, "effect is parked", "effects are parked")
+	case g.Kind == ops.GatePlace:
+		return count(stuck, "delivery needs a decision", "deliveries need a decision")
+	}
+	return ""
 }
 
 func (d *diagnosis) checkHeld() error {
