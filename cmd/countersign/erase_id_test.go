@@ -12,7 +12,7 @@ import (
 
 func (s *shell) planErasure(flags string) (plan ops.ErasurePlan) {
 	s.Helper()
-	require.NoError(s, json.Unmarshal([]byte(s.run(0, "erase -dry-run -json "+flags)), &plan))
+	require.NoError(s, json.Unmarshal(s.stdout("erase -dry-run -json "+flags), &plan))
 	return plan
 }
 
@@ -36,7 +36,7 @@ func TestEraseByIDSaysWhatRemainsUntilNoTableHasTheData(t *testing.T) {
 				s.run(0, "erase -reason asked -id "+cart)
 
 				var outcome ops.ErasureOutcome
-				require.NoError(s, json.Unmarshal([]byte(s.run(0, "erase -json -reason asked "+flags)), &outcome))
+				require.NoError(s, json.Unmarshal(s.stdout("erase -json -reason asked "+flags), &outcome))
 				assert.True(s, outcome.IsComplete)
 				assert.Empty(s, s.markedTables())
 				assert.Empty(s, s.planErasure("-id "+customer).Records)

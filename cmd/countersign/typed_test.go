@@ -84,6 +84,14 @@ func (s *shell) run(code int, line string) string {
 	return out + errs
 }
 
+// stdout is run for a command that succeeds, without the progress that it prints to stderr on a slow machine.
+func (s *shell) stdout(line string) []byte {
+	s.Helper()
+	code, out, errs := runCommand(s.T, "", append([]string{"-tables", s.tables}, strings.Fields(line)...)...)
+	require.Zero(s, code, "%s\n%s%s", line, out, errs)
+	return []byte(out)
+}
+
 func tenant(name string) countersign.Scope {
 	return countersign.Namespace{EventStore: "shop", Name: name}.Scope()
 }
