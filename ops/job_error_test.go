@@ -109,7 +109,7 @@ func TestJobIsFailingFromItsSecondLostLeaseInARow(t *testing.T) {
 	assert.WithinDuration(t, first.LeaseUntil, detail.FailingSince, 0)
 	assert.Contains(t, detail.FailingError, "its worker has died")
 	assert.Equal(t, detail.FailingError, s.item(subject).Error)
-	stored, err := s.db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{ID: last.Lease.ID})
+	stored, err := s.db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{ID: last.ID})
 	require.NoError(t, err)
 	assert.Empty(t, stored.LastError)
 }

@@ -83,10 +83,10 @@ func (c *call) printNoErrors(f ops.Filter) {
 func (c *call) commandFor(f ops.Filter, g ops.ErrorGroup) string {
 	f.Error = g.Pattern
 	flags := []string{"-reason", placeholderReason, "-all"}
-	switch {
-	case g.Remedy == ops.Retry:
+	switch g.Remedy {
+	case ops.Retry:
 		return c.filterLine("retry", f, flags...)
-	case g.Remedy == ops.Run:
+	case ops.Run:
 		f.Kind = kindOf(g.Example.Subject)
 		f.State = cmp.Or(f.State, stateNamed(g.Example.State)) // without a state, run has another default than list
 		return c.filterLine("run", f, flags...)

@@ -262,7 +262,9 @@ func theBrokerIsBack(t *testing.T, ann *shift) {
 	})
 	running, stop := context.WithCancel(ctx)
 	var relays sync.WaitGroup
-	relays.Go(func() { _ = relay.New(s.db, publisher, relay.Options{Logger: slog.New(slog.DiscardHandler)}).Run(running) })
+	relays.Go(func() {
+		_ = relay.New(s.db, publisher, relay.Options{Logger: slog.New(slog.DiscardHandler)}).Run(running)
+	})
 	defer relays.Wait()
 	defer stop()
 
