@@ -331,7 +331,7 @@ func aCustomerAsksForErasure(t *testing.T, ann *shift) {
 	assert.Equal(t, address, countersigntest.Answer[string](t, s.db, "sign-up", "customer-70"))
 	erased, err := s.db.ReadAnswer(ctx, "sign-up", "customer-7")
 	require.NoError(t, err)
-	assert.NotContains(t, fmt.Sprintf("%s", erased.Answer), address)
+	assert.NotContains(t, string(erased.Answer), address)
 }
 
 // The warehouse has restocked the parcel by hand, so its step gets an outcome.
