@@ -228,6 +228,16 @@ func TestBatchesGiveTheAnswersOfSingleQueues(t *testing.T) {
 			assert.NotEmpty(t, batched, i)
 			assert.Equal(t, single, batched, i)
 		}
+
+		backlogs, err := ops.Status(t.Context(), wrapper{s})
+		require.NoError(t, err)
+		waitsOf := map[string]ops.WaitCounts{}
+		for _, b := range backlogs {
+			waitsOf[b.Name] = b.Waits
+		}
+		for name, due := range map[string]int{"tenant-3": 15, "tenant-4": 16, "tenant-5": 16, "tenant-6": 130, "tenant-8": 3} {
+			assert.Equal(t, ops.WaitCounts{Due: due}, waitsOf["trigger/shop/"+name+"/t"], name)
+		}
 	})
 }
 
