@@ -3,6 +3,7 @@ package mongo
 import (
 	"context"
 	"errors"
+	"reflect"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -102,10 +103,24 @@ func transient(err error) bool {
 		hasCode(err, codeStaleChunkHistory, codeMigrationConflict)
 }
 
+// poolCleared reports whether the driver had no connection for a command, because another command had lost one. Such an error has
+// no label if the command was waiting for a connection, and labelTransient if it came later. That label says nothing of a commit
+// that was sent before. The driver does not export the error's type.
+func poolCleared(err error) bool {
+	var pool interface{ Retryable() bool }
+	return errors.As(err, &pool) && reflect.TypeOf(pool).Name() == "poolClearedError"
+}
+
+// lostConnection reports whether a command has failed with its own connection, or with that of another command.
+func lostConnection(err error) bool { return mongo.IsNetworkError(err) || poolCleared(err) }
+
+// endsAttempt reports whether an error of a command in a body means that the whole transaction is to be repeated.
+func endsAttempt(err error) bool { return hasLabel(err, labelTransient) || poolCleared(err) }
+
 // passing reports whether the server could not carry out a command for a reason
 // that lies in the server and passes.
 func passing(err error) bool {
-	return mongo.IsNetworkError(err) || hasCode(err, passingCodes...) ||
+	return lostConnection(err) || hasCode(err, passingCodes...) ||
 		hasLabel(err, labelRetryable) || hasLabel(err, labelRetryableWrite) || hasLabel(err, labelOverloaded)
 }
 
@@ -118,7 +133,7 @@ func repeatable(err error) bool {
 	if errors.As(err, &own) {
 		_, classified := errors.AsType[*store.BusyError](own.err)
 		ended := errors.Is(own.err, context.Canceled) || errors.Is(own.err, context.DeadlineExceeded) // of the body's own context
-		return (classified || !isOurs(own.err)) && !ended && hasLabel(own.err, labelTransient)
+		return (classified || !isOurs(own.err)) && !ended && endsAttempt(own.err)
 	}
 	return !isOurs(err) && (transient(err) || passing(err))
 }
@@ -168,9 +183,9 @@ func explain(err error) error {
 		return &store.UnavailableError{Reason: "disk full", Err: err}
 	case hasCode(err, codeMaxTimeMSExpired):
 		return &store.UnavailableError{Reason: "the server did not answer in time", Err: err}
-	case passing(err) && !mongo.IsNetworkError(err):
+	case passing(err) && !lostConnection(err):
 		return &store.UnavailableError{Reason: "the server is failing over", Err: err}
-	case errors.As(err, &server) && !mongo.IsNetworkError(err) && !mongo.IsTimeout(err):
+	case errors.As(err, &server) && !lostConnection(err) && !mongo.IsTimeout(err):
 		return &store.UnavailableError{Reason: "the server can't carry the command out", Err: err}
 	}
 	return nil
@@ -196,7 +211,7 @@ func Classify(err error) error {
 		return &store.BusyError{Err: err}
 	case explain(err) != nil:
 		return explain(err)
-	case !mongo.IsNetworkError(err) && !mongo.IsTimeout(err):
+	case !lostConnection(err) && !mongo.IsTimeout(err):
 		return err
 	}
 	return &durable.UnknownOutcomeError{Op: durable.OpStatement, Err: err}

@@ -68,6 +68,11 @@ func (w wholeTransaction) Rollback(ctx context.Context, cause error) error {
 		t.broken = wrap(ctx, conflict, 0)
 		return t.broken
 	}
+	if poolCleared(cause) {
+		t.cause = errLostCommand
+		t.broken = wrap(ctx, errLostCommand, 0)
+		return t.broken
+	}
 	t.cause = errHandlerUndone
 	t.broken = errHandlerUndone
 	return nil

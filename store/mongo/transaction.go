@@ -148,7 +148,7 @@ func (s *Store) commit(ctx context.Context, session *mongo.Session) error {
 			session.EndSession(late)
 			return err
 		}
-		if late.Err() != nil || !hasLabel(err, labelUnknownCommit) && !mongo.IsNetworkError(err) && !mongo.IsTimeout(err) {
+		if late.Err() != nil || !hasLabel(err, labelUnknownCommit) && !lostConnection(err) && !mongo.IsTimeout(err) {
 			break
 		}
 	}
@@ -162,6 +162,9 @@ func (s *Store) commit(ctx context.Context, session *mongo.Session) error {
 
 // rolledBack reports whether a commit was surely not carried out.
 func rolledBack(err error) bool {
+	if poolCleared(err) {
+		return false // the server was not asked, and may have carried out an earlier attempt
+	}
 	return (hasLabel(err, labelTransient) && !hasLabel(err, labelUnknownCommit)) || hasCode(err, codeShardHasArbiter)
 }
 
