@@ -191,9 +191,9 @@ const (
 //
 //   - the record whose subject it is;
 //   - what [Find] returns;
+//   - if neither exists, the record that another system knows under it: see below;
 //   - the jobs that a remote worker with this name is running;
-//   - jobs whose ids begin with it, if it has at least 4 digits, and owners, messages and deliveries whose ids begin with it;
-//   - if none of these exists, the record that another system knows under it: see below.
+//   - jobs whose ids begin with it, if it has at least 4 digits, and owners, messages and deliveries whose ids begin with it.
 //
 // The text can also be the beginning of a subject of a job, an owner or a delivery, as in "job/8f0c". Spaces around it don't count.
 // Your own id of a job must be whole, because the store has only its hash in an index. Payloads are not searched.
@@ -243,22 +243,28 @@ func runSearch(ctx context.Context, db store.Backend, text string, o LocateOptio
 	if countersign.CheckIdentity("id", text) != nil {
 		return s, nil
 	}
-	if err := s.addID(ctx, text); err != nil || isSubject || len(s.page.Items) > 0 {
-		return s, err
-	}
-	items, note, err := l.findByToken(ctx, text, o)
-	s.addMatches(items)
-	s.note = note
-	return s, err
-}
-
-// addID adds the records whose ids are a text, or begin with it.
-func (s *search) addID(ctx context.Context, text string) error {
 	whole, err := s.find(ctx, text)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	var note string
+	if len(whole) == 0 && !isSubject { // similar records don't end the search: "order-471" must not hide the key "order-47"
+		if whole, note, err = l.findByToken(ctx, text, o); err != nil {
+			return nil, err
+		}
 	}
 	s.addMatches(whole)
+	if err := s.addSimilar(ctx, text); err != nil {
+		return nil, err
+	}
+	if len(s.page.Items) == 0 {
+		s.note = note
+	}
+	return s, nil
+}
+
+// addSimilar adds the jobs of the worker with a name, and the records whose ids begin with it.
+func (s *search) addSimilar(ctx context.Context, text string) error {
 	if err := s.addJobsOfWorker(ctx, text); err != nil {
 		return err
 	}

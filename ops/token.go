@@ -52,7 +52,6 @@ func tokenRequests(text string, o LocateOptions) []inspect.FindToken {
 // findByToken returns the records that another system knows under a text. If there are none, note says how far it has looked.
 func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (items []Item, note string, err error) {
 	requests := tokenRequests(text, o)
-	isKey := len(requests) > 1
 	finder, canFind := l.reader.(inspect.TokenFinder)
 	if !canFind {
 		return nil, "This store can't be searched for idempotency keys or evidence.", nil
@@ -77,16 +76,26 @@ func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (i
 	if items, err = l.readMatches(ctx, subjects); err != nil || len(items) > 0 {
 		return items, "", err
 	}
-	switch {
-	case o.Scan:
-		return nil, "", nil
-	case isKey:
-		note = "An idempotency key is a hash, so it was only compared with the first %d unfinished and the latest %d finished records of each state."
-	default:
-		note = "As the evidence of a call or the id of an outbox message, it was only compared with the first %d unfinished and the latest %d finished records of each state."
+	return nil, noteOfMiss(requests[0], o.Scan), nil
+}
+
+// noteOfMiss says what a search that has found nothing can have missed. first is its first request.
+func noteOfMiss(first inspect.FindToken, isScan bool) string {
+	var notes []string
+	if !isScan {
+		as := "An idempotency key is a hash, so"
+		if first.Kind == inspect.OtherToken {
+			as = "As the evidence of a call or the id of an outbox message,"
+		}
+		notes = append(notes,
+			fmt.Sprintf("%s it was only compared with the first %d unfinished and the latest %d finished records of each state.", as, first.Unfinished, first.Finished),
+			fmt.Sprintf("As the key of an HTTP request with a caller, it was compared with the causes of such jobs, and with %d requests.", mostRequests),
+			"The command countersign find -scan looks at all.")
 	}
-	note += " As the key of an HTTP request with a caller, it was compared with the causes of such jobs, and with %d requests."
-	return nil, fmt.Sprintf(note, requests[0].Unfinished, requests[0].Finished, mostRequests) + " The command countersign find -scan looks at all.", nil
+	if first.Kind == inspect.ProviderKey { // else an operator would conclude that the other system's record is not ours
+		notes = append(notes, "It can still be the key of a step that has never succeeded, because the store may not have that step's name.")
+	}
+	return strings.Join(notes, " ")
 }
 
 // findSentWithID returns the messages of relay.Send that have a text as their ID, whatever their key is. No index leads to them.
