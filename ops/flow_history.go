@@ -147,10 +147,15 @@ func (h *history) isOpen(s flowstore.Step) bool {
 	return s.Kind != flowstore.KindSleep && s.Kind != flowstore.KindWait && !h.isLeftBehind(s)
 }
 
+// isAborted reports whether a flow was ended without undoing. Of a pruned one, that is not known.
+func (h *history) isAborted() bool {
+	return h.End == nil && h.job.State == occurrence.Cancelled && len(h.job.Payload) > 0
+}
+
 // checkHistory corrects the actions of a flow's item, and notes what only its history knows.
 func (i *Item) checkHistory(h *history) {
 	if hasEnded(h.job) {
-		if h.End == nil && h.job.State == occurrence.Cancelled && len(h.job.Payload) > 0 {
+		if h.isAborted() {
 			i.addNote("It was ended at once, and its steps were not undone.")
 		}
 		return

@@ -3,12 +3,14 @@ package ops
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
@@ -36,12 +38,29 @@ func (t *teller) tell(ctx context.Context, s countersign.Subject) (relatives, er
 	case countersign.ScheduleSubject:
 		return t.tellSchedule(ctx, scopeOf(names[0], names[1]), names[2])
 	}
-	i, paused, err := t.readTrigger(ctx, scopeOf(names[0], names[1]), names[2])
-	if err == nil {
-		t.item(i)
-		t.noteAct(i.Subject, Pause, paused)
+	return relatives{}, t.tellTrigger(ctx, scopeOf(names[0], names[1]), names[2])
+}
+
+func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name string) error {
+	all, err := t.db.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
+	if err != nil {
+		return err
 	}
-	return relatives{}, err
+	at := slices.IndexFunc(all, func(s occurrence.TriggerStatus) bool { return s.Trigger == name })
+	if at < 0 { // it is unknown, or has neither jobs nor settings
+		i, _, err := t.readTrigger(ctx, scope, name)
+		if err == nil {
+			t.item(i)
+		}
+		return err
+	}
+	status := all[at]
+	i := triggerItem(scope, status)
+	t.item(i)
+	t.noteAct(i.Subject, Pause, status.Settings.Paused)
+	running := status.Counts[occurrence.InProgress] - status.Abandoned
+	t.factsOf(i.Subject).isFull = running > 0 && running >= status.Settings.LiveLeases
+	return nil
 }
 
 func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives, error) {

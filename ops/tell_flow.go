@@ -49,6 +49,7 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r
 	t.addStepsOfFlow(h, steps)
 	t.addEndOfFlow(h, i)
 	i.checkHistory(h)
+	t.noteUndoing(h)
 	if err := t.addCallsOfFlow(ctx, steps, &i, r); err != nil {
 		return err
 	}

@@ -28,6 +28,9 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 		return relatives{}, err
 	}
 	t.addEffect(owner, e, requester)
+	if e.Effect.NotBefore.After(t.now) && e.Receipt == nil { // a timer waits for no other effect until its time has come
+		return relatives{}, nil
+	}
 	if e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts == 0 {
 		return relatives{}, t.tellBlocker(ctx, owner, e.Effect)
 	}
@@ -172,13 +175,24 @@ func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect
 		if p.Effect.ID == e.ID {
 			break
 		}
-		if p.Attempts > 0 && p.Error != "" { // it waits for its next attempt, and the others of the owner wait for it
-			t.item(effectItem(owner, p))
-			t.addEffect(owner, p, "")
-			break
+		if !holdsUpOthers(p) {
+			continue
 		}
+		items, err := t.effectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: p}})
+		if err != nil {
+			return err
+		}
+		t.item(items[0])
+		t.addEffect(owner, p, "")
+		t.factsOf(items[0].Subject).blocks = countersign.NewSubject(countersign.EffectSubject, owner, e.ID)
+		break
 	}
 	return err
+}
+
+// holdsUpOthers reports whether an effect waits for its next attempt, so that the later ones of its owner wait for it.
+func holdsUpOthers(e relay.EffectStatus) bool {
+	return e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts > 0 && e.Error != ""
 }
 
 func (t *teller) tellOwner(ctx context.Context, id string) error {
@@ -203,12 +217,16 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	}
 	added := map[string]bool{}
 	var unsent []Item
+	var failed []inspect.Effect // at most one
 	add := func(e relay.EffectStatus) {
 		if added[e.Effect.ID] {
 			return
 		}
 		added[e.Effect.ID] = true
-		if e.Receipt == nil || e.Receipt.Outcome != durable.Applied {
+		switch {
+		case holdsUpOthers(e) && failed == nil:
+			failed = []inspect.Effect{{Owner: id, EffectStatus: e}}
+		case e.Receipt == nil || e.Receipt.Outcome != durable.Applied:
 			unsent = append(unsent, effectItem(id, e))
 		}
 		t.addEffect(id, e, requesters[e.Effect.AcceptedAt])
@@ -227,8 +245,9 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 			add(e)
 		}
 	}
-	t.addUnsent(unsent)
-	return nil
+	first, err := t.effectItems(ctx, failed) // with the number of those behind it
+	t.addUnsent(append(first, unsent...))
+	return err
 }
 
 // addUnsent adds the items of effects that were not published. If there are too many, it adds those in the worst state.

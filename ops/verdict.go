@@ -152,6 +152,9 @@ func (j judge) behindOrderKey(s countersign.Subject) string {
 	if !isBlocked {
 		return ""
 	}
+	if kindOf(waiting.Subject) == countersign.EffectSubject {
+		return j.nameOf(waiting) + " waits behind an earlier one, because their order is kept. "
+	}
 	return j.nameOf(waiting) + " waits behind an earlier job with its order key. "
 }
 
@@ -170,6 +173,9 @@ func (j judge) examine(i Item) finding {
 	switch kindOf(i.Subject) {
 	case countersign.JobSubject:
 		v.urgency, predicate = j.judgeJob(i)
+		if why := j.factsOf(i.Subject).undoneFor; why != "" {
+			predicate = why + ", and is being undone. It " + predicate
+		}
 	case countersign.MessageSubject:
 		v.urgency, predicate = j.judgeMessage(i)
 	case countersign.EffectSubject:
@@ -265,6 +271,9 @@ func (j judge) judgeJob(i Item) (urgency, string) {
 	case stateFailed:
 		return hasFailed, "has failed" + phrase(" at ", i.Since)
 	case string(occurrence.Cancelled):
+		if j.factsOf(i.Subject).isAborted {
+			return wasCancelled, "was cancelled" + phrase(" at ", i.Since) + ", and its steps were not undone"
+		}
 		return wasCancelled, "was cancelled" + phrase(" at ", i.Since)
 	case stateQuarantined:
 		return inQuarantine, "is quarantined" + phrase(" since ", i.Since) + ": it has failed, and is not tried again by itself"
@@ -281,15 +290,26 @@ func (j judge) judgeJob(i Item) (urgency, string) {
 
 func (j judge) judgeWait(i Item) (urgency, string) {
 	wait := jobwait.Wait(i.Wait)
-	isPaused := j.waits[strings.TrimPrefix(string(i.Subject), countersign.JobSubject+"/")].IsPaused
+	isPaused := j.waits[idOfJobItem(i)].IsPaused
 	isPaused = isPaused || slices.ContainsFunc(j.items, func(t Item) bool { return t.State == statePaused && t.Name == i.Name && t.Tenant == i.Tenant })
 	switch {
 	case wait == jobwait.InDoubt:
 		return jobInDoubt, "is in doubt: nobody knows whether one of its calls has happened"
 	case isPaused && !i.Due.After(j.now) && !i.Due.IsZero():
 		return onPause, "can't begin, because its job kind is paused"
+	case isPaused && wait == jobwait.Retrying:
+		return onPause, "has failed, and is not tried again while its job kind is paused"
 	}
-	switch wait {
+	found, predicate := j.judgeReason(i)
+	if isPaused { // the pause may be over by the end of its wait
+		predicate += ", but its job kind is paused"
+	}
+	return found, predicate
+}
+
+// judgeReason judges a waiting job by the reason of its wait alone.
+func (j judge) judgeReason(i Item) (urgency, string) {
+	switch jobwait.Wait(i.Wait) {
 	case jobwait.Retrying:
 		return beingRetried, "is retrying" + phrase(" since ", i.Since) + j.nextAttempt(i)
 	case jobwait.Sleeping:
@@ -309,7 +329,14 @@ func (j judge) judgeWait(i Item) (urgency, string) {
 	if i.Due.After(j.now) {
 		return stillWaiting, "is scheduled for " + formatTime(i.Due)
 	}
+	if j.factsOf(triggerSubject(j.places[idOfJobItem(i)].Scope, i.Name)).isFull {
+		return stillWaiting, "is due, and waits because the concurrency of its job kind is used up"
+	}
 	return stillWaiting, "is due, and waits for a worker"
+}
+
+func idOfJobItem(i Item) string {
+	return strings.TrimPrefix(string(i.Subject), countersign.JobSubject+"/")
 }
 
 func (j judge) nextAttempt(i Item) string {

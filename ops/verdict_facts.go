@@ -19,9 +19,13 @@ type facts struct {
 	isCalledOff bool // it was recorded for a later time, and cancelled before that, as a reminder is
 	isAwaited   bool // it is a child, and its parent has gone on after a wait
 	httpStatus  int  // of the stored response, if it is a request of package idempotency
+	isFull      bool // it is a job kind, and as many jobs are running as its concurrency allows
+
+	isAborted bool   // it is a flow that was ended without undoing
+	undoneFor string // why an unfinished flow is being undone, as in "has failed"; else empty
 
 	ahead  Item                // the job that holds its order key
-	blocks countersign.Subject // the job that waits for this record only because of an order key
+	blocks countersign.Subject // the job or the outbox message that waits for this record only because their order is kept
 }
 
 // factsOf returns the facts that a look has collected, for reading and for writing.
@@ -43,6 +47,20 @@ func (l *look) noteCancellation(o occurrence.Occurrence) {
 	f := l.factsOf(jobSubject(o.ID))
 	f.isReplaced = o.CancelledBy.Operator == queuerules.Replacer && strings.HasPrefix(o.CancelledBy.Reason, "replaced")
 	f.isCalledOff = o.NotBefore.After(o.EndedAt)
+}
+
+// noteUndoing notes what the history of a flow says about undoing it.
+func (l *look) noteUndoing(h *history) {
+	f := l.factsOf(jobSubject(h.job.ID))
+	switch {
+	case hasEnded(h.job):
+		f.isAborted = h.isAborted()
+	case h.IsIrreversible:
+	case h.Cancel != nil:
+		f.undoneFor = "was cancelled"
+	case h.Undoing != nil:
+		f.undoneFor = "has failed"
+	}
 }
 
 // noteErasure tells an erased job from a pruned one, if the store can. o must have been read with its payload.
