@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/cron"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -18,10 +19,10 @@ func scheduleSubject(scope countersign.Scope, id string) countersign.Subject {
 func scheduleTitle(s occurrence.Schedule) string {
 	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
 		if words := e.Words(); words != "" {
-			return s.Trigger + " " + words
+			return inspect.Label(s.Trigger) + " " + words
 		}
 	}
-	return strings.TrimSpace(fmt.Sprintf("%s at %s %s", s.Trigger, s.Cron, s.TimeZone))
+	return strings.TrimSpace(fmt.Sprintf("%s at %s %s", inspect.Label(s.Trigger), s.Cron, s.TimeZone))
 }
 
 func scheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) Item {

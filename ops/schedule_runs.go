@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/cron"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -33,6 +34,13 @@ func (s placedSchedule) name() inspect.ScheduleName {
 type scheduleRun struct {
 	at  time.Time // of the tick
 	job Item
+}
+
+// state returns the state of the run's job, or the reason of its wait.
+func (r scheduleRun) state() string { return cmp.Or(r.job.Wait, r.job.State) }
+
+func (r scheduleRun) hasFailed() bool {
+	return slices.Contains([]string{stateQuarantined, stateFailed, stateHeld, stateRetrying, string(jobwait.InDoubt)}, r.state())
 }
 
 // lastTicks returns the last n times of the expression that workers have passed. Not each of them has a job.
@@ -121,7 +129,7 @@ func (s placedSchedule) noteLastRun(i *Item, runs []scheduleRun) {
 	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
 		at = at.In(e.Zone())
 	}
-	i.addNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].job.State, runs[0].job.Subject))
+	i.addNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].state(), runs[0].job.Subject))
 }
 
 // tellLastRuns completes the item of a schedule that the story has, and returns the jobs of its last runs, the latest first.
@@ -139,7 +147,7 @@ func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, stat
 		}
 	}
 	for _, run := range runs[s.name()] {
-		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.job.State, Link: run.job.Subject, Failed: run.job.State == stateQuarantined})
+		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.state(), Link: run.job.Subject, Failed: run.hasFailed()})
 		jobs = append(jobs, run.job.Subject)
 	}
 	return jobs, nil

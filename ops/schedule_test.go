@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -111,4 +112,22 @@ func TestScheduleStoryHasItsLastRunsAcrossGaps(t *testing.T) {
 		assert.Equal(t, want, runs)
 		assert.Len(t, story.Items, 2+len(want), "with the schedule and its job kind")
 	})
+}
+
+func TestScheduleOfAFlowHasItsNameAndMarksARunThatHasFailed(t *testing.T) {
+	for input, want := range map[string]string{"fails": "failed", "stuck": "held", "doubts": "in_doubt", "sleeps": "sleeping"} {
+		s := newFlowShop(t, byInput)
+		s.start("completes") // so that the kind exists
+		nightly := occurrence.Schedule{ID: "nightly", Trigger: checkoutFlow.Trigger(), Cron: "0 3 * * *", Payload: []byte(`"` + input + `"`)}
+		require.NoError(t, s.db.SetSchedule(t.Context(), occurrence.SetSchedule{Schedule: nightly}))
+		s.Advance(24 * time.Hour)
+		s.work()
+
+		story := show(t, s.db, locate(t, s.db, "nightly").Matches[0].Subject)
+		assert.Equal(t, "flow:checkout every day at 03:00 (UTC)", story.Items[0].Title)
+		assert.Contains(t, story.Items[0].Note, " UTC, "+want+", job/")
+		at := slices.IndexFunc(story.Entries, func(e ops.Entry) bool { return e.What == "ran" })
+		require.GreaterOrEqual(t, at, 0)
+		assert.Equal(t, input != "sleeps", story.Entries[at].Failed, input)
+	}
 }
