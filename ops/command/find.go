@@ -53,6 +53,9 @@ func find(ctx context.Context, c *call) (bool, error) {
 func (c *call) noteVerdict(s ops.Story) {
 	c.note(clean(s.Verdict.Text))
 	at := slices.IndexFunc(s.Items, func(i ops.Item) bool { return i.Subject == s.Verdict.Subject })
+	if tenant := s.Items[at].Tenant; tenant != "" && tenant != countersign.DefaultScope().Namespace { // others can have the same id
+		c.note("  in the tenant " + clean(tenant))
+	}
 	if s.Items[at].Error != "" {
 		c.note("  | " + clean(firstLine(s.Items[at].Error)))
 	}

@@ -70,3 +70,18 @@ func TestCommandSaysWhoWasFirstAndNamesTheRecordsOfActs(t *testing.T) {
 	assert.Contains(t, s.run(0, "acts"), "invoice order-1")
 	assert.Contains(t, s.run(0, "acts -json"), `"title":"invoice order-1"`)
 }
+
+func TestFindSaysOfWhichTenantEachVerdictIs(t *testing.T) {
+	s := newServer(t)
+	db := memory.Open(s.databases[shopDSN])
+	defer db.Close()
+	ship := occurrence.Define[string]("ship", occurrence.JobOptions{})
+	for _, tenant := range []string{"default", "acme"} {
+		scope := countersign.Scope{EventStore: "default", Namespace: tenant}
+		_, err := ship.Record(t.Context(), db, "", &occurrence.RecordOptions{ID: "order-1", Scope: scope})
+		require.NoError(t, err)
+	}
+	_, errs := s.runArgs(0, "find", "order-1")
+	assert.Contains(t, errs, "waits for a worker.\n  in the tenant acme\n")
+	assert.Equal(t, 1, strings.Count(errs, "in the tenant"))
+}
