@@ -163,3 +163,20 @@ func TestActsAreNamedWithAFixedNumberOfStatements(t *testing.T) {
 	}
 	assert.Equal(t, statementsFor(1), statementsFor(100))
 }
+
+func TestSearchForAnUnknownKeyListsTheJobsOnce(t *testing.T) {
+	const tenants = 20
+	db := openMetered(t, "memory")
+	s := db.newProcess()
+	registerTriggers(t, s, "done")
+	for i := range tenants {
+		allowLeases(t, s, tenant(i).Scope(), "done")
+		require.NoError(t, record(t.Context(), s, tenant(i).Scope(), jobsOf("done", 0, 4)...))
+	}
+	settleAll(t, s, countersign.Scope{EventStore: shop.EventStore}, "done", occurrence.Completed)
+	rowsFor := func(text string) int64 {
+		return db.costOf(func() { assert.Empty(t, search(t, s, text)) }).rows
+	}
+	// A key can also be evidence, which is all that the other text can be.
+	assert.Less(t, rowsFor(strings.Repeat("a", 64)), rowsFor("ch_none")+tenants)
+}

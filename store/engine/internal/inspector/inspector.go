@@ -40,6 +40,8 @@ type inspector struct {
 	scopes   map[int64]countersign.Scope
 	triggers []schema.QueueTriggerRow // of all queues; nil until they are read
 	gaps     gaps
+
+	firstPages map[occurrence.State]firstPage // see [inspector.listForToken]
 }
 
 // New returns a reader for one look at a store.

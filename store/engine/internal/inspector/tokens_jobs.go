@@ -72,7 +72,7 @@ func (s *jobSearch) searchState(ctx context.Context, scopes []countersign.Scope,
 	}
 	for left > 0 {
 		req.Limit = min(left, jobsOfPage)
-		page, err := s.ListJobs(ctx, req)
+		page, err := s.listForToken(ctx, req)
 		if err != nil {
 			return nil, err
 		}
@@ -92,6 +92,40 @@ func (s *jobSearch) searchState(ctx context.Context, scopes []countersign.Scope,
 		req.After = page.Next
 	}
 	return nil, nil
+}
+
+// A firstPage is the beginning of a state's list, as a search for a token has read it.
+type firstPage struct {
+	occurrence.Page
+	scopes []countersign.Scope
+	limit  int
+}
+
+// listForToken is ListJobs that keeps the first page of each state. A text that is no known key is next searched for as evidence,
+// among the first of the same jobs, and each list asks all triggers of all queues.
+//
+// A page that is cut from a longer one has no Next. Only the last page of a search is shorter than [jobsOfPage].
+func (in *inspector) listForToken(ctx context.Context, req inspect.ListJobs) (occurrence.Page, error) {
+	if req.After != "" {
+		return in.ListJobs(ctx, req)
+	}
+	first := in.firstPages[req.State]
+	if first.limit < req.Limit || !slices.Equal(first.scopes, req.Scopes) {
+		page, err := in.ListJobs(ctx, req)
+		if err != nil {
+			return page, err
+		}
+		first = firstPage{Page: page, scopes: req.Scopes, limit: req.Limit}
+		if in.firstPages == nil {
+			in.firstPages = map[occurrence.State]firstPage{}
+		}
+		in.firstPages[req.State] = first
+	}
+	page := occurrence.Page{Occurrences: slices.Clone(first.Occurrences[:min(len(first.Occurrences), req.Limit)])}
+	if req.Limit == first.limit {
+		page.Next = first.Next
+	}
+	return page, nil
 }
 
 func (s *jobSearch) searchJobs(ctx context.Context, jobs []occurrence.Occurrence) ([]countersign.Subject, error) {
