@@ -99,7 +99,14 @@ func (c *Client) FailOccurrence(ctx context.Context, req occurrence.FailOccurren
 
 // ReleaseOccurrence implements [occurrence.Queue].
 func (c *Client) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
-	return call(ctx, c, req, wire.EncodeReleaseOccurrence, client.Store.ReleaseOccurrence, wire.DecodeSettled)
+	m, err := wire.EncodeReleaseOccurrence(req)
+	if err := c.check(ctx, err); err != nil {
+		return occurrence.Settled{}, err
+	}
+	m.Failure, m.InDoubt = facade.SetbackOf(ctx)
+	return client.Call[*pb.ReleaseOccurrenceRequest, *pb.Settled, occurrence.Settled]{
+		Request: req, Message: m, Send: client.Store.ReleaseOccurrence, Decode: wire.DecodeSettled,
+	}.Do(ctx, c.conn)
 }
 
 // ReadOccurrence implements [occurrence.Queue]. The job has only the receipts that are in the caller's scopes.

@@ -92,6 +92,7 @@ func (c *call) release(ctx context.Context, m *pb.ReleaseOccurrenceRequest) (*pb
 	if err := c.admit(req.Scope, req); err != nil {
 		return nil, err
 	}
+	ctx = facade.WithSetback(ctx, m.GetFailure(), m.GetInDoubt())
 	settled, err := c.db.ReleaseOccurrence(facade.WithoutFlows(ctx), req)
 	return encodeSettled(req.Scope, settled, err)
 }

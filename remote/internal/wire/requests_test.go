@@ -108,6 +108,8 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		"AppendEventsRequest.violations_in_response", // from the protocol
 		"ClaimOccurrencesRequest.report_backlogs",    // from the context
 		"ClaimOccurrencesRequest.no_isolation",       // from the context
+		"ReleaseOccurrenceRequest.failure",           // from the context
+		"ReleaseOccurrenceRequest.in_doubt",          // from the context
 	}, c.unset(), "convert each new field, and set it in an example")
 }
 

@@ -2284,7 +2284,12 @@ type ReleaseOccurrenceRequest struct {
 	// How long the job waits. After 1,000 releases with a delay, each one counts as a failed attempt.
 	Delay *durationpb.Duration `protobuf:"bytes,2,opt,name=delay,proto3" json:"delay,omitempty"`
 	// An alternative to delay, which never counts.
-	Until         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=until,proto3" json:"until,omitempty"`
+	Until *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=until,proto3" json:"until,omitempty"`
+	// For a worker that counts attempts itself: what went wrong. Operators see the job as retrying with
+	// this error, and not as scheduled. The attempt still does not count. It is cut after 4 KiB.
+	Failure string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
+	// Nobody knows whether the job has had its effect. Operators see it as in doubt, whatever failure says.
+	InDoubt       bool `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2338,6 +2343,20 @@ func (x *ReleaseOccurrenceRequest) GetUntil() *timestamppb.Timestamp {
 		return x.Until
 	}
 	return nil
+}
+
+func (x *ReleaseOccurrenceRequest) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *ReleaseOccurrenceRequest) GetInDoubt() bool {
+	if x != nil {
+		return x.InDoubt
+	}
+	return false
 }
 
 // Settled is what has become of a job.
@@ -6665,11 +6684,13 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x14\n" +
 	"\x05never\x18\x03 \x01(\bR\x05never\x12/\n" +
 	"\x05delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x12\n" +
-	"\x04hold\x18\x05 \x01(\bR\x04hold\"\x93\x01\n" +
+	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xc8\x01\n" +
 	"\x18ReleaseOccurrenceRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12/\n" +
 	"\x05delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x120\n" +
-	"\x05until\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\"\xa9\x01\n" +
+	"\x05until\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x18\n" +
+	"\afailure\x18\x04 \x01(\tR\afailure\x12\x19\n" +
+	"\bin_doubt\x18\x05 \x01(\bR\ainDoubt\"\xa9\x01\n" +
 	"\aSettled\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12;\n" +
