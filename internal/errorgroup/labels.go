@@ -66,6 +66,9 @@ func quotedValueLen(before, text string) int {
 		return 0
 	}
 	end := closingQuote(text, quote)
+	if end >= 0 && isIDLabel(labelOf(before)) && isMessage(text[:end]) { // as in charge order: "card declined"
+		return 0
+	}
 	for end >= 0 && strings.HasSuffix(before, "[") {
 		next := strings.TrimLeft(text[end+1:], ", ")
 		if next == "" || next[0] != quote {
@@ -78,6 +81,33 @@ func quotedValueLen(before, text string) int {
 		end = len(text) - len(next) + 1 + n
 	}
 	return max(end, 0)
+}
+
+// isMessage tells a sentence from an id or a person's name: it has several words, and the last one is in lower case.
+func isMessage(text string) bool {
+	space := strings.LastIndexByte(text, ' ')
+	last := strings.TrimRight(text[space+1:], ".!")
+	return space > 0 && last != "" && strings.TrimFunc(last, unicode.IsLower) == ""
+}
+
+// keyValuesLen returns the length of the values with which text begins, if before ends as in Postgres's "Key (login)=(".
+func keyValuesLen(before, text string) int {
+	if !strings.HasSuffix(before, ")=(") {
+		return 0
+	}
+	depth := 1
+	for at := range len(text) {
+		switch text[at] {
+		case '(':
+			depth++
+		case ')':
+			depth--
+		}
+		if depth == 0 {
+			return at
+		}
+	}
+	return 0
 }
 
 // closingQuote returns the index of the first quote that is not escaped, or -1.
@@ -127,12 +157,18 @@ func isHTTPStatus(before, word, rest string) bool {
 		return slices.Contains([]string{"status", "response", "http"}, previous) || (isAlone && isLikely)
 	case "error":
 		return previous == "http" || (label == "Error" && isLikely)
-	case "returned", "responded", "replied", "answered", "response":
+	case "returned", "responded", "replied", "answered", "response", "got":
 		return isLikely
 	case "with":
 		return isLikely && slices.Contains([]string{"responded", "replied", "answered", "failed"}, previous)
 	}
-	return isHTTPVersion(before)
+	return isHTTPVersion(before) || (isLikely && isAfterURL(before))
+}
+
+// isAfterURL reports whether a text ends as in "POST https://bank.example/*: ".
+func isAfterURL(text string) bool {
+	text, hasColon := strings.CutSuffix(text, ": ")
+	return hasColon && strings.Contains(text[strings.LastIndexByte(text, ' ')+1:], "://")
 }
 
 // isHTTPVersion reports whether a text ends as in "HTTP/1.1 ".

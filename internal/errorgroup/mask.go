@@ -11,7 +11,7 @@ import (
 )
 
 var (
-	mailAddress = regexp.MustCompile(`[\pL\d._%+*-]+@[\pL\d*-]+(\.[\pL\d*-]+)*`)
+	mailAddress = regexp.MustCompile(`[\pL\d._%+*-]+('\pL[\pL\d._%+*-]*)?@[\pL\d*-]+(\.[\pL\d*-]+)*`)
 
 	// prefixedID matches an id such as cus_NffrFeUf, which can lack digits by chance.
 	prefixedID = regexp.MustCompile(`^[a-z]{2,5}_[A-Za-z]{6,}$`)
@@ -40,7 +40,7 @@ func mask(text string) string {
 			at++
 			continue
 		}
-		if n := cmp.Or(colonAddressLen(rest), base64Len(before, rest), quotedValueLen(before, rest)); n > 0 {
+		if n := cmp.Or(colonAddressLen(rest), base64Len(before, rest), quotedValueLen(before, rest), keyValuesLen(before, rest)); n > 0 {
 			out = appendPlaceholder(out)
 			at += n
 			continue
