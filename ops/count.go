@@ -20,16 +20,18 @@ type StateCount struct {
 // mostListed is how many records of one state are counted, if they must be read for that.
 const mostListed = 1_000
 
-// Count returns how many records of a kind are in each state. Of the filter, it uses Kind, Name, Tenant and Trigger.
+// Count returns how many records of a kind are in each state. Of the filter, it uses all but State, Limit, After and Newest.
 //
 // The first count is that of the empty state, which is the only one if the filter has no kind. The others are in the order of [States].
 // States overlap as their lists do: "waiting" is the sum of the reasons for which jobs wait. Completed, cancelled and failed jobs are not
-// counted, nor are the states that the store can't tell apart. Large numbers are cut, as in [Status].
+// counted, nor are the states that the store can't tell apart. Large numbers are cut, as in [Status]. With an Error or a time, it looks
+// at about 1,000 records of each state that has any.
 func Count(ctx context.Context, db store.Backend, f Filter) ([]StateCount, error) {
 	ctx, l, err := beginList(ctx, db, &f)
 	if err != nil {
 		return nil, err
 	}
+	narrow := f
 	f = Filter{Kind: f.Kind, Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger}
 	sums := tally{}
 	states := countedStates(f.Kind)
@@ -47,11 +49,43 @@ func Count(ctx context.Context, db store.Backend, f Filter) ([]StateCount, error
 	}
 	var counts []StateCount
 	for _, state := range states {
-		if sum, isCounted := sums[state]; isCounted {
-			counts = append(counts, sum)
+		sum, isCounted := sums[state]
+		if !isCounted {
+			continue
 		}
+		if sum.Count > 0 && (narrow.Error != "" || !narrow.Since.IsZero() || !narrow.Until.IsZero()) {
+			if sum, err = l.countMatches(ctx, narrow, state); err != nil {
+				return nil, err
+			}
+		}
+		counts = append(counts, sum)
 	}
 	return counts, nil
+}
+
+// countMatches counts the records of a state that have the error and the time of a filter. No index has these, so it reads records. A
+// page has many tabs, so each part gets only one read.
+func (l *look) countMatches(ctx context.Context, f Filter, state string) (StateCount, error) {
+	f.State = occurrence.State(state)
+	f.Newest = false
+	parts, err := newestParts(ctx, l, f)
+	if err != nil {
+		return StateCount{}, err
+	}
+	sum := StateCount{State: state}
+	for _, p := range parts {
+		items, next, err := p.list(ctx, "", mostOfOneRead)
+		if err != nil {
+			return StateCount{}, err
+		}
+		for _, i := range items {
+			if f.hasError(i) {
+				sum.Count++
+			}
+		}
+		sum.AtLeast = sum.AtLeast || next != ""
+	}
+	return sum, nil
 }
 
 func countedStates(kind string) []string { return append([]string{""}, States(kind)...) }

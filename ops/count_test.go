@@ -49,18 +49,23 @@ func TestCountsAgreeWithTheirLists(t *testing.T) {
 		db := newBusyStore(t)
 		type counts = map[string]int
 		for f, want := range map[ops.Filter]counts{
-			{}:                                         {"": 1},
-			{Kind: "job"}:                              {"": 1, "quarantined": 1, "waiting": 7, "due": 1, "scheduled": 1, "retrying": 2, "sleeping": 3},
-			{Kind: "job", Name: "mail"}:                {"waiting": 2, "retrying": 2},
-			{Kind: "job", Tenant: "other"}:             {},
-			{Kind: "effect"}:                           {"pending": 3, "retrying": 1},
-			{Kind: "effect", Name: "timer"}:            {"pending": 1},
-			{Kind: "effect", Tenant: "other"}:          {},
-			{Kind: "partition"}:                        {},
-			{Kind: "delivery"}:                         {},
-			{Kind: "schedule"}:                         {},
-			{Kind: "trigger"}:                          {"": 4, "active": 4},
-			{Trigger: "trigger/default/default/trial"}: {"waiting": 3, "sleeping": 3},
+			{}:                           {"": 1},
+			{Kind: "job"}:                {"": 1, "quarantined": 1, "waiting": 7, "due": 1, "scheduled": 1, "retrying": 2, "sleeping": 3},
+			{Kind: "job", Name: "mail"}:  {"waiting": 2, "retrying": 2},
+			{Kind: "job", Error: "DOWN"}: {"waiting": 2, "retrying": 2},
+			{Kind: "job", Error: "«no *»", Until: time.Now().Add(time.Hour)}: {"": 1, "quarantined": 1},
+			{Kind: "job", Since: time.Now().Add(time.Hour)}:                  {},
+			{Kind: "effect", Error: "refused"}:                               {"pending": 1, "retrying": 1},
+			{Error: "down"}:                                                  {},
+			{Kind: "job", Tenant: "other"}:                                   {},
+			{Kind: "effect"}:                                                 {"pending": 3, "retrying": 1},
+			{Kind: "effect", Name: "timer"}:                                  {"pending": 1},
+			{Kind: "effect", Tenant: "other"}:                                {},
+			{Kind: "partition"}:                                              {},
+			{Kind: "delivery"}:                                               {},
+			{Kind: "schedule"}:                                               {},
+			{Kind: "trigger"}:                                                {"": 4, "active": 4},
+			{Trigger: "trigger/default/default/trial"}:                       {"waiting": 3, "sleeping": 3},
 		} {
 			all, err := ops.Count(t.Context(), db, f)
 			require.NoError(t, err)

@@ -15,6 +15,7 @@ var countsCommand = command{
 	own: (*call).isKind, most: 1, run: printCounts, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
 		naming(o, f)
+		searching(o, f)
 	},
 }
 

@@ -78,6 +78,11 @@ func filtering(o *options, f *flag.FlagSet) {
 		"quarantined, cancelled or failed, or why they wait: due, scheduled, retrying, sleeping, awaiting_signal,\n"+
 		"awaiting_children, in_doubt, held, rate_limited or behind_order_key.\n"+
 		"For another kind, any word makes the command print its states")
+	searching(o, f)
+}
+
+// searching has the flags of a filter for an error and a time.
+func searching(o *options, f *flag.FlagSet) {
 	f.Var(&o.since, "since", "only records that came into their state since this `time`, as in 12h, 1w or 2026-03-01")
 	f.Var(&o.until, "until", "only records that came into their state before this `time`")
 	errorFlag := "error"

@@ -104,6 +104,7 @@ func TestRunAllEndsSleepsOnlyIfTheyAreChosen(t *testing.T) {
 	assert.Contains(t, out, "1 record: 1 done")
 	assert.Contains(t, out, "2 sleeping.\nTo run those too, choose them with -state sleeping.")
 	assert.Regexp(t, `jobs +sleeping +2\n`, s.run(0, "counts"))
+	assert.Regexp(t, `(?s)jobs +retrying +1\n.*jobs +sleeping +0\n`, s.run(0, "counts -error down"))
 	assert.Contains(t, s.run(0, "run -reason r -all -state sleeping"), "2 records: 2 done")
 	assert.Contains(t, s.run(0, "counts -json bill"), `{"kind":"job","state":"sleeping","count":0}`)
 }

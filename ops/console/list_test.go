@@ -95,7 +95,9 @@ func TestTabsCountStatesAndLeaveOutRareReasons(t *testing.T) {
 	assert.Equal(t, 3, list.click("Retrying 3").numRows())
 	assert.Contains(t, list.get(jobList+"&state=in_doubt").text(), "In doubt 0", "the current tab stays")
 	assert.Contains(t, list.get(jobList+"&name=trial").text(), "Needs attention 0 Waiting 4")
-	assert.Contains(t, list.get(jobList+"&error=550").text(), "Needs attention Waiting Running", "these counts would be wrong")
+	assert.Contains(t, list.get(jobList+"&error=550").text(), "Needs attention 2 Waiting 0 Running 0")
+	assert.Equal(t, "Why they wait Due 0 Scheduled 0 Retrying 3", list.get(jobList+"&error=mail&since=1h").part("nav", `class="tabs reasons"`))
+	assert.Equal(t, "All 2 Jobs 2", list.get("?page=list&error=550").part("nav", `class="tabs"`))
 
 	waiting := list.click("Waiting 4")
 	assert.Equal(t, 4, waiting.numRows())
@@ -133,6 +135,8 @@ func TestListSaysWhenGroupingHasStopped(t *testing.T) {
 	list := s.ann.get(jobList)
 	assert.Contains(t, list.text(), "Grouping has stopped after 5,000 records")
 	assert.Contains(t, list.click("Retry these 5,000+").text(), "Retry: 5,010 records")
+	assert.Contains(t, s.ann.get(jobList+"&error=550").text(), "Quarantined 1,000+")
+	assert.Contains(t, s.ann.get(jobList+"&error=421").text(), "Quarantined Cancelled", "the others can have that error")
 }
 
 func TestErrorsCannotBeGuessedWithoutTheRightToPayloads(t *testing.T) {

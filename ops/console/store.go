@@ -47,6 +47,9 @@ func (s operatorStore) list(ctx context.Context, f ops.Filter) (ops.Page, error)
 }
 
 func (s operatorStore) counts(ctx context.Context, f ops.Filter) ([]ops.StateCount, error) {
+	if err := s.checkFilter(f); err != nil {
+		return nil, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true }) // as on the overview, because each list has tabs

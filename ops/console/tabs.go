@@ -57,7 +57,7 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 		counted, isCounted := countOf(counts, name)
 		t := tab{Label: badge.Label, URL: filterLink("list", f), IsCurrent: f.State == current}
 		if isCounted {
-			t.setCount(f, counted, badge.Tone)
+			t.setCount(counted, badge.Tone)
 		}
 		wait := jobwait.Wait(name)
 		isReason := kind.kind == countersign.JobSubject && slices.Contains(jobwait.All(), wait)
@@ -65,7 +65,7 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 		switch {
 		case !isReason:
 			all.States = append(all.States, t)
-		case t.IsCurrent || isCommon || counted.Count > 0 || counts == nil:
+		case t.IsCurrent || isCommon || mayHaveRecords(f, counted) || counts == nil:
 			all.Reasons = append(all.Reasons, t)
 		}
 	}
@@ -89,15 +89,15 @@ func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 		if err != nil {
 			return tabs{States: all[:1]}, err
 		}
-		if counted, _ := countOf(counts, string(ofKind.State)); counted.Count > 0 {
+		if counted, _ := countOf(counts, string(ofKind.State)); mayHaveRecords(f, counted) {
 			t := tab{Label: kind.title, URL: filterLink("list", ofKind)}
-			t.setCount(f, counted, bad)
+			t.setCount(counted, bad)
 			all = append(all, t)
 			total.Count += counted.Count
 			total.AtLeast = total.AtLeast || counted.AtLeast
 		}
 	}
-	all[0].setCount(f, total, bad)
+	all[0].setCount(total, bad)
 	return tabs{States: all}, nil
 }
 
@@ -108,9 +108,15 @@ func countOf(counts []ops.StateCount, state string) (ops.StateCount, bool) {
 	return ops.StateCount{}, false
 }
 
-// setCount leaves a tab without a count if its list is filtered by error or time: [ops.Count] ignores these, so the number would be wrong.
-func (t *tab) setCount(f ops.Filter, counted ops.StateCount, ifAny tone) {
-	if f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
+// mayHaveRecords is also true if a search for an error or a time has stopped before it has found any.
+func mayHaveRecords(f ops.Filter, counted ops.StateCount) bool {
+	isSearch := f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero()
+	return counted.Count > 0 || (isSearch && counted.AtLeast)
+}
+
+// setCount leaves a tab without a count if counting has stopped at 0, which says nothing.
+func (t *tab) setCount(counted ops.StateCount, ifAny tone) {
+	if counted.Count == 0 && counted.AtLeast {
 		return
 	}
 	t.Count = formatCount(counted.Count, counted.AtLeast)
