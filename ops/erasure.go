@@ -60,7 +60,8 @@ type ErasurePlan struct {
 	// Records are in the order of their erasure: each comes before the record that leads to it. Those that were erased before are left out.
 	Records []ErasureRecord `json:"records"`
 
-	// LeftAlone are the first 100 records that the search has met, but that may belong to somebody else. Their Why says so.
+	// LeftAlone are records that the search has met, but that may belong to somebody else. Their Why says so. They are the first 100
+	// that MayHaveData, and the first 100 others.
 	LeftAlone []ErasureRecord `json:"left_alone,omitempty"`
 
 	Warnings []string `json:"warnings,omitempty"` // why a person should read the records before they are erased, in sentences
@@ -79,6 +80,9 @@ type ErasureRecord struct {
 	Consequence string `json:"consequence,omitzero"` // what its erasure does, in sentences
 	Obstacle    string `json:"obstacle,omitzero"`    // why it can't be erased now, and what helps; empty if it can
 	EndsWork    bool   `json:"ends_work,omitzero"`   // it is unfinished or open, and its erasure ends it for good
+
+	// MayHaveData says that an outbox message was left alone although one of the records may have sent it. The erasure is then not complete.
+	MayHaveData bool `json:"may_have_data,omitzero"`
 }
 
 // An ErasureOutcome says what [EraseAll] has done.
@@ -313,7 +317,11 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 			record.Obstacle = obstacleNew
 		}
 	}
-	for _, record := range preview.LeftAlone { // the erased records no longer lead to them
+	unattributed, err := r.unattributedRecords(ctx) // the preview lacks them if it had no scan
+	if err != nil {
+		return err
+	}
+	for _, record := range slices.Concat(unattributed, preview.LeftAlone) { // the erased records no longer lead to them
 		if !slices.ContainsFunc(remains.LeftAlone, func(other ErasureRecord) bool { return other.Subject == record.Subject }) {
 			remains.LeftAlone = append(remains.LeftAlone, record)
 		}
@@ -331,6 +339,7 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 	}
 	remains.Warnings = nil
 	r.outcome.Remains = remains
-	r.outcome.IsComplete = len(remains.Records) == 0 && !remains.IsCut && !remains.IsPartial
+	isUncertain := slices.ContainsFunc(remains.LeftAlone, func(record ErasureRecord) bool { return record.MayHaveData })
+	r.outcome.IsComplete = len(remains.Records) == 0 && !remains.IsCut && !remains.IsPartial && !isUncertain
 	return nil
 }

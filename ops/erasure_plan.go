@@ -37,6 +37,8 @@ type planner struct {
 	searches  int     // for what a record has caused
 	isCut     bool
 	isPartial bool
+
+	unattributed []*node // outbox messages that a taken record may have sent: see [planner.findSentMeanwhile]
 }
 
 // A node is a record in the graph of a [planner].
@@ -56,6 +58,8 @@ type node struct {
 	item        Item // not of a job: those are read together
 	hasData     bool
 	from, until time.Time // when it was handled; until is zero if it never was
+
+	stepTimes []time.Time // when the steps of a job were stored; not known for a completed one that is no flow
 
 	// The walk sets these.
 	isVisited  bool
@@ -292,7 +296,7 @@ func (p *planner) plan(ctx context.Context) (plan ErasurePlan, err error) {
 	taken := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.needsErasure() })
 	var others []*node
 	for _, n := range p.passed {
-		if n.isTaken || slices.Contains(others, n) {
+		if n.isTaken || slices.Contains(others, n) || slices.Contains(p.unattributed, n) {
 			continue
 		}
 		if err := p.readNode(ctx, n); err != nil {
@@ -314,6 +318,11 @@ func (p *planner) plan(ctx context.Context) (plan ErasurePlan, err error) {
 	if err != nil {
 		return ErasurePlan{}, err
 	}
+	unattributed, err := p.unattributedRecords(ctx)
+	if err != nil {
+		return ErasurePlan{}, err
+	}
+	plan.LeftAlone = append(unattributed, plan.LeftAlone...)
 	var erasable []string
 	for _, n := range taken {
 		if n.obstacle == "" {

@@ -32,12 +32,66 @@ func (p *planner) findRemains(ctx context.Context) error {
 			return err
 		}
 	}
-	return p.findUnsent(ctx)
+	reader, canScan := p.reader.(inspect.ErasureReader)
+	if !canScan || !p.query.Scan {
+		return nil
+	}
+	if err := p.findSentMeanwhile(ctx, reader); err != nil {
+		return err
+	}
+	if err := p.findUnsent(ctx); err != nil {
+		return err
+	}
+	return p.findNamedSteps(ctx, reader)
 }
 
-// addRemaining lists a record that stays, and to which a taken one leads.
+// findNamedSteps lists the other jobs that have the result of a step that is named after the id. In a batch, such a step is also all
+// that is left of a child that was pruned.
+func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureReader) error {
+	keys, err := reader.ScanSteps(ctx, p.query.ID)
+	if err != nil {
+		return err
+	}
+	for _, key := range keys {
+		_, step, _ := jobstep.Parse(key.Effect)
+		if step != p.query.ID && (p.query.WholeID || isNumber(p.query.ID)) { // many steps are numbered
+			continue
+		}
+		place := occurrence.ReadOccurrence{Scope: jobstep.Scope(key.Namespace), ID: key.Occurrence}
+		if p.query.Tenant != "" && p.query.Tenant != place.Scope.Namespace {
+			continue
+		}
+		if err := p.addJobs(ctx, []occurrence.ReadOccurrence{place}); err != nil {
+			return err
+		}
+		n := p.nodes[jobSubject(place.ID)]
+		if n == nil || n.job == nil || n.isTaken || n.job.IsErased {
+			continue
+		}
+		whole, _, err := p.reader.ReadJob(ctx, place)
+		if err != nil {
+			return err
+		}
+		if hasResult(whole, step) {
+			p.addRemaining(n, nil, "One of its steps is named after the id.", fmt.Sprintf(obstacleStep, place.ID))
+			n.isHeldBack = true
+		}
+	}
+	return nil
+}
+
+// hasResult reports whether a job keeps a result or an error of a step.
+func hasResult(job occurrence.Occurrence, step string) bool {
+	history, damage := flowstore.Decode(job.Receipts)
+	isKept := func(s flowstore.Step) bool { return s.Name == step && (hasContent(s.Outcome) || s.LastError != "") }
+	return damage != nil || slices.ContainsFunc(history.Steps, isKept) || hasContent(&flowstore.Outcome{Result: jobstep.ByName(job.Receipts)[step].Result})
+}
+
+// addRemaining lists a record that the walk has not taken. above is the taken one that leads to it, or nil.
 func (p *planner) addRemaining(n, above *node, why, obstacle string) {
-	above.taken = append(above.taken, n)
+	if above != nil {
+		above.taken = append(above.taken, n)
+	}
 	if n.isTaken {
 		return
 	}
@@ -106,7 +160,7 @@ func hasContent(o *flowstore.Outcome) bool {
 // cause, and would else be sent after an erasure that was called complete. Only a scan looks for them.
 func (p *planner) findUnsent(ctx context.Context) error {
 	jobs := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return n.job == nil || !n.isTaken || n.until.IsZero() })
-	if !p.query.Scan || len(jobs) == 0 {
+	if len(jobs) == 0 {
 		return nil
 	}
 	unsent, err := p.listUnsent(ctx)

@@ -305,6 +305,9 @@ func (p *planner) findBelowJob(ctx context.Context, n *node) error {
 		if err := p.addCallsInDoubt(ctx, whole); err != nil {
 			return err
 		}
+		for _, r := range whole.Receipts {
+			n.stepTimes = append(n.stepTimes, r.RecordedAt)
+		}
 		if n.isFlow() {
 			places = append(places, childrenOf(whole)...)
 		}

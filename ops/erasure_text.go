@@ -31,9 +31,14 @@ const (
 	obstacleAwaited = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
 	obstacleParent  = "It keeps a copy of its child's result, and can have worked for others too. Once it has finished, wait until retention deletes its steps, " +
 		"or erase it with all its children: erase the id %s."
+	obstacleStep = "It keeps the result of a step or a child that is named after the id, and can have worked for others too. Once it has finished, " +
+		"wait until retention deletes its steps, or erase it with all its children: erase the id %s."
 	obstacleDoubtful = "It has caused %s, which was left alone and may be this person's. If it is, erase the id %s first. " +
 		"If it is not, erase only this record, by its subject, with the command."
 )
+
+// whyUnattributed is the Why of a record that MayHaveData.
+const whyUnattributed = "It was sent while %s was handled, and nothing tells whose it is. If it has this person's data, erase it by its subject, with the command."
 
 // The sentences of [ErasurePlan].Unknown that go with IsPartial.
 const (
@@ -57,7 +62,8 @@ func keptByErasure() []string {
 
 func (p *planner) unknown() []string {
 	all := []string{"Payloads are not searched. A record under another id, such as an order number, is only found if one with this id has caused it. " +
-		"An outbox message is only found by its key or id, or if its key is the id of the record that has sent it."}
+		"An outbox message is only found by its key or id, or if its key is the id of the record that has sent it. " +
+		"A scan also looks into those that were sent in the first or last minute of a record, or just before a step of a flow."}
 	if !p.query.Scan {
 		all = append(all, "Without a scan, these are not found: names that have the id only as a part, finished jobs that have it only as their order key, "+
 			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -54,6 +55,16 @@ func (s *shell) removeObstacles(flags string) {
 			s.run(0, "resolve -absent -reason asked -seen "+r.Seen+" "+string(r.Subject))
 		}
 	}
+}
+
+func TestEraseByIDIsNotCompleteWhileAMessageMayHaveTheData(t *testing.T) {
+	onEachBackend(t, func(s *shell) {
+		job := s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})
+		require.NoError(s, relay.Send(s.Context(), s.db, relay.Message{Kind: "mail", Key: "shop", Payload: markedJSON}))
+		s.complete(job)
+		assert.Contains(s, s.run(exitFound, "erase -reason asked -id "+customer), "1 record erased; NOT known to be complete: outbox messages")
+		assert.Equal(s, []string{"outbox"}, s.markedTables())
+	})
 }
 
 func TestEraseByIDNeedsTheMarkOfAPreviewWithAWarning(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -151,6 +152,8 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 		if !c.scan {
 			verdict += ", without -scan=false"
 		}
+	case slices.ContainsFunc(o.Remains.LeftAlone, func(r ops.ErasureRecord) bool { return r.MayHaveData }):
+		verdict = "NOT known to be complete: outbox messages that were left alone may have this person's data. Check them now, because a later search may not list them"
 	case !o.IsComplete:
 		verdict = "NOT known to be complete: the search could not follow all causes. Run this command again with a scan"
 	case !o.Remains.Scan:
@@ -160,7 +163,7 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 		verdict += ", apart from those that were left alone"
 	}
 	if o.IsComplete {
-		verdict += ". Payloads, and outbox messages under other keys, were not searched"
+		verdict += ". Payloads, and outbox messages that were sent under other keys at other times, were not searched"
 	}
 	if o.Erased == 0 && o.IsComplete {
 		verdict += ". If you have expected some, check the id"

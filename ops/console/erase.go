@@ -113,6 +113,11 @@ func (p *erasePage) WholeURL() string {
 	return erasureLink(q)
 }
 
+// MayHaveData reports whether outbox messages were left alone that the person's records may have sent.
+func (p *erasePage) MayHaveData() bool {
+	return slices.ContainsFunc(p.Plan.LeftAlone, func(r ops.ErasureRecord) bool { return r.MayHaveData })
+}
+
 // Flags are those of the command for the same erasure.
 func (p *erasePage) Flags() string {
 	flags := "-id " + shellQuoted(p.Query.ID)
@@ -179,7 +184,7 @@ func (p *erasePage) agreeTo(plan ops.ErasurePlan) {
 	}
 	for _, record := range plan.LeftAlone {
 		brief := ops.Item{Subject: record.Subject, Title: record.Title, State: record.State, Tenant: record.Tenant}
-		p.Progress.LeftAlone = append(p.Progress.LeftAlone, ops.ErasureRecord{Item: brief, Why: record.Why})
+		p.Progress.LeftAlone = append(p.Progress.LeftAlone, ops.ErasureRecord{Item: brief, Why: record.Why, MayHaveData: record.MayHaveData})
 	}
 }
 

@@ -86,6 +86,20 @@ func TestErasurePreviewsErasesAndSaysThatItIsComplete(t *testing.T) {
 	assert.Contains(t, result.get(eraseLink).text(), "There is nothing to erase")
 }
 
+func TestErasureIsNotCalledCompleteWhileAMessageMayHaveTheData(t *testing.T) {
+	db := withProfiles(t, 0)
+	recordProfile(t, db, occurrence.RecordOptions{UniqueKey: "customer-7"})
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	profileJob.Handle(worker, func(ctx context.Context, address string, _ occurrence.Claimed) error {
+		return relay.Send(ctx, db, relay.Message{Kind: "mail", Key: "order-1", Payload: []byte(address)})
+	})
+	_, err := worker.RunDue(t.Context())
+	require.NoError(t, err)
+	result := clientOf(t, db, eraser).get(eraseLink).confirmErasure()
+	assert.Contains(t, result.text(), "Not known to be complete 1 record was erased. Outbox messages that were left alone may have")
+	assert.Contains(t, result.text(), "nothing tells whose it is")
+}
+
 func TestErasingNeedsItsOwnRight(t *testing.T) {
 	db := withProfiles(t, 1)
 	action, fields := clientOf(t, db, eraser).get(eraseLink).form("reason", "r", "for_good", "yes")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 )
 
 // An ErasureReader is a [Reader] with the reads for the plan of an erasure.
@@ -19,6 +20,19 @@ type ErasureReader interface {
 
 	// ReadErasable returns those of these jobs that exist.
 	ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]ErasableJob, error)
+
+	// ScanSent reads the times of all messages of relay.Send, and visits those that are wanted.
+	ScanSent(ctx context.Context, isWanted func(committed time.Time) bool, visit func(SentMessage)) error
+
+	// ScanSteps reads the names of all steps that can have a result, and returns those that have the id as a part, job by job.
+	ScanSteps(ctx context.Context, id string) ([]receipt.Key, error)
+}
+
+// A SentMessage is a message of relay.Send, published or not.
+type SentMessage struct {
+	Owner, ID   string
+	CommittedAt time.Time
+	Payload     []byte
 }
 
 // An ErasableJob is a job without its payload, and with what only an erasure needs to know.
