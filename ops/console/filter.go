@@ -21,7 +21,7 @@ func (r *request) filter() (ops.Filter, error) {
 		Name:    r.query.Get("name"),
 		Tenant:  r.query.Get("tenant"),
 		Trigger: countersign.Subject(r.query.Get("trigger")),
-		Error:   r.query.Get("error"),
+		Error:   strings.TrimSpace(r.query.Get("error")), // a pasted text often ends with a space
 		After:   r.query.Get("after"),
 	}
 	if f.Trigger != "" || f.State != "" { // as in ops.List

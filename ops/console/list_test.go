@@ -113,6 +113,13 @@ func TestNeedsAttentionHasATabForEachKindWithTrouble(t *testing.T) {
 	assert.Contains(t, list.click("Outbox 1").text(), "outbox message")
 }
 
+func TestErrorFilterIgnoresSpacesAroundIt(t *testing.T) {
+	s := newJobShop(t)
+	s.run(s.invoice, "customer is blocked", "a")
+	s.run(s.invoice, "timeout", "b")
+	assert.Equal(t, 1, s.ann.get(jobList+"&error="+url.QueryEscape(" is blocked ")).numRows())
+}
+
 func TestGroupOfErrorsIsRetriedWithoutTheOthers(t *testing.T) {
 	s := newJobShop(t)
 	s.run(s.invoice, "customer is blocked", "a")
