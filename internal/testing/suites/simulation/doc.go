@@ -12,6 +12,6 @@
 //	make simulate SEEDS=100000
 //	make simulate SEED=4711
 //
-// Callers that one commit wakes go on in any order. So a history with gates can need several runs
-// to fail again.
+// Callers that one commit wakes go on in any order, and a relay without room for all due owners
+// chooses among them at random. So a history with gates or relays can need several runs to fail again.
 package simulation

@@ -115,18 +115,21 @@ func TestSimulation(t *testing.T) {
 // A seed gives the same history again, so that a failure can be looked at. Seldom it does not:
 // what happens at the very same moment can happen in either order. So one repetition of a few is
 // enough.
+//
+// The histories with relay.Send are left out. They have more owners than a relay has places, so the
+// library chooses among them at random, and two runs are seldom the same.
 func TestSeedIsReproduced(t *testing.T) {
 	const most = 50
-	for n := range uint64(5) {
+	for _, n := range []uint64{1, 2, 3, 5, 6, 7, 8} {
 		seen := map[string]bool{}
 		for {
 			var history strings.Builder
-			simulate(t, n+1, none, func(step string) { fmt.Fprintln(&history, step) })
+			simulate(t, n, none, func(step string) { fmt.Fprintln(&history, step) })
 			if seen[history.String()] {
 				break
 			}
 			if seen[history.String()] = true; len(seen) == most {
-				t.Errorf("seed %d gave %d histories", n+1, most)
+				t.Errorf("seed %d gave %d histories", n, most)
 				break
 			}
 		}
