@@ -126,7 +126,7 @@ func countJobs(ctx context.Context, l *look, f Filter, t tally) error {
 			return err
 		}
 		for _, status := range triggers {
-			if (trigger != "" && status.Trigger != trigger) || !f.hasName(status.Trigger, scope.Namespace) {
+			if (trigger != "" && status.Trigger != trigger) || !f.hasName(countersign.JobSubject, status.Trigger, scope.Namespace) {
 				continue
 			}
 			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
@@ -167,7 +167,7 @@ func countEffects(ctx context.Context, l *look, f Filter, t tally) error {
 	}
 	t.begin("", stateParked)
 	for _, b := range backlogs {
-		if f.hasName(b.Kind, "") {
+		if f.hasName(countersign.EffectSubject, b.Kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: b.Kind})
 			t.add("", b.Parked, detail.IsCut)
 			t.add(stateParked, b.Parked, detail.IsCut)
@@ -178,7 +178,7 @@ func countEffects(ctx context.Context, l *look, f Filter, t tally) error {
 	}
 	t.begin(stateRetrying, statePending)
 	for _, kind := range details.Names() {
-		if f.hasName(kind, "") {
+		if f.hasName(countersign.EffectSubject, kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: kind})
 			t.add(stateRetrying, detail.Retrying, detail.IsCut)
 			t.add(statePending, detail.Pending+detail.Later, detail.IsCut || detail.IsPendingCut)

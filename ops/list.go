@@ -32,6 +32,7 @@ type Filter struct {
 	After string // Next of the page before, which had the same filter
 
 	// Name chooses the items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name.
+	// "job:checkout" chooses only the jobs with the name checkout, and "flow:checkout" only the flows.
 	// "(no kind)" chooses the outbox messages that have none.
 	Name string
 
@@ -205,7 +206,7 @@ func (f Filter) check() error {
 		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
 	}
 	return cmp.Or(
-		countersign.CheckText("name", f.Name, countersign.MaxIdentityBytes),
+		countersign.CheckText("name", f.Name, inspect.MaxNameBytes),
 		countersign.CheckText("tenant", f.Tenant, countersign.MaxIdentityBytes),
 		countersign.CheckTime("since", f.Since),
 		countersign.CheckTime("until", f.Until),
@@ -213,10 +214,12 @@ func (f Filter) check() error {
 	)
 }
 
-// hasName reports whether the filter lets a name and a tenant pass.
-func (f Filter) hasName(name, tenant string) bool {
-	return (f.Name == "" || inspect.IsNamed(name, f.Name)) && (f.Tenant == "" || f.Tenant == tenant)
+// hasName reports whether the filter lets the name and the tenant of a kind of subjects pass.
+func (f Filter) hasName(kind, name, tenant string) bool {
+	return (f.Name == "" || inspect.IsNamedIn(kind, name, f.Name)) && f.hasTenant(tenant)
 }
+
+func (f Filter) hasTenant(tenant string) bool { return f.Tenant == "" || f.Tenant == tenant }
 
 // hasTime reports whether the filter lets a time pass. A zero time is unknown, and passes only if the filter asks for none.
 func (f Filter) hasTime(t time.Time) bool {
@@ -227,7 +230,10 @@ func (f Filter) hasTime(t time.Time) bool {
 }
 
 // has reports whether the filter lets an item pass, whatever its state and its error.
-func (f Filter) has(i Item) bool { return f.hasName(i.Name, i.Tenant) && f.hasTime(i.Since) }
+func (f Filter) has(i Item) bool {
+	kind, _, _ := strings.Cut(string(i.Subject), "/") // Parse is too slow for each record of a search
+	return f.hasName(kind, i.Name, i.Tenant) && f.hasTime(i.Since)
+}
 
 // mayPassOver reports whether a read for the filter can find nothing, although more records follow.
 func (f Filter) mayPassOver() bool {
@@ -351,7 +357,7 @@ func firstItems(sorted []Item, limit int) (items []Item, next string) {
 func queuesOf(ctx context.Context, l *look, f Filter) (scopes []countersign.Scope, trigger string, err error) {
 	if f.Trigger == "" {
 		scopes, err = l.scopes(ctx)
-		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasName(f.Name, s.Namespace) }), "", err
+		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasTenant(s.Namespace) }), "", err
 	}
 	kind, names, err := f.Trigger.Parse()
 	if err != nil {
@@ -365,7 +371,7 @@ func queuesOf(ctx context.Context, l *look, f Filter) (scopes []countersign.Scop
 		return nil, "", err
 	}
 	scopes, err = l.scopes(ctx)
-	if err != nil || !slices.Contains(scopes, scope) || !f.hasName(names[2], names[1]) {
+	if err != nil || !slices.Contains(scopes, scope) || !f.hasName(kind, names[2], names[1]) {
 		return nil, "", err
 	}
 	return []countersign.Scope{scope}, names[2], nil

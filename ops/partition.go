@@ -93,7 +93,7 @@ func (l *look) failingObservers(ctx context.Context, f Filter) ([]eventlog.Obser
 	failing := []eventlog.ObserverStatus{}
 	for _, o := range all {
 		hasSome := o.Retrying > 0 && f.State != stateQuarantined || o.Quarantined > 0 && f.State != stateRetrying
-		if hasSome && f.hasName(o.Key.Name, tenantOf(o.Key)) {
+		if hasSome && f.hasName(countersign.PartitionSubject, o.Key.Name, tenantOf(o.Key)) {
 			failing = append(failing, o)
 		}
 	}

@@ -46,7 +46,7 @@ func (c *call) isLike(ctx context.Context, f ops.Filter, s countersign.Subject) 
 	}
 	story, err := ops.Show(ctx, c.db, s, ops.ShowOptions{Limit: 1})
 	return err == nil && slices.ContainsFunc(story.Items, func(i ops.Item) bool {
-		hasName := f.Name == "" || inspect.IsNamed(i.Name, f.Name)
+		hasName := f.Name == "" || inspect.IsNamedIn(kindOf(s), i.Name, f.Name)
 		return i.Subject == s && hasName && (f.Tenant == "" || f.Tenant == i.Tenant)
 	})
 }

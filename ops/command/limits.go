@@ -198,6 +198,9 @@ func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {
 	if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
 		return c.nameLastChange(ctx, kinds[0].Subject, err)
 	}
+	if malformed, isMalformed := errors.AsType[*countersign.MalformedError](err); isMalformed { // its own advice is for Go code
+		return c.misused("the " + malformed.Field + " " + malformed.Reason)
+	}
 	if err != nil {
 		return err
 	}

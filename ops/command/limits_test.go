@@ -5,9 +5,11 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/command"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -62,6 +64,27 @@ func TestLimitsChangesOneTenantAtATime(t *testing.T) {
 	assert.Regexp(t, `north +20 .*\n.*south +4 `, s.run(0, "limits mail"))
 }
 
+func TestNameCanSayWhetherItMeansJobsOrFlows(t *testing.T) {
+	s := newMailServer(t, "default")
+	db := memory.Open(s.databases[shopDSN])
+	defer db.Close()
+	_, err := flow.Define[int, int]("mail", flow.Options{}).Start(t.Context(), db, 1, nil)
+	require.NoError(t, err)
+	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail"}))
+
+	assert.Contains(t, s.run(2, "limits -concurrency 4 -reason slow mail"), "several job kinds")
+	assert.Contains(t, s.run(0, "limits -concurrency 4 -reason slow job:mail"), "trigger/default/default/mail now has")
+	assert.Contains(t, s.run(0, "pause -reason migration job:mail"), "trigger/default/default/mail")
+	assert.Contains(t, s.run(0, "list -state waiting mail"), "flow:mail")
+	assert.NotContains(t, s.run(0, "list -state waiting job:mail"), "flow:mail")
+	assert.Contains(t, s.run(0, "list -state claimed job:mail"), "job/")
+	for name, want := range map[string]int{"mail": 1, "job:mail": 0} {
+		outbox, err := ops.List(t.Context(), db, ops.Filter{Kind: countersign.EffectSubject, State: "pending", Name: name})
+		require.NoError(t, err)
+		assert.Len(t, outbox.Items, want, name)
+	}
+}
+
 func TestLimitsExplainsMistakes(t *testing.T) {
 	s := newMailServer(t, "default")
 	for flags, want := range map[string]string{
@@ -75,6 +98,8 @@ func TestLimitsExplainsMistakes(t *testing.T) {
 		"-reason r mail":                      "nothing is to be changed",
 		"-concurrency 2 -reason r mial":       `no job kind "mial"`,
 	} {
-		assert.Contains(t, s.run(2, "limits "+flags), want)
+		printed := s.run(2, "limits "+flags)
+		assert.Contains(t, printed, want)
+		assert.NotContains(t, printed, "RateLimit{")
 	}
 }

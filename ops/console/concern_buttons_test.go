@@ -1,11 +1,16 @@
 package console_test
 
 import (
+	"html"
+	"regexp"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
@@ -74,4 +79,29 @@ func TestSendNowOfMessagesWithoutAKindTakesOnlyThese(t *testing.T) {
 	due := claim()
 	require.Len(t, due, 1)
 	assert.Empty(t, due[0].Publications[0].Effect.Kind)
+}
+
+// A team that moves a job kind to flows runs both under one name for a while.
+func TestButtonsOfAJobKindLeaveTheFlowsOfItsNameAlone(t *testing.T) {
+	n := newNight(t, occurrence.JobOptions{Attempts: 1})
+	mails := flow.Define[string, string]("mail", flow.Options{})
+	_, err := mails.Start(t.Context(), n.db, "", &occurrence.RecordOptions{ID: "the-flow"})
+	require.NoError(t, err)
+	n.record("order", 2, "", occurrence.RecordOptions{})
+	n.record("order", 3, "", inTenant("acme"))
+
+	row := n.ann.get("?page=overview&kind=trigger")
+	due := row.click("5 due").text()
+	assert.Contains(t, due, "mail order-2")
+	assert.NotContains(t, due, "the-flow")
+
+	pause := regexp.MustCompile(`href="(\?page=bulk[^"]*action=pause)"`).FindStringSubmatch(row.html)
+	require.NotNil(t, pause)
+	assert.Contains(t, finish(n.ann.get(html.UnescapeString(pause[1])).submit("reason", "migration")).text(), "Paused 2")
+	paused, err := ops.List(t.Context(), n.db, ops.Filter{Kind: countersign.TriggerSubject, State: "paused"})
+	require.NoError(t, err)
+	require.Len(t, paused.Items, 2)
+	for _, item := range paused.Items {
+		assert.Equal(t, "mail", item.Name)
+	}
 }

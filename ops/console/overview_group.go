@@ -263,6 +263,9 @@ func (g *group) filter() ops.Filter {
 		return ops.Filter{Kind: g.words.records, Trigger: g.Subject}
 	}
 	f := ops.Filter{Kind: g.words.records, Name: g.Name}
+	if g.Kind == ops.TriggerPlace {
+		f.Name = inspect.ExactName(g.Name)
+	}
 	if g.Kind == ops.RelayPlace {
 		f.Name = cmp.Or(g.Name, inspect.NoKind)
 	}
@@ -275,7 +278,7 @@ func (g *group) filter() ops.Filter {
 // limitsURL leads to the form, or to the choice of a tenant.
 func (g *group) limitsURL() string {
 	if g.Tenants > 1 {
-		return link("page", "limits", "name", g.Name)
+		return link("page", "limits", "name", inspect.ExactName(g.Name))
 	}
 	return limitsLink(g.Subject)
 }
@@ -287,7 +290,7 @@ func (g *group) pauseButton() button {
 	}
 	b := button{Label: verbs[action].Label, URL: actionLink(g.Subject, action)}
 	if g.Tenants > 1 {
-		b.URL = bulkLink(ops.Filter{Kind: countersign.TriggerSubject, Name: g.Name}, action)
+		b.URL = bulkLink(ops.Filter{Kind: countersign.TriggerSubject, Name: inspect.ExactName(g.Name)}, action)
 	}
 	return b
 }

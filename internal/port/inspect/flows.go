@@ -4,11 +4,19 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
-const flowLabel = "flow:"
+// A job kind and flows can have the same name. With one of these before it, a name means only one of the two.
+const (
+	flowLabel = "flow:"
+	jobLabel  = "job:"
+)
+
+// MaxNameBytes is the greatest length of a name in a filter, which can be an [ExactName].
+const MaxNameBytes = len(jobLabel) + countersign.MaxIdentityBytes
 
 // NoKind is the name that operators use for the outbox messages without a kind. In a filter, an empty name means all kinds.
 const NoKind = "(no kind)"
@@ -21,10 +29,27 @@ func Label(trigger string) string {
 	return trigger
 }
 
-// IsNamed reports whether an operator can mean a trigger with a name. That of a flow also has its [Label], and the flow's own name.
+// ExactName returns the name of a trigger that says whether its jobs are flows: "flow:checkout" or "job:checkout".
+func ExactName(trigger string) string {
+	if jobstep.IsFlow(trigger) {
+		return Label(trigger)
+	}
+	return jobLabel + trigger
+}
+
+// IsNamed reports whether an operator can mean a trigger with a name: its own, its [ExactName], or that of its flows.
 func IsNamed(trigger, name string) bool {
 	flow, isFlow := jobstep.FlowName(trigger)
-	return trigger == name || (trigger == "" && name == NoKind) || (isFlow && (flow == name || flowLabel+flow == name))
+	return trigger == name || (isFlow && flow == name) || ExactName(trigger) == name
+}
+
+// IsNamedIn is [IsNamed] for a record of any kind of subjects. own is the name that the record has in lists.
+func IsNamedIn(kind, own, name string) bool {
+	switch kind {
+	case countersign.JobSubject, countersign.ScheduleSubject, countersign.TriggerSubject:
+		return IsNamed(own, name)
+	}
+	return own == name || (own == "" && name == NoKind)
 }
 
 // StepLabel returns what operators call the step with a stored name. That of an undo is reserved.
