@@ -5,6 +5,7 @@ package processes
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"flag"
@@ -211,7 +212,12 @@ func KillAtRandom(t *testing.T, test string, at Place, k Kills, done func() bool
 					n = 1 + random.IntN(k.Steps)
 				}
 				delay := time.Duration(random.Int64N(int64(10 * time.Millisecond)))
-				cmd, _ := Start(t, test, at, fmt.Sprint(steps, "=", n), fmt.Sprint(killDelay, "=", delay))
+				cmd := Command(t, os.Args[0], test, at, fmt.Sprint(steps, "=", n), fmt.Sprint(killDelay, "=", delay))
+				var output bytes.Buffer // a test says there why it has failed
+				cmd.Stdout = &output
+				if !assert.NoError(t, cmd.Start()) {
+					return
+				}
 				died := make(chan struct{})
 				go func() {
 					_ = cmd.Wait()
@@ -219,7 +225,7 @@ func KillAtRandom(t *testing.T, test string, at Place, k Kills, done func() bool
 				}()
 				select {
 				case <-died:
-					assert.Equal(t, "signal: killed", cmd.ProcessState.String(), "the process ended by itself")
+					assert.Equal(t, "signal: killed", cmd.ProcessState.String(), "the process ended by itself, with this output:\n%s", &output)
 					kills.Add(1)
 				case <-ended:
 					_ = cmd.Process.Kill()
