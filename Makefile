@@ -187,7 +187,7 @@ simulate-flows: ## do so for flows, with deployments, cancellations and operator
 
 .PHONY: prepare-release
 prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
-	@$(SERVERS) -- $(SERVERS) -clusters -- $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=7 HEAD)"
+	@$(SERVERS) -- $(SERVERS) -clusters -- $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=8 HEAD)"
 
 .PHONY: pin
 pin: ## make the nested modules require the pseudo-version of HEAD

@@ -26,6 +26,11 @@ var usedByExamples = map[release.Commit][]string{
 		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
 		"integrations/gorm/database_test.go",
 	},
+	release.Fourth: {
+		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
+		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
+		"integrations/gorm/database_test.go", "integrations/gorm/pool_test.go", "occurrence/schedule_job_test.go", "occurrence/schedule_test.go",
+	},
 }
 
 // Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Those of a folder

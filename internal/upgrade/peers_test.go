@@ -36,7 +36,7 @@ type pair struct {
 // Both versions get the same messages, commits, appends, jobs and deliveries, and finish each other's work.
 func TestSameRecordsComeToBothVersions(t *testing.T) {
 	t.Parallel()
-	for _, commit := range []release.Commit{release.Second, release.Third} {
+	for _, commit := range []release.Commit{release.Second, release.Third, release.Fourth} {
 		t.Run(commit.Short(), func(t *testing.T) { workBeside(t, commit) })
 	}
 }

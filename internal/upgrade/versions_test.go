@@ -123,7 +123,7 @@ func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 // Processes of the newest release work on a store while this version migrates it, and with it after that.
 func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
 	t.Parallel()
-	released := build(t, release.Checkout(t, release.Third))
+	released := build(t, release.Checkout(t, release.Fourth))
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, _ := sideBySide(t, at, released, os.Args[0])
 		for _, program := range []string{released, os.Args[0]} {

@@ -1,6 +1,6 @@
 // Command compat reports changes that break programs written against a release: in the API of
 // each module that users import, and in the verbs, flags and JSON fields of the command. It also
-// compiles the nested modules of the newest release with the current library, and checks that the
+// compiles the nested modules of the two newest releases with the current library, and checks that the
 // wire format of module remote has only grown. `make lint` runs it.
 package main
 
@@ -29,7 +29,11 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(compareWireFormat(ctx, current), compareWith(ctx, release.Third, current), compareWith(ctx, release.Second, current))
+	errs := []error{compareWireFormat(ctx, current)}
+	for _, commit := range []release.Commit{release.Fourth, release.Third, release.Second} {
+		errs = append(errs, compareWith(ctx, commit, current))
+	}
+	return errors.Join(errs...)
 }
 
 func compareWith(ctx context.Context, commit release.Commit, current string) (err error) {
@@ -51,7 +55,7 @@ func compareWith(ctx context.Context, commit release.Commit, current string) (er
 	}
 	for _, module := range modules {
 		// Users can upgrade the library alone. A module that does not compile with it fails the comparison.
-		if module != "." && commit == release.Third {
+		if module != "." && commit != release.Second {
 			if err := useLibrary(ctx, filepath.Join(released, module), current); err != nil {
 				return err
 			}

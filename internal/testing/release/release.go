@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -25,11 +26,19 @@ const First Commit = "72a88a76aadcb66fa82c943d0f30018f421f8cdf"
 // keep working.
 const Second Commit = "1c6971310abc537522cad0de81be1c9ad1489af0"
 
-// Third is the newest release. Its programs, its nested modules and its processes must work with the current code.
+// Third is the release with the third stored format. Its programs and its nested modules must keep working.
 const Third Commit = "8df87715806701c99b0580468f6d49f468e52638"
 
+// Fourth is the newest release. Its programs, its nested modules and its processes must work with the current code.
+const Fourth Commit = "1d212f7bd1fc9df20325afbc546780edb31a579c"
+
 // Short returns the name under which the documentation knows the release.
-func (c Commit) Short() string { return string(c[:7]) }
+func (c Commit) Short() string {
+	if slices.Contains([]Commit{First, Second, Third}, c) {
+		return string(c[:7])
+	}
+	return string(c[:8])
+}
 
 // Extract writes the files of a release into the empty folder dir. The working directory must be
 // inside a clone that has the commit.

@@ -45,11 +45,16 @@ type Program string
 // Build builds the program inside a release. It is removed when the test ends.
 func Build(t testing.TB, commit release.Commit) Program {
 	t.Helper()
-	files := map[string][]byte{"work.go": workSource, "flows.go": flowsSource, "program/main.go": mainSource}
-	if commit == release.Second {
+	files := map[string][]byte{"work.go": workSource, "flows.go": flowsSource}
+	tour := "internal/testing/harness/tour"
+	switch commit {
+	case release.Second:
 		files["flows.go"] = noFlowsSource
-		files["program/main.go"] = bytes.ReplaceAll(mainSource, []byte("internal/testing/tour"), []byte("internal/tour"))
+		tour = "internal/tour"
+	case release.Third:
+		tour = "internal/testing/tour"
 	}
+	files["program/main.go"] = bytes.ReplaceAll(mainSource, []byte("internal/testing/harness/tour"), []byte(tour))
 	dir := filepath.Join(release.Checkout(t, commit), "internal", "testing", "peer")
 	require.NoError(t, os.RemoveAll(dir)) // the release's own
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "program"), 0o700))

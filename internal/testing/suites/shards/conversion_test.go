@@ -51,7 +51,7 @@ func (c cluster) testConversion(t *testing.T) {
 		"after one for three shards":  v.testOtherChunks,
 		"mistakes":                    v.testMistakes,
 		"beside 1c69713":              v.testRelease,
-		"beside 8df8771":              v.testNewestRelease,
+		"beside 1d212f7b":             v.testNewestRelease,
 		"of a store of 72a88a7":       v.testFirstFormat,
 		"by an import from SQLite":    v.testImport,
 		"beside a forgotten instance": v.testForgottenInstance,
@@ -298,7 +298,7 @@ func (v converter) testRelease(t *testing.T) {
 // The newest release has written the store. Its forgotten process writes nothing, and a restarted one works beside this version.
 func (v converter) testNewestRelease(t *testing.T) {
 	const database = "newest"
-	program := peer.Build(t, release.Third)
+	program := peer.Build(t, release.Fourth)
 	at := peer.Database{Kind: "mongo", Address: v.Routers[0].URI(), Name: database}
 	forgotten, err := program.Start(t, at, "forgotten")
 	require.NoError(t, err)

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/peer"
-	"github.com/countersign/countersign/internal/testing/tour"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
