@@ -331,7 +331,7 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 	case run.failed != nil && isConnectionLost(lostConnection(run.failed)):
 		return ctx.Err() == nil, t.broken
 	case err != nil:
-		return failedInBody(ctx, conn, err)
+		return failedInBody(ctx, conn, t.revealFailure(ctx, err))
 	case t.broken != nil:
 		return false, t.broken // whatever the body made of it
 	case status == 'E':
