@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // Operations are the calls with which operators close, erase and inspect owners. Every backend implements them.
@@ -63,6 +64,8 @@ type EndOwner struct {
 	Owner    string
 	Operator string // who decides; the caller must have authenticated them
 	Reason   string // at most MaxReasonBytes
+
+	DryRun port.Flag `json:"-"` // set by package ops in a transaction that it will roll back; leave it as it is
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a [*countersign.LimitError].

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -131,6 +132,10 @@ type Lease struct {
 	Epoch  uint64
 	Worker string
 	Number uint64 // of the occurrence
+
+	// WithoutFlows is set by a server for its remote caller, who can forge a lease. The store then refuses the lease of a flow.
+	// It has no effect on comparisons. Leave it as it is.
+	WithoutFlows port.Flag `json:"-"`
 }
 
 // A Claimed occurrence is leased to a worker.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // A Record is work to be recorded.
@@ -378,6 +379,8 @@ type RetryQuarantined struct {
 	ID       string
 	Operator string // who decides it; required
 	Reason   string
+
+	DryRun port.Flag `json:"-"` // set by package ops in a transaction that it will roll back; leave it as it is
 }
 
 // Check returns the first error in the request.
@@ -389,6 +392,8 @@ type CancelOccurrence struct {
 	ID       string
 	Operator string // who decides it; required
 	Reason   string
+
+	DryRun port.Flag `json:"-"` // set by package ops in a transaction that it will roll back; leave it as it is
 }
 
 // Check returns the first error in the request.
@@ -428,6 +433,8 @@ type ConfigureTrigger struct {
 
 	RateLimit   RateLimit `json:",omitzero"` // the zero value leaves it as it is
 	NoRateLimit bool      `json:",omitzero"` // removes it
+
+	Change *port.LimitsChange `json:"-"` // set by ops.ChangeLimits; leave it as it is
 }
 
 // Check returns the first error in the request.

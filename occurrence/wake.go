@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // A Waker ends the delay of an occurrence. Every backend of this module implements it. The rules for
@@ -22,6 +23,8 @@ type WakeOccurrence struct {
 	ID       string
 	Operator string // who decides it, for the audit log; empty if no person does
 	Reason   string
+
+	DryRun port.Flag `json:"-"` // set by package ops in a transaction that it will roll back; leave it as it is
 }
 
 // Check returns the first error in the request.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
@@ -27,7 +28,7 @@ func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
 	if err != nil {
 		return err
 	}
-	_, err = eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: place.Scope, ID: place.ID, Operator: d.Operator, Reason: d.Reason})
+	_, err = eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: place.Scope, ID: place.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	if err != nil {
 		return err
 	}
@@ -168,8 +169,11 @@ func eraseDelivery(ctx context.Context, l *look, d Decision, names []string) err
 }
 
 func (d Decision) operator() deadletter.Operator {
-	return deadletter.Operator{Name: d.Operator, Reason: d.Reason}
+	return deadletter.Operator{Name: d.Operator, Reason: d.Reason, IsDryRun: d.DryRun}
 }
+
+// dryRun returns the flag for the requests that carry out the decision.
+func (d Decision) dryRun() port.Flag { return port.FlagIf(d.DryRun) }
 
 // requireFound returns the error of an erasure that has failed, or has found no record.
 func (d Decision) requireFound(found bool, err error) error {

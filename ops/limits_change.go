@@ -69,12 +69,14 @@ func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (Change
 		return planned.result(), err
 	}
 	if !store.CapabilitiesOf(db).Transactions {
+		if err := lockLimits(ctx, db, req); err != nil {
+			return ChangedLimits{}, err
+		}
 		return c.apply(ctx, db, req)
 	}
 	var changed ChangedLimits
 	err = store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) error {
-		// A request without values locks the kind's row. So nobody comes between the check of Seen and the write.
-		_, err := tx.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Scope: req.Scope, Trigger: req.Trigger})
+		err := lockLimits(ctx, tx, req)
 		if err == nil {
 			changed, err = c.apply(ctx, tx, req)
 		}
@@ -84,6 +86,19 @@ func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (Change
 		return ChangedLimits{}, err
 	}
 	return changed, nil
+}
+
+// lockLimits sends a request without values. In a transaction, that locks the kind's row, so nobody comes between the check of Seen and
+// the write. It also finds a wrapper that would turn the override into an ordinary setting, before any limit has changed.
+func lockLimits(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) error {
+	change := &port.LimitsChange{}
+	if _, err := db.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Scope: req.Scope, Trigger: req.Trigger, Change: change}); err != nil {
+		return err
+	}
+	if !change.HasArrived.Load() && port.Of(db) != nil {
+		return &store.UnsupportedError{Capability: fmt.Sprintf("changes of limits behind %T: make its ConfigureTrigger pass on the request, or a copy of it", db)}
+	}
+	return nil
 }
 
 var errUnknownCode = &countersign.MalformedError{
@@ -206,7 +221,8 @@ func (c LimitsChange) apply(ctx context.Context, db store.Backend, req occurrenc
 	if p.changesNothing() {
 		return p.result(), nil
 	}
-	if _, err := db.ConfigureTrigger(c.mark(ctx, p), p.req); err != nil {
+	p.req.Change = c.forEngine(p)
+	if _, err := db.ConfigureTrigger(ctx, p.req); err != nil {
 		return ChangedLimits{}, err
 	}
 	all, err := ReadLimits(ctx, db, Filter{Trigger: c.Subject})
@@ -217,16 +233,16 @@ func (c LimitsChange) apply(ctx context.Context, db store.Backend, req occurrenc
 	return p.result(), nil
 }
 
-// mark tells the engine that the request is an override or a reset. It also lets the engine repeat the check of Seen under the kind's
-// lock, for a db that has no transaction to hold it.
-func (c LimitsChange) mark(ctx context.Context, p limitsPlan) context.Context {
-	change := &port.LimitsChange{Scope: p.req.Scope, Trigger: p.req.Trigger, IsReset: c.Reset}
+// forEngine tells the engine that the request is an override or a reset. It also lets the engine repeat the check of Seen under the
+// kind's lock, for a db that has no transaction to hold it.
+func (c LimitsChange) forEngine(p limitsPlan) *port.LimitsChange {
+	change := &port.LimitsChange{IsReset: c.Reset}
 	if c.Seen != "" {
 		change.Seen = &port.SeenLimits{
 			Concurrency: p.before.Concurrency, RateLimit: port.RateLimit(p.before.RateLimit), Refusal: &ChangedError{Subject: c.Subject},
 		}
 	}
-	return port.Mark(ctx, func(m *port.Marks) { m.LimitsChange = change })
+	return change
 }
 
 func changesRateLimit(req occurrence.ConfigureTrigger) bool {

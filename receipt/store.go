@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 )
 
 // Store keeps receipts. Every backend implements it.
@@ -97,6 +98,10 @@ type Step struct {
 
 	// Sleep releases the job in the same transaction, for this long by the store's clock. No attempt counts.
 	Sleep time.Duration
+
+	// WithoutFlows is set by a server for its remote caller. The store then refuses a step of a flow, and the note of a call.
+	// It has no effect on comparisons. Leave it as it is.
+	WithoutFlows port.Flag `json:"-"`
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a

@@ -98,6 +98,19 @@ func WithoutFlows(ctx context.Context) context.Context {
 	return port.Mark(ctx, func(m *port.Marks) { m.WithoutFlows = true })
 }
 
+// RemoteLease returns the lease for a request of a remote worker. It has the effect of [WithoutFlows], also behind a wrapper that makes
+// a new context.
+func RemoteLease(lease occurrence.Lease) occurrence.Lease {
+	lease.WithoutFlows = port.FlagIf(true)
+	return lease
+}
+
+// RemoteStep is [RemoteLease] for a step. A zero step still equals the zero value.
+func RemoteStep(step receipt.Step) receipt.Step {
+	step.WithoutFlows = port.FlagIf(true)
+	return step
+}
+
 // ScopeOf returns the queue whose jobs have their steps in a namespace. That of an application has a reserved namespace.
 func ScopeOf(ns countersign.Namespace) countersign.Scope { return jobstep.Scope(ns) }
 

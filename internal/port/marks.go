@@ -13,7 +13,8 @@ import (
 )
 
 // Marks travel with a public call in its context, from one of our packages to a store or a source. They are no arguments, because
-// the signatures are frozen, and a user's wrapper must see the call. No mark makes a read write.
+// the signatures are frozen, and a user's wrapper must see the call. No mark makes a read write. A wrapper can lose
+// them, so what guards a right or a write is a [Flag] in the request instead.
 // ARCHITECTURE.md lists who sets each one, and who reads it.
 type Marks struct {
 	// Urgent is for short requests that running handlers depend on, such as the renewal of a lease. A store does not let them queue
@@ -40,8 +41,7 @@ type Marks struct {
 	FreshID JobName
 	// FreshIDs is FreshID for the records of a remote caller.
 	FreshIDs map[JobName]bool
-	// WithoutFlows is for a remote caller, who can forge a lease. The store refuses to use the lease of a flow, and to store the
-	// note of a call.
+	// WithoutFlows has the effect of the flag of that name in a lease. Released servers set only this.
 	WithoutFlows bool
 	// Trace is stored with the jobs that a remote caller records, in place of the trace of the store's own telemetry.
 	Trace string
@@ -62,8 +62,6 @@ type Marks struct {
 
 	// DryRun is for a transaction that will be rolled back. The engine leaves out deletions that could be too large for it.
 	DryRun bool
-	// LimitsChange tells ConfigureTrigger that an operator overrides or resets the limits of a trigger.
-	LimitsChange *LimitsChange
 	// Survey makes ReadQueue and ListSchedules parts of one look at the whole store.
 	Survey *Survey
 	// Focus has the only queues that the survey is going to ask for, so that it reads no others ahead. Nil is all.
@@ -89,28 +87,6 @@ type Service struct {
 	StopTimeout   time.Duration // for a consumer that has none
 	Logger        *slog.Logger  // likewise; can be nil
 	PrunesAnswers bool
-}
-
-// A LimitsChange makes the limits of a request hold, whatever the program sets afterwards.
-type LimitsChange struct {
-	Scope   countersign.Scope // a wrapper can configure other triggers with the same context
-	Trigger string
-	IsReset bool        // it ends all overrides instead
-	Seen    *SeenLimits // can be nil
-}
-
-// SeenLimits are the limits of a trigger that an operator has based a change on. The engine compares them under the trigger's lock.
-type SeenLimits struct {
-	Concurrency int
-	RateLimit   RateLimit
-	Refusal     error // what ConfigureTrigger returns if they differ
-}
-
-// A RateLimit converts to an occurrence.RateLimit, whose package imports this one.
-type RateLimit struct {
-	Count  int
-	Period time.Duration
-	Burst  int
 }
 
 // A JobName is the trigger and the idempotency id of a job.

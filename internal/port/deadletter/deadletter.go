@@ -141,4 +141,7 @@ type Match struct {
 }
 
 // An Operator is who erases something, and why.
-type Operator struct{ Name, Reason string }
+type Operator struct {
+	Name, Reason string
+	IsDryRun     bool // the transaction will be rolled back, so deletions that could be too large for it are left out
+}

@@ -46,6 +46,7 @@ func (c *call) recordReceipt(ctx context.Context, m *pb.RecordEffectReceiptReque
 	if err != nil {
 		return nil, err
 	}
+	req.Step = facade.RemoteStep(req.Step)
 	result, err := c.db.receipts.RecordEffect(facade.WithoutFlows(ctx), req)
 	if err != nil {
 		return nil, wire.InScope(facade.ScopeOf(req.Namespace), err)

@@ -11,6 +11,7 @@ import (
 )
 
 // A lease token is not signed, so it proves nothing. Its scope is checked like any other, and the store refuses it for a flow.
+// Both the lease and the context tell the store to do so, because a wrapper of the store may replace either.
 
 func (c *call) renew(ctx context.Context, m *pb.RenewOccurrenceLeaseRequest) (*pb.Settled, error) {
 	req, err := wire.DecodeRenewLease(m)
@@ -20,6 +21,7 @@ func (c *call) renew(ctx context.Context, m *pb.RenewOccurrenceLeaseRequest) (*p
 	if err := c.admit(req.Scope, req); err != nil {
 		return nil, err
 	}
+	req.Lease = facade.RemoteLease(req.Lease)
 	settled, err := c.db.RenewLease(facade.WithoutFlows(ctx), req)
 	return encodeSettled(req.Scope, settled, err)
 }
@@ -38,6 +40,7 @@ func (c *call) admitCompletion(m *pb.CompleteOccurrenceRequest) (occurrence.Comp
 	if err != nil {
 		return req, err
 	}
+	req.Lease = facade.RemoteLease(req.Lease)
 	return req, c.admit(req.Scope, req)
 }
 
@@ -80,6 +83,7 @@ func (c *call) fail(ctx context.Context, m *pb.FailOccurrenceRequest) (*pb.Settl
 	if err := c.admit(req.Scope, req); err != nil {
 		return nil, err
 	}
+	req.Lease = facade.RemoteLease(req.Lease)
 	settled, err := c.db.FailOccurrence(facade.WithoutFlows(ctx), req)
 	return encodeSettled(req.Scope, settled, err)
 }
@@ -93,6 +97,7 @@ func (c *call) release(ctx context.Context, m *pb.ReleaseOccurrenceRequest) (*pb
 		return nil, err
 	}
 	ctx = facade.WithSetback(ctx, m.GetFailure(), m.GetInDoubt())
+	req.Lease = facade.RemoteLease(req.Lease)
 	settled, err := c.db.ReleaseOccurrence(facade.WithoutFlows(ctx), req)
 	return encodeSettled(req.Scope, settled, err)
 }

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/remote/internal/wire"
 )
 
@@ -106,7 +107,7 @@ func (c coverage) addStruct(v reflect.Value) {
 		}
 	case reflect.Struct:
 		for field, value := range v.Fields() {
-			if field.IsExported() {
+			if field.IsExported() && field.Type != reflect.TypeFor[port.Flag]() { // a caller must not be able to send a flag
 				name := v.Type().Name() + "." + field.Name
 				c[name] = c[name] || !value.IsZero()
 				c.addStruct(value)

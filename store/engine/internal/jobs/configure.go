@@ -23,7 +23,9 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settings{}, err
 	}
-	change := limitsChangeOf(ctx, req)
+	if req.Change != nil {
+		req.Change.HasArrived.Store(true)
+	}
 	var settings occurrence.Settings
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
 		queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: req.Scope})
@@ -50,10 +52,10 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 			queueTrigger = row
 			write = table.Put[schema.QueueTriggerRow]
 		}
-		if err := checkSeenLimits(change, queueTrigger.Settings); err != nil {
+		if err := checkSeenLimits(req.Change, queueTrigger.Settings); err != nil {
 			return err
 		}
-		queueTrigger = configuredRow(queueTrigger, req, change, eventrules.Microseconds(now))
+		queueTrigger = configuredRow(queueTrigger, req, eventrules.Microseconds(now))
 		queueTrigger.RateAt = queueTrigger.Bucket().Fit(eventrules.Microseconds(now))
 		queueTrigger.Leases = jobqueue.CountAgain
 		settings = queuerules.WithDefaults(queueTrigger.OwnSettings())
@@ -72,15 +74,6 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 	return settings, nil
 }
 
-// limitsChangeOf returns the operator's change that a request carries out, or nil.
-func limitsChangeOf(ctx context.Context, req occurrence.ConfigureTrigger) *port.LimitsChange {
-	change := port.MarksOf(ctx).LimitsChange
-	if change == nil || queueOf(change.Scope) != req.Scope || change.Trigger != req.Trigger {
-		return nil
-	}
-	return change
-}
-
 // checkSeenLimits refuses a change that is based on other limits than the stored ones. change can be nil.
 func checkSeenLimits(change *port.LimitsChange, stored occurrence.Settings) error {
 	if change == nil || change.Seen == nil {
@@ -94,19 +87,19 @@ func checkSeenLimits(change *port.LimitsChange, stored occurrence.Settings) erro
 	return nil
 }
 
-// configuredRow returns the row of a trigger after a request. change is nil unless the request comes from ops.ChangeLimits.
+// configuredRow returns the row of a trigger after a request.
 //
 // A request without an operator changes only the values that overrides hide. Programs send one at each start, and a restart during an
 // incident must not undo the operator's limit.
-func configuredRow(stored schema.QueueTriggerRow, req occurrence.ConfigureTrigger, change *port.LimitsChange, now time.Time) schema.QueueTriggerRow {
+func configuredRow(stored schema.QueueTriggerRow, req occurrence.ConfigureTrigger, now time.Time) schema.QueueTriggerRow {
 	row := stored.WithoutOverrides()
 	overrides := stored.Overrides()
 	setsLeases := req.LiveLeases != 0
 	setsRate := req.NoRateLimit || req.RateLimit != occurrence.RateLimit{}
 	switch {
-	case change != nil && change.IsReset:
+	case req.Change != nil && req.Change.IsReset:
 		overrides = schema.Overrides{}
-	case change != nil:
+	case req.Change != nil:
 		overrides.LiveLeases = overrides.LiveLeases || setsLeases
 		overrides.RateLimit = overrides.RateLimit || setsRate
 		return row.WithOverrides(overrides, configured(stored.Settings, req, now))

@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -23,7 +24,7 @@ var erasedReasons = []string{"erased"}
 // EraseOccurrence implements [occurrence.Eraser].
 func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
 	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, req.Check()); err != nil {
+	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
 		return occurrence.Settled{}, err
 	}
 	var result occurrence.Settled

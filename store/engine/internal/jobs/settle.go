@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"time"
@@ -20,7 +21,7 @@ func (q *Queues) RenewLease(ctx context.Context, req occurrence.RenewLease) (occ
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
-	return q.settle(ctx, "renew", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	return q.settle(ctx, "renew", req.Scope, req.Lease, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return queuerules.DecideRenew(i, req, now)
 	})
 }
@@ -31,7 +32,7 @@ func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.Complete
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
-	return q.settle(ctx, "complete", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	return q.settle(ctx, "complete", req.Scope, req.Lease, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		if flows.IsFlow(i) {
 			return queuerules.Decision{}, errFlowNotEnded
 		}
@@ -45,7 +46,7 @@ func (q *Queues) FailOccurrence(ctx context.Context, req occurrence.FailOccurren
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
-	return q.settle(ctx, "fail", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	return q.settle(ctx, "fail", req.Scope, req.Lease, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return queuerules.DecideFail(i, req, s.AttemptLimit, now)
 	})
 }
@@ -57,7 +58,7 @@ func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOc
 		return occurrence.Settled{}, err
 	}
 	setback := port.MarksOf(ctx).Setback
-	return q.settle(ctx, "release", req.Scope, req.Lease.ID, req.Lease.Number, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	return q.settle(ctx, "release", req.Scope, req.Lease, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return decideRelease(i, req, setback, s.AttemptLimit, now)
 	})
 }
@@ -65,7 +66,7 @@ func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOc
 // RetryQuarantined implements [occurrence.Operations].
 func (q *Queues) RetryQuarantined(ctx context.Context, req occurrence.RetryQuarantined) (occurrence.Settled, error) {
 	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, req.Check()); err != nil {
+	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
 		return occurrence.Settled{}, err
 	}
 	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "retry", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
@@ -76,7 +77,7 @@ func (q *Queues) RetryQuarantined(ctx context.Context, req occurrence.RetryQuara
 // CancelOccurrence implements [occurrence.Operations].
 func (q *Queues) CancelOccurrence(ctx context.Context, req occurrence.CancelOccurrence) (occurrence.Settled, error) {
 	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, req.Check()); err != nil {
+	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
 		return occurrence.Settled{}, err
 	}
 	var by occurrence.Act
@@ -91,7 +92,7 @@ func (q *Queues) CancelOccurrence(ctx context.Context, req occurrence.CancelOccu
 // WakeOccurrence implements [occurrence.Waker].
 func (q *Queues) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurrence) (occurrence.Settled, error) {
 	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, req.Check()); err != nil {
+	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
 		return occurrence.Settled{}, err
 	}
 	return q.settleFor(ctx, occurrence.Act{Operator: req.Operator, Reason: req.Reason}, "run", req.Scope, req.ID, 0, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
@@ -99,10 +100,14 @@ func (q *Queues) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurren
 	})
 }
 
+func (q *Queues) checkDryRun(dryRun port.Flag) error {
+	return port.CheckDryRun(dryRun, q.handle.Joined)
+}
+
 // settle settles an occurrence for its worker.
-func (q *Queues) settle(ctx context.Context, op string, scope countersign.Scope, id string, number uint64, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
-	r := &queueRequest{scope: scope, op: op, id: schema.IDOf(id), number: number, settle: rule}
-	if port.MarksOf(ctx).WithoutFlows {
+func (q *Queues) settle(ctx context.Context, op string, scope countersign.Scope, lease occurrence.Lease, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
+	r := &queueRequest{scope: scope, op: op, id: schema.IDOf(lease.ID), number: lease.Number, settle: rule}
+	if lease.WithoutFlows.IsSet() || port.MarksOf(ctx).WithoutFlows {
 		r.settle = refuseFlows(rule)
 		r.isRemote = true
 	}

@@ -39,7 +39,7 @@ func NewSteps(h *txn.Handle) Steps {
 // Record is [receipt.Store.RecordEffect] for a checked request with a [receipt.Step].
 func (s Steps) Record(ctx context.Context, req receipt.RecordEffect) (receipt.Result, error) {
 	kind, _, _ := jobstep.Parse(req.Key.Effect)
-	withoutFlows := port.MarksOf(ctx).WithoutFlows
+	withoutFlows := req.Step.WithoutFlows.IsSet() || port.MarksOf(ctx).WithoutFlows
 	isForbidden := kind.IsOfFlow() || (withoutFlows && kind == jobstep.Call)
 	if !jobstep.IsStep(req.Key) || isForbidden || req.ResponseSubject != "" {
 		return receipt.Result{}, &countersign.MalformedError{Field: "effect", Reason: "is not a step of a job"}
@@ -59,7 +59,7 @@ func (s Steps) Record(ctx context.Context, req receipt.RecordEffect) (receipt.Re
 type stepRequest struct {
 	group.Ticket
 	req          receipt.RecordEffect
-	withoutFlows bool // see [port.Marks]
+	withoutFlows bool // see [receipt.Step]
 
 	txn.Outcome
 	plan receiptrules.Plan

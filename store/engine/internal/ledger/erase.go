@@ -25,7 +25,7 @@ var lockLettersOfKey = table.With(lettersOfKey, table.Locked)
 
 // EraseDelivery implements [deadletter.Store]. The evidence stays, so the message is not handled again.
 func (l letters) EraseDelivery(ctx context.Context, key string, by deadletter.Operator) (found bool, err error) {
-	if err := cmp.Or(countersign.CheckIdentity("key", key), checkOperator(by)); err != nil {
+	if err := cmp.Or(countersign.CheckIdentity("key", key), checkOperator(by), port.CheckDryRun(port.FlagIf(by.IsDryRun), l.handle.Joined)); err != nil {
 		return false, err
 	}
 	var step deliveryErasure
@@ -41,7 +41,7 @@ func (l letters) EraseDelivery(ctx context.Context, key string, by deadletter.Op
 			return false, err
 		}
 		found = found || step.hasErased || step.hasEvidence
-		if !step.hasMore || port.MarksOf(ctx).DryRun {
+		if !step.hasMore || by.IsDryRun {
 			return found, nil
 		}
 	}

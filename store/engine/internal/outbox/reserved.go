@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -145,7 +144,7 @@ func EraseReserved(ctx context.Context, db driver.Driver, req durable.EndOwner, 
 		if err := txn.Run(ctx, db, e.erasePage, unknown); err != nil {
 			return durable.Closing{}, err
 		}
-		if e.isDone || port.MarksOf(ctx).DryRun {
+		if e.isDone || req.DryRun.IsSet() {
 			return e.closing, nil
 		}
 		e.isRecorded = true

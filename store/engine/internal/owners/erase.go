@@ -1,6 +1,7 @@
 package owners
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -21,7 +22,7 @@ import (
 
 // EraseOwner implements [durable.Operations].
 func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.Closing, error) {
-	if err := o.check(ctx, req.Check()); err != nil {
+	if err := o.check(ctx, cmp.Or(req.Check(), port.CheckDryRun(req.DryRun, o.settlement != nil))); err != nil {
 		return durable.Closing{}, err
 	}
 	isKey, err := outbox.IsReservedID(ctx, o.db, req.Owner)
@@ -39,7 +40,7 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 		return closing, err
 	}
 	if closing.ErasedBy != "" {
-		return o.finishErasure(ctx, req.Owner, closing)
+		return o.finishErasure(ctx, req, closing)
 	}
 	if err := o.settleHandoffs(ctx, req.Owner); err != nil {
 		return durable.Closing{}, err
@@ -62,7 +63,7 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 		return closing, err
 	}
 	events.WakeFeed(o.changed)
-	return o.finishErasure(ctx, req.Owner, closing)
+	return o.finishErasure(ctx, req, closing)
 }
 
 // eraseRecords begins to delete the records of a locked owner, and lets projections know.
@@ -98,17 +99,17 @@ func (o *Owners) settleHandoffs(ctx context.Context, id string) error {
 }
 
 // finishErasure deletes the records that the first transaction has left.
-func (o *Owners) finishErasure(ctx context.Context, owner string, closing durable.Closing) (durable.Closing, error) {
-	if o.maxDeletes == 0 || port.MarksOf(ctx).DryRun {
+func (o *Owners) finishErasure(ctx context.Context, req durable.EndOwner, closing durable.Closing) (durable.Closing, error) {
+	if o.maxDeletes == 0 || req.DryRun.IsSet() {
 		return closing, nil
 	}
 	eraser := erasure.Eraser{DB: o.db, Limit: o.maxDeletes, Unknown: func(err error) error {
 		if o.settlement != nil { // nothing is committed before the user's transaction is
 			return err
 		}
-		return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: owner, Err: err}
+		return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: req.Owner, Err: err}
 	}}
-	if err := eraser.FinishOwner(ctx, owner); err != nil {
+	if err := eraser.FinishOwner(ctx, req.Owner); err != nil {
 		return durable.Closing{}, err
 	}
 	return closing, nil

@@ -1,0 +1,29 @@
+package port
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// A LimitsChange makes the limits of a ConfigureTrigger request hold, whatever the program sets afterwards.
+type LimitsChange struct {
+	IsReset bool        // it ends all overrides instead
+	Seen    *SeenLimits // can be nil
+
+	// HasArrived is set by the engine. It stays false behind a wrapper that builds the request anew.
+	HasArrived atomic.Bool
+}
+
+// SeenLimits are the limits of a trigger that an operator has based a change on. The engine compares them under the trigger's lock.
+type SeenLimits struct {
+	Concurrency int
+	RateLimit   RateLimit
+	Refusal     error // what ConfigureTrigger returns if they differ
+}
+
+// A RateLimit converts to an occurrence.RateLimit, whose package imports this one.
+type RateLimit struct {
+	Count  int
+	Period time.Duration
+	Burst  int
+}
