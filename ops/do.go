@@ -12,7 +12,6 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/operating/selection"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
@@ -126,7 +125,6 @@ func (l *look) do(ctx context.Context, d Decision, after func(context.Context, *
 	if !d.DryRun {
 		return body(ctx, l)
 	}
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.DryRun = true })
 	err = store.Atomically(ctx, l.db, func(ctx context.Context, tx store.Backend) error {
 		inTx, err := newLook(ctx, tx)
 		if err != nil {
@@ -180,9 +178,9 @@ func settleJob(ctx context.Context, l *look, d Decision, names []string) error {
 		return err
 	}
 	if d.Action == Retry {
-		_, err = l.db.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason})
+		_, err = l.db.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	} else {
-		_, err = l.db.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason})
+		_, err = l.db.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	}
 	return err
 }
@@ -196,7 +194,7 @@ func runJob(ctx context.Context, l *look, d Decision, names []string) error {
 	if err != nil {
 		return err
 	}
-	_, err = waker.WakeOccurrence(ctx, occurrence.WakeOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason})
+	_, err = waker.WakeOccurrence(ctx, occurrence.WakeOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	return err
 }
 
@@ -265,7 +263,7 @@ func endOwner(ctx context.Context, l *look, d Decision, names []string) error {
 	if d.Action == Erase {
 		end = l.db.EraseOwner
 	}
-	closing, err := end(ctx, durable.EndOwner{Owner: names[0], Operator: d.Operator, Reason: d.Reason})
+	closing, err := end(ctx, durable.EndOwner{Owner: names[0], Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	by, reason := closing.Operator, closing.Reason
 	if d.Action == Erase {
 		by, reason = closing.ErasedBy, closing.EraseReason
