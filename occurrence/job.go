@@ -128,8 +128,8 @@ type Recorder interface {
 // AlreadyRecorded is false if the job is new. If the trigger is not registered, it is registered with a
 // schema that accepts any payload.
 //
-// In a handler's transaction on a server, the result can be a guess that is checked before the commit. If it was wrong, the
-// handler runs again, so the run that counts has the right one.
+// In a handler's transaction on a server, a job without an ID is checked against the cached schema of its kind. If that or the
+// queue has changed, the handler runs again.
 //
 // The errors are those of [Client.Record]. If you call it again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.

@@ -40,8 +40,7 @@ type Message struct {
 // all messages to one call if you can. A call takes at most [durable.MaxCommitItems] messages of [durable.MaxCommitBytes]
 // together, and keeps no reference to their payloads.
 //
-// In a transaction of the store's InTx or of once.Do, Send may expect a key to be new if those of its kind nearly always are. If the
-// key exists, that transaction is rolled back, and its function runs again.
+// On Postgres, close the rows of your queries first: a key or an id can't be looked up beside open rows.
 //
 // After an error, no message of the call is stored. It is one of these, or an error of the database:
 //

@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/internal/deferred"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -219,11 +218,10 @@ type transaction struct {
 	store      *Store
 	session    *mongo.Session
 	queued     []driver.Write
-	deferred   []deferred.Insert // not yet among the queued writes
-	held       *heldWork         // of earlier requests in a user's transaction, or nil
-	locked     []lockedRow       // that no other transaction may have changed
-	reserved   []string          // names whose reservation waits for the next read: see Reserve
-	told       []string          // notices, which are sent after the commit; those of a caller's transaction, with its last writes
+	held       *heldWork   // of earlier requests in a user's transaction, or nil
+	locked     []lockedRow // that no other transaction may have changed
+	reserved   []string    // names whose reservation waits for the next read: see Reserve
+	told       []string    // notices, which are sent after the commit; those of a caller's transaction, with its last writes
 	skipper    skipper
 	reach      reach
 	last       bool
@@ -317,6 +315,9 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	}
 	if err := t.store.directory.resolveReads(ctx, reads); err != nil {
 		return t.fail(err)
+	}
+	if t.joined {
+		t.reach.noteLocks(t.store.directory, reads)
 	}
 	inside, aside := t.reach.divide(t.store.directory, reads)
 	if err := t.enter(t.store.directory.partitionsOf(inside...)); err != nil {
@@ -459,9 +460,6 @@ func (t *transaction) Notify(text string) {
 func (t *transaction) flush(ctx context.Context) error {
 	if t.failed != nil {
 		return t.failed
-	}
-	if err := t.queueDeferred(ctx); err != nil {
-		return err
 	}
 	var expected []*driver.Read
 	if t.held != nil {

@@ -1,9 +1,8 @@
 package mongo
 
 import (
-	"cmp"
 	"context"
-	"reflect"
+	"errors"
 	"slices"
 
 	"github.com/countersign/countersign/store/driver"
@@ -11,7 +10,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/bson"
 )
 
-// A joinedRequest is the [driver.Tx] of one request in a user's transaction. It can't commit, and so it can't guess.
+// A joinedRequest is the [driver.Tx] of one request in a user's transaction. It can't commit, and so it is no [driver.Guesser].
 type joinedRequest struct {
 	driver.Tx
 	transaction *transaction
@@ -21,64 +20,58 @@ type joinedRequest struct {
 var _ deferred.Tx = joinedRequest{}
 
 // CanDefer implements [deferred.Tx].
-func (r joinedRequest) CanDefer() bool {
-	if !r.state.mayDefer || !r.state.rerun.IsPossible() {
-		return false
-	}
-	r.state.hasAssumed = true
-	return true
+func (r joinedRequest) CanDefer() bool { return r.state.mayDefer && r.state.rerun.IsPossible() }
+
+// HasChanged implements [deferred.Tx].
+func (r joinedRequest) HasChanged(table *driver.Table) bool {
+	return slices.Contains(r.state.changed, table)
 }
 
-// Defer implements [deferred.Tx].
+// Write implements [driver.Tx].
+func (r joinedRequest) Write(ctx context.Context, writes ...driver.Write) error {
+	for _, w := range writes {
+		if w.Len() > 0 {
+			r.noteChange(w.Table)
+		}
+	}
+	return r.Tx.Write(ctx, writes...)
+}
+
+// DeleteAll implements [driver.Tx].
+func (r joinedRequest) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
+	r.noteChange(table)
+	return r.Tx.DeleteAll(ctx, table, key...)
+}
+
+func (r joinedRequest) noteChange(table *driver.Table) {
+	if !r.HasChanged(table) {
+		r.state.changed = append(r.state.changed, table)
+	}
+}
+
+// Defer implements [deferred.Tx]. It is no [deferred.Comparer], because no write of a bulk can depend on another one.
 func (r joinedRequest) Defer(insert deferred.Insert) {
-	r.transaction.deferred = append(r.transaction.deferred, insert)
+	if !slices.Contains(r.state.assumed, insert.Assumed) {
+		r.state.assumed = append(r.state.assumed, insert.Assumed)
+	}
+	for _, read := range insert.Assumed.Reads() {
+		r.state.held.expect(read)
+	}
+	r.transaction.queued = append(r.transaction.queued, insert.Rows...)
+	r.transaction.wrote = true
+}
+
+func (t *Tx) hasAssumed() bool { return len(t.assumed) > 0 }
+
+// hasAssumedWrongly reports whether the transaction has failed in a way that a wrong assumption would cause.
+func (t *Tx) hasAssumedWrongly() bool {
+	_, isRace := errors.AsType[*racedError](t.cause)
+	return isRace && t.hasAssumed()
 }
 
 // canDefer reports whether the first run of a body may defer inserts. In the sharded layout, their checks would bring the
 // shard of the common rows into each transaction. A clock of the user's can stand still, and then can't number new rows.
 func (s *Store) canDefer() bool { return !s.isSharded() && s.options.Clock == nil }
-
-// queueDeferred turns the deferred inserts into writes and expectations.
-func (t *transaction) queueDeferred(ctx context.Context) error {
-	inserts := t.deferred
-	t.deferred = nil
-	var errs []error
-	for _, insert := range inserts { // also after an error: each must be done
-		errs = append(errs, t.queueInsert(ctx, insert))
-	}
-	return cmp.Or(errs...)
-}
-
-// queueInsert takes a query for the row that makes the insert needless, because no write of a bulk can depend on another one. If
-// that row has other content, the insert fails on its key.
-func (t *transaction) queueInsert(ctx context.Context, insert deferred.Insert) error {
-	wasThere, err := t.findsExpected(ctx, insert.Unless)
-	if insert.Done != nil {
-		insert.Done(wasThere)
-	}
-	if err != nil {
-		return err
-	}
-	for _, r := range insert.Expected {
-		t.held.expect(r)
-	}
-	if wasThere {
-		return nil
-	}
-	return t.Write(ctx, insert.Rows...)
-}
-
-// findsExpected reports whether a read finds what it has in Found. A nil read does not.
-func (t *transaction) findsExpected(ctx context.Context, expected *driver.Read) (bool, error) {
-	if expected == nil {
-		return false, nil
-	}
-	read := driver.Read{Query: expected.Query, LookUps: expected.LookUps, Limit: expected.Limit}
-	if err := t.Read(ctx, &read); err != nil {
-		return false, err
-	}
-	return reflect.DeepEqual(read.Found.Values, expected.Found.Values), nil
-}
 
 // expect makes the bulk fail unless the only look-up of a read finds the row that it has in Found, before any other. The read
 // goes along the primary key, and shows the columns of the key that the look-up lacks.

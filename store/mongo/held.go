@@ -25,7 +25,7 @@ import (
 //   - A request that has reserved a name or locked a row takes that lock before it returns.
 //   - If held writes fail, nothing commits, as after any other failure. Only InTx commits, and it sends them first. A caller's
 //     transaction can commit at any moment, so nothing is held there.
-//   - If a request has assumed something wrong, the body runs again, and its requests read first. That is also checked
+//   - If the trigger or the queue of such a job has changed, the body runs again, and its requests read first. That is also checked
 //     before an error or a refusal of the body counts.
 
 // heldWork is what the finished requests of a transaction have not sent yet.
@@ -53,9 +53,6 @@ func (h *heldWork) expect(r *driver.Read) {
 
 // endRequest sends what a successful request has left, or holds it back.
 func (t *Tx) endRequest(ctx context.Context, x *transaction) error {
-	if err := x.queueDeferred(ctx); err != nil {
-		return err
-	}
 	if err := x.sendReservations(ctx); err != nil { // of a request that has read nothing
 		return err
 	}
@@ -76,7 +73,7 @@ func (t *Tx) callBody(ctx context.Context, body func(context.Context, *Tx) error
 	defer func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		if _, isWrong := errors.AsType[*racedError](t.cause); isWrong && t.hasAssumed && recover() != nil {
+		if t.hasAssumedWrongly() && recover() != nil {
 			err = t.broken
 		}
 	}()
@@ -84,14 +81,14 @@ func (t *Tx) callBody(ctx context.Context, body func(context.Context, *Tx) error
 }
 
 // checkAssumptions sends held writes that are about to be rolled back. The body has acted on what they assumed, so its error or
-// refusal counts only if that was right. The run is also repeated if that can't be found out, because a write of the body's has
-// ended the transaction: a wrong assumption may have caused that write. The caller holds t.mu.
+// refusal counts only if that was right. If a write of the body's has ended the transaction, that can't be found out, and its error
+// counts. The caller holds t.mu.
 func (t *Tx) checkAssumptions(ctx context.Context) {
-	if !t.hasAssumed || t.broken != nil || t.held.isEmpty() || ctx.Err() != nil || !t.open.isOpen() {
+	if t.broken != nil || len(t.held.expected) == 0 || ctx.Err() != nil || !t.open.isOpen() {
 		return
 	}
-	if err := t.newRequest().flush(ctx); err != nil {
-		t.breakWith(ctx, &racedError{err: errMismatch})
+	if err := t.newRequest().flush(ctx); errors.As(err, new(*racedError)) {
+		t.breakWith(ctx, err)
 	}
 }
 

@@ -84,10 +84,10 @@ func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
 		"new job":                         {id: "new", payloads: []int{1}, runs: 1, jobs: warmUps + 1},
 		"duplicate":                       {id: "1", payloads: []int{1}, runs: 1, jobs: warmUps},
 		"twice in a handler":              {id: "new", payloads: []int{1, 1}, runs: 1, jobs: warmUps + 1},
-		"another payload":                 {id: "1", payloads: []int{2}, isRefused: true, runs: 2, jobs: warmUps},
-		"two payloads in a handler":       {id: "new", payloads: []int{1, 2}, isRefused: true, runs: 2, jobs: warmUps + 1},
+		"another payload":                 {id: "1", payloads: []int{2}, isRefused: true, runs: 1, jobs: warmUps},
+		"two payloads in a handler":       {id: "new", payloads: []int{1, 2}, isRefused: true, runs: 1, jobs: warmUps + 1},
 		"a new revision":                  {change: requireStrings, id: "new", payloads: []int{1}, isRefused: true, runs: 2, jobs: warmUps},
-		"a new revision, and a duplicate": {change: requireStrings, id: "1", payloads: []int{1}, runs: 2, jobs: warmUps},
+		"a new revision, and a duplicate": {change: requireStrings, id: "1", payloads: []int{1}, runs: 1, jobs: warmUps},
 		"the revision has another schema": {change: replaceSchema, id: "new", payloads: []int{1}, isRefused: true, runs: 2, jobs: warmUps},
 		"the trigger is gone":             {change: deleting("triggers"), id: "new", payloads: []int{1}, runs: 2, jobs: warmUps + 1},
 		"the queue is gone":               {change: deleting("queues"), id: "new", payloads: []int{1}, runs: 2, jobs: 1},
@@ -249,43 +249,24 @@ func TestInTxTellsOtherProcessesOfItsJobs(t *testing.T) {
 }
 
 // A handler that fails or refuses sends nothing to commit. What it was told about its job must be checked all the same.
-func TestFailureDoesNotRestOnAWrongGuess(t *testing.T) {
+func TestRefusalDoesNotRestOnAWrongAssumption(t *testing.T) {
 	t.Parallel()
-	refuse := func(context.Context, *mongo.Tx, *driver.Collection) error { return once.Refuse(assert.AnError) }
-	violate := func(ctx context.Context, _ *mongo.Tx, own *driver.Collection) error {
-		return errorOf(own.InsertMany(ctx, []bson.M{{"_id": 1}, {"_id": 1}}))
-	}
-	for name, tt := range map[string]struct {
-		ifNew    func(context.Context, *mongo.Tx, *driver.Collection) error
-		isInside bool
-	}{
-		"refusal":           {ifNew: refuse},
-		"refusal inside In": {ifNew: refuse, isInside: true},
-		"violation":         {ifNew: violate},
-		"violation, and another request": {ifNew: func(ctx context.Context, tx *mongo.Tx, own *driver.Collection) error {
-			violation := violate(ctx, tx, own)
-			_, _ = tx.ReadAnswer(ctx, "h", "1")
-			return violation
-		}},
-	} {
+	for name, isInside := range map[string]bool{"direct": false, "inside In": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := made(t, withoutNotices, nil)
-			own := ownCollection(t, s.Database())
-			for i := range warmUps + longStreak {
-				require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *mongo.Tx) error { return jobWithID(ctx, tx, strconv.Itoa(i)) }))
-			}
+			warmUp(t, s)
+			requireStrings(t, s)
 			runs := 0
 			handle := func(ctx context.Context, tx *mongo.Tx) (int, error) {
 				runs++
-				recorded, err := shipping.Record(ctx, tx, 1, &occurrence.RecordOptions{ID: "0"})
-				if err != nil || recorded.AlreadyRecorded {
-					return 0, err
+				if tx.Record(ctx, "ship", "new", 1) == nil {
+					return 0, once.Refuse(errors.New("the job was recorded"))
 				}
-				return 0, tt.ifNew(ctx, tx, own)
+				return 0, nil
 			}
 			_, err := once.Do(t.Context(), s, once.Message{Handler: "h", ID: "1"}, func(ctx context.Context, tx *mongo.Tx) (int, error) {
-				if !tt.isInside {
+				if !isInside {
 					return handle(ctx, tx)
 				}
 				inner := once.Message{Handler: "inner", ID: "1"}

@@ -2,6 +2,7 @@ package mongo
 
 import (
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/countersign/countersign/store/driver"
@@ -16,7 +17,10 @@ import (
 //   - and reads common rows only aside: after the others, outside of the transaction, and without locking them. So they are at
 //     least as new as its locks, as in Postgres at the level READ COMMITTED.
 //
-// It can write anywhere. If a request needs more, the transaction begins again, and is wide: it has one snapshot of all shards.
+// A request in a handler's transaction can have several homes if it locks in each, as relay.Send with several keys does. A locked
+// row is current at the commit, so no common snapshot is needed, and beginning again would repeat the handler.
+//
+// A request can write anywhere. If it needs more, the transaction begins again, and is wide: it has one snapshot of all shards.
 
 // errTooNarrow says that a transaction must begin again, and be wide.
 var errTooNarrow = errors.New("mongo: the request needs a snapshot of all shards")
@@ -25,6 +29,7 @@ var errTooNarrow = errors.New("mongo: the request needs a snapshot of all shards
 type reach struct {
 	isNarrow      bool
 	home          partitionSet           // of the current request
+	locking       partitionSet           // where the current request locks, if it is one of a handler
 	writtenCommon map[*driver.Table]bool // a read aside would miss these writes
 }
 
@@ -40,6 +45,7 @@ func (s *Store) narrowReach() reach {
 func (r reach) forNextRequest() reach {
 	if r.isNarrow {
 		r.home = partitionSet{}
+		r.locking = partitionSet{}
 	}
 	return r
 }
@@ -60,10 +66,24 @@ func (r reach) enter(partitions partitionSet) error {
 	for p := range partitions {
 		r.home[p] = true
 	}
-	if r.home.only() == anywhere {
-		return errTooNarrow
+	if r.home.only() != anywhere {
+		return nil
+	}
+	for p := range r.home {
+		if p == anywhere || p == commonPartition || !r.locking[p] {
+			return errTooNarrow
+		}
 	}
 	return nil
+}
+
+// noteLocks notes where the reads of a handler's request lock.
+func (r reach) noteLocks(d *directory, reads []*driver.Read) {
+	for _, read := range reads {
+		if r.isNarrow && read.Lock && !read.Skip {
+			maps.Copy(r.locking, d.partitionsOf(read))
+		}
+	}
 }
 
 // noteWrite notes that the transaction writes rows of a table.

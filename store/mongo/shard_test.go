@@ -151,7 +151,10 @@ func TestRequestAcrossPartitionsGetsASnapshot(t *testing.T) {
 		require.NoError(t, err)
 		return n
 	}
-	assert.Equal(t, 2, runs("two keys", send))
+	readAll := func(ctx context.Context, tx *mongo.Tx) error { return errorOf(tx.ReadBacklog(ctx)) }
+	assert.Equal(t, 1, runs("two new keys", send), "it locks in each partition")
+	assert.Equal(t, 1, runs("two known keys", send))
+	assert.Equal(t, 2, runs("a read of all partitions", readAll))
 	runs("registers the trigger", func(ctx context.Context, tx *mongo.Tx) error { return tx.Record(ctx, "mail", "0", "payload") })
 	assert.Equal(t, 1, runs("requests in one partition each", func(ctx context.Context, tx *mongo.Tx) error {
 		if err := createOwners(ctx, tx, "c", "d"); err != nil {
@@ -163,7 +166,7 @@ func TestRequestAcrossPartitionsGetsASnapshot(t *testing.T) {
 	session, err := s.Client().StartSession()
 	require.NoError(t, err)
 	defer session.EndSession(t.Context())
-	body := func(ctx context.Context) (any, error) { return nil, send(ctx, s.Tx(ctx)) }
+	body := func(ctx context.Context) (any, error) { return nil, readAll(ctx, s.Tx(ctx)) }
 	_, err = session.WithTransaction(t.Context(), body, mongo.TransactionOptions())
 	assert.NoError(t, err)
 	_, err = session.WithTransaction(t.Context(), body)

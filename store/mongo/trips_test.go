@@ -28,9 +28,6 @@ func jobWithID(ctx context.Context, tx *mongo.Tx, id string) error {
 	return errorOf(shipping.Record(ctx, tx, 1, &occurrence.RecordOptions{ID: id}))
 }
 
-// longStreak is the number of new ids or keys after which the next one of their kind is taken for new.
-const longStreak = 64
-
 func sendWithKey(ctx context.Context, tx *mongo.Tx, id string) error {
 	return relay.Send(ctx, tx, relay.Message{Kind: "sold", Key: id})
 }
@@ -46,7 +43,6 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 		then        followUp
 		isDuplicate bool
 		isPruned    bool
-		earlier     int // messages, besides the warm-ups
 		want        []string
 	}{
 		"typed job":               {then: typedJob, want: []string{lock, own, rest, commit}},
@@ -59,8 +55,7 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 			},
 			want: []string{lock, own, rest, commit},
 		},
-		"typed job with an id":         {then: jobWithID, want: []string{lock, own, "find", "find", "find", rest, commit}},
-		"typed job after many new ids": {then: jobWithID, earlier: longStreak, want: []string{lock, own, rest, commit}},
+		"typed job with an id": {then: jobWithID, want: []string{lock, own, "find", "find", "find", rest, commit}},
 		"tx.Record": {
 			then: func(ctx context.Context, tx *mongo.Tx, id string) error { return tx.Record(ctx, "ship", id, nil) },
 			want: []string{lock, own, "find", rest, commit},
@@ -71,8 +66,7 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 			},
 			want: []string{lock, own, rest, commit},
 		},
-		"relay.Send with a new key":      {then: sendWithKey, want: []string{lock, own, "find", rest, commit}},
-		"relay.Send after many new keys": {then: sendWithKey, earlier: longStreak, want: []string{lock, own, rest, commit}},
+		"relay.Send with a new key": {then: sendWithKey, want: []string{lock, own, "find", rest, commit}},
 		"relay.Send with a known key": {
 			then: func(ctx context.Context, tx *mongo.Tx, _ string) error {
 				return relay.Send(ctx, tx, relay.Message{Kind: "sold", Key: "shop"})
@@ -103,7 +97,7 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 				})
 				require.NoError(t, err)
 			}
-			for range warmUps + tt.earlier {
+			for range warmUps {
 				handle()
 			}
 			assert.Equal(t, tt.want, seen.ofUsual(t, handle))

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/internal/deferred"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -44,11 +45,12 @@ type txState struct {
 	broken    error // what the callers learn
 	cause     error // the driver's error behind it
 
-	held       heldWork
-	told       []string // the notices that InTx sends after its commit
-	mayDefer   bool
-	rerun      deferred.Rerun
-	hasAssumed bool // a request was told that it may defer
+	held     heldWork
+	told     []string // the notices that InTx sends after its commit
+	mayDefer bool
+	rerun    deferred.Rerun
+	assumed  []deferred.Assumption // by its deferred inserts
+	changed  []*driver.Table       // to which its other requests have written
 
 	awaited []lockedRow // that the next attempt of InTx locks first: see eager.go
 }
@@ -153,7 +155,8 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // commit together with the library's records, which you write with tx.
 //
 // After a conflict with another transaction or a lost connection body runs again, for as
-// long as [Options.BusyTimeout], also if one of your own writes met it. So reset your
+// long as [Options.BusyTimeout], also if one of your own writes met it. It also runs
+// again if the job kind or the queue of [Tx.Record] or of a job without an id has changed. So reset your
 // variables in each run. Any other error of body rolls everything back and is returned as
 // it is. Return the errors of your writes: after one the server has ended the transaction.
 //
@@ -201,7 +204,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		}
 		wasEnded := hasCode(cmp.Or(t.cause, err), codeNoSuchTransaction)
 		hidesCause = wasEnded && !hasCode(err, codeWriteConflict)
-		if wasEnded && hasCode(err, refusingCodes...) && !errors.Is(err, t.broken) && !t.hasAssumed {
+		if wasEnded && hasCode(err, refusingCodes...) && !errors.Is(err, t.broken) {
 			return &bodyError{err} // this write of the body's has ended the transaction, and would do so again
 		}
 		if (err == nil || errors.Is(err, t.broken)) && hasCode(t.cause, codeNoSuchTransaction) {
@@ -227,12 +230,15 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		}
 		current = reach{}
 		err := s.runGuarded(ctx, current, attempt)
-		if err == nil || last == nil || !last.hasAssumed {
+		if err == nil || last == nil || !last.hasAssumed() {
 			return err
 		}
 		mayDefer = false
-		if _, isWrong := errors.AsType[*racedError](last.cause); isWrong && repeatable(err) {
-			// Even if the body has used up the busy timeout: the next call would assume the same.
+		if last.hasAssumedWrongly() && repeatable(err) {
+			for _, assumed := range last.assumed {
+				assumed.Forget()
+			}
+			// Even if the body has used up the busy timeout: it has met no other transaction.
 			return s.runGuarded(ctx, current, attempt)
 		}
 		return err

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/deferred"
 )
@@ -17,6 +18,10 @@ type retryState struct {
 	guard      guard   // cursorGuard, until the server has refused the body's SET TRANSACTION; then settingGuard
 	conflicts  int     // how many runs have lost a conflict above READ COMMITTED
 	isRepeated bool    // an earlier run has failed for another reason than a locked message, so no insert is deferred
+
+	// See deferred_conflict.go.
+	suspect    *deferred.Duplicate         // of the insert on which the last run may have failed
+	idConflict *occurrence.IDConflictError // that a run must have got before it commits
 }
 
 // A bodyRun is the state of one run of a body. Any failure but a refusal breaks its Tx, since the body can run again.
@@ -32,7 +37,10 @@ type bodyRun struct {
 	hasWaived       bool       // see [transaction.WaiveReservation]
 
 	rerun    deferred.Rerun
-	verdicts []func(wasThere bool) // of deferred inserts; nil once it was called
+	assumed  []deferred.Assumption // by its deferred inserts
+	verdicts []*deferred.Duplicate // of those inserts, in their order; nil once the verdict is known
+
+	hasSeenConflict bool // a request has returned idConflict
 
 	lacksGuard bool // the guard was left out, and the body has done nothing yet that could end the transaction
 	fuse       fuse // is armed as soon as the body can use the connection without this package

@@ -11,7 +11,10 @@ import (
 	"github.com/countersign/countersign/store/internal/deferred"
 )
 
-var _ deferred.Tx = (*transaction)(nil)
+var (
+	_ deferred.Tx       = (*transaction)(nil)
+	_ deferred.Comparer = (*transaction)(nil)
+)
 
 // wrongAssumption is the name of a setting that does not exist. To ask for it is how a statement fails on a condition.
 const wrongAssumption = "countersign: a cached row has changed, so the transaction is repeated"
@@ -22,36 +25,47 @@ func wasAssumedWrongly(err error) bool {
 }
 
 // CanDefer implements [deferred.Tx]. Above READ COMMITTED, the check would read an old snapshot. A clock of the user's can stand
-// still, and then new rows could not be numbered by it.
+// still, and then new rows could not be numbered by it. Where a read would fail, the request must get that error in every process.
 func (t *transaction) CanDefer() bool {
-	_, holdsWrites := t.s.(*bufferedSession)
+	buffer, holdsWrites := t.s.(*bufferedSession)
 	_, isOtherDriver := t.s.(*sqlConn) // it sends the insert at once, and still saves the read
 	if (!holdsWrites && !isOtherDriver) || t.body.isRepeated || t.store.options.Clock != nil {
+		return false
+	}
+	if holdsWrites && (t.isBesideOpenRows() || buffer.conn.PgConn().TxStatus() == 'E') {
 		return false
 	}
 	return t.snapshot != nil && t.snapshot.server != 0 && !t.snapshot.hasSnapshot
 }
 
+// HasChanged implements [deferred.Tx].
+func (t *transaction) HasChanged(table *driver.Table) bool {
+	_, hasChanged := t.snapshot.changes[table]
+	return hasChanged
+}
+
 // Defer implements [deferred.Tx]. It notes no change: it may insert nothing, and then the commit must still wait for a standby.
 func (t *transaction) Defer(insert deferred.Insert) {
 	st := &statement{changes: make([]shape, 0, maxShapes/2), args: make([]any, 0, deferredArgs)}
-	for _, r := range insert.Expected {
+	for _, r := range insert.Assumed.Reads() {
 		st.addCheck(r, expected)
 	}
+	if !slices.Contains(t.body.assumed, insert.Assumed) {
+		t.body.assumed = append(t.body.assumed, insert.Assumed)
+	}
 	if insert.Unless != nil {
-		st.addCheck(insert.Unless, unless)
+		st.args = append(st.args, insert.Unless.Erased)
+		st.addCheck(insert.Unless.Read, unless)
 		st.types = verdictTypes
+		st.onRow = t.body.awaitVerdict(insert.Unless)
 	}
 	checks := len(st.changes)
-	st.looksUp = checks > 0
+	st.looksUp = true
 	st.changes, st.args = appendWrites(st.changes, st.args, insert.Rows)
 	for i := range st.changes[checks:] {
 		st.changes[checks+i].role = conditional
 	}
 	st.text = t.store.texts.writes(st.changes).sql
-	if insert.Done != nil {
-		st.onRow = t.body.awaitVerdict(insert.Done)
-	}
 	t.queued = append(t.queued, st)
 	t.wrote = true
 }
@@ -60,7 +74,7 @@ func (t *transaction) Defer(insert deferred.Insert) {
 // or refusal counts only if that was right. Otherwise the run is broken, and is repeated. The caller holds t.mu, or the body has ended.
 func (t *Tx) checkDeferred(ctx context.Context) {
 	buffer, ok := t.s.(*bufferedSession)
-	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, writesRows) {
+	if !ok || t.body.isRepeated || t.broken != nil || ctx.Err() != nil || !slices.ContainsFunc(buffer.pending, hasDeferredInsert) {
 		return
 	}
 	if err := buffer.run(ctx); isConflict(err) {
@@ -68,29 +82,33 @@ func (t *Tx) checkDeferred(ctx context.Context) {
 	}
 }
 
-// writesRows reports whether a statement can rest on a guess. That of a message's key is an ordinary insert.
-func writesRows(s *statement) bool { return len(s.changes) > 0 }
+func hasDeferredInsert(s *statement) bool {
+	return slices.ContainsFunc(s.changes, func(c shape) bool { return c.role != 0 })
+}
 
 // deferredArgs leaves room for the answer, which is usually merged into the statement.
 const deferredArgs = 40
 
 var verdictTypes = []driver.Type{driver.Integer}
 
-// awaitVerdict returns the function for the row of a deferred insert. If that never comes, [bodyRun.endVerdicts] calls done.
-func (run *bodyRun) awaitVerdict(done func(wasThere bool)) func(row []any) {
+// awaitVerdict returns the function for the row of a deferred insert. If that never comes, [bodyRun.endVerdicts] ends the wait.
+func (run *bodyRun) awaitVerdict(d *deferred.Duplicate) func(row []any) {
 	i := len(run.verdicts)
-	run.verdicts = append(run.verdicts, done)
-	return func(row []any) {
-		run.verdicts[i] = nil
-		done(row[0] == int64(0))
+	run.verdicts = append(run.verdicts, d)
+	return func(row []any) { run.endVerdict(i, row[0] == int64(0)) }
+}
+
+func (run *bodyRun) endVerdict(i int, wasThere bool) {
+	d := run.verdicts[i]
+	run.verdicts[i] = nil
+	if d != nil && d.Done != nil {
+		d.Done(wasThere)
 	}
 }
 
 func (run *bodyRun) endVerdicts() {
-	for _, done := range run.verdicts {
-		if done != nil {
-			done(false)
-		}
+	for i := range run.verdicts {
+		run.endVerdict(i, false)
 	}
 }
 
@@ -109,21 +127,22 @@ func (s *statement) addCheck(r *driver.Read, as role) {
 	s.args = append(s.args, r.LookUps.Values...)
 }
 
-// check returns the condition that a query finds a given row.
+// check returns the condition that a query finds a given row. For a [deferred.Duplicate], an erased one will do too.
 func (b *builder) check(s shape) string {
 	q := s.of.(*driver.Query)
+	orErased := ""
+	if s.role == unless {
+		orErased = " OR " + equals(q.Table, q.Shown()[:1], []string{b.parameter(typeNames[driver.Bytes])})[0]
+	}
 	var wanted []string
 	for _, c := range columnsOf(q.Table, q.Shown()) {
 		wanted = append(wanted, b.parameter(typeNames[c.Type]))
 	}
-	return fmt.Sprintf("(SELECT %s FROM %s)", strings.Join(equals(q.Table, q.Shown(), wanted), " AND "), b.findOne(s))
+	return fmt.Sprintf("(SELECT %s%s FROM %s)", strings.Join(equals(q.Table, q.Shown(), wanted), " AND "), orErased, b.findOne(s))
 }
 
 // assertion returns a condition that is true, or fails the statement.
 func assertion(expectations []string) string {
-	if len(expectations) == 0 {
-		return "true"
-	}
 	return fmt.Sprintf("pg_catalog.current_setting(CASE WHEN %s THEN 'lock_timeout' ELSE '%s' END) IS NOT NULL", strings.Join(expectations, " AND "), wrongAssumption)
 }
 

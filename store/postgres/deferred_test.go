@@ -38,7 +38,7 @@ func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
 		"duplicate":                  {id: "1", payloads: []int{1}, runs: 1, jobs: countedCalls},
 		"twice in a handler":         {id: "new", payloads: []int{1, 1}, runs: 1, jobs: countedCalls + 1},
 		"another payload":            {id: "1", payloads: []int{2}, isRefused: true, runs: 2, jobs: countedCalls},
-		"two payloads in a handler":  {id: "new", payloads: []int{1, 2}, isRefused: true, runs: 2, jobs: countedCalls + 1},
+		"two payloads in a handler":  {id: "new", payloads: []int{1, 2}, isRefused: true, runs: 1, jobs: countedCalls + 1},
 		"the schema has changed":     {change: requireStrings, id: "new", payloads: []int{1}, isRefused: true, runs: 2, jobs: countedCalls},
 		"the queue has been deleted": {change: deleteQueue, id: "new", payloads: []int{1}, runs: 2, jobs: 1},
 	} {

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,7 @@ import (
 //	the job and the answer in one statement, COMMIT
 //
 // The job needs no read, because its insert is optimistic. It is decided on the cached trigger, and the statement that inserts it
-// fails if the trigger has changed or the id was wrongly taken for a new one. Then the body runs again, and reads first: see
+// fails if the trigger or the queue has changed, or if the id has another payload. Then the body runs again, and reads first: see
 // deferred.go. Around the look-ups, a setting of the planner is changed and restored: see plans.go. Higher isolation levels need more
 // reads, some on a second connection: see isolation.go.
 //
@@ -96,12 +97,17 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // tx: they commit together, or not at all.
 //
 // After a deadlock, a serialization failure or a lost connection body runs again, also
-// if one of your own statements met it. It also runs again if Record has taken a job for a new one
-// that was not, or should have refused it: the server checks that later. The same holds for a key of relay.Send. So reset your variables in each run. After ten
+// if one of your own statements met it. The server checks [Tx.Record] and jobs without an id
+// later, so it also runs again if their job kind or queue has changed, or if Tx.Record repeats an id
+// with another payload. If that run does not repeat the record, nothing is committed, and the error is the
+// [*github.com/countersign/countersign/occurrence.IDConflictError]. So reset your variables in each run. After ten
 // runs the error is a [*store.BusyError] or a [*store.UnavailableError]. Above READ COMMITTED,
 // conflicts are repeated at least until [Options.BusyTimeout] is over. Any other error
 // of body rolls everything back and is returned as it is. If a deferred constraint or trigger of yours
 // fails the commit, the error is a [*store.StatementError].
+//
+// Close the rows of your queries before you call tx. Beside open rows, a request that has to read fails with
+// a [*store.StatementError], and nothing is committed.
 //
 // Transactions leave one connection of the pool free, so body can read through [Store.Pool], unless that
 // has only one.
@@ -173,6 +179,9 @@ func (s *Store) repeatBody(ctx context.Context, attempt func(*retryState) (repea
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
 		case <-time.After(pause/2 + rand.N(pause)):
+		}
+		if err := s.checkSuspect(ctx, runs); err != nil {
+			return err
 		}
 	}
 }
@@ -279,6 +288,9 @@ func (s *Store) runBody(ctx context.Context, conn bodyConn, t *Tx, steps bodySte
 	err = t.callBody(context.WithValue(ctx, inBody{s}, true), steps.body)
 	repeat, err = s.finishBody(ctx, conn, t, err, steps.commit)
 	wasBroken := stop()
+	if repeat {
+		run.noteFailedInserts(cmp.Or(run.failed, err))
+	}
 	switch {
 	case wasBroken && err != nil && !errors.Is(err, countersign.ErrUnknownOutcome):
 		// The watcher has cut the connection, because another server is the primary now.
@@ -299,7 +311,7 @@ func (s *Store) runBody(ctx context.Context, conn bodyConn, t *Tx, steps bodySte
 	return repeat, err
 }
 
-// callBody calls a body. A wrong guess makes its next statement fail, and a body that panics on errors must still get its second run.
+// callBody calls a body. A deferred insert can make its next statement fail, and a body that panics on errors must still get its second run.
 func (t *Tx) callBody(ctx context.Context, body func(context.Context) error) (err error) {
 	defer func() {
 		if !t.body.isRepeated && isConflict(t.body.failed) && recover() != nil {
@@ -331,13 +343,20 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 	case run.failed != nil && isConnectionLost(lostConnection(run.failed)):
 		return ctx.Err() == nil, t.broken
 	case err != nil:
-		return failedInBody(ctx, conn, t.revealFailure(ctx, err))
+		repeat, err = failedInBody(ctx, conn, t.revealFailure(ctx, err))
+		if repeat {
+			return true, err
+		}
+		return false, cmp.Or(t.unseenConflict(ctx, err), err)
 	case t.broken != nil:
 		return false, t.broken // whatever the body made of it
 	case status == 'E':
 		return false, errIgnoredFailure
 	case status == 'I' && hasBegun:
 		return false, errEndedByBody
+	}
+	if err := t.unseenConflict(ctx, nil); err != nil {
+		return false, err
 	}
 	if err := store.CheckContext(ctx); err != nil {
 		return false, err // ended before the commit: nothing is written

@@ -65,11 +65,18 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.now.IsZero() {
 		var known bool
 		if t.now, known = t.store.time.Now(); !known {
-			err := t.run(ctx, t.store.askTime(&t.now))
+			err := t.askTime(ctx)
 			return t.now, err
 		}
 	}
 	return t.now, nil
+}
+
+func (t *transaction) askTime(ctx context.Context) error {
+	if t.isBesideOpenRows() {
+		return t.askBeside(ctx, t.store.askTime(&t.now))
+	}
+	return t.run(ctx, t.store.askTime(&t.now))
 }
 
 // Read implements [driver.Reader]. Rows are locked first. Then one statement reads the rest:
@@ -90,6 +97,9 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		}
 	}
 	if len(locks) == 0 && len(rest) > 0 {
+		if t.isBesideOpenRows() && areOfProperties(rest) {
+			return t.askBeside(ctx, t.store.texts.find(rest...))
+		}
 		return t.readUnlocked(ctx, rest)
 	}
 	for _, r := range locks {

@@ -104,6 +104,7 @@ func (p handlerSavepoint) Rollback(ctx context.Context, cause error) error {
 	}
 	if buffer, ok := t.s.(*bufferedSession); ok {
 		buffer.pending = nil // these are the handler's writes: all earlier ones were sent with the savepoint
+		t.body.endVerdicts()
 	}
 	if err := p.run(ctx, rollbackToSavepoint+p.name, "RELEASE SAVEPOINT "+p.name); err != nil {
 		t.wasEnded = t.body == nil // or it can't commit

@@ -67,7 +67,7 @@ type batcher interface {
 type pgxSession struct{ b batcher }
 
 func (s pgxSession) run(ctx context.Context, statements ...*statement) error {
-	return ownSession(s).run(ctx, withoutScans(statements)...)
+	return explainBusy(ownSession(s).run(ctx, withoutScans(statements)...))
 }
 
 // ownSession is a [pgxSession] for a transaction that runs no statement of a user, and has turned sequential scans off to its end.

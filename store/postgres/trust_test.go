@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A busy process doesn't check the trigger for each job. It must still see a schema as soon as its registration has returned.
+// A busy process checks payloads against a cached trigger. It must still see a schema as soon as its registration has returned.
 func TestBusyProcessSeesANewSchemaAtOnce(t *testing.T) {
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
@@ -26,7 +26,7 @@ func TestBusyProcessSeesANewSchemaAtOnce(t *testing.T) {
 		register := func(ctx context.Context, tx *postgres.Tx) error {
 			return errorOf(tx.RegisterTriggers(ctx, onlyTexts(kind)))
 		}
-		for n := range 70 {
+		for n := range 5 {
 			require.NoError(t, s.handle(t, kind+strconv.Itoa(n), record))
 		}
 		switch kind {

@@ -69,7 +69,7 @@ func TestRoundTripsOfTypedJobs(t *testing.T) {
 			}, 3},
 			"with an id": {func(ctx context.Context, tx *postgres.Tx, n int) error {
 				return errorOf(typedShipment.Record(ctx, tx, n, &occurrence.RecordOptions{ID: strconv.Itoa(n)}))
-			}, 4}, // until it has a streak of new ones
+			}, 4},
 			"with a read": {func(ctx context.Context, tx *postgres.Tx, n int) error {
 				return errors.Join(tx.PGX.QueryRow(ctx, "SELECT $1::int", n).Scan(nil), typed(ctx, tx, n))
 			}, 4},
@@ -78,15 +78,6 @@ func TestRoundTripsOfTypedJobs(t *testing.T) {
 				return s.handle(t, name+strconv.Itoa(n), func(ctx context.Context, tx *postgres.Tx) error { return tt.record(ctx, tx, n) })
 			}), name)
 		}
-		withID := func(id string) error {
-			return s.handle(t, id, func(ctx context.Context, tx *postgres.Tx) error {
-				return errorOf(typedShipment.Record(ctx, tx, 1, &occurrence.RecordOptions{ID: id}))
-			})
-		}
-		for n := range newKeysStreak {
-			require.NoError(t, withID("streak "+strconv.Itoa(n)))
-		}
-		assert.Equal(t, 3, s.roundTrips(t, func(n int) error { return withID("after " + strconv.Itoa(n)) }), "with ids that were all new")
 		assert.Equal(t, 2, s.roundTrips(t, func(int) error { return s.handle(t, "typed0", nil) }), "a duplicate")
 	}
 }
@@ -109,75 +100,35 @@ func TestTelemetryLearnsTheOutcomeOfADeferredRecord(t *testing.T) {
 	assert.Equal(t, 4, told.begun)
 }
 
-// After a streak of new ids, a typed job is inserted without a look-up. The run that commits must still have the result of one.
 func TestTypedJobWithAnIDKnowsWhetherItIsNew(t *testing.T) {
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	s := openCounted(t, dsn, "")
 	tenant := countersign.Namespace{EventStore: countersign.DefaultScope().EventStore, Name: "tenant"}
 	messages := 0
-	record := func(id string, payload int) (recorded occurrence.Recorded, runs int, refusal error) {
+	record := func(id string, payload int) (recorded occurrence.Recorded, refusal error) {
 		messages++
+		runs := 0
 		require.NoError(t, s.handle(t, strconv.Itoa(messages), func(ctx context.Context, tx *postgres.Tx) error {
 			runs++
 			recorded, refusal = typedShipment.Record(ctx, tx, payload, &occurrence.RecordOptions{ID: id, Scope: tenant.Scope()})
 			return nil
 		}))
-		return recorded, runs, refusal
+		assert.Equal(t, 1, runs)
+		return recorded, refusal
 	}
-	beginStreak := func() (lastID string) {
-		for range newKeysStreak + 3 { // the first ones make the queue
-			lastID = "job " + strconv.Itoa(messages)
-			recorded, _, err := record(lastID, 1)
-			require.NoError(t, err)
-			require.False(t, recorded.AlreadyRecorded)
-		}
-		return lastID
-	}
-
-	id := beginStreak()
-	for _, wantedRuns := range []int{2, 1} { // a wrong guess ends the streak
-		recorded, runs, err := record(id, 1)
+	for n, id := range []string{"a", "b", "c", "d", "a"} {
+		recorded, err := record(id, 1)
 		require.NoError(t, err)
-		assert.True(t, recorded.AlreadyRecorded)
-		assert.Equal(t, wantedRuns, runs)
+		assert.Equal(t, n == 4, recorded.AlreadyRecorded)
 	}
-
-	_, _, err := record(beginStreak(), 2)
+	_, err := record("a", 2)
 	require.ErrorAs(t, err, new(*occurrence.IDConflictError))
 
-	id = beginStreak()
 	other := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})
 	require.NoError(t, errorOf(other.DropNamespace(t.Context(), tenant)))
-	recorded, _, err := record(id, 2)
+	recorded, err := record("a", 2)
 	require.NoError(t, err)
 	assert.False(t, recorded.AlreadyRecorded, "its queue was erased")
 	require.NoError(t, errorOf(s.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: tenant.Scope(), ID: recorded.ID})))
-}
-
-// A handler that fails or refuses sends nothing to commit. What it was told about its job must be checked all the same.
-func TestRefusalDoesNotRestOnAWrongGuess(t *testing.T) {
-	parallel(t)
-	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
-	refuseNew := func(ctx context.Context, tx *postgres.Tx) error {
-		recorded, err := typedShipment.Record(ctx, tx, 1, &occurrence.RecordOptions{ID: "direct 0"})
-		if err != nil || recorded.AlreadyRecorded {
-			return err
-		}
-		return once.Refuse(errors.New("the job is new"))
-	}
-	for _, name := range []string{"direct", "inside In"} {
-		for n := range newKeysStreak + 3 {
-			id := name + " " + strconv.Itoa(n)
-			require.NoError(t, s.handle(t, id, func(ctx context.Context, tx *postgres.Tx) error {
-				return errorOf(typedShipment.Record(ctx, tx, 1, &occurrence.RecordOptions{ID: id}))
-			}))
-		}
-		require.NoError(t, s.handle(t, name, func(ctx context.Context, tx *postgres.Tx) error {
-			if name == "direct" {
-				return refuseNew(ctx, tx)
-			}
-			return errorOf(once.In(ctx, tx, sale("inner"), func(ctx context.Context) (int, error) { return 0, refuseNew(ctx, tx) }))
-		}), name)
-	}
 }

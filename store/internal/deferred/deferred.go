@@ -1,17 +1,38 @@
-// Package deferred lets a request in a handler's transaction save its read. The driver sends the request's writes later,
-// together with a check of what the request has assumed.
+// Package deferred lets a handler's job save its read. The driver sends the job's rows later, together with a check of what the
+// request has assumed.
+//
+// A handler runs again for only two reasons: the job's trigger or queue has changed, or its id is stored with another payload.
 package deferred
 
-import "github.com/countersign/countersign/store/driver"
+import (
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+)
 
-// An Insert is new rows, and what their request would have read. Each read has one look-up, and in Found the one row that it
-// is expected to find. Other transactions use the same reads, so the driver must not change them.
+// An Insert is new rows, and what their request would have read.
 type Insert struct {
-	Expected []*driver.Read // if one of these finds anything else, the handler runs again; there can be none
-	Unless   *driver.Read   // if this finds its row, nothing is inserted; it can be nil
-	Rows     []driver.Write // if one exists, the handler runs again
+	Assumed Assumption
+	Unless  *Duplicate // nil if the id is known to be new; only a [Comparer] gets one
+	Rows    []driver.Write
+}
 
-	// Done is nil, or is called once: when the driver knows whether Unless has found its row, or else when the handler's run ends.
+// An Assumption is what an earlier transaction has found in committed rows. If it no longer holds, the handler runs again.
+type Assumption interface {
+	// Reads returns reads with one look-up each, and in Found the one row that it must find. Other transactions use the same
+	// reads, so the driver must not change them.
+	Reads() []*driver.Read
+	// Forget is called after a run whose assumptions did not all hold. Later requests then read first.
+	Forget()
+}
+
+// A Duplicate is the row of an id that makes an insert needless. If the id has other content, the insert fails on its key.
+type Duplicate struct {
+	Read   *driver.Read // has one look-up, and in Found the content of a duplicate
+	Erased []byte       // the first column of an id whose content was erased; every record is a duplicate of that
+
+	Conflict occurrence.IDConflictError // is the request's error if the id has other content
+
+	// Done is nil, or is called once: when the driver knows whether the job was a duplicate, or else when the handler's run ends.
 	Done func(wasThere bool)
 }
 
@@ -19,8 +40,19 @@ type Insert struct {
 type Tx interface {
 	// CanDefer reports whether Defer may be called. It is false when a handler runs again, or could not: see [Rerun].
 	CanDefer() bool
+	// HasChanged reports whether a request of the transaction has written to a table. It is right only while CanDefer is true.
+	HasChanged(*driver.Table) bool
 	// Defer keeps the insert for the next read or the commit.
 	Defer(Insert)
+}
+
+// A Comparer is a [Tx] whose server can compare an id in the statement that inserts it.
+//
+// If the id has other content, the handler runs again, so that it gets the error. A handler that reads a stream may not come to
+// that record again. So the later run commits only if NoteConflict was called for the id.
+type Comparer interface {
+	// NoteConflict says that a request of the handler has returned the error.
+	NoteConflict(*occurrence.IDConflictError)
 }
 
 // A Waiver is a [driver.Tx] that fails a read if another transaction has the name that was reserved for it, but still fills it in.

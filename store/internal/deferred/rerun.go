@@ -7,21 +7,21 @@ import (
 	"github.com/countersign/countersign/internal/port"
 )
 
-// A Rerun tells whether a handler could run again. If it could not, its requests must not guess: a wrong guess would fail the
-// call, and each retry of the caller's would guess the same.
+// A Rerun tells whether a handler could run again. If it could not, its requests must not defer: a changed trigger or a repeated id
+// would fail the call, and the handler would never get the error that says why.
 type Rerun struct {
 	isLastRun func() bool // can be nil
-	latest    time.Time   // for a guess; zero without a deadline
+	latest    time.Time   // for a deferred insert; zero without a deadline
 }
 
-// guessesUntil is the part of its time after which a handler no longer guesses. The rest is for finishing the run, and for another.
-const guessesUntil = 10
+// defersUntil is the part of its time after which a handler no longer defers. The rest is for finishing the run, and for another.
+const defersUntil = 10
 
 // NewRerun returns that of a handler which begins now. ctx is the context of its transaction.
 func NewRerun(ctx context.Context) Rerun {
 	r := Rerun{isLastRun: port.MarksOf(ctx).IsLastRun}
 	if deadline, ok := ctx.Deadline(); ok {
-		r.latest = time.Now().Add(time.Until(deadline) / guessesUntil)
+		r.latest = time.Now().Add(time.Until(deadline) / defersUntil)
 	}
 	return r
 }

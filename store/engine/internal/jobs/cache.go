@@ -23,11 +23,12 @@ type Cache struct {
 	mu            sync.Mutex
 	triggers      map[jobqueue.TriggerKey]jobqueue.CompiledTrigger
 	preconditions map[schema.QueueTriggerKey]*preconditions // see assume
-	checked       []*preconditions                          // by the inserts that a transaction has deferred
-	lastID        string                                    // see isFirstUse
-	lastNumber    uint64                                    // see nextNumber
+	lastNumbers   map[int64]uint64                          // by queue: see nextNumber
 
-	newIDs   txn.NewKeys // by trigger
+	// These are the ids that a user's transaction has recorded: see isFirstUse. Most have one, and need no map.
+	firstID  string
+	otherIDs map[string]bool
+
 	flowEnds flows.Ends
 
 	views     jobqueue.Views
@@ -76,9 +77,6 @@ func Committed(q *Queues) {
 	q.rows.Publish(&schema.QueueByScope.Query)
 	q.uncommitted.mu.Lock()
 	defer q.uncommitted.mu.Unlock()
-	for _, p := range q.uncommitted.checked {
-		p.checks.Note(q.handle)
-	}
 	for key, t := range q.uncommitted.triggers {
 		if _, known := q.cache.findTrigger(key); !known {
 			q.cache.keepTrigger(key, t)

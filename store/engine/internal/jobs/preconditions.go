@@ -2,12 +2,14 @@ package jobs
 
 import (
 	"slices"
+	"sync/atomic"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/deferred"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -22,7 +24,7 @@ var (
 type preconditions struct {
 	checkedWith jobqueue.CompiledTrigger
 	reads       []*driver.Read // of the queue, of its trigger, and last of the newest revision
-	checks      txn.Checks
+	isForgotten atomic.Bool
 }
 
 func newPreconditions(key schema.QueueTriggerKey, eventStore string, checkedWith jobqueue.CompiledTrigger) *preconditions {
@@ -45,6 +47,19 @@ func (p *preconditions) hold() bool {
 	return p.checkedWith.Matches(revisions.Row(0).Definition)
 }
 
+// Reads implements [deferred.Assumption].
+func (p *preconditions) Reads() []*driver.Read { return p.reads }
+
+// Forget implements [deferred.Assumption].
+func (p *preconditions) Forget() { p.isForgotten.Store(true) }
+
+// mayAssume reports whether a transaction can defer, and sees the committed rows of all preconditions. What it has written itself
+// may be rolled back, so that is nothing to assume later. And what others have found need not hold for it.
+func mayAssume(tx deferred.Tx) bool {
+	return tx != nil && tx.CanDefer() &&
+		!tx.HasChanged(&schema.QueueTable.Table) && !tx.HasChanged(&schema.QueueTriggerTable.Table) && !tx.HasChanged(&schema.TriggerTable.Table)
+}
+
 // assume returns the preconditions that held for the last record of a trigger in a queue, or nil.
 func (c *Cache) assume(key schema.QueueTriggerKey, checkedWith jobqueue.CompiledTrigger) *preconditions {
 	c.mu.Lock()
@@ -55,22 +70,9 @@ func (c *Cache) assume(key schema.QueueTriggerKey, checkedWith jobqueue.Compiled
 	return nil
 }
 
-// isFor reports whether p expects this revision. p can be nil.
+// isFor reports whether p can be assumed for this revision. p can be nil.
 func (p *preconditions) isFor(t jobqueue.CompiledTrigger) bool {
-	return p != nil && p.checkedWith.Revision == t.Revision && p.checkedWith.ProvisionalText == t.ProvisionalText
-}
-
-// toCheck returns the reads that a transaction must check, which are none if it can trust a recent check.
-func (q *Queues) toCheck(p *preconditions) []*driver.Read {
-	if p.checks.AreTrusted(q.handle) {
-		return nil
-	}
-	q.uncommitted.mu.Lock()
-	defer q.uncommitted.mu.Unlock()
-	if !slices.Contains(q.uncommitted.checked, p) {
-		q.uncommitted.checked = append(q.uncommitted.checked, p)
-	}
-	return p.reads
+	return p != nil && !p.isForgotten.Load() && p.checkedWith.Revision == t.Revision && p.checkedWith.ProvisionalText == t.ProvisionalText
 }
 
 // notePreconditions keeps those that were read if they hold.

@@ -116,6 +116,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		case err == nil:
 			for n, i := range places {
 				results[i] = r.results[n]
+				q.tellConflict(ctx, results[i].Err)
 				if results[i].Err == nil {
 					results[i].Settlement = q.settlement
 					q.noteFlowStart(req.Records[i], results[i])

@@ -24,12 +24,13 @@ import (
 //   - Its id is new.
 //
 // Both are read before the job is inserted. A [deferred.Tx] saves that read: the preconditions that an earlier record has found are
-// assumed, and the driver checks them together with the insert, unless another transaction has just done so: see [txn.Checks]. That is
-// done if the id needs no read either:
+// assumed, and the driver checks them together with the insert. That is done for two kinds of records:
 //
-//   - It was made up for this record.
-//   - The caller does not ask whether the job is new. The driver then inserts nothing if the id has the same content.
-//   - The ids of the trigger are nearly always new: see [txn.NewKeys].
+//   - The id was made up for this record, so it is new.
+//   - The caller does not ask whether the job is new. A [deferred.Comparer] then inserts nothing if the id has the same content.
+//     With other drivers, only the id is read.
+//
+// Every other record reads, and so does one that repeats an id of its own transaction.
 
 var (
 	lastNumber  = table.With(jobqueue.LastOccurrence, table.Show("number"))
@@ -41,8 +42,12 @@ var errNeedsBatch = errors.New("engine: the record needs a batch")
 
 // executeRecords is [Queues.execute] for a request that records.
 func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
+	if q.uncommitted == nil {
+		return q.execute(ctx, r)
+	}
+	isFirst := q.uncommitted.isFirstUse(r.records)
 	p := &r.records[0]
-	isSingle := q.uncommitted != nil && len(r.records) == 1 && p.OrderKey == "" && p.UniqueKey == "" && p.Revision != 0 && p.Err == nil
+	isSingle := len(r.records) == 1 && p.OrderKey == "" && p.UniqueKey == "" && p.Revision != 0 && p.Err == nil
 	if !isSingle {
 		return q.execute(ctx, r)
 	}
@@ -50,7 +55,7 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 	if !isKnown {
 		return q.execute(ctx, r)
 	}
-	err := q.change(ctx, r.op, func(ctx context.Context, tx driver.Tx) error { return q.recordSingle(ctx, tx, queue, r) })
+	err := q.change(ctx, r.op, func(ctx context.Context, tx driver.Tx) error { return q.recordSingle(ctx, tx, queue, r, isFirst) })
 	switch {
 	case err != nil:
 		return err
@@ -63,26 +68,38 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 }
 
 // recordSingle decides and writes the only record of a request. queue is the key that its queue had when it was seen last. As in
-// a batch, the request gets the verdict, and an error is the database's.
-func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueRequest) error {
+// a batch, the request gets the verdict, and an error is the database's. isFirst is the result of [Cache.isFirstUse].
+func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r *queueRequest, isFirst bool) error {
 	r.Err = nil
 	r.HasWrites = false
 	p := &r.records[0]
 	key := schema.QueueTriggerKey{Queue: queue, Trigger: p.Trigger}
-	isFresh := p.HasGeneratedID && q.uncommitted.isFirstUse(p.ID)
-	mayAssume := isFresh || r.followUp != nil || q.cache.newIDs.AreLikely(p.Trigger)
+	isFresh := p.HasGeneratedID && isFirst
+	later, _ := tx.(deferred.Tx)
+	_, canCompare := tx.(deferred.Comparer)
 	var assumed *preconditions
-	later, ok := tx.(deferred.Tx)
-	if ok && mayAssume && later.CanDefer() {
+	if isFirst && (isFresh || r.followUp != nil) && mayAssume(later) {
 		assumed = q.cache.assume(key, r.triggers[p.Trigger])
 	}
-	var last uint64
-	if assumed == nil {
-		var err error
-		last, err = q.readSingle(ctx, tx, key, r, isFresh)
-		if err != nil || r.Err != nil {
+	if assumed != nil {
+		now, err := tx.Now(ctx)
+		if err != nil {
 			return err
 		}
+		if q.cache.isAheadOfClock(queue, now) {
+			assumed = nil
+		}
+	}
+	var last uint64
+	var err error
+	switch {
+	case assumed == nil:
+		last, err = q.readSingle(ctx, tx, key, r, isFresh)
+	case !isFresh && !canCompare:
+		err = readID(ctx, tx, queue, r)
+	}
+	if err != nil || r.Err != nil {
+		return err
 	}
 
 	now, err := tx.Now(ctx)
@@ -90,12 +107,11 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 		return err
 	}
 	now = eventrules.Microseconds(now)
-	if assumed != nil {
-		last = q.cache.nextNumber(now) - 1
+	if assumed != nil || later != nil && later.CanDefer() {
+		last = q.cache.nextNumber(queue, last, now) - 1
 	}
 	added, result := queuerules.DecideRecord(nil, p.Revision, r.scope, *p, now)
 	id := r.stamp(added, queue, last, now)
-	q.cache.noteNumber(added.Number)
 	r.results = []occurrence.Recorded{result}
 	r.HasWrites = true
 	tx.Notify(jobqueue.Notice(r.scope.EventStore))
@@ -104,16 +120,19 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 		return tx.Write(ctx, rows...)
 	}
 
-	insert := deferred.Insert{Expected: q.toCheck(assumed), Rows: rows}
-	if r.followUp != nil {
+	insert := deferred.Insert{Assumed: assumed, Rows: rows}
+	if !isFresh && canCompare {
 		same := table.Find(contentByID, id)
 		table.Expect(same, id)
-		insert.Unless = &same.Read
-		insert.Done = r.followUp.postponeEnd()
+		conflict := occurrence.IDConflictError{Trigger: p.Trigger, IdempotencyID: p.IdempotencyID}
+		insert.Unless = &deferred.Duplicate{Read: &same.Read, Erased: erasedSum[:], Conflict: conflict, Done: r.followUp.postponeEnd()}
 	}
 	later.Defer(insert)
 	return nil
 }
+
+// erasedSum is the hash that an erasure leaves in the row of an id.
+var erasedSum [32]byte
 
 // readSingle returns the last number of a record's queue. The request gets errNeedsBatch unless the record is simply a new job.
 func (q *Queues) readSingle(ctx context.Context, tx driver.Tx, key schema.QueueTriggerKey, r *queueRequest, isFresh bool) (last uint64, _ error) {
@@ -127,14 +146,11 @@ func (q *Queues) readSingle(ctx context.Context, tx driver.Tx, key schema.QueueT
 	if err := tx.Read(ctx, append([]*driver.Read{&numbers.Read, &ids.Read}, needed.reads...)...); err != nil {
 		return 0, err
 	}
-	isNew := ids.Found.Len() == 0
-	if _, ok := tx.(deferred.Tx); ok {
+	holds := needed.hold()
+	if later, _ := tx.(deferred.Tx); !holds || mayAssume(later) {
 		q.cache.notePreconditions(key, needed)
-		if !isFresh {
-			q.cache.newIDs.Note(key.Trigger, isNew)
-		}
 	}
-	if !needed.hold() || !isNew {
+	if !holds || ids.Found.Len() > 0 {
 		r.Err = errNeedsBatch
 	}
 	for row := range numbers.Each {
@@ -143,24 +159,70 @@ func (q *Queues) readSingle(ctx context.Context, tx driver.Tx, key schema.QueueT
 	return last, nil
 }
 
-// isFirstUse reports whether a made-up id differs from the one before it. A wrapper of the transaction can repeat a request.
-func (c *Cache) isFirstUse(id string) bool {
+// readID gives the request errNeedsBatch unless the id of its record is new.
+func readID(ctx context.Context, tx driver.Tx, queue int64, r *queueRequest) error {
+	ids := table.Find(contentByID, schema.IDRow{Queue: queue, ID: schema.IDOf(r.records[0].ID)})
+	if err := tx.Read(ctx, &ids.Read); err != nil {
+		return err
+	}
+	if ids.Found.Len() > 0 {
+		r.Err = errNeedsBatch
+	}
+	return nil
+}
+
+// tellConflict tells a [deferred.Comparer] if the result of a record is a conflict.
+func (q *Queues) tellConflict(ctx context.Context, result error) {
+	conflict, isConflict := errors.AsType[*occurrence.IDConflictError](result)
+	if !isConflict || q.uncommitted == nil {
+		return
+	}
+	// This reads and writes nothing. If it fails, the conflict counts as unseen, and nothing commits.
+	_ = q.db.Transact(ctx, func(_ context.Context, tx driver.Tx) error {
+		if comparer, ok := tx.(deferred.Comparer); ok {
+			comparer.NoteConflict(conflict)
+		}
+		return nil
+	})
+}
+
+// isFirstUse notes the ids of a request, and reports whether its transaction has used none of them before. Even a made-up id can
+// come twice, because a wrapper of the transaction can repeat a request.
+func (c *Cache) isFirstUse(records []queuerules.Prepared) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isFirst := c.lastID != id
-	c.lastID = id
+	isFirst := true
+	for i := range records {
+		switch id := records[i].ID; {
+		case c.firstID == "":
+			c.firstID = id
+		case c.firstID == id, c.otherIDs[id]:
+			isFirst = false
+		default:
+			txn.Put(&c.otherIDs, id, true)
+		}
+	}
 	return isFirst
 }
 
-// nextNumber returns a number for a job whose queue was not read. It is above those that the process has chosen or noted. The random
-// part keeps processes apart that record in the same microsecond.
-func (c *Cache) nextNumber(now time.Time) uint64 {
-	return c.noteNumber(schema.NumberAt(now) + rand.Uint64N(512))
-}
-
-func (c *Cache) noteNumber(number uint64) uint64 {
+// nextNumber returns a number for a handler's job. last is that of the queue's last job, or 0 if that was not read. If two handlers
+// chose the same number, one would run again. So it is above all that the process has chosen, and its random part keeps processes
+// apart that record in the same microsecond or have read the same job.
+func (c *Cache) nextNumber(queue int64, last uint64, now time.Time) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.lastNumber = max(c.lastNumber+1, number)
-	return c.lastNumber
+	if len(c.lastNumbers) >= maxTriggers {
+		clear(c.lastNumbers)
+	}
+	number := max(last+1, c.lastNumbers[queue]+1, schema.NumberAt(now)) + rand.Uint64N(512)
+	txn.Put(&c.lastNumbers, queue, number)
+	return number
+}
+
+// isAheadOfClock reports whether the numbers of a queue come from a clock that was set back. All processes then count on from the
+// same job, so each must read the last one. Processes differ by less than a second in what they take for the server's time.
+func (c *Cache) isAheadOfClock(queue int64, now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.lastNumbers[queue] > schema.NumberAt(now.Add(time.Second))
 }

@@ -38,7 +38,6 @@ type Relays struct {
 	telemetry  countersign.Telemetry   // or nil
 	shared     *txn.Shared
 	isolation  *Isolation
-	newKeys    *txn.NewKeys
 	busy       txn.BusyOwners
 	offers     offers
 	sweeps     sweeps
@@ -49,7 +48,6 @@ type Relays struct {
 // Shared is what a store and its transactions have in common. The zero value is ready to use.
 type Shared struct {
 	isolation Isolation
-	newKeys   txn.NewKeys
 }
 
 // NewRelays returns the outbox of a handle.
@@ -64,7 +62,6 @@ func NewRelays(h *txn.Handle, shared *Shared) *Relays {
 		telemetry:  h.Telemetry,
 		shared:     h.Shared,
 		isolation:  &shared.isolation,
-		newKeys:    &shared.newKeys,
 		shortcut:   shortcut{watch: txn.SnapshotWatch{Reporter: h.Snapshots}},
 	}
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
-	"github.com/countersign/countersign/store/internal/deferred"
 )
 
 // sendRepeats is how often a commit is repeated whose outcome is unknown.
@@ -34,7 +33,6 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 	}
 	s := newSending(req.Messages, telemetry.Trace(ctx, r.telemetry))
 	s.partition = r.partition
-	s.newKeys = r.newKeys
 	_, err := repeat.WhileUnknown(ctx, sendRepeats, func() (struct{}, error) {
 		err := r.change(ctx, "send", s.execute)
 		s.isRepeated = true
@@ -51,7 +49,6 @@ type sending struct {
 	owners     []ownerMessages // sorted by id, so that all transactions lock them in one order
 	trace      string
 	partition  txn.Partitioner
-	newKeys    *txn.NewKeys
 	isRepeated bool // an earlier transaction may have committed
 }
 
@@ -155,21 +152,16 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 	return tx.Write(ctx, created.Write, advanced.Write, snapshots.Write, outbox.Write, marks.Write)
 }
 
-// lockOwners returns the owners that exist, by id. It reads nothing if all are new, or likely to be: see [txn.NewKeys].
+// lockOwners returns the owners that exist, by id. It reads nothing if all are new.
 func (s *sending) lockOwners(ctx context.Context, tx driver.Tx) (map[string]schema.OwnerRow, error) {
-	kinds := s.kindsOf(s.mayExist)
-	if len(kinds) == 0 {
-		return nil, nil
-	}
-	later, mayRunAgain := tx.(deferred.Tx)
-	if mayRunAgain && later.CanDefer() && s.newKeys.AreLikely(kinds...) {
-		return nil, nil
-	}
 	locked := table.Find(schema.LockOwner)
 	for _, o := range s.owners {
 		if s.mayExist(o) {
 			locked.Add(schema.OwnerRow{ID: o.id})
 		}
+	}
+	if locked.LookUps.Len() == 0 {
+		return nil, nil
 	}
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return nil, err
@@ -178,26 +170,7 @@ func (s *sending) lockOwners(ctx context.Context, tx driver.Tx) (map[string]sche
 	for row := range locked.Each {
 		owners[row.ID] = row
 	}
-	repeated := s.kindsOf(func(o ownerMessages) bool { return owners[o.id].ID != "" })
-	for _, kind := range kinds {
-		_, isRepeated := slices.BinarySearch(repeated, kind)
-		s.newKeys.Note(kind, !isRepeated)
-	}
 	return owners, nil
-}
-
-// kindsOf returns the kinds of some owners' messages, sorted and each once.
-func (s *sending) kindsOf(isWanted func(ownerMessages) bool) (kinds []string) {
-	for _, o := range s.owners {
-		if !isWanted(o) {
-			continue
-		}
-		for _, m := range o.messages {
-			kinds = append(kinds, m.Kind)
-		}
-	}
-	slices.Sort(kinds)
-	return slices.Compact(kinds)
 }
 
 // readStored returns the messages that were sent before. It reads nothing if all are new.

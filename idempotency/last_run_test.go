@@ -2,7 +2,6 @@ package idempotency_test
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"strconv"
 	"testing"
@@ -14,10 +13,10 @@ import (
 	"github.com/countersign/countersign/internal/testing/routers"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
-	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -29,32 +28,31 @@ func (r *lateRouter) RoutePattern() string { return r.pattern }
 
 type lateRouterKey struct{}
 
-// After many new keys, a store takes the next one for new, and repeats the handler if it was not. One with a test's clock doesn't.
-func TestHandlerThatCannotRunAgainGetsNoGuess(t *testing.T) {
+// A store checks a job against its cached trigger, and repeats the handler if that has changed. One with a test's clock doesn't.
+func TestHandlerThatCannotRunAgainReadsFirst(t *testing.T) {
 	t.Run("postgres", func(t *testing.T) {
 		db, err := postgres.New(t.Context(), postgrestest.New(t, "").Open().Pool(), nil)
 		require.NoError(t, err)
 		defer db.Close()
-		testNoGuess(t, routers.Any(db))
+		testReadsFirst(t, routers.Any(db), db)
 	})
 	t.Run("mongo", func(t *testing.T) {
 		withClock := mongotest.New(t, "").Open()
 		db, err := mongo.New(t.Context(), withClock.Client(), &mongo.Options{Database: withClock.Database().Name()})
 		require.NoError(t, err)
 		defer db.Close()
-		testNoGuess(t, routers.Any(db))
+		testReadsFirst(t, routers.Any(db), db)
 	})
 }
 
-func testNoGuess(t *testing.T, db routers.Database) {
+func testReadsFirst(t *testing.T, db routers.Database, triggers trigger.Store) {
 	ship := occurrence.Define[int]("ship", occurrence.JobOptions{})
-	place := func(ctx context.Context, tx once.Tx, order string) error {
-		backend := tx.(store.Backend)
-		_, err := ship.Record(ctx, backend, 1, &occurrence.RecordOptions{ID: order})
-		return errors.Join(err, relay.Send(ctx, backend, relay.Message{Kind: "placed", Key: order}))
+	place := func(ctx context.Context, tx once.Tx) error {
+		_, err := ship.Record(ctx, tx.(store.Backend), 1, nil)
+		return err
 	}
 	placeAgain := func(_ http.ResponseWriter, r *http.Request) error {
-		return place(r.Context(), idempotency.Tx[once.Tx](r.Context()), "gin 0")
+		return place(r.Context(), idempotency.Tx[once.Tx](r.Context()))
 	}
 	chains := map[string]*httpchain.Chain{
 		"gin": {Serve: placeAgain},
@@ -63,13 +61,15 @@ func testNoGuess(t *testing.T, db routers.Database) {
 			return placeAgain(w, r)
 		}},
 	}
-	for _, name := range []string{"gin", "chi"} {
-		_, err := once.Do(t.Context(), db, once.Message{Handler: "import", ID: name}, func(ctx context.Context, tx once.Tx) (_ int, err error) {
-			for n := range 70 {
-				err = errors.Join(err, place(ctx, tx, name+" "+strconv.Itoa(n)))
-			}
-			return 0, err
-		})
+	for i, name := range []string{"gin", "chi"} {
+		for n := range 3 { // until the trigger is cached
+			_, err := once.Do(t.Context(), db, once.Message{Handler: name, ID: strconv.Itoa(n)}, func(ctx context.Context, tx once.Tx) (int, error) {
+				return 0, place(ctx, tx)
+			})
+			require.NoError(t, err)
+		}
+		revised := trigger.Trigger{ID: "ship", Schema: []byte(`{"maximum":` + strconv.Itoa(10+i) + `}`)}
+		_, err := triggers.RegisterTriggers(t.Context(), trigger.RegisterTriggers{Triggers: []trigger.Trigger{revised}})
 		require.NoError(t, err)
 		r := newRequest(name, "/orders", "")
 		r = r.WithContext(context.WithValue(r.Context(), lateRouterKey{}, &lateRouter{}))

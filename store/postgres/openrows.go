@@ -1,0 +1,71 @@
+package postgres
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+)
+
+// A connection can't send while rows of a user's query are open. The result of a request must not depend on what the process has
+// cached, so one that ever reads in the transaction always fails then. One that only writes, as Send without a key and an id does,
+// is held back as usual. If it lacks something that a busy process knows, it asks on a second connection.
+
+var errBesideOpenRows = &store.StatementError{Err: errors.New("postgres: a query of the transaction has left rows open, and nothing can be sent beside open rows: read them all or close them first")}
+
+// explainBusy returns errBesideOpenRows if err is pgx's error for that. It has no type of its own.
+func explainBusy(err error) error {
+	if err != nil && serverError(err) == nil && strings.HasSuffix(err.Error(), "conn busy") {
+		return errBesideOpenRows
+	}
+	return err
+}
+
+// explainBusySQL is explainBusy for database/sql. Its drivers have no common error, but open rows hold a lock of their transaction.
+func explainBusySQL(tx *sql.Tx, err error) error {
+	if err == nil || serverError(err) != nil || errors.Is(err, sql.ErrTxDone) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	inUse := privateField[sync.RWMutex](reflect.ValueOf(tx), "closemu")
+	if inUse == nil {
+		return err
+	}
+	if !inUse.TryLock() {
+		return errBesideOpenRows
+	}
+	inUse.Unlock()
+	return err
+}
+
+// isBesideOpenRows reports whether the request's writes can be held back, while nothing can be sent.
+func (t *transaction) isBesideOpenRows() bool {
+	buffer, holdsWrites := t.s.(*bufferedSession)
+	return holdsWrites && t.snapshot != nil && buffer.conn.PgConn().IsBusy()
+}
+
+// areOfProperties reports whether reads only ask for properties of the store, as the first request of a process does.
+func areOfProperties(reads []*driver.Read) bool {
+	return !slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Table.Name != "store" })
+}
+
+// askBeside runs a statement on a second connection. A failure is that of the transaction.
+func (t *transaction) askBeside(ctx context.Context, st *statement) error {
+	ctx, cancel := context.WithTimeout(ctx, max(t.store.options.BusyTimeout, time.Second))
+	defer cancel()
+	conn, err := t.store.shared.reading.acquire(ctx)
+	if err == nil {
+		defer conn.Release()
+		err = pgxSession{conn}.run(ctx, &statement{text: beginReadCommitted}, st, &statement{text: "COMMIT"})
+	}
+	if err != nil {
+		t.failed = &store.UnavailableError{Reason: "the transaction has open rows, and a second connection has failed", Err: err}
+	}
+	return t.failed
+}
