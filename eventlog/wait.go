@@ -3,6 +3,7 @@ package eventlog
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -33,8 +34,13 @@ func WaitObserved(ctx context.Context, s ObserverLog, observer ObserverKey, numb
 	if number >= page.Tail {
 		return &AheadError{Sequence: observer.Sequence, From: number, Next: page.Tail}
 	}
+	wait := runner.Wait{Pending: fmt.Sprintf("eventlog: the observer has not handled event %d yet", number)}
 	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		handled, err := hasHandled(ctx, s, observer, page.Events[0], page.Incarnation)
+		var handled bool
+		err := wait.Look(ctx, func() (err error) {
+			handled, err = hasHandled(ctx, s, observer, page.Events[0], page.Incarnation)
+			return err
+		})
 		if handled || err != nil {
 			return err
 		}

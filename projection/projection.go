@@ -331,10 +331,18 @@ func Wait(ctx context.Context, s Backend, name, owner string, position uint64) e
 		return &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	}
 	const longest = 100 * time.Millisecond
+	wait := runner.Wait{Pending: fmt.Sprintf("projection: %.80q has not followed owner %.80q to position %d yet", name, owner, position)}
 	for pause := time.Millisecond; ; pause = min(2*pause, longest) {
-		through, err := readThrough(ctx, s, name, owner, pause == longest)
-		_, unknown := errors.AsType[*durable.UnknownOwnerError](err)
-		if err != nil && !unknown || err == nil && through >= position {
+		var isReached bool
+		err := wait.Look(ctx, func() error {
+			through, err := readThrough(ctx, s, name, owner, pause == longest)
+			if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown {
+				return nil
+			}
+			isReached = err == nil && through >= position
+			return err
+		})
+		if isReached || err != nil {
 			return err
 		}
 		if pause == longest {

@@ -7,18 +7,22 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 )
 
+const noEvent = "eventlog: no further event has come"
+
 // AwaitEvents implements [eventlog.Store].
 func (e *Events) AwaitEvents(ctx context.Context, req eventlog.AwaitEvents) error {
 	if err := e.check(ctx, req.Check()); err != nil {
-		return err
+		return runner.StillPending(ctx, noEvent, err)
 	}
 	req.Sequence = req.Sequence.Named()
+	wait := runner.Wait{Pending: noEvent}
 	for {
-		if done, err := e.awaitOnce(ctx, req); done || err != nil {
+		if done, err := e.awaitOnce(ctx, req, &wait); done || err != nil {
 			return err
 		}
 	}
@@ -26,28 +30,16 @@ func (e *Events) AwaitEvents(ctx context.Context, req eventlog.AwaitEvents) erro
 
 // awaitOnce checks whether the events exist. If not, it waits until it is woken or must
 // poll again.
-func (e *Events) awaitOnce(ctx context.Context, req eventlog.AwaitEvents) (done bool, err error) {
+func (e *Events) awaitOnce(ctx context.Context, req eventlog.AwaitEvents, wait *runner.Wait) (done bool, err error) {
 	woken, leave := e.shared.Signals.Listen(notice(req.Sequence))
 	defer leave()
-	tail, err := e.ReadTail(ctx, eventlog.ReadTail{Sequence: req.Sequence})
-	if err == nil {
-		err = eventrules.CheckNumber(req.Sequence, req.From, req.Incarnation, tail)
-	}
-	if err != nil || tail.Next > req.From {
-		return true, err
-	}
-	pause, err := e.db.Watch(ctx, e.shared.Heard)
-	if err != nil {
-		return false, err
-	}
-	if req.Sequence == Feed {
-		left, err := e.unlisted(ctx)
-		if err != nil {
-			return false, err
-		}
-		if left { // a commit had locked them, and it tells nobody when it ends, since they had moved before
-			pause = min(pause, 50*time.Millisecond)
-		}
+	var pause time.Duration
+	err = wait.Look(ctx, func() (err error) {
+		done, pause, err = e.lookForEvents(ctx, req)
+		return err
+	})
+	if done || err != nil {
+		return done, err
 	}
 	due, stopTimer := timer.Start(pause)
 	defer stopTimer()
@@ -56,7 +48,27 @@ func (e *Events) awaitOnce(ctx context.Context, req eventlog.AwaitEvents) (done 
 	case <-due:
 	case <-ctx.Done():
 	}
-	return false, store.CheckContext(ctx)
+	return false, runner.StillPending(ctx, noEvent, store.CheckContext(ctx))
+}
+
+// lookForEvents reports whether the events exist, and otherwise when to look again.
+func (e *Events) lookForEvents(ctx context.Context, req eventlog.AwaitEvents) (exist bool, pause time.Duration, err error) {
+	tail, err := e.ReadTail(ctx, eventlog.ReadTail{Sequence: req.Sequence})
+	if err == nil {
+		err = eventrules.CheckNumber(req.Sequence, req.From, req.Incarnation, tail)
+	}
+	if err != nil || tail.Next > req.From {
+		return err == nil, 0, err
+	}
+	pause, err = e.db.Watch(ctx, e.shared.Heard)
+	if err != nil || req.Sequence != Feed {
+		return false, pause, err
+	}
+	left, err := e.unlisted(ctx)
+	if left { // a commit had locked them, and it tells nobody when it ends, since they had moved before
+		pause = min(pause, 50*time.Millisecond)
+	}
+	return false, pause, err
 }
 
 // wake wakes the callers that wait for events of the sequence.

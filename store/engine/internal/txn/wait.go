@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -14,13 +15,21 @@ import (
 // its looks at the schedules, it asks at most once a second.
 const IdlePause = 1100 * time.Millisecond
 
+const nothingNew = "store: nothing new has come while the call was waiting"
+
 // UntilFound looks for work again and again, until there is some or the time is over. poll also returns how
 // long it takes until there is more.
 func UntilFound[T any](ctx context.Context, db driver.Driver, s *Shared, notice string, wait time.Duration, poll func() ([]T, time.Duration, error)) ([]T, error) {
 	deadline := time.Now().Add(wait)
+	looks := runner.Wait{Pending: nothingNew}
 	for {
 		woken, leave := s.Signals.Listen(notice)
-		found, next, err := poll()
+		var found []T
+		var next time.Duration
+		err := looks.Look(ctx, func() (err error) {
+			found, next, err = poll()
+			return err
+		})
 		if left := time.Until(deadline); err == nil && len(found) == 0 && left > 0 {
 			err = s.Pause(ctx, db, woken, min(left, next))
 			leave()
@@ -59,7 +68,7 @@ func (s *Shared) Watch(ctx context.Context, db driver.Driver) (time.Duration, er
 func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struct{}, most time.Duration) error {
 	pause, err := s.Watch(ctx, db)
 	if err != nil {
-		return err
+		return runner.StillPending(ctx, nothingNew, err)
 	}
 	due, stopTimer := timer.Start(min(most, pause))
 	defer stopTimer()
@@ -68,5 +77,5 @@ func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struc
 	case <-due:
 	case <-ctx.Done():
 	}
-	return store.CheckContext(ctx)
+	return runner.StillPending(ctx, nothingNew, store.CheckContext(ctx))
 }

@@ -1,0 +1,51 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// slowLook is how long a store can take to answer before it may be the reason why a wait has run out of time.
+const slowLook = time.Second
+
+// A Wait is a call that looks at the store again and again, until something has happened or its context ends. That end is usual, but
+// the store's error for it tells the reader to check the database. A Wait keeps that advice for a store that has not answered.
+type Wait struct {
+	// Pending says what has not happened, such as "eventlog: no event has come".
+	Pending string
+
+	hasAnswer bool
+}
+
+// Look makes requests that don't wait, and returns their error.
+func (w *Wait) Look(ctx context.Context, look func() error) error {
+	wasOver := ctx != nil && ctx.Err() != nil
+	began := time.Now()
+	err := look()
+	if wasOver || (w.hasAnswer && time.Since(began) < slowLook) {
+		return StillPending(ctx, w.Pending, err)
+	}
+	w.hasAnswer = w.hasAnswer || err == nil
+	return err
+}
+
+// StillPending gives err the text of a wait that has run out of time, if err is the end of ctx. It matches all that err does.
+func StillPending(ctx context.Context, pending string, err error) error {
+	if err == nil || ctx == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
+		return err
+	}
+	return &pendingError{text: fmt.Sprintf("%s: %v", pending, countersign.ContextError(ctx)), err: err}
+}
+
+type pendingError struct {
+	text string
+	err  error
+}
+
+func (e *pendingError) Error() string { return e.text }
+
+func (e *pendingError) Unwrap() error { return e.err }
