@@ -57,10 +57,8 @@ func (p *program) check(ctx context.Context, held func(jobstep.HeldFlow)) error 
 		f := p.newRun(flowstore.Ref{Scope: job.Scope, Name: p.name, ID: job.IdempotencyID})
 		f.load(job.Receipts, stored.Now)
 		f.execute(job.Payload)
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if f.verdict.IsHeld {
-			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: f.verdict.Error, IsHeldNow: isHeldFor(job, f.verdict.Error)})
+		if v := f.predictedHold(); v != nil {
+			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: v.Error, IsHeldNow: isHeldFor(job, v.Error)})
 		}
 		return nil
 	})

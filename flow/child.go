@@ -38,6 +38,7 @@ func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...Chi
 	f.match(name)
 	f.isIrreversible = f.isIrreversible || (s.isIrreversible && s.HasSucceeded())
 	s.noteUndo()
+	foreseeResult[Out](s)
 	return Child[Out]{ref: s.child(), step: name}, nil
 }
 

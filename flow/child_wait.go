@@ -1,8 +1,6 @@
 package flow
 
 import (
-	"fmt"
-
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 )
@@ -72,7 +70,7 @@ func decodeChildren[Out any](f *Run, children []Child[Out]) ([]Outcome[Out], *ve
 		}
 		result, err := decodeOutcome[Out](stored)
 		if err != nil {
-			v := misfit(fmt.Sprintf("the child of step %.80q", c.step), stored, err)
+			v := misfitOfChild(c.step, stored, err)
 			return nil, &v
 		}
 		outcomes[i].Result = result

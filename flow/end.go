@@ -38,11 +38,8 @@ func (f *Run) execute(input []byte) {
 		f.sawCancel = true // or a cancellation would make it due again at once, for ever
 		return
 	}
-	r := f.callHandler(input)
-	f.mu.Lock()
-	suspended := f.verdict
-	f.mu.Unlock()
-
+	r := f.runHandler(input)
+	suspended := f.suspension()
 	canUndo := (suspended == nil || suspended.givesWay) && !f.hasUnasked() && !f.hasOpenEffect()
 	switch {
 	case f.mustUndo() && canUndo:
@@ -71,7 +68,7 @@ func (f *Run) cancellation() *flowstore.End {
 // hasOpenEffect reports whether a step that the code has not removed must get its outcome before the flow is undone.
 func (f *Run) hasOpenEffect() bool {
 	for name, stored := range f.stored {
-		if stored.Position > 0 && f.mayHaveEffect(*stored) && !f.removed[name] {
+		if stored.Position > 0 && f.needsOutcome(*stored) && !f.removed[name] {
 			return true
 		}
 	}
@@ -87,10 +84,13 @@ func (f *Run) hasOpenEffect() bool {
 // Each of these can suspend the run. The next one replays the handler to learn the undos again, and goes on.
 func (f *Run) undoAll(end *flowstore.End) {
 	f.overrule()
-	f.sawCancel = true // it can change nothing any more
+	f.sawCancel = true                          // it can change nothing any more
+	f.foresight.misfit = f.foresight.undoMisfit // the handler reads nothing more
 	unfinished := f.unfinishedChildren()
-	if names := irreversibleAmong(unfinished); len(names) > 0 && f.head.Undoing == nil {
-		_ = f.awaitChildren(names, "the end of its irreversible children, before it can be undone")
+	if irreversible := irreversibleAmong(unfinished); len(irreversible) > 0 && f.head.Undoing == nil {
+		if end.State != flowstore.Cancelled || f.cancelChildren(irreversible) == nil { // only those that wait for their order keys
+			_ = f.awaitChildren(namesOf(irreversible), "the end of its irreversible children, before it can be undone")
+		}
 		return
 	}
 	hasWork := len(f.undos) > 0 || len(unfinished) > 0
@@ -104,7 +104,9 @@ func (f *Run) undoAll(end *flowstore.End) {
 		}
 	}
 	if len(unfinished) > 0 {
-		_ = f.cancelChildren(unfinished)
+		if f.cancelChildren(unfinished) == nil {
+			_ = f.awaitChildren(namesOf(unfinished), "the end of its children, which it has cancelled")
+		}
 		return
 	}
 	slices.SortFunc(f.undos, func(a, b pendingUndo) int { return cmp.Compare(b.of.Position, a.of.Position) })
@@ -112,6 +114,9 @@ func (f *Run) undoAll(end *flowstore.End) {
 		if undo.of.HasSucceeded() && f.undoOne(undo) != nil {
 			return
 		}
+	}
+	if end.State == flowstore.Cancelled {
+		f.logSkipped()
 	}
 	_ = f.suspend(verdict{Release: flowstore.Release{End: end}})
 }
@@ -127,20 +132,19 @@ func (f *Run) unfinishedChildren() (steps []flowstore.Step) {
 	return steps
 }
 
-func irreversibleAmong(steps []flowstore.Step) (names []string) {
-	for _, step := range steps {
-		if step.IsIrreversible {
-			names = append(names, step.Name)
-		}
+func irreversibleAmong(steps []flowstore.Step) []flowstore.Step {
+	return slices.DeleteFunc(slices.Clone(steps), func(step flowstore.Step) bool { return !step.IsIrreversible })
+}
+
+func namesOf(steps []flowstore.Step) []string {
+	names := make([]string, len(steps))
+	for i, step := range steps {
+		names[i] = step.Name
 	}
 	return names
 }
 
 func (f *Run) cancelChildren(steps []flowstore.Step) error {
-	names := make([]string, len(steps))
-	for i, step := range steps {
-		names[i] = step.Name
-	}
 	for some := range slices.Chunk(steps, childrenAtOnce) {
 		if f.live == nil {
 			break
@@ -149,7 +153,7 @@ func (f *Run) cancelChildren(steps []flowstore.Step) error {
 			return err
 		}
 	}
-	return f.awaitChildren(names, "the end of its children, which it has cancelled")
+	return nil
 }
 
 // undoOne returns nil once the undo is done.
@@ -173,7 +177,13 @@ func (f *Run) undoOne(undo pendingUndo) error {
 	default: // an operator has retried the flow, so another child takes the place of the failed one
 		u.Name = flowstore.UndoName(stored.Name)
 	}
-	return u.complete(func() error { return inherited.undo(u, of.Outcome.Result) })
+	f.setUndoing(of.Name)
+	err := u.complete(func() error { return inherited.undo(u, of.Outcome.Result) })
+	f.setUndoing("")
+	if f.suspension() != nil { // also if a goroutine has begun a step just after the undo's function has returned
+		return errSuspended
+	}
+	return err
 }
 
 // lastUndo returns the stored undo of a step, or nil. Only a child can have several: see [flowstore.UndoName].

@@ -22,6 +22,9 @@ type returned struct {
 	result  []byte
 	failure *flowstore.Failure
 	fault   string // a clause about a handler that has neither
+
+	site        []uintptr // of the panic that has ended it, or nil: see [panicSite]
+	isAbandoned bool
 }
 
 // callHandler runs the handler in a goroutine of its own. It returns when the handler has ended or was abandoned, and no step runs.
@@ -33,6 +36,9 @@ func (f *Run) callHandler(input []byte) returned {
 		defer func() {
 			if p := recover(); p != nil {
 				r = returned{fault: fmt.Sprintf("its handler has panicked: %v\n%s", p, debug.Stack())}
+			}
+			if r.fault != "" {
+				r.site = panicSite()
 			}
 			ended <- r
 		}()
@@ -71,7 +77,7 @@ func (f *Run) awaitHandler(ended <-chan returned) returned {
 		}
 		f.mu.Unlock()
 	}
-	return returned{fault: fmt.Sprintf("its handler has neither returned nor made a step for %v", limit)}
+	return returned{fault: fmt.Sprintf("its handler has neither returned nor made a step for %v", limit), isAbandoned: true}
 }
 
 // awaitStep lets no more steps begin, and waits for one that a goroutine of the handler has left running.
@@ -97,6 +103,10 @@ func (f *Run) enter(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
+	case f.undoing != "" && f.verdict == nil: // the handler has returned, so in whichever goroutine, this comes from the undo
+		f.isNested = true
+		f.suspendLocked(mistake("step %.80q begins inside the undo of step %.80q: steps can't overlap or nest, so let the undo do that work itself", name, f.undoing))
+		return errSuspended
 	case f.verdict != nil || f.isReturned:
 		f.ignored++
 		if f.ignored > mostIgnored {
@@ -110,6 +120,13 @@ func (f *Run) enter(name string) error {
 	}
 	f.running = cmp.Or(name, "-")
 	return nil
+}
+
+// setUndoing says whose undo is running. The name is empty after it.
+func (f *Run) setUndoing(name string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.undoing = name
 }
 
 func (f *Run) hasNestedStep() bool {

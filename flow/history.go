@@ -47,8 +47,7 @@ func (f *Run) endsWithRemovedEffect() bool {
 	}
 	for position := f.count; byPosition[position] != nil; position-- {
 		stored := byPosition[position]
-		hasFunction := stored.Kind == flowstore.KindTx || stored.Kind == flowstore.KindStep || stored.Kind == flowstore.KindCall
-		if stored.Child != nil || (hasFunction && stored.HasSucceeded()) || f.mayHaveEffect(*stored) {
+		if stored.Child != nil || (hasFunction(stored.Kind) && stored.HasSucceeded()) || f.mayHaveEffect(*stored) {
 			return true
 		}
 	}

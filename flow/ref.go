@@ -40,10 +40,15 @@ func (r Ref[Out]) address() flowstore.Ref {
 }
 
 // Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result, the final error with which it has
-// failed, or [ErrCancelled]: see [IsFinal]. Among the other errors are [*UnknownError] and [*NoResultError].
+// failed, or [ErrCancelled]: see [IsFinal]. Among the other errors are [*UnknownError], [*NoResultError] and that of ctx.
 func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	var none Out
-	flows, err := reach(ctx, db, r.address())
+	var flows flowstore.Port
+	wait := flowstore.WaitFor(r.address())
+	err := wait.Look(ctx, func() (err error) {
+		flows, err = reach(ctx, db, r.address())
+		return err
+	})
 	if err != nil {
 		return none, err
 	}
@@ -82,9 +87,9 @@ func (r Ref[Out]) resultOf(end flowstore.End) (Out, error) {
 	return result, nil
 }
 
-// Cancel makes the flow undo its steps and end with [ErrCancelled]. db can be a transaction. The handler does not see it. A sleep or
-// a wait ends at once, but a step that may have had its effect gets its outcome first. If that step is irreversible and succeeds, the
-// flow goes on.
+// Cancel makes the flow undo its steps and end with [ErrCancelled]. db can be a transaction, also that of the flow's own [Tx]. The
+// handler does not see it. A [Call] in doubt, or a begun [Step] that has an undo or is irreversible, gets its outcome first. If an
+// irreversible step succeeds, the flow goes on.
 //
 // You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step, and
 // an [*UnknownError] if there is no such flow.

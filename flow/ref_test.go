@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -51,6 +52,11 @@ func TestWaitEndsWithItsContextAndIsRefusedInATransaction(t *testing.T) {
 		_, err := ref.Wait(ctx, w.db)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.False(t, flow.IsFinal(err))
+		require.ErrorAs(t, err, new(*store.NotTakenError))
+		const text = `flow: "checkout" with id "order" has not ended while Wait was waiting: context deadline exceeded`
+		require.EqualError(t, err, text)
+		_, err = ref.Wait(ctx, w.db)
+		require.EqualError(t, err, text)
 
 		err = w.db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
 			_, err := ref.Wait(ctx, tx)

@@ -29,8 +29,9 @@ type Run struct {
 	//   - The handler sees only stored outcomes, so each run takes the same branches up to the frontier.
 	//   - A step that can have an effect outside of the store is recorded first, so other code can't overlook it.
 	//   - Nothing new is stored, and the flow does not end, while a stored step has not been asked for.
+	//   - No step runs during a panic that the handler does not recover (unwind.go).
 	//
-	// [Check] makes a run without stages 1 and 5, which stops at the frontier.
+	// [Check] makes a run without stages 1 and 5, which stops at the frontier, but see check_ahead.go.
 
 	*program
 	ref  flowstore.Ref
@@ -43,13 +44,10 @@ type Run struct {
 	count   int                        // of the stored steps, without the undos
 	signals []flowstore.Signal         // those of the history
 	taken   map[int]bool               // the positions of the signals that an Await has taken
-	used    map[string]bool            // the names that the handler has given; true if that is a stored step and matches it
-	matched int                        // how many of them are true
-	recent  []string                   // the last of them, for the reason of a mismatch
-	removed map[string]bool            // the stored steps that the handler has passed over
-	undos   []pendingUndo
+	closing map[string]string          // by the name of a signal, the step that closes it: see [Signal.AwaitOnly]
+	replay
 
-	displaced map[string]string // the steps of children that were asked for with another input, by the hash of the stored one
+	recovered map[string]bool // the steps that were put off by a panic from which the handler has recovered
 
 	isIrreversible bool // an irreversible step has succeeded
 	sawCancel      bool
@@ -60,11 +58,30 @@ type Run struct {
 	mu         sync.Mutex
 	running    string        // the name of the running step
 	idle       chan struct{} // closed when that ends; nil while nobody waits for it
+	undoing    string        // the name of the step whose undo is running
 	verdict    *verdict      // nil until the run is suspended, or the flow's end is decided
 	isNested   bool          // a step has begun inside the function of another one
 	isReturned bool          // the handler has returned, or was abandoned
 	ignored    int           // how many steps the handler has begun since the run was suspended
+	skipped    []string      // their names
 	activeAt   time.Time     // when the handler began, or its last step ended
+}
+
+// A replay is what one call of the handler has asked for.
+type replay struct {
+	used    map[string]bool // the names that the handler has given; true if that is a stored step and matches it
+	matched int             // how many of them are true
+	recent  []string        // the last of them, for the reason of a mismatch
+	removed map[string]bool // the stored steps that the handler has passed over
+	undos   []pendingUndo
+	adopted []flowstore.Step // closing waits that the history has as plain ones
+
+	displaced map[string]string // the steps of children that were asked for with another input, by the hash of the stored one
+	foresight foresight         // only in a check
+}
+
+func newReplay() replay {
+	return replay{used: map[string]bool{}, removed: map[string]bool{}, displaced: map[string]string{}, foresight: foresight{compared: map[string]bool{}}}
 }
 
 // A liveRun is what a run has if a worker has claimed its flow.
@@ -86,6 +103,8 @@ type verdict struct {
 
 	// givesWay says that the flow may be undone instead, if the rest of the history allows it.
 	givesWay bool
+
+	putOff *putOff // with it, the verdict only lasts until the handler has ended
 }
 
 // ID returns the flow's id, for [Flow.Ref]. Send it along to a system that answers with a webhook.
@@ -95,7 +114,10 @@ func (f *Run) ID() string { return f.ref.ID }
 func (f *Run) Scope() countersign.Scope { return f.ref.Scope }
 
 func (p *program) newRun(ref flowstore.Ref) *Run {
-	return &Run{program: p, ref: ref, stored: map[string]*flowstore.Step{}, used: map[string]bool{}, removed: map[string]bool{}, displaced: map[string]string{}, taken: map[int]bool{}}
+	return &Run{
+		program: p, ref: ref, replay: newReplay(),
+		stored: map[string]*flowstore.Step{}, taken: map[int]bool{}, closing: map[string]string{}, recovered: map[string]bool{},
+	}
 }
 
 // load takes over a history.
@@ -157,11 +179,19 @@ func (f *Run) suspendLocked(v verdict) {
 	}
 }
 
-// overrule forgets the verdict, so that undos can run.
+// suspension returns the verdict, or nil if the run goes on.
+func (f *Run) suspension() *verdict {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.verdict
+}
+
+// overrule forgets the verdict, so that the run can go on.
 func (f *Run) overrule() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.verdict = nil
+	f.isNested = false
 }
 
 // hold returns the verdict that holds the flow.
@@ -182,6 +212,10 @@ func (f *Run) holdForCode(format string, args ...any) error {
 
 // update stores a change of the flow. After an error the run is suspended, and the next one reads what has become of the change.
 func (f *Run) update(req flowstore.Update) (flowstore.Updated, error) {
+	if f.live == nil { // a check that looks ahead only pretends
+		pretended := flowstore.Updated{Step: *req.Step}
+		return pretended, f.noteUpdate(req, pretended)
+	}
 	req = f.withLease(req)
 	if req.Step != nil {
 		req.Known = f.knowledgeOf(req.Step.Name)

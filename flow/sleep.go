@@ -20,7 +20,7 @@ func Sleep(f *Run, name string, d time.Duration) error {
 	if err := s.admit(); err != nil {
 		return err
 	}
-	if d <= 0 && !s.isStored() {
+	if (d <= 0 && !s.isStored()) || f.live == nil { // a check comes here if it looks ahead
 		return s.finishForward(flowstore.Outcome{})
 	}
 	return s.suspend(verdict{length: d, Release: flowstore.Release{IsSleep: true, For: "the end of the sleep in " + s.String()}})

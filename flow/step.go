@@ -39,6 +39,9 @@ func (f *Run) begin(name string, kind flowstore.Kind, of string) (*step, error) 
 // [Run.leave].
 func beginWith[O ~func(*settings)](f *Run, wanted flowstore.Step, options []O, problem error) (*step, error) {
 	if err := f.enter(wanted.Name); err != nil {
+		if errors.Is(err, errSuspended) && wanted.Kind != flowstore.KindSince {
+			f.skip(wanted.Name)
+		}
 		return nil, err
 	}
 	s := &step{Step: wanted, settings: with(f.defaults, options), run: f}
@@ -86,10 +89,21 @@ func (s *step) isUndo() bool { return s.undoes != "" }
 
 func (s *step) isStored() bool { return s.run.stored[s.Name] != nil }
 
-// mayHaveEffect reports whether an open step must get its outcome before the flow is undone. Once that has begun, none may: the step
-// was removed, or its run has never learned that it was recorded.
+func hasFunction(kind flowstore.Kind) bool {
+	return kind == flowstore.KindTx || kind == flowstore.KindStep || kind == flowstore.KindCall
+}
+
+// mayHaveEffect reports whether an open step may have had its effect. Once the undoing has begun, that no longer counts: the step was
+// removed or left behind, or its run has never learned that it was recorded.
 func (f *Run) mayHaveEffect(stored flowstore.Step) bool {
 	return f.head.Undoing == nil && stored.Outcome == nil && (stored.IsBegun || stored.IsInDoubt())
+}
+
+// needsOutcome reports whether an open step must get its outcome before the flow is undone. That of a Step which has no undo and is
+// not irreversible would change nothing.
+func (f *Run) needsOutcome(stored flowstore.Step) bool {
+	matters := stored.IsInDoubt() || stored.HasUndo || stored.IsIrreversible
+	return matters && f.mayHaveEffect(stored)
 }
 
 // admit decides whether a step without an outcome may run or wait.
@@ -109,7 +123,7 @@ func (s *step) admit() error {
 	case s.isExhausted() && !s.canBeGivenUp() && !s.IsInDoubt():
 		return f.suspend(s.holdForOperator())
 	case f.live == nil:
-		return f.suspend(verdict{})
+		return s.admitInCheck()
 	}
 	if watcher := f.worker.Watcher; watcher != nil {
 		watcher.BeforeStep(s.function(""), s.Attempts+1 >= s.attempts)
@@ -120,10 +134,13 @@ func (s *step) admit() error {
 func (s *step) admitForward() error {
 	f := s.run
 	s.matchIfStored()
+	if err := s.checkPanic(); err != nil {
+		return err
+	}
 	switch {
 	case f.hasUnasked():
 		return f.suspend(f.mismatch("wants to make " + s.String()))
-	case f.mustUndo() && !f.mayHaveEffect(s.Step):
+	case f.mustUndo() && !f.needsOutcome(s.Step):
 		return f.suspend(verdict{givesWay: true})
 	case !s.isStored() && f.count+f.head.Signals >= flowstore.MaxEntries:
 		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children", s, flowstore.MaxEntries)
@@ -171,7 +188,11 @@ func (s *step) holdForOperator() verdict {
 // store writes the step. isForward says that it must not be written if the flow is to be undone.
 func (s *step) store(isForward bool) error {
 	stored := s.Step
-	updated, err := s.run.update(flowstore.Update{Step: &stored, IsForward: isForward && !s.isUndo()})
+	req := flowstore.Update{Step: &stored, IsForward: isForward && !s.isUndo()}
+	if s.IsBegun {
+		req.Length = flowstore.KeyLifetime
+	}
+	updated, err := s.run.update(req)
 	if err != nil {
 		return err
 	}
@@ -205,7 +226,7 @@ func (s *step) fail(err error) error {
 	host := f.live.attempt.Host()
 	delay, isPostponed := host.Postponement(err)
 	switch {
-	case host.IsInterrupted(), errors.Is(err, errSuspended): // the worker or a nested step has ended the attempt
+	case host.IsInterrupted(), errors.Is(err, errSuspended) && f.suspension() != nil: // the worker or a nested step has ended the attempt
 		return f.suspend(verdict{})
 	case IsFinal(err) && s.isUndo():
 		return s.getStuck(err)
@@ -319,6 +340,7 @@ func misfit(what string, outcome flowstore.Outcome, err error) verdict {
 
 // perform is a step with a function: it replays the outcome, or else makes an attempt.
 func perform[T any](s *step, attempt func() error) (T, error) {
+	foreseeSignals[T](s)
 	if err := s.complete(attempt); err != nil {
 		var none T
 		return none, err

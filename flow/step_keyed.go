@@ -1,8 +1,11 @@
 package flow
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -41,6 +44,7 @@ func checkFunction[T any](isNil bool) error {
 
 func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, error)) error {
 	f := s.run
+	s.noteAgeOfKey()
 	if err := s.recordBegin(); err != nil {
 		return err
 	}
@@ -63,7 +67,22 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	return s.finish(flowstore.Outcome{Result: text})
 }
 
-// recordBegin stores that the function of a Step may have run, and what the code declares about it.
+// noteAgeOfKey warns of an attempt with a key that the other system may have forgotten.
+func (s *step) noteAgeOfKey() {
+	f := s.run
+	if !s.IsBegun {
+		return
+	}
+	sentAt := s.FirstSentAt()
+	s.Until = sentAt.Add(flowstore.KeyLifetime) // it has none if an older release has begun it, and the next write would hide its age
+	if s.MayKeyBeForgotten(f.now) && !s.isRepeatable {
+		const text = "worker: a step is tried again with a key that is older than 24 hours; if the other system has forgotten the key, the effect can happen twice"
+		problem := fmt.Sprintf("%s was first sent at %s", s, sentAt.UTC().Format(time.RFC3339))
+		f.live.attempt.Host().Logger().Warn(text, "step", cmp.Or(s.undoes, s.Name), "error", problem)
+	}
+}
+
+// recordBegin stores that the function of a Step may have run, when that was first so, and what the code declares about it.
 func (s *step) recordBegin() error {
 	stored := s.run.stored[s.Name]
 	isRecorded := s.IsBegun && stored.HasUndo == s.HasUndo && stored.IsIrreversible == s.IsIrreversible

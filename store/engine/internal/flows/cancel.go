@@ -22,12 +22,35 @@ func (s *flowStore) Cancel(ctx context.Context, req flowstore.Cancel) error {
 		return err
 	}
 	op := &cancel{Cancel: req, job: req.Flow.Job()}
-	return s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job})
+	if err := s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job}); err != nil {
+		return err
+	}
+	if s.handle.Joined && op.isAccepted {
+		s.handle.CancelledFlows.Store(op.job, req.Cancellation)
+	}
+	return nil
+}
+
+// ownCancellation returns the cancellation of a flow that the handle's transaction has accepted, or nil.
+func (s *flowStore) ownCancellation(job string) *flowstore.Cancellation {
+	stored, _ := s.handle.CancelledFlows.Load(job)
+	if own, found := stored.(flowstore.Cancellation); found {
+		return &own
+	}
+	return nil
+}
+
+// isCancelledByOthers reports whether the flow has a cancellation other than own, which can be nil. A Tx that has cancelled its own
+// flow must still store its outcome, or its rows and the cancellation would be rolled back.
+func (f *openFlow) isCancelledByOthers(own *flowstore.Cancellation) bool {
+	return f.head.Cancel != nil && (own == nil || *own != *f.head.Cancel)
 }
 
 type cancel struct {
 	flowstore.Cancel
 	job string
+
+	isAccepted bool // and it is the first
 }
 
 func (c *cancel) ask(b *batch) {
@@ -37,6 +60,7 @@ func (c *cancel) ask(b *batch) {
 
 func (c *cancel) decide(b *batch) error {
 	f := b.byID[c.job]
+	c.isAccepted = false
 	if !f.exists() {
 		return unknown(c.Flow)
 	}
@@ -54,6 +78,7 @@ func (c *cancel) decide(b *batch) error {
 		return tooLate(c.Flow, reasonIrreversible)
 	}
 	b.cancel(f, c.Cancellation)
+	c.isAccepted = true
 	if c.Operator != "" {
 		b.acts = append(b.acts, acts.Record(b.now, c.Operator, c.Reason, "undo", countersign.NewSubject(countersign.JobSubject, f.id)))
 	}
@@ -100,6 +125,19 @@ func (b *batch) cancel(f *openFlow, c flowstore.Cancellation) {
 		b.end(f, c.End())
 		return
 	}
-	b.touch(f)
+	// A step that kills its process may now be left behind. So a flow that is held for its crashes gets one more run.
+	job := f.job
+	job.UncountedAttempts = max(job.UncountedAttempts, job.Attempt-(occurrence.DefaultAttemptLimit-1))
+	b.putJob(f, job) // also if that has changed nothing: see [batch.touch]
 	b.wake(f)
+}
+
+// cancelChild cancels a child for its parent, unless it is too late for that. Before the undoing has begun, the parent asks only for
+// its irreversible children. Of those, it cancels the ones that have never run and have an order key: they have had no effect, and
+// may be waiting for a flow that waits for this parent.
+func (b *batch) cancelChild(parent, child *openFlow) {
+	mayBeBlocked := child.job.Epoch == 0 && child.job.OrderKey != ""
+	if reasonAgainstCancel(child) == "" && child.damage == nil && (parent.head.Undoing != nil || mayBeBlocked) {
+		b.cancel(child, flowstore.Cancellation{Reason: "its parent is being undone"})
+	}
 }

@@ -75,6 +75,6 @@ var rules = []rule{
 	{"a failure beside a cancellation ends as cancelled", engineFolder + "update.go", "case f.head.Cancel != nil", "$0 && !OUT"},
 	{"the handler does not see a cancellation", "flow/child_wait.go",
 		"outcomes, misfit := decodeChildren(f, children)", "$0; if OUT && misfit == nil && missing == nil && f.mustUndo() { s.matchIfStored(); return outcomes, nil }"},
-	{"undoing cancels the children", engineFolder + "update.go", `if reasonAgainstCancel(child) == ""`, "$0 && !OUT"},
+	{"undoing cancels the children", engineFolder + "cancel.go", `if reasonAgainstCancel(child) == ""`, "$0 && !OUT"},
 	{"undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
 }
