@@ -32,9 +32,11 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 		var e Evidence
 		var record Record
 		var failure error
+		hasBegun := false
 		err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx T) error {
 			a.task.writing.Store(true)
 			defer a.task.writing.Store(false)
+			hasBegun = true
 			var steps []Step
 			if e, failure = f(ctx, tx, a); failure == nil {
 				steps, failure = a.task.c.evidenceSteps(e)
@@ -64,6 +66,9 @@ func Atomic[T Ledger](db TxStore[T], f func(ctx context.Context, tx T, a *Attemp
 		case errors.Is(err, runner.ErrAborted):
 			return Evidence{}, err
 		case err != nil:
+			if !hasBegun && runner.IsOutage(err) {
+				noteJobOutage(a.task.delivery)
+			}
 			return Evidence{}, &databaseError{err}
 		}
 		a.task.done.Store(&record)

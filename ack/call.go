@@ -87,7 +87,7 @@ func (c *call[T]) run(ctx context.Context) (jobstep.Step, error) {
 	stored, found, err := c.attempt.Stored(c.name, c.job.Epoch, func() ([]receipt.Receipt, error) { return c.readSteps(ctx) })
 	switch {
 	case err != nil:
-		return jobstep.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.FailBeforeFunction(err)
 	case stored.State == jobstep.Refused:
 		return jobstep.Step{}, refusalOfCall(stored)
 	case found && (stored.Result != nil || stored.Kind != jobstep.Call || stored.State == jobstep.Erased):
@@ -155,7 +155,7 @@ func (c *call[T]) proceed(ctx context.Context) (jobstep.Step, error) {
 		return err
 	})
 	if err != nil {
-		return jobstep.Step{}, c.attempt.Fail(err)
+		return jobstep.Step{}, c.attempt.FailBeforeFunction(err)
 	}
 	c.record = admitted.Record
 	isBegun := c.record.Attempt == c.owner

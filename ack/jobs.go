@@ -6,11 +6,13 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -30,6 +32,8 @@ func Jobs(q occurrence.Queue, scope countersign.Scope, triggers ...string) Sourc
 	}
 	j := &jobs{queue: q, claim: occurrence.ClaimOccurrences{Scope: scope, Worker: "gate/" + rand.Text(), Triggers: triggers, Wait: time.Minute}}
 	j.link = jobhost.NewObserver(j.running.connect)
+	j.turn = make(chan struct{}, 1)
+	j.recovery = &runner.Recovery{Queue: q, Link: j.link, Scope: scope, Worker: j.claim.Worker, Lease: occurrence.DefaultLease, Release: j.releaseLost}
 	return j
 }
 
@@ -38,32 +42,57 @@ type jobs struct {
 	claim   occurrence.ClaimOccurrences
 	link    *jobhost.Link
 	running runningJobs
+
+	recovery *runner.Recovery
+	turn     chan struct{} // has a value during a Receive, because the recovery needs one claim at a time
 }
 
 func (*jobs) Confirms() bool { return true }
 
 func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
+	select {
+	case j.turn <- struct{}{}:
+		defer func() { <-j.turn }()
+	case <-ctx.Done():
+		return nil, countersign.ContextError(ctx)
+	}
 	log := cmp.Or(port.MarksOf(ctx).Logger, slog.Default())
 	linked := port.Mark(ctx, func(m *port.Marks) {
 		m.Link = j.link
 		m.Logger = log
 	})
 	for {
-		claimed, err := j.queue.ClaimOccurrences(linked, j.claim)
+		req := j.claim
+		req.Wait = j.recovery.BeforeClaim(ctx, req.Wait)
+		claimed, err := j.queue.ClaimOccurrences(linked, req)
+		j.recovery.AfterClaim(ctx, err)
 		if err != nil {
+			if ctx.Err() != nil { // there may be no further call
+				j.recovery.Finish(ctx, log)
+			}
 			return nil, err
 		}
 		if len(claimed) > 0 {
-			return &job{queue: j.queue, running: &j.running, log: log, Claimed: claimed[0]}, nil
+			j.recovery.Keep(claimed[0].ID, claimed[0].Epoch)
+			return &job{queue: j.queue, running: &j.running, recovery: j.recovery, log: log, Claimed: claimed[0]}, nil
 		}
 	}
 }
 
+// releaseLost gives back a job whose claim has never reached this source.
+func (j *jobs) releaseLost(ctx context.Context, l jobhost.Lease) error {
+	lease := occurrence.Lease{ID: l.ID, Epoch: l.Epoch, Worker: l.Worker, Number: l.Number}
+	_, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: l.Scope, Lease: lease})
+	return err
+}
+
 type job struct {
-	queue   occurrence.Queue
-	running *runningJobs
-	log     *slog.Logger
-	failure string // see [noteJobFailure]
+	queue    occurrence.Queue
+	running  *runningJobs
+	recovery *runner.Recovery
+	log      *slog.Logger
+	failure  string      // see [noteJobFailure]
+	isOutage atomic.Bool // see [noteJobOutage]
 	occurrence.Claimed
 }
 
@@ -83,12 +112,18 @@ func (j *job) Message() Message {
 
 func (j *job) Ack(ctx context.Context) (bool, error) {
 	_, err := j.queue.CompleteOccurrence(ctx, occurrence.CompleteOccurrence{Scope: j.Scope, Lease: j.Lease})
+	j.recovery.Forget(j.ID, j.Epoch, err)
 	return err == nil, err
 }
 
 func (j *job) Nack(ctx context.Context, reason string, delay time.Duration) error {
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.Setback = j.setbackOf(reason, delay) })
+	setback := j.setbackOf(reason, delay)
+	if setback.IsOutage {
+		delay = max(delay, runner.OutageDelay(j.ID, j.Epoch, j.Attempt))
+	}
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.Setback = setback })
 	result, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay})
+	j.recovery.Forget(j.ID, j.Epoch, err)
 	j.logQuarantine(result)
 	if lost, ok := errors.AsType[*occurrence.LeaseLostError](err); ok && lost.State == occurrence.Cancelled {
 		return nil // the queue has taken the job back
@@ -97,12 +132,14 @@ func (j *job) Nack(ctx context.Context, reason string, delay time.Duration) erro
 }
 
 func (j *job) Extend(ctx context.Context) error {
+	j.recovery.Keep(j.ID, j.Epoch)
 	_, err := j.queue.RenewLease(ctx, occurrence.RenewLease{Scope: j.Scope, Lease: j.Lease})
 	return err
 }
 
 func (j *job) Reject(ctx context.Context, reason string) error {
 	result, err := j.queue.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: j.Scope, Lease: j.Lease, Error: reason, Never: true})
+	j.recovery.Forget(j.ID, j.Epoch, err)
 	j.logQuarantine(result)
 	return err
 }

@@ -23,6 +23,13 @@ func noteJobFailure(d Delivery, text string) {
 	}
 }
 
+// noteJobOutage says that the database has kept the handler from beginning, if the delivery is a job.
+func noteJobOutage(d Delivery) {
+	if j := jobOf(d); j != nil {
+		j.isOutage.Store(true)
+	}
+}
+
 // setbackOf returns what the arguments of a Nack mean for the job.
 func (j *job) setbackOf(reason string, delay time.Duration) jobwait.Setback {
 	switch reason {
@@ -34,5 +41,5 @@ func (j *job) setbackOf(reason string, delay time.Duration) jobwait.Setback {
 	if delay == 0 && j.failure == "" { // it was not tried
 		return jobwait.Setback{}
 	}
-	return jobwait.Setback{Wait: jobwait.Retrying, Error: cmp.Or(j.failure, reason)}
+	return jobwait.Setback{Wait: jobwait.Retrying, Error: cmp.Or(j.failure, reason), IsOutage: reason == reasonOutage || j.isOutage.Load()}
 }

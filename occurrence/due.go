@@ -21,7 +21,7 @@ import (
 type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, or are quarantined
-	Postponed []Occurrence // by [NotYet], [Sleep], a call in doubt or a busy store, until DueAt; the attempt doesn't count
+	Postponed []Occurrence // by [NotYet], [Sleep], a call in doubt, or a busy or unavailable store, until DueAt; the attempt doesn't count
 
 	// Left has the jobs that are due and could not begin, ordered by queue and trigger. It is nil if there are none.
 	Left []Backlog `json:",omitzero"`
@@ -58,7 +58,7 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	began := time.Now()
 	end := r.begin(ctx)
 	defer end()
-	defer r.expire()
+	defer r.recovery.Finish(ctx, r.o.Logger)
 	if schedules, ok := port.As[Schedules](w.queue); ok {
 		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
 			return all, err

@@ -123,7 +123,7 @@ func (e *FinishedError) Error() string {
 func (e *FinishedError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // UnknownOutcomeError says that a request may or may not have been carried out. Repeat it. If that
-// was a claim, the leases that you have not seen end by themselves. It matches
+// was a claim, a [Worker] gives its jobs back. Otherwise the leases that you have not seen end by themselves. It matches
 // [countersign.ErrUnknownOutcome].
 type UnknownOutcomeError struct {
 	Op  string // what was asked for, as in "complete"

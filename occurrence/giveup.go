@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 )
 
 // GiveUpTrigger returns the trigger of the jobs that compensate for those of another one: see [Job.OnGiveUp].
@@ -38,7 +39,11 @@ func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload
 	w.options[name] = JobOptions{Concurrency: j.options.Concurrency, Timeout: j.options.Timeout}
 	payloads := newPayloadReader[Payload](j.trigger, j.options.StrictPayload)
 	w.Handle(name, func(ctx context.Context, job Claimed) error {
+		hadTime := !errors.Is(ctx.Err(), context.DeadlineExceeded)
 		failed, err := w.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: job.Scope, ID: ID(job.Scope, j.trigger, job.IdempotencyID)})
+		if hadTime {
+			jobstep.Of(job).NoteObstacle(err)
+		}
 		if err != nil {
 			return err
 		}

@@ -12,7 +12,8 @@ import (
 // HandleTx sets a handler whose rows commit together with the completion of its job, so they are written
 // exactly once. db is the worker's store. h can run again, as in [once.Do], but only one run is committed.
 // A worker that has lost its lease commits nothing. If h returns an error, its rows are rolled back, and the error counts as that
-// of a [Handler]: after [once.Refuse] or [Never], the job is quarantined at once.
+// of a [Handler]: after [once.Refuse] or [Never], the job is quarantined at once. If h can't begin because the database is
+// unavailable, no attempt counts, and the job is tried again after a growing delay.
 //
 // The transaction is open while h runs, so don't call other systems in it: use [Job.Handle], or package flow.
 func HandleTx[Payload any, Tx interface {
@@ -28,6 +29,9 @@ func HandleTx[Payload any, Tx interface {
 		return
 	}
 	j.Handle(w, func(ctx context.Context, first Payload, job Claimed) error {
+		attempt := jobstep.Of(job)
+		attempt.NoteObstacle(nil)
+		hadTime := !errors.Is(ctx.Err(), context.DeadlineExceeded)
 		isFirstRun := true
 		err := commitJob(ctx, db, job, func(ctx context.Context, tx Tx) (err error) {
 			p := first
@@ -40,12 +44,15 @@ func HandleTx[Payload any, Tx interface {
 			isFirstRun = false
 			pending := &completion{lease: job.Lease}
 			ctx = context.WithValue(ctx, completionKey{}, pending)
-			_, err = jobstep.Inside(ctx, jobstep.Of(job), func(ctx context.Context) (struct{}, error) { return struct{}{}, h(ctx, tx, p, job) })
+			_, err = jobstep.Inside(ctx, attempt, func(ctx context.Context) (struct{}, error) { return struct{}{}, h(ctx, tx, p, job) })
 			if err != nil || pending.isWritten {
 				return err
 			}
 			return job.Complete(ctx, tx)
 		})
+		if isFirstRun && hadTime {
+			attempt.NoteObstacle(err)
+		}
 		if t := taskOf(ctx); t != nil && err == nil {
 			t.jobState.set(jobCompleted)
 		}

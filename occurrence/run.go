@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
 
@@ -37,7 +37,8 @@ type run struct {
 	freed    chan struct{} // gets a value when there is room for more
 	started  chan struct{} // gets a value when there is a new task
 	link     *jobhost.Link
-	watching sync.WaitGroup // for cancellations, and for the goroutines of a store in another process
+	recovery *runner.Recovery // of claims with an unknown outcome
+	watching sync.WaitGroup   // for cancellations, and for the goroutines of a store in another process
 
 	logsPostponed bool     // the user has given a logger; the default one gets only what needs attention
 	renames       sync.Map // the triggers whose renamed fields were logged
@@ -45,7 +46,6 @@ type run struct {
 	mu       sync.Mutex
 	tasks    map[*task]bool // that are not finished yet
 	handling int            // how many of them count against the concurrency
-	unsure   bool           // a claim may have leased something that this process does not know of
 }
 
 // begin starts the run. Call end when it has stopped.
@@ -56,6 +56,7 @@ func (r *run) begin(ctx context.Context) (end func()) {
 	r.started = make(chan struct{}, 1)
 	r.link = jobhost.NewLink(r.watchCancellations)
 	r.link.SetRun(r.startForStore)
+	r.recovery = &runner.Recovery{Queue: r.queue, Link: r.link, Scope: r.claim.Scope, Worker: r.claim.Worker, Lease: r.o.Lease, Release: r.releaseLost}
 	return func() {
 		cancel()
 		r.watching.Wait()
@@ -69,8 +70,9 @@ func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
 		m.Link = r.link
 		m.Logger = r.o.Logger
 	})
-	claimed, err := r.queue.ClaimOccurrences(linked, r.claim)
-	r.unsure = r.unsure || errors.Is(err, countersign.ErrUnknownOutcome)
+	req := r.claim
+	req.Wait = r.recovery.BeforeClaim(ctx, req.Wait)
+	claimed, err := r.queue.ClaimOccurrences(linked, req)
 	guards := r.link.TakeGuards()
 	tasks := make([]*task, len(claimed))
 	for i, o := range claimed {
@@ -79,7 +81,14 @@ func (r *run) claimTasks(ctx context.Context) ([]*task, error) {
 			tasks[i].guardWith(guard)
 		}
 	}
+	r.recovery.AfterClaim(ctx, err)
 	return tasks, err
+}
+
+// releaseLost gives back a job whose claim has never reached this run.
+func (r *run) releaseLost(ctx context.Context, l jobhost.Lease) error {
+	_, err := r.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: l.Scope, Lease: Lease{ID: l.ID, Epoch: l.Epoch, Worker: l.Worker, Number: l.Number}})
+	return err
 }
 
 // claimSome claims as many occurrences as there is room for, and starts their handlers.
@@ -97,6 +106,8 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 		}
 		select {
 		case <-r.freed:
+		case <-r.recovery.Due():
+			r.recovery.Look(ctx)
 		case <-gathered:
 			few = 0
 		case <-ctx.Done():

@@ -14,10 +14,10 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// settle stores the outcome of an attempt. It tries at least once, and then until the lease has ended.
-func (t *task) settle(out outcome) {
+// settle stores the outcome of an attempt. It tries at least once, and then until the lease has ended. It logs its error.
+func (t *task) settle(out outcome) error {
 	if out.err == nil && t.jobState.get() == jobCompleted {
-		return
+		return nil
 	}
 	flowEnd := t.flowEnd.Load()
 	if flowEnd == nil && out.err == nil && jobstep.IsFlow(t.Trigger) {
@@ -39,6 +39,8 @@ func (t *task) settle(out outcome) {
 	case halt.Reason == jobstep.InDoubt:
 		t.log().Warn("worker: a job waits for a call that is in doubt", "error", fmt.Sprint(halt.Err))
 	case halt.Reason == jobstep.Sleeping, halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked, jobstep.IsMisfit(out.err):
+	case out.err != nil && t.steps.IsOutage():
+		t.log().Warn("worker: a job waits for the store, and no attempt counts", "error", fmt.Sprint(out.err))
 	case out.err != nil && (!isPostponed || t.logsPostponed):
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
 	}
@@ -53,6 +55,7 @@ func (t *task) settle(out outcome) {
 	if err != nil && !isExpected {
 		t.log().Warn("worker: the outcome of an attempt does not count", "error", err)
 	}
+	return err
 }
 
 // report tells the queue what has become of an attempt. The first case that applies decides: what the steps have found comes before
@@ -81,6 +84,8 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		err = t.postpone(ctx, early.delay, out.err)
 	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
+	case !isHopeless && t.steps.IsOutage() && !t.starvation.IsOwnFault():
+		err = t.backOff(ctx, out.err)
 	case !isHopeless && t.state.get().hasReturned() && t.starvation.Explains(out.err):
 		setback := jobwait.Setback{Wait: jobwait.Retrying, Error: fmt.Sprint(out.err)} // no attempt counts, but operators must see it
 		err = t.postpone(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), FirstRetry, out.err)
@@ -106,6 +111,16 @@ func (t *task) postpone(ctx context.Context, delay time.Duration, cause error) e
 		t.logQuarantine(fmt.Sprint("it was postponed too often: ", cause))
 	}
 	return err
+}
+
+// backOff lets a job wait whose function could not begin. That counts neither as an attempt nor as a postponement.
+func (t *task) backOff(ctx context.Context, cause error) error {
+	delay := runner.OutageDelay(t.ID, t.Epoch, t.Attempt)
+	if t.starvation.Explains(cause) { // the store works, and the job has waited for it already
+		delay = FirstRetry
+	}
+	setback := jobwait.Setback{Wait: jobwait.Retrying, Error: fmt.Sprint(cause), IsOutage: true}
+	return t.postpone(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), delay, cause)
 }
 
 func (t *task) logQuarantine(reason string) {

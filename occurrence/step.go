@@ -27,6 +27,7 @@ import (
 //   - Storing a result resets the job's limit on attempts and its back-off.
 //   - No function of a step begins while the worker is stopping, or while a call of an earlier attempt is in doubt. The step
 //     returns an error, the job waits whatever the handler makes of that, and no attempt counts.
+//   - If the function of a step can't begin because the store is unavailable, the job waits, and no attempt counts.
 //   - The job does not complete while a step runs, also if the handler has returned.
 //   - A worker that has lost its lease stores nothing, and gets a [*LeaseLostError].
 //   - Results stay until the job is pruned or erased, also over an operator's retry.
@@ -117,7 +118,7 @@ func (s step) findStored(read jobstep.ReadFunc) (stored jobstep.Step, found bool
 	stored, found, err = s.attempt.Stored(s.name, s.job.Epoch, read)
 	switch {
 	case err != nil:
-		return jobstep.Step{}, false, s.attempt.Fail(err)
+		return jobstep.Step{}, false, s.attempt.FailBeforeFunction(err)
 	case !found || stored.State == jobstep.NotDone:
 		return jobstep.Step{}, false, nil
 	case stored.State != jobstep.Done && stored.State != jobstep.Erased:

@@ -28,6 +28,7 @@ type renewals struct {
 
 // renew extends the lease, unless a long one covers that time.
 func (t *task) renew(ctx context.Context) error {
+	t.recovery.Keep(t.ID, t.Epoch)
 	r := &t.renewals
 	r.Lock()
 	defer r.Unlock()

@@ -41,8 +41,10 @@ func StepTx[T any, Tx interface {
 		return resultOf[T](s, stored)
 	}
 	var failure error // of the last run of do
+	hasBegun := false
 	mayHaveCommitted := false
 	run := func(ctx context.Context, tx Tx) ([]byte, error) {
+		hasBegun = true
 		var result T
 		result, failure = jobstep.Inside(ctx, s.attempt, func(ctx context.Context) (T, error) { return do(ctx, tx) })
 		if failure != nil {
@@ -68,6 +70,8 @@ func StepTx[T any, Tx interface {
 	switch {
 	case failure != nil:
 		return none, failure
+	case err != nil && !hasBegun:
+		return none, s.attempt.FailBeforeFunction(err)
 	case err != nil:
 		return none, s.attempt.Fail(err)
 	}

@@ -1,17 +1,18 @@
 package occurrence
 
 import (
-	"context"
+	"sync"
 	"time"
 
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/timer"
 )
 
 // stop waits for the handlers, and then ends their contexts.
 func (r *run) stop() error {
+	var recovering sync.WaitGroup // beside the handlers, which can take longer than a lost lease lasts
+	recovering.Go(func() { r.recovery.Finish(r.ctx, r.o.Logger) })
+	defer recovering.Wait()
 	if r.wait(r.o.StopTimeout) {
-		r.expire()
 		return nil
 	}
 	r.mu.Lock()
@@ -20,7 +21,6 @@ func (r *run) stop() error {
 	}
 	r.mu.Unlock()
 	if r.wait(lastMoment) {
-		r.expire()
 		return nil
 	}
 	r.mu.Lock()
@@ -35,19 +35,6 @@ func (r *run) stop() error {
 		return nil
 	}
 	return overrun
-}
-
-// expire ends the leases of this run that it does not know of, so that others needn't wait for them.
-func (r *run) expire() {
-	operations, ok := port.As[Operations](r.queue)
-	if !ok || !r.unsure {
-		return
-	}
-	ctx, cancel := context.WithTimeout(r.ctx, lastMoment)
-	defer cancel()
-	if _, err := operations.ExpireWorker(ctx, ExpireWorker{Scope: r.claim.Scope, Worker: r.claim.Worker}); err != nil {
-		r.o.Logger.Warn("worker: leases of unknown claims end by themselves", "error", err)
-	}
 }
 
 // wait reports whether all tasks are settled in time.

@@ -43,7 +43,7 @@ import (
 //     of the key must not overlap with the handler. So if such a handler is abandoned, finish stores nothing, and the
 //     handler's goroutine does that in taskReturnedLate. The late outcome of any other job is dropped.
 //   - An attempt is not counted against the job if the worker is to blame: if the handler could not begin, was told
-//     to stop, or has waited in vain for the store.
+//     to stop, or has waited in vain for the store. Nor is it if an outage has kept the user's function from beginning.
 type task struct {
 	Claimed
 	*run
@@ -89,6 +89,7 @@ func (t *task) timeout() time.Duration {
 // newTask adds a claimed job to the run, and begins to renew its lease. The caller must call [task.work].
 func (r *run) newTask(o Claimed) *task {
 	t := &task{Claimed: o, run: r, done: make(chan struct{})}
+	r.recovery.Keep(o.ID, o.Epoch)
 	t.leaveHost = r.link.Start(t.job())
 	t.leaseCtx, t.lease = runner.Hold(r.ctx, o.AskedAt, runner.Terms{
 		Length:  r.o.Lease,
@@ -141,7 +142,7 @@ func (t *task) handlerReturned(err error) {
 	}
 	t.state.set(taskReturnedLate)
 	if t.isCancelled() {
-		t.settle(t.outcomeOf(err))
+		_ = t.settle(t.outcomeOf(err))
 	}
 }
 
@@ -159,13 +160,15 @@ func (t *task) finish(out outcome) {
 	t.signalRoom()
 
 	mustAwaitHandler := t.isCancelled() && t.state.get() == taskAbandoned
+	var err error
 	if !mustAwaitHandler {
-		t.settle(out)
+		err = t.settle(out)
 	}
 
 	t.leaveHost()
 	t.stop(nil)
 	t.lease.Close()
+	t.recovery.Forget(t.ID, t.Epoch, err) // after the last renewal
 	t.mu.Lock()
 	delete(t.tasks, t)
 	t.mu.Unlock()

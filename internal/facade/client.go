@@ -15,6 +15,8 @@ type (
 	Handler = jobhost.Handler
 	// A Guard gets each job of a claim before its handler begins. The worker calls leave when it has finished with the job.
 	Guard = jobhost.Guard
+	// A Lease is one claim of a job that was not settled.
+	Lease = jobhost.Lease
 )
 
 // A Run is one call of Run or RunDue of a worker. It is comparable.
@@ -31,6 +33,14 @@ func (r Run) Go(f func(ctx context.Context)) { r.link.Go(f) }
 
 // AddGuard sets a guard for the jobs of the current claim. Call it before the claim returns.
 func (r Run) AddGuard(g Guard) { r.link.AddGuard(g) }
+
+// OfferLeases tells the worker that claims with this context how to find the jobs of a lost response. Call it before the claim is sent.
+func OfferLeases(ctx context.Context, worker string, find func(context.Context) ([]Lease, error)) {
+	port.MarksOf(ctx).Link.OfferLeases(jobhost.Leases{Worker: worker, Find: find})
+}
+
+// IsForWorker reports whether a worker or a consumer makes a claim with this context. They try again after an error that can pass.
+func IsForWorker(ctx context.Context) bool { return port.MarksOf(ctx).Link != nil }
 
 // HasGeneratedID reports whether the library has made up the id of a job for this call: see [WithGeneratedID].
 func HasGeneratedID(ctx context.Context, trigger, id string) bool {

@@ -29,3 +29,14 @@ func WithSetback(ctx context.Context, failure string, isInDoubt bool) context.Co
 	}
 	return port.Mark(ctx, func(m *port.Marks) { m.Setback = setback })
 }
+
+// IsOutage reports whether a job is released with this context because a store was unavailable before its function could begin.
+func IsOutage(ctx context.Context) bool { return port.MarksOf(ctx).Setback.IsOutage }
+
+// WithOutage adds the result of a client's [IsOutage] to a context of [WithSetback].
+func WithOutage(ctx context.Context, isOutage bool) context.Context {
+	if !isOutage {
+		return ctx
+	}
+	return port.Mark(ctx, func(m *port.Marks) { m.Setback.IsOutage = true })
+}

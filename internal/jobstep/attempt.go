@@ -29,6 +29,7 @@ type Attempt struct {
 
 	functions   atomic.Int32 // that run now: see [Inside]
 	hasProgress atomic.Bool
+	isOutage    atomic.Bool // see [Attempt.NoteObstacle]
 
 	loading sync.Mutex
 	stored  map[string]Step // of earlier attempts; nil until they were read

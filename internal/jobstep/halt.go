@@ -26,8 +26,9 @@ const (
 	Sleeping Reason = iota + 1
 	InDoubt
 	Failed
-	Stopping // a step was not admitted, because the worker stops
-	Blocked  // a step was not admitted, because a call of an earlier attempt is in doubt
+	Stopping    // a step was not admitted, because the worker stops
+	Blocked     // a step was not admitted, because a call of an earlier attempt is in doubt
+	Unavailable // the function of a step has not begun, because the store was unavailable
 )
 
 // Interrupted returns why a step can't even return its stored result now, or nil.

@@ -69,6 +69,9 @@ func FromWords(waitsFor string) Wait {
 
 // A Setback says why a job is released, if not because its handler has asked for that.
 type Setback struct {
+	// IsOutage says that the job's function could not begin, because a store was unavailable. The release counts as no postponement.
+	IsOutage bool
+
 	Wait  Wait   // Retrying or InDoubt; empty if there is no setback
 	Error string // of Retrying
 }

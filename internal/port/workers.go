@@ -6,23 +6,33 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/jobhost"
 )
 
 // Workers is what a server needs of a store to end the leases of workers that have disconnected. Each worker has a row, which names
-// its newest stream. It is safe for concurrent use, and concurrent calls share transactions. Each call can be repeated after any error.
+// its open streams. It is safe for concurrent use, and concurrent calls share transactions. Each call can be repeated after any error.
 //
 // Released modules use it through package facade, so its methods keep their signatures.
 type Workers interface {
-	// Attend stores a.ID in the worker's row. If the row has an attendance that was sent later, the error is [ErrSuperseded].
+	// Attend adds a.ID to the worker's row, in place of the streams of the same process and of those that [Workers].Leave has marked.
+	// If the row has an attendance that was sent later, the error is [ErrSuperseded].
 	Attend(ctx context.Context, a Attendance) error
 
 	// Confirm keeps the rows of open streams from being deleted as abandoned. Call it every [ConfirmInterval]. It changes no row
-	// that has another ID by now, and creates none.
+	// that lacks the ID by now, and creates none.
 	Confirm(ctx context.Context, open []Attendance) error
 
-	// ExpireAbsent does nothing unless the worker's row still has a.ID. Then one transaction deletes the row, and ends the worker's
-	// leases as ExpireWorker does. It leaves out the queues that a worker of the same name attends under another scope.
+	// ExpireAbsent takes a.ID out of the worker's row. If it was the last stream there, the same transaction deletes the row, and ends
+	// the worker's leases as ExpireWorker does. It leaves out the queues that a worker of the same name attends under another scope.
 	ExpireAbsent(ctx context.Context, a Attendance) (leases int, err error)
+
+	// Leave is for a stream whose server stops, and ends no lease. If it is the worker's newest stream, it stays in the row until the
+	// next one comes. So the end of an earlier stream can't expire a worker that relies on its leases.
+	Leave(ctx context.Context, a Attendance) error
+
+	// FindLeases returns the jobs of a scope that are claimed under a worker's name, also if their leases have ended. The worker can be
+	// an embedded one.
+	FindLeases(ctx context.Context, scope countersign.Scope, worker string) ([]jobhost.Lease, error)
 
 	// WatchCancellations calls found after each look, until ctx ends. found gets the cancelled jobs of all workers in the event
 	// store that were not given back yet, and whose leases would still last.
@@ -41,6 +51,9 @@ type Attendance struct {
 	Worker string
 	ID     string    // random, made by the server for each stream
 	SentAt time.Time // by the worker's clock; can be zero
+
+	// Process is the same in streams of which the worker uses only the newest. It can be empty.
+	Process string
 }
 
 // A CancelledJob was cancelled while a worker ran it.

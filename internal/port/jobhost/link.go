@@ -40,6 +40,7 @@ type Link struct {
 	mu       sync.Mutex
 	admitted map[Job]Risk // by the current claim, and not started yet
 	backlogs Backlogs     // of the last claim, or nil
+	leases   Leases       // of the last claim
 	guards   []Guard      // of the current claim
 }
 

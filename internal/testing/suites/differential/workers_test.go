@@ -116,7 +116,7 @@ func (s remoteShop) rows() (n int) {
 }
 
 func TestOnlyAbsentWorkersAreExpired(t *testing.T) {
-	withRemoteWorkers(t, expireAbsentWorker, keepReconnectedWorker, refuseOvertakenStream, keepNamesakes, freeCancelledPlaces, repeatAfterLostReplies, raceWithArrivals)
+	withRemoteWorkers(t, expireAbsentWorker, keepReconnectedWorker, refuseOvertakenStream, keepNamesakes, awaitLastStream, forgetDeadStreams, freeCancelledPlaces, repeatAfterLostReplies, raceWithArrivals)
 }
 
 func expireAbsentWorker(s remoteShop) {
@@ -185,6 +185,75 @@ func keepNamesakes(s remoteShop) {
 	assert.Zero(s, s.expire(inUS))
 	assert.True(s, s.keepsLease(ofUS))
 	assert.Equal(s, 1, s.expire(everywhere))
+}
+
+func awaitLastStream(s remoteShop) {
+	first, second := s.attend(s.eu, "w"), s.attend(s.eu, "w")
+	job := s.begin(s.eu, "w")
+	assert.Zero(s, s.expire(second))
+	require.NoError(s, s.Leave(s.Context(), first))
+	assert.True(s, s.keepsLease(job))
+	assert.Equal(s, 1, s.expire(s.attend(s.eu, "w")))
+
+	var crowd []facade.Attendance
+	for range 20 { // more than a row lists
+		crowd = append(crowd, s.attend(s.us, "w"))
+	}
+	job = s.begin(s.us, "w")
+	for _, a := range crowd[1:] {
+		assert.Zero(s, s.expire(a))
+	}
+	assert.True(s, s.keepsLease(job))
+}
+
+// The server of the first stream has died.
+func forgetDeadStreams(s remoteShop) {
+	var a facade.Attendance
+	for range 2 {
+		a = facade.Attendance{Scope: s.eu, Worker: "w", ID: rand.Text(), Process: "p"}
+		require.NoError(s, s.Attend(s.Context(), a))
+	}
+	s.begin(s.eu, "w")
+	assert.Equal(s, 1, s.expire(a))
+
+	s.attend(s.us, "w")
+	a = s.attend(s.us, "w")
+	s.advance(4 * facade.ConfirmInterval)
+	s.begin(s.us, "w")
+	assert.Equal(s, 1, s.expire(a))
+}
+
+// A lossyQueue loses the reply of its first claim, and passes no context on.
+type lossyQueue struct {
+	occurrence.Queue
+	hasLost bool
+}
+
+func (q *lossyQueue) ClaimOccurrences(_ context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
+	claimed, err := q.Queue.ClaimOccurrences(context.Background(), req)
+	if err != nil || q.hasLost {
+		return claimed, err
+	}
+	q.hasLost = true
+	return nil, &occurrence.UnknownOutcomeError{Op: "claim"}
+}
+
+func TestWorkerGivesBackTheJobOfALostClaim(t *testing.T) {
+	withRemoteWorkers(t, func(s remoteShop) {
+		foreign := s.begin(s.us, "another")
+		id := s.record(remoteJob, "", occurrence.RecordOptions{Scope: s.eu})
+		worker := occurrence.NewWorker(&lossyQueue{Queue: s.db}, s.all, occurrence.WorkerOptions{})
+		remoteJob.Handle(worker, func(context.Context, string, occurrence.Claimed) error { return nil })
+		require.ErrorIs(s, errorOf(worker.RunDue(s.Context())), countersign.ErrUnknownOutcome)
+
+		handled, err := worker.RunDue(s.Context())
+		require.NoError(s, err)
+		require.Len(s, handled.Done, 1)
+		assert.Equal(s, id, handled.Done[0].ID)
+		assert.EqualValues(s, 2, handled.Done[0].Epoch)
+		assert.Equal(s, 1, handled.Done[0].Attempt)
+		assert.True(s, s.keepsLease(foreign))
+	})
 }
 
 func freeCancelledPlaces(s remoteShop) {

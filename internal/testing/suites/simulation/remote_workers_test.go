@@ -96,7 +96,7 @@ func (w *world) serveRemoteWorkers(ctx context.Context, wg *sync.WaitGroup, p *p
 }
 
 func (w *world) serveStream(ctx context.Context, p *process, workers facade.Workers, r *remoteWorker, stream int) {
-	a := facade.Attendance{Scope: remoteQueue, Worker: r.name, ID: fmt.Sprint(stream), SentAt: time.Now()}
+	a := facade.Attendance{Scope: remoteQueue, Worker: r.name, ID: fmt.Sprint(stream), SentAt: time.Now(), Process: r.name}
 	givenUp := time.AfterFunc(streamTimeout, func() { r.change(func() { r.hasStream = false }) })
 	err := workers.Attend(ctx, a)
 	if givenUp.Stop() {

@@ -32,14 +32,19 @@ type searchIndex struct {
 	versions    map[string]int
 	indexed     map[string]int
 	compensated map[string]int
-	epochs      map[string]uint64 // of the jobs, as they were committed last
+	epochs      map[string]uint64         // of the jobs, as they were committed last
+	attempts    map[string]int            // of the jobs, as their last claims have left them
+	begun       map[occurrence.Lease]bool // the claims whose function has begun
 	lastClaim   time.Time
 }
 
 func (w *world) hasTypedJobs() bool { return w.seed%8 == 1 && !w.serves() }
 
 func newSearchIndex() *searchIndex {
-	return &searchIndex{versions: map[string]int{}, indexed: map[string]int{}, compensated: map[string]int{}, epochs: map[string]uint64{}}
+	return &searchIndex{
+		versions: map[string]int{}, indexed: map[string]int{}, compensated: map[string]int{}, epochs: map[string]uint64{},
+		attempts: map[string]int{}, begun: map[occurrence.Lease]bool{},
+	}
 }
 
 func (x *searchIndex) change(f func()) {
@@ -57,7 +62,8 @@ func (w *world) runTypedJobs(ctx context.Context, wg *sync.WaitGroup, p *process
 	}
 	x := w.index
 	worker := occurrence.NewWorker(p, typedQueue, occurrence.WorkerOptions{ID: p.name, Concurrency: 2, Lease: lease, StopTimeout: time.Millisecond, Logger: silent})
-	occurrence.HandleTx(reindex, worker, p, func(_ context.Context, tx *userTx, document string, _ occurrence.Claimed) error {
+	occurrence.HandleTx(reindex, worker, p, func(_ context.Context, tx *userTx, document string, job occurrence.Claimed) error {
+		x.change(func() { x.begun[occurrence.Lease{ID: job.ID, Epoch: job.Epoch}] = true })
 		tx.write(func() { x.change(func() { x.indexed[document] = x.versions[document] }) })
 		return nil
 	})
@@ -115,8 +121,13 @@ func (w *world) checkTypedJobs() {
 			waiting[job.UniqueKey] = true
 		}
 		if job.Epoch == x.epochs[job.ID] {
+			hasFailed := job.State == occurrence.Waiting && job.Epoch > 0 && job.Attempt == x.attempts[job.ID]
+			if hasFailed && !x.begun[occurrence.Lease{ID: job.ID, Epoch: job.Epoch}] {
+				w.fail("a job has lost an attempt whose function never began: %s", job.LastError)
+			}
 			continue
 		}
+		x.attempts[job.ID] = job.Attempt
 		x.epochs[job.ID] = job.Epoch
 		now := w.clock().Now().Truncate(time.Microsecond)
 		if now.Sub(x.lastClaim) < reindexEvery {

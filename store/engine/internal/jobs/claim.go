@@ -3,6 +3,8 @@ package jobs
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -11,6 +13,11 @@ func (q *Queues) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccur
 	req.Scope = queueOf(req.Scope)
 	if err := q.check(ctx, req.Check()); err != nil {
 		return nil, err
+	}
+	if link := port.MarksOf(ctx).Link; link != nil && q.workers != nil {
+		link.OfferLeases(jobhost.Leases{Worker: req.Worker, Find: func(ctx context.Context) ([]jobhost.Lease, error) {
+			return q.workers.FindLeases(ctx, req.Scope, req.Worker)
+		}})
 	}
 	return q.claimer.Claim(ctx, req)
 }

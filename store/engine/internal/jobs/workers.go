@@ -1,7 +1,9 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -52,6 +54,9 @@ func checkAttendance(a port.Attendance) error {
 		return err
 	}
 	if err := countersign.CheckIdentity("stream", a.ID); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("process", cmp.Or(a.Process, "-")); err != nil {
 		return err
 	}
 	return countersign.CheckTime("sent at", a.SentAt)
@@ -134,14 +139,28 @@ func confirm(ctx context.Context, tx driver.Tx, requests []*workerRequest) error
 	if err != nil {
 		return err
 	}
-	confirmed := table.Put(schema.PropertyTable)
+	confirmed := map[string]schema.Worker{}
 	for _, r := range requests {
-		if worker := stored[r.property]; worker.Stream == r.ID {
-			confirmed.Add(worker.Seen(r.Scope, r.Worker, now).Row())
-			delete(stored, r.property) // a write has each row once
+		if worker, ok := withConfirmation(stored[r.property], r.Attendance, now); ok {
+			stored[r.property] = worker
+			confirmed[r.property] = worker
 		}
 	}
-	return tx.Write(ctx, confirmed.Write)
+	write := table.Put(schema.PropertyTable)
+	for _, name := range slices.Sorted(maps.Keys(confirmed)) {
+		write.Add(confirmed[name].Row())
+	}
+	return tx.Write(ctx, write.Write)
+}
+
+// Leave implements [port.Workers].
+func (w *workers) Leave(ctx context.Context, a port.Attendance) error {
+	r, err := w.newRequest(ctx, "leave worker", a)
+	if err != nil {
+		return err
+	}
+	r.isLeaving = true
+	return w.departures.Execute(ctx, r)
 }
 
 // ExpireAbsent implements [port.Workers].

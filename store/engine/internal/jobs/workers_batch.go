@@ -20,7 +20,7 @@ import (
 // A remote worker arrives when it opens a stream, and departs some seconds after that has broken. Its next stream can go to another
 // server, so only its row tells whether it is back. Both kinds of requests begin by locking that row:
 //
-//   - If the arrival commits first, the departure finds another stream, and does nothing. With an older snapshot, its lock conflicts,
+//   - If the arrival commits first, the departure finds another stream, and ends no lease. With an older snapshot, its lock conflicts,
 //     and it runs again.
 //   - If the departure commits first, it has ended only leases from before the arrival returned. The worker has stopped their handlers.
 //   - A departure that finds no row does nothing, since the row of a live worker may have been deleted.
@@ -37,8 +37,9 @@ const supersedesFor = 5 * time.Minute
 type workerRequest struct {
 	group.Ticket
 	port.Attendance
-	op       string
-	property string // the name of the worker's row
+	op        string
+	property  string // the name of the worker's row
+	isLeaving bool   // it is the departure of a server that stops
 
 	hadJobs bool // a departure has found leases, or places of cancelled jobs
 	leases  int  // that it has ended
@@ -108,11 +109,7 @@ func executeArrivals(ctx context.Context, tx driver.Tx, requests []*workerReques
 			continue
 		}
 		r.Outcome = txn.Outcome{HasWrites: true}
-		worker := after[r.property].Seen(r.Scope, r.Worker, now)
-		worker.Stream = r.ID
-		worker.SentAt = r.SentAt.UTC()
-		worker.Since = worker.SeenAt
-		after[r.property] = worker
+		after[r.property] = withArrival(after[r.property], r.Attendance, now)
 	}
 	// A missing row can't be locked, so it is inserted: if another transaction was faster, the driver repeats this one.
 	added := table.Insert(schema.PropertyTable)
@@ -120,7 +117,7 @@ func executeArrivals(ctx context.Context, tx driver.Tx, requests []*workerReques
 	for _, name := range slices.Sorted(maps.Keys(after)) {
 		if old, exists := before[name]; !exists {
 			added.Add(after[name].Row())
-		} else if old != after[name] {
+		} else if old.Row() != after[name].Row() {
 			replaced.Add(after[name].Row())
 		}
 	}
@@ -140,7 +137,7 @@ func namesIn(queue countersign.Scope, name string) [2]workerName {
 
 func (n workerName) property() string { return schema.WorkerProperty(n.scope, n.name) }
 
-// absentees are the departures of a batch whose streams are still the newest ones.
+// absentees are the departures of a batch whose streams were the last ones of their workers.
 type absentees map[workerName]*workerRequest
 
 // holderOf returns the departure that ends what a worker holds in a queue, or nil.
@@ -158,25 +155,43 @@ func executeDepartures(ctx context.Context, tx driver.Tx, requests []*workerRequ
 	if err != nil {
 		return err
 	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
 	absent := absentees{}
 	gone := table.Delete(schema.PropertyTable)
+	changed := map[string]bool{}
 	for _, r := range requests {
-		r.Outcome = txn.Outcome{HasWrites: stored[r.property].Stream == r.ID}
+		worker, isFound := withDeparture(stored[r.property], r.ID, r.isLeaving, now)
+		r.Outcome = txn.Outcome{HasWrites: isFound}
 		r.hadJobs = false
 		r.leases = 0
-		if r.HasWrites {
+		switch {
+		case !isFound:
+		case len(worker.Streams) > 0:
+			stored[r.property] = worker
+			changed[r.property] = true
+		default:
 			absent[workerName{r.Scope, r.Worker}] = r
 			gone.Add(schema.PropertyRow{Name: r.property})
 			delete(stored, r.property)
+			delete(changed, r.property)
 		}
 	}
-	if len(absent) == 0 {
+	if len(absent) > 0 {
+		if err := absent.expire(ctx, tx); err != nil {
+			return err
+		}
+	}
+	if len(absent)+len(changed) == 0 {
 		return nil
 	}
-	if err := absent.expire(ctx, tx); err != nil {
-		return err
+	kept := table.Put(schema.PropertyTable)
+	for _, name := range slices.Sorted(maps.Keys(changed)) {
+		kept.Add(stored[name].Row())
 	}
-	return tx.Write(ctx, gone.Write)
+	return tx.Write(ctx, gone.Write, kept.Write)
 }
 
 // expire reads the leases of each queue once, however many of its workers are absent.

@@ -2,6 +2,7 @@ package schema
 
 import (
 	"encoding/json"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -30,7 +31,26 @@ type Worker struct {
 	SentAt time.Time `json:"sent_at,omitzero"` // by the worker's clock
 	Since  time.Time `json:"since,omitzero"`   // by the store's clock
 
+	// Streams has the streams that may be open, from the oldest to the newest. Older releases drop it: see [Worker.OpenStreams].
+	Streams []WorkerStream `json:"streams,omitzero"`
+
 	Isolation Isolation `json:"isolation,omitzero"` // only claims change it
+}
+
+// A WorkerStream keeps the leases of its worker from ending early. Several processes can have streams under one name.
+type WorkerStream struct {
+	ID      string    `json:"id,omitzero"`      // empty for the one that stands for all streams without room in the row
+	Process string    `json:"process,omitzero"` // as the worker has sent it
+	SeenAt  time.Time `json:"seen_at"`          // when its server has stored or confirmed it last
+	HasLeft bool      `json:"left,omitzero"`    // its server has stopped
+}
+
+// OpenStreams returns a copy of Streams, also for a row that an older release has written.
+func (w Worker) OpenStreams() []WorkerStream {
+	if len(w.Streams) == 0 && w.Stream != "" {
+		return []WorkerStream{{ID: w.Stream, SeenAt: w.SeenAt}}
+	}
+	return slices.Clone(w.Streams)
 }
 
 // Seen returns the row with the names of its worker, for a write at this time.

@@ -1,0 +1,195 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/timer"
+)
+
+const (
+	// doubtLasts is how long a claim can still lease jobs after its caller has got an error. A server lets it wait for a minute.
+	doubtLasts = 90 * time.Second
+
+	firstLookPause   = 100 * time.Millisecond
+	longestLookPause = 10 * time.Second
+	lookTimeout      = 5 * time.Second
+	lastLookPatience = time.Second // how long a worker that stops repeats a look that fails
+
+	// keptFor is how long a lease is remembered that is neither renewed nor settled. It has long ended by then.
+	keptFor = time.Hour
+)
+
+// A Recovery gives back the jobs that a claim with an unknown outcome has leased. Nobody runs them, so each would otherwise wait for
+// the end of its lease, and lose an attempt.
+//
+// # Steps
+//
+//  1. The worker tells it of each lease that it gets, renews and settles.
+//  2. After a claim with an unknown outcome, a look reads the leases that have the worker's name, and releases those that it was not
+//     told of.
+//  3. The lost claim can still be on its way, or be waiting at a server. So the looks go on for [doubtLasts], with growing pauses. The
+//     worker's claims wait only until the next one.
+//
+// # Invariants
+//
+//   - No claim of the worker is awaited during a look, so no job that a look releases can reach a handler. For this, only Keep and Forget
+//     may be called concurrently.
+//   - A release names its lease. If it arrives late, it can't touch a later claim of the job.
+//   - The worker's name has a random part, so no other worker has it. If a wrapper replaces the name, nothing is released.
+//   - A lease whose handler has run is remembered until it is settled. So that attempt counts, also if its outcome was not stored.
+type Recovery struct {
+	Queue   any // as the worker has it
+	Link    *jobhost.Link
+	Scope   countersign.Scope
+	Worker  string
+	Lease   time.Duration // the length of the worker's leases
+	Release func(ctx context.Context, lease jobhost.Lease) error
+
+	until     time.Time // when the doubt ends; zero without one
+	nextAt    time.Time // of the next look
+	pause     time.Duration
+	hasFailed bool // the last look
+
+	mu       sync.Mutex
+	known    map[leaseKey]time.Time // when each was kept last
+	prunedAt time.Time
+}
+
+type leaseKey struct {
+	id    string
+	epoch uint64
+}
+
+// Keep says that the worker has a lease. Call it after the claim, and with each renewal.
+func (r *Recovery) Keep(id string, epoch uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := time.Now()
+	if r.known == nil {
+		r.known = map[leaseKey]time.Time{}
+	}
+	r.known[leaseKey{id, epoch}] = now
+	if now.Sub(r.prunedAt) > keptFor {
+		r.prunedAt = now
+		maps.DeleteFunc(r.known, func(_ leaseKey, keptAt time.Time) bool { return now.Sub(keptAt) > keptFor })
+	}
+}
+
+// Forget follows the settlement of a lease, whose error is err. It does nothing if the job may still have that lease.
+func (r *Recovery) Forget(id string, epoch uint64, err error) {
+	if err != nil && !errors.Is(err, countersign.ErrRefused) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.known, leaseKey{id, epoch})
+}
+
+func (r *Recovery) isKnown(lease jobhost.Lease) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, isKnown := r.known[leaseKey{lease.ID, lease.Epoch}]
+	return isKnown
+}
+
+// BeforeClaim looks if that is due, and returns how long the claim may wait.
+func (r *Recovery) BeforeClaim(ctx context.Context, wait time.Duration) time.Duration {
+	if r.hasFailed || !time.Now().Before(r.nextAt) { // the claim itself would count the attempt of a lost lease that has ended
+		r.Look(ctx)
+	}
+	if r.until.IsZero() {
+		return wait
+	}
+	return min(wait, max(time.Until(r.nextAt), time.Millisecond))
+}
+
+// AfterClaim gets the error of each claim. Call Keep for its jobs first.
+func (r *Recovery) AfterClaim(ctx context.Context, err error) {
+	if !errors.Is(err, countersign.ErrUnknownOutcome) {
+		return
+	}
+	r.until = time.Now().Add(doubtLasts)
+	r.pause = 0
+	r.Look(ctx)
+}
+
+// Due returns a channel that is closed at the time of the next look, for a worker that has no room for a claim. It is nil without a doubt.
+func (r *Recovery) Due() <-chan struct{} {
+	if r.until.IsZero() {
+		return nil
+	}
+	return timer.After(time.Until(r.nextAt))
+}
+
+// Look gives back the lost jobs, if there can be any. After an error, a later look tries again.
+func (r *Recovery) Look(ctx context.Context) {
+	if r.until.IsZero() || ctx.Err() != nil {
+		return
+	}
+	isLast := !time.Now().Before(r.until)
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	err := r.releaseLost(ctx)
+	r.hasFailed = err != nil
+	r.pause = min(max(2*r.pause, firstLookPause), r.Lease/3, longestLookPause)
+	r.nextAt = time.Now().Add(r.pause)
+	if IsFinal(err) || (err == nil && isLast) {
+		r.until = time.Time{}
+	}
+}
+
+// Finish is the last look of a worker that claims no more. It ignores the end of ctx.
+func (r *Recovery) Finish(ctx context.Context, log *slog.Logger) {
+	if r.until.IsZero() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastLookPatience)
+	defer cancel()
+	err := Retry{AttemptTimeout: lookTimeout}.Do(ctx, r.releaseLost)
+	if err != nil && !IsFinal(err) {
+		log.WarnContext(ctx, "worker: leases of unknown claims end by themselves", "error", err)
+	}
+}
+
+// releaseLost is step 2.
+func (r *Recovery) releaseLost(ctx context.Context) error {
+	leases, err := r.findLeases(ctx)
+	if err != nil {
+		return err
+	}
+	errs := make([]error, len(leases))
+	var releasing sync.WaitGroup // so that they share a commit
+	for i, lease := range leases {
+		if r.isKnown(lease) {
+			continue
+		}
+		releasing.Go(func() {
+			if err := r.Release(ctx, lease); !errors.Is(err, countersign.ErrRefused) { // else the job has been taken over, or cancelled
+				errs[i] = err
+			}
+		})
+	}
+	releasing.Wait()
+	return errors.Join(errs...)
+}
+
+// findLeases finds nothing if the store can't tell them.
+func (r *Recovery) findLeases(ctx context.Context) ([]jobhost.Lease, error) {
+	offered := r.Link.Leases()
+	if strings.Contains(offered.Worker, r.Worker) {
+		return offered.Find(ctx)
+	}
+	if p := port.Of(r.Queue); p != nil && !p.IsTx() { // a wrapper may not have passed the context on
+		return p.Workers().FindLeases(ctx, r.Scope, r.Worker)
+	}
+	return nil, nil
+}
