@@ -103,10 +103,7 @@ func (c *Client) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOc
 	if err := c.check(ctx, err); err != nil {
 		return occurrence.Settled{}, err
 	}
-	m.Failure, m.InDoubt = facade.SetbackOf(ctx)
-	return client.Call[*pb.ReleaseOccurrenceRequest, *pb.Settled, occurrence.Settled]{
-		Request: req, Message: m, Send: client.Store.ReleaseOccurrence, Decode: wire.DecodeSettled,
-	}.Do(ctx, c.conn)
+	return c.conn.Release(ctx, req, m)
 }
 
 // ReadOccurrence implements [occurrence.Queue]. The job has only the receipts that are in the caller's scopes.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -41,6 +42,8 @@ var errLate = errors.New("its messages come too late: if a proxy holds streams b
 //  3. A claim waits for an open stream and a term, and its jobs belong to that term: see [attendant.permitClaim].
 //  4. When a term runs out, its handlers are interrupted. The worker releases their jobs, so no attempt counts unless another worker
 //     has claimed them first. The jobs of a claim that is answered after its term are interrupted before their handlers begin.
+//  5. A server that stops says so, and ends no lease. The term then has no end, and the leases alone decide. The next stream is a risk
+//     again, even without a message. So it is opened only when a server answers, and the term then ends 4 s after it was sent.
 //
 // # Invariants
 //
@@ -49,6 +52,7 @@ var errLate = errors.New("its messages come too late: if a proxy holds streams b
 //   - A term that has run out is never extended. Everything that uses the term looks at the clock first, because after a pause of
 //     the process, messages and responses can come before the timer.
 //   - s is never taken from a message's arrival. It may have waited in a proxy or in the socket while the stream broke: see [sendTime].
+//     So a stream whose request was slow looks late for good, and is replaced.
 //   - A stream that fails before its first message does no harm. It was sent after the last s, so its five seconds end later. If it
 //     reaches a server after the next one, its earlier sent_at keeps it from being stored.
 //   - No claim is sent while a job of an earlier term is unsettled. It could take that job over, which would count an attempt and
@@ -60,6 +64,7 @@ var errLate = errors.New("its messages come too late: if a proxy holds streams b
 type attendant struct {
 	conn *Conn
 	attendantKey
+	process string // tells the store that each stream replaces the ones before it
 
 	mu        sync.Mutex
 	term      *term // nil between two terms
@@ -83,9 +88,10 @@ type attendantKey struct {
 
 // A term is a time in which no server ends the worker's leases.
 type term struct {
-	until time.Time
-	timer *timer.Timer
-	err   error // why it has ended; nil until then
+	until       time.Time
+	isOpenEnded bool // until does not count, because the server has stopped
+	timer       *timer.Timer
+	err         error // why it has ended; nil until then
 }
 
 type jobKey struct {
@@ -118,7 +124,7 @@ func (c *Conn) attendantOf(ctx context.Context, req occurrence.ClaimOccurrences)
 		return nil, err
 	}
 	if !c.noAttend && slices.Contains(offered, Attendance) {
-		a = &attendant{conn: c, attendantKey: key, err: errLate, handlers: map[*handler]bool{}, cancelled: map[jobKey]bool{}}
+		a = &attendant{conn: c, attendantKey: key, process: rand.Text(), err: errLate, handlers: map[*handler]bool{}, cancelled: map[jobKey]bool{}}
 		a.reachable, a.doubt = context.WithCancel(context.Background())
 	}
 	c.mu.Lock()
@@ -276,6 +282,47 @@ func (a *attendant) noteMessage(m *pb.AttendResponse, sent time.Time) {
 	a.wakeClaim()
 }
 
+// noteLastMessage takes in the only message of a stream that is about to be replaced. It begins no term, because jobs that were
+// claimed now would soon be interrupted.
+func (a *attendant) noteLastMessage(m *pb.AttendResponse, sent time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.stopCancelled(m.GetCancelled())
+	a.endTermIfOver()
+	if until := sent.Add(trustAfterMessage); a.term != nil && until.After(a.term.until) {
+		a.setEnd(until)
+	}
+}
+
+// noteStop says that no stream can end the worker's leases, and that err keeps it from having one.
+func (a *attendant) noteStop(err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.isOpen = false
+	a.err = err
+	a.endTermIfOver()
+	if a.term != nil {
+		a.term.isOpenEnded = true
+	}
+}
+
+// reliesOnLeases reports whether the term has no end.
+func (a *attendant) reliesOnLeases() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.term != nil && a.term.isOpenEnded
+}
+
+// limitTerm gives an end to a term that has none. Call it before a stream is opened.
+func (a *attendant) limitTerm() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.term != nil && a.term.isOpenEnded {
+		a.term.isOpenEnded = false
+		a.setEnd(time.Now().Add(trustAfterMessage))
+	}
+}
+
 func (a *attendant) stopCancelled(jobs []*pb.CancelledOccurrence) {
 	if len(jobs) == 0 {
 		return
@@ -335,7 +382,7 @@ func (a *attendant) checkTerm() (hasTerm bool) {
 
 // endTermIfOver looks at the clock. The caller holds a.mu.
 func (a *attendant) endTermIfOver() {
-	if a.term != nil && isPast(a.term.until) {
+	if a.term != nil && !a.term.isOpenEnded && isPast(a.term.until) {
 		a.endTerm()
 	}
 }
@@ -362,5 +409,9 @@ func isPast(t time.Time) bool {
 }
 
 func (a *attendant) request(sentAt time.Time) *pb.AttendRequest {
-	return &pb.AttendRequest{Scope: wire.EncodeScope(a.scope), Worker: a.worker, SentAt: wire.EncodeTime(sentAt)}
+	m := &pb.AttendRequest{Scope: wire.EncodeScope(a.scope), Worker: a.worker, SentAt: wire.EncodeTime(sentAt)}
+	if a.conn.isOffered(Recovery) {
+		m.Process = a.process
+	}
+	return m
 }

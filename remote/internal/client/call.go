@@ -21,6 +21,7 @@ const (
 	Occurrences    = "occurrences"
 	Operations     = "operations"
 	Attendance     = "attendance"
+	Recovery       = "recovery"
 	Events         = "events"
 	EffectReceipts = "effect-receipts"
 )
@@ -42,6 +43,7 @@ func (call Call[Message, Reply, Result]) Do(ctx context.Context, c *Conn) (Resul
 	}
 	e := &exchange{}
 	_, e.isForCapabilities = any(call.Message).(*pb.ReadCapabilitiesRequest)
+	_, e.isForRecovery = any(call.Message).(*pb.ListLeasesRequest)
 	_, e.isUnrepeatable = call.Request.(eventlog.AppendEvents)
 	if m, ok := any(call.Message).(*pb.AppendEventsRequest); ok {
 		m.ViolationsInResponse = c.isGRPC // a trailer would cut the list
@@ -87,6 +89,9 @@ func (c *Conn) explain(ctx context.Context, e *exchange, req any, err error) err
 	if c.isGRPC && !c.hasAnswered.Load() {
 		err = fmt.Errorf("%w; gRPC needs HTTP/2 up to the server, and the default protocol does not", err)
 	}
+	if _, isSilent := errors.AsType[*silenceError](err); isSilent || errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		c.noteTimeout(e)
+	}
 	switch {
 	case e.isUnsent() && ctx.Err() != nil:
 		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
@@ -111,6 +116,18 @@ func (c *Conn) explain(ctx context.Context, e *exchange, req any, err error) err
 		return stray
 	}
 	return wire.DecodeError(ctx, req, countersign.WithoutKind(stray))
+}
+
+// suspectAfter is how long a call must have waited in vain to say anything about its connection.
+const suspectAfter = 100 * time.Millisecond
+
+// noteTimeout follows a call that has got no answer in time. HTTP/1.1 has no pings, so nothing else shows that a connection has died
+// without a reset. The idle ones have probably died with it, and each would cost the next try its whole time.
+func (c *Conn) noteTimeout(e *exchange) {
+	isCurrent := e.client.Load() == c.calls.client.Load() // else they were replaced since, or it was not sent
+	if isCurrent && time.Since(e.began) >= suspectAfter {
+		c.calls.distrustConnections()
+	}
 }
 
 func noteIfBusy(ctx context.Context, err error) {
@@ -171,10 +188,7 @@ func (c *Conn) ReadCapabilities(ctx context.Context) ([]string, error) {
 // Require returns a [*store.UnsupportedError] unless the server has advertised a capability. It asks as long as that is missing,
 // because the server may be upgraded.
 func (c *Conn) Require(ctx context.Context, capability string) error {
-	c.mu.Lock()
-	isKnown := slices.Contains(c.capabilities, capability)
-	c.mu.Unlock()
-	if isKnown {
+	if c.isOffered(capability) {
 		return nil
 	}
 	offered, err := c.ReadCapabilities(ctx)
@@ -185,4 +199,11 @@ func (c *Conn) Require(ctx context.Context, capability string) error {
 		return &store.UnsupportedError{Capability: capability}
 	}
 	return nil
+}
+
+// isOffered reports whether the server has advertised a capability when it was asked last.
+func (c *Conn) isOffered(capability string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Contains(c.capabilities, capability)
 }

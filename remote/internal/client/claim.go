@@ -11,13 +11,14 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
+	"github.com/countersign/countersign/store"
 )
 
 const (
 	longestPoll = 25 * time.Second // proxies usually end a silent request after 30 seconds or more
 
-	// lastCall is how long a poll stays open after its caller has lost interest. The server may have leased jobs just then, and each
-	// would lose an attempt if nobody read the response and released it.
+	// lastCall is how long a poll stays open after its caller has lost interest. The server may have leased jobs just then.
+	// After that time the worker has to find them with ListLeases, which an older server lacks.
 	lastCall = 200 * time.Millisecond
 
 	pollPause = 50 * time.Millisecond // after a server has ended a poll early, as it does when it shuts down
@@ -27,6 +28,16 @@ var errAbandoned = errors.New("the claim was abandoned before the server had ans
 
 // Claim polls until it has jobs, or the request's Wait is over. m is the request's message, and is changed.
 func (c *Conn) Claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb.ClaimOccurrencesRequest) ([]occurrence.Claimed, error) {
+	facade.OfferLeases(ctx, req.Worker, func(ctx context.Context) ([]facade.Lease, error) { return c.listLeases(ctx, req) })
+	claimed, err := c.claim(ctx, req, m)
+	_, isStray := errors.AsType[*strayError](err)
+	if isStray && errors.Is(err, countersign.ErrRefused) && facade.IsForWorker(ctx) { // a balancer that is starting answers like a wrong URL
+		return nil, &store.UnavailableError{Reason: "the worker waits for a countersign server", Err: err}
+	}
+	return claimed, err
+}
+
+func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb.ClaimOccurrencesRequest) ([]occurrence.Claimed, error) {
 	if err := c.Check(ctx); err != nil {
 		return nil, err
 	}

@@ -57,6 +57,9 @@ func (c *Conn) Complete(ctx context.Context, req occurrence.CompleteOccurrence, 
 	case <-b.done:
 	case <-ctx.Done():
 		c.leave(b)
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			c.noteTimeout(&b.exchange)
+		}
 		return occurrence.Settled{}, wire.DecodeError(ctx, req, countersign.ContextError(ctx))
 	}
 	if b.err != nil {

@@ -85,11 +85,15 @@ func TestWrongURLOrTokenIsRefusedAtOnce(t *testing.T) {
 		require.ErrorAs(t, err, new(*remote.UnauthenticatedError))
 		assert.NotContains(t, err.Error(), w.options.Token)
 
-		for _, c := range []*remote.Client{wrongURL, wrongToken} {
-			worker := newWorker(c)
-			invoice.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return nil })
-			assert.ErrorIs(t, worker.Run(t.Context()), countersign.ErrRefused)
-		}
+		worker := newWorker(wrongToken)
+		invoice.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return nil })
+		assert.ErrorAs(t, worker.Run(t.Context()), new(*remote.UnauthenticatedError))
+
+		worker = newWorker(wrongURL)
+		invoice.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return nil })
+		_, err = worker.RunDue(t.Context())
+		require.ErrorIs(t, err, countersign.ErrRetryable, "a balancer that is starting answers the same")
+		assert.ErrorContains(t, err, "/wrong has answered with HTTP status 404")
 	})
 }
 

@@ -16,12 +16,14 @@ import (
 type exchange struct {
 	isForCapabilities       bool
 	isForAttendance         bool
+	isForRecovery           bool
 	isUnrepeatable          bool
 	traceparent, tracestate string
 
 	began time.Time
 	trace httptrace.ClientTrace
 
+	client         atomic.Pointer[http.Client] // that has sent it, or nil
 	isEncoded      atomic.Bool
 	isConnecting   atomic.Bool  // stays false if a RoundTripper does not use net/http
 	connectedAfter atomic.Int64 // 1 + the nanoseconds from began to the first connection; 0 without one

@@ -93,7 +93,9 @@ func (s *sender) Do(r *http.Request) (*http.Response, error) {
 	if e.isUnrepeatable {
 		r.GetBody = nil // without it, net/http can't send the request again
 	}
-	response, err := s.client.Load().Do(r)
+	client := s.client.Load()
+	e.client.Store(client)
+	response, err := client.Do(r)
 	if err == nil {
 		e.noteResponse(response)
 	}

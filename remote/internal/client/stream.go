@@ -6,8 +6,12 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
+	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
+	"github.com/countersign/countersign/remote/internal/wire"
+	"github.com/countersign/countersign/store"
 )
 
 const (
@@ -18,6 +22,11 @@ const (
 	firstPause       = 25 * time.Millisecond
 	longestTermPause = 400 * time.Millisecond // while handlers can still be saved
 	longestPause     = 2 * time.Second
+
+	// A stream is replaced if its first message is later than usualLag, because a term could end between two of its messages. If the
+	// next one is no better, it is kept as long as it is of any use.
+	usualLag    = trustAfterMessage - silenceTimeout
+	greatestLag = trustAfterMessage - time.Second
 
 	steadyAfter = time.Second // a stream that has lasted so long resets the pauses
 )
@@ -33,22 +42,78 @@ func (a *attendant) attend(ctx context.Context) {
 	origin := time.Now()
 	var elapsed time.Duration // of the last sent_at, which must grow even if the wall clock is set back
 	limit := firstPause
+	var last streamEnd
 	for ctx.Err() == nil {
-		elapsed = max(time.Since(origin), elapsed+time.Millisecond)
-		lasted, err := a.listen(ctx, origin.Add(elapsed))
-		a.noteBreak(err)
-		if errors.Is(err, errSilent) {
-			a.noteSilence()
+		if err := a.findServer(ctx); err != nil {
+			a.noteStop(err)
+		} else {
+			elapsed = max(time.Since(origin), elapsed+time.Millisecond)
+			last = a.attendOnce(ctx, origin.Add(elapsed), last)
+			if last.lasted >= steadyAfter {
+				limit = firstPause
+			}
 		}
-		if lasted >= steadyAfter {
-			limit = firstPause
-		}
-		if a.checkTerm() {
+		if a.checkTerm() && !a.reliesOnLeases() {
 			limit = min(limit, longestTermPause)
 		}
 		_ = runner.Sleep(ctx, limit/4+rand.N(limit*3/4))
 		limit = min(2*limit, longestPause)
 	}
+}
+
+// findServer returns an error while a worker that relies on its leases has no server to attend.
+func (a *attendant) findServer(ctx context.Context) error {
+	if !a.reliesOnLeases() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, firstMessageTimeout)
+	defer cancel()
+	_, err := a.conn.ReadCapabilities(ctx)
+	if errors.Is(err, countersign.ErrRefused) { // the stream gets the same answer, and deals with it
+		return nil
+	}
+	return err
+}
+
+// A streamEnd is how a stream has ended.
+type streamEnd struct {
+	err        error
+	isUnsent   bool
+	hasMessage bool
+	lasted     time.Duration // from its first message to its last one
+}
+
+// attendOnce has one stream, and tells the term of its end.
+func (a *attendant) attendOnce(ctx context.Context, sentAt time.Time, before streamEnd) streamEnd {
+	mostLag := usualLag
+	if errors.Is(before.err, errLate) {
+		mostLag = greatestLag
+	}
+	hasRelied := a.reliesOnLeases()
+	a.limitTerm()
+	m := a.request(sentAt)
+	end := a.listen(ctx, m, mostLag)
+	if m.Process != "" && !end.hasMessage && mayBeUnknownField(end.err) {
+		m.Process = ""
+		end = a.listen(ctx, m, mostLag)
+	}
+	hasStopped := isShuttingDown(end.err)
+	if (end.hasMessage && hasStopped) || (hasRelied && (hasStopped || end.isUnsent)) {
+		a.noteStop(end.err)
+		return end
+	}
+	a.noteBreak(end.err)
+	if errors.Is(end.err, errSilent) {
+		a.noteSilence()
+	}
+	return end
+}
+
+// isShuttingDown reports whether a server has said that it stops.
+func isShuttingDown(err error) bool {
+	said, isUnavailable := errors.AsType[*store.UnavailableError](err)
+	stops, _ := errors.AsType[*store.UnavailableError](wire.ErrShuttingDown)
+	return isUnavailable && said.Reason == stops.Reason
 }
 
 // stop ends the term of a run that has ended.
@@ -61,17 +126,17 @@ func (a *attendant) stop() {
 	a.doubt()
 }
 
-// listen opens a stream, and reads it until it fails. lasted is the time from its first message to its last one.
-func (a *attendant) listen(ctx context.Context, sentAt time.Time) (lasted time.Duration, _ error) {
+// listen opens a stream, and reads it until it fails. It gives the stream up if its first message is later than mostLag.
+func (a *attendant) listen(ctx context.Context, req *pb.AttendRequest, mostLag time.Duration) (end streamEnd) {
 	streaming, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	watchdog := timer.AfterFunc(firstMessageTimeout, func() { cancel(errNoFirstMessage) })
 	defer func() { watchdog.Stop() }()
 
 	e := &exchange{isForAttendance: true}
-	stream, err := a.conn.attendStore.Attend(e.begin(streaming), a.request(sentAt))
+	stream, err := a.conn.attendStore.Attend(e.begin(streaming), req)
 	if err != nil {
-		return 0, a.explain(streaming, e, err)
+		return streamEnd{err: a.explain(streaming, e, err), isUnsent: e.isUnsent()}
 	}
 	defer func() {
 		cancel(nil)
@@ -82,18 +147,28 @@ func (a *attendant) listen(ctx context.Context, sentAt time.Time) (lasted time.D
 	for {
 		m, err := stream.Receive()
 		if err != nil {
-			return lasted, a.explain(streaming, e, err)
+			end.err = a.explain(streaming, e, err)
+			end.isUnsent = e.isUnsent()
+			return end
 		}
-		if first.IsZero() {
+		isFirst := !end.hasMessage
+		if isFirst {
 			a.conn.noteAccepted()
+			end.hasMessage = true
 			first = time.Now()
 			sent = sendTime{earliest: e.sentAt()}
 			watchdog.Stop()
 			watchdog = timer.AfterFunc(silenceTimeout, func() { cancel(errSilent) })
 		}
 		watchdog.Reset(silenceTimeout)
-		lasted = time.Since(first)
-		a.noteMessage(m, sent.next(m.GetAge().AsDuration()))
+		end.lasted = time.Since(first)
+		sentAt := sent.next(m.GetAge().AsDuration())
+		if isFirst && time.Since(sentAt) > mostLag {
+			a.noteLastMessage(m, sentAt)
+			end.err = errLate
+			return end
+		}
+		a.noteMessage(m, sentAt)
 	}
 }
 

@@ -22,7 +22,7 @@ func (c *Conn) noteAccepted() {
 // were final, it would end the run, stop a handler, or drop the outcome of a job, which would then run again.
 func (c *Conn) isPassingRefusal(e *exchange, req any, err error) bool {
 	_, isUnauthenticated := errors.AsType[*wire.UnauthenticatedError](err)
-	isOfWorker := e.isForAttendance || isAboutLeases(req)
+	isOfWorker := e.isForAttendance || e.isForRecovery || isAboutLeases(req)
 	if !isUnauthenticated || !isOfWorker || !c.hasRun() {
 		return false
 	}

@@ -53,7 +53,7 @@ func TestWorkerOutlastsOneRefusalOfItsToken(t *testing.T) {
 func TestRevokedTokenEndsTheRunAfterAMinute(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		stop := w.work(w.client, invoice, succeed)
-		for _, call := range []string{"Attend", "ClaimOccurrences", "RecordOccurrences"} {
+		for _, call := range []string{"Attend", "ClaimOccurrences", "ListLeases", "RecordOccurrences"} {
 			w.server.intercept(call, refuseToken)
 		}
 		w.net.reset()

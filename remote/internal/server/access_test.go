@@ -47,6 +47,7 @@ func samples(s countersign.Scope) map[string]proto.Message {
 		"RecordOccurrences":          &pb.RecordOccurrencesRequest{Scope: scope, Records: []*pb.Record{record, record}},
 		"Attend":                     &pb.AttendRequest{Scope: scope, Worker: "w"},
 		"ClaimOccurrences":           &pb.ClaimOccurrencesRequest{Scope: scope, Worker: "w"},
+		"ListLeases":                 &pb.ListLeasesRequest{Scope: scope, Worker: "w"},
 		"RenewOccurrenceLease":       &pb.RenewOccurrenceLeaseRequest{Lease: lease},
 		"CompleteOccurrence":         &pb.CompleteOccurrenceRequest{Lease: lease},
 		"CompleteOccurrences":        &pb.CompleteOccurrencesRequest{Leases: []string{lease}},

@@ -18,8 +18,9 @@ const (
 	// grace is how long a worker's leases outlast its stream. Clients rely on it, so it can never get shorter.
 	grace = 5 * time.Second
 
-	expiryPatience = time.Minute // how long an expiry is tried; by then a lease of the default length has ended anyway
-	expiryPause    = time.Second // between two tries
+	expiryPatience = time.Minute     // how long an expiry is tried; by then a lease of the default length has ended anyway
+	expiryPause    = time.Second     // between two tries
+	leaveTimeout   = 2 * time.Second // how long the database can hold up a server that stops
 )
 
 // attend serves the stream that tells the store that a worker is alive. The jobs of a killed worker are then taken over within
@@ -27,10 +28,10 @@ const (
 //
 // # Steps
 //
-//  1. Make a random id for the stream, and store it in the worker's row. It replaces that of any earlier stream, at any server.
+//  1. Make a random id for the stream, and add it to the worker's row. It replaces the earlier streams of the same process.
 //  2. Send the first message, and then a heartbeat each second, with the cancellations. A heartbeat costs the database nothing.
 //  3. When the stream has ended, for whatever reason, wait five seconds.
-//  4. In one transaction, end the worker's leases and delete its row, but only if that still has the id.
+//  4. In one transaction, take the id out of the row. If it was the last one there, end the worker's leases and delete the row.
 //
 // # Invariants
 //
@@ -40,7 +41,8 @@ const (
 //     hidden the break from it.
 //   - The row alone decides. The worker's other calls go to any server, and this one remembers nothing about them.
 //   - Leaving out step 4 is always safe, because then each lease lasts as long as it was granted. A server that stops does so: its
-//     workers are alive, and may need longer than five seconds to find another one.
+//     workers are alive, and may need longer than five seconds to find another one. It only marks its streams in their rows, so
+//     that they don't count as open once their workers have attended again.
 //
 // # Reasons
 //
@@ -51,7 +53,7 @@ func (c *call) attend(ctx context.Context, m *pb.AttendRequest, send func(*pb.At
 	if err != nil {
 		return err
 	}
-	a := facade.Attendance{Scope: wire.DecodeScope(m.GetScope()), Worker: m.GetWorker(), ID: rand.Text(), SentAt: sentAt}
+	a := facade.Attendance{Scope: wire.DecodeScope(m.GetScope()), Worker: m.GetWorker(), ID: rand.Text(), SentAt: sentAt, Process: m.GetProcess()}
 	if err := c.caller().permit(a.Scope, c.rights...); err != nil {
 		return err
 	}
@@ -66,13 +68,13 @@ func (c *call) attend(ctx context.Context, m *pb.AttendRequest, send func(*pb.At
 
 	err = catch(func() error { return c.db.workers.Attend(ctx, a) })
 	if mayHaveWritten(err) {
-		defer c.spawn(func() { c.expire(c.host, a) })
+		ended := make(chan struct{})
+		defer close(ended)
+		c.spawn(func() { c.depart(c.host, a, ended) }) // now, so that Close waits for it
 	}
 	if err != nil {
 		return err
 	}
-	ctx, leave := c.namesakes.join(ctx, a)
-	defer leave()
 	defer c.keepConfirming(a)()
 	defer c.keepTicking(a.Scope)()
 	return c.sendHeartbeats(ctx, a, send)
@@ -103,6 +105,21 @@ func (c *call) sendHeartbeats(ctx context.Context, a facade.Attendance, send fun
 			return whyEnded(ctx)
 		}
 	}
+}
+
+// depart takes a stream out of its worker's row, when it has ended or its server stops.
+func (s *Server) depart(h *host, a facade.Attendance, ended <-chan struct{}) {
+	select {
+	case <-ended:
+		s.expire(h, a)
+	case <-h.ctx.Done():
+	}
+	if !h.hasStopped() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(h.ctx), leaveTimeout)
+	defer cancel()
+	_ = catch(func() error { return s.db.workers.Leave(ctx, a) }) // after an error it is as if the server had died
 }
 
 // expire is steps 3 and 4. It can repeat the transaction after any error, because of its condition.

@@ -66,6 +66,7 @@ const (
 	occurrences    capability = "occurrences"
 	operations     capability = "operations"
 	attendance     capability = "attendance"
+	recovery       capability = "recovery"
 	events         capability = "events"
 	effectReceipts capability = "effect-receipts"
 )
@@ -74,7 +75,7 @@ func (b backend) has(c capability) bool {
 	switch c {
 	case operations:
 		return b.operations != nil
-	case attendance:
+	case attendance, recovery:
 		return b.workers != nil
 	case events:
 		return b.events != nil
@@ -96,7 +97,7 @@ func (b backend) require(c capability) error {
 func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*pb.ReadCapabilitiesResponse, error) {
 	caller := c.caller()
 	res := &pb.ReadCapabilitiesResponse{Caller: caller.Name}
-	for _, offered := range []capability{occurrences, operations, attendance, events, effectReceipts} {
+	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts} {
 		// A worker that is offered Attend waits for its first message, which would never leave a buffer.
 		isUsable := offered != attendance || c.response.canFlush()
 		if isUsable && c.db.has(offered) {

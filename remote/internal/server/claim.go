@@ -97,9 +97,12 @@ func (c *call) lease(ctx context.Context, req occurrence.ClaimOccurrences) ([]oc
 	if timeout := c.host.server.WriteTimeout; !c.response.liftDeadlines() && timeout > 0 {
 		req.Wait = min(req.Wait, waitBefore(c.receivedAt.Add(timeout)))
 	}
+	ctx, leave := c.streams.claims.join(ctx, workerName{scope: req.Scope, worker: req.Worker})
+	defer leave()
 	jobs, err := c.db.ClaimOccurrences(ctx, req)
-	isStopped := errors.Is(context.Cause(ctx), wire.ErrShuttingDown)
-	if isStopped && errors.Is(err, countersign.ErrRetryable) { // nothing is wrong: the worker's next claim goes to another server
+	cause := context.Cause(ctx)
+	isEnded := errors.Is(cause, wire.ErrShuttingDown) || errors.Is(cause, errClaimGivenUp)
+	if isEnded && errors.Is(err, countersign.ErrRetryable) { // nothing is wrong: the worker claims again, perhaps at another server
 		return nil, nil
 	}
 	return jobs, err

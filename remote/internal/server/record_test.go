@@ -121,7 +121,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 	type narrow struct{ Store }
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
-		all := []string{"occurrences", "operations", "attendance", "events", "effect-receipts"}
+		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts"}
 		for i, c := range []struct {
 			db              Store
 			want            []string
@@ -131,7 +131,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 			{store.Wrap(db), all, true},
 			{embedding{db}, all, false},
 			{store.Wrap(embedding{db}), all, false},
-			{narrow{db}, []string{"occurrences", "attendance"}, false},
+			{narrow{db}, []string{"occurrences", "attendance", "recovery"}, false},
 			{narrow{struct{ Store }{}}, []string{"occurrences"}, false},
 		} {
 			admin := serve(t, c.db).admin(overJSON)
@@ -144,7 +144,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 
 		admin := serve(t, struct{ Store }{}).admin(overJSON)
 		for name, capability := range map[string]string{
-			"Attend": "attendance", "ObserveOccurrences": "operations", "RetryQuarantinedOccurrence": "operations", "CancelOccurrence": "operations",
+			"Attend": "attendance", "ListLeases": "recovery", "ObserveOccurrences": "operations", "RetryQuarantinedOccurrence": "operations", "CancelOccurrence": "operations",
 			"RegisterEventTypes": "events", "AppendEvents": "events", "ReadEvents": "events",
 			"RecordEffectReceipt": "effect-receipts", "GetEffectReceipt": "effect-receipts", "ListReceipts": "effect-receipts",
 		} {

@@ -14,7 +14,8 @@ import (
 // streamCounts limits the long calls of each caller. Each method has its own count, so that waiting claims can't keep a worker from
 // attending again.
 type streamCounts struct {
-	limit int // Options.MaxStreams
+	limit  int           // Options.MaxStreams
+	claims waitingClaims // by worker
 
 	mu   sync.Mutex
 	open map[streamKey]int
@@ -88,7 +89,7 @@ func whyEnded(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	_, isUnauthenticated := errors.AsType[*wire.UnauthenticatedError](cause)
 	_, isDenied := errors.AsType[*wire.DeniedError](cause)
-	isEndedByServer := errors.Is(cause, errNoVerdict) || errors.Is(cause, errNamesakeLeft) || errors.Is(cause, wire.ErrShuttingDown)
+	isEndedByServer := errors.Is(cause, errNoVerdict) || errors.Is(cause, wire.ErrShuttingDown)
 	if isUnauthenticated || isDenied || isEndedByServer {
 		return cause
 	}

@@ -216,6 +216,7 @@ type ReadCapabilitiesResponse struct {
 	// - "occurrences": the calls for triggers and jobs.
 	// - "operations": ObserveOccurrences, RetryQuarantinedOccurrence and CancelOccurrence.
 	// - "attendance": Attend.
+	// - "recovery": ListLeases, and the fields process and outage.
 	// - "events": the calls for events.
 	// - "effect-receipts": the calls for receipts, and the field effect_receipt. Send none without it.
 	Capabilities []string `protobuf:"bytes,1,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
@@ -1172,7 +1173,10 @@ type AttendRequest struct {
 	// The name in the worker's claims.
 	Worker string `protobuf:"bytes,2,opt,name=worker,proto3" json:"worker,omitempty"`
 	// The worker's own time. If it is set, an earlier call that arrives late can't replace this one.
-	SentAt        *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=sent_at,json=sentAt,proto3" json:"sent_at,omitempty"`
+	SentAt *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=sent_at,json=sentAt,proto3" json:"sent_at,omitempty"`
+	// A random id of the worker's process. The stream replaces the earlier ones with this id. Without it, a
+	// stream at a server that has died counts as open for three hours, in which the leases decide.
+	Process       string `protobuf:"bytes,4,opt,name=process,proto3" json:"process,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1226,6 +1230,13 @@ func (x *AttendRequest) GetSentAt() *timestamppb.Timestamp {
 		return x.SentAt
 	}
 	return nil
+}
+
+func (x *AttendRequest) GetProcess() string {
+	if x != nil {
+		return x.Process
+	}
+	return ""
 }
 
 // The first message says that the store knows of the stream. Another one follows at least each second.
@@ -1466,6 +1477,165 @@ func (x *ClaimOccurrencesRequest) GetReportBacklogs() bool {
 	return false
 }
 
+type ListLeasesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The scope of the worker's claims.
+	Scope *Scope `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	// The name in the worker's claims.
+	Worker        string `protobuf:"bytes,2,opt,name=worker,proto3" json:"worker,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLeasesRequest) Reset() {
+	*x = ListLeasesRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLeasesRequest) ProtoMessage() {}
+
+func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLeasesRequest.ProtoReflect.Descriptor instead.
+func (*ListLeasesRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListLeasesRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *ListLeasesRequest) GetWorker() string {
+	if x != nil {
+		return x.Worker
+	}
+	return ""
+}
+
+type ListLeasesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Jobs          []*Leased              `protobuf:"bytes,1,rep,name=jobs,proto3" json:"jobs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListLeasesResponse) Reset() {
+	*x = ListLeasesResponse{}
+	mi := &file_countersign_v1_store_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListLeasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListLeasesResponse) ProtoMessage() {}
+
+func (x *ListLeasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListLeasesResponse.ProtoReflect.Descriptor instead.
+func (*ListLeasesResponse) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ListLeasesResponse) GetJobs() []*Leased {
+	if x != nil {
+		return x.Jobs
+	}
+	return nil
+}
+
+// Leased is one claim of a job that was not settled. Its fields are those of Claimed.
+type Leased struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lease         string                 `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Leased) Reset() {
+	*x = Leased{}
+	mi := &file_countersign_v1_store_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Leased) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Leased) ProtoMessage() {}
+
+func (x *Leased) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Leased.ProtoReflect.Descriptor instead.
+func (*Leased) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *Leased) GetLease() string {
+	if x != nil {
+		return x.Lease
+	}
+	return ""
+}
+
+func (x *Leased) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Leased) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // A Definition has the limits of a trigger in each queue.
 type Definition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1482,7 +1652,7 @@ type Definition struct {
 
 func (x *Definition) Reset() {
 	*x = Definition{}
-	mi := &file_countersign_v1_store_proto_msgTypes[20]
+	mi := &file_countersign_v1_store_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1664,7 @@ func (x *Definition) String() string {
 func (*Definition) ProtoMessage() {}
 
 func (x *Definition) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[20]
+	mi := &file_countersign_v1_store_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1677,7 @@ func (x *Definition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Definition.ProtoReflect.Descriptor instead.
 func (*Definition) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Definition) GetAttempts() int32 {
@@ -1551,7 +1721,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[21]
+	mi := &file_countersign_v1_store_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1563,7 +1733,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[21]
+	mi := &file_countersign_v1_store_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1576,7 +1746,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RateLimit) GetCount() int32 {
@@ -1615,7 +1785,7 @@ type ClaimOccurrencesResponse struct {
 
 func (x *ClaimOccurrencesResponse) Reset() {
 	*x = ClaimOccurrencesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[22]
+	mi := &file_countersign_v1_store_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1627,7 +1797,7 @@ func (x *ClaimOccurrencesResponse) String() string {
 func (*ClaimOccurrencesResponse) ProtoMessage() {}
 
 func (x *ClaimOccurrencesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[22]
+	mi := &file_countersign_v1_store_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1640,7 +1810,7 @@ func (x *ClaimOccurrencesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimOccurrencesResponse.ProtoReflect.Descriptor instead.
 func (*ClaimOccurrencesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{22}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ClaimOccurrencesResponse) GetJobs() []*Claimed {
@@ -1683,7 +1853,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_countersign_v1_store_proto_msgTypes[23]
+	mi := &file_countersign_v1_store_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1695,7 +1865,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[23]
+	mi := &file_countersign_v1_store_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1708,7 +1878,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{23}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Backlog) GetScope() *Scope {
@@ -1785,7 +1955,7 @@ type Claimed struct {
 
 func (x *Claimed) Reset() {
 	*x = Claimed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[24]
+	mi := &file_countersign_v1_store_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1797,7 +1967,7 @@ func (x *Claimed) String() string {
 func (*Claimed) ProtoMessage() {}
 
 func (x *Claimed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[24]
+	mi := &file_countersign_v1_store_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1810,7 +1980,7 @@ func (x *Claimed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claimed.ProtoReflect.Descriptor instead.
 func (*Claimed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{24}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Claimed) GetLease() string {
@@ -1965,7 +2135,7 @@ type RenewOccurrenceLeaseRequest struct {
 
 func (x *RenewOccurrenceLeaseRequest) Reset() {
 	*x = RenewOccurrenceLeaseRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[25]
+	mi := &file_countersign_v1_store_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2147,7 @@ func (x *RenewOccurrenceLeaseRequest) String() string {
 func (*RenewOccurrenceLeaseRequest) ProtoMessage() {}
 
 func (x *RenewOccurrenceLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[25]
+	mi := &file_countersign_v1_store_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2160,7 @@ func (x *RenewOccurrenceLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewOccurrenceLeaseRequest.ProtoReflect.Descriptor instead.
 func (*RenewOccurrenceLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{25}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RenewOccurrenceLeaseRequest) GetLease() string {
@@ -2017,7 +2187,7 @@ type CompleteOccurrenceRequest struct {
 
 func (x *CompleteOccurrenceRequest) Reset() {
 	*x = CompleteOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[26]
+	mi := &file_countersign_v1_store_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2029,7 +2199,7 @@ func (x *CompleteOccurrenceRequest) String() string {
 func (*CompleteOccurrenceRequest) ProtoMessage() {}
 
 func (x *CompleteOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[26]
+	mi := &file_countersign_v1_store_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2042,7 +2212,7 @@ func (x *CompleteOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*CompleteOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{26}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CompleteOccurrenceRequest) GetLease() string {
@@ -2062,7 +2232,7 @@ type CompleteOccurrencesRequest struct {
 
 func (x *CompleteOccurrencesRequest) Reset() {
 	*x = CompleteOccurrencesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[27]
+	mi := &file_countersign_v1_store_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2244,7 @@ func (x *CompleteOccurrencesRequest) String() string {
 func (*CompleteOccurrencesRequest) ProtoMessage() {}
 
 func (x *CompleteOccurrencesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[27]
+	mi := &file_countersign_v1_store_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2257,7 @@ func (x *CompleteOccurrencesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteOccurrencesRequest.ProtoReflect.Descriptor instead.
 func (*CompleteOccurrencesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{27}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CompleteOccurrencesRequest) GetLeases() []string {
@@ -2107,7 +2277,7 @@ type CompleteOccurrencesResponse struct {
 
 func (x *CompleteOccurrencesResponse) Reset() {
 	*x = CompleteOccurrencesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[28]
+	mi := &file_countersign_v1_store_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2119,7 +2289,7 @@ func (x *CompleteOccurrencesResponse) String() string {
 func (*CompleteOccurrencesResponse) ProtoMessage() {}
 
 func (x *CompleteOccurrencesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[28]
+	mi := &file_countersign_v1_store_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2132,7 +2302,7 @@ func (x *CompleteOccurrencesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteOccurrencesResponse.ProtoReflect.Descriptor instead.
 func (*CompleteOccurrencesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{28}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CompleteOccurrencesResponse) GetResults() []*Completion {
@@ -2154,7 +2324,7 @@ type Completion struct {
 
 func (x *Completion) Reset() {
 	*x = Completion{}
-	mi := &file_countersign_v1_store_proto_msgTypes[29]
+	mi := &file_countersign_v1_store_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2166,7 +2336,7 @@ func (x *Completion) String() string {
 func (*Completion) ProtoMessage() {}
 
 func (x *Completion) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[29]
+	mi := &file_countersign_v1_store_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2179,7 +2349,7 @@ func (x *Completion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completion.ProtoReflect.Descriptor instead.
 func (*Completion) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{29}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Completion) GetSettled() *Settled {
@@ -2214,7 +2384,7 @@ type FailOccurrenceRequest struct {
 
 func (x *FailOccurrenceRequest) Reset() {
 	*x = FailOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[30]
+	mi := &file_countersign_v1_store_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2226,7 +2396,7 @@ func (x *FailOccurrenceRequest) String() string {
 func (*FailOccurrenceRequest) ProtoMessage() {}
 
 func (x *FailOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[30]
+	mi := &file_countersign_v1_store_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2239,7 +2409,7 @@ func (x *FailOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*FailOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{30}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FailOccurrenceRequest) GetLease() string {
@@ -2289,14 +2459,16 @@ type ReleaseOccurrenceRequest struct {
 	// this error, and not as scheduled. The attempt still does not count. It is cut after 4 KiB.
 	Failure string `protobuf:"bytes,4,opt,name=failure,proto3" json:"failure,omitempty"`
 	// Nobody knows whether the job has had its effect. Operators see it as in doubt, whatever failure says.
-	InDoubt       bool `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
+	InDoubt bool `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
+	// The job's function could not begin, because a store was unavailable. Then the delay never counts.
+	Outage        bool `protobuf:"varint,6,opt,name=outage,proto3" json:"outage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseOccurrenceRequest) Reset() {
 	*x = ReleaseOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[31]
+	mi := &file_countersign_v1_store_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2480,7 @@ func (x *ReleaseOccurrenceRequest) String() string {
 func (*ReleaseOccurrenceRequest) ProtoMessage() {}
 
 func (x *ReleaseOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[31]
+	mi := &file_countersign_v1_store_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2493,7 @@ func (x *ReleaseOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{31}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ReleaseOccurrenceRequest) GetLease() string {
@@ -2359,6 +2531,13 @@ func (x *ReleaseOccurrenceRequest) GetInDoubt() bool {
 	return false
 }
 
+func (x *ReleaseOccurrenceRequest) GetOutage() bool {
+	if x != nil {
+		return x.Outage
+	}
+	return false
+}
+
 // Settled is what has become of a job.
 type Settled struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2376,7 +2555,7 @@ type Settled struct {
 
 func (x *Settled) Reset() {
 	*x = Settled{}
-	mi := &file_countersign_v1_store_proto_msgTypes[32]
+	mi := &file_countersign_v1_store_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2567,7 @@ func (x *Settled) String() string {
 func (*Settled) ProtoMessage() {}
 
 func (x *Settled) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[32]
+	mi := &file_countersign_v1_store_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2580,7 @@ func (x *Settled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settled.ProtoReflect.Descriptor instead.
 func (*Settled) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{32}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Settled) GetState() string {
@@ -2445,7 +2624,7 @@ type GetOccurrenceRequest struct {
 
 func (x *GetOccurrenceRequest) Reset() {
 	*x = GetOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[33]
+	mi := &file_countersign_v1_store_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2457,7 +2636,7 @@ func (x *GetOccurrenceRequest) String() string {
 func (*GetOccurrenceRequest) ProtoMessage() {}
 
 func (x *GetOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[33]
+	mi := &file_countersign_v1_store_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2470,7 +2649,7 @@ func (x *GetOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*GetOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{33}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GetOccurrenceRequest) GetScope() *Scope {
@@ -2555,7 +2734,7 @@ type Occurrence struct {
 
 func (x *Occurrence) Reset() {
 	*x = Occurrence{}
-	mi := &file_countersign_v1_store_proto_msgTypes[34]
+	mi := &file_countersign_v1_store_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2746,7 @@ func (x *Occurrence) String() string {
 func (*Occurrence) ProtoMessage() {}
 
 func (x *Occurrence) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[34]
+	mi := &file_countersign_v1_store_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2759,7 @@ func (x *Occurrence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Occurrence.ProtoReflect.Descriptor instead.
 func (*Occurrence) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{34}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Occurrence) GetScope() *Scope {
@@ -2812,7 +2991,7 @@ type Act struct {
 
 func (x *Act) Reset() {
 	*x = Act{}
-	mi := &file_countersign_v1_store_proto_msgTypes[35]
+	mi := &file_countersign_v1_store_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +3003,7 @@ func (x *Act) String() string {
 func (*Act) ProtoMessage() {}
 
 func (x *Act) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[35]
+	mi := &file_countersign_v1_store_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +3016,7 @@ func (x *Act) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Act.ProtoReflect.Descriptor instead.
 func (*Act) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{35}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Act) GetOperator() string {
@@ -2874,7 +3053,7 @@ type ObserveOccurrencesRequest struct {
 
 func (x *ObserveOccurrencesRequest) Reset() {
 	*x = ObserveOccurrencesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[36]
+	mi := &file_countersign_v1_store_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2886,7 +3065,7 @@ func (x *ObserveOccurrencesRequest) String() string {
 func (*ObserveOccurrencesRequest) ProtoMessage() {}
 
 func (x *ObserveOccurrencesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[36]
+	mi := &file_countersign_v1_store_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2899,7 +3078,7 @@ func (x *ObserveOccurrencesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveOccurrencesRequest.ProtoReflect.Descriptor instead.
 func (*ObserveOccurrencesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{36}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ObserveOccurrencesRequest) GetScope() *Scope {
@@ -2935,7 +3114,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_countersign_v1_store_proto_msgTypes[37]
+	mi := &file_countersign_v1_store_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2947,7 +3126,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[37]
+	mi := &file_countersign_v1_store_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2960,7 +3139,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{37}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Snapshot) GetNow() *timestamppb.Timestamp {
@@ -2989,7 +3168,7 @@ type RetryQuarantinedOccurrenceRequest struct {
 
 func (x *RetryQuarantinedOccurrenceRequest) Reset() {
 	*x = RetryQuarantinedOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[38]
+	mi := &file_countersign_v1_store_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3001,7 +3180,7 @@ func (x *RetryQuarantinedOccurrenceRequest) String() string {
 func (*RetryQuarantinedOccurrenceRequest) ProtoMessage() {}
 
 func (x *RetryQuarantinedOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[38]
+	mi := &file_countersign_v1_store_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3014,7 +3193,7 @@ func (x *RetryQuarantinedOccurrenceRequest) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use RetryQuarantinedOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*RetryQuarantinedOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{38}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RetryQuarantinedOccurrenceRequest) GetScope() *Scope {
@@ -3050,7 +3229,7 @@ type CancelOccurrenceRequest struct {
 
 func (x *CancelOccurrenceRequest) Reset() {
 	*x = CancelOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[39]
+	mi := &file_countersign_v1_store_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3241,7 @@ func (x *CancelOccurrenceRequest) String() string {
 func (*CancelOccurrenceRequest) ProtoMessage() {}
 
 func (x *CancelOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[39]
+	mi := &file_countersign_v1_store_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3254,7 @@ func (x *CancelOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*CancelOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{39}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CancelOccurrenceRequest) GetScope() *Scope {
@@ -3113,7 +3292,7 @@ type EventType struct {
 
 func (x *EventType) Reset() {
 	*x = EventType{}
-	mi := &file_countersign_v1_store_proto_msgTypes[40]
+	mi := &file_countersign_v1_store_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3125,7 +3304,7 @@ func (x *EventType) String() string {
 func (*EventType) ProtoMessage() {}
 
 func (x *EventType) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[40]
+	mi := &file_countersign_v1_store_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3138,7 +3317,7 @@ func (x *EventType) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventType.ProtoReflect.Descriptor instead.
 func (*EventType) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{40}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *EventType) GetId() string {
@@ -3174,7 +3353,7 @@ type RegisterEventTypesRequest struct {
 
 func (x *RegisterEventTypesRequest) Reset() {
 	*x = RegisterEventTypesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[41]
+	mi := &file_countersign_v1_store_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3186,7 +3365,7 @@ func (x *RegisterEventTypesRequest) String() string {
 func (*RegisterEventTypesRequest) ProtoMessage() {}
 
 func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[41]
+	mi := &file_countersign_v1_store_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3199,7 +3378,7 @@ func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesRequest.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{41}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RegisterEventTypesRequest) GetEventStore() string {
@@ -3228,7 +3407,7 @@ type RegisterEventTypesResponse struct {
 
 func (x *RegisterEventTypesResponse) Reset() {
 	*x = RegisterEventTypesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[42]
+	mi := &file_countersign_v1_store_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3419,7 @@ func (x *RegisterEventTypesResponse) String() string {
 func (*RegisterEventTypesResponse) ProtoMessage() {}
 
 func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[42]
+	mi := &file_countersign_v1_store_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3432,7 @@ func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesResponse.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{42}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RegisterEventTypesResponse) GetRevision() uint64 {
@@ -3299,7 +3478,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_countersign_v1_store_proto_msgTypes[43]
+	mi := &file_countersign_v1_store_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3490,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[43]
+	mi := &file_countersign_v1_store_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3503,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{43}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Event) GetType() string {
@@ -3429,7 +3608,7 @@ type Tag struct {
 
 func (x *Tag) Reset() {
 	*x = Tag{}
-	mi := &file_countersign_v1_store_proto_msgTypes[44]
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3620,7 @@ func (x *Tag) String() string {
 func (*Tag) ProtoMessage() {}
 
 func (x *Tag) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[44]
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3633,7 @@ func (x *Tag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tag.ProtoReflect.Descriptor instead.
 func (*Tag) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{44}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Tag) GetName() string {
@@ -3498,7 +3677,7 @@ type ConcurrencyScope struct {
 
 func (x *ConcurrencyScope) Reset() {
 	*x = ConcurrencyScope{}
-	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3689,7 @@ func (x *ConcurrencyScope) String() string {
 func (*ConcurrencyScope) ProtoMessage() {}
 
 func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3702,7 @@ func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcurrencyScope.ProtoReflect.Descriptor instead.
 func (*ConcurrencyScope) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{45}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConcurrencyScope) GetLabel() string {
@@ -3637,7 +3816,7 @@ type AppendEventsRequest struct {
 
 func (x *AppendEventsRequest) Reset() {
 	*x = AppendEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3649,7 +3828,7 @@ func (x *AppendEventsRequest) String() string {
 func (*AppendEventsRequest) ProtoMessage() {}
 
 func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3662,7 +3841,7 @@ func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsRequest.ProtoReflect.Descriptor instead.
 func (*AppendEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{46}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AppendEventsRequest) GetNamespace() *Namespace {
@@ -3726,7 +3905,7 @@ type EffectReceipt struct {
 
 func (x *EffectReceipt) Reset() {
 	*x = EffectReceipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3917,7 @@ func (x *EffectReceipt) String() string {
 func (*EffectReceipt) ProtoMessage() {}
 
 func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3930,7 @@ func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectReceipt.ProtoReflect.Descriptor instead.
 func (*EffectReceipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *EffectReceipt) GetOccurrence() string {
@@ -3809,7 +3988,7 @@ type AppendEventsResponse struct {
 
 func (x *AppendEventsResponse) Reset() {
 	*x = AppendEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3821,7 +4000,7 @@ func (x *AppendEventsResponse) String() string {
 func (*AppendEventsResponse) ProtoMessage() {}
 
 func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3834,7 +4013,7 @@ func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsResponse.ProtoReflect.Descriptor instead.
 func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AppendEventsResponse) GetSequence() string {
@@ -3904,7 +4083,7 @@ type Filter struct {
 
 func (x *Filter) Reset() {
 	*x = Filter{}
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3916,7 +4095,7 @@ func (x *Filter) String() string {
 func (*Filter) ProtoMessage() {}
 
 func (x *Filter) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3929,7 +4108,7 @@ func (x *Filter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filter.ProtoReflect.Descriptor instead.
 func (*Filter) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Filter) GetSource() string {
@@ -4001,7 +4180,7 @@ type ReadEventsRequest struct {
 
 func (x *ReadEventsRequest) Reset() {
 	*x = ReadEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4192,7 @@ func (x *ReadEventsRequest) String() string {
 func (*ReadEventsRequest) ProtoMessage() {}
 
 func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4205,7 @@ func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsRequest.ProtoReflect.Descriptor instead.
 func (*ReadEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReadEventsRequest) GetNamespace() *Namespace {
@@ -4095,7 +4274,7 @@ type ReadEventsResponse struct {
 
 func (x *ReadEventsResponse) Reset() {
 	*x = ReadEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4286,7 @@ func (x *ReadEventsResponse) String() string {
 func (*ReadEventsResponse) ProtoMessage() {}
 
 func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4299,7 @@ func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsResponse.ProtoReflect.Descriptor instead.
 func (*ReadEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReadEventsResponse) GetEvents() []*RecordedEvent {
@@ -4171,7 +4350,7 @@ type RecordedEvent struct {
 
 func (x *RecordedEvent) Reset() {
 	*x = RecordedEvent{}
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4362,7 @@ func (x *RecordedEvent) String() string {
 func (*RecordedEvent) ProtoMessage() {}
 
 func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4375,7 @@ func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedEvent.ProtoReflect.Descriptor instead.
 func (*RecordedEvent) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RecordedEvent) GetNumber() uint64 {
@@ -4234,7 +4413,7 @@ type RecordEffectReceiptRequest struct {
 
 func (x *RecordEffectReceiptRequest) Reset() {
 	*x = RecordEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4425,7 @@ func (x *RecordEffectReceiptRequest) String() string {
 func (*RecordEffectReceiptRequest) ProtoMessage() {}
 
 func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4438,7 @@ func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*RecordEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RecordEffectReceiptRequest) GetNamespace() *Namespace {
@@ -4304,7 +4483,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4316,7 +4495,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4329,7 +4508,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Step) GetWorker() string {
@@ -4364,7 +4543,7 @@ type GetEffectReceiptRequest struct {
 
 func (x *GetEffectReceiptRequest) Reset() {
 	*x = GetEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4376,7 +4555,7 @@ func (x *GetEffectReceiptRequest) String() string {
 func (*GetEffectReceiptRequest) ProtoMessage() {}
 
 func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4389,7 +4568,7 @@ func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetEffectReceiptRequest) GetNamespace() *Namespace {
@@ -4424,7 +4603,7 @@ type ReceiptResult struct {
 
 func (x *ReceiptResult) Reset() {
 	*x = ReceiptResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4615,7 @@ func (x *ReceiptResult) String() string {
 func (*ReceiptResult) ProtoMessage() {}
 
 func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4628,7 @@ func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptResult.ProtoReflect.Descriptor instead.
 func (*ReceiptResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReceiptResult) GetReceipt() *Receipt {
@@ -4476,7 +4655,7 @@ type ListReceiptsRequest struct {
 
 func (x *ListReceiptsRequest) Reset() {
 	*x = ListReceiptsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4667,7 @@ func (x *ListReceiptsRequest) String() string {
 func (*ListReceiptsRequest) ProtoMessage() {}
 
 func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4680,7 @@ func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListReceiptsRequest) GetNamespace() *Namespace {
@@ -4527,7 +4706,7 @@ type ListReceiptsResponse struct {
 
 func (x *ListReceiptsResponse) Reset() {
 	*x = ListReceiptsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4718,7 @@ func (x *ListReceiptsResponse) String() string {
 func (*ListReceiptsResponse) ProtoMessage() {}
 
 func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4731,7 @@ func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListReceiptsResponse) GetReceipts() []*Receipt {
@@ -4588,7 +4767,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4600,7 +4779,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4613,7 +4792,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Receipt) GetNamespace() *Namespace {
@@ -4755,7 +4934,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4767,7 +4946,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4780,7 +4959,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Error) GetKind() string {
@@ -5239,7 +5418,7 @@ type Error_NoDetails struct {
 
 func (x *Error_NoDetails) Reset() {
 	*x = Error_NoDetails{}
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5251,7 +5430,7 @@ func (x *Error_NoDetails) String() string {
 func (*Error_NoDetails) ProtoMessage() {}
 
 func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5264,7 +5443,7 @@ func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_NoDetails.ProtoReflect.Descriptor instead.
 func (*Error_NoDetails) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 0}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 0}
 }
 
 type Error_Denied struct {
@@ -5280,7 +5459,7 @@ type Error_Denied struct {
 
 func (x *Error_Denied) Reset() {
 	*x = Error_Denied{}
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5292,7 +5471,7 @@ func (x *Error_Denied) String() string {
 func (*Error_Denied) ProtoMessage() {}
 
 func (x *Error_Denied) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5305,7 +5484,7 @@ func (x *Error_Denied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Denied.ProtoReflect.Descriptor instead.
 func (*Error_Denied) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 1}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 1}
 }
 
 func (x *Error_Denied) GetCaller() string {
@@ -5338,7 +5517,7 @@ type Error_Unsupported struct {
 
 func (x *Error_Unsupported) Reset() {
 	*x = Error_Unsupported{}
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5529,7 @@ func (x *Error_Unsupported) String() string {
 func (*Error_Unsupported) ProtoMessage() {}
 
 func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5542,7 @@ func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unsupported.ProtoReflect.Descriptor instead.
 func (*Error_Unsupported) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 2}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 2}
 }
 
 func (x *Error_Unsupported) GetCapability() string {
@@ -5385,7 +5564,7 @@ type Error_Malformed struct {
 
 func (x *Error_Malformed) Reset() {
 	*x = Error_Malformed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5397,7 +5576,7 @@ func (x *Error_Malformed) String() string {
 func (*Error_Malformed) ProtoMessage() {}
 
 func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5410,7 +5589,7 @@ func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Malformed.ProtoReflect.Descriptor instead.
 func (*Error_Malformed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 3}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 3}
 }
 
 func (x *Error_Malformed) GetField() string {
@@ -5440,7 +5619,7 @@ type Error_Limit struct {
 
 func (x *Error_Limit) Reset() {
 	*x = Error_Limit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5452,7 +5631,7 @@ func (x *Error_Limit) String() string {
 func (*Error_Limit) ProtoMessage() {}
 
 func (x *Error_Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5465,7 +5644,7 @@ func (x *Error_Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Limit.ProtoReflect.Descriptor instead.
 func (*Error_Limit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 4}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 4}
 }
 
 func (x *Error_Limit) GetField() string {
@@ -5505,7 +5684,7 @@ type Error_Busy struct {
 
 func (x *Error_Busy) Reset() {
 	*x = Error_Busy{}
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5517,7 +5696,7 @@ func (x *Error_Busy) String() string {
 func (*Error_Busy) ProtoMessage() {}
 
 func (x *Error_Busy) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5530,7 +5709,7 @@ func (x *Error_Busy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Busy.ProtoReflect.Descriptor instead.
 func (*Error_Busy) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 5}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 5}
 }
 
 func (x *Error_Busy) GetWaited() *durationpb.Duration {
@@ -5549,7 +5728,7 @@ type Error_Unavailable struct {
 
 func (x *Error_Unavailable) Reset() {
 	*x = Error_Unavailable{}
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5561,7 +5740,7 @@ func (x *Error_Unavailable) String() string {
 func (*Error_Unavailable) ProtoMessage() {}
 
 func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5574,7 +5753,7 @@ func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unavailable.ProtoReflect.Descriptor instead.
 func (*Error_Unavailable) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 6}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 6}
 }
 
 func (x *Error_Unavailable) GetReason() string {
@@ -5596,7 +5775,7 @@ type Error_BadSchema struct {
 
 func (x *Error_BadSchema) Reset() {
 	*x = Error_BadSchema{}
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5608,7 +5787,7 @@ func (x *Error_BadSchema) String() string {
 func (*Error_BadSchema) ProtoMessage() {}
 
 func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5621,7 +5800,7 @@ func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_BadSchema.ProtoReflect.Descriptor instead.
 func (*Error_BadSchema) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 7}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 7}
 }
 
 func (x *Error_BadSchema) GetId() string {
@@ -5656,7 +5835,7 @@ type Error_Compliance struct {
 
 func (x *Error_Compliance) Reset() {
 	*x = Error_Compliance{}
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5847,7 @@ func (x *Error_Compliance) String() string {
 func (*Error_Compliance) ProtoMessage() {}
 
 func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5860,7 @@ func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Compliance.ProtoReflect.Descriptor instead.
 func (*Error_Compliance) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 8}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 8}
 }
 
 func (x *Error_Compliance) GetTrigger() string {
@@ -5708,7 +5887,7 @@ type Error_UnknownTrigger struct {
 
 func (x *Error_UnknownTrigger) Reset() {
 	*x = Error_UnknownTrigger{}
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5899,7 @@ func (x *Error_UnknownTrigger) String() string {
 func (*Error_UnknownTrigger) ProtoMessage() {}
 
 func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5912,7 @@ func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_UnknownTrigger.ProtoReflect.Descriptor instead.
 func (*Error_UnknownTrigger) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 9}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 9}
 }
 
 func (x *Error_UnknownTrigger) GetEventStore() string {
@@ -5760,7 +5939,7 @@ type Error_IdConflict struct {
 
 func (x *Error_IdConflict) Reset() {
 	*x = Error_IdConflict{}
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5772,7 +5951,7 @@ func (x *Error_IdConflict) String() string {
 func (*Error_IdConflict) ProtoMessage() {}
 
 func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5785,7 +5964,7 @@ func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_IdConflict.ProtoReflect.Descriptor instead.
 func (*Error_IdConflict) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 10}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 10}
 }
 
 func (x *Error_IdConflict) GetTrigger() string {
@@ -5813,7 +5992,7 @@ type Error_PayloadInvalid struct {
 
 func (x *Error_PayloadInvalid) Reset() {
 	*x = Error_PayloadInvalid{}
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5825,7 +6004,7 @@ func (x *Error_PayloadInvalid) String() string {
 func (*Error_PayloadInvalid) ProtoMessage() {}
 
 func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5838,7 +6017,7 @@ func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadInvalid.ProtoReflect.Descriptor instead.
 func (*Error_PayloadInvalid) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 11}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 11}
 }
 
 func (x *Error_PayloadInvalid) GetTrigger() string {
@@ -5875,7 +6054,7 @@ type Error_PayloadViolation struct {
 
 func (x *Error_PayloadViolation) Reset() {
 	*x = Error_PayloadViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5887,7 +6066,7 @@ func (x *Error_PayloadViolation) String() string {
 func (*Error_PayloadViolation) ProtoMessage() {}
 
 func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5900,7 +6079,7 @@ func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadViolation.ProtoReflect.Descriptor instead.
 func (*Error_PayloadViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 12}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 12}
 }
 
 func (x *Error_PayloadViolation) GetPointer() string {
@@ -5934,7 +6113,7 @@ type Error_OccurrenceState struct {
 
 func (x *Error_OccurrenceState) Reset() {
 	*x = Error_OccurrenceState{}
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5946,7 +6125,7 @@ func (x *Error_OccurrenceState) String() string {
 func (*Error_OccurrenceState) ProtoMessage() {}
 
 func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5959,7 +6138,7 @@ func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_OccurrenceState.ProtoReflect.Descriptor instead.
 func (*Error_OccurrenceState) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 13}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 13}
 }
 
 func (x *Error_OccurrenceState) GetId() string {
@@ -5989,7 +6168,7 @@ type Error_LeaseLost struct {
 
 func (x *Error_LeaseLost) Reset() {
 	*x = Error_LeaseLost{}
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6001,7 +6180,7 @@ func (x *Error_LeaseLost) String() string {
 func (*Error_LeaseLost) ProtoMessage() {}
 
 func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6014,7 +6193,7 @@ func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_LeaseLost.ProtoReflect.Descriptor instead.
 func (*Error_LeaseLost) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 14}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 14}
 }
 
 func (x *Error_LeaseLost) GetLease() string {
@@ -6051,7 +6230,7 @@ type Error_GivenUp struct {
 
 func (x *Error_GivenUp) Reset() {
 	*x = Error_GivenUp{}
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6063,7 +6242,7 @@ func (x *Error_GivenUp) String() string {
 func (*Error_GivenUp) ProtoMessage() {}
 
 func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6076,7 +6255,7 @@ func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_GivenUp.ProtoReflect.Descriptor instead.
 func (*Error_GivenUp) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 15}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 15}
 }
 
 func (x *Error_GivenUp) GetId() string {
@@ -6109,7 +6288,7 @@ type Error_Violations struct {
 
 func (x *Error_Violations) Reset() {
 	*x = Error_Violations{}
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6121,7 +6300,7 @@ func (x *Error_Violations) String() string {
 func (*Error_Violations) ProtoMessage() {}
 
 func (x *Error_Violations) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6134,7 +6313,7 @@ func (x *Error_Violations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Violations.ProtoReflect.Descriptor instead.
 func (*Error_Violations) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 16}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 16}
 }
 
 func (x *Error_Violations) GetViolations() []*Error_EventViolation {
@@ -6167,7 +6346,7 @@ type Error_EventViolation struct {
 
 func (x *Error_EventViolation) Reset() {
 	*x = Error_EventViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6179,7 +6358,7 @@ func (x *Error_EventViolation) String() string {
 func (*Error_EventViolation) ProtoMessage() {}
 
 func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6192,7 +6371,7 @@ func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_EventViolation.ProtoReflect.Descriptor instead.
 func (*Error_EventViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 17}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 17}
 }
 
 func (x *Error_EventViolation) GetEvent() int32 {
@@ -6274,7 +6453,7 @@ type Error_ScopesViolated struct {
 
 func (x *Error_ScopesViolated) Reset() {
 	*x = Error_ScopesViolated{}
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6286,7 +6465,7 @@ func (x *Error_ScopesViolated) String() string {
 func (*Error_ScopesViolated) ProtoMessage() {}
 
 func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6299,7 +6478,7 @@ func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopesViolated.ProtoReflect.Descriptor instead.
 func (*Error_ScopesViolated) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 18}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 18}
 }
 
 func (x *Error_ScopesViolated) GetViolations() []*Error_ScopeViolation {
@@ -6322,7 +6501,7 @@ type Error_ScopeViolation struct {
 
 func (x *Error_ScopeViolation) Reset() {
 	*x = Error_ScopeViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6334,7 +6513,7 @@ func (x *Error_ScopeViolation) String() string {
 func (*Error_ScopeViolation) ProtoMessage() {}
 
 func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6347,7 +6526,7 @@ func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopeViolation.ProtoReflect.Descriptor instead.
 func (*Error_ScopeViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 19}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 19}
 }
 
 func (x *Error_ScopeViolation) GetScope() *ConcurrencyScope {
@@ -6385,7 +6564,7 @@ type Error_SequenceMismatch struct {
 
 func (x *Error_SequenceMismatch) Reset() {
 	*x = Error_SequenceMismatch{}
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6397,7 +6576,7 @@ func (x *Error_SequenceMismatch) String() string {
 func (*Error_SequenceMismatch) ProtoMessage() {}
 
 func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6410,7 +6589,7 @@ func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_SequenceMismatch.ProtoReflect.Descriptor instead.
 func (*Error_SequenceMismatch) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 20}
 }
 
 func (x *Error_SequenceMismatch) GetNamespace() *Namespace {
@@ -6452,7 +6631,7 @@ type Error_ReceiptKey struct {
 
 func (x *Error_ReceiptKey) Reset() {
 	*x = Error_ReceiptKey{}
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6464,7 +6643,7 @@ func (x *Error_ReceiptKey) String() string {
 func (*Error_ReceiptKey) ProtoMessage() {}
 
 func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6477,7 +6656,7 @@ func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ReceiptKey.ProtoReflect.Descriptor instead.
 func (*Error_ReceiptKey) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60, 21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 21}
 }
 
 func (x *Error_ReceiptKey) GetNamespace() *Namespace {
@@ -6593,11 +6772,12 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\bRecorded\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\x10already_recorded\x18\x02 \x01(\bR\x0falreadyRecorded\x12+\n" +
-	"\x05error\x18\x03 \x01(\v2\x15.countersign.v1.ErrorR\x05error\"\x89\x01\n" +
+	"\x05error\x18\x03 \x01(\v2\x15.countersign.v1.ErrorR\x05error\"\xa3\x01\n" +
 	"\rAttendRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\x123\n" +
-	"\asent_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x06sentAt\"\x80\x01\n" +
+	"\asent_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x06sentAt\x12\x18\n" +
+	"\aprocess\x18\x04 \x01(\tR\aprocess\"\x80\x01\n" +
 	"\x0eAttendResponse\x12A\n" +
 	"\tcancelled\x18\x01 \x03(\v2#.countersign.v1.CancelledOccurrenceR\tcancelled\x12+\n" +
 	"\x03age\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03age\"j\n" +
@@ -6617,7 +6797,16 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x0freport_backlogs\x18\t \x01(\bR\x0ereportBacklogs\x1aZ\n" +
 	"\x10DefinitionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.countersign.v1.DefinitionR\x05value:\x028\x01\"\x9f\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.countersign.v1.DefinitionR\x05value:\x028\x01\"X\n" +
+	"\x11ListLeasesRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
+	"\x06worker\x18\x02 \x01(\tR\x06worker\"@\n" +
+	"\x12ListLeasesResponse\x12*\n" +
+	"\x04jobs\x18\x01 \x03(\v2\x16.countersign.v1.LeasedR\x04jobs\"D\n" +
+	"\x06Leased\x12\x14\n" +
+	"\x05lease\x18\x01 \x01(\tR\x05lease\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\x9f\x01\n" +
 	"\n" +
 	"Definition\x12\x1a\n" +
 	"\battempts\x18\x01 \x01(\x05R\battempts\x12 \n" +
@@ -6684,13 +6873,14 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x14\n" +
 	"\x05never\x18\x03 \x01(\bR\x05never\x12/\n" +
 	"\x05delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x12\n" +
-	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xc8\x01\n" +
+	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xe0\x01\n" +
 	"\x18ReleaseOccurrenceRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12/\n" +
 	"\x05delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x120\n" +
 	"\x05until\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x18\n" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x19\n" +
-	"\bin_doubt\x18\x05 \x01(\bR\ainDoubt\"\xa9\x01\n" +
+	"\bin_doubt\x18\x05 \x01(\bR\ainDoubt\x12\x16\n" +
+	"\x06outage\x18\x06 \x01(\bR\x06outage\"\xa9\x01\n" +
 	"\aSettled\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12;\n" +
@@ -7044,7 +7234,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"occurrence\x18\x02 \x01(\tR\n" +
 	"occurrence\x12\x16\n" +
 	"\x06effect\x18\x03 \x01(\tR\x06effectB\t\n" +
-	"\adetails2\xab\x10\n" +
+	"\adetails2\x80\x11\n" +
 	"\x05Store\x12e\n" +
 	"\x10ReadCapabilities\x12'.countersign.v1.ReadCapabilitiesRequest\x1a(.countersign.v1.ReadCapabilitiesResponse\x12e\n" +
 	"\x10RegisterTriggers\x12'.countersign.v1.RegisterTriggersRequest\x1a(.countersign.v1.RegisterTriggersResponse\x12Y\n" +
@@ -7052,7 +7242,9 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x10RecordOccurrence\x12'.countersign.v1.RecordOccurrenceRequest\x1a(.countersign.v1.RecordOccurrenceResponse\x12h\n" +
 	"\x11RecordOccurrences\x12(.countersign.v1.RecordOccurrencesRequest\x1a).countersign.v1.RecordOccurrencesResponse\x12I\n" +
 	"\x06Attend\x12\x1d.countersign.v1.AttendRequest\x1a\x1e.countersign.v1.AttendResponse0\x01\x12e\n" +
-	"\x10ClaimOccurrences\x12'.countersign.v1.ClaimOccurrencesRequest\x1a(.countersign.v1.ClaimOccurrencesResponse\x12\\\n" +
+	"\x10ClaimOccurrences\x12'.countersign.v1.ClaimOccurrencesRequest\x1a(.countersign.v1.ClaimOccurrencesResponse\x12S\n" +
+	"\n" +
+	"ListLeases\x12!.countersign.v1.ListLeasesRequest\x1a\".countersign.v1.ListLeasesResponse\x12\\\n" +
 	"\x14RenewOccurrenceLease\x12+.countersign.v1.RenewOccurrenceLeaseRequest\x1a\x17.countersign.v1.Settled\x12X\n" +
 	"\x12CompleteOccurrence\x12).countersign.v1.CompleteOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12n\n" +
 	"\x13CompleteOccurrences\x12*.countersign.v1.CompleteOccurrencesRequest\x1a+.countersign.v1.CompleteOccurrencesResponse\x12P\n" +
@@ -7082,7 +7274,7 @@ func file_countersign_v1_store_proto_rawDescGZIP() []byte {
 	return file_countersign_v1_store_proto_rawDescData
 }
 
-var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_countersign_v1_store_proto_goTypes = []any{
 	(*Scope)(nil),                             // 0: countersign.v1.Scope
 	(*Namespace)(nil),                         // 1: countersign.v1.Namespace
@@ -7104,248 +7296,255 @@ var file_countersign_v1_store_proto_goTypes = []any{
 	(*AttendResponse)(nil),                    // 17: countersign.v1.AttendResponse
 	(*CancelledOccurrence)(nil),               // 18: countersign.v1.CancelledOccurrence
 	(*ClaimOccurrencesRequest)(nil),           // 19: countersign.v1.ClaimOccurrencesRequest
-	(*Definition)(nil),                        // 20: countersign.v1.Definition
-	(*RateLimit)(nil),                         // 21: countersign.v1.RateLimit
-	(*ClaimOccurrencesResponse)(nil),          // 22: countersign.v1.ClaimOccurrencesResponse
-	(*Backlog)(nil),                           // 23: countersign.v1.Backlog
-	(*Claimed)(nil),                           // 24: countersign.v1.Claimed
-	(*RenewOccurrenceLeaseRequest)(nil),       // 25: countersign.v1.RenewOccurrenceLeaseRequest
-	(*CompleteOccurrenceRequest)(nil),         // 26: countersign.v1.CompleteOccurrenceRequest
-	(*CompleteOccurrencesRequest)(nil),        // 27: countersign.v1.CompleteOccurrencesRequest
-	(*CompleteOccurrencesResponse)(nil),       // 28: countersign.v1.CompleteOccurrencesResponse
-	(*Completion)(nil),                        // 29: countersign.v1.Completion
-	(*FailOccurrenceRequest)(nil),             // 30: countersign.v1.FailOccurrenceRequest
-	(*ReleaseOccurrenceRequest)(nil),          // 31: countersign.v1.ReleaseOccurrenceRequest
-	(*Settled)(nil),                           // 32: countersign.v1.Settled
-	(*GetOccurrenceRequest)(nil),              // 33: countersign.v1.GetOccurrenceRequest
-	(*Occurrence)(nil),                        // 34: countersign.v1.Occurrence
-	(*Act)(nil),                               // 35: countersign.v1.Act
-	(*ObserveOccurrencesRequest)(nil),         // 36: countersign.v1.ObserveOccurrencesRequest
-	(*Snapshot)(nil),                          // 37: countersign.v1.Snapshot
-	(*RetryQuarantinedOccurrenceRequest)(nil), // 38: countersign.v1.RetryQuarantinedOccurrenceRequest
-	(*CancelOccurrenceRequest)(nil),           // 39: countersign.v1.CancelOccurrenceRequest
-	(*EventType)(nil),                         // 40: countersign.v1.EventType
-	(*RegisterEventTypesRequest)(nil),         // 41: countersign.v1.RegisterEventTypesRequest
-	(*RegisterEventTypesResponse)(nil),        // 42: countersign.v1.RegisterEventTypesResponse
-	(*Event)(nil),                             // 43: countersign.v1.Event
-	(*Tag)(nil),                               // 44: countersign.v1.Tag
-	(*ConcurrencyScope)(nil),                  // 45: countersign.v1.ConcurrencyScope
-	(*AppendEventsRequest)(nil),               // 46: countersign.v1.AppendEventsRequest
-	(*EffectReceipt)(nil),                     // 47: countersign.v1.EffectReceipt
-	(*AppendEventsResponse)(nil),              // 48: countersign.v1.AppendEventsResponse
-	(*Filter)(nil),                            // 49: countersign.v1.Filter
-	(*ReadEventsRequest)(nil),                 // 50: countersign.v1.ReadEventsRequest
-	(*ReadEventsResponse)(nil),                // 51: countersign.v1.ReadEventsResponse
-	(*RecordedEvent)(nil),                     // 52: countersign.v1.RecordedEvent
-	(*RecordEffectReceiptRequest)(nil),        // 53: countersign.v1.RecordEffectReceiptRequest
-	(*Step)(nil),                              // 54: countersign.v1.Step
-	(*GetEffectReceiptRequest)(nil),           // 55: countersign.v1.GetEffectReceiptRequest
-	(*ReceiptResult)(nil),                     // 56: countersign.v1.ReceiptResult
-	(*ListReceiptsRequest)(nil),               // 57: countersign.v1.ListReceiptsRequest
-	(*ListReceiptsResponse)(nil),              // 58: countersign.v1.ListReceiptsResponse
-	(*Receipt)(nil),                           // 59: countersign.v1.Receipt
-	(*Error)(nil),                             // 60: countersign.v1.Error
-	nil,                                       // 61: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	(*Error_NoDetails)(nil),                   // 62: countersign.v1.Error.NoDetails
-	(*Error_Denied)(nil),                      // 63: countersign.v1.Error.Denied
-	(*Error_Unsupported)(nil),                 // 64: countersign.v1.Error.Unsupported
-	(*Error_Malformed)(nil),                   // 65: countersign.v1.Error.Malformed
-	(*Error_Limit)(nil),                       // 66: countersign.v1.Error.Limit
-	(*Error_Busy)(nil),                        // 67: countersign.v1.Error.Busy
-	(*Error_Unavailable)(nil),                 // 68: countersign.v1.Error.Unavailable
-	(*Error_BadSchema)(nil),                   // 69: countersign.v1.Error.BadSchema
-	(*Error_Compliance)(nil),                  // 70: countersign.v1.Error.Compliance
-	(*Error_UnknownTrigger)(nil),              // 71: countersign.v1.Error.UnknownTrigger
-	(*Error_IdConflict)(nil),                  // 72: countersign.v1.Error.IdConflict
-	(*Error_PayloadInvalid)(nil),              // 73: countersign.v1.Error.PayloadInvalid
-	(*Error_PayloadViolation)(nil),            // 74: countersign.v1.Error.PayloadViolation
-	(*Error_OccurrenceState)(nil),             // 75: countersign.v1.Error.OccurrenceState
-	(*Error_LeaseLost)(nil),                   // 76: countersign.v1.Error.LeaseLost
-	(*Error_GivenUp)(nil),                     // 77: countersign.v1.Error.GivenUp
-	(*Error_Violations)(nil),                  // 78: countersign.v1.Error.Violations
-	(*Error_EventViolation)(nil),              // 79: countersign.v1.Error.EventViolation
-	(*Error_ScopesViolated)(nil),              // 80: countersign.v1.Error.ScopesViolated
-	(*Error_ScopeViolation)(nil),              // 81: countersign.v1.Error.ScopeViolation
-	(*Error_SequenceMismatch)(nil),            // 82: countersign.v1.Error.SequenceMismatch
-	(*Error_ReceiptKey)(nil),                  // 83: countersign.v1.Error.ReceiptKey
-	(*timestamppb.Timestamp)(nil),             // 84: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),               // 85: google.protobuf.Duration
+	(*ListLeasesRequest)(nil),                 // 20: countersign.v1.ListLeasesRequest
+	(*ListLeasesResponse)(nil),                // 21: countersign.v1.ListLeasesResponse
+	(*Leased)(nil),                            // 22: countersign.v1.Leased
+	(*Definition)(nil),                        // 23: countersign.v1.Definition
+	(*RateLimit)(nil),                         // 24: countersign.v1.RateLimit
+	(*ClaimOccurrencesResponse)(nil),          // 25: countersign.v1.ClaimOccurrencesResponse
+	(*Backlog)(nil),                           // 26: countersign.v1.Backlog
+	(*Claimed)(nil),                           // 27: countersign.v1.Claimed
+	(*RenewOccurrenceLeaseRequest)(nil),       // 28: countersign.v1.RenewOccurrenceLeaseRequest
+	(*CompleteOccurrenceRequest)(nil),         // 29: countersign.v1.CompleteOccurrenceRequest
+	(*CompleteOccurrencesRequest)(nil),        // 30: countersign.v1.CompleteOccurrencesRequest
+	(*CompleteOccurrencesResponse)(nil),       // 31: countersign.v1.CompleteOccurrencesResponse
+	(*Completion)(nil),                        // 32: countersign.v1.Completion
+	(*FailOccurrenceRequest)(nil),             // 33: countersign.v1.FailOccurrenceRequest
+	(*ReleaseOccurrenceRequest)(nil),          // 34: countersign.v1.ReleaseOccurrenceRequest
+	(*Settled)(nil),                           // 35: countersign.v1.Settled
+	(*GetOccurrenceRequest)(nil),              // 36: countersign.v1.GetOccurrenceRequest
+	(*Occurrence)(nil),                        // 37: countersign.v1.Occurrence
+	(*Act)(nil),                               // 38: countersign.v1.Act
+	(*ObserveOccurrencesRequest)(nil),         // 39: countersign.v1.ObserveOccurrencesRequest
+	(*Snapshot)(nil),                          // 40: countersign.v1.Snapshot
+	(*RetryQuarantinedOccurrenceRequest)(nil), // 41: countersign.v1.RetryQuarantinedOccurrenceRequest
+	(*CancelOccurrenceRequest)(nil),           // 42: countersign.v1.CancelOccurrenceRequest
+	(*EventType)(nil),                         // 43: countersign.v1.EventType
+	(*RegisterEventTypesRequest)(nil),         // 44: countersign.v1.RegisterEventTypesRequest
+	(*RegisterEventTypesResponse)(nil),        // 45: countersign.v1.RegisterEventTypesResponse
+	(*Event)(nil),                             // 46: countersign.v1.Event
+	(*Tag)(nil),                               // 47: countersign.v1.Tag
+	(*ConcurrencyScope)(nil),                  // 48: countersign.v1.ConcurrencyScope
+	(*AppendEventsRequest)(nil),               // 49: countersign.v1.AppendEventsRequest
+	(*EffectReceipt)(nil),                     // 50: countersign.v1.EffectReceipt
+	(*AppendEventsResponse)(nil),              // 51: countersign.v1.AppendEventsResponse
+	(*Filter)(nil),                            // 52: countersign.v1.Filter
+	(*ReadEventsRequest)(nil),                 // 53: countersign.v1.ReadEventsRequest
+	(*ReadEventsResponse)(nil),                // 54: countersign.v1.ReadEventsResponse
+	(*RecordedEvent)(nil),                     // 55: countersign.v1.RecordedEvent
+	(*RecordEffectReceiptRequest)(nil),        // 56: countersign.v1.RecordEffectReceiptRequest
+	(*Step)(nil),                              // 57: countersign.v1.Step
+	(*GetEffectReceiptRequest)(nil),           // 58: countersign.v1.GetEffectReceiptRequest
+	(*ReceiptResult)(nil),                     // 59: countersign.v1.ReceiptResult
+	(*ListReceiptsRequest)(nil),               // 60: countersign.v1.ListReceiptsRequest
+	(*ListReceiptsResponse)(nil),              // 61: countersign.v1.ListReceiptsResponse
+	(*Receipt)(nil),                           // 62: countersign.v1.Receipt
+	(*Error)(nil),                             // 63: countersign.v1.Error
+	nil,                                       // 64: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	(*Error_NoDetails)(nil),                   // 65: countersign.v1.Error.NoDetails
+	(*Error_Denied)(nil),                      // 66: countersign.v1.Error.Denied
+	(*Error_Unsupported)(nil),                 // 67: countersign.v1.Error.Unsupported
+	(*Error_Malformed)(nil),                   // 68: countersign.v1.Error.Malformed
+	(*Error_Limit)(nil),                       // 69: countersign.v1.Error.Limit
+	(*Error_Busy)(nil),                        // 70: countersign.v1.Error.Busy
+	(*Error_Unavailable)(nil),                 // 71: countersign.v1.Error.Unavailable
+	(*Error_BadSchema)(nil),                   // 72: countersign.v1.Error.BadSchema
+	(*Error_Compliance)(nil),                  // 73: countersign.v1.Error.Compliance
+	(*Error_UnknownTrigger)(nil),              // 74: countersign.v1.Error.UnknownTrigger
+	(*Error_IdConflict)(nil),                  // 75: countersign.v1.Error.IdConflict
+	(*Error_PayloadInvalid)(nil),              // 76: countersign.v1.Error.PayloadInvalid
+	(*Error_PayloadViolation)(nil),            // 77: countersign.v1.Error.PayloadViolation
+	(*Error_OccurrenceState)(nil),             // 78: countersign.v1.Error.OccurrenceState
+	(*Error_LeaseLost)(nil),                   // 79: countersign.v1.Error.LeaseLost
+	(*Error_GivenUp)(nil),                     // 80: countersign.v1.Error.GivenUp
+	(*Error_Violations)(nil),                  // 81: countersign.v1.Error.Violations
+	(*Error_EventViolation)(nil),              // 82: countersign.v1.Error.EventViolation
+	(*Error_ScopesViolated)(nil),              // 83: countersign.v1.Error.ScopesViolated
+	(*Error_ScopeViolation)(nil),              // 84: countersign.v1.Error.ScopeViolation
+	(*Error_SequenceMismatch)(nil),            // 85: countersign.v1.Error.SequenceMismatch
+	(*Error_ReceiptKey)(nil),                  // 86: countersign.v1.Error.ReceiptKey
+	(*timestamppb.Timestamp)(nil),             // 87: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),               // 88: google.protobuf.Duration
 }
 var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 0: countersign.v1.ReadCapabilitiesResponse.scopes:type_name -> countersign.v1.Scope
 	4,   // 1: countersign.v1.RegisterTriggersRequest.triggers:type_name -> countersign.v1.Trigger
 	9,   // 2: countersign.v1.ReadTriggersResponse.revisions:type_name -> countersign.v1.TriggerRevision
 	4,   // 3: countersign.v1.TriggerRevision.trigger:type_name -> countersign.v1.Trigger
-	84,  // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
-	84,  // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
-	85,  // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
-	85,  // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
-	84,  // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
-	85,  // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	85,  // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
+	87,  // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
+	87,  // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
+	88,  // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
+	88,  // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
+	87,  // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
+	88,  // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	88,  // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
 	0,   // 11: countersign.v1.RecordOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 12: countersign.v1.RecordOccurrencesRequest.scope:type_name -> countersign.v1.Scope
 	10,  // 13: countersign.v1.RecordOccurrencesRequest.records:type_name -> countersign.v1.Record
 	15,  // 14: countersign.v1.RecordOccurrencesResponse.results:type_name -> countersign.v1.Recorded
-	60,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
+	63,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
 	0,   // 16: countersign.v1.AttendRequest.scope:type_name -> countersign.v1.Scope
-	84,  // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
+	87,  // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
 	18,  // 18: countersign.v1.AttendResponse.cancelled:type_name -> countersign.v1.CancelledOccurrence
-	85,  // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
+	88,  // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
 	0,   // 20: countersign.v1.CancelledOccurrence.scope:type_name -> countersign.v1.Scope
 	0,   // 21: countersign.v1.ClaimOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	85,  // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
-	85,  // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
-	61,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	21,  // 25: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
-	85,  // 26: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
-	24,  // 27: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
-	85,  // 28: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
-	23,  // 29: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
-	0,   // 30: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
-	84,  // 31: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
-	85,  // 32: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
-	0,   // 33: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
-	84,  // 34: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
-	84,  // 35: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
-	84,  // 36: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
-	85,  // 37: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
-	29,  // 38: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
-	32,  // 39: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
-	60,  // 40: countersign.v1.Completion.error:type_name -> countersign.v1.Error
-	85,  // 41: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	85,  // 42: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	84,  // 43: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
-	84,  // 44: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
-	84,  // 45: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
-	0,   // 46: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 47: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
-	84,  // 48: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
-	84,  // 49: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
-	84,  // 50: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
-	84,  // 51: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
-	84,  // 52: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
-	84,  // 53: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
-	84,  // 54: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
-	35,  // 55: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
-	35,  // 56: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
-	59,  // 57: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	84,  // 58: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	84,  // 59: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
-	0,   // 60: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	85,  // 61: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	84,  // 62: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
-	34,  // 63: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
-	0,   // 64: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 65: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	40,  // 66: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	44,  // 67: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	84,  // 68: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 69: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	43,  // 70: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	45,  // 71: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	47,  // 72: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	59,  // 73: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	60,  // 74: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	44,  // 75: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 76: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	49,  // 77: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	52,  // 78: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	43,  // 79: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 80: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	47,  // 81: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	54,  // 82: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	85,  // 83: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 84: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	59,  // 85: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 86: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	59,  // 87: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 88: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	84,  // 89: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	62,  // 90: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	63,  // 91: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	64,  // 92: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	65,  // 93: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	66,  // 94: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	67,  // 95: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	68,  // 96: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	69,  // 97: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	70,  // 98: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	71,  // 99: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	72,  // 100: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	73,  // 101: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	75,  // 102: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	76,  // 103: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	75,  // 104: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	75,  // 105: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	77,  // 106: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	69,  // 107: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	69,  // 108: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	78,  // 109: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	80,  // 110: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	82,  // 111: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	82,  // 112: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	82,  // 113: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	83,  // 114: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	83,  // 115: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	20,  // 116: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	0,   // 117: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	85,  // 118: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	74,  // 119: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	79,  // 120: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	81,  // 121: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	45,  // 122: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 123: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	1,   // 124: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 125: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 126: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 127: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 128: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 129: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 130: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 131: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	25,  // 132: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	26,  // 133: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	27,  // 134: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	30,  // 135: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	31,  // 136: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	33,  // 137: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	36,  // 138: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	38,  // 139: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	39,  // 140: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	41,  // 141: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	46,  // 142: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	50,  // 143: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	53,  // 144: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	55,  // 145: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	57,  // 146: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 147: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 148: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 149: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 150: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 151: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 152: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	22,  // 153: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	32,  // 154: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	32,  // 155: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	28,  // 156: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	32,  // 157: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	32,  // 158: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	34,  // 159: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	37,  // 160: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	32,  // 161: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	32,  // 162: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	42,  // 163: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	48,  // 164: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	51,  // 165: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	56,  // 166: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	56,  // 167: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	58,  // 168: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	147, // [147:169] is the sub-list for method output_type
-	125, // [125:147] is the sub-list for method input_type
-	125, // [125:125] is the sub-list for extension type_name
-	125, // [125:125] is the sub-list for extension extendee
-	0,   // [0:125] is the sub-list for field type_name
+	88,  // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
+	88,  // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
+	64,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	0,   // 25: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
+	22,  // 26: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
+	24,  // 27: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
+	88,  // 28: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	27,  // 29: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
+	88,  // 30: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
+	26,  // 31: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
+	0,   // 32: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
+	87,  // 33: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
+	88,  // 34: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
+	0,   // 35: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
+	87,  // 36: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
+	87,  // 37: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
+	87,  // 38: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
+	88,  // 39: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
+	32,  // 40: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
+	35,  // 41: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
+	63,  // 42: countersign.v1.Completion.error:type_name -> countersign.v1.Error
+	88,  // 43: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	88,  // 44: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	87,  // 45: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
+	87,  // 46: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
+	87,  // 47: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
+	0,   // 48: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 49: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
+	87,  // 50: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
+	87,  // 51: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
+	87,  // 52: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
+	87,  // 53: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
+	87,  // 54: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
+	87,  // 55: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
+	87,  // 56: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
+	38,  // 57: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
+	38,  // 58: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
+	62,  // 59: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
+	87,  // 60: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	87,  // 61: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	0,   // 62: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
+	88,  // 63: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	87,  // 64: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	37,  // 65: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
+	0,   // 66: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 67: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	43,  // 68: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	47,  // 69: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	87,  // 70: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 71: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	46,  // 72: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	48,  // 73: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	50,  // 74: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	62,  // 75: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	63,  // 76: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	47,  // 77: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 78: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	52,  // 79: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	55,  // 80: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	46,  // 81: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 82: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	50,  // 83: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	57,  // 84: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
+	88,  // 85: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
+	1,   // 86: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	62,  // 87: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 88: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	62,  // 89: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 90: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	87,  // 91: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	65,  // 92: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	66,  // 93: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	67,  // 94: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	68,  // 95: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	69,  // 96: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	70,  // 97: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	71,  // 98: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	72,  // 99: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	73,  // 100: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	74,  // 101: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	75,  // 102: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	76,  // 103: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	78,  // 104: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	79,  // 105: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	78,  // 106: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	78,  // 107: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	80,  // 108: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	72,  // 109: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	72,  // 110: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	81,  // 111: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	83,  // 112: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	85,  // 113: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	85,  // 114: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	85,  // 115: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	86,  // 116: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	86,  // 117: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	23,  // 118: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	0,   // 119: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	88,  // 120: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	77,  // 121: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	82,  // 122: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	84,  // 123: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	48,  // 124: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 125: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	1,   // 126: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 127: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 128: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 129: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 130: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 131: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 132: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 133: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 134: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	28,  // 135: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	29,  // 136: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	30,  // 137: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	33,  // 138: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	34,  // 139: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	36,  // 140: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	39,  // 141: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	41,  // 142: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	42,  // 143: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	44,  // 144: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	49,  // 145: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	53,  // 146: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	56,  // 147: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	58,  // 148: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	60,  // 149: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 150: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 151: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 152: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 153: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 154: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 155: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	25,  // 156: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 157: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	35,  // 158: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	35,  // 159: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	31,  // 160: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	35,  // 161: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	35,  // 162: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	37,  // 163: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	40,  // 164: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	35,  // 165: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	35,  // 166: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	45,  // 167: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	51,  // 168: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	54,  // 169: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	59,  // 170: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	59,  // 171: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	61,  // 172: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	150, // [150:173] is the sub-list for method output_type
+	127, // [127:150] is the sub-list for method input_type
+	127, // [127:127] is the sub-list for extension type_name
+	127, // [127:127] is the sub-list for extension extendee
+	0,   // [0:127] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }
@@ -7353,11 +7552,11 @@ func file_countersign_v1_store_proto_init() {
 	if File_countersign_v1_store_proto != nil {
 		return
 	}
-	file_countersign_v1_store_proto_msgTypes[45].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[48].OneofWrappers = []any{
 		(*ConcurrencyScope_Seen)(nil),
 		(*ConcurrencyScope_NoneYet)(nil),
 	}
-	file_countersign_v1_store_proto_msgTypes[60].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[63].OneofWrappers = []any{
 		(*Error_Unauthenticated)(nil),
 		(*Error_Denied_)(nil),
 		(*Error_Unsupported_)(nil),
@@ -7391,7 +7590,7 @@ func file_countersign_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_countersign_v1_store_proto_rawDesc), len(file_countersign_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   84,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -72,6 +72,8 @@ const (
 	StoreAttendProcedure = "/countersign.v1.Store/Attend"
 	// StoreClaimOccurrencesProcedure is the procedure name of the Store's ClaimOccurrences RPC.
 	StoreClaimOccurrencesProcedure = "/countersign.v1.Store/ClaimOccurrences"
+	// StoreListLeasesProcedure is the procedure name of the Store's ListLeases RPC.
+	StoreListLeasesProcedure = "/countersign.v1.Store/ListLeases"
 	// StoreRenewOccurrenceLeaseProcedure is the procedure name of the Store's RenewOccurrenceLease RPC.
 	StoreRenewOccurrenceLeaseProcedure = "/countersign.v1.Store/RenewOccurrenceLease"
 	// StoreCompleteOccurrenceProcedure is the procedure name of the Store's CompleteOccurrence RPC.
@@ -153,6 +155,13 @@ var (
 			StreamType: connect.StreamTypeUnary,
 			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("ClaimOccurrences"),
 			Procedure:  StoreClaimOccurrencesProcedure,
+		}
+	})
+	storeListLeasesSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("ListLeases"),
+			Procedure:  StoreListLeasesProcedure,
 		}
 	})
 	storeRenewOccurrenceLeaseSpec = sync.OnceValue(func() connect.Spec {
@@ -287,19 +296,31 @@ type StoreClient interface {
 	RecordOccurrences(context.Context, *countersignv1.RecordOccurrencesRequest) (*countersignv1.RecordOccurrencesResponse, error)
 	// Attend tells the store that a worker is alive, for as long as the stream is open. It is optional.
 	//
-	// Five seconds after the stream has ended, the worker's leases end, unless it has called Attend
-	// again at any server. So a worker must stop its handlers if it has not had a new first message three
-	// seconds after a break, or any message for four seconds. A server that shuts down or dies ends
+	// Five seconds after the stream has ended, the worker's leases end, unless another stream with its
+	// name is open at any server. So a worker must stop its handlers if it has not had a new first message
+	// three seconds after a break, or any message for four seconds. A server that shuts down or dies ends
 	// no lease. Then each lease lasts as long as it was granted, as for a worker without a stream.
+	//
+	// A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
+	// shutting down". The worker can then rely on its leases until it sends the next Attend.
 	//
 	// Right: work.
 	Attend(context.Context, *countersignv1.AttendRequest) (StoreAttendClientStream, error)
 	// ClaimOccurrences leases due jobs to a worker. It can return fewer than were asked for although
-	// more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost.
+	// more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
+	// unless the worker finds it with ListLeases and releases it.
 	// While workers claim from a scope or attend it, the server ticks its schedules.
 	//
 	// Right: work. A request with definitions also needs the right define.
 	ClaimOccurrences(context.Context, *countersignv1.ClaimOccurrencesRequest) (*countersignv1.ClaimOccurrencesResponse, error)
+	// ListLeases returns up to 10,000 jobs that are claimed under a worker's name, also if their leases have
+	// ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
+	// only between two claims, and only if no other process has the name. The lost claim can still be on
+	// its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
+	// that worker that wait at this server, without jobs.
+	//
+	// Right: work.
+	ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error)
 	// RenewOccurrenceLease extends a lease. A lease that has ended can still be renewed, completed,
 	// failed or released, until another worker claims the job. After that, the error is lease_lost.
 	//
@@ -445,19 +466,31 @@ type StoreHandler interface {
 	RecordOccurrences(context.Context, *countersignv1.RecordOccurrencesRequest) (*countersignv1.RecordOccurrencesResponse, error)
 	// Attend tells the store that a worker is alive, for as long as the stream is open. It is optional.
 	//
-	// Five seconds after the stream has ended, the worker's leases end, unless it has called Attend
-	// again at any server. So a worker must stop its handlers if it has not had a new first message three
-	// seconds after a break, or any message for four seconds. A server that shuts down or dies ends
+	// Five seconds after the stream has ended, the worker's leases end, unless another stream with its
+	// name is open at any server. So a worker must stop its handlers if it has not had a new first message
+	// three seconds after a break, or any message for four seconds. A server that shuts down or dies ends
 	// no lease. Then each lease lasts as long as it was granted, as for a worker without a stream.
+	//
+	// A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
+	// shutting down". The worker can then rely on its leases until it sends the next Attend.
 	//
 	// Right: work.
 	Attend(context.Context, *countersignv1.AttendRequest, StoreAttendServerStream) error
 	// ClaimOccurrences leases due jobs to a worker. It can return fewer than were asked for although
-	// more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost.
+	// more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
+	// unless the worker finds it with ListLeases and releases it.
 	// While workers claim from a scope or attend it, the server ticks its schedules.
 	//
 	// Right: work. A request with definitions also needs the right define.
 	ClaimOccurrences(context.Context, *countersignv1.ClaimOccurrencesRequest) (*countersignv1.ClaimOccurrencesResponse, error)
+	// ListLeases returns up to 10,000 jobs that are claimed under a worker's name, also if their leases have
+	// ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
+	// only between two claims, and only if no other process has the name. The lost claim can still be on
+	// its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
+	// that worker that wait at this server, without jobs.
+	//
+	// Right: work.
+	ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error)
 	// RenewOccurrenceLease extends a lease. A lease that has ended can still be renewed, completed,
 	// failed or released, until another worker claims the job. After that, the error is lease_lost.
 	//
@@ -543,6 +576,7 @@ func RegisterStoreHandler(server *connect.Server, svc StoreHandler) {
 		connect.Method{Spec: storeRecordOccurrencesSpec(), Handler: adapter.recordOccurrences},
 		connect.Method{Spec: storeAttendSpec(), Handler: adapter.attend},
 		connect.Method{Spec: storeClaimOccurrencesSpec(), Handler: adapter.claimOccurrences},
+		connect.Method{Spec: storeListLeasesSpec(), Handler: adapter.listLeases},
 		connect.Method{Spec: storeRenewOccurrenceLeaseSpec(), Handler: adapter.renewOccurrenceLease},
 		connect.Method{Spec: storeCompleteOccurrenceSpec(), Handler: adapter.completeOccurrence},
 		connect.Method{Spec: storeCompleteOccurrencesSpec(), Handler: adapter.completeOccurrences},
@@ -620,6 +654,10 @@ func (UnimplementedStoreHandler) Attend(context.Context, *countersignv1.AttendRe
 
 func (UnimplementedStoreHandler) ClaimOccurrences(context.Context, *countersignv1.ClaimOccurrencesRequest) (*countersignv1.ClaimOccurrencesResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.ClaimOccurrences is not implemented")
+}
+
+func (UnimplementedStoreHandler) ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.ListLeases is not implemented")
 }
 
 func (UnimplementedStoreHandler) RenewOccurrenceLease(context.Context, *countersignv1.RenewOccurrenceLeaseRequest) (*countersignv1.Settled, error) {
@@ -737,6 +775,14 @@ func (c *storeClient) Attend(ctx context.Context, req *countersignv1.AttendReque
 func (c *storeClient) ClaimOccurrences(ctx context.Context, req *countersignv1.ClaimOccurrencesRequest) (*countersignv1.ClaimOccurrencesResponse, error) {
 	var res countersignv1.ClaimOccurrencesResponse
 	if err := c.client.CallUnary(ctx, storeClaimOccurrencesSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) ListLeases(ctx context.Context, req *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error) {
+	var res countersignv1.ListLeasesResponse
+	if err := c.client.CallUnary(ctx, storeListLeasesSpec(), req, &res); err != nil {
 		return nil, err
 	}
 	return &res, nil
@@ -938,6 +984,18 @@ func (h storeHandler) claimOccurrences(ctx context.Context, _ connect.Spec, stre
 		return err
 	}
 	res, err := h.svc.ClaimOccurrences(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) listLeases(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.ListLeasesRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.ListLeases(ctx, &req)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,55 @@
+package client
+
+import (
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/occurrence"
+	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
+	"github.com/countersign/countersign/remote/internal/wire"
+)
+
+// listLeases returns what is leased under the name and in the scope of a claim.
+func (c *Conn) listLeases(ctx context.Context, claim occurrence.ClaimOccurrences) ([]facade.Lease, error) {
+	if err := c.Require(ctx, Recovery); err != nil {
+		return nil, err
+	}
+	return Call[*pb.ListLeasesRequest, *pb.ListLeasesResponse, []facade.Lease]{
+		Message: &pb.ListLeasesRequest{Scope: wire.EncodeScope(claim.Scope), Worker: claim.Worker},
+		Send:    Store.ListLeases,
+		Decode:  decodeLeases,
+	}.Do(ctx, c)
+}
+
+func decodeLeases(m *pb.ListLeasesResponse) (leases []facade.Lease, _ error) {
+	for _, job := range m.GetJobs() {
+		scope, l, err := wire.DecodeLease(job.GetLease())
+		if err != nil {
+			return nil, err
+		}
+		leases = append(leases, facade.Lease{Scope: scope, ID: l.ID, Epoch: l.Epoch, Worker: l.Worker, Number: l.Number})
+	}
+	return leases, nil
+}
+
+// Release gives a job back. m is the request's message, and is changed.
+func (c *Conn) Release(ctx context.Context, req occurrence.ReleaseOccurrence, m *pb.ReleaseOccurrenceRequest) (occurrence.Settled, error) {
+	m.Failure, m.InDoubt = facade.SetbackOf(ctx)
+	m.Outage = facade.IsOutage(ctx) && c.Require(ctx, Recovery) == nil
+	call := Call[*pb.ReleaseOccurrenceRequest, *pb.Settled, occurrence.Settled]{Request: req, Message: m, Send: Store.ReleaseOccurrence, Decode: wire.DecodeSettled}
+	settled, err := call.Do(ctx, c)
+	if m.Outage && mayBeUnknownField(err) {
+		m.Outage = false
+		return call.Do(ctx, c)
+	}
+	return settled, err
+}
+
+// mayBeUnknownField reports whether a server may have refused a field that another one has advertised, as during a deployment.
+func mayBeUnknownField(err error) bool {
+	_, isLost := errors.AsType[*occurrence.LeaseLostError](err)
+	_, isUnauthenticated := errors.AsType[*wire.UnauthenticatedError](err)
+	return errors.Is(err, countersign.ErrRefused) && !isLost && !isUnauthenticated
+}
