@@ -73,7 +73,10 @@ type outcome struct {
 	wasStopped bool  // the worker had told the handler to stop by then, so err may not be the job's fault
 }
 
-type taskKey struct{}
+type taskKey = jobstep.TaskKey
+
+// JobID is for [jobstep.RunningJob].
+func (t *task) JobID() string { return t.ID }
 
 // taskOf returns the task whose handler has got the context, or nil.
 func taskOf(ctx context.Context) *task {

@@ -81,6 +81,9 @@ type ErasureRecord struct {
 	Obstacle    string `json:"obstacle,omitzero"`    // why it can't be erased now, and what helps; empty if it can
 	EndsWork    bool   `json:"ends_work,omitzero"`   // it is unfinished or open, and its erasure ends it for good
 
+	// NeedsConfirmation says that only a part of a name links it to the id. [EraseAll] keeps it unless you confirm the plan.
+	NeedsConfirmation bool `json:"needs_confirmation,omitzero"`
+
 	// MayHaveData says that an outbox message was left alone although one of the records may have sent it. The erasure is then not complete.
 	MayHaveData bool `json:"may_have_data,omitzero"`
 }
@@ -93,6 +96,10 @@ type ErasureOutcome struct {
 	// IsComplete says that the search finds no more data of the id. Remains still says what was left alone, what that search can't
 	// find, and what every erasure keeps.
 	IsComplete bool `json:"complete"`
+
+	// Caller is the job whose handler has called EraseAll, if the search has met it. It keeps its data, and the erasure can be complete
+	// all the same. Remains.LeftAlone lists it, with the records that it needs, such as the children of a flow.
+	Caller countersign.Subject `json:"caller,omitzero"`
 
 	// Remains is the plan after the erasure. Each of its records has an Obstacle.
 	Remains ErasurePlan `json:"remains"`
@@ -129,6 +136,10 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // EraseAll erases the records of a plan that have no Obstacle, and then looks again. Of d it needs only the Operator and the Reason, and
 // of the plan's records only the Subject and the Obstacle. Each record gets an entry in the audit log.
 //
+// A name that has the id only as a part can be somebody else's, as "acme-north" is for "acme". Such records and what they have caused
+// stay, with an Obstacle, unless you confirm the plan: set the Seen of d to that of the plan. Any other Seen is a
+// [*countersign.MalformedError]. A job can erase an id that it has itself: pass its handler's context, and see [ErasureOutcome].Caller.
+//
 // It searches again before it begins, so the plan may be old. It touches no record that the plan lacks. A record also stays if it is the
 // only link to one that stays, so that a later search finds both. For the same reason you can call EraseAll again after an error or a
 // crash, with the same plan or a new one: it finds the rest, and does nothing twice.
@@ -142,9 +153,11 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // error, the outcome has the number of records that were erased until then.
 func EraseAll(ctx context.Context, db store.Backend, d Decision, plan ErasurePlan, progress func(erased int) bool) (ErasureOutcome, error) {
 	d.Action = cmp.Or(d.Action, Erase)
-	if err := cmp.Or(check(ctx, db), plan.check(), d.checkErasure()); err != nil {
+	if err := cmp.Or(check(ctx, db), plan.check(), d.checkErasure(plan)); err != nil {
 		return ErasureOutcome{}, err
 	}
+	isConfirmed := d.Seen != ""
+	d.Seen = "" // it is not that of a record
 	first, err := newPlanner(ctx, db, plan.ErasureQuery, nil)
 	if err != nil {
 		return ErasureOutcome{}, err
@@ -159,7 +172,7 @@ func EraseAll(ctx context.Context, db store.Backend, d Decision, plan ErasurePla
 		return ErasureOutcome{}, &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
 	}
 	run := &erasureRun{planner: p, first: first, decision: d, failures: map[countersign.Subject]error{}}
-	run.keepOthers(plan)
+	run.keepOthers(plan, isConfirmed)
 	if err := run.eraseInOrder(ctx, progress); err != nil || run.outcome.IsStopped {
 		return run.outcome, err
 	}
@@ -193,12 +206,14 @@ func (p *planner) protectLinks(ctx context.Context) (*planner, error) {
 	return p, nil
 }
 
-func (d Decision) checkErasure() error {
+func (d Decision) checkErasure(plan ErasurePlan) error {
 	switch {
 	case d.Action != Erase:
 		return &countersign.MalformedError{Field: "action", Reason: "must be erase, or empty"}
 	case d.DryRun:
 		return &countersign.MalformedError{Field: "dry run", Reason: "is not needed: the plan says what would be done"}
+	case d.Seen != "" && d.Seen != plan.Seen:
+		return &countersign.MalformedError{Field: "seen", Reason: "is not that of the plan: read its records again, and confirm it by its Seen"}
 	}
 	d.Subject = ownerSubject("any") // so that a wrong operator is refused before the first record
 	_, _, err := d.act()
@@ -216,14 +231,18 @@ type erasureRun struct {
 }
 
 // keepOthers keeps the records that the operator has not agreed to.
-func (r *erasureRun) keepOthers(plan ErasurePlan) {
+func (r *erasureRun) keepOthers(plan ErasurePlan, isConfirmed bool) {
 	isAgreed := map[countersign.Subject]bool{}
 	for _, record := range plan.Records {
 		isAgreed[record.Subject] = record.Obstacle == ""
 	}
 	for _, n := range r.order {
-		if n.needsErasure() && !isAgreed[n.subject] && n.obstacle == "" {
+		switch {
+		case !n.needsErasure() || n.obstacle != "":
+		case !isAgreed[n.subject]:
 			n.obstacle = obstacleNew
+		case n.needsConfirmation() && !isConfirmed:
+			n.obstacle = obstaclePart
 		}
 	}
 	r.holdBack()
@@ -306,7 +325,7 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 		before := r.nodes[record.Subject]
 		switch {
 		case record.Obstacle != "":
-		case before != nil && (before.obstacle == obstacleUnscanned || before.isHeldBack):
+		case before != nil && (before.obstacle == obstacleUnscanned || before.obstacle == obstaclePart || before.isHeldBack):
 			record.Obstacle = before.obstacle
 		case before != nil && r.first.nodes[record.Subject] == nil:
 			record.Obstacle = obstacleScanned
@@ -339,6 +358,7 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 	}
 	remains.Warnings = nil
 	r.outcome.Remains = remains
+	r.outcome.Caller = cmp.Or(r.caller, p.caller)
 	isUncertain := slices.ContainsFunc(remains.LeftAlone, func(record ErasureRecord) bool { return record.MayHaveData })
 	r.outcome.IsComplete = len(remains.Records) == 0 && !remains.IsCut && !remains.IsPartial && !isUncertain
 	return nil

@@ -38,6 +38,9 @@ type planner struct {
 	isCut     bool
 	isPartial bool
 
+	callers []countersign.Subject // see [callersOf]
+	caller  countersign.Subject   // the one that was met
+
 	unattributed []*node // outbox messages that a taken record may have sent: see [planner.findSentMeanwhile]
 }
 
@@ -64,6 +67,8 @@ type node struct {
 	// The walk sets these.
 	isVisited  bool
 	isTaken    bool
+	isCertain  bool // see [planner.markCertain]
+	isCaller   bool // see [planner.spare]
 	why        string
 	obstacle   string
 	isHeldBack bool    // the obstacle is that of another record
@@ -130,7 +135,7 @@ func newPlanner(ctx context.Context, db store.Backend, q ErasureQuery, ended []*
 		return nil, err
 	}
 	l.setDepth(q.Bounded, q.Scan)
-	p := &planner{look: l, query: q, nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
+	p := &planner{look: l, query: q, callers: callersOf(ctx), nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
 	if err := p.findRoots(ctx); err != nil {
 		return nil, err
 	}
@@ -142,9 +147,11 @@ func newPlanner(ctx context.Context, db store.Backend, q ErasureQuery, ended []*
 			return nil, err
 		}
 	}
+	p.spareCaller()
 	if err := p.findRemains(ctx); err != nil {
 		return nil, err
 	}
+	p.markCertain()
 	p.holdBack()
 	return p, nil
 }
@@ -282,7 +289,7 @@ func (p *planner) holdBackOne(n *node) {
 		switch {
 		case n.obstacle != "":
 		case isIncluded:
-			n.holdBack("Its erasure includes %s, which can't be erased now.", stays)
+			n.holdBack(obstacleIncludes, stays)
 		case isOnlyLink && !n.isFoundAfterErasure(p.query.ID):
 			n.holdBack("It stays until %s is erased, because only it leads there.", stays)
 		}
@@ -346,6 +353,7 @@ func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]ErasureRecord
 		}
 		if n.isTaken {
 			records[at].Obstacle = n.obstacle
+			records[at].NeedsConfirmation = n.needsConfirmation() && n.obstacle == ""
 			records[at].Consequence, records[at].EndsWork = consequenceOf(n)
 		}
 	}

@@ -88,7 +88,7 @@ func (p *planner) readJobNode(n *node) {
 	job := n.job
 	n.hasData = !job.IsErased
 	switch {
-	case job.State == occurrence.InProgress && job.LeaseUntil.After(p.now):
+	case job.State == occurrence.InProgress && job.LeaseUntil.After(p.now) && !p.isCalledBy(n):
 		n.obstacle = obstacleRunning
 	case job.HeldUntil.After(p.now):
 		n.hasData = true

@@ -65,7 +65,7 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 			return err
 		}
 		n := p.nodes[jobSubject(place.ID)]
-		if n == nil || n.job == nil || n.isTaken || n.job.IsErased {
+		if n == nil || n.job == nil || n.isTaken || n.isCaller || n.job.IsErased {
 			continue
 		}
 		whole, _, err := p.reader.ReadJob(ctx, place)
@@ -73,8 +73,7 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 			return err
 		}
 		if hasResult(whole, step) {
-			p.addRemaining(n, nil, "One of its steps is named after the id.", fmt.Sprintf(obstacleStep, place.ID))
-			n.isHeldBack = true
+			p.addBatch(n, nil, "One of its steps is named after the id.", fmt.Sprintf(obstacleStep, place.ID))
 		}
 	}
 	return nil
@@ -98,6 +97,16 @@ func (p *planner) addRemaining(n, above *node, why, obstacle string) {
 	n.isTaken, n.hasData = true, true
 	n.why, n.obstacle = why, obstacle
 	p.order = slices.Insert(p.order, 0, n)
+}
+
+// addBatch lists a job that keeps a result of the person's, and can have worked for others too.
+func (p *planner) addBatch(n, above *node, why, obstacle string) {
+	if p.isCalledBy(n) {
+		p.spare(n, n)
+		return
+	}
+	p.addRemaining(n, above, why, obstacle)
+	n.isHeldBack = true
 }
 
 // checkDoubtful keeps a record that has caused one of which nobody knows whose it is. The operator erases one of the two by itself.
@@ -146,8 +155,7 @@ func (p *planner) checkParent(ctx context.Context, child *node) error {
 		child.obstacle = fmt.Sprintf(obstacleAwaited, parent.subject)
 	}
 	if damage != nil || hasContent(outcome) {
-		p.addRemaining(parent, child, fmt.Sprintf("It is the parent of %s.", child.subject), fmt.Sprintf(obstacleParent, id))
-		parent.isHeldBack = true
+		p.addBatch(parent, child, fmt.Sprintf("It is the parent of %s.", child.subject), fmt.Sprintf(obstacleParent, id))
 	}
 	return nil
 }

@@ -219,7 +219,9 @@ func (d *privacyDesk) plan(q ops.ErasureQuery) ops.ErasurePlan {
 
 func (d *privacyDesk) erase(plan ops.ErasurePlan) ops.ErasureOutcome {
 	d.Helper()
-	outcome, err := ops.EraseAll(d.Context(), d.db, byAnn, plan, nil)
+	confirmed := byAnn
+	confirmed.Seen = plan.Seen
+	outcome, err := ops.EraseAll(d.Context(), d.db, confirmed, plan, nil)
 	require.NoError(d, err)
 	return outcome
 }

@@ -23,13 +23,16 @@ const (
 	obstacleUnscanned  = "It has run, and only it leads to the jobs that it may have recorded. No scan has looked for those in time. Erase the id with the command, which scans."
 	obstacleScanned    = "Only a scan finds it, so the preview did not have it. Erase the id again, with a scan."
 	obstacleUnsent     = "This outbox message is not published yet, and may have this person's data. If it does, erase it by its subject once it is published or skipped."
-	obstacleRefused    = "The store has refused to erase it. Its error says why."
+	obstaclePart       = "The id is only a part of its name, or of the name of a record that leads to it, so it can be somebody else's. " +
+		"If it is this person's, confirm the plan by its Seen. If it is not, search for the whole id only."
+	obstacleRefused = "The store has refused to erase it. Its error says why."
 )
 
 // The values of [ErasureRecord].Obstacle that name other records.
 const (
-	obstacleAwaited = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
-	obstacleParent  = "It keeps a copy of its child's result, and can have worked for others too. Once it has finished, wait until retention deletes its steps, " +
+	obstacleIncludes = "Its erasure includes %s, which can't be erased now."
+	obstacleAwaited  = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
+	obstacleParent   = "It keeps a copy of its child's result, and can have worked for others too. Once it has finished, wait until retention deletes its steps, " +
 		"or erase it with all its children: erase the id %s."
 	obstacleStep = "It keeps the result of a step or a child that is named after the id, and can have worked for others too. Once it has finished, " +
 		"wait until retention deletes its steps, or erase it with all its children: erase the id %s."
@@ -39,6 +42,12 @@ const (
 
 // whyUnattributed is the Why of a record that MayHaveData.
 const whyUnattributed = "It was sent while %s was handled, and nothing tells whose it is. If it has this person's data, erase it by its subject, with the command."
+
+// The Why of the job that calls [EraseAll], and of the records that it needs.
+const (
+	whyCaller   = "It is the job that has asked for this erasure. Erase it by its subject once it has ended, or let retention delete it."
+	whyOfCaller = "It can only be erased together with %s, which has asked for this erasure."
+)
 
 // The sentences of [ErasurePlan].Unknown that go with IsPartial.
 const (
@@ -93,19 +102,13 @@ func (p *planner) warnings(taken []*node) (all []string) {
 			tenants[n.tenant] = true
 		}
 	}
-	parts := 0
-	for _, n := range p.order {
-		if n.isTaken && n.match == partMatch && (n.hasData || len(n.taken) > 0) {
-			parts++
-		}
-	}
 	switch {
 	case p.isCut:
 		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", plural(p.query.limit(), "record")))
 	case len(taken) >= manyRecords:
 		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", plural(len(taken), "record")))
 	}
-	if parts > 0 && len(taken) > 0 {
+	if parts := p.countParts(); parts > 0 {
 		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", plural(parts, "name")))
 	}
 	if foreign := countForeignWork(taken); foreign > 0 {

@@ -93,7 +93,7 @@ func (c *call) eraseByID(ctx context.Context, query ops.ErasureQuery) (isIncompl
 		return true, err
 	}
 	progress := c.progress()
-	outcome, err := ops.EraseAll(ctx, c.db, ops.Decision{Operator: c.operator, Reason: c.reason}, plan, func(erased int) bool {
+	outcome, err := ops.EraseAll(ctx, c.db, ops.Decision{Operator: c.operator, Reason: c.reason, Seen: c.seen}, plan, func(erased int) bool {
 		progress.print("%d of %d", erased, len(plan.Records))
 		return true
 	})

@@ -300,6 +300,7 @@ func (p *erasePage) scanAndErase(r *request) (response, error) {
 // erase does one step of the erasure.
 func (p *erasePage) erase(r *request) (response, error) {
 	plan := ops.ErasurePlan{ErasureQuery: p.Query, LeftAlone: p.Progress.LeftAlone, IsPartial: p.Progress.IsPartial}
+	plan.Seen = "form" // the operator has confirmed exactly these subjects
 	for _, subject := range p.Progress.Subjects {
 		plan.Records = append(plan.Records, ops.ErasureRecord{Item: ops.Item{Subject: subject}})
 	}
@@ -345,7 +346,7 @@ func (s operatorStore) eraseAll(ctx context.Context, reason string, plan ops.Era
 	defer cancel()
 	timeout := timer.AfterFunc(2*s.timeout, cancel) // for the first search and the first record
 	defer timeout.Stop()
-	outcome, err := ops.EraseAll(ctx, s.db, ops.Decision{Operator: s.operator.Name, Reason: reason}, plan, func(erased int) bool {
+	outcome, err := ops.EraseAll(ctx, s.db, ops.Decision{Operator: s.operator.Name, Reason: reason, Seen: plan.Seen}, plan, func(erased int) bool {
 		timeout.Reset(s.timeout)
 		return goOn(erased)
 	})
