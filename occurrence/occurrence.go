@@ -164,7 +164,7 @@ type Claimed struct {
 	// trigger and id.
 	GlobalID string
 
-	// AskedAt is the time of this process, just before it sent the claim. So the lease has not ended as
+	// AskedAt is a time of this process, just before the store began the lease. So the lease has not ended as
 	// long as less than its length has passed since then. Runners need it.
 	AskedAt time.Time
 

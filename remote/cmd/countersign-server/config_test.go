@@ -37,6 +37,26 @@ func TestMistakesAreRefusedWithARemedy(t *testing.T) {
 	assert.NoFileExists(t, path)
 }
 
+func TestSecretInTheWrongPlaceIsNotPrinted(t *testing.T) {
+	t.Parallel()
+	path := newPath(t, "shop.db")
+	for _, secret := range []string{
+		"0123456789abcdefS3CRET", "/bWFu/S3CRET+aGFuZHM0NQ==", "-S3CRET_url-safe-base64", "eyJhbGciOi.S3CRET.c2lnbmF0dXJl",
+		`{"callers": [{"token": "S3CRET"}]}`, "-----BEGIN PRIVATE KEY-----\nS3CRET==\n-----END PRIVATE KEY-----",
+	} {
+		for _, args := range [][]string{
+			{"-tokens", secret, path}, {"-tokens=" + secret, path}, {"-tls-cert", secret, "-tls-key", secret, path}, {secret},
+			{"-keep", secret, path}, {"-max-streams", secret, path}, {"-plaintext=" + secret, path}, {"-listen", secret, path}, {"-keys", secret, path},
+		} {
+			assert.NotContains(t, refusal(t, withToken, args...), "S3CRET", "%q", args)
+		}
+	}
+	short := refusal(t, nil, "-tokens", "S3CRET.v1", path)
+	assert.NotContains(t, short, "S3CRET")
+	assert.Contains(t, short, "-tokens must name a file")
+	assert.Contains(t, refusal(t, withToken, path), path, "a path is no secret")
+}
+
 // Nothing listens on these addresses.
 func TestPlainTextBeyondLoopbackNeedsAFlag(t *testing.T) {
 	t.Parallel()

@@ -3,7 +3,9 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
 	"slices"
@@ -18,6 +20,7 @@ const watchInterval = time.Second
 type fileSet struct {
 	subject string
 	paths   []string
+	flags   []string                      // that name the paths
 	use     func(contents [][]byte) error // changes nothing if it fails
 
 	inUse   [][]byte
@@ -27,8 +30,11 @@ type fileSet struct {
 // load reads the files, and uses them if they have changed.
 func (s *fileSet) load() (hasChanged bool, err error) {
 	var contents [][]byte
-	for _, path := range s.paths {
+	for i, path := range s.paths {
 		content, err := os.ReadFile(path)
+		if failure, ok := errors.AsType[*fs.PathError](err); ok && s.inUse == nil && !exists(path) { // path may be the secret itself
+			return false, fmt.Errorf("the %s: %s must name a file, and not have its content: %w", s.subject, s.flags[i], failure.Err)
+		}
 		if err != nil {
 			return false, fmt.Errorf("the %s: %w", s.subject, err)
 		}

@@ -63,7 +63,7 @@ func lineAt(text []byte, offset int64) int { return 1 + bytes.Count(text[:offset
 // quote returns a word of the file for an error, unless it is long enough to be a misplaced token.
 func quote(word string) string {
 	if len(word) >= shortestToken {
-		return "(not shown)"
+		return notShown
 	}
 	return strconv.Quote(word)
 }

@@ -67,6 +67,7 @@ func serve(ctx context.Context, c config, p process) (err error) {
 
 	mux := newPublicMux(db, ctx.Done())
 	mux.Handle(path, handler)
+	mux.Handle("/", refuseUnknownCalls(handler))
 	server := newHTTPServer(mux, log)
 	scheme := "http"
 	if c.hasTLS() {
@@ -81,12 +82,12 @@ func serve(ctx context.Context, c config, p process) (err error) {
 func loadFiles(c config, access *access, certificate *certificate) ([]*fileSet, error) {
 	var sets []*fileSet
 	if c.tokensFile != "" {
-		sets = append(sets, &fileSet{subject: "tokens", paths: []string{c.tokensFile}, use: access.useFile})
+		sets = append(sets, &fileSet{subject: "tokens", paths: []string{c.tokensFile}, flags: []string{"-tokens"}, use: access.useFile})
 	} else if err := access.useToken(c.token); err != nil {
 		return nil, err
 	}
 	if c.hasTLS() {
-		sets = append(sets, &fileSet{subject: "certificate", paths: []string{c.certFile, c.keyFile}, use: certificate.useFiles})
+		sets = append(sets, &fileSet{subject: "certificate", paths: []string{c.certFile, c.keyFile}, flags: []string{"-tls-cert", "-tls-key"}, use: certificate.useFiles})
 	}
 	for _, set := range sets {
 		if _, err := set.load(); err != nil {
@@ -108,6 +109,17 @@ func newPublicMux(db store.Backend, stopping <-chan struct{}) *http.ServeMux {
 	connecthttp.Mount(mux, services, connecthttp.WithReadMaxBytes(maxPublicBytes))
 	mux.Handle("GET /healthz", health)
 	return mux
+}
+
+// refuseUnknownCalls lets the handler answer a call with a wrong path, because a client would repeat it after a bare 404.
+func refuseUnknownCalls(handler *remote.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodPost {
+			http.NotFound(w, r)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	}
 }
 
 // serveUntilDone serves until ctx ends or the listener fails, and then stops gracefully.

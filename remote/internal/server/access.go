@@ -56,6 +56,16 @@ func (c *Caller) permit(scope countersign.Scope, rights ...Right) error {
 	return c.decide(scope, c.sees(scope), rights)
 }
 
+// permitCall is the check that needs no body. It returns a [*wire.DeniedError] if no request of a call can be permitted.
+func (c *Caller) permitCall(name string, rights []Right) error {
+	isOpen := len(rights) == 0
+	mayAddNames := name == "RegisterTriggers" && c.has(Record)
+	if isOpen || mayAddNames {
+		return nil
+	}
+	return c.decide(countersign.Scope{}, true, rights)
+}
+
 // permitAnyScope is permit for what all queues of an event store share. The caller needs one of them.
 func (c *Caller) permitAnyScope(eventStore string, rights ...Right) error {
 	if err := countersign.CheckIdentity("event store", eventStore); err != nil {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"io"
 	"net/http"
 	"sync/atomic"
 	"time"
@@ -15,11 +16,14 @@ type call struct {
 	name string // of the method
 
 	request    *http.Request
+	body       io.Reader // of the request, with a limit
+	format     format
 	response   *response
 	host       *host
 	receivedAt time.Time
 
-	latestCaller atomic.Pointer[Caller] // changes while a stream is open
+	latestCaller  atomic.Pointer[Caller] // changes while a stream is open
+	releaseMemory func()                 // ends its present charge, or is nil: see memory.go
 }
 
 // callKey carries a call through connect's handler, which passes on nothing but the context.

@@ -2,9 +2,10 @@
 //
 // A request passes these steps, and nothing is written unless it passes all of them:
 //
-//  1. The caller is authenticated, before the body is read (http.go, authenticate.go).
-//  2. The table in methods.go says which rights permit the call, and which capability the store needs.
-//  3. The call's own function decodes the request, checks its scope (access.go) and its form, and calls the store.
+//  1. The caller is authenticated, and its headers are checked (http.go, authenticate.go, protocol.go).
+//  2. The table in methods.go says which rights permit the call. A caller that has none of them is denied before the body is read.
+//  3. The body is read and decoded, as far as the server has memory for it (receive.go, memory.go).
+//  4. The call's own function converts the request, checks its scope (access.go) and its form, and calls the store.
 //
 // Any server of a store can take any call. So what a server remembers only saves work, or limits it: the tickers of schedules, the
 // watchers of cancellations, and the counts of open streams. attend.go has the protocol for workers that disconnect.

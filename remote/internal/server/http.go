@@ -22,7 +22,6 @@ import (
 const Path = "/" + countersignv1connect.StoreName + "/"
 
 const (
-	envelopeBytes    = 5               // before a message of gRPC or of a stream
 	compressMinBytes = 64 << 10        // smaller responses cost more time to compress than to send
 	receiveTimeout   = 5 * time.Minute // for a request's body, unless the http.Server has a ReadTimeout
 )
@@ -59,7 +58,6 @@ func newRoutes() routes {
 	}
 	connecthttp.Mount(all, server,
 		connecthttp.WithCodecs(wire.ServerCodecs()...),
-		connecthttp.WithReadMaxBytes(wire.MaxRequestBytes),
 		connecthttp.WithCompressMinBytes(compressMinBytes),
 	)
 	return all
@@ -71,7 +69,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store, no-transform")
 	if r.Method != http.MethodPost {
 		w.Header().Set("Allow", http.MethodPost)
-		http.Error(w, "each call is a POST request", http.StatusMethodNotAllowed)
+		wire.WriteError(methodNotAllowed{w}, r, &countersign.MalformedError{Field: "method", Reason: "is not POST, as that of each call is"})
 		return
 	}
 	if c.host.server.ReadTimeout == 0 {
@@ -82,12 +80,17 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		wire.WriteError(c.response, r, err)
 		return
 	}
-	r = r.WithContext(context.WithValue(r.Context(), callKey{}, c))
-	r.Body = http.MaxBytesReader(w, r.Body, wire.MaxRequestBytes+envelopeBytes) // connect reads a larger message to its end
-	handler.ServeHTTP(c.response, r)
+	c.body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
+	handler.ServeHTTP(c.response, r.WithContext(context.WithValue(r.Context(), callKey{}, c)))
 }
 
-// route authenticates the caller, checks the headers, and returns the handler of the call. It does not read the body.
+// methodNotAllowed gives a response the status 405, for which connect has no code.
+type methodNotAllowed struct{ http.ResponseWriter }
+
+// WriteHeader implements [http.ResponseWriter].
+func (w methodNotAllowed) WriteHeader(int) { w.ResponseWriter.WriteHeader(http.StatusMethodNotAllowed) }
+
+// route authenticates the caller, checks its right and the headers, and returns the handler of the call. It does not read the body.
 func (c *call) route() (http.Handler, error) {
 	if c.ctx.Err() != nil {
 		return nil, wire.ErrShuttingDown
@@ -106,11 +109,14 @@ func (c *call) route() (http.Handler, error) {
 	c.method = methods[c.name]
 
 	isStream := found.descriptor.IsStreamingServer()
-	if err := checkContentType(c.request.Header.Get("Content-Type"), isStream); err != nil {
+	if c.format, err = checkHeaders(c.request.Header, c.response.Header(), isStream); err != nil {
 		return nil, err
 	}
-	if c.request.ContentLength > wire.MaxRequestBytes+envelopeBytes {
-		return nil, connect.NewError(connect.CodeResourceExhausted, "the request is too large") // as connect would say after reading it
+	if err := caller.permitCall(c.name, c.rights); err != nil {
+		return nil, err
+	}
+	if c.request.ContentLength > maxBodyBytes {
+		return nil, errTooLarge
 	}
 	if isStream {
 		return found, c.response.beginStream()
@@ -118,31 +124,10 @@ func (c *call) route() (http.Handler, error) {
 	return found, nil
 }
 
-// checkContentType refuses what connect would answer with a bare status, such as the default type of curl and of fetch.
-func checkContentType(header string, isStream bool) error {
-	mediaType, _, _ := strings.Cut(strings.ToLower(header), ";")
-	switch strings.TrimSpace(mediaType) {
-	case "application/grpc", "application/grpc+proto", "application/grpc+json",
-		"application/grpc-web", "application/grpc-web+proto", "application/grpc-web+json":
-		return nil
-	case "application/json", "application/proto":
-		if !isStream {
-			return nil
-		}
-	case "application/connect+json", "application/connect+proto":
-		if isStream {
-			return nil
-		}
-	}
-	if isStream {
-		return &countersign.MalformedError{Field: "Content-Type", Reason: "is not that of a stream: use gRPC, or application/connect+json"}
-	}
-	return &countersign.MalformedError{Field: "Content-Type", Reason: "is not that of a call: use application/json, or gRPC"}
-}
-
 // dispatch is connect's handler of every method.
 func dispatch(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
 	c := ctx.Value(callKey{}).(*call)
+	defer c.freeMemory() // before connect sends an error
 	err := catch(func() error { return c.serve(ctx, c, stream) })
 	if err == nil {
 		return nil

@@ -4,11 +4,13 @@ import (
 	"context"
 
 	"connectrpc.com/connect/v2"
+	"google.golang.org/protobuf/proto"
 )
 
 // A method is a call of the service.
 type method struct {
 	needs  capability
+	class  class
 	rights []Right // the caller needs one of them; a denial names the first
 	serve  serveFunc
 }
@@ -17,34 +19,34 @@ func anyOf(rights ...Right) []Right { return rights }
 
 // methods has every call of store.proto. Some requests need more, or less, as the comments say. Their functions check that.
 var methods = map[string]method{
-	"ReadCapabilities": {occurrences, nil, unary((*call).readCapabilities)},
+	"ReadCapabilities": {occurrences, ordinary, nil, unary((*call).readCapabilities)},
 
-	"RegisterTriggers": {occurrences, anyOf(Register), unary((*call).registerTriggers)}, // or Record, for new ones without a schema
-	"ReadTriggers":     {occurrences, anyOf(Read, Record, Work, Register), unary((*call).readTriggers)},
+	"RegisterTriggers": {occurrences, ordinary, anyOf(Register), unary((*call).registerTriggers)}, // or Record, for new ones without a schema
+	"ReadTriggers":     {occurrences, reads, anyOf(Read, Record, Work, Register), unary((*call).readTriggers)},
 
-	"RecordOccurrence":  {occurrences, anyOf(Record), unary((*call).recordOccurrence)},
-	"RecordOccurrences": {occurrences, anyOf(Record), unary((*call).recordOccurrences)},
+	"RecordOccurrence":  {occurrences, ordinary, anyOf(Record), unary((*call).recordOccurrence)},
+	"RecordOccurrences": {occurrences, ordinary, anyOf(Record), unary((*call).recordOccurrences)},
 
-	"Attend":               {attendance, anyOf(Work), sending((*call).attend)},
-	"ClaimOccurrences":     {occurrences, anyOf(Work), sending((*call).claim)}, // and Define, for definitions
-	"RenewOccurrenceLease": {occurrences, anyOf(Work), unary((*call).renew)},
-	"CompleteOccurrence":   {occurrences, anyOf(Work), unary((*call).complete)},
-	"CompleteOccurrences":  {occurrences, anyOf(Work), unary((*call).completeAll)},
-	"FailOccurrence":       {occurrences, anyOf(Work), unary((*call).fail)},
-	"ReleaseOccurrence":    {occurrences, anyOf(Work), unary((*call).release)},
+	"Attend":               {attendance, attends, anyOf(Work), sending((*call).attend)},
+	"ClaimOccurrences":     {occurrences, claims, anyOf(Work), sending((*call).claim)}, // and Define, for definitions
+	"RenewOccurrenceLease": {occurrences, settles, anyOf(Work), unary((*call).renew)},
+	"CompleteOccurrence":   {occurrences, settles, anyOf(Work), unary((*call).complete)},
+	"CompleteOccurrences":  {occurrences, settles, anyOf(Work), unary((*call).completeAll)},
+	"FailOccurrence":       {occurrences, settles, anyOf(Work), unary((*call).fail)},
+	"ReleaseOccurrence":    {occurrences, settles, anyOf(Work), unary((*call).release)},
 
-	"GetOccurrence":              {occurrences, anyOf(Read, Work, Operate), unary((*call).getOccurrence)},
-	"ObserveOccurrences":         {operations, anyOf(Read, Work, Operate), sending((*call).observe)},
-	"RetryQuarantinedOccurrence": {operations, anyOf(Operate), unary((*call).retry)},
-	"CancelOccurrence":           {operations, anyOf(Operate), unary((*call).cancelOccurrence)},
+	"GetOccurrence":              {occurrences, reads, anyOf(Read, Work, Operate), unary((*call).getOccurrence)},
+	"ObserveOccurrences":         {operations, observes, anyOf(Read, Work, Operate), sending((*call).observe)},
+	"RetryQuarantinedOccurrence": {operations, ordinary, anyOf(Operate), unary((*call).retry)},
+	"CancelOccurrence":           {operations, ordinary, anyOf(Operate), unary((*call).cancelOccurrence)},
 
-	"RegisterEventTypes": {events, anyOf(Register), unary((*call).registerEventTypes)},
-	"AppendEvents":       {events, anyOf(Append, Work), unary((*call).appendEvents)}, // only Append, without a receipt
-	"ReadEvents":         {events, anyOf(Read), unary((*call).readEvents)},
+	"RegisterEventTypes": {events, ordinary, anyOf(Register), unary((*call).registerEventTypes)},
+	"AppendEvents":       {events, ordinary, anyOf(Append, Work), unary((*call).appendEvents)}, // only Append, without a receipt
+	"ReadEvents":         {events, reads, anyOf(Read), unary((*call).readEvents)},
 
-	"RecordEffectReceipt": {effectReceipts, anyOf(Work, Append), unary((*call).recordReceipt)}, // only Work, with a step
-	"GetEffectReceipt":    {effectReceipts, anyOf(Read, Work, Append), unary((*call).getReceipt)},
-	"ListReceipts":        {effectReceipts, anyOf(Read, Work, Append), unary((*call).listReceipts)},
+	"RecordEffectReceipt": {effectReceipts, ordinary, anyOf(Work, Append), unary((*call).recordReceipt)}, // only Work, with a step
+	"GetEffectReceipt":    {effectReceipts, reads, anyOf(Read, Work, Append), unary((*call).getReceipt)},
+	"ListReceipts":        {effectReceipts, reads, anyOf(Read, Work, Append), unary((*call).listReceipts)},
 }
 
 // A serveFunc receives the request of a call, and sends its responses.
@@ -65,12 +67,14 @@ func unary[Request, Response any](f func(*call, context.Context, *Request) (*Res
 func sending[Request, Response any](f func(*call, context.Context, *Request, func(*Response) error) error) serveFunc {
 	return func(ctx context.Context, c *call, stream connect.ServerStream) error {
 		req := new(Request)
-		if err := stream.Receive(req); err != nil {
+		if err := c.receive(ctx, any(req).(proto.Message)); err != nil {
 			return err
 		}
 		if err := c.db.require(c.needs); err != nil {
 			return err
 		}
-		return f(c, ctx, req, func(res *Response) error { return stream.Send(res) })
+		return f(c, ctx, req, func(res *Response) error {
+			return c.sendCharged(proto.Size(any(res).(proto.Message)), func() error { return stream.Send(res) })
+		})
 	}
 }

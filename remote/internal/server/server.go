@@ -29,6 +29,7 @@ type Server struct {
 	authenticate func(*http.Request) (Caller, error)
 	log          *slog.Logger
 	routes       routes
+	memory       budgets
 
 	streams   streamCounts
 	namesakes namesakes
@@ -51,6 +52,7 @@ func New(db Store, o Options) *Server {
 		authenticate: o.Authenticate,
 		log:          cmp.Or(o.Logger, slog.Default()),
 		routes:       newRoutes(),
+		memory:       newBudgets(),
 		streams:      streamCounts{limit: cmp.Or(o.MaxStreams, defaultMaxStreams)},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())

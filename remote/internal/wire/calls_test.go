@@ -121,11 +121,11 @@ func TestLongErrorsFitTrailersAndStayWholeInBodies(t *testing.T) {
 		size := 0
 		for _, metadata := range []*connect.Header{info.ResponseHeader(), info.ResponseTrailer()} {
 			for name, values := range metadata.All() {
-				size += len(name) + len(values[0]) + 32 // as HTTP/2 counts
+				size += len(name) + len(values[0])
 			}
 		}
-		assert.Greater(t, size, 3<<10, "the trailers are measured")
-		assert.Less(t, size, 8<<10-500, "a proxy has room for its own")
+		assert.Greater(t, size, 2<<10, "the trailers are measured")
+		assert.Less(t, size, 4<<10, "nginx passes them on")
 	}
 	huge := hugeErrors()[0]
 	server := serve(t, failWith(huge))

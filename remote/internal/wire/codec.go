@@ -40,6 +40,14 @@ func ServerCodecs() []connect.Codec {
 	}
 }
 
+// UnmarshalRequest decodes a request as the [ServerCodecs] do.
+func UnmarshalRequest(data []byte, isJSON bool, m proto.Message) error {
+	if isJSON {
+		return unmarshalJSON(data, m)
+	}
+	return unmarshalBinary(data, m)
+}
+
 type serverCodec struct {
 	name      string
 	marshal   func(dst *bytes.Buffer, m proto.Message) error // writes nothing if it fails

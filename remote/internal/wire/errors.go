@@ -25,7 +25,7 @@ func (e *UnauthenticatedError) Is(target error) bool { return target == counters
 type DeniedError struct {
 	Caller string            // as the server has authenticated it
 	Right  string            // that is missing; empty if the scope is
-	Scope  countersign.Scope // of the request
+	Scope  countersign.Scope // of the request; can be zero if a right is missing, because the server then does not read the request
 }
 
 func (e *DeniedError) Error() string {
@@ -55,11 +55,17 @@ var (
 
 	// ErrTooManyStreams says that the caller has as many streams as the server permits.
 	ErrTooManyStreams error = &store.UnavailableError{Reason: reasonTooManyStreams}
+	// ErrOverloaded says that other calls have the memory that this one needs.
+	ErrOverloaded error = &store.UnavailableError{Reason: reasonOverloaded}
+	// ErrIncomplete says that the body of a request has broken off, or has taken too long.
+	ErrIncomplete error = &store.UnavailableError{Reason: reasonIncomplete}
 )
 
 const (
 	reasonShuttingDown   = "the server is shutting down"
 	reasonTooManyStreams = "the caller has too many open streams at this server"
+	reasonOverloaded     = "the server has no memory for this call at the moment"
+	reasonIncomplete     = "the request has not arrived completely"
 )
 
 // The values of Error.kind.

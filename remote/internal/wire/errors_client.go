@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"reflect"
 	"time"
 
 	"connectrpc.com/connect/v2"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -121,9 +123,37 @@ func answerOf(req any, m *pb.Error, ended error) error {
 		return &store.UnavailableError{Reason: "the countersign server has failed", Err: answer}
 	}
 	if typed := decodeDetails(m); errors.Is(typed, answer.kind) {
+		if denied, ok := errors.AsType[*DeniedError](typed); ok {
+			denied.Scope = cmp.Or(denied.Scope, scopeOfRequest(req))
+		}
 		return typed
 	}
 	return answer
+}
+
+// scopeOfRequest returns the scope that a request names, or zero. A server that denies a call without reading it can't tell.
+func scopeOfRequest(req any) countersign.Scope {
+	v := reflect.ValueOf(req)
+	if v.Kind() != reflect.Struct {
+		return countersign.Scope{}
+	}
+	for _, name := range []string{"Scope", "Sequence", "Namespace", "EventStore"} {
+		field := v.FieldByName(name)
+		if !field.IsValid() {
+			continue
+		}
+		switch value := field.Interface().(type) {
+		case countersign.Scope:
+			return scopeOrDefault(value)
+		case countersign.Namespace:
+			return scopeOrDefault(facade.ScopeOf(value))
+		case string:
+			return countersign.Scope{EventStore: cmp.Or(value, countersign.DefaultScope().EventStore)}
+		default:
+			return scopeOfRequest(value)
+		}
+	}
+	return countersign.Scope{}
 }
 
 // An answerError is a server's error that has no type in this release.

@@ -112,6 +112,10 @@ func encodeUnavailable(err error) description {
 	switch {
 	case errors.Is(err, ErrShuttingDown):
 		return unavailable(reasonShuttingDown)
+	case errors.Is(err, ErrOverloaded):
+		return unavailable(reasonOverloaded)
+	case errors.Is(err, ErrIncomplete):
+		return unavailable(reasonIncomplete)
 	case errors.Is(err, ErrTooManyStreams):
 		d := unavailable(reasonTooManyStreams)
 		d.code = connect.CodeResourceExhausted

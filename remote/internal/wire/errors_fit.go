@@ -10,17 +10,20 @@ import (
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
 
-// gRPC clients accept 8 KiB of trailers. Those have the message percent-encoded, at up to three times its size, and the message
-// and the detail in base64: 3 × 512 + (512 + 3,600) × 4 / 3 is about 7,000 bytes. The rest is for the names and other headers.
+// nginx passes on 4 KiB of trailers. Those have the message percent-encoded, at up to three times its size, and the message and the
+// detail in base64. Both 3 × 512 + (512 + 1,200) × 4 / 3 and 3 × 128 + (128 + 2,450) × 4 / 3 are about 3,820 bytes. The rest is for
+// the names and the other trailers.
 const (
-	maxMessageBytes      = 512
-	maxTrailerErrorBytes = 3_600
-	maxBodyErrorBytes    = 3 << 20 // of all errors in one response
-	minErrorBytes        = 3_000   // holds each error that has no list, with the longest names
+	maxMessageBytes        = 512
+	shortTrailerErrorBytes = 1_200 // a longer detail in trailers has a short message
+	shortMessageBytes      = 128
+	maxTrailerErrorBytes   = 2_450   // holds a lost lease with the longest names
+	maxBodyErrorBytes      = 3 << 20 // of all errors in one response
+	minErrorBytes          = 3_000   // holds each error that has no list, with the longest names
 )
 
-// fitError makes the texts of m valid UTF-8, and cuts it to limit bytes, which is at least [minErrorBytes]. It drops the last
-// violations first. If one alone is too large, it cuts the longest texts.
+// fitError makes the texts of m valid UTF-8, and cuts it to limit bytes. It drops the last violations first.
+// If one alone is too large, it cuts the longest texts.
 func fitError(m *pb.Error, limit int) {
 	rewriteTexts(m.ProtoReflect(), Text)
 	m.Message = cutText(m.GetMessage(), maxMessageBytes)

@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connecthttp"
 	"connectrpc.com/connect/v2/connectproto"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/countersign/countersign"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -30,7 +31,7 @@ func EncodeError(ctx context.Context, err error) *connect.Error {
 	d := describe(err)
 	info, ok := connect.CallInfoForServerContext(ctx)
 	if !ok {
-		return d.connectError(maxTrailerErrorBytes).WithCause(err)
+		return d.trailerError().WithCause(err)
 	}
 	isConnect := info.Protocol == connect.ProtocolNameConnect
 	metadata := info.ResponseTrailer()
@@ -41,7 +42,7 @@ func EncodeError(ctx context.Context, err error) *connect.Error {
 	if isConnect {
 		return d.connectError(maxBodyErrorBytes).WithCause(err)
 	}
-	return d.connectError(maxTrailerErrorBytes).WithCause(err)
+	return d.trailerError().WithCause(err)
 }
 
 // WriteError is [EncodeError] for a request that has not reached connect. It answers in the request's protocol.
@@ -49,10 +50,12 @@ func WriteError(w http.ResponseWriter, r *http.Request, err error) {
 	d := describe(err)
 	contentType := r.Header.Get("Content-Type")
 	hasTrailers := strings.HasPrefix(contentType, "application/grpc") && !strings.HasPrefix(contentType, "application/grpc-web")
-	if !hasTrailers {
+	if hasTrailers {
+		w.Header()["Content-Length"] = nil // nginx takes a response with the length 0 for complete, and drops its trailers
+	} else {
 		d.setMetadata(w.Header().Set)
 	}
-	_ = connecthttp.NewErrorWriter().Write(w, r, d.connectError(maxTrailerErrorBytes)) // it only fails if the caller has gone
+	_ = connecthttp.NewErrorWriter().Write(w, r, d.trailerError()) // it only fails if the caller has gone
 	if hasTrailers {
 		d.setMetadata(func(name, value string) { w.Header().Set(http.TrailerPrefix+name, value) })
 	}
@@ -91,6 +94,15 @@ func (d description) setMetadata(set func(name, value string)) {
 	if d.detail.GetType() != "" {
 		set(typeHeader, d.detail.GetType())
 	}
+}
+
+// trailerError returns an error that fits into trailers. The message is sent three times, so it makes room for a long detail.
+func (d description) trailerError() *connect.Error {
+	fitError(d.detail, maxBodyErrorBytes)
+	if proto.Size(d.detail) > shortTrailerErrorBytes {
+		d.detail.Message = cutText(d.detail.GetMessage(), shortMessageBytes)
+	}
+	return d.connectError(maxTrailerErrorBytes)
 }
 
 // connectError cuts the detail to limit bytes.

@@ -309,7 +309,7 @@ func TestLongErrorsKeepTheirFirstViolations(t *testing.T) {
 	}
 	var got *eventlog.ViolationsError
 	require.ErrorAs(t, relay(t.Context(), aWrite, &eventlog.ViolationsError{Violations: all}), &got)
-	assert.Greater(t, len(got.Violations), 50)
+	assert.Greater(t, len(got.Violations), 40)
 	assert.Equal(t, all[:len(got.Violations)], got.Violations)
 	assert.False(t, receipt.RefusesDelivery(got))
 

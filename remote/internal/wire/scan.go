@@ -14,17 +14,17 @@ import (
 // memory, so its lists must be counted before anything is allocated. The scan also finds unknown fields. No request contains its
 // own type, so the scan's depth is bounded by store.proto.
 
-// maxItems is more than the messages and list items of the largest valid request: an append in which each event has all its tags.
+// MaxItems is more than the messages and list items of the largest valid request: an append in which each event has all its tags.
 // The limit of each list is not enough, because the binary format joins the lists of a message that is sent several times.
-const maxItems = 2 * eventlog.MaxEvents * eventlog.MaxTags
+const MaxItems = 2 * eventlog.MaxEvents * eventlog.MaxTags
 
 // An itemCount counts the messages and list items of a request.
 type itemCount int
 
 func (c *itemCount) add() error {
 	*c++
-	if *c > maxItems {
-		return &countersign.LimitError{Field: "request", Unit: "items", Limit: maxItems, Actual: int64(*c)}
+	if *c > MaxItems {
+		return &countersign.LimitError{Field: "request", Unit: "items", Limit: MaxItems, Actual: int64(*c)}
 	}
 	return nil
 }
