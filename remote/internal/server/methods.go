@@ -29,6 +29,7 @@ var methods = map[string]method{
 
 	"Attend":               {attendance, attends, anyOf(Work), sending((*call).attend)},
 	"ClaimOccurrences":     {occurrences, claims, anyOf(Work), sending((*call).claim)}, // and Define, for definitions
+	"ListLeases":           {recovery, claims, anyOf(Work), unary((*call).listLeases)},
 	"RenewOccurrenceLease": {occurrences, settles, anyOf(Work), unary((*call).renew)},
 	"CompleteOccurrence":   {occurrences, settles, anyOf(Work), unary((*call).complete)},
 	"CompleteOccurrences":  {occurrences, settles, anyOf(Work), unary((*call).completeAll)},

@@ -31,13 +31,12 @@ type Server struct {
 	routes       routes
 	memory       budgets
 
-	streams   streamCounts
-	namesakes namesakes
-	hosts     sync.Map // of *http.Server to *host
-	tickers   sharedTasks[countersign.Scope, *ticker]
-	watchers  sharedTasks[string, *watcher] // by event store
-	rosters   sharedTasks[struct{}, *roster]
-	polls     sharedTasks[*host, *host]
+	streams  streamCounts
+	hosts    sync.Map // of *http.Server to *host
+	tickers  sharedTasks[countersign.Scope, *ticker]
+	watchers sharedTasks[string, *watcher] // by event store
+	rosters  sharedTasks[struct{}, *roster]
+	polls    sharedTasks[*host, *host]
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc

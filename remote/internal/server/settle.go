@@ -97,6 +97,7 @@ func (c *call) release(ctx context.Context, m *pb.ReleaseOccurrenceRequest) (*pb
 		return nil, err
 	}
 	ctx = facade.WithSetback(ctx, m.GetFailure(), m.GetInDoubt())
+	ctx = facade.WithOutage(ctx, m.GetOutage())
 	req.Lease = facade.RemoteLease(req.Lease)
 	settled, err := c.db.ReleaseOccurrence(facade.WithoutFlows(ctx), req)
 	return encodeSettled(req.Scope, settled, err)
