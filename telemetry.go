@@ -54,6 +54,7 @@ const (
 	HandleJob      = "handle job"      // by a worker. Kind is the trigger, ID that of the job
 	PublishEffect  = "publish effect"  // by a relay. Kind is that of the effect, ID that of the publication
 	HandleDelivery = "handle delivery" // by a gate of package ack. Kind is the scope of its contract, ID the key of the message
+	LeaveSignals   = "leave signals"   // a flow has ended with unread signals. Kind is its trigger, ID that of its job
 )
 
 // A Result is how an operation has ended.

@@ -5,9 +5,10 @@ import "strings"
 // A flow is a job with a reserved trigger, whose history is receipts of these kinds. Package flowstore says what is in them. All
 // names here are stored format.
 const (
-	FlowHead   Kind = "flow"        // one for each flow: what is not about a single step
-	FlowStep   Kind = "flow-step"   // a step or an undo
-	FlowSignal Kind = "flow-signal" // a signal that was sent to the flow
+	FlowHead    Kind = "flow"         // one for each flow: what is not about a single step
+	FlowStep    Kind = "flow-step"    // a step or an undo
+	FlowSignal  Kind = "flow-signal"  // a signal that was sent to the flow
+	FlowClosing Kind = "flow-closing" // says that a wait closes its signal
 )
 
 const (
@@ -16,7 +17,9 @@ const (
 )
 
 // IsOfFlow reports whether receipts of this kind are a part of a flow's history.
-func (k Kind) IsOfFlow() bool { return k == FlowHead || k == FlowStep || k == FlowSignal }
+func (k Kind) IsOfFlow() bool {
+	return k == FlowHead || k == FlowStep || k == FlowSignal || k == FlowClosing
+}
 
 // FlowTrigger returns the trigger of the flows with a name. No worker of an older release has a handler for it.
 func FlowTrigger(name string) string { return flowPrefix + name }

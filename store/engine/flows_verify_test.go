@@ -97,8 +97,9 @@ func TestVerifyFindsDamageOfFlows(t *testing.T) {
 		{"flow_steps", "where 2 is expected", func(s flowShop) { s.change(awaiting, "flow-step/deposit", nil) }},
 		{"flow_steps", "where 3 is expected", func(s flowShop) { s.rewrite(awaiting, "flow-step/rest", `"position":3`, `"position":2`) }},
 		{"flow_steps", "last step is missing", func(s flowShop) { s.change(undoing, "flow-step/part", nil) }},
-		{"flow_wait", "step is missing", func(s flowShop) { s.change(awaiting, "flow-step/rest", nil) }},
-		{"flow_wait", "step is missing", func(s flowShop) { s.change(s.Job(flowshop.Asleep), "flow-step/pause", nil) }},
+		{"flow_wait", "step is missing", func(s flowShop) { s.rewrite(awaiting, "flow-step/rest", `"of":"paid"`, `"of":"other"`) }},
+		{"flow_steps", "last step is missing", func(s flowShop) { s.change(awaiting, "flow-step/rest", nil) }},
+		{"flow_wait", "step is missing", func(s flowShop) { s.rewrite(s.Job(flowshop.Asleep), head, `"sleep":"pause"`, `"sleep":"other"`) }},
 		{"flow_steps", "is unknown", func(s flowShop) { s.rewrite(awaiting, "flow-step/rest", `"Await"`, `"Other"`) }},
 		{"flow_steps", "does not fit its kind", func(s flowShop) { s.rewrite(parent, "flow-step/slow", `"child"`, `"other"`) }},
 		{"flow_steps", "undo of no step", func(s flowShop) {

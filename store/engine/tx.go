@@ -2,7 +2,6 @@ package engine
 
 import (
 	"context"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
@@ -63,7 +62,6 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		Telemetry:  base.handle.Telemetry,
 		Port:       p,
 		Joined:     true,
-		Began:      time.Now(),
 		Settlement: settlement,
 		Changed:    pending.Add,
 		MaxDeletes: base.handle.MaxDeletes,
@@ -91,6 +89,7 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		settlement.Commit()
 		sealer.Committed()
 		jobs.Committed(queues)
+		jobs.ReportUnread(queues)
 		for notice := range pending.Take() {
 			process.shared.Signals.Wake(notice)
 		}

@@ -1,8 +1,9 @@
 // Package flowstore is the boundary between package flow, which runs flows, and the engine, which stores them. It has their stored
 // format and the requests.
 //
-// A flow is a job whose history is effect receipts: one [Head], one [Step] for each step and undo, and one [Signal] for each signal.
-// A call also has what package ack stores for it. Every change of the history is made under the lock of the job's row.
+// A flow is a job whose history is effect receipts: one [Head], one [Step] for each step and undo, one [Signal] for each signal, and
+// one [Closing] for each signal that a wait closes. A call also has what package ack stores for it. Every change of the history is made
+// under the lock of the job's row.
 //
 // The JSON of these types is stored format.
 package flowstore
@@ -41,6 +42,8 @@ type Head struct {
 
 	Wait *Waiting `json:"wait,omitzero"`
 	End  *End     `json:"end,omitzero"` // is stored together with the end of the job
+
+	Dismissed *Dismissal `json:"dismissed,omitzero"` // of the signals that were unread at the end
 }
 
 // A Cancellation is a request to undo a flow.
@@ -152,9 +155,12 @@ type Step struct {
 	// Misfit is the position of a signal that an open Await can't read. An operator's outcome takes its place.
 	Misfit int `json:"misfit,omitzero"`
 
-	Until   time.Time `json:"until,omitzero"` // the end of a sleep, or the timeout of an Await
+	Until   time.Time `json:"until,omitzero"` // the end of a sleep, or the timeout of an Await; for a Step, see [KeyLifetime]
 	Child   *Child    `json:"child,omitzero"`
 	Outcome *Outcome  `json:"outcome,omitzero"` // for a child, a copy of how it has ended
+
+	// IsClosing says that an Await closes its signal. It is stored as a [Closing].
+	IsClosing bool `json:"-"`
 
 	At    time.Time    `json:"-"` // when it was last written
 	Epoch uint64       `json:"-"` // of the job when a worker or an operator last wrote it
@@ -203,6 +209,8 @@ type Signal struct {
 	Position int             `json:"position"` // among all signals of the flow, from 1
 	Value    json.RawMessage `json:"value"`
 
+	MayBeUnread bool `json:"may_be_unread,omitzero"` // as its sender has declared it
+
 	At time.Time `json:"-"`
 }
 
@@ -212,8 +220,9 @@ func SignalKey(name, id string) string { return digest.Of("countersign/flow-sign
 // A History is all that is stored of a flow.
 type History struct {
 	Head
-	Steps   []Step   // by position, and then the undos in the order in which they were written
-	Signals []Signal // by position
+	Steps    []Step   // by position, and then the undos in the order in which they were written
+	Signals  []Signal // by position
+	Closings []Closing
 
 	IsErased bool // what is left has no content, and is not in the other fields
 }
@@ -236,6 +245,7 @@ func Decode(receipts []receipt.Receipt) (History, error) {
 		}
 	}
 	slices.SortFunc(h.Steps, compareSteps)
+	h.markClosingSteps()
 	slices.SortFunc(h.Signals, func(a, b Signal) int { return cmp.Compare(a.Position, b.Position) })
 	return h, nil
 }
@@ -245,9 +255,13 @@ func (h *History) add(kind jobstep.Kind, r receipt.Receipt, call jobstep.Step) (
 	case jobstep.FlowHead:
 		h.Head, err = DecodeHead(r)
 	case jobstep.FlowSignal:
-		signal := Signal{At: r.RecordedAt}
-		err = decode(r, &signal)
+		var signal Signal
+		signal, err = DecodeSignal(r)
 		h.Signals = append(h.Signals, signal)
+	case jobstep.FlowClosing:
+		var closing Closing
+		closing, err = DecodeClosing(r)
+		h.Closings = append(h.Closings, closing)
 	case jobstep.FlowStep:
 		var step Step
 		step, err = DecodeStep(r)
@@ -286,7 +300,14 @@ func DecodeStep(r receipt.Receipt) (Step, error) {
 	return s, err
 }
 
-func decode[T Head | Step | Signal](r receipt.Receipt, into *T) error {
+// DecodeSignal reads a receipt of the kind [jobstep.FlowSignal] that is not erased.
+func DecodeSignal(r receipt.Receipt) (Signal, error) {
+	s := Signal{At: r.RecordedAt}
+	err := decode(r, &s)
+	return s, err
+}
+
+func decode[T Head | Step | Signal | Closing | UnreadEntry](r receipt.Receipt, into *T) error {
 	if err := json.Unmarshal(r.Response, into); err != nil {
 		return fmt.Errorf("the entry %.80q in the history of flow %s is damaged: %w", r.Key.Effect, r.Key.Occurrence, err)
 	}

@@ -24,7 +24,7 @@ type Store interface {
 	// Update is the only request of the worker that runs a flow. It is refused with the queue's error unless the lease holds.
 	Update(ctx context.Context, req Update) (Updated, error)
 
-	// Send stores a signal, and wakes the flow if it waits for it.
+	// Send stores a signal. It wakes the flow if that waits for the signal, or has now reached its limit and waits for another one.
 	Send(ctx context.Context, req Send) (isDuplicate bool, err error)
 
 	// Cancel asks a flow to undo its steps. One that has never run ends at once.
@@ -32,6 +32,12 @@ type Store interface {
 
 	// GiveOutcome ends an open step or undo for an operator, and wakes the flow.
 	GiveOutcome(ctx context.Context, req GiveOutcome) error
+
+	// Dismiss takes a flow off the list of those with unread signals. Its history keeps them.
+	Dismiss(ctx context.Context, req Dismiss) error
+
+	// ListUnread returns the flows that have ended with unread signals, and are not dismissed. scope can be an event store.
+	ListUnread(ctx context.Context, scope countersign.Scope) ([]Unread, error)
 
 	// AwaitEnd blocks until a flow has ended.
 	AwaitEnd(ctx context.Context, flow Ref) (End, error)
@@ -117,6 +123,9 @@ type Update struct {
 	// Start is the child of the step.
 	Start *Start
 
+	// Closings are those of stored steps that have their outcomes. A Step that is closing needs none.
+	Closings []Closing
+
 	// Undo begins the undoing, unless that has begun. An accepted cancellation takes its place.
 	Undo *End
 	// CancelChildren are the steps whose children are cancelled, unless it is too late for that.
@@ -142,7 +151,8 @@ type Start struct {
 	OrderKey string
 }
 
-// A Release ends a run. At most one of End, IsHeld, Delay, IsSleep, Signal and Children is set. With none, the flow is due at once.
+// A Release ends a run. At most one of End, IsHeld, Delay, IsSleep, Signal and Children is set, but Signal can go with IsHeld.
+// With none, the flow is due at once.
 //
 // The flow is also due at once if the run has missed something: a cancellation, a signal, or the end of a child.
 type Release struct {
@@ -150,6 +160,7 @@ type Release struct {
 	SawCancel bool
 	Signals   int
 	Steps     int
+	Taken     int // how many signals its steps have taken
 
 	End      *End
 	IsHeld   bool          // Error is the reason
@@ -167,10 +178,14 @@ type Release struct {
 
 // Updated is the result of an [Update].
 type Updated struct {
-	Head      *Head // nil if the update did not depend on it
-	Step      Step  // as it is stored now
-	IsKept    bool  // the step had its outcome or its child before
-	IsRefused bool  // see [Update].IsForward
+	Head   *Head // nil if the update did not depend on it
+	Step   Step  // as it is stored now
+	IsKept bool  // the step had its outcome or its child before
+	// IsRefused says that nothing was stored: see [Update].IsForward. The timeout of a closing wait is also refused if a signal has
+	// come in time after all.
+	IsRefused bool
+
+	Unread []string // the names of the signals that the flow has left unread, if the update has ended it
 }
 
 // Send is the request of [Store.Send].
@@ -179,6 +194,8 @@ type Send struct {
 	Name  string
 	ID    string // of the signal
 	Value []byte
+
+	MayBeUnread bool
 }
 
 // Cancel is the request of [Store.Cancel]. With an operator, it is listed in the audit log.
@@ -195,15 +212,22 @@ type GiveOutcome struct {
 	Reason  string
 }
 
+// Dismiss is the request of [Store.Dismiss]. It is listed in the audit log.
+type Dismiss struct {
+	Flow             Ref
+	Operator, Reason string
+}
+
 // A Problem says why a request was refused.
 type Problem int
 
 // The problems of a [RefusedError].
 const (
-	Unknown  Problem = iota // there is no such flow
-	TooLate                 // for a signal, a cancellation or an outcome
-	NoResult                // the flow has ended, and AwaitEnd can't say how
-	NotOpen                 // the step can't get this outcome
+	Unknown       Problem = iota // there is no such flow
+	TooLate                      // for a signal, a cancellation or an outcome
+	NoResult                     // the flow has ended, and AwaitEnd can't say how
+	NotOpen                      // the step can't get this outcome
+	NothingUnread                // there is nothing to dismiss
 )
 
 // A RefusedError matches [countersign.ErrRefused].

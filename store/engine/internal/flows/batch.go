@@ -26,7 +26,8 @@ import (
 //  2. The batch finds the numbers of the jobs that are known only by their ids (batch_read.go).
 //  3. One read locks the jobs, and then gets their heads and the other receipts. The jobs are locked in the order of their numbers,
 //     so a parent comes before its children.
-//  4. If a flow is about to wait for children, one more read looks at their jobs.
+//  4. If a flow is about to wait for children, one more read looks at their jobs. Another one gets the whole histories that turn out to
+//     be needed.
 //  5. The operations decide one after another. Each sees what the earlier ones have changed.
 //  6. The batch records the new children, and writes what has changed (batch_write.go).
 type batch struct {
@@ -44,6 +45,7 @@ type batch struct {
 	hasWrites bool
 	notices   []string
 	ended     []endedFlow
+	unread    []Report
 }
 
 // An openFlow is a flow that a batch has locked.
@@ -64,6 +66,11 @@ type openFlow struct {
 	receipts map[string]receipt.Receipt // by effect: those that were found, and those that will be written
 	steps    map[string]*flowstore.Step
 
+	needsHistory bool               // asksAll is set once that is read
+	hasSender    bool               // an operation sends it a signal
+	signals      []flowstore.Signal // all of them if asksAll is set, and otherwise those that the batch adds
+	closings     map[string]string  // the names of the closing steps, by those of their signals
+
 	awaited  []string                        // the steps whose children it is about to wait for
 	children map[uint64]schema.OccurrenceRow // the jobs of those that have no outcome, by number
 
@@ -71,7 +78,10 @@ type openFlow struct {
 	isJustCompleted bool // nothing else has changed in its job
 	isHeadChanged   bool
 	changedSteps    map[string]bool
+	changedClosings map[string]bool
 	newSignals      []receipt.Receipt
+	newUnread       int  // how many signals it has left unread by ending in this batch
+	isDismissed     bool // in this batch
 }
 
 // A start is a child to record.
@@ -91,6 +101,14 @@ func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*request) 
 	if err := b.read(ctx, tx); err != nil {
 		return err
 	}
+	for _, r := range requests {
+		if reader, ok := r.operation.(historyReader); ok {
+			reader.askAgain(b)
+		}
+	}
+	if err := b.readHistories(ctx, tx); err != nil {
+		return err
+	}
 	now, err := tx.Now(ctx)
 	if err != nil {
 		return err
@@ -100,12 +118,14 @@ func (b *batch) execute(ctx context.Context, tx driver.Tx, requests []*request) 
 		b.hasWrites = false
 		b.notices = nil
 		b.ended = nil
+		b.unread = nil
 		r.Err = r.decide(b)
 		r.HasWrites = b.hasWrites
 		r.notices = b.notices
 		for _, notice := range b.notices {
 			tx.Notify(notice)
 		}
+		r.unread = b.unread
 		r.ended = b.ended
 		for _, e := range b.ended {
 			tx.Notify(EndNotice(e.job))
@@ -144,6 +164,8 @@ func (b *batch) openParent(scope countersign.Scope, idempotencyID string) {
 func (f *openFlow) askFor(kind jobstep.Kind, name string) {
 	f.asked = append(f.asked, f.key(kind, name))
 }
+
+func (f *openFlow) askForHistory() { f.needsHistory = true }
 
 func (f *openFlow) key(kind jobstep.Kind, name string) receipt.Key {
 	return jobstep.Key(f.scope, f.id, kind, name)

@@ -188,10 +188,38 @@ func (f *openFlow) addReceipt(r receipt.Receipt) {
 		var step flowstore.Step
 		step, err = flowstore.DecodeStep(r)
 		txn.Put(&f.steps, step.Name, &step)
+	case kind == jobstep.FlowClosing:
+		var closing flowstore.Closing
+		closing, err = flowstore.DecodeClosing(r)
+		txn.Put(&f.closings, closing.Signal, closing.Step)
+	case kind == jobstep.FlowSignal && f.asksAll:
+		signal, _ := flowstore.DecodeSignal(r) // a damaged one counts as unread
+		f.signals = append(f.signals, signal)
 	}
 	if err != nil {
 		f.damage = &store.UnusableError{Reason: "a flow's history can't be read", Err: err}
 	}
+}
+
+// readHistories reads the whole histories that operations have asked for after the first read.
+func (b *batch) readHistories(ctx context.Context, tx driver.Tx) error {
+	all := table.Find(schema.EffectReceiptsOf)
+	for _, f := range b.flows {
+		if f.needsHistory && !f.asksAll && f.exists() {
+			f.asksAll = true
+			all.Add(historyOf(f.scope, f.id))
+		}
+	}
+	if all.LookUps.Len() == 0 {
+		return nil
+	}
+	if err := tx.Read(ctx, &all.Read); err != nil {
+		return err
+	}
+	for r := range all.Each {
+		b.byID[r.Key.Occurrence].addReceipt(r)
+	}
+	return nil
 }
 
 // readChildren reads the jobs of the unfinished children that flows are about to wait for. It does not lock them: a child that ends

@@ -23,6 +23,7 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 	}
 	added := table.Insert(schema.EffectReceiptTable)
 	replaced := table.Put(schema.EffectReceiptTable)
+	dismissed := table.Delete(schema.EffectReceiptTable)
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 	completed := table.Update(schema.OccurrenceTable, jobqueue.CompleteOccurrence)
 	ended := map[string][]schema.OccurrenceRow{} // those with an order key, by event store
@@ -41,6 +42,12 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 		for _, r := range f.newSignals {
 			added.Add(r)
 		}
+		switch {
+		case f.isDismissed:
+			dismissed.Add(UnreadEntry(f.job))
+		case f.newUnread > 0:
+			replaced.Add(f.newUnreadEntry(b.now))
+		}
 		if !f.isJobChanged {
 			continue
 		}
@@ -54,7 +61,7 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 			ended[f.scope.EventStore] = append(ended[f.scope.EventStore], row)
 		}
 	}
-	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, moved.Write, completed.Write)...); err != nil {
+	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, dismissed.Write, moved.Write, completed.Write)...); err != nil {
 		return err
 	}
 	for eventStore, rows := range ended {
@@ -81,11 +88,19 @@ func (b *batch) recordChildren(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-// changedReceipts returns the receipts of the head and of the steps, as far as they have changed.
+// changedReceipts returns the receipts of the head, the steps and the closings, as far as they have changed.
 func (f *openFlow) changedReceipts(now time.Time) (changed []receipt.Receipt, err error) {
 	for _, name := range slices.Sorted(maps.Keys(f.changedSteps)) {
 		step := f.steps[name]
 		r, err := newReceipt(f.key(jobstep.FlowStep, name), step.Epoch, step.At, step)
+		if err != nil {
+			return nil, err
+		}
+		changed = append(changed, r)
+	}
+	for _, signal := range slices.Sorted(maps.Keys(f.changedClosings)) {
+		closing := flowstore.Closing{Signal: signal, Step: f.closings[signal]}
+		r, err := newReceipt(f.key(jobstep.FlowClosing, flowstore.ClosingKey(signal)), f.job.Epoch, now, &closing)
 		if err != nil {
 			return nil, err
 		}
@@ -98,7 +113,7 @@ func (f *openFlow) changedReceipts(now time.Time) (changed []receipt.Receipt, er
 	return append(changed, head), err
 }
 
-func newReceipt[T flowstore.Head | flowstore.Step | flowstore.Signal](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
+func newReceipt[T flowstore.Head | flowstore.Step | flowstore.Signal | flowstore.Closing | flowstore.UnreadEntry](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
 	text, err := json.Marshal(content)
 	return receipt.Receipt{Key: key, Outcome: receipt.NoEvents, Epoch: epoch, RecordedAt: at, Response: text}, err
 }

@@ -6,7 +6,9 @@
 //     or the end of a child: whichever comes second sees the first.
 //   - A child ends in the transaction that gives its parent a copy of the outcome. A parent that still has no copy of a child whose
 //     job has ended knows that the child was ended without undoing.
-//   - The work of a request does not grow with the history. Only a user's cancellation and operators read all of it.
+//   - A flow that ends with unread signals is listed in the same transaction: see unread.go.
+//   - The work of a request does not grow with the history. All of it is read only for a user's cancellation, for operators, for a signal
+//     that a wait closes, for the timeout of that wait, and at an end with signals that were not taken.
 package flows
 
 import (
@@ -21,9 +23,10 @@ import (
 
 // A flowStore implements [flowstore.Store].
 type flowStore struct {
-	handle *txn.Handle
-	ends   *Ends
-	submit Submit
+	handle   *txn.Handle
+	ends     *Ends
+	submit   Submit
+	reporter *Reporter
 }
 
 // A Submit has [Execute] carry out a request in the next transaction of the queues, and returns its verdict after the commit. So the
@@ -33,8 +36,8 @@ type Submit func(ctx context.Context, scope countersign.Scope, job string, r Req
 // New returns the flows of a handle. If it were inlined, its callers would compile the tables of a batch again.
 //
 //go:noinline
-func New(h *txn.Handle, ends *Ends, submit Submit) flowstore.Store {
-	return &flowStore{handle: h, ends: ends, submit: submit}
+func New(h *txn.Handle, ends *Ends, reporter *Reporter, submit Submit) flowstore.Store {
+	return &flowStore{handle: h, ends: ends, reporter: reporter, submit: submit}
 }
 
 // An operation is what a request does in a [batch].
@@ -43,6 +46,12 @@ type operation interface {
 	ask(b *batch)
 	// decide changes the batch. After an error it has changed nothing.
 	decide(b *batch) error
+}
+
+// A historyReader is an operation that sometimes needs the whole history of a flow.
+type historyReader interface {
+	// askAgain follows the read of what ask has asked for. It can call [openFlow.askForHistory].
+	askAgain(b *batch)
 }
 
 // A Request is an operation that can share a transaction with others. It is an interface, because users' packages can reach the
@@ -67,6 +76,7 @@ type request struct {
 	// These are for this process, after the commit.
 	notices []string
 	ended   []endedFlow
+	unread  []Report
 }
 
 func (r *request) Bytes() int { return r.bytes }
@@ -100,6 +110,7 @@ func (s *flowStore) execute(ctx context.Context, r *request) error {
 	for _, notice := range r.notices {
 		s.handle.Changed(notice)
 	}
+	s.reporter.Add(ctx, s.handle, r.unread)
 	for _, e := range r.ended {
 		s.handle.Changed(jobqueue.Notice(e.eventStore)) // its place among the concurrency is free
 		if s.handle.Joined {                            // it can still be rolled back

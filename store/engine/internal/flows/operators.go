@@ -21,25 +21,33 @@ type ChangeKind int
 
 // The kinds of changes.
 const (
-	Aborted ChangeKind = iota // it was cancelled or erased, without undoing
+	Aborted ChangeKind = iota // it was cancelled or replaced, without undoing
+	Erased                    // it was aborted for an erasure, which also takes its signals
 	Retried                   // it was held, and its steps get new attempts
 	Woken                     // its sleep is over, if it sleeps
 )
 
 // Follow changes the histories after the transaction has written such changes of their jobs. The caller wakes the workers of its
-// process, and with [EndNotice] those who wait for aborted flows.
-func Follow(ctx context.Context, tx driver.Tx, rows *txn.RowCache, changes []Change) error {
+// process, and with [EndNotice] those who wait for aborted flows. It gets what a [Reporter] must be told of each change.
+func Follow(ctx context.Context, tx driver.Tx, rows *txn.RowCache, changes []Change) ([][]Report, error) {
 	requests := make([]Request, len(changes))
 	for i, c := range changes {
 		requests[i] = &request{operation: c}
 	}
-	return Execute(ctx, tx, rows, requests)
+	if err := Execute(ctx, tx, rows, requests); err != nil {
+		return nil, err
+	}
+	reports := make([][]Report, len(changes))
+	for i, r := range requests {
+		reports[i] = r.(*request).unread //nolint:forcetypeassert // there is no other
+	}
+	return reports, nil
 }
 
 func (c Change) ask(b *batch) {
 	f := b.open(c.Job.Scope, c.Job.ID, c.Job.Number)
 	switch c.Kind {
-	case Aborted:
+	case Aborted, Erased:
 		b.openParent(f.scope, c.Job.IdempotencyID)
 	case Woken:
 		f.asksAll = true // only the head knows the name of the sleep
@@ -47,13 +55,22 @@ func (c Change) ask(b *batch) {
 	}
 }
 
+func (c Change) askAgain(b *batch) {
+	if f := b.byID[c.Job.ID]; c.Kind == Aborted && f.head.Signals > 0 {
+		f.askForHistory()
+	}
+}
+
 func (c Change) decide(b *batch) error {
 	f := b.byID[c.Job.ID]
+	if c.Kind == Aborted {
+		b.listUnread(f)
+	}
 	if f.damage != nil { // the operator's request counts all the same
 		return nil
 	}
 	switch c.Kind {
-	case Aborted:
+	case Aborted, Erased:
 		b.loseChild(f)
 		b.notify(EndNotice(f.id))
 	case Retried:

@@ -42,8 +42,12 @@ func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) 
 	default:
 		b.wait(f, b.now.Add(min(r.Delay, longestWait)), r.For, r)
 	}
-	if r.Steps > f.head.Steps {
-		b.changeHead(f).Steps = r.Steps
+	steps := r.Steps
+	if step != nil { // the run has not counted one that is new
+		steps = max(steps, step.Position)
+	}
+	if steps > f.head.Steps {
+		b.changeHead(f).Steps = steps
 	}
 	b.tellParentOfHold(f)
 	b.notify(jobqueue.Notice(f.scope.EventStore))
@@ -147,6 +151,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	b.putJob(f, job)
 	f.isJustCompleted = isJustCompleted
 
+	b.listUnread(f)
 	b.tellParentOfEnd(f)
 	b.ended = append(b.ended, endedFlow{f.scope.EventStore, f.id, *end})
 }

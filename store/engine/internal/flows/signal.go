@@ -2,6 +2,7 @@ package flows
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -29,7 +30,16 @@ type send struct {
 }
 
 func (s *send) ask(b *batch) {
-	b.open(s.Flow.Scope, s.job, 0).askFor(jobstep.FlowSignal, flowstore.SignalKey(s.Name, s.ID))
+	f := b.open(s.Flow.Scope, s.job, 0)
+	f.askFor(jobstep.FlowSignal, flowstore.SignalKey(s.Name, s.ID))
+	f.askForClosing(s.Name)
+	f.hasSender = true
+}
+
+func (s *send) askAgain(b *batch) {
+	if f := b.byID[s.job]; f.isUnfinished() && f.closings[s.Name] != "" {
+		f.askForHistory()
+	}
 }
 
 func (s *send) decide(b *batch) error {
@@ -49,13 +59,17 @@ func (s *send) decide(b *batch) error {
 		return tooLate(s.Flow, describeEnd(f))
 	case f.head.Undoing != nil:
 		return tooLate(s.Flow, "it is being undone")
-	case f.head.Steps+f.head.Signals >= flowstore.MaxEntries:
+	}
+	if reason := f.reasonWhyClosed(s.Name, b.now); reason != "" {
+		return tooLate(s.Flow, fmt.Sprintf("signal %.80q is closed, because %s", s.Name, reason))
+	}
+	if f.isFull() {
 		return &countersign.LimitError{Field: "steps, signals and children of the flow", Unit: "items", Limit: flowstore.MaxEntries, Actual: flowstore.MaxEntries + 1}
 	}
 	if err := b.checkUsable(f); err != nil {
 		return err
 	}
-	signal := flowstore.Signal{Name: s.Name, Position: f.head.Signals + 1, Value: s.Value}
+	signal := flowstore.Signal{Name: s.Name, Position: f.head.Signals + 1, Value: s.Value, MayBeUnread: s.MayBeUnread, At: b.now}
 	stored, err := newReceipt(key, f.job.Epoch, b.now, &signal)
 	if err != nil {
 		return err
@@ -63,12 +77,19 @@ func (s *send) decide(b *batch) error {
 	b.changeHead(f).Signals = signal.Position
 	txn.Put(&f.receipts, key.Effect, stored)
 	f.newSignals = append(f.newSignals, stored)
+	f.signals = append(f.signals, signal)
 	b.touch(f)
-	if w := f.waiting(); w != nil && w.Signal == s.Name {
+	w := f.waiting()
+	if w == nil || w.Signal == "" {
+		return nil
+	}
+	if w.Signal == s.Name || f.isFull() { // the run holds a flow whose signal can no longer be sent
 		b.wake(f)
 	}
 	return nil
 }
+
+func (f *openFlow) isFull() bool { return f.head.Steps+f.head.Signals >= flowstore.MaxEntries }
 
 // touch writes a flow's job as it is. A lock alone would not keep out a user's transaction whose snapshot is older: on Postgres above
 // READ COMMITTED, that could lock the row afterwards, and still read the old head.

@@ -2,6 +2,7 @@ package flows
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -55,6 +56,9 @@ func (u *update) ask(b *batch) {
 	if u.Step != nil && u.Known == flowstore.MayBeStored {
 		f.askFor(jobstep.FlowStep, u.Step.Name)
 	}
+	for _, closing := range u.closings() {
+		f.askForClosing(closing.Signal)
+	}
 	for _, step := range u.CancelChildren {
 		f.askFor(jobstep.FlowStep, step.Name)
 		b.open(f.scope, childOf(f, step).Job(), step.Child.Number)
@@ -67,6 +71,35 @@ func (u *update) ask(b *batch) {
 		f.askFor(jobstep.FlowStep, name)
 		f.awaited = append(f.awaited, name)
 	}
+}
+
+func (u *update) askAgain(b *batch) {
+	f := b.byID[u.Lease.ID]
+	mayLeaveSignals := u.isEnd() && f.head.Signals > u.Release.Taken
+	mayMissSignal := u.isTimeoutOfClosing() && f.head.Signals > 0
+	closesBesideSender := f.hasSender && len(u.closings()) > 0
+	if mayLeaveSignals || mayMissSignal || closesBesideSender {
+		f.askForHistory()
+	}
+	for _, step := range u.CancelChildren {
+		if child := b.byID[childOf(f, step).Job()]; child.job.Epoch == 0 && child.head.Signals > 0 { // it ends at once
+			child.askForHistory()
+		}
+	}
+}
+
+func (u *update) isEnd() bool { return u.Release != nil && u.Release.End != nil }
+
+// closings returns the waits that close their signals with this update.
+func (u *update) closings() []flowstore.Closing {
+	if u.Step == nil || !u.Step.IsClosing {
+		return u.Closings
+	}
+	return append(slices.Clip(u.Closings), flowstore.Closing{Signal: u.Step.Of, Step: u.Step.Name})
+}
+
+func (u *update) isTimeoutOfClosing() bool {
+	return u.Step != nil && u.Step.IsClosing && u.Step.Outcome != nil && u.Step.Outcome.Signal == 0
 }
 
 // needsHead reports whether the update can depend on the head or change it. The outcome of most steps does neither, but a long
@@ -88,6 +121,7 @@ func (u *update) decide(b *batch) error {
 	u.result = flowstore.Updated{}
 	u.stored = nil
 	if u.hasReleased(f) {
+		u.noteUnread(b, f)
 		return nil
 	}
 	if err := checkLease(f, u.Lease); err != nil {
@@ -108,8 +142,15 @@ func (u *update) decide(b *batch) error {
 		u.result.IsRefused = true
 		return nil
 	}
+	if u.isTimeoutOfClosing() && !u.isStepStored(f) && f.hasSignalInTime(*u.Step) { // its sender was not told that it is too late
+		u.result.IsRefused = true
+		return nil
+	}
 	if u.Step != nil {
 		u.storeStep(b, f)
+	}
+	for _, closing := range u.closings() {
+		b.close(f, closing)
 	}
 	if u.Undo != nil && f.head.Undoing == nil && !f.head.IsIrreversible {
 		b.changeHead(f).Undoing = endOf(f, u.Undo)
@@ -122,8 +163,20 @@ func (u *update) decide(b *batch) error {
 	}
 	if u.Release != nil {
 		b.release(f, *u.Release, u.stored)
+		u.noteUnread(b, f)
 	}
 	return nil
+}
+
+// noteUnread tells the worker of a flow that has ended which signals are unread. The worker logs them, since it has the user's logger.
+func (u *update) noteUnread(b *batch, f *openFlow) {
+	if !u.isEnd() || f.head.End == nil {
+		return
+	}
+	u.result.Unread = f.unreadSignals()
+	if len(u.result.Unread) > 0 {
+		b.unread = []Report{{job: f.job, signals: u.result.Unread, isLogged: true}}
+	}
 }
 
 // hasReleased reports whether the update has ended its lease before, and the answer was lost.

@@ -45,7 +45,8 @@ type queueRequest struct {
 
 	isRemote bool // the worker that settles is in another process
 
-	flow flows.Request // in place of all but scope, id and op
+	flow   flows.Request  // in place of all but scope, id and op
+	unread []flows.Report // of the flows that the request has cancelled or replaced
 
 	txn.Outcome
 }
@@ -96,6 +97,9 @@ func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
 	if (givenBack || isGivenUp || err == nil && r.Writes()) && r.op != "renew" {
 		q.changed(jobqueue.Notice(r.scope.EventStore))
 	}
+	if err == nil {
+		q.unread.Add(ctx, q.handle, r.unread)
+	}
 	if err == nil && r.op == "cancel" {
 		q.changed(jobqueue.CancelNotice(r.scope.EventStore))
 		q.changed(flows.EndNotice(hex.EncodeToString(r.id[:])))
@@ -112,6 +116,7 @@ type queueBatch struct {
 	revisions map[jobqueue.TriggerKey]trigger.Definition // with the columns of revisionQuery
 
 	flowChanges []flows.Change
+	flowCauses  []*queueRequest // of each change
 }
 
 // An openQueue is a queue that requests are about to change.
@@ -123,6 +128,7 @@ type openQueue struct {
 	known         map[[32]byte]schema.IDRow // of those that records ask for
 	backlogs      map[orderKey][]uint64     // the numbers of the last ready jobs of the order keys that records have
 	uniqueKeys    map[uniqueKey]*openKey
+	replacedFlows []queuerules.Item // by the request that is being decided
 
 	// hasRoomForOthers says that a remote worker has ended a lease. An embedded worker fills that room itself, but the claim of a
 	// remote one can wait in any process.
@@ -169,11 +175,13 @@ func executeQueues(known *txn.RowCache, partition txn.Partitioner) txn.ExecuteFu
 			r.Err = nil
 			r.HasWrites = false
 			r.results = nil
+			r.unread = nil
 			if r.records != nil {
 				b.record(r, now)
 			} else {
 				b.settle(r, now)
 			}
+			b.noteFlowCauses(r)
 		}
 		if err := b.blockRecords(ctx, tx, now); err != nil {
 			return err

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -56,7 +55,7 @@ func (q *Queues) eraseFlow(ctx context.Context, req occurrence.EraseOccurrence, 
 }
 
 func (e *flowErasure) run(ctx context.Context, root flows.Member) error {
-	if port.MarksOf(ctx).DryRun { // the family can be too large for its transaction
+	if e.req.DryRun.IsSet() { // the family can be too large for its transaction
 		if err := e.stop(ctx, []flows.Member{root}); err != nil {
 			return err
 		}
@@ -110,7 +109,7 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 			}
 			moved.Add(schema.NewOccurrenceRow(e.queue, decision.Item, now))
 			ended = append(ended, job.row)
-			aborted = append(aborted, flows.Change{Job: item, Kind: flows.Aborted})
+			aborted = append(aborted, flows.Change{Job: item, Kind: flows.Erased})
 		}
 		if len(ended) == 0 {
 			return false, nil
@@ -123,7 +122,8 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 		if err := jobqueue.UnblockSuccessors(ctx, tx, eventStore, ended); err != nil {
 			return false, err
 		}
-		return true, flows.Follow(ctx, tx, e.queues.rows, aborted)
+		_, err := flows.Follow(ctx, tx, e.queues.rows, aborted)
+		return true, err
 	})
 	if err != nil {
 		return err
@@ -149,7 +149,7 @@ func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
 				return false, err
 			}
 			receipts = slices.DeleteFunc(receipts, isErased)
-			hasMore = len(receipts) > e.mostReceipts() && !port.MarksOf(ctx).DryRun
+			hasMore = len(receipts) > e.mostReceipts() && !e.req.DryRun.IsSet()
 			emptied, err := eraseReceipts(ctx, tx, receipts[:min(len(receipts), e.mostReceipts())])
 			if err != nil {
 				return false, err
@@ -171,6 +171,7 @@ func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
 func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
 	rows := table.Put(schema.OccurrenceTable)
 	ids := table.Put(schema.IDTable)
+	unlisted := table.Delete(schema.EffectReceiptTable)
 	for _, job := range jobs {
 		item := job.row.ToItem(e.req.Scope)
 		if item.ID == e.req.ID {
@@ -185,8 +186,9 @@ func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []stored
 		}
 		rows.Add(row)
 		ids.Add(job.erasedID())
+		unlisted.Add(flows.UnreadEntry(item))
 	}
-	return rows.Rows.Len() > 0, tx.Write(ctx, rows.Write, ids.Write)
+	return rows.Rows.Len() > 0, tx.Write(ctx, rows.Write, ids.Write, unlisted.Write)
 }
 
 // A jobsChange changes locked jobs, and reports whether it has written anything.

@@ -34,10 +34,13 @@ func refuseFlows(rule func(queuerules.Item, occurrence.Settings, time.Time) (que
 
 // Flows returns the flows in the queues.
 func Flows(q *Queues) flowstore.Store {
-	return flows.New(q.handle, &q.cache.flowEnds, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {
+	return flows.New(q.handle, &q.cache.flowEnds, &q.unread, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {
 		return q.batcher.Execute(ctx, &queueRequest{scope: scope, op: "flow", id: schema.IDOf(job), flow: r})
 	})
 }
+
+// ReportUnread follows the commit of a user's transaction. It reports the flows that have ended in it with unread signals.
+func ReportUnread(q *Queues) { q.unread.Flush(q.handle) }
 
 // withFlows returns a function that also carries out the requests of flows in a batch.
 func withFlows(rows *txn.RowCache, executeJobs txn.ExecuteFunc[*queueRequest]) txn.ExecuteFunc[*queueRequest] {
@@ -102,7 +105,24 @@ func (b *queueBatch) noteFlowChange(op string, before queuerules.Item) {
 	}
 }
 
+// noteFlowCauses follows the decision of a request. It notes the flows that the request has replaced, and that it is the cause of the
+// changes that have none yet.
+func (b *queueBatch) noteFlowCauses(r *queueRequest) {
+	queue := b.queues[r.scope]
+	for _, job := range queue.replacedFlows {
+		b.flowChanges = append(b.flowChanges, flows.Change{Job: job, Kind: flows.Aborted})
+	}
+	queue.replacedFlows = nil
+	for len(b.flowCauses) < len(b.flowChanges) {
+		b.flowCauses = append(b.flowCauses, r)
+	}
+}
+
 // tellFlows follows the write of a batch.
 func (b *queueBatch) tellFlows(ctx context.Context, tx driver.Tx) error {
-	return flows.Follow(ctx, tx, b.rows, b.flowChanges)
+	reports, err := flows.Follow(ctx, tx, b.rows, b.flowChanges)
+	for i, unread := range reports {
+		b.flowCauses[i].unread = append(b.flowCauses[i].unread, unread...)
+	}
+	return err
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/claims"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schedules"
 	"github.com/countersign/countersign/store/engine/internal/seal"
@@ -32,6 +33,7 @@ type Queues struct {
 	claimer    claims.Claimer
 	scheduler  schedules.Scheduler
 	workers    *workers // nil in a user's transaction
+	unread     flows.Reporter
 
 	rows        *txn.RowCache
 	uncommitted *Cache // the triggers that a user's transaction has read; nil outside of one

@@ -8,8 +8,10 @@ import (
 	"github.com/countersign/countersign"
 	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -41,8 +43,13 @@ func deleteSteps(ctx context.Context, tx driver.Tx, scope countersign.Scope, row
 		return nil, err
 	}
 	var steps []receipt.Receipt
+	hasSignals := map[string]bool{}
 	for r := range found.Each {
 		row, isFirstOfRest := byID[r.Key.Occurrence]
+		if kind, _, _ := jobstep.Parse(r.Key.Effect); kind == jobstep.FlowSignal && isFirstOfRest && !hasSignals[r.Key.Occurrence] {
+			hasSignals[r.Key.Occurrence] = true
+			steps = append(steps, flows.UnreadEntry(row.ToItem(scope)))
+		}
 		switch {
 		case !jobstep.IsStep(r.Key):
 		case len(steps) < mostStepsDeleted:
@@ -119,7 +126,8 @@ func deleteCalls(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) 
 	return tx.Write(ctx, gone.Write, kept.Write)
 }
 
-// DeleteOrphanedSteps deletes those of the steps whose jobs were pruned or dropped. An older release leaves them behind.
+// DeleteOrphanedSteps deletes those of the steps whose jobs were pruned or dropped. An older release leaves them behind, and
+// also the entries in the list of flows with unread signals.
 func DeleteOrphanedSteps(ctx context.Context, db driver.Driver, steps []receipt.Receipt, unknown func(error) error) error {
 	orphans, err := findOrphans(ctx, db, steps)
 	if err != nil || len(orphans) == 0 {
@@ -159,9 +167,10 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 	ids := table.Find(jobqueue.NumberByID)
 	isKept := map[string]bool{}
 	for _, r := range steps {
-		if _, asked := isKept[r.Key.Occurrence]; !asked {
-			isKept[r.Key.Occurrence] = false
-			ids.Add(schema.IDRow{Queue: keys[jobstep.Scope(r.Key.Namespace)], ID: schema.IDOf(r.Key.Occurrence)})
+		job := jobOfReceipt(r.Key)
+		if _, asked := isKept[job]; !asked {
+			isKept[job] = false
+			ids.Add(schema.IDRow{Queue: keys[jobstep.Scope(r.Key.Namespace)], ID: schema.IDOf(job)})
 		}
 	}
 	if err := db.Read(ctx, &ids.Read); err != nil {
@@ -177,5 +186,13 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 	for row := range rows.Each {
 		isKept[row.ToItem(scopes[row.Queue]).ID] = row.Phase < schema.Pruned
 	}
-	return slices.DeleteFunc(slices.Clone(steps), func(r receipt.Receipt) bool { return isKept[r.Key.Occurrence] }), nil
+	return slices.DeleteFunc(slices.Clone(steps), func(r receipt.Receipt) bool { return isKept[jobOfReceipt(r.Key)] }), nil
+}
+
+// jobOfReceipt returns the id of the job that a step or an entry in the list of flows with unread signals belongs to.
+func jobOfReceipt(key receipt.Key) string {
+	if _, job, isEntry := flowstore.ParseUnreadKey(key); isEntry {
+		return job
+	}
+	return key.Occurrence
 }

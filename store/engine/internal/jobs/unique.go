@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -162,6 +163,9 @@ func (queue *openQueue) takeUniqueKey(added *openItem, record occurrence.Record,
 		}
 		holder.Item = queuerules.Replace(holder.Item, added.ID, now)
 		holder.dirty = true
+		if holder.exists && flows.IsFlow(holder.Item) { // it can have got signals
+			queue.replacedFlows = append(queue.replacedFlows, holder.Item)
+		}
 	}
 	key.holder = added
 	key.dirty = true

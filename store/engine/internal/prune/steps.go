@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
@@ -23,7 +24,9 @@ func (p *pruning) steps(ctx context.Context) (end bool, err error) {
 		return true, nil
 	}
 	after := receipt.Key{Namespace: countersign.Namespace{EventStore: p.next.Store, Name: p.next.Namespace}, Occurrence: p.next.Name, Effect: p.next.Second}
-	steps, last, end, err := findOld(ctx, p.db, receiptKeysAfter, receipt.Receipt{Key: after}, func(r receipt.Receipt) bool { return jobstep.IsStep(r.Key) })
+	steps, last, end, err := findOld(ctx, p.db, receiptKeysAfter, receipt.Receipt{Key: after}, func(r receipt.Receipt) bool {
+		return jobstep.IsStep(r.Key) || flowstore.IsUnreadKey(r.Key)
+	})
 	p.next.Store = last.Key.Namespace.EventStore
 	p.next.Namespace = last.Key.Namespace.Name
 	p.next.Name = last.Key.Occurrence

@@ -28,6 +28,8 @@ type pendingFlow struct {
 	key   jobqueue.JobKey
 	scope countersign.Scope
 	id    string
+
+	unread receipt.Key // of its entry in the list of flows with unread signals, if it has one
 }
 
 func (f pendingFlow) receipt(kind jobstep.Kind, name string) receipt.Receipt {
@@ -37,7 +39,7 @@ func (f pendingFlow) receipt(kind jobstep.Kind, name string) receipt.Receipt {
 // noteFlow has the history of a job checked later, if it is a flow. What pruning has left of a history means nothing.
 func (c *queueCheck) noteFlow(o *schema.OccurrenceRow, id string) {
 	if jobstep.IsFlow(o.Trigger) && o.Phase < schema.Pruned && !c.dropping[jobstep.Namespace(c.scope)] {
-		c.flows = append(c.flows, pendingFlow{key: jobqueue.KeyOf(*o), scope: c.scope, id: id})
+		c.flows = append(c.flows, pendingFlow{key: jobqueue.KeyOf(*o), scope: c.scope, id: id, unread: flowstore.UnreadKey(c.scope, o.Trigger, o.Number, id)})
 	}
 }
 
@@ -57,29 +59,36 @@ func (v *verifier) checkFlows(ctx context.Context) error {
 func (v *verifier) checkSomeFlows(ctx context.Context, some []pendingFlow) error {
 	jobs := table.Find(stateOfFlow)
 	receipts := table.Find(schema.EffectReceiptsOf)
+	entries := table.Find(receiptByKey)
 	byKey := map[jobqueue.JobKey]pendingFlow{}
 	for _, f := range some {
 		byKey[f.key] = f
 		jobs.Add(schema.OccurrenceRowAt(f.key.Queue, f.key.Number))
 		receipts.Add(f.receipt(jobstep.FlowHead, flowstore.HeadName))
+		entries.Add(receipt.Receipt{Key: f.unread})
 	}
-	if err := v.db.Read(ctx, &jobs.Read, &receipts.Read); err != nil {
+	if err := v.db.Read(ctx, &jobs.Read, &receipts.Read, &entries.Read); err != nil {
 		return err
 	}
 	histories := map[string][]receipt.Receipt{}
 	for r := range receipts.Each {
 		histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
 	}
+	listed := map[receipt.Key]*receipt.Receipt{}
+	for r := range entries.Each {
+		listed[r.Key] = &r
+	}
 	for row := range jobs.Each {
 		f := byKey[jobqueue.KeyOf(row)]
 		if job := row.ToItem(f.scope); job.ID == f.id && row.Phase < schema.Pruned {
-			v.flow(f, job, histories[f.id])
+			v.flow(f, job, histories[f.id], listed[f.unread])
 		}
 	}
 	return nil
 }
 
-func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.Receipt) {
+// flow checks one flow. entry is its entry in the list of flows with unread signals, or nil.
+func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.Receipt, entry *receipt.Receipt) {
 	name, _ := jobstep.FlowName(job.Trigger)
 	what := fmt.Sprintf("flow %q with id %q", name, job.IdempotencyID)
 	history, err := flowstore.Decode(receipts)
@@ -90,6 +99,9 @@ func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.R
 	if rule, detail := checkFlow(job, history); rule != "" {
 		v.wrong(f.key.Queue, rule, what, "%s", detail)
 		return
+	}
+	if detail := checkUnread(job, history, entry); detail != "" {
+		v.wrong(f.key.Queue, "flow_signals", what, "%s", detail)
 	}
 	for _, step := range history.Steps {
 		if step.Child != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
 )
 
 // The details of these rules have no number that ordinary work changes, so that each look at a busy flow finds the same violation.
@@ -96,6 +97,40 @@ func checkSignals(h flowstore.History) string {
 			return fmt.Sprintf("step %q has taken the signal of an earlier step", step.Name)
 		}
 		isTaken[position] = true
+	}
+	return checkClosings(h)
+}
+
+func checkClosings(h flowstore.History) string {
+	isClosing := map[flowstore.Closing]bool{}
+	for _, step := range h.Steps {
+		if step.IsClosing && step.Kind == flowstore.KindAwait {
+			isClosing[flowstore.Closing{Signal: step.Of, Step: step.Name}] = true
+		}
+	}
+	for _, closing := range h.Closings {
+		if !isClosing[closing] {
+			return fmt.Sprintf("signal %q is closed by step %q, which does not wait for it", closing.Signal, closing.Step)
+		}
+	}
+	return ""
+}
+
+// checkUnread verifies a flow's entry in the list of those with unread signals. It can be missing, because release 1d212f7b writes none.
+func checkUnread(job queuerules.Item, h flowstore.History, entry *receipt.Receipt) string {
+	if entry == nil || h.IsErased {
+		return ""
+	}
+	listed, err := flowstore.DecodeUnreadEntry(*entry)
+	switch {
+	case err != nil:
+		return err.Error()
+	case !hasEnded(job):
+		return "it is listed with unread signals, and has not ended"
+	case h.Dismissed != nil:
+		return "it is listed with unread signals, which were dismissed"
+	case listed.Signals != len(h.Unread()):
+		return "it is listed with another number of unread signals than it has"
 	}
 	return ""
 }
