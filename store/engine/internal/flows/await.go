@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -29,11 +30,12 @@ const (
 //   - A notice says that some flow has ended. That can be another one, so the looks keep a gap of an eighth of the time so far.
 //   - It looks from time to time. Where the database has no notices, it does so at that gap.
 func (s *flowStore) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore.End, error) {
+	wait := flowstore.WaitFor(flow)
 	if err := txn.CheckCall(ctx, false, flow.Check()); err != nil {
-		return flowstore.End{}, err
+		return flowstore.End{}, runner.StillPending(ctx, wait.Pending, err)
 	}
 	h := s.handle
-	w := watched{ref: flow, openFlow: openFlow{scope: flow.Scope, id: flow.Job()}}
+	w := watched{ref: flow, wait: wait, openFlow: openFlow{scope: flow.Scope, id: flow.Job()}}
 	local, leave := s.ends.listen(w.id)
 	defer leave()
 	began := time.Now()
@@ -42,7 +44,11 @@ func (s *flowStore) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore
 		early = headStart - began.Sub(local.startedAt)
 	}
 	for pause := early; ; {
-		every, err := h.DB.Watch(ctx, h.Shared.Heard) // fails in a transaction, which would keep the flow from ending
+		var every time.Duration
+		err := wait.Look(ctx, func() (err error) {
+			every, err = h.DB.Watch(ctx, h.Shared.Heard) // fails in a transaction, which would keep the flow from ending
+			return err
+		})
 		if err != nil {
 			return flowstore.End{}, err
 		}
@@ -92,7 +98,11 @@ func (w waiter) await(ctx context.Context, woken <-chan struct{}, most time.Dura
 func (w *watched) lookAndListen(ctx context.Context, h *txn.Handle, local waiter, every time.Duration) (*flowstore.End, error) {
 	woken, leave := h.Shared.Signals.Listen(EndNotice(w.id))
 	defer leave()
-	end, err := w.look(ctx, h)
+	var end *flowstore.End
+	err := w.wait.Look(ctx, func() (err error) {
+		end, err = w.look(ctx, h)
+		return err
+	})
 	hasNotices := every >= time.Second
 	if end == nil && err == nil && hasNotices {
 		end = local.await(ctx, woken, every)
@@ -102,7 +112,8 @@ func (w *watched) lookAndListen(ctx context.Context, h *txn.Handle, local waiter
 
 // A watched flow is one whose end somebody waits for.
 type watched struct {
-	ref flowstore.Ref
+	ref  flowstore.Ref
+	wait runner.Wait // has its own state, because Watch can succeed without an answer of the database
 	openFlow
 }
 

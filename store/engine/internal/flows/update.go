@@ -21,7 +21,7 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if err := txn.CheckCall(ctx, false, nil); err != nil {
 		return flowstore.Updated{}, err
 	}
-	u := &update{Update: req}
+	u := &update{Update: req, ownCancel: s.ownCancellation(req.Lease.ID)}
 	r := &request{operation: u, scope: req.Flow.Scope, job: req.Lease.ID}
 	if req.Step != nil && req.Step.Outcome != nil {
 		r.bytes += len(req.Step.Outcome.Result)
@@ -44,7 +44,8 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 
 type update struct {
 	flowstore.Update
-	trace string // for a child
+	trace     string                  // for a child
+	ownCancel *flowstore.Cancellation // that this transaction has accepted, or nil
 
 	result flowstore.Updated
 	stored *flowstore.Step // gets the number of its child after the decision
@@ -137,7 +138,7 @@ func (u *update) decide(b *batch) error {
 	if u.IsIrreversible {
 		b.passPointOfNoReturn(f)
 	}
-	mustUndo := f.head.Cancel != nil || f.head.Undoing != nil
+	mustUndo := f.isCancelledByOthers(u.ownCancel) || f.head.Undoing != nil
 	if u.IsForward && mustUndo && !u.isStepStored(f) {
 		u.result.IsRefused = true
 		return nil
@@ -156,10 +157,7 @@ func (u *update) decide(b *batch) error {
 		b.changeHead(f).Undoing = endOf(f, u.Undo)
 	}
 	for _, step := range u.CancelChildren {
-		child := b.byID[childOf(f, step).Job()]
-		if reasonAgainstCancel(child) == "" && child.damage == nil {
-			b.cancel(child, flowstore.Cancellation{Reason: "its parent is being undone"})
-		}
+		b.cancelChild(f, b.byID[childOf(f, step).Job()])
 	}
 	if u.Release != nil {
 		b.release(f, *u.Release, u.stored)
