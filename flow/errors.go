@@ -117,7 +117,8 @@ func (e *UnknownError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *UnknownError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// TooLateError says that a signal or a cancellation can have no effect any more. It matches [countersign.ErrRefused].
+// TooLateError says that a signal or a cancellation can have no effect any more. Nothing was written, so a transaction can go on and
+// commit. It matches [countersign.ErrRefused].
 type TooLateError struct{ Flow, ID, Reason string }
 
 func (e *TooLateError) Error() string {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
@@ -11,36 +12,49 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-// The webhook comes before the flow waits for it, and it comes twice. Another one comes after the flow has ended.
-func ExampleSignal_Send() {
+var Refund = occurrence.Define[Settlement]("refund", occurrence.JobOptions{})
+
+type Event struct{ ID string }
+
+// The bank delivers its first event twice, and then reports a second payment for the same order. That one is refunded.
+func ExampleSignal_AwaitOnly() {
 	ctx := context.Background()
 	db, remove := openShop(ctx)
 	defer remove()
 	worker := newQuietWorker(db)
-	handleCheckouts(worker, db, Bank{}, Carrier{})
-	order := Order{ID: "order-42", Item: "book", Card: "visa"}
+	Checkout.Handle(worker, func(f *flow.Run, order Order) (Label, error) {
+		settlement, err := Settled.AwaitOnly(f, "settlement", 7*24*time.Hour) // a later or second one is refused
+		return Label{Text: order.Item + ", paid with " + settlement.Reference}, err
+	})
+	Refund.Handle(worker, func(_ context.Context, settlement Settlement, _ occurrence.Claimed) error {
+		fmt.Println("refunded", settlement.Reference)
+		return nil
+	})
+	order := Order{ID: "order-42", Item: "book"}
 	ref, err := Checkout.Start(ctx, db, order, &occurrence.RecordOptions{ID: order.ID})
 	panicOn(err)
+	runDueFlows(ctx, worker)
 
-	webhook := func(eventID string, settlement Settlement) {
-		answer, err := once.Do(ctx, db, once.Message{Handler: "bank-webhook", ID: eventID, PublishedNow: true}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
-			err := Settled.Send(ctx, tx, Checkout.Ref(order.ID), settlement)
+	webhook := func(event Event, settlement Settlement) {
+		answer, err := once.Do(ctx, db, once.Message{Handler: "bank-webhook", ID: event.ID, PublishedNow: true}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
+			_, err := Settled.SendOnce(ctx, tx, Checkout.Ref(order.ID), event.ID, settlement)
 			if _, isLate := errors.AsType[*flow.TooLateError](err); isLate {
-				return "ignored", nil // another delivery would not help
+				_, err = Refund.Record(ctx, tx, settlement, &occurrence.RecordOptions{ID: event.ID})
+				return "too late", err
 			}
 			return "accepted", err
 		})
-		fmt.Println(eventID, answer, err)
+		fmt.Println(event.ID, answer, err)
 	}
-	webhook("event-1", Settlement{Reference: "s-1"})
-	webhook("event-1", Settlement{Reference: "s-1"})
+	webhook(Event{ID: "event-1"}, Settlement{Reference: "s-1"})
+	webhook(Event{ID: "event-1"}, Settlement{Reference: "s-1"})
+	webhook(Event{ID: "event-2"}, Settlement{Reference: "s-2"})
 	runDueFlows(ctx, worker)
 	fmt.Println(ref.Wait(ctx, db))
-	webhook("event-2", Settlement{Reference: "s-2"})
 	// Output:
 	// event-1 accepted <nil>
 	// event-1 accepted <nil>
-	// charged visa
-	// {book, paid with visa} <nil>
-	// event-2 ignored <nil>
+	// event-2 too late <nil>
+	// refunded s-2
+	// {book, paid with s-1} <nil>
 }

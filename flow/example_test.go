@@ -30,7 +30,7 @@ func handleCheckouts(worker *occurrence.Worker, db *sqlite.Store, bank Bank, car
 		if err != nil {
 			return Label{}, err // the stock is released
 		}
-		if _, err := Settled.Await(f, "settlement", 7*24*time.Hour); err != nil {
+		if _, err := Settled.AwaitOnly(f, "settlement", 7*24*time.Hour); err != nil {
 			return Label{}, err // the payment is refunded, and the stock released
 		}
 		return flow.Step(f, "ship", carrier.ship(item, payment), flow.Irreversible)
@@ -50,7 +50,7 @@ func Example() {
 	panicOn(err)
 	runDueFlows(ctx, worker)
 
-	err = Settled.Send(ctx, db, Checkout.Ref(order.ID), Settlement{Reference: "s-1"}) // when the bank's webhook comes
+	_, err = Settled.SendOnce(ctx, db, Checkout.Ref(order.ID), "event-1", Settlement{Reference: "s-1"}) // when the bank's webhook comes
 	panicOn(err)
 	runDueFlows(ctx, worker)
 

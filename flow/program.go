@@ -93,12 +93,19 @@ func (f *Run) settle() error {
 	v.SawCancel = f.sawCancel
 	v.Signals = f.sawSignals
 	v.Steps = f.count
+	v.Taken = len(f.taken)
 	update := flowstore.Update{Flow: f.ref, Lease: live.job.Lease, IsIrreversible: f.isIrreversible, Step: v.step, Length: v.length, Release: &v.Release}
+	if v.End == nil && !v.IsHeld { // the code matches the history
+		update.Closings = closingsOf(f.adopted)
+	}
 	live.attempt.Host().SettleWith(func(ctx context.Context) error {
 		if v.doubt != nil {
 			return v.doubt(ctx)
 		}
-		_, err := live.store.Flows().Update(ctx, update)
+		updated, err := live.store.Flows().Update(ctx, update)
+		if len(updated.Unread) > 0 {
+			flowstore.LogUnread(live.attempt.Host().Logger(), updated.Unread)
+		}
 		return err
 	})
 

@@ -13,10 +13,23 @@ import (
 )
 
 // A Signal is a kind of message to a flow, such as the webhook of a payment. Make one with [NewSignal].
-type Signal[T any] struct{ name string }
+type Signal[T any] struct {
+	name        string
+	mayBeUnread bool
+}
 
 // NewSignal returns a kind of signal. Its name is stored, so it must not change.
-func NewSignal[T any](name string) Signal[T] { return Signal[T]{name} }
+func NewSignal[T any](name string) Signal[T] { return Signal[T]{name: name} }
+
+// MayBeLeftUnread returns the same kind of signal, declared as one that a flow need not take, such as a parcel's position. Without
+// that, a flow that ends with unread signals is logged, and is listed for an operator. The declaration is stored with each signal, so
+// the sender's counts.
+//
+//	var Moved = flow.NewSignal[Position]("moved").MayBeLeftUnread()
+func (g Signal[T]) MayBeLeftUnread() Signal[T] {
+	g.mayBeUnread = true
+	return g
+}
 
 // A Recipient is a [Ref] or a [Child].
 type Recipient interface{ address() flowstore.Ref }
@@ -29,13 +42,15 @@ func (g Signal[T]) check() error {
 }
 
 // Send sends a signal to a flow, which keeps it until it waits for it. db can be a transaction, so a webhook's answer and its signal
-// commit together. The error is an [*UnknownError] if there is no such flow, and a [*TooLateError] if it has ended or is being undone.
+// commit together. The error is an [*UnknownError] if there is no such flow, and a [*TooLateError] if it has ended, is being undone,
+// or has closed the signal with [Signal.AwaitOnly]. At the flow's limit of steps and signals, it is a [*countersign.LimitError].
 func (g Signal[T]) Send(ctx context.Context, db occurrence.Queue, to Recipient, value T) error {
 	_, err := g.SendOnce(ctx, db, to, rand.Text(), value)
 	return err
 }
 
-// SendOnce is Send with an id, such as that of the sender's event. If the flow has got this signal with the id before, nothing changes.
+// SendOnce is Send with an id, such as that of the sender's event. If the flow has got this signal with the id before, nothing changes,
+// and there is no error, even if it is now too late.
 func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipient, id string, value T) (isDuplicate bool, err error) {
 	if to == nil {
 		return false, &countersign.MalformedError{Field: "recipient", Reason: "is nil"}
@@ -54,26 +69,49 @@ func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipie
 	if err != nil {
 		return false, err
 	}
-	req := flowstore.Send{Flow: to.address(), Name: g.name, ID: id, Value: text}
+	req := flowstore.Send{Flow: to.address(), Name: g.name, ID: id, Value: text, MayBeUnread: g.mayBeUnread}
 	return sendUntilKnown(ctx, flows, func() (bool, error) { return flows.Flows().Send(ctx, req) })
 }
 
 // Await is the step that takes the oldest of these signals that the flow has not taken yet. If there is none, the flow waits. After the
 // timeout, the outcome is [ErrTimeout], and a later signal stays for the next Await. With a timeout of 0, it waits for ever.
+//
+// Use [Signal.AwaitOnly] if the flow takes only one such signal.
 func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) {
+	return g.await(f, name, timeout, false)
+}
+
+// AwaitOnly is [Signal.Await] for a signal that the flow takes only once, such as a payment or a decision. It closes the signal: from
+// the moment that the wait has one to take, and from its deadline by the store's clock, senders get a [*TooLateError]. So a signal that
+// is accepted while the flow waits is always taken, unless the flow is cancelled. Of those that were accepted before the wait began, it
+// takes the oldest, and the others stay unread.
+//
+// A further wait for a closed signal holds the flow. You can change an Await into an AwaitOnly while flows are running: each of them
+// closes the signal in its next run.
+func (g Signal[T]) AwaitOnly(f *Run, name string, timeout time.Duration) (T, error) {
+	return g.await(f, name, timeout, true)
+}
+
+func (g Signal[T]) await(f *Run, name string, timeout time.Duration, closes bool) (T, error) {
+	var none T
 	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindAwait, Of: g.name}, []Option(nil), g.check())
 	if err != nil {
-		var none T
 		return none, err
 	}
 	defer f.leave()
+	if err := s.noteClosing(closes); err != nil {
+		return none, err
+	}
 	signal, hasSignal := f.nextSignal(g.name)
-	isLate := hasSignal && !s.Until.IsZero() && signal.At.After(s.Until)
-	if s.Outcome == nil && hasSignal && !isLate {
+	isLate := hasSignal && s.IsAfterDeadline(signal.At)
+	switch {
+	case s.Outcome != nil:
+	case hasSignal && !isLate:
 		if _, err := decodeStored[T](signal.Value); err != nil {
-			var none T
 			return none, s.holdForSignal(signal, timeout, err)
 		}
+	case s.hasReachedLimit():
+		return none, s.holdAtLimit(timeout)
 	}
 	return perform[T](s, func() error {
 		switch {
@@ -84,6 +122,60 @@ func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) 
 		}
 		return s.await(timeout, verdict{Release: flowstore.Release{Signal: s.Of, For: fmt.Sprintf("signal %.80q in %s", s.Of, s)}})
 	})
+}
+
+// noteClosing decides whether a wait closes its signal, and holds the flow if another one has closed it.
+func (s *step) noteClosing(closes bool) error {
+	f := s.run
+	closer := f.closing[s.Of]
+	isFirst := closer == "" || closer == s.Name
+	switch {
+	case isFirst && !closes && !s.IsClosing:
+		return nil
+	case isFirst && s.Outcome != nil && !s.IsClosing: // it was made by an Await
+		f.adopted = append(f.adopted, s.Step)
+	case isFirst:
+	case s.Outcome != nil:
+		return nil
+	case f.removed[closer] && f.stored[closer].Outcome == nil: // this wait takes the place of that one
+	default:
+		if err := s.admitForward(); err != nil {
+			return err
+		}
+		const text = "%s waits for signal %.80q, which step %.80q has closed: use Await for a signal that can come again, or put the item's id into the signal's name"
+		return f.holdForCode(text, s, s.Of, closer)
+	}
+	s.IsClosing = true
+	f.closing[s.Of] = s.Name
+	return nil
+}
+
+func closingsOf(steps []flowstore.Step) (closings []flowstore.Closing) {
+	for _, step := range steps {
+		closings = append(closings, flowstore.Closing{Signal: step.Of, Step: step.Name})
+	}
+	return closings
+}
+
+// hasReachedLimit reports whether the flow has become too large for a further signal while this wait could still have taken one.
+func (s *step) hasReachedLimit() bool {
+	f := s.run
+	if max(f.count, s.Position)+len(f.signals) < flowstore.MaxEntries {
+		return false
+	}
+	return len(f.signals) == 0 || !s.IsAfterDeadline(f.signals[len(f.signals)-1].At)
+}
+
+// holdAtLimit holds a flow whose signal can no longer be sent. A timeout would blame the sender, and could undo what was paid for.
+func (s *step) holdAtLimit(timeout time.Duration) error {
+	if err := s.admitForward(); err != nil {
+		return err
+	}
+	const text = "the flow is held, because it has reached its limit of %d steps, signals and children, so signal %.80q for %s can no longer be sent: " +
+		"give the step its outcome, or cancel the flow"
+	v := hold(text, flowstore.MaxEntries, s.Of, s)
+	v.Signal = s.Of // one can have come since the history was read
+	return s.await(timeout, v)
 }
 
 // holdForSignal holds the flow for a signal that does not fit. The sender can be at fault, so an operator must be able to get past it.

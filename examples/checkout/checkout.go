@@ -41,7 +41,7 @@ func handleCheckouts(worker *occurrence.Worker, db *sqlite.Store, bank *bank, ca
 		if err != nil {
 			return Label{}, err // the stock is released
 		}
-		if _, err := settled.Await(f, "settlement", 7*24*time.Hour); err != nil {
+		if _, err := settled.AwaitOnly(f, "settlement", 7*24*time.Hour); err != nil { // a later or second one is refused
 			return Label{}, err // the payment is refunded, and the stock released
 		}
 		return flow.Step(f, "ship", carrier.ship(item, payment), flow.Irreversible)

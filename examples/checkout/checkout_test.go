@@ -5,6 +5,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
@@ -71,6 +72,34 @@ func TestFailedCheckoutLeavesNothingBehind(t *testing.T) {
 			answer, err := s.deliver(t.Context(), Settlement{Event: "event-1", Order: c.order.ID})
 			require.NoError(t, err)
 			assert.Equal(t, "too late", answer)
+		})
+	}
+}
+
+func TestNoSettlementIsDropped(t *testing.T) {
+	for name, c := range map[string]struct {
+		delay time.Duration
+		late  int
+	}{
+		"the second one":     {time.Hour, 1},
+		"after the deadline": {7*24*time.Hour + time.Second, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			test := sqlitetest.New(t)
+			s := openShop(t, test, orders[0])
+			test.RunFlows(s.worker)
+			test.Advance(c.delay)
+			for _, event := range []string{"event-1", "event-2"} { // no worker runs meanwhile
+				_, err := s.deliver(t.Context(), Settlement{Event: event, Order: orders[0].ID})
+				require.NoError(t, err)
+			}
+			test.FinishFlows(s.worker)
+
+			var late int
+			require.NoError(t, s.db.DB().QueryRowContext(t.Context(), "SELECT count(*) FROM late_settlements").Scan(&late))
+			assert.Equal(t, c.late, late)
+			assert.Len(t, s.carrier.parcels, 2-c.late)
+			assert.Empty(t, countersigntest.UnreadSignals(t, s.worker))
 		})
 	}
 }

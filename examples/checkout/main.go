@@ -26,6 +26,7 @@ import (
 
 const schema = `
 CREATE TABLE stock (item TEXT PRIMARY KEY, available INTEGER NOT NULL);
+CREATE TABLE late_settlements (event TEXT PRIMARY KEY, order_id TEXT NOT NULL);
 INSERT INTO stock VALUES ('book', 10), ('lamp', 10), ('anvil', 10);`
 
 var orders = []Order{

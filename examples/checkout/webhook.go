@@ -21,11 +21,13 @@ type Settlement struct {
 }
 
 // settle tells a checkout of its settlement. The signal commits together with the answer, so a repeated delivery sends no second one.
+// A settlement that the checkout will not take is kept for the accountants, in the same transaction.
 func settle(ctx context.Context, db *sqlite.Store, s Settlement) (answer string, err error) {
 	return once.Do(ctx, db, once.Message{Handler: "settlement", ID: s.Event}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
-		err := settled.Send(ctx, tx, checkout.Ref(s.Order), s)
+		_, err := settled.SendOnce(ctx, tx, checkout.Ref(s.Order), s.Event, s)
 		if _, isLate := errors.AsType[*flow.TooLateError](err); isLate {
-			return "too late", nil // the checkout has stopped waiting, and refunds the payment
+			_, err = tx.SQL.ExecContext(ctx, "INSERT INTO late_settlements VALUES (?, ?)", s.Event, s.Order)
+			return "too late", err
 		}
 		return "accepted", err
 	})

@@ -1,0 +1,33 @@
+package countersigntest
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/countersign/countersign/occurrence"
+)
+
+// An UnreadSignal is a signal that a flow has accepted, and had not taken when it ended.
+type UnreadSignal struct {
+	Flow, ID string // the flow's name and its id
+	Signal   string // the signal's name
+	Value    json.RawMessage
+}
+
+// UnreadSignals returns the signals that an operator would be told of: those that the flows in the worker's queues have left unread. It
+// leaves out those that were dismissed, or declared with MayBeLeftUnread. Call it at the end of a test, to see that nothing was dropped:
+//
+//	test.FinishFlows(worker)
+//	require.Empty(t, countersigntest.UnreadSignals(t, worker))
+func UnreadSignals(t testing.TB, w *occurrence.Worker) (all []UnreadSignal) {
+	t.Helper()
+	store := storeOf(t, w)
+	flows, err := store.flows.ListUnread(t.Context(), store.scope)
+	store.must("list the flows with unread signals", err)
+	for _, unread := range flows {
+		for _, signal := range store.read(unread.Flow).history.Unread() {
+			all = append(all, UnreadSignal{Flow: unread.Flow.Name, ID: unread.Flow.ID, Signal: signal.Name, Value: signal.Value})
+		}
+	}
+	return all
+}
