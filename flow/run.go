@@ -45,6 +45,7 @@ type Run struct {
 	signals []flowstore.Signal         // those of the history
 	taken   map[int]bool               // the positions of the signals that an Await has taken
 	closing map[string]string          // by the name of a signal, the step that closes it: see [Signal.AwaitOnly]
+	adopted []flowstore.Step           // closing waits that the history has as plain ones
 	replay
 
 	recovered map[string]bool // the steps that were put off by a panic from which the handler has recovered
@@ -74,7 +75,6 @@ type replay struct {
 	recent  []string        // the last of them, for the reason of a mismatch
 	removed map[string]bool // the stored steps that the handler has passed over
 	undos   []pendingUndo
-	adopted []flowstore.Step // closing waits that the history has as plain ones
 
 	displaced map[string]string // the steps of children that were asked for with another input, by the hash of the stored one
 	foresight foresight         // only in a check

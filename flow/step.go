@@ -309,6 +309,7 @@ func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (
 func outcomeOf[T any](s *step) (T, error) {
 	var none T
 	f := s.run
+	foreseeSignals[T](s)
 	if s.Outcome.Failure != nil {
 		f.match(s.Name)
 		return none, &finalError{*s.Outcome.Failure}
@@ -340,7 +341,6 @@ func misfit(what string, outcome flowstore.Outcome, err error) verdict {
 
 // perform is a step with a function: it replays the outcome, or else makes an attempt.
 func perform[T any](s *step, attempt func() error) (T, error) {
-	foreseeSignals[T](s)
 	if err := s.complete(attempt); err != nil {
 		var none T
 		return none, err

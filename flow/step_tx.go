@@ -57,6 +57,7 @@ func UndoTx[T any, X interface {
 type txReport struct {
 	failure    error // of the user's function
 	unstorable error // why its result can't be stored
+	hasBegun   bool  // the user's function, in any run
 	request    flowstore.Update
 	updated    flowstore.Updated
 	err        error // of the transaction
@@ -73,7 +74,7 @@ func attemptTx[T any, X interface {
 	open := *s // the transaction can outlast this attempt
 
 	body := func(ctx context.Context, tx X, report *txReport) error {
-		*report = txReport{request: request}
+		*report = txReport{request: request, hasBegun: report.hasBegun}
 		store, err := flowstore.Reach(ctx, tx, job.Scope, job.ID)
 		if err != nil {
 			return err
@@ -83,6 +84,7 @@ func attemptTx[T any, X interface {
 				return err
 			}
 		}
+		report.hasBegun = true
 		result, err := intercept(f, function, func() (T, error) { return do(ctx, tx) })
 		if err != nil {
 			report.failure = err
@@ -143,6 +145,10 @@ func (s *step) noteTx(report txReport) error {
 	case report.failure == nil && f.live.attempt.Host().IsStarved(report.err):
 		s.IsContended = true
 		return s.suspend(interrupted(report.err))
+	case !report.hasBegun && runner.IsOutage(report.err):
+		waiting := interrupted(report.err)
+		waiting.Delay = runner.OutageDelay(f.live.job.ID, f.live.job.Epoch, f.live.job.Attempt)
+		return f.suspend(waiting)
 	}
 	return s.fail(report.err)
 }
