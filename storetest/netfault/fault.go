@@ -2,7 +2,9 @@ package netfault
 
 import (
 	"bytes"
+	"context"
 	"slices"
+	"time"
 )
 
 // Direction is the direction in which data flows.
@@ -29,6 +31,8 @@ type Fault struct {
 	left      int64  // bytes that may still pass; with a pattern, messages on the link on
 	on        *link  // the link with the pattern, if left counts messages
 	then      action
+
+	met *link // on which it strikes; nil until it has met matching data
 }
 
 // action is what happens after the bytes that a fault lets pass.
@@ -45,12 +49,32 @@ func (f *Fault) Struck() <-chan struct{} { return f.struck }
 
 // Disarm removes the fault and reports whether it was still waiting. It returns false if
 // the fault has met matching data, even if [Fault.Struck] is not closed yet.
+//
+// If the fault has struck a message without a reply, the client may not have noticed. So Disarm
+// waits up to two seconds until that connection is cut, and the fault can't hit a later request.
 func (f *Fault) Disarm() bool {
 	f.proxy.mu.Lock()
-	defer f.proxy.mu.Unlock()
 	armed := len(f.proxy.faults)
 	f.proxy.faults = slices.DeleteFunc(f.proxy.faults, func(g *Fault) bool { return g == f })
-	return len(f.proxy.faults) < armed
+	wasWaiting := len(f.proxy.faults) < armed
+	met := f.met
+	f.proxy.mu.Unlock()
+	if met != nil {
+		f.awaitCut(met)
+	}
+	return wasWaiting
+}
+
+// awaitCut stops the wait for a reply, and waits for the end of the link.
+func (f *Fault) awaitCut(l *link) {
+	ended, cancel := context.WithTimeout(l.ctx, replyTimeout)
+	defer cancel()
+	select {
+	case <-f.struck:
+		_ = l.client.SetReadDeadline(time.Now())
+	case <-ended.Done():
+	}
+	<-ended.Done()
 }
 
 func (p *Proxy) arm(f *Fault) *Fault {
@@ -84,6 +108,9 @@ func (p *Proxy) LoseMessage(pattern []byte) *Fault {
 // the client is cut. [Fault.Struck] means that the message was sent to the server. When
 // the client sees the end of its connection, the server has finished.
 //
+// Some messages have no reply, such as MySQL's COM_STMT_CLOSE. So the server also gets the end
+// of the connection in place of the client's next message, or after two seconds.
+//
 // The pattern works as in [Proxy.LoseMessage].
 func (p *Proxy) LoseReply(pattern []byte) *Fault {
 	return p.arm(&Fault{direction: ToServer, pattern: append([]byte{}, pattern...), then: loseReply})
@@ -92,7 +119,7 @@ func (p *Proxy) LoseReply(pattern []byte) *Fault {
 // LoseMessageAfter is like [Proxy.LoseMessage], but loses the n-th message after the one
 // with the pattern, on the same connection. With n = 0 it loses the message with the
 // pattern. The proxy counts each read as one message. So the client should send a
-// message in one write and wait for the reply before it sends the next.
+// message in one write. Messages without a reply can count as one with the next.
 func (p *Proxy) LoseMessageAfter(pattern []byte, n int) *Fault {
 	return p.arm(&Fault{direction: ToServer, pattern: append([]byte{}, pattern...), left: int64(n), then: loseMessage})
 }
@@ -123,6 +150,7 @@ func (p *Proxy) match(l *link, d Direction, before, chunk []byte) strike {
 			continue
 		}
 		p.faults = slices.Delete(p.faults, i, i+1)
+		f.met = l
 		return strike{passes: passes, fault: f, then: f.then}
 	}
 	return strike{passes: len(chunk)}

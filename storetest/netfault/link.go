@@ -73,7 +73,7 @@ func (l *link) end(closing func(*net.TCPConn)) {
 		return
 	}
 	l.over = true
-	l.cancel()
+	defer l.cancel() // whoever waits for it finds the connections closed
 	closing(l.client)
 	if l.server != nil {
 		closing(l.server)
@@ -128,7 +128,8 @@ func (l *link) pump(d Direction, from, to *net.TCPConn) {
 func (l *link) strike(hit strike) {
 	switch hit.then {
 	case loseReply:
-		// The pump of the other direction drops the reply.
+		_ = l.client.SetReadDeadline(time.Now().Add(replyTimeout))
+		defer l.endWithoutReply() // the pump of the other direction drops the reply, if there is one
 	case loseMessage:
 		l.swallowing.Store(true)
 		_ = l.server.CloseWrite()
@@ -136,6 +137,18 @@ func (l *link) strike(hit strike) {
 		l.closeBoth()
 	}
 	close(hit.fault.struck)
+}
+
+// replyTimeout is how long the server's connection stays open for a reply that is to be lost. It
+// can't be closed at once, because a pooler would then drop the message.
+const replyTimeout = 2 * time.Second
+
+// endWithoutReply closes the way to the server when no reply is to be expected any more: the client
+// has sent its next message, has left, or has reached its read deadline. The server then finishes
+// what it has received and closes its side, which cuts the client.
+func (l *link) endWithoutReply() {
+	_, _ = l.client.Read(make([]byte, 1))
+	_ = l.server.CloseWrite()
 }
 
 // drain reads and drops the server's replies until the server closes the connection.

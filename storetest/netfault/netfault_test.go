@@ -27,6 +27,9 @@ type echo struct {
 	got  chan string // each line; what remains before an end of file, with a "…"
 }
 
+// unanswered is the one line that has no reply.
+const unanswered = "close statement\n"
+
 func newEcho(t *testing.T) *echo {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -60,6 +63,9 @@ func (e *echo) serve(c net.Conn) {
 			return
 		}
 		e.got <- line
+		if line == unanswered {
+			continue
+		}
 		if _, err := io.WriteString(c, line); err != nil {
 			e.got <- "…"
 			return
@@ -219,6 +225,33 @@ func TestAMessageAfterThePatternIsLostOnItsConnection(t *testing.T) {
 	_, err = other.ask("hello\n")
 	assert.Error(t, err)
 	assert.Equal(t, "hello\n", <-e.got)
+}
+
+func TestAMessageWithoutAReplyCutsTheClient(t *testing.T) {
+	for name, next := range map[string]func(*client, *netfault.Fault){
+		"next message": func(c *client, _ *netfault.Fault) { _, _ = io.WriteString(c, "commit\n") },
+		"disarmed":     func(_ *client, lost *netfault.Fault) { lost.Disarm() },
+		"idle":         func(*client, *netfault.Fault) {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			e, p, c := pair(t)
+			lost := p.LoseReplyAfter([]byte("insert"), 1)
+			_, err := c.ask("insert\n")
+			require.NoError(t, err)
+			<-e.got
+			_, err = io.WriteString(c, unanswered)
+			require.NoError(t, err)
+			<-lost.Struck()
+			next(c, lost)
+			require.NoError(t, c.SetReadDeadline(time.Now().Add(time.Minute)))
+			_, err = c.lines.ReadByte()
+			require.Error(t, err)
+			require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
+			assert.Equal(t, unanswered, <-e.got)
+			assert.Equal(t, "…", <-e.got, "nothing of the next message")
+		})
+	}
 }
 
 func TestAPatternIsFoundAcrossPieces(t *testing.T) {
