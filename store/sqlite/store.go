@@ -57,7 +57,7 @@ var (
 )
 
 // Open opens the file at path, and creates it and the library's tables if they are missing.
-// Several processes can do so at the same time.
+// Several processes can do so at the same time. If the tables are up to date, it waits for no writer.
 //
 // path can also be what you give to sql.Open, such as "shop.db?_txlock=immediate" or
 // "file:shop.db?_busy_timeout=5000". docs/run/sqlite.md lists the parameters. If a file has that whole

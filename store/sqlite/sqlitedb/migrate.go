@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
+	lib "modernc.org/sqlite/lib"
 )
 
 // migrate creates or updates the tables, and gives a new store its id. Nobody else uses s yet.
@@ -27,7 +28,8 @@ func (s *Store) migrate(ctx context.Context) error {
 }
 
 // migrateSchema brings the file into WAL mode and runs the steps that are missing, in
-// one immediate transaction, so that many processes may do it at once.
+// one immediate transaction, so that many processes may do it at once. If none is missing, it
+// does not wait for the write lock: a process must be able to start while others are writing.
 func (s *Store) migrateSchema(ctx context.Context) error {
 	if err := s.turn.Enter(ctx, s.options.BusyTimeout); err != nil {
 		return err
@@ -36,10 +38,21 @@ func (s *Store) migrateSchema(ctx context.Context) error {
 	if err := s.becomeWAL(ctx); err != nil {
 		return err
 	}
+	var isCurrent bool
+	err := whileBusy(ctx, s.options.BusyTimeout, func() (err error) {
+		isCurrent, err = s.hasCurrentSchema(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if isCurrent {
+		return s.checkWritable(ctx)
+	}
 	if err := s.writer.begin(ctx); err != nil {
 		return err
 	}
-	err := s.writer.raw(func() error {
+	err = s.writer.raw(func() error {
 		if err := s.runSteps(ctx); err != nil {
 			return err
 		}
@@ -55,6 +68,42 @@ func (s *Store) migrateSchema(ctx context.Context) error {
 		return wrap(err, s.options.BusyTimeout)
 	}
 	return nil
+}
+
+// hasCurrentSchema reports whether the file has all steps, and then checks its tables. It only reads.
+func (s *Store) hasCurrentSchema(ctx context.Context) (isCurrent bool, err error) {
+	sess, err := s.writer.session(ctx)
+	if err != nil {
+		return false, err
+	}
+	defer s.writer.rollback()
+	err = s.writer.raw(func() error {
+		if err := sess.exec(ctx, "BEGIN", nil); err != nil {
+			return err
+		}
+		found, err := s.schemaVersion(ctx, sess)
+		if err != nil || found.Found < found.Known {
+			return err
+		}
+		isCurrent = true
+		return s.checkTables(ctx, sess, found.Found)
+	})
+	return isCurrent, err
+}
+
+// checkWritable refuses a file that can't be written to. SQLite finds that out before it tries the write
+// lock, so a lock that is taken is as good an answer as one that is free.
+func (s *Store) checkWritable(ctx context.Context) error {
+	if _, err := s.writer.session(ctx); err != nil {
+		return wrap(err, s.options.BusyTimeout)
+	}
+	s.writer.setBusyTimeout(0)
+	defer s.writer.setBusyTimeout(s.writer.busy)
+	err := writerSession{s.writer}.exec(ctx, s.texts.lock, nil)
+	if code(err) == lib.SQLITE_BUSY {
+		return nil
+	}
+	return wrap(err, 0)
 }
 
 // runSteps runs the steps that are missing in the writer's transaction, and checks the result.
