@@ -160,7 +160,7 @@ type Lease struct {
 type Claimed struct {
 	Lease
 	Publications []Publication // in their order
-	AskedAt      time.Time     // when the claim was sent, by this process's clock: the lease counts from then
+	AskedAt      time.Time     // just before the lease began, by this process's clock: runners count the lease from then
 }
 
 func (c Claimed) firstKind() string {

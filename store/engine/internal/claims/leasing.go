@@ -35,6 +35,9 @@ type claim struct {
 	needsMoreTriggers bool
 	// lastTurn is the greatest turn that the claim knows or has given.
 	lastTurn uint64
+	// began is the time of this process before the transaction first asked for the store's. Runners count the leases from then,
+	// and not from the request: the wait for a connection or for the write lock can be longer than a lease.
+	began time.Time
 	// now is the store's time at the beginning of the current round. All decisions and leases of the round use it.
 	now time.Time
 	// claimed are the leases that were written, at most request.Max. They count only after the commit.
@@ -93,7 +96,6 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		return nil, err
 	}
 	for {
-		asked := time.Now()
 		c, err := runClaim(ctx, &cl.stateOf(req.Scope).busy, cl.handle.DB, func() *claim { return newClaim(req, who, b) })
 		if errors.Is(err, errIsolationChanged) {
 			continue
@@ -106,7 +108,7 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		}
 		c.logQuarantines(port.MarksOf(ctx).Logger)
 		for i := range c.claimed {
-			c.claimed[i].AskedAt = asked
+			c.claimed[i].AskedAt = c.began
 			c.claimed[i].GlobalID = jobstep.GlobalID(storeID, c.claimed[i].ID)
 		}
 		if len(c.claimed) > 0 || c.blocked < maxBlocked {
@@ -143,6 +145,7 @@ func (c *claim) trigger(key schema.QueueTriggerKey) *claimTrigger {
 // The rounds end, because each further one follows progress that has a limit. Delayed jobs are moved once, a window grows up to
 // maxWindow, blocking stops at maxBlocked, and there are maxRepicks repicks. Any other round has quarantined a job.
 func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
+	c.began = time.Now()
 	var after *queuerules.Candidate // the rule resumes after it
 	repicks := 0
 	for isFirst := true; len(c.claimed) < c.request.Max; isFirst = false {

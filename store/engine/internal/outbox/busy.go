@@ -160,12 +160,10 @@ func (r *Relays) claimOffered(ctx context.Context, req relay.ClaimEffects) ([]re
 	if o == nil {
 		return nil, nil
 	}
-	asked := time.Now()
 	c := &effectClaim{request: req, storeID: o.storeID, isolation: r.isolation}
 	var err error
 	if o.isMissed {
 		err = txn.AwaitOwner(ctx, r.db, o.owner, func(ctx context.Context, tx driver.Tx, _ schema.OwnerRow) error {
-			asked = time.Now() // the wait is no part of the lease
 			return c.executeFor(ctx, tx, o.candidate)
 		}, unknownClaim)
 	} else {
@@ -182,7 +180,7 @@ func (r *Relays) claimOffered(ctx context.Context, req relay.ClaimEffects) ([]re
 	}
 	reportParks(ctx, c.parks)
 	for i := range c.claimed {
-		c.claimed[i].AskedAt = asked
+		c.claimed[i].AskedAt = c.began
 	}
 	return c.claimed, nil
 }

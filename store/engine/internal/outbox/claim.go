@@ -59,7 +59,6 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		if err != nil {
 			return nil, 0, err
 		}
-		asked := time.Now()
 		c := &effectClaim{request: req, storeID: id, isolation: r.isolation}
 		err = r.change(ctx, "claim", func(ctx context.Context, tx driver.Tx) error {
 			return c.execute(ctx, tx, found)
@@ -79,7 +78,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 			return nil, 0, err
 		case len(c.claimed) > 0:
 			for i := range c.claimed {
-				c.claimed[i].AskedAt = asked
+				c.claimed[i].AskedAt = c.began
 			}
 			return c.claimed, due.next, nil
 		case c.held < len(found): // the others had nothing any more

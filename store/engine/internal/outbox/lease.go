@@ -25,6 +25,10 @@ type effectClaim struct {
 	storeID   string
 	isolation *Isolation
 
+	// began is the time of this process before the transaction asked for the store's. Relays count the leases from then,
+	// so the wait for a connection or a lock is no part of them.
+	began time.Time
+
 	// What the transaction has read.
 	now    time.Time
 	owners map[int64]schema.OwnerRow       // the candidates that it has locked
@@ -41,6 +45,7 @@ type effectClaim struct {
 // execute is the body of the transaction. It begins afresh if the driver repeats it.
 func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candidate) error {
 	c.withdraw()
+	c.began = time.Now()
 	c.held = 0
 	c.parks = nil
 	timers, err := c.lock(ctx, tx, found)
