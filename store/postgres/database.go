@@ -586,5 +586,5 @@ func (s *Store) acquireError(ctx context.Context, err error, started time.Time) 
 	case errors.Is(err, context.DeadlineExceeded):
 		return &store.BusyError{Waited: time.Since(started), Err: err}
 	}
-	return wrap(hideSetting(err), time.Since(started))
+	return wrap(explainParameter(err, s.pool.Config().ConnString()), time.Since(started))
 }

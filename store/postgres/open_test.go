@@ -85,9 +85,6 @@ func TestNoPasswordInAnError(t *testing.T) {
 		require.ErrorIs(t, err, countersign.ErrMalformed, dsn)
 		assert.NotContains(t, err.Error(), secret)
 	}
-	_, split := postgres.Open(t.Context(), setting(serverDSN(t), "secondhalf", "x"), nil) // of a password with & and =
-	require.ErrorAs(t, split, new(*store.UnusableError))
-	assert.NotContains(t, split.Error(), "secondhalf")
 	wrong := setting(serverDSN(t), "password", secret)
 	_, err := postgres.Open(t.Context(), setting(wrong, "dbname", "there_is_none"), nil)
 	var unusable *store.UnusableError

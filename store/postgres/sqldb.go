@@ -136,7 +136,7 @@ func (d SQLStore) acquire(ctx context.Context) (*sql.Conn, *pgx.Conn, error) {
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, nil, &store.BusyError{Waited: time.Since(started), Err: err}
 	default:
-		return nil, nil, wrap(hideSetting(err), time.Since(started))
+		return nil, nil, wrap(explainParameter(err, ""), time.Since(started))
 	}
 	var conn *pgx.Conn
 	err = pooled.Raw(func(c any) error {
