@@ -84,7 +84,7 @@ func (g guard) explain(release *statement, err error) error {
 
 // A fuse stops a connection from sending once its transaction has ended. It is for statements that do
 // not pass through this package, which would run in autocommit then. The protocol trace is the only
-// hook that pgx offers on an open connection.
+// hook that pgx offers on an open connection. It is costly, so a [statementHook] blows the fuse without arming it.
 type fuse struct {
 	frontend *pgproto3.Frontend // nil unless the fuse is armed
 	socket   net.Conn

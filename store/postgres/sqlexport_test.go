@@ -6,3 +6,6 @@ func HideTracerField() (restore func()) {
 	queryTracerField = "absent"
 	return func() { queryTracerField = before }
 }
+
+// TracesProtocol reports whether the fuse of a body's transaction is armed.
+func (t *SQLTx) TracesProtocol() bool { return t.body.fuse.frontend != nil }

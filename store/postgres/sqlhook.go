@@ -10,10 +10,14 @@ import (
 
 // A statementHook is the tracer of a connection while a body can use it through database/sql. pgx calls it before each Exec,
 // Query and Prepare, when it has sent nothing of them yet. The driver makes no other call that runs a statement, and the library
-// sends only batches, so these are exactly the body's statements.
+// sends only batches. So these are the body's statements, apart from those that a tracer of the user's runs during such a batch.
+//
+// The hook also does the work of the [fuse], without its trace of the protocol, which would format all data of later statements.
 type statementHook struct {
 	run       *sqlRun
 	isRemoved atomic.Bool // it admits everything: a connection that database/sql has given up keeps it, and can live on in a pool
+	isSending atomic.Bool // the library is in a call of pgx, and holds the locks: see [hookedSession]
+	isArmed   atomic.Bool // a statement that could end the transaction was admitted
 
 	queries  tracerField[pgx.QueryTracer]
 	prepares tracerField[pgx.PrepareTracer]
@@ -42,7 +46,21 @@ func installHook(run *sqlRun) *statementHook {
 	}
 	h.queries.replace(h)
 	h.prepares.replace(h)
+	run.buffer.session = hookedSession{run.buffer.session, h}
 	return h
+}
+
+// A hookedSession tells the hook when the library sends its own statements. It holds the lock of database/sql then, so any statement
+// that the hook sees is one of a tracer, in the same goroutine. That must not wait for the request that has called the tracer.
+type hookedSession struct {
+	session
+	hook *statementHook
+}
+
+func (s hookedSession) run(ctx context.Context, statements ...*statement) error {
+	s.hook.isSending.Store(true)
+	defer s.hook.isSending.Store(false)
+	return s.session.run(ctx, statements...)
 }
 
 func (h *statementHook) remove() {
@@ -74,6 +92,9 @@ func isResultFormats(arg any) bool {
 
 // TraceQueryEnd implements [pgx.QueryTracer].
 func (h *statementHook) TraceQueryEnd(ctx context.Context, conn *pgx.Conn, data pgx.TraceQueryEndData) {
+	if h.isArmed.Load() && !h.isRemoved.Load() && conn.PgConn().TxStatus() == 'I' {
+		h.run.t.body.fuse.blown.Store(true)
+	}
 	if h.queries.users != nil {
 		h.queries.users.TraceQueryEnd(ctx, conn, data)
 	}
@@ -99,7 +120,7 @@ func (h *statementHook) TracePrepareEnd(ctx context.Context, conn *pgx.Conn, dat
 // admit sends all that must precede a statement of the body's, and reports whether that may run. It may not after a failure
 // of the library's statements, since BEGIN or the guard can be among those that were lost.
 func (h *statementHook) admit(ctx context.Context, needsGuard bool) bool {
-	if h.isRemoved.Load() {
+	if h.isRemoved.Load() || h.isSending.Load() {
 		return true
 	}
 	t, conn := h.run.t, h.run.buffer.conn
@@ -108,15 +129,18 @@ func (h *statementHook) admit(ctx context.Context, needsGuard bool) bool {
 	switch {
 	case t.done, t.broken != nil:
 		return false
-	case t.body.fuse.blown.Load(), conn.PgConn().IsBusy(): // the statement fails without the hook
+	case t.body.fuse.blown.Load():
+		_ = conn.Close(ctx) // the statement would commit on its own
+		return false
+	case conn.PgConn().IsBusy(): // the statement fails without the hook
 		return true
 	}
 	if needsGuard {
 		t.needGuard()
 	}
 	h.run.flush(ctx)
-	if needsGuard && t.body.fuse.frontend == nil && t.broken == nil {
-		t.body.fuse.arm(conn)
+	if needsGuard && t.broken == nil {
+		h.isArmed.Store(true)
 	}
 	return t.broken == nil
 }

@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"testing"
 
@@ -203,6 +204,45 @@ func TestTracerOfTheUserSeesTheStatementsOnSQL(t *testing.T) {
 		require.NoError(t, errorOf(app.db.ExecContext(t.Context(), afterwards, 1)))
 		assert.Subset(t, tracer.ended, []string{insertSaleOf, afterwards})
 		assert.Subset(t, tracer.prepared, []string{insertSaleOf, afterwards})
+	})
+}
+
+// A tenantTracer runs a statement before each batch, as for row-level security.
+type tenantTracer struct {
+	statementCounter
+	results []error
+}
+
+func (tr *tenantTracer) TraceBatchStart(ctx context.Context, conn *pgx.Conn, _ pgx.TraceBatchStartData) context.Context {
+	tr.results = append(tr.results, errorOf(conn.Exec(context.Background(), "SELECT set_config('shop.tenant', $1, false)", "north")))
+	return ctx
+}
+
+func TestTracerOnSQLCanRunStatements(t *testing.T) {
+	parallel(t)
+	tracer := &tenantTracer{}
+	onEachHandle(t, tracer, func(t *testing.T, app application) {
+		require.NoError(t, app.handleOnSQL(t, "1", func(ctx context.Context, tx *postgres.SQLTx) error {
+			require.NoError(t, tx.Record(ctx, "ship", "1", 1))
+			var tenant string
+			require.NoError(t, tx.SQL.QueryRowContext(ctx, "SHOW shop.tenant").Scan(&tenant))
+			assert.Equal(t, "north", tenant)
+			return errorOf(tx.SQL.ExecContext(ctx, insertSale))
+		}))
+		assert.NoError(t, errors.Join(tracer.results...))
+		assert.Equal(t, 1, app.count(t, "sales"))
+	})
+}
+
+// The trace of the protocol formats each value that is sent or received.
+func TestStatementWithoutParametersOnSQLStartsNoTrace(t *testing.T) {
+	parallel(t)
+	onEachHandle(t, nil, func(t *testing.T, app application) {
+		require.NoError(t, app.handleOnSQL(t, "1", func(ctx context.Context, tx *postgres.SQLTx) error {
+			_, err := tx.SQL.ExecContext(ctx, insertSale)
+			assert.False(t, tx.TracesProtocol())
+			return err
+		}))
 	})
 }
 
