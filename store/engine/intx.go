@@ -164,6 +164,9 @@ func (t *userTransaction) finish(ctx context.Context, err error) error {
 	}
 	if failed, isUnchanged := err.(*failedRun); isUnchanged { //nolint:errorlint // an error that wraps it is the driver's own
 		t.guard.refusal.store(ctx, t.store)
+		if errors.Is(failed.failure, runner.ErrBusy) {
+			runner.NoteStarved(ctx) // the body's error may hide it
+		}
 		if t.bodyErr != nil {
 			return t.bodyErr
 		}

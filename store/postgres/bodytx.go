@@ -170,7 +170,10 @@ func (b *bodyTx) Begin(ctx context.Context) (pgx.Tx, error) {
 
 func (b *bodyTx) LargeObjects() pgx.LargeObjects {
 	tx, err := b.nest(context.Background())
-	if err != nil {
+	if err != nil { // it has no result for an error, so the run must keep it
+		b.tx.mu.Lock()
+		defer b.tx.mu.Unlock()
+		_ = b.tx.abort(context.Background(), err, time.Now())
 		tx = b.ended
 	}
 	return tx.LargeObjects()

@@ -243,8 +243,9 @@ func surelyNotCommitted(err error) bool {
 func planChanged(e *pgconn.PgError) bool { return e.Routine == "RevalidateCachedQuery" }
 
 // isConnectionError reports whether the connection failed, or was given up, while the
-// driver waited for an answer.
+// driver waited for an answer. In the simple protocol, which pgx uses for statements without parameters and
+// for COMMIT, it drops the network's error and only says that the connection is closed.
 func isConnectionError(err error) bool {
 	return errors.As(err, new(net.Error)) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) ||
-		errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || isBadConn(err)
+		errors.Is(err, pgconn.ErrConnClosed) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || isBadConn(err)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // revealFailure returns the error that a run ends with if its body has returned err. After a statement of the library has failed, all
@@ -25,8 +26,8 @@ func (t *Tx) revealFailure(ctx context.Context, err error) error {
 }
 
 // isAfterFailure reports whether err only says that a statement came after a failure. On database/sql, the refusal of
-// a [statementHook] becomes a bad connection.
+// a [statementHook] becomes a bad connection, or the error of a statement that was not sent.
 func isAfterFailure(err error) bool {
 	e := serverError(err)
-	return errors.Is(err, pgx.ErrTxClosed) || isBadConn(err) || e != nil && e.Code == failedTransaction
+	return errors.Is(err, pgx.ErrTxClosed) || isBadConn(err) || pgconn.SafeToRetry(err) || e != nil && e.Code == failedTransaction
 }

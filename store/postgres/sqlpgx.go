@@ -123,12 +123,7 @@ func (r *sqlRun) call(ctx context.Context, body func(context.Context, *SQLTx) er
 	if r.hook != nil {
 		tx.savepointCarrier = handlertx.CarrySavepoints(r)
 	}
-	err := body(ctx, tx)
-	t.end()
-	if t.broken != nil && isBadConn(err) { // that is what database/sql makes of the hook's refusal
-		return t.broken
-	}
-	return err
+	return body(ctx, tx)
 }
 
 // commit is the step of [bodySteps].

@@ -245,6 +245,9 @@ func (t *Tx) lock(ctx context.Context) (context.Context, error) {
 	}
 	if !t.locked {
 		if err := t.s.exec(ctx, t.store.texts.lock, nil); err != nil {
+			if code(err) == lib.SQLITE_BUSY {
+				runner.NoteStarved(ctx) // the caller's next statement fails too, and a job's handler may return only that error
+			}
 			return nil, t.breaks(err)
 		}
 		t.locked = true
