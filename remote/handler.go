@@ -46,6 +46,9 @@ type Options struct {
 //
 // gRPC needs HTTP/2: use TLS, or [http.Protocols.SetUnencryptedHTTP2]. The timeouts of your [http.Server] don't cut streams and waiting
 // claims. When that server shuts down, the handler ends them, and all workers keep their leases.
+//
+// All calls of a handler share a fixed budget of memory, of which renewals and settlements have their own part. A call for which there
+// is no room gets a retryable error.
 type Handler struct{ server *server.Server }
 
 // NewHandler returns the handler of a store, and the pattern to register it with in a [http.ServeMux]. Any number of handlers, in any

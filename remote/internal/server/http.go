@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"time"
@@ -24,6 +25,7 @@ const Path = "/" + countersignv1connect.StoreName + "/"
 const (
 	compressMinBytes = 64 << 10        // smaller responses cost more time to compress than to send
 	receiveTimeout   = 5 * time.Minute // for a request's body, unless the http.Server has a ReadTimeout
+	discardTimeout   = 2 * time.Second // for the body of a gRPC call that is refused
 )
 
 // A route leads to connect's handler of one method.
@@ -77,11 +79,21 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	handler, err := c.route()
 	if err != nil {
+		c.discardBodyOfGRPC()
 		wire.WriteError(c.response, r, err)
 		return
 	}
 	c.body = http.MaxBytesReader(w, r.Body, maxBodyBytes)
 	handler.ServeHTTP(c.response, r.WithContext(context.WithValue(r.Context(), callKey{}, c)))
+}
+
+// discardBodyOfGRPC lets the request of a refused call end, and keeps none of it. HTTP/2 answers data for a finished call with a reset,
+// which nginx passes on in place of the refusal.
+func (c *call) discardBodyOfGRPC() {
+	isGRPC := c.request.ProtoMajor == 2 && strings.HasPrefix(c.request.Header.Get("Content-Type"), "application/grpc")
+	if isGRPC && c.response.controller.SetReadDeadline(time.Now().Add(discardTimeout)) == nil {
+		_, _ = io.CopyN(io.Discard, c.request.Body, maxBodyBytes) // the refusal is sent in any case
+	}
 }
 
 // methodNotAllowed gives a response the status 405, for which connect has no code.

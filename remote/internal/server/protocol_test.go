@@ -1,16 +1,19 @@
 package server
 
 import (
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 func TestMistakesInTheProtocolAreRefused(t *testing.T) {
@@ -83,6 +86,30 @@ func TestEarlyRefusalOverGRPCHasNoLength(t *testing.T) {
 			require.Equal(t, want, res.Trailer.Get("Countersign-Type"))
 			assert.NotEmpty(t, res.Trailer.Get("Grpc-Status"))
 			assert.Empty(t, res.Header.Get("Content-Length"))
+		}
+	})
+}
+
+// If the call ended first, the rest of the request would cause a reset, which nginx passes on in place of the refusal.
+func TestEarlyRefusalOverGRPCWaitsBrieflyForTheEndOfItsRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := serveNothing(t).dial(overGRPC, "wrong")
+		for _, sending := range []time.Duration{discardTimeout / 2, time.Hour} {
+			body, w := io.Pipe()
+			end := timer.AfterFunc(sending, func() { w.Close() })
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://server.test"+Path+"ReadEvents", body)
+			require.NoError(t, err)
+			req.Header.Set("Content-Type", "application/grpc")
+			began := time.Now()
+			res, err := c.http.Do(req)
+			require.NoError(t, err)
+			assert.Equal(t, min(sending, discardTimeout), time.Since(began))
+			end.Stop()
+			w.Close()
+			_, err = io.Copy(io.Discard, res.Body)
+			require.NoError(t, err)
+			require.NoError(t, res.Body.Close())
+			assert.Equal(t, "refused", res.Trailer.Get("Countersign-Kind"))
 		}
 	})
 }

@@ -10,9 +10,9 @@ import (
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 )
 
-// nginx passes on 4 KiB of trailers. Those have the message percent-encoded, at up to three times its size, and the message and the
-// detail in base64. Both 3 × 512 + (512 + 1,200) × 4 / 3 and 3 × 128 + (128 + 2,450) × 4 / 3 are about 3,820 bytes. The rest is for
-// the names and the other trailers.
+// Newer versions of nginx pass on only 4 KiB of trailers. Those have the message percent-encoded, at up to three times its size, and
+// the message and the detail in base64. Both 3 × 512 + (512 + 1,200) × 4 / 3 and 3 × 128 + (128 + 2,450) × 4 / 3 are about 3,820
+// bytes. The rest is for the names and the other trailers.
 const (
 	maxMessageBytes        = 512
 	shortTrailerErrorBytes = 1_200 // a longer detail in trailers has a short message

@@ -336,3 +336,24 @@ func TestTheErrorsOfABatchFitOneResponse(t *testing.T) {
 	assert.Equal(t, invalid, results[0].Err)
 	assert.ErrorAs(t, results[occurrence.MaxRecords-1].Err, new(*occurrence.PayloadInvalidError))
 }
+
+func TestDenialOfAnUnreadRequestGetsItsScope(t *testing.T) {
+	eu := countersign.Scope{EventStore: "shop", Namespace: "eu"}
+	namespace := countersign.Namespace{EventStore: "shop", Name: "eu"}
+	appending := eventlog.AppendEvents{}
+	appending.Sequence.Namespace = namespace
+	for _, c := range []struct {
+		req  any
+		want countersign.Scope
+	}{
+		{occurrence.RecordOccurrences{Scope: eu}, eu},
+		{occurrence.RecordOccurrences{}, countersign.DefaultScope()},
+		{appending, eu},
+		{receipt.Key{Namespace: namespace}, eu},
+		{trigger.RegisterTriggers{EventStore: "shop"}, countersign.Scope{EventStore: "shop"}},
+		{nil, countersign.Scope{}},
+	} {
+		want := &wire.DeniedError{Caller: "c", Right: "work", Scope: c.want}
+		assert.Equal(t, want, relay(t.Context(), c.req, &wire.DeniedError{Caller: "c", Right: "work"}), "%T", c.req)
+	}
+}

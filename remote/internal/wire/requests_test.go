@@ -109,6 +109,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		"ClaimOccurrencesRequest.report_backlogs",    // from the context
 		"ClaimOccurrencesRequest.no_isolation",       // from the context
 		"ReleaseOccurrenceRequest.failure",           // from the context
+		"ReleaseOccurrenceRequest.outage",            // from the context
 		"ReleaseOccurrenceRequest.in_doubt",          // from the context
 	}, c.unset(), "convert each new field, and set it in an example")
 }
