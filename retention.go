@@ -3,6 +3,8 @@ package countersign
 import (
 	"fmt"
 	"time"
+
+	"github.com/countersign/countersign/internal/clockjump"
 )
 
 // RetentionGapError says that a message was refused because nobody can know whether it was handled before: it has no record, and is so
@@ -19,9 +21,12 @@ func (e *RetentionGapError) Error() string {
 	if e.PublishedAt.IsZero() {
 		return fmt.Sprintf("countersign: message %.80q for %.80q does not say when it was published, and old records are deleted; set its PublishedAt", e.ID, e.Of)
 	}
-	return fmt.Sprintf("countersign: message %.80q for %.80q was published at %s, and records until %s are deleted; "+
-		"check by hand whether it was handled, and keep records for longer than messages can arrive",
-		e.ID, e.Of, e.PublishedAt.UTC().Format(time.RFC3339), e.PrunedThrough.UTC().Format(time.RFC3339))
+	advice := "check by hand whether it was handled, and keep records for longer than messages can arrive"
+	if clockjump.IsAhead(e.PrunedThrough, time.Now()) {
+		advice += "; that time is in the future, so if the database's clock was ahead, run countersign repair-retention"
+	}
+	return fmt.Sprintf("countersign: message %.80q for %.80q was published at %s, and records until %s are deleted; %s",
+		e.ID, e.Of, e.PublishedAt.UTC().Format(time.RFC3339), e.PrunedThrough.UTC().Format(time.RFC3339), advice)
 }
 
 // Is reports whether target is the error's kind.

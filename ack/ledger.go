@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/clockjump"
 )
 
 // Limits of the ledger.
@@ -228,7 +229,7 @@ func (r Record) isHarmless() bool { return !r.Terms.Effect.isExternal() && r.Han
 
 // isKeyRecognised reports whether the other system would still recognise a repetition of the latest call.
 func (r Record) isKeyRecognised() bool {
-	return r.ProviderKey != "" && r.AsOf.Before(r.KeySince.Add(r.Terms.ProviderWindow))
+	return r.ProviderKey != "" && !clockjump.IsAhead(r.KeySince, r.AsOf) && r.AsOf.Before(r.KeySince.Add(r.Terms.ProviderWindow))
 }
 
 // canRepeatCall reports whether a delivery may repeat the latest call under its key.

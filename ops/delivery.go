@@ -99,8 +99,9 @@ func hasOpenCall(r ack.Record) bool {
 
 // refusals say why a delivery was refused, and what helps.
 var refusals = map[ack.Refusal]string{
-	ack.Conflict:         "Another message has the same key. If this one is needed, send it again with a key of its own.",
-	ack.RetentionGap:     "It is so old that the record of an earlier delivery can have been deleted. Check by hand whether it was handled.",
+	ack.Conflict: "Another message has the same key. If this one is needed, send it again with a key of its own.",
+	ack.RetentionGap: "It is so old that the record of an earlier delivery can have been deleted. Check by hand whether it was handled. " +
+		"If it is new, the clock may have been ahead: run countersign verify.",
 	ack.Malformed:        "Nobody can handle it as it is.",
 	ack.OtherVersion:     "Its record has a fingerprint of a version that the worker doesn't know.",
 	ack.OtherPublication: "Its position in the broker belongs to another message.",

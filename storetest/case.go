@@ -28,7 +28,7 @@ func (c Case) String() string { return c.Group + "/" + c.Name }
 // for the user's rows, the case logs that and returns.
 func Cases() []Case {
 	return guardedCases(slices.Concat(
-		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
+		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, clockJumpCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
 		recoverCases, onceCases, rowCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, flowErasureCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases, rowOutageCases,
 	))
 }

@@ -47,6 +47,12 @@ var retentionMutants = []mutant{
 			c.Inbox.PublishedAt = b.clock.Now()
 		}
 	})},
+	{"takes the cut of a pass for its mark", "retention/new_messages_are_handled_after_a_wrong_clock", returns(func(b *broken, c durable.Commit, _ *durable.Committed, err *error) {
+		img, _ := b.Backend.LoadOwner(context.Background(), durable.LoadOwner{Owner: c.Owner, Parts: &durable.Parts{}})
+		if *err == nil && !img.PrunedThrough.IsZero() {
+			*err = countersign.CheckRetention(c.Owner, c.Inbox.ID, c.Inbox.PublishedAt, img.PrunedThrough.Add(year-30*day))
+		}
+	})},
 	{"deletes everything", refusesOld, sends(func(_ *broken, p *retention.Policy) {
 		if p.Answers > 0 {
 			p.Answers, p.Inbox, p.Effects = 1, 1, 1

@@ -22,6 +22,12 @@ var scheduleMutants = []mutant{
 			_ = b.Backend.RemoveSchedule(context.Background(), occurrence.RemoveSchedule{Scope: r.Scope, ID: r.Schedule.ID})
 		}
 	})},
+	{"a restart loses the place of a schedule whose clock was wrong", "queues/schedule_recovers_from_a_wrong_clock", sends(func(b *broken, r *occurrence.SetSchedule) {
+		_ = b.Backend.RemoveSchedule(context.Background(), occurrence.RemoveSchedule{Scope: r.Scope, ID: r.Schedule.ID})
+	})},
+	{"a rate limit waits for a time in the future", "queues/rate_limit_recovers_from_a_wrong_clock", sends(func(_ *broken, r *occurrence.ConfigureTrigger) {
+		r.RateLimit.Period = year
+	})},
 	{"lets any trigger replace a schedule", "queues/schedule_belongs_to_its_trigger", fails(func(*occurrence.ScheduleConflictError) error { return nil })},
 	{"removes the schedule of another trigger", "queues/schedule_belongs_to_its_trigger", sends(func(_ *broken, r *occurrence.RemoveSchedule) { r.Trigger = "" })},
 	{"a definition replaces configured limits", "queues/configured_limits_hold_until_the_code_changes", sends(func(b *broken, r *claiming) {

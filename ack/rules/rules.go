@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/clockjump"
 )
 
 type transition struct {
@@ -220,7 +221,8 @@ func reserve(r *ack.Record, owner string, now time.Time) error {
 
 // isRepeatable reports whether the latest attempt can be made again, although nobody knows how it has ended.
 func isRepeatable(r *ack.Record, now time.Time) bool {
-	return isHarmless(r) || r.ProviderKey != "" && now.Before(r.KeySince.Add(r.Terms.ProviderWindow))
+	hasKnownAge := !clockjump.IsAhead(r.KeySince, now) // otherwise the clock was set back, and the provider may have forgotten the key
+	return isHarmless(r) || r.ProviderKey != "" && hasKnownAge && now.Before(r.KeySince.Add(r.Terms.ProviderWindow))
 }
 
 // step changes the record. It returns false if the step is not allowed.

@@ -3,6 +3,7 @@ package rules
 import (
 	"time"
 
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -34,13 +35,27 @@ func (b Bucket) shape() (size int, interval time.Duration) {
 
 func (b Bucket) hasLimit() bool { return b.Limit.Count > 0 && b.Limit.Period > 0 }
 
+// untilFull returns how long it takes until the bucket has all tokens again.
+//
+// An empty bucket can't take longer than for all its tokens, unless the clock was set back. Then nobody knows when the last job
+// began, so the bucket has one token. To take that one stores a time that is right again.
+func (b Bucket) untilFull(now time.Time) time.Duration {
+	size, interval := b.shape()
+	capacity := time.Duration(size) * interval
+	left := max(b.FullAt.Sub(now), 0)
+	if left-capacity > max(interval, clockjump.Slack) {
+		return capacity - interval
+	}
+	return left
+}
+
 // Tokens returns how many occurrences can begin now, and how long it takes until one can.
 func (b Bucket) Tokens(now time.Time) (tokens int, wait time.Duration) {
 	if !b.hasLimit() {
 		return 0, 0
 	}
 	size, interval := b.shape()
-	saved := time.Duration(size)*interval - max(b.FullAt.Sub(now), 0)
+	saved := time.Duration(size)*interval - b.untilFull(now)
 	if saved < interval {
 		return 0, interval - saved
 	}
@@ -53,7 +68,7 @@ func (b Bucket) Take(tokens int, now time.Time) time.Time {
 		return b.FullAt
 	}
 	_, interval := b.shape()
-	return now.Add(max(b.FullAt.Sub(now), 0) + time.Duration(tokens)*interval)
+	return now.Add(b.untilFull(now) + time.Duration(tokens)*interval)
 }
 
 // Fit returns FullAt after the limit has changed. An empty bucket stays empty, but fills at the new rate.

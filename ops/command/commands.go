@@ -165,6 +165,7 @@ var commands = []command{
 			f.Var(&o.effects, "effects", "delete published effects after this `time`; 0 keeps them. Only if their ids are never used again")
 		},
 	},
+	repairRetentionCommand,
 	{
 		name: "migrate", about: "Create the tables, or update them to this release.", example: "-dry-run shop.db", access: itself, run: migrate, flags: printing,
 		builtinFlags: func(o *options, f *flag.FlagSet) {

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
+	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 )
 
@@ -100,4 +101,8 @@ func (o *operations) EndEffectDelay(ctx context.Context, owner, id string, act a
 
 func (o *operations) CountBehind(ctx context.Context, effects []inspect.Effect) ([]inspect.Behind, error) {
 	return outbox.CountBehind(ctx, o.db, effects)
+}
+
+func (o *operations) LowerPruneMarks(ctx context.Context, req inspect.LowerPruneMarks) ([]inspect.PruneMark, error) {
+	return prune.LowerMarks(ctx, o.db, req)
 }

@@ -36,6 +36,10 @@ type Port interface {
 	// CountBehind returns what waits behind each of these queued effects, which have different owners. It reads a limited number of rows
 	// for all of them together.
 	CountBehind(ctx context.Context, effects []Effect) ([]Behind, error)
+
+	// LowerPruneMarks lowers the marks that lie in the future to the store's time, and returns them, also after an error. If there
+	// are any, it records the act.
+	LowerPruneMarks(ctx context.Context, req LowerPruneMarks) ([]PruneMark, error)
 }
 
 // ReachJobs is [port.Reach] for the store that has the jobs of db.

@@ -7,6 +7,8 @@
 // Every eighth sends messages with relay.Send, while retention deletes the owners of their keys. In another eighth, the processes
 // are the servers of remote workers whose streams keep breaking.
 //
+// Every sixteenth ends with a schedule, a rate limit, a relay and retention under a clock that jumps forwards and backwards.
+//
 // A seed decides what happens, and time is virtual. So a seed that fails can be run again:
 //
 //	make simulate SEEDS=100000

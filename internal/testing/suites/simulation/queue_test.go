@@ -8,20 +8,15 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// The settings of the triggers. The job of "poison" fails each time.
-var settings = map[string]occurrence.Settings{
-	"handle": {LiveLeases: 3, AttemptLimit: 1000},
-	"poison": {LiveLeases: 1, AttemptLimit: 2},
-}
-
-// A skewedClock is the database's clock. It differs from that of the processes.
+// A skewedClock differs from the clock of the processes by a fixed time.
 type skewedClock time.Duration
 
 func (c skewedClock) Now() time.Time { return time.Now().Add(time.Duration(c)) }
 
-// clock is ten minutes behind the processes, ten minutes ahead, or the same.
-func (w *world) clock() skewedClock {
-	return skewedClock(time.Duration(w.seed%3)-1) * skewedClock(10*time.Minute)
+// The settings of the triggers. The job of "poison" fails each time.
+var settings = map[string]occurrence.Settings{
+	"handle": {LiveLeases: 3, AttemptLimit: 1000},
+	"poison": {LiveLeases: 1, AttemptLimit: 2},
 }
 
 // checkJobs is called after each commit that writes jobs. It compares what has changed with the

@@ -153,9 +153,9 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	}
 }
 
-// mostSteps is how many steps a history can have. It needs some hundreds, or with a service some thousands.
+// mostSteps is how many steps a history can have. It needs some hundreds, or with a service or jumps of the clock some thousands.
 func (w *world) mostSteps() int64 {
-	if w.serves() {
+	if w.serves() || w.hasJumps() {
 		return 20_000
 	}
 	return 5_000
@@ -168,6 +168,7 @@ type world struct {
 	flows   flowBooks
 	outbox  *outbox
 	remotes []*remoteWorker
+	time    jumpingClock
 
 	seed   uint64
 	fault  fault
@@ -205,6 +206,7 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 			observed: map[string]int{}, observes: map[string]bool{}, working: map[string]context.Context{}, answers: map[int]string{},
 			jobs: map[string]occurrence.Occurrence{}, takeovers: map[string]durable.Head{}, received: map[string]int{}, published: map[string]uint64{},
 		}
+		w.time.offset.Store((int64(seed%3) - 1) * int64(10*time.Minute)) // behind the processes, the same, or ahead
 		w.db = memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: w.clock()})
 		r := rand.New(rand.NewPCG(seed, 0))
 		for _, message := range r.Perm(messages) {
@@ -236,6 +238,10 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 		}
 		if wrong, steps = w.wrong, w.steps.Load(); wrong == "" {
 			wrong = w.check(t.Context(), w.db)
+		}
+		if wrong == "" && w.hasJumps() {
+			w.runJumps(t.Context())
+			wrong, steps = w.wrong, w.steps.Load()
 		}
 	})
 	return wrong, steps

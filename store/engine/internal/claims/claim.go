@@ -42,7 +42,7 @@ const busyPause = 5 * time.Millisecond
 //  7. If there are none, run the steps of the sweeps that are due, and search again if these ask for it. Then wait for a notice or
 //     for the next due time, and begin again, until the request's Wait is over.
 //
-// [claim.execute] has steps 3 to 5. Two of the sweeps also run before step 1, because a busy worker never gets to step 7. A claim
+// [claim.execute] has steps 3 to 5. Three of the sweeps also run before step 1, because a busy worker never gets to step 7. A claim
 // for a worker in another process differs in steps 4, 5 and 7: see [remoteWorker].
 //
 // # Invariants
@@ -152,6 +152,9 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 	if _, err := cl.sweepGiveUps(ctx, req, state, false); err != nil {
 		return nil, 0, err
 	}
+	if _, err := cl.repairTimes(ctx, state); err != nil {
+		return nil, 0, err
+	}
 	for {
 		claimed, next, err = cl.claimDue(ctx, req, who, state)
 		hasFailed := err != nil && !errors.Is(err, errTriggerLocked)
@@ -171,7 +174,11 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
-		if !hasHiddenJobs && !hasCompensations && !hasMoreQueues {
+		hasRepairs, sweepErr := cl.repairTimes(ctx, state)
+		if sweepErr != nil {
+			return nil, 0, sweepErr
+		}
+		if !hasHiddenJobs && !hasCompensations && !hasMoreQueues && !hasRepairs {
 			return nil, next, err
 		}
 	}

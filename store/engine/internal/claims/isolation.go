@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -92,6 +94,12 @@ func (c *claim) readIsolation(ctx context.Context, tx driver.Tx, found *table.Re
 // keepCurrent takes over what still holds of a stored isolation.
 func (c *claim) keepCurrent(ctx context.Context, tx driver.Tx, stored schema.Isolation) error {
 	s := &c.isolation
+	if clockjump.IsAhead(time.UnixMicro(stored.QuietSince), c.now) {
+		stored.QuietSince = c.now.UnixMicro()
+	}
+	if clockjump.IsAhead(time.UnixMicro(stored.DrainsUntil), c.now) {
+		stored.DrainsUntil = 0
+	}
 	s.QuietSince = stored.QuietSince
 	jobs := table.Find(leaseOfJob)
 	for _, job := range []schema.JobLease{stored.Suspect, stored.LastChance, stored.Awaited} {

@@ -97,6 +97,7 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 			keepFirst(entries, s.entryOf(row))
 		case !row.IsBlocked():
 			s.next = min(s.next, time.UnixMicro(row.At).Sub(now))
+			s.state.clock.noteJob(row, now)
 		}
 	}
 	for row := range p.leases.Each {

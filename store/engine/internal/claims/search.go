@@ -108,6 +108,7 @@ func (s *search) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.state.clock.watch.See(now)
 	if s.shortcut.isOpen() && now.Before(s.shortcut.storeTime) { // the clock was set back, so new leases can be below the bounds
 		s.shortcut = shortcut{}
 		return s.begin(ctx)

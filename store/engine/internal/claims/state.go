@@ -16,8 +16,9 @@ import (
 type scopeState struct {
 	scope countersign.Scope
 	view  *jobqueue.ViewCache
-	sweep jobSweep // has its own lock, which comes before mu
-	busy  busyJobs // has its own lock
+	sweep jobSweep    // has its own lock, which comes before mu
+	busy  busyJobs    // has its own lock
+	clock clockRepair // has its own locks
 
 	jobBytes atomic.Int64 // see [remoteWorker]
 

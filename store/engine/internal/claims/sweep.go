@@ -149,6 +149,9 @@ func (cl *Claimer) sweepTriggers(ctx context.Context, state *scopeState, queue i
 	s.lastTrigger = last
 	s.hasSeenAll = s.hasSeenAll || len(keys) < sweptTriggers
 	heads := read.Rows()
+	for _, row := range heads {
+		state.clock.noteJob(row, now)
+	}
 	state.noteOrdered(heads)
 	return state.noteUnindexed(keys, heads, now), nil
 }

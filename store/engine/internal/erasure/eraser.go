@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -27,7 +28,8 @@ type Eraser struct {
 func (e *Eraser) Resume(ctx context.Context, now time.Time) (found bool, err error) {
 	var due string
 	err = Each(ctx, e.DB, func(name string, stored *Erasure) {
-		if due == "" && !stored.NotBefore.After(now) {
+		isWaiting := stored.NotBefore.After(now) && !clockjump.IsAhead(stored.NotBefore.Add(-lateJobsTime), now)
+		if due == "" && !isWaiting {
 			due = name
 		}
 	})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/seal"
@@ -27,7 +28,8 @@ type Events struct {
 	maxDeletes int // the rows that a transaction may delete; 0 is no limit
 	shared     *txn.Shared
 	cache      *Cache
-	busy       txn.BusyOwners // that the feed has skipped
+	busy       txn.BusyOwners   // that the feed has skipped
+	leases     clockjump.Leases // of observers
 }
 
 // New returns the event log of a handle.

@@ -22,6 +22,11 @@ func (e *Events) ClaimObserver(ctx context.Context, req eventlog.ClaimObserver) 
 		return eventlog.ObserverState{}, err
 	}
 	plan, err := e.observe(ctx, eventlog.OpClaimObserver, req.Key, nil, nil, func(s eventrules.ObserverSlice) (eventrules.ObserverPlan, error) {
+		if s.State != nil && e.leases.IsAbandoned(s.State.Key.Name, s.State.LeaseUntil, eventlog.MaxLease, s.Now) {
+			ended := *s.State
+			ended.LeaseUntil = s.Now
+			s.State = &ended
+		}
 		return eventrules.DecideObserverClaim(s, req)
 	})
 	return plan.State, err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -75,7 +76,8 @@ func (e *Events) ReadPartitions(ctx context.Context, req eventlog.ReadPartitions
 			return nil, err
 		}
 		for _, p := range found {
-			if req.Due && (p.Quarantined || p.RetryAt.After(row.State.Now)) {
+			isWaiting := p.RetryAt.After(row.State.Now) && !clockjump.IsAhead(p.RetryAt.Add(-eventlog.LongestRetry), row.State.Now)
+			if req.Due && (p.Quarantined || isWaiting) {
 				continue
 			}
 			all = append(all, p)

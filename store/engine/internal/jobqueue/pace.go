@@ -14,7 +14,7 @@ func PaceAfter(began, storeTime time.Time) Pace {
 	return Pace{Ended: time.Now(), storeTime: storeTime, Pause: max(time.Second, 50*time.Since(began))}
 }
 
-// HasWaited reports whether the last step ended at least pause ago, by either clock.
+// HasWaited reports whether the last step ended at least pause ago, by either clock. A store's clock that was set back counts too.
 func (p Pace) HasWaited(pause time.Duration, storeTime time.Time) bool {
-	return time.Since(p.Ended) >= pause || storeTime.Sub(p.storeTime) >= pause
+	return time.Since(p.Ended) >= pause || storeTime.Sub(p.storeTime).Abs() >= pause
 }

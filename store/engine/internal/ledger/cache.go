@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -12,6 +13,8 @@ import (
 type Cache struct {
 	mu      sync.Mutex
 	records map[string]ack.Record
+
+	leases clockjump.Leases // has its own lock
 }
 
 const cachedRecords = 1_000

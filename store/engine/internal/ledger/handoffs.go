@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -44,12 +45,12 @@ func (a *AwaitedHandoffs) Has(owner, effect string) bool {
 // The steps of a pass share the result. That is safe because a handoff commits together with its effect: if the receipt is older than
 // the read of the ledger, that read has seen the record.
 func AwaitedEffects(ctx context.Context, l *Ledger, pass int64, cut time.Time) (*AwaitedHandoffs, error) {
-	if known := l.awaited.Load(); known != nil && known.pass == pass && cut.Before(known.asOf) {
-		return known, nil
-	}
 	now, err := l.db.Now(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if known := l.awaited.Load(); known != nil && known.pass == pass && cut.Before(known.asOf) && !clockjump.IsAhead(known.asOf, now) {
+		return known, nil
 	}
 	awaited := &AwaitedHandoffs{pass: pass, asOf: now, handoffs: map[string]bool{}}
 	if err := EachAwaiting(ctx, l.db, func(r ack.Record) { awaited.handoffs[r.Handoff] = true }); err != nil {

@@ -139,6 +139,12 @@ func executeLedger(h *txn.Handle, cache *Cache) txn.ExecuteFunc[*ledgerRequest] 
 	}
 }
 
+// leaseLength returns how long the lease of a record can have been when it was written. Its terms can have changed since, and a renewal
+// stores no time. So the time since the reservation counts too, up to a day.
+func leaseLength(r ack.Record) time.Duration {
+	return max(r.Terms.Lease, min(r.LeaseUntil.Sub(r.ReservedAt), 24*time.Hour))
+}
+
 // executeBatch locks the records, decides the requests in their order, and writes what has changed.
 func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch, requests []*ledgerRequest) error {
 	known := table.Find(lockEvidence)
@@ -168,6 +174,9 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 		record, err := c.record(row, now)
 		if err != nil {
 			return err
+		}
+		if record.Owner != "" && c.leases.IsAbandoned(row.Key, record.LeaseUntil, leaseLength(record), now) {
+			record.LeaseUntil = now
 		}
 		records[row.Key] = &record
 		before[row.Key] = &record

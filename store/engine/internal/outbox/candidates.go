@@ -29,6 +29,8 @@ type dueOwners struct {
 	now     time.Time     // the store's, at the last read
 	next    time.Duration // until others are due
 	hasMore bool          // a larger page may find more
+
+	hasLeaseAhead bool // see [clockRepair]
 }
 
 func newDueOwners() *dueOwners {
@@ -49,6 +51,7 @@ func (d *dueOwners) addPage(page duePage) dueCounts {
 	for _, row := range page.leases {
 		if row.At.After(d.now) {
 			d.next = min(d.next, row.At.Sub(d.now))
+			d.hasLeaseAhead = d.hasLeaseAhead || row.IsAhead(d.now)
 			continue
 		}
 		leases.total++

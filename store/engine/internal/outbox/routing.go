@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
@@ -110,8 +111,10 @@ func newSweep(due time.Time) sweep {
 	return s
 }
 
-// sweeps has a sweep for each list of kinds. It is safe for concurrent use.
+// sweeps has a sweep for each list of kinds, and the one after a wrong clock. It is safe for concurrent use.
 type sweeps struct {
+	clock clockRepair // has its own locks
+
 	mu      sync.Mutex
 	byKinds map[string]sweep
 }
@@ -139,7 +142,8 @@ func (r *Relays) sweepOtherKinds(ctx context.Context, kinds []string) error {
 	}
 	position := r.sweeps.load(kinds)
 	now, err := r.db.Now(ctx)
-	if err != nil || now.Before(position.due) {
+	isWaiting := now.Before(position.due) && !clockjump.IsAhead(position.due.Add(-sweepPause), now)
+	if err != nil || isWaiting {
 		return err
 	}
 	misrouted, err := position.advance(ctx, r.db, kinds, now)

@@ -40,6 +40,13 @@ func (r *Relays) findDue(ctx context.Context, req relay.ClaimEffects, limit int)
 		s.shortcut = nil
 		err = s.run(ctx)
 	}
+	if err != nil {
+		return nil, err
+	}
+	hasChanged, err := r.repairTimes(ctx, s.due)
+	if hasChanged {
+		err = s.run(ctx)
+	}
 	r.shortcut.watch.Count(len(s.due.all))
 	return s.due, err
 }

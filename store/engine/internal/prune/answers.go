@@ -19,8 +19,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 	if p.policy.Answers == 0 {
 		return true, nil
 	}
-	cut := p.cut(p.policy.Answers)
-	isOld := expiry{cut}.coversAnswer
+	isOld := expiry{p.cut(p.policy.Answers)}.coversAnswer
 	after := schema.AnswerRow{}
 	after.Handler = p.next.Name
 	after.ID = p.next.Second
@@ -45,8 +44,9 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 			}
 			gone.Add(row)
 			answered[deadletter.Message{Handler: row.Handler, ID: row.ID}] = row.BodySum
-			if _, asked := through[row.Handler]; !asked {
-				through[row.Handler] = schema.PrunedRow(row.Handler, cut)
+			mark, asked := through[row.Handler]
+			through[row.Handler] = schema.PrunedRow(row.Handler, later(mark.PublishedAt, row.PublishedAt))
+			if !asked {
 				known.Add(through[row.Handler])
 			}
 		}
@@ -59,7 +59,7 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		created := table.Insert(schema.AnswerTable)
 		moved := table.Put(schema.AnswerTable)
 		for row := range known.Each {
-			if row.PublishedAt.Before(cut) {
+			if row.PublishedAt.Before(through[row.Handler].PublishedAt) {
 				moved.Add(through[row.Handler])
 			}
 			delete(through, row.Handler)

@@ -2,6 +2,9 @@ package prune
 
 import (
 	"context"
+	"maps"
+	"slices"
+	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/driver"
@@ -20,8 +23,7 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 	if p.policy.Inbox == 0 {
 		return true, nil
 	}
-	cut := p.cut(p.policy.Inbox)
-	isOld := expiry{cut}.coversInboxRecord
+	isOld := expiry{p.cut(p.policy.Inbox)}.coversInboxRecord
 	old, last, end, err := findOld(ctx, p.db, inboxAfter, schema.InboxRow{Owner: p.next.Key, InboxRecord: durable.InboxRecord{ID: p.next.Name}}, isOld)
 	p.next.Key = last.Owner
 	p.next.Name = last.ID
@@ -43,17 +45,19 @@ func (p *pruning) inbox(ctx context.Context) (end bool, err error) {
 			return nil, err
 		}
 		gone := table.Delete(schema.InboxTable)
+		through := map[int64]time.Time{}
+		for row := range found.Each {
+			if isOld(row) {
+				gone.Add(row)
+				// The time of the commit counts too: verify expects a record for each commit after the mark.
+				through[row.Owner] = later(through[row.Owner], later(row.PublishedAt, row.CommittedAt))
+			}
+		}
 		moved := table.Update(schema.OwnerTable, pruneOwner)
 		whole := table.Put(schema.OwnerTable)
-		for row := range found.Each {
-			owner := owners[row.Owner]
-			if !isOld(row) {
-				continue
-			}
-			gone.Add(row)
-			if owner.PrunedThrough.Before(cut) {
-				owner.PrunedThrough = cut
-				owners[row.Owner] = owner
+		for _, key := range slices.Sorted(maps.Keys(through)) {
+			if owner := owners[key]; owner.PrunedThrough.Before(through[key]) {
+				owner.PrunedThrough = through[key]
 				moved.Add(owner)
 				whole.Add(owner)
 			}

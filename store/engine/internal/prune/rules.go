@@ -29,3 +29,10 @@ func (e expiry) coversEffect(r schema.EffectRow) bool {
 }
 
 func (e expiry) coversReceipt(r schema.ReceiptRow) bool { return !r.CommittedAt.After(e.cut) }
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

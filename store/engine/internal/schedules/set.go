@@ -137,12 +137,12 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Write(ctx, created.Write); err != nil {
 		return err
 	}
-	return c.write(ctx, tx, table.Insert(schema.ScheduleTable), row)
+	return c.write(ctx, tx, table.Insert(schema.ScheduleTable), row, row.Through)
 }
 
-// write adds the final row to a write, and carries that out.
-func (c *scheduleChange) write(ctx context.Context, tx driver.Tx, write *table.Write[schema.ScheduleRow], row schema.ScheduleRow) error {
-	nextTick, err := row.Next()
+// write adds the final row to a write, and carries that out. Its next tick is the first one after cursor.
+func (c *scheduleChange) write(ctx context.Context, tx driver.Tx, write *table.Write[schema.ScheduleRow], row schema.ScheduleRow, cursor time.Time) error {
+	_, nextTick, err := row.Ticks(cursor, cursor)
 	if err != nil {
 		return err
 	}
@@ -163,8 +163,12 @@ func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row sch
 	c.replacesOwnPayload = c.replacesOwnPayload || own.isReplacedBy(c.scope, old.Schedule, c.schedule)
 	own.add(c.scope, c.schedule)
 	if recordAlike(old.Schedule, row.Schedule) {
+		cursor, err := cursorOf(ctx, tx, c.scope, old, row.Through)
+		if err != nil {
+			return err
+		}
 		row.Through = old.Through
-		return c.write(ctx, tx, table.Put(schema.ScheduleTable), row)
+		return c.write(ctx, tx, table.Put(schema.ScheduleTable), row, cursor)
 	}
 	now, err := tx.Now(ctx) // the lock may have taken long
 	if err != nil {
@@ -184,7 +188,11 @@ func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row sch
 		old.Through = ticks[fit-1]
 		return tx.Write(ctx, table.Update(schema.ScheduleTable, setProgress, old).Write)
 	}
-	return c.write(ctx, tx, table.Put(schema.ScheduleTable), row)
+	cursor := row.Through
+	if isSetBack(old, now) {
+		row.Through = old.Through
+	}
+	return c.write(ctx, tx, table.Put(schema.ScheduleTable), row, cursor)
 }
 
 // recordAlike reports whether two schedules would record jobs with the same ids.
@@ -212,14 +220,16 @@ func (c *scheduleChange) record(ctx context.Context, tx driver.Tx, row schema.Sc
 
 // ticksBeforeChange returns the ticks that are due when row replaces old, up to the time at which row begins.
 func ticksBeforeChange(ctx context.Context, tx driver.Tx, scope countersign.Scope, old, row schema.ScheduleRow) ([]time.Time, error) {
-	ticks, err := dueTicks(ctx, tx, old, row.Through)
+	cursor, err := cursorOf(ctx, tx, scope, old, row.Through)
+	if err != nil {
+		return nil, err
+	}
+	ticks, err := dueTicks(ctx, tx, old, cursor, row.Through)
 	if err != nil {
 		return nil, err
 	}
 	if tickAlike(old.Schedule, row.Schedule) { // new options can ask for more. Both lists end with the latest tick
-		continued := row
-		continued.Through = old.Through
-		more, err := dueTicks(ctx, tx, continued, row.Through)
+		more, err := dueTicks(ctx, tx, row, cursor, row.Through)
 		if err != nil {
 			return nil, err
 		}
@@ -234,9 +244,9 @@ func ticksBeforeChange(ctx context.Context, tx driver.Tx, scope countersign.Scop
 }
 
 // dueTicks returns the ticks that a worker would record now.
-func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, now time.Time) ([]time.Time, error) {
-	plan := planTicks(row, row.Wake.EventStore, now)
-	if first := time.UnixMicro(row.Wake.At); plan.isUnreadable && first.After(row.Through) && !first.After(now) {
+func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, cursor, now time.Time) ([]time.Time, error) {
+	plan := planTicks(row, row.Wake.EventStore, cursor, now)
+	if first := time.UnixMicro(row.Wake.At); plan.isUnreadable && first.After(cursor) && !first.After(now) {
 		plan.ticks = []time.Time{first} // this machine lacks the time zone, and another one has stored the first tick
 	}
 	if len(plan.ticks) == 0 || !row.SkipIfUnfinished {
@@ -250,8 +260,8 @@ func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, now tim
 	return plan.ticks, nil
 }
 
-// withoutRecorded leaves out the ticks that a worker has recorded for the old trigger, without moving the schedule on yet.
-func withoutRecorded(ctx context.Context, tx driver.Tx, scope countersign.Scope, old schema.ScheduleRow, ticks []time.Time) ([]time.Time, error) {
+// withoutRecorded leaves out the ticks that have a job of the old trigger. A worker records them before it moves the schedule on.
+func withoutRecorded(ctx context.Context, db driver.Reader, scope countersign.Scope, old schema.ScheduleRow, ticks []time.Time) ([]time.Time, error) {
 	idOf := func(at time.Time) [32]byte {
 		return schema.IDOf(occurrence.ID(scope, old.Trigger, old.Tick(at).IdempotencyID))
 	}
@@ -259,7 +269,7 @@ func withoutRecorded(ctx context.Context, tx driver.Tx, scope countersign.Scope,
 	for _, at := range ticks {
 		ids.Add(schema.IDRow{Queue: old.Queue, ID: idOf(at)})
 	}
-	if err := tx.Read(ctx, &ids.Read); err != nil {
+	if err := db.Read(ctx, &ids.Read); err != nil {
 		return nil, err
 	}
 	isRecorded := map[[32]byte]bool{}

@@ -23,7 +23,7 @@ import (
 )
 
 var (
-	lockProgress       = table.With(lockSchedule, table.Show("queue_key schedule_id trigger_id cron time_zone through"))
+	lockProgress       = table.With(lockSchedule, table.Show("queue_key schedule_id trigger_id cron time_zone through event_store wake_at"))
 	lockProgressIfFree = table.With(lockProgress, table.SkipLocked)
 	anyUnfinished      = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key", "", table.Show("queue_key trigger_id order_key"))
 	setProgress        = table.Setting(&schema.ScheduleTable.Table, "through last_error event_store wake_at")
@@ -40,14 +40,10 @@ type tickPlan struct {
 	isUnreadable  bool
 }
 
-// planTicks decides about a schedule.
-func planTicks(row schema.ScheduleRow, eventStore string, now time.Time) tickPlan {
+// planTicks decides about a schedule with a cursor: see [cursorOf].
+func planTicks(row schema.ScheduleRow, eventStore string, cursor, now time.Time) tickPlan {
 	plan := tickPlan{before: row, after: row, next: time.Hour}
-	through := row.Through
-	if through.After(now) { // the clock was set back
-		through = now
-	}
-	ticks, following, err := row.Ticks(through, now)
+	ticks, following, err := row.Ticks(cursor, now)
 	if err != nil { // as on a machine that does not know the time zone: others may
 		plan.next = time.Minute
 		plan.after.LastError = cmp.Or(row.LastError, err.Error())
@@ -62,7 +58,7 @@ func planTicks(row schema.ScheduleRow, eventStore string, now time.Time) tickPla
 		plan.ticks = ticks
 		plan.after.LastError = ""
 	}
-	if len(ticks) > 0 || isSkippedAsLate(row.ScheduleStatus, now) {
+	if !isSetBack(row, now) && (len(ticks) > 0 || isSkippedAsLate(row.ScheduleStatus, now)) {
 		plan.after.Through = eventrules.Microseconds(now)
 	}
 	return plan
@@ -99,7 +95,11 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 		if !ok {
 			continue
 		}
-		plan := planTicks(row, scope.EventStore, now)
+		cursor, err := cursorOf(ctx, sc.handle.DB, scope, row, now)
+		if err != nil {
+			return 0, err
+		}
+		plan := planTicks(row, scope.EventStore, cursor, now)
 		next = min(next, plan.next)
 		if plan.changesRow() {
 			plans = append(plans, &plan)
@@ -360,7 +360,8 @@ func (sc *Scheduler) moveSchedules(ctx context.Context, plans []*tickPlan) error
 		moved := table.Update(schema.ScheduleTable, setProgress)
 		for found := range current.Each {
 			plan := byKey[keyOfSchedule(found)]
-			if found.Through.Equal(plan.before.Through) && !plan.isOutdated(found) {
+			hasSameCursor := found.Through.Equal(plan.before.Through) && found.Wake == plan.before.Wake
+			if hasSameCursor && !plan.isOutdated(found) {
 				moved.Add(plan.after)
 			}
 		}

@@ -14,8 +14,11 @@ import (
 type ScheduleRow struct {
 	Queue int64
 	occurrence.ScheduleStatus
-	Wake Wake // at its first tick after Through
+	Wake Wake // at its first tick after Through, but see [ScheduleRow.IsRewound]
 }
+
+// IsRewound reports whether the schedule's next tick is not after Through, because the clock was set back.
+func (r ScheduleRow) IsRewound() bool { return r.Wake.At != 0 && r.Wake.At <= r.Through.UnixMicro() }
 
 // Status returns the schedule as users see it. A worker of release 1c69713 leaves an error if it can't read a newer syntax. That
 // says nothing about the schedule: such a worker leaves its ticks to others.
@@ -23,6 +26,9 @@ func (r ScheduleRow) Status() occurrence.ScheduleStatus {
 	s := r.ScheduleStatus
 	if isSyntaxError(s) && s.Check() == nil {
 		s.LastError = ""
+	}
+	if r.IsRewound() {
+		s.Through = time.UnixMicro(r.Wake.At - 1).UTC()
 	}
 	return s
 }

@@ -15,18 +15,26 @@ type commits struct {
 	hasLast  bool      // one of them is that of the owner's position
 }
 
+// prunedUntil returns the time up to which commits can lack their records. An operator may have lowered the owner's own mark.
+func (c *ownerCheck) prunedUntil() time.Time {
+	if !c.PrunedThrough.IsZero() && c.loweredFrom.After(c.PrunedThrough) {
+		return c.loweredFrom
+	}
+	return c.PrunedThrough
+}
+
 func (c *ownerCheck) noteCommit(r *schema.RecordRow) {
 	if r.Position > c.Position {
 		return
 	}
-	if !r.CommittedAt.Equal(c.commits.lastAt) && r.CommittedAt.After(c.PrunedThrough) {
+	if !r.CommittedAt.Equal(c.commits.lastAt) && r.CommittedAt.After(c.prunedUntil()) {
 		c.commits.count++
 	}
 	c.commits.lastAt = r.CommittedAt
 }
 
 func (c *ownerCheck) noteMessage(r *schema.InboxRow) {
-	if r.CommittedThrough <= c.Position && r.CommittedAt.After(c.PrunedThrough) {
+	if r.CommittedThrough <= c.Position && r.CommittedAt.After(c.prunedUntil()) {
 		c.commits.messages++
 	}
 	c.commits.hasLast = c.commits.hasLast || r.CommittedThrough == c.Position
@@ -40,12 +48,12 @@ func (c *ownerCheck) messages() {
 	if c.isSnapshot && c.PrunedThrough.IsZero() {
 		c.commits.count = c.Position
 	}
-	lacksLast := !c.commits.hasLast && c.commits.lastAt.After(c.PrunedThrough) && c.commits.count > 0
+	lacksLast := !c.commits.hasLast && c.commits.lastAt.After(c.prunedUntil()) && c.commits.count > 0
 	if c.commits.messages < c.commits.count || lacksLast {
 		// With the horizon in the text, pruning at the same time does not give the same suspect twice.
 		horizon := "none were pruned"
 		if !c.PrunedThrough.IsZero() {
-			horizon = "only those until " + c.PrunedThrough.Format(time.RFC3339Nano) + " were pruned"
+			horizon = "only those until " + c.prunedUntil().Format(time.RFC3339Nano) + " were pruned"
 		}
 		c.wrong("inbox_missing", "", "some commits have no inbox record, and %s: their messages would be handled again", horizon)
 	}

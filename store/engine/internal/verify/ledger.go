@@ -59,7 +59,10 @@ func (v *verifier) watermark(row schema.PropertyRow) {
 		return
 	}
 	v.looked()
-	if _, err := time.Parse(time.RFC3339Nano, row.Value); err != nil {
-		v.wrong(0, "evidence_record", fmt.Sprintf("property %q", row.Name), "%v", err)
+	what := fmt.Sprintf("property %q", row.Name)
+	through, err := time.Parse(time.RFC3339Nano, row.Value)
+	if err != nil {
+		v.wrong(0, "evidence_record", what, "%v", err)
 	}
+	v.pruneMark(0, what, through)
 }

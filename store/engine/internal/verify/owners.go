@@ -19,6 +19,7 @@ func (v *verifier) owners(ctx context.Context, first, last int64) error {
 	return parents(ctx, v, schema.OwnerTable, first, last, func(key int64, o *schema.OwnerRow) error {
 		c := &ownerCheck{verifier: v, OwnerRow: *o, key: key}
 		c.head()
+		v.pruneMark(key, fmt.Sprintf("owner %q", o.ID), o.PrunedThrough)
 		for _, err := range []error{
 			together(ctx, v, history, key, c.record), together(ctx, v, snapshots, key, c.snapshot), together(ctx, v, inbox, key, c.inbox),
 			together(ctx, v, outbox, key, c.effect), together(ctx, v, receipts, key, c.receipt), together(ctx, v, latest, key, c.latest),

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
@@ -75,6 +76,9 @@ type verifier struct {
 	// The rows of unfinished erasures are incomplete, and are not checked.
 	erasing  map[int64]bool // by the key of their parent
 	dropping map[countersign.Namespace]bool
+
+	now         time.Time // the store's, at the last look
+	loweredFrom time.Time // see [prune.LoweredProperty]
 }
 
 // A suspect is a violation, if it is still there when its part of the store is looked at again.
@@ -171,6 +175,9 @@ func (v *verifier) prepare(ctx context.Context) error {
 		}
 	})
 	if err != nil {
+		return err
+	}
+	if err := v.readTimes(ctx); err != nil {
 		return err
 	}
 	v.catalogByStore = map[string]*catalog{}

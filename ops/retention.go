@@ -1,0 +1,98 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+)
+
+const repairRetentionAction = "repair-retention"
+
+// A RetentionRepair is the request of [RepairRetention].
+type RetentionRepair struct {
+	Operator, Reason string // are recorded in the audit log. A dry run needs neither
+	DryRun           bool   // only return what would be lowered
+
+	// NotBefore is the earliest time that a mark may get, if that is later than the store's. Pass time.Now(), so that the repair is
+	// safe even while the database's clock is behind.
+	NotBefore time.Time
+}
+
+// A LoweredMark is a retention mark that lay in the future.
+type LoweredMark struct {
+	Kind string    `json:"kind"` // "handler", "owner", or "scope" for the evidence of gates
+	Name string    `json:"name"`
+	From time.Time `json:"from"`
+	To   time.Time `json:"to"`
+}
+
+// RepairRetention lowers each retention mark that lies in the future to the present, and returns those marks. A mark is the time up
+// to which the records of a handler, an owner or a scope were pruned. If the database's clock was ahead, it can be in the future, and
+// then every new message is refused with a [*countersign.RetentionGapError].
+//
+// Messages that were published before the repair stay refused. Only a message whose own time of publication lies in the future, and
+// whose record was pruned, would be handled again.
+//
+// It reads all owners, and the store can be in use. If it lowers a mark, it records one act. After an error it returns the marks that
+// it has lowered so far, and you can call it again. For a backend without the engine, the error is a [*store.UnsupportedError].
+func RepairRetention(ctx context.Context, db store.Backend, r RetentionRepair) ([]LoweredMark, error) {
+	if err := check(ctx, db); err != nil {
+		return nil, err
+	}
+	req := inspect.LowerPruneMarks{NotBefore: r.NotBefore, DryRun: r.DryRun}
+	req.Act = audit.Act{Operator: r.Operator, Reason: r.Reason, Action: repairRetentionAction, Subject: "retention"}
+	if !r.DryRun {
+		if err := cmp.Or(req.Act.Check(), checkRepairReason(r.Reason)); err != nil {
+			return nil, err
+		}
+	}
+	ports, err := reachPruned(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	var all []LoweredMark
+	for _, p := range ports {
+		marks, err := p.LowerPruneMarks(ctx, req)
+		for _, mark := range marks {
+			all = append(all, LoweredMark(mark))
+		}
+		if err != nil {
+			return all, err
+		}
+	}
+	return all, nil
+}
+
+func checkRepairReason(reason string) error {
+	if reason == "" {
+		return &countersign.MalformedError{Field: "reason", Reason: "is empty"}
+	}
+	return nil
+}
+
+// reachPruned returns the stores behind db. A wrapper can keep the ledger in another one than the rest.
+func reachPruned(ctx context.Context, db store.Backend) ([]inspect.Port, error) {
+	if _, canPrune := db.(retention.Store); !canPrune { // a wrapper may be there to refuse writes
+		return nil, unsupported(db, "repairing retention")
+	}
+	main, err := inspect.ReachJobs(ctx, db)
+	if port.IsHidden(err) {
+		return nil, unsupported(db, "repairing retention")
+	}
+	if err != nil {
+		return nil, err
+	}
+	ledger, err := inspect.ReachLedger(ctx, db)
+	if port.IsHidden(err) {
+		return []inspect.Port{main}, nil
+	}
+	return slices.Compact([]inspect.Port{main, ledger}), err
+}
