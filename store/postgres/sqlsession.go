@@ -42,7 +42,7 @@ func (s sqlSession) runEach(ctx context.Context, statements []*statement) error 
 			err = s.sendWithNulls(ctx, st)
 		}
 		if err != nil {
-			return err
+			return explainBusySQL(s.tx, err)
 		}
 		st.done = true
 	}
