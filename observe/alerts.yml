@@ -65,6 +65,24 @@ groups:
             back. The jobs then resume by themselves within ten minutes. A flow can also be held for an operator: `countersign status` prints
             the commands.
 
+      - alert: CountersignFlowsDeadlocked
+        expr: max by (job, queue, trigger) (countersign_flows_deadlocked) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} flows {{ $labels.trigger }} in the queue {{ $labels.queue }} wait for each other"
+          description: >-
+            The order keys of parents and children form a cycle, and later flows with these keys wait too. `countersign status` names the
+            flows. Run `countersign undo -reason WHY SUBJECT` for one of them, which frees the others.
+
+      - alert: CountersignSignalsUnread
+        expr: max by (job, queue, trigger) (countersign_flows_unread) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} flows {{ $labels.trigger }} in the queue {{ $labels.queue }} have ended with unread signals"
+          description: >-
+            `countersign list` has their subjects, and `countersign show SUBJECT` the signals of one. Deal with them by hand, and then run
+            `countersign dismiss -reason WHY SUBJECT`.
+
       - alert: CountersignScheduleLate
         expr: max by (job, queue, schedule) (countersign_schedules_oldest_age_seconds) > 600
         for: 5m

@@ -26,9 +26,10 @@ type Limits struct {
 	// and both JobAge and EffectAge are set, it is the longer of them. Otherwise 0 is no limit, and so is a negative one.
 	Age time.Duration
 
-	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held flow, a
-	// quarantined partition, a parked effect, a schedule that records no jobs, or a delivery that is in doubt or has stopped coming. It
-	// also does so for an hour after a delivery was refused or given up.
+	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
+	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, or a delivery that is in doubt or has stopped
+	// coming. It also does so for an hour after a delivery was refused or given up. Flows that have ended with unread signals are only
+	// counted.
 	Stuck bool
 }
 
@@ -58,6 +59,8 @@ type waiting struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Quarantined   int     `json:"quarantined"`
 		Held          int     `json:"held,omitzero"`
+		Deadlocked    int     `json:"deadlocked,omitzero"`
+		Unread        int     `json:"unread,omitzero"`
 
 		Failing int            `json:"failing,omitzero"`
 		Waits   ops.WaitCounts `json:"waits,omitzero"`
@@ -215,8 +218,10 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 
 func (w *waiting) addJobs(p ops.Place, age float64) {
 	w.Jobs.Waiting += p.Waiting + p.Later
-	w.Jobs.Quarantined += p.Stuck - p.Held
+	w.Jobs.Quarantined += p.Stuck - p.Held - p.Deadlocked
 	w.Jobs.Held += p.Held
+	w.Jobs.Deadlocked += p.Deadlocked
+	w.Jobs.Unread += p.Unread
 	w.Jobs.Failing += p.Failing
 	w.Jobs.Waits = backlog.AddWaits(w.Jobs.Waits, backlog.ByWait(p.Waits))
 	w.Jobs.OldestSeconds = max(w.Jobs.OldestSeconds, age)

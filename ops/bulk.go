@@ -19,7 +19,7 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// An Outcome says how far [DoAll] has come. At the end, each of the Total records is in one of the other fields.
+// An Outcome says how far [DoAll] has come. At the end, each of the Total records is in Done, Changed or Refused.
 type Outcome struct {
 	Total int `json:"total"` // different records
 	Done  int `json:"done"`
@@ -29,6 +29,9 @@ type Outcome struct {
 
 	// Refused are the records that don't offer the action, or for which the store has refused it. Their Error says why.
 	Refused []Item `json:"refused,omitempty"`
+
+	// Risked are the flows among Done that [Retry] or [Run] has tried again in spite of their [Item].OldStep. Their Note says so.
+	Risked []Item `json:"risked,omitempty"`
 }
 
 // DoAll carries out one decision for many records, one after another and each in a transaction of its own. The Subject and the Seen of d
@@ -64,6 +67,9 @@ func DoAll(ctx context.Context, db store.Backend, d Decision, items []Item, prog
 		switch {
 		case err == nil:
 			outcome.Done++
+			if item.OldStep.Name != "" && (d.Action == Retry || d.Action == Run) {
+				outcome.Risked = append(outcome.Risked, item)
+			}
 		case isChanged || isUnknown:
 			outcome.Changed = append(outcome.Changed, seen.Subject)
 		case isRefusal(err):
@@ -144,7 +150,7 @@ func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
 		return now, &notOfferedError{Run, Item{Note: "Its next attempt is due or under way already, so there is no delay to end."}}
 	case hasChanged(d.Action, seen, now):
 		return now, &ChangedError{Subject: seen.Subject}
-	case !slices.Contains(now.Actions, d.Action) && d.Action != GiveOutcome: // only the history knows whether a step is open
+	case !slices.Contains(now.Actions, d.Action) && d.Action != GiveOutcome && d.Action != Dismiss: // only the history knows about these
 		return now, &notOfferedError{d.Action, now}
 	}
 	d.Subject = seen.Subject

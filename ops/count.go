@@ -113,6 +113,7 @@ func countJobs(ctx context.Context, l *look, f Filter, t tally) error {
 	t.begin("", stateWaiting, string(occurrence.InProgress), stateQuarantined)
 	if l.port != nil {
 		t.begin(waitStates()...)
+		t.begin(stateDeadlocked, stateUnread)
 	}
 	focus := make(map[countersign.Scope]bool, len(scopes))
 	for _, scope := range scopes {
@@ -144,7 +145,7 @@ func (t tally) addTrigger(status occurrence.TriggerStatus, detail port.Detail) {
 		t.add(string(state), status.Counts[state], status.Counts[state] >= occurrence.MaxCount)
 	}
 	quarantined := status.Counts[occurrence.Quarantined]
-	t.add("", quarantined+detail.Held, quarantined >= occurrence.MaxCount)
+	t.add("", quarantined+detail.Held+len(detail.Deadlocked)+detail.Unread, quarantined >= occurrence.MaxCount || detail.IsUnreadCut)
 }
 
 // addReasons marks all reasons as cut if some jobs have none, as behind a wrapper that does not pass the context on.
@@ -156,6 +157,8 @@ func (t tally) addReasons(status occurrence.TriggerStatus, detail port.Detail) {
 	for _, reason := range jobwait.All() {
 		t.add(string(reason), detail.ByWait[reason], detail.IsCut || unexplained > 0)
 	}
+	t.add(stateDeadlocked, len(detail.Deadlocked), false)
+	t.add(stateUnread, detail.Unread, detail.IsUnreadCut)
 }
 
 // countEffects takes its numbers from the request that status makes.

@@ -162,7 +162,10 @@ type act func(ctx context.Context, l *look, d Decision, names []string) error
 
 // acts are all actions, by the kind of their subjects.
 var acts = map[string]map[Action]act{
-	countersign.JobSubject:       {Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob, Undo: undoFlow, Abort: settleJob, GiveOutcome: giveOutcome},
+	countersign.JobSubject: {
+		Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob,
+		Undo: undoFlow, Abort: settleJob, GiveOutcome: giveOutcome, Dismiss: dismissSignals,
+	},
 	countersign.MessageSubject:   {Erase: eraseMessage},
 	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect, Run: sendNow, Erase: eraseEffect},
 	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition, Erase: erasePartition},

@@ -68,6 +68,14 @@ func undoFlow(ctx context.Context, l *look, d Decision, names []string) error {
 	return f.store.Cancel(ctx, flowstore.Cancel{Flow: f.ref, Cancellation: flowstore.Cancellation{Operator: d.Operator, Reason: d.Reason}})
 }
 
+func dismissSignals(ctx context.Context, l *look, d Decision, names []string) error {
+	f, err := l.reachFlow(ctx, d, names[0])
+	if err != nil {
+		return err
+	}
+	return f.store.Dismiss(ctx, flowstore.Dismiss{Flow: f.ref, Operator: d.Operator, Reason: d.Reason})
+}
+
 func giveOutcome(ctx context.Context, l *look, d Decision, names []string) error {
 	f, err := l.reachFlow(ctx, d, names[0])
 	if err != nil {

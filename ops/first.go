@@ -95,7 +95,7 @@ type change struct {
 }
 
 // questions are the actions that answer the same question about a record.
-var questions = [][]Action{{Found, Absent, GiveUp}, {Retry, Skip, GiveOutcome}, {Run}}
+var questions = [][]Action{{Found, Absent, GiveUp}, {Retry, Skip, GiveOutcome}, {Run}, {Dismiss}}
 
 func (c *change) isByOperator() bool {
 	done := Action(c.act.Action)
@@ -153,15 +153,15 @@ func (l *look) readChange(ctx context.Context, s countersign.Subject, c *change)
 func (c *change) noteJob(o occurrence.Occurrence) {
 	s := jobSubject(o.ID)
 	c.noteAct(s, Retry, o.RetriedBy)
-	// A cancellation is the job's last change, also if the log has another act with the same time.
-	if Action(c.act.Action) != Undo && Action(c.act.Action) != Erase && o.CancelledBy.Operator != "" {
+	// A cancellation is the job's last change but for these, also if the log has another act with the same time.
+	if !slices.Contains([]Action{Undo, Erase, Dismiss}, Action(c.act.Action)) && o.CancelledBy.Operator != "" {
 		c.act = audit.Act{}
 		c.noteAct(s, Cancel, o.CancelledBy)
 	}
 	done := Action(c.act.Action)
 	isUntouched := o.State == occurrence.Waiting && !o.DueAt.After(c.act.At)
 	isUndoNews := done == Undo && (c.after.IsZero() || c.action == Undo) // else the operator knew of it, and a worker has ended the flow
-	c.isShown = done == Cancel || isUndoNews || isUntouched || (done == Retry && c.wasQuarantined(o))
+	c.isShown = done == Cancel || done == Dismiss || isUndoNews || isUntouched || (done == Retry && c.wasQuarantined(o))
 }
 
 // wasQuarantined reports whether the operator has seen a job in quarantine, which only an operator can end.

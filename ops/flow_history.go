@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -55,6 +56,7 @@ const (
 	wordsInDoubt = "in doubt"
 	wordsLeft    = "left without an outcome"
 	wordsStuck   = "failed for good"
+	wordsAtLimit = "can get no signal and does not time out, because the flow is at its limit"
 )
 
 // stateOf says in words how a step is. They have no colon, because the console finds the step's name before the last one.
@@ -78,7 +80,9 @@ func (h *history) stateOf(s flowstore.Step) string {
 		return wordsLeft
 	case s.IsStuck && s.Retries == h.Retries:
 		return wordsStuck
-	case !s.Until.IsZero():
+	case s.Kind == flowstore.KindAwait && h.isAtLimit():
+		return wordsAtLimit
+	case !s.Until.IsZero() && s.Kind != flowstore.KindStep:
 		return "waits until " + s.Until.UTC().Format(time.RFC3339)
 	case s.Kind == flowstore.KindAwait, s.Kind == flowstore.KindWait:
 		return "waits"
@@ -98,9 +102,23 @@ func (h *history) isSleepOver(s flowstore.Step) bool {
 	return !h.now.Before(s.Until)
 }
 
-// isLeftBehind reports whether the flow no longer needs the outcome of an open step: its code has passed over it, or it is being undone.
-func (h *history) isLeftBehind(s flowstore.Step) bool {
-	return s.Position > 0 && s.Child == nil && (s.Position < h.last || h.Undoing != nil)
+// isAtLimit reports whether the flow is held, and has as many steps and signals as it can have.
+func (h *history) isAtLimit() bool {
+	return !h.job.HeldSince.IsZero() && h.last+len(h.Signals) >= flowstore.MaxEntries
+}
+
+func (h *history) isLeftBehind(s flowstore.Step) bool { return inspect.IsLeftBehind(h.Head, s, h.last) }
+
+// unread returns the positions of the signals that a flow has ended without reading, also if they were dismissed.
+func (h *history) unread() map[int]bool {
+	if !hasEnded(h.job) {
+		return nil
+	}
+	positions := map[int]bool{}
+	for _, s := range h.Unread() {
+		positions[s.Position] = true
+	}
+	return positions
 }
 
 func (h *history) stateOfChild(s flowstore.Step) string {
@@ -157,6 +175,10 @@ func (i *Item) checkHistory(h *history) {
 	if hasEnded(h.job) {
 		if h.isAborted() {
 			i.addNote("It was ended at once, and its steps were not undone.")
+		}
+		if unread := len(h.Unread()); unread > 0 && h.Dismissed == nil && i.Unread == 0 { // an older release has ended it, so no list has it
+			i.describeUnread(unread)
+			i.Seen = ""
 		}
 		return
 	}

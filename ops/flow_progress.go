@@ -2,6 +2,8 @@ package ops
 
 import (
 	"cmp"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -41,6 +43,7 @@ type FlowStep struct {
 
 	HasUndo        bool `json:"has_undo,omitzero"`
 	IsIrreversible bool `json:"irreversible,omitzero"`
+	IsClosing      bool `json:"closing,omitzero"` // it is a wait that closes its signal: see flow.Signal.AwaitOnly
 }
 
 // A FlowSignal is a signal that was sent to a flow.
@@ -48,6 +51,11 @@ type FlowSignal struct {
 	Name    string    `json:"name"`
 	At      time.Time `json:"at"`
 	TakenBy string    `json:"taken_by,omitzero"` // the name of the step; empty if none has taken it
+
+	// IsUnread says that the flow has ended without taking it, and that its kind may not be left unread. DismissedBy is the operator
+	// who has said that this is dealt with.
+	IsUnread    bool   `json:"unread,omitzero"`
+	DismissedBy string `json:"dismissed_by,omitzero"`
 }
 
 // The states of a [FlowStep] that no record has.
@@ -87,11 +95,21 @@ func (h *history) progress(limit int) FlowProgress {
 			p.Steps = append(p.Steps, step)
 		}
 	}
-	takers := h.takers()
-	for _, s := range signals {
-		p.Signals = append(p.Signals, FlowSignal{Name: s.Name, At: s.At, TakenBy: takers[s.Position]})
-	}
+	p.Signals = h.describeSignals(signals)
 	return p
+}
+
+func (h *history) describeSignals(signals []flowstore.Signal) (described []FlowSignal) {
+	takers := h.takers()
+	unread := h.unread()
+	for _, s := range signals {
+		signal := FlowSignal{Name: s.Name, At: s.At, TakenBy: takers[s.Position], IsUnread: unread[s.Position]}
+		if signal.IsUnread && h.Dismissed != nil {
+			signal.DismissedBy = h.Dismissed.Operator
+		}
+		described = append(described, signal)
+	}
+	return described
 }
 
 // takers returns the names of the steps that have taken signals, by the positions of these.
@@ -109,13 +127,27 @@ func (h *history) describeStep(s flowstore.Step) FlowStep {
 	e := h.entryOf(s)
 	step := FlowStep{
 		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: s.Of, Attempts: s.Attempts, By: e.By, Link: e.Link,
-		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible,
+		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible, IsClosing: s.IsClosing,
 	}
 	step.State, step.Detail = h.progressOf(s)
+	if s.IsClosing {
+		step.Detail = strings.TrimPrefix(step.Detail+", "+h.closingOf(s), ", ")
+	}
 	if step.State == string(jobwait.Sleeping) || step.State == string(jobwait.Signal) {
 		step.Until = s.Until
 	}
 	return step
+}
+
+// closingOf says whether a wait that closes its signal has done so.
+func (h *history) closingOf(s flowstore.Step) string {
+	takers := h.takers()
+	hasSignal := func(signal flowstore.Signal) bool { return signal.Name == s.Of && takers[signal.Position] == "" }
+	isOver := !s.Until.IsZero() && !h.now.Before(s.Until)
+	if s.Outcome != nil || isOver || slices.ContainsFunc(h.Signals, hasSignal) {
+		return "has closed its signal"
+	}
+	return "takes only one signal"
 }
 
 // progressOf is [history.stateOf] for scripts and badges.
@@ -131,7 +163,7 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 		return string(jobwait.InDoubt), ""
 	case words == wordsLeft:
 		return stepLeft, "without an outcome"
-	case words == wordsStuck:
+	case words == wordsStuck, words == wordsAtLimit:
 		return stateHeld, words
 	case s.Kind == flowstore.KindSleep:
 		return string(jobwait.Sleeping), ""

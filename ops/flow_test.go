@@ -251,7 +251,7 @@ func TestStoryOfAFlow(t *testing.T) {
 		`signal|settled, number 1, taken by step "settlement"||"secret"`,
 		`await|settlement: done, with signal 1||"secret"`,
 		`sleep|cool-off: left without an outcome||`,
-		`signal|settled, number 2, not taken||"secret"`,
+		`signal|settled, number 2, unread||"secret"`,
 		`undoing|it was cancelled by this time|too slow|`,
 		`undo_call|charge: done||{}`,
 		`cancelled||flow: the flow was cancelled: too slow|`,

@@ -36,6 +36,7 @@ type ErrorGroup struct {
 	// RemedyCount is how many of them it takes. A job that is due already, or that was given up, is not among these.
 	Remedy      Action `json:"remedy,omitzero"`
 	RemedyCount int    `json:"remedy_count,omitzero"`
+	OldSteps    int    `json:"old_steps,omitzero"` // flows for which the remedy can repeat an effect: see [Item].OldStep
 
 	// First and Last are the earliest and the latest Since of the items. They are zero if none has one.
 	First time.Time `json:"first,omitzero"`
@@ -109,7 +110,7 @@ func (l *look) visitNewest(ctx context.Context, f Filter, visit func(Item)) (isC
 // newestParts is partsOf with the jobs that have ended in reverse order, if the store can do that.
 func newestParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 	parts, err := partsOf(ctx, l, f)
-	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State)
+	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State) && f.State != stateUnread
 	if err != nil || !hasEndedJobs || l.port == nil {
 		return parts, err
 	}
@@ -122,6 +123,9 @@ func newestParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 
 // with returns the group with one more item.
 func (g ErrorGroup) with(pattern string, i Item) ErrorGroup {
+	if i.OldStep.Name != "" {
+		g.OldSteps++
+	}
 	if g.Count == 0 || i.Since.After(g.Last) {
 		g.Example = i
 		g.Last = i.Since

@@ -122,7 +122,10 @@ func (l *look) jobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 		}
 		items = append(items, i)
 	}
-	return items, nil
+	if err := l.checkOldSteps(ctx, jobs, items); err != nil {
+		return nil, err
+	}
+	return items, l.checkUnread(ctx, jobs, items)
 }
 
 // findCompensating returns the ids of the unfinished jobs that compensate for some of these.
@@ -165,6 +168,8 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 		req.Until = f.Until
 	}
 	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Held: true}
+	deadlocked := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Deadlocked: true}
+	unread := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Unread: true}
 	switch wait, isWait := waitOf(f.State); {
 	case isWait && wait != jobwait.Held:
 		byWait := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Wait: wait}
@@ -175,8 +180,14 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 		return []part{l.jobPart(countersign.JobSubject, req, f).onlyIn(stateFailed)}, nil
 	case f.State == stateHeld:
 		return []part{l.jobPart(stateHeld, held, f)}, nil
+	case f.State == stateDeadlocked:
+		return []part{l.jobPart(stateDeadlocked, deadlocked, f)}, nil
+	case f.State == stateUnread:
+		return []part{l.jobPart(stateUnread, unread, f)}, nil
 	case f.State == "" && !f.Newest:
-		return []part{l.jobPart(countersign.JobSubject, req, f), l.jobPart(stateHeld, held, f)}, nil
+		return []part{
+			l.jobPart(countersign.JobSubject, req, f), l.jobPart(stateHeld, held, f), l.jobPart(stateDeadlocked, deadlocked, f), l.jobPart(stateUnread, unread, f),
+		}, nil
 	}
 	return []part{l.jobPart(countersign.JobSubject, req, f)}, nil
 }

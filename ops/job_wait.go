@@ -112,6 +112,7 @@ func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
 		i.State = stateHeld
 		i.Since = o.HeldSince
 	}
+	i.describeDeadlock(wait.Deadlock)
 	maySleep := !isKnown && wait.Reason == jobwait.Scheduled && o.Epoch > 0 && !jobstep.IsFlow(o.Trigger)
 	if maySleep {
 		i.addNote(`It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)

@@ -52,6 +52,7 @@ type Page struct {
 // The states of lists that are not those of another package.
 const (
 	stateActive      = "active"
+	stateDeadlocked  = "deadlocked"
 	stateFailing     = "failing"
 	stateHeld        = "held"
 	stateParked      = "parked"
@@ -60,6 +61,7 @@ const (
 	stateQuarantined = "quarantined"
 	stateRefused     = "refused"
 	stateRetrying    = "retrying"
+	stateUnread      = "unread"
 	stateWaiting     = "waiting"
 )
 
@@ -95,10 +97,11 @@ var statesOfKinds = map[string][]string{
 	countersign.TriggerSubject:   {stateActive, statePaused},
 }
 
-// jobStates has the reasons of waits last, so that the older states keep their positions.
+// jobStates has newer states after older ones, so that these keep their positions.
 func jobStates() []string {
 	states := []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld, stateFailed}
-	return append(states, slices.DeleteFunc(waitStates(), func(state string) bool { return state == stateHeld })...)
+	states = append(states, slices.DeleteFunc(waitStates(), func(state string) bool { return state == stateHeld })...)
+	return append(states, stateDeadlocked, stateUnread)
 }
 
 // waitStates returns the states that are reasons for which jobs wait.
@@ -111,13 +114,14 @@ func waitStates() (states []string) {
 
 // isUnfinishedState reports whether the jobs of a state wait or run.
 func isUnfinishedState(state occurrence.State) bool {
-	return state == occurrence.Waiting || state == occurrence.InProgress || slices.Contains(jobwait.All(), jobwait.Wait(state))
+	return state == occurrence.Waiting || state == occurrence.InProgress || state == stateDeadlocked || slices.Contains(jobwait.All(), jobwait.Wait(state))
 }
 
 // States returns the values of [Filter].State for a kind of subjects, or nil if [List] doesn't have the kind.
 //
 // Most are an [Item].State. Of jobs, "waiting" also has the held ones, and "completed" also has the flows that have "failed".
 // Each [Item].Wait is a state too, which has the waiting jobs with that reason.
+// "deadlocked" is the flows with [Item].IsDeadlocked, and "unread" is those with [Item].Unread.
 // Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
 // attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
 // calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
@@ -136,6 +140,7 @@ const (
 // List returns a page of what a filter finds. By default that is what needs somebody:
 //
 //   - quarantined and held jobs, parked effects, and partitions whose events fail;
+//   - flows that wait for each other, and flows that have ended with unread signals;
 //   - deliveries whose outcome is unknown, that were given up or refused, that have had their effect but must come again to be
 //     acknowledged, and unfinished ones whose messages have stopped coming;
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;
@@ -202,6 +207,8 @@ func (f Filter) check() error {
 		return &countersign.MalformedError{Field: "state", Reason: fmt.Sprintf("of a %s is one of %s", f.Kind, strings.Join(states, ", "))}
 	case f.Newest && (f.Kind != countersign.JobSubject || isUnfinishedState(f.State)):
 		return &countersign.MalformedError{Field: "newest", Reason: "is only for jobs that have ended"}
+	case f.Newest && f.State == stateUnread:
+		return &countersign.MalformedError{Field: "newest", Reason: "is not possible for flows with unread signals: they are in the order of their start"}
 	case !f.Until.IsZero() && f.Until.Before(f.Since):
 		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
 	}

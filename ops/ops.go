@@ -30,6 +30,7 @@ const (
 	Undo        Action = "undo"    // cancel a flow: it undoes its steps, and then ends
 	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
 	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
+	Dismiss     Action = "dismiss" // say that the unread signals of a flow that has ended are dealt with. They stay in its history
 )
 
 // An Item is a record as it is now.
@@ -60,6 +61,17 @@ type Item struct {
 	// Flow is the name of the flow, if the job is one. Its State can also be "failed", or "ended" once it is pruned.
 	Flow     string `json:"flow,omitzero"`
 	WaitsFor string `json:"waits_for,omitzero"` // what a flow waits for, in words
+
+	// IsDeadlocked says that the flow is one of several that wait for each other, because the order keys of parents and children form a
+	// cycle. None of them goes on until one is cancelled.
+	IsDeadlocked bool `json:"deadlocked,omitzero"`
+
+	// OldStep is the flow's step that was first sent more than 24 hours ago, and has no outcome. The other system may have forgotten its
+	// key, so [Retry] and [Run] can repeat its effect. Use [GiveOutcome] instead. It is zero if there is no such step.
+	OldStep OpenStep `json:"old_step,omitzero"`
+
+	// Unread counts the signals that a flow has accepted, and not read before its end. After [Dismiss] it is 0.
+	Unread int `json:"unread,omitzero"`
 }
 
 // UnknownSubjectError says that the store has no record with this name. It matches [countersign.ErrRefused].

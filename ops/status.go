@@ -37,6 +37,10 @@ type Backlog struct {
 
 	DueSince           time.Time `json:"due_since,omitzero"`
 	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"`
+
+	Deadlocked int `json:"deadlocked,omitzero"`
+	OldSteps   int `json:"old_steps,omitzero"`
+	Unread     int `json:"unread,omitzero"`
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
@@ -86,6 +90,10 @@ func backlogOf(p Place) Backlog {
 
 		DueSince:           p.DueSince,
 		RateLimitedRetries: p.RateLimitedRetries,
+
+		Deadlocked: p.Deadlocked,
+		OldSteps:   p.OldSteps,
+		Unread:     p.Unread,
 	}
 	if p.Error != "" {
 		b.Note += ": " + p.Error

@@ -79,6 +79,11 @@ type Place struct {
 	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
 	Messages int       `json:"messages,omitzero"` // the outbox messages that are due
 	RetryAt  time.Time `json:"retry_at,omitzero"` // the first of the next attempts of Failing
+
+	// These are of a trigger whose jobs are flows.
+	Deadlocked int `json:"deadlocked,omitzero"` // of Stuck, see [Item].IsDeadlocked. They are also among Waiting or Later
+	OldSteps   int `json:"old_steps,omitzero"`  // how many of the oldest held or retrying flows have an [Item].OldStep
+	Unread     int `json:"unread,omitzero"`     // flows with [Item].Unread. They need attention, but are not among Stuck
 }
 
 // Age returns how long the oldest work has waited at a time of the store, or 0 if none waits.
@@ -111,8 +116,8 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 }
 
 // NeedsAttention returns the places that need somebody, in this order: those with work that is stuck, with work that has waited longer
-// than maxAge, with work that fails and is tried again, with a failure in the last 24 hours, and those that are paused. Within each
-// group, the oldest work is first. A maxAge of 0 is 10 minutes.
+// than maxAge, with work that fails and is tried again, with flows that have left signals unread or a failure in the last 24 hours, and
+// those that are paused. Within each group, the oldest work is first. A maxAge of 0 is 10 minutes.
 func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 	maxAge = cmp.Or(maxAge, defaultMaxAge)
 	var stuck, late, failing, failed, paused []Place
@@ -124,7 +129,7 @@ func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 			late = append(late, p)
 		case p.Failing > 0:
 			failing = append(failing, p)
-		case !p.FailedAt.IsZero() && o.Now.Sub(p.FailedAt) < recentFailure:
+		case p.Unread > 0, !p.FailedAt.IsZero() && o.Now.Sub(p.FailedAt) < recentFailure:
 			failed = append(failed, p)
 		case p.Paused:
 			paused = append(paused, p)

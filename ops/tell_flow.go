@@ -187,6 +187,9 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	if s.Attempts > 0 {
 		facts = append(facts, plural(s.Attempts, "failed attempt"))
 	}
+	if s.IsClosing {
+		facts = append(facts, h.closingOf(s))
+	}
 	if s.IsIrreversible {
 		facts = append(facts, "irreversible")
 	}
@@ -217,11 +220,16 @@ func errorOf(o flowstore.Outcome) string {
 }
 
 func (t *teller) addSignals(h *history, signals []flowstore.Signal) {
-	takenBy := h.takers()
-	for _, s := range signals {
+	for n, described := range h.describeSignals(signals) {
+		s := signals[n]
 		state := "not taken"
-		if step, isTaken := takenBy[s.Position]; isTaken {
-			state = fmt.Sprintf("taken by step %q", step)
+		switch {
+		case described.TakenBy != "":
+			state = fmt.Sprintf("taken by step %q", described.TakenBy)
+		case described.DismissedBy != "":
+			state = "unread, and dismissed"
+		case described.IsUnread:
+			state = "unread"
 		}
 		detail := fmt.Sprintf("%s, number %d, %s", s.Name, s.Position, state)
 		t.add(Entry{At: s.At, Subject: jobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})

@@ -21,8 +21,8 @@ import (
 // A Verdict says in a sentence how the records of a story are. The one in the worst state decides. A replaced job, a reminder that was
 // cancelled before its time, and a child whose end its parent has waited for don't decide for others: the text only mentions them.
 type Verdict struct {
-	// State is, from the worst to the best: "in_doubt", "held", "quarantined", "parked", "failing", "paused", "retrying", "failed",
-	// "running", "waiting", "unknown", "cancelled", "erased" or "done".
+	// State is, from the worst to the best: "in_doubt", "held", "deadlocked", "quarantined", "parked", "failing", "paused", "unread",
+	// "retrying", "failed", "running", "waiting", "unknown", "cancelled", "erased" or "done".
 	State string `json:"state"`
 	Text  string `json:"text"` // it never quotes an error or a payload
 
@@ -51,10 +51,12 @@ const (
 	stillRunning
 	hasFailed
 	beingRetried
-	onPause // from here on, somebody must act
+	hasUnread // from here on, somebody must act
+	onPause
 	keepsFailing
 	beenParked
 	inQuarantine
+	inDeadlock
 	onHold
 	jobInDoubt
 	callInDoubt // it has the actions that end the doubt
@@ -64,6 +66,7 @@ var verdictStates = map[urgency]string{
 	allDone: "done", wasErased: stateErased, wasCancelled: "cancelled", notKnown: "unknown", stillWaiting: stateWaiting, stillRunning: "running",
 	hasFailed: stateFailed, beingRetried: stateRetrying, onPause: statePaused, keepsFailing: stateFailing, beenParked: stateParked,
 	inQuarantine: stateQuarantined, onHold: stateHeld, jobInDoubt: string(jobwait.InDoubt), callInDoubt: string(jobwait.InDoubt),
+	hasUnread: stateUnread, inDeadlock: stateDeadlocked,
 }
 
 // A judge finds the verdict of a story.
@@ -119,7 +122,7 @@ func (j judge) worst() (worst finding) {
 		worst.Text += " Not all records that belong to it were looked at."
 	}
 	worst.State = verdictStates[worst.urgency]
-	worst.NeedsAttention = worst.urgency >= onPause
+	worst.NeedsAttention = worst.urgency >= hasUnread
 	return worst
 }
 
@@ -127,7 +130,7 @@ func (j judge) worst() (worst finding) {
 func (j judge) isAside(i Item) bool {
 	f := j.factsOf(i.Subject)
 	isUnsuccessful := i.State == stateFailed || i.State == stateEnded || i.State == string(occurrence.Cancelled)
-	return isUnsuccessful && !f.isErased && (f.isReplaced || f.isCalledOff || f.isAwaited)
+	return isUnsuccessful && i.Unread == 0 && !f.isErased && (f.isReplaced || f.isCalledOff || f.isAwaited)
 }
 
 // hasSuccessor reports whether a job was replaced, and the story has one of its kind that was not.
@@ -175,6 +178,9 @@ func (j judge) examine(i Item) finding {
 		v.urgency, predicate = j.judgeJob(i)
 		if why := j.factsOf(i.Subject).undoneFor; why != "" {
 			predicate = why + ", and is being undone. It " + predicate
+		}
+		if i.OldStep.Name != "" {
+			predicate += ". " + i.OldStep.capitalised() + " was first sent more than 24 hours ago, and " + keyWarning + ": give it its outcome instead"
 		}
 	case countersign.MessageSubject:
 		v.urgency, predicate = j.judgeMessage(i)
@@ -255,6 +261,18 @@ func (j judge) titleOfFlow(i Item) string {
 }
 
 func (j judge) judgeJob(i Item) (urgency, string) {
+	if i.IsDeadlocked {
+		return inDeadlock, "is deadlocked: it is one of several flows that wait for each other's order keys, until one of them is cancelled"
+	}
+	found, predicate := j.judgeState(i)
+	if i.Unread > 0 {
+		return hasUnread, predicate + ", but has left " + plural(i.Unread, "signal") + " unread"
+	}
+	return found, predicate
+}
+
+// judgeState judges a job by its state, and by the reason of its wait.
+func (j judge) judgeState(i Item) (urgency, string) {
 	switch f := j.factsOf(i.Subject); {
 	case f.isErased && i.State == string(occurrence.Completed):
 		return wasErased, "is done, and its data is erased"

@@ -49,6 +49,11 @@ type Detail struct {
 	// These are of a trigger whose jobs are flows.
 	Waits      map[string]int // a sample of those among Later that are not held, by what they wait for
 	HoldReason string         // of the oldest held one
+	Deadlocked []string       // the idempotency ids of those that wait for each other, the oldest first
+	OldSteps   int            // of the oldest held or retrying ones, those whose next attempt has a key that may be forgotten
+
+	Unread      int  // the flows that have ended with unread signals, and are not dismissed
+	IsUnreadCut bool // there can be more of them
 }
 
 // A Backlog names a trigger or a kind of effects by Name alone, and an observer by all fields.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/observe/otel"
@@ -43,6 +44,9 @@ func neglectedStore(t *testing.T) observe.Store {
 	db := database.Open()
 	_, err := neglect.Fill(t.Context(), db, database.Now(), database.Advance)
 	require.NoError(t, err)
+	flows := incident.NewFlowTrouble(db)
+	flows.Deadlock(t)
+	flows.LeaveUnread(t, "bill-1")
 	return erasingStore{db}
 }
 
@@ -147,7 +151,7 @@ func TestAlerts(t *testing.T) {
 			switch {
 			case strings.HasSuffix(metric, "_oldest_age_seconds"): // the limit of ops.Overview.NeedsAttention
 				assert.Regexp(t, `^max by \([^)]*\) \(`+metric+`\) > 600$`, alerts[metric], metric)
-			case regexp.MustCompile("_(quarantined|held|parked|failing|unknown_outcome|given_up|refused)$").MatchString(metric):
+			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|unknown_outcome|given_up|refused)$").MatchString(metric):
 				assert.Contains(t, alerts[metric], "> 0", "%s has no alert", metric)
 			}
 		}

@@ -63,6 +63,8 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 		},
 	}
 	g.jobsHeld = count("countersign.jobs.held", "{job}", "Jobs and flows that can't go on, and wait for a deployment or an operator.")
+	g.flowsDeadlocked = count("countersign.flows.deadlocked", "{flow}", "Flows that wait for each other, because the order keys of parents and children form a cycle.")
+	g.flowsUnread = count("countersign.flows.unread", "{flow}", "Flows that have ended with unread signals, until an operator dismisses them.")
 	g.jobsByReason = count("countersign.jobs.waiting_by_reason", "{job}", "Waiting jobs and flows, by the reason of their wait.")
 	g.jobsFailing = count("countersign.jobs.failing", "{job}", "Jobs and flows whose last attempt has failed, and that are tried again.")
 	g.effectsWaiting = count("countersign.effects.waiting", "{effect}", "Outbox messages that are due, and not published yet.")
@@ -81,7 +83,7 @@ type gauges struct {
 
 	up, jobsHeld, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
 
-	jobsByReason, jobsFailing, effectsWaiting metric.Int64Observable
+	jobsByReason, jobsFailing, effectsWaiting, flowsDeadlocked, flowsUnread metric.Int64Observable
 
 	ofPlaces map[string]placeGauges // by the kind of place
 
@@ -109,7 +111,8 @@ type placeSeries struct {
 type sum struct {
 	age            float64 // the highest
 	waiting, stuck int64
-	held           int64 // not among stuck
+
+	held, deadlocked, unread int64 // not among stuck
 
 	failingJobs, outboxMessages int64
 	byReason                    map[string]int64 // without the reasons that no job has
@@ -118,8 +121,10 @@ type sum struct {
 func (s *sum) add(p ops.Place, now time.Time) {
 	s.age = max(s.age, p.Age(now).Seconds())
 	s.waiting += int64(p.Waiting + p.Later)
-	s.stuck += int64(p.Stuck - p.Held)
+	s.stuck += int64(p.Stuck - p.Held - p.Deadlocked)
 	s.held += int64(p.Held)
+	s.deadlocked += int64(p.Deadlocked)
+	s.unread += int64(p.Unread)
 	s.outboxMessages += int64(p.Messages)
 	if p.Kind != ops.TriggerPlace {
 		return
@@ -225,6 +230,12 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 func (g *gauges) observeUnlessZero(o metric.Observer, s *sum, with metric.ObserveOption) {
 	if s.held > 0 {
 		o.ObserveInt64(g.jobsHeld, s.held, with)
+	}
+	if s.deadlocked > 0 {
+		o.ObserveInt64(g.flowsDeadlocked, s.deadlocked, with)
+	}
+	if s.unread > 0 {
+		o.ObserveInt64(g.flowsUnread, s.unread, with)
 	}
 	if s.failingJobs > 0 {
 		o.ObserveInt64(g.jobsFailing, s.failingJobs, with)

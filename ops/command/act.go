@@ -97,11 +97,17 @@ func (c *call) printDone(a ops.Action, i ops.Item) error {
 	if slices.Contains(i.Actions, ops.Abort) { // the flow has not ended
 		state = cmp.Or(flowEffects[a], state)
 	}
+	if a == ops.Dismiss {
+		state = "dismissed"
+	}
 	text := "is now " + state
 	if c.dryRun {
 		text = "would be " + state + "; nothing was changed"
 	}
 	fmt.Fprintln(c.out, clean(fmt.Sprintf("%s %s", i.Subject, text)))
+	if triesAgain(a) {
+		c.printOldSteps([]ops.Item{i})
+	}
 	return nil
 }
 

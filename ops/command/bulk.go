@@ -30,7 +30,8 @@ var targets = map[ops.Action]ops.Filter{
 
 	ops.Undo:        {Kind: countersign.JobSubject},
 	ops.Abort:       {Kind: countersign.JobSubject},
-	ops.GiveOutcome: {Kind: countersign.JobSubject, State: "held"},
+	ops.GiveOutcome: {Kind: countersign.JobSubject, State: stateHeld},
+	ops.Dismiss:     {Kind: countersign.JobSubject, State: stateUnread},
 }
 
 // isBulk reports whether the call has a filter, instead of the names of records.
@@ -113,6 +114,9 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 		if !offers && (isOtherKind || isDue) {
 			return nil
 		}
+		if f.State == "" && (i.IsDeadlocked || i.Unread > 0) { // only their own states choose these: one cancellation frees a whole cycle
+			return nil
+		}
 		if offers && !p.Take(i.Wait) {
 			return nil
 		}
@@ -184,8 +188,10 @@ func reasonAgainst(i ops.Item, a ops.Action) string {
 	switch {
 	case a == ops.Cancel && slices.Contains(i.Actions, ops.Abort):
 		return "it is a flow: use undo, or add -without-undo"
-	case i.Flow == "" && (a == ops.Undo || a == ops.Abort || a == ops.GiveOutcome):
+	case i.Flow == "" && (a == ops.Undo || a == ops.Abort || a == ops.GiveOutcome || a == ops.Dismiss):
 		return "it is not a flow"
+	case a == ops.Dismiss:
+		return "it has not ended with unread signals, or they are dismissed"
 	}
 	return cmp.Or(i.Note, "it is "+i.State)
 }
@@ -218,6 +224,9 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 			fmt.Fprintln(c.out, clean(fmt.Sprintf("not %s: %s", i.Subject, reasonAgainst(i, a))))
 		}
 	}
+	if triesAgain(a) {
+		c.printOldSteps(p.Items)
+	}
 	fmt.Fprintf(c.out, "to do it only if they are still the same, replace -dry-run by: -all -seen %s\n", p.Seen)
 	return nil
 }
@@ -235,6 +244,7 @@ func (c *call) printOutcome(o ops.Outcome, waits *selection.Tally) error {
 	for _, i := range o.Refused {
 		fmt.Fprintln(c.out, clean(fmt.Sprintf("%s was refused: %s", i.Subject, i.Error)))
 	}
+	c.printOldSteps(o.Risked)
 	_, err := fmt.Fprintf(c.out, "%s: %d done, %d changed meanwhile, %d refused\n", count(o.Total, "record"), o.Done, len(o.Changed), len(o.Refused))
 	return err
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -19,11 +20,23 @@ const (
 	placeholderError  = "NAME"
 )
 
-// mostHeldShown is for how many kinds of flows status explains a held one. mostStepsShown is for how many open steps show prints commands.
 const (
-	mostHeldShown  = 3
-	mostStepsShown = 3
+	mostKindsShown = 3  // of flows, for which status explains one in each state that needs attention
+	mostFlowsNamed = 10 // of each such kind, if they are deadlocked or have unread signals
+	mostStepsShown = 3  // that are open, for which show prints commands
 )
+
+// The states of lists in which flows need attention.
+const (
+	stateHeld       = "held"
+	stateDeadlocked = "deadlocked"
+	stateUnread     = "unread"
+)
+
+var dismissCommand = command{
+	name: "dismiss", args: "SUBJECT...", about: "Say that the signals which flows have left unread are dealt with. They stay in the histories.", example: `-reason "refunded by hand" job/8f0c`,
+	access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Dismiss), flags: selecting,
+}
 
 func cancelling(o *options, f *flag.FlagSet) {
 	selecting(o, f)
@@ -122,29 +135,102 @@ func (c *call) printWaits(all []ops.Backlog) {
 	}
 }
 
-// printHeldFlows prints the oldest held flow of the first kinds that have one, with its reason and the commands that help.
-func (c *call) printHeldFlows(ctx context.Context, all []ops.Backlog) error {
-	all = slices.DeleteFunc(slices.Clone(all), func(b ops.Backlog) bool { return b.Flow == "" || b.Stuck == 0 })
-	for _, b := range all[:min(len(all), mostHeldShown)] {
-		page, err := ops.List(ctx, c.db, ops.Filter{Trigger: countersign.Subject(b.Name), State: "held", Limit: 1})
-		if err != nil {
-			return err
-		}
-		if len(page.Items) == 0 { // it has gone on meanwhile
-			continue
-		}
-		story, err := ops.Show(ctx, c.db, page.Items[0].Subject, ops.ShowOptions{Limit: 1})
-		if err != nil {
-			return err
-		}
-		i := story.Items[0]
-		fmt.Fprintf(c.out, "\n%s  %s\n", i.Subject, clean(i.Title))
-		c.printState(i)
-		i.Actions = slices.DeleteFunc(i.Actions, func(a ops.Action) bool { return a == ops.Abort }) // it is no remedy
-		c.printCommands(i, story.OpenSteps)
-		if b.Stuck > 1 {
-			fmt.Fprintf(c.out, "   to try all %d again:\n     %s\n", b.Stuck, c.line("retry", "-reason", placeholderReason, b.Name))
+// printFlowProblems explains a flow of the first kinds that need attention, with the commands that help.
+func (c *call) printFlowProblems(ctx context.Context, all []ops.Backlog) error {
+	problems := []struct {
+		count func(ops.Backlog) int
+		print func(context.Context, ops.Backlog) error
+	}{
+		{heldOf, c.printHeld},
+		{func(b ops.Backlog) int { return b.Deadlocked }, c.printDeadlocked},
+		{func(b ops.Backlog) int { return b.Unread }, c.printUnread},
+	}
+	for _, problem := range problems {
+		kinds := slices.DeleteFunc(slices.Clone(all), func(b ops.Backlog) bool { return b.Flow == "" || problem.count(b) == 0 })
+		for _, b := range kinds[:min(len(kinds), mostKindsShown)] {
+			if err := problem.print(ctx, b); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
+
+// heldOf counts the held flows of a backlog. No flow is quarantined.
+func heldOf(b ops.Backlog) int { return b.Stuck - b.Deadlocked }
+
+func (c *call) printHeld(ctx context.Context, b ops.Backlog) error {
+	isFound, err := c.printFirstFlows(ctx, b, stateHeld, 1)
+	if !isFound || heldOf(b) == 1 {
+		return err
+	}
+	if b.OldSteps > 0 {
+		fmt.Fprintf(c.out, "   to see for which of the %d a retry can repeat an effect, because a key may be forgotten:\n     %s\n",
+			heldOf(b), c.line("retry", "-dry-run", "-reason", placeholderReason, b.Name))
+	}
+	fmt.Fprintf(c.out, "   to try all %d again:\n     %s\n", heldOf(b), c.line("retry", "-reason", placeholderReason, b.Name))
+	return nil
+}
+
+func (c *call) printDeadlocked(ctx context.Context, b ops.Backlog) error {
+	_, err := c.printFirstFlows(ctx, b, stateDeadlocked, mostFlowsNamed)
+	return err
+}
+
+func (c *call) printUnread(ctx context.Context, b ops.Backlog) error {
+	_, err := c.printFirstFlows(ctx, b, stateUnread, mostFlowsNamed)
+	return err
+}
+
+// printFirstFlows explains the oldest flow of a backlog in a state, and names the next ones. It finds none if they have moved on.
+func (c *call) printFirstFlows(ctx context.Context, b ops.Backlog, state occurrence.State, limit int) (isFound bool, _ error) {
+	page, err := ops.List(ctx, c.db, ops.Filter{Trigger: countersign.Subject(b.Name), State: state, Limit: limit})
+	if err != nil || len(page.Items) == 0 {
+		return false, err
+	}
+	story, err := ops.Show(ctx, c.db, page.Items[0].Subject, ops.ShowOptions{Limit: 1})
+	if err != nil {
+		return false, err
+	}
+	i := story.Items[0]
+	fmt.Fprintf(c.out, "\n%s  %s\n", i.Subject, clean(i.Title))
+	c.printState(i)
+	i.Actions = slices.DeleteFunc(i.Actions, func(a ops.Action) bool { return a == ops.Abort }) // it is no remedy
+	c.printCommands(i, story.OpenSteps)
+	if len(page.Items) > 1 {
+		fmt.Fprintf(c.out, "   also %s:\n", state)
+	}
+	for _, other := range page.Items[1:] {
+		fmt.Fprintf(c.out, "     %s  %s\n", other.Subject, clean(other.Title))
+	}
+	return true, nil
+}
+
+// printOldSteps warns of each flow that has an old step, and prints the commands for the outcomes of the first ones.
+func (c *call) printOldSteps(items []ops.Item) {
+	shown := 0
+	for _, i := range items {
+		if i.OldStep.Name == "" {
+			continue
+		}
+		fmt.Fprintf(c.out, "warning: %s: %s\n", i.Subject, clean(oldStepWarning(i.OldStep)))
+		shown++
+		if shown <= mostStepsShown {
+			c.printOutcomeCommands(i.Subject, []ops.OpenStep{i.OldStep})
+		}
+	}
+}
+
+func oldStepWarning(s ops.OpenStep) string {
+	step := fmt.Sprintf("step %q", s.Name)
+	if s.IsUndo {
+		step = "the undo of " + step
+	}
+	return step + " " + isOldStep
+}
+
+const isOldStep = "was first sent more than 24 hours ago, and the other system may have forgotten its key. " +
+	"A retry can repeat its effect, so give the step its outcome instead"
+
+// triesAgain reports whether an action leads to another attempt at a flow's step.
+func triesAgain(a ops.Action) bool { return a == ops.Retry || a == ops.Run }

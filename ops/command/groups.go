@@ -66,6 +66,9 @@ func (c *call) printGroup(g printedGroup) {
 		fmt.Fprintf(c.out, "   the first %s ago, the last %s ago\n", agoOf(g.First), agoOf(g.Last))
 	}
 	fmt.Fprintf(c.out, "   %s: %s\n", clean(cmp.Or(g.Example.Title, string(g.Example.Subject))), clean(firstLine(g.Example.Error)))
+	if g.OldSteps > 0 {
+		fmt.Fprintf(c.out, "   warning: in %s, a step %s. To see which, add -dry-run\n", count(g.OldSteps, "flow"), isOldStep)
+	}
 	fmt.Fprintf(c.out, "   %s\n", g.Command)
 }
 

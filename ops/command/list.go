@@ -73,6 +73,12 @@ func (c *call) printItems(all []ops.Item) error {
 // remarkOn says why an item waits, and what has gone wrong. The column STATE keeps "waiting", which scripts look for.
 func remarkOn(i ops.Item) string {
 	switch {
+	case i.IsDeadlocked:
+		return "deadlocked in a cycle of order keys: cancel and undo one of its flows"
+	case i.Unread > 0:
+		return strings.TrimSuffix(count(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
+	case i.OldStep.Name != "":
+		return strings.TrimSuffix("a retry can repeat an effect, because a key is older than 24 hours; "+firstLine(i.Error), "; ")
 	case i.Error == "" && i.WaitsFor != "":
 		return firstLine("waits for " + i.WaitsFor)
 	case i.Wait == "" || i.Wait == i.State:

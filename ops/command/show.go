@@ -35,7 +35,7 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 		switch {
 		case n == 0:
 			c.printCommands(i, s.OpenSteps)
-		case i.Error != "" || i.State == "paused" || slices.Contains(i.Actions, ops.Found):
+		case i.Error != "" || i.State == "paused" || i.IsDeadlocked || i.Unread > 0 || slices.Contains(i.Actions, ops.Found):
 			c.printCommands(i, nil)
 		}
 	}
@@ -124,6 +124,8 @@ func (c *call) printCommands(i ops.Item, open []ops.OpenStep) {
 			fmt.Fprintf(c.out, "   %s:\n     %s\n", meaningOf(i, a), c.suggest(i, a))
 		case open != nil:
 			c.printOutcomeCommands(i.Subject, open)
+		case i.OldStep.Name != "":
+			c.printOutcomeCommands(i.Subject, []ops.OpenStep{i.OldStep})
 		default:
 			fmt.Fprintf(c.out, "   to see its steps:\n     %s\n", c.line("show", string(i.Subject)))
 		}
@@ -136,12 +138,15 @@ var meanings = map[ops.Action]string{
 	ops.Found: "if its effect has happened", ops.Absent: "if its effect has not happened, so that it is handled again", ops.GiveUp: "if nobody may try again",
 	ops.Pause: "to let no more jobs begin", ops.Resume: "to let jobs begin again", ops.Close: "to refuse all later commits", ops.Erase: "to delete its data",
 	ops.Run: "to run it now", ops.Undo: "to cancel it and undo its steps", ops.Abort: "to end it at once, and undo nothing",
+	ops.Dismiss: "once you have dealt with its unread signals",
 }
 
 func meaningOf(i ops.Item, a ops.Action) string {
 	switch {
 	case a == ops.Run && kindOf(i.Subject) == countersign.EffectSubject:
 		return "to send it now"
+	case triesAgain(a) && i.OldStep.Name != "":
+		return meanings[a] + ", which can repeat the effect of its step"
 	case a == ops.Run && i.Wait == string(jobwait.Sleeping):
 		return "to end its sleep now, which can't be taken back"
 	}

@@ -28,10 +28,15 @@ func (c *call) printFlow(number string, f ops.FlowProgress) error {
 	printSteps("child", f.Children)
 	printSteps("undo", f.Undos)
 	for _, s := range f.Signals {
-		if s.TakenBy == "" {
-			t.row("signal", s.Name, "", "not_taken", "")
-		} else {
+		switch {
+		case s.TakenBy != "":
 			t.row("signal", s.Name, "", "taken", "by step "+s.TakenBy)
+		case s.DismissedBy != "":
+			t.row("signal", s.Name, "", stateUnread, "dismissed by "+s.DismissedBy)
+		case s.IsUnread:
+			t.row("signal", s.Name, "", stateUnread, "")
+		default:
+			t.row("signal", s.Name, "", "not_taken", "")
 		}
 	}
 	return t.Flush()

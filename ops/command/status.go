@@ -24,15 +24,15 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 		return false, err
 	}
 	maxAge := time.Duration(cmp.Or(c.maxAge, defaultMaxAge))
-	stuck := 0
+	needy := 0
 	var late []ops.Backlog
 	for _, b := range all {
-		stuck += b.Stuck
+		needy += b.Stuck + b.Unread
 		if !b.Since.IsZero() && now.Sub(b.Since) > maxAge {
 			late = append(late, b)
 		}
 	}
-	found = stuck > 0 || len(late) > 0 && c.maxAge != 0
+	found = needy > 0 || len(late) > 0 && c.maxAge != 0
 	if c.json {
 		for _, b := range all {
 			if err := c.printJSON(b); err != nil {
@@ -55,7 +55,7 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	}
 	c.printReasons(all)
 	c.printWaits(all)
-	if err := c.printHeldFlows(ctx, all); err != nil {
+	if err := c.printFlowProblems(ctx, all); err != nil {
 		return false, err
 	}
 	if len(late) > 0 {
@@ -66,10 +66,10 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 		fmt.Fprintf(c.out, "  %s %s\n", kind, clean(name))
 	}
 	switch {
-	case stuck == 1:
+	case needy == 1:
 		fmt.Fprintf(c.out, "\n1 needs attention:\n  %s\n", c.line("list"))
-	case stuck > 1:
-		fmt.Fprintf(c.out, "\n%d need attention:\n  %s\n", stuck, c.line("list"))
+	case needy > 1:
+		fmt.Fprintf(c.out, "\n%d need attention:\n  %s\n", needy, c.line("list"))
 	}
 	return found, nil
 }

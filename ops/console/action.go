@@ -20,6 +20,8 @@ type actionPage struct {
 	Call          string // how the other system knows the call
 	IsOffered     bool
 	NeedsEvidence bool
+	Warning       string    // about an old step
+	OutcomeURL    string    // of the action that avoids its risk
 	OpenSteps     openSteps // only for an outcome
 	Seen          string
 	FormURL       string
@@ -85,6 +87,11 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	data := actionPage{
 		Verb: v, Record: r.record(item), IsOffered: slices.Contains(item.Actions, action), NeedsEvidence: action == ops.Found,
 		Seen: item.Seen, FormURL: extend(actionLink(item.Subject, action), "known", knownUntil(story)), Form: form,
+	}
+	if risksOldStep(item, action) {
+		data.Verb.IsFinal = true
+		data.Warning = "This flow has a step that was " + oldStepWarning
+		data.OutcomeURL = actionLink(item.Subject, ops.GiveOutcome)
 	}
 	if action == ops.GiveOutcome {
 		data.OpenSteps = story.OpenSteps

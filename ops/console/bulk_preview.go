@@ -30,6 +30,9 @@ type preview struct {
 	NumChanged int         // selected records that are not as they were in the list
 	Changed    []leftAlone // the first of these
 
+	NumOldSteps int      // included flows for which the action can repeat the effect of a step
+	OldSteps    []record // the first of these
+
 	filter  ops.Filter
 	waits   *selection.Tally
 	byState map[string]int
@@ -111,11 +114,28 @@ func (p *bulkPage) include(r *request, item ops.Item) {
 	if item.Error != "" && r.operator.MaySeePayloads {
 		p.Preview.byError[p.patternOf(item)]++
 	}
+	if risksOldStep(item, p.action) {
+		p.Preview.addOldStep(r, item)
+	}
 	if len(p.Preview.Samples) < maxShownItems {
 		sample := r.rows([]ops.Item{item})[0]
 		sample.Buttons = nil
 		p.Preview.Samples = append(p.Preview.Samples, sample)
 	}
+}
+
+func (p *preview) addOldStep(r *request, item ops.Item) {
+	p.NumOldSteps++
+	if len(p.OldSteps) < maxShownItems {
+		rec := r.record(item)
+		rec.Buttons = []button{{Label: verbs[ops.GiveOutcome].Label, URL: actionLink(item.Subject, ops.GiveOutcome)}}
+		p.OldSteps = append(p.OldSteps, rec)
+	}
+}
+
+// OldStepWarning is about the flows that NumOldSteps counts.
+func (p *preview) OldStepWarning() string {
+	return count(p.NumOldSteps, "flow has a step that was ", "flows have a step that was ") + oldStepWarning
 }
 
 // patternOf returns the group of a record's error.
@@ -189,6 +209,9 @@ func (p *bulkPage) collect(r *request) (next string, err error) {
 		size += added
 		p.Preview.Unoffered += len(found.Items) - len(offering)
 		for _, item := range offering {
+			if f.State == "" && item.IsDeadlocked { // only their own state chooses these: one cancellation frees a whole cycle
+				continue
+			}
 			if p.Preview.waits.Take(item.Wait) {
 				p.include(r, item)
 			}

@@ -27,6 +27,7 @@ type finding struct {
 	First    *record  // instead of a sample, if there are failures
 	Error    string   // if there is no record to show
 	Note     string   // of the place
+	Warning  string   // about the buttons for several records
 	Advice   string
 	Buttons  []button
 
@@ -48,7 +49,9 @@ func (r *request) concerns(groups []*group, now time.Time) ([]concern, error) {
 	var concerns []concern
 	for _, g := range groups[:min(len(groups), maxConcerns)] {
 		d := diagnosis{request: r, group: g, now: now}
-		for _, check := range []func() error{d.checkStuck, d.checkHeld, d.checkFailing, d.checkPause, d.checkLateness, d.checkDoubt, d.checkOrder} {
+		for _, check := range []func() error{
+			d.checkStuck, d.checkHeld, d.checkDeadlock, d.checkFailing, d.checkPause, d.checkLateness, d.checkDoubt, d.checkOrder, d.checkUnread,
+		} {
 			if err := check(); err != nil {
 				return nil, err
 			}

@@ -24,7 +24,7 @@ const (
 // checkStuck tells of the records that have stopped for good, and wait for a decision.
 func (d *diagnosis) checkStuck() error {
 	g := d.group
-	stuck := g.Stuck - g.Held
+	stuck := g.Stuck - g.Held - g.Deadlocked
 	if stuck+g.Failed == 0 {
 		return nil
 	}
@@ -191,6 +191,9 @@ func (d *diagnosis) addFailures(f *finding, filter ops.Filter, n int) error {
 	f.Samples = d.rows(items)
 	if n == 1 && len(items) == 1 && len(f.Samples[0].Buttons) > 0 {
 		return nil
+	}
+	if d.group.OldSteps > 0 || slices.ContainsFunc(page.Items, func(item ops.Item) bool { return item.OldStep.Name != "" }) {
+		f.Warning = "At least one flow of this kind has a step that was " + oldStepWarning
 	}
 	if n > 1 {
 		if f.Failures, err = d.largestFailureGroups(filter); err != nil {

@@ -111,6 +111,9 @@ func (g *group) addCounts(p ops.Place) {
 	g.Running += p.Running
 	g.Stuck += p.Stuck
 	g.Held += p.Held
+	g.Deadlocked += p.Deadlocked
+	g.OldSteps += p.OldSteps
+	g.Unread += p.Unread
 	g.Failed += p.Failed
 	g.Failing += p.Failing
 	g.Messages += p.Messages

@@ -38,6 +38,12 @@ type state struct {
 // stateAbandoned is shown for a claimed job whose lease has ended.
 const stateAbandoned = "abandoned"
 
+// The states of lists that have only flows. Pages also show them as the states of these flows.
+const (
+	stateDeadlocked = "deadlocked"
+	stateUnread     = "unread"
+)
+
 var states = map[string]state{
 	stateAbandoned:           {"Worker lost", warning},
 	"claimed":                {"Running", busy},
@@ -62,6 +68,8 @@ var states = map[string]state{
 	"failed":                 {Tone: warning},
 	"parked":                 {Tone: bad},
 	"failing":                {Tone: bad},
+	stateDeadlocked:          {Tone: bad},
+	stateUnread:              {"Unread signals", warning},
 
 	string(jobwait.Retrying):    {Tone: warning},
 	string(jobwait.Signal):      {Label: "Waiting for a signal"},
@@ -82,6 +90,10 @@ func badgeOf(item ops.Item) string {
 	switch {
 	case strings.HasPrefix(item.Note, inspect.AbandonedNote):
 		return stateAbandoned
+	case item.IsDeadlocked:
+		return stateDeadlocked
+	case item.Unread > 0:
+		return stateUnread
 	case item.State == "pending" && item.Error != "": // an outbox message
 		return string(jobwait.Retrying)
 	}
@@ -97,15 +109,16 @@ type record struct {
 	Tenant  string // empty for the default
 	URL     string // of its story; empty if it has none
 
-	State    string // see [badgeOf]
-	Since    time.Time
-	Due      time.Time
-	Attempts int
-	Error    string
-	Note     string
-	WaitsFor string
-	Buttons  []button // none if the operator may not act
-	Pick     string   // the value of its check box; empty if it has none
+	State      string // see [badgeOf]
+	Since      time.Time
+	Due        time.Time
+	Attempts   int
+	Error      string
+	Note       string
+	HasOldStep bool // its note has a warning, which no page may leave out
+	WaitsFor   string
+	Buttons    []button // none if the operator may not act
+	Pick       string   // the value of its check box; empty if it has none
 }
 
 // DueLabel says what happens at the time Due.
@@ -184,16 +197,28 @@ func (r *request) record(item ops.Item) record {
 	rec.Attempts = item.Attempts
 	rec.Error = item.Error
 	rec.Note = item.Note
+	rec.HasOldStep = item.OldStep.Name != ""
 	rec.WaitsFor = item.WaitsFor
 	for _, action := range item.Actions {
 		if v, offered := verbFor(rec.Kind, action); offered && r.operator.MayAct {
-			rec.Buttons = append(rec.Buttons, button{Label: v.Label, URL: actionLink(item.Subject, action), IsPrimary: v.isRemedy})
+			rec.Buttons = append(rec.Buttons, button{Label: v.Label, URL: actionLink(item.Subject, action), IsPrimary: isRemedy(item, action, v)})
 		}
 	}
 	if rec.Kind == countersign.TriggerSubject && r.operator.MayChangeLimits {
 		rec.Buttons = append(rec.Buttons, button{Label: "Change limits", URL: link("page", "limits", "subject", string(item.Subject))})
 	}
 	return rec
+}
+
+// isRemedy reports whether an action is the one to try first for a record.
+func isRemedy(item ops.Item, action ops.Action, v verb) bool {
+	switch {
+	case item.OldStep.Name != "":
+		return action == ops.GiveOutcome
+	case item.IsDeadlocked:
+		return action == ops.Undo
+	}
+	return v.isRemedy
 }
 
 // rows returns the records of a table, in which errors are short.

@@ -38,7 +38,8 @@ var verbs = map[ops.Action]verb{
 	},
 	ops.Undo: {
 		Label: "Cancel and undo", Confirm: "Cancel and undo", BulkLabel: "Cancel and undo all", Done: "Cancelled with undoing", IsFinal: true,
-		Consequence: "The flow cancels its children, runs the undos of its steps, such as a refund, and then ends. A step that may have had its effect gets its outcome first.",
+		Consequence: "The flow cancels its children, runs the undos of its steps, such as a refund, and then ends. " +
+			"It first waits for the outcome of a call in doubt, and of a begun step that has an undo or is irreversible. No other step is tried again.",
 	},
 	ops.Abort: {
 		Label: "End without undoing", Confirm: "End without undoing", BulkLabel: "End all without undoing", Done: "Ended without undoing", IsFinal: true, NeedsTick: true,
@@ -47,6 +48,10 @@ var verbs = map[ops.Action]verb{
 	ops.GiveOutcome: {
 		Label: "Give outcome", Confirm: "Give the outcome", Done: "Outcome given", IsFinal: true,
 		Consequence: "The step is not tried again, and the flow goes on as if it had ended so. First find out what the step has really done.",
+	},
+	ops.Dismiss: {
+		Label: "Dismiss", Confirm: "Dismiss", BulkLabel: "Dismiss all", Done: "Dismissed", IsFinal: true,
+		Consequence: "The flow no longer needs attention. Nothing reads its unread signals, so deal with them by hand first. They stay in its story.",
 	},
 	ops.Skip: {
 		Label: "Skip", Confirm: "Skip for good", BulkLabel: "Skip all", Done: "Skipped", IsFinal: true,
@@ -78,6 +83,15 @@ var verbs = map[ops.Action]verb{
 var sendNow = verb{
 	Label: "Send now", Confirm: "Send now", BulkLabel: "Send all now", Done: "Made due", isRemedy: true,
 	Consequence: "The delay after its last failure ends. A relay sends it at once, and then the messages that wait behind it.",
+}
+
+// oldStepWarning follows the words for a step: see [ops.Item].OldStep.
+const oldStepWarning = "first sent more than 24 hours ago. The other system may have forgotten its key, so another attempt can repeat its effect. " +
+	"Find out what the step has done, and give it its outcome instead."
+
+// risksOldStep reports whether an action tries a step again whose key may be forgotten.
+func risksOldStep(item ops.Item, action ops.Action) bool {
+	return item.OldStep.Name != "" && (action == ops.Retry || action == ops.Run)
 }
 
 // verbFor returns the words for an action on a kind of records, and whether the console offers it.

@@ -80,6 +80,10 @@ type Place struct {
 
 	Messages int
 	RetryAt  time.Time
+
+	Deadlocked int
+	OldSteps   int
+	Unread     int
 }
 
 // A Report is one look at a store.

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
@@ -22,9 +23,43 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 	if inspect.IsEndless(p.Next, now) {
 		p.Next = time.Time{}
 	}
+	if len(detail.Deadlocked) > 0 {
+		p.Deadlocked = len(detail.Deadlocked)
+		p.Stuck += p.Deadlocked
+		p.addNote("%s in a cycle of order keys%s: cancel and undo one flow of the cycle to free the others",
+			Counted(p.Deadlocked, "flow is deadlocked", "flows are deadlocked"), nameSome(detail.Deadlocked))
+	}
+	p.Unread = detail.Unread
+	p.AtLeast = p.AtLeast || detail.IsUnreadCut
+	if p.Unread > 0 {
+		p.addNote("%s ended with unread signals", Counted(p.Unread, "flow has", "flows have"))
+	}
+	p.OldSteps = detail.OldSteps
+	if p.OldSteps > 0 {
+		p.addNote("%s first sent more than 24 hours ago, whose key the other system may have forgotten: give the step its outcome instead of a retry",
+			Counted(p.OldSteps, "flow has a step", "flows have a step"))
+	}
 	if p.Held > 0 { // last, because the error is about it
 		p.addNote("%s", Counted(p.Held, "flow is held", "flows are held"))
 	}
+}
+
+// nameSome returns the first of some ids in brackets, or "". It leaves out those of children, which their user has not chosen.
+func nameSome(ids []string) string {
+	const mostNamed = 3
+	var named []string
+	for _, id := range ids {
+		if _, _, isChild := jobstep.ParseChildID(id); !isChild && len(named) < mostNamed {
+			named = append(named, fmt.Sprintf("%.40q", id))
+		}
+	}
+	switch len(named) {
+	case 0:
+		return ""
+	case len(ids):
+		return " (" + strings.Join(named, ", ") + ")"
+	}
+	return fmt.Sprintf(" (%s and %d more)", strings.Join(named, ", "), len(ids)-len(named))
 }
 
 // describeWaits names the most frequent things in a sample of all waiting flows.

@@ -41,3 +41,12 @@ func IsAsSeen(action, seen, now string) bool {
 	exactNow, _, _ := strings.Cut(now, markSeparator)
 	return exactThen == exactNow || MarkFor(action, seen) == MarkFor(action, now)
 }
+
+// Vary returns a Seen in which change has replaced each mark, so that the record has changed for every action.
+func Vary(seen string, change func(mark string) string) string {
+	marks := strings.Split(seen, markSeparator)
+	for n, mark := range marks {
+		marks[n] = change(mark)
+	}
+	return strings.Join(marks, markSeparator)
+}

@@ -110,6 +110,10 @@ type ListJobs struct {
 	Newest  bool         // only for jobs that have ended
 	Limit   int
 	After   string
+
+	// Each of these chooses flows in the order of their recording, whatever the State.
+	Deadlocked bool // those that wait for each other
+	Unread     bool // those that have ended with unread signals, and are not dismissed
 }
 
 // FindCaused is the request of [Reader.FindCaused].

@@ -12,7 +12,8 @@ import (
 type WaitReader interface {
 	// ReadWaits returns why the waiting ones among some jobs wait, by their ids. A running job that has had a failure has an entry
 	// too: its Reason is retrying or held, or empty if it has recovered. ReadWaits leaves out jobs that have moved on since they
-	// were read. It reads nothing if no job needs an entry, and its reads don't grow with the jobs.
+	// were read. It reads nothing if no job needs an entry, and its reads grow only with the longest chain of flows that
+	// wait for each other.
 	ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) (map[string]JobWait, error)
 }
 
@@ -23,6 +24,14 @@ type JobWait struct {
 	IsPaused     bool      // its trigger is
 	MayBeInDoubt bool      // an older release has left it waiting, and its row does not tell a sleep from a call in doubt
 	LosesLeases  bool      // it is retrying because its workers die, so its LastError is empty or an old one
+
+	Deadlock Deadlock // zero unless it is a flow in one
+}
+
+// A Deadlock is flows that wait for each other, because the order keys of parents and children form a cycle.
+type Deadlock struct {
+	Flows   int
+	Unbegun string // the id of one of them that has never run. No step can keep it from being cancelled
 }
 
 // GuessWait returns why a job waits, as far as its public fields tell. They show no rate limit and no order, and only of a flow a sleep

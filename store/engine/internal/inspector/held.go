@@ -67,21 +67,43 @@ func readFirstDelayed(ctx context.Context, db driver.Reader, triggers []schema.Q
 	return byTrigger, nil
 }
 
-const heldCursorFormat = "%d.%d"
+const recordingCursorFormat = "%d.%d"
 
-// compareHeld is the order of the list. Unlike the due index, it does not change when a job is tried again.
-func compareHeld(a, b schema.OccurrenceRow) int {
+// compareRecording orders the jobs of all queues. Unlike the due index, it does not change when a job is tried again.
+func compareRecording(a, b schema.OccurrenceRow) int {
 	return cmp.Or(cmp.Compare(a.Number, b.Number), cmp.Compare(a.Queue, b.Queue))
+}
+
+// parseRecordingCursor returns the place of the last job of the page before.
+func parseRecordingCursor(text string) (after schema.OccurrenceRow, err error) {
+	if text == "" {
+		return after, nil
+	}
+	if _, err := fmt.Sscanf(text, recordingCursorFormat, &after.Number, &after.Queue); err != nil {
+		return after, errCursor
+	}
+	return after, nil
+}
+
+// pageByRecording returns the page that a request wants of the jobs at some places.
+func (in *inspector) pageByRecording(ctx context.Context, req inspect.ListJobs, places []schema.OccurrenceRow) (page occurrence.Page, err error) {
+	after, err := parseRecordingCursor(req.After)
+	if err != nil {
+		return page, err
+	}
+	places = slices.DeleteFunc(places, func(row schema.OccurrenceRow) bool { return compareRecording(row, after) <= 0 })
+	slices.SortFunc(places, compareRecording)
+	if len(places) > req.Limit {
+		places = places[:req.Limit]
+		last := places[req.Limit-1]
+		page.Next = fmt.Sprintf(recordingCursorFormat, last.Number, last.Queue)
+	}
+	page.Occurrences, err = in.readJobs(ctx, jobHeads, places)
+	return page, err
 }
 
 // listHeld is ListJobs for held jobs.
 func (in *inspector) listHeld(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
-	var after schema.OccurrenceRow
-	if req.After != "" {
-		if _, err := fmt.Sscanf(req.After, heldCursorFormat, &after.Number, &after.Queue); err != nil {
-			return page, errCursor
-		}
-	}
 	triggers, err := in.triggersOf(ctx, req)
 	if err != nil {
 		return page, err
@@ -94,14 +116,7 @@ func (in *inspector) listHeld(ctx context.Context, req inspect.ListJobs) (page o
 	if err != nil {
 		return page, err
 	}
-	places = slices.DeleteFunc(places, func(row schema.OccurrenceRow) bool { return compareHeld(row, after) <= 0 })
-	slices.SortFunc(places, compareHeld)
-	if len(places) > req.Limit {
-		places = places[:req.Limit]
-		last := places[req.Limit-1]
-		page.Next = fmt.Sprintf(heldCursorFormat, last.Number, last.Queue)
-	}
-	jobs, err := in.readJobs(ctx, jobHeads, places)
-	page.Occurrences = slices.DeleteFunc(jobs, func(o occurrence.Occurrence) bool { return o.HeldSince.IsZero() }) // it has moved on
+	page, err = in.pageByRecording(ctx, req, places)
+	page.Occurrences = slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return o.HeldSince.IsZero() }) // it has moved on
 	return page, err
 }

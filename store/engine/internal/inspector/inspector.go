@@ -31,13 +31,16 @@ func without[R any](q *table.Query[R], column string) *table.Query[R] {
 	})
 }
 
+// scopesByKey has the scopes of queues.
+type scopesByKey = map[int64]countersign.Scope
+
 // An inspector implements [inspect.Reader].
 type inspector struct {
 	db     driver.Driver
 	sealer *seal.Sealer
 
 	keys     map[countersign.Scope]int64 // of all queues; nil until they are read
-	scopes   map[int64]countersign.Scope
+	scopes   scopesByKey
 	triggers []schema.QueueTriggerRow // of all queues; nil until they are read
 	gaps     gaps
 
@@ -60,7 +63,7 @@ func (in *inspector) keysOf(ctx context.Context, scopes []countersign.Scope) ([]
 			return nil, err
 		}
 		in.keys = map[countersign.Scope]int64{}
-		in.scopes = map[int64]countersign.Scope{}
+		in.scopes = scopesByKey{}
 		for row := range read.Each {
 			in.keys[row.Scope] = row.Key
 			in.scopes[row.Key] = row.Scope

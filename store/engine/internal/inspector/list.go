@@ -74,10 +74,14 @@ type section struct {
 
 // ListJobs implements [inspect.Reader].
 func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
-	if req.Held || req.Wait == jobwait.Held {
+	switch {
+	case req.Held || req.Wait == jobwait.Held:
 		return in.listHeld(ctx, req)
-	}
-	if req.Wait != "" {
+	case req.Deadlocked:
+		return in.listDeadlocked(ctx, req)
+	case req.Unread:
+		return in.listUnread(ctx, req)
+	case req.Wait != "":
 		return in.listByWait(ctx, req)
 	}
 	sections := sectionsOf[req.State]

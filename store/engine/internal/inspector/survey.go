@@ -88,7 +88,11 @@ func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
 	if err != nil {
 		return err
 	}
-	byKey, err := readTallies(ctx, db, triggers, openStates)
+	scopes := make(scopesByKey, len(queues))
+	for _, queue := range queues {
+		scopes[queue.Key] = queue.Scope
+	}
+	byKey, err := readTallies(ctx, db, scopes, triggers, openStates)
 	if err != nil {
 		return err
 	}

@@ -54,7 +54,7 @@ func ReadQueue(ctx context.Context, db driver.Reader, s *Survey, scope countersi
 	if err != nil {
 		return nil, err
 	}
-	byQueue, err := readTallies(ctx, db, known.Triggers, states)
+	byQueue, err := readTallies(ctx, db, known.Scopes, known.Triggers, states)
 	if err != nil {
 		return nil, err
 	}
@@ -85,6 +85,10 @@ type tally struct {
 	waitCounts
 	hasJobs bool // in any phase, also one that was not counted
 	oldest  waitingJob
+
+	deadlocked []string // the idempotency ids of such flows, the oldest first
+	oldSteps   int      // see [countOldSteps]
+	unread     int      // the flows that have ended with unread signals, up to mostUnread
 }
 
 // jobCounts come from one snapshot, unless they are cut.
@@ -94,6 +98,8 @@ type jobCounts struct {
 	next      time.Time // when the first of them is due
 	abandoned int       // of the leased jobs, those whose lease has ended
 	isCut     bool
+
+	hasMoreReady bool
 
 	lastDelayed    delayedPlace // of the last delayed job that was counted
 	hasMoreDelayed bool         // there can be others after it
@@ -130,7 +136,7 @@ type countedPhases struct {
 
 // readTallies returns the tallies of triggers by the keys of their queues, with the counts of some states. It leaves out triggers
 // that have neither jobs nor settings.
-func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, states []occurrence.State) (map[int64][]*tally, error) {
+func readTallies(ctx context.Context, db driver.Reader, scopes scopesByKey, triggers []schema.QueueTriggerRow, states []occurrence.State) (map[int64][]*tally, error) {
 	if len(triggers) == 0 {
 		return nil, nil
 	}
@@ -152,6 +158,15 @@ func readTallies(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 		return nil, err
 	}
 	if err := countMoreDelayed(ctx, db, tallies, now); err != nil {
+		return nil, err
+	}
+	if err := countDeadlocks(ctx, db, scopes, tallies, now); err != nil {
+		return nil, err
+	}
+	if err := countOldSteps(ctx, db, scopes, tallies, now); err != nil {
+		return nil, err
+	}
+	if err := countUnread(ctx, db, scopes, tallies); err != nil {
 		return nil, err
 	}
 	settleReasons(tallies, now)
@@ -186,6 +201,11 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 
 		Waits:      t.waitsFor,
 		HoldReason: t.holdReason,
+		Deadlocked: t.deadlocked,
+		OldSteps:   t.oldSteps,
+
+		Unread:      t.unread,
+		IsUnreadCut: t.unread == mostUnread,
 	}
 	if t.isRateLimited {
 		d.RateLimitedRetries = min(t.dueRetries, d.ByWait[jobwait.Retrying])
@@ -303,6 +323,7 @@ func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases c
 			t.isCut = t.isCut || n == limit
 		}
 		t.hasMoreDelayed = t.counts[schema.Delayed] == limit
+		t.hasMoreReady = t.counts[schema.Ready] == limit
 	}
 	return nil
 }

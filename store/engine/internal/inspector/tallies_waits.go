@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -39,6 +40,9 @@ type waitCounts struct {
 
 	dueRetries    int  // the retrying jobs whose delay is over
 	isRateLimited bool // set by settleReasons
+
+	orderedParents []orderedJob // the flows that have an order key, and await children
+	oldFlows       []uint64     // the held or retrying flows that are old enough to have an [inspect.OldStep]
 }
 
 type orderedJob struct {
@@ -80,6 +84,11 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 		}
 	case wait == jobwait.Due && row.OrderKey != "":
 		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.IsBlocked()})
+	case wait == jobwait.Children && row.OrderKey != "":
+		c.orderedParents = append(c.orderedParents, orderedJob{number: row.Number, orderKey: row.OrderKey})
+	}
+	if (wait == jobwait.Held || wait == jobwait.Retrying) && inspect.MayHaveOldStep(row.Occurrence, now) {
+		c.oldFlows = append(c.oldFlows, row.Number)
 	}
 	if f.IsLater && !f.IsHeld && jobstep.IsFlow(row.Trigger) {
 		c.waitsFor[f.acts.WaitsFor]++

@@ -133,7 +133,7 @@ func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence
 	for i, row := range waiting {
 		byID[asked[jobqueue.KeyOf(row)].ID] = waits[i]
 	}
-	return byID, nil
+	return byID, in.addDeadlocks(ctx, jobs, byID, now)
 }
 
 // explain returns why each of some jobs waits. The rows need the waitColumns. It takes two reads at most.

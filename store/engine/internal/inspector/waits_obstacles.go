@@ -43,6 +43,7 @@ type orderKeys map[string]orderKeyUse
 type orderKeyUse struct {
 	first     uint64 // the least number of a job with the key
 	isRunning bool   // one of them has a lease that has not ended
+	hasWaiter bool   // one of them is ready, and has never run
 }
 
 // add notes an unfinished job that has an order key.
@@ -52,6 +53,7 @@ func (k orderKeys) add(row *schema.OccurrenceRow, now time.Time) {
 		use.first = row.Number
 	}
 	use.isRunning = use.isRunning || (row.Phase == schema.Leased && row.At > now.UnixMicro())
+	use.hasWaiter = use.hasWaiter || (row.Phase == schema.Ready && row.Epoch == 0)
 	k[row.OrderKey] = use
 }
 

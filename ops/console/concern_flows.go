@@ -1,0 +1,35 @@
+package console
+
+import "github.com/countersign/countersign/occurrence"
+
+// checkDeadlock names the flows that wait for each other.
+func (d *diagnosis) checkDeadlock() error {
+	if d.group.Deadlocked == 0 {
+		return nil
+	}
+	return d.addFlows(stateDeadlocked, finding{
+		Headline: d.countJobs(d.group.Deadlocked, "is deadlocked", "are deadlocked"),
+		Advice:   "Later flows with their order keys wait too. To prevent it, let no child wait for a key that another parent can hold.",
+	})
+}
+
+// checkUnread names the flows that have ended with unread signals.
+func (d *diagnosis) checkUnread() error {
+	if d.group.Unread == 0 {
+		return nil
+	}
+	return d.addFlows(stateUnread, finding{
+		Headline: d.countJobs(d.group.Unread, "has ended with unread signals", "have ended with unread signals"),
+		Advice:   "The senders of these signals got no error, and nothing will read them.",
+	})
+}
+
+// addFlows adds a finding with the first flow in a state. Its note says what to do.
+func (d *diagnosis) addFlows(state occurrence.State, f finding) error {
+	filter := d.filterFor(state)
+	items, err := d.firstItems(filter, 1)
+	f.Samples = d.rows(items)
+	f.Buttons = []button{{Label: "See all", URL: filterLink("list", filter)}}
+	d.add(f)
+	return err
+}

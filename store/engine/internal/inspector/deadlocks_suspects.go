@@ -1,0 +1,130 @@
+package inspector
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// This file tells [findDeadlocks] where to begin: for counts, for their list, and for single jobs.
+
+// mostSuspects is with how many parents a count begins its search. It takes the oldest, and deadlocked ones soon are the oldest.
+const mostSuspects = 2_000
+
+// suspectsOf returns the counted flows that await children while another flow waits for their order key. Each cycle has such a flow.
+func suspectsOf(tallies []*tally) (suspects []schema.OccurrenceRow) {
+	for _, t := range tallies {
+		for _, parent := range t.orderedParents {
+			if t.orders[parent.orderKey].hasWaiter || t.hasMoreReady {
+				suspects = append(suspects, schema.OccurrenceRowAt(t.Queue, parent.number))
+			}
+		}
+		t.orderedParents = nil // a survey keeps its tallies
+	}
+	slices.SortFunc(suspects, compareRecording)
+	return suspects[:min(len(suspects), mostSuspects)]
+}
+
+// countDeadlocks gives each trigger its deadlocked flows. tallies has whole queues, and their order keys.
+func countDeadlocks(ctx context.Context, db driver.Reader, scopes scopesByKey, tallies []*tally, now time.Time) error {
+	found, err := findDeadlocks(ctx, db, scopes, suspectsOf(tallies), now)
+	if len(found) == 0 {
+		return err
+	}
+	byKey := talliesByKey(tallies)
+	for _, flow := range found {
+		if t := byKey[flow.row.QueueTrigger()]; t != nil { // otherwise the trigger is newer than the count
+			t.deadlocked = append(t.deadlocked, flow.row.IdempotencyID)
+		}
+	}
+	return nil
+}
+
+// listDeadlocked is ListJobs for deadlocked flows. It counts as a status does, so that the two agree.
+func (in *inspector) listDeadlocked(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
+	chosen, err := in.triggersOf(ctx, req)
+	if err != nil {
+		return page, err
+	}
+	isChosen := map[schema.QueueTriggerKey]bool{}
+	for _, t := range chosen {
+		if jobstep.IsFlow(t.Trigger) {
+			isChosen[t.Key()] = true
+		}
+	}
+	if len(isChosen) == 0 {
+		return page, nil
+	}
+	found, err := in.findAllDeadlocks(ctx, inspect.ListJobs{Scopes: req.Scopes, Flows: true}) // a cycle can go through other kinds
+	if err != nil {
+		return page, err
+	}
+	var places []schema.OccurrenceRow
+	for _, flow := range found {
+		if isChosen[flow.row.QueueTrigger()] {
+			places = append(places, flow.row)
+		}
+	}
+	return in.pageByRecording(ctx, req, places)
+}
+
+// findAllDeadlocks counts only the kinds that have a ready flow. In the others, nothing waits for an order key.
+func (in *inspector) findAllDeadlocks(ctx context.Context, req inspect.ListJobs) ([]deadlockedFlow, error) {
+	triggers, err := in.triggersOf(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	ready := table.Find(jobqueue.JobsInPhase)
+	ready.Limit = 1
+	for _, t := range triggers {
+		ready.Add(t.In(schema.Ready))
+	}
+	if err := in.db.Read(ctx, &ready.Read); err != nil || ready.Found.Len() == 0 {
+		return nil, err
+	}
+	var tallies []*tally
+	for row := range ready.Each {
+		tallies = append(tallies, &tally{QueueTriggerRow: schema.QueueTriggerRow{Queue: row.Queue, Trigger: row.Trigger}})
+	}
+	now, err := in.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := countJobs(ctx, in.db, tallies, countedPhases{explained: jobqueue.Unfinished}, now); err != nil {
+		return nil, err
+	}
+	if err := countMoreDelayed(ctx, in.db, tallies, now); err != nil {
+		return nil, err
+	}
+	return findDeadlocks(ctx, in.db, in.scopes, suspectsOf(tallies), now)
+}
+
+// addDeadlocks completes the waits of those jobs that are deadlocked.
+func (in *inspector) addDeadlocks(ctx context.Context, jobs []occurrence.Occurrence, waits map[string]inspect.JobWait, now time.Time) error {
+	var suspects []schema.OccurrenceRow
+	for _, o := range jobs {
+		_, _, isChild := jobstep.ParseChildID(o.IdempotencyID)
+		reason := waits[o.ID].Reason
+		if (reason == jobwait.Children && (isChild || o.OrderKey != "")) || (reason == jobwait.Ordered && isChild) {
+			suspects = append(suspects, schema.OccurrenceRowAt(in.keys[o.Scope], o.Number))
+		}
+	}
+	found, err := findDeadlocks(ctx, in.db, in.scopes, suspects, now)
+	for _, flow := range found {
+		id := occurrence.ID(in.scopes[flow.row.Queue], flow.row.Trigger, flow.row.IdempotencyID)
+		if wait, isAsked := waits[id]; isAsked {
+			wait.Deadlock = flow.Deadlock
+			waits[id] = wait
+		}
+	}
+	return err
+}
