@@ -60,8 +60,6 @@ type Marks struct {
 	// Parked learns of each effect that a relay's claim or settlement has parked.
 	Parked func(owner, effect, reason string)
 
-	// DryRun is for a transaction that will be rolled back. The engine leaves out deletions that could be too large for it.
-	DryRun bool
 	// Survey makes ReadQueue and ListSchedules parts of one look at the whole store.
 	Survey *Survey
 	// Focus has the only queues that the survey is going to ask for, so that it reads no others ahead. Nil is all.
