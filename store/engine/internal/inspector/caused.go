@@ -15,7 +15,8 @@ import (
 )
 
 // An index of causes would be written for nearly every job, and read for very few. So the jobs are looked at that were recorded while
-// their cause was handled. Their numbers follow the time: see [schema.NumberAt]. For the exception see [jobqueue.FindReplacements].
+// their cause was handled. Their numbers follow the time: see [schema.NumberAt]. For the exceptions see [jobqueue.FindReplacements]
+// and [jobqueue.NumbersAhead].
 
 const causeColumns = "queue_key number trigger_id idempotency_id cause"
 
@@ -79,6 +80,12 @@ func (in *inspector) FindCaused(ctx context.Context, req inspect.FindCaused) (fo
 		found.IsPartial = found.IsPartial || nearEnd >= last
 		after = max(last-1, nearEnd) // other queues can have the last number, too
 	}
+	ahead, isPartial, err := s.recordedAhead(ctx, queues, req)
+	if err != nil {
+		return found, err
+	}
+	rows = append(rows, ahead...)
+	found.IsPartial = found.IsPartial || isPartial
 	triggers, err := in.triggersIn(ctx, req.Scopes)
 	if err != nil {
 		return found, err
@@ -110,6 +117,21 @@ func (in *inspector) FindCaused(ctx context.Context, req inspect.FindCaused) (fo
 		found.Jobs = append(found.Jobs, occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, row.Trigger, row.IdempotencyID)})
 	}
 	return found, nil
+}
+
+// recordedAhead returns the jobs of the request's time whose numbers are from a clock that was ahead. The searches of a look ask for the
+// same queues, so they share the read that finds such numbers.
+func (s *causeSearch) recordedAhead(ctx context.Context, queues []int64, req inspect.FindCaused) (rows []schema.OccurrenceRow, isPartial bool, err error) {
+	known := &s.gaps
+	if !slices.Equal(known.aheadAmong, queues) {
+		if known.ahead, err = jobqueue.FindNumbersAhead(ctx, s.db, queues); err != nil {
+			return nil, false, err
+		}
+		known.aheadAmong = queues
+	}
+	rows, isPartial, err = known.ahead.RecordedBetween(ctx, s.db, req.From, req.Until, jobsOfWindow)
+	s.work += len(rows)
+	return rows, isPartial, err
 }
 
 func compareNumbers(a, b schema.OccurrenceRow) int {

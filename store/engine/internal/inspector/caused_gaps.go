@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -19,6 +20,9 @@ const fewTriggers = 100
 type gaps struct {
 	ofQueue       map[int64]gap
 	lastCancelled map[schema.QueueTriggerKey]int64 // the place of a trigger's last cancelled job; nil until they are read
+
+	ahead      jobqueue.NumbersAhead
+	aheadAmong []int64 // the queues that were read for it
 }
 
 // A gap is two numbers between which a queue has no job.

@@ -3,6 +3,7 @@ package jobs
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -83,7 +84,11 @@ func (q *Queues) findCaused(ctx context.Context, req occurrence.FindOccurrences,
 	if err != nil {
 		return nil, err
 	}
-	found = append(found, replacements...)
+	ahead, err := q.findAhead(ctx, req, slices.Collect(maps.Keys(scopes)))
+	if err != nil {
+		return nil, err
+	}
+	found = slices.Concat(found, replacements, ahead)
 	slices.SortFunc(found, func(a, b schema.OccurrenceRow) int {
 		return cmp.Or(cmp.Compare(a.Number, b.Number), cmp.Compare(a.Queue, b.Queue))
 	})
@@ -98,6 +103,20 @@ func (q *Queues) findReplacements(ctx context.Context, req occurrence.FindOccurr
 	}
 	for n := table.PageRows; ; n *= 10 {
 		all, isPartial, err := jobqueue.FindReplacements(ctx, q.db, triggers, req.From, req.Until, n)
+		if !isPartial {
+			return slices.DeleteFunc(all, func(row schema.OccurrenceRow) bool { return row.Cause != req.Cause }), err
+		}
+	}
+}
+
+// findAhead returns the jobs of a cause whose numbers are from a clock that was ahead.
+func (q *Queues) findAhead(ctx context.Context, req occurrence.FindOccurrences, queues []int64) ([]schema.OccurrenceRow, error) {
+	ahead, err := jobqueue.FindNumbersAhead(ctx, q.db, queues)
+	if err != nil {
+		return nil, err
+	}
+	for n := table.PageRows; ; n *= 10 {
+		all, isPartial, err := ahead.RecordedBetween(ctx, q.db, req.From, req.Until, n)
 		if !isPartial {
 			return slices.DeleteFunc(all, func(row schema.OccurrenceRow) bool { return row.Cause != req.Cause }), err
 		}
