@@ -29,7 +29,7 @@ func (c Case) String() string { return c.Group + "/" + c.Name }
 func Cases() []Case {
 	return guardedCases(slices.Concat(
 		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, clockJumpCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
-		recoverCases, onceCases, rowCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, flowErasureCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases, rowOutageCases,
+		recoverCases, onceCases, rowCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, flowErasureCases, flowAttentionCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases, rowOutageCases,
 	))
 }
 

@@ -99,6 +99,7 @@ var commands = []command{
 		name: "outcome", args: "SUBJECT", about: "Give a step of a flow its result or its error, or say that its undo was done by hand.", example: `-step ship -result '{"id":"L7"}' -reason "shipped by hand" job/8f0c`,
 		access: Write, own: (*call).isRecord, min: 1, most: 1, run: giveOutcome, flags: givingOutcome,
 	},
+	dismissCommand,
 	{
 		name: "resolve", args: "SUBJECT", about: "Say what became of the effect of a delivery, after you have asked the other system.", example: `-evidence ch_1234 -seen 5f0a7c21 -reason "found in the provider's list" delivery/shop%2Fpayments:order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: 1, run: resolve, flags: func(o *options, f *flag.FlagSet) {
