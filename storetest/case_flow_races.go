@@ -14,6 +14,9 @@ import (
 var flowRaceCases = []Case{
 	flowCase("a_signal_meets_the_beginning_of_its_wait", raceSignalWithWait),
 	flowCase("a_signal_meets_its_timeout", raceSignalWithTimeout),
+	flowCase("a_signal_meets_the_deadline_of_a_closing_wait", raceSignalWithDeadline),
+	flowCase("a_second_signal_meets_a_closing_wait", raceSecondSignal),
+	flowCase("a_signal_meets_the_end", raceSignalWithEnd),
 	flowCase("the_last_children_end_at_once", raceChildren),
 	flowCase("a_child_ends_as_its_parent_begins_to_wait", raceChildWithWait),
 	flowCase("a_cancellation_meets_the_beginning_of_a_wait", raceCancelWithWait),

@@ -18,6 +18,8 @@ import (
 var flowRequestCases = []Case{
 	flowCase("requests_commit_with_their_transaction", sendToFlowsInTransactions),
 	flowCase("signals_are_taken_once_and_in_order", orderSignals),
+	flowCase("a_late_sender_can_commit", commitAfterLateSignal),
+	flowCase("unread_signals_are_listed_until_they_go", listUnreadSignals, needQueueOperations, needJobEraser, NeedRetention),
 	flowCase("another_process_waits_for_the_end", waitForFlows, needQueueOperations),
 	flowCase("the_history_stays_as_long_as_its_flow", pruneFlows, NeedRetention),
 }

@@ -18,9 +18,10 @@ const (
 		"flows/the_last_children_end_at_once flows/a_child_ends_as_its_parent_begins_to_wait " +
 		"flows/a_cancellation_meets_the_beginning_of_a_wait flows/a_cancellation_meets_the_completion " +
 		"flows/a_cancellation_meets_an_irreversible_step"
-	inEachStep  = "flows/each_kind_of_step_is_made_and_undone_once"
-	inSignals   = "flows/signals_are_taken_once_and_in_order"
-	inHeldFlows = "flows/a_flow_is_held_and_never_quarantined"
+	inEachStep     = "flows/each_kind_of_step_is_made_and_undone_once"
+	inSignals      = "flows/signals_are_taken_once_and_in_order"
+	inHeldFlows    = "flows/a_flow_is_held_and_never_quarantined"
+	inClosingWaits = "flows/a_signal_meets_the_deadline_of_a_closing_wait flows/a_late_sender_can_commit"
 )
 
 // losingReceipts returns a fault that leaves out a kind of writes to the table that has the histories.
@@ -31,10 +32,10 @@ func losingReceipts(kind driver.Kind) fault {
 }
 
 var flowMutants = []mutant{
-	{"does not lock jobs", inFlowRaces + " flows/a_signal_meets_its_timeout flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
+	{"does not lock jobs", inFlowRaces + " flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
 	{"reads a history before it has the lock", inFlowRaces, fault{driver: &driverFault{readsEarly: true}}},
-	{"replaces no entry of a history", inEachStep + " " + inSignals, losingReceipts(driver.Put)},
-	{"deletes no entry of a history", "flows/the_history_stays_as_long_as_its_flow", losingReceipts(driver.Delete)},
+	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " flows/a_signal_meets_the_end", losingReceipts(driver.Put)},
+	{"deletes no entry of a history", "flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go", losingReceipts(driver.Delete)},
 	{"does not hear that a flow has ended", "flows/another_process_waits_for_the_end", fault{driver: &driverFault{isDeaf: true}}},
 	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction", fault{
 		atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) (own error) {
