@@ -34,10 +34,10 @@ func losingReceipts(kind driver.Kind) fault {
 var flowMutants = []mutant{
 	{"does not lock jobs", inFlowRaces + " flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
 	{"reads a history before it has the lock", inFlowRaces, fault{driver: &driverFault{readsEarly: true}}},
-	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " flows/a_signal_meets_the_end", losingReceipts(driver.Put)},
+	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
 	{"deletes no entry of a history", "flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go", losingReceipts(driver.Delete)},
 	{"does not hear that a flow has ended", "flows/another_process_waits_for_the_end", fault{driver: &driverFault{isDeaf: true}}},
-	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction", fault{
+	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction flows/a_flow_cancels_itself_together_with_its_rows", fault{
 		atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) (own error) {
 			err := b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 				own = body(ctx, b.within(tx))
