@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -82,6 +84,11 @@ func ofNewKind(ctx context.Context, tx HandlerTx, id string) (string, error) {
 	return tell(occurrence.Define[int](id, occurrence.JobOptions{}).Record(ctx, tx, 1, nil))
 }
 
+func registerKind(ctx context.Context, tx HandlerTx, id string) (string, error) {
+	_, err := tx.RegisterTriggers(ctx, trigger.RegisterTriggers{Triggers: []trigger.Trigger{{ID: id, Schema: []byte("true")}}})
+	return "ok", err
+}
+
 func send(messageID, payload string) step {
 	return func(ctx context.Context, tx HandlerTx, id string) (string, error) {
 		return tell(occurrence.Recorded{}, relay.Send(ctx, tx, relay.Message{Kind: "placed", Key: id, ID: messageID, Payload: []byte(payload)}))
@@ -111,7 +118,7 @@ var comparisons = []comparison{
 	{name: "job and its read", steps: []step{untyped(7), readPayload, typed(7)}, want: "ok 7 old", hasJob: true},
 	{name: "one id twice", steps: []step{untyped(1), untyped(1), untyped(2)}, want: "ok ok conflict", hasJob: true},
 	{name: "id of a typed job", steps: []step{typed(1), untyped(2)}, want: "ok conflict", hasJob: true},
-	{name: "kind that was rolled back", undone: []step{ofNewKind, ofNewKind}, steps: []step{ofNewKind, ofNewKind}, want: "ok ok"},
+	{name: "first jobs that were rolled back", earlier: []step{registerKind}, undone: []step{ofNewKind, ofNewKind}, steps: []step{ofNewKind, ofNewKind}, want: "ok ok"},
 	{name: "old key", earlier: []step{send("1", "a")}, steps: []step{send("2", "a")}, want: "ok"},
 	{name: "old message", earlier: []step{send("1", "a")}, steps: []step{send("1", "b"), send("1", "a")}, want: "conflict ok"},
 	{name: "one key twice", steps: []step{send("", "a"), send("", "b")}, want: "ok ok"},
@@ -159,7 +166,7 @@ func (p Process[T]) check(t *testing.T, other Process[T], id string, c compariso
 	}
 	if c.undone != nil {
 		fail := func(context.Context, HandlerTx, string) (string, error) { return "", assert.AnError }
-		_, _, err := p.handle(ctx, id, comparison{steps: append(c.undone[:len(c.undone):len(c.undone)], fail)}, false)
+		_, _, err := p.handle(ctx, id, comparison{steps: append(slices.Clone(c.undone), fail)}, false)
 		require.ErrorIs(t, err, assert.AnError)
 	}
 
