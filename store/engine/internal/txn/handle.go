@@ -22,8 +22,6 @@ type Handle struct {
 
 	// Joined says that DB is a transaction that is open already. What it reads and writes may be rolled back.
 	Joined bool
-	// Began is not after the first statement of the joined transaction, if its driver can defer inserts.
-	Began time.Time
 	// Settlement is that of the joined transaction, or nil.
 	Settlement *countersign.Settlement
 	// Changed wakes those in this process who wait for the notice. In a joined transaction it does so after the commit.
