@@ -81,6 +81,18 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("outcome", "", "Give outcome")
 	visit("abort", "", "Back to the story", "End without undoing")
 
+	troubled := countersigntest.Memory(t)
+	troubled.Set(time.Now().Add(-25 * time.Hour))
+	flows := incident.NewFlowTrouble(troubled.Open())
+	flows.HoldInvoices(t, troubled.Advance)
+	flows.Deadlock(t)
+	flows.LeaveUnread(t, "bill-1"+suffix)
+	trouble, _ := serve(t, troubled.Open())
+	visit("flows-trouble", trouble)
+	visit("bulk-old-step", "", "Retry all")
+	visit("retry-old-step", trouble+"?page=search&q=may", "Retry")
+	visit("story-unread", trouble+"?page=list&state=unread", "flow:bill")
+
 	clock := countersigntest.Memory(t)
 	clock.Set(time.Now().Add(-incident.WaitsDuration))
 	waiting := clock.Open()
