@@ -149,6 +149,9 @@ func (f *Run) noteStep(step flowstore.Step) {
 	if step.Outcome != nil && step.Outcome.Signal > 0 {
 		f.taken[step.Outcome.Signal] = true
 	}
+	if step.IsClosing {
+		f.closing[step.Of] = step.Name
+	}
 	if step.IsPointOfNoReturn() {
 		f.isIrreversible = true
 	}

@@ -56,6 +56,7 @@ func cancelPollingFlow(w *flowWorld) {
 			}, flow.Attempts(1))
 		}}
 		w.work(code)
+		w.expectNotEnded(ref)
 		w.must("cancel", cancelling(ref)(w.Context(), w.store))
 		w.work(code)
 		w.expectEnd(ref, "", flow.ErrCancelled)
@@ -64,9 +65,10 @@ func cancelPollingFlow(w *flowWorld) {
 	}
 }
 
-// runOutOfTimeInWait gives Wait more and more time, because a database that has not answered yet may be blamed.
-func runOutOfTimeInWait(w *flowWorld) {
-	ref := w.start("waits")
+// expectNotEnded wants Wait to say so when its time is over. It gives Wait more and more time, because a database that has not
+// answered yet may be blamed.
+func (w *flowWorld) expectNotEnded(ref flow.Ref[string]) {
+	w.Helper()
 	var err error
 	for limit := 50 * time.Millisecond; limit < patience(w); limit *= 2 {
 		ctx, cancel := context.WithTimeout(w.Context(), limit)

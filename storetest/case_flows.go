@@ -17,7 +17,6 @@ var flowCases = []Case{
 	flowCase("rows_commit_with_the_outcome_of_their_step", commitRowsOfSteps),
 	flowCase("a_flow_cancels_itself_together_with_its_rows", cancelFlowInItsOwnStep),
 	flowCase("a_cancellation_leaves_a_step_without_an_undo_behind", cancelPollingFlow),
-	flowCase("a_wait_that_runs_out_of_time_says_that_the_flow_has_not_ended", runOutOfTimeInWait),
 	flowCase("a_lost_lease_commits_nothing", fenceFlows, needQueueOperations),
 	flowCase("an_order_key_is_kept_while_held_and_undoing", keepOrderKeyOfFlow, needQueueOperations),
 	flowCase("a_flow_is_held_and_never_quarantined", holdFlows, needQueueOperations),

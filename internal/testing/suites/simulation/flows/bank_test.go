@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
 )
 
 // longestTransit is how long after its function has returned a request can still arrive. The library allows for a minute.
@@ -72,7 +74,7 @@ func (req request) begin() {
 	switch {
 	case isUndoing:
 		w.fail("step %q takes %s forward after its undoing has begun", req.step, b.key)
-	case isCancelled && req.statement.kind != keyedKind:
+	case isCancelled && (req.statement.kind != keyedKind || !req.effect.wasAwaitable):
 		w.fail("step %q of %s is tried after the cancellation", req.step, b.key)
 	case w.mustEndCancelled(b) && req.statement.kind != txKind && !b.cancellation.begun[req.step]:
 		w.fail("step %q of %s begins after the cancellation", req.step, b.key)
@@ -112,6 +114,32 @@ func (req request) write(tx *userTx) error {
 		return fmt.Errorf("the rows forbid it: %w", errDeclined)
 	}
 	return errTimeout
+}
+
+// writeAndCancel is write for a step, which may also cancel its own flow.
+func (req request) writeAndCancel(ctx context.Context, tx *userTx) error {
+	err := req.write(tx)
+	if !req.statement.cancelsFlow {
+		return err
+	}
+	r := req.run
+	b := r.books
+	w := r.world
+	refusal := definitions[r.role].Ref(r.f.ID()).Cancel(ctx, tx, "the rows say so")
+	if isTooLate(refusal) {
+		return err
+	}
+	tx.onCommit(func() {
+		w.show("%s cancels itself", b.key)
+		if b.cancellation != nil {
+			return
+		}
+		b.cancellation = &cancellation{at: w.Now(), begun: map[string]bool{}}
+		for _, e := range b.effects {
+			b.cancellation.begun[e.step] = true
+		}
+	})
+	return cmp.Or(refusal, err)
 }
 
 // fitted returns an answer that the request can get. Once the faults are over, undos succeed.
@@ -233,4 +261,32 @@ func (r *run) read(step string) (int, error) {
 		return 0, errDeclined
 	}
 	return 0, errTimeout
+}
+
+// poll is the function of a step that asks a supplier. For a flow that is cancelled, the supplier is never ready.
+func (r *run) poll(step string) (int, error) {
+	w := r.world
+	b := r.books
+	w.locked(func() {
+		if r.isDead {
+			return
+		}
+		r.beginFunction(step, false)
+		if w.mustEndCancelled(b) && r.claimedAt.After(b.cancellation.at) {
+			w.fail("step %q of %s asks again after the cancellation", step, b.key)
+		}
+	})
+	turn := r.awaitTurn(step)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.show("%s asks in %q of %s: %s", r.name, step, b.key, turn.answer)
+	switch {
+	case turn.answer == declined:
+		return 0, errDeclined
+	case turn.answer != granted:
+		return 0, errTimeout
+	case w.mustEndCancelled(b), !w.isCalm() && turn.number%3 > 0:
+		return 0, occurrence.NotYet(time.Hour, errors.New("not in stock"))
+	}
+	return turn.number, nil
 }

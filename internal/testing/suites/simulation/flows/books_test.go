@@ -24,8 +24,8 @@ type flowBooks struct {
 	outcomes  map[string]string    // that handlers have seen, by step
 	reachedAt map[string]time.Time // of sleeps and Awaits
 	cutShort  map[string]bool      // the steps that an operator or a version has passed over
-	signals   int                  // that were accepted
-	taken     map[int]string       // the step that has taken each signal
+	signals   map[string]int       // how many were accepted, by name
+	taken     map[signal]string    // the step that a handler has seen take each of them
 
 	firstRunAt  time.Time
 	firstUndoAt time.Time // when the function of an undo has first begun
@@ -59,6 +59,8 @@ type effect struct {
 	// These say how any code that has asked for it has declared it.
 	isKeyed, owesUndo, isIrreversible, wasOptional bool
 
+	wasAwaitable bool // some code has come to it with an undo or as irreversible, so a cancellation may wait for its outcome
+
 	step      string // that has booked it
 	isBooked  bool
 	isUndone  bool
@@ -75,7 +77,8 @@ func (w *world) booksOf(key string) *flowBooks {
 	if w.books[key] == nil {
 		w.books[key] = &flowBooks{
 			key: key, effects: map[string]*effect{}, byStep: map[string]*effect{}, keys: map[string]string{},
-			outcomes: map[string]string{}, reachedAt: map[string]time.Time{}, cutShort: map[string]bool{}, taken: map[int]string{},
+			outcomes: map[string]string{}, reachedAt: map[string]time.Time{}, cutShort: map[string]bool{},
+			signals: map[string]int{}, taken: map[signal]string{},
 		}
 	}
 	return w.books[key]
@@ -123,6 +126,7 @@ func (b *flowBooks) effect(s statement, round int) *effect {
 func (b *flowBooks) name(step string, s statement, round int) *effect {
 	e := b.effect(s, round)
 	e.wasOptional = e.wasOptional || s.isOptional
+	e.wasAwaitable = e.wasAwaitable || s.hasUndo || s.isIrreversible
 	if b.byStep[step] == nil {
 		b.byStep[step] = e
 		b.byStep[flowstore.UndoName(step)] = e

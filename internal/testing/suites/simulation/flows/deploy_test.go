@@ -99,6 +99,7 @@ type claim struct {
 	id        string // of the flow; empty in a check
 	claimedAt time.Time
 	functions int    // of steps, undos and look-ups that have begun
+	hasNested bool   // an undo has asked for a step
 	lastStep  string // the one step whose function has begun since the worker was told to stop
 }
 
@@ -125,6 +126,9 @@ func (p *process) watch(next occurrence.Handler) occurrence.Handler {
 		err := next(ctx, job)
 		w.locked(func() {
 			w.show("%s has run it: %s", p.name, firstLine(fmt.Sprint(err)))
+			if c.hasNested && !strings.Contains(fmt.Sprint(err), "nest") {
+				w.fail("an undo of %s has asked for a step, and the run ends with: %v", job.IdempotencyID, err)
+			}
 			if isCompared {
 				w.compareRun(job, predicted, c, p.transactions > transactions, err)
 			}

@@ -7,7 +7,10 @@
 //   - No effect happens twice, under whatever name or key.
 //   - A flow that has ended by itself is whole, or wholly undone in reverse order.
 //   - Each other flow says what it waits for, and that has not happened yet.
-//   - A cancellation that was accepted ends the flow, unless an irreversible step had begun. No handler sees it.
+//   - A cancellation that was accepted ends the flow, unless an irreversible step had begun. No handler sees it. It does not
+//     wait for a step that has nothing to undo, and one that a Tx has made commits with that step's rows.
+//   - No step runs inside an undo, or during a panic that the handler does not recover.
+//   - Each signal that was accepted is taken, or is reported as unread. A closing wait refuses those that it would not take.
 //   - Each run sees the same outcomes, and does what flow.Check has said.
 //
 // Time is virtual, and one goroutine decides who goes on next. So a seed that fails can be run again:

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strconv"
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -29,7 +28,6 @@ func (w *world) checkEnd() {
 	for _, b := range w.flows {
 		end := endings[b]
 		w.checkEffects(b)
-		w.checkOrderOfSignals(b)
 		if b.wasAwaited && b.hasSucceededForParent != (end.err == nil) {
 			w.fail("%s has ended with the error %v, and its parent was told otherwise", b.key, end.err)
 		}
@@ -47,6 +45,7 @@ func (w *world) checkEnd() {
 		w.checkCancellation(b, end.err)
 	}
 	w.checkOrderKey()
+	w.checkSignals()
 	if violations, err := engine.Verify(w.ctx, w.db.Store, nil); err != nil || len(violations) > 0 {
 		w.fail("verify: %+v, %v", violations, err)
 	}
@@ -69,23 +68,6 @@ func (w *world) checkEffects(b *flowBooks) {
 			w.fail("effect %s of %s has happened, and its handler was told that it has not", e.id, b.key)
 		case first != nil && first.isBooked && !first.isLoose():
 			w.fail("both effect %s of %s and its fallback have happened", first.id, b.key)
-		}
-	}
-}
-
-// checkOrderOfSignals checks that the nth Await with a result has got signal n.
-func (w *world) checkOrderOfSignals(b *flowBooks) {
-	if len(b.taken) == 0 {
-		return
-	}
-	number := 0
-	for _, step := range w.historyOf(b).Steps {
-		if step.Kind != flowstore.KindAwait || !step.HasSucceeded() {
-			continue
-		}
-		number++
-		if string(step.Outcome.Result) != strconv.Itoa(number) {
-			w.fail("step %q of %s has taken signal %s, and %d was the oldest", step.Name, b.key, step.Outcome.Result, number)
 		}
 	}
 }

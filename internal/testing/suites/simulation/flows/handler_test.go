@@ -20,10 +20,10 @@ var (
 		piece:     flow.Define[note, note]("piece", flow.Options{Attempts: attempts}),
 		amendment: flow.Define[note, note]("amendment", flow.Options{Attempts: attempts}),
 	}
-	webhook = flow.NewSignal[int]("webhook")
 
 	errDeclined = flow.NewError("declined")
 	errGivenUp  = flow.NewError("given up")
+	errMistake  = errors.New("a mistake")
 )
 
 // A note is the input and the result of each flow.
@@ -70,6 +70,8 @@ type run struct {
 	role   role
 	books  *flowBooks
 	result note
+
+	isPanicking bool // and the handler will not recover
 }
 
 // handler returns the function that interprets the process's code for a role.
@@ -81,22 +83,44 @@ func (p *process) handler(of role) func(*flow.Run, note) (note, error) {
 			r.books = p.world.booksOf(r.result.Flow)
 			r.books.firstRunAt = cmp.Or(r.books.firstRunAt, r.claimedAt)
 		})
-		for _, s := range p.code.handlers[of] {
-			err := r.execute(s)
-			if flow.IsFinal(err) && p.code.isFixed && r.books.isSettled {
-				break
-			}
-			if err != nil {
-				return note{}, err
-			}
+		err := r.executeAll(p.code.handlers[of])
+		isSettled := flow.IsFinal(err) && p.code.isFixed && r.books.isSettled
+		if err != nil && !isSettled {
+			return note{}, err
 		}
 		return r.result, nil
 	}
 }
 
-func (r *run) execute(s statement) error {
-	if s.isGuarded && !flow.Since(r.f, fmt.Sprint("since ", s.id)) {
-		return nil
+func (r *run) executeAll(statements []statement) (err error) {
+	for _, s := range statements {
+		switch {
+		case s.isGuarded && !flow.Since(r.f, fmt.Sprint("since ", s.id)):
+		case s.isDeferred:
+			defer func() {
+				// To the library, a handler that is about to return a plain error looks like any other. It would make the step, and
+				// the repaired code would never match.
+				if !errors.Is(err, errMistake) {
+					err = cmp.Or(err, r.execute(s))
+				}
+			}()
+		default:
+			if err := r.execute(s); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (r *run) execute(s statement) (err error) {
+	if s.isInRecovery {
+		s.isInRecovery = false
+		defer func() {
+			_ = recover()
+			err = r.execute(s)
+		}()
+		panic("this is recovered")
 	}
 	if s.isRemoved {
 		r.passOver(s)
@@ -165,24 +189,20 @@ func (r *run) step(s statement, round int) error {
 			r.endWait(name, s.length)
 		}
 		return r.see(name, "", err)
-	case s.kind == awaitKind:
-		r.beginWait(name)
-		value, err := webhook.Await(r.f, name, s.length)
-		if errors.Is(err, flow.ErrTimeout) {
-			r.endWait(name, s.length)
-		}
-		if err == nil {
-			r.takeSignal(name, value)
-		}
+	case s.kind == pollKind:
+		value, err := flow.Step(r.f, name, func(context.Context, string) (int, error) { return r.poll(name) })
 		return r.see(name, strconv.Itoa(value), err)
+	case s.kind == awaitKind:
+		return r.await(s, round)
 	case s.kind == failKind:
 		return errGivenUp
 	case r.code.isFixed:
 		return nil
 	case s.kind == panicKind:
+		r.isPanicking = true
 		panic("a mistake")
 	}
-	return errors.New("a mistake")
+	return errMistake
 }
 
 func optionIf(applies bool, option flow.Option) flow.Option {
@@ -221,12 +241,16 @@ func makeStep[T result[T]](req request) (token string, err error) {
 	irreversible := optionIf(s.isIrreversible, flow.Irreversible)
 	optional := optionIf(s.isOptional, flow.Optional)
 	send := func(ctx context.Context, key string) (T, error) { return answer, req.send(ctx, key) }
-	sendUndo := func(ctx context.Context, key string, of T) error { return req.undo(of.token()).send(ctx, key) }
+	sendUndo := func(ctx context.Context, key string, of T) error {
+		return req.nest(func() error { return req.undo(of.token()).send(ctx, key) })
+	}
 
 	switch s.kind {
 	case txKind:
-		write := func(_ context.Context, tx *userTx) (T, error) { return answer, req.write(tx) }
-		undo := flow.UndoTx(func(_ context.Context, tx *userTx, of T) error { return req.undo(of.token()).write(tx) })
+		write := func(ctx context.Context, tx *userTx) (T, error) { return answer, req.writeAndCancel(ctx, tx) }
+		undo := flow.UndoTx(func(_ context.Context, tx *userTx, of T) error {
+			return req.nest(func() error { return req.undo(of.token()).write(tx) })
+		})
 		got, err = flow.Tx(f, req.run.process, req.step, write, irreversible, optional, optionIf(s.hasUndo, undo))
 	case keyedKind:
 		got, err = flow.Step(f, req.step, send, irreversible, optional, optionIf(s.hasUndo, flow.UndoStep(sendUndo)))
@@ -244,6 +268,27 @@ func makeStep[T result[T]](req request) (token string, err error) {
 		got, err = flow.Call(f, req.step, send, find, irreversible, optional, lag, optionIf(s.hasUndo, flow.Undo(sendUndo, findUndo)))
 	}
 	return got.token(), err
+}
+
+// nest is the function of an undo. It may first make a step, and then returns that step's error, or ignores it.
+func (req request) nest(undo func() error) error {
+	r := req.run
+	w := r.world
+	if !req.statement.nestsInUndo || r.code.isFixed {
+		return undo()
+	}
+	w.locked(func() {
+		r.functions++
+		r.hasNested = true
+	})
+	_, err := flow.Step(r.f, "nested", func(context.Context, string) (int, error) {
+		w.locked(func() { w.fail("a step runs inside the undo of step %q of %s", req.step, r.books.key) })
+		return 0, nil
+	})
+	if req.statement.onError == ignore {
+		return undo()
+	}
+	return err
 }
 
 // startChildren returns the first error of a child.

@@ -41,7 +41,9 @@ func (r *run) compareOutcome(step, value string, err error) {
 	if isKnown && before != value {
 		r.world.fail("step %q of %s had the outcome %q, and now has %q", step, r.books.key, before, value)
 	}
-	r.books.outcomes[step] = value
+	if !r.isChecker { // that may only pretend
+		r.books.outcomes[step] = value
+	}
 }
 
 // seeEffect compares the outcome of a step with the books.
@@ -83,7 +85,7 @@ func (r *run) beginWait(step string) {
 	w := r.world
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if _, isKnown := r.books.reachedAt[step]; !isKnown {
+	if _, isKnown := r.books.reachedAt[step]; !isKnown && !r.isChecker {
 		r.books.reachedAt[step] = w.Now()
 	}
 }
@@ -94,23 +96,8 @@ func (r *run) endWait(step string, length time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	waited := w.Now().Sub(r.books.reachedAt[step])
-	if waited < length && !r.books.cutShort[step] {
+	if waited < length && !r.books.cutShort[step] && !r.isChecker {
 		w.fail("step %q of %s has waited for %v, and not for %v", step, r.books.key, waited, length)
-	}
-}
-
-// takeSignal checks that each signal is taken by one step. They are numbered from 1.
-func (r *run) takeSignal(step string, number int) {
-	w := r.world
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	b := r.books
-	if other, isTaken := b.taken[number]; isTaken && other != step {
-		w.fail("steps %q and %q of %s have both taken signal %d", other, step, b.key, number)
-	}
-	b.taken[number] = step
-	if number < 1 || number > b.signals {
-		w.fail("step %q of %s has taken signal %d, and %d were sent", step, b.key, number, b.signals)
 	}
 }
 
@@ -122,6 +109,8 @@ func (r *run) beginFunction(step string, isUndo bool) {
 	switch {
 	case r.isChecker:
 		w.fail("Check runs %s", what())
+	case r.isPanicking && !isUndo:
+		w.fail("%s begins during a panic", what())
 	case r.result.IsSuspended && !isUndo:
 		w.fail("%s begins in a run that is suspended", what())
 	case !r.isStopping:

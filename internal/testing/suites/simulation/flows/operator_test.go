@@ -26,8 +26,10 @@ func (w *world) help(unfinished []*flowBooks, histories []flowstore.History) (ha
 		switch {
 		case b.job.State != occurrence.Waiting:
 		case wait != nil && wait.Signal != "" && (w.oneIn(2) || w.isCalm()):
-			w.signal(b)
+			w.signal(b, wait.Signal)
 			hasWoken = true
+		case strings.Contains(b.job.LastError, "can't overlap or nest") && !w.deployed.isFixed: // each attempt would be in doubt again
+			needsOtherCode = true
 		case w.resolveCall(b, history):
 			hasWoken = true
 		case b.job.HeldSince.IsZero():

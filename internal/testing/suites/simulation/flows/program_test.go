@@ -16,6 +16,7 @@ const (
 	keyedKind    kind = "Step"
 	callKind     kind = "Call"
 	readKind     kind = "read" // a repeatable Step, with another result each time
+	pollKind     kind = "poll" // a Step without an undo, which asks until a supplier is ready
 	sleepKind    kind = "Sleep"
 	awaitKind    kind = "Await"
 	childrenKind kind = "children"
@@ -46,6 +47,14 @@ type statement struct {
 	hasUndo, isIrreversible, isOptional bool
 	hasLookUp, mayLag                   bool // the look-up of a Call can miss what has just happened
 
+	cancelsFlow  bool // a Tx cancels its own flow
+	nestsInUndo  bool // its undo makes a step, which is a mistake
+	isDeferred   bool // it is made when the handler ends, also by a panic
+	isInRecovery bool // it is made during a panic, which the handler recovers
+
+	hasOwnSignal bool // an Await does not wait for the webhook, but for a signal that no other step takes
+	isClosing    bool // and it is an AwaitOnly
+
 	length     time.Duration // of a sleep, or the timeout of an Await
 	isDetached bool          // nobody waits for the children
 
@@ -65,6 +74,8 @@ func (s statement) String() string {
 		"undo": s.hasUndo, "irreversible": s.isIrreversible, "optional": s.isOptional, s.length.String(): s.length > 0,
 		"look-up": s.kind == callKind && s.hasLookUp, "lag": s.kind == callKind && s.mayLag,
 		"detached": s.isDetached, "since": s.isGuarded, "removed": s.isRemoved, "reshaped": s.isReshaped,
+		"cancels": s.kind == txKind && s.cancelsFlow, "nests": s.hasUndo && s.nestsInUndo, "deferred": s.isDeferred, "in recovery": s.isInRecovery,
+		"own signal": s.hasOwnSignal, "closing": s.isClosing,
 	} {
 		if applies {
 			words = append(words, word)
@@ -99,7 +110,7 @@ type version struct {
 type build struct {
 	number int
 
-	// isFixed says that the mistakes which hold a flow were repaired: it has no plain errors or panics, reads results of both shapes,
+	// isFixed says that the mistakes which hold a flow were repaired: it has no plain errors, panics or nested steps, reads results of both shapes,
 	// and completes the flows that operators have settled.
 	isFixed bool
 }
@@ -111,6 +122,8 @@ type author struct {
 	ids     int
 
 	irreversible map[int]bool // the statements that are so in some version
+	ownSignals   []string     // of the first rounds of all Awaits that have one
+	notClosing   map[int]bool // the Awaits that leave their own signals open in some version
 }
 
 func pick[T any](r *rand.Rand, among ...T) T { return among[r.IntN(len(among))] }
@@ -133,6 +146,9 @@ func (a *author) firstVersion() version {
 		if a.oneIn(5) {
 			v.handlers[r] = append(v.handlers[r], a.plain(failKind))
 		}
+		if a.oneIn(15) {
+			v.handlers[r] = slices.Insert(v.handlers[r], 1+a.IntN(length), a.plain(panicKind))
+		}
 	}
 	if a.deepest > order {
 		v.handlers[amendment] = []statement{a.plain(pick(a.Rand, effectKinds...))}
@@ -146,22 +162,38 @@ func (a *author) plain(k kind) statement {
 }
 
 func (a *author) statement() statement {
-	s := a.plain(pick(a.Rand, txKind, txKind, keyedKind, keyedKind, keyedKind, callKind, callKind, readKind, sleepKind, awaitKind))
+	s := a.plain(pick(a.Rand, txKind, txKind, keyedKind, keyedKind, keyedKind, callKind, callKind, readKind, pollKind, sleepKind, awaitKind, awaitKind))
 	if a.oneIn(7) {
 		s.times = 2
 	}
 	switch {
 	case s.hasEffect():
 		a.declare(&s)
+		s.cancelsFlow = a.oneIn(10)
+		s.nestsInUndo = a.oneIn(10)
+		s.isDeferred = a.oneIn(8)
+		s.isInRecovery = a.oneIn(12)
 	case s.kind == readKind:
 		s.isOptional = a.oneIn(2)
 	case s.kind == sleepKind:
 		s.length = pick(a.Rand, 0, time.Minute, 30*24*time.Hour)
 	case s.kind == awaitKind:
 		s.length = pick(a.Rand, 0, time.Minute, time.Hour)
+		if a.oneIn(2) {
+			s.hasOwnSignal = true
+			a.ownSignals = append(a.ownSignals, s.signalIn(0))
+			a.setClosing(&s, !a.oneIn(4))
+		}
 	}
 	a.react(&s)
 	return s
+}
+
+func (a *author) setClosing(s *statement, isClosing bool) {
+	s.isClosing = isClosing
+	if !isClosing {
+		a.notClosing[s.id] = true
+	}
 }
 
 // declare chooses the options of a step with an effect.
@@ -262,6 +294,10 @@ func (a *author) apply(c change, handler []statement, at int) (_ []statement, fi
 	case changeOptions:
 		if s.hasEffect() {
 			a.declare(s)
+			break
+		}
+		if s.hasOwnSignal {
+			a.setClosing(s, !s.isClosing)
 			break
 		}
 		s.hasUndo = !s.hasUndo

@@ -36,6 +36,8 @@ var rules = []rule{
 	{"a Call that still runs is not made again", "flow/step_call.go", "return callAside(context.WithoutCancel(ctx)", "if OUT { return callAside(ctx, s, do) }; $0"},
 	{"a final error of a look-up settles nothing", "flow/step_call.go", "return a.result, a.found, err", "if OUT && IsFinal(err) { err = nil }; $0"},
 	{"a look-up that may lag is not believed at once", "flow/step_call.go", "mayLag := ", "mayLag := !OUT && "},
+	{"no step begins during a panic", "flow/unwind.go", "if site == nil", "$0 || OUT"},
+	{"a step is made once the handler has recovered", "flow/unwind.go", "if r.isAbandoned ||", "$0 OUT ||"},
 	{"a stopping worker begins no step", "flow/step.go", "checkWorker() error {", "$0 if OUT { return nil };"},
 	{"a worker without its lease stores nothing", engineFolder + "update.go", "checkLease(f, u.Lease); err != nil", "$0 && !OUT"},
 
@@ -53,7 +55,7 @@ var rules = []rule{
 	{"Since is false for a flow that has passed it", "flow/history.go", "case f.hasUnasked():", "case f.hasUnasked() && !OUT:"},
 	{"a true Since is stored", "flow/history.go", "return s.admit() == nil", "if OUT { return true }; $0"},
 	{"a renamed field does not fit", "flow/values.go", "; isRenamed", "$0 && !OUT"},
-	{"Check lists the flows that would be held", "flow/check.go", "if f.verdict.IsHeld", "$0 && !OUT"},
+	{"Check lists the flows that would be held", "flow/check.go", "; v != nil", "$0 && !OUT"},
 
 	// The end, and undoing.
 	{"a failure undoes the steps", "flow/end.go", "if s.undo != nil", "$0 && !OUT"},
@@ -68,6 +70,9 @@ var rules = []rule{
 	{"an open Step does not run once the undoing has begun", "flow/step.go", "return f.head.Undoing == nil", "return (f.head.Undoing == nil || OUT)"},
 	{"a step that may have had its effect gets its outcome first", "flow/step.go", "(stored.IsBegun || stored.IsInDoubt())", "$0 && !OUT"},
 	{"a cancelled flow does not try a step again", "flow/step.go", "case f.mustUndo() &&", "case !OUT && f.mustUndo() &&"},
+	{"a cancellation does not wait for a Step with nothing to undo", "flow/step.go", "matters := ", "$0OUT || "},
+	{"a Tx can cancel its own flow", engineFolder + "cancel.go", "if s.handle.Joined", "$0 && !OUT"},
+	{"a step inside an undo holds the flow", "flow/handler.go", `case f.undoing != ""`, "$0 && !OUT"},
 	{"no step begins beside a cancellation", engineFolder + "update.go", "if u.IsForward", "$0 && !OUT"},
 	{"a cancellation ends a wait at once", engineFolder + "cancel.go", "b.wake(f)", "if !OUT { $0 }"},
 	{"no wait begins beside a cancellation", engineFolder + "release.go", "hasMissedCancel := ", "$0!OUT && "},
@@ -77,4 +82,11 @@ var rules = []rule{
 		"outcomes, misfit := decodeChildren(f, children)", "$0; if OUT && misfit == nil && missing == nil && f.mustUndo() { s.matchIfStored(); return outcomes, nil }"},
 	{"undoing cancels the children", engineFolder + "cancel.go", `if reasonAgainstCancel(child) == ""`, "$0 && !OUT"},
 	{"undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
+
+	// Signals.
+	{"unread signals are listed", engineFolder + "unread.go", "if len(signals) == 0", "$0 || OUT"},
+	{"a signal can be declared as one that may be left unread", "flow/signal.go", "g.mayBeUnread = true", "g.mayBeUnread = !OUT"},
+	{"a closing wait refuses a second signal", engineFolder + "closing.go", "step.Outcome == nil && hasSignal", "$0 && !OUT"},
+	{"a closing wait refuses a signal after its deadline", engineFolder + "closing.go", "!now.Before(step.Until)", "$0 && !OUT"},
+	{"a signal stays closed after its wait", engineFolder + "closing.go", "if step == nil", "$0 || OUT && step.Outcome != nil"},
 }

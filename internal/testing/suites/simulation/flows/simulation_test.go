@@ -3,6 +3,7 @@ package flows
 import (
 	"flag"
 	"fmt"
+	"log/slog"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -17,6 +18,12 @@ var (
 	after = flag.Uint64("after", 0, "leave out the seeds up to this one, to go on with a long run")
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its turns")
 )
+
+// The store logs the unread signals of flows that end without a worker.
+func TestMain(m *testing.M) {
+	slog.SetDefault(silent)
+	m.Run()
+}
 
 // No effect happens twice, and each flow ends whole or wholly undone, whatever happens.
 func TestSimulation(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strconv"
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -31,7 +30,7 @@ func (w *world) interfere(isIdle bool) bool {
 	case w.strikes(weight * w.rates.cancel):
 		w.cancel(w.anyFlow())
 	case w.strikes(weight * w.rates.signal):
-		w.signal(w.anyFlow())
+		w.signal(w.anyFlow(), w.anySignal())
 	case w.strikes(w.rates.meddle):
 		w.meddle(w.anyFlow())
 	case !isIdle && w.deepest > order && len(w.waiters) == 1 && w.strikes(10): // parents and children run side by side
@@ -123,28 +122,4 @@ func (w *world) mustEndCancelled(b *flowBooks) bool {
 		}
 	}
 	return true
-}
-
-// signal sends a flow its next signal, and sometimes sends that again.
-func (w *world) signal(b *flowBooks) {
-	number := b.signals + 1
-	var isDuplicate bool
-	send := func(ctx context.Context, db occurrence.Queue) (err error) {
-		isDuplicate, err = webhook.SendOnce(ctx, db, b.ref(), strconv.Itoa(number), number)
-		return err
-	}
-	err := w.asUser(send)
-	w.show("a user sends signal %d to %s: %v", number, b.key, err)
-	if isTooLate(err) {
-		return
-	}
-	w.must(err)
-	b.signals = number
-	if !w.strikes(20) {
-		return
-	}
-	w.must(w.asUser(send))
-	if !isDuplicate {
-		w.fail("signal %d of %s is accepted twice", number, b.key)
-	}
 }

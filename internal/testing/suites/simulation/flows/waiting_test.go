@@ -43,7 +43,7 @@ func (w *world) checkWaiting(b *flowBooks, history flowstore.History) {
 		w.checkWaitForChildren(b, history)
 	case w.mustEndCancelled(b):
 		w.fail("%s waits for %s after its cancellation", b.key, job.WaitsFor)
-	case wait.Signal != "" && signalsTaken(history) < b.signals:
+	case wait.Signal != "" && len(takenIn(history)[wait.Signal]) < b.signals[wait.Signal]:
 		w.fail("%s waits for a signal that has come", b.key)
 	}
 }
@@ -70,15 +70,6 @@ func (w *world) checkStatus(unfinished []*flowBooks) {
 			w.fail("%s waits for %q with the error %q, and the status has only %+v", b.key, b.job.WaitsFor, b.job.LastError, backlogs)
 		}
 	}
-}
-
-func signalsTaken(history flowstore.History) (n int) {
-	for _, step := range history.Steps {
-		if step.Outcome != nil && step.Outcome.Signal > 0 {
-			n++
-		}
-	}
-	return n
 }
 
 func (w *world) checkWaitForChildren(b *flowBooks, history flowstore.History) {

@@ -87,7 +87,7 @@ func simulate(t *testing.T, seed uint64, show func(string)) (wrong string, turns
 func newWorld(ctx context.Context, seed uint64, show func(string)) *world {
 	r := rand.New(rand.NewPCG(seed, 0))
 	w := &world{
-		author: author{Rand: r, irreversible: map[int]bool{}}, ctx: ctx, print: show, rates: drawRates(r),
+		author: author{Rand: r, irreversible: map[int]bool{}, notClosing: map[int]bool{}}, ctx: ctx, print: show, rates: drawRates(r),
 		checkers: map[build]*process{}, books: map[string]*flowBooks{}, claimsBefore: -1,
 		bank: bank{accepted: map[string]bool{}, acceptedAt: map[string]time.Time{}},
 	}
