@@ -12,7 +12,7 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"internal/remedy", "store/driver", "internal/jobwait", "internal/errorgroup"},
+	{"internal/remedy", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup"},
 	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port", "internal/failurelog"},
@@ -33,7 +33,8 @@ var floors = [][]string{
 	{"store/engine/internal/txn"},
 	{"store/engine/internal/acts", "store/engine/internal/jobqueue"},
 	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/erasure"},
-	{"store/engine/internal/inspector", "store/engine/internal/flows"},
+	{"store/engine/internal/flows"},
+	{"store/engine/internal/inspector"},
 	{"store/engine/internal/claims", "store/engine/internal/schedules"},
 	{"store/engine/internal/jobs"},
 	{"store/engine/internal/events", "store/engine/internal/ledger"},
@@ -48,7 +49,7 @@ var floors = [][]string{
 	{"internal/backend/builtin", "internal/testing/acceptance", "internal/testing/harness/processes", "ops/command", "internal/testing/pulltest", "brokertest", "countersigntest"},
 	{"storetest", "internal/testing/release/peer", "internal/testing/harness/incident", "internal/testing/harness/flowshop", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
 	{"internal/testing/backendtest", "internal/testing/brokerrun"},
-	{"examples/quickstart", "examples/checkout", "examples/orders", "examples/owners", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/figures", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/suites/simulation/flows", "internal/testing/tools/sizes", "internal/testing/runtests", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/suites/shards", "internal/testing/suites/outside", "internal/testing/harness/sqlitesuite"},
+	{"examples/quickstart", "examples/checkout", "examples/orders", "examples/owners", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/figures", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/suites/simulation/flows", "internal/testing/tools/sizes", "internal/testing/runtests", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/suites/shards", "internal/testing/suites/outside", "internal/testing/suites/wrongclock", "internal/testing/harness/sqlitesuite"},
 	{"internal/testing/routers"},
 }
 
