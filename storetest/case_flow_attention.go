@@ -16,7 +16,7 @@ import (
 var flowAttentionCases = []Case{
 	flowCase("a_cycle_of_order_keys_is_reported_until_a_cancellation", reportDeadlocks, needQueueOperations),
 	flowCase("operators_are_warned_of_an_old_key", warnOfOldSteps, needQueueOperations),
-	flowCase("operators_list_and_dismiss_unread_signals", listUnreadSignals, needQueueOperations),
+	flowCase("operators_list_and_dismiss_unread_signals", dismissUnreadAsOperator, needQueueOperations),
 }
 
 // operatorOf returns the backend for package ops. It logs if the backend lacks a part of that.
@@ -133,7 +133,7 @@ func warnOfOldSteps(w *flowWorld) {
 	}
 }
 
-func listUnreadSignals(w *flowWorld) {
+func dismissUnreadAsOperator(w *flowWorld) {
 	db, isWhole := operatorOf(w)
 	if !isWhole {
 		return
