@@ -1,0 +1,51 @@
+package flow_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// A crowdedStore refuses to begin some transactions.
+type crowdedStore struct {
+	*memory.Store
+	refusals int
+}
+
+func (c *crowdedStore) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
+	if c.refusals > 0 {
+		c.refusals--
+		return &store.UnavailableError{Reason: "too many connections"}
+	}
+	return c.Store.InTx(ctx, body)
+}
+
+func TestTxThatCannotBeginCostsNoAttempt(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	db := &crowdedStore{Store: w.db, refusals: 8}
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		undo := flow.UndoTx(func(ctx context.Context, _ *memory.Tx, what string) error { return w.takeBack(ctx, "", what) })
+		_, err := flow.Tx(f, db, "reserve", func(ctx context.Context, _ *memory.Tx) (string, error) {
+			db.refusals = 3 // for the undo
+			return w.book("reserve")(ctx, "")
+		}, undo, flow.Attempts(1))
+		if err != nil {
+			return "", err
+		}
+		return "", errDeclined
+	})
+	require.Equal(t, 7, w.work(worker, times(6, time.Minute)...))
+	assert.Contains(t, w.job().LastError, "too many connections")
+	assert.Zero(t, w.work(worker, 2*time.Second), "the flow does not back off")
+
+	w.work(worker, times(6, time.Minute)...)
+	w.requireFailure(errDeclined)
+	w.requireBooked("reserve", "-reserve")
+}

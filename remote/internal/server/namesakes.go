@@ -1,3 +1,0 @@
-package server
-
-type namesakes struct{}
