@@ -89,7 +89,7 @@ func readWorkers(ctx context.Context, tx driver.Tx, q *table.Query[schema.Proper
 
 // isSuperseded reports whether an arrival was overtaken by the stored one.
 func isSuperseded(a port.Attendance, stored schema.Worker, now time.Time) bool {
-	isRecent := now.Sub(stored.Since) < supersedesFor
+	isRecent := now.Sub(stored.Since).Abs() < supersedesFor // the store's clock can have been ahead, too
 	return isRecent && !a.SentAt.IsZero() && stored.SentAt.After(a.SentAt)
 }
 
