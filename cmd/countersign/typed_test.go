@@ -268,7 +268,7 @@ func TestJSONIsAlwaysJSON(t *testing.T) {
 		{0, "import -dry-run"}, {0, "import DIR/b.db"}, {exitError, "import DIR/b.db"}, {0, "confirm-keys -reason r -keys sqlite://DIR/a.db"},
 		{0, "retry -reason r -dry-run send-invoice"}, {0, "retry -reason r send-invoice"}, {0, "retry -reason r send-invoice"},
 		{0, "run -reason r " + invoiceJob}, {0, "cancel -reason r " + invoiceJob}, {exitFound, "cancel -reason r " + invoiceJob + " " + invoiceJob},
-		{exitFound, "undo -reason r " + invoiceJob}, {0, "undo -reason r -dry-run send-invoice"}, {exitError, "outcome -step s -result { -reason r " + invoiceJob},
+		{exitFound, "undo -reason r " + invoiceJob}, {0, "undo -reason r -dry-run send-invoice"}, {0, "dismiss -reason r -dry-run send-invoice"}, {exitError, "outcome -step s -result { -reason r " + invoiceJob},
 		{0, "skip -reason r effect/order-42/confirm"}, {exitError, "resolve -absent -reason r delivery/x"},
 		{0, "pause -reason r send-invoice"}, {0, "resume -reason r send-invoice"}, {0, "close -reason r owner/order-42"}, {0, "erase -reason r owner/order-42"},
 		{exitFound, "letters -payload delivery/x"}, {0, "find -scan order-42"}, {exitError, "list -nonsense"}, {exitError, "status DIR/none.db"}, {exitFound, "show owner/nobody"}, {exitError, "mend"},
