@@ -19,7 +19,9 @@ type overtakenStore struct {
 }
 
 func (s overtakenStore) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureTrigger) (occurrence.Settings, error) {
-	s.colleague()
+	if req.LiveLeases != 0 { // after an earlier request, ops would notice the change without the engine
+		s.colleague()
+	}
 	return s.Backend.ConfigureTrigger(ctx, req)
 }
 
