@@ -60,7 +60,9 @@ func workBeside(t *testing.T, commit release.Commit) {
 		}
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
-		p.keepTicksOfTheLastDay(at)
+		if commit != release.Fourth { // which can read that schedule
+			p.keepTicksOfTheLastDay(at)
+		}
 		checkIndexes(t, db)
 	})
 }

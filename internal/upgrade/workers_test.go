@@ -5,6 +5,7 @@ package upgrade
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,7 +32,8 @@ func (b besideRelease) keepRemoteWorkers() {
 	b.do("prune", "-jobs", "1s", "-answers", "1s", "-inbox", "1s", "-effects", "1s")
 	b.verify()
 	export := b.do("export")
-	assert.Equal(t, 1, strings.Count(export, a.ID))
+	rows := slices.DeleteFunc(strings.Split(export, "\n"), func(row string) bool { return !strings.Contains(row, a.ID) })
+	assert.Len(t, rows, 1)
 
 	file := filepath.Join(t.TempDir(), "export.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte(export), 0o600))
