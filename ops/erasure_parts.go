@@ -21,9 +21,11 @@ func (n *node) markCertain() {
 	}
 	n.isCertain = true
 	for _, below := range n.taken {
-		isNeighboursWork := below.match == partMatch && below.job != nil && !hasEnded(below.job.Occurrence)
-		if n.includes(below) || !isNeighboursWork {
+		switch {
+		case n.includes(below) || below.match != partMatch:
 			below.markCertain()
+		case below.job == nil || hasEnded(below.job.Occurrence): // what it has caused can be a neighbour's
+			below.isCertain = true
 		}
 	}
 }
@@ -33,7 +35,7 @@ func (n *node) needsConfirmation() bool { return n.needsErasure() && !n.isCertai
 // countParts counts the names that have the id as a part, and are the only reason to erase something.
 func (p *planner) countParts() (count int) {
 	for _, n := range p.order {
-		if n.match == partMatch && !n.isCertain && n.leadsToErasure(map[*node]bool{}) {
+		if n.match == partMatch && n.leadsToErasure(map[*node]bool{}) {
 			count++
 		}
 	}

@@ -62,3 +62,19 @@ func TestCauseConfirmsAPartOfANameUnlessWorkWouldEnd(t *testing.T) {
 	assert.Contains(t, outcome.Remains.Records[0].Title, "acme-north")
 	assert.Equal(t, 1, d.copiesOf(personalData))
 }
+
+func TestWhatANeighbourHasCausedNeedsAConfirmation(t *testing.T) {
+	d := newPrivacyDesk(t)
+	require.NoError(t, d.handle(t.Context(), "refer", "acme", "", plainJob, &occurrence.RecordOptions{ID: "acme-north"}))
+	d.work()
+	setUp := countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.DefaultScope(), plainJob.Trigger(), "acme-north"))
+	_, err := plainJob.Record(countersign.WithCause(t.Context(), setUp), d.db, strangersData, nil)
+	require.NoError(t, err)
+
+	plan := d.plan(ops.ErasureQuery{ID: "acme", Scan: true})
+	assert.NotEmpty(t, plan.Warnings)
+	outcome, err := ops.EraseAll(t.Context(), d.db, byAnn, plan, nil)
+	require.NoError(t, err)
+	assert.False(t, outcome.IsComplete)
+	assert.Equal(t, 1, d.copiesOf(strangersData))
+}
