@@ -3,7 +3,7 @@ module github.com/countersign/countersign/internal/testing/suites/stack
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261227205505-ad7e3ef55ea4
+	github.com/countersign/countersign v0.0.0-20261228115129-4e3c3291522c
 	github.com/stretchr/testify v1.12.1
 )
 
