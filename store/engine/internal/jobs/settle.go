@@ -101,7 +101,7 @@ func (q *Queues) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurren
 }
 
 func (q *Queues) checkDryRun(dryRun port.Flag) error {
-	return port.CheckDryRun(dryRun, q.handle.Joined)
+	return port.CheckDryRun(dryRun, q != nil && q.handle.Joined)
 }
 
 // settle settles an occurrence for its worker.

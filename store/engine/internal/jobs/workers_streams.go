@@ -28,7 +28,8 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 		streams = streams[1:]
 		streams[0] = schema.WorkerStream{SeenAt: w.SeenAt}
 	}
-	w.Streams = append(streams, schema.WorkerStream{ID: a.ID, Process: a.Process, SeenAt: w.SeenAt})
+	streams = append(streams, schema.WorkerStream{ID: a.ID, Process: a.Process, SeenAt: w.SeenAt})
+	w.Streams = streams
 	w.Stream = a.ID
 	w.SentAt = a.SentAt.UTC()
 	w.Since = w.SeenAt

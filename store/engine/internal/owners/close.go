@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
@@ -37,7 +36,7 @@ func (o *Owners) ReadClosing(ctx context.Context, owner string) (durable.Closing
 
 // CloseOwner implements [durable.Operations].
 func (o *Owners) CloseOwner(ctx context.Context, req durable.EndOwner) (durable.Closing, error) {
-	if err := o.check(ctx, cmp.Or(req.Check(), port.CheckDryRun(req.DryRun, o.settlement != nil))); err != nil {
+	if err := o.check(ctx, cmp.Or(req.Check(), o.checkDryRun(req.DryRun))); err != nil {
 		return durable.Closing{}, err
 	}
 	return o.end(ctx, durable.OpCloseOwner, req.Owner, func(ctx context.Context, tx driver.Tx, before lifecycle, now time.Time) (lifecycle, error) {

@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
@@ -22,7 +21,7 @@ import (
 
 // EraseOwner implements [durable.Operations].
 func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.Closing, error) {
-	if err := o.check(ctx, cmp.Or(req.Check(), port.CheckDryRun(req.DryRun, o.settlement != nil))); err != nil {
+	if err := o.check(ctx, cmp.Or(req.Check(), o.checkDryRun(req.DryRun))); err != nil {
 		return durable.Closing{}, err
 	}
 	isKey, err := outbox.IsReservedID(ctx, o.db, req.Owner)

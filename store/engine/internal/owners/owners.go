@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -36,4 +37,8 @@ func New(h *txn.Handle) *Owners {
 
 func (o *Owners) check(ctx context.Context, err error) error {
 	return txn.CheckCall(ctx, o == nil, err)
+}
+
+func (o *Owners) checkDryRun(dryRun port.Flag) error {
+	return port.CheckDryRun(dryRun, o != nil && o.settlement != nil)
 }
