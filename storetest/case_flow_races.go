@@ -41,7 +41,7 @@ func cancelling(ref flow.Ref[string]) flowRequest {
 func (w *flowWorld) startRace(id string) flow.Ref[string] {
 	w.Helper()
 	ref := w.start(id)
-	w.must("send a signal", otherSignal.Send(w.Context(), w.store, ref, "never taken"))
+	w.must("send a signal", otherSignal.Send(w.Context(), w.store, ref, "early"))
 	w.claim("killed")
 	w.db.clock.pass(time.Hour)
 	return ref
@@ -218,9 +218,13 @@ func (w *flowWorld) expectCancelled(ref flow.Ref[string], ofCancel error, result
 	w.expectRows(ref, "stock", "-stock")
 }
 
+// The flow takes its signal. To end with an unread one, it would read its history a second time, which hides a stale first read.
 func raceCancelWithEnd(w *flowWorld) {
 	code := func(pause func()) flowCode {
 		return flowCode{order: func(f *flow.Run, _ string) (string, error) {
+			if _, err := otherSignal.Await(f, "other", 0); err != nil {
+				return "", err
+			}
 			err := reserve(f, w.store)
 			pause()
 			return "done", err

@@ -257,6 +257,9 @@ var excusedDamages = []string{
 	`\.WakeOccurrence\.LeaseUntil`,
 	`\.ObserveOccurrences\..*GivenUpAt`,
 
+	// A server sets this in requests. No store returns it.
+	`\.Lease\.WithoutFlows `,
+
 	// See isOutsideTheModel.
 	`\.FailingSince\b`,
 

@@ -35,7 +35,8 @@ var flowMutants = []mutant{
 	{"does not lock jobs", inFlowRaces + " flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
 	{"reads a history before it has the lock", inFlowRaces, fault{driver: &driverFault{readsEarly: true}}},
 	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
-	{"deletes no entry of a history", "flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go", losingReceipts(driver.Delete)},
+	{"deletes no entry of a history", "flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go flows/operators_list_and_dismiss_unread_signals", losingReceipts(driver.Delete)},
+	{"inserts no entry of a history", "flows/operators_are_warned_of_an_old_key", losingReceipts(driver.Insert)},
 	{"does not hear that a flow has ended", "flows/another_process_waits_for_the_end", fault{driver: &driverFault{isDeaf: true}}},
 	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction flows/a_flow_cancels_itself_together_with_its_rows", fault{
 		atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) (own error) {
@@ -55,7 +56,7 @@ var flowMutants = []mutant{
 		})
 		return claimed, err
 	})},
-	{"ignores the order key of a flow", "flows/an_order_key_is_kept_while_held_and_undoing", eachRecord(func(r *occurrence.Record) { r.OrderKey = "" })},
+	{"ignores the order key of a flow", "flows/an_order_key_is_kept_while_held_and_undoing flows/a_cycle_of_order_keys_is_reported_until_a_cancellation", eachRecord(func(r *occurrence.Record) { r.OrderKey = "" })},
 	{"shows a held flow as quarantined", inHeldFlows, shows(func(o *occurrence.Occurrence) {
 		if !o.HeldSince.IsZero() {
 			o.State = occurrence.Quarantined

@@ -20,8 +20,9 @@ func TestPruningWithTwoPolicies(t *testing.T) {
 	db, err := open(ctx, suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
+	now := time.Now()
 	deliver := func(id string, age time.Duration) error {
-		m := once.Message{Handler: "h", ID: id, PublishedAt: time.Now().Add(-age)}
+		m := once.Message{Handler: "h", ID: id, PublishedAt: now.Add(-age)}
 		_, err := once.Do(ctx, db, m, func(context.Context, *postgres.Tx) (int, error) { return 1, nil })
 		return err
 	}
