@@ -28,8 +28,8 @@ type ChildOption[T any] func(*settings)
 // The options without an argument.
 var (
 	// Irreversible is for a step that can't be taken back, such as shipping. Once it has succeeded, nothing is undone: it is too late
-	// to cancel the flow, and a final error of its handler holds it. A child's steps don't bind its parent, but a whole
-	// child can be irreversible: it is not cancelled, and counts once it has completed.
+	// to cancel the flow, and a final error of its handler holds it. A child's steps don't bind its parent, but a whole child can be
+	// irreversible.
 	Irreversible Option = func(s *settings) { s.isIrreversible = true }
 
 	// Optional is for a step that the flow can do without. If it uses up its attempts, its outcome is [ErrAttemptsUsedUp]. A [Step]

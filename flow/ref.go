@@ -87,9 +87,9 @@ func (r Ref[Out]) resultOf(end flowstore.End) (Out, error) {
 	return result, nil
 }
 
-// Cancel makes the flow undo its steps and end with [ErrCancelled]. db can be a transaction, also that of the flow's own [Tx]. The
-// handler does not see it. A [Call] in doubt, or a begun [Step] that has an undo or is irreversible, gets its outcome first. If an
-// irreversible step succeeds, the flow goes on.
+// Cancel makes the flow undo its steps and end with [ErrCancelled]. db can be a transaction, also that of the flow's own [Tx]. A
+// [Call] in doubt, or a begun [Step] that has an undo or is irreversible, gets its outcome first. If an irreversible step succeeds, the
+// flow goes on.
 //
 // You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step, and
 // an [*UnknownError] if there is no such flow.

@@ -22,8 +22,7 @@ type Signal[T any] struct {
 func NewSignal[T any](name string) Signal[T] { return Signal[T]{name: name} }
 
 // MayBeLeftUnread returns the same kind of signal, declared as one that a flow need not take, such as a parcel's position. Without
-// that, a flow that ends with unread signals is logged, and is listed for an operator. The declaration is stored with each signal, so
-// the sender's counts.
+// that, a flow that ends with unread signals is logged, and is listed for an operator.
 //
 //	var Moved = flow.NewSignal[Position]("moved").MayBeLeftUnread()
 func (g Signal[T]) MayBeLeftUnread() Signal[T] {
@@ -82,12 +81,8 @@ func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) 
 }
 
 // AwaitOnly is [Signal.Await] for a signal that the flow takes only once, such as a payment or a decision. It closes the signal: from
-// the moment that the wait has one to take, and from its deadline by the store's clock, senders get a [*TooLateError]. So a signal that
-// is accepted while the flow waits is always taken, unless the flow is cancelled. Of those that were accepted before the wait began, it
-// takes the oldest, and the others stay unread.
-//
-// A further wait for a closed signal holds the flow. You can change an Await into an AwaitOnly while flows are running: each of them
-// closes the signal in its next run.
+// the moment that the wait has one to take, and from its deadline by the store's clock, senders get a [*TooLateError]. A further wait
+// for a closed signal holds the flow.
 func (g Signal[T]) AwaitOnly(f *Run, name string, timeout time.Duration) (T, error) {
 	return g.await(f, name, timeout, true)
 }

@@ -22,9 +22,8 @@ import (
 //   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
 //
 // A call in doubt is not made again. The flow waits, and asks lookUp at once and then at growing intervals. If that finds the call, its
-// result counts. If it finds none, that is believed once the request can't be under way any more, after a minute at least: see
-// [LookUpLag]. If lookUp is
-// nil or keeps failing, an operator says whether the call has happened.
+// result counts. If it finds none, that is believed once the request can't be under way any more: see [LookUpLag]. If lookUp is nil or
+// keeps failing, an operator says whether the call has happened.
 func Call[T any](f *Run, name string,
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),

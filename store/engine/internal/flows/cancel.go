@@ -26,16 +26,7 @@ func (s *flowStore) Cancel(ctx context.Context, req flowstore.Cancel) error {
 		return err
 	}
 	if s.handle.Joined && op.isAccepted {
-		s.handle.CancelledFlows.Store(op.job, req.Cancellation)
-	}
-	return nil
-}
-
-// ownCancellation returns the cancellation of a flow that the handle's transaction has accepted, or nil.
-func (s *flowStore) ownCancellation(job string) *flowstore.Cancellation {
-	stored, _ := s.handle.CancelledFlows.Load(job)
-	if own, found := stored.(flowstore.Cancellation); found {
-		return &own
+		s.own.add(op.job, req.Cancellation)
 	}
 	return nil
 }

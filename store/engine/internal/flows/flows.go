@@ -27,6 +27,7 @@ type flowStore struct {
 	ends     *Ends
 	submit   Submit
 	reporter *Reporter
+	own      *OwnCancels
 }
 
 // A Submit has [Execute] carry out a request in the next transaction of the queues, and returns its verdict after the commit. So the
@@ -36,8 +37,8 @@ type Submit func(ctx context.Context, scope countersign.Scope, job string, r Req
 // New returns the flows of a handle. If it were inlined, its callers would compile the tables of a batch again.
 //
 //go:noinline
-func New(h *txn.Handle, ends *Ends, reporter *Reporter, submit Submit) flowstore.Store {
-	return &flowStore{handle: h, ends: ends, reporter: reporter, submit: submit}
+func New(h *txn.Handle, ends *Ends, reporter *Reporter, own *OwnCancels, submit Submit) flowstore.Store {
+	return &flowStore{handle: h, ends: ends, reporter: reporter, own: own, submit: submit}
 }
 
 // An operation is what a request does in a [batch].

@@ -21,7 +21,7 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if err := txn.CheckCall(ctx, false, nil); err != nil {
 		return flowstore.Updated{}, err
 	}
-	u := &update{Update: req, ownCancel: s.ownCancellation(req.Lease.ID)}
+	u := &update{Update: req, ownCancel: s.own.find(req.Lease.ID)}
 	r := &request{operation: u, scope: req.Flow.Scope, job: req.Lease.ID}
 	if req.Step != nil && req.Step.Outcome != nil {
 		r.bytes += len(req.Step.Outcome.Result)

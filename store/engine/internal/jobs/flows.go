@@ -34,7 +34,7 @@ func refuseFlows(rule func(queuerules.Item, occurrence.Settings, time.Time) (que
 
 // Flows returns the flows in the queues.
 func Flows(q *Queues) flowstore.Store {
-	return flows.New(q.handle, &q.cache.flowEnds, &q.unread, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {
+	return flows.New(q.handle, &q.cache.flowEnds, &q.unread, &q.ownCancels, func(ctx context.Context, scope countersign.Scope, job string, r flows.Request) error {
 		return q.batcher.Execute(ctx, &queueRequest{scope: scope, op: "flow", id: schema.IDOf(job), flow: r})
 	})
 }

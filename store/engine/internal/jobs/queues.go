@@ -34,6 +34,7 @@ type Queues struct {
 	scheduler  schedules.Scheduler
 	workers    *workers // nil in a user's transaction
 	unread     flows.Reporter
+	ownCancels flows.OwnCancels
 
 	rows        *txn.RowCache
 	uncommitted *Cache // the triggers that a user's transaction has read; nil outside of one

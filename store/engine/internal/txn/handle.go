@@ -26,8 +26,6 @@ type Handle struct {
 	Settlement *countersign.Settlement
 	// Changed wakes those in this process who wait for the notice. In a joined transaction it does so after the commit.
 	Changed func(notice string)
-	// CancelledFlows has the cancellations that a joined transaction has accepted, by the id of the flow's job: see package flows.
-	CancelledFlows sync.Map
 
 	// These are the options of package engine with the same names.
 	BusyTimeout time.Duration
