@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/engine"
@@ -175,6 +176,32 @@ func TestEndWithoutAWorkerIsReportedAfterItsCommit(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, b.counted, 2)
 	require.Empty(t, b.violations())
+}
+
+func TestEndThatASavepointRollsBackIsNotReported(t *testing.T) {
+	b := newBilling(t)
+	in := func(ctx context.Context, tx *memory.Tx, id string, handle func(ctx context.Context) error) error {
+		m := once.Message{Handler: "cancel", ID: id, PublishedNow: true}
+		_, err := once.In(ctx, tx, m, func(ctx context.Context) (string, error) { return "", handle(ctx) })
+		return err
+	}
+	for _, id := range []string{"before", "failed", "inner", "answered", "after"} {
+		b.start(id, "book")
+	}
+	err := b.db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
+		cancel := func(ctx context.Context, id string) error { return billFlow.Ref(id).Cancel(ctx, tx, "") }
+		require.NoError(t, cancel(ctx, "before"))
+		require.Error(t, in(ctx, tx, "failed", func(ctx context.Context) error {
+			require.NoError(t, cancel(ctx, "failed"))
+			require.NoError(t, in(ctx, tx, "inner", func(ctx context.Context) error { return cancel(ctx, "inner") }))
+			return errors.New("down")
+		}))
+		require.NoError(t, in(ctx, tx, "answered", func(ctx context.Context) error { return cancel(ctx, "answered") }))
+		return cancel(ctx, "after")
+	})
+	require.NoError(t, err)
+	require.ElementsMatch(t, []string{"before", "answered", "after"}, b.listed())
+	require.Equal(t, []string{billOf("before").Job(), billOf("answered").Job(), billOf("after").Job()}, b.counted)
 }
 
 func TestDismissalKeepsTheSignals(t *testing.T) {

@@ -55,6 +55,13 @@ func (s *Stack) Push(ctx context.Context) (context.Context, *Frame) {
 	return context.WithValue(ctx, s, s.top), s.top
 }
 
+// Top returns the innermost call that is under way, or nil. What the transaction writes now is rolled back with that call.
+func (s *Stack) Top() *Frame {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.top
+}
+
 // Pop ends the call.
 func (f *Frame) Pop() {
 	f.stack.mu.Lock()
@@ -70,12 +77,12 @@ func (f *Frame) Savepoint(ctx context.Context) (context.Context, driver.Savepoin
 // NoteRollback says that the frame's savepoint is rolled back.
 func (f *Frame) NoteRollback() { f.isUndone.Store(true) }
 
+// IsUndone reports whether what the call's handler has written is rolled back, by its own savepoint or by an outer one. f can be nil.
+func (f *Frame) IsUndone() bool {
+	return f != nil && (f.isUndone.Load() || f.parent.IsUndone())
+}
+
 // IsCommitted reports whether what the call has left in the transaction is known to be committed.
 func (f *Frame) IsCommitted() bool {
-	for outer := f.parent; outer != nil; outer = outer.parent {
-		if outer.isUndone.Load() {
-			return false
-		}
-	}
-	return f.stack.settlement.Settled()
+	return !f.parent.IsUndone() && f.stack.settlement.Settled()
 }

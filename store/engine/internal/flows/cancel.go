@@ -26,7 +26,7 @@ func (s *flowStore) Cancel(ctx context.Context, req flowstore.Cancel) error {
 		return err
 	}
 	if s.handle.Joined && op.isAccepted {
-		s.own.add(op.job, req.Cancellation)
+		s.own.add(op.job, ownCancel{req.Cancellation, s.handle.Port.Savepoints().Top()})
 	}
 	return nil
 }

@@ -4,28 +4,34 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // OwnCancels has what a joined transaction must know to let a Tx step cancel its own flow. The zero value is ready for use.
 type OwnCancels struct {
 	mu       sync.Mutex
-	accepted map[string]flowstore.Cancellation // by the id of the flow's job
+	accepted map[string]ownCancel // by the id of the flow's job
 }
 
-func (o *OwnCancels) add(job string, c flowstore.Cancellation) {
+type ownCancel struct {
+	flowstore.Cancellation
+	frame *savepoint.Frame // of the once.In that has asked for it, or nil
+}
+
+func (o *OwnCancels) add(job string, c ownCancel) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	txn.Put(&o.accepted, job, c)
 }
 
-// find returns the cancellation of a flow that the transaction has accepted, or nil.
+// find returns the cancellation of a flow that the transaction has accepted and not rolled back, or nil.
 func (o *OwnCancels) find(job string) *flowstore.Cancellation {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	own, found := o.accepted[job]
-	if !found {
+	if !found || own.frame.IsUndone() {
 		return nil
 	}
-	return &own
+	return &own.Cancellation
 }

@@ -3,10 +3,12 @@ package flows
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/internal/telemetry"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -17,6 +19,8 @@ type Report struct {
 	job      queuerules.Item
 	signals  []string // the name of each one
 	isLogged bool     // by the flow's worker
+
+	frame *savepoint.Frame // of the once.In in which the flow has ended, or nil
 }
 
 // A Reporter logs and counts the reports of one handle, once they are committed. The zero value is ready for use.
@@ -34,9 +38,13 @@ func (r *Reporter) Add(ctx context.Context, h *txn.Handle, reports []Report) {
 		publish(ctx, h, reports)
 		return
 	}
+	frame := h.Port.Savepoints().Top()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pending = append(r.pending, reports...)
+	for _, report := range reports {
+		report.frame = frame
+		r.pending = append(r.pending, report)
+	}
 }
 
 // Flush follows the commit of a user's transaction.
@@ -45,6 +53,7 @@ func (r *Reporter) Flush(h *txn.Handle) {
 	reports := r.pending
 	r.pending = nil
 	r.mu.Unlock()
+	reports = slices.DeleteFunc(reports, func(report Report) bool { return report.frame.IsUndone() })
 	publish(context.Background(), h, reports)
 }
 
