@@ -205,6 +205,25 @@ func TestTxThatCancelsItsOwnFlowRunsOnceAndIsUndone(t *testing.T) {
 	require.Equal(t, "fraud", w.job().CancelledBy.Reason)
 }
 
+func TestIrreversibleTxCannotCancelItsOwnFlow(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	other, err := part.Start(t.Context(), w.db, "", nil)
+	require.NoError(t, err)
+	var refusal error
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Tx(f, w.db, "ship", func(ctx context.Context, tx *memory.Tx) (string, error) {
+			refusal = ref.Cancel(ctx, tx, "fraud")
+			return "shipped", other.Cancel(ctx, tx, "")
+		}, flow.Irreversible)
+	}))
+	require.ErrorAs(t, refusal, new(*flow.TooLateError))
+	require.ErrorContains(t, refusal, "return a final error")
+	w.requireResult("shipped")
+	_, _, err = other.Result(t.Context(), w.db)
+	require.ErrorIs(t, err, flow.ErrCancelled)
+}
+
 func TestCancellationEndsAnIrreversibleChildThatWaitsForItsOrderKey(t *testing.T) {
 	w := newWorld(t)
 	_, err := part.Start(t.Context(), w.db, "first", &occurrence.RecordOptions{OrderKey: "account"})

@@ -84,6 +84,9 @@ func attemptTx[T any, X interface {
 				return err
 			}
 		}
+		if open.IsIrreversible || request.IsIrreversible {
+			store.Flows().BeginIrreversible(job.ID)
+		}
 		report.hasBegun = true
 		result, err := intercept(f, function, func() (T, error) { return do(ctx, tx) })
 		if err != nil {

@@ -30,6 +30,10 @@ type Store interface {
 	// Cancel asks a flow to undo its steps. One that has never run ends at once.
 	Cancel(ctx context.Context, req Cancel) error
 
+	// BeginIrreversible tells a transaction that it will commit an [Update] after which a flow can't be undone. Its Cancel then says
+	// that it is too late for that flow. It writes nothing.
+	BeginIrreversible(job string)
+
 	// GiveOutcome ends an open step or undo for an operator, and wakes the flow.
 	GiveOutcome(ctx context.Context, req GiveOutcome) error
 

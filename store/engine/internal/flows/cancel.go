@@ -22,6 +22,7 @@ func (s *flowStore) Cancel(ctx context.Context, req flowstore.Cancel) error {
 		return err
 	}
 	op := &cancel{Cancel: req, job: req.Flow.Job()}
+	op.isInIrreversibleTx = s.own.isIrreversible(op.job)
 	if err := s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job}); err != nil {
 		return err
 	}
@@ -39,7 +40,8 @@ func (f *openFlow) isCancelledByOthers(own *flowstore.Cancellation) bool {
 
 type cancel struct {
 	flowstore.Cancel
-	job string
+	job                string
+	isInIrreversibleTx bool // of the same flow, whose commit would drop the cancellation
 
 	isAccepted bool // and it is the first
 }
@@ -67,6 +69,9 @@ func (c *cancel) decide(b *batch) error {
 	}
 	if f.hasIrreversibleCall() {
 		return tooLate(c.Flow, reasonIrreversible)
+	}
+	if c.isInIrreversibleTx {
+		return tooLate(c.Flow, "this transaction is that of a step after which nothing is undone; to undo the flow, return a final error from its irreversible step")
 	}
 	b.cancel(f, c.Cancellation)
 	c.isAccepted = true

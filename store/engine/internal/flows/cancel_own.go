@@ -10,8 +10,9 @@ import (
 
 // OwnCancels has what a joined transaction must know to let a Tx step cancel its own flow. The zero value is ready for use.
 type OwnCancels struct {
-	mu       sync.Mutex
-	accepted map[string]ownCancel // by the id of the flow's job
+	mu           sync.Mutex
+	accepted     map[string]ownCancel // by the id of the flow's job
+	irreversible string               // the job of the flow that the transaction takes past its point of no return, or empty
 }
 
 type ownCancel struct {
@@ -34,4 +35,17 @@ func (o *OwnCancels) find(job string) *flowstore.Cancellation {
 		return nil
 	}
 	return &own.Cancellation
+}
+
+// BeginIrreversible implements [flowstore.Store].
+func (s *flowStore) BeginIrreversible(job string) {
+	s.own.mu.Lock()
+	defer s.own.mu.Unlock()
+	s.own.irreversible = job
+}
+
+func (o *OwnCancels) isIrreversible(job string) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.irreversible == job
 }
