@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,6 +56,10 @@ func TestWaitEndsWithItsContextAndIsRefusedInATransaction(t *testing.T) {
 		require.ErrorAs(t, err, new(*store.NotTakenError))
 		const text = `flow: "checkout" with id "order" has not ended while Wait was waiting: context deadline exceeded`
 		require.EqualError(t, err, text)
+		require.ErrorIs(t, err, countersign.ErrRetryable)
+		for cause := err; cause != nil; cause = errors.Unwrap(cause) {
+			require.NotContains(t, cause.Error(), "database")
+		}
 		_, err = ref.Wait(ctx, w.db)
 		require.EqualError(t, err, text)
 

@@ -33,19 +33,25 @@ func (w *Wait) Look(ctx context.Context, look func() error) error {
 	return err
 }
 
-// StillPending gives err the text of a wait that has run out of time, if err is the end of ctx. It matches all that err does.
+// StillPending gives err the text of a wait that has run out of time, if err is the end of ctx. It matches all that err does,
+// but unwraps to the context's error, so that a log of the whole chain does not blame the store either.
 func StillPending(ctx context.Context, pending string, err error) error {
 	if err == nil || ctx == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
 	}
-	return &pendingError{text: fmt.Sprintf("%s: %v", pending, countersign.ContextError(ctx)), err: err}
+	return &pendingError{pending: pending, ended: countersign.ContextError(ctx), ofStore: err}
 }
 
 type pendingError struct {
-	text string
-	err  error
+	pending string
+	ended   error // of the context
+	ofStore error // programs test for its kind and its type
 }
 
-func (e *pendingError) Error() string { return e.text }
+func (e *pendingError) Error() string { return fmt.Sprintf("%s: %v", e.pending, e.ended) }
 
-func (e *pendingError) Unwrap() error { return e.err }
+func (e *pendingError) Unwrap() error { return e.ended }
+
+func (e *pendingError) Is(target error) bool { return errors.Is(e.ofStore, target) }
+
+func (e *pendingError) As(target any) bool { return errors.As(e.ofStore, target) }
