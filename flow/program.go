@@ -96,7 +96,7 @@ func (f *Run) settle() error {
 	v.Taken = len(f.taken)
 	update := flowstore.Update{Flow: f.ref, Lease: live.job.Lease, IsIrreversible: f.isIrreversible, Step: v.step, Length: v.length, Release: &v.Release}
 	if v.End == nil && !v.IsHeld { // the code matches the history
-		update.Closings = closingsOf(f.adopted)
+		update.Closings = f.changedClosings()
 	}
 	live.attempt.Host().SettleWith(func(ctx context.Context) error {
 		if v.doubt != nil {

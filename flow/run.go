@@ -38,14 +38,14 @@ type Run struct {
 	live *liveRun // nil in a check
 
 	// The running step owns these fields, and after the handler the run itself. There is never more than one such owner.
-	head    flowstore.Head
-	now     time.Time                  // of the store, before the history was read; zero if it was not
-	stored  map[string]*flowstore.Step // with the undos
-	count   int                        // of the stored steps, without the undos
-	signals []flowstore.Signal         // those of the history
-	taken   map[int]bool               // the positions of the signals that an Await has taken
-	closing map[string]string          // by the name of a signal, the step that closes it: see [Signal.AwaitOnly]
-	adopted []flowstore.Step           // closing waits that the history has as plain ones
+	head     flowstore.Head
+	now      time.Time                  // of the store, before the history was read; zero if it was not
+	stored   map[string]*flowstore.Step // with the undos
+	count    int                        // of the stored steps, without the undos
+	signals  []flowstore.Signal         // those of the history
+	taken    map[int]bool               // the positions of the signals that an Await has taken
+	closing  map[string]string          // by the name of a signal, the step that closes it: see [Signal.AwaitOnly]
+	reclosed map[string]bool            // the signals that the code closes with another step than the history does, or with none
 	replay
 
 	recovered map[string]bool // the steps that were put off by a panic from which the handler has recovered
@@ -76,12 +76,17 @@ type replay struct {
 	removed map[string]bool // the stored steps that the handler has passed over
 	undos   []pendingUndo
 
+	noLongerCloses map[string]bool // the waits that close their signals in the history, and not in the code
+
 	displaced map[string]string // the steps of children that were asked for with another input, by the hash of the stored one
 	foresight foresight         // only in a check
 }
 
 func newReplay() replay {
-	return replay{used: map[string]bool{}, removed: map[string]bool{}, displaced: map[string]string{}, foresight: foresight{compared: map[string]bool{}}}
+	return replay{
+		used: map[string]bool{}, removed: map[string]bool{}, noLongerCloses: map[string]bool{}, displaced: map[string]string{},
+		foresight: foresight{compared: map[string]bool{}},
+	}
 }
 
 // A liveRun is what a run has if a worker has claimed its flow.
@@ -116,7 +121,8 @@ func (f *Run) Scope() countersign.Scope { return f.ref.Scope }
 func (p *program) newRun(ref flowstore.Ref) *Run {
 	return &Run{
 		program: p, ref: ref, replay: newReplay(),
-		stored: map[string]*flowstore.Step{}, taken: map[int]bool{}, closing: map[string]string{}, recovered: map[string]bool{},
+		stored: map[string]*flowstore.Step{}, taken: map[int]bool{}, closing: map[string]string{}, reclosed: map[string]bool{},
+		recovered: map[string]bool{},
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -120,15 +122,25 @@ func (g Signal[T]) await(f *Run, name string, timeout time.Duration, closes bool
 }
 
 // noteClosing decides whether a wait closes its signal, and holds the flow if another one has closed it.
+//
+// A wait that the code has changed into an Await keeps its signal closed until a further one needs it. That change alone can be the
+// old code of a deployment that is under way.
 func (s *step) noteClosing(closes bool) error {
 	f := s.run
 	closer := f.closing[s.Of]
+	if closer != s.Name && f.noLongerCloses[closer] {
+		closer = ""
+		delete(f.closing, s.Of)
+		f.reclosed[s.Of] = true
+	}
 	isFirst := closer == "" || closer == s.Name
 	switch {
 	case isFirst && !closes && !s.IsClosing:
 		return nil
+	case isFirst && !closes:
+		f.noLongerCloses[s.Name] = true
 	case isFirst && s.Outcome != nil && !s.IsClosing: // it was made by an Await
-		f.adopted = append(f.adopted, s.Step)
+		f.reclosed[s.Of] = true
 	case isFirst:
 	case s.Outcome != nil:
 		return nil
@@ -137,7 +149,7 @@ func (s *step) noteClosing(closes bool) error {
 		if err := s.admitForward(); err != nil {
 			return err
 		}
-		const text = "%s waits for signal %.80q, which step %.80q has closed: use Await for a signal that can come again, or put the item's id into the signal's name"
+		const text = "%s waits for signal %.80q, which step %.80q has closed: if the signal can come again, use Await instead of AwaitOnly in that step"
 		return f.holdForCode(text, s, s.Of, closer)
 	}
 	s.IsClosing = true
@@ -145,9 +157,14 @@ func (s *step) noteClosing(closes bool) error {
 	return nil
 }
 
-func closingsOf(steps []flowstore.Step) (closings []flowstore.Closing) {
-	for _, step := range steps {
-		closings = append(closings, flowstore.Closing{Signal: step.Of, Step: step.Name})
+// changedClosings returns what the run has changed about closed signals, beyond the steps that it writes.
+func (f *Run) changedClosings() (closings []flowstore.Closing) {
+	for _, signal := range slices.Sorted(maps.Keys(f.reclosed)) {
+		closing := flowstore.Closing{Signal: signal}
+		if closer := f.stored[f.closing[signal]]; closer != nil { // a new wait closes the signal when it is written
+			closing.Step = closer.Name
+		}
+		closings = append(closings, closing)
 	}
 	return closings
 }

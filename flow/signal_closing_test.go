@@ -3,6 +3,7 @@ package flow_test
 import (
 	"context"
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
 )
@@ -138,6 +140,76 @@ func TestFurtherWaitForAClosedSignalHoldsTheFlow(t *testing.T) {
 		w.work(worker, day)
 		w.requireHeld(`step "second" waits for signal "settled", which step "first" has closed`)
 	}
+}
+
+// awaitEach is code that takes a signal with each of the waits, and joins them.
+func awaitEach(waits ...awaitFunc) handler {
+	return func(f *flow.Run, _ string) (all string, _ error) {
+		for i, await := range waits {
+			value, err := await(f, strconv.Itoa(i), 0)
+			if err != nil {
+				return "", err
+			}
+			all += value
+		}
+		return all, flow.Sleep(f, "pause", day)
+	}
+}
+
+func TestAwaitResumesAFlowThatIsHeldForAClosedSignal(t *testing.T) {
+	for name, test := range map[string]struct {
+		early, late []string // are sent before the hold, and after the repair
+		endsClosed  bool
+	}{
+		"and waits":                     {early: []string{"a"}, late: []string{"b", "c"}},
+		"and takes what is left":        {early: []string{"a", "b", "c"}},
+		"and waits for a closing wait":  {early: []string{"a"}, late: []string{"b", "c"}, endsClosed: true},
+		"and closes it in the same run": {early: []string{"a", "b", "c"}, endsClosed: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			for _, value := range test.early {
+				require.NoError(t, w.send(value))
+			}
+			w.work(w.deploy(awaitEach(settled.AwaitOnly, settled.AwaitOnly, settled.AwaitOnly)))
+			w.requireHeld("use Await")
+
+			last := settled.Await
+			if test.endsClosed {
+				last = settled.AwaitOnly
+			}
+			repaired := w.deploy(awaitEach(settled.Await, settled.Await, last))
+			held, err := flow.Check(t.Context(), repaired)
+			require.NoError(t, err)
+			require.Empty(t, held)
+			w.work(repaired, time.Hour)
+			for _, value := range test.late {
+				require.NoError(t, w.send(value))
+				w.work(repaired)
+			}
+			if test.endsClosed {
+				w.requireTooLate("d", `step "2" has got one already`)
+			} else {
+				require.NoError(t, w.send("d"))
+			}
+			violations, err := engine.Verify(t.Context(), w.db.Store, nil)
+			require.NoError(t, err)
+			require.Empty(t, violations)
+			w.work(repaired, day)
+			w.requireResult("abc")
+		})
+	}
+}
+
+// While AwaitOnly is being deployed, some workers still have the code with Await.
+func TestAwaitKeepsASignalClosedThatNoFurtherStepWaitsFor(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(awaitAndSleep(settled.AwaitOnly)))
+	require.NoError(t, w.send("first"))
+	w.work(w.deploy(awaitAndSleep(settled.Await)))
+	w.requireTooLate("second", "has got one already")
 }
 
 func TestWaitTakesThePlaceOfARemovedClosingWait(t *testing.T) {

@@ -127,7 +127,7 @@ type Update struct {
 	// Start is the child of the step.
 	Start *Start
 
-	// Closings are those of stored steps that have their outcomes. A Step that is closing needs none.
+	// Closings are those of stored steps, and those that open a signal again. A Step that is closing needs none, and overrules them.
 	Closings []Closing
 
 	// Undo begins the undoing, unless that has begun. An accepted cancellation takes its place.

@@ -109,7 +109,7 @@ func checkClosings(h flowstore.History) string {
 		}
 	}
 	for _, closing := range h.Closings {
-		if !isClosing[closing] {
+		if closing.Step != "" && !isClosing[closing] {
 			return fmt.Sprintf("signal %q is closed by step %q, which does not wait for it", closing.Signal, closing.Step)
 		}
 	}
