@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -220,6 +221,69 @@ func TestFinalErrorOfAnAttemptThatWasCutOffIsNotBelieved(t *testing.T) {
 				}))
 				w.requireResult("card")
 			})
+		})
+	}
+}
+
+func TestStepInsideACallHoldsTheFlowWithoutUsingAnAttempt(t *testing.T) {
+	for name, isUndo := range map[string]bool{"in its function": false, "in its undo": true} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			isFixed := false
+			worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+				book := func(ctx context.Context, key, what string, nests bool) (string, error) {
+					if nests && !isFixed {
+						return "", w.charge(f, "fee")
+					}
+					return w.book(what)(ctx, key)
+				}
+				undo := flow.Undo(func(ctx context.Context, key, _ string) error {
+					_, err := book(ctx, key, "-card", isUndo)
+					return err
+				}, func(context.Context, string) (bool, error) { return false, nil })
+				charge := func(ctx context.Context, key string) (string, error) { return book(ctx, key, "card", !isUndo) }
+				_, _ = flow.Call(f, "card", charge, w.find, undo, flow.Attempts(1))
+				return "", errDeclined
+			})
+			for _, pause := range slices.Concat(times(5, time.Second), times(10, time.Hour)) {
+				w.work(worker, pause)
+				w.requireHeld(`step "fee" begins`, "nest")
+			}
+
+			isFixed = true
+			w.work(worker, times(2, time.Hour)...)
+			w.requireFailure(errDeclined)
+			w.requireBooked("card", "-card")
+		})
+	}
+}
+
+func TestUndoThatHadItsEffectBeforeANestedStepIsNotMadeAgain(t *testing.T) {
+	for name, hasLookUp := range map[string]bool{"with a look-up": true, "without one": false} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			var lookUp func(context.Context, string) (bool, error)
+			if hasLookUp {
+				lookUp = func(context.Context, string) (bool, error) { return true, nil }
+			}
+			worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+				_, _ = flow.Call(f, "card", w.book("card"), w.find, flow.Undo(func(ctx context.Context, key, what string) error {
+					_ = w.takeBack(ctx, key, what)
+					return w.charge(f, "fee")
+				}, lookUp))
+				return "", errDeclined
+			})
+			w.work(worker)
+			w.requireHeld("nest")
+			w.work(worker, times(3, time.Hour)...)
+			w.requireBooked("card", "-card")
+			if hasLookUp {
+				w.requireFailure(errDeclined)
+			} else {
+				w.requireHeld("nest", "an operator must decide")
+			}
 		})
 	}
 }

@@ -216,6 +216,7 @@ func (s *step) withOutcome(outcome flowstore.Outcome) flowstore.Step {
 	done := s.Step
 	done.Outcome = &outcome
 	done.LastError = ""
+	done.Mistake = ""
 	done.Misfit = 0
 	return done
 }

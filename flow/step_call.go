@@ -113,6 +113,10 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	if err == nil {
 		return noteResult(s, result)
 	}
+	if f.hasNestedStep() && !wasInDoubt { // the function can have had its effect first, so later runs must settle the doubt
+		s.Mistake = f.suspension().Error
+		return s.suspend(verdict{})
+	}
 	if halt := f.live.attempt.Halted(); halt.Err != nil {
 		return s.noteHalt(halt)
 	}
@@ -124,6 +128,8 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		return s.fail(final)
 	case errors.Is(err, errNotAllowed), IsFinal(err): // an operator has decided since the history was read
 		return f.suspend(verdict{})
+	case s.Mistake != "": // it had no effect, and only the next attempt can show whether the code was repaired
+		return f.suspend(hold("%s", s.Mistake))
 	}
 	return s.fail(err)
 }
@@ -163,6 +169,7 @@ func (s *step) recordCall() error {
 	stored := s.run.stored[s.Name]
 	if !s.IsInDoubt() {
 		s.Doubt = ""
+		s.Mistake = ""
 		return s.store(true)
 	}
 	if stored.HasUndo == s.HasUndo && stored.IsIrreversible == s.IsIrreversible {
@@ -232,6 +239,8 @@ func (s *step) noteHalt(halt jobstep.Halt) error {
 	f := s.run
 	_, isMistake := errors.AsType[*occurrence.StepError](halt.Err)
 	switch {
+	case halt.Reason == jobstep.InDoubt && s.Mistake != "":
+		return f.suspend(hold("%s. That attempt may have had its effect: %s", s.Mistake, textOf(halt.Err)))
 	case halt.Reason == jobstep.InDoubt:
 		return f.suspend(verdict{doubt: halt.Wait, Release: flowstore.Release{Error: textOf(halt.Err)}})
 	case halt.Reason == jobstep.Stopping:

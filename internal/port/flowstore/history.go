@@ -152,6 +152,8 @@ type Step struct {
 	IsContended bool `json:"contended,omitzero"`
 	// Doubt says why a look-up that finds nothing can't rule a Call out. It is empty if it can.
 	Doubt string `json:"doubt,omitzero"`
+	// Mistake is the reason of the hold after a step has begun inside the last attempt of a Call. That attempt does not count.
+	Mistake string `json:"mistake,omitzero"`
 	// Misfit is the position of a signal that an open Await can't read. An operator's outcome takes its place.
 	Misfit int `json:"misfit,omitzero"`
 
