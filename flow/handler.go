@@ -23,6 +23,7 @@ type returned struct {
 	failure *flowstore.Failure
 	fault   string // a clause about a handler that has neither
 
+	plainError  error     // that it has returned, or nil
 	site        []uintptr // of the panic that has ended it, or nil: see [panicSite]
 	isAbandoned bool
 }
@@ -32,13 +33,14 @@ func (f *Run) callHandler(input []byte) returned {
 	f.activeAt = time.Now()
 	ended := make(chan returned, 1)
 	go func() {
+		f.goroutine.Store(thisGoroutine())
 		r := returned{fault: "its handler has ended its goroutine"}
 		defer func() {
 			if p := recover(); p != nil {
 				r = returned{fault: fmt.Sprintf("its handler has panicked: %v\n%s", p, debug.Stack())}
 			}
 			if r.fault != "" {
-				r.site = panicSite()
+				r.site = panicSite(callers())
 			}
 			ended <- r
 		}()
@@ -56,7 +58,8 @@ func classify(result []byte, err error) returned {
 	case IsFinal(err):
 		return returned{failure: failureOf(err)}
 	}
-	return returned{fault: fmt.Sprintf("its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %v", err)}
+	const text = "its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %v"
+	return returned{fault: fmt.Sprintf(text, err), plainError: err}
 }
 
 // awaitHandler gives up on a handler that takes as long between two steps as a step may take.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -48,7 +49,8 @@ type Run struct {
 	reclosed map[string]bool            // the signals that the code closes with another step than the history does, or with none
 	replay
 
-	recovered map[string]bool // the steps that were put off by a panic from which the handler has recovered
+	recovered map[string]bool           // the steps that were put off by a panic from which the handler has recovered
+	goroutine atomic.Pointer[goroutine] // of the handler
 
 	isIrreversible bool // an irreversible step has succeeded
 	sawCancel      bool

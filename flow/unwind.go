@@ -1,51 +1,113 @@
 package flow
 
 import (
+	"bytes"
+	"errors"
+	"fmt"
 	"runtime"
 	"slices"
+	"strings"
 )
 
 // This file is about steps in deferred functions.
 //
 // A step that began during a panic would change the history because of a bug, and the repaired code would not match it. But a deferred
 // function that has recovered looks the same: the panic stays on the stack until the function returns. So the step is put off, which
-// suspends the run. If the handler then ends with that panic, the flow is held. Otherwise the handler is called again, and may make
-// this step.
+// suspends the run. If the handler then ends with that panic, or with a plain error of its own, the flow is held. Otherwise the handler
+// is called again, and may make this step. That includes a handler that ends with a later panic, which the missing result can cause.
 //
 // All that is said of a panic also holds for [runtime.Goexit].
 
 // A putOff is a step that was asked for during a panic.
 type putOff struct {
 	step string
-	site []uintptr // see [panicSite]
+	site []uintptr // see [panicSite]; nil if the step was asked for in another goroutine than the one that panics
 }
 
-// panicSite returns the calls that have led to the first panic on this goroutine's stack, or nil if there is none.
-func panicSite() []uintptr {
-	callers := make([]uintptr, 32)
-	n := runtime.Callers(0, callers)
-	for n == len(callers) {
-		callers = make([]uintptr, 4*n)
-		n = runtime.Callers(0, callers)
+// isRecoveredBy reports whether a handler has got over the panic.
+func (p *putOff) isRecoveredBy(r returned) bool {
+	switch {
+	case r.isAbandoned:
+		return false
+	case r.site != nil:
+		return p.site != nil && !slices.Equal(r.site, p.site)
 	}
-	for i, pc := range slices.Backward(callers[:n]) {
+	return r.plainError == nil || isFromSuspension(r.plainError) // otherwise it has only turned the panic into an error
+}
+
+// isFromSuspension reports whether a handler has passed on the error of a suspended step, even if only as a text.
+func isFromSuspension(err error) bool {
+	return errors.Is(err, errSuspended) || strings.Contains(fmt.Sprint(err), errSuspended.Error())
+}
+
+// callers returns the whole stack of this goroutine.
+func callers() []uintptr {
+	stack := make([]uintptr, 32)
+	n := runtime.Callers(0, stack)
+	for n == len(stack) {
+		stack = make([]uintptr, 4*n)
+		n = runtime.Callers(0, stack)
+	}
+	return stack[:n]
+}
+
+// panicSite returns the calls that have led to the first panic on a stack, or nil if there is none.
+func panicSite(stack []uintptr) []uintptr {
+	for i, pc := range slices.Backward(stack) {
 		if name := runtime.FuncForPC(pc - 1).Name(); name == "runtime.gopanic" || name == "runtime.Goexit" {
-			return callers[i+1 : n]
+			return stack[i+1:]
 		}
 	}
 	return nil
 }
 
+// A goroutine identifies the one that runs a handler.
+type goroutine struct {
+	id    []byte  // as in its trace
+	entry uintptr // of its first function
+}
+
+func thisGoroutine() *goroutine {
+	var text [32]byte
+	n := runtime.Stack(text[:], false)
+	id, _, _ := bytes.Cut(bytes.TrimPrefix(text[:n], []byte("goroutine ")), []byte(" "))
+	return &goroutine{id: id, entry: entryOf(callers())}
+}
+
+// entryOf returns the function with which a goroutine has begun. Below it there is only runtime.goexit.
+func entryOf(stack []uintptr) uintptr { return runtime.FuncForPC(stack[len(stack)-2] - 1).Entry() }
+
+// isPanicking looks at g from another goroutine. Go allows that only through the traces of all goroutines, which stop the process.
+func (g *goroutine) isPanicking() bool {
+	text := make([]byte, 256<<10)
+	n := runtime.Stack(text, true)
+	for n == len(text) {
+		text = make([]byte, 4*n)
+		n = runtime.Stack(text, true)
+	}
+	header := fmt.Appendf(nil, "goroutine %s ", g.id)
+	for trace := range bytes.SplitSeq(text[:n], []byte("\n\n")) {
+		if bytes.HasPrefix(trace, header) {
+			return bytes.Contains(trace, []byte("\npanic(")) || bytes.Contains(trace, []byte("\nruntime.Goexit("))
+		}
+	}
+	return false
+}
+
 // checkPanic puts a step off if it is asked for during a panic that the handler is not known to recover.
 func (s *step) checkPanic() error {
-	if s.run.recovered[s.Name] {
+	f := s.run
+	if f.recovered[s.Name] {
 		return nil
 	}
-	site := panicSite()
-	if site == nil {
+	stack := callers()
+	site := panicSite(stack)
+	handler := f.goroutine.Load()
+	isPanicking := site != nil || (entryOf(stack) != handler.entry && handler.isPanicking())
+	if !isPanicking {
 		return nil
 	}
-	return s.run.suspend(verdict{putOff: &putOff{step: s.Name, site: site}})
+	return f.suspend(verdict{putOff: &putOff{step: s.Name, site: site}})
 }
 
 // runHandler calls the handler, and calls it again each time that it has recovered from a panic which has put a step off.
@@ -57,7 +119,7 @@ func (f *Run) runHandler(input []byte) returned {
 			return r
 		}
 		f.overrule()
-		if r.isAbandoned || slices.Equal(r.site, suspended.putOff.site) { // r has the fault that holds the flow
+		if !suspended.putOff.isRecoveredBy(r) { // r has the fault that holds the flow
 			f.skip(suspended.putOff.step)
 			return r
 		}

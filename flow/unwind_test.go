@@ -3,9 +3,11 @@ package flow_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"log/slog"
 	"runtime"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -23,14 +25,21 @@ func (w *world) deployWithLog(h handler) (*occurrence.Worker, *bytes.Buffer) {
 	return worker, &log
 }
 
+func inGoroutine(do func()) {
+	var group sync.WaitGroup
+	group.Go(do)
+	group.Wait()
+}
+
 func TestDeferredStepDoesNotBeginDuringAPanic(t *testing.T) {
 	for reason, bug := range map[string]func(){"panicked: oh": func() { panic("oh") }, "its goroutine": runtime.Goexit} {
 		for name, cleanUp := range map[string]func(w *world, f *flow.Run){
-			"Step":  func(w *world, f *flow.Run) { _, _ = flow.Step(f, "delete", w.book("delete")) },
-			"Call":  func(w *world, f *flow.Run) { _ = w.charge(f, "delete") },
-			"Sleep": func(w *world, f *flow.Run) { _ = flow.Sleep(f, "pause", time.Minute); _ = w.charge(f, "delete") },
-			"Since": func(w *world, f *flow.Run) { flow.Since(f, "new"); _ = w.charge(f, "delete") },
-			"child": func(w *world, f *flow.Run) { _, _ = part.StartChild(f, "part", ""); _ = w.charge(f, "delete") },
+			"Step":      func(w *world, f *flow.Run) { _, _ = flow.Step(f, "delete", w.book("delete")) },
+			"Call":      func(w *world, f *flow.Run) { _ = w.charge(f, "delete") },
+			"Sleep":     func(w *world, f *flow.Run) { _ = flow.Sleep(f, "pause", time.Minute); _ = w.charge(f, "delete") },
+			"Since":     func(w *world, f *flow.Run) { flow.Since(f, "new"); _ = w.charge(f, "delete") },
+			"goroutine": func(w *world, f *flow.Run) { inGoroutine(func() { _ = w.charge(f, "delete") }) },
+			"child":     func(w *world, f *flow.Run) { _, _ = part.StartChild(f, "part", ""); _ = w.charge(f, "delete") },
 		} {
 			t.Run(reason+" "+name, func(t *testing.T) {
 				w := newWorld(t)
@@ -92,6 +101,64 @@ func TestStepIsMadeIfTheHandlerRecovers(t *testing.T) {
 			}), day)
 			w.requireFailure(errDeclined)
 			w.requireBooked("card", "a", "b", "-b", "-a", "-card")
+		})
+	}
+}
+
+func TestDeferredStepDoesNotBeginIfAWrapperOnlyReportsThePanic(t *testing.T) {
+	for name, report := range map[string]func(p any) error{
+		"as a plain error": func(p any) error { return fmt.Errorf("recovered: %v", p) },
+		"as another panic": func(p any) error { panic(fmt.Sprint("recovered: ", p)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			version := func(bug func()) *occurrence.Worker {
+				return w.deploy(func(f *flow.Run, _ string) (_ string, err error) {
+					defer func() {
+						if p := recover(); p != nil {
+							err = report(p)
+						}
+					}()
+					defer func() { _ = w.charge(f, "delete") }()
+					bug()
+					return flow.Step(f, "render", w.book("render"))
+				})
+			}
+			w.work(version(func() { panic("oh") }), time.Hour)
+			w.requireHeld("recovered: oh")
+			w.requireBooked()
+
+			w.work(version(func() {}), time.Hour)
+			w.requireResult("render")
+			w.requireBooked("render", "delete")
+		})
+	}
+}
+
+func TestStepIsMadeIfTheHandlerRecoversAndReturnsItsError(t *testing.T) {
+	for name, call := range map[string]func(step func() error) error{
+		"as it is":         func(step func() error) error { return step() },
+		"from a goroutine": func(step func() error) (err error) { inGoroutine(func() { err = step() }); return err },
+		"as a text": func(step func() error) error {
+			if err := step(); err != nil {
+				return errors.New("alert: " + err.Error())
+			}
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			w.work(w.deploy(func(f *flow.Run, _ string) (_ string, err error) {
+				defer func() {
+					_ = recover()
+					err = call(func() error { return w.charge(f, "alert") })
+				}()
+				panic("oh")
+			}))
+			w.requireResult("")
+			w.requireBooked("alert")
 		})
 	}
 }
