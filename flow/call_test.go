@@ -287,3 +287,16 @@ func TestUndoThatHadItsEffectBeforeANestedStepIsNotMadeAgain(t *testing.T) {
 		})
 	}
 }
+
+func TestCancellationFreesAFlowThatIsHeldForAStepInsideACall(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", func(context.Context, string) (string, error) { return "", w.charge(f, "fee") }, w.find)
+	})
+	w.work(worker)
+	w.Advance(time.Hour)
+	require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+	w.work(worker)
+	w.requireFailure(flow.ErrCancelled)
+}

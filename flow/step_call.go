@@ -128,6 +128,8 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		return s.fail(final)
 	case errors.Is(err, errNotAllowed), IsFinal(err): // an operator has decided since the history was read
 		return f.suspend(verdict{})
+	case s.Mistake != "" && f.mustUndo() && !s.isUndo(): // the next run undoes the flow
+		return f.suspend(verdict{})
 	case s.Mistake != "": // it had no effect, and only the next attempt can show whether the code was repaired
 		return f.suspend(hold("%s", s.Mistake))
 	}
