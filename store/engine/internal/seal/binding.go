@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"time"
 
+	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -60,16 +61,30 @@ func (k *Keyring) storeID(ctx context.Context, create bool) (string, error) {
 // noteBound notes that the database is bound to the key store. What a transaction sees may be rolled back, so it counts for the handle
 // only after the commit.
 func (s *Sealer) noteBound() {
-	if s.inTx {
-		s.boundInTx.Store(true)
+	if !s.inTx {
+		s.rememberBound()
 		return
 	}
-	s.rememberBound()
+	var binding txBinding
+	if s.port != nil {
+		binding.frame = s.port.Savepoints().Top()
+	}
+	s.boundInTx.Store(&binding)
+}
+
+// A txBinding says that a user's transaction has seen the binding, or has written it.
+type txBinding struct {
+	frame *savepoint.Frame // of the once.In that was under way, or nil
+}
+
+func (s *Sealer) isBoundInTx() bool {
+	binding := s.boundInTx.Load()
+	return binding != nil && !binding.frame.IsUndone()
 }
 
 // Committed is called after the user's transaction has committed.
 func (s *Sealer) Committed() {
-	if s.boundInTx.Load() {
+	if s.isBoundInTx() {
 		s.rememberBound()
 	}
 }
@@ -98,7 +113,7 @@ func (s *Sealer) checkBinding(ctx context.Context) (bound bool, err error) {
 // checkWrite returns nil if this handle may write personal data, and binds the database if needed. A handle without keys asks each
 // time: another process can bind the database at any moment.
 func (s *Sealer) checkWrite(ctx context.Context) error {
-	if s.boundInTx.Load() || time.Now().Before(s.readState().boundUntil) {
+	if s.isBoundInTx() || time.Now().Before(s.readState().boundUntil) {
 		return nil
 	}
 	if err := s.db.Writable(ctx); err != nil {

@@ -44,7 +44,8 @@ type Sealer struct {
 	reader driver.Reader
 
 	inTx      bool
-	boundInTx atomic.Bool // see noteBound
+	port      port.Port                 // of the handle; nil in a transaction of the engine, which has no once.In
+	boundInTx atomic.Pointer[txBinding] // see noteBound
 }
 
 // NewSealer returns the sealer of a handle.
@@ -54,6 +55,7 @@ func NewSealer(h *txn.Handle, keys *Keyring) *Sealer {
 		db:      h.DB,
 		reader:  h.DB,
 		inTx:    h.Joined,
+		port:    h.Port,
 	}
 }
 
