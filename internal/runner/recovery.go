@@ -22,7 +22,7 @@ const (
 	firstLookPause   = 100 * time.Millisecond
 	longestLookPause = 10 * time.Second
 	lookTimeout      = 5 * time.Second
-	lastLookPatience = time.Second // how long a worker that stops repeats a look that fails
+	lastLookTimeout  = time.Second // of the look that begins when the patience of a worker that stops is over
 
 	// keptFor is how long a lease is remembered that is neither renewed nor settled. It has long ended by then.
 	keptFor = time.Hour
@@ -147,14 +147,21 @@ func (r *Recovery) Look(ctx context.Context) {
 	}
 }
 
-// Finish is the last look of a worker that claims no more. It ignores the end of ctx.
-func (r *Recovery) Finish(ctx context.Context, log *slog.Logger) {
+// Finish is the last look of a worker that claims no more. It ignores the end of ctx, and repeats a look that fails as long as
+// patience. The first look has its whole time in any case.
+func (r *Recovery) Finish(ctx context.Context, patience time.Duration, log *slog.Logger) {
 	if r.until.IsZero() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastLookPatience)
+	ctx = context.WithoutCancel(ctx)
+	deadline := time.Now().Add(max(patience, lookTimeout-lastLookTimeout)).Add(lastLookTimeout)
+	repeating, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	err := Retry{AttemptTimeout: lookTimeout}.Do(ctx, r.releaseLost)
+	err := Retry{AttemptTimeout: lookTimeout}.Do(repeating, func(ctx context.Context) error {
+		ctx, cancel := context.WithDeadline(ctx, deadline)
+		defer cancel()
+		return r.releaseLost(ctx)
+	})
 	if err != nil && !IsFinal(err) {
 		log.WarnContext(ctx, "worker: leases of unknown claims end by themselves", "error", err)
 	}
