@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"connectrpc.com/connect/v2/connectproto"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/countersign/countersign"
 )
@@ -21,12 +23,46 @@ import (
 const MaxRequestBytes = 32 << 20
 
 // ClientCodecs returns the binary codec and that for JSON. They ignore unknown fields, and don't send fields that have their default
-// value, which an older server might not know.
+// value, which an older server might not know. JSON that is not from a server is an error: see [clientJSONCodec].
 func ClientCodecs() []connect.Codec {
 	return []connect.Codec{
 		&connectproto.BinaryCodec{UnmarshalOptions: proto.UnmarshalOptions{DiscardUnknown: true}},
-		&connectproto.JSONCodec{UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true}},
+		clientJSONCodec{&connectproto.JSONCodec{UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true}}},
 	}
+}
+
+var errForeignJSON = errors.New("the response is JSON without any field of the call: check the URL, and the proxies before the server")
+
+// A clientJSONCodec refuses an object that has none of the response's fields. A proxy can invent one with the status 200, and it would
+// pass for an empty claim, or a completion that was stored. Every server sends its empty fields too, and each response has a field
+// that is never left out: see [ServerCodecs].
+type clientJSONCodec struct{ *connectproto.JSONCodec }
+
+func (c clientJSONCodec) UnmarshalRead(ctx context.Context, src io.Reader, msg any) error {
+	data, err := io.ReadAll(src)
+	if err != nil {
+		return err
+	}
+	if err := c.JSONCodec.UnmarshalRead(ctx, bytes.NewBuffer(data), msg); err != nil {
+		return err
+	}
+	m := msg.(proto.Message) // the codec has checked that
+	if proto.Size(m) == 0 && !hasFieldOf(data, m.ProtoReflect().Descriptor()) {
+		return errForeignJSON
+	}
+	return nil
+}
+
+// hasFieldOf reports whether a JSON object names a field of a message.
+func hasFieldOf(data []byte, message protoreflect.MessageDescriptor) bool {
+	var object map[string]json.RawMessage
+	_ = json.Unmarshal(data, &object) // anything else has no field
+	for name := range object {
+		if message.Fields().ByJSONName(name) != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // ServerCodecs returns the binary codec and that for JSON. They refuse a request with a [*countersign.MalformedError] if it can't

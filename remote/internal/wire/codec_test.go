@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/countersign/countersign"
@@ -124,6 +125,17 @@ func TestTheClientIgnoresUnknownFields(t *testing.T) {
 		var m pb.Settled
 		require.NoError(t, codec.UnmarshalRead(t.Context(), bytes.NewReader(later[format]), &m))
 		assert.Equal(t, "x", m.GetState())
+	}
+}
+
+func TestTheClientAcceptsEachEmptyResponse(t *testing.T) {
+	methods := pb.File_countersign_v1_store_proto.Services().ByName("Store").Methods()
+	for i := range methods.Len() {
+		response, err := protoregistry.GlobalTypes.FindMessageByName(methods.Get(i).Output().FullName())
+		require.NoError(t, err)
+		var text bytes.Buffer
+		require.NoError(t, wire.ServerCodecs()[inJSON].MarshalWrite(t.Context(), &text, response.New().Interface()))
+		assert.NoError(t, wire.ClientCodecs()[inJSON].UnmarshalRead(t.Context(), &text, response.New().Interface()), methods.Get(i).Name())
 	}
 }
 
