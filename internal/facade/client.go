@@ -2,12 +2,14 @@ package facade
 
 import (
 	"context"
+	"errors"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/occurrence"
 )
 
 type (
@@ -37,6 +39,16 @@ func (r Run) AddGuard(g Guard) { r.link.AddGuard(g) }
 // OfferLeases tells the worker that claims with this context how to find the jobs of a lost response. Call it before the claim is sent.
 func OfferLeases(ctx context.Context, worker string, find func(context.Context) ([]Lease, error)) {
 	port.MarksOf(ctx).Link.OfferLeases(jobhost.Leases{Worker: worker, Find: find})
+}
+
+// AttachLeases returns the error of a claim. If the outcome is unknown, it has the effect of [OfferLeases], also behind a wrapper that
+// makes a new context.
+func AttachLeases(err error, worker string, find func(context.Context) ([]Lease, error)) error {
+	unknown, ok := errors.AsType[*occurrence.UnknownOutcomeError](err)
+	if !ok {
+		return err
+	}
+	return &occurrence.UnknownOutcomeError{Op: unknown.Op, Err: jobhost.Leases{Worker: worker, Find: find}.Attach(unknown.Err)}
 }
 
 // IsForWorker reports whether a worker or a consumer makes a claim with this context. They try again after an error that can pass.

@@ -117,6 +117,9 @@ func (r *Recovery) AfterClaim(ctx context.Context, err error) {
 	if !errors.Is(err, countersign.ErrUnknownOutcome) {
 		return
 	}
+	if leases, ok := jobhost.AttachedLeases(err); ok {
+		r.Link.OfferLeases(leases)
+	}
 	r.until = time.Now().Add(doubtLasts)
 	r.pause = 0
 	r.Look(ctx)

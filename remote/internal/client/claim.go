@@ -28,13 +28,14 @@ var errAbandoned = errors.New("the claim was abandoned before the server had ans
 
 // Claim polls until it has jobs, or the request's Wait is over. m is the request's message, and is changed.
 func (c *Conn) Claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb.ClaimOccurrencesRequest) ([]occurrence.Claimed, error) {
-	facade.OfferLeases(ctx, req.Worker, func(ctx context.Context) ([]facade.Lease, error) { return c.listLeases(ctx, req) })
+	findLeases := func(ctx context.Context) ([]facade.Lease, error) { return c.listLeases(ctx, req) }
+	facade.OfferLeases(ctx, req.Worker, findLeases)
 	claimed, err := c.claim(ctx, req, m)
 	_, isStray := errors.AsType[*strayError](err)
 	if isStray && errors.Is(err, countersign.ErrRefused) && facade.IsForWorker(ctx) { // a balancer that is starting answers like a wrong URL
 		return nil, &store.UnavailableError{Reason: "the worker waits for a countersign server", Err: err}
 	}
-	return claimed, err
+	return claimed, facade.AttachLeases(err, req.Worker, findLeases)
 }
 
 func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb.ClaimOccurrencesRequest) ([]occurrence.Claimed, error) {

@@ -256,6 +256,35 @@ func TestWorkerGivesBackTheJobOfALostClaim(t *testing.T) {
 	})
 }
 
+// A hidingQueue has its store in a named field, and claims with a new context.
+type hidingQueue struct {
+	occurrence.Queue // nil
+	shop             remoteShop
+}
+
+func (q hidingQueue) ClaimOccurrences(_ context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
+	q.shop.fail(countersigntest.LostReply)
+	return q.shop.db.ClaimOccurrences(context.Background(), req)
+}
+
+func (q hidingQueue) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
+	return q.shop.db.ReleaseOccurrence(ctx, req)
+}
+
+func TestLostClaimIsGivenBackThroughAWrapperThatHidesItsStore(t *testing.T) {
+	withRemoteWorkers(t, func(s remoteShop) {
+		s.record(remoteJob, "", occurrence.RecordOptions{Scope: s.eu})
+		worker := occurrence.NewWorker(hidingQueue{shop: s}, s.all, occurrence.WorkerOptions{})
+		remoteJob.Handle(worker, func(context.Context, string, occurrence.Claimed) error { return nil })
+		require.ErrorIs(s, errorOf(worker.RunDue(s.Context())), countersign.ErrUnknownOutcome)
+
+		claimed := s.claim(s.eu, "other")
+		require.Len(s, claimed, 1)
+		assert.EqualValues(s, 2, claimed[0].Epoch)
+		assert.Equal(s, 1, claimed[0].Attempt)
+	})
+}
+
 func freeCancelledPlaces(s remoteShop) {
 	a := s.attend(s.eu, "w")
 	for range 2 {
