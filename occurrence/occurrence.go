@@ -164,8 +164,9 @@ type Claimed struct {
 	// trigger and id.
 	GlobalID string
 
-	// AskedAt is a time of this process, just before the store began the lease. So the lease has not ended as
-	// long as less than its length has passed since then. Runners need it.
+	// AskedAt is a time of this process before the store began the lease. Runners count the lease's length from
+	// then. The lease can end sooner if the store's clock jumps ahead, if the job is cancelled, or if the worker's
+	// leases are expired, as a server does after a disconnect.
 	AskedAt time.Time
 
 	attempt // of a worker, for the steps

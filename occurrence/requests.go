@@ -152,6 +152,10 @@ type ClaimOccurrences struct {
 
 	// Definitions has the settings that the worker's code gives to some triggers, in each queue of the scope.
 	Definitions map[string]Definition `json:",omitzero"`
+
+	// Remote is set by a server for its remote caller. The store then leases only as many jobs as fit into a response.
+	// It has no effect on comparisons. Leave it as it is.
+	Remote port.Flag `json:"-"`
 }
 
 // Check returns the first error in the request.

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/occurrence"
 )
 
 // ForRemoteWorker marks a call of ClaimOccurrences that a server makes for a worker in another process. A store that is not built on
@@ -22,6 +23,16 @@ func ForRemoteWorker(ctx context.Context, maxBytes int, log *slog.Logger) contex
 		m.Logger = log
 	})
 }
+
+// RemoteClaim returns the request for a claim of a remote worker. Behind a wrapper that makes a new context, it still has a limit of
+// [RemoteClaimBytes], and shares its polls.
+func RemoteClaim(req occurrence.ClaimOccurrences) occurrence.ClaimOccurrences {
+	req.Remote = port.FlagIf(true)
+	return req
+}
+
+// RemoteClaimBytes is the limit of [RemoteClaim].
+const RemoteClaimBytes = port.RemoteClaimBytes
 
 // WithoutIsolation keeps [ForRemoteWorker] from keeping jobs apart, for a caller whose name does not stand for one process.
 func WithoutIsolation(ctx context.Context) context.Context {

@@ -27,6 +27,9 @@ func (f Flag) IsSet() bool { return math.Signbit(f.zero) }
 // Equal is always true, as == is. Without it, package go-cmp would panic at the unexported field.
 func (Flag) Equal(Flag) bool { return true }
 
+// RemoteClaimBytes limits the size of the jobs of a claim that has the flag Remote, unless the mark RemoteBytes gives another limit.
+const RemoteClaimBytes = 3 << 20
+
 // CheckDryRun refuses a request of a dry run that has arrived outside of a transaction, where nothing could roll it back. A wrapper
 // causes that if it finds its transaction in the context, and has lost the context.
 func CheckDryRun(dryRun Flag, isInTx bool) error {

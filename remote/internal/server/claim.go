@@ -78,7 +78,8 @@ func (c *call) lease(ctx context.Context, req occurrence.ClaimOccurrences) ([]oc
 	if c.host.hasStopped() {
 		return nil, wire.ErrShuttingDown
 	}
-	ctx = facade.ForRemoteWorker(ctx, maxPageBytes, c.log)
+	ctx = facade.ForRemoteWorker(ctx, facade.RemoteClaimBytes, c.log)
+	req = facade.RemoteClaim(req)
 	if req.Wait == 0 {
 		c.tickOnce(ctx, req.Scope)
 		return c.db.ClaimOccurrences(ctx, req)

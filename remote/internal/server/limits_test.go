@@ -156,6 +156,27 @@ func TestClaimLeasesOnlyWhatFitsItsResponse(t *testing.T) {
 	})
 }
 
+// A contextReplacingStore claims with a new context.
+type contextReplacingStore struct{ store.Wrapper }
+
+func (s contextReplacingStore) ClaimOccurrences(_ context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
+	return s.Wrapper.ClaimOccurrences(context.Background(), req)
+}
+
+func TestClaimKeepsItsLimitBehindAWrapperWithANewContext(t *testing.T) {
+	for _, wait := range []time.Duration{0, time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			db := contextReplacingStore{store.Wrap(newStore(t))}
+			addLargeJobs(t, db, home, 6)
+			req := &pb.ClaimOccurrencesRequest{Worker: "w", Max: 10, Wait: durationpb.New(wait), Definitions: map[string]*pb.Definition{"mail": {}}}
+			res, err := serve(t, db).admin(overGRPC).ClaimOccurrences(t.Context(), req)
+			require.NoError(t, err)
+			assert.Equal(t, 2, len(res.GetJobs()))
+			assert.Zero(t, readJob(t, db, home, occurrence.ID(home, "mail", "large 2")).Epoch)
+		})
+	}
+}
+
 func TestLargeSnapshotStillShowsTheJobThatCanBeClaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)

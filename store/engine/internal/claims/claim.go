@@ -89,6 +89,10 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	cl.panics.Raise()
 	req.Max = max(req.Max, 1)
 	marks := port.MarksOf(ctx)
+	if req.Remote.IsSet() && marks.RemoteBytes == 0 { // a wrapper has replaced the context
+		marks.RemoteBytes = port.RemoteClaimBytes
+		marks.NoIsolation = true // nothing says any more that the name stands for one process
+	}
 	var who claimant
 	if marks.RemoteBytes > 0 {
 		who.remote = cl.newRemoteWorker(req, marks.RemoteBytes)
