@@ -71,6 +71,77 @@ func TestLeasesAndRetriesOfJobsComeBack(t *testing.T) {
 	}
 }
 
+func TestOrdinaryJobsHideNothingFromTheRepair(t *testing.T) {
+	for _, triggers := range []int{0, 40} { // a small scope and a large one
+		everywhere(t, fmt.Sprint(triggers, " other triggers"), func(w *world) {
+			for n := range triggers {
+				other := occurrence.Define[string](fmt.Sprint("other", n), occurrence.JobOptions{})
+				_, err := other.Record(w.Context(), w.db, "", &occurrence.RecordOptions{Delay: 3 * year})
+				require.NoError(w, err)
+			}
+			w.Advance(year)
+			w.record("failed", 0)
+			claimed, _ := w.claim()
+			require.Len(w, claimed, 1)
+			_, err := w.db.FailOccurrence(w.Context(), occurrence.FailOccurrence{Scope: claimed[0].Scope, Lease: claimed[0].Lease, Error: "down"})
+			require.NoError(w, err)
+			w.Advance(-year)
+			for _, delay := range []time.Duration{time.Hour, 30 * day, 2 * year} {
+				w.record(delay.String(), delay)
+			}
+			w.restart()
+			_, ids := w.claim()
+			require.Empty(w, ids)
+			w.Advance(settled)
+			_, ids = w.claim()
+			assert.Equal(w, []string{"failed"}, ids)
+			assert.Empty(w, w.verify())
+		})
+	}
+}
+
+// The process has looked at all times before the jump, and does not look at the clock during it.
+func TestJumpThatAProcessHasMissedIsRepairedWithinADay(t *testing.T) {
+	everywhere(t, "", func(w *world) {
+		w.record("reminder", 30*day)
+		w.claim()
+		survivor := w.db
+		w.restart()
+		w.Advance(year)
+		claimed, _ := w.claim()
+		require.Len(w, claimed, 1)
+		_, err := w.db.FailOccurrence(w.Context(), occurrence.FailOccurrence{Scope: claimed[0].Scope, Lease: claimed[0].Lease, Error: "down"})
+		require.NoError(w, err)
+		w.Advance(-year)
+		w.record("later", 30*day)
+		w.db = survivor
+		w.Advance(day)
+		w.claim()
+		w.Advance(settled)
+		_, ids := w.claim()
+		assert.Equal(w, []string{"reminder"}, ids)
+	})
+}
+
+// The repair is due, and its poll is the first one to see that the clock is behind.
+func TestRepairEndsNoLeaseAfterASecondJump(t *testing.T) {
+	everywhere(t, "", func(w *world) {
+		w.Advance(year)
+		w.record("first", 0)
+		claimed, _ := w.claim()
+		require.NoError(w, claimed[0].Complete(w.Context(), w.db))
+		w.Advance(-year)
+		w.claim()
+		w.Advance(settled)
+		w.record("running", 0)
+		_, ids := w.claim()
+		require.Len(w, ids, 1)
+		w.Advance(-year)
+		_, ids = w.claim()
+		assert.Empty(w, ids)
+	})
+}
+
 func TestClockThatIsBehindEndsNoLease(t *testing.T) {
 	everywhere(t, "", func(w *world) {
 		w.record("running", 0)

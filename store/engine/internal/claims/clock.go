@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
@@ -25,9 +26,9 @@ var (
 // longestOwnWait is the longest lease, and the longest delay that the store chooses by itself.
 const longestOwnWait = max(occurrence.MaxLease, occurrence.LongestRetry)
 
-// A clockRepair brings back the leases and retries that were written while the store's clock was ahead. It costs nothing until a
-// search sees the time go back, or a probe finds such a job. Then it waits until each live lease must have been renewed, and reads
-// the later part of the wake index once, a page in each poll.
+// A clockRepair brings back the leases and retries that were written while the store's clock was ahead. It begins when a
+// search sees the time go back, or when a probe or the [timeSweep] finds such a job. Then it waits until each live lease must have been
+// renewed, and reads the later part of the wake index once, a page in each poll.
 type clockRepair struct {
 	watch clockjump.Watch
 
@@ -36,7 +37,7 @@ type clockRepair struct {
 	last  schema.OccurrenceRow // the next step goes on behind its entry
 }
 
-// noteJob takes the first job of a trigger in one phase.
+// noteJob asks for a repair if a job needs one.
 func (r *clockRepair) noteJob(row schema.OccurrenceRow, now time.Time) {
 	if _, isAhead := broughtBack(row, now, now); isAhead {
 		r.watch.Suspect(now)
@@ -84,6 +85,48 @@ func retryAfter(row schema.OccurrenceRow, since time.Time) (due time.Time, isRet
 	return due, delay >= 0 && due.Before(failedAt) // the failure keeps its time, so the next look finds a negative delay
 }
 
+// beforeLateTimes returns the position in the wake index behind which jobs can need a repair.
+func beforeLateTimes(scope countersign.Scope, now time.Time) schema.OccurrenceRow {
+	return schema.OccurrenceRow{Wake: schema.TimedWake(scope.EventStore, now.Add(longestOwnWait).UnixMicro())}
+}
+
+// timeRounds is the time between two rounds of a [timeSweep].
+const timeRounds = 24 * time.Hour
+
+// A timeSweep looks for jobs that need a repair, for a process that has not seen the jump. A probe is not enough: it sees only the
+// first job in each phase, and that can be an ordinary delayed job or a live lease. The sweep only reads, because a repair must wait
+// from when it was asked for.
+type timeSweep struct {
+	last      schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
+	lastRound jobqueue.Pace        // zero before the first one has ended
+}
+
+// sweepTimes reads a page of the later part of the wake index, if a round is due. The caller holds the lock of the [jobSweep].
+func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.Time) error {
+	s := &state.sweep.times
+	isInRound := s.last.Wake != schema.Wake{}
+	if !isInRound && !s.lastRound.HasWaited(timeRounds, now) {
+		return nil
+	}
+	from := s.last
+	if !isInRound {
+		from = beforeLateTimes(state.scope, now)
+	}
+	page := table.Find(timesAfter, from)
+	page.Limit = repairPage
+	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
+		return err
+	}
+	for row := range page.Each {
+		state.clock.noteJob(row, now)
+		s.last = row
+	}
+	if page.Found.Len() < repairPage {
+		*s = timeSweep{lastRound: jobqueue.PaceAfter(time.Now(), now)}
+	}
+	return nil
+}
+
 // repairTimes carries out a step of the repair if one is due. It reports whether that has changed jobs, or has more to read.
 func (cl *Claimer) repairTimes(ctx context.Context, state *scopeState) (hasWork bool, err error) {
 	r := &state.clock
@@ -96,9 +139,13 @@ func (cl *Claimer) repairTimes(ctx context.Context, state *scopeState) (hasWork 
 	if err != nil {
 		return false, err
 	}
+	r.watch.See(now)
+	if _, isStillDue := r.watch.Due(occurrence.MaxLease); !isStillDue { // the clock has gone back again, so live leases look wrong
+		return false, nil
+	}
 	if !r.since.Equal(since) {
 		r.since = since
-		r.last = schema.OccurrenceRow{Wake: schema.TimedWake(state.scope.EventStore, now.Add(longestOwnWait).UnixMicro())}
+		r.last = beforeLateTimes(state.scope, now)
 	}
 	page := table.Find(timesAfter, r.last)
 	page.Limit = repairPage

@@ -50,6 +50,9 @@ type jobSweep struct {
 	lastRound jobqueue.Pace
 	// isFirstRoundDone says that both checks were complete once. It is never reset.
 	isFirstRoundDone bool
+
+	// times shares the steps, but no claim waits for its first round.
+	times timeSweep
 }
 
 // sweepWhileBusy carries out a step if there was none for long, because each claim has found work.
@@ -98,6 +101,9 @@ func (cl *Claimer) sweepStep(ctx context.Context, state *scopeState, now time.Ti
 	s := &state.sweep
 	began := time.Now()
 	defer func() { s.pace = jobqueue.PaceAfter(began, now) }()
+	if err := cl.sweepTimes(ctx, state, now); err != nil {
+		return false, err
+	}
 	view := state.view.Last()
 	if view.IsLarge() && (s.isFirstRoundDone || !s.hasSeenAll) {
 		hasFound, err = cl.sweepTriggers(ctx, state, view.OnlyQueue(state.scope), now)
