@@ -262,12 +262,9 @@ func dueTicks(ctx context.Context, tx driver.Tx, row schema.ScheduleRow, cursor,
 
 // withoutRecorded leaves out the ticks that have a job of the old trigger. A worker records them before it moves the schedule on.
 func withoutRecorded(ctx context.Context, db driver.Reader, scope countersign.Scope, old schema.ScheduleRow, ticks []time.Time) ([]time.Time, error) {
-	idOf := func(at time.Time) [32]byte {
-		return schema.IDOf(occurrence.ID(scope, old.Trigger, old.Tick(at).IdempotencyID))
-	}
 	ids := table.Find(jobqueue.NumberByID)
 	for _, at := range ticks {
-		ids.Add(schema.IDRow{Queue: old.Queue, ID: idOf(at)})
+		ids.Add(schema.IDRow{Queue: old.Queue, ID: jobOfTick(scope, old, at)})
 	}
 	if err := db.Read(ctx, &ids.Read); err != nil {
 		return nil, err
@@ -276,5 +273,10 @@ func withoutRecorded(ctx context.Context, db driver.Reader, scope countersign.Sc
 	for row := range ids.Each {
 		isRecorded[row.ID] = true
 	}
-	return slices.DeleteFunc(ticks, func(at time.Time) bool { return isRecorded[idOf(at)] }), nil
+	return slices.DeleteFunc(ticks, func(at time.Time) bool { return isRecorded[jobOfTick(scope, old, at)] }), nil
+}
+
+// jobOfTick returns the stored id of a tick's job.
+func jobOfTick(scope countersign.Scope, row schema.ScheduleRow, at time.Time) [32]byte {
+	return schema.IDOf(occurrence.ID(scope, row.Trigger, row.Tick(at).IdempotencyID))
 }

@@ -89,7 +89,7 @@ func (p *tickPlan) changesRow() bool {
 // one. A tick is recorded before its schedule moves on. If that is not done, the tick is recorded again, which changes nothing.
 func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scope, rows []schema.ScheduleRow, now time.Time) (time.Duration, error) {
 	next := time.Hour
-	var plans []*tickPlan
+	var all []*tickPlan
 	for _, row := range rows {
 		scope, ok := scopes[row.Queue]
 		if !ok {
@@ -101,10 +101,17 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 		}
 		plan := planTicks(row, scope.EventStore, cursor, now)
 		next = min(next, plan.next)
+		all = append(all, &plan)
+	}
+	if err := noteEarlyTicks(ctx, sc.handle.DB, scopes, all); err != nil {
+		return 0, err
+	}
+	var plans []*tickPlan
+	for _, plan := range all {
 		if plan.changesRow() {
-			plans = append(plans, &plan)
+			plans = append(plans, plan)
 		} else {
-			plan.warn(ctx, scope)
+			plan.warn(ctx, scopes[plan.before.Queue])
 		}
 	}
 	if len(plans) == 0 {
