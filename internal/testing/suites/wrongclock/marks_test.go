@@ -83,6 +83,23 @@ func TestMarksInTheFutureAreLowered(t *testing.T) {
 	})
 }
 
+func TestAnswersFromAClockThatWasBehindBecomeGaps(t *testing.T) {
+	everywhere(t, "", func(w *world) {
+		right := w.Now()
+		w.Advance(-year)
+		wrong := w.Now()
+		require.Zero(w, w.gaps("by the same clock", wrong))
+		require.Zero(w, w.gaps("by a right clock", right))
+		w.Advance(year + time.Hour)
+		pruned, err := retention.PruneAll(w.Context(), w.db, retention.Policy{Answers: 30 * day, Inbox: 30 * day}, nil)
+		require.NoError(w, err)
+		assert.Equal(w, 1, pruned.Answers, "a message with a right time keeps its answer")
+		assert.Equal(w, 3, w.gaps("by the same clock", wrong))
+		assert.NoError(w, w.deliver(once.Message{Handler: "order", ID: "by a right clock", PublishedAt: right}))
+		assert.Zero(w, w.gaps("new", w.Now()))
+	})
+}
+
 func TestRepairLowersNothingWhileTheClockIsBehind(t *testing.T) {
 	everywhere(t, "", func(w *world) {
 		require.Zero(w, w.gaps("old", w.Now()))
