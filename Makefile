@@ -249,10 +249,11 @@ tidy: ## tidy go.mod and go.sum
 lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
-	@for module in $(MODULES); do \
+	@failed=; for module in $(MODULES); do \
 		echo "lint $$module"; \
-		(cd $$module && $(BIN)/golangci-lint-$(GOLANGCI) run --config $(CURDIR)/.golangci.yml ./... && $(GO) mod tidy -diff) || exit 1; \
-	done
+		(cd $$module && $(BIN)/golangci-lint-$(GOLANGCI) run --config $(CURDIR)/.golangci.yml ./... && $(GO) mod tidy -diff) || failed="$$failed $$module"; \
+	done; \
+	test -z "$$failed" || { echo "lint failed in$$failed"; exit 1; }
 
 .PHONY: compat
 compat: ## compare the API and the command with the releases, and check that the wire format has only grown

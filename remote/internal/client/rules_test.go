@@ -102,7 +102,7 @@ func TestOneSlowAttendDoesNotHoldUpTheWorker(t *testing.T) {
 }
 
 func TestWorkerKeepsASlowStreamIfThereIsNoBetterOne(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
+	inWorld(t, func(_ *testing.T, w *world) {
 		w.server.intercept("Attend", delay(2500*time.Millisecond))
 		w.record(payout, "1")
 		h := &slowJob{takes: 10 * time.Second}
@@ -274,7 +274,7 @@ func TestGracefulStopGivesBackWhatHasNotBegunOrFinished(t *testing.T) {
 func TestWorkerWaitsWhateverStatusAProxyInvents(t *testing.T) {
 	for _, status := range []int{200, 302, 400, 401, 403, 404, 413, 429, 500, 503} {
 		t.Run(fmt.Sprint(status), func(t *testing.T) {
-			inWorlds(t, func(t *testing.T, w *world) {
+			inWorlds(t, func(_ *testing.T, w *world) {
 				answerAll := func(m middleware) {
 					for _, call := range []string{"ReadCapabilities", "Attend", "ClaimOccurrences", "ListLeases", "CompleteOccurrence"} {
 						w.server.intercept(call, m)
