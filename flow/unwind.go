@@ -77,8 +77,12 @@ func thisGoroutine() *goroutine {
 // entryOf returns the function with which a goroutine has begun. Below it there is only runtime.goexit.
 func entryOf(stack []uintptr) uintptr { return runtime.FuncForPC(stack[len(stack)-2] - 1).Entry() }
 
-// isPanicking looks at g from another goroutine. Go allows that only through the traces of all goroutines, which stop the process.
+// isPanicking looks at g from another goroutine. Go allows that only through the traces of all goroutines, and stops the process
+// while it writes them. So they are read only if some goroutine panics.
 func (g *goroutine) isPanicking() bool {
+	if !isAnyPanicking() {
+		return false
+	}
 	text := make([]byte, 256<<10)
 	n := runtime.Stack(text, true)
 	for n == len(text) {
@@ -89,6 +93,22 @@ func (g *goroutine) isPanicking() bool {
 	for trace := range bytes.SplitSeq(text[:n], []byte("\n\n")) {
 		if bytes.HasPrefix(trace, header) {
 			return bytes.Contains(trace, []byte("\npanic(")) || bytes.Contains(trace, []byte("\nruntime.Goexit("))
+		}
+	}
+	return false
+}
+
+// isAnyPanicking reads the profile of goroutines, beside which they keep running. It has the innermost 32 calls of each, without its id.
+func isAnyPanicking() bool {
+	var records []runtime.StackRecord
+	n, fits := runtime.NumGoroutine(), false
+	for !fits {
+		records = make([]runtime.StackRecord, n+n/8+8)
+		n, fits = runtime.GoroutineProfile(records)
+	}
+	for _, record := range records[:n] {
+		if panicSite(record.Stack()) != nil {
+			return true
 		}
 	}
 	return false
