@@ -40,7 +40,7 @@ func (w *world) tickAfter(passed time.Duration) (lastError string) {
 func (w *world) countWaiting() int {
 	status, err := w.db.ReadQueue(w.Context(), countersign.DefaultScope())
 	require.NoError(w, err)
-	return int(status[0].Counts[occurrence.Waiting])
+	return status[0].Counts[occurrence.Waiting]
 }
 
 const week = 7 * day
