@@ -105,7 +105,7 @@ func TestJSONThatAProxyInventsIsNoAnswer(t *testing.T) {
 		for _, body := range []string{`{}`, `{"status":"ok","data":{"jobs":[]}}`} {
 			for _, call := range []string{"ClaimOccurrences", "ReadCapabilities", "ListLeases", "ReleaseOccurrence", "CompleteOccurrence"} {
 				t.Run(protocol+" "+call+" "+body, func(t *testing.T) {
-					inWorldWith(t, o, func(t *testing.T, w *world) {
+					inWorldWith(t, o, func(_ *testing.T, w *world) {
 						w.record(payout, "1")
 						w.server.intercept(call, firstOnly(invent(body)))
 						w.server.intercept("ClaimOccurrences", firstOnly(func(rw http.ResponseWriter, r *http.Request, next http.Handler) {
