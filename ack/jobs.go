@@ -37,9 +37,6 @@ func Jobs(q occurrence.Queue, scope countersign.Scope, triggers ...string) Sourc
 	return j
 }
 
-// ownStopTimeout is for a Receive that no consumer has called. Its context can end for other reasons than a stop.
-const ownStopTimeout = time.Second
-
 type jobs struct {
 	queue   occurrence.Queue
 	claim   occurrence.ClaimOccurrences
@@ -71,7 +68,7 @@ func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
 		j.recovery.AfterClaim(ctx, err)
 		if err != nil {
 			if ctx.Err() != nil { // there may be no further call
-				j.recovery.Finish(ctx, cmp.Or(port.MarksOf(ctx).StopTimeout, ownStopTimeout), log)
+				j.recovery.Finish(ctx, log)
 			}
 			return nil, err
 		}

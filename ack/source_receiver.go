@@ -58,7 +58,6 @@ func (r *receiver) run(ctx context.Context, s Source) error {
 	ctx = port.Mark(ctx, func(m *port.Marks) {
 		m.KeepsLetters = true
 		m.Logger = r.options.Logger
-		m.StopTimeout = r.options.StopTimeout
 	})
 	handling, end := runner.WithGrace(ctx, r.options.StopTimeout)
 	defer end()

@@ -58,7 +58,7 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	began := time.Now()
 	end := r.begin(ctx)
 	defer end()
-	defer r.recovery.Finish(ctx, r.o.StopTimeout, r.o.Logger)
+	defer r.recovery.Finish(ctx, r.o.Logger)
 	if schedules, ok := port.As[Schedules](w.queue); ok {
 		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
 			return all, err

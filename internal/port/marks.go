@@ -74,8 +74,6 @@ type Marks struct {
 
 	// KeepsLetters tells a source that its caller keeps rejected messages as dead letters, so the source can't lose them.
 	KeepsLetters bool
-	// StopTimeout tells a source how long it may take to give back what it holds, when its consumer stops.
-	StopTimeout time.Duration
 	// Capacity tells a source how many more deliveries its caller can begin at once.
 	Capacity func() int
 

@@ -22,7 +22,10 @@ const (
 	firstLookPause   = 100 * time.Millisecond
 	longestLookPause = 10 * time.Second
 	lookTimeout      = 5 * time.Second
-	lastLookTimeout  = time.Second // of the look that begins when the patience of a worker that stops is over
+
+	// lastLookPatience is how long a worker that stops repeats a look that fails. That outlasts a proxy's hiccup. It is not the
+	// StopTimeout, which is chosen for long handlers: an idle worker would wait as long whenever its server is away.
+	lastLookPatience = 3 * time.Second
 
 	// keptFor is how long a lease is remembered that is neither renewed nor settled. It has long ended by then.
 	keptFor = time.Hour
@@ -150,21 +153,14 @@ func (r *Recovery) Look(ctx context.Context) {
 	}
 }
 
-// Finish is the last look of a worker that claims no more. It ignores the end of ctx, and repeats a look that fails as long as
-// patience. The first look has its whole time in any case.
-func (r *Recovery) Finish(ctx context.Context, patience time.Duration, log *slog.Logger) {
+// Finish is the last look of a worker that claims no more. It ignores the end of ctx.
+func (r *Recovery) Finish(ctx context.Context, log *slog.Logger) {
 	if r.until.IsZero() {
 		return
 	}
-	ctx = context.WithoutCancel(ctx)
-	deadline := time.Now().Add(max(patience, lookTimeout-lastLookTimeout)).Add(lastLookTimeout)
-	repeating, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastLookPatience)
 	defer cancel()
-	err := Retry{AttemptTimeout: lookTimeout}.Do(repeating, func(ctx context.Context) error {
-		ctx, cancel := context.WithDeadline(ctx, deadline)
-		defer cancel()
-		return r.releaseLost(ctx)
-	})
+	err := Retry{AttemptTimeout: lookTimeout}.Do(ctx, r.releaseLost)
 	if err != nil && !IsFinal(err) {
 		log.WarnContext(ctx, "worker: leases of unknown claims end by themselves", "error", err)
 	}

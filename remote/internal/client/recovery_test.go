@@ -19,7 +19,7 @@ import (
 	"github.com/countersign/countersign/store/memory"
 )
 
-// claimants run a worker or a consumer of payouts, with the default StopTimeout.
+// claimants run a worker or a consumer of payouts.
 var claimants = map[string]func(w *world, q occurrence.Queue) (stop func() error){
 	"worker": func(w *world, q occurrence.Queue) func() error { return w.work(q, payout, succeed) },
 	"consumer": func(w *world, q occurrence.Queue) func() error {
@@ -30,36 +30,40 @@ var claimants = map[string]func(w *world, q occurrence.Queue) (stop func() error
 	},
 }
 
-func TestStopOutlastsAnOutageToGiveBackALostClaim(t *testing.T) {
+func TestStopOutlastsAShortOutageToGiveBackALostClaim(t *testing.T) {
 	for name, start := range claimants {
-		for _, outage := range []time.Duration{2 * time.Second, 9 * time.Second} {
-			t.Run(fmt.Sprint(name, " ", outage), func(t *testing.T) {
-				inWorld(t, func(t *testing.T, w *world) {
-					w.record(payout, "1")
-					w.holdReplies("ClaimOccurrences")
-					stop := start(w, w.client)
-					require.Equal(t, occurrence.InProgress, w.read(payout, "1").State)
-					w.server.intercept("ListLeases", fail(http.StatusServiceUnavailable))
-					time.AfterFunc(outage, func() { w.server.intercept("ListLeases", nil) })
-					require.ErrorIs(t, stop(), context.Canceled)
-					job := w.read(payout, "1")
-					assert.Equal(t, occurrence.Waiting, job.State)
-					assert.Zero(t, job.Attempt)
-				})
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				w.record(payout, "1")
+				w.holdReplies("ClaimOccurrences")
+				stop := start(w, w.client)
+				require.Equal(t, occurrence.InProgress, w.read(payout, "1").State)
+				w.server.intercept("ListLeases", fail(http.StatusServiceUnavailable))
+				time.AfterFunc(2*time.Second, func() { w.server.intercept("ListLeases", nil) })
+				require.ErrorIs(t, stop(), context.Canceled)
+				job := w.read(payout, "1")
+				assert.Equal(t, occurrence.Waiting, job.State)
+				assert.Zero(t, job.Attempt)
 			})
-		}
+		})
 	}
 }
 
-func TestLookForALostClaimDoesNotOutlastTheStopTimeout(t *testing.T) {
-	inWorld(t, func(t *testing.T, w *world) {
-		stop := w.work(w.client, payout, succeed)
-		w.server.intercept("ListLeases", fail(http.StatusServiceUnavailable))
-		time.AfterFunc(9*time.Second, func() { w.holdReplies("ListLeases") })
-		began := time.Now()
-		require.ErrorIs(t, stop(), context.Canceled)
-		assert.Less(t, time.Since(began), occurrence.DefaultStopTimeout+2*time.Second)
-	})
+func TestIdleWorkerStopsSoonWithoutItsServer(t *testing.T) {
+	for name, takeAway := range map[string]func(w *world){
+		"refusing": func(w *world) { w.server.intercept("ListLeases", fail(http.StatusServiceUnavailable)) },
+		"silent":   func(w *world) { w.holdReplies("ListLeases") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, w *world) {
+				stop := w.work(w.client, payout, succeed)
+				takeAway(w)
+				began := time.Now()
+				require.ErrorIs(t, stop(), context.Canceled)
+				assert.Less(t, time.Since(began), 5*time.Second)
+			})
+		})
+	}
 }
 
 // A forgetfulQueue claims with a new context, which has only the end of the caller's.
