@@ -226,15 +226,26 @@ func TestFinalErrorOfAnAttemptThatWasCutOffIsNotBelieved(t *testing.T) {
 }
 
 func TestStepInsideACallHoldsTheFlowWithoutUsingAnAttempt(t *testing.T) {
-	for name, isUndo := range map[string]bool{"in its function": false, "in its undo": true} {
+	directly := func(do func()) { do() }
+	for name, test := range map[string]struct {
+		isUndo bool
+		call   func(do func())
+	}{
+		"in its function":                {false, directly},
+		"in a goroutine of its function": {false, inGoroutine},
+		"in its undo":                    {true, directly},
+		"in a goroutine of its undo":     {true, inGoroutine},
+	} {
+		isUndo := test.isUndo
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t)
 			w.start()
 			isFixed := false
 			worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
-				book := func(ctx context.Context, key, what string, nests bool) (string, error) {
+				book := func(ctx context.Context, key, what string, nests bool) (_ string, err error) {
 					if nests && !isFixed {
-						return "", w.charge(f, "fee")
+						test.call(func() { err = w.charge(f, "fee") })
+						return "", err
 					}
 					return w.book(what)(ctx, key)
 				}

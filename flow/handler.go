@@ -2,6 +2,7 @@ package flow
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"runtime"
 	"runtime/debug"
@@ -23,7 +24,6 @@ type returned struct {
 	failure *flowstore.Failure
 	fault   string // a clause about a handler that has neither
 
-	plainError  error     // that it has returned, or nil
 	site        []uintptr // of the panic that has ended it, or nil: see [panicSite]
 	isAbandoned bool
 }
@@ -59,7 +59,7 @@ func classify(result []byte, err error) returned {
 		return returned{failure: failureOf(err)}
 	}
 	const text = "its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %v"
-	return returned{fault: fmt.Sprintf(text, err), plainError: err}
+	return returned{fault: fmt.Sprintf(text, err)}
 }
 
 // awaitHandler gives up on a handler that takes as long between two steps as a step may take.
@@ -130,6 +130,17 @@ func (f *Run) setUndoing(name string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.undoing = name
+}
+
+// noteErrorOfFunction recognises a step that a step's function has begun in another goroutine. When it began, it looked like
+// parallel work of the handler, but only such a step can have given the function this error.
+func (f *Run) noteErrorOfFunction(err error) {
+	if !errors.Is(err, errSuspended) {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.isNested = f.isNested || f.verdict != nil
 }
 
 func (f *Run) hasNestedStep() bool {

@@ -157,6 +157,19 @@ func (s *step) noteClosing(closes bool) error {
 	return nil
 }
 
+// storeClosings is called when the code has matched the whole history. The step that follows can take long, and its run can end with
+// a write that has no room for them.
+func (f *Run) storeClosings() error {
+	if len(f.reclosed) == 0 {
+		return nil
+	}
+	if _, err := f.update(flowstore.Update{Closings: f.changedClosings()}); err != nil {
+		return err
+	}
+	clear(f.reclosed)
+	return nil
+}
+
 // changedClosings returns what the run has changed about closed signals, beyond the steps that it writes.
 func (f *Run) changedClosings() (closings []flowstore.Closing) {
 	for _, signal := range slices.Sorted(maps.Keys(f.reclosed)) {

@@ -202,6 +202,42 @@ func TestAwaitResumesAFlowThatIsHeldForAClosedSignal(t *testing.T) {
 	}
 }
 
+func TestChangedWaitsTakeEffectWhateverTheNextStepDoes(t *testing.T) {
+	down := func(context.Context, string) (string, error) { return "", errors.New("connection reset") }
+	for name, ship := range map[string]func(f *flow.Run) (string, error){
+		"is in doubt": func(f *flow.Run) (string, error) { return flow.Call(f, "ship", down, nil) },
+		"is held":     func(f *flow.Run) (string, error) { return flow.Step(f, "ship", down, flow.Attempts(2)) },
+	} {
+		version := func(waits ...awaitFunc) handler {
+			return func(f *flow.Run, _ string) (string, error) {
+				for i, await := range waits {
+					if _, err := await(f, strconv.Itoa(i), 0); err != nil {
+						return "", err
+					}
+				}
+				return ship(f)
+			}
+		}
+		t.Run("closed while it "+name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			require.NoError(t, w.send("a"))
+			w.work(w.deploy(version(settled.Await)))
+			w.work(w.deploy(version(settled.AwaitOnly)), time.Hour)
+			w.requireTooLate("b", "has got one already")
+		})
+		t.Run("open while it "+name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			require.NoError(t, w.send("a"))
+			require.NoError(t, w.send("b"))
+			w.work(w.deploy(version(settled.AwaitOnly, settled.AwaitOnly)))
+			w.work(w.deploy(version(settled.Await, settled.Await)), time.Hour, time.Hour)
+			require.NoError(t, w.send("c"))
+		})
+	}
+}
+
 // While AwaitOnly is being deployed, some workers still have the code with Await.
 func TestAwaitKeepsASignalClosedThatNoFurtherStepWaitsFor(t *testing.T) {
 	w := newWorld(t)

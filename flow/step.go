@@ -128,7 +128,13 @@ func (s *step) admit() error {
 	if watcher := f.worker.Watcher; watcher != nil {
 		watcher.BeforeStep(s.function(""), s.Attempts+1 >= s.attempts)
 	}
-	return s.checkWorker()
+	if err := s.checkWorker(); err != nil {
+		return err
+	}
+	if s.isUndo() {
+		return nil
+	}
+	return f.storeClosings()
 }
 
 func (s *step) admitForward() error {
@@ -293,6 +299,7 @@ func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (
 		if watcher := f.worker.Watcher; watcher != nil {
 			watcher.AfterFunction(function, &result)
 		}
+		f.noteErrorOfFunction(err)
 		if f.hasNestedStep() { // the function has done only a part of its work, whatever it says
 			return errSuspended
 		}

@@ -2,42 +2,30 @@ package flow
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"runtime"
 	"slices"
-	"strings"
 )
 
 // This file is about steps in deferred functions.
 //
 // A step that began during a panic would change the history because of a bug, and the repaired code would not match it. But a deferred
 // function that has recovered looks the same: the panic stays on the stack until the function returns. So the step is put off, which
-// suspends the run. If the handler then ends with that panic, or with a plain error of its own, the flow is held. Otherwise the handler
-// is called again, and may make this step. That includes a handler that ends with a later panic, which the missing result can cause.
+// suspends the run. If the handler then ends with that panic, the flow is held. Otherwise the handler is called again, and may make
+// this step. That includes a handler that ends with a plain error or a later panic, because the missing result can cause those.
 //
 // All that is said of a panic also holds for [runtime.Goexit].
 
 // A putOff is a step that was asked for during a panic.
 type putOff struct {
-	step string
-	site []uintptr // see [panicSite]; nil if the step was asked for in another goroutine than the one that panics
+	step  string
+	sites [][]uintptr // one of them is that of the panic, or its innermost part: see [panicSite]
 }
 
 // isRecoveredBy reports whether a handler has got over the panic.
 func (p *putOff) isRecoveredBy(r returned) bool {
-	switch {
-	case r.isAbandoned:
-		return false
-	case r.site != nil:
-		return p.site != nil && !slices.Equal(r.site, p.site)
-	}
-	return r.plainError == nil || isFromSuspension(r.plainError) // otherwise it has only turned the panic into an error
-}
-
-// isFromSuspension reports whether a handler has passed on the error of a suspended step, even if only as a text.
-func isFromSuspension(err error) bool {
-	return errors.Is(err, errSuspended) || strings.Contains(fmt.Sprint(err), errSuspended.Error())
+	hasEndedIt := func(site []uintptr) bool { return len(r.site) >= len(site) && slices.Equal(r.site[:len(site)], site) }
+	return !r.isAbandoned && !slices.ContainsFunc(p.sites, hasEndedIt)
 }
 
 // callers returns the whole stack of this goroutine.
@@ -78,11 +66,8 @@ func thisGoroutine() *goroutine {
 func entryOf(stack []uintptr) uintptr { return runtime.FuncForPC(stack[len(stack)-2] - 1).Entry() }
 
 // isPanicking looks at g from another goroutine. Go allows that only through the traces of all goroutines, and stops the process
-// while it writes them. So they are read only if some goroutine panics.
+// while it writes them.
 func (g *goroutine) isPanicking() bool {
-	if !isAnyPanicking() {
-		return false
-	}
 	text := make([]byte, 256<<10)
 	n := runtime.Stack(text, true)
 	for n == len(text) {
@@ -98,20 +83,36 @@ func (g *goroutine) isPanicking() bool {
 	return false
 }
 
-// isAnyPanicking reads the profile of goroutines, beside which they keep running. It has the innermost 32 calls of each, without its id.
-func isAnyPanicking() bool {
+// allPanicSites reads the profile of goroutines, beside which they keep running. It has the innermost 32 calls of each, without its id.
+func allPanicSites() (sites [][]uintptr) {
 	var records []runtime.StackRecord
 	n, fits := runtime.NumGoroutine(), false
 	for !fits {
 		records = make([]runtime.StackRecord, n+n/8+8)
 		n, fits = runtime.GoroutineProfile(records)
 	}
-	for _, record := range records[:n] {
-		if panicSite(record.Stack()) != nil {
-			return true
+	for i := range n {
+		if site := panicSite(records[i].Stack()); len(site) > 0 {
+			sites = append(sites, site)
 		}
 	}
-	return false
+	return sites
+}
+
+// findPanic returns the sites for a [putOff] if this goroutine or the handler's panics, and else nil.
+func (f *Run) findPanic() [][]uintptr {
+	stack := callers()
+	if site := panicSite(stack); site != nil {
+		return [][]uintptr{site}
+	}
+	handler := f.goroutine.Load()
+	if entryOf(stack) == handler.entry {
+		return nil
+	}
+	if sites := allPanicSites(); sites != nil && handler.isPanicking() { // in this order, a process without a panic is not stopped
+		return sites
+	}
+	return nil
 }
 
 // checkPanic puts a step off if it is asked for during a panic that the handler is not known to recover.
@@ -120,14 +121,11 @@ func (s *step) checkPanic() error {
 	if f.recovered[s.Name] {
 		return nil
 	}
-	stack := callers()
-	site := panicSite(stack)
-	handler := f.goroutine.Load()
-	isPanicking := site != nil || (entryOf(stack) != handler.entry && handler.isPanicking())
-	if !isPanicking {
+	sites := f.findPanic()
+	if sites == nil {
 		return nil
 	}
-	return f.suspend(verdict{putOff: &putOff{step: s.Name, site: site}})
+	return f.suspend(verdict{putOff: &putOff{step: s.Name, sites: sites}})
 }
 
 // runHandler calls the handler, and calls it again each time that it has recovered from a panic which has put a step off.

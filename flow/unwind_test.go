@@ -105,44 +105,37 @@ func TestStepIsMadeIfTheHandlerRecovers(t *testing.T) {
 	}
 }
 
-func TestDeferredStepDoesNotBeginIfAWrapperOnlyReportsThePanic(t *testing.T) {
-	for name, report := range map[string]func(p any) error{
-		"as a plain error": func(p any) error { return fmt.Errorf("recovered: %v", p) },
-		"as another panic": func(p any) error { panic(fmt.Sprint("recovered: ", p)) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
-			w.start()
-			version := func(bug func()) *occurrence.Worker {
-				return w.deploy(func(f *flow.Run, _ string) (_ string, err error) {
-					defer func() {
-						if p := recover(); p != nil {
-							err = report(p)
-						}
-					}()
-					defer func() { _ = w.charge(f, "delete") }()
-					bug()
-					return flow.Step(f, "render", w.book("render"))
-				})
-			}
-			w.work(version(func() { panic("oh") }), time.Hour)
-			w.requireHeld("recovered: oh")
-			w.requireBooked()
-
-			w.work(version(func() {}), time.Hour)
-			w.requireResult("render")
-			w.requireBooked("render", "delete")
+func TestDeferredStepDoesNotBeginIfAWrapperPanicsAgain(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	version := func(bug func()) *occurrence.Worker {
+		return w.deploy(func(f *flow.Run, _ string) (string, error) {
+			defer func() {
+				if p := recover(); p != nil {
+					panic(fmt.Sprint("recovered: ", p))
+				}
+			}()
+			defer func() { _ = w.charge(f, "delete") }()
+			bug()
+			return flow.Step(f, "render", w.book("render"))
 		})
 	}
+	w.work(version(func() { panic("oh") }), time.Hour)
+	w.requireHeld("recovered: oh")
+	w.requireBooked()
+
+	w.work(version(func() {}), time.Hour)
+	w.requireResult("render")
+	w.requireBooked("render", "delete")
 }
 
 func TestStepIsMadeIfTheHandlerRecoversAndReturnsItsError(t *testing.T) {
 	for name, call := range map[string]func(step func() error) error{
 		"as it is":         func(step func() error) error { return step() },
 		"from a goroutine": func(step func() error) (err error) { inGoroutine(func() { err = step() }); return err },
-		"as a text": func(step func() error) error {
-			if err := step(); err != nil {
-				return errors.New("alert: " + err.Error())
+		"as another error": func(step func() error) error {
+			if step() != nil {
+				return errors.New("nobody was alerted")
 			}
 			return nil
 		},
@@ -161,6 +154,24 @@ func TestStepIsMadeIfTheHandlerRecoversAndReturnsItsError(t *testing.T) {
 			w.requireBooked("alert")
 		})
 	}
+}
+
+func TestStepInAGoroutineIsMadeIfItsMissingResultCausesALaterPanic(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		var price string
+		func() {
+			defer func() {
+				_ = recover()
+				inGoroutine(func() { price, _ = flow.Step(f, "price", w.book("price")) })
+			}()
+			panic("oh")
+		}()
+		return price[:3], nil
+	}))
+	w.requireResult("pri")
+	w.requireBooked("price")
 }
 
 func TestRecoveredPanicAllowsNoStepDuringAnother(t *testing.T) {
