@@ -8,6 +8,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
@@ -29,6 +30,8 @@ func (c *call[T]) reconcile(ctx context.Context, lost error) (jobstep.Step, erro
 	switch {
 	case c.lookUp == nil:
 		delay = LongestRetry // a decision wakes the job, unless an older release records it
+	case clockjump.IsAhead(r.AttemptedAt, r.AsOf):
+		delay = LongestRetry // the call's age is unknown
 	case err == nil:
 		delay = min(delay, r.DeliveryEnds.Sub(r.AsOf))
 	}

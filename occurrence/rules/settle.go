@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/repeat"
@@ -109,6 +110,9 @@ func (i Item) hold(text string, now time.Time) Item {
 	if i.HeldSince.IsZero() { // later looks at a held item are no attempts
 		i.HeldSince = now
 		i.Failures = i.Failures.With(i.LastError, now)
+	}
+	if clockjump.IsAhead(i.HeldSince, now) { // the intervals would stay at their shortest
+		i.HeldSince = now
 	}
 	i.wait(now.Add(min(max(now.Sub(i.HeldSince), occurrence.FirstRetry), occurrence.LongestRetry)))
 	return i

@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-const timeColumns = wakeColumns + " order_key due_at acts"
+const timeColumns = wakeColumns + " order_key due_at postponed acts"
 
 var (
 	timesAfter = table.With(wakesAfter, table.Show(timeColumns))
@@ -71,6 +71,9 @@ func retryAfter(row schema.OccurrenceRow, since time.Time) (due time.Time, isRet
 	acts := row.DecodeActs()
 	if !acts.HeldSince.IsZero() {
 		return since.Add(occurrence.LongestRetry), true
+	}
+	if acts.Wait == jobwait.InDoubt && row.Postponed == 0 { // otherwise a consumer may have chosen the delay
+		return since, true
 	}
 	if acts.FailingSince.IsZero() || (acts.Wait != "" && acts.Wait != jobwait.Scheduled) {
 		return time.Time{}, false
