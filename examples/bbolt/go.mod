@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261228234107-4ae2ea0a5694
+	github.com/countersign/countersign v0.0.0-20261229001155-29234fa7f895
 	go.etcd.io/bbolt v1.4.3
 )
 
