@@ -55,12 +55,15 @@ func TestAbsentWorkerIsExpiredInTheShardedLayout(t *testing.T) {
 	begin(eu, "w")
 	begin(us, "w")
 	var expiring sync.WaitGroup
-	for a, want := range map[facade.Attendance]int{dropped: 0, broken: 0, open: 2} {
+	var leases [3]int
+	for i, a := range []facade.Attendance{dropped, broken, open} {
 		expiring.Go(func() {
-			leases, err := workers.ExpireAbsent(ctx, a)
+			var err error
+			leases[i], err = workers.ExpireAbsent(ctx, a)
 			assert.NoError(t, err)
-			assert.Equal(t, want, leases, a)
 		})
 	}
 	expiring.Wait()
+	assert.Zero(t, leases[0])
+	assert.ElementsMatch(t, []int{0, 2}, leases[1:], "the last stream to depart ends the leases")
 }
