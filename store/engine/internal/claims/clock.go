@@ -93,22 +93,29 @@ func beforeLateTimes(scope countersign.Scope, now time.Time) schema.OccurrenceRo
 	return schema.OccurrenceRow{Wake: schema.TimedWake(scope.EventStore, now.Add(longestOwnWait).UnixMicro())}
 }
 
-// timeRounds is the time between two rounds of a [timeSweep].
-const timeRounds = 24 * time.Hour
+// The pauses of a [timeSweep]. A process that ends before the first one is over could not wait for a repair, so it reads nothing.
+const (
+	beforeFirstTimeRound = occurrence.MaxLease
+	betweenTimeRounds    = 24 * time.Hour
+)
 
 // A timeSweep looks for jobs that need a repair, for a process that has not seen the jump. A probe is not enough: it sees only the
 // first job in each phase, and that can be an ordinary delayed job or a live lease. The sweep only reads, because a repair must wait
 // from when it was asked for.
 type timeSweep struct {
-	last      schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
-	lastRound jobqueue.Pace        // zero before the first one has ended
+	last  schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
+	pause time.Duration        // before the next round; zero before the first claim
+	since jobqueue.Pace        // when the pause began
 }
 
 // sweepTimes reads a page of the later part of the wake index, if a round is due. The caller holds the lock of the [jobSweep].
 func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.Time) error {
 	s := &state.sweep.times
+	if s.pause == 0 {
+		*s = timeSweep{pause: beforeFirstTimeRound, since: jobqueue.PaceAfter(time.Now(), now)}
+	}
 	isInRound := s.last.Wake != schema.Wake{}
-	if !isInRound && !s.lastRound.HasWaited(timeRounds, now) {
+	if !isInRound && !s.since.HasWaited(s.pause, now) {
 		return nil
 	}
 	from := s.last
@@ -125,7 +132,7 @@ func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.T
 		s.last = row
 	}
 	if page.Found.Len() < repairPage {
-		*s = timeSweep{lastRound: jobqueue.PaceAfter(time.Now(), now)}
+		*s = timeSweep{pause: betweenTimeRounds, since: jobqueue.PaceAfter(time.Now(), now)}
 	}
 	return nil
 }
