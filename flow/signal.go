@@ -157,8 +157,8 @@ func (s *step) noteClosing(closes bool) error {
 	return nil
 }
 
-// storeClosings is called when the code has matched the whole history. The step that follows can take long, and its run can end with
-// a write that has no room for them.
+// storeClosings writes which signals the code has closed or opened, once it has matched the whole history. That can't wait for the end
+// of the run: the next step can take long, and a run that ends in doubt or is held writes no closings.
 func (f *Run) storeClosings() error {
 	if len(f.reclosed) == 0 {
 		return nil
