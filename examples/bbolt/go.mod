@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229012238-05641ce2b57c
+	github.com/countersign/countersign v0.0.0-20261229020127-9e5f0c1f3e5a
 	go.etcd.io/bbolt v1.4.3
 )
 
