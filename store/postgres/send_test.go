@@ -37,7 +37,7 @@ func (s *countedStore) roundTripsOfSend(t *testing.T, kind string, key func() st
 	})
 }
 
-// docs/reference/outbox.md has these numbers.
+// docs/run/postgres.md has these numbers.
 func TestRoundTripsOfSend(t *testing.T) {
 	parallel(t)
 	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
