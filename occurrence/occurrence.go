@@ -99,7 +99,13 @@ type Occurrence struct {
 	// A stored step, a postponement and an operator's retry each end such a row.
 	FailingSince time.Time `json:",omitzero"`
 
-	// WaitsFor says in words what a waiting flow waits for, such as a signal. It is empty for other jobs.
+	// WaitReason is what the last run has left a waiting job waiting for: "sleeping", "awaiting_signal", "awaiting_children",
+	// "in_doubt" (one of its calls is), or "scheduled" for any other delay that the run has asked for. Later releases can add values.
+	// It can remain after DueAt, until the job is claimed. It is empty if the job has not run, was woken, is held, or waits for the
+	// back-off of a failed attempt. A flow whose step has failed is "scheduled", so use FailingSince to find failures.
+	WaitReason string `json:",omitzero"`
+
+	// WaitsFor says in words what a waiting flow waits for, such as a signal. It is empty for other jobs. Its wording can change.
 	WaitsFor string `json:",omitzero"`
 
 	Receipts []receipt.Receipt // what was recorded under this occurrence; only [Queue.ReadOccurrence] and [Operations.ObserveOccurrences] look for them

@@ -261,7 +261,7 @@ var excusedDamages = []string{
 	`\.Lease\.WithoutFlows `,
 
 	// See isOutsideTheModel.
-	`\.FailingSince\b`,
+	`\.(FailingSince|WaitReason)\b`,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,

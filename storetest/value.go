@@ -116,8 +116,10 @@ func orEmpty(s string) string {
 }
 
 // isOutsideTheModel reports whether a field is left out of comparisons. The wording of a message is no part of the contract. An adapter
-// that decides about jobs by itself can leave FailingSince zero, so that field has a case of its own.
-func isOutsideTheModel(field string) bool { return field == "Message" || field == "FailingSince" }
+// that decides about jobs by itself can leave FailingSince and WaitReason zero, so other tests check those fields.
+func isOutsideTheModel(field string) bool {
+	return field == "Message" || field == "FailingSince" || field == "WaitReason"
+}
 
 func showStruct(v reflect.Value, newline string) string {
 	var parts []string

@@ -27,7 +27,7 @@ type Item struct {
 	Failures failurelog.Log
 
 	// WaitReason is what the last run has left the item waiting for, such as "sleeping". It is empty after a failure, after the item was
-	// woken, and while it does not wait.
+	// woken, and while it does not wait. The embedded field of this name stays empty: [Item.Public] fills it.
 	WaitReason string
 
 	// HasGeneratedID says that the library has made the idempotency id up, so that nobody records it again. It is stored with the id,
@@ -38,6 +38,7 @@ type Item struct {
 // Public returns the item as users see it.
 func (i Item) Public() occurrence.Occurrence {
 	o := i.Occurrence
+	o.WaitReason = i.WaitReason
 	if o.State != occurrence.InProgress {
 		o.Worker = ""
 	}

@@ -158,7 +158,7 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 	if r.Until.After(now) {
 		i.wait(r.Until.UTC().Truncate(time.Microsecond))
 	}
-	if i.DueAt.After(now) { // without a reason, it would be taken for a sleep that an older release has stored
+	if i.DueAt.After(now) { // without a reason, the view unfinished_work and release 1d212f7b would take it for a sleep
 		i.WaitReason = string(jobwait.Scheduled)
 	}
 	return written(i)

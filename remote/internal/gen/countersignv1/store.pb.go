@@ -2727,7 +2727,10 @@ type Occurrence struct {
 	Trace       string     `protobuf:"bytes,29,opt,name=trace,proto3" json:"trace,omitempty"`
 	Receipts    []*Receipt `protobuf:"bytes,30,rep,name=receipts,proto3" json:"receipts,omitempty"`
 	// The time of the first of the attempts that have failed in a row.
-	FailingSince  *timestamppb.Timestamp `protobuf:"bytes,31,opt,name=failing_since,json=failingSince,proto3" json:"failing_since,omitempty"`
+	FailingSince *timestamppb.Timestamp `protobuf:"bytes,31,opt,name=failing_since,json=failingSince,proto3" json:"failing_since,omitempty"`
+	// What its last run has left it waiting for: "sleeping", "awaiting_signal", "awaiting_children", "in_doubt" or "scheduled".
+	// Is empty if it has not run, was woken, is held, or waits for the back-off of a failed attempt.
+	WaitReason    string `protobuf:"bytes,32,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2977,6 +2980,13 @@ func (x *Occurrence) GetFailingSince() *timestamppb.Timestamp {
 		return x.FailingSince
 	}
 	return nil
+}
+
+func (x *Occurrence) GetWaitReason() string {
+	if x != nil {
+		return x.WaitReason
+	}
+	return ""
 }
 
 // An Act is what an operator has done.
@@ -6891,7 +6901,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\atrigger\x18\x03 \x01(\tR\atrigger\x12%\n" +
-	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xb1\t\n" +
+	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xd2\t\n" +
 	"\n" +
 	"Occurrence\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -6932,7 +6942,9 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05cause\x18\x1c \x01(\tR\x05cause\x12\x14\n" +
 	"\x05trace\x18\x1d \x01(\tR\x05trace\x123\n" +
 	"\breceipts\x18\x1e \x03(\v2\x17.countersign.v1.ReceiptR\breceipts\x12?\n" +
-	"\rfailing_since\x18\x1f \x01(\v2\x1a.google.protobuf.TimestampR\ffailingSince\"e\n" +
+	"\rfailing_since\x18\x1f \x01(\v2\x1a.google.protobuf.TimestampR\ffailingSince\x12\x1f\n" +
+	"\vwait_reason\x18  \x01(\tR\n" +
+	"waitReason\"e\n" +
 	"\x03Act\x12\x1a\n" +
 	"\boperator\x18\x01 \x01(\tR\boperator\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12*\n" +

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
@@ -123,6 +124,7 @@ func (b *batch) noteHeldChild(parent *openFlow, step *flowstore.Step, isHeld boo
 	}
 	b.changeHead(parent).Wait = &changed
 	job := parent.job
+	job.WaitReason = string(jobwait.Children)
 	job.WaitsFor = describe(changed)
 	b.putJob(parent, job)
 }
