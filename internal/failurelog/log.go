@@ -44,6 +44,11 @@ type Failure struct {
 	LostEpoch uint64 `json:"lost_epoch,omitzero"`
 }
 
+// isLike reports whether two failures count as one. The error of a handler is no lost lease, even if it has the same text.
+func (f Failure) isLike(other Failure) bool {
+	return f.Error == other.Error && (f.LostEpoch > 0) == (other.LostEpoch > 0)
+}
+
 // Shorten returns an error as a log has it.
 func Shorten(text string) string { return repeat.ErrorText(text, MaxErrorBytes) }
 
@@ -83,7 +88,7 @@ func (l Log) EndsWithLosses() bool { return l.LastLoss().Repeats > 0 }
 
 func (l Log) with(next Failure) Log {
 	all := l.Failures()
-	if last := len(all) - 1; last >= 0 && all[last].Error == next.Error {
+	if last := len(all) - 1; last >= 0 && all[last].isLike(next) {
 		next.Repeats = all[last].Repeats + 1
 		next.FirstAt = all[last].FirstAt
 		if next.Repeats == 1 {

@@ -27,6 +27,12 @@ func TestEqualErrorsInARowAreOneFailure(t *testing.T) {
 	}, log.Failures())
 }
 
+func TestAHandlersErrorIsNoLostLeaseWhateverItSays(t *testing.T) {
+	log := failurelog.Log("").With(failurelog.LostLease, minute(0)).WithLostLease(2, minute(1))
+	assert.False(t, log.EndsWithLosses())
+	assert.True(t, log.WithLostLease(3, minute(2)).EndsWithLosses())
+}
+
 func TestTheOldestFailuresMakeRoom(t *testing.T) {
 	var log failurelog.Log
 	for n := range 25 {

@@ -32,7 +32,19 @@ func countLostAttempt(lastError string) string {
 		return ""
 	}
 	lost, failure := splitLastError(lastError)
-	return repeat.ErrorText(beforeLostCount+strconv.Itoa(lost+1)+afterLostCount+failure, relay.MaxErrorBytes)
+	return joinLastError(lost+1, failure)
+}
+
+// errorOfFailure returns LastError after a failure. A text that could be read as a count gets the true one before it.
+func errorOfFailure(text string) string {
+	if strings.HasPrefix(text, beforeLostCount) {
+		return joinLastError(0, text)
+	}
+	return repeat.ErrorText(text, relay.MaxErrorBytes)
+}
+
+func joinLastError(lost int, failure string) string {
+	return repeat.ErrorText(beforeLostCount+strconv.Itoa(lost)+afterLostCount+failure, relay.MaxErrorBytes)
 }
 
 func splitLastError(lastError string) (lost int, failure string) {

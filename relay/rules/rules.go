@@ -114,7 +114,7 @@ func Settle(t *OwnerLease, req relay.SettleEffects, other durable.Effect, now ti
 	if next.EffectID != req.Failed {
 		next.EffectID, next.Attempts = req.Failed, 1
 	}
-	next.LastError = repeat.ErrorText(req.Error, relay.MaxErrorBytes)
+	next.LastError = errorOfFailure(req.Error)
 	if !req.Park {
 		backoff := repeat.Delay(next.Attempts, relay.FirstRetry, relay.LongestRetry)
 		next.At = now.Add(max(backoff, min(req.RetryAfter, longestRetryAfter)))
