@@ -41,6 +41,7 @@ var floors = [][]string{
 	{"store/engine/internal/ownerrows"},
 	{"store/engine/internal/outbox", "store/engine/internal/projections"},
 	{"store/engine/internal/owners"},
+	{"store/engine/internal/backfill"},
 	{"store/engine/internal/prune", "store/engine/internal/transfer"},
 	{"store/engine/internal/verify"},
 	{"store/engine"},
