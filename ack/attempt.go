@@ -126,11 +126,10 @@ func (t *task) answer(e Evidence, err error) bool {
 	if local || t.c.Effect == Reproducible {
 		return t.answerLocal(err, reason)
 	}
-	notDone, _ := errors.AsType[*notDone](err)
 	switch {
 	case runner.IsNever(err) && !t.record.Doubtful:
 		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
-	case notDone != nil && !t.record.Doubtful:
+	case runner.IsNotDone(err) && !t.record.Doubtful:
 		return t.recordWithRetry(Step{Event: Denied, Value: reason}) == nil
 	case t.c.Retry.RepeatLost && t.c.Lookup == nil && t.record.canRepeatCall(): // whoever reserves the message next repeats the call with the same key
 		return t.giveBack(reason, t.c.pause(t.record.Attempts))

@@ -5,12 +5,12 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
@@ -192,7 +192,7 @@ func (c *call[T]) send(ctx context.Context) (jobstep.Step, error) {
 	if failure == nil {
 		return c.confirm(ctx, result)
 	}
-	_, isDenied := errors.AsType[*notDone](failure)
+	isDenied := runner.IsNotDone(failure)
 	reason := reasonOfCall(failure)
 	job := c.jobCall()
 	if jobstep.IsHopeless(failure) {
@@ -216,7 +216,7 @@ func (c *call[T]) send(ctx context.Context) (jobstep.Step, error) {
 
 // reasonOfCall returns what the ledger keeps of an error. A bare type would leave an operator puzzled.
 func reasonOfCall(err error) string {
-	text, hasText := describe(withoutMark(runner.Unmarked(err)))
+	text, hasText := redact.Describe(redact.Unmarked(err))
 	if !hasText {
 		text += " (its text is stored only with ack.Safe)"
 	}

@@ -3,7 +3,6 @@ package ack
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
@@ -50,19 +49,9 @@ func (a *Attempt) Progress() {
 	}
 }
 
-type notDone struct{ err error }
-
-func (e *notDone) Error() string { return fmt.Sprint(e.err) }
-func (e *notDone) Unwrap() error { return e.err }
-
 // NotDone marks an error after which this call has certainly had no effect: the other system has refused it. That says nothing about
 // an earlier call whose answer was lost: the effect then stays uncertain, and the idempotency key stays the same. NotDone(nil) is nil.
-func NotDone(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &notDone{err: err}
-}
+func NotDone(err error) error { return runner.NotDone(err) }
 
 // NotReached marks an error after which this call has certainly not reached the other system: nobody has accepted the connection. If an
 // earlier call may have, the effect stays uncertain. NotReached(nil) is nil.

@@ -1,141 +1,26 @@
 package ack
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"reflect"
-	"slices"
-	"strings"
 
-	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
-	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/once"
 )
-
-type safe struct{ err error }
-
-func (e *safe) Error() string { return fmt.Sprint(e.err) }
-func (e *safe) Unwrap() error { return e.err }
 
 // Safe marks an error whose text has no secret and no personal data. That text becomes the reason in the ledger, in a dead letter and in
 // the log, without what is wrapped around it. Of other errors only the type is kept, unless the contract has Redact. Combine it with
 // the other marks, as in Never(Safe(err)). Safe(nil) is nil.
-func Safe(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &safe{err}
-}
+func Safe(err error) error { return redact.Safe(err) }
 
 // redact returns the text of an error as it can be stored and logged.
 func (c Contract) redact(err error) string {
-	err = withoutMark(runner.Unmarked(err))
+	err = redact.Unmarked(err)
 	if c.Redact != nil {
 		return repeat.ErrorText(c.Redact(fmt.Sprint(err)), MaxReasonBytes)
 	}
-	text, _ := describe(err)
+	text, _ := redact.Describe(err)
 	return repeat.ErrorText(text, MaxReasonBytes)
 }
 
 // refusedLine is logged when a message leaves its broker unhandled.
 const refusedLine = "ack: a message was refused, and will not be handled: if you need it, find its dead letter in the console or with `countersign list`, and send it again"
-
-// withoutMark returns the error that [NotDone] has marked.
-func withoutMark(err error) error {
-	if marked, ok := err.(*notDone); ok { //nolint:errorlint // the mark itself
-		return marked.err
-	}
-	return err
-}
-
-// ownValues are the errors of the library and of contexts that have no type of their own.
-var ownValues = []error{
-	context.Canceled, context.DeadlineExceeded, runner.ErrStuck, runner.ErrAborted, runner.ErrBusy, errNoDelivery, errNoProgress,
-	countersign.ErrRefused, countersign.ErrConflict, countersign.ErrRetryable, countersign.ErrUnknownOutcome, countersign.ErrMalformed,
-}
-
-// quietPackages have errors that quote no message. Those of the event log can quote a unique value.
-var quietPackages = []string{"", "/ack", "/durable", "/trigger", "/once", "/occurrence", "/receipt", "/store", "/internal/broker", "/internal/runner"}
-
-// describe returns what is safe to say about an error: the text of the library's own errors, and the type of all others. hasText is
-// false if that is nothing but a type.
-func describe(err error) (text string, hasText bool) {
-	name := fmt.Sprintf("%T", err)
-	defer func() {
-		if recover() != nil { // a method of a nil pointer
-			text = name
-			hasText = false
-		}
-	}()
-	if marked, ok := errors.AsType[*safe](err); ok {
-		return marked.Error(), true
-	}
-	if _, ok := errors.AsType[*runner.PanicError](err); ok {
-		return "the handler has panicked", true
-	}
-	causes := causesOf(err)
-	if !isOwn(err) {
-		for _, cause := range causes {
-			if text, hasText := describe(cause); hasText {
-				return text, true
-			}
-		}
-		if coded, hasCode := errors.AsType[sqlError](err); hasCode {
-			name += fmt.Sprintf(" (SQLSTATE %.5s)", coded.SQLState())
-		}
-		return name, false
-	}
-	text = err.Error()
-	hasText = len(causes) == 0
-	for _, cause := range causes {
-		safeText, causeHasText := describe(cause)
-		hasText = hasText || causeHasText || text != cause.Error()
-		if cause.Error() != "" {
-			text = strings.ReplaceAll(text, cause.Error(), safeText)
-		}
-	}
-	return text, hasText
-}
-
-// An sqlError comes from a driver for Postgres. Its text can quote a row, but its code can't.
-type sqlError interface {
-	error
-	SQLState() string
-}
-
-func isOwn(err error) bool {
-	t := reflect.TypeOf(err)
-	if t.Comparable() && slices.Contains(ownValues, err) {
-		return true
-	}
-	if t == reflect.TypeFor[*once.RefusedError]() || isContextError(err) { // they quote an error that they don't unwrap
-		return false
-	}
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	path, isInside := strings.CutPrefix(t.PkgPath(), reflect.TypeFor[countersign.Scope]().PkgPath())
-	return isInside && slices.Contains(quietPackages, path)
-}
-
-// isContextError reports whether err is from [countersign.ContextError], for a context with a cause.
-func isContextError(err error) bool {
-	return countersign.KindOf(err) == nil && slices.Contains([]error{context.Canceled, context.DeadlineExceeded}, errors.Unwrap(err))
-}
-
-// causesOf returns the errors that err wraps.
-func causesOf(err error) []error {
-	if joined, ok := err.(interface{ Unwrap() []error }); ok {
-		return joined.Unwrap()
-	}
-	if cause := errors.Unwrap(err); cause != nil {
-		return []error{cause}
-	}
-	var hidden error
-	if masked, ok := err.(interface{ As(any) bool }); ok && masked.As(&hidden) { // see countersign.WithoutKind
-		return []error{hidden}
-	}
-	return nil
-}

@@ -44,7 +44,14 @@ func (e *LeaseExpiredError) Is(target error) bool { return target == countersign
 // Unwrap returns the cause.
 func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-var errNoProgress = errors.New("the handler has not reported progress, or has had all its time")
+var errNoProgress error = noProgress{}
+
+// noProgress has a type of this package, so that redaction keeps its text.
+type noProgress struct{}
+
+func (noProgress) Error() string {
+	return "the handler has not reported progress, or has had all its time"
+}
 
 // renew extends the reservation, and the broker's delivery.
 func (t *task) renew(ctx context.Context) error {

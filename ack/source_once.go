@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/once"
 )
@@ -176,7 +177,7 @@ func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelive
 		return err
 	})
 	if refusal := tried.err; refusal != nil {
-		if _, isSafe := errors.AsType[*safe](tried.returned); isSafe {
+		if redact.IsSafe(tried.returned) {
 			refusal = tried.returned
 		}
 		c.logFailure(ctx, d.message, outcome, tried, Contract{}.redact(refusal))
@@ -187,7 +188,7 @@ func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelive
 // logFailure logs what can be said of a try's error. If that is only a type, it also says how to get more.
 func (c *onceConsumer[Answer, T]) logFailure(ctx context.Context, m Message, outcome string, tried onceTry, text string) {
 	line := "ack: a message has failed"
-	if _, hasText := describe(tried.returned); tried.returned != nil && !hasText {
+	if _, hasText := redact.Describe(tried.returned); tried.returned != nil && !hasText {
 		line += "; to log the text of your handler's error, wrap it in ack.Safe"
 	}
 	c.logger(m).WarnContext(ctx, line, "outcome", outcome, "error", text)

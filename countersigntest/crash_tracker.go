@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"sync"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 var errAnswerLost = ack.Safe(errors.New("countersigntest: the test has lost the answer"))
@@ -176,11 +176,10 @@ func (k *tracker) endFunction(f jobstep.Function, err error) error {
 }
 
 func effectOf(err error) effect {
-	notDone := reflect.New(reflect.TypeOf(flow.NotDone("its type is not exported")))
 	switch {
 	case err == nil:
 		return hadEffect
-	case flow.IsFinal(err), errors.As(err, notDone.Interface()):
+	case flow.IsFinal(err), runner.IsNotDone(err):
 		return noEffect
 	}
 	return mayHaveEffect

@@ -20,6 +20,7 @@ var floors = [][]string{
 	{"store/engine/internal/registration", "internal/backend/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
+	{"internal/redact"},
 	{"internal/jobstep"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
 	{"occurrence/rules", "ack", "internal/port/flowstore", "internal/operating/ratetext"},

@@ -17,7 +17,7 @@ type edit struct{ file, guard, without string }
 // guards keep an order from being charged twice, each in the situation that is its key.
 var guards = map[string][]edit{
 	"a timeout and then a 429": {
-		{"ack/attempt.go", "case notDone != nil && !t.record.Doubtful:", "case notDone != nil:"},
+		{"ack/attempt.go", "case runner.IsNotDone(err) && !t.record.Doubtful:", "case runner.IsNotDone(err):"},
 		{"ack/rules/rules.go", "if r.Doubtful && !isHandedOver(r) {", "if false {"},
 	},
 	"a rejected publication": {
