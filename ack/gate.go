@@ -20,6 +20,8 @@ import (
 
 // A Gate handles the messages of a source under a contract. It alone acknowledges them.
 type Gate struct {
+	callCarrier
+
 	ledger Ledger
 	c      Contract
 	o      Options

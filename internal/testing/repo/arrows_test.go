@@ -23,6 +23,7 @@ var floors = [][]string{
 	{"internal/redact"},
 	{"internal/jobstep"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
+	{"internal/jobcall"},
 	{"occurrence/rules", "ack", "internal/port/flowstore", "internal/operating/ratetext"},
 	{"flow", "internal/facade"},
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},

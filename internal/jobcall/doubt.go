@@ -1,0 +1,77 @@
+package jobcall
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
+)
+
+var errNoLookUp = errors.New("it has no look-up, so an operator must decide")
+
+// reconcile looks up a call that is in doubt. lost is the error of the call if this attempt has made it.
+func (m *machine[T]) reconcile(ctx context.Context, lost error) (jobstep.Step, error) {
+	r := m.ledger.Record() // from before the look-up: a request can arrive while that runs
+	result, found, err := m.ask(ctx)
+	switch {
+	case found:
+		return m.confirm(ctx, result)
+	case err == nil && !r.AsOf.Before(r.ArrivesUntil):
+		return m.deny(ctx)
+	}
+	delay := min(max(r.AsOf.Sub(r.AttemptedAt), occurrence.FirstRetry), occurrence.LongestRetry)
+	switch {
+	case m.LookUp == nil:
+		delay = occurrence.LongestRetry // a decision wakes the job, unless an older release records it
+	case clockjump.IsAhead(r.AttemptedAt, r.AsOf):
+		delay = occurrence.LongestRetry // the call's age is unknown
+	case err == nil:
+		delay = min(delay, r.ArrivesUntil.Sub(r.AsOf))
+	}
+	if lost != nil && err != nil {
+		err = fmt.Errorf("%w; %w", lost, err) // in one line, for the log
+	}
+	return jobstep.Step{}, m.attempt.Halt(ctx, jobstep.Halt{
+		Err:    &occurrence.InDoubtError{Step: m.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, r.Key), Err: cmp.Or(err, lost)},
+		Reason: jobstep.InDoubt,
+		Wait:   m.ledger.PrepareWait(delay),
+	})
+}
+
+// ask calls the look-up.
+func (m *machine[T]) ask(ctx context.Context) (result T, found bool, err error) {
+	if m.LookUp == nil {
+		return result, false, errNoLookUp
+	}
+	runner.Call(ctx, m.LookUpTimeout, &err, func(ctx context.Context) (err error) {
+		result, err = jobstep.Inside(ctx, m.attempt, func(ctx context.Context) (result T, err error) {
+			result, found, err = m.LookUp(ctx, m.providerKey())
+			return result, err
+		})
+		return err
+	})
+	return result, found && err == nil, err
+}
+
+// deny records that the look-up has found nothing. Each such call costs the job an attempt, or one that always fails would be made for
+// ever. If as many attempts have failed already, as after a crash, the call is made again at once.
+func (m *machine[T]) deny(ctx context.Context) (jobstep.Step, error) {
+	reason := m.ledger.Record().Reason
+	if err := m.ledger.Settle(ctx, Answer{State: jobstep.NotDone}); err != nil {
+		return jobstep.Step{}, m.attempt.Fail(err)
+	}
+	m.attempt.EndDoubt(m.Name)
+	if m.Job.Attempt-m.Job.UncountedAttempts > m.ledger.Record().Attempts {
+		return m.begin(ctx)
+	}
+	if reason != "" {
+		reason = ": " + reason
+	}
+	return jobstep.Step{}, runner.NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", m.Name, reason))
+}
