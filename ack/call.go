@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/internal/jobcall"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -38,6 +39,8 @@ type CallStore interface {
 func Call[T any](ctx context.Context, db CallStore, job occurrence.Claimed, name string,
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
-) (T, error) {
-	return jobcall.Run(ctx, jobcall.Call[T]{Store: db, Ledgers: callLedgers{}, Job: job, Name: name, Do: do, LookUp: lookUp, LookUpTimeout: DefaultTimeout})
+) (_ T, err error) {
+	policy := jobcall.Policy{RepeatsAfterCrash: true, IsFinal: jobstep.IsHopeless, StoresRefusal: true, LookUpTimeout: DefaultTimeout}
+	result, outcome := jobcall.Run(ctx, jobcall.Call[T]{Store: db, Ledgers: callLedgers{}, Job: job, Name: name, Do: do, LookUp: lookUp, Policy: policy})
+	return result, outcome.Err
 }

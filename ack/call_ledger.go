@@ -54,6 +54,12 @@ func (l *callLedger) Begin(ctx context.Context, limit time.Duration) error {
 	req.Owner = l.owner
 	req.Attempt = l.owner
 	req.Terms.Lease = limit
+	return l.admit(ctx, req)
+}
+
+func (l *callLedger) Resume(ctx context.Context) error { return l.admit(ctx, l.admission()) }
+
+func (l *callLedger) admit(ctx context.Context, req AdmitDelivery) error {
 	return jobstep.Save(ctx, func(ctx context.Context) error { // an unknown outcome would put a call in doubt that was never made
 		admitted, err := l.db.AdmitDelivery(ctx, req)
 		if err == nil {

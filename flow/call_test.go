@@ -4,16 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -154,6 +160,47 @@ func TestCancelIsTooLateOnceTheLedgerKnowsOfAnIrreversibleCall(t *testing.T) {
 	require.ErrorAs(t, ref.Cancel(t.Context(), w.db, ""), new(*flow.TooLateError))
 	w.work(worker)
 	w.requireResult("parcel")
+}
+
+// A decidingStore lets an operator decide just before the ledger hears of a call again.
+type decidingStore struct {
+	*memory.Store
+	decide func()
+}
+
+func (s decidingStore) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.Admitted, error) {
+	s.decide()
+	return s.Store.AdmitDelivery(ctx, req)
+}
+
+func TestDecisionDuringARunLeavesNoAttemptThatWasNotMade(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	calls := 0
+	h := func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "card", func(context.Context, string) (string, error) {
+			calls++
+			return "", errLost
+		}, nil)
+	}
+	w.work(w.deploy(h))
+	require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+
+	key := jobstep.CallKey(w.job().ID, "card")
+	record, err := w.db.GetEvidence(t.Context(), key)
+	require.NoError(t, err)
+	db := decidingStore{w.db, sync.OnceFunc(func() {
+		_, err := ack.Resolve(t.Context(), w.db, ack.Resolution{Record: record, Operator: "operator", Reason: "asked", Absent: true})
+		assert.NoError(t, err)
+	})}
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+	checkout.Handle(worker, h)
+	w.work(worker, times(2, time.Hour)...)
+	w.requireFailure(flow.ErrCancelled)
+	require.Equal(t, 1, calls)
+	record, err = w.db.GetEvidence(t.Context(), key)
+	require.NoError(t, err)
+	require.Equal(t, 1, record.Attempts)
 }
 
 func TestMarkOfANilErrorDoesNotCountAsPaid(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobcall"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
@@ -59,12 +60,9 @@ func Undo[T any](undo func(ctx context.Context, key string, result T) error, loo
 // again. Operators see the reason.
 func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reason))) }
 
-var (
-	errNotAllowed = NotDone("the flow was not allowed to make the call again")
-	errMayLag     = errors.New("its look-up has not found it, but may lag behind")
-)
+var errMayLag = errors.New("its look-up has not found it, but may lag behind")
 
-// attemptCall lets package ack make the call or look it up. That keeps the evidence in the ledger, and stores a result together with it.
+// attemptCall lets package jobcall make the call or look it up. That keeps the evidence in the ledger, and stores a result together with it.
 //
 // A final error is first stored there as "no effect", and then as the step's outcome. After a crash between the two, the call is made
 // again. That is harmless, because it had no effect and the handler has not seen the error.
@@ -73,67 +71,64 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	if s.Call.State == jobstep.GivenUp { // by an operator of an older release
 		return f.suspend(hold("the flow is held, because the call of %s was given up, and nobody has said whether it has happened: give the step its outcome", s))
 	}
-	// A call in doubt is only looked up. If it turns out to have had no effect, the next run decides whether to make it again.
 	wasInDoubt := s.IsInDoubt()
 	if err := s.recordCall(); err != nil {
 		return err
 	}
-	function := s.function("")
-	var final error
-	send := func(ctx context.Context, key string) (result T, err error) {
-		if wasInDoubt {
-			return result, errNotAllowed
-		}
-		function := function
-		function.Key = key
-		result, err = callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
-			result, err := intercept(f, function, func() (T, error) { return do(ctx, key) })
-			return result, distrust(err, ctx.Err() != nil || isTimeout(err))
-		})
-		if errors.Is(err, runner.ErrStuck) {
-			return result, s.keepDoubt("its function has ignored its timeout, and may still make it")
-		}
-		if err == nil && lookUp != nil && isBlank(result) {
-			return result, s.keepDoubt("its function has returned neither a result nor an error")
-		}
-		if IsFinal(err) {
-			final = err
-			return result, NotDone("it was refused for good")
-		}
-		return result, err
-	}
-
-	job := f.live.job
-	job.Attempt = job.UncountedAttempts // else package ack would repeat a call at once after a crash
-
-	// The deadline tells the ledger how long the call can be under way.
-	ctx, cancel := context.WithTimeout(f.live.ctx, s.limit()+runner.Overtime)
+	limit := s.limit() + runner.Overtime
+	ctx, cancel := context.WithTimeout(f.live.ctx, limit)
 	defer cancel()
-	result, err := ack.Call(ctx, f.callStore(), job, s.Name, send, lookUpAside(s, lookUp)) //nolint:staticcheck // flows share its mechanism
-	if err == nil {
+	result, outcome := jobcall.Run(ctx, jobcall.Call[T]{
+		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Name,
+		Do: sendAside(s, do, lookUp != nil), LookUp: lookUpAside(s, lookUp),
+		// If a call in doubt turns out to have had no effect, the next run decides whether to make it again.
+		Policy: jobcall.Policy{OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
+	})
+	if outcome.Kind == jobcall.Done {
 		return noteResult(s, result)
 	}
-	if f.hasNestedStep() && !wasInDoubt { // the function can have had its effect first, so later runs must settle the doubt
+	return s.noteNoResult(outcome, wasInDoubt)
+}
+
+// noteNoResult follows a call that has no result. It returns nil if that gives the step an outcome.
+func (s *step) noteNoResult(outcome jobcall.Outcome, wasInDoubt bool) error {
+	f := s.run
+	switch {
+	case f.hasNestedStep() && !wasInDoubt: // the function can have had its effect first, so later runs must settle the doubt
 		s.Mistake = f.suspension().Error
 		return s.suspend(verdict{})
-	}
-	if halt := f.live.attempt.Halted(); halt.Err != nil {
-		return s.noteHalt(halt)
-	}
-	_, isInDoubt, _ := f.live.attempt.FindDoubt(job.Epoch, nil) // the run has read the steps
-	switch {
-	case isInDoubt: // the worker has ended the run before the look-up
+	case outcome.Kind == jobcall.Halted:
+		return s.noteHalt(outcome.Halt)
+	case outcome.Kind == jobcall.Interrupted && wasInDoubt: // the worker has ended the run before the look-up
 		return f.suspend(verdict{})
-	case final != nil:
-		return s.fail(final)
-	case errors.Is(err, errNotAllowed), IsFinal(err): // an operator has decided since the history was read
+	case outcome.Kind == jobcall.Refused:
+		return s.fail(outcome.Err)
+	case outcome.Kind == jobcall.Decided: // by an operator, since the history was read
 		return f.suspend(verdict{})
 	case s.Mistake != "" && f.mustUndo() && !s.isUndo(): // the next run undoes the flow
 		return f.suspend(verdict{})
 	case s.Mistake != "": // it had no effect, and only the next attempt can show whether the code was repaired
 		return f.suspend(hold("%s", s.Mistake))
 	}
-	return s.fail(err)
+	return s.fail(outcome.Err)
+}
+
+// sendAside returns a function that has the step's time limit, and whose answer is believed only if it can be trusted.
+func sendAside[T any](s *step, do func(context.Context, string) (T, error), hasLookUp bool) func(context.Context, string) (T, error) {
+	return func(ctx context.Context, key string) (T, error) {
+		function := s.function(key)
+		result, err := callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
+			result, err := intercept(s.run, function, func() (T, error) { return do(ctx, key) })
+			return result, distrust(err, ctx.Err() != nil || isTimeout(err))
+		})
+		if errors.Is(err, runner.ErrStuck) {
+			return result, s.keepDoubt("its function has ignored its timeout, and may still make it")
+		}
+		if err == nil && hasLookUp && isBlank(result) {
+			return result, s.keepDoubt("its function has returned neither a result nor an error")
+		}
+		return result, err
+	}
 }
 
 // keepDoubt returns the error for a call that only a look-up which finds it, or an operator, can settle.
@@ -221,7 +216,7 @@ func (f *Run) callStore() ack.CallStore {
 	return db
 }
 
-// noteResult follows a call whose result package ack has stored.
+// noteResult follows a call whose result package jobcall has stored.
 func noteResult[T any](s *step, result T) error {
 	text, err := jobstep.Encode(result)
 	if err != nil {
@@ -236,7 +231,7 @@ func noteResult[T any](s *step, result T) error {
 	return nil
 }
 
-// noteHalt suspends the run after package ack has ended the attempt.
+// noteHalt suspends the run after package jobcall has halted the attempt.
 func (s *step) noteHalt(halt jobstep.Halt) error {
 	f := s.run
 	_, isMistake := errors.AsType[*occurrence.StepError](halt.Err)

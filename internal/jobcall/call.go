@@ -1,10 +1,10 @@
-// Package jobcall makes a job's call to another system that must not happen twice.
 package jobcall
 
 import (
 	"context"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -18,25 +18,83 @@ type Call[T any] struct {
 	Name    string
 	Do      func(ctx context.Context, key string) (T, error)
 	LookUp  func(ctx context.Context, key string) (result T, found bool, err error) // can be nil
+	Policy  Policy
+}
+
+// A Policy has the decisions that are the caller's.
+type Policy struct {
+	// OnlyLooksUp never lets an attempt begin. It is for a call in doubt, if its caller must decide again before it is repeated.
+	OnlyLooksUp bool
+	// RepeatsAfterCrash makes a call again at once if its look-up finds nothing, and the job has already lost an attempt for it.
+	// Otherwise the outcome is [NoEffect].
+	RepeatsAfterCrash bool
+
+	// IsFinal reports whether an error of the function says that the call has had no effect, and never will.
+	IsFinal func(err error) bool
+	// StoresRefusal stores such an error as the step's outcome. Otherwise the ledger only learns that the call has had no effect, and
+	// the caller must keep it from being made again.
+	StoresRefusal bool
 
 	LookUpTimeout time.Duration
 }
 
-// Run makes the call, or finds out what has become of it.
-func Run[T any](ctx context.Context, c Call[T]) (_ T, err error) {
-	var none T
+// A Kind says how a run of the machine has ended.
+type Kind int
+
+// The kinds of outcomes.
+const (
+	Done        Kind = iota + 1 // the call has happened, and its result is stored
+	NoEffect                    // an attempt has failed without an effect, and another one can follow
+	Refused                     // the function has returned a final error
+	Decided                     // the call was refused or given up before, or under [Policy].OnlyLooksUp is known to have had no effect
+	Halted                      // the job's attempt is halted, for example because the call is in doubt
+	Interrupted                 // the context or the lease has ended, and nothing new is known about the call
+)
+
+// An Outcome is how a run of the machine has ended.
+type Outcome struct {
+	Kind Kind
+	Err  error        // nil only with Done
+	Halt jobstep.Halt // of Halted. It can come from another step, and is zero if a job without a worker was not released
+
+	step jobstep.Step // of Done
+}
+
+// Run makes a call, or finds out what has become of it. The result counts only with [Done]. The deadline of ctx tells the ledger how
+// long the call can be under way.
+func Run[T any](ctx context.Context, c Call[T]) (result T, outcome Outcome) {
 	m := &machine[T]{Call: c, attempt: jobstep.Of(c.Job)}
-	if err := m.enter(ctx); err != nil {
-		return none, err
+	if err := m.check(ctx); err != nil {
+		return result, m.refuse(err)
 	}
-	defer func() { m.attempt.Leave(ctx, c.Name, err) }()
-	stored, err := m.run(ctx)
-	if err != nil {
-		return none, err
+	if err := m.attempt.Interrupted(ctx); err != nil {
+		return result, m.end(Interrupted, err)
 	}
-	result, err := jobstep.Decode[T](stored)
+	if err := m.attempt.Enter(ctx, c.Name); err != nil {
+		return result, m.refuse(err)
+	}
+	defer func() { m.attempt.Leave(ctx, c.Name, outcome.Err) }()
+	outcome = m.run(ctx)
+	if outcome.Kind != Done {
+		return result, outcome
+	}
+	result, err := jobstep.Decode[T](outcome.step)
 	if err != nil {
 		return result, m.refuse(err)
 	}
-	return result, nil
+	return result, outcome
 }
+
+func (c Call[T]) check(ctx context.Context) error {
+	switch {
+	case ctx == nil || c.Store == nil || c.Do == nil:
+		return &countersign.MalformedError{Field: "context, database or function", Reason: "is nil"}
+	case c.Job.GlobalID == "":
+		return &countersign.MalformedError{Field: "job", Reason: "was not claimed"}
+	case jobstep.IsTx(c.Store):
+		return jobstep.ErrInside
+	}
+	return nil
+}
+
+func (c Call[T]) providerKey() string { return jobstep.ProviderKey(c.Job.GlobalID, c.Name) }

@@ -16,7 +16,7 @@ import (
 var errNoLookUp = errors.New("it has no look-up, so an operator must decide")
 
 // reconcile looks up a call that is in doubt. lost is the error of the call if this attempt has made it.
-func (m *machine[T]) reconcile(ctx context.Context, lost error) (jobstep.Step, error) {
+func (m *machine[T]) reconcile(ctx context.Context, lost error) Outcome {
 	r := m.ledger.Record() // from before the look-up: a request can arrive while that runs
 	result, found, err := m.ask(ctx)
 	switch {
@@ -37,11 +37,12 @@ func (m *machine[T]) reconcile(ctx context.Context, lost error) (jobstep.Step, e
 	if lost != nil && err != nil {
 		err = fmt.Errorf("%w; %w", lost, err) // in one line, for the log
 	}
-	return jobstep.Step{}, m.attempt.Halt(ctx, jobstep.Halt{
+	halt := jobstep.Halt{
 		Err:    &occurrence.InDoubtError{Step: m.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, r.Key), Err: cmp.Or(err, lost)},
 		Reason: jobstep.InDoubt,
 		Wait:   m.ledger.PrepareWait(delay),
-	})
+	}
+	return m.end(Halted, m.attempt.Halt(ctx, halt))
 }
 
 // ask calls the look-up.
@@ -49,7 +50,7 @@ func (m *machine[T]) ask(ctx context.Context) (result T, found bool, err error) 
 	if m.LookUp == nil {
 		return result, false, errNoLookUp
 	}
-	runner.Call(ctx, m.LookUpTimeout, &err, func(ctx context.Context) (err error) {
+	runner.Call(ctx, m.Policy.LookUpTimeout, &err, func(ctx context.Context) (err error) {
 		result, err = jobstep.Inside(ctx, m.attempt, func(ctx context.Context) (result T, err error) {
 			result, found, err = m.LookUp(ctx, m.providerKey())
 			return result, err
@@ -60,18 +61,19 @@ func (m *machine[T]) ask(ctx context.Context) (result T, found bool, err error) 
 }
 
 // deny records that the look-up has found nothing. Each such call costs the job an attempt, or one that always fails would be made for
-// ever. If as many attempts have failed already, as after a crash, the call is made again at once.
-func (m *machine[T]) deny(ctx context.Context) (jobstep.Step, error) {
+// ever. If as many attempts have failed already, as after a crash, the policy can have the call made again at once.
+func (m *machine[T]) deny(ctx context.Context) Outcome {
 	reason := m.ledger.Record().Reason
 	if err := m.ledger.Settle(ctx, Answer{State: jobstep.NotDone}); err != nil {
-		return jobstep.Step{}, m.attempt.Fail(err)
+		return m.fail(err)
 	}
 	m.attempt.EndDoubt(m.Name)
-	if m.Job.Attempt-m.Job.UncountedAttempts > m.ledger.Record().Attempts {
+	isPaidFor := m.Job.Attempt-m.Job.UncountedAttempts > m.ledger.Record().Attempts
+	if isPaidFor && m.Policy.RepeatsAfterCrash {
 		return m.begin(ctx)
 	}
 	if reason != "" {
 		reason = ": " + reason
 	}
-	return jobstep.Step{}, runner.NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", m.Name, reason))
+	return m.end(NoEffect, runner.NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", m.Name, reason)))
 }

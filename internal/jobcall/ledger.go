@@ -14,6 +14,8 @@ type Ledger interface {
 	// Begin begins an attempt that can take as long as limit, unless an earlier one may have had its effect, or the call has an outcome.
 	// An earlier attempt without an answer is in doubt from then on.
 	Begin(ctx context.Context, limit time.Duration) error
+	// Resume is Begin that never begins an attempt.
+	Resume(ctx context.Context) error
 	// Settle records what has become of the latest attempt. A result or a refusal becomes the step's outcome in the same transaction.
 	Settle(ctx context.Context, a Answer) error
 	// PrepareWait returns the write that releases the job: with the delay if the call is still in doubt, and otherwise without one.

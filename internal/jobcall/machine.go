@@ -3,6 +3,7 @@ package jobcall
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"time"
 
@@ -21,48 +22,29 @@ type machine[T any] struct {
 	ledger  Ledger
 }
 
-// run returns the step once it has its result.
-func (m *machine[T]) run(ctx context.Context) (jobstep.Step, error) {
+// run chooses the first step of the machine by what earlier attempts have stored.
+func (m *machine[T]) run(ctx context.Context) Outcome {
 	if err := m.openLedger(); err != nil {
-		return jobstep.Step{}, err
+		return m.refuse(err)
 	}
 	stored, found, err := m.attempt.Stored(m.Name, m.Job.Epoch, func() ([]receipt.Receipt, error) { return m.readSteps(ctx) })
 	switch {
 	case err != nil:
-		return jobstep.Step{}, m.attempt.FailBeforeFunction(err)
+		return m.end(Halted, m.attempt.FailBeforeFunction(err))
 	case stored.State == jobstep.Refused:
-		return jobstep.Step{}, refusalOfCall(stored)
+		return m.end(Decided, refusalOfCall(stored))
 	case found && (stored.Result != nil || stored.Kind != jobstep.Call || stored.State == jobstep.Erased):
-		return stored, nil
+		return done(stored)
 	case !found || stored.State == jobstep.NotDone:
 		return m.begin(ctx)
 	}
 	return m.proceed(ctx)
 }
 
-// enter takes the step's name. Without an error, the step must leave the attempt when it ends.
-func (m *machine[T]) enter(ctx context.Context) error {
-	switch {
-	case ctx == nil || m.Store == nil || m.Do == nil:
-		return m.refuse(&countersign.MalformedError{Field: "context, database or function", Reason: "is nil"})
-	case m.Job.GlobalID == "":
-		return m.refuse(&countersign.MalformedError{Field: "job", Reason: "was not claimed"})
-	case jobstep.IsTx(m.Store):
-		return m.refuse(jobstep.ErrInside)
-	}
-	if err := m.attempt.Interrupted(ctx); err != nil {
-		return err
-	}
-	if err := m.attempt.Enter(ctx, m.Name); err != nil {
-		return m.refuse(err)
-	}
-	return nil
-}
-
 func (m *machine[T]) openLedger() error {
 	form, err := jobstep.FormOf[T]()
 	if err != nil {
-		return m.refuse(err)
+		return err
 	}
 	form.TakesID = form.TakesID || m.LookUp != nil
 	text, err := json.Marshal(form)
@@ -74,9 +56,9 @@ func (m *machine[T]) openLedger() error {
 }
 
 // begin makes a call that has had no effect so far, if the attempt admits it.
-func (m *machine[T]) begin(ctx context.Context) (jobstep.Step, error) {
+func (m *machine[T]) begin(ctx context.Context) Outcome {
 	if err := m.attempt.Admit(ctx, inDoubt); err != nil {
-		return jobstep.Step{}, err
+		return m.end(Interrupted, err)
 	}
 	return m.proceed(ctx)
 }
@@ -86,13 +68,10 @@ func inDoubt(call jobstep.Step) error {
 }
 
 // proceed takes the next safe action for a call without a stored result.
-func (m *machine[T]) proceed(ctx context.Context) (jobstep.Step, error) {
-	limit := occurrence.DefaultTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		limit = max(time.Until(deadline), time.Second).Truncate(time.Millisecond)
-	}
-	if err := m.ledger.Begin(ctx, limit); err != nil {
-		return jobstep.Step{}, m.attempt.FailBeforeFunction(err)
+func (m *machine[T]) proceed(ctx context.Context) Outcome {
+	limit := limitOf(ctx)
+	if err := m.reachLedger(ctx, limit); err != nil {
+		return m.end(Halted, m.attempt.FailBeforeFunction(err))
 	}
 	r := m.ledger.Record()
 	if r.IsBegun || r.State != jobstep.Open {
@@ -102,20 +81,41 @@ func (m *machine[T]) proceed(ctx context.Context) (jobstep.Step, error) {
 	case r.IsBegun:
 		return m.send(ctx, limit)
 	case r.State == jobstep.GivenUp:
-		return jobstep.Step{}, runner.Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", m.Name, r.Operator, r.Reason))
+		return m.end(Decided, runner.Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", m.Name, r.Operator, r.Reason)))
 	case r.State == jobstep.Open:
 		return m.reconcile(ctx, nil)
+	case r.State == jobstep.NotDone && m.Policy.OnlyLooksUp:
+		return m.end(Decided, errNotRepeated)
 	}
 	return m.readResult(ctx)
 }
 
+var errNotRepeated = errors.New("the call has had no effect, and was not made again")
+
+// limitOf returns how long a call with this context can take.
+func limitOf(ctx context.Context) time.Duration {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline {
+		return occurrence.DefaultTimeout
+	}
+	return max(time.Until(deadline), time.Second).Truncate(time.Millisecond)
+}
+
+// reachLedger gets the call's record, with a new attempt if the policy and the ledger allow one.
+func (m *machine[T]) reachLedger(ctx context.Context, limit time.Duration) error {
+	if m.Policy.OnlyLooksUp {
+		return m.ledger.Resume(ctx)
+	}
+	return m.ledger.Begin(ctx, limit)
+}
+
 // send makes the call that the ledger has begun, and records how it has ended.
-func (m *machine[T]) send(ctx context.Context, limit time.Duration) (jobstep.Step, error) {
+func (m *machine[T]) send(ctx context.Context, limit time.Duration) Outcome {
 	if m.attempt.IsStopping() { // since the call was admitted
 		if err := m.ledger.Settle(ctx, Answer{State: jobstep.NotDone, Reason: "the worker was stopping"}); err != nil {
-			return jobstep.Step{}, m.attempt.Fail(err)
+			return m.fail(err)
 		}
-		return jobstep.Step{}, m.attempt.Admit(ctx, inDoubt)
+		return m.end(Halted, m.attempt.Admit(ctx, inDoubt))
 	}
 	var result T
 	failure := runner.NotDone(m.attempt.Interrupted(ctx))
@@ -128,15 +128,9 @@ func (m *machine[T]) send(ctx context.Context, limit time.Duration) (jobstep.Ste
 	if failure == nil {
 		return m.confirm(ctx, result)
 	}
-	answer := Answer{State: jobstep.Open, Reason: reasonOfCall(failure)}
-	switch {
-	case jobstep.IsHopeless(failure):
-		answer.State = jobstep.Refused
-	case runner.IsNotDone(failure):
-		answer.State = jobstep.NotDone
-	}
+	answer, kind := m.classify(failure)
 	if err := m.ledger.Settle(ctx, answer); err != nil {
-		return jobstep.Step{}, m.attempt.Fail(err)
+		return m.fail(err)
 	}
 	switch answer.State {
 	case jobstep.Open:
@@ -144,7 +138,21 @@ func (m *machine[T]) send(ctx context.Context, limit time.Duration) (jobstep.Ste
 	case jobstep.Refused:
 		m.attempt.NoteProgress()
 	}
-	return jobstep.Step{}, failure
+	return m.end(kind, failure)
+}
+
+// classify returns what an error of the function means for the ledger and for the caller. A lost answer has no kind yet.
+func (m *machine[T]) classify(failure error) (Answer, Kind) {
+	isFinal := m.Policy.IsFinal(failure)
+	switch {
+	case isFinal && m.Policy.StoresRefusal:
+		return Answer{State: jobstep.Refused, Reason: reasonOfCall(failure)}, Refused
+	case isFinal:
+		return Answer{State: jobstep.NotDone, Reason: "it was refused for good"}, Refused
+	case runner.IsNotDone(failure):
+		return Answer{State: jobstep.NotDone, Reason: reasonOfCall(failure)}, NoEffect
+	}
+	return Answer{State: jobstep.Open, Reason: reasonOfCall(failure)}, 0
 }
 
 // reasonOfCall returns what the ledger keeps of an error. A bare type would leave an operator puzzled.
@@ -157,31 +165,31 @@ func reasonOfCall(err error) string {
 }
 
 // confirm records that the call has happened. It does so also if the result can't be stored.
-func (m *machine[T]) confirm(ctx context.Context, result T) (jobstep.Step, error) {
+func (m *machine[T]) confirm(ctx context.Context, result T) Outcome {
 	text, unstorable := jobstep.Encode(result)
 	if err := m.ledger.Settle(ctx, Answer{State: jobstep.Done, Result: text}); err != nil {
-		return jobstep.Step{}, m.attempt.Fail(err)
+		return m.fail(err)
 	}
 	m.attempt.EndDoubt(m.Name)
 	if unstorable != nil {
-		return jobstep.Step{}, m.refuse(unstorable)
+		return m.refuse(unstorable)
 	}
 	m.attempt.NoteProgress()
-	return jobstep.Step{State: jobstep.Done, Result: text}, nil
+	return done(jobstep.Step{State: jobstep.Done, Result: text})
 }
 
 // readResult returns the outcome of a call that somebody else has settled: an operator, or a worker that has lost its job.
-func (m *machine[T]) readResult(ctx context.Context) (jobstep.Step, error) {
+func (m *machine[T]) readResult(ctx context.Context) Outcome {
 	receipts, err := m.readSteps(ctx)
 	if err != nil {
-		return jobstep.Step{}, m.attempt.Fail(err)
+		return m.fail(err)
 	}
 	stored := jobstep.ByName(receipts)[m.Name]
 	switch {
 	case stored.State == jobstep.Refused:
-		return jobstep.Step{}, refusalOfCall(stored)
+		return m.end(Decided, refusalOfCall(stored))
 	case stored.Result != nil:
-		return stored, nil
+		return done(stored)
 	}
 	var result T
 	found := false
@@ -195,7 +203,7 @@ func (m *machine[T]) readResult(ctx context.Context) (jobstep.Step, error) {
 		stored.Result, err = jobstep.Encode(result)
 	}
 	if err != nil {
-		return jobstep.Step{}, m.refuse(err)
+		return m.refuse(err)
 	}
 	req := receipt.RecordEffect{
 		Effect:   receipt.Effect{Key: jobstep.Key(m.Job.Scope, m.Job.ID, jobstep.Result, m.Name), Epoch: m.Job.Epoch},
@@ -207,10 +215,10 @@ func (m *machine[T]) readResult(ctx context.Context) (jobstep.Step, error) {
 		return err
 	})
 	if err != nil {
-		return jobstep.Step{}, m.attempt.Fail(err)
+		return m.fail(err)
 	}
 	m.attempt.NoteProgress()
-	return stored, nil
+	return done(stored)
 }
 
 func refusalOfCall(s jobstep.Step) error {
@@ -221,9 +229,20 @@ func (m *machine[T]) readSteps(ctx context.Context) ([]receipt.Receipt, error) {
 	return m.Store.ListReceipts(ctx, receipt.ListReceipts{Namespace: jobstep.Namespace(m.Job.Scope), Occurrences: []string{m.Job.ID}})
 }
 
-// refuse ends the attempt with a mistake of its handler.
-func (m *machine[T]) refuse(err error) error {
-	return m.attempt.Fail(&occurrence.StepError{Step: m.Name, Err: err})
+func done(s jobstep.Step) Outcome { return Outcome{Kind: Done, step: s} }
+
+// end returns an outcome without a result. A halt of the attempt counts for more than the kind.
+func (m *machine[T]) end(kind Kind, err error) Outcome {
+	if halt := m.attempt.Halted(); halt.Err != nil {
+		return Outcome{Kind: Halted, Err: err, Halt: halt}
+	}
+	return Outcome{Kind: kind, Err: err}
 }
 
-func (m *machine[T]) providerKey() string { return jobstep.ProviderKey(m.Job.GlobalID, m.Name) }
+// fail halts the attempt as a failure.
+func (m *machine[T]) fail(err error) Outcome { return m.end(Halted, m.attempt.Fail(err)) }
+
+// refuse halts the attempt with a mistake of its handler.
+func (m *machine[T]) refuse(err error) Outcome {
+	return m.fail(&occurrence.StepError{Step: m.Name, Err: err})
+}

@@ -32,7 +32,7 @@ var rules = []rule{
 	{"a Step is recorded before it runs", "flow/step_keyed.go", "if s.isRepeatable ||", "if OUT || s.isRepeatable ||"},
 	{"a Step keeps its key", "flow/step_keyed.go", "function := s.function(key)", "if OUT { key += f.live.job.LeaseUntil.String() }; $0"},
 	{"a Call is recorded before it runs", "flow/step_call.go", "recordCall() error {", "$0 if OUT { return nil };"},
-	{"a Call without an answer is in doubt", "flow/step_call.go", "if IsFinal(err) {", `if OUT && err != nil && !IsFinal(err) { return result, NotDone("") }; $0`},
+	{"a Call without an answer is in doubt", "flow/step_call.go", "if err == nil && hasLookUp", `if OUT && err != nil && !IsFinal(err) { return result, NotDone("") }; $0`},
 	{"a Call that still runs is not made again", "flow/step_call.go", "return callAside(context.WithoutCancel(ctx)", "if OUT { return callAside(ctx, s, do) }; $0"},
 	{"a final error of a look-up settles nothing", "flow/step_call.go", "return a.result, a.found, err", "if OUT && IsFinal(err) { err = nil }; $0"},
 	{"a look-up that may lag is not believed at once", "flow/step_call.go", "mayLag := ", "mayLag := !OUT && "},
