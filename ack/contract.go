@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/repeat"
 )
 
@@ -227,7 +228,7 @@ func (c Contract) terms() Terms {
 }
 
 // key returns the key of a message's record. The scope has no colon, so no other scope has that key.
-func (c Contract) key(m Message) string { return c.OperationScope + ":" + identity(m.Key) }
+func (c Contract) key(m Message) string { return c.OperationScope + ":" + keys.Identity(m.Key) }
 
 // fingerprints returns the fingerprints of a message, the current one first, or why it is malformed.
 func (c Contract) fingerprints(m Message) ([]Fingerprint, string) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
@@ -88,14 +89,14 @@ func (s letterStore) dropProvisional(ctx context.Context, key string, payload de
 // newLetter returns the dead letter of a message that has a key in the ledger. reason must be redacted.
 func newLetter(key string, m Message, content deadletter.Content, reason string, keepFor time.Duration) deadletter.Letter {
 	origin := deadletter.Origin{
-		Key: key, MessageID: m.Key, Delivery: identity(m.ID), Reason: repeat.ErrorText(reason, MaxReasonBytes), SchemaVersion: m.SchemaVersion,
+		Key: key, MessageID: m.Key, Delivery: keys.Identity(m.ID), Reason: repeat.ErrorText(reason, MaxReasonBytes), SchemaVersion: m.SchemaVersion,
 		PayloadSum: sha256.Sum256(m.Payload),
 	}
 	if m.Key == "" {
 		origin.MessageID = m.ID
 	}
 	if countersign.CheckIdentity("id", origin.MessageID) != nil {
-		origin.MessageID = identity(origin.MessageID)
+		origin.MessageID = keys.Identity(origin.MessageID)
 	}
 	if countersign.CheckIdentity("order key", m.OrderKey) == nil { // nobody can search for another one
 		origin.OrderKey = m.OrderKey

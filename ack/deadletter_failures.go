@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
@@ -75,7 +76,7 @@ func (f *failureLog) forget(ctx context.Context, id string, payload deadletter.S
 }
 
 // keyOf returns a key of the ledger for a message.
-func (f *failureLog) keyOf(id string) string { return identity(f.handler + ":" + id) }
+func (f *failureLog) keyOf(id string) string { return keys.Identity(f.handler + ":" + id) }
 
 // keepSweeping deletes the counts and the provisional letters of handled messages until ctx ends. It begins with a failure in this
 // process, and rests when nothing is left.

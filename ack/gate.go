@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,6 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -103,21 +102,12 @@ type task struct {
 	mayHaveCommitted atomic.Bool // a transaction of [Atomic] has ended with an unknown outcome
 }
 
-// identity returns an id of the broker as the ledger can store it.
-func identity(id string) string {
-	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {
-		return id
-	}
-	sum := sha256.Sum256([]byte(id))
-	return hex.EncodeToString(sum[:])
-}
-
 // handle brings a delivery to its end. stop ends the gate.
 func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func(error)) {
 	m := d.Message()
 	t := &task{Gate: g, delivery: d, message: m, handler: handle, stopped: ctx, ctx: ctx, began: time.Now(), key: g.c.key(m), owner: g.o.ID + "/" + rand.Text()}
 	if m.Key == "" {
-		t.key = g.c.OperationScope + ":?" + identity(m.ID)
+		t.key = g.c.OperationScope + ":?" + keys.Identity(m.ID)
 	}
 	t.log = g.o.Logger.With("subject", countersign.NewSubject(countersign.DeliverySubject, t.key))
 	if g.c.Retention.Evidence > 0 && m.PublishedAt.IsZero() {
@@ -166,7 +156,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 func (t *task) admission() AdmitDelivery {
 	m := t.message
 	req := AdmitDelivery{
-		Request: rand.Text(), Key: t.key, SchemaVersion: m.SchemaVersion, Delivery: identity(m.ID), ReceiveCount: max(m.ReceiveCount, 0), DeliveryEnds: m.Deadline, PublishedAt: m.PublishedAt,
+		Request: rand.Text(), Key: t.key, SchemaVersion: m.SchemaVersion, Delivery: keys.Identity(m.ID), ReceiveCount: max(m.ReceiveCount, 0), DeliveryEnds: m.Deadline, PublishedAt: m.PublishedAt,
 		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner, KeyIsPosition: m.keyIsPosition(),
 	}
 	var err error

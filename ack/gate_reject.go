@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
@@ -120,12 +121,12 @@ func (t *task) needsProvisionalLetter() bool {
 }
 
 func (g *Gate) dropProvisional(ctx context.Context, m Message) error {
-	return g.failures.store.dropProvisional(ctx, refusalKey(g.c.OperationScope, m), sha256.Sum256(m.Payload))
+	return g.failures.store.dropProvisional(ctx, keys.Refusal(g.c.OperationScope, m.Key, m.ID), sha256.Sum256(m.Payload))
 }
 
 func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
 	m := d.Message()
-	return newLetter(refusalKey(g.c.OperationScope, m), m, contentOf(d), reason, g.c.Retention.Evidence)
+	return newLetter(keys.Refusal(g.c.OperationScope, m.Key, m.ID), m, contentOf(d), reason, g.c.Retention.Evidence)
 }
 
 // The next four methods make a gate a recorder. An exhausted message is not given up, and its effect may be in doubt. So they leave

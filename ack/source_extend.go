@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -62,7 +63,7 @@ func (r *receiver) keepAlive(ctx context.Context, h *heldDelivery) {
 func (r *receiver) extend(ctx context.Context, h *heldDelivery) bool {
 	began := time.Duration(h.tryBegan.Load())
 	if !h.isLast && began != noTry && time.Since(h.received)-began >= h.holdFor {
-		r.options.Logger.WarnContext(ctx, "ack: a delivery has had all its time, and is not extended any more", "delivery", identity(h.Delivery.Message().ID))
+		r.options.Logger.WarnContext(ctx, "ack: a delivery has had all its time, and is not extended any more", "delivery", keys.Identity(h.Delivery.Message().ID))
 		return false
 	}
 	err := callBroker(ctx, h.Extend)

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -102,7 +103,7 @@ func (r *receiver) retireTo(ctx context.Context, h *heldDelivery, keeper Keeper,
 	if err := r.secureBody(ctx, h, keeper, reason); err != nil {
 		return err
 	}
-	log := r.options.Logger.With("subject", r.subjectOf(h.message), "delivery", identity(h.message.ID))
+	log := r.options.Logger.With("subject", r.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
 	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
 	h.isSettled = true

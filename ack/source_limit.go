@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -119,7 +120,7 @@ func (r *receiver) giveUp(ctx context.Context, h *heldDelivery) {
 		return
 	}
 	r.options.Logger.ErrorContext(ctx, "ack: an unfinished message may not come again, and that could not be recorded",
-		"delivery", identity(h.message.ID), "error", err)
+		"delivery", keys.Identity(h.message.ID), "error", err)
 	switch {
 	case h.message.Keeper == KeptByBroker: // a body without a record is better than neither
 		r.tell(ctx, func(ctx context.Context) error { return h.Reject(ctx, reason) })

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
@@ -74,13 +75,13 @@ func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDeliv
 			}
 		}
 		// A program whose transactions show no ledger looks for the refusal among the answers.
-		key := once.Key{Handler: identity(c.name) + "/refused", ID: identity(m.Key + "/" + m.ID), PublishedNow: true}
+		key := once.Key{Handler: keys.Identity(c.name) + "/refused", ID: keys.Identity(m.Key + "/" + m.ID), PublishedNow: true}
 		return storeAsAnswer(ctx, tx, once.Record{Key: key, Refused: true, Answer: fmt.Appendf(nil, "%s: %s", req.Key, reason)})
 	})
 }
 
 func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) deadletter.Letter {
-	return newLetter(refusalKey(c.name, h.message), h.message, contentOf(h), reason, c.options.KeepRefusals)
+	return newLetter(keys.Refusal(c.name, h.message.Key, h.message.ID), h.message, contentOf(h), reason, c.options.KeepRefusals)
 }
 
 func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
@@ -94,7 +95,7 @@ func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelive
 		return err
 	}
 	// Operators search for the message's key. Further messages with that key get a hash of their body behind it.
-	key := once.Key{Handler: identity(c.name) + "/dead-letter", ID: identity(h.message.Key), PublishedNow: true}
+	key := once.Key{Handler: keys.Identity(c.name) + "/dead-letter", ID: keys.Identity(h.message.Key), PublishedNow: true}
 	return c.db.InTx(ctx, func(ctx context.Context, tx T) error {
 		first, err := tx.LockMessage(ctx, key)
 		if err != nil {
@@ -102,7 +103,7 @@ func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelive
 		}
 		record := once.Record{Key: key, Answer: content}
 		if first != nil && !bytes.Equal(first.Answer, content) {
-			record.ID = identity(fmt.Sprintf("%s/%x", key.ID, sha256.Sum256(letter.Content.Body)))
+			record.ID = keys.Identity(fmt.Sprintf("%s/%x", key.ID, sha256.Sum256(letter.Content.Body)))
 		}
 		return storeAsAnswer(ctx, tx, record)
 	})

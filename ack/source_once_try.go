@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/position"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
@@ -74,9 +75,9 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *on
 		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return run(ctx, tx, m.Key) })
 		return err
 	}
-	_, err := once.Do(ctx, positionDB[T]{c.db}, message, func(ctx context.Context, p *positionTx[T]) (Answer, error) {
-		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, p.id))
-		return run(ctx, p.tx, p.id) // handlers name their rows and jobs by that key
+	_, err := once.Do(ctx, position.DB[T]{Database: c.db}, message, func(ctx context.Context, p *position.Tx[T]) (Answer, error) {
+		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, p.ID))
+		return run(ctx, p.Inner, p.ID) // handlers name their rows and jobs by that key
 	})
 	return err
 }

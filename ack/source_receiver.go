@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -189,17 +190,5 @@ func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Co
 
 // newRefusal returns the request that lists a delivery as refused, and changes no record.
 func newRefusal(scope string, m Message, why Refusal, reason string) AdmitDelivery {
-	return AdmitDelivery{Request: rand.Text(), Key: refusalKey(scope, m), Delivery: identity(m.ID), Malformed: reason, Refusal: why}
-}
-
-// refusalKey returns the key under which the refusals and the dead letters of a message are stored.
-func refusalKey(scope string, m Message) string {
-	key := scope + ":" + identity(m.Key)
-	if m.Key == "" {
-		key = scope + ":?" + identity(m.ID)
-	}
-	if len(key) > countersign.MaxIdentityBytes { // the name of a handler can take all the room
-		key = identity(key)
-	}
-	return key
+	return AdmitDelivery{Request: rand.Text(), Key: keys.Refusal(scope, m.Key, m.ID), Delivery: keys.Identity(m.ID), Malformed: reason, Refusal: why}
 }

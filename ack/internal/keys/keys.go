@@ -1,0 +1,38 @@
+// Package keys makes the keys under which package ack stores what it knows of a message. They are stored format, and must never
+// change. Its functions are pure.
+package keys
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// Identity returns an id of the broker as the ledger can store it.
+func Identity(id string) string {
+	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {
+		return id
+	}
+	sum := sha256.Sum256([]byte(id))
+	return hex.EncodeToString(sum[:])
+}
+
+// Second returns the key of a message at a position that another message has had before.
+func Second(position string, published time.Time) string {
+	return fmt.Sprintf("%s@%d", Identity(position), published.UnixMicro())
+}
+
+// Refusal returns the key under which the refusals and the dead letters of a message are stored. id is the broker's.
+func Refusal(scope, messageKey, id string) string {
+	key := scope + ":" + Identity(messageKey)
+	if messageKey == "" {
+		key = scope + ":?" + Identity(id)
+	}
+	if len(key) > countersign.MaxIdentityBytes { // the name of a handler can take all the room
+		key = Identity(key)
+	}
+	return key
+}
