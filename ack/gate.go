@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -25,7 +26,8 @@ type Gate struct {
 	c      Contract
 	o      Options
 
-	failures *failureLog
+	letters  letters.Store
+	failures *letters.FailureLog
 }
 
 // NewGate returns a gate. If the contract is wrong, the error has everything that [Contract.Validate] finds.
@@ -37,7 +39,8 @@ func NewGate(l Ledger, c Contract, o Options) (*Gate, error) {
 	if err = errors.Join(c.Validate(), err); err != nil {
 		return nil, err
 	}
-	return &Gate{ledger: l, c: c, o: o, failures: newFailureLog(lettersOfLedger(l), "", o)}, nil
+	store := lettersOfLedger(l)
+	return &Gate{ledger: l, c: c, o: o, letters: store, failures: letters.NewFailureLog(store, "", o.ReconcileEvery, o.Logger)}, nil
 }
 
 var errZeroGate = &countersign.MalformedError{Field: "gate", Reason: "was not made by NewGate"}
@@ -66,7 +69,7 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	if g.c.Lookup != nil || g.c.Effect.isExternal() || g.c.Version > 1 { // an earlier version may have made calls
 		reconciling.Go(func() { g.keepReconciling(ctx) })
 	}
-	reconciling.Go(func() { g.failures.keepSweeping(ctx) })
+	reconciling.Go(func() { g.failures.KeepSweeping(ctx) })
 	err := g.receive(ctx, s, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle, stop) })
 	if cause, wrong := errors.AsType[*countersign.MalformedError](context.Cause(ctx)); wrong {
 		return cause

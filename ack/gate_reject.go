@@ -90,7 +90,7 @@ func (t *task) reject(reason string, isKept bool) bool {
 // keepLetter stores the message as a dead letter, and logs a failure.
 func (t *task) keepLetter(reason string) error {
 	// The reservation may have ended, and a letter needs none.
-	_, err := t.failures.store.keep(t.stopped, t.newLetter(t.delivery, reason))
+	_, err := t.letters.Keep(t.stopped, t.newLetter(t.delivery, reason))
 	if port.IsHidden(err) {
 		t.log.ErrorContext(t.ctx, "ack: a message stays at its broker, because nothing can keep its body: "+
 			"set DeadLetter in the contract or the source, or DropRejected", "error", err)
@@ -105,7 +105,7 @@ func (t *task) storeProvisionalLetter(reason string) {
 	if !t.needsProvisionalLetter() {
 		return
 	}
-	err := t.failures.keepProvisional(t.stopped, "", t.newLetter(t.delivery, reason))
+	err := t.failures.KeepProvisional(t.stopped, "", t.newLetter(t.delivery, reason))
 	if err != nil {
 		t.log.WarnContext(t.ctx, "ack: the body of a failing message was not stored", "error", err)
 	}
@@ -121,7 +121,7 @@ func (t *task) needsProvisionalLetter() bool {
 }
 
 func (g *Gate) dropProvisional(ctx context.Context, m Message) error {
-	return g.failures.store.dropProvisional(ctx, keys.Refusal(g.c.OperationScope, m.Key, m.ID), sha256.Sum256(m.Payload))
+	return g.letters.DropProvisional(ctx, keys.Refusal(g.c.OperationScope, m.Key, m.ID), sha256.Sum256(m.Payload))
 }
 
 func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
@@ -148,7 +148,7 @@ func (g *Gate) storeLetter(ctx context.Context, h *heldDelivery, reason string) 
 	if err != nil {
 		return err
 	}
-	_, err = g.failures.store.keep(ctx, g.newLetter(d, reason))
+	_, err = g.letters.Keep(ctx, g.newLetter(d, reason))
 	return err
 }
 

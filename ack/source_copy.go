@@ -43,10 +43,10 @@ func (r *receiver) keepCopy(h *heldDelivery) {
 }
 
 func (c *onceConsumer[Answer, T]) storeCopy(ctx context.Context, h *heldDelivery) error {
-	return c.failures.keepProvisional(ctx, h.handledAs, c.newLetter(h, reasonCopy))
+	return c.failures.KeepProvisional(ctx, h.handledAs, c.newLetter(h, reasonCopy))
 }
 
-func (c *onceConsumer[Answer, T]) sweepCopies() { c.failures.wakeSweep() }
+func (c *onceConsumer[Answer, T]) sweepCopies() { c.failures.WakeSweep() }
 
 func (g *Gate) storeCopy(ctx context.Context, h *heldDelivery) error {
 	if g.c.DeadLetter != nil && h.message.ExpiresAt.IsZero() { // as for a failing message
@@ -56,7 +56,7 @@ func (g *Gate) storeCopy(ctx context.Context, h *heldDelivery) error {
 	if err != nil {
 		return err
 	}
-	return g.failures.keepProvisional(ctx, "", g.newLetter(d, reasonCopy))
+	return g.failures.KeepProvisional(ctx, "", g.newLetter(d, reasonCopy))
 }
 
-func (g *Gate) sweepCopies() { g.failures.wakeSweep() }
+func (g *Gate) sweepCopies() { g.failures.WakeSweep() }

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
@@ -61,14 +62,15 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	if err := countersign.CheckIdentity("handler's name", handler); err != nil {
 		return err
 	}
-	letters := lettersOfDatabase(db, handler)
-	if _, isLedger := db.(Ledger); o.AttemptLimit > 0 && !isLedger && letters.isUnsupported(ctx) {
+	store := lettersOfDatabase(db, handler)
+	if _, isLedger := db.(Ledger); o.AttemptLimit > 0 && !isLedger && store.IsUnsupported(ctx) {
 		return &countersign.MalformedError{
 			Field:  "option AttemptLimit",
 			Reason: "needs a database that counts attempts: " + port.Remedy(db),
 		}
 	}
-	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: letters, failures: newFailureLog(letters, handler, o)}
+	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: store}
+	c.failures = letters.NewFailureLog(store, handler, o.ReconcileEvery, o.Logger)
 	c.datesMessages = service.PrunesAnswers
 	c.receiver = &receiver{
 		options: o, redact: Contract{}.redact, recorder: c, subjectOf: c.subjectOf, holdsAll: true, holdFor: o.MaxExtension,
@@ -78,7 +80,7 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	defer sweeping.Wait()
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	sweeping.Go(func() { c.failures.keepSweeping(running) })
+	sweeping.Go(func() { c.failures.KeepSweeping(running) })
 	return c.receiver.run(ctx, s)
 }
 
@@ -94,8 +96,8 @@ type onceConsumer[Answer any, T once.Tx] struct {
 	datesMessages bool
 
 	receiver *receiver
-	letters  letterStore
-	failures *failureLog
+	letters  letters.Store
+	failures *letters.FailureLog
 }
 
 // handle makes one try, and answers the delivery.

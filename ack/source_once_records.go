@@ -19,7 +19,7 @@ import (
 
 // countFailure records that the handler has failed, and returns how often it has. An error means that the database is away.
 func (c *onceConsumer[Answer, T]) countFailure(ctx context.Context, h *heldDelivery, reason string) (attempts int, err error) {
-	attempts, err = c.failures.count(ctx, h.handledAs, reason)
+	attempts, err = c.failures.Count(ctx, h.handledAs, reason)
 	if err != nil && !errors.Is(err, countersign.ErrRefused) {
 		return 0, err
 	}
@@ -53,7 +53,7 @@ func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) st
 }
 
 func (c *onceConsumer[Answer, T]) forgetFailures(ctx context.Context, h *heldDelivery) error {
-	return c.failures.forget(ctx, h.handledAs, sha256.Sum256(h.message.Payload))
+	return c.failures.Forget(ctx, h.handledAs, sha256.Sum256(h.message.Payload))
 }
 
 // dropBody does nothing, because Once has no destination of its own.
@@ -86,7 +86,7 @@ func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) dead
 
 func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
 	letter := c.newLetter(h, reason)
-	_, err := c.letters.keep(ctx, letter)
+	_, err := c.letters.Keep(ctx, letter)
 	if !port.IsHidden(err) {
 		return err
 	}
@@ -124,7 +124,7 @@ func (c *onceConsumer[Answer, T]) storeProvisionalLetter(ctx context.Context, h 
 	if h.message.Keeper == KeptByNobody || !canVanish(h) {
 		return
 	}
-	err := c.failures.keepProvisional(ctx, h.handledAs, c.newLetter(h, reason))
+	err := c.failures.KeepProvisional(ctx, h.handledAs, c.newLetter(h, reason))
 	if err != nil {
 		c.logger(h.message).WarnContext(ctx, "ack: the body of a failing message was not stored", "error", err)
 	}
