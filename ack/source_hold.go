@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/ack/internal/order"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -51,9 +52,9 @@ type heldDelivery struct {
 	ackWait   time.Duration // how long the broker waits for an answer
 	holdFor   time.Duration // see [Options].MaxExtension
 
-	freePlace func() // can be called more than once
-	turn      *turn  // nil without an order key
-	hasCopy   bool   // see [receiver.keepCopy]
+	freePlace func()      // can be called more than once
+	turn      *order.Turn // nil without an order key
+	hasCopy   bool        // see [receiver.keepCopy]
 
 	stopExtending func()
 	tryBegan      atomic.Int64  // the time.Duration from received to the start of the current try, or noTry
@@ -223,7 +224,7 @@ func (r *receiver) rest(ctx context.Context, h *heldDelivery) bool {
 	stays := h.stays()
 	resume := func() bool { return false }
 	if h.turn != nil {
-		resume = r.lines.rest(h.turn)
+		resume = r.lines.Rest(h.turn)
 	}
 	err := r.pause(h)
 	if wasOvertaken := resume(); wasOvertaken {
@@ -262,7 +263,7 @@ func (r *receiver) tryHeld(ctx context.Context, h *heldDelivery) {
 // pause waits for the delay of a Nack that has stayed in the process. It returns an error if receiving ends first.
 func (r *receiver) pause(h *heldDelivery) error {
 	if h.turn != nil {
-		r.lines.park(h.turn)
+		r.lines.Park(h.turn)
 	} else {
 		h.freePlace()
 	}

@@ -88,9 +88,9 @@ func (w *window) hasPromised() bool {
 
 // awaitWindow waits while the lines hold back. It returns false if ctx ends first.
 func (r *receiver) awaitWindow(ctx context.Context) bool {
-	for !r.window.hasPromised() && r.lines.holdsBack() {
+	for !r.window.hasPromised() && r.lines.HoldsBack() {
 		select {
-		case <-r.lines.changed:
+		case <-r.lines.Changed():
 		case <-ctx.Done():
 			return false
 		}

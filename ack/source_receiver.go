@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/ack/internal/order"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -36,7 +37,7 @@ type receiver struct {
 	// running has an element for each call of handle. It also counts the tries of held deliveries that have freed their place.
 	running chan struct{}
 	reached atomic.Uint64 // counts the tries of held deliveries that have met no outage
-	lines   *lines
+	lines   *order.Lines
 	window  window
 	// copying has an element for each call of keepCopy that writes.
 	copying chan struct{}
@@ -72,7 +73,7 @@ func (r *receiver) run(ctx context.Context, s Source) error {
 	r.running = make(chan struct{}, r.options.Concurrency)
 	r.places = make(chan struct{}, r.options.Concurrency)
 	r.keeper = keeperOfReleased(s)
-	r.lines = newLines()
+	r.lines = order.NewLines()
 	r.storing = storing
 	r.copying = make(chan struct{}, min(r.options.Concurrency, maxCopying))
 	r.fetchingEnded = make(chan struct{})
@@ -115,7 +116,7 @@ func (r *receiver) newHold(d Delivery, limit int, isBuffered bool, freePlace fun
 	m.Keeper = cmp.Or(m.Keeper, r.keeper)
 	h := newHeldDelivery(d, m, limit, r.holdFor, freePlace)
 	if m.needsTurn() {
-		h.turn = r.lines.join(h)
+		h.turn = r.join(h)
 		if m.ReceiveCount > 1 { // the consumer before may have left a copy
 			r.recorder.sweepCopies()
 		}
@@ -146,7 +147,7 @@ func (r *receiver) receiveAll(ctx context.Context, s Source, start func(d Delive
 			return false, cmp.Or(err, errNoDelivery)
 		}
 		start(d, sync.OnceFunc(func() { <-r.places }))
-		r.window.noteDelivery(r.lines.holdsBack())
+		r.window.noteDelivery(r.lines.HoldsBack())
 		return true, nil
 	}
 	capacity := func() int { return r.window.offer(r.capacity(), deliveryLimit(s)) }

@@ -20,7 +20,7 @@ var floors = [][]string{
 	{"store/engine/internal/registration", "internal/backend/mongouri"},
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
-	{"internal/redact", "ack/internal/keys"},
+	{"internal/redact", "ack/internal/keys", "ack/internal/order"},
 	{"internal/jobstep"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
 	{"internal/jobcall", "ack/internal/position", "ack/internal/letters"},
