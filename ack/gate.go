@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/letters"
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -129,7 +130,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	admitted, err := repeat.WhileUnknown(ctx, repeats, func() (Admitted, error) { return g.ledger.AdmitDelivery(ctx, req) })
 	if err != nil { // giving it back is safe: the handler was not called, or its effect and the evidence commit together
 		t.log.WarnContext(ctx, "ack: a message was not admitted", "error", err)
-		t.nack(reasonOutage, g.c.pause(m.ReceiveCount))
+		t.nack(receiver.ReasonOutage, g.c.pause(m.ReceiveCount))
 		return
 	}
 	t.record = admitted.Record
@@ -261,7 +262,7 @@ func (t *task) proceed() bool {
 // acknowledge tells the broker. It is called only after [Decide] has said so.
 func (t *task) acknowledge() {
 	var confirmed bool
-	err := callBroker(t.ctx, func(ctx context.Context) (err error) {
+	err := receiver.CallBroker(t.ctx, func(ctx context.Context) (err error) {
 		confirmed, err = t.delivery.Ack(ctx)
 		return err
 	})
@@ -333,12 +334,12 @@ func (t *task) postpone(reason string, delay time.Duration) {
 // excuse tells the receiver that the message is not to blame for the end of this try.
 func (t *task) excuse() {
 	if h := heldOf(t.delivery); h != nil {
-		h.isBlameless = true
+		h.Excuse()
 	}
 }
 
 func (t *task) nack(reason string, delay time.Duration) {
-	t.logBrokerError(callBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Nack(ctx, reason, delay) }))
+	t.logBrokerError(receiver.CallBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Nack(ctx, reason, delay) }))
 }
 
 func (t *task) logBrokerError(err error) {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
@@ -74,13 +75,13 @@ func (t *task) reject(reason string, isKept bool) bool {
 			t.postpone(reason, LongestRetry)
 			return false
 		case err != nil:
-			t.nack(reasonOutage, t.c.pause(t.message.ReceiveCount))
+			t.nack(receiver.ReasonOutage, t.c.pause(t.message.ReceiveCount))
 			return false
 		}
 	}
-	err := callBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
+	err := receiver.CallBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
 	t.logBrokerError(err)
-	isLastChance := heldOf(t.delivery) != nil && heldOf(t.delivery).mayNotComeAgain(0)
+	isLastChance := heldOf(t.delivery) != nil && heldOf(t.delivery).MayNotComeAgain(0)
 	if err != nil && isLastChance && !isKept && t.message.Keeper == KeptByBroker {
 		_ = t.keepLetter(reason)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
@@ -27,7 +28,7 @@ func (c *onceConsumer[Answer, T]) quarantineRefusedJob(ctx context.Context, d *h
 	if !isRefused || !isJob(d) {
 		return false
 	}
-	told := callBroker(ctx, func(ctx context.Context) error { return d.Reject(ctx, refusal.Error()) })
+	told := receiver.CallBroker(ctx, func(ctx context.Context) error { return d.Reject(ctx, refusal.Error()) })
 	c.logger(d.message).WarnContext(ctx, "ack: a message has failed", "outcome", "rejected", "error", Contract{}.redact(refusal))
 	c.logBrokerError(ctx, d.message, "rejected", told)
 	return true
@@ -38,7 +39,7 @@ func isJob(d Delivery) bool { return jobOf(d) != nil }
 // jobOf returns the job that a delivery is, or nil.
 func jobOf(d Delivery) *job {
 	if held := heldOf(d); held != nil {
-		d = held.Delivery
+		d = held.original
 	}
 	j, _ := d.(*job)
 	return j

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/jobwait"
 )
 
@@ -13,6 +14,7 @@ import (
 // Reasons of a Nack that are no failures.
 const (
 	reasonInDoubt     = "nobody knows whether the effect has happened"
+	reasonReserved    = "another worker has the message"
 	reasonUnpublished = "the effect is not published yet"
 )
 
@@ -35,11 +37,11 @@ func (j *job) setbackOf(reason string, delay time.Duration) jobwait.Setback {
 	switch reason {
 	case reasonInDoubt:
 		return jobwait.Setback{Wait: jobwait.InDoubt}
-	case "", reasonUnpublished, reasonReserved, reasonStop:
+	case "", reasonUnpublished, reasonReserved, receiver.ReasonStop:
 		return jobwait.Setback{}
 	}
 	if delay == 0 && j.failure == "" { // it was not tried
 		return jobwait.Setback{}
 	}
-	return jobwait.Setback{Wait: jobwait.Retrying, Error: cmp.Or(j.failure, reason), IsOutage: reason == reasonOutage || j.isOutage.Load()}
+	return jobwait.Setback{Wait: jobwait.Retrying, Error: cmp.Or(j.failure, reason), IsOutage: reason == receiver.ReasonOutage || j.isOutage.Load()}
 }

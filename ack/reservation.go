@@ -92,7 +92,7 @@ func (t *task) recordWithRetry(steps ...Step) error {
 		// Without the ledger nobody knows what is safe: the message is neither acknowledged nor given back.
 		t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its evidence was not recorded", "step", steps[0].Event, "error", err)
 		if h := heldOf(t.delivery); h != nil && !runner.IsFinal(err) {
-			h.noteOutage()
+			h.NoteOutage()
 		}
 		return err
 	}

@@ -136,13 +136,3 @@ func (w warnings) WithAttrs(attrs []slog.Attr) slog.Handler {
 }
 
 func (w warnings) WithGroup(name string) slog.Handler { return warnings{w.Handler.WithGroup(name)} }
-
-// brokerTimeout is how long the broker has for an answer.
-const brokerTimeout = 10 * time.Second
-
-// callBroker calls the broker, also after ctx has ended.
-func callBroker(ctx context.Context, f func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), brokerTimeout)
-	defer cancel()
-	return f(ctx)
-}

@@ -2,8 +2,6 @@ package ack
 
 import (
 	"context"
-	"sync"
-	"time"
 
 	"github.com/countersign/countersign/internal/port"
 )
@@ -35,35 +33,4 @@ func Capacity(ctx context.Context) int {
 		return capacity()
 	}
 	return 1
-}
-
-// stopFetching gives back what a source has fetched ahead. It hands a delivery to handle instead if the broker counts it against a
-// limit, if it may not come again, or if it must wait for its turn.
-func (r *receiver) stopFetching(ctx context.Context, s BufferedSource, handle func(Delivery)) {
-	var fetched []Delivery
-	r.tell(ctx, func(ctx context.Context) (err error) {
-		fetched, err = s.StopFetching(ctx)
-		return err
-	})
-	close(r.fetchingEnded)
-	var givingBack sync.WaitGroup
-	defer givingBack.Wait()
-	for _, d := range fetched {
-		m := d.Message()
-		isExpiring := !m.ExpiresAt.IsZero() && time.Until(m.ExpiresAt) < longestExpiryMargin
-		if deliveryLimit(s) != 0 || m.LastDelivery || isExpiring || m.needsTurn() {
-			handle(d)
-			continue
-		}
-		givingBack.Go(func() {
-			r.tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, reasonStop, 0) })
-		})
-	}
-}
-
-// tell calls the broker, and logs a failure. Its timeout then has the same result.
-func (r *receiver) tell(ctx context.Context, call func(ctx context.Context) error) {
-	if err := callBroker(ctx, call); err != nil {
-		r.options.Logger.WarnContext(ctx, "ack: the broker could not be told", "error", r.redact(err))
-	}
 }

@@ -3,9 +3,9 @@ package ack
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -44,7 +44,7 @@ type EnvelopeDelivery interface {
 func contentOf(d Delivery) deadletter.Content {
 	switch d := d.(type) {
 	case *heldDelivery:
-		return contentOf(d.Delivery)
+		return contentOf(d.original)
 	case rekeyedDelivery:
 		return contentOf(d.Delivery)
 	case EnvelopeDelivery:
@@ -91,71 +91,65 @@ type recorder interface {
 //  4. The count of its failures and its provisional letter are deleted.
 //
 // If one of the first two fails, retire returns the error, and the delivery has no answer yet.
-func (r *receiver) retire(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
-	return r.retireTo(ctx, h, h.keeper(why), why, reason)
-}
-
-// retireTo is [receiver.retire] for a caller that knows who keeps the body.
-func (r *receiver) retireTo(ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string) error {
-	if err := r.recorder.storeRefusal(ctx, h, why, reason); err != nil {
+func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string) error {
+	if err := c.recorder.storeRefusal(ctx, h, why, reason); err != nil {
 		return err
 	}
-	if err := r.secureBody(ctx, h, keeper, reason); err != nil {
+	if err := c.secureBody(ctx, h, keeper, reason); err != nil {
 		return err
 	}
-	log := r.options.Logger.With("subject", r.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
+	log := c.options.Logger.With("subject", c.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
 	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
-	h.isSettled = true
-	err := callBroker(ctx, func(ctx context.Context) error {
+	err := receiver.CallBroker(ctx, func(ctx context.Context) error {
 		if why == Exhausted && h.reachesBrokersQueue() {
-			return h.release(ctx, reason, 0)
+			return h.ReleaseForGood(ctx, reason)
 		}
 		return h.Reject(ctx, reason)
 	})
 	if err != nil {
-		log.WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "error", r.redact(err))
-		if keeper == KeptByBroker && h.mayNotComeAgain(0) {
-			r.storeAfterAnswer(ctx, func(ctx context.Context) error { return r.recorder.storeLetter(ctx, h, reason) })
+		log.WarnContext(ctx, "ack: the broker could not be told, so the message may come again", "error", c.options.Redact(err))
+		if keeper == KeptByBroker && h.MayNotComeAgain(0) {
+			c.storeAfterAnswer(ctx, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })
 		}
 		return nil
 	}
 	if why != Malformed { // a conflict can have failed before the other message was answered
-		r.storeAfterAnswer(ctx, func(ctx context.Context) error { return r.recorder.forgetFailures(ctx, h) })
+		c.storeAfterAnswer(ctx, func(ctx context.Context) error { return c.recorder.forgetFailures(ctx, h) })
 	}
 	return nil
 }
 
-func (r *receiver) secureBody(ctx context.Context, h *heldDelivery, keeper Keeper, reason string) error {
+func (c *consumer) secureBody(ctx context.Context, h *heldDelivery, keeper Keeper, reason string) error {
 	switch keeper {
 	case KeptByStore:
-		return r.recorder.storeLetter(ctx, h, reason)
+		return c.recorder.storeLetter(ctx, h, reason)
 	case KeptByNobody:
-		return r.recorder.dropBody(ctx, h, reason)
+		return c.recorder.dropBody(ctx, h, reason)
 	default:
 		return nil
 	}
 }
 
 // storeAfterAnswer repeats a write for a delivery that has ended, also after ctx has ended.
-func (r *receiver) storeAfterAnswer(ctx context.Context, write func(ctx context.Context) error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), r.options.StopTimeout)
+func (c *consumer) storeAfterAnswer(ctx context.Context, write func(ctx context.Context) error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.options.StopTimeout)
 	defer cancel()
 	if err := (runner.Retry{}).Do(ctx, write); err != nil {
-		r.options.Logger.ErrorContext(ctx, "ack: the records of a refused message are not complete", "error", err)
+		c.options.Logger.ErrorContext(ctx, "ack: the records of a refused message are not complete", "error", err)
 	}
 }
 
 // reachesBrokersQueue reports whether a broker with dead letters of its own takes the message if it is given back now. One that has
 // delivered it beyond its limit may never do so: Pub/Sub goes on for ever if it lacks a permission.
 func (h *heldDelivery) reachesBrokersQueue() bool {
-	return h.isLast && (h.limit <= 0 || h.Delivery.Message().ReceiveCount <= h.limit)
+	return h.message.LastDelivery && (h.Limit() <= 0 || h.original.Message().ReceiveCount <= h.Limit())
 }
 
 // keeper returns who keeps the body of the message if it is refused now.
 func (h *heldDelivery) keeper(why Refusal) Keeper {
 	// A user who drops rejected messages may rely on the broker's own dead letters for exhausted ones. A rejection bypasses those.
-	if h.message.Keeper == KeptByNobody && why == Exhausted && h.limit > 0 && !h.reachesBrokersQueue() {
+	if h.message.Keeper == KeptByNobody && why == Exhausted && h.Limit() > 0 && !h.reachesBrokersQueue() {
 		return KeptByStore
 	}
 	return h.message.Keeper
@@ -165,42 +159,8 @@ func (h *heldDelivery) keeper(why Refusal) Keeper {
 // doesn't replace that: a broker can delete a message to make room, or while no consumer runs. Only a job keeps its payload.
 func canVanish(d Delivery) bool {
 	if h := heldOf(d); h != nil {
-		d = h.Delivery
+		d = h.original
 	}
 	_, isJob := d.(*job)
 	return !isJob
-}
-
-// A broker's retention ends a message as a limit of deliveries does. A failing message is retired a margin before that, which
-// allows for clocks that differ, and lets the later messages of its key have their turn.
-const (
-	longestExpiryMargin = 15 * time.Minute
-	// redeliveryMargin is the least time that must be left when a message is due again. With less, it stays in the process.
-	redeliveryMargin = time.Minute
-)
-
-// retiresAt returns when a message is retired if it still fails, or the zero time.
-func retiresAt(m Message, received time.Time) time.Time {
-	if m.ExpiresAt.IsZero() {
-		return time.Time{}
-	}
-	born := m.PublishedAt
-	if born.IsZero() {
-		born = received
-	}
-	margin := min(max(m.ExpiresAt.Sub(born), 0)/4, longestExpiryMargin)
-	return m.ExpiresAt.Add(-margin)
-}
-
-// isExpiring reports whether the broker will delete the message too soon for another try.
-func (h *heldDelivery) isExpiring() bool {
-	return !h.retiresAt.IsZero() && !time.Now().Before(h.retiresAt)
-}
-
-// mayNotComeAgain reports whether giving the message back with this delay could lose it.
-func (h *heldDelivery) mayNotComeAgain(delay time.Duration) bool {
-	if h.isLast || h.retiresAt.IsZero() {
-		return h.isLast
-	}
-	return delay >= time.Until(h.retiresAt) || delay >= time.Until(h.message.ExpiresAt)-redeliveryMargin
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/letters"
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
@@ -72,16 +73,17 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: store}
 	c.failures = letters.NewFailureLog(store, handler, o.ReconcileEvery, o.Logger)
 	c.datesMessages = service.PrunesAnswers
-	c.receiver = &receiver{
-		options: o, redact: Contract{}.redact, recorder: c, subjectOf: c.subjectOf, holdsAll: true, holdFor: o.MaxExtension,
+	c.consumer = &consumer{
+		options: o.ofLoop(o.MaxExtension, Contract{}.redact), recorder: c, subjectOf: c.subjectOf,
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
 	}
+	c.consumer.options.HoldsAll = true
 	var sweeping sync.WaitGroup
 	defer sweeping.Wait()
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	sweeping.Go(func() { c.failures.KeepSweeping(running) })
-	return c.receiver.run(ctx, s)
+	return c.consumer.run(ctx, s)
 }
 
 // A onceConsumer has the arguments of [Once].
@@ -95,7 +97,7 @@ type onceConsumer[Answer any, T once.Tx] struct {
 	// and it would be rejected as soon as the answer to another message was pruned.
 	datesMessages bool
 
-	receiver *receiver
+	consumer *consumer
 	letters  letters.Store
 	failures *letters.FailureLog
 }
@@ -135,7 +137,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		} else {
 			c.storeProvisionalLetter(ctx, d, text)
 		}
-		if d.isLast {
+		if d.message.LastDelivery {
 			backoff = attempts
 		}
 	case !handlerFailed && why == "": // it comes from the database, and has no text of the handler
@@ -147,7 +149,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		if isAtLimit { // the user has chosen this end, and not the broker's
 			keeper = m.Keeper
 		}
-		err := c.receiver.retireTo(ctx, d, keeper, why, reason)
+		err := c.consumer.retire(ctx, d, keeper, why, reason)
 		if err == nil {
 			c.logFailure(ctx, m, "rejected", tried, text)
 			return
@@ -155,16 +157,16 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		c.logger(m).WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", err)
 		isOwnFailure = false
 	}
-	reason = reasonOutage
+	reason = receiver.ReasonOutage
 	if isOwnFailure {
 		reason = "it could not be handled"
 		noteJobFailure(d, text)
 	}
-	told := callBroker(ctx, func(ctx context.Context) error {
+	told := receiver.CallBroker(ctx, func(ctx context.Context) error {
 		return d.Nack(ctx, reason, repeat.Delay(max(backoff, 1), FirstRetry, LongestRetry))
 	})
 	outcome := "held"
-	if d.finished {
+	if d.IsAnswered() {
 		outcome = "given back"
 	}
 	c.logFailure(ctx, m, outcome, tried, text)
@@ -174,7 +176,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 // acknowledge ends the delivery of a message that has an answer. refusal is not nil if that answer is a refusal.
 func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelivery, tried onceTry) {
 	const outcome = "acknowledged"
-	told := callBroker(ctx, func(ctx context.Context) error {
+	told := receiver.CallBroker(ctx, func(ctx context.Context) error {
 		_, err := d.Ack(ctx)
 		return err
 	})

@@ -44,9 +44,9 @@ func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) st
 	switch {
 	case attempts == 0: // another delivery has succeeded meanwhile
 		return ""
-	case h.isLast && (attempts >= h.limit || !h.reachesBrokersQueue()):
+	case h.message.LastDelivery && (attempts >= h.Limit() || !h.reachesBrokersQueue()):
 		return "the handler has failed on the last delivery"
-	case h.turn != nil && h.limit > 0 && attempts >= h.limit: // the broker has not seen its attempts
+	case h.message.needsTurn() && h.Limit() > 0 && attempts >= h.Limit(): // the broker has not seen its attempts
 		return fmt.Sprintf("the handler has failed %d times, which is the broker's limit", attempts)
 	}
 	return ""

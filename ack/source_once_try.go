@@ -41,7 +41,7 @@ func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) once
 	go func() {
 		defer close(ended)
 		runner.Call(ctx, limit, &t.err, func(ctx context.Context) error {
-			ctx, stop := withJobCancellation(ctx, d.Delivery)
+			ctx, stop := withJobCancellation(ctx, d.original)
 			defer stop()
 			err := c.do(ctx, d, &t)
 			isTooSlow := t.runs > 0 && errors.Is(ctx.Err(), context.DeadlineExceeded)

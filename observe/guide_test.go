@@ -27,7 +27,7 @@ var firstKey = map[string]int{"With": 0, "Info": 1, "Warn": 1, "Error": 1, "Info
 // Nobody adds a key to the log without a line in the reference.
 func TestLogKeysAreDocumented(t *testing.T) {
 	guide, keys := readText(t, "../docs/reference/telemetry.md"), map[string]bool{}
-	for _, folder := range []string{"occurrence", "relay", "ack", "ack/internal/letters", "eventlog", "retention", "idempotency", "projection", "once", "app"} {
+	for _, folder := range []string{"occurrence", "relay", "ack", "ack/internal/letters", "ack/internal/receiver", "eventlog", "retention", "idempotency", "projection", "once", "app"} {
 		files, err := filepath.Glob("../" + folder + "/*.go")
 		require.NoError(t, err)
 		for _, path := range files {

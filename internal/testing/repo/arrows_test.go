@@ -23,7 +23,7 @@ var floors = [][]string{
 	{"internal/redact", "ack/internal/keys", "ack/internal/order"},
 	{"internal/jobstep"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
-	{"internal/jobcall", "ack/internal/position", "ack/internal/letters"},
+	{"internal/jobcall", "ack/internal/position", "ack/internal/letters", "ack/internal/receiver"},
 	{"occurrence/rules", "ack", "internal/port/flowstore", "internal/operating/ratetext"},
 	{"flow", "internal/facade"},
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},

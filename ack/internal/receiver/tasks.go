@@ -1,4 +1,4 @@
-package ack
+package receiver
 
 import "sync"
 

@@ -1,4 +1,4 @@
-package ack
+package receiver
 
 import (
 	"context"
@@ -7,9 +7,6 @@ import (
 	"github.com/countersign/countersign/ack/internal/order"
 	"github.com/countersign/countersign/internal/timer"
 )
-
-// needsTurn reports whether the consumer keeps the order of the message.
-func (m Message) needsTurn() bool { return m.OrderKey != "" && !m.OrderedBySource }
 
 func isClosed(c <-chan struct{}) bool {
 	select {
@@ -21,59 +18,58 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // join returns the turn of a delivery that was just received.
-func (r *receiver) join(h *heldDelivery) *order.Turn {
-	m := h.message
-	return r.lines.Join(order.Delivery{
-		OrderKey: m.OrderKey, Key: m.Key, PublishedAt: m.PublishedAt, Size: len(m.Payload), FreePlace: h.freePlace,
-		IsScarce: h.isScarce(), IsLimitUnknown: h.limit == UnknownLimit,
+func (l *loop) join(h *Held, m Message) *order.Turn {
+	return l.lines.Join(order.Delivery{
+		OrderKey: m.OrderKey, Key: m.Key, PublishedAt: m.PublishedAt, Size: m.Size, FreePlace: h.freePlace,
+		IsScarce: h.isScarce(m.ReceiveCount), IsLimitUnknown: h.limit == unknownLimit,
 		// Brokers with deadlines set the time themselves. Elsewhere it can come from the clocks of several senders.
 		CanGoAhead: !m.PublishedAt.IsZero() && (m.ReceiveCount > 1 || !m.Deadline.IsZero()),
 	})
 }
 
 // awaitTurn waits until a delivery is the first of its line, and reports whether to handle it. If not, it ends the delivery.
-func (r *receiver) awaitTurn(ctx context.Context, h *heldDelivery) bool {
-	if !isClosed(h.turn.First()) && !r.awaitFirst(ctx, h) {
-		r.keepCopy(h)
-		r.giveBack(ctx, h, "it has waited too long for its turn", 0)
+func (l *loop) awaitTurn(ctx context.Context, h *Held) bool {
+	if !isClosed(h.turn.First()) && !l.awaitFirst(ctx, h) {
+		l.keepCopy(h)
+		l.giveBack(ctx, h, "it has waited too long for its turn", 0)
 		return false
 	}
-	delay, isClosed := r.lines.ClosedFor(h.turn)
+	delay, isClosed := l.lines.ClosedFor(h.turn)
 	switch {
-	case !isClosed && (r.canBegin(h) || h.mayNotComeAgain(0)):
+	case !isClosed && (l.canBegin(h) || h.MayNotComeAgain(0)):
 		h.renewDeadline()
 		return true
-	case h.mayNotComeAgain(delay):
-		r.giveUp(ctx, h)
+	case h.MayNotComeAgain(delay):
+		l.giveUp(ctx, h)
 	default:
-		r.keepCopy(h)
-		r.giveBack(ctx, h, reasonStop, delay)
+		l.keepCopy(h)
+		l.giveBack(ctx, h, ReasonStop, delay)
 	}
 	return false
 }
 
 // awaitFirst waits until a delivery is the first of its line. It returns false if the broker takes it back before, and will repeat it.
-func (r *receiver) awaitFirst(ctx context.Context, h *heldDelivery) bool {
-	r.lines.Park(h.turn)
-	r.keepAlive(ctx, h)
+func (l *loop) awaitFirst(ctx context.Context, h *Held) bool {
+	l.lines.Park(h.turn)
+	l.keepAlive(ctx, h)
 	longWait, stop := timer.Start(copyAfter)
 	defer stop()
 	lapsed := h.lapsed
-	tooLate := r.receiving.Done() // copies are stored side by side from then on, so that a long line goes back quickly
+	tooLate := l.receiving.Done() // copies are stored side by side from then on, so that a long line goes back quickly
 	if h.limit != 0 {
-		tooLate = r.draining.Done()
+		tooLate = l.draining.Done()
 	}
 	for {
 		select {
 		case <-h.turn.First():
 			return true
 		case <-longWait:
-			r.keepCopy(h)
+			l.keepCopy(h)
 		case <-tooLate:
 			tooLate = nil
-			r.keepCopy(h)
+			l.keepCopy(h)
 		case <-lapsed:
-			if !h.mayNotComeAgain(0) {
+			if !h.MayNotComeAgain(0) {
 				return false
 			}
 			lapsed = nil
@@ -85,32 +81,32 @@ func (r *receiver) awaitFirst(ctx context.Context, h *heldDelivery) bool {
 const leastPatience = 10 * time.Second
 
 // endTurn lets the line of a delivery go on, after its message has left the broker or has had the time to come again.
-func (r *receiver) endTurn(h *heldDelivery) {
+func (l *loop) endTurn(h *Held) {
 	h.freePlace()
-	r.lines.Unpark(h.turn)
-	defer r.lines.Leave(h.turn)
+	l.lines.Unpark(h.turn)
+	defer l.lines.Leave(h.turn)
 	if h.isSettled {
 		return
 	}
 	due := time.Now().Add(h.delay)
-	if r.receiving.Err() == nil {
-		r.lines.LeaveGap(h.turn)
-		if r.awaitRedelivery(h) {
+	if l.receiving.Err() == nil {
+		l.lines.LeaveGap(h.turn)
+		if l.awaitRedelivery(h) {
 			return
 		}
 	}
-	r.lines.Close(h.turn, time.Until(due))
+	l.lines.Close(h.turn, time.Until(due))
 }
 
 // awaitRedelivery waits until the gap of a delivery is filled, or until that is overdue. It returns false if receiving ends first.
-func (r *receiver) awaitRedelivery(h *heldDelivery) bool {
+func (l *loop) awaitRedelivery(h *Held) bool {
 	// Each step reports whether it has passed without an end of the wait.
 	await := func(c <-chan struct{}) bool {
 		select {
 		case <-c:
 			return true
 		case <-h.turn.Filled():
-		case <-r.receiving.Done():
+		case <-l.receiving.Done():
 		}
 		return false
 	}
@@ -122,11 +118,11 @@ func (r *receiver) awaitRedelivery(h *heldDelivery) bool {
 	// Nothing is received while all handlers are busy, so that time does not count.
 	awaitHandler := func() bool {
 		select {
-		case r.running <- struct{}{}:
-			<-r.running
+		case l.running <- struct{}{}:
+			<-l.running
 			return true
 		case <-h.turn.Filled():
-		case <-r.receiving.Done():
+		case <-l.receiving.Done():
 		}
 		return false
 	}

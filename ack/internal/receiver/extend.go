@@ -1,11 +1,10 @@
-package ack
+package receiver
 
 import (
 	"context"
 	"sync"
 	"time"
 
-	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -44,13 +43,13 @@ func keepExtending(every time.Duration, extend func() bool) (stop func()) {
 }
 
 // keepAlive begins to extend a delivery, unless that has begun. For one without a deadline, it finds out when the broker has taken it back.
-func (r *receiver) keepAlive(ctx context.Context, h *heldDelivery) {
+func (l *loop) keepAlive(ctx context.Context, h *Held) {
 	if h.lapsed != nil {
 		return
 	}
 	h.lapsed = make(chan struct{})
 	h.stopExtending = keepExtending(h.ackWait/3, func() bool {
-		again := r.extend(ctx, h)
+		again := l.extend(ctx, h)
 		if !again {
 			close(h.lapsed)
 		}
@@ -58,17 +57,17 @@ func (r *receiver) keepAlive(ctx context.Context, h *heldDelivery) {
 	})
 }
 
-// extend extends a delivery, and reports whether to do that again. Only a try can take too long: the receiver decides how long a
+// extend extends a delivery, and reports whether to do that again. Only a try can take too long: the loop decides how long a
 // delivery waits between two.
-func (r *receiver) extend(ctx context.Context, h *heldDelivery) bool {
+func (l *loop) extend(ctx context.Context, h *Held) bool {
 	began := time.Duration(h.tryBegan.Load())
 	if !h.isLast && began != noTry && time.Since(h.received)-began >= h.holdFor {
-		r.options.Logger.WarnContext(ctx, "ack: a delivery has had all its time, and is not extended any more", "delivery", keys.Identity(h.Delivery.Message().ID))
+		l.options.Logger.WarnContext(ctx, "ack: a delivery has had all its time, and is not extended any more", "delivery", h.handler.ID())
 		return false
 	}
-	err := callBroker(ctx, h.Extend)
+	err := CallBroker(ctx, h.Extend)
 	if err != nil {
-		r.options.Logger.WarnContext(ctx, "ack: the broker did not extend a delivery", "error", r.redact(err))
+		l.options.Logger.WarnContext(ctx, "ack: the broker did not extend a delivery", "error", l.options.Redact(err))
 	}
 	return !runner.IsFinal(err)
 }

@@ -1,0 +1,74 @@
+package receiver
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// A Consumer is a gate or ack.Once.
+type Consumer[M, D any] interface {
+	// Describe returns what the loop must know of a delivery and its message.
+	Describe(d D, m M) Message
+	// Handle handles a delivery that is not held.
+	Handle(ctx context.Context, d D)
+	// NewHandler returns the handler of a delivery that is held.
+	NewHandler(d D, m M) Handler
+}
+
+// A Message is what the loop knows of an ack.Message.
+type Message struct {
+	Key          string
+	OrderKey     string // empty unless the consumer keeps the order
+	Size         int    // of the payload
+	ReceiveCount int
+	IsLast       bool
+	PublishedAt  time.Time
+	Deadline     time.Time
+	ExpiresAt    time.Time
+
+	AckWait        time.Duration // how long the broker waits for an answer; 0 if the Deadline says that
+	IsKeptByBroker bool          // a rejection keeps its body
+	NeedsCopy      bool          // its body is wanted, and the broker can lose it
+}
+
+// A Handler is a consumer's side of one delivery that is held. It embeds a [Held], and answers the broker through that. Only ID is
+// called concurrently.
+type Handler interface {
+	held() *Held
+
+	// Try handles the message once.
+	Try(ctx context.Context)
+	// CountTry raises the message's ReceiveCount, as its next delivery would.
+	CountTry()
+	// SetDeadline sets the message's Deadline, after the delivery was extended.
+	SetDeadline(deadline time.Time)
+
+	// Retire stores the message as exhausted, and tells the broker. After an error, the delivery has no answer yet.
+	Retire(ctx context.Context, reason string) error
+	// StoreCopy stores the provisional letter of a message that has not failed.
+	StoreCopy(ctx context.Context) error
+
+	// ID and Subject name the delivery and its message in the log.
+	ID() string
+	Subject() countersign.Subject
+}
+
+// Options are those of a consumer, with their defaults filled in.
+type Options struct {
+	Concurrency int
+	StopTimeout time.Duration
+	HoldFor     time.Duration // see ack.Options.MaxExtension
+	HoldsAll    bool          // also the deliveries that the broker needs no help with
+	Logger      *slog.Logger
+	Redact      func(error) string
+}
+
+// Tell calls the broker, and logs a failure. Its timeout then has the same result.
+func (o *Options) Tell(ctx context.Context, call func(ctx context.Context) error) {
+	if err := CallBroker(ctx, call); err != nil {
+		o.Logger.WarnContext(ctx, "ack: the broker could not be told", "error", o.Redact(err))
+	}
+}

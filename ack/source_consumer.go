@@ -1,0 +1,91 @@
+package ack
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A consumer is what a [Gate] and [Once] share. It implements [receiver.Consumer], and package receiver has its loop.
+type consumer struct {
+	options  receiver.Options
+	handle   func(ctx context.Context, d Delivery) // gets a *heldDelivery if the loop holds it
+	recorder interface {
+		recorder
+		copier
+	}
+	subjectOf func(m Message) countersign.Subject // for the log
+	keeper    Keeper                              // of messages that name none
+}
+
+func (o Options) ofLoop(holdFor time.Duration, redact func(error) string) receiver.Options {
+	return receiver.Options{Concurrency: o.Concurrency, StopTimeout: o.StopTimeout, HoldFor: holdFor, Logger: o.Logger, Redact: redact}
+}
+
+func (c *consumer) run(ctx context.Context, s Source) error {
+	c.keeper = keeperOfReleased(s)
+	if c.keeper != KeptByStore { // only the message of a held delivery can be changed
+		c.options.HoldsAll = true
+	}
+	return receiver.Run[Message, Delivery](ctx, s, c, c.options)
+}
+
+// needsTurn reports whether the consumer keeps the order of the message.
+func (m Message) needsTurn() bool { return m.OrderKey != "" && !m.OrderedBySource }
+
+func (c *consumer) Describe(d Delivery, m Message) receiver.Message {
+	keeper := cmp.Or(m.Keeper, c.keeper)
+	described := receiver.Message{
+		Key: m.Key, Size: len(m.Payload), ReceiveCount: m.ReceiveCount, IsLast: m.LastDelivery,
+		PublishedAt: m.PublishedAt, Deadline: m.Deadline, ExpiresAt: m.ExpiresAt,
+		IsKeptByBroker: keeper == KeptByBroker, NeedsCopy: keeper != KeptByNobody && canVanish(d),
+	}
+	if m.needsTurn() {
+		described.OrderKey = m.OrderKey
+	}
+	if isJob(d) { // its deadline is by the store's clock
+		described.AckWait = occurrence.DefaultLease
+	}
+	return described
+}
+
+func (c *consumer) Handle(ctx context.Context, d Delivery) { c.handle(ctx, d) }
+
+func (c *consumer) NewHandler(d Delivery, m Message) receiver.Handler {
+	if m.needsTurn() && m.ReceiveCount > 1 { // the consumer before may have left a copy
+		c.recorder.sweepCopies()
+	}
+	m.Keeper = cmp.Or(m.Keeper, c.keeper)
+	return &heldDelivery{consumer: c, original: d, message: m, handledAs: m.Key}
+}
+
+// receive runs the loop of a gate.
+func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Context, d Delivery)) error {
+	holdFor := max(g.o.MaxExtension, g.c.Lease.Cap, g.c.lease())
+	c := consumer{options: g.o.ofLoop(holdFor, g.c.redact), recorder: g}
+	c.subjectOf = func(m Message) countersign.Subject {
+		return countersign.NewSubject(countersign.DeliverySubject, g.c.key(m))
+	}
+	c.handle = func(ctx context.Context, d Delivery) {
+		keyed, err := g.withStoredKey(ctx, d)
+		if err == nil {
+			handle(ctx, keyed)
+			return
+		}
+		m := d.Message()
+		g.o.Logger.WarnContext(ctx, "ack: a message was not admitted", "subject", c.subjectOf(m), "error", err)
+		c.options.Tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, receiver.ReasonOutage, g.c.pause(m.ReceiveCount)) })
+	}
+	return c.run(ctx, s)
+}
+
+// newRefusal returns the request that lists a delivery as refused, and changes no record.
+func newRefusal(scope string, m Message, why Refusal, reason string) AdmitDelivery {
+	return AdmitDelivery{Request: rand.Text(), Key: keys.Refusal(scope, m.Key, m.ID), Delivery: keys.Identity(m.ID), Malformed: reason, Refusal: why}
+}
