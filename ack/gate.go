@@ -331,7 +331,7 @@ func (t *task) postpone(reason string, delay time.Duration) {
 	t.nack(reason, delay)
 }
 
-// excuse tells the receiver that the message is not to blame for the end of this try.
+// excuse tells the loop that the message is not to blame for the end of this try.
 func (t *task) excuse() {
 	if h := heldOf(t.delivery); h != nil {
 		h.Excuse()

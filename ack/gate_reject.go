@@ -130,7 +130,7 @@ func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
 	return newLetter(keys.Refusal(g.c.OperationScope, m.Key, m.ID), m, contentOf(d), reason, g.c.Retention.Evidence)
 }
 
-// The next four methods make a gate a recorder. An exhausted message is not given up, and its effect may be in doubt. So they leave
+// The next four methods are those of a recorder for refused messages. An exhausted message is not given up, and its effect may be in doubt. So they leave
 // its record alone, and call the contract's DeadLetter only if nobody else keeps the body.
 
 func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {

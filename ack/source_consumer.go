@@ -14,12 +14,9 @@ import (
 
 // A consumer is what a [Gate] and [Once] share. It implements [receiver.Consumer], and package receiver has its loop.
 type consumer struct {
-	options  receiver.Options
-	handle   func(ctx context.Context, d Delivery) // gets a *heldDelivery if the loop holds it
-	recorder interface {
-		recorder
-		copier
-	}
+	options   receiver.Options
+	handle    func(ctx context.Context, d Delivery) // gets a *heldDelivery if the loop holds it
+	recorder  recorder
 	subjectOf func(m Message) countersign.Subject // for the log
 	keeper    Keeper                              // of messages that name none
 }

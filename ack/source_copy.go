@@ -2,16 +2,7 @@ package ack
 
 import "context"
 
-// A broker can delete a message while it waits for its turn, or after a stop has given it back. Such a message has never failed, so it
-// gets its provisional letter here.
-
-// A copier stores provisional letters of messages that have not failed.
-type copier interface {
-	storeCopy(ctx context.Context, h *heldDelivery) error
-	// sweepCopies has the provisional letters of handled messages deleted soon.
-	sweepCopies()
-}
-
+// reasonCopy is that of the provisional letter of a message that waits, and has never failed.
 const reasonCopy = "it has not had its turn"
 
 func (c *onceConsumer[Answer, T]) storeCopy(ctx context.Context, h *heldDelivery) error {

@@ -21,7 +21,7 @@ type heldDelivery struct {
 	failures  int    // of that handler, with this delivery
 }
 
-// heldOf returns the delivery of a gate's task as its receiver holds it, or nil.
+// heldOf returns the delivery of a gate's task as the loop holds it, or nil.
 func heldOf(d Delivery) *heldDelivery {
 	if rekeyed, ok := d.(rekeyedDelivery); ok {
 		return heldOf(rekeyed.Delivery)

@@ -81,6 +81,11 @@ type recorder interface {
 	dropBody(ctx context.Context, h *heldDelivery, reason string) error
 	// forgetFailures stops reporting a message as failing. It is called after the broker has let go of it.
 	forgetFailures(ctx context.Context, h *heldDelivery) error
+
+	// storeCopy stores the provisional letter of a message that has not failed.
+	storeCopy(ctx context.Context, h *heldDelivery) error
+	// sweepCopies has the provisional letters of handled messages deleted soon.
+	sweepCopies()
 }
 
 // retire takes a message out of its broker's hands for good. The steps have this order, so that a crash between any two loses nothing:
@@ -157,10 +162,4 @@ func (h *heldDelivery) keeper(why Refusal) Keeper {
 
 // canVanish reports whether a failing message needs a provisional letter, unless the user wants it dropped. A dead-letter destination
 // doesn't replace that: a broker can delete a message to make room, or while no consumer runs. Only a job keeps its payload.
-func canVanish(d Delivery) bool {
-	if h := heldOf(d); h != nil {
-		d = h.original
-	}
-	_, isJob := d.(*job)
-	return !isJob
-}
+func canVanish(d Delivery) bool { return !isJob(d) }
