@@ -20,8 +20,6 @@ var clockJumpCases = []Case{
 	{"retention", "new_messages_are_handled_after_a_wrong_clock", []Need{NeedOwners, NeedAnswers, NeedRetention}, pruneDuringJump},
 }
 
-const year = 365 * day
-
 // takeTicks completes the jobs of the trigger "poll", and compares them with the ticks of schedule "a" at these times.
 func (s *session) takeTicks(want ...time.Time) {
 	s.Helper()

@@ -25,12 +25,6 @@ var evidenceCases = []Case{
 	{Group: "evidence", Name: "malformed_requests_are_refused", Needs: []Need{NeedLedger}, Run: refuseEvidence},
 }
 
-var ledgerTerms = ack.Terms{Version: 1, Effect: ack.ExternalWithKey, AttemptLimit: 2, Lease: time.Minute, ProviderWindow: 3 * time.Minute, KeepFor: 24 * time.Hour}
-
-func admission(key string, version uint32, content string) ack.AdmitDelivery {
-	return ack.AdmitDelivery{Key: key, Fingerprints: []ack.Fingerprint{ack.FingerprintOf(version, content)}, Delivery: "delivery", Terms: ledgerTerms}
-}
-
 // followEvidence makes random requests, and compares every record with what the rules say.
 func followEvidence(t T, h Harness) {
 	steps := 20 * h.rounds(25)

@@ -85,38 +85,6 @@ func refusedCalls(t T, h Harness) {
 	s.compareAll()
 }
 
-// writes are requests that can be sent again and again, each with another id.
-func (s *session) writes(id string) []any {
-	var all []any
-	if s.has.Owners {
-		all = append(all, s.commit("orders", id))
-	}
-	if s.has.Events {
-		all = append(all, appendOf(fullEvent(id), fullEvent(id)))
-	}
-	if s.has.Receipts {
-		all = append(all, s.effect(id, notes(2)...))
-	}
-	if s.met.meets(NeedJobs) {
-		all = append(all, workOf(work1, "a", id))
-	}
-	return all
-}
-
-// prepareWrites writes what the requests of writes need.
-func (s *session) prepareWrites() {
-	s.Helper()
-	if s.has.Owners {
-		s.create("orders", durable.EventHistory)
-	}
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
-	}
-	if s.met.meets(NeedJobs) {
-		s.send(accepted, registerTriggers(anyPayload("a")))
-	}
-}
-
 // newWriter prepares names of its own for a caller that runs beside others. It returns a function that makes the caller's next write,
 // to the first of these that the backend has: an owner, a sequence, a queue, receipts. The request contains the id, and the store
 // carries it out only once.

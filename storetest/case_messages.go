@@ -309,15 +309,3 @@ func eraseMessages(s *session) {
 	s.mustSend(keyed("a", "new"))
 	s.mustPublish("a=new")
 }
-
-func compareMessages(p *pair) {
-	message := relay.Message{Kind: longName("kind"), Key: longText("key", relay.MaxKeyBytes), ID: longText("id", relay.MaxKeyBytes), Payload: []byte("\x00\xff")}
-	p.writeTwice("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
-	message.Payload = nil
-	p.refuse("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
-	for _, c := range p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) {
-		result := relay.Result{EffectID: message.ID, Outcome: durable.Rejected, Reason: longText("reason", relay.MaxErrorBytes)}
-		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{result}})
-	}
-	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key), ID: message.ID})
-}

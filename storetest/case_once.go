@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -23,62 +22,6 @@ var onceCases = []Case{
 	{Group: "once", Name: "rejected_messages_are_listed", Needs: []Need{NeedAnswers, needLedgerOperations, NeedRetention}, Run: listRejectedMessages},
 	{Group: "once", Name: "positions_can_be_reused", Needs: []Need{NeedAnswers, NeedRetention}, Run: reusePositionWithOnce},
 	{Group: "evidence", Name: "positions_can_be_reused", Needs: []Need{NeedLedger, NeedRetention}, Run: reusePositionWithGate},
-}
-
-// onceDB implements [once.Database] with any backend.
-type onceDB struct{ store.Transactor }
-
-// onceTx is a transaction of onceDB.
-type onceTx struct {
-	store.Backend
-	once.Tx
-}
-
-// InTx implements [once.Database].
-func (d onceDB) InTx(ctx context.Context, body func(ctx context.Context, tx onceTx) error) error {
-	return d.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-		return body(ctx, onceTx{tx, tx.(once.Tx)})
-	})
-}
-
-func databaseOf(hd *handle) onceDB { return onceDB{hd.backend.(store.Transactor)} }
-
-// hasOnce reports whether the backend's transactions implement [once.Tx].
-func hasOnce(ctx context.Context, b Backend) (has bool, err error) {
-	t, ok := b.(store.Transactor)
-	if !ok {
-		return false, nil
-	}
-	err = t.Atomically(ctx, func(_ context.Context, tx store.Backend) error {
-		_, has = tx.(once.Tx)
-		return nil
-	})
-	return has, err
-}
-
-// deliver handles a message. The handler sells something: it adds an event to the owner, which stands
-// for the user's own tables. Then it returns the answer or an error.
-func deliver(ctx context.Context, hd *handle, owner string, m once.Message, answer string, fails error) (string, error) {
-	return once.Do(ctx, databaseOf(hd), m, func(ctx context.Context, tx onceTx) (string, error) {
-		img, err := tx.LoadOwner(ctx, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
-		if err != nil {
-			return "", err
-		}
-		_, err = tx.CommitOwner(ctx, durable.Commit{
-			Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence, Inbox: durable.Inbox{ID: fmt.Sprint("sale ", img.Position)}, State: stateOf(durable.EventHistory, "sold"),
-		})
-		return answer, errors.Join(err, fails)
-	})
-}
-
-// sales returns how many messages have left their sale.
-func sales(t T, hd *handle, owner string) uint64 {
-	t.Helper()
-	img, err := hd.LoadOwner(t.Context(), durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
-	if err != nil {
-		t.Fatalf("load: %v", err)
-	}
-	return img.Position
 }
 
 func handleMessages(t T, h Harness) {
@@ -216,17 +159,5 @@ func deliverAtOnce(t T, h Harness) {
 	}
 	if n := sales(t, s.store, "till"); n != messages {
 		t.Errorf("%d messages have left %d sales", messages, n)
-	}
-}
-
-// retryUntilDone repeats a request while its error says that a repetition can help.
-func retryUntilDone[R any](ctx context.Context, send func() (R, error)) (R, error) {
-	const patience, pause = 150 * time.Second, 5 * time.Millisecond
-	for end := time.Now().Add(patience); ; time.Sleep(pause) {
-		res, err := send()
-		again := errors.Is(err, countersign.ErrRetryable) || errors.Is(err, countersign.ErrUnknownOutcome)
-		if !again || ctx.Err() != nil || time.Now().After(end) {
-			return res, err
-		}
 	}
 }

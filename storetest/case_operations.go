@@ -18,9 +18,6 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// operationsNeeds are the interfaces that package ops calls.
-var operationsNeeds = []Need{NeedOwners, NeedEvents, NeedObservers, NeedQueues, NeedSchedules, NeedRelays, NeedEvidence, NeedClosing, NeedAudit}
-
 var operationsCases = []Case{
 	{"operations", "what_waits_is_told", []Need{anyOf(NeedQueues, NeedRelays, NeedObservers, NeedEvidence)}, tellWhatWaits},
 	{"operations", "acts_of_operators_are_recorded", []Need{needActs}, recordActs},

@@ -14,7 +14,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
-	"github.com/countersign/countersign/trigger"
 )
 
 var queueCases = append([]Case{
@@ -29,50 +28,6 @@ var queueCases = append([]Case{
 	{Group: "queues", Name: "schedules_record_each_tick_once", Needs: []Need{NeedQueues, NeedSchedules}, Run: tickSchedules},
 	{Group: "queues", Name: "follow_up_work_commits_with_its_transaction", Needs: []Need{NeedJobs, NeedTransactions}, Run: recordInTransactions},
 }, slices.Concat(jobCases, typedJobCases, backlogCases, snapshotCases)...)
-
-var work1 = countersign.Application(shop.EventStore)
-
-func registerTriggers(all ...trigger.Trigger) trigger.RegisterTriggers {
-	return trigger.RegisterTriggers{EventStore: shop.EventStore, Triggers: all}
-}
-
-func anyPayload(id string) trigger.Trigger { return trigger.Trigger{ID: id, Schema: []byte(`true`)} }
-
-// workOf returns a request that records work, one piece for each id.
-func workOf(scope countersign.Scope, trigger string, ids ...string) occurrence.RecordOccurrences {
-	r := occurrence.RecordOccurrences{Scope: scope}
-	for _, id := range ids {
-		r.Records = append(r.Records, occurrence.Record{Trigger: trigger, IdempotencyID: id, Payload: []byte(`{"of": "` + id + `"}`)})
-	}
-	return r
-}
-
-// queueSamples is the part of samples about the work queue.
-func (s *session) queueSamples() []any {
-	s.Helper()
-	scope := shop.Scope()
-	s.setUp(registerTriggers(anyPayload("send")))
-	// A queue without triggers has no jobs, so it gets leases that it does not know.
-	claimed := slices.Repeat([]occurrence.Claimed{{Lease: occurrence.Lease{ID: occurrence.ID(scope, "send", "a"), Epoch: 1, Worker: "w"}}}, 5)
-	if s.met.meets(NeedJobs) {
-		s.setUp(occurrence.ConfigureTrigger{Scope: scope, Trigger: "send", LiveLeases: 20, AttemptLimit: 5})
-		s.send(accepted, workOf(scope, "send", "a", "b", "c", "d", "e", "f"))
-		claimed = s.send(accepted, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 5}).value.([]occurrence.Claimed)
-		s.send(accepted, occurrence.FailOccurrence{Scope: scope, Lease: claimed[4].Lease, Error: "no such order", Never: true})
-	}
-	full := workOf(scope, "send", "unseen", "unseen too")
-	full.Records[0].Priority, full.Records[0].OrderKey, full.Records[0].Kind, full.Records[0].NotBefore = 3, "k", occurrence.Startup, time.Date(2020, 2, 3, 4, 5, 6, 7_891, time.UTC)
-	return s.met.offered([]any{
-		registerTriggers(trigger.Trigger{ID: "unseen", Name: "A name", Schema: []byte(`{"type":"object"}`)}), trigger.ReadTriggers{EventStore: shop.EventStore, ID: "send"}, full,
-		occurrence.ClaimOccurrences{Scope: scope, Worker: "w2", Max: 2, Lease: time.Second, Triggers: []string{"send"}}, occurrence.RenewLease{Scope: scope, Lease: claimed[0].Lease, Length: time.Hour},
-		occurrence.CompleteOccurrence{Scope: scope, Lease: claimed[1].Lease}, occurrence.FailOccurrence{Scope: scope, Lease: claimed[2].Lease, Error: "it fails"},
-		occurrence.ReleaseOccurrence{Scope: scope, Lease: claimed[3].Lease, Delay: time.Second}, occurrence.ReadOccurrence{Scope: scope, ID: claimed[0].ID},
-		occurrence.ListOccurrences{Scope: scope, State: occurrence.InProgress, Trigger: "send", Limit: 100}, scope, occurrence.ObserveOccurrences{Scope: scope, Limit: 100, Period: time.Second},
-		occurrence.RetryQuarantined{Scope: scope, ID: claimed[4].ID, Operator: "ann", Reason: "there is one now"}, occurrence.CancelOccurrence{Scope: scope, ID: occurrence.ID(scope, "send", "f"), Operator: "ann", Reason: "sold out"},
-		occurrence.ConfigureTrigger{Scope: scope, Trigger: "send", AttemptLimit: 3, LiveLeases: 4, Pause: true, Operator: "ann", Reason: "a flood"}, occurrence.ExpireWorker{Scope: scope, Worker: "w"},
-		occurrence.PruneOccurrences{Scope: scope, State: occurrence.Completed, Age: time.Second, Limit: 5},
-	})
-}
 
 // pageThroughWork lists a queue in small pages. A page also ends when it has enough bytes.
 func pageThroughWork(t T, h Harness) {

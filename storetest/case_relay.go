@@ -364,23 +364,6 @@ func (r *relayHistory) compareOutboxes() {
 	}
 }
 
-func payloadOf(text string) durable.Payload {
-	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(text)}
-}
-
-// commitOf commits effects for a new owner. The kind of an effect is the part of its id before a colon.
-func (s *session) commitOf(owner string, ids ...string) {
-	s.Helper()
-	c := durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payloadOf("event"))}
-	for _, id := range ids {
-		kind, _, _ := strings.Cut(id, ":")
-		c.Effects = append(c.Effects, durable.Intent{ID: id, Kind: kind, Payload: payloadOf(id)})
-	}
-	if _, err := s.store.CommitOwner(s.Context(), c); err != nil {
-		s.Fatalf("commit: %v", err)
-	}
-}
-
 // divideKinds lets two relays publish the effects of one owner. None gets what is the other's.
 func divideKinds(t T, h Harness) {
 	s := newSession(t, h)

@@ -81,16 +81,6 @@ var (
 // inexact is the least integer that a float64 can't hold.
 const inexact = 1<<53 + 1
 
-// longText returns size bytes that begin with the label. Trimming, folding the case and
-// normalising all change them.
-func longText(label string, size int) string {
-	head := label + " Zz e\u0301\u00e9 <'%_\\\"> "
-	return head + randomLetters(size-len(head)-1) + " "
-}
-
-func longName(label string) string  { return longText(label, countersign.MaxIdentityBytes) }
-func longOwner(label string) string { return longText(label, durable.MaxOwnerBytes) }
-
 // oddKey is in each result of oddObject.
 const oddKey = "$odd.key"
 

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 )
 
 // ledgerScope begins the keys of a gate. FindEvidence takes the rest of a key.
@@ -176,4 +177,16 @@ func (p *pair) checkSubjectKeys() {
 	if bytes.Equal(key(p.tested.handle, "ann", true), ann) {
 		p.Errorf("a destroyed key has come back")
 	}
+}
+
+func compareMessages(p *pair) {
+	message := relay.Message{Kind: longName("kind"), Key: longText("key", relay.MaxKeyBytes), ID: longText("id", relay.MaxKeyBytes), Payload: []byte("\x00\xff")}
+	p.writeTwice("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
+	message.Payload = nil
+	p.refuse("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
+	for _, c := range p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) {
+		result := relay.Result{EffectID: message.ID, Outcome: durable.Rejected, Reason: longText("reason", relay.MaxErrorBytes)}
+		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{result}})
+	}
+	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key), ID: message.ID})
 }

@@ -25,18 +25,6 @@ var retentionCases = []Case{
 	{"retention", "erasure_discards_timers_that_are_not_due", []Need{NeedOwners, NeedClosing, NeedOutbox}, eraseTimers},
 }
 
-const day = 24 * time.Hour
-
-// prune deletes old records, and returns what it has deleted.
-func (s *session) prune(p retention.Policy) retention.Pruned {
-	s.Helper()
-	pruned, err := retention.PruneAll(s.Context(), s.store.backend.(retention.Store), p, nil)
-	if err != nil {
-		s.Fatalf("prune: %v", err)
-	}
-	return pruned
-}
-
 // handleAt lets an owner handle a message that was published at a time, with an effect.
 func (s *session) handleAt(owner, id string, published time.Time) (durable.Committed, error) {
 	s.Helper()

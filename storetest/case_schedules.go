@@ -16,33 +16,6 @@ var scheduleCases = []Case{
 	{Group: "queues", Name: "configured_limits_hold_until_the_code_changes", Needs: []Need{NeedQueues}, Run: keepConfiguredLimits},
 }
 
-// mustSchedule sets a schedule with all defaults: it has no scope, no payload and no registered trigger.
-func (s *session) mustSchedule(one occurrence.Schedule) {
-	s.Helper()
-	if err := s.store.SetSchedule(s.Context(), occurrence.SetSchedule{Schedule: one}); err != nil {
-		s.Fatalf("set schedule %s: %v", one.ID, err)
-	}
-}
-
-// tickAfter lets time pass, and checks that no schedule is overdue after a look.
-func (s *session) tickAfter(d time.Duration) {
-	s.Helper()
-	s.db.clock.pass(d)
-	if _, err := s.store.TickSchedules(s.Context(), countersign.DefaultScope()); err != nil {
-		s.Fatalf("tick: %v", err)
-	}
-	all, err := s.store.ListSchedules(s.Context(), countersign.DefaultScope())
-	if err != nil || len(all) == 0 {
-		s.Fatalf("list schedules: %v, %v", all, err)
-	}
-	for _, one := range all {
-		next, err := one.Next()
-		if err != nil || !next.After(s.db.clock.Now()) {
-			s.Fatalf("schedule %s still waits for its tick at %v; %v", one.ID, next, err)
-		}
-	}
-}
-
 // mustHaveTicks compares the ids of all jobs in the default queue.
 func (s *session) mustHaveTicks(want ...string) {
 	s.Helper()

@@ -26,8 +26,6 @@ var stepCases = []Case{
 	{"steps", "a_dropped_job_leaves_nothing_to_the_next", []Need{NeedJobs, NeedReceipts, NeedLedger, NeedEvents, NeedRetention}, dropSteps},
 }
 
-var errFlow = errors.New("the handler fails")
-
 // A flowSession has one job, and the owner "till" for the rows of its steps.
 type flowSession struct {
 	*session

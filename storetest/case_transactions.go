@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -25,36 +24,6 @@ var transactionCases = []Case{
 	{Group: "transactions", Name: "do_not_wait_for_themselves", Needs: []Need{NeedTransactions, needWrites}, Run: callFromInside},
 	{Group: "transactions", Name: "of_others_are_waited_for_until_the_context_ends", Needs: []Need{NeedTransactions, anyOf(NeedOwners, NeedEvents)}, Run: waitForOthers},
 	{Group: "transactions", Name: "say_what_became_of_their_commit", Needs: []Need{NeedTransactions, needWrites, NeedFaults}, Run: failCommits},
-}
-
-// commitFaults are the faults of a handle. They can be asked from any goroutine.
-type commitFaults struct {
-	sync.Mutex
-	refused, lost error // of each commit
-	dead          error // of each call
-	commits       int   // since they were set
-}
-
-func (f *commitFaults) set(refused, lost, dead error) {
-	f.Lock()
-	defer f.Unlock()
-	f.refused, f.lost, f.dead, f.commits = refused, lost, dead, 0
-}
-
-func (f *commitFaults) ask(commits bool) (refused, lost error) {
-	f.Lock()
-	defer f.Unlock()
-	if f.dead != nil || !commits {
-		return f.dead, nil
-	}
-	f.commits++
-	return f.refused, f.lost
-}
-
-func (f *commitFaults) asked() int {
-	f.Lock()
-	defer f.Unlock()
-	return f.commits
 }
 
 // failCommits opens a handle whose commits fail, or whose answers are lost. Then all its calls fail.
@@ -200,35 +169,6 @@ func panicInside(t T, h Harness) {
 	s.compareAll()
 	for _, req := range s.writes("m") {
 		s.exchange(req)
-	}
-}
-
-// patienceKey is the context key with which tests shorten the wait for a store that is known to hang.
-type patienceKey struct{}
-
-// patience returns how long a case waits for something that must happen soon. It only guards
-// against a hang, so it is far longer than a busy machine pauses.
-func patience(t T) time.Duration {
-	if short, ok := t.Context().Value(patienceKey{}).(time.Duration); ok {
-		return short
-	}
-	return time.Minute
-}
-
-// requireReturn calls f and fails the case if f does not return in time.
-func requireReturn(t T, what string, f func() answer) answer {
-	t.Helper()
-	done := make(chan answer, 1)
-	go func() {
-		defer failOnPanic(t)
-		done <- f()
-	}()
-	select {
-	case a := <-done:
-		return a
-	case <-time.After(patience(t)):
-		t.Fatalf("%s did not return within %v", what, patience(t))
-		return answer{}
 	}
 }
 

@@ -495,9 +495,3 @@ func recordWideIntegers(t T, h Harness) {
 		t.Errorf("an empty batch: %+v, %v", all, err)
 	}
 }
-
-// is reports whether the error has this type.
-func is[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
-}

@@ -34,11 +34,6 @@ var lookalikes = []string{
 	"1", "01", "1.0", "10", "9", "%", "_", "*", "$set", "a.b", `'`, `''`, `"`, `\`, `\\`, "..", "/", "null", "\x01", "\U00010000", "\uffff",
 }
 
-// joined are pairs of names that give the same key if a store joins them carelessly.
-var joined = [][2]string{
-	{"a", "b/c"}, {"a/b", "c"}, {"a", "b:c"}, {"a:b", "c"}, {"a", "\x1fb"}, {"a\x1f", "b"}, {"a", "|b"}, {"a|", "b"}, {"ab", "c"}, {"a", "bc"}, {"a ", "b"}, {"a", " b"}, {`a\`, "b"}, {"a", `\b`}, {"A", "b/c"}, {"c", "a/b"},
-}
-
 func sendNames(t T, h Harness) {
 	s := newSession(t, h)
 	longest := func(n int) []string { // they differ in the last byte only
@@ -167,27 +162,11 @@ func (s *session) sendObserverNames(names []string) {
 	s.send(accepted, eventlog.ReadPartitions{Key: key, After: "\u00e9", Limit: 3})
 }
 
-// hostile are bytes that a store may change or lose if it parses payloads, or stores them as text or
-// documents. Neighbours may be equal for a parser.
-var hostile = []string{
-	"", "\x00", "\x00\x00", "a\x00b", "\xff", "\xff\xfe\x00\x01", "\xc3\x28", "\xed\xa0\x80", string(everyByte()), " ", "  padded  ", "\n", "\r\n", "\ufeff", "e\u0301", "\u00e9",
-	"null", "''", `\x00`, `{"a":1}`, `{"a": 1}`, `{"a":1,"a":2}`, `{"b":1,"a":2}`, `{"a":2,"b":1}`, `1`, `1.0`, `1e0`, `-0`, `{"a.b":1,"$set":{"$x":1},"":2}`, `{"$where":"1"}`,
-	`{"n":9007199254740992}`, `{"n":9007199254740993}`, `0.1`, `0.1000000000000000055`, `1e400`, strings.Repeat("[", 150) + strings.Repeat("]", 150),
-}
-
 // oddJSON are valid JSON texts that a store might change.
 var oddJSON = []string{
 	`{"b":1,"a":2}`, `{"a":1,"a":2}`, ` {"a" : 1}  `, "\t\r\n[\n1 ,\t2\r\n]\n", `{"$set":{"a.b":1},"$":2,".":3,"":4,"_id":5}`, `"\u0000 \ud800 \udc00\ud800 \ud83d\ude00"`, `{"\u0000":"\u0000"}`,
 	`123456789012345678901234567890.123456789012345678901234567890`, `9007199254740993`, `-0`, `1E400`, `1.0`, `"é e\u0301 \u00e9"`, `"\/ / \b\f\n\r\t\" \\"`, `"< > & \u2028 ` + "\u2028" + `"`,
 	`null`, `true`, `""`, `{}`, `[]`, `{"a":null}`, strings.Repeat("[", 512) + strings.Repeat("]", 512), `"` + strings.Repeat("x", 60_000) + `"`, `"` + "\x7f\u0080\ufffe\U0010ffff" + `"`,
-}
-
-func everyByte() []byte {
-	all := make([]byte, 256)
-	for i := range all {
-		all[i] = byte(i)
-	}
-	return all
 }
 
 func sendContents(t T, h Harness) {
@@ -470,15 +449,6 @@ func randomPayload(n int) durable.Payload {
 	b := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{byte(n), byte(n >> 8)}).Read(b)
 	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: b}
-}
-
-// numbered returns n ids with a prefix, in byte order.
-func numbered(prefix string, n int) []string {
-	ids := make([]string, n)
-	for i := range ids {
-		ids[i] = fmt.Sprintf("%s%06d", prefix, i)
-	}
-	return ids
 }
 
 // sendMalformed damages each field of each request. A malformed request must be refused before

@@ -8,14 +8,6 @@ import (
 	_ "pgregory.net/rapid" // defines the flags -rapid.seed and -rapid.checks
 )
 
-// rounds returns how often a case repeats what it leaves to chance. usual is the case's own count.
-func (h Harness) rounds(usual int) int {
-	if h.Rounds > 0 {
-		return min(usual, h.Rounds)
-	}
-	return usual
-}
-
 // newSeed returns the seed of a case, and logs it. It is random unless -rapid.seed is set.
 func newSeed(t T) uint64 {
 	t.Helper()

@@ -122,18 +122,6 @@ func ledgerResult(a answer) object {
 	return object{"outcome": fmt.Sprint(a.err)}
 }
 
-// allEvidence returns all records, in the order of their keys.
-func allEvidence(on *session) ([]ack.Record, error) {
-	var all []ack.Record
-	for req := (ack.ListEvidence{Limit: 3}); ; {
-		page, err := on.store.ListEvidence(on.Context(), req)
-		all = append(all, page.Records...)
-		if req.After = page.Next; err != nil || req.After == "" {
-			return all, err
-		}
-	}
-}
-
 func ledgerImage(on *session, began time.Time) (object, error) {
 	records, err := allEvidence(on)
 	text := func(s string) any {

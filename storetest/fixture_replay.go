@@ -18,20 +18,6 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// Replay runs the fixtures in fsys against the store. It reads every *.json file in fsys and its
-// directories. Fixtures that others wrote for the same contract work unchanged. With a [*testing.T],
-// each file is a subtest.
-//
-// It is a failure if fsys has no *.json file, or if a file is not a valid fixture.
-func Replay(t T, h Harness, fsys fs.FS) {
-	t.Helper()
-	cases, err := fixtureCases(fsys)
-	if err != nil {
-		t.Errorf("%v", err)
-	}
-	runAll(t, h, guardedCases(cases))
-}
-
 // embeddedFixtures returns a case for each fixture of package conformance.
 var embeddedFixtures = sync.OnceValue(func() []Case {
 	var all []Case

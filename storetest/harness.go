@@ -168,3 +168,19 @@ type T interface {
 }
 
 var _ T = (*testing.T)(nil)
+
+// omit notes that a case leaves out a part of what it tests, because a need is not met.
+func (h Harness) omit(t T, need Need) {
+	t.Helper()
+	if h.omitted == nil || h.omitted(need) {
+		t.Logf("not tested in full; %s", describeMissing([]Need{need}))
+	}
+}
+
+// rounds returns how often a case repeats what it leaves to chance. usual is the case's own count.
+func (h Harness) rounds(usual int) int {
+	if h.Rounds > 0 {
+		return min(usual, h.Rounds)
+	}
+	return usual
+}

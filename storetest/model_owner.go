@@ -152,3 +152,14 @@ func pageOf[V any](all []V, limit int, behind func(V) bool) []V {
 	}
 	return all[first:][:min(cmp.Or(limit, durable.DefaultPageLimit), len(all)-first)]
 }
+
+// commit returns a commit that the owner accepts now. It has records of all kinds; the effect
+// "pending of" the inbox id stays pending.
+func (m *model) commit(owner, inbox string) durable.Commit {
+	img := m.owners[owner]
+	return durable.Commit{
+		Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence,
+		Inbox: durable.Inbox{ID: inbox, Fingerprint: []byte("sum of " + inbox)}, State: stateOf(img.Mode, "a of "+inbox, "b of "+inbox),
+		Effects: intents("effect of "+inbox, "pending of "+inbox), Receipts: []durable.TerminalReceipt{applied("receipt of "+inbox, "effect of "+inbox)},
+	}
+}

@@ -239,33 +239,5 @@ func needOfMethod(name string) Need {
 	panic("storetest: no interface has the method " + name)
 }
 
-// offers reports whether the backend has the method for a request of the model.
-func (met needSet) offers(req any) bool {
-	switch r := req.(type) {
-	case durable.CreateOwner, durable.LoadOwner, durable.Commit, durable.AdvanceFence, durable.RecordReceipt, durable.ReadHistory, durable.ReadPending:
-		return met[NeedOwners]
-	case eventlog.RegisterEventTypes, eventlog.RegisterConstraints, readDefinitions, eventlog.AppendEvents, eventlog.ReadEvents, eventlog.ReadTail,
-		eventlog.AwaitEvents, countersign.Namespace:
-		return met[NeedEvents]
-	case eventlog.ClaimObserver, eventlog.SaveObserver, eventlog.RetryPartition, eventlog.ReplayObserver, eventlog.ObserverKey, eventlog.ReadPartitions:
-		return met[NeedObservers]
-	case receipt.AppendWithReceipt, receipt.RecordEffect, receipt.Key, receipt.ListReceipts:
-		return met[NeedReceipts]
-	case trigger.RegisterTriggers, trigger.ReadTriggers:
-		return met[needTriggers]
-	case occurrence.RecordOccurrences, occurrence.ClaimOccurrences, occurrence.RenewLease, occurrence.CompleteOccurrence, occurrence.FailOccurrence,
-		occurrence.ReleaseOccurrence, occurrence.ReadOccurrence:
-		return met[needQueue]
-	case occurrence.ListOccurrences, countersign.Scope, occurrence.ObserveOccurrences, occurrence.RetryQuarantined, occurrence.CancelOccurrence,
-		occurrence.ConfigureTrigger, occurrence.ExpireWorker, occurrence.PruneOccurrences:
-		return met[needQueueOperations]
-	case transaction:
-		return met[NeedTransactions] && len(met.offered(r.Requests)) == len(r.Requests)
-	}
-	panic(fmt.Sprintf("storetest: a request of type %T", req))
-}
-
-// offered returns the requests for which the backend has the methods.
-func (met needSet) offered(requests []any) []any {
-	return slices.DeleteFunc(slices.Clone(requests), func(req any) bool { return !met.offers(req) })
-}
+// operationsNeeds are the interfaces that package ops calls.
+var operationsNeeds = []Need{NeedOwners, NeedEvents, NeedObservers, NeedQueues, NeedSchedules, NeedRelays, NeedEvidence, NeedClosing, NeedAudit}

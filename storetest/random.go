@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -32,36 +31,6 @@ var randomCases = []Case{
 	{Group: "random", Name: "transactions_follow_the_contract", Needs: []Need{NeedTransactions, anyOf(NeedOwners, NeedEvents, NeedObservers, NeedReceipts)}, Run: func(t T, h Harness) {
 		randomHistories(t, map[string]Harness{"": h}, 40, store.Capabilities{Owners: true, Events: true, Transactions: true})
 	}},
-}
-
-// Differ sends the same random histories to several stores. Each answer, and what the stores hold in
-// the end, must follow the contract, so all stores do the same. The keys of the map are the names of
-// the stores.
-//
-// A history has valid and invalid requests, transactions, of which some are rolled back, and reopened
-// stores. Each store must implement [durable.Store] and
-// [github.com/countersign/countersign/store.Transactor]. If all of them have events, receipts and
-// observers, the histories have requests to these too.
-//
-// The flag -rapid.checks sets the number of histories, and [Harness.Rounds] of any store limits it.
-// Differ logs the seed; pass it as -rapid.seed to repeat a run.
-func Differ(t *testing.T, stores map[string]Harness) {
-	t.Helper()
-	differ(t, stores)
-}
-
-func differ(t T, stores map[string]Harness) {
-	t.Helper()
-	if len(stores) < 2 {
-		t.Fatalf("Differ needs at least two stores, got %d; add store/memory to compare yours with", len(stores))
-	}
-	guard(t, likelyCauses["random"], func(t T) {
-		within := map[string]Harness{}
-		for name, h := range stores {
-			within[name] = h.within(t.(*guardedT), nil)
-		}
-		randomHistories(t, within, mostHistories(), store.Capabilities{Owners: true, Transactions: true})
-	})
 }
 
 // randomHistories sends the same random histories to one or more stores. It shortens a history

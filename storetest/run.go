@@ -2,11 +2,14 @@ package storetest
 
 import (
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/countersign/countersign/store"
 )
 
 // Run runs all [Cases] against a store, each as the subtest group/name.
@@ -230,4 +233,48 @@ func runOne(t T, c Case, h Harness) {
 	for _, failure := range v.Failures {
 		t.Errorf("%s: %s", name, failure)
 	}
+}
+
+// Replay runs the fixtures in fsys against the store. It reads every *.json file in fsys and its
+// directories. Fixtures that others wrote for the same contract work unchanged. With a [*testing.T],
+// each file is a subtest.
+//
+// It is a failure if fsys has no *.json file, or if a file is not a valid fixture.
+func Replay(t T, h Harness, fsys fs.FS) {
+	t.Helper()
+	cases, err := fixtureCases(fsys)
+	if err != nil {
+		t.Errorf("%v", err)
+	}
+	runAll(t, h, guardedCases(cases))
+}
+
+// Differ sends the same random histories to several stores. Each answer, and what the stores hold in
+// the end, must follow the contract, so all stores do the same. The keys of the map are the names of
+// the stores.
+//
+// A history has valid and invalid requests, transactions, of which some are rolled back, and reopened
+// stores. Each store must implement [durable.Store] and
+// [github.com/countersign/countersign/store.Transactor]. If all of them have events, receipts and
+// observers, the histories have requests to these too.
+//
+// The flag -rapid.checks sets the number of histories, and [Harness.Rounds] of any store limits it.
+// Differ logs the seed; pass it as -rapid.seed to repeat a run.
+func Differ(t *testing.T, stores map[string]Harness) {
+	t.Helper()
+	differ(t, stores)
+}
+
+func differ(t T, stores map[string]Harness) {
+	t.Helper()
+	if len(stores) < 2 {
+		t.Fatalf("Differ needs at least two stores, got %d; add store/memory to compare yours with", len(stores))
+	}
+	guard(t, likelyCauses["random"], func(t T) {
+		within := map[string]Harness{}
+		for name, h := range stores {
+			within[name] = h.within(t.(*guardedT), nil)
+		}
+		randomHistories(t, within, mostHistories(), store.Capabilities{Owners: true, Transactions: true})
+	})
 }

@@ -2,11 +2,10 @@ package storetest
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
@@ -45,25 +44,6 @@ func intents(ids ...string) []durable.Intent {
 // applied returns a receipt which says that the effect was applied.
 func applied(id, effect string) durable.TerminalReceipt {
 	return durable.TerminalReceipt{ID: id, EffectID: effect, Outcome: durable.Applied, Payload: payload("done " + effect)}
-}
-
-// commit returns a commit that the owner accepts now. It has records of all kinds; the effect
-// "pending of" the inbox id stays pending.
-func (m *model) commit(owner, inbox string) durable.Commit {
-	img := m.owners[owner]
-	return durable.Commit{
-		Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence,
-		Inbox: durable.Inbox{ID: inbox, Fingerprint: []byte("sum of " + inbox)}, State: stateOf(img.Mode, "a of "+inbox, "b of "+inbox),
-		Effects: intents("effect of "+inbox, "pending of "+inbox), Receipts: []durable.TerminalReceipt{applied("receipt of "+inbox, "effect of "+inbox)},
-	}
-}
-
-func (s *session) commit(owner, inbox string) durable.Commit { return s.model.commit(owner, inbox) }
-
-// create creates an owner with firstFence.
-func (s *session) create(owner string, mode durable.Mode) {
-	s.Helper()
-	s.send(accepted, durable.CreateOwner{Owner: owner, Mode: mode, Fence: firstFence})
 }
 
 // The names that the cases of the event log use.
@@ -120,14 +100,6 @@ func effect(occurrence string, events ...eventlog.Event) receipt.AppendWithRecei
 	}
 }
 
-// effect is like the function, but leaves out the events if the backend can't register their types.
-func (s *session) effect(occurrence string, events ...eventlog.Event) receipt.AppendWithReceipt {
-	if !s.has.Events {
-		events = nil
-	}
-	return effect(occurrence, events...)
-}
-
 // refusal returns a request that records a refused effect.
 func refusal(occurrence string, reasons ...string) receipt.RecordEffect {
 	key := receipt.Key{Namespace: shop, Occurrence: occurrence, Effect: "effect"}
@@ -154,75 +126,16 @@ func failure(source string, from uint64) eventlog.PartitionProgress {
 	return eventlog.PartitionProgress{Source: source, From: from, Error: "it fails", Failed: true}
 }
 
-// samples writes some data and returns a request for each method that the backend has. The store
-// would accept each of them now.
-func (s *session) samples() []any {
-	s.Helper()
-	var all []any
-	if s.has.Owners {
-		s.create("orders", durable.EventHistory)
-		s.create("basket", durable.Snapshot)
-		s.send(accepted, s.commit("orders", "m1"))
-		s.send(accepted, s.commit("basket", "m1"))
-		all = append(all,
-			durable.CreateOwner{Owner: "unseen", Mode: durable.Snapshot, Fence: 1}, s.commit("orders", "unseen"), s.commit("basket", "unseen"), durable.AdvanceFence{Owner: "orders", Fence: firstFence + 1},
-			durable.RecordReceipt{Owner: "orders", Fence: firstFence, Receipt: applied("unseen", "pending of m1")}, durable.ReadHistory{Owner: "orders", Limit: 1},
-			durable.LoadOwner{Owner: "orders"}, durable.LoadOwner{Owner: "orders", Parts: &durable.Parts{Inbox: []string{"m1", "m2"}, State: true, Pending: true}},
-			durable.ReadPending{Owner: "orders", AfterAccepted: 1, AfterID: "pending", Limit: 1})
-	}
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
-		s.send(accepted, appendOf(notes(3)...))
-		scoped := appendOf(fullEvent("unseen"))
-		scoped.Scopes = []eventlog.Scope{{Label: "l", Source: "a", SourceType: "b", StreamType: "c", StreamID: "d", EventTypes: []string{noted}, Expected: eventlog.NoneYet()}}
-		filter := eventlog.Filter{Source: "source-1", SourceType: "a", StreamType: "b", StreamID: "c", EventTypes: []string{noted}, Tags: []eventlog.Tag{{Name: "n", Value: "v"}}}
-		all = append(all, register(eventlog.EventType{ID: "unseen", Generation: 1, Schema: []byte(`{"type":"object"}`)}), constrain(uniqueName("unseen")), scoped, readDefinitions{shop.EventStore},
-			eventlog.ReadEvents{Sequence: orders, Filter: filter, From: 1, Before: 9, Limit: 1}, eventlog.ReadTail{Sequence: orders, Filter: filter}, eventlog.AwaitEvents{Sequence: orders, From: 1}, shop)
-	}
-	if s.has.Receipts {
-		s.send(accepted, s.effect("there", notes(2)...))
-		all = append(all, s.effect("unseen", fullEvent("unseen too")), refusal("unseen too", "one", "two"), effect("there").Key(), receipt.ListReceipts{Namespace: shop, Occurrences: []string{"there", "z", "a"}})
-	}
-	if s.has.Observers {
-		if !s.has.Receipts { // the observer needs the two events that came with a receipt
-			s.send(accepted, appendOf(notes(2)...))
-		}
-		s.send(accepted, eventlog.ClaimObserver{Key: mailer, Holder: "one"})
-		for range 11 { // then it is quarantined
-			s.send(accepted, eventlog.SaveObserver{Key: mailer, Fence: 1, Next: 4, Partitions: []eventlog.PartitionProgress{failure("q", 3)}})
-			s.send(accepted, eventlog.ReadPartitions{Key: mailer})
-		}
-		other := mailer
-		other.Name = "unseen"
-		all = append(all, eventlog.ClaimObserver{Key: other, Holder: "one", StartAt: 1, Lease: time.Second}, eventlog.SaveObserver{Key: mailer, Fence: 1, Next: 5, Partitions: []eventlog.PartitionProgress{failure("unseen", 3)}},
-			eventlog.RetryPartition{Key: mailer, Source: "q", Operator: "operator"}, eventlog.ReplayObserver{Key: mailer, Source: "a", From: 1}, mailer, eventlog.ReadPartitions{Key: mailer, After: "a", Limit: 1})
-	}
-	all = append(all, s.queueSamples()...)
-	if s.has.Transactions && s.has.Owners {
-		all = append(all, transaction{Requests: []any{s.commit("orders", "unseen in a transaction")}})
-	}
-	return all
+const day = 24 * time.Hour
+
+const year = 365 * day
+
+func payloadOf(text string) durable.Payload {
+	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(text)}
 }
 
-// randomLetters returns n random letters and digits, which are hard to compress. The same n always
-// gives the same letters.
-func randomLetters(n int) string {
-	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
-	r := rand.New(rand.NewPCG(uint64(n), 1))
-	b := make([]byte, n)
-	for i := range b {
-		b[i] = letters[r.IntN(len(letters))]
-	}
-	return string(b)
-}
+var ledgerTerms = ack.Terms{Version: 1, Effect: ack.ExternalWithKey, AttemptLimit: 2, Lease: time.Minute, ProviderWindow: 3 * time.Minute, KeepFor: 24 * time.Hour}
 
-// randomRunes returns random runes of three and four bytes, n bytes in total. Letters fill up the
-// last bytes.
-func randomRunes(n int) string {
-	r := rand.New(rand.NewPCG(uint64(n), 2))
-	var b strings.Builder
-	for n-b.Len() >= 4 {
-		b.WriteRune([]rune{0x4e00, 0x20000}[r.IntN(2)] + rune(r.IntN(0x5000)))
-	}
-	return b.String() + strings.Repeat("a", n-b.Len())
+func admission(key string, version uint32, content string) ack.AdmitDelivery {
+	return ack.AdmitDelivery{Key: key, Fingerprints: []ack.Fingerprint{ack.FingerprintOf(version, content)}, Delivery: "delivery", Terms: ledgerTerms}
 }

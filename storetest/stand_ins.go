@@ -83,21 +83,6 @@ func (q limitedQueue) ClaimOccurrences(ctx context.Context, req occurrence.Claim
 	return q.Queue.ClaimOccurrences(ctx, q.limits.addTo(req))
 }
 
-// readsFor returns the requests that read everything that the model knows, as far as the backend can. One that can't list its jobs
-// is asked for each of them.
-func (m *model) readsFor(met needSet) []any {
-	all := met.offered(m.reads())
-	if met[needQueueOperations] {
-		return all
-	}
-	for scope := range m.queues {
-		for _, job := range m.list(scope, "", "") {
-			all = append(all, occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
-		}
-	}
-	return sortedByText(all)
-}
-
 // listJobs returns the jobs of a queue in the order in which they were recorded, without their numbers. If the backend can't list
 // them, it looks only for the candidates, which are ids.
 func (s *session) listJobs(scope countersign.Scope, candidates ...string) (all []occurrence.Occurrence, err error) {

@@ -11,14 +11,6 @@ import (
 	"testing"
 )
 
-// omit notes that a case leaves out a part of what it tests, because a need is not met.
-func (h Harness) omit(t T, need Need) {
-	t.Helper()
-	if h.omitted == nil || h.omitted(need) {
-		t.Logf("not tested in full; %s", describeMissing([]Need{need}))
-	}
-}
-
 // A summary collects what a run has not tested. It is safe for concurrent use.
 type summary struct {
 	mu      sync.Mutex
