@@ -116,7 +116,7 @@ func (g *gateSession) deliver(m ack.Message, handle ack.Handler, want string) {
 // runGate lets a gate handle a message, and returns what it tells the broker.
 func (g *gateSession) runGate(m ack.Message, handle ack.Handler) (told string) {
 	g.Helper()
-	gate, err := ack.NewGate(gateLedger{g.store.EvidenceLedger, g}, g.contract, ack.Options{})
+	gate, err := ack.NewGate(guardLedger(g, g.store.EvidenceLedger), g.contract, ack.Options{})
 	if err != nil {
 		g.Fatalf("new gate: %v", err)
 	}
@@ -349,12 +349,12 @@ func dieAfterPublication(t T, h Harness) {
 		}
 		return durable.Applied, s.db.close() // or the relay would not end
 	}}
-	if err := relay.New(relayStore{s.store.EffectStore, t}, publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) {
+	if err := relay.New(guardOutbox(t, s.store.EffectStore), publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) {
 		t.Errorf("relay: %v", err)
 	}
 	s.db.clock.pass(time.Hour)
 	s.store = s.db.handle()
-	if err := relay.New(relayStore{s.store.EffectStore, t}, publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) || len(published) != 1 || asked != 1 {
+	if err := relay.New(guardOutbox(t, s.store.EffectStore), publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) || len(published) != 1 || asked != 1 {
 		t.Errorf("after %d look-ups, published were %v; %v", asked, published, err)
 	}
 }

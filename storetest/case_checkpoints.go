@@ -60,7 +60,7 @@ func (s *stock) commit(events, retractions int) {
 
 func (s *stock) catchUp() {
 	s.Helper()
-	if err := projection.New(projectionBackend{s.store.backend.(projection.Backend), s}, "p", s.factOf, projection.Options{}).CatchUp(s.Context()); err != nil {
+	if err := projection.New(guardProjections(s, s.store.backend.(projection.Backend)), "p", s.factOf, projection.Options{}).CatchUp(s.Context()); err != nil {
 		s.Fatalf("catch up: %v", err)
 	}
 }

@@ -38,7 +38,7 @@ func (g *gateSession) resolve(r ack.Resolution) {
 
 func (g *gateSession) reconcile(want ack.Reconciled) {
 	g.Helper()
-	gate, err := ack.NewGate(gateLedger{g.store.EvidenceLedger, g}, g.contract, ack.Options{})
+	gate, err := ack.NewGate(guardLedger(g, g.store.EvidenceLedger), g.contract, ack.Options{})
 	if err != nil {
 		g.Fatalf("new gate: %v", err)
 	}

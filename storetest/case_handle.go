@@ -161,10 +161,10 @@ func cancelDuringCalls(t T, h Harness) {
 func closeDuringCalls(t T, h Harness) {
 	const rounds = 5
 	s := newSession(t, h)
-	s.closeDuringCalls(0) // what the process keeps for all handles exists after the first one
+	s.closeMidway(0) // what the process keeps for all handles exists after the first one
 	before := inUse()
 	for round := range rounds {
-		s.closeDuringCalls(1 + round)
+		s.closeMidway(1 + round)
 	}
 	left := inUse()
 	for begin := time.Now(); left.above(before, rounds) && time.Since(begin) < patience(t); left = inUse() {
@@ -192,7 +192,7 @@ func (r resources) above(before resources, n int) bool {
 	return r.goroutines >= before.goroutines+n || r.files >= before.files+n
 }
 
-func (s *session) closeDuringCalls(round int) {
+func (s *session) closeMidway(round int) {
 	s.Helper()
 	const writers = 4
 	doomed := s.db.handle()

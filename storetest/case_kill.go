@@ -106,7 +106,7 @@ func killUnderLoad(t T, h Harness) {
 	go func() {
 		defer close(gone)
 		defer failOnPanic(t)
-		s.underLoad(func(int) bool { return !over.Load() }, s.openAgain, func(string) func() {
+		s.underLoad(func(int) bool { return !over.Load() }, func() *handle { return s.openAgain() }, func(string) func() {
 			if sent.Add(1)%between == 0 {
 				select {
 				case due <- struct{}{}:

@@ -223,7 +223,7 @@ func followHistories(t T, h Harness) {
 		}
 		hd := s.db.handle()
 		backend := hd.backend.(projection.Backend)
-		if err := projection.New(projectionBackend{backend, t}, "p", factOf, projection.Options{}).CatchUp(t.Context()); err != nil {
+		if err := projection.New(guardProjections(t, backend), "p", factOf, projection.Options{}).CatchUp(t.Context()); err != nil {
 			t.Fatalf("catch up: %v", err)
 		}
 		for n := range owners {

@@ -71,7 +71,7 @@ func skipFailingOwner(t T, h Harness) {
 	key := projection.Key("p")
 	catchUp := func(failure error) []eventlog.Partition {
 		facts := func(string, durable.Record) (*proof.Fact, error) { return nil, failure }
-		if err := projection.New(projectionBackend{s.store.backend.(projection.Backend), t}, "p", facts, projection.Options{}).CatchUp(ctx); err != nil {
+		if err := projection.New(guardProjections(t, s.store.backend.(projection.Backend)), "p", facts, projection.Options{}).CatchUp(ctx); err != nil {
 			t.Fatalf("catch up: %v", err)
 		}
 		aside, err := s.store.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key})

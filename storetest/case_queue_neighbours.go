@@ -49,7 +49,7 @@ func cancelRunningJob(t T, h Harness) {
 	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 	events := make(chan string, 4)
 	mayReturn := make(chan struct{})
-	w := occurrence.NewWorker(workerQueue{t, s.db.handle()}, work1, occurrence.WorkerOptions{Lease: occurrence.MaxLease, StopTimeout: time.Millisecond})
+	w := occurrence.NewWorker(guardQueue(t, s.db.handle()), work1, occurrence.WorkerOptions{Lease: occurrence.MaxLease, StopTimeout: time.Millisecond})
 	w.Handle("a", func(attempt context.Context, job occurrence.Claimed) error {
 		events <- job.IdempotencyID + " begins"
 		if job.IdempotencyID == "2" {

@@ -48,31 +48,31 @@ func (d *singleDelivery) Reject(context.Context, string) error {
 }
 
 // A sourceConsumer handles the messages of a source, and calls handled for each run of its handler.
-type sourceConsumer func(source ack.Source, handled func(key string)) error
+type sourceConsumer func(s *session, source ack.Source, handled func(key string)) error
 
 // expect delivers a message. It must end with the outcome, after runs of the handler with these keys.
-func (consume sourceConsumer) expect(t T, m ack.Message, outcome string, keys ...string) {
-	t.Helper()
+func (consume sourceConsumer) expect(s *session, m ack.Message, outcome string, keys ...string) {
+	s.Helper()
 	d := &singleDelivery{message: m}
 	var got []string
-	err := consume(d, func(key string) { got = append(got, key) })
+	err := consume(s, d, func(key string) { got = append(got, key) })
 	got = slices.Compact(got) // a transaction can be repeated
 	if !errors.Is(err, countersign.ErrClosed) || d.outcome != outcome || !slices.Equal(got, keys) {
-		t.Fatalf("message %+v: want it %s after runs for %q, it was %s after %q: %v", m, outcome, keys, d.outcome, got, err)
+		s.Fatalf("message %+v: want it %s after runs for %q, it was %s after %q: %v", m, outcome, keys, d.outcome, got, err)
 	}
 }
 
 const sourceHorizon = 5 * day
 
-func (s *session) consumeOnce(source ack.Source, handled func(key string)) error {
-	return ack.Once(s.Context(), source, consumerDB{databaseOf(s.store), s}, "sell", func(_ context.Context, _ onceTx, m ack.Message) (bool, error) {
+func consumeOnce(s *session, source ack.Source, handled func(key string)) error {
+	return ack.Once(s.Context(), source, guardDatabase(s, databaseOf(s.store)), "sell", func(_ context.Context, _ onceTx, m ack.Message) (bool, error) {
 		handled(m.Key)
 		return true, nil
 	}, ack.Options{Logger: slog.New(slog.DiscardHandler), KeepRefusals: sourceHorizon})
 }
 
-func (s *session) consumeWithGate(source ack.Source, handled func(key string)) error {
-	gate, err := ack.NewGate(gateLedger{s.store.EvidenceLedger, s}, ack.Contract{
+func consumeWithGate(s *session, source ack.Source, handled func(key string)) error {
+	gate, err := ack.NewGate(guardLedger(s, s.store.EvidenceLedger), ack.Contract{
 		Version: 1, OperationScope: "sell", RequiredEffect: "the case counts it", EvidenceSource: "the case",
 		Effect: ack.ExternalWithoutLookup, Reviewer: "nobody", Confirms: true,
 		Retry: ack.RetryPolicy{AttemptLimit: 1}, Retention: ack.Retention{Redelivery: day, Evidence: sourceHorizon},
@@ -88,12 +88,12 @@ func (s *session) consumeWithGate(source ack.Source, handled func(key string)) e
 
 func reusePositionWithOnce(t T, h Harness) {
 	s := newSession(t, h)
-	reusePosition(t, s, s.consumeOnce)
+	reusePosition(t, s, consumeOnce)
 }
 
 func reusePositionWithGate(t T, h Harness) {
 	s := newSession(t, h)
-	reusePosition(t, s, s.consumeWithGate)
+	reusePosition(t, s, consumeWithGate)
 }
 
 // reusePosition delivers the first messages of three streams that had the same name one after another.
@@ -104,40 +104,40 @@ func reusePosition(t T, s *session, consume sourceConsumer) {
 		return ack.Message{ID: "orders/1", Key: "orders/1", IDIsPosition: true, Payload: []byte(payload), PublishedAt: at}
 	}
 	messages := []ack.Message{publish("book")}
-	consume.expect(t, messages[0], "acknowledged", "orders/1")
+	consume.expect(s, messages[0], "acknowledged", "orders/1")
 	for _, payload := range []string{"book", "pen"} {
 		m := publish(payload)
-		consume.expect(t, m, "acknowledged", fmt.Sprint("orders/1@", m.PublishedAt.UnixMicro()))
+		consume.expect(s, m, "acknowledged", fmt.Sprint("orders/1@", m.PublishedAt.UnixMicro()))
 		messages = append(messages, m)
 	}
 	for _, m := range messages {
-		consume.expect(t, m, "acknowledged")
+		consume.expect(s, m, "acknowledged")
 	}
 
 	// Somebody sends two of them again, with their keys as ids.
 	resent := publish("book")
 	resent.ID = "orders/2"
-	consume.expect(t, resent, "acknowledged")
-	consume.expect(t, messages[0], "acknowledged")
+	consume.expect(s, resent, "acknowledged")
+	consume.expect(s, messages[0], "acknowledged")
 	s.db.clock.pass(3 * day)
 	resent = publish("pen")
 	resent.Key = fmt.Sprint("orders/1@", messages[2].PublishedAt.UnixMicro())
-	consume.expect(t, resent, "acknowledged")
+	consume.expect(s, resent, "acknowledged")
 
 	// Only the record of the third message is left.
 	s.db.clock.pass(2 * day)
 	if p := s.prune(retention.Policy{Answers: sourceHorizon}); p.Answers+p.Evidence != 2 {
 		t.Fatalf("want two records deleted, got %+v", p)
 	}
-	consume.expect(t, messages[2], "acknowledged")
-	consume.expect(t, messages[1], "rejected")
-	consume.expect(t, publish("ink"), "acknowledged", "orders/1")
-	consume.expect(t, messages[0], "rejected")
+	consume.expect(s, messages[2], "acknowledged")
+	consume.expect(s, messages[1], "rejected")
+	consume.expect(s, publish("ink"), "acknowledged", "orders/1")
+	consume.expect(s, messages[0], "rejected")
 }
 
 func listRejectedMessages(t T, h Harness) {
 	s := newSession(t, h)
-	consume := sourceConsumer(s.consumeOnce)
+	consume := sourceConsumer(consumeOnce)
 	expectListed := func(want ...string) {
 		t.Helper()
 		page, err := s.store.backend.(ack.Operations).ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
@@ -150,13 +150,13 @@ func listRejectedMessages(t T, h Harness) {
 		}
 	}
 	first := ack.Message{ID: "1", Key: "a", PublishedAt: s.db.clock.Now()}
-	consume.expect(t, first, "acknowledged", "a")
-	consume.expect(t, ack.Message{ID: "2", Key: "a", Payload: []byte("other")}, "rejected")
-	consume.expect(t, ack.Message{ID: "3"}, "rejected")
+	consume.expect(s, first, "acknowledged", "a")
+	consume.expect(s, ack.Message{ID: "2", Key: "a", Payload: []byte("other")}, "rejected")
+	consume.expect(s, ack.Message{ID: "3"}, "rejected")
 	expectListed("sell:?3 3 malformed", "sell:a 2 conflict")
 
 	s.db.clock.pass(sourceHorizon + day)
 	s.prune(retention.Policy{Answers: sourceHorizon})
-	consume.expect(t, first, "rejected")
+	consume.expect(s, first, "rejected")
 	expectListed("sell:a 1 retention_gap")
 }

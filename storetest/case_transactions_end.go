@@ -59,7 +59,7 @@ func (s *session) endTransaction(id string, end func(cancel func()) error) (ende
 		}
 	}()
 	cancellable := *s
-	cancellable.T = tWithContext{s.T, ctx}
+	cancellable.T = withContext(ctx, s.T)
 	err := cancellable.atomically(func(tx *session) error {
 		ended = tx.store
 		for _, req := range tx.writes(id) {

@@ -570,7 +570,7 @@ func TestBrokenDriversAreFound(t *testing.T) {
 			t.Parallel()
 			ctx := t.Context()
 			if m.name == hangsInRead || m.name == retriesForEver || m.name == ignoresBrief {
-				ctx = context.WithValue(ctx, patienceKey{}, 100*time.Millisecond)
+				ctx = withPatience(ctx, 100*time.Millisecond)
 			}
 			var said string
 			for range 20 { // on a crowded machine, a case can take a slow transaction for one that waits

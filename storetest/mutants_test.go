@@ -79,7 +79,7 @@ func TestMutantsAreKilled(t *testing.T) {
 			for _, name := range strings.Fields(m.found) {
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 				if slices.Contains(hangingMutants, m.name) {
-					ctx = context.WithValue(ctx, patienceKey{}, 300*time.Millisecond)
+					ctx = withPatience(ctx, 300*time.Millisecond)
 				}
 				if !finds(ctx, caseNamed(t, name), m.fault.harness()) {
 					t.Errorf("%s does not find the fault (context: %v)", name, ctx.Err())

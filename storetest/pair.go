@@ -92,7 +92,7 @@ func newPair(t T, h Harness, writeRoute route, readRoutes ...route) *pair {
 	t.Helper()
 	cause := countersign.WithCause(t.Context(), scriptCause)
 	p := &pair{
-		T: tWithContext{t, cause}, db: newDatabase(t, h), writeRoute: writeRoute, readRoutes: readRoutes,
+		T: withContext(cause, t), db: newDatabase(t, h), writeRoute: writeRoute, readRoutes: readRoutes,
 		trace: &constantTrace{}, called: map[string]bool{}, sent: map[uint64]bool{},
 	}
 	p.db.clock.pass(time.Duration(scriptStart.UnixNano()))

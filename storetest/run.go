@@ -87,7 +87,7 @@ func runAll(t T, h Harness, cases []Case) {
 
 // ifMet returns a case that is skipped unless its needs are met. What it does not test goes into the summary. It counts only if go
 // test selects it.
-func ifMet(suite T, c Case, met needSet, untested *summary) Case {
+func ifMet(parent T, c Case, met needSet, untested *summary) Case {
 	run := c.Run
 	c.Run = func(t T, h Harness) {
 		t.Helper()
@@ -96,7 +96,7 @@ func ifMet(suite T, c Case, met needSet, untested *summary) Case {
 		switch {
 		case len(missing) > 0:
 			skip(t, describeMissing(missing))
-		case suite.Failed() && timeLeft(suite) < 5*time.Second:
+		case parent.Failed() && timeLeft(parent) < 5*time.Second:
 			skip(t, "the -timeout of go test is near, and would hide the failures of the earlier cases")
 		default:
 			for _, need := range met.missingChoices(c.needs()) {

@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -24,6 +25,9 @@ func callOrFail[R, V any](ctx context.Context, t T, method func(context.Context,
 	defer failOnPanic(t)
 	return method(ctx, req)
 }
+
+// guardQueue returns the queue for a worker.
+func guardQueue(t T, queue occurrence.Queue) occurrence.Queue { return workerQueue{t, queue} }
 
 // A workerQueue does not embed its queue, or the worker would find the backend's other methods.
 type workerQueue struct {
@@ -59,6 +63,9 @@ func (q workerQueue) ReadOccurrence(ctx context.Context, req occurrence.ReadOccu
 	return callOrFail(ctx, q.t, q.queue.ReadOccurrence, req)
 }
 
+// guardLedger returns the ledger for a gate.
+func guardLedger(t T, ledger ack.Ledger) ack.Ledger { return gateLedger{ledger, t} }
+
 type gateLedger struct {
 	ack.Ledger
 	t T
@@ -80,6 +87,9 @@ func (l gateLedger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack
 	return callOrFail(ctx, l.t, l.Ledger.ListEvidence, req)
 }
 
+// guardDatabase returns the database for a consumer.
+func guardDatabase(t T, db onceDB) once.Database[onceTx] { return consumerDB{db, t} }
+
 type consumerDB struct {
 	onceDB
 	t T
@@ -89,6 +99,9 @@ func (d consumerDB) InTx(ctx context.Context, body func(ctx context.Context, tx 
 	defer failOnPanic(d.t)
 	return d.onceDB.InTx(ctx, body)
 }
+
+// guardOutbox returns the outbox for a relay.
+func guardOutbox(t T, outbox relay.Store) relay.Store { return relayStore{outbox, t} }
 
 type relayStore struct {
 	relay.Store
@@ -102,6 +115,9 @@ func (s relayStore) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([
 func (s relayStore) SettleEffects(ctx context.Context, req relay.SettleEffects) (relay.Settled, error) {
 	return callOrFail(ctx, s.t, s.Store.SettleEffects, req)
 }
+
+// guardProjections returns the backend for a projection.
+func guardProjections(t T, b projection.Backend) projection.Backend { return projectionBackend{b, t} }
 
 // A projectionBackend wraps the methods that a projection calls outside of its handler, whose panics are errors.
 type projectionBackend struct {

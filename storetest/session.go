@@ -129,7 +129,7 @@ func (s *session) atomically(body func(tx *session) error) error {
 	var after *model
 	err := s.store.backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, b store.Backend) error {
 		after = s.model.clone()
-		return body(&session{T: tWithContext{s.T, ctx}, db: s.db, store: handleOf(b), has: s.has, met: s.met, model: after, step: s.step, inside: true})
+		return body(&session{T: withContext(ctx, s.T), db: s.db, store: handleOf(b), has: s.has, met: s.met, model: after, step: s.step, inside: true})
 	})
 	if err == nil {
 		s.model = after
@@ -137,7 +137,9 @@ func (s *session) atomically(body func(tx *session) error) error {
 	return err
 }
 
-// tWithContext is a T with another context.
+// withContext returns a T with another context.
+func withContext(ctx context.Context, t T) T { return tWithContext{t, ctx} }
+
 type tWithContext struct {
 	T
 	ctx context.Context
