@@ -130,17 +130,19 @@
 //
 // # Where a new case goes
 //
-// A new method, or a new field of a result or of a read's request, goes into a script in case_results_*.go.
+// The cases are in storetest/internal/cases, with a package for each subject. A new list of them goes into internal/catalogue.
+//
+// A new method, or a new field of a result or of a read's request, goes into a script in cases/results.
 // TestEveryDamageIsNoticed fails until it is there.
 //
 // For a rule, first see whether a random history can find the fault: add the missing value or request to
-// random.go, to random_queue.go for the work queue, to case_relay.go for effects, or to case_evidence.go for the evidence of messages. If the fault needs a certain value, add it to a list in case_values.go or
-// case_constraints.go. A test of callers that disturb each other goes into the case file of its
-// subject. In each case, add a store with the fault to mutants_*_test.go. A fault that only flows meet
-// is one of the driver: see concurrent_driver_test.go.
+// cases/random, to cases/outbox/relay.go for effects, or to cases/ledger/evidence.go for the evidence of messages. If the fault needs a
+// certain value, add it to a list in cases/values or internal/sample. A test of callers that disturb each other goes into the package
+// of its subject. In each case, add a store with the fault to mutants_*_test.go in internal/selftest. A fault that only flows meet
+// is one of the driver: see concurrent_driver_test.go there.
 //
-// A new mishap of a handler is an entry of outcomes in case_rows.go. A case of [RunDriver] goes into the driver_*.go
-// file of its subject and into the list in driver.go. The needs of a case are the least that it can't run without,
-// and a new combination of them gets an adapter in narrow_test.go. Each goroutine of a case defers failOnPanic, and
-// causes.go has the likely causes of failures.
+// A new mishap of a handler is an entry of outcomes in cases/rows/rows.go. A case of [RunDriver] goes into the file of its subject in
+// internal/drivers, and into the list in driver.go. The needs of a case are the least that it can't run without,
+// and a new combination of them gets an adapter in narrow_test.go. Each goroutine of a case defers FailOnPanic, and
+// internal/catalogue/causes.go has the likely causes of failures.
 package storetest

@@ -127,8 +127,7 @@ type Harness struct {
 	// case stops early because it has taken long.
 	Rounds int
 
-	// omitted, if set, adds a need to the summary of the run, and reports whether it is new there: see [Harness.omit].
-	omitted func(Need) bool
+	_ struct{} // literals must name their fields, so that more can be added
 }
 
 // An Ending makes the server roll back an open transaction, and returns when it has. For example,
@@ -142,12 +141,6 @@ type Harness struct {
 // The result is the error that a handler's own statement has got, as it is. It is nil if the
 // transaction was ended from outside, and none of its statements has failed yet.
 type Ending func(ctx context.Context, b Backend, tx store.Backend) error
-
-// hasRows reports whether the harness has any hook for the user's rows. If it lacks another one,
-// the cases fail and say so.
-func (h Harness) hasRows() bool {
-	return h.WriteRow != nil || h.CountRows != nil || len(h.Endings) > 0
-}
 
 // T has the methods of [*testing.T] that cases use. [Case.Try] implements it with a
 // recorder, so that a case can run against a broken store without failing the test
@@ -168,19 +161,3 @@ type T interface {
 }
 
 var _ T = (*testing.T)(nil)
-
-// omit notes that a case leaves out a part of what it tests, because a need is not met.
-func (h Harness) omit(t T, need Need) {
-	t.Helper()
-	if h.omitted == nil || h.omitted(need) {
-		t.Logf("not tested in full; %s", describeMissing([]Need{need}))
-	}
-}
-
-// rounds returns how often a case repeats what it leaves to chance. usual is the case's own count.
-func (h Harness) rounds(usual int) int {
-	if h.Rounds > 0 {
-		return min(usual, h.Rounds)
-	}
-	return usual
-}

@@ -68,13 +68,14 @@ var withoutRace = map[string]string{
 	"store/mongo":                                    longBackendTests,
 	"store/postgres":                                 longBackendTests,
 	"store/sqlite":                                   longBackendTests,
-	"storetest":                                      "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder)",
+	"storetest":                                      allTests,
+	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder)",
 }
 
 // longest are the folders whose tests take longest, in that order. They start first, so that no
 // core is idle at the end.
 var longest = []string{
-	"store/mongo", "store/postgres", "occurrence", "store/sqlite", "storetest", "internal/upgrade", "relay",
+	"store/mongo", "store/postgres", "occurrence", "store/sqlite", "storetest/internal/selftest", "internal/upgrade", "relay",
 	"remote/internal/chaos", "remote/internal/conformance",
 	"internal/testing/release/install", "internal/testing/suites/tutorial", "internal/testing/suites/differential", "once", "internal/testing/cost",
 	"cmd/countersign", "internal/testing/suites/simulation", "examples/quickstart", "internal/testing/release/conversion",

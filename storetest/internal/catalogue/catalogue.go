@@ -1,29 +1,49 @@
-package storetest
+package catalogue
 
-import "slices"
+import (
+	"slices"
 
-// Cases returns all cases, in a fixed order. The group "fixtures" has a case for each fixture file of
-// package conformance.
-//
-// Each of them fails if the backend panics or hangs. If the backend lacks an interface that a case needs, or the harness the hooks
-// for the user's rows, the case logs that and returns.
-func Cases() []Case {
+	"github.com/countersign/countersign/storetest/internal/cases/answers"
+	"github.com/countersign/countersign/storetest/internal/cases/events"
+	"github.com/countersign/countersign/storetest/internal/cases/fixtures"
+	"github.com/countersign/countersign/storetest/internal/cases/flows"
+	"github.com/countersign/countersign/storetest/internal/cases/jobs"
+	"github.com/countersign/countersign/storetest/internal/cases/ledger"
+	"github.com/countersign/countersign/storetest/internal/cases/maintenance"
+	"github.com/countersign/countersign/storetest/internal/cases/outages"
+	"github.com/countersign/countersign/storetest/internal/cases/outbox"
+	"github.com/countersign/countersign/storetest/internal/cases/random"
+	"github.com/countersign/countersign/storetest/internal/cases/results"
+	"github.com/countersign/countersign/storetest/internal/cases/rows"
+	"github.com/countersign/countersign/storetest/internal/cases/transactions"
+	"github.com/countersign/countersign/storetest/internal/cases/values"
+	"github.com/countersign/countersign/storetest/internal/suite"
+)
+
+// Cases returns all cases, in a fixed order. Each runs under [suite.Guard], and returns at once if one of its needs is not met.
+func Cases() []suite.Case {
 	return guardedCases(slices.Concat(
-		randomCases, embeddedFixtures(), valueCases, resultCases(), constraintCases, schemaCases, eventCases, queueCases, relayCases, messageCases, scheduleCases, clockJumpCases, projectionCases, evidenceCases, letterCases, acknowledgmentCases, handleCases, transactionCases, concurrencyCases,
-		recoverCases, onceCases, rowCases, stepCases, progressCases, callCases, flowCases, flowRequestCases, flowRaceCases, flowErasureCases, flowAttentionCases, retentionCases, operationsCases, unfinishedCases, wireCases, killCases, rowOutageCases,
+		random.Cases, fixtures.Embedded(), values.Cases, results.Cases(), values.ConstraintCases, values.SchemaCases,
+		events.Cases, jobs.Cases, outbox.Cases, outbox.MessageCases, jobs.ScheduleCases, maintenance.ClockJumpCases, events.ProjectionCases,
+		ledger.EvidenceCases, ledger.LetterCases, ledger.AcknowledgmentCases,
+		outages.HandleCases, transactions.Cases, transactions.ConcurrencyCases, values.RecoverCases,
+		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.CallCases,
+		flows.Cases, flows.RequestCases, flows.RaceCases, flows.ErasureCases, flows.AttentionCases,
+		maintenance.RetentionCases, maintenance.OperationsCases, maintenance.UnfinishedCases,
+		outages.WireCases, outages.KillCases, rows.OutageCases,
 	))
 }
 
-// guardedCases changes the cases so that they run under [guard], and returns them.
-func guardedCases(cases []Case) []Case {
+// guardedCases changes the cases so that they run under [suite.Guard], and returns them.
+func guardedCases(cases []suite.Case) []suite.Case {
 	for i, c := range cases {
-		cases[i].Run = func(t T, h Harness) {
+		cases[i].Run = func(t suite.T, h suite.Harness) {
 			t.Helper()
-			if missing := h.missingHooks(c.Needs); len(missing) > 0 {
-				t.Logf("not run; %s", describeMissing(missing))
+			if missing := missingHooks(h, c.Needs); len(missing) > 0 {
+				t.Logf("not run; %s", suite.DescribeMissing(missing))
 				return
 			}
-			guard(t, likelyCauseOf(c), func(t T) { c.Run(t, h.within(t.(*guardedT), c.needs())) })
+			suite.Guard(t, likelyCauseOf(c), func(t suite.T) { c.Run(t, h.Within(t.(*suite.GuardedT), c.Required())) })
 		}
 	}
 	return cases
@@ -31,9 +51,9 @@ func guardedCases(cases []Case) []Case {
 
 // missingHooks returns the needs for the user's rows that the harness does not meet. A caller that chooses its cases by their needs
 // can be older than these.
-func (h Harness) missingHooks(needs []Need) []Need {
-	return slices.DeleteFunc(slices.Clone(needs), func(n Need) bool {
-		isMissing := n == NeedRows && !h.hasRows() || n == NeedEndings && len(h.Endings) == 0
+func missingHooks(h suite.Harness, needs []suite.Need) []suite.Need {
+	return slices.DeleteFunc(slices.Clone(needs), func(n suite.Need) bool {
+		isMissing := n == suite.NeedRows && !h.HasRows() || n == suite.NeedEndings && len(h.Endings) == 0
 		return !isMissing
 	})
 }

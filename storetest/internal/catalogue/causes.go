@@ -1,13 +1,19 @@
-package storetest
+package catalogue
 
-import "cmp"
+import (
+	"cmp"
+
+	"github.com/countersign/countersign/storetest/internal/suite"
+)
 
 // likelyCauseOf returns what usually makes a case fail, or "".
-func likelyCauseOf(c Case) string { return cmp.Or(likelyCauses[c.String()], likelyCauses[c.Group]) }
+func likelyCauseOf(c suite.Case) string {
+	return cmp.Or(LikelyCauses[c.String()], LikelyCauses[c.Group])
+}
 
 // Faults that many cases meet.
 const (
-	causeText = "a collation that ignores letter case, accents or trailing spaces, a column that is too short, " +
+	CauseText = "a collation that ignores letter case, accents or trailing spaces, a column that is too short, " +
 		"or a character set that lacks some characters. Store and compare names as bytes."
 	causeQuery = "a query that ignores a condition, its order or its limit, or a column that changes its values. " +
 		"If the backend has a driver, RunDriver names the query."
@@ -16,9 +22,9 @@ const (
 		"or a conflict that is not retried."
 )
 
-// likelyCauses are by group/name, or by group.
-var likelyCauses = map[string]string{
-	"values":                                 causeText,
+// LikelyCauses are by group/name, or by group.
+var LikelyCauses = map[string]string{
+	"values":                                 CauseText,
 	"values/contents_come_back_byte_by_byte": "a JSON or text column for bytes, a character set that replaces bytes, a column that is too short, or empty bytes that are stored as NULL.",
 	"values/numbers_and_times_are_exact":     "a floating-point, unsigned or 32-bit column for 64-bit integers, or a column for times without microseconds." + causeClock,
 	"values/largest_requests_are_accepted":   "a column that is too short, or a limit of the server or its client on the size of a packet or the number of parameters.",
@@ -29,7 +35,7 @@ var likelyCauses = map[string]string{
 	"random":         causeQuery + causeClock,
 	"fixtures":       causeQuery + causeClock,
 	"results":        "a column that is too short or changes its values, a collation that orders names differently from their bytes, or a wrong query." + causeClock,
-	"constraints":    causeText,
+	"constraints":    CauseText,
 	"queues":         causeQuery + causeClock,
 	"relays":         causeQuery + causeClock,
 	"messages":       causeQuery,
@@ -53,7 +59,7 @@ var likelyCauses = map[string]string{
 	"queues/schedules_record_each_tick_once":      causeLock + causeClock,
 	"relays/effects_have_one_relay_at_a_time":     causeLock,
 	"evidence/messages_have_one_worker_at_a_time": causeLock,
-	"once/each_message_is_handled_once":           causeText,
+	"once/each_message_is_handled_once":           CauseText,
 	"once/answers_come_back_byte_by_byte":         "a JSON or text column for bytes, or a column that is too short.",
 
 	"transactions/say_what_became_of_their_commit": "an InTx that repeats a transaction after the reply to its COMMIT was lost, or changes the error of a commit. " +

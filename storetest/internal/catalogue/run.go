@@ -1,4 +1,4 @@
-package storetest
+package catalogue
 
 import (
 	"fmt"
@@ -10,35 +10,32 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/cases/fixtures"
+	"github.com/countersign/countersign/storetest/internal/cases/flows"
+	"github.com/countersign/countersign/storetest/internal/cases/random"
+	"github.com/countersign/countersign/storetest/internal/cases/rows"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// Run runs all [Cases] against a store, each as the subtest group/name.
-//
-// A backend can implement any of the interfaces of package store, and gets the cases that apply to them. If there are none, it
-// fails. A panic or a hang of the backend fails one case, and the later ones still run.
-//
-// If the backend or the harness lacks something that a case needs, the case is skipped, and the subtest suite/not_implemented lists
-// it. In the end, Run prints a short summary of what it has not tested, also without -v. If go test was given a list of packages,
-// it hides the output of those that pass. The summary then reaches only a terminal.
-func Run(t *testing.T, h Harness) {
+// Run runs all [Cases] against a store.
+func Run(t *testing.T, h suite.Harness) {
 	t.Helper()
-	runAll(t, h, Cases())
+	RunAll(t, h, Cases())
 }
 
-// RunGroups runs the cases of some groups. Use it if there are several ways to open the same store,
-// for example with the caller's own connection pool: call [Run] for one of them and RunGroups for the
-// others.
-func RunGroups(t *testing.T, h Harness, groups ...string) {
+// RunGroups runs the cases of some groups.
+func RunGroups(t *testing.T, h suite.Harness, groups ...string) {
 	t.Helper()
-	cases, err := casesOf(groups)
+	cases, err := CasesOf(groups)
 	if err != nil {
 		t.Fatalf("%v", err)
 	}
-	runAll(t, h, cases)
+	RunAll(t, h, cases)
 }
 
-// casesOf returns the cases of the named groups. An unknown group is an error.
-func casesOf(groups []string) ([]Case, error) {
+// CasesOf returns the cases of the named groups. An unknown group is an error.
+func CasesOf(groups []string) ([]suite.Case, error) {
 	var known []string
 	for _, c := range Cases() {
 		if !slices.Contains(known, c.Group) {
@@ -53,15 +50,15 @@ func casesOf(groups []string) ([]Case, error) {
 	if len(groups) == 0 {
 		return nil, fmt.Errorf("RunGroups needs at least one group; the groups are %s", strings.Join(known, ", "))
 	}
-	return slices.DeleteFunc(Cases(), func(c Case) bool { return !slices.Contains(groups, c.Group) }), nil
+	return slices.DeleteFunc(Cases(), func(c suite.Case) bool { return !slices.Contains(groups, c.Group) }), nil
 }
 
-// runAll runs the cases whose needs are met, skips the others, and says what was not tested.
-func runAll(t T, h Harness, cases []Case) {
+// RunAll runs the cases whose needs are met, skips the others, and says what was not tested.
+func RunAll(t suite.T, h suite.Harness, cases []suite.Case) {
 	t.Helper()
-	met := metNeeds(t, h, cases)
+	met := MetNeeds(t, h, cases)
 	untested := newSummary()
-	var together, alone []Case
+	var together, alone []suite.Case
 	for _, c := range cases {
 		if c = ifMet(t, c, met, untested); h.Parallel && !mustRunAlone(c) {
 			together = append(together, c)
@@ -74,7 +71,7 @@ func runAll(t T, h Harness, cases []Case) {
 		runOne(t, c, h)
 	}
 	if lines := untested.details(cases); len(lines) > 0 {
-		runOne(t, Case{Group: "suite", Name: "not_implemented", Run: func(t T, _ Harness) {
+		runOne(t, suite.Case{Group: "suite", Name: "not_implemented", Run: func(t suite.T, _ suite.Harness) {
 			for _, line := range lines {
 				t.Logf("%s", line)
 			}
@@ -87,22 +84,22 @@ func runAll(t T, h Harness, cases []Case) {
 
 // ifMet returns a case that is skipped unless its needs are met. What it does not test goes into the summary. It counts only if go
 // test selects it.
-func ifMet(parent T, c Case, met needSet, untested *summary) Case {
+func ifMet(parent suite.T, c suite.Case, met suite.NeedSet, untested *summary) suite.Case {
 	run := c.Run
-	c.Run = func(t T, h Harness) {
+	c.Run = func(t suite.T, h suite.Harness) {
 		t.Helper()
-		missing := met.missing(c.needs())
+		missing := met.Missing(c.Required())
 		untested.start(c, missing)
 		switch {
 		case len(missing) > 0:
-			skip(t, describeMissing(missing))
-		case parent.Failed() && timeLeft(parent) < 5*time.Second:
+			skip(t, suite.DescribeMissing(missing))
+		case parent.Failed() && suite.TimeLeft(parent) < 5*time.Second:
 			skip(t, "the -timeout of go test is near, and would hide the failures of the earlier cases")
 		default:
-			for _, need := range met.missingChoices(c.needs()) {
+			for _, need := range met.MissingChoices(c.Required()) {
 				untested.omit(c, need)
 			}
-			h.omitted = func(need Need) bool { return untested.omit(c, need) }
+			h.Omitted = func(need suite.Need) bool { return untested.omit(c, need) }
 			run(t, h)
 		}
 	}
@@ -110,7 +107,7 @@ func ifMet(parent T, c Case, met needSet, untested *summary) Case {
 }
 
 // skip marks a subtest as skipped. Other kinds of T have no such state.
-func skip(t T, reason string) {
+func skip(t suite.T, reason string) {
 	t.Helper()
 	if test, ok := t.(*testing.T); ok {
 		test.Skip(reason)
@@ -118,13 +115,13 @@ func skip(t T, reason string) {
 }
 
 // mustRunAlone reports whether a case disturbs other cases, or counts what the whole process uses.
-func mustRunAlone(c Case) bool {
-	return slices.Contains(c.Needs, NeedKill) || c.String() == "handle/closed_during_calls"
+func mustRunAlone(c suite.Case) bool {
+	return slices.Contains(c.Needs, suite.NeedKill) || c.String() == "handle/closed_during_calls"
 }
 
 // runTogether runs several cases at a time. It does not use [testing.T.Parallel], which would
 // start them only after the caller's test has returned and has run its deferred calls.
-func runTogether(t T, cases []Case, h Harness) {
+func runTogether(t suite.T, cases []suite.Case, h suite.Harness) {
 	const atOnce = 4
 	slots := make(chan struct{}, atOnce)
 	var wg sync.WaitGroup
@@ -140,8 +137,8 @@ func runTogether(t T, cases []Case, h Harness) {
 
 // named returns the names of some cases. If some has all cases of a group, it returns
 // the group's name instead.
-func named(some, all []Case) (names []string) {
-	count := func(cases []Case, group string) (n int) {
+func named(some, all []suite.Case) (names []string) {
+	count := func(cases []suite.Case, group string) (n int) {
 		for _, c := range cases {
 			if c.Group == group {
 				n++
@@ -161,65 +158,65 @@ func named(some, all []Case) (names []string) {
 	return names
 }
 
-// metNeeds opens the store and reports which needs the backend and the harness meet. It ends the test if no case can run.
-func metNeeds(t T, h Harness, cases []Case) needSet {
+// MetNeeds opens the store and reports which needs the backend and the harness meet. It ends the test if no case can run.
+func MetNeeds(t suite.T, h suite.Harness, cases []suite.Case) suite.NeedSet {
 	t.Helper()
 	if h.New == nil {
 		t.Fatalf("Harness.New is nil")
 	}
-	var b Backend
-	guard(t, "", func(t T) {
+	var b suite.Backend
+	suite.Guard(t, "", func(t suite.T) {
 		var err error
-		if b, err = h.New(unguarded(t))(t.Context(), OpenOptions{}); err != nil {
-			failToOpen(t, err)
+		if b, err = h.New(suite.Unguarded(t))(t.Context(), suite.OpenOptions{}); err != nil {
+			session.FailToOpen(t, err)
 		}
 	})
 	if b == nil {
 		t.Fatalf("the opener has returned no backend and no error")
 	}
-	met := interfacesOf(b)
-	met[NeedAnswers] = met[NeedTransactions] && probe(t, "runs_an_empty_transaction", func(t T) bool {
-		has, err := hasOnce(t.Context(), b)
+	met := suite.InterfacesOf(b)
+	met[suite.NeedAnswers] = met[suite.NeedTransactions] && probe(t, "runs_an_empty_transaction", func(t suite.T) bool {
+		has, err := session.HasOnce(t.Context(), b)
 		if err != nil {
 			t.Fatalf("run an empty transaction: %v", err)
 		}
 		return has
 	})
 	// Only requests show whether there are flows and once.In, and a backend that is run with some groups may not be ready for them.
-	isWanted := func(need Need) bool {
-		return slices.ContainsFunc(cases, func(c Case) bool { return slices.Contains(c.Needs, need) })
+	isWanted := func(need suite.Need) bool {
+		return slices.ContainsFunc(cases, func(c suite.Case) bool { return slices.Contains(c.Needs, need) })
 	}
-	met[NeedOnceIn] = met[NeedAnswers] && isWanted(NeedOnceIn) && probe(t, "runs_once_in", func(t T) bool { return hasOnceIn(t.Context(), b) })
-	met[NeedFlows] = !isWanted(NeedFlows) || !met[needQueue] || probe(t, "reads_a_job", func(t T) bool { return hasFlows(t.Context(), b) })
-	probe(t, "closes_a_handle", func(T) bool { return b.Close() == nil })
-	met[NeedPlant] = h.Plant != nil
-	met[NeedKill] = h.Kill != nil
-	met[NeedWire] = h.Wire
-	met[NeedFaults] = h.Faults
-	met[NeedRows] = h.hasRows()
-	met[NeedEndings] = len(h.Endings) > 0
-	if !slices.ContainsFunc(Cases(), func(c Case) bool { return met.meets(c.needs()...) }) {
-		t.Fatalf("%v", noCaseError(b))
+	met[suite.NeedOnceIn] = met[suite.NeedAnswers] && isWanted(suite.NeedOnceIn) && probe(t, "runs_once_in", func(t suite.T) bool { return rows.HasOnceIn(t.Context(), b) })
+	met[suite.NeedFlows] = !isWanted(suite.NeedFlows) || !met[suite.NeedQueue] || probe(t, "reads_a_job", func(t suite.T) bool { return flows.HasFlows(t.Context(), b) })
+	probe(t, "closes_a_handle", func(suite.T) bool { return b.Close() == nil })
+	met[suite.NeedPlant] = h.Plant != nil
+	met[suite.NeedKill] = h.Kill != nil
+	met[suite.NeedWire] = h.Wire
+	met[suite.NeedFaults] = h.Faults
+	met[suite.NeedRows] = h.HasRows()
+	met[suite.NeedEndings] = len(h.Endings) > 0
+	if !slices.ContainsFunc(Cases(), func(c suite.Case) bool { return met.Meets(c.Required()...) }) {
+		t.Fatalf("%v", suite.NoCaseError(b))
 	}
 	return met
 }
 
 // probe returns what ask finds out about a backend. If ask fails, so does the subtest suite/name, and the answer is true: the cases
 // that depend on it then run, and say more.
-func probe(t T, name string, ask func(t T) bool) bool {
+func probe(t suite.T, name string, ask func(t suite.T) bool) bool {
 	t.Helper()
 	answer := make(chan bool, 1)
-	v := Case{Run: func(t T, _ Harness) { answer <- ask(t) }}.Try(t.Context(), Harness{})
+	v := suite.Case{Run: func(t suite.T, _ suite.Harness) { answer <- ask(t) }}.Try(t.Context(), suite.Harness{})
 	if !v.Failed() && len(answer) > 0 {
 		return <-answer
 	}
-	runOne(t, Case{Group: "suite", Name: name, Run: func(t T, _ Harness) { t.Errorf("%s", strings.Join(v.Failures, "\n")) }}, Harness{})
+	runOne(t, suite.Case{Group: "suite", Name: name, Run: func(t suite.T, _ suite.Harness) { t.Errorf("%s", strings.Join(v.Failures, "\n")) }}, suite.Harness{})
 	return true
 }
 
 // runOne runs a case as a subtest if t is a *testing.T. Otherwise it runs the case and
 // reports its failures and logs to t, prefixed with the case's name.
-func runOne(t T, c Case, h Harness) {
+func runOne(t suite.T, c suite.Case, h suite.Harness) {
 	t.Helper()
 	name := c.String()
 	if tt, ok := t.(*testing.T); ok {
@@ -235,46 +232,27 @@ func runOne(t T, c Case, h Harness) {
 	}
 }
 
-// Replay runs the fixtures in fsys against the store. It reads every *.json file in fsys and its
-// directories. Fixtures that others wrote for the same contract work unchanged. With a [*testing.T],
-// each file is a subtest.
-//
-// It is a failure if fsys has no *.json file, or if a file is not a valid fixture.
-func Replay(t T, h Harness, fsys fs.FS) {
+// Replay runs the fixtures in fsys against the store.
+func Replay(t suite.T, h suite.Harness, fsys fs.FS) {
 	t.Helper()
-	cases, err := fixtureCases(fsys)
+	cases, err := fixtures.Cases(fsys)
 	if err != nil {
 		t.Errorf("%v", err)
 	}
-	runAll(t, h, guardedCases(cases))
+	RunAll(t, h, guardedCases(cases))
 }
 
-// Differ sends the same random histories to several stores. Each answer, and what the stores hold in
-// the end, must follow the contract, so all stores do the same. The keys of the map are the names of
-// the stores.
-//
-// A history has valid and invalid requests, transactions, of which some are rolled back, and reopened
-// stores. Each store must implement [durable.Store] and
-// [github.com/countersign/countersign/store.Transactor]. If all of them have events, receipts and
-// observers, the histories have requests to these too.
-//
-// The flag -rapid.checks sets the number of histories, and [Harness.Rounds] of any store limits it.
-// Differ logs the seed; pass it as -rapid.seed to repeat a run.
-func Differ(t *testing.T, stores map[string]Harness) {
-	t.Helper()
-	differ(t, stores)
-}
-
-func differ(t T, stores map[string]Harness) {
+// Differ sends the same random histories to several stores.
+func Differ(t suite.T, stores map[string]suite.Harness) {
 	t.Helper()
 	if len(stores) < 2 {
 		t.Fatalf("Differ needs at least two stores, got %d; add store/memory to compare yours with", len(stores))
 	}
-	guard(t, likelyCauses["random"], func(t T) {
-		within := map[string]Harness{}
+	suite.Guard(t, LikelyCauses["random"], func(t suite.T) {
+		within := map[string]suite.Harness{}
 		for name, h := range stores {
-			within[name] = h.within(t.(*guardedT), nil)
+			within[name] = h.Within(t.(*suite.GuardedT), nil)
 		}
-		randomHistories(t, within, mostHistories(), store.Capabilities{Owners: true, Transactions: true})
+		random.Histories(t, within, suite.MostHistories(), store.Capabilities{Owners: true, Transactions: true})
 	})
 }

@@ -1,4 +1,4 @@
-package storetest
+package catalogue
 
 import (
 	"fmt"
@@ -9,20 +9,24 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A summary collects what a run has not tested. It is safe for concurrent use.
 type summary struct {
 	mu      sync.Mutex
-	started int               // cases that go test has selected, whether they ran or not
-	notRun  map[string][]Need // what is missing, by the name of the case
-	inPart  map[string][]Need
+	started int                     // cases that go test has selected, whether they ran or not
+	notRun  map[string][]suite.Need // what is missing, by the name of the case
+	inPart  map[string][]suite.Need
 }
 
-func newSummary() *summary { return &summary{notRun: map[string][]Need{}, inPart: map[string][]Need{}} }
+func newSummary() *summary {
+	return &summary{notRun: map[string][]suite.Need{}, inPart: map[string][]suite.Need{}}
+}
 
 // start counts a case. It does not run if anything is missing.
-func (s *summary) start(c Case, missing []Need) {
+func (s *summary) start(c suite.Case, missing []suite.Need) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.started++
@@ -32,7 +36,7 @@ func (s *summary) start(c Case, missing []Need) {
 }
 
 // omit notes that a case leaves something out, and reports whether that is news.
-func (s *summary) omit(c Case, need Need) bool {
+func (s *summary) omit(c suite.Case, need suite.Need) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if slices.Contains(s.inPart[c.String()], need) {
@@ -43,11 +47,11 @@ func (s *summary) omit(c Case, need Need) bool {
 }
 
 // details returns a line for each missing need, with the names of all cases that have not run without it.
-func (s *summary) details(cases []Case) (lines []string) {
+func (s *summary) details(cases []suite.Case) (lines []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, need := range needsIn(s.notRun) {
-		lacking := slices.DeleteFunc(slices.Clone(cases), func(c Case) bool { return !slices.Contains(s.notRun[c.String()], need) })
+		lacking := slices.DeleteFunc(slices.Clone(cases), func(c suite.Case) bool { return !slices.Contains(s.notRun[c.String()], need) })
 		lines = append(lines, fmt.Sprintf("missing: %s; not run: %s", need, strings.Join(named(lacking, cases), ", ")))
 	}
 	return lines
@@ -67,21 +71,21 @@ func (s *summary) text(test string) string {
 	if warning := s.queueWarning(); warning != "" {
 		lines = append(lines, warning)
 	}
-	var interfaces []Need
+	var interfaces []suite.Need
 	for _, need := range needsIn(s.notRun, s.inPart) {
-		switch name := strings.TrimSuffix(strings.TrimSuffix(string(need), ofHarness), ofOpener); {
-		case strings.HasSuffix(string(need), ofHarness):
+		switch name := strings.TrimSuffix(strings.TrimSuffix(string(need), suite.OfHarness), suite.OfOpener); {
+		case strings.HasSuffix(string(need), suite.OfHarness):
 			lines = append(lines, fmt.Sprintf("Set %s of the harness to run %s.", name, s.affectedBy(need)))
-		case strings.HasSuffix(string(need), ofOpener):
+		case strings.HasSuffix(string(need), suite.OfOpener):
 			lines = append(lines, fmt.Sprintf("The opener ignores %s. Pass it on to the store to run %s.", name, s.affectedBy(need)))
-		case need == NeedFlows:
+		case need == suite.NeedFlows:
 			lines = append(lines, fmt.Sprintf("Flows need package engine behind the backend. Let wrappers pass on the context of ReadOccurrence to run %s.", s.affectedBy(need)))
 		default:
 			interfaces = append(interfaces, need)
 		}
 	}
 	if len(interfaces) > 0 {
-		names := strings.NewReplacer(ofBackend+"'s", " of its", "the backend's", "its", ofBackend, "").Replace(joinNeeds(interfaces, ", "))
+		names := strings.NewReplacer(suite.OfBackend+"'s", " of its", "the backend's", "its", suite.OfBackend, "").Replace(suite.JoinNeeds(interfaces, ", "))
 		lines = append(lines, fmt.Sprintf("The backend lacks %s. Implement what your users need of these to run %s.", names, s.affectedBy(interfaces...)))
 	}
 	if len(s.notRun) > 0 {
@@ -97,10 +101,10 @@ func (s *summary) promiseWarning() string {
 		if !strings.HasPrefix(name, "rows/") {
 			continue
 		}
-		if slices.Contains(missing, NeedRows) || slices.Contains(missing, NeedAnswers) {
+		if slices.Contains(missing, suite.NeedRows) || slices.Contains(missing, suite.NeedAnswers) {
 			return "The main promise was not tested: that a user's rows and the answer are committed together, or neither of them."
 		}
-		lacksEndings = lacksEndings || slices.Contains(missing, NeedEndings)
+		lacksEndings = lacksEndings || slices.Contains(missing, suite.NeedEndings)
 	}
 	if lacksEndings {
 		return "The main promise was not tested for transactions that the server ends, as it does after a deadlock."
@@ -111,7 +115,7 @@ func (s *summary) promiseWarning() string {
 // queueWarning says if a queue has only been seen to refuse requests.
 func (s *summary) queueWarning() string {
 	for _, missing := range s.notRun {
-		if slices.Equal(missing, []Need{needTriggers}) {
+		if slices.Equal(missing, []suite.Need{suite.NeedTriggers}) {
 			return "No job was run: a queue refuses jobs whose trigger is not registered. Add the two methods of trigger.Store to the backend, if only for this test."
 		}
 	}
@@ -119,14 +123,14 @@ func (s *summary) queueWarning() string {
 }
 
 // affectedBy counts the cases that miss one of the needs, and names their groups.
-func (s *summary) affectedBy(needs ...Need) string {
+func (s *summary) affectedBy(needs ...suite.Need) string {
 	var names, groups []string
-	for _, missingOf := range []map[string][]Need{s.notRun, s.inPart} {
+	for _, missingOf := range []map[string][]suite.Need{s.notRun, s.inPart} {
 		for name, missing := range missingOf {
-			if slices.ContainsFunc(missing, func(n Need) bool { return slices.Contains(needs, n) }) {
+			if slices.ContainsFunc(missing, func(n suite.Need) bool { return slices.Contains(needs, n) }) {
 				group, _, _ := strings.Cut(name, "/")
-				names = appendNew(names, name)
-				groups = appendNew(groups, group)
+				names = suite.AppendNew(names, name)
+				groups = suite.AppendNew(groups, group)
 			}
 		}
 	}
@@ -138,9 +142,9 @@ func (s *summary) affectedBy(needs ...Need) string {
 }
 
 // needsIn returns the needs that any case misses, sorted and each once.
-func needsIn(missingOf ...map[string][]Need) (all []Need) {
+func needsIn(missingOf ...map[string][]suite.Need) (all []suite.Need) {
 	for _, one := range missingOf {
-		all = appendNew(all, slices.Concat(slices.Collect(maps.Values(one))...)...)
+		all = suite.AppendNew(all, slices.Concat(slices.Collect(maps.Values(one))...)...)
 	}
 	slices.Sort(all)
 	return all
@@ -150,7 +154,7 @@ func needsIn(missingOf ...map[string][]Need) (all []Need) {
 //
 // Without -v, go test drops the log of such a test, and shows its standard output only if it was given no package. Otherwise the
 // output goes to a pipe, and only the terminal is left.
-func announce(t T, text string) {
+func announce(t suite.T, text string) {
 	t.Helper()
 	if _, isTest := t.(*testing.T); !isTest || testing.Verbose() {
 		t.Logf("%s", text)

@@ -1,4 +1,4 @@
-package storetest
+package crashes
 
 import (
 	"context"
@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 const (
@@ -29,31 +30,18 @@ const (
 	maxCrashChildren    = 500   // then the test gives up
 )
 
-func (l Ladder) effects() int {
+func (l Ladder) effectCount() int {
 	if l.Effects > 0 {
 		return l.Effects
 	}
 	return defaultCrashEffects
 }
 
-// CrashAppends appends 2,000 effects with receipts while it kills the store again and
-// again, and checks that none is lost or duplicated.
-//
-// It uses child processes of the same [Ladder] as [CrashLadder]. Each child is killed
-// like kill -9 at a random step. The next child appends the effects that are not yet
-// known to be done, with other events and another response. At the end CrashAppends
-// checks that:
-//
-//   - The events and the receipt of an effect are both there.
-//   - Each effect is there once.
-//   - Every retry returned the first response, byte for byte.
-//   - If the backend has transactions and owners: every fifth effect was appended in one transaction with an owner's commit, and both come from the same attempt.
-//
-// Call CrashAppends once in a test, before anything else. A test must not call both
-// CrashAppends and CrashLadder.
+// CrashAppends appends effects with receipts while it kills the store again and again, and checks that none is lost or duplicated.
+// In a child process, it appends and does not return.
 func CrashAppends(t *testing.T, l Ladder) {
 	t.Helper()
-	switch os.Getenv(ladderTest) {
+	switch os.Getenv(LadderTest) {
 	case "":
 		crashAppends(t, l)
 	case t.Name():
@@ -63,7 +51,7 @@ func CrashAppends(t *testing.T, l Ladder) {
 
 // appendStore has the interfaces that the children need.
 type appendStore interface {
-	Backend
+	suite.Backend
 	eventlog.Store
 	receipt.Store
 }
@@ -82,21 +70,21 @@ func openAppends(ctx context.Context, l Ladder, location string, step func()) (a
 	return s, nil
 }
 
-func crashAppends(t T, l Ladder) {
+func crashAppends(t suite.T, l Ladder) {
 	t.Helper()
-	newLocation := T.TempDir
+	newLocation := suite.T.TempDir
 	if l.New != nil {
 		newLocation = l.New
 	}
 	location := newLocation(t)
 	responses := map[int]string{} // by effect, the response that a child received
-	kills, effects := 0, l.effects()
-	seed := newSeed(t)
+	kills, effects := 0, l.effectCount()
+	seed := suite.NewSeed(t)
 	for attempt := 1; len(responses) < effects; attempt++ {
 		if attempt > maxCrashChildren {
 			t.Fatalf("after %d child processes, only %d of %d effects are done", maxCrashChildren, len(responses), effects)
 		}
-		killed, err := spawnAppends(t, newRand(seed, attempt), location, attempt, effects, responses)
+		killed, err := spawnAppends(t, suite.NewRand(seed, attempt), location, attempt, effects, responses)
 		if err != nil {
 			t.Fatalf("child %d: %v", attempt, err)
 		}
@@ -120,7 +108,7 @@ func crashAppends(t T, l Ladder) {
 
 // spawnAppends runs a child until it is killed or has appended all effects, and adds the
 // responses that it received. It fails if an effect had another response before.
-func spawnAppends(t T, r *rand.Rand, location string, attempt, effects int, responses map[int]string) (killed bool, err error) {
+func spawnAppends(t suite.T, r *rand.Rand, location string, attempt, effects int, responses map[int]string) (killed bool, err error) {
 	var finished []string
 	for n := range effects {
 		if _, done := responses[n]; done && r.IntN(20) > 0 { // some finished effects are sent again
@@ -159,9 +147,9 @@ func appendUntilKilled(l Ladder) int {
 		fmt.Println("read the seed:", err)
 		return 1
 	}
-	r := newRand(seed, 0)
+	r := suite.NewRand(seed, 0)
 	finished := strings.Fields(string(in))[1:]
-	effects := l.effects()
+	effects := l.effectCount()
 	// The child kills itself some steps after a random number of answers. So the number
 	// of kills does not depend on how many steps the store makes.
 	var answers, left atomic.Int64

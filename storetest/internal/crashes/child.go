@@ -1,4 +1,4 @@
-package storetest
+package crashes
 
 import (
 	"bufio"
@@ -13,20 +13,22 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // runChild runs this test binary as a child process, with only the current test, on the
 // database at location. The child ends when it is killed or has finished. unharmed means
 // that it finished. report gets every other line that the child prints with ladderMark.
-func runChild(t T, location, step, stdin string, patience time.Duration, report func(line string) error) (unharmed bool, err error) {
+func runChild(t suite.T, location, step, stdin string, patience time.Duration, report func(line string) error) (unharmed bool, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return false, err
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, self, "-test.run="+onlyTest(t.Name()), "-test.count=1", "-test.short="+strconv.FormatBool(testing.Short()))
-	cmd.Env = append(os.Environ(), ladderTest+"="+t.Name(), ladderLocation+"="+location, ladderStep+"="+step)
+	cmd := exec.CommandContext(ctx, self, "-test.run="+OnlyTest(t.Name()), "-test.count=1", "-test.short="+strconv.FormatBool(testing.Short()))
+	cmd.Env = append(os.Environ(), LadderTest+"="+t.Name(), ladderLocation+"="+location, ladderStep+"="+step)
 	cmd.Stdin = strings.NewReader(stdin)
 	out, ended := cmd.CombinedOutput()
 	killed := false
@@ -51,8 +53,8 @@ func runChild(t T, location, step, stdin string, patience time.Duration, report 
 	return unharmed, nil
 }
 
-// onlyTest returns the -test.run pattern that matches exactly one test or subtest.
-func onlyTest(name string) string {
+// OnlyTest returns the -test.run pattern that matches exactly one test or subtest.
+func OnlyTest(name string) string {
 	parts := strings.Split(name, "/")
 	for i, part := range parts {
 		parts[i] = "^" + regexp.QuoteMeta(part) + "$"

@@ -1,4 +1,4 @@
-package storetest
+package crashes
 
 import (
 	"context"
@@ -14,30 +14,21 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// A Ladder tells [CrashLadder] and [CrashAppends] how to open a store that they kill
-// while it works.
+// A Ladder says how to open a store that is killed while it works. The type of this name in package storetest explains the fields.
 type Ladder struct {
-	// New creates a fresh, empty database and returns its location: a directory, a file
-	// name or a connection string. The database must exist until t cleans up. If New
-	// is nil, the location is a temporary directory of the test.
-	New func(t T) (location string)
-
-	// Open opens the store at a location, as another process would. The backend must
-	// call step before and after each of its I/O operations, from any goroutine. For
-	// example, wrap the database/sql driver and call step around every call, or wrap the
-	// net.Conn and call it around every Read and Write. Step may never return.
-	Open func(ctx context.Context, location string, step func()) (Backend, error)
-
-	// Effects is the number of effects that [CrashAppends] appends. 0 means 2,000. Set a
-	// smaller number if that takes too long.
+	New     func(t suite.T) (location string)
+	Open    func(ctx context.Context, location string, step func()) (suite.Backend, error)
 	Effects int
 }
 
 // The environment variables of a child process.
 const (
-	ladderTest     = "COUNTERSIGN_LADDER_TEST"     // the name of the test that started it
+	LadderTest     = "COUNTERSIGN_LADDER_TEST"     // the name of the test that started it
 	ladderLocation = "COUNTERSIGN_LADDER_LOCATION" // the location of the database
 	ladderStep     = "COUNTERSIGN_LADDER_STEP"     // the step at which it kills itself
 )
@@ -45,36 +36,22 @@ const (
 // ladderMark is the prefix of the lines with which a child reports to its parent.
 const ladderMark = "countersign ladder: "
 
-// CrashLadder kills the store at every I/O step in turn and checks what is left in the
-// database.
-//
-// It starts a child process: this test binary, which runs only this test. The child opens the store
-// and sends a script of requests: to owners, to a sequence, and to both in one transaction, as far as
-// the backend has them. At its n-th step the child kills itself like kill -9. CrashLadder repeats this
-// with n = 1, 2, 3 and so on, until a child finishes the script.
-//
-// After each kill, CrashLadder opens the store again and checks that:
-//
-//   - Everything that was acknowledged is there.
-//   - The request that was under way is there completely or not at all.
-//   - If the whole script is sent again, the answers are those that the contract asks for.
-//
-// Call CrashLadder once in a test, before anything else: the child process runs the code
-// before it too.
+// CrashLadder kills the store at every I/O step in turn and checks what is left in the database. In a child process, it runs the
+// script and does not return.
 func CrashLadder(t *testing.T, l Ladder) {
 	t.Helper()
-	switch os.Getenv(ladderTest) {
+	switch os.Getenv(LadderTest) {
 	case "":
-		killAtEachStep(t, l)
+		KillAtEachStep(t, l)
 	case t.Name():
 		os.Exit(runScriptUntilKilled(l))
 	}
 	// Otherwise this process is the child of another test's ladder.
 }
 
-// killAtEachStep kills a child at each step in turn. Several children run at the same
+// KillAtEachStep kills a child at each step in turn. Several children run at the same
 // time.
-func killAtEachStep(t T, l Ladder) {
+func KillAtEachStep(t suite.T, l Ladder) {
 	t.Helper()
 	const highest = 100_000
 	var next, last atomic.Int64
@@ -82,7 +59,7 @@ func killAtEachStep(t T, l Ladder) {
 	var wg sync.WaitGroup
 	for range max(2, runtime.GOMAXPROCS(0)) {
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for !t.Failed() {
 				n := next.Add(1)
 				if n > last.Load() {
@@ -111,8 +88,8 @@ func killAtEachStep(t T, l Ladder) {
 
 // killAtStep runs a child that kills itself at step n, and checks the database
 // afterwards. unharmed means that the child finished the script first.
-func (l Ladder) killAtStep(t T, n int64) (unharmed bool, err error) {
-	newLocation := T.TempDir
+func (l Ladder) killAtStep(t suite.T, n int64) (unharmed bool, err error) {
+	newLocation := suite.T.TempDir
 	if l.New != nil {
 		newLocation = l.New
 	}
@@ -136,7 +113,7 @@ func (l Ladder) killAtStep(t T, n int64) (unharmed bool, err error) {
 
 // A stepT is a T that cleans up after one step of the ladder.
 type stepT struct {
-	T
+	suite.T
 	cleanups []func()
 }
 
@@ -150,7 +127,7 @@ func (t *stepT) clean() {
 
 // runScriptChild runs a child. It returns the number of operations that the child
 // reported as done, and whether the child finished the script.
-func runScriptChild(t T, location string, n int64) (done int, unharmed bool, err error) {
+func runScriptChild(t suite.T, location string, n int64) (done int, unharmed bool, err error) {
 	const patience = 2 * time.Minute
 	unharmed, err = runChild(t, location, strconv.FormatInt(n, 10), "", patience, func(line string) (err error) {
 		if done, err = strconv.Atoi(line); err != nil {
@@ -189,9 +166,9 @@ func runScriptUntilKilled(l Ladder) int {
 		return 1
 	}
 	all := newScript(store.CapabilitiesOf(b))
-	err = all.try(ctx, b, 0, func(s *session) {
+	err = all.try(ctx, b, 0, func(s *session.Session) {
 		for i, req := range all.requests {
-			s.send(accepted, req)
+			s.Send(model.Accepted, req)
 			report(i + 1)
 		}
 	})

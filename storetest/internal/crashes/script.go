@@ -1,4 +1,4 @@
-package storetest
+package crashes
 
 import (
 	"context"
@@ -7,44 +7,48 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // script is what each child of CrashLadder sends, and what the store must hold after each request.
 type script struct {
 	requests []any
-	states   []*model // states[n] is the state after n requests
+	states   []*model.Model // states[n] is the state after n requests
 }
 
 // newScript returns a script with requests of all kinds that the backend has. All events have a time,
 // because the model does not know the store's.
 func newScript(has store.Capabilities) *script {
-	m := newModel(newClock())
-	s := &script{states: []*model{m.clone()}}
+	m := model.New(suite.NewClock())
+	s := &script{states: []*model.Model{m.Clone()}}
 	send := func(req any) {
-		m.ask(req)
+		m.Ask(req)
 		s.requests = append(s.requests, req)
-		s.states = append(s.states, m.clone())
+		s.states = append(s.states, m.Clone())
 	}
 	if has.Owners {
-		send(durable.CreateOwner{Owner: "orders", Mode: durable.EventHistory, Fence: firstFence})
-		send(durable.CreateOwner{Owner: "basket", Mode: durable.Snapshot, Fence: firstFence})
-		send(m.commit("orders", "m1"))
-		send(m.commit("basket", "m1"))
-		send(durable.RecordReceipt{Owner: "orders", Fence: firstFence, Receipt: applied("r", "pending of m1")})
-		send(durable.AdvanceFence{Owner: "orders", Fence: firstFence + 2})
-		send(m.commit("orders", "m2"))
+		send(durable.CreateOwner{Owner: "orders", Mode: durable.EventHistory, Fence: sample.FirstFence})
+		send(durable.CreateOwner{Owner: "basket", Mode: durable.Snapshot, Fence: sample.FirstFence})
+		send(m.Commit("orders", "m1"))
+		send(m.Commit("basket", "m1"))
+		send(durable.RecordReceipt{Owner: "orders", Fence: sample.FirstFence, Receipt: sample.Applied("r", "pending of m1")})
+		send(durable.AdvanceFence{Owner: "orders", Fence: sample.FirstFence + 2})
+		send(m.Commit("orders", "m2"))
 	}
 	if has.Events {
-		send(register(standardTypes...))
-		send(appendOf(fullEvent("1"), fullEvent("2")))
+		send(sample.Register(sample.StandardTypes...))
+		send(sample.AppendOf(sample.FullEvent("1"), sample.FullEvent("2")))
 	}
 	if has.Owners && has.Events && has.Transactions {
-		send(transaction{Requests: []any{m.commit("orders", "m3"), m.commit("basket", "m2"), appendOf(fullEvent("3"))}})
+		send(model.Transaction{Requests: []any{m.Commit("orders", "m3"), m.Commit("basket", "m2"), sample.AppendOf(sample.FullEvent("3"))}})
 	}
 	for _, state := range s.states {
 		for _, req := range s.requests {
-			if _, ok := req.(transaction); !ok {
-				state.name(req) // so that a comparison finds what a request has left behind
+			if _, ok := req.(model.Transaction); !ok {
+				state.Name(req) // so that a comparison finds what a request has left behind
 			}
 		}
 	}
@@ -52,14 +56,14 @@ func newScript(has store.Capabilities) *script {
 }
 
 // try runs f with a session on an open store, in the state after n requests, and returns the failures.
-func (s *script) try(ctx context.Context, b Backend, n int, f func(s *session)) error {
+func (s *script) try(ctx context.Context, b suite.Backend, n int, f func(s *session.Session)) error {
 	if len(s.requests) == 0 {
 		return fmt.Errorf("%T implements neither durable.Store nor eventlog.Store", b)
 	}
-	hd := newHandle(b)
-	v := Case{Run: func(t T, _ Harness) {
-		f(&session{T: t, store: hd, has: store.CapabilitiesOf(b), met: hd.met, model: s.states[n].clone()})
-	}}.Try(ctx, Harness{})
+	hd := session.NewHandle(b)
+	v := suite.Case{Run: func(t suite.T, _ suite.Harness) {
+		f(&session.Session{T: t, Store: hd, Has: store.CapabilitiesOf(b), Met: hd.Met, Model: s.states[n].Clone()})
+	}}.Try(ctx, suite.Harness{})
 	if v.Failed() {
 		return fmt.Errorf("%s", strings.Join(v.Failures, "\n"))
 	}
@@ -68,8 +72,8 @@ func (s *script) try(ctx context.Context, b Backend, n int, f func(s *session)) 
 
 // check compares the store with the state after done requests. If the child was killed, it may also
 // hold the next request. Then check sends the whole script again.
-func (s *script) check(ctx context.Context, b Backend, done int, killed bool) error {
-	compare := func(s *session) { s.compareAll() }
+func (s *script) check(ctx context.Context, b suite.Backend, done int, killed bool) error {
+	compare := func(s *session.Session) { s.CompareAll() }
 	err := s.try(ctx, b, done, compare)
 	if err != nil && killed && done < len(s.requests) {
 		done++
@@ -80,10 +84,10 @@ func (s *script) check(ctx context.Context, b Backend, done int, killed bool) er
 	if err != nil {
 		return fmt.Errorf("the store must hold what was acknowledged, and of the request that was under way all or nothing: %w", err)
 	}
-	return s.try(ctx, b, done, func(one *session) {
+	return s.try(ctx, b, done, func(one *session.Session) {
 		for _, req := range s.requests {
-			one.exchange(req)
+			one.Exchange(req)
 		}
-		one.compareAll()
+		one.CompareAll()
 	})
 }

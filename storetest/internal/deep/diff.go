@@ -1,13 +1,13 @@
-package storetest
+package deep
 
 import (
 	"fmt"
 	"strings"
 )
 
-// diffLines returns the difference of two texts. "-" marks lines that are only in want,
+// DiffLines returns the difference of two texts. "-" marks lines that are only in want,
 // "+" marks lines that are only in got. Some equal lines before and after are included.
-func diffLines(want, got string) string {
+func DiffLines(want, got string) string {
 	a, b := strings.Split(strings.TrimRight(want, "\n"), "\n"), strings.Split(strings.TrimRight(got, "\n"), "\n")
 	start := 0
 	for start < len(a) && start < len(b) && a[start] == b[start] {

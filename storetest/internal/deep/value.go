@@ -1,4 +1,4 @@
-package storetest
+package deep
 
 import (
 	"crypto/subtle"
@@ -13,18 +13,19 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 // The suite handles requests and answers as values of any type. The functions of this file
 // print, copy, overwrite and damage them by reflection, so a new field needs no code here.
 
-// text returns a value as text. Two values of one type are equal if their texts are equal. The
+// Text returns a value as text. Two values of one type are equal if their texts are equal. The
 // text leaves out everything that is empty, and what is no part of the contract: the messages of
 // errors. Each element of a list of structs has a line of its own.
-func text(v any) string { return strings.TrimSpace(show(reflect.ValueOf(v), "\n")) }
+func Text(v any) string { return strings.TrimSpace(show(reflect.ValueOf(v), "\n")) }
 
-// sameText reports whether two values have the same text. Most are deeply equal, which is far cheaper to see.
-func sameText(a, b any) bool { return reflect.DeepEqual(a, b) || text(a) == text(b) }
+// SameText reports whether two values have the same text. Most are deeply equal, which is far cheaper to see.
+func SameText(a, b any) bool { return reflect.DeepEqual(a, b) || Text(a) == Text(b) }
 
 func show(v reflect.Value, newline string) string {
 	if !v.IsValid() {
@@ -71,7 +72,7 @@ func show(v reflect.Value, newline string) string {
 		if v.Len() == 0 {
 			return ""
 		}
-		return quote(v.String())
+		return Quote(v.String())
 	}
 	if v.IsZero() {
 		return ""
@@ -86,22 +87,24 @@ func hasOwnText(t reflect.Type) bool {
 	return isReference || t == reflect.TypeFor[time.Time]() || t == reflect.TypeFor[eventlog.Expected]()
 }
 
-type structField struct {
-	index int
-	name  string
+// A Field is an exported field of a struct.
+type Field struct {
+	Index int
+	Name  string
 }
 
-// fieldsByType caches exportedFields, because package reflect describes a field anew in each call.
+// fieldsByType caches ExportedFields, because package reflect describes a field anew in each call.
 var fieldsByType sync.Map
 
-func exportedFields(t reflect.Type) []structField {
+// ExportedFields returns the exported fields of a struct type.
+func ExportedFields(t reflect.Type) []Field {
 	if known, ok := fieldsByType.Load(t); ok {
-		return known.([]structField)
+		return known.([]Field)
 	}
-	var all []structField
+	var all []Field
 	for i := range t.NumField() {
 		if f := t.Field(i); f.IsExported() {
-			all = append(all, structField{i, f.Name})
+			all = append(all, Field{i, f.Name})
 		}
 	}
 	fieldsByType.Store(t, all)
@@ -124,17 +127,17 @@ func isOutsideTheModel(field string) bool {
 func showStruct(v reflect.Value, newline string) string {
 	var parts []string
 	indented := newline + "  "
-	for _, f := range exportedFields(v.Type()) {
-		field := v.Field(f.index)
-		if isOutsideTheModel(f.name) || field.IsZero() {
+	for _, f := range ExportedFields(v.Type()) {
+		field := v.Field(f.Index)
+		if isOutsideTheModel(f.Name) || field.IsZero() {
 			continue
 		}
 		value := show(field, indented)
-		if f.name == "Response" && v.Type() == reflect.TypeFor[receipt.Receipt]() {
+		if f.Name == "Response" && v.Type() == reflect.TypeFor[receipt.Receipt]() {
 			value = quoteBytes(field.Bytes()) // no response is nil, and not empty
 		}
 		if value != "" {
-			parts = append(parts, f.name+": "+value)
+			parts = append(parts, f.Name+": "+value)
 		}
 	}
 	if parts == nil {
@@ -160,26 +163,28 @@ func showSlice(v reflect.Value, newline string) string {
 	return "[" + strings.Join(parts, " ") + "]"
 }
 
-var seed = maphash.MakeSeed()
+// Seed makes the hashes of one process comparable.
+var Seed = maphash.MakeSeed()
 
-// quote returns a quoted string. A long one becomes its beginning, length and hash.
-func quote(s string) string { return quoteBytes([]byte(s)) }
+// Quote returns a quoted string. A long one becomes its beginning, length and hash.
+func Quote(s string) string { return quoteBytes([]byte(s)) }
 
 func quoteBytes(b []byte) string {
 	const longest = 120
 	if len(b) <= longest {
 		return strconv.Quote(string(b))
 	}
-	return fmt.Sprintf("%q… (%d bytes, hash %x)", string(b[:24]), len(b), maphash.Bytes(seed, b))
+	return fmt.Sprintf("%q… (%d bytes, hash %x)", string(b[:24]), len(b), maphash.Bytes(Seed, b))
 }
 
-// clone returns a deep copy.
-func clone[V any](v V) V {
-	c, _ := copyOf(reflect.ValueOf(&v).Elem()).Interface().(V)
+// Clone returns a deep copy.
+func Clone[V any](v V) V {
+	c, _ := CopyOf(reflect.ValueOf(&v).Elem()).Interface().(V)
 	return c
 }
 
-func copyOf(v reflect.Value) reflect.Value {
+// CopyOf returns a deep copy that can be set.
+func CopyOf(v reflect.Value) reflect.Value {
 	c := reflect.New(v.Type()).Elem()
 	c.Set(v)
 	unshare(c)
@@ -191,11 +196,11 @@ func unshare(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Pointer:
 		if !v.IsNil() {
-			v.Set(copyOf(v.Elem()).Addr())
+			v.Set(CopyOf(v.Elem()).Addr())
 		}
 	case reflect.Interface:
 		if !v.IsNil() {
-			v.Set(copyOf(v.Elem()))
+			v.Set(CopyOf(v.Elem()))
 		}
 	case reflect.Slice:
 		if v.IsNil() {
@@ -210,27 +215,27 @@ func unshare(v reflect.Value) {
 			}
 		}
 	case reflect.Struct:
-		for _, field := range exportedFields(v.Type()) {
-			unshare(v.Field(field.index))
+		for _, field := range ExportedFields(v.Type()) {
+			unshare(v.Field(field.Index))
 		}
 	}
 }
 
-// eachSlice calls f with every slice that a value leads to.
-func eachSlice(v reflect.Value, f func(slice reflect.Value)) {
+// EachSlice calls f with every slice that a value leads to.
+func EachSlice(v reflect.Value, f func(slice reflect.Value)) {
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
 		if !v.IsNil() {
-			eachSlice(v.Elem(), f)
+			EachSlice(v.Elem(), f)
 		}
 	case reflect.Struct:
-		for _, field := range exportedFields(v.Type()) {
-			eachSlice(v.Field(field.index), f)
+		for _, field := range ExportedFields(v.Type()) {
+			EachSlice(v.Field(field.Index), f)
 		}
 	case reflect.Slice:
 		if v.Type().Elem().Kind() != reflect.Uint8 {
 			for i := range v.Len() {
-				eachSlice(v.Index(i), f)
+				EachSlice(v.Index(i), f)
 			}
 		}
 		f(v)
@@ -253,20 +258,20 @@ func overwrite(slice reflect.Value) {
 	}
 }
 
-// scribble overwrites the memory that a value leads to, as a caller may do with its own.
-func scribble(v any) { eachSlice(reflect.ValueOf(v), overwrite) }
+// Scribble overwrites the memory that a value leads to, as a caller may do with its own.
+func Scribble(v any) { EachSlice(reflect.ValueOf(v), overwrite) }
 
-// spill writes behind the end of each slice, as append does. It changes a neighbour if two slices
+// Spill writes behind the end of each slice, as append does. It changes a neighbour if two slices
 // were cut from one array without limiting their capacity.
-func spill(v any) {
-	eachSlice(reflect.ValueOf(v), func(s reflect.Value) { overwrite(s.Slice(s.Len(), s.Cap())) })
+func Spill(v any) {
+	EachSlice(reflect.ValueOf(v), func(s reflect.Value) { overwrite(s.Slice(s.Len(), s.Cap())) })
 }
 
 // Values that few fields can have, by kind.
 var (
-	badTexts = []string{
+	BadTexts = []string{
 		"", "\x00", "a\x00b", "\xff", "a\xc3", "\xc0\xaf", "\xed\xa0\x80", strings.Repeat("a", 200) + "\xfe",
-		randomLetters(481), randomLetters(513), randomRunes(513), randomLetters(3000),
+		sample.RandomLetters(481), sample.RandomLetters(513), sample.RandomRunes(513), sample.RandomLetters(3000),
 	}
 	badIntegers = []uint64{0, 1 << 31, 1 << 63, 1<<63 + 1, 1<<64 - 1}
 	badLengths  = []int64{-1, -1 << 31, 1 << 31}
@@ -274,15 +279,15 @@ var (
 	badTimes    = []time.Time{time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(0, 12, 31, 23, 59, 59, 0, time.UTC)}
 )
 
-// damaged calls try with copies of a request. In each of them, one field has a bad value.
-func damaged(req any, try func(field string, bad any)) {
+// Damaged calls try with copies of a request. In each of them, one field has a bad value.
+func Damaged(req any, try func(field string, bad any)) {
 	v := reflect.New(reflect.TypeOf(req)).Elem()
-	v.Set(reflect.ValueOf(clone(req)))
-	damage("", v, func(field string) { try(field, clone(v.Interface())) })
+	v.Set(reflect.ValueOf(Clone(req)))
+	damage("", v, func(field string) { try(field, Clone(v.Interface())) })
 }
 
 func damage(field string, v reflect.Value, try func(field string)) {
-	good := copyOf(v)
+	good := CopyOf(v)
 	set := func(bad reflect.Value) {
 		v.Set(bad.Convert(v.Type()))
 		try(field)
@@ -303,7 +308,7 @@ func damage(field string, v reflect.Value, try func(field string)) {
 	}
 	switch v.Kind() {
 	case reflect.String:
-		setAll(badTexts, set)
+		setAll(BadTexts, set)
 	case reflect.Uint64, reflect.Uint32:
 		setAll(badIntegers, set)
 	case reflect.Int, reflect.Int64:
@@ -321,7 +326,7 @@ func damage(field string, v reflect.Value, try func(field string)) {
 	case reflect.Slice:
 		set(reflect.Zero(v.Type()))
 		if v.Len() > 0 {
-			set(reflect.Append(copyOf(v), v.Index(0))) // the same twice
+			set(reflect.Append(CopyOf(v), v.Index(0))) // the same twice
 		}
 		for i := range v.Len() {
 			damage(fmt.Sprintf("%s[%d]", field, i), v.Index(i), try)

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // This file has the cases of reads that don't wait for a lock.
@@ -21,7 +22,7 @@ func addTo(ctx context.Context, tx driver.Tx, r *driver.Read, n int64) error {
 		row := r.Found.Row(i)
 		rows = append(rows, counterRow(row[0].(string), row[1].(int64)+n))
 	}
-	return writeNow(ctx, tx, rowWrite(driver.Put, counterTable, rows...))
+	return writeNow(ctx, tx, RowWrite(driver.Put, counterTable, rows...))
 }
 
 // skipLocked counts in rows while another transaction has locked the first of them and counts in it. No count is lost, whether the
@@ -29,14 +30,14 @@ func addTo(ctx context.Context, tx driver.Tx, r *driver.Read, n int64) error {
 func (s *driverSession) skipLocked() {
 	s.suspect("Query.Skip must leave out exactly the rows that another transaction has locked, or else wait for them; it is not NOWAIT, and a skipped row does not count for Limit")
 	held, free := s.newCounter(), s.newCounter()
-	first := lookUp(&driver.Query{Table: counterTable, After: 1, Lock: true, Skip: true}, "")
+	first := LookUp(&driver.Query{Table: counterTable, After: 1, Lock: true, Skip: true}, "")
 	first.Limit = 1
-	for _, skipping := range []*driver.Read{lookUp(skipCounter, held, free), first} {
+	for _, skipping := range []*driver.Read{LookUp(skipCounter, held, free), first} {
 		want := s.count(held) + 1
 		rival := s.rivalTx(s.otherHandle(), func(ctx context.Context, tx driver.Tx) error { return addTo(ctx, tx, skipping, 10) })
-		own := lookUp(skipCounter, held)
+		own := LookUp(skipCounter, held)
 		s.transactBeside(rival, func(ctx context.Context, tx driver.Tx) error {
-			if err := addTo(ctx, tx, lookUp(lockCounter, held), 1); err != nil {
+			if err := addTo(ctx, tx, LookUp(lockCounter, held), 1); err != nil {
 				return err
 			}
 			if rival.start() { // an optimistic driver runs it again to skip the row
@@ -65,11 +66,11 @@ func (s *driverSession) skipLocked() {
 func (s *driverSession) lockBriefly() {
 	s.suspect("Read.Brief is ignored or misread: the transaction must wait only a moment for a lock, and then fail with a *store.BusyError")
 	const attempts = 3 // a pause of the machine can hold up one of them
-	limit := patience(s) / 20
+	limit := suite.Patience(s) / 20
 	held, free := s.newCounter(), s.newCounter()
 	briefly := func(name string) *rivalCall {
 		return s.rivalTx(s.otherHandle(), func(ctx context.Context, tx driver.Tx) error {
-			r := lookUp(lockCounter, name)
+			r := LookUp(lockCounter, name)
 			r.Brief = true
 			if err := addTo(ctx, tx, r, 1); err != nil || r.Found.Len() == 1 {
 				return err
@@ -85,7 +86,7 @@ func (s *driverSession) lockBriefly() {
 
 	hasWaited := false
 	err := s.db.Transact(s.Context(), func(ctx context.Context, tx driver.Tx) error {
-		if err := addTo(ctx, tx, lookUp(lockCounter, held), 1); err != nil {
+		if err := addTo(ctx, tx, LookUp(lockCounter, held), 1); err != nil {
 			return err
 		}
 		// If not even a transaction for another row can run, they run one after another, and Brief has nothing to do.
@@ -110,5 +111,5 @@ func (s *driverSession) lockBriefly() {
 	s.must(briefly(free).wait(), "a transaction with a Brief read of a row that nobody has locked")
 
 	s.suspect("Read.Brief has shortened the lock timeout of its connection, and later transactions must wait as usual")
-	s.contest(lockContest{first: locking(lookUp(lockCounter, held))})
+	s.contest(lockContest{first: locking(LookUp(lockCounter, held))})
 }

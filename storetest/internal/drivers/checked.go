@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A checkedDriver fails the case if the driver's answers have the wrong form. So a case can rely on the width and the types of the
@@ -33,9 +34,9 @@ func (d *checkedDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	return d.s.readChecked(ctx, d.Driver, reads)
 }
 
-func (d *checkedDriver) Transact(ctx context.Context, body txBody) error {
+func (d *checkedDriver) Transact(ctx context.Context, body TxBody) error {
 	// A driver that polls for a lock, or runs the body again and again, looks busy to guard. Other hangs are left to guard, which shows more.
-	limit := hangLimit(unguarded(d.s.T)) * 3 / 2
+	limit := suite.HangLimit(suite.Unguarded(d.s.T)) * 3 / 2
 	endless := time.AfterFunc(limit, func() { d.s.Fatalf("Transact has not returned within %v", limit.Round(time.Millisecond)) })
 	defer endless.Stop()
 
@@ -75,7 +76,7 @@ func (t checkedTx) Write(ctx context.Context, writes ...driver.Write) error {
 	}
 	err := t.Tx.Write(ctx, slices.Clone(writes)...)
 	for i, w := range writes {
-		if !isSameRow(w.Values, before[i]) {
+		if !IsSameRow(w.Values, before[i]) {
 			return t.s.report("Write converts values in place, and must copy them: the engine uses its rows again", "Write has changed the rows of %s that it was given", w.Table.Name)
 		}
 	}

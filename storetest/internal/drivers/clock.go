@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"cmp"
@@ -97,7 +97,7 @@ func (s *driverSession) readOffsets(other driver.Driver, counter string, pause t
 		first = offsetOf("the first Tx.Now", now, began)
 		time.Sleep(pause)
 		resumed := time.Now()
-		if err := tx.Read(ctx, lookUp(lockCounter, counter)); err != nil {
+		if err := tx.Read(ctx, LookUp(lockCounter, counter)); err != nil {
 			return err
 		}
 		now, err = tx.Now(ctx)
@@ -113,7 +113,7 @@ func (s *driverSession) checkClockAfterLock() {
 	const tick = 20 * time.Millisecond // of the coarsest clock of an operating system
 	name := s.newCounter()
 	change := func(ctx context.Context, tx driver.Tx) error {
-		if err := tx.Read(ctx, lookUp(lockCounter, name)); err != nil {
+		if err := tx.Read(ctx, LookUp(lockCounter, name)); err != nil {
 			return err
 		}
 		return tx.Write(ctx, counterWrite(driver.Put, 1, name))

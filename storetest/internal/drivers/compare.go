@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 )
 
 // checkRead carries out a read. Its error says how the result differs from the model.
-func (m *tableModel) checkRead(ctx context.Context, db driver.Reader, r *driver.Read) error {
+func (m *TableModel) checkRead(ctx context.Context, db driver.Reader, r *driver.Read) error {
 	asked := *r // the driver could change it
 	if err := db.Read(ctx, r); err != nil {
 		return fmt.Errorf("%s: %w", showRead(&asked), err)
@@ -20,8 +20,8 @@ func (m *tableModel) checkRead(ctx context.Context, db driver.Reader, r *driver.
 }
 
 // checkFound compares what a read has found with the model.
-func (m *tableModel) checkFound(r *driver.Read) error {
-	want, hasTies := m.find(r)
+func (m *TableModel) checkFound(r *driver.Read) error {
+	want, hasTies := m.Find(r)
 	got := slices.Collect(slices.Chunk(r.Found.Values, len(r.Shown())))
 	columns := r.Shown()
 	if r.Until != nil { // the same for all look-ups
@@ -38,7 +38,7 @@ func (m *tableModel) checkFound(r *driver.Read) error {
 		want = projectRows(want, r.Shown(), columns)
 		got = projectRows(got, r.Shown(), columns)
 	}
-	if slices.EqualFunc(got, want, isSameRow) {
+	if slices.EqualFunc(got, want, IsSameRow) {
 		return nil
 	}
 	d := rowDifference{query: r.Query, columns: columns, got: got, want: want}
@@ -52,7 +52,7 @@ func projectRows(rows [][]any, have, keep []int) (projected [][]any) {
 		places = append(places, slices.Index(have, c))
 	}
 	for _, row := range rows {
-		projected = append(projected, columnsIn(row, places))
+		projected = append(projected, ColumnsIn(row, places))
 	}
 	return projected
 }
@@ -79,7 +79,7 @@ func (d rowDifference) String() string {
 		return "it must not find the row " + d.name(extra[0])
 	}
 	for i := range min(len(d.got), len(d.want)) {
-		if !isSameRow(d.got[i], d.want[i]) {
+		if !IsSameRow(d.got[i], d.want[i]) {
 			return fmt.Sprintf("the order is wrong: row %d is %s, want %s", i+1, d.name(d.got[i]), d.name(d.want[i]))
 		}
 	}
@@ -103,9 +103,9 @@ func (d rowDifference) name(row []any) string {
 func rowsNotIn(rows, others [][]any) [][]any {
 	has := map[string]bool{}
 	for _, row := range others {
-		has[valuesKey(row)] = true
+		has[ValuesKey(row)] = true
 	}
-	return slices.DeleteFunc(slices.Clone(rows), func(row []any) bool { return has[valuesKey(row)] })
+	return slices.DeleteFunc(slices.Clone(rows), func(row []any) bool { return has[ValuesKey(row)] })
 }
 
 func differingColumns(a, b []any) (places []int) {
@@ -125,7 +125,7 @@ func explainChange(want, got any) string {
 	if _, isInteger := want.(int64); isInteger {
 		return ""
 	}
-	stored, found := textOf(want), textOf(got)
+	stored, found := TextOf(want), TextOf(got)
 	switch {
 	case strings.TrimRight(stored, " \x00") == strings.TrimRight(found, " \x00"):
 		return " (the end is trimmed or padded, as in a column of fixed length such as CHAR or BINARY)"
@@ -182,7 +182,7 @@ func showValue(v any) string {
 		return fmt.Sprint(v)
 	}
 	const end = 8
-	text := textOf(v)
+	text := TextOf(v)
 	if len(text) > 4*end {
 		return fmt.Sprintf("%+q…%+q (%d bytes)", text[:end], text[len(text)-end:], len(text))
 	}

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -27,7 +27,7 @@ func locking(lock *driver.Read) lockStep {
 // lockingInOneCall locks a counter in the same call as the other read, and behind it.
 func lockingInOneCall(name string) lockStep {
 	return func(ctx context.Context, tx driver.Tx, then *driver.Read) error {
-		return tx.Read(ctx, then, lookUp(lockCounter, name))
+		return tx.Read(ctx, then, LookUp(lockCounter, name))
 	}
 }
 
@@ -73,7 +73,7 @@ func (s *driverSession) contest(c lockContest) {
 		c.second = c.first
 	}
 
-	seenByFirst, seenBySecond := lookUp(counterByName, seconds), lookUp(counterByName, firsts)
+	seenByFirst, seenBySecond := LookUp(counterByName, seconds), LookUp(counterByName, firsts)
 	rival := s.rivalTx(db, func(ctx context.Context, tx driver.Tx) error {
 		if err := c.second(ctx, tx, seenBySecond); err != nil {
 			return err
@@ -82,7 +82,7 @@ func (s *driverSession) contest(c lockContest) {
 	})
 	s.transactBeside(rival, func(ctx context.Context, tx driver.Tx) error {
 		if early, ok := map[contestPoint]string{afterOtherRead: unrelated, afterSameRead: seconds}[c.point]; ok {
-			if err := tx.Read(ctx, lookUp(counterByName, early)); err != nil {
+			if err := tx.Read(ctx, LookUp(counterByName, early)); err != nil {
 				return err
 			}
 			rival.overtake()
@@ -121,7 +121,7 @@ func doMoreWork(ctx context.Context, tx driver.Tx, name string) error {
 	if err := tx.Reserve(ctx, "unrelated\x00"+name); err != nil {
 		return err
 	}
-	if err := tx.Read(ctx, lookUp(lockCounter, name)); err != nil {
+	if err := tx.Read(ctx, LookUp(lockCounter, name)); err != nil {
 		return err
 	}
 	_, err := tx.DeleteAll(ctx, counterTable, name)

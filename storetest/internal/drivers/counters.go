@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 
 // The cases of transactions use the table of event stores as counters: a name, a count, and two more numbers that stay 0.
 var (
-	counterTable  = engineTable("event_stores")
+	counterTable  = EngineTable("event_stores")
 	counterByName = &driver.Query{Table: counterTable, Equal: 1}
 	countersAfter = &driver.Query{Table: counterTable, After: 1}
 	lockCounter   = &driver.Query{Table: counterTable, Equal: 1, Lock: true}
@@ -27,7 +27,7 @@ func counterWrite(kind driver.Kind, count int64, names ...string) driver.Write {
 	for _, name := range names {
 		rows = append(rows, counterRow(name, count))
 	}
-	return rowWrite(kind, counterTable, rows...)
+	return RowWrite(kind, counterTable, rows...)
 }
 
 // countIn returns the count of the first row that a read has found.
@@ -41,7 +41,7 @@ func countIn(r *driver.Read) int64 {
 // count returns the committed count of a counter.
 func (s *driverSession) count(name string) int64 {
 	s.Helper()
-	r := lookUp(counterByName, name)
+	r := LookUp(counterByName, name)
 	s.must(s.db.Read(s.Context(), r), "Read")
 	return countIn(r)
 }
@@ -61,5 +61,5 @@ func writeNow(ctx context.Context, tx driver.Tx, writes ...driver.Write) error {
 	if err := tx.Write(ctx, writes...); err != nil {
 		return err
 	}
-	return tx.Read(ctx, lookUp(counterByName, "none"))
+	return tx.Read(ctx, LookUp(counterByName, "none"))
 }

@@ -1,44 +1,41 @@
-package storetest
+package drivers
 
 import (
 	"context"
 	"testing"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // An OpenDriver opens another handle on a database. Each call stands for another process.
 type OpenDriver func(ctx context.Context) (driver.Driver, error)
 
-// RunDriver checks the contract of package [driver], with one subtest for each case. fresh is called for each case, and returns an
-// empty database with the tables of [github.com/countersign/countersign/store/engine.Tables]. The driver must use the database's own
-// clock.
-//
-// Run it before [Run], because a failure here says what is wrong in terms of rows, and names the likely cause. Simple cases come first,
-// so begin with the first one that fails. If a call of the driver panics or hangs, its case fails and the others still run.
-func RunDriver(t *testing.T, fresh func(t *testing.T) OpenDriver) {
+// Run runs all [Cases], each as a subtest on a database from fresh.
+func Run(t *testing.T, fresh func(t *testing.T) OpenDriver) {
 	t.Helper()
-	for _, c := range driverCases {
-		t.Run(c.name, func(t *testing.T) {
-			guard(t, "", func(guarded T) { runDriverCase(guarded, fresh(t), c.run) })
+	for _, c := range Cases {
+		t.Run(c.Name, func(t *testing.T) {
+			suite.Guard(t, "", func(guarded suite.T) { RunCase(guarded, fresh(t), c.Run) })
 		})
 	}
 }
 
-// runDriverCase must be called under [guard].
-func runDriverCase(t T, open OpenDriver, run func(*driverSession)) {
+// RunCase must be called under [suite.Guard].
+func RunCase(t suite.T, open OpenDriver, run func(*driverSession)) {
 	s := &driverSession{T: t, open: open}
 	s.db = s.openHandle()
 	run(s)
 }
 
-// A driverCase checks one part of the contract. Before each step, it says with [driverSession.suspect] what a failure would mean.
-type driverCase struct {
-	name string
-	run  func(*driverSession)
+// A Case checks one part of the contract. Before each step, it says with [driverSession.suspect] what a failure would mean.
+type Case struct {
+	Name string
+	Run  func(*driverSession)
 }
 
-var driverCases = []driverCase{
+// Cases are all cases, the simple ones first.
+var Cases = []Case{
 	// Rows.
 	{"writes_change_only_their_rows", (*driverSession).writeEachTable},
 	{"queries_follow_their_options", (*driverSession).readEachKind},

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -77,7 +77,7 @@ func (s *driverSession) endContexts() {
 		_, errWatch := s.db.Watch(ctx, func(string) {})
 		errs := map[string]error{"Writable": s.db.Writable(ctx), "Watch": errWatch}
 		if ctx == nil { // with one that has ended, these need not give up
-			errs["Read"] = s.db.Read(ctx, lookUp(counterByName, "none"))
+			errs["Read"] = s.db.Read(ctx, LookUp(counterByName, "none"))
 			errs["Transact"] = s.db.Driver.Transact(ctx, func(context.Context, driver.Tx) error { return nil })
 		}
 		for method, err := range errs {

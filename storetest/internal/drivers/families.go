@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"slices"
@@ -41,19 +41,19 @@ func (s *driverSession) storeFamily(f valueFamily) {
 		if len(rows) == 0 {
 			continue
 		}
-		s.store(m, rowWrite(driver.Insert, t, rows...))
+		s.store(m, RowWrite(driver.Insert, t, rows...))
 		s.compareTable(m)
 		for _, g := range groups {
 			key := t.PrimaryKey()
-			s.compare(m, lookUpRows(&driver.Query{Table: t, Index: g.index, Equal: g.place + 1, Columns: key}, g.rows...))
-			s.compare(m, lookUpRows(&driver.Query{Table: t, Index: g.index, Equal: g.place, After: 1, Columns: key}, g.rows[0]))
+			s.compare(m, LookUpRows(&driver.Query{Table: t, Index: g.index, Equal: g.place + 1, Columns: key}, g.rows...))
+			s.compare(m, LookUpRows(&driver.Query{Table: t, Index: g.index, Equal: g.place, After: 1, Columns: key}, g.rows[0]))
 		}
 		s.changeLookalikes(m, groups)
 	}
 }
 
 // changeLookalikes changes and deletes some rows of the groups of the primary key. The rows with similar keys must stay as they are.
-func (s *driverSession) changeLookalikes(m *tableModel, groups []valueGroup) {
+func (s *driverSession) changeLookalikes(m *TableModel, groups []valueGroup) {
 	t := m.table
 	_, plain := updatableColumns(t)
 	var updated, deleted [][]any
@@ -63,13 +63,13 @@ func (s *driverSession) changeLookalikes(m *tableModel, groups []valueGroup) {
 		}
 		deleted = append(deleted, g.rows[0], g.rows[2])
 		row := serialRow(t, 0)
-		if copy(row, g.rows[1][:t.Key]); m.stored(row) != nil {
+		if copy(row, g.rows[1][:t.Key]); m.Stored(row) != nil {
 			updated = append(updated, row)
 		}
 	}
 	if deleted != nil {
-		s.store(m, rowUpdate(t, plain, updated...), rowWrite(driver.Delete, t, deleted...))
-		s.compare(m, scanOf(t, nil))
+		s.store(m, rowUpdate(t, plain, updated...), RowWrite(driver.Delete, t, deleted...))
+		s.compare(m, ScanOf(t, nil))
 	}
 }
 
@@ -80,8 +80,8 @@ func (f valueFamily) rowsFor(t *driver.Table) (groups []valueGroup, stored [][]a
 		values[c] = f.values(t, c)
 	}
 	unordered := slices.Clone(t.All())
-	for _, x := range keyAndIndexes(t) {
-		unordered = slices.DeleteFunc(unordered, func(c int) bool { return slices.Contains(indexOrder(t, x), c) })
+	for _, x := range KeyAndIndexes(t) {
+		unordered = slices.DeleteFunc(unordered, func(c int) bool { return slices.Contains(IndexOrder(t, x), c) })
 	}
 	n := 0
 	newRow := func() []any {
@@ -98,15 +98,15 @@ func (f valueFamily) rowsFor(t *driver.Table) (groups []valueGroup, stored [][]a
 		return row
 	}
 
-	m := newTableModel(t)
+	m := NewTableModel(t)
 	keep := func(row []any) {
-		if m.stored(row) == nil && m.allows(row) { // a filler can be one of the values
-			m.apply(rowWrite(driver.Insert, t, row))
+		if m.Stored(row) == nil && m.Allows(row) { // a filler can be one of the values
+			m.Apply(RowWrite(driver.Insert, t, row))
 			stored = append(stored, row)
 		}
 	}
-	for _, x := range keyAndIndexes(t) {
-		order := indexOrder(t, x)
+	for _, x := range KeyAndIndexes(t) {
+		order := IndexOrder(t, x)
 		for place, column := range order {
 			if len(values[column]) == 0 {
 				continue

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"cmp"
@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A rehearser is a transaction with the optional method that [driver.Faults.Wrap] describes.
@@ -25,8 +26,8 @@ func guessWithFaults(s *driverSession) {
 		_, rehearses = tx.(rehearser)
 		return tx.Write(ctx, counterWrite(driver.Insert, stored, "a"))
 	})
-	var faults commitFaults
-	faulty := driver.Faults(faults.ask).Wrap(s.db.Driver)
+	var faults suite.CommitFaults
+	faulty := driver.Faults(faults.Ask).Wrap(s.db.Driver)
 	// insert guesses that row "a" has the count. After a wrong guess it writes only if it insists.
 	insert := func(name string, count int64, insists bool) (guessed bool, err error) {
 		same := sameRows(counterTable, counterRow("a", count))
@@ -55,13 +56,13 @@ func guessWithFaults(s *driverSession) {
 		{name: "wrong and refused", count: stored + 1, refused: fault},
 		{name: "wrong and lost", count: stored + 1, lost: fault, rows: 1},
 	} {
-		faults.set(c.refused, c.lost, nil)
+		faults.Set(c.refused, c.lost, nil)
 		guessed, err := insert(c.name, c.count, true)
 		_, isUnknown := errors.AsType[*driver.UnknownOutcomeError](err)
-		if guessed != c.guessed || !errors.Is(err, cmp.Or(c.refused, c.lost)) || isUnknown != (c.lost != nil) || faults.asked() != 1 {
-			s.Errorf("a guess that is %s: got %t, %v, after %d calls of Faults.Commit", c.name, guessed, err, faults.asked())
+		if guessed != c.guessed || !errors.Is(err, cmp.Or(c.refused, c.lost)) || isUnknown != (c.lost != nil) || faults.Asked() != 1 {
+			s.Errorf("a guess that is %s: got %t, %v, after %d calls of Faults.Commit", c.name, guessed, err, faults.Asked())
 		}
-		r := lookUp(counterByName, c.name)
+		r := LookUp(counterByName, c.name)
 		if err := s.db.Read(s.Context(), r); err != nil || r.Found.Len() != c.rows {
 			s.Errorf("a guess that is %s: want %d rows, got %d, %v", c.name, c.rows, r.Found.Len(), err)
 		}
@@ -69,8 +70,8 @@ func guessWithFaults(s *driverSession) {
 	if !rehearses {
 		return
 	}
-	faults.set(fault, nil, nil)
-	if _, err := insert("right", stored, false); err != nil || faults.asked() != 0 {
-		s.Errorf("a duplicate writes nothing, and must use up no fault: got %v after %d calls of Faults.Commit", err, faults.asked())
+	faults.Set(fault, nil, nil)
+	if _, err := insert("right", stored, false); err != nil || faults.Asked() != 0 {
+		s.Errorf("a duplicate writes nothing, and must use up no fault: got %v after %d calls of Faults.Commit", err, faults.Asked())
 	}
 }

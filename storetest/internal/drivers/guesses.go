@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -29,9 +29,9 @@ func (s *driverSession) checkGuesses() {
 		return
 	}
 	s.suspect("Guess must compare every column of every row, where nil equals only nil, and write all or nothing; after a wrong guess the transaction goes on")
-	owners := engineTable("owners")
+	owners := EngineTable("owners")
 	full, sparse := serialRow(owners, 1), invertedRow(owners, serialRow(owners, 2))
-	s.write(rowWrite(driver.Insert, owners, full, sparse))
+	s.write(RowWrite(driver.Insert, owners, full, sparse))
 	exists := s.newCounter()
 
 	s.guess("that is right", true, sameRows(owners, full, sparse))

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/model"
 )
 
 // readUncommitted reads beside a transaction that has written and will roll back, and then right after commits.
@@ -13,10 +14,10 @@ func (s *driverSession) readUncommitted() {
 	s.suspect(writeSteps[0].cause)
 	other := s.otherHandle()
 	changed, deleted, inserted := s.newCounter(), s.newCounter(), s.newCounterName()
-	committed := newTableModel(counterTable)
-	committed.apply(counterWrite(driver.Insert, 0, changed, deleted))
+	committed := NewTableModel(counterTable)
+	committed.Apply(counterWrite(driver.Insert, 0, changed, deleted))
 	check := func(ctx context.Context, db driver.Reader) error {
-		return committed.checkRead(ctx, db, lookUp(counterByName, changed, deleted, inserted))
+		return committed.checkRead(ctx, db, LookUp(counterByName, changed, deleted, inserted))
 	}
 	rivals := []*rivalCall{
 		s.rival(func(ctx context.Context) error { return check(ctx, s.db) }),
@@ -33,21 +34,21 @@ func (s *driverSession) readUncommitted() {
 		for _, r := range rivals {
 			r.overtake()
 		}
-		return errBody
+		return model.ErrBody
 	})
 	for _, err := range []error{errOutside, rivals[0].wait(), rivals[1].wait()} {
 		s.must(err, "beside a transaction that was rolled back")
 	}
 
 	s.suspect("reads are stale: they go to a replica, a cache or an index that lags, or their connection keeps an old snapshot")
-	owners := newTableModel(engineTable("owners"))
+	owners := NewTableModel(EngineTable("owners"))
 	for version := range 5 {
-		s.store(owners, rowWrite(driver.Put, owners.table, gridRow(owners.table, 0, version)))
-		for _, x := range keyAndIndexes(owners.table) {
-			s.must(owners.checkRead(s.Context(), other, scanOf(owners.table, x)), "on another handle, after a commit")
+		s.store(owners, RowWrite(driver.Put, owners.table, gridRow(owners.table, 0, version)))
+		for _, x := range KeyAndIndexes(owners.table) {
+			s.must(owners.checkRead(s.Context(), other, ScanOf(owners.table, x)), "on another handle, after a commit")
 		}
 		s.transact(other, func(ctx context.Context, tx driver.Tx) error {
-			return owners.checkRead(ctx, tx, scanOf(owners.table, nil))
+			return owners.checkRead(ctx, tx, ScanOf(owners.table, nil))
 		})
 	}
 }
@@ -56,7 +57,7 @@ func (s *driverSession) readUncommitted() {
 func (s *driverSession) readAfterLock() {
 	s.suspect("the isolation level keeps the snapshot of the first read, as MySQL's default REPEATABLE READ does: use READ COMMITTED, or run the body again")
 	name := s.newCounter()
-	for _, step := range []lockStep{locking(lookUp(lockCounter, name)), reserving(name)} {
+	for _, step := range []lockStep{locking(LookUp(lockCounter, name)), reserving(name)} {
 		s.contest(lockContest{first: step, point: afterOtherRead})
 		s.contest(lockContest{first: step, point: afterSameRead})
 	}
@@ -73,7 +74,7 @@ func (s *driverSession) readAfterLock() {
 func (s *driverSession) readOneState() {
 	s.suspect("the reads or look-ups of one call are separate statements, which at READ COMMITTED see different states: make them one statement, or give them one snapshot")
 	const between = 40 // rows that are read between those which change
-	history := engineTable("history")
+	history := EngineTable("history")
 	const countInHistory = 2
 	names := []any{"a"}
 	var others []string
@@ -91,20 +92,20 @@ func (s *driverSession) readOneState() {
 	for owner := range between + 2 {
 		entries = append(entries, entry(owner, 0))
 	}
-	s.write(counterWrite(driver.Insert, 0, append(others, "a", "z", "locked")...), rowWrite(driver.Insert, history, entries...))
+	s.write(counterWrite(driver.Insert, 0, append(others, "a", "z", "locked")...), RowWrite(driver.Insert, history, entries...))
 	var count int64
 	change := func(ctx context.Context, tx driver.Tx) error {
-		return tx.Write(ctx, counterWrite(driver.Put, count, "a", "z"), rowWrite(driver.Put, history, entry(0, count), entry(between+1, count)))
+		return tx.Write(ctx, counterWrite(driver.Put, count, "a", "z"), RowWrite(driver.Put, history, entry(0, count), entry(between+1, count)))
 	}
 
 	// In each call, the first and the last value that is found are counts which change together.
 	counts := &driver.Query{Table: counterTable, Equal: 1, Columns: []int{1}}
 	ranges := &driver.Query{Table: history, Equal: 1, Columns: []int{countInHistory}}
-	limited := lookUpRows(ranges, entries[0], entries[1], entries[2], entries[between+1])
+	limited := LookUpRows(ranges, entries[0], entries[1], entries[2], entries[between+1])
 	limited.Limit = 1
 	calls := [][]*driver.Read{
-		{lookUp(counts, "a"), lookUp(countersAfter, ""), lookUpRows(ranges, entries[0])},
-		{lookUp(counts, names...)},
+		{LookUp(counts, "a"), LookUp(countersAfter, ""), LookUpRows(ranges, entries[0])},
+		{LookUp(counts, names...)},
 		{limited},
 	}
 	reader := s.otherHandle()
@@ -139,7 +140,7 @@ func (s *driverSession) readOneState() {
 			check("Read", reads, reader.Read(s.Context(), reads...))
 			check("Tx.Read", reads, inTx(reads))
 		}
-		check("Tx.Read with a lock", calls[0], inTx(append([]*driver.Read{lookUp(lockCounter, "locked")}, calls[0]...)))
+		check("Tx.Read with a lock", calls[0], inTx(append([]*driver.Read{LookUp(lockCounter, "locked")}, calls[0]...)))
 	}
 	s.must(writer.wait(), "the writer")
 }

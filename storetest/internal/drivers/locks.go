@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 func (s *driverSession) holdLocks() {
 	s.suspect("Query.Lock does not lock, takes a shared lock, or locks only within one process")
 	one, two := s.newCounter(), s.newCounter()
-	lock := locking(lookUp(lockCounter, two))
+	lock := locking(LookUp(lockCounter, two))
 	s.contest(lockContest{first: lock})
 	s.contest(lockContest{first: lock, isOneHandle: true})
 
@@ -21,19 +23,19 @@ func (s *driverSession) holdLocks() {
 	s.contest(lockContest{first: lock, point: afterMoreWork})
 
 	s.suspect("Query.Lock must lock every row that it finds: of each look-up, in a range, through an index, and with Skip or Eager")
-	eager := lookUp(lockCounter, two)
+	eager := LookUp(lockCounter, two)
 	eager.Eager = true
-	inRange := lookUp(&driver.Query{Table: counterTable, After: 1, Lock: true}, "")
+	inRange := LookUp(&driver.Query{Table: counterTable, After: 1, Lock: true}, "")
 	inRange.Limit = 2
-	for _, r := range []*driver.Read{lookUp(lockCounter, one, two), inRange, lookUp(skipCounter, two), eager} {
+	for _, r := range []*driver.Read{LookUp(lockCounter, one, two), inRange, LookUp(skipCounter, two), eager} {
 		s.contest(lockContest{first: locking(r), second: lock})
 	}
-	owners := engineTable("owners")
+	owners := EngineTable("owners")
 	owner := serialRow(owners, 1)
-	s.write(rowWrite(driver.Insert, owners, owner))
+	s.write(RowWrite(driver.Insert, owners, owner))
 	s.contest(lockContest{
-		first:  locking(lookUpRows(&driver.Query{Table: owners, Index: owners.Indexes[0], Equal: 1, Lock: true}, owner)),
-		second: locking(lookUpRows(&driver.Query{Table: owners, Equal: 1, Lock: true}, owner)),
+		first:  locking(LookUpRows(&driver.Query{Table: owners, Index: owners.Indexes[0], Equal: 1, Lock: true}, owner)),
+		second: locking(LookUpRows(&driver.Query{Table: owners, Equal: 1, Lock: true}, owner)),
 	})
 
 	s.suspect("a lock keeps out only other locks, as an advisory one does: it must also keep others from changing or deleting the row")
@@ -49,7 +51,7 @@ func (s *driverSession) holdLocks() {
 
 	s.suspect("a lock is released before the commit, or a row is read before it is locked")
 	s.countTogether(func(ctx context.Context, tx driver.Tx, name string) (*driver.Read, error) {
-		r := lookUp(lockCounter, name)
+		r := LookUp(lockCounter, name)
 		return r, tx.Read(ctx, r)
 	})
 }
@@ -57,7 +59,7 @@ func (s *driverSession) holdLocks() {
 // takeOnce lets two transactions lock a row and delete it. The later one must not find it.
 func (s *driverSession) takeOnce() {
 	name := s.newCounter()
-	first, second := lookUp(lockCounter, name), lookUp(lockCounter, name)
+	first, second := LookUp(lockCounter, name), LookUp(lockCounter, name)
 	rival := s.rivalTx(s.otherHandle(), func(ctx context.Context, tx driver.Tx) error {
 		if err := tx.Read(ctx, second); err != nil {
 			return err
@@ -84,11 +86,11 @@ func (s *driverSession) intrude(name string, rival *rivalCall) {
 	var isChanged bool
 	s.transactBeside(rival, func(ctx context.Context, tx driver.Tx) error {
 		runs++
-		if err := tx.Read(ctx, lookUp(lockCounter, name)); err != nil {
+		if err := tx.Read(ctx, LookUp(lockCounter, name)); err != nil {
 			return err
 		}
 		if rival.interrupt(); rival.hasOvertaken && runs == 1 {
-			now := lookUp(counterByName, name)
+			now := LookUp(counterByName, name)
 			if err := s.other.Read(s.Context(), now); err != nil {
 				return err
 			}
@@ -117,7 +119,7 @@ func (s *driverSession) holdReservations() {
 
 	s.suspect("a reserved name is released before the commit, or the transaction reads a state from before the reservation")
 	s.countTogether(func(ctx context.Context, tx driver.Tx, name string) (*driver.Read, error) {
-		r := lookUp(counterByName, name)
+		r := LookUp(counterByName, name)
 		return r, reserving(name)(ctx, tx, r)
 	})
 }
@@ -132,7 +134,7 @@ func (s *driverSession) countTogether(read func(ctx context.Context, tx driver.T
 	var wg sync.WaitGroup
 	for caller := range callers {
 		wg.Go(func() {
-			defer failOnPanic(s.T)
+			defer suite.FailOnPanic(s.T)
 			for n := 0; n < each && errs[caller] == nil; n++ {
 				errs[caller] = handles[caller%2].Transact(s.Context(), func(ctx context.Context, tx driver.Tx) error {
 					r, err := read(ctx, tx, name)
@@ -158,7 +160,7 @@ func (s *driverSession) releaseLocks() {
 	name := s.newCounter()
 	other := s.otherHandle()
 	hold := func(ctx context.Context, tx driver.Tx) error {
-		return reserving(name, "another", name)(ctx, tx, lookUp(lockCounter, name))
+		return reserving(name, "another", name)(ctx, tx, LookUp(lockCounter, name))
 	}
 	put := func(ctx context.Context, tx driver.Tx) error {
 		return writeNow(ctx, tx, counterWrite(driver.Put, 1, name))
@@ -168,11 +170,11 @@ func (s *driverSession) releaseLocks() {
 	for _, end := range []struct {
 		how  string
 		ctx  context.Context
-		rest txBody
+		rest TxBody
 	}{
 		{"a commit", s.Context(), put},
 		{"a transaction that has written nothing", s.Context(), func(context.Context, driver.Tx) error { return nil }},
-		{"an error of the body", s.Context(), func(context.Context, driver.Tx) error { return errBody }},
+		{"an error of the body", s.Context(), func(context.Context, driver.Tx) error { return model.ErrBody }},
 		{"a write that has failed", s.Context(), func(ctx context.Context, tx driver.Tx) error {
 			return tx.Write(ctx, counterWrite(driver.Insert, 1, name))
 		}},

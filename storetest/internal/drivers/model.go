@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -10,22 +10,24 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A tableModel is what a table should hold. It replaces rows and never changes one, so its clones can share them.
-type tableModel struct {
+// A TableModel is what a table should hold. It replaces rows and never changes one, so its clones can share them.
+type TableModel struct {
 	table *driver.Table
-	rows  map[string][]any // by the valuesKey of the primary key
+	rows  map[string][]any // by the ValuesKey of the primary key
 }
 
-func newTableModel(t *driver.Table) *tableModel {
-	return &tableModel{table: t, rows: map[string][]any{}}
+// NewTableModel returns the model of an empty table.
+func NewTableModel(t *driver.Table) *TableModel {
+	return &TableModel{table: t, rows: map[string][]any{}}
 }
 
-func (m *tableModel) clone() *tableModel {
-	return &tableModel{table: m.table, rows: maps.Clone(m.rows)}
+// Clone returns a snapshot, which can be changed without changing m.
+func (m *TableModel) Clone() *TableModel {
+	return &TableModel{table: m.table, rows: maps.Clone(m.rows)}
 }
 
-// valuesKey returns a text that is the same only for the same values.
-func valuesKey(values []any) string {
+// ValuesKey returns a text that is the same only for the same values.
+func ValuesKey(values []any) string {
 	var b []byte
 	for _, v := range values {
 		switch v := v.(type) {
@@ -42,8 +44,8 @@ func valuesKey(values []any) string {
 	return string(b)
 }
 
-// stored returns the row that has the same primary key, or nil.
-func (m *tableModel) stored(row []any) []any { return m.rows[valuesKey(row[:m.table.Key])] }
+// Stored returns the row that has the same primary key, or nil.
+func (m *TableModel) Stored(row []any) []any { return m.rows[ValuesKey(row[:m.table.Key])] }
 
 // isInIndex reports whether a row has an entry in an index.
 func isInIndex(x *driver.Index, row []any) bool {
@@ -56,8 +58,8 @@ func isInIndex(x *driver.Index, row []any) bool {
 	return !slices.ContainsFunc(x.Columns, func(c int) bool { return row[c] == nil })
 }
 
-// allows reports whether a Put of the row would break no unique index.
-func (m *tableModel) allows(row []any) bool {
+// Allows reports whether a Put of the row would break no unique index.
+func (m *TableModel) Allows(row []any) bool {
 	key := m.table.Key
 	for _, x := range m.table.Indexes {
 		if !x.Unique || !isInIndex(x, row) {
@@ -65,7 +67,7 @@ func (m *tableModel) allows(row []any) bool {
 		}
 		for _, other := range m.rows {
 			differs := slices.ContainsFunc(x.Columns, func(c int) bool { return !isSameValue(row[c], other[c]) })
-			if !differs && isInIndex(x, other) && !isSameRow(row[:key], other[:key]) {
+			if !differs && isInIndex(x, other) && !IsSameRow(row[:key], other[:key]) {
 				return false
 			}
 		}
@@ -73,12 +75,12 @@ func (m *tableModel) allows(row []any) bool {
 	return true
 }
 
-// apply carries out writes that are allowed.
-func (m *tableModel) apply(writes ...driver.Write) {
+// Apply carries out writes that are allowed.
+func (m *TableModel) Apply(writes ...driver.Write) {
 	for _, w := range writes {
 		for i := range w.Len() {
 			given := w.Row(i)
-			key := valuesKey(given[:m.table.Key])
+			key := ValuesKey(given[:m.table.Key])
 			switch w.Kind {
 			case driver.Insert, driver.Put:
 				m.rows[key] = given
@@ -96,14 +98,14 @@ func (m *tableModel) apply(writes ...driver.Write) {
 }
 
 // deleteAll deletes the rows whose key begins with some values, and counts them.
-func (m *tableModel) deleteAll(key []any) int {
+func (m *TableModel) deleteAll(key []any) int {
 	before := len(m.rows)
-	maps.DeleteFunc(m.rows, func(_ string, row []any) bool { return isSameRow(row[:len(key)], key) })
+	maps.DeleteFunc(m.rows, func(_ string, row []any) bool { return IsSameRow(row[:len(key)], key) })
 	return before - len(m.rows)
 }
 
 // checkDeleteAll deletes rows in a transaction and in the model, and compares their numbers.
-func (m *tableModel) checkDeleteAll(ctx context.Context, tx driver.Tx, key []any) error {
+func (m *TableModel) checkDeleteAll(ctx context.Context, tx driver.Tx, key []any) error {
 	got, err := tx.DeleteAll(ctx, m.table, key...)
 	if err != nil {
 		return fmt.Errorf("DeleteAll of %s in %s: %w", showValues(key), m.table.Name, err)
@@ -118,20 +120,20 @@ func (m *tableModel) checkDeleteAll(ctx context.Context, tx driver.Tx, key []any
 type indexEntry struct{ place, row []any }
 
 // entries returns the entries of an index in their order. That order has no ties, because an index is unique or has all columns of the key.
-func (m *tableModel) entries(x *driver.Index) (all []indexEntry) {
-	order := indexOrder(m.table, x)
+func (m *TableModel) entries(x *driver.Index) (all []indexEntry) {
+	order := IndexOrder(m.table, x)
 	for _, row := range m.rows {
 		if isInIndex(x, row) {
-			all = append(all, indexEntry{place: columnsIn(row, order), row: row})
+			all = append(all, indexEntry{place: ColumnsIn(row, order), row: row})
 		}
 	}
 	slices.SortFunc(all, func(a, b indexEntry) int { return driver.Compare(a.place, b.place) })
 	return all
 }
 
-// find returns what a read should find. hasTies says that rows of merged look-ups are equal in the columns that they are sorted by, so
+// Find returns what a read should find. hasTies says that rows of merged look-ups are equal in the columns that they are sorted by, so
 // that other orders are right as well.
-func (m *tableModel) find(r *driver.Read) (rows [][]any, hasTies bool) {
+func (m *TableModel) Find(r *driver.Read) (rows [][]any, hasTies bool) {
 	entries := m.entries(r.Index)
 	var found []indexEntry
 	for i := range r.LookUps.Len() {
@@ -145,7 +147,7 @@ func (m *tableModel) find(r *driver.Read) (rows [][]any, hasTies bool) {
 			return driver.Compare(a.place[r.Equal:], b.place[r.Equal:])
 		})
 		for i := 1; i < len(found); i++ {
-			hasTies = hasTies || isSameRow(found[i-1].place[r.Equal:], found[i].place[r.Equal:])
+			hasTies = hasTies || IsSameRow(found[i-1].place[r.Equal:], found[i].place[r.Equal:])
 		}
 		if r.Limit > 0 {
 			found = found[:min(r.Limit, len(found))]
@@ -153,7 +155,7 @@ func (m *tableModel) find(r *driver.Read) (rows [][]any, hasTies bool) {
 	}
 	size := 0
 	for _, e := range found {
-		row := columnsIn(e.row, r.Shown())
+		row := ColumnsIn(e.row, r.Shown())
 		rows = append(rows, row)
 		if size += driver.BytesOf(row...); r.MaxBytes > 0 && size > r.MaxBytes {
 			break
@@ -167,7 +169,7 @@ func findEntries(entries []indexEntry, r *driver.Read, given []any) (found []ind
 	equal := given[:r.Equal]
 	first, _ := slices.BinarySearchFunc(entries, equal, func(e indexEntry, equal []any) int { return driver.Compare(e.place[:r.Equal], equal) })
 	for _, e := range entries[first:] {
-		if !isSameRow(e.place[:r.Equal], equal) {
+		if !IsSameRow(e.place[:r.Equal], equal) {
 			break
 		}
 		if r.After == 0 || driver.Compare(e.place[:len(given)], given) > 0 {

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/model"
 )
 
 // notifyWithoutCommit checks that nobody hears of a transaction that is rolled back. A notice can get lost, so it does not demand any.
@@ -30,9 +31,9 @@ func (s *driverSession) notifyWithoutCommit() {
 	s.suspect("Notify sends its text at once, and must keep it until the commit and drop it with a rollback; a text can have driver.MaxNameBytes")
 	err := s.db.Transact(s.Context(), func(ctx context.Context, tx driver.Tx) error {
 		tx.Notify(uncommitted)
-		return errors.Join(writeNow(ctx, tx, counterWrite(driver.Put, 1, "a")), errBody)
+		return errors.Join(writeNow(ctx, tx, counterWrite(driver.Put, 1, "a")), model.ErrBody)
 	})
-	if !errors.Is(err, errBody) {
+	if !errors.Is(err, model.ErrBody) {
 		s.Fatalf("want the body's error, got %v", err)
 	}
 	s.transact(s.db, func(ctx context.Context, tx driver.Tx) error {

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A readKind is a combination of the options of a read.
@@ -51,9 +52,9 @@ var readKinds = []readKind{
 }
 
 // read returns a read of this kind along an index, with look-ups that suit the model's rows. It returns nil if the kind makes no sense there.
-func (k readKind) read(m *tableModel, x *driver.Index, equal int, random *rand.Rand) *driver.Read {
+func (k readKind) read(m *TableModel, x *driver.Index, equal int, random *rand.Rand) *driver.Read {
 	t := m.table
-	rest := indexOrder(t, x)[equal:]
+	rest := IndexOrder(t, x)[equal:]
 	needsRange := k.after > 0 || k.limit > 0 || k.descending || k.merged
 	switch {
 	case needsRange && len(rest) == 0, k.merged && equal == 0:
@@ -80,20 +81,20 @@ func (k readKind) read(m *tableModel, x *driver.Index, equal int, random *rand.R
 	if k.repeated {
 		lookUps = append(lookUps, lookUps[0])
 	}
-	r := lookUp(q, slices.Concat(lookUps...)...)
+	r := LookUp(q, slices.Concat(lookUps...)...)
 	r.Limit = k.limit
 	if k.hasUntil {
 		r.Until = slices.Repeat([]int64{1}, len(lookUps))
 	}
 	if k.rowsInBytes > 0 {
-		rows, _ := m.find(r)
+		rows, _ := m.Find(r)
 		q.MaxBytes = max(1, driver.BytesOf(slices.Concat(rows[:min(k.rowsInBytes, len(rows))]...)...)-k.bytesShort)
 	}
 	return r
 }
 
 // someLookUps returns look-ups that differ in the Equal columns. Most of them have the values of a row there.
-func someLookUps(m *tableModel, q *driver.Query, random *rand.Rand) (lookUps [][]any) {
+func someLookUps(m *TableModel, q *driver.Query, random *rand.Rand) (lookUps [][]any) {
 	entries := m.entries(q.Index)
 	for n := range 5 {
 		var given []any
@@ -103,7 +104,7 @@ func someLookUps(m *tableModel, q *driver.Query, random *rand.Rand) (lookUps [][
 		if n != 1 && len(entries) > 0 {
 			copy(given[:q.Equal], entries[random.IntN(len(entries))].place)
 		}
-		if !slices.ContainsFunc(lookUps, func(other []any) bool { return isSameRow(other[:q.Equal], given[:q.Equal]) }) {
+		if !slices.ContainsFunc(lookUps, func(other []any) bool { return IsSameRow(other[:q.Equal], given[:q.Equal]) }) {
 			lookUps = append(lookUps, given)
 		}
 	}
@@ -135,30 +136,30 @@ func commonRow(t *driver.Table, random *rand.Rand) []any {
 
 // commonTables returns models with common rows, and the writes of these rows. Between them, the tables have keys of all types, and
 // indexes that are unique, that have an optional column, and that have Without.
-func commonTables(random *rand.Rand) (models []*tableModel, writes []driver.Write) {
+func commonTables(random *rand.Rand) (models []*TableModel, writes []driver.Write) {
 	for _, name := range []string{"outbox", "parked_effects", "claims", "definitions"} {
-		m := newTableModel(engineTable(name))
+		m := NewTableModel(EngineTable(name))
 		var rows [][]any
 		for range 60 {
-			if row := commonRow(m.table, random); m.stored(row) == nil && m.allows(row) {
+			if row := commonRow(m.table, random); m.Stored(row) == nil && m.Allows(row) {
 				rows = append(rows, row)
-				m.apply(rowWrite(driver.Insert, m.table, row))
+				m.Apply(RowWrite(driver.Insert, m.table, row))
 			}
 		}
 		models = append(models, m)
-		writes = append(writes, rowWrite(driver.Insert, m.table, rows...))
+		writes = append(writes, RowWrite(driver.Insert, m.table, rows...))
 	}
 	return models, writes
 }
 
 // readEachKind sends each kind of read along each index of some tables, with each number of Equal columns.
 func (s *driverSession) readEachKind() {
-	random := newRand(1, 0) // always the same reads
+	random := suite.NewRand(1, 0) // always the same reads
 	models, writes := commonTables(random)
 	checkAll := func(ctx context.Context, db driver.Reader, k readKind) error {
 		for _, m := range models {
-			for _, x := range keyAndIndexes(m.table) {
-				for equal := range len(indexOrder(m.table, x)) + 1 {
+			for _, x := range KeyAndIndexes(m.table) {
+				for equal := range len(IndexOrder(m.table, x)) + 1 {
 					if r := k.read(m, x, equal, random); r != nil {
 						if err := m.checkRead(ctx, db, r); err != nil {
 							return err
@@ -185,23 +186,23 @@ func (s *driverSession) readEachKind() {
 	committed := slices.Clone(models)
 	s.transact(s.db, func(ctx context.Context, tx driver.Tx) error {
 		for i, before := range committed {
-			m := before.clone()
+			m := before.Clone()
 			models[i] = m
 			old, added := m.entries(nil)[0].row, serialRow(m.table, 1)
-			changes := []driver.Write{rowWrite(driver.Delete, m.table, old), rowWrite(driver.Insert, m.table, added, serialRow(m.table, 2))}
-			m.apply(changes...)
+			changes := []driver.Write{RowWrite(driver.Delete, m.table, old), RowWrite(driver.Insert, m.table, added, serialRow(m.table, 2))}
+			m.Apply(changes...)
 			if err := tx.Write(ctx, changes...); err != nil {
 				return err
 			}
 			if err := m.checkDeleteAll(ctx, tx, added[:1]); err != nil {
 				return err
 			}
-			last := rowWrite(driver.Put, m.table, serialRow(m.table, 3))
-			m.apply(last)
+			last := RowWrite(driver.Put, m.table, serialRow(m.table, 3))
+			m.Apply(last)
 			if err := tx.Write(ctx, last); err != nil {
 				return err
 			}
-			if err := m.checkRead(ctx, tx, scanOf(m.table, nil)); err != nil {
+			if err := m.checkRead(ctx, tx, ScanOf(m.table, nil)); err != nil {
 				return err
 			}
 		}
@@ -211,15 +212,15 @@ func (s *driverSession) readEachKind() {
 
 // readTogether sends reads of different tables and kinds in one call, and then sends the same reads again.
 func (s *driverSession) readTogether() {
-	random := newRand(1, 0)
+	random := suite.NewRand(1, 0)
 	models, writes := commonTables(random)
 	s.suspect(writeSteps[0].cause)
 	s.write(writes...)
 	var reads []*driver.Read
-	modelOf := map[*driver.Read]*tableModel{}
+	modelOf := map[*driver.Read]*TableModel{}
 	for i, k := range readKinds {
 		m := models[i%len(models)]
-		indexes := keyAndIndexes(m.table)
+		indexes := KeyAndIndexes(m.table)
 		if r := k.read(m, indexes[len(indexes)-1], 1, random); r != nil && !k.locks {
 			reads = append(reads, r)
 			modelOf[r] = m
@@ -255,17 +256,17 @@ func (s *driverSession) readTogether() {
 // shareNoMemory checks that the caller and the driver can both use their memory again.
 func (s *driverSession) shareNoMemory() {
 	s.suspect("the driver returns a buffer that it uses again, as sql.RawBytes is: copy each value, and give each Read its own Found")
-	t := engineTable("receipts") // it has texts and bytes
-	m := newTableModel(t)
+	t := EngineTable("receipts") // it has texts and bytes
+	m := NewTableModel(t)
 	rows := func() [][]any { return [][]any{serialRow(t, 10), serialRow(t, 11), serialRow(t, 12)} }
 	given := rows()
-	s.write(rowWrite(driver.Insert, t, given...))
-	m.apply(rowWrite(driver.Insert, t, rows()...))
+	s.write(RowWrite(driver.Insert, t, given...))
+	m.Apply(RowWrite(driver.Insert, t, rows()...))
 
 	byKey := &driver.Query{Table: t, Equal: t.Key}
 	var reads []*driver.Read
 	for _, row := range rows() {
-		outside, inside := lookUpRows(byKey, row), lookUpRows(byKey, row)
+		outside, inside := LookUpRows(byKey, row), LookUpRows(byKey, row)
 		s.compare(m, outside)
 		s.transact(s.db, func(ctx context.Context, tx driver.Tx) error { return m.checkRead(ctx, tx, inside) })
 		reads = append(reads, outside, inside)

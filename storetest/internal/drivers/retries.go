@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // This file has the cases in which a driver must run a body again.
@@ -21,8 +22,8 @@ func returnError(err error) error { return err }
 
 func ignoreError(error) error { return nil }
 
-// replaceError hides the cause, as the handler of a user may.
-func replaceError(err error) error {
+// ReplaceError hides the cause, as the handler of a user may.
+func ReplaceError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -31,7 +32,7 @@ func replaceError(err error) error {
 
 // insertAtOnce lets transactions create a row unless it exists. Exactly one must create it, and the others must then find it.
 func (s *driverSession) insertAtOnce() {
-	owners := engineTable("owners")
+	owners := EngineTable("owners")
 	byKey := &driver.Query{Table: owners, Equal: 1, Lock: true}
 	byID := &driver.Query{Table: owners, Index: owners.Indexes[0], Equal: 1, Lock: true}
 	s.suspect("after a duplicate key, the driver must roll back and run the body again, whatever the body has returned; and Insert must not be an upsert")
@@ -39,7 +40,7 @@ func (s *driverSession) insertAtOnce() {
 		s.raceToInsert(byKey, isInserted, returnError)
 		s.raceToInsert(byID, isInserted, returnError)
 	}
-	s.raceToInsert(byKey, false, replaceError)
+	s.raceToInsert(byKey, false, ReplaceError)
 
 	const callers, rounds = 4, 4
 	handles := []driver.Driver{s.db, s.otherHandle()}
@@ -49,7 +50,7 @@ func (s *driverSession) insertAtOnce() {
 		var wg sync.WaitGroup
 		for i, c := range creators {
 			wg.Go(func() {
-				defer failOnPanic(s.T)
+				defer suite.FailOnPanic(s.T)
 				errs[i] = handles[i%2].Transact(s.Context(), func(ctx context.Context, tx driver.Tx) error { return c.create(ctx, tx, func() {}) })
 			})
 		}
@@ -79,7 +80,7 @@ func (s *driverSession) newCreators(q *driver.Query, n int) (creators []*rowCrea
 }
 
 func (c *rowCreator) create(ctx context.Context, tx driver.Tx, beforeInsert func()) error {
-	r := lookUpRows(c.query, c.row)
+	r := LookUpRows(c.query, c.row)
 	if err := tx.Read(ctx, r); err != nil {
 		return err
 	}
@@ -87,7 +88,7 @@ func (c *rowCreator) create(ctx context.Context, tx driver.Tx, beforeInsert func
 		return nil
 	}
 	beforeInsert()
-	return writeNow(ctx, tx, rowWrite(driver.Insert, c.query.Table, c.row))
+	return writeNow(ctx, tx, RowWrite(driver.Insert, c.query.Table, c.row))
 }
 
 // raceToInsert starts a second creator when the first has found no row, or when it has inserted its own.
@@ -116,9 +117,9 @@ func (s *driverSession) checkOneCreator(creators []*rowCreator) {
 	}
 	q := *winners[0].query
 	q.Lock = false
-	m := newTableModel(q.Table)
-	m.apply(rowWrite(driver.Insert, q.Table, winners[0].row))
-	s.compare(m, lookUpRows(&q, winners[0].row))
+	m := NewTableModel(q.Table)
+	m.Apply(RowWrite(driver.Insert, q.Table, winners[0].row))
+	s.compare(m, LookUpRows(&q, winners[0].row))
 }
 
 // writeAtOnce lets two transactions write one row without a lock. The second begins when the first has sent its write.
@@ -138,9 +139,9 @@ func (s *driverSession) writeAtOnce() {
 	s.suspect("Update reads the row and writes all of it back, which undoes another transaction's change of other columns")
 	want := []any{name, int64(2), int64(3), int64(0)}
 	overlap(rowUpdate(counterTable, []int{1}, want), rowUpdate(counterTable, []int{2}, want))
-	m := newTableModel(counterTable)
-	m.apply(rowWrite(driver.Insert, counterTable, want))
-	s.compare(m, lookUp(counterByName, name))
+	m := NewTableModel(counterTable)
+	m.Apply(RowWrite(driver.Insert, counterTable, want))
+	s.compare(m, LookUp(counterByName, name))
 }
 
 // A takeStep takes a counter for the rest of a transaction.
@@ -149,13 +150,13 @@ type takeStep func(ctx context.Context, tx driver.Tx, name string) error
 // provokeDeadlocks lets two transactions take two counters in opposite orders.
 func (s *driverSession) provokeDeadlocks() {
 	lock := func(ctx context.Context, tx driver.Tx, name string) error {
-		return tx.Read(ctx, lookUp(lockCounter, name))
+		return tx.Read(ctx, LookUp(lockCounter, name))
 	}
 	put := func(ctx context.Context, tx driver.Tx, name string) error {
 		return writeNow(ctx, tx, counterWrite(driver.Put, 1, name))
 	}
 	reserve := func(ctx context.Context, tx driver.Tx, name string) error {
-		return reserving(name)(ctx, tx, lookUp(counterByName, name))
+		return reserving(name)(ctx, tx, LookUp(counterByName, name))
 	}
 	for _, way := range []struct {
 		method string
@@ -168,7 +169,7 @@ func (s *driverSession) provokeDeadlocks() {
 		_ = s.deadlock(way.take, ignoreError) // a driver may also fail such a body
 	}
 	s.suspect("the driver looks for a deadlock only in the error that the body returns: remember it when the statement fails")
-	s.must(s.deadlock(lock, replaceError), "a transaction that has met a deadlock")
+	s.must(s.deadlock(lock, ReplaceError), "a transaction that has met a deadlock")
 }
 
 // A deadlockParty is one of two transactions in a deadlock. Each of its runs writes rows of its own, before and after it takes the counters.
@@ -186,7 +187,7 @@ func (p *deadlockParty) rowName(when string) string {
 func (s *driverSession) deadlock(take takeStep, react bodyReaction) error {
 	s.Helper()
 	a, b := s.newCounter(), s.newCounter()
-	body := func(p *deadlockParty, one, two string, between func()) txBody {
+	body := func(p *deadlockParty, one, two string, between func()) TxBody {
 		return func(ctx context.Context, tx driver.Tx) error {
 			p.runs++
 			steps := []func() error{
@@ -208,7 +209,7 @@ func (s *driverSession) deadlock(take takeStep, react bodyReaction) error {
 	errFirst := s.db.Transact(s.Context(), body(first, a, b, rival.interrupt))
 	errSecond := rival.wait()
 
-	all := lookUp(countersAfter, "")
+	all := LookUp(countersAfter, "")
 	s.must(s.db.Read(s.Context(), all), "Read")
 	for p, err := range map[*deadlockParty]error{first: errFirst, second: errSecond} {
 		var got, want []string

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A rivalCall is a call that a case starts at a chosen point in the body of a transaction. That gives the order of steps which a fault
@@ -65,7 +66,7 @@ func (s *driverSession) rival(call func(ctx context.Context) error) *rivalCall {
 }
 
 // rivalTx returns a rival that is a transaction.
-func (s *driverSession) rivalTx(db driver.Driver, body txBody) *rivalCall {
+func (s *driverSession) rivalTx(db driver.Driver, body TxBody) *rivalCall {
 	r := s.rival(nil)
 	noteRerun := sync.OnceFunc(func() { close(r.runsAgain) })
 	r.call = func(ctx context.Context) error {
@@ -87,7 +88,7 @@ func (r *rivalCall) start() bool {
 	r.isStarted = true
 	go func() {
 		defer close(r.done)
-		defer failOnPanic(r.s.T)
+		defer suite.FailOnPanic(r.s.T)
 		r.err = errReported // if it panics
 		began := time.Now()
 		r.err = r.call(r.s.Context())
@@ -136,7 +137,7 @@ func (r *rivalCall) wait() error {
 }
 
 // transactBeside commits a transaction whose body starts a rival. Both must succeed.
-func (s *driverSession) transactBeside(rival *rivalCall, body txBody) {
+func (s *driverSession) transactBeside(rival *rivalCall, body TxBody) {
 	s.Helper()
 	err := s.db.Transact(s.Context(), body)
 	errRival := rival.wait()

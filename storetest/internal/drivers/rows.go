@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"bytes"
@@ -11,13 +11,13 @@ import (
 
 // This file makes rows, reads and writes for any table.
 
-// keyAndIndexes returns nil, which stands for the primary key, and the indexes of a table.
-func keyAndIndexes(t *driver.Table) []*driver.Index {
+// KeyAndIndexes returns nil, which stands for the primary key, and the indexes of a table.
+func KeyAndIndexes(t *driver.Table) []*driver.Index {
 	return append([]*driver.Index{nil}, t.Indexes...)
 }
 
-// indexOrder returns the columns of an index, or of the primary key if x is nil.
-func indexOrder(t *driver.Table, x *driver.Index) []int {
+// IndexOrder returns the columns of an index, or of the primary key if x is nil.
+func IndexOrder(t *driver.Table, x *driver.Index) []int {
 	return (&driver.Query{Table: t, Index: x}).Order()
 }
 
@@ -40,7 +40,8 @@ func updatableColumns(t *driver.Table) (indexed, plain []int) {
 	return indexed, plain
 }
 
-func columnsIn(row []any, columns []int) []any {
+// ColumnsIn returns the values that a row has in these columns.
+func ColumnsIn(row []any, columns []int) []any {
 	picked := make([]any, len(columns))
 	for i, c := range columns {
 		picked[i] = row[c]
@@ -48,8 +49,8 @@ func columnsIn(row []any, columns []int) []any {
 	return picked
 }
 
-// isSameRow compares values of any type. It does not matter whether an empty []byte is nil.
-func isSameRow(a, b []any) bool { return slices.EqualFunc(a, b, isSameValue) }
+// IsSameRow compares values of any type. It does not matter whether an empty []byte is nil.
+func IsSameRow(a, b []any) bool { return slices.EqualFunc(a, b, isSameValue) }
 
 func isSameValue(a, b any) bool {
 	x, isBytes := a.([]byte)
@@ -68,8 +69,8 @@ func textAs(c driver.Column, text string) any {
 	return text
 }
 
-// textOf returns a value of a Text or Bytes column as a text.
-func textOf(v any) string {
+// TextOf returns a value of a Text or Bytes column as a text.
+func TextOf(v any) string {
 	if b, ok := v.([]byte); ok {
 		return string(b)
 	}
@@ -111,15 +112,15 @@ func serialRow(t *driver.Table, n int) []any {
 	return row
 }
 
-// rowWrite returns an Insert, a Put or a Delete of whole rows.
-func rowWrite(kind driver.Kind, t *driver.Table, rows ...[]any) driver.Write {
+// RowWrite returns an Insert, a Put or a Delete of whole rows.
+func RowWrite(kind driver.Kind, t *driver.Table, rows ...[]any) driver.Write {
 	return changeWrite(&driver.Change{Kind: kind, Table: t}, rows)
 }
 
 // rowUpdate returns the Update that sets some columns to what they are in whole rows. Without columns, it has no rows.
 func rowUpdate(t *driver.Table, set []int, rows ...[]any) driver.Write {
 	if len(set) == 0 {
-		return rowWrite(driver.Put, t)
+		return RowWrite(driver.Put, t)
 	}
 	return changeWrite(&driver.Change{Kind: driver.Update, Table: t, Set: set}, rows)
 }
@@ -128,29 +129,29 @@ func changeWrite(c *driver.Change, rows [][]any) driver.Write {
 	given := c.Given()
 	w := driver.Write{Change: c, Rows: driver.Rows{Width: len(given)}}
 	for _, row := range rows {
-		w.Values = append(w.Values, columnsIn(row, given)...)
+		w.Values = append(w.Values, ColumnsIn(row, given)...)
 	}
 	return w
 }
 
-// lookUp returns a read with the values of its look-ups, one after another.
-func lookUp(q *driver.Query, values ...any) *driver.Read {
+// LookUp returns a read with the values of its look-ups, one after another.
+func LookUp(q *driver.Query, values ...any) *driver.Read {
 	return &driver.Read{Query: q, LookUps: driver.Rows{Width: q.Equal + q.After, Values: values}}
 }
 
-// lookUpRows returns a read with a look-up for each of some whole rows.
-func lookUpRows(q *driver.Query, rows ...[]any) *driver.Read {
-	r := lookUp(q)
+// LookUpRows returns a read with a look-up for each of some whole rows.
+func LookUpRows(q *driver.Query, rows ...[]any) *driver.Read {
+	r := LookUp(q)
 	for _, row := range rows {
-		r.LookUps.Values = append(r.LookUps.Values, columnsIn(row, q.Order()[:q.Equal+q.After])...)
+		r.LookUps.Values = append(r.LookUps.Values, ColumnsIn(row, q.Order()[:q.Equal+q.After])...)
 	}
 	return r
 }
 
-// scanOf returns a read of all rows in an index, except for one that has the lowest value in each of its columns.
-func scanOf(t *driver.Table, x *driver.Index) *driver.Read {
-	order := indexOrder(t, x)
-	r := lookUp(&driver.Query{Table: t, Index: x, After: len(order)})
+// ScanOf returns a read of all rows in an index, except for one that has the lowest value in each of its columns.
+func ScanOf(t *driver.Table, x *driver.Index) *driver.Read {
+	order := IndexOrder(t, x)
+	r := LookUp(&driver.Query{Table: t, Index: x, After: len(order)})
 	for _, c := range order {
 		r.LookUps.Values = append(r.LookUps.Values, lowestValue(t.Columns[c]))
 	}

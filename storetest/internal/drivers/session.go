@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A driverSession is one case of [RunDriver] on its database.
@@ -14,7 +15,7 @@ import (
 // Its methods that have no error as a result end the case if they fail. The body of a transaction must not call those: it returns an
 // error instead, so that even a careless driver rolls back.
 type driverSession struct {
-	T
+	suite.T
 	open OpenDriver
 	db   *checkedDriver
 
@@ -23,11 +24,11 @@ type driverSession struct {
 	serial int            // the last number that newSerial has returned
 }
 
-// A txBody is the body of a driver's transaction.
-type txBody = func(ctx context.Context, tx driver.Tx) error
+// A TxBody is the body of a driver's transaction.
+type TxBody = func(ctx context.Context, tx driver.Tx) error
 
 // suspect names the likely cause of any failure from now on, also of a hang.
-func (s *driverSession) suspect(cause string) { s.T.(*guardedT).suspect(cause) }
+func (s *driverSession) suspect(cause string) { s.T.(*suite.GuardedT).Suspect(cause) }
 
 func (s *driverSession) openHandle() *checkedDriver {
 	s.Helper()
@@ -50,7 +51,7 @@ func (s *driverSession) must(err error, what string) {
 	}
 }
 
-func (s *driverSession) transact(db driver.Driver, body txBody) {
+func (s *driverSession) transact(db driver.Driver, body TxBody) {
 	s.Helper()
 	s.must(db.Transact(s.Context(), body), "Transact")
 }
@@ -62,34 +63,34 @@ func (s *driverSession) write(writes ...driver.Write) {
 }
 
 // store commits writes to one table, and applies them to its model.
-func (s *driverSession) store(m *tableModel, writes ...driver.Write) {
+func (s *driverSession) store(m *TableModel, writes ...driver.Write) {
 	s.Helper()
 	err := s.db.Transact(s.Context(), func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, writes...) })
 	s.must(err, "write to the table "+m.table.Name)
-	m.apply(writes...)
+	m.Apply(writes...)
 }
 
 // deleteAll commits a DeleteAll, and applies it to the model.
-func (s *driverSession) deleteAll(m *tableModel, key ...any) {
+func (s *driverSession) deleteAll(m *TableModel, key ...any) {
 	s.Helper()
-	before := m.clone()
+	before := m.Clone()
 	s.transact(s.db, func(ctx context.Context, tx driver.Tx) error {
-		*m = *before.clone()
+		*m = *before.Clone()
 		return m.checkDeleteAll(ctx, tx, key)
 	})
 }
 
 // compare checks that a read outside of a transaction finds what the model has.
-func (s *driverSession) compare(m *tableModel, r *driver.Read) {
+func (s *driverSession) compare(m *TableModel, r *driver.Read) {
 	s.Helper()
 	s.must(m.checkRead(s.Context(), s.db, r), "Read")
 }
 
 // compareTable checks the rows of a table along its key and each index.
-func (s *driverSession) compareTable(m *tableModel) {
+func (s *driverSession) compareTable(m *TableModel) {
 	s.Helper()
-	for _, x := range keyAndIndexes(m.table) {
-		s.compare(m, scanOf(m.table, x))
+	for _, x := range KeyAndIndexes(m.table) {
+		s.compare(m, ScanOf(m.table, x))
 	}
 }
 
@@ -100,16 +101,17 @@ func (s *driverSession) newSerial() int {
 }
 
 // emptyModels returns a model of each table. It deletes the one row that a new database can have: see [engine.Initialise].
-func (s *driverSession) emptyModels() (models []*tableModel) {
+func (s *driverSession) emptyModels() (models []*TableModel) {
 	s.Helper()
-	s.write(rowWrite(driver.Delete, engineTable("store"), []any{"id"}))
+	s.write(RowWrite(driver.Delete, EngineTable("store"), []any{"id"}))
 	for _, t := range engine.Tables() {
-		models = append(models, newTableModel(t))
+		models = append(models, NewTableModel(t))
 	}
 	return models
 }
 
-func engineTable(name string) *driver.Table {
+// EngineTable returns the engine's table of this name, which must exist.
+func EngineTable(name string) *driver.Table {
 	tables := engine.Tables()
 	return tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == name })]
 }

@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -15,7 +15,7 @@ var errRanAgain = errors.New("the body gives up in its second run")
 
 // firstRunOnly returns a body that gives up when it runs again. A driver may try again until its busy timeout, which is too long to
 // wait for in each step.
-func firstRunOnly(body txBody) txBody {
+func firstRunOnly(body TxBody) TxBody {
 	hasRun := false
 	return func(ctx context.Context, tx driver.Tx) error {
 		if hasRun {
@@ -43,31 +43,31 @@ func (s *driverSession) insertTwice() {
 	models := s.emptyModels()
 	var first []driver.Write
 	for _, m := range models {
-		w := rowWrite(driver.Insert, m.table, gridRow(m.table, 0, 0))
-		m.apply(w)
+		w := RowWrite(driver.Insert, m.table, gridRow(m.table, 0, 0))
+		m.Apply(w)
 		first = append(first, w)
 	}
 	s.write(first...)
 	for _, m := range models {
-		s.mustRefuse(m, "an Insert of a key that exists", rowWrite(driver.Insert, m.table, gridRow(m.table, 1, 1), gridRow(m.table, 0, 1)))
+		s.mustRefuse(m, "an Insert of a key that exists", RowWrite(driver.Insert, m.table, gridRow(m.table, 1, 1), gridRow(m.table, 0, 1)))
 	}
 	m := models[0]
 	t := m.table
-	s.mustRefuse(m, "an Insert of one key twice", rowWrite(driver.Insert, t, gridRow(t, 1, 1), gridRow(t, 1, 2)))
+	s.mustRefuse(m, "an Insert of one key twice", RowWrite(driver.Insert, t, gridRow(t, 1, 1), gridRow(t, 1, 2)))
 
 	s.suspect("the driver runs the body again without end: give up after a few attempts, since the row may have been there all along")
 	err := s.db.Transact(s.Context(), func(ctx context.Context, tx driver.Tx) error {
-		return tx.Write(ctx, rowWrite(driver.Put, t, gridRow(t, 1, 1)), rowWrite(driver.Insert, t, gridRow(t, 0, 1)))
+		return tx.Write(ctx, RowWrite(driver.Put, t, gridRow(t, 1, 1)), RowWrite(driver.Insert, t, gridRow(t, 0, 1)))
 	})
 	s.checkNothingWritten(err, "an Insert of a key that exists in each run of the body")
 	s.compareTable(m)
 }
 
 // mustRefuse checks that a transaction with these writes fails, and leaves the table as it is.
-func (s *driverSession) mustRefuse(m *tableModel, what string, writes ...driver.Write) {
+func (s *driverSession) mustRefuse(m *TableModel, what string, writes ...driver.Write) {
 	s.Helper()
 	err := s.db.Transact(s.Context(), firstRunOnly(func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, writes...) }))
-	change := m.checkRead(s.Context(), s.db, scanOf(m.table, nil))
+	change := m.checkRead(s.Context(), s.db, ScanOf(m.table, nil))
 	switch {
 	case err == nil && change == nil:
 		s.Fatalf("in the table %s, %s has written nothing, and Transact has returned nil", m.table.Name, what)
@@ -92,7 +92,7 @@ func (s *driverSession) breakUniqueIndexes() {
 	}
 }
 
-func (s *driverSession) breakUniqueIndex(m *tableModel, x *driver.Index) {
+func (s *driverSession) breakUniqueIndex(m *TableModel, x *driver.Index) {
 	t := m.table
 	newRow := func() []any { return serialRow(t, s.newSerial()) }
 	// twinOf returns a new row with the same values in the index.
@@ -120,20 +120,20 @@ func (s *driverSession) breakUniqueIndex(m *tableModel, x *driver.Index) {
 			}
 		}
 	}
-	s.store(m, rowWrite(driver.Insert, t, rows...))
+	s.store(m, RowWrite(driver.Insert, t, rows...))
 	s.compareTable(m)
 
 	s.suspect(fmt.Sprintf("the index %s is missing or not unique, or Insert ignores duplicates or is an upsert", x.Name))
-	s.mustRefuse(m, "an Insert of a unique value that another row has", rowWrite(driver.Insert, t, twinOf(first)))
+	s.mustRefuse(m, "an Insert of a unique value that another row has", RowWrite(driver.Insert, t, twinOf(first)))
 	added := newRow()
-	s.mustRefuse(m, "an Insert of two rows with one unique value", rowWrite(driver.Insert, t, added, twinOf(added)))
+	s.mustRefuse(m, "an Insert of two rows with one unique value", RowWrite(driver.Insert, t, added, twinOf(added)))
 
 	s.suspect(fmt.Sprintf("Put is an upsert that also matches the unique index %s, as ON DUPLICATE KEY UPDATE and REPLACE do: only the primary key may decide which row it changes", x.Name))
-	s.mustRefuse(m, "a Put of a new key with a unique value that another row has", rowWrite(driver.Put, t, twinOf(first)))
+	s.mustRefuse(m, "a Put of a new key with a unique value that another row has", RowWrite(driver.Put, t, twinOf(first)))
 	second := rows[len(x.Columns)] // it differs in the last column of the index, which is not in the key
 	moved := slices.Concat(second[:t.Key], twinOf(first)[t.Key:])
-	s.mustRefuse(m, "a Put that gives a row the unique value of another", rowWrite(driver.Put, t, moved))
-	s.mustRefuse(m, "a Put of several rows, one with a unique value that another row has", rowWrite(driver.Put, t, newRow(), twinOf(first)))
+	s.mustRefuse(m, "a Put that gives a row the unique value of another", RowWrite(driver.Put, t, moved))
+	s.mustRefuse(m, "a Put of several rows, one with a unique value that another row has", RowWrite(driver.Put, t, newRow(), twinOf(first)))
 
 	s.suspect(fmt.Sprintf("Update is an upsert, ignores errors, or does not check the unique index %s", x.Name))
 	indexed, _ := updatableColumns(t)
@@ -141,8 +141,8 @@ func (s *driverSession) breakUniqueIndex(m *tableModel, x *driver.Index) {
 
 	s.suspect(fmt.Sprintf("the unique index %s keeps the entry of a row that was changed or deleted", x.Name))
 	third := twinOf(second)
-	s.store(m, rowWrite(driver.Delete, t, first), rowWrite(driver.Put, t, moved), rowWrite(driver.Insert, t, third))
+	s.store(m, RowWrite(driver.Delete, t, first), RowWrite(driver.Put, t, moved), RowWrite(driver.Insert, t, third))
 	s.deleteAll(m, third[:t.Key]...)
-	s.store(m, rowWrite(driver.Insert, t, twinOf(third)))
+	s.store(m, RowWrite(driver.Insert, t, twinOf(third)))
 	s.compareTable(m)
 }

@@ -1,10 +1,11 @@
-package storetest
+package drivers
 
 import (
 	"math"
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 func (s *driverSession) storeIntegers() {
@@ -51,7 +52,7 @@ func (s *driverSession) storeLongestKeys() {
 			if !isShort(c) {
 				return nil
 			}
-			whole := textOf(longest(t, column, "b"))
+			whole := TextOf(longest(t, column, "b"))
 			return []any{
 				textAs(c, whole+"x"), longest(t, column, "c"), textAs(c, whole[:len(whole)-1]), textAs(c, whole),
 				textAs(c, strings.Repeat("😀", c.MaxBytes/len("😀"))), longest(t, column, "a"),
@@ -61,7 +62,7 @@ func (s *driverSession) storeLongestKeys() {
 			if !isShort(t.Columns[column]) {
 				return serialValue(t, column, n)
 			}
-			return longest(t, column, textOf(serialValue(t, column, n)))
+			return longest(t, column, TextOf(serialValue(t, column, n)))
 		},
 	})
 }
@@ -93,15 +94,15 @@ func (s *driverSession) storeLargeValues() {
 			rows = append(rows, row)
 		}
 		if rows != nil {
-			s.store(m, rowWrite(driver.Insert, t, rows...))
-			s.compare(m, scanOf(t, nil))
+			s.store(m, RowWrite(driver.Insert, t, rows...))
+			s.compare(m, ScanOf(t, nil))
 		}
 	}
 }
 
 // incompressible returns random printable ASCII, always the same.
 func incompressible(size int) string {
-	random := newRand(1, 0)
+	random := suite.NewRand(1, 0)
 	b := make([]byte, size)
 	var bits uint64
 	for i := range b {

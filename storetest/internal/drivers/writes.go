@@ -1,4 +1,4 @@
-package storetest
+package drivers
 
 import (
 	"context"
@@ -49,50 +49,50 @@ func hiddenRow(t *driver.Table, row []any) []any {
 // writeSteps are carried out one after another, on all tables.
 var writeSteps = []struct {
 	cause  string
-	writes func(m *tableModel, t *driver.Table) []driver.Write
+	writes func(m *TableModel, t *driver.Table) []driver.Write
 }{
 	{"a table, column or index of engine.Tables is missing, or Insert or Read is wrong; an index has no row that lacks a value in its columns, or that has one in Index.Without",
-		func(_ *tableModel, t *driver.Table) []driver.Write {
+		func(_ *TableModel, t *driver.Table) []driver.Write {
 			rows := [][]any{gridRow(t, 0, 0), invertedRow(t, gridRow(t, 1, 0)), hiddenRow(t, gridRow(t, 2, 0))}
 			for n := len(rows); n < gridSize(t); n++ {
 				rows = append(rows, gridRow(t, n, 0))
 			}
-			return []driver.Write{rowWrite(driver.Insert, t, rows...)}
+			return []driver.Write{RowWrite(driver.Insert, t, rows...)}
 		}},
 	{"Put must insert a new row, or else set every column, also to nil, and move the row in each index",
-		func(m *tableModel, t *driver.Table) []driver.Write {
-			unchanged := m.stored(gridRow(t, 3, 0))
-			return []driver.Write{rowWrite(driver.Put, t, invertedRow(t, gridRow(t, 0, 1)), gridRow(t, 1, 1), gridRow(t, gridSize(t), 1), unchanged)}
+		func(m *TableModel, t *driver.Table) []driver.Write {
+			unchanged := m.Stored(gridRow(t, 3, 0))
+			return []driver.Write{RowWrite(driver.Put, t, invertedRow(t, gridRow(t, 0, 1)), gridRow(t, 1, 1), gridRow(t, gridSize(t), 1), unchanged)}
 		}},
 	{"Update must set the columns of Change.Set in that order, also to nil, give each row its own values, and leave the other columns",
-		func(_ *tableModel, t *driver.Table) []driver.Write {
+		func(_ *TableModel, t *driver.Table) []driver.Write {
 			_, plain := updatableColumns(t)
 			return []driver.Write{rowUpdate(t, plain, gridRow(t, 0, 2), invertedRow(t, gridRow(t, 3, 2)))}
 		}},
 	{"an Update that changes nothing is no error, although MySQL counts no affected row for it, and each Change has its own Set",
-		func(m *tableModel, t *driver.Table) []driver.Write {
+		func(m *TableModel, t *driver.Table) []driver.Write {
 			_, plain := updatableColumns(t)
-			return []driver.Write{rowUpdate(t, plain[:min(1, len(plain))], m.stored(gridRow(t, 1, 0)))}
+			return []driver.Write{rowUpdate(t, plain[:min(1, len(plain))], m.Stored(gridRow(t, 1, 0)))}
 		}},
 	{"Update must move a row in an index, into it and out of it, also by the column Index.Without",
-		func(_ *tableModel, t *driver.Table) []driver.Write {
+		func(_ *TableModel, t *driver.Table) []driver.Write {
 			indexed, _ := updatableColumns(t)
 			return []driver.Write{rowUpdate(t, indexed, gridRow(t, 0, 3), invertedRow(t, gridRow(t, 1, 3)), gridRow(t, 2, 3), hiddenRow(t, gridRow(t, 3, 3)))}
 		}},
 	{"Delete must compare whole keys and not each column with a list, remove the index entries, and accept a row that does not exist",
-		func(_ *tableModel, t *driver.Table) []driver.Write {
-			return []driver.Write{rowWrite(driver.Delete, t, gridRow(t, 0, 0), gridRow(t, gridSize(t)-1, 0), gridRow(t, gridSize(t)+1, 0))}
+		func(_ *TableModel, t *driver.Table) []driver.Write {
+			return []driver.Write{RowWrite(driver.Delete, t, gridRow(t, 0, 0), gridRow(t, gridSize(t)-1, 0), gridRow(t, gridSize(t)+1, 0))}
 		}},
 	{"the writes of one call must be carried out in their order, and one without rows is left out",
-		func(_ *tableModel, t *driver.Table) []driver.Write {
+		func(_ *TableModel, t *driver.Table) []driver.Write {
 			_, plain := updatableColumns(t)
 			return []driver.Write{
-				rowWrite(driver.Insert, t),
-				rowWrite(driver.Delete, t, gridRow(t, 1, 0)),
-				rowWrite(driver.Insert, t, gridRow(t, 0, 4), gridRow(t, 1, 4)),
+				RowWrite(driver.Insert, t),
+				RowWrite(driver.Delete, t, gridRow(t, 1, 0)),
+				RowWrite(driver.Insert, t, gridRow(t, 0, 4), gridRow(t, 1, 4)),
 				rowUpdate(t, plain, gridRow(t, 1, 5)),
-				rowWrite(driver.Delete, t, gridRow(t, 0, 0)),
-				rowWrite(driver.Put, t, gridRow(t, 2, 5)),
+				RowWrite(driver.Delete, t, gridRow(t, 0, 0)),
+				RowWrite(driver.Put, t, gridRow(t, 2, 5)),
 			}
 		}},
 }
@@ -103,7 +103,7 @@ func (s *driverSession) writeEachTable() {
 	models := s.emptyModels()
 	for _, step := range writeSteps {
 		s.suspect(step.cause)
-		writes := map[*tableModel][]driver.Write{}
+		writes := map[*TableModel][]driver.Write{}
 		for _, m := range models {
 			writes[m] = step.writes(m, m.table)
 		}
@@ -116,7 +116,7 @@ func (s *driverSession) writeEachTable() {
 			return nil
 		})
 		for _, m := range models {
-			m.apply(writes[m]...)
+			m.Apply(writes[m]...)
 			if slices.ContainsFunc(writes[m], func(w driver.Write) bool { return w.Len() > 0 }) {
 				s.compareTable(m)
 			}
@@ -134,16 +134,16 @@ func (s *driverSession) deleteFromEachTable() {
 		for n := range gridSize(m.table) {
 			grid = append(grid, gridRow(m.table, n, 0))
 		}
-		rows = append(rows, rowWrite(driver.Insert, m.table, grid...))
+		rows = append(rows, RowWrite(driver.Insert, m.table, grid...))
 	}
 	s.write(rows...)
 	for i, m := range models {
-		m.apply(rows[i])
+		m.Apply(rows[i])
 		first := gridRow(m.table, 0, 0)
 		for length := m.table.Key; length > 0; length-- {
 			s.deleteAll(m, first[:length]...)
 		}
-		s.compare(m, scanOf(m.table, nil))
+		s.compare(m, ScanOf(m.table, nil))
 	}
 }
 
@@ -160,16 +160,16 @@ func (s *driverSession) keepLaterColumns() {
 		older.Columns = t.Columns[:last:last]
 		_, plain := updatableColumns(&older)
 		row := gridRow(t, 0, 0)
-		s.store(m, rowWrite(driver.Insert, t, row))
+		s.store(m, RowWrite(driver.Insert, t, row))
 
 		// The later release's column keeps its first value in each version.
 		put, updated := gridRow(t, 0, 1), gridRow(t, 0, 2)
 		put[last] = row[last]
-		s.write(rowWrite(driver.Put, &older, put))
-		m.apply(rowWrite(driver.Put, t, put))
-		s.compare(m, scanOf(t, nil))
+		s.write(RowWrite(driver.Put, &older, put))
+		m.Apply(RowWrite(driver.Put, t, put))
+		s.compare(m, ScanOf(t, nil))
 		s.store(m, rowUpdate(&older, plain, updated))
-		s.compare(m, scanOf(t, nil))
+		s.compare(m, ScanOf(t, nil))
 	}
 }
 
@@ -184,8 +184,8 @@ func (s *driverSession) storeManyRows() {
 	)
 	const cause = "one call can have thousands of rows or look-ups: divide them among statements if the database limits parameters or batches, and fetch every page of a result"
 	s.suspect(cause)
-	t := engineTable("occurrences")
-	m := newTableModel(t)
+	t := EngineTable("occurrences")
+	m := NewTableModel(t)
 	rows, updated := make([][]any, many), make([][]any, many)
 	for n := range rows {
 		rows[n] = serialRow(t, many-n)
@@ -194,24 +194,24 @@ func (s *driverSession) storeManyRows() {
 		copy(updated[n], rows[n][:t.Key])
 	}
 	_, plain := updatableColumns(t)
-	s.store(m, rowWrite(driver.Insert, t, rows...))
+	s.store(m, RowWrite(driver.Insert, t, rows...))
 	s.store(m, rowUpdate(t, plain[:2], updated[:manyRanges]...))
 
 	few := []int{number, plain[0]}
-	s.compare(m, lookUpRows(&driver.Query{Table: t, Equal: t.Key, Columns: few}, rows...))
-	s.compare(m, lookUpRows(&driver.Query{Table: t, Equal: 1, Columns: few}, rows[0]))
-	ranges := lookUpRows(&driver.Query{Table: t, Index: t.Indexes[0], Equal: 2, Columns: few}, rows[:manyRanges]...)
+	s.compare(m, LookUpRows(&driver.Query{Table: t, Equal: t.Key, Columns: few}, rows...))
+	s.compare(m, LookUpRows(&driver.Query{Table: t, Equal: 1, Columns: few}, rows[0]))
+	ranges := LookUpRows(&driver.Query{Table: t, Index: t.Indexes[0], Equal: 2, Columns: few}, rows[:manyRanges]...)
 	ranges.Limit = 1
 	s.compare(m, ranges)
 
 	s.suspect("a read with many look-ups is divided among statements, and Merged, Limit or MaxBytes holds only within each of them")
-	merged := lookUpRows(&driver.Query{Table: t, Index: t.Indexes[0], Equal: 2, Merged: true}, rows[:manyMerged]...)
+	merged := LookUpRows(&driver.Query{Table: t, Index: t.Indexes[0], Equal: 2, Merged: true}, rows[:manyMerged]...)
 	merged.Limit = manyMerged - 1
 	s.compare(m, merged)
-	s.compare(m, lookUpRows(&driver.Query{Table: t, Equal: t.Key, Columns: []int{trigger}, MaxBytes: 2 * many}, rows...))
+	s.compare(m, LookUpRows(&driver.Query{Table: t, Equal: t.Key, Columns: []int{trigger}, MaxBytes: 2 * many}, rows...))
 
 	s.suspect(cause)
-	s.store(m, rowWrite(driver.Delete, t, rows[:manyRanges]...))
+	s.store(m, RowWrite(driver.Delete, t, rows[:manyRanges]...))
 	s.deleteAll(m, int64(1))
 	s.compareTable(m)
 }

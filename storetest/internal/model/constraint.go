@@ -1,4 +1,4 @@
-package storetest
+package model
 
 import (
 	"bytes"
@@ -11,8 +11,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/countersign/countersign/eventlog"
 	"golang.org/x/text/cases"
+
+	"github.com/countersign/countersign/eventlog"
 )
 
 // rule evaluates a constraint for the model. It goes over the whole history each time.
@@ -109,8 +110,8 @@ var escape = regexp.MustCompile(`\\(?:u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89
 // halfSurrogate marks such a half in a parsed string.
 const halfSurrogate = "\ufdd0"
 
-// keepHalves replaces halves of surrogate pairs by texts that encoding/json keeps.
-func keepHalves(doc []byte) []byte {
+// KeepHalves replaces halves of surrogate pairs by texts that encoding/json keeps.
+func KeepHalves(doc []byte) []byte {
 	return escape.ReplaceAllFunc(doc, func(found []byte) []byte {
 		if half := escape.FindSubmatch(found)[1]; half != nil {
 			return append([]byte(halfSurrogate), bytes.ToLower(half)...)
@@ -121,7 +122,7 @@ func keepHalves(doc []byte) []byte {
 
 // parseJSON parses a valid document. Of several members with one name, the last counts.
 func parseJSON(doc []byte) any {
-	d := json.NewDecoder(bytes.NewReader(keepHalves(doc)))
+	d := json.NewDecoder(bytes.NewReader(KeepHalves(doc)))
 	d.UseNumber()
 	var v any
 	if err := d.Decode(&v); err != nil {

@@ -1,4 +1,4 @@
-package storetest
+package model
 
 import (
 	"cmp"
@@ -20,13 +20,13 @@ type definitions struct {
 }
 
 // revise replaces the definitions of an event store. What differs from before gets the next revision.
-func (m *model) revise(eventStore string, d definitions, constraints bool) answer {
-	before := m.stores[eventStore]
+func (m *Model) revise(eventStore string, d definitions, constraints bool) Answer {
+	before := m.Stores[eventStore]
 	next := before.Revision + 1
 	d.All = nil
 	for _, r := range d.Rules {
 		body, _ := json.Marshal(r.Constraint)
-		d.All = append(d.All, eventlog.Definition{Kind: eventlog.ConstraintDefinition, Name: r.Name, Body: canonicalConstraint(body)})
+		d.All = append(d.All, eventlog.Definition{Kind: eventlog.ConstraintDefinition, Name: r.Name, Body: CanonicalConstraint(body)})
 	}
 	for _, name := range d.Removed {
 		d.All = append(d.All, eventlog.Definition{Kind: eventlog.ConstraintDefinition, Name: name})
@@ -48,21 +48,21 @@ func (m *model) revise(eventStore string, d definitions, constraints bool) answe
 		d.All[i] = one
 	}
 	if !changed {
-		return answer{value: eventlog.Registered{Revision: before.Revision}}
+		return Answer{Value: eventlog.Registered{Revision: before.Revision}}
 	}
 	if d.Revision = next; constraints {
 		d.Constraints = next
 	}
-	m.stores[eventStore] = d
-	return answer{value: eventlog.Registered{Revision: next, Changed: true}}
+	m.Stores[eventStore] = d
+	return Answer{Value: eventlog.Registered{Revision: next, Changed: true}}
 }
 
 func compareDefinitions(a, b eventlog.Definition) int {
 	return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Generation, b.Generation))
 }
 
-func (m *model) registerTypes(r eventlog.RegisterEventTypes) answer {
-	d := m.stores[r.EventStore]
+func (m *Model) registerTypes(r eventlog.RegisterEventTypes) Answer {
+	d := m.Stores[r.EventStore]
 	d.Types = slices.Clone(d.Types)
 	for _, t := range r.Types {
 		t.Generation = max(t.Generation, 1)
@@ -70,7 +70,7 @@ func (m *model) registerTypes(r eventlog.RegisterEventTypes) answer {
 		if i < 0 {
 			d.Types = append(d.Types, t)
 		} else if !sameJSON(d.Types[i].Schema, t.Schema) {
-			return answer{err: &eventlog.SchemaChangedError{Type: t.ID, Generation: t.Generation}}
+			return Answer{Err: &eventlog.SchemaChangedError{Type: t.ID, Generation: t.Generation}}
 		}
 	}
 	return m.revise(r.EventStore, d, false)
@@ -80,8 +80,8 @@ func (d definitions) typeOf(id string, generation uint32) int {
 	return slices.IndexFunc(d.Types, func(t eventlog.EventType) bool { return t.ID == id && t.Generation == generation })
 }
 
-func (m *model) registerConstraints(r eventlog.RegisterConstraints) answer {
-	d := m.stores[r.EventStore]
+func (m *Model) registerConstraints(r eventlog.RegisterConstraints) Answer {
+	d := m.Stores[r.EventStore]
 	d.Rules, d.Removed = slices.Clone(d.Rules), slices.Clone(d.Removed)
 	without := func(name string) {
 		d.Rules = slices.DeleteFunc(d.Rules, func(o rule) bool { return o.Name == name })
@@ -102,10 +102,10 @@ func (m *model) registerConstraints(r eventlog.RegisterConstraints) answer {
 }
 
 // append checks a batch and appends it if nothing refuses it.
-func (m *model) append(r eventlog.AppendEvents) (eventlog.Appended, error) {
+func (m *Model) append(r eventlog.AppendEvents) (eventlog.Appended, error) {
 	q := r.Sequence.Named()
-	all := m.events[q]
-	if found, err := m.violations(q, r.Events); err != nil || len(found) > 0 {
+	all := m.Events[q]
+	if found, err := m.Violations(q, r.Events); err != nil || len(found) > 0 {
 		if err == nil {
 			err = &eventlog.ViolationsError{Violations: found}
 		}
@@ -131,17 +131,17 @@ func (m *model) append(r eventlog.AppendEvents) (eventlog.Appended, error) {
 	for _, e := range r.Events {
 		all = append(all, eventlog.Recorded{Number: uint64(len(all)), Event: m.stored(e)})
 	}
-	m.events[q] = all
+	m.Events[q] = all
 	return a, nil
 }
 
 // stored returns the event as the store must return it.
-func (m *model) stored(e eventlog.Event) eventlog.Event {
+func (m *Model) stored(e eventlog.Event) eventlog.Event {
 	e.Generation = max(e.Generation, 1)
 	if e.Occurred.IsZero() {
-		e.Occurred = m.now()
+		e.Occurred = m.Now()
 	}
-	e.Occurred = microseconds(e.Occurred)
+	e.Occurred = Microseconds(e.Occurred)
 	var tags []eventlog.Tag
 	for _, t := range e.Tags {
 		if !slices.Contains(tags, t) {
@@ -152,12 +152,12 @@ func (m *model) stored(e eventlog.Event) eventlog.Event {
 	return e
 }
 
-// violations checks all events: first the schemas of all, then the constraints of those that passed.
-func (m *model) violations(q eventlog.Sequence, events []eventlog.Event) ([]eventlog.Violation, error) {
-	d := m.stores[q.Namespace.EventStore]
+// Violations checks all events: first the schemas of all, then the constraints of those that passed.
+func (m *Model) Violations(q eventlog.Sequence, events []eventlog.Event) ([]eventlog.Violation, error) {
+	d := m.Stores[q.Namespace.EventStore]
 	held := make([][]heldValue, len(d.Rules))
 	for i, r := range d.Rules {
-		for _, e := range m.events[q] {
+		for _, e := range m.Events[q] {
 			held[i] = r.heldAfter(held[i], e.Event, e.Number, false)
 		}
 	}
@@ -243,8 +243,8 @@ func matches(f eventlog.Filter, e eventlog.Event) bool {
 
 // page returns the page that ReadEvents must return.
 // checkNumber returns the error for a caller whose numbers do not belong to the sequence. In the model,
-// each sequence with events has the incarnation 1: see [answered].
-func (m *model) checkNumber(q eventlog.Sequence, from, incarnation uint64) error {
+// each sequence with events has the incarnation 1: see [Answered].
+func (m *Model) checkNumber(q eventlog.Sequence, from, incarnation uint64) error {
 	t := m.tail(eventlog.ReadTail{Sequence: q})
 	if incarnation != 0 && incarnation != t.Incarnation {
 		return &eventlog.IncarnationError{Sequence: q.Named(), Expected: incarnation, Actual: t.Incarnation}
@@ -255,8 +255,8 @@ func (m *model) checkNumber(q eventlog.Sequence, from, incarnation uint64) error
 	return nil
 }
 
-func (m *model) page(r eventlog.ReadEvents) eventlog.Page {
-	all := m.events[r.Sequence.Named()]
+func (m *Model) page(r eventlog.ReadEvents) eventlog.Page {
+	all := m.Events[r.Sequence.Named()]
 	end := uint64(len(all))
 	if r.Before > 0 {
 		end = min(end, r.Before)
@@ -280,8 +280,8 @@ func (m *model) page(r eventlog.ReadEvents) eventlog.Page {
 	return page
 }
 
-func (m *model) tail(r eventlog.ReadTail) eventlog.Tail {
-	all := m.events[r.Sequence.Named()]
+func (m *Model) tail(r eventlog.ReadTail) eventlog.Tail {
+	all := m.Events[r.Sequence.Named()]
 	t := eventlog.Tail{Next: uint64(len(all)), Incarnation: uint64(min(len(all), 1))}
 	for _, e := range all {
 		if matches(r.Filter, e.Event) {

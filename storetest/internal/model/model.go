@@ -1,4 +1,4 @@
-package storetest
+package model
 
 import (
 	"cmp"
@@ -12,10 +12,12 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
-// A model holds what the store under test must hold, and computes the expected answer to each
+// A Model holds what the store under test must hold, and computes the expected answer to each
 // request. What an owner answers follows from the rules of package durable/rules. For events,
 // observers and receipts the model keeps plain lists of everything that was accepted, and computes
 // each answer from the whole lists.
@@ -23,49 +25,52 @@ import (
 // The maps also have the names that requests have used for something that does not exist, with an
 // empty value, so that a comparison finds what a refused request has left behind. Values are
 // replaced and never changed, so a shallow copy is a snapshot.
-type model struct {
-	clock     *testClock
-	owners    map[string]*durable.Image
-	stores    map[string]definitions
-	events    map[eventlog.Sequence][]eventlog.Recorded
-	receipts  map[receipt.Key]*receipt.Receipt
-	observers map[eventlog.ObserverKey]*observer
+type Model struct {
+	Clock     *suite.Clock
+	Owners    map[string]*durable.Image
+	Stores    map[string]definitions
+	Events    map[eventlog.Sequence][]eventlog.Recorded
+	Receipts  map[receipt.Key]*receipt.Receipt
+	Observers map[eventlog.ObserverKey]*observer
 	triggers  map[string][]trigger.Definition // by event store
 	queues    map[countersign.Scope]*queue
 	payloads  map[string][]byte // of occurrences, as they were recorded first
 }
 
-func newModel(clock *testClock) *model {
-	return &model{
-		clock: clock, owners: map[string]*durable.Image{}, stores: map[string]definitions{}, events: map[eventlog.Sequence][]eventlog.Recorded{},
-		receipts: map[receipt.Key]*receipt.Receipt{}, observers: map[eventlog.ObserverKey]*observer{},
+// New returns the model of an empty store.
+func New(clock *suite.Clock) *Model {
+	return &Model{
+		Clock: clock, Owners: map[string]*durable.Image{}, Stores: map[string]definitions{}, Events: map[eventlog.Sequence][]eventlog.Recorded{},
+		Receipts: map[receipt.Key]*receipt.Receipt{}, Observers: map[eventlog.ObserverKey]*observer{},
 		triggers: map[string][]trigger.Definition{}, queues: map[countersign.Scope]*queue{}, payloads: map[string][]byte{},
 	}
 }
 
-// clone returns a snapshot, to which requests can be sent without changing m.
-func (m *model) clone() *model {
-	return &model{m.clock, maps.Clone(m.owners), maps.Clone(m.stores), maps.Clone(m.events), maps.Clone(m.receipts), maps.Clone(m.observers), maps.Clone(m.triggers), maps.Clone(m.queues), maps.Clone(m.payloads)}
+// Clone returns a snapshot, to which requests can be sent without changing m.
+func (m *Model) Clone() *Model {
+	return &Model{m.Clock, maps.Clone(m.Owners), maps.Clone(m.Stores), maps.Clone(m.Events), maps.Clone(m.Receipts), maps.Clone(m.Observers), maps.Clone(m.triggers), maps.Clone(m.queues), maps.Clone(m.payloads)}
 }
 
-// text returns everything that exists as text, for comparison.
-func (m *model) text() string {
-	return text(m.owners) + "\n" + text(m.stores) + "\n" + text(m.events) + "\n" + text(m.receipts) + "\n" + text(m.observers) + "\n" + text(m.triggers) + "\n" + m.textOfQueues()
+// Text returns everything that exists as text, for comparison.
+func (m *Model) Text() string {
+	return deep.Text(m.Owners) + "\n" + deep.Text(m.Stores) + "\n" + deep.Text(m.Events) + "\n" + deep.Text(m.Receipts) + "\n" + deep.Text(m.Observers) + "\n" + deep.Text(m.triggers) + "\n" + m.textOfQueues()
 }
 
-func (m *model) now() time.Time { return microseconds(m.clock.Now()) }
+// Now returns the time that a store must record now.
+func (m *Model) Now() time.Time { return Microseconds(m.Clock.Now()) }
 
-func microseconds(t time.Time) time.Time { return t.UTC().Truncate(time.Microsecond) }
+// Microseconds returns a time as a store keeps it.
+func Microseconds(t time.Time) time.Time { return t.UTC().Truncate(time.Microsecond) }
 
-// ask returns the expected answer to a request and applies the request to the model.
-func (m *model) ask(req any) answer {
-	if t, ok := req.(transaction); ok {
+// Ask returns the expected answer to a request and applies the request to the model.
+func (m *Model) Ask(req any) Answer {
+	if t, ok := req.(Transaction); ok {
 		return m.askTogether(t)
 	}
 	if err := req.(interface{ Check() error }).Check(); err != nil {
 		return m.malformed(req, err)
 	}
-	m.name(req)
+	m.Name(req)
 	switch r := req.(type) {
 	case durable.CreateOwner, durable.Commit, durable.AdvanceFence, durable.RecordReceipt, durable.LoadOwner, durable.ReadHistory, durable.ReadPending:
 		return m.askOwner(req)
@@ -75,34 +80,34 @@ func (m *model) ask(req any) answer {
 		return m.registerTypes(r)
 	case eventlog.RegisterConstraints:
 		return m.registerConstraints(r)
-	case readDefinitions:
-		return answer{value: m.stores[r.EventStore].Definitions}
+	case ReadDefinitions:
+		return Answer{Value: m.Stores[r.EventStore].Definitions}
 	case eventlog.AppendEvents:
 		a, err := m.append(r)
 		if err != nil {
-			return answer{err: err}
+			return Answer{Err: err}
 		}
-		return answer{value: a}
+		return Answer{Value: a}
 	case eventlog.ReadEvents:
 		if err := m.checkNumber(r.Sequence, r.From, r.Incarnation); err != nil {
-			return answer{err: err}
+			return Answer{Err: err}
 		}
-		return answer{value: m.page(r)}
+		return Answer{Value: m.page(r)}
 	case eventlog.ReadTail:
-		return answer{value: m.tail(r)}
+		return Answer{Value: m.tail(r)}
 	case eventlog.AwaitEvents:
-		return answer{err: m.checkNumber(r.Sequence, r.From, r.Incarnation)}
+		return Answer{Err: m.checkNumber(r.Sequence, r.From, r.Incarnation)}
 	case receipt.AppendWithReceipt:
 		return m.appendWithReceipt(r)
 	case receipt.RecordEffect:
 		return m.recordEffect(r)
 	case receipt.Key:
-		if known := m.receipts[r]; known != nil {
-			return answer{value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
+		if known := m.Receipts[r]; known != nil {
+			return Answer{Value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
 		}
-		return answer{err: &receipt.UnknownReceiptError{Key: r}}
+		return Answer{Err: &receipt.UnknownReceiptError{Key: r}}
 	case receipt.ListReceipts:
-		return answer{value: m.listReceipts(r)}
+		return Answer{Value: m.listReceipts(r)}
 	case countersign.Namespace:
 		return m.drop(r)
 	}
@@ -110,16 +115,16 @@ func (m *model) ask(req any) answer {
 }
 
 // askTogether applies a transaction as a whole, or not at all.
-func (m *model) askTogether(t transaction) answer {
-	var a answer
-	after := m.clone()
+func (m *Model) askTogether(t Transaction) Answer {
+	var a Answer
+	after := m.Clone()
 	for _, req := range t.Requests {
-		a.inner = append(a.inner, after.ask(req))
+		a.Inner = append(a.Inner, after.Ask(req))
 	}
 	if t.RollBack {
-		a.err = errBody
+		a.Err = ErrBody
 		for _, req := range t.Requests {
-			m.name(req)
+			m.Name(req)
 		}
 		return a
 	}
@@ -129,7 +134,7 @@ func (m *model) askTogether(t transaction) answer {
 
 // malformed returns the answer to a malformed request: the existing receipt if the effect has one,
 // otherwise the error.
-func (m *model) malformed(req any, err error) answer {
+func (m *Model) malformed(req any, err error) Answer {
 	var key receipt.Key
 	switch r := req.(type) {
 	case receipt.AppendWithReceipt:
@@ -137,38 +142,38 @@ func (m *model) malformed(req any, err error) answer {
 	case receipt.RecordEffect:
 		key = r.Key
 	}
-	if known := m.receipts[key]; known != nil {
-		return answer{value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
+	if known := m.Receipts[key]; known != nil {
+		return Answer{Value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
 	}
-	return answer{err: err}
+	return Answer{Err: err}
 }
 
-// name adds the names in a request to the model, so that reads looks for them.
-func (m *model) name(req any) {
+// Name adds the names in a request to the model, so that reads looks for them.
+func (m *Model) Name(req any) {
 	switch r := req.(type) {
 	case durable.CreateOwner:
-		add(m.owners, r.Owner)
+		add(m.Owners, r.Owner)
 	case durable.Commit:
-		add(m.owners, r.Owner)
+		add(m.Owners, r.Owner)
 	case durable.AdvanceFence:
-		add(m.owners, r.Owner)
+		add(m.Owners, r.Owner)
 	case durable.RecordReceipt:
-		add(m.owners, r.Owner)
+		add(m.Owners, r.Owner)
 	case eventlog.RegisterEventTypes:
-		add(m.stores, r.EventStore)
+		add(m.Stores, r.EventStore)
 	case eventlog.RegisterConstraints:
-		add(m.stores, r.EventStore)
+		add(m.Stores, r.EventStore)
 	case eventlog.AppendEvents:
-		add(m.events, r.Sequence.Named())
+		add(m.Events, r.Sequence.Named())
 	case eventlog.ClaimObserver:
-		add(m.observers, r.Key.Named())
+		add(m.Observers, r.Key.Named())
 	case eventlog.SaveObserver:
-		add(m.observers, r.Key.Named())
+		add(m.Observers, r.Key.Named())
 	case receipt.AppendWithReceipt:
-		add(m.events, r.Sequence.Named())
-		add(m.receipts, r.Key())
+		add(m.Events, r.Sequence.Named())
+		add(m.Receipts, r.Key())
 	case receipt.RecordEffect:
-		add(m.receipts, r.Key)
+		add(m.Receipts, r.Key)
 	case trigger.RegisterTriggers:
 		add(m.triggers, r.EventStore)
 	case occurrence.RecordOccurrences:
@@ -186,19 +191,19 @@ func add[K comparable, V any](named map[K]V, key K) {
 }
 
 // reads returns requests that read everything under the names that the model knows.
-func (m *model) reads() []any {
+func (m *Model) reads() []any {
 	var all []any
-	for owner := range m.owners {
+	for owner := range m.Owners {
 		all = append(all, durable.LoadOwner{Owner: owner})
 	}
-	for name := range m.stores {
-		all = append(all, readDefinitions{name})
+	for name := range m.Stores {
+		all = append(all, ReadDefinitions{name})
 	}
-	for q := range m.events {
+	for q := range m.Events {
 		all = append(all, eventlog.ReadEvents{Sequence: q, Limit: eventlog.MaxPageLimit})
 	}
 	occurrences := map[countersign.Namespace][]string{}
-	for key := range m.receipts {
+	for key := range m.Receipts {
 		if !slices.Contains(occurrences[key.Namespace], key.Occurrence) {
 			occurrences[key.Namespace] = append(occurrences[key.Namespace], key.Occurrence)
 		}
@@ -210,7 +215,7 @@ func (m *model) reads() []any {
 			all = append(all, receipt.ListReceipts{Namespace: ns, Occurrences: some})
 		}
 	}
-	for key := range m.observers {
+	for key := range m.Observers {
 		all = append(all, key, eventlog.ReadPartitions{Key: key, Limit: eventlog.MaxPageLimit}, eventlog.ReadPartitions{Key: key, Skipped: true})
 	}
 	for name := range m.triggers {
@@ -231,7 +236,7 @@ func (m *model) reads() []any {
 func sortedByText(requests []any) []any {
 	byText := map[string][]any{}
 	for _, req := range requests {
-		key := describe(req)
+		key := Describe(req)
 		byText[key] = append(byText[key], req)
 	}
 	var sorted []any
@@ -241,13 +246,13 @@ func sortedByText(requests []any) []any {
 	return sorted
 }
 
-func (m *model) appendWithReceipt(r receipt.AppendWithReceipt) answer {
-	if known := m.receipts[r.Key()]; known != nil {
-		return answer{value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
+func (m *Model) appendWithReceipt(r receipt.AppendWithReceipt) Answer {
+	if known := m.Receipts[r.Key()]; known != nil {
+		return Answer{Value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
 	}
 	a, err := m.append(r.AppendEvents)
 	if err != nil {
-		return answer{err: err}
+		return Answer{Err: err}
 	}
 	one := receipt.Receipt{Key: r.Key(), Outcome: receipt.NoEvents, Epoch: r.Epoch, Response: r.Response}
 	if a.Count > 0 {
@@ -256,9 +261,9 @@ func (m *model) appendWithReceipt(r receipt.AppendWithReceipt) answer {
 	return m.keepReceipt(one)
 }
 
-func (m *model) recordEffect(r receipt.RecordEffect) answer {
-	if known := m.receipts[r.Key]; known != nil {
-		return answer{value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
+func (m *Model) recordEffect(r receipt.RecordEffect) Answer {
+	if known := m.Receipts[r.Key]; known != nil {
+		return Answer{Value: receipt.Result{Receipt: *known, AlreadyRecorded: true}}
 	}
 	one := receipt.Receipt{Key: r.Key, Outcome: receipt.NoEvents, Epoch: r.Epoch, Response: r.Response}
 	if len(r.Reasons) > 0 {
@@ -267,18 +272,18 @@ func (m *model) recordEffect(r receipt.RecordEffect) answer {
 	return m.keepReceipt(one)
 }
 
-func (m *model) keepReceipt(r receipt.Receipt) answer {
-	r.RecordedAt = m.now()
+func (m *Model) keepReceipt(r receipt.Receipt) Answer {
+	r.RecordedAt = m.Now()
 	if len(r.Response) == 0 {
 		r.Response = nil
 	}
-	m.receipts[r.Key] = &r
-	return answer{value: receipt.Result{Receipt: r}}
+	m.Receipts[r.Key] = &r
+	return Answer{Value: receipt.Result{Receipt: r}}
 }
 
-func (m *model) listReceipts(r receipt.ListReceipts) []receipt.Receipt {
+func (m *Model) listReceipts(r receipt.ListReceipts) []receipt.Receipt {
 	var found []receipt.Receipt
-	for key, one := range m.receipts {
+	for key, one := range m.Receipts {
 		if one != nil && key.Namespace == r.Namespace && slices.Contains(r.Occurrences, key.Occurrence) {
 			found = append(found, *one)
 		}
@@ -289,30 +294,30 @@ func (m *model) listReceipts(r receipt.ListReceipts) []receipt.Receipt {
 	return found
 }
 
-func (m *model) drop(ns countersign.Namespace) answer {
+func (m *Model) drop(ns countersign.Namespace) Answer {
 	var d eventlog.Dropped
-	for q, events := range m.events {
+	for q, events := range m.Events {
 		if q.Namespace == ns && len(events) > 0 {
 			d.Sequences++
 			d.Events += int64(len(events))
-			m.events[q] = nil
+			m.Events[q] = nil
 		}
 	}
-	for key, one := range m.receipts {
+	for key, one := range m.Receipts {
 		if key.Namespace == ns && one != nil {
 			d.Receipts++
-			m.receipts[key] = nil
+			m.Receipts[key] = nil
 		}
 	}
-	for key, one := range m.observers {
+	for key, one := range m.Observers {
 		if key.Sequence.Namespace == ns && one != nil {
 			d.Observers++
-			m.observers[key] = nil
+			m.Observers[key] = nil
 		}
 	}
 	if q := m.queues[ns.Scope()]; q != nil {
 		d.Occurrences = int64(len(q.items))
 		m.queues[ns.Scope()] = nil
 	}
-	return answer{value: d}
+	return Answer{Value: d}
 }

@@ -1,4 +1,4 @@
-package storetest
+package model
 
 import (
 	"cmp"
@@ -19,12 +19,12 @@ type observer struct {
 	Skipped    []eventlog.Partition
 }
 
-func (m *model) askObserver(req any) answer {
+func (m *Model) askObserver(req any) Answer {
 	if r, ok := req.(eventlog.ClaimObserver); ok {
 		return m.claim(r)
 	}
 	if r, ok := req.(eventlog.ReadPartitions); ok {
-		return answer{value: m.listPartitions(r)}
+		return Answer{Value: m.listPartitions(r)}
 	}
 	var key eventlog.ObserverKey
 	switch r := req.(type) {
@@ -37,29 +37,29 @@ func (m *model) askObserver(req any) answer {
 	case eventlog.ObserverKey:
 		key = r.Named()
 	}
-	known := m.observers[key]
+	known := m.Observers[key]
 	if known == nil {
-		return answer{err: &eventlog.UnknownObserverError{Observer: key}}
+		return Answer{Err: &eventlog.UnknownObserverError{Observer: key}}
 	}
 	o := &observer{known.State, maps.Clone(known.Partitions), known.Skipped}
 	var value any
 	var err error
 	switch r := req.(type) {
 	case eventlog.SaveObserver:
-		err = o.save(r, uint64(len(m.events[key.Sequence])), m.now())
+		err = o.save(r, uint64(len(m.Events[key.Sequence])), m.Now())
 	case eventlog.RetryPartition:
-		value, err = o.retry(r, m.now())
+		value, err = o.retry(r, m.Now())
 	case eventlog.ReplayObserver:
-		err = o.replay(r, m.now())
+		err = o.replay(r, m.Now())
 	}
 	if err != nil {
-		return answer{err: err}
+		return Answer{Err: err}
 	}
-	m.observers[key] = o
+	m.Observers[key] = o
 	if value == nil {
-		value = o.at(m.now())
+		value = o.at(m.Now())
 	}
-	return answer{value: value}
+	return Answer{Value: value}
 }
 
 // at returns the state that a call must return at this time.
@@ -71,24 +71,24 @@ func (o *observer) at(now time.Time) eventlog.ObserverState {
 
 // leaseEnd returns when a lease ends that is requested now.
 func leaseEnd(now time.Time, d time.Duration) time.Time {
-	return microseconds(now.Add(max(min(cmp.Or(d, time.Minute), 10*time.Minute), time.Microsecond)))
+	return Microseconds(now.Add(max(min(cmp.Or(d, time.Minute), 10*time.Minute), time.Microsecond)))
 }
 
-func (m *model) claim(r eventlog.ClaimObserver) answer {
-	now, key := m.now(), r.Key.Named()
+func (m *Model) claim(r eventlog.ClaimObserver) Answer {
+	now, key := m.Now(), r.Key.Named()
 	// The first fence is the current time. So an observer that is created again after a drop has
 	// another fence.
 	o := &observer{eventlog.ObserverState{Key: key, Next: r.StartAt, Fence: uint64(now.UnixMicro()) - 1}, map[string]eventlog.Partition{}, nil}
-	if known := m.observers[key]; known != nil {
+	if known := m.Observers[key]; known != nil {
 		if known.State.Holder != "" && known.State.Holder != r.Holder && now.Before(known.State.LeaseUntil) {
-			return answer{err: &eventlog.ObserverHeldError{Observer: key, Holder: known.State.Holder, Until: known.State.LeaseUntil}}
+			return Answer{Err: &eventlog.ObserverHeldError{Observer: key, Holder: known.State.Holder, Until: known.State.LeaseUntil}}
 		}
 		o = &observer{known.State, known.Partitions, known.Skipped}
 	}
 	o.State.Fence++
 	o.State.Holder, o.State.LeaseUntil = r.Holder, leaseEnd(now, r.Lease)
-	m.observers[key] = o
-	return answer{value: o.at(now)}
+	m.Observers[key] = o
+	return Answer{Value: o.at(now)}
 }
 
 func (o *observer) save(r eventlog.SaveObserver, tail uint64, now time.Time) error {
@@ -197,15 +197,15 @@ func (o *observer) replay(r eventlog.ReplayObserver, now time.Time) error {
 	return nil
 }
 
-func (m *model) listPartitions(r eventlog.ReadPartitions) []eventlog.Partition {
-	o := m.observers[r.Key.Named()]
+func (m *Model) listPartitions(r eventlog.ReadPartitions) []eventlog.Partition {
+	o := m.Observers[r.Key.Named()]
 	if o == nil {
 		return nil
 	}
 	var found []eventlog.Partition
 	for source, p := range o.Partitions {
 		isAsked := source == r.Source || r.Source == "" && source > r.After
-		if isAsked && !r.Skipped && (!r.Due || !p.Quarantined && !p.RetryAt.After(m.now())) {
+		if isAsked && !r.Skipped && (!r.Due || !p.Quarantined && !p.RetryAt.After(m.Now())) {
 			found = append(found, p)
 		}
 	}

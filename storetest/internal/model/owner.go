@@ -1,4 +1,4 @@
-package storetest
+package model
 
 import (
 	"cmp"
@@ -7,22 +7,23 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 // askOwner answers requests about owners by the rules of package durable/rules.
-func (m *model) askOwner(req any) answer {
+func (m *Model) askOwner(req any) Answer {
 	switch r := req.(type) {
 	case durable.CreateOwner:
-		plan, err := ownerrules.DecideCreate(m.slice(r.Owner), r)
+		plan, err := ownerrules.DecideCreate(m.Slice(r.Owner), r)
 		return m.writeOwner(r.Owner, plan, err, plan.Head)
 	case durable.AdvanceFence:
-		plan, err := ownerrules.DecideFence(m.slice(r.Owner), r)
+		plan, err := ownerrules.DecideFence(m.Slice(r.Owner), r)
 		return m.writeOwner(r.Owner, plan, err, plan.Head)
 	case durable.Commit:
-		plan, err := ownerrules.DecideCommit(m.slice(r.Owner), r)
+		plan, err := ownerrules.DecideCommit(m.Slice(r.Owner), r)
 		return m.writeOwner(r.Owner, plan, err, durable.Committed{Through: plan.Through, Duplicate: plan.Duplicate})
 	case durable.RecordReceipt:
-		plan, err := ownerrules.DecideReceipt(m.slice(r.Owner), r)
+		plan, err := ownerrules.DecideReceipt(m.Slice(r.Owner), r)
 		return m.writeOwner(r.Owner, plan, err, durable.ReceiptRecorded{RecordedAt: plan.Through, Fence: plan.Fence, Duplicate: plan.Duplicate})
 	case durable.LoadOwner:
 		return m.readOwner(r.Owner, func(img durable.Image) any {
@@ -38,24 +39,24 @@ func (m *model) askOwner(req any) answer {
 	return m.readOwner(r.Owner, func(img durable.Image) any { return pendingPage(img, r) })
 }
 
-func (m *model) readOwner(owner string, read func(durable.Image) any) answer {
-	img := m.owners[owner]
+func (m *Model) readOwner(owner string, read func(durable.Image) any) Answer {
+	img := m.Owners[owner]
 	if img == nil {
-		return answer{err: &durable.UnknownOwnerError{Owner: owner}}
+		return Answer{Err: &durable.UnknownOwnerError{Owner: owner}}
 	}
-	return answer{value: read(*img)}
+	return Answer{Value: read(*img)}
 }
 
 // writeOwner writes a plan and returns the answer.
-func (m *model) writeOwner(owner string, p ownerrules.Plan, err error, value any) answer {
+func (m *Model) writeOwner(owner string, p ownerrules.Plan, err error, value any) Answer {
 	if err != nil {
-		return answer{err: err}
+		return Answer{Err: err}
 	}
 	if !p.Writes {
-		return answer{value: value}
+		return Answer{Value: value}
 	}
 	after := durable.Image{}
-	if before := m.owners[owner]; before != nil {
+	if before := m.Owners[owner]; before != nil {
 		after = *before
 	}
 	after.Head = p.Head
@@ -73,12 +74,12 @@ func (m *model) writeOwner(owner string, p ownerrules.Plan, err error, value any
 	}
 	after.Outbox = slices.Concat(after.Outbox, p.Effects)
 	after.Receipts = slices.Concat(after.Receipts, p.Receipts)
-	m.owners[owner] = sorted(after)
-	return answer{value: value}
+	m.Owners[owner] = Sorted(after)
+	return Answer{Value: value}
 }
 
-// sorted sorts the records of an image and computes its pending effects.
-func sorted(img durable.Image) *durable.Image {
+// Sorted sorts the records of an image and computes its pending effects.
+func Sorted(img durable.Image) *durable.Image {
 	slices.SortFunc(img.Inbox, func(a, b durable.InboxRecord) int { return strings.Compare(a.ID, b.ID) })
 	slices.SortFunc(img.Outbox, func(a, b durable.Effect) int { return strings.Compare(a.ID, b.ID) })
 	slices.SortFunc(img.Receipts, func(a, b durable.Receipt) int { return strings.Compare(a.ID, b.ID) })
@@ -86,14 +87,14 @@ func sorted(img durable.Image) *durable.Image {
 	return &img
 }
 
-// slice returns everything that the rules may ask about an owner.
-func (m *model) slice(owner string) ownerrules.Slice {
-	img := m.owners[owner]
+// Slice returns everything that the rules may ask about an owner.
+func (m *Model) Slice(owner string) ownerrules.Slice {
+	img := m.Owners[owner]
 	if img == nil {
 		return ownerrules.Slice{}
 	}
 	s := ownerrules.Slice{
-		Now: m.now(), Head: &img.Head, Inbox: map[string]durable.InboxRecord{}, Effects: map[string]durable.Effect{},
+		Now: m.Now(), Head: &img.Head, Inbox: map[string]durable.InboxRecord{}, Effects: map[string]durable.Effect{},
 		Receipts: map[string]durable.Receipt{}, ReceiptOf: map[string]string{},
 	}
 	for _, r := range img.Inbox {
@@ -153,13 +154,13 @@ func pageOf[V any](all []V, limit int, behind func(V) bool) []V {
 	return all[first:][:min(cmp.Or(limit, durable.DefaultPageLimit), len(all)-first)]
 }
 
-// commit returns a commit that the owner accepts now. It has records of all kinds; the effect
+// Commit returns a commit that the owner accepts now. It has records of all kinds; the effect
 // "pending of" the inbox id stays pending.
-func (m *model) commit(owner, inbox string) durable.Commit {
-	img := m.owners[owner]
+func (m *Model) Commit(owner, inbox string) durable.Commit {
+	img := m.Owners[owner]
 	return durable.Commit{
 		Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence,
-		Inbox: durable.Inbox{ID: inbox, Fingerprint: []byte("sum of " + inbox)}, State: stateOf(img.Mode, "a of "+inbox, "b of "+inbox),
-		Effects: intents("effect of "+inbox, "pending of "+inbox), Receipts: []durable.TerminalReceipt{applied("receipt of "+inbox, "effect of "+inbox)},
+		Inbox: durable.Inbox{ID: inbox, Fingerprint: []byte("sum of " + inbox)}, State: sample.StateOf(img.Mode, "a of "+inbox, "b of "+inbox),
+		Effects: sample.Intents("effect of "+inbox, "pending of "+inbox), Receipts: []durable.TerminalReceipt{sample.Applied("receipt of "+inbox, "effect of "+inbox)},
 	}
 }

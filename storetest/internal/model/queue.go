@@ -1,4 +1,4 @@
-package storetest
+package model
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/deep"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -26,7 +27,7 @@ type queue struct {
 // A work is an occurrence, and what else the contract says about it.
 type work struct {
 	occurrence.Occurrence
-	last      string // the worker that has claimed it last
+	Last      string // the worker that has claimed it last
 	failed    bool   // the last thing that was said of its claim is that it has failed
 	postponed int
 	pruned    bool
@@ -36,7 +37,7 @@ type work struct {
 // freedAt is from when on the age of finished work counts.
 func (w *work) freedAt() time.Time { return cmp.Or(w.heldUntil, w.EndedAt) }
 
-func (m *model) registerTriggers(r trigger.RegisterTriggers) answer {
+func (m *Model) registerTriggers(r trigger.RegisterTriggers) Answer {
 	result := trigger.Registered{}
 	all := slices.Clone(m.triggers[r.EventStore])
 	for _, t := range r.Triggers {
@@ -46,7 +47,7 @@ func (m *model) registerTriggers(r trigger.RegisterTriggers) answer {
 				newest = i
 			}
 		}
-		d := trigger.Definition{Trigger: t, Revision: 1, RegisteredAt: m.now()}
+		d := trigger.Definition{Trigger: t, Revision: 1, RegisteredAt: m.Now()}
 		switch {
 		case newest >= 0 && r.KeepExisting:
 			result.Revisions = append(result.Revisions, all[newest].Revision)
@@ -67,10 +68,10 @@ func (m *model) registerTriggers(r trigger.RegisterTriggers) answer {
 		return cmp.Or(strings.Compare(a.ID, b.ID), cmp.Compare(a.Revision, b.Revision))
 	})
 	m.triggers[r.EventStore] = all
-	return answer{value: result}
+	return Answer{Value: result}
 }
 
-func (m *model) readTriggers(r trigger.ReadTriggers) answer {
+func (m *Model) readTriggers(r trigger.ReadTriggers) Answer {
 	found := []trigger.Definition{}
 	for i, d := range m.triggers[r.EventStore] {
 		isNewest := i+1 == len(m.triggers[r.EventStore]) || m.triggers[r.EventStore][i+1].ID != d.ID
@@ -78,11 +79,11 @@ func (m *model) readTriggers(r trigger.ReadTriggers) answer {
 			found = append(found, d)
 		}
 	}
-	return answer{value: found}
+	return Answer{Value: found}
 }
 
 // askQueue returns the expected answer to a request about the work queue.
-func (m *model) askQueue(req any) answer {
+func (m *Model) askQueue(req any) Answer {
 	switch r := req.(type) {
 	case trigger.RegisterTriggers:
 		return m.registerTriggers(r)
@@ -93,49 +94,49 @@ func (m *model) askQueue(req any) answer {
 		for i, one := range r.Records {
 			all[i] = m.record(r.Scope, one)
 		}
-		return recordedAnswer(all, nil)
+		return RecordedAnswer(all, nil)
 	case occurrence.ClaimOccurrences:
-		return answer{value: m.claimWork(r)}
+		return Answer{Value: m.claimWork(r)}
 	case occurrence.ConfigureTrigger:
 		return m.configure(r)
 	case occurrence.ExpireWorker:
 		n := 0
 		for _, q := range m.queuesOf(r.Scope) {
 			for i := range q.items {
-				if w := &q.items[i]; w.State == occurrence.InProgress && w.Worker == r.Worker && w.LeaseUntil.After(m.now()) {
-					w.LeaseUntil = m.now()
+				if w := &q.items[i]; w.State == occurrence.InProgress && w.Worker == r.Worker && w.LeaseUntil.After(m.Now()) {
+					w.LeaseUntil = m.Now()
 					n++
-				} else if w.last == r.Worker && w.heldUntil.After(m.now()) {
+				} else if w.Last == r.Worker && w.heldUntil.After(m.Now()) {
 					w.heldUntil = time.Time{}
 				}
 			}
 		}
-		return answer{value: n}
+		return Answer{Value: n}
 	case occurrence.PruneOccurrences:
-		return answer{value: m.prune(r)}
+		return Answer{Value: m.prune(r)}
 	case occurrence.ReadOccurrence:
-		if w := m.find(r.Scope, r.ID); w != nil {
+		if w := m.Find(r.Scope, r.ID); w != nil {
 			one := w.Occurrence
 			one.Receipts = m.receiptsOf(r.Scope, r.ID)
-			return answer{value: one}
+			return Answer{Value: one}
 		}
-		return answer{err: &occurrence.UnknownOccurrenceError{ID: r.ID}}
+		return Answer{Err: &occurrence.UnknownOccurrenceError{ID: r.ID}}
 	case occurrence.ListOccurrences:
-		return answer{value: occurrence.Page{Occurrences: m.list(r.Scope, r.Trigger, r.State)}}
+		return Answer{Value: occurrence.Page{Occurrences: m.List(r.Scope, r.Trigger, r.State)}}
 	case occurrence.ObserveOccurrences:
-		all := m.list(r.Scope, "", occurrence.Waiting, occurrence.InProgress)
+		all := m.List(r.Scope, "", occurrence.Waiting, occurrence.InProgress)
 		for i := range all {
 			all[i].Receipts = m.receiptsOf(r.Scope, all[i].ID)
 		}
-		return answer{value: occurrence.Snapshot{Now: m.now(), Occurrences: all}}
+		return Answer{Value: occurrence.Snapshot{Now: m.Now(), Occurrences: all}}
 	case countersign.Scope:
-		return answer{value: m.readQueue(r)}
+		return Answer{Value: m.readQueue(r)}
 	}
 	return m.settle(req)
 }
 
 // edit returns a queue that can be changed without changing snapshots of the model.
-func (m *model) edit(scope countersign.Scope) *queue {
+func (m *Model) edit(scope countersign.Scope) *queue {
 	q := &queue{settings: map[string]occurrence.Settings{}}
 	if old := m.queues[scope]; old != nil {
 		q.items = slices.Clone(old.items)
@@ -148,7 +149,7 @@ func (m *model) edit(scope countersign.Scope) *queue {
 }
 
 // queuesOf returns the queue of a scope, or all queues of an event store, to be changed.
-func (m *model) queuesOf(scope countersign.Scope) (all []*queue) {
+func (m *Model) queuesOf(scope countersign.Scope) (all []*queue) {
 	for name, q := range m.queues {
 		if q != nil && (name == scope || scope == countersign.Scope{EventStore: name.EventStore}) {
 			all = append(all, m.edit(name))
@@ -157,7 +158,8 @@ func (m *model) queuesOf(scope countersign.Scope) (all []*queue) {
 	return all
 }
 
-func (m *model) find(scope countersign.Scope, id string) *work {
+// Find returns a job, or nil.
+func (m *Model) Find(scope countersign.Scope, id string) *work {
 	if q := m.queues[scope]; q != nil {
 		for i := range q.items {
 			if q.items[i].ID == id {
@@ -168,7 +170,7 @@ func (m *model) find(scope countersign.Scope, id string) *work {
 	return nil
 }
 
-func (m *model) record(scope countersign.Scope, r occurrence.Record) occurrence.Recorded {
+func (m *Model) record(scope countersign.Scope, r occurrence.Record) occurrence.Recorded {
 	if err := r.Check(); err != nil {
 		return occurrence.Recorded{Err: err}
 	}
@@ -182,7 +184,7 @@ func (m *model) record(scope countersign.Scope, r occurrence.Record) occurrence.
 		return occurrence.Recorded{Err: &occurrence.UnknownTriggerError{EventStore: scope.EventStore, Trigger: r.Trigger}}
 	}
 	id, kind := occurrence.ID(scope, r.Trigger, r.IdempotencyID), cmp.Or(r.Kind, occurrence.Application)
-	if known := m.find(scope, id); known != nil {
+	if known := m.Find(scope, id); known != nil {
 		first := m.payloads[id]
 		if known.Kind != kind || !slices.Equal(jsonvalue.Identity(nil, first, false), jsonvalue.Identity(nil, r.Payload, false)) {
 			return occurrence.Recorded{Err: &occurrence.IDConflictError{Trigger: r.Trigger, IdempotencyID: r.IdempotencyID}}
@@ -210,10 +212,10 @@ func (m *model) record(scope countersign.Scope, r occurrence.Record) occurrence.
 	}
 	w := work{Occurrence: occurrence.Occurrence{
 		Scope: scope, ID: id, Trigger: r.Trigger, IdempotencyID: r.IdempotencyID, Kind: kind, Payload: r.Payload, Revision: newest.Revision, Priority: r.Priority, OrderKey: r.OrderKey,
-		RecordedAt: m.now(), State: occurrence.Waiting, DueAt: m.now(),
+		RecordedAt: m.Now(), State: occurrence.Waiting, DueAt: m.Now(),
 	}}
 	if !r.NotBefore.IsZero() {
-		w.NotBefore = microseconds(r.NotBefore)
+		w.NotBefore = Microseconds(r.NotBefore)
 		w.DueAt = w.NotBefore
 	}
 	q.items = append(q.items, w)
@@ -222,7 +224,7 @@ func (m *model) record(scope countersign.Scope, r occurrence.Record) occurrence.
 }
 
 // claimWork looks through everything that is due, by priority and in the order in which it was recorded.
-func (m *model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
+func (m *Model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 	type place struct {
 		queue *queue
 		i     int
@@ -230,7 +232,7 @@ func (m *model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 	var due []place
 	for _, q := range m.queuesOf(r.Scope) {
 		for i, w := range q.items {
-			isDue := w.State == occurrence.Waiting && !w.DueAt.After(m.now()) || w.State == occurrence.InProgress && !w.LeaseUntil.After(m.now())
+			isDue := w.State == occurrence.Waiting && !w.DueAt.After(m.Now()) || w.State == occurrence.InProgress && !w.LeaseUntil.After(m.Now())
 			if isDue && (len(r.Triggers) == 0 || slices.Contains(r.Triggers, w.Trigger)) && q.settings[w.Trigger].Paused.At.IsZero() {
 				due = append(due, place{q, i})
 			}
@@ -248,9 +250,9 @@ func (m *model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 				w.LastError = "lease ended"
 			}
 			w.failed = false
-			w.end(occurrence.Quarantined, m.now())
-		case p.queue.allows(w, p.i, settings, m.now()):
-			w.claim(r, m.now())
+			w.end(occurrence.Quarantined, m.Now())
+		case p.queue.allows(w, p.i, settings, m.Now()):
+			w.claim(r, m.Now())
 			claimed = append(claimed, occurrence.Claimed{
 				Scope: w.Scope, Lease: occurrence.Lease{ID: w.ID, Epoch: w.Epoch, Worker: r.Worker}, OrderKey: w.OrderKey, Trigger: w.Trigger, IdempotencyID: w.IdempotencyID, Kind: w.Kind, Payload: w.Payload,
 				Revision: w.Revision, Attempt: w.Attempt, RecordedAt: w.RecordedAt, NotBefore: w.NotBefore, LeaseUntil: w.LeaseUntil,
@@ -261,7 +263,7 @@ func (m *model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 }
 
 func (w *work) claim(r occurrence.ClaimOccurrences, now time.Time) {
-	w.State, w.Worker, w.last, w.failed, w.DueAt = occurrence.InProgress, r.Worker, r.Worker, false, time.Time{}
+	w.State, w.Worker, w.Last, w.failed, w.DueAt = occurrence.InProgress, r.Worker, r.Worker, false, time.Time{}
 	w.Attempt++
 	w.Epoch++
 	w.LeaseUntil = now.Add(min(cmp.Or(r.Lease, time.Minute), 10*time.Minute))
@@ -295,7 +297,7 @@ func (w *work) wait(due time.Time) {
 }
 
 // settle returns the answer to a request about one occurrence.
-func (m *model) settle(req any) answer {
+func (m *Model) settle(req any) Answer {
 	var scope countersign.Scope
 	var lease occurrence.Lease
 	switch r := req.(type) {
@@ -314,20 +316,20 @@ func (m *model) settle(req any) answer {
 	default:
 		panic(fmt.Sprintf("storetest: a request of type %T", req))
 	}
-	if m.find(scope, lease.ID) == nil {
-		return answer{err: &occurrence.UnknownOccurrenceError{ID: lease.ID}}
+	if m.Find(scope, lease.ID) == nil {
+		return Answer{Err: &occurrence.UnknownOccurrenceError{ID: lease.ID}}
 	}
 	q := m.edit(scope)
-	w := m.find(scope, lease.ID)
-	already, err := w.change(req, lease, q.settings[w.Trigger].AttemptLimit, m.now())
+	w := m.Find(scope, lease.ID)
+	already, err := w.change(req, lease, q.settings[w.Trigger].AttemptLimit, m.Now())
 	if err != nil {
-		return answer{err: err}
+		return Answer{Err: err}
 	}
-	return answer{value: occurrence.Settled{State: w.State, Already: already, LeaseUntil: w.LeaseUntil, DueAt: w.DueAt}}
+	return Answer{Value: occurrence.Settled{State: w.State, Already: already, LeaseUntil: w.LeaseUntil, DueAt: w.DueAt}}
 }
 
 func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time) (already bool, err error) {
-	isOwn := lease.Epoch == w.Epoch && (lease.Worker == "" || lease.Worker == w.last)
+	isOwn := lease.Epoch == w.Epoch && (lease.Worker == "" || lease.Worker == w.Last)
 	if r, ok := req.(occurrence.RetryQuarantined); ok {
 		if w.State != occurrence.Quarantined {
 			return false, &occurrence.NotQuarantinedError{ID: w.ID, State: w.State}
@@ -356,7 +358,7 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 		return true, nil
 	}
 	_, renews := req.(occurrence.RenewLease)
-	if !renews && lease.Epoch+1 == w.Epoch && (lease.Worker == "" || lease.Worker == w.last) {
+	if !renews && lease.Epoch+1 == w.Epoch && (lease.Worker == "" || lease.Worker == w.Last) {
 		w.heldUntil = time.Time{}
 	}
 	if !isOwn || w.State != occurrence.InProgress {
@@ -385,30 +387,30 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 	return false, nil
 }
 
-func (m *model) configure(r occurrence.ConfigureTrigger) answer {
+func (m *Model) configure(r occurrence.ConfigureTrigger) Answer {
 	if !slices.ContainsFunc(m.triggers[r.Scope.EventStore], func(d trigger.Definition) bool { return d.ID == r.Trigger }) {
-		return answer{err: &occurrence.UnknownTriggerError{EventStore: r.Scope.EventStore, Trigger: r.Trigger}}
+		return Answer{Err: &occurrence.UnknownTriggerError{EventStore: r.Scope.EventStore, Trigger: r.Trigger}}
 	}
 	q := m.edit(r.Scope)
 	s := q.settings[r.Trigger]
 	s.AttemptLimit, s.LiveLeases = cmp.Or(r.AttemptLimit, s.AttemptLimit, 10), cmp.Or(r.LiveLeases, s.LiveLeases, 1)
 	if r.Pause {
-		s.Paused = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: m.now()}
+		s.Paused = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: m.Now()}
 	} else if r.Resume {
 		s.Paused = occurrence.Act{}
 	}
 	q.settings[r.Trigger] = s
-	return answer{value: s}
+	return Answer{Value: s}
 }
 
-func (m *model) prune(r occurrence.PruneOccurrences) int {
+func (m *Model) prune(r occurrence.PruneOccurrences) int {
 	if m.queues[r.Scope] == nil {
 		return 0
 	}
 	var old []*work
 	q := m.edit(r.Scope)
 	for i := range q.items {
-		if w := &q.items[i]; w.State == r.State && !w.pruned && !w.freedAt().After(m.now().Add(-r.Age)) {
+		if w := &q.items[i]; w.State == r.State && !w.pruned && !w.freedAt().After(m.Now().Add(-r.Age)) {
 			old = append(old, w)
 		}
 	}
@@ -420,7 +422,8 @@ func (m *model) prune(r occurrence.PruneOccurrences) int {
 	return len(old)
 }
 
-func (m *model) list(scope countersign.Scope, of string, states ...occurrence.State) []occurrence.Occurrence {
+// List returns the jobs of a trigger that have one of the states. An empty trigger or first state stands for all.
+func (m *Model) List(scope countersign.Scope, of string, states ...occurrence.State) []occurrence.Occurrence {
 	all := []occurrence.Occurrence{}
 	if q := m.queues[scope]; q != nil {
 		for _, w := range q.items {
@@ -432,7 +435,7 @@ func (m *model) list(scope countersign.Scope, of string, states ...occurrence.St
 	return all
 }
 
-func (m *model) readQueue(scope countersign.Scope) []occurrence.TriggerStatus {
+func (m *Model) readQueue(scope countersign.Scope) []occurrence.TriggerStatus {
 	all := []occurrence.TriggerStatus{}
 	if q := m.queues[scope]; q != nil {
 		for name, s := range q.settings {
@@ -451,8 +454,8 @@ func (m *model) readQueue(scope countersign.Scope) []occurrence.TriggerStatus {
 	return all
 }
 
-func (m *model) receiptsOf(scope countersign.Scope, id string) (all []receipt.Receipt) {
-	for key, r := range m.receipts {
+func (m *Model) receiptsOf(scope countersign.Scope, id string) (all []receipt.Receipt) {
+	for key, r := range m.Receipts {
 		if r != nil && key.Occurrence == id && key.Namespace.EventStore == scope.EventStore && (scope.Application || scope.Namespace == key.Namespace.Name) {
 			all = append(all, *r)
 		}
@@ -464,13 +467,13 @@ func (m *model) receiptsOf(scope countersign.Scope, id string) (all []receipt.Re
 }
 
 // textOfQueues returns what the queues hold as text, for comparison.
-func (m *model) textOfQueues() string {
+func (m *Model) textOfQueues() string {
 	var b strings.Builder
-	for _, scope := range slices.SortedFunc(maps.Keys(m.queues), func(a, b countersign.Scope) int { return strings.Compare(text(a), text(b)) }) {
+	for _, scope := range slices.SortedFunc(maps.Keys(m.queues), func(a, b countersign.Scope) int { return strings.Compare(deep.Text(a), deep.Text(b)) }) {
 		if q := m.queues[scope]; q != nil {
-			b.WriteString(text(q.settings))
+			b.WriteString(deep.Text(q.settings))
 			for _, w := range q.items {
-				fmt.Fprintln(&b, text(w.Occurrence), w.last, w.failed, w.postponed, w.pruned, w.heldUntil.UnixMicro())
+				fmt.Fprintln(&b, deep.Text(w.Occurrence), w.Last, w.failed, w.postponed, w.pruned, w.heldUntil.UnixMicro())
 			}
 		}
 	}

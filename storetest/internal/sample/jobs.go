@@ -1,4 +1,4 @@
-package storetest
+package sample
 
 import (
 	"errors"
@@ -8,16 +8,19 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-var work1 = countersign.Application(shop.EventStore)
+// Queue is the scope of the cases' jobs.
+var Queue = countersign.Application(Shop.EventStore)
 
-func registerTriggers(all ...trigger.Trigger) trigger.RegisterTriggers {
-	return trigger.RegisterTriggers{EventStore: shop.EventStore, Triggers: all}
+// RegisterTriggers returns a request for the event store of [Shop].
+func RegisterTriggers(all ...trigger.Trigger) trigger.RegisterTriggers {
+	return trigger.RegisterTriggers{EventStore: Shop.EventStore, Triggers: all}
 }
 
-func anyPayload(id string) trigger.Trigger { return trigger.Trigger{ID: id, Schema: []byte(`true`)} }
+// AnyPayload returns a trigger that accepts any JSON.
+func AnyPayload(id string) trigger.Trigger { return trigger.Trigger{ID: id, Schema: []byte(`true`)} }
 
-// workOf returns a request that records work, one piece for each id.
-func workOf(scope countersign.Scope, trigger string, ids ...string) occurrence.RecordOccurrences {
+// WorkOf returns a request that records work, one piece for each id.
+func WorkOf(scope countersign.Scope, trigger string, ids ...string) occurrence.RecordOccurrences {
 	r := occurrence.RecordOccurrences{Scope: scope}
 	for _, id := range ids {
 		r.Records = append(r.Records, occurrence.Record{Trigger: trigger, IdempotencyID: id, Payload: []byte(`{"of": "` + id + `"}`)})
@@ -25,4 +28,5 @@ func workOf(scope countersign.Scope, trigger string, ids ...string) occurrence.R
 	return r
 }
 
-var errFlow = errors.New("the handler fails")
+// ErrHandler is the error of a handler or a step that fails.
+var ErrHandler = errors.New("the handler fails")

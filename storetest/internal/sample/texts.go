@@ -1,4 +1,4 @@
-package storetest
+package sample
 
 import (
 	"fmt"
@@ -9,20 +9,21 @@ import (
 	"github.com/countersign/countersign/durable"
 )
 
-// hostile are bytes that a store may change or lose if it parses payloads, or stores them as text or
+// Hostile are bytes that a store may change or lose if it parses payloads, or stores them as text or
 // documents. Neighbours may be equal for a parser.
-var hostile = []string{
-	"", "\x00", "\x00\x00", "a\x00b", "\xff", "\xff\xfe\x00\x01", "\xc3\x28", "\xed\xa0\x80", string(everyByte()), " ", "  padded  ", "\n", "\r\n", "\ufeff", "e\u0301", "\u00e9",
+var Hostile = []string{
+	"", "\x00", "\x00\x00", "a\x00b", "\xff", "\xff\xfe\x00\x01", "\xc3\x28", "\xed\xa0\x80", string(EveryByte()), " ", "  padded  ", "\n", "\r\n", "\ufeff", "e\u0301", "\u00e9",
 	"null", "''", `\x00`, `{"a":1}`, `{"a": 1}`, `{"a":1,"a":2}`, `{"b":1,"a":2}`, `{"a":2,"b":1}`, `1`, `1.0`, `1e0`, `-0`, `{"a.b":1,"$set":{"$x":1},"":2}`, `{"$where":"1"}`,
 	`{"n":9007199254740992}`, `{"n":9007199254740993}`, `0.1`, `0.1000000000000000055`, `1e400`, strings.Repeat("[", 150) + strings.Repeat("]", 150),
 }
 
-// joined are pairs of names that give the same key if a store joins them carelessly.
-var joined = [][2]string{
+// Joined are pairs of names that give the same key if a store joins them carelessly.
+var Joined = [][2]string{
 	{"a", "b/c"}, {"a/b", "c"}, {"a", "b:c"}, {"a:b", "c"}, {"a", "\x1fb"}, {"a\x1f", "b"}, {"a", "|b"}, {"a|", "b"}, {"ab", "c"}, {"a", "bc"}, {"a ", "b"}, {"a", " b"}, {`a\`, "b"}, {"a", `\b`}, {"A", "b/c"}, {"c", "a/b"},
 }
 
-func everyByte() []byte {
+// EveryByte returns all 256 bytes, in order.
+func EveryByte() []byte {
 	all := make([]byte, 256)
 	for i := range all {
 		all[i] = byte(i)
@@ -30,8 +31,8 @@ func everyByte() []byte {
 	return all
 }
 
-// numbered returns n ids with a prefix, in byte order.
-func numbered(prefix string, n int) []string {
+// Numbered returns n ids with a prefix, in byte order.
+func Numbered(prefix string, n int) []string {
 	ids := make([]string, n)
 	for i := range ids {
 		ids[i] = fmt.Sprintf("%s%06d", prefix, i)
@@ -39,20 +40,22 @@ func numbered(prefix string, n int) []string {
 	return ids
 }
 
-// longText returns size bytes that begin with the label. Trimming, folding the case and
+// LongText returns size bytes that begin with the label. Trimming, folding the case and
 // normalising all change them.
-func longText(label string, size int) string {
+func LongText(label string, size int) string {
 	head := label + " Zz e\u0301\u00e9 <'%_\\\"> "
-	return head + randomLetters(size-len(head)-1) + " "
+	return head + RandomLetters(size-len(head)-1) + " "
 }
 
-func longName(label string) string { return longText(label, countersign.MaxIdentityBytes) }
+// LongName returns a name of the greatest length.
+func LongName(label string) string { return LongText(label, countersign.MaxIdentityBytes) }
 
-func longOwner(label string) string { return longText(label, durable.MaxOwnerBytes) }
+// LongOwner returns an owner's id of the greatest length.
+func LongOwner(label string) string { return LongText(label, durable.MaxOwnerBytes) }
 
-// randomLetters returns n random letters and digits, which are hard to compress. The same n always
+// RandomLetters returns n random letters and digits, which are hard to compress. The same n always
 // gives the same letters.
-func randomLetters(n int) string {
+func RandomLetters(n int) string {
 	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 	r := rand.New(rand.NewPCG(uint64(n), 1))
 	b := make([]byte, n)
@@ -62,9 +65,9 @@ func randomLetters(n int) string {
 	return string(b)
 }
 
-// randomRunes returns random runes of three and four bytes, n bytes in total. Letters fill up the
+// RandomRunes returns random runes of three and four bytes, n bytes in total. Letters fill up the
 // last bytes.
-func randomRunes(n int) string {
+func RandomRunes(n int) string {
 	r := rand.New(rand.NewPCG(uint64(n), 2))
 	var b strings.Builder
 	for n-b.Len() >= 4 {

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/drivers"
 )
 
 type (
@@ -18,7 +19,7 @@ type (
 // A brokenDriver is the driver of package memory with a fault. Each function that is set replaces what the driver does.
 type brokenDriver struct {
 	driver.Driver
-	transact func(ctx context.Context, db driver.Driver, body txBody) error
+	transact func(ctx context.Context, db driver.Driver, body drivers.TxBody) error
 	reads    readHook
 	writes   writeHook
 	deletes  func(ctx context.Context, tx driver.Tx, t *driver.Table, key []any) (int, error)
@@ -31,7 +32,7 @@ type brokenDriver struct {
 }
 
 // fresh returns a new database.
-func (b brokenDriver) fresh() OpenDriver {
+func (b brokenDriver) fresh() drivers.OpenDriver {
 	medium := memory.NewMedium()
 	return func(context.Context) (driver.Driver, error) {
 		broken := b
@@ -66,7 +67,7 @@ func (b *brokenDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	return b.Driver.Read(ctx, reads...)
 }
 
-func (b *brokenDriver) Transact(ctx context.Context, body txBody) error {
+func (b *brokenDriver) Transact(ctx context.Context, body drivers.TxBody) error {
 	broken := func(ctx context.Context, tx driver.Tx) error {
 		t := &brokenTx{tx, b}
 		if b.guesses == nil {
@@ -156,7 +157,7 @@ func eachRowOf(kind driver.Kind, write func(ctx context.Context, tx driver.Tx, t
 }
 
 // storing changes each value of a type that is written to a column. where is "table.column", or "" for all.
-func storing[V any](where string, change func(V) any) func() OpenDriver {
+func storing[V any](where string, change func(V) any) func() drivers.OpenDriver {
 	return brokenDriver{writes: eachWrite(func(w *driver.Write) {
 		given := w.Given()
 		for i, v := range w.Values {
@@ -168,7 +169,7 @@ func storing[V any](where string, change func(V) any) func() OpenDriver {
 }
 
 // reading changes a copy of each read before it is carried out, and then what it has found. Either function can be nil.
-func reading(before, after func(r *driver.Read)) func() OpenDriver {
+func reading(before, after func(r *driver.Read)) func() drivers.OpenDriver {
 	return brokenDriver{reads: func(ctx context.Context, db driver.Reader, reads []*driver.Read) error {
 		for _, read := range reads {
 			another := *read
@@ -190,7 +191,7 @@ func reading(before, after func(r *driver.Read)) func() OpenDriver {
 }
 
 // finding changes each value that is found.
-func finding(change func(v any) any) func() OpenDriver {
+func finding(change func(v any) any) func() drivers.OpenDriver {
 	return reading(nil, func(r *driver.Read) {
 		for i, v := range r.Found.Values {
 			r.Found.Values[i] = change(v)
@@ -199,7 +200,7 @@ func finding(change func(v any) any) func() OpenDriver {
 }
 
 // asking changes each text of the look-ups. It also gets the column.
-func asking(change func(c driver.Column, text string) string) func() OpenDriver {
+func asking(change func(c driver.Column, text string) string) func() drivers.OpenDriver {
 	return reading(func(r *driver.Read) {
 		for i, v := range r.LookUps.Values {
 			if text, ok := v.(string); ok {
@@ -210,13 +211,13 @@ func asking(change func(c driver.Column, text string) string) func() OpenDriver 
 }
 
 // sorting sorts the rows of each scan by a text that it makes of each of their texts.
-func sorting(sortKey func(string) string) func() OpenDriver {
+func sorting(sortKey func(string) string) func() drivers.OpenDriver {
 	return reading(nil, func(r *driver.Read) {
 		if r.Equal > 0 || r.Columns != nil {
 			return
 		}
 		place := func(row []any) []any {
-			values := columnsIn(row, r.Order())
+			values := drivers.ColumnsIn(row, r.Order())
 			for i, v := range values {
 				if text, ok := v.(string); ok {
 					values[i] = sortKey(text)
@@ -233,11 +234,11 @@ func sorting(sortKey func(string) string) func() OpenDriver {
 
 // conflictOf returns the row that has the key of this one, or else its values in a unique index, or nil.
 func conflictOf(ctx context.Context, tx driver.Tx, t *driver.Table, row []any) []any {
-	for _, x := range keyAndIndexes(t) {
+	for _, x := range drivers.KeyAndIndexes(t) {
 		if x != nil && !x.Unique {
 			continue
 		}
-		r := lookUpRows(&driver.Query{Table: t, Index: x, Equal: len(indexOrder(t, x))}, row)
+		r := drivers.LookUpRows(&driver.Query{Table: t, Index: x, Equal: len(drivers.IndexOrder(t, x))}, row)
 		if tx.Read(ctx, r) == nil && r.Found.Len() > 0 {
 			return r.Found.Row(0)
 		}

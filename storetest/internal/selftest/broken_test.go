@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -21,6 +21,10 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -34,11 +38,11 @@ type fault struct {
 	closes     func(b *broken) error
 	opened     func(d *data) // each time that a handle is opened
 	killed     func(d *data)
-	immune     bool             // killing its server does nothing
-	medium     *memory.Medium   // of all databases
-	wire       wireFault        // of a server that is reached over the network; see remote_test.go
-	driver     *driverFault     // below the engine, in place of all others; see concurrent_driver_test.go
-	rows       func(h *Harness) // changes the hooks for the user's rows; see mutants_rows_test.go
+	immune     bool                   // killing its server does nothing
+	medium     *memory.Medium         // of all databases
+	wire       wireFault              // of a server that is reached over the network; see remote_test.go
+	driver     *driverFault           // below the engine, in place of all others; see concurrent_driver_test.go
+	rows       func(h *suite.Harness) // changes the hooks for the user's rows; see mutants_rows_test.go
 }
 
 type next func(ctx context.Context, req any) (any, error)
@@ -66,16 +70,16 @@ func (d *data) put(key, v any) {
 }
 
 // goodHarness uses package memory.
-func goodHarness() Harness { return fault{}.harness() }
+func goodHarness() suite.Harness { return fault{}.harness() }
 
-func (f fault) harness() Harness {
-	return f.withRows(Harness{
-		New: func(t T) Opener {
+func (f fault) harness() suite.Harness {
+	return f.withRows(suite.Harness{
+		New: func(t suite.T) suite.Opener {
 			d := &data{ended: t.Context(), medium: f.medium, kept: map[any]any{}}
 			if d.medium == nil {
 				d.medium = memory.NewMedium()
 			}
-			return func(ctx context.Context, o OpenOptions) (Backend, error) {
+			return func(ctx context.Context, o suite.OpenOptions) (suite.Backend, error) {
 				if f.opened != nil {
 					f.opened(d)
 				}
@@ -97,9 +101,11 @@ func (f fault) harness() Harness {
 		},
 		Wire:   true,
 		Faults: true,
-		Plant:  func(_ context.Context, b Backend, img durable.Image) error { return b.(*broken).data.medium.Plant(img) },
+		Plant: func(_ context.Context, b suite.Backend, img durable.Image) error {
+			return b.(*broken).data.medium.Plant(img)
+		},
 		// A server that keeps what it acknowledged: there is nothing to lose but connections.
-		Kill: func(_ context.Context, b Backend) error {
+		Kill: func(_ context.Context, b suite.Backend) error {
 			d := b.(*broken).data
 			if f.killed != nil {
 				f.killed(d)
@@ -167,7 +173,7 @@ func (b *broken) RegisterConstraints(ctx context.Context, r eventlog.RegisterCon
 	return through(ctx, b, r, b.Backend.RegisterConstraints)
 }
 func (b *broken) ReadDefinitions(ctx context.Context, name string) (eventlog.Definitions, error) {
-	return through(ctx, b, readDefinitions{name}, func(ctx context.Context, r readDefinitions) (eventlog.Definitions, error) {
+	return through(ctx, b, model.ReadDefinitions{EventStore: name}, func(ctx context.Context, r model.ReadDefinitions) (eventlog.Definitions, error) {
 		return b.Backend.ReadDefinitions(ctx, r.EventStore)
 	})
 }
@@ -432,8 +438,8 @@ func dry(ctx context.Context, b *broken, req any) (err error) {
 		return nil
 	}
 	_ = b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-		err = ask(ctx, handleOf(tx), req).err
-		return errBody
+		err = session.Ask(ctx, session.HandleOf(tx), req).Err
+		return model.ErrBody
 	})
 	return err
 }
@@ -450,7 +456,7 @@ func pause() {
 // sends returns a fault that changes requests of one type before they are carried out.
 func sends[R any](change func(b *broken, req *R)) fault {
 	return instead(func(_ context.Context, b *broken, req R, next func(R) (any, error)) (any, error) {
-		req = clone(req)
+		req = deep.Clone(req)
 		change(b, &req)
 		return next(req)
 	})

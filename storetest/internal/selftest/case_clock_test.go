@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A coarseClock is the system's clock, cut to a unit.
@@ -28,16 +30,16 @@ func TestOwnTimeMustBeAsFineAsTheSystemClock(t *testing.T) {
 		{time.Millisecond, time.Millisecond, ""},
 		{time.Millisecond, time.Second, "multiples of 1s"},
 	} {
-		for _, adapter := range []Backend{onlyEvents, onlyReceipts, onlyJobs} {
+		for _, adapter := range []suite.Backend{onlyEvents, onlyReceipts, onlyJobs} {
 			synctest.Test(t, func(t *testing.T) {
 				h := narrowTo(fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
 					time.Sleep(tt.system)
 					return next(ctx, req)
 				}}, adapter)
-				coarse := Harness{New: func(t T) Opener {
+				coarse := suite.Harness{New: func(t suite.T) suite.Opener {
 					open := h.New(t)
-					return func(ctx context.Context, _ OpenOptions) (Backend, error) {
-						return open(ctx, OpenOptions{Clock: coarseClock(tt.store)})
+					return func(ctx context.Context, _ suite.OpenOptions) (suite.Backend, error) {
+						return open(ctx, suite.OpenOptions{Clock: coarseClock(tt.store)})
 					}
 				}}
 				v := caseNamed(t, "events/have_the_time_of_the_store").Try(t.Context(), coarse)

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -8,13 +8,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/countersign/countersign/internal/testing/harness/lengths"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 const inLongestNames = "values/longest_names_are_kept"
@@ -29,10 +32,10 @@ func (s *meteredStore) Atomically(ctx context.Context, body func(context.Context
 	return engine.InTx(ctx, s.Store, func(ctx context.Context, tx engine.Tx) error { return body(ctx, &tx) })
 }
 
-func meteredHarness(m *lengths.Meter, maxDeletes int) Harness {
-	return Harness{New: func(T) Opener {
+func meteredHarness(m *lengths.Meter, maxDeletes int) suite.Harness {
+	return suite.Harness{New: func(suite.T) suite.Opener {
 		medium := memory.NewMedium()
-		return func(_ context.Context, o OpenOptions) (Backend, error) {
+		return func(_ context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			s := memory.OpenWith(medium, &memory.Options{Clock: o.Clock})
 			options := engine.Options{BusyTimeout: time.Minute, MaxDeletes: maxDeletes, Telemetry: o.Telemetry, Keys: o.Keys}
 			return &meteredStore{engine.New(m.Wrap(engine.DriverOf(s.Store)), options), s}, nil
@@ -61,7 +64,7 @@ func TestEngineKeepsToItsLengthsInTheSuite(t *testing.T) {
 		assert.Empty(t, caseNamed(t, "results/"+name).Try(t.Context(), h).Failures, name)
 	}
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		RunGroups(t, h, "values", "results", "queues", "relays", "projections", "evidence", "steps", "retention", "operations")
+		catalogue.RunGroups(t, h, "values", "results", "queues", "relays", "projections", "evidence", "steps", "retention", "operations")
 	}
 	require.NoError(t, m.Err())
 }

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -10,9 +10,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/countersign/countersign/durable"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 func setFlag(t *testing.T, name, value string) {
@@ -29,7 +33,7 @@ func TestLoggedSeedRepeatsAllHistoriesOnASlowStore(t *testing.T) {
 			run := func(delay time.Duration) (requests []string, log string) {
 				h := fault{call: func(ctx context.Context, _ *broken, req any, next next) (any, error) {
 					time.Sleep(delay)
-					requests = append(requests, describe(req))
+					requests = append(requests, model.Describe(req))
 					return next(ctx, req)
 				}}.harness()
 				h.Rounds = 7
@@ -51,7 +55,7 @@ func TestFailingHistoryIsShortened(t *testing.T) {
 	setFlag(t, "rapid.seed", "1")
 	h := shows(func(head *durable.Head) { head.Fence++ }).harness()
 	owners := caseNamed(t, inOwners)
-	v := verdictOf(t, func(t T) { owners.Run(struct{ T }{t}, h) })
+	v := verdictOf(t, func(t suite.T) { owners.Run(struct{ suite.T }{t}, h) })
 	assert.Contains(t, strings.Join(v.Log, "\n"), "a history of 1 steps that fails:\nstep 1: durable.CreateOwner")
 }
 
@@ -60,9 +64,9 @@ func TestCasesOverlapOnlyIfTheHarnessAllowsIt(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var running atomic.Int64
 			var overlapped atomic.Bool
-			cases := Cases()
+			cases := catalogue.Cases()
 			for i, c := range cases {
-				cases[i].Run = func(t T, _ Harness) {
+				cases[i].Run = func(t suite.T, _ suite.Harness) {
 					running.Add(1)
 					defer running.Add(-1)
 					time.Sleep(time.Second)
@@ -75,7 +79,7 @@ func TestCasesOverlapOnlyIfTheHarnessAllowsIt(t *testing.T) {
 			}
 			h := goodHarness()
 			h.Parallel = parallel
-			assert.Empty(t, verdictOf(t, func(t T) { runAll(t, h, cases) }).Failures)
+			assert.Empty(t, verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, cases) }).Failures)
 			assert.Equal(t, parallel, overlapped.Load())
 		})
 	}

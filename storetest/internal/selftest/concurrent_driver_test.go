@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -13,6 +13,9 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A driverFault is a fault below the engine. The requests of flows have no public methods, so no other fault reaches them. Its zero
@@ -93,9 +96,9 @@ func (t *concurrentTx) look(ctx context.Context, f func(tx driver.Tx) error) (er
 		if err = t.replay(ctx, tx); err == nil {
 			err = f(tx)
 		}
-		return errBody
+		return model.ErrBody
 	})
-	if !errors.Is(rollback, errBody) {
+	if !errors.Is(rollback, model.ErrBody) {
 		return rollback
 	}
 	return err
@@ -163,7 +166,7 @@ type concurrentStore struct {
 	db *concurrentDriver
 }
 
-func (f driverFault) open(s *memory.Store, lock *sync.Mutex) Backend {
+func (f driverFault) open(s *memory.Store, lock *sync.Mutex) suite.Backend {
 	db := &concurrentDriver{Driver: engine.DriverOf(s.Store), driverFault: f, lock: lock}
 	return &concurrentStore{Store: engine.New(db, engine.Options{BusyTimeout: time.Minute}), Closer: s, db: db}
 }
@@ -185,5 +188,5 @@ func (s *concurrentStore) Atomically(ctx context.Context, body func(context.Cont
 func TestSoundConcurrentDriverPassesTheCasesOfFlows(t *testing.T) {
 	h := fault{driver: &driverFault{}}.harness()
 	h.Parallel = true
-	RunGroups(t, h, "flows")
+	catalogue.RunGroups(t, h, "flows")
 }

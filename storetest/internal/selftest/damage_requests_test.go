@@ -1,10 +1,12 @@
-package storetest
+package selftest
 
 import (
 	"reflect"
 	"regexp"
 	"strings"
 	"time"
+
+	"github.com/countersign/countersign/storetest/internal/deep"
 )
 
 var (
@@ -32,7 +34,7 @@ func misreadingsOf(t reflect.Type) map[string]harm {
 // first page and for a later one.
 func (d *damages) requireRequest(method string, t reflect.Type) {
 	eachPossiblePart(method, t, func(path string, part reflect.Value) {
-		hasFields := part.Kind() == reflect.Pointer || part.Kind() == reflect.Struct && exportedFields(part.Type()) != nil
+		hasFields := part.Kind() == reflect.Pointer || part.Kind() == reflect.Struct && deep.ExportedFields(part.Type()) != nil
 		if path == method || hasFields || strings.Contains(path, "[]") {
 			return
 		}

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bytes"
@@ -18,6 +18,9 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/cases/results"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A harm is a way to damage one part of a result. It returns the damaged value and leaves v as it is.
@@ -48,7 +51,7 @@ func compacted(v reflect.Value) any {
 }
 
 func reversed(v reflect.Value) any {
-	c := copyOf(v)
+	c := deep.CopyOf(v)
 	swap := reflect.Swapper(c.Interface())
 	for i := range c.Len() / 2 {
 		swap(i, c.Len()-1-i)
@@ -70,7 +73,7 @@ func harmsOf(path string, t reflect.Type) map[string]harm {
 	case t.Kind() == reflect.Slice:
 		all["reversed"] = reversed
 		all["without its last"] = func(v reflect.Value) any { return cutAt(max(1, v.Len()-1))(v) }
-	case t.Kind() == reflect.Interface, t.Kind() == reflect.Struct && exportedFields(t) != nil:
+	case t.Kind() == reflect.Interface, t.Kind() == reflect.Struct && deep.ExportedFields(t) != nil:
 		return nil
 	}
 	return all
@@ -89,9 +92,9 @@ func eachPart(path string, v reflect.Value, f func(path string, part reflect.Val
 			eachPart(path+"[]", v.Index(i), f)
 		}
 	case reflect.Struct:
-		for _, field := range exportedFields(v.Type()) {
-			if field.name != "Settlement" && field.name != "Message" { // see reply.Settled and text
-				eachPart(path+"."+field.name, v.Field(field.index), f)
+		for _, field := range deep.ExportedFields(v.Type()) {
+			if field.Name != "Settlement" && field.Name != "Message" { // see reply.Settled and text
+				eachPart(path+"."+field.Name, v.Field(field.Index), f)
 			}
 		}
 	}
@@ -138,7 +141,7 @@ func (d *damages) try(root string, value any, isNoticed func(damaged any) bool) 
 			if part.IsZero() || reflect.DeepEqual(apply(part), part.Interface()) {
 				continue
 			}
-			broken := settable(clone(value))
+			broken := settable(deep.Clone(value))
 			eachPart(root, broken, func(at string, v reflect.Value) {
 				if at == path {
 					v.Set(reflect.ValueOf(apply(v)))
@@ -172,20 +175,20 @@ func TestEveryDamageIsNoticed(t *testing.T) {
 	}
 	d.require("db.ObserveOccurrences", reflect.TypeFor[occurrence.Snapshot]())
 
-	inspect := func(p *pair, c call, via route, got reply, differs func(reply) string) {
-		root := "db." + c.method
-		if via == inTransaction {
-			root = "tx." + c.method
+	inspect := func(p *results.Pair, c results.Call, via results.Route, got results.Reply, differs func(results.Reply) string) {
+		root := "db." + c.Method
+		if via == results.InTransaction {
+			root = "tx." + c.Method
 		}
 		delete(uncalled, root)
-		if readMethod.MatchString(c.method) && len(c.args) == 1 {
-			d.tryRequest(root, c.args[0], func(misread any) bool {
-				return differs(p.tested.send(p.Context(), call{c.method, []any{misread}}, via)) != ""
+		if readMethod.MatchString(c.Method) && len(c.Args) == 1 {
+			d.tryRequest(root, c.Args[0], func(misread any) bool {
+				return differs(p.Tested.Send(p.Context(), results.Call{Method: c.Method, Args: []any{misread}}, via)) != ""
 			})
 		}
 		if got.Value != nil {
 			d.try(root, got.Value, func(damaged any) bool {
-				r := clone(got)
+				r := deep.Clone(got)
 				r.Value = damaged
 				return differs(r) != ""
 			})
@@ -196,19 +199,21 @@ func TestEveryDamageIsNoticed(t *testing.T) {
 			}
 			d.require(root+"!"+e.Type, reflect.TypeOf(e.Fields))
 			d.try(root+"!"+e.Type, e.Fields, func(damaged any) bool {
-				r := clone(got)
+				r := deep.Clone(got)
 				r.Errors[i].Fields = damaged
 				return differs(r) != ""
 			})
 		}
 	}
-	for _, s := range resultScripts {
-		if s.name == "large_pages" { // it has no fields of its own, and its replies are slow to damage
+	for _, s := range results.Scripts {
+		if s.Name == "large_pages" { // it has no fields of its own, and its replies are slow to damage
 			continue
 		}
-		s.eachPair(t, memoryHarness(), func(p *pair) {
-			p.inspect = func(c call, via route, got reply, differs func(reply) string) { inspect(p, c, via, got, differs) }
-			s.run(p)
+		s.EachPair(t, memoryHarness(), func(p *results.Pair) {
+			p.Inspect = func(c results.Call, via results.Route, got results.Reply, differs func(results.Reply) string) {
+				inspect(p, c, via, got, differs)
+			}
+			s.Run(p)
 		})
 	}
 
@@ -233,10 +238,10 @@ func TestEveryDamageIsNoticed(t *testing.T) {
 }
 
 // memoryHarness opens package memory itself, with all its optional interfaces.
-func memoryHarness() Harness {
-	return Harness{New: func(T) Opener {
+func memoryHarness() suite.Harness {
+	return suite.Harness{New: func(suite.T) suite.Opener {
 		medium := memory.NewMedium()
-		return func(_ context.Context, o OpenOptions) (Backend, error) {
+		return func(_ context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			return memory.OpenWith(medium, &memory.Options{Clock: o.Clock, Telemetry: o.Telemetry, Keys: o.Keys}), nil
 		}
 	}}
@@ -260,7 +265,7 @@ var excusedDamages = []string{
 	// A server sets this in requests. No store returns it.
 	`\.Lease\.WithoutFlows `,
 
-	// See isOutsideTheModel.
+	// See isOutsideTheModel in package deep.
 	`\.(FailingSince|WaitReason)\b`,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"encoding/json"
@@ -9,6 +9,10 @@ import (
 	"testing/fstest"
 
 	"github.com/countersign/countersign/conformance"
+	"github.com/countersign/countersign/storetest/internal/cases/fixtures"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // eachFixture calls f with each fixture of package conformance.
@@ -49,7 +53,7 @@ func changeEach(v any, try func()) {
 		set(one)
 	}
 	switch v := v.(type) {
-	case object:
+	case fixtures.Object:
 		for name, one := range v {
 			change(one, func(other any) { v[name] = other })
 		}
@@ -64,20 +68,20 @@ func changeEach(v any, try func()) {
 // expected.
 func TestReplayComparesEverything(t *testing.T) {
 	eachFixture(t, func(name string, data []byte) {
-		f, err := parseFixture(data)
+		f, err := fixtures.Parse(data)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, s := range f.Scenarios {
-			replay := fixture{Kind: f.Kind, Scenarios: []scenario{s}}.replay
+			replay := fixtures.Fixture{Kind: f.Kind, Scenarios: []fixtures.Scenario{s}}.Replay
 			check := func(expected any) {
-				before, replayed := canonicalJSON(expected), false
+				before, replayed := fixtures.CanonicalJSON(expected), false
 				changeEach(expected, func() {
-					if canonicalJSON(expected) == before {
+					if fixtures.CanonicalJSON(expected) == before {
 						t.Errorf("%s, scenario %s: an expectation does not count: %s", name, s.ID, before)
 					}
-					if !replayed && !(Case{Run: replay}).Try(t.Context(), goodHarness()).Failed() {
-						t.Errorf("%s, scenario %s: a wrong expectation is not noticed in %s", name, s.ID, canonicalJSON(expected))
+					if !replayed && !(suite.Case{Run: replay}).Try(t.Context(), goodHarness()).Failed() {
+						t.Errorf("%s, scenario %s: a wrong expectation is not noticed in %s", name, s.ID, fixtures.CanonicalJSON(expected))
 					}
 					replayed = true
 				})
@@ -116,7 +120,7 @@ func TestFixturesAreReadStrictly(t *testing.T) {
 			"an unknown operation": strings.Replace(good, `"type": "`, `"type": "my_`, 1),
 			"a missing field":      strings.Replace(good, `"description"`, `"describes"`, 1),
 		} {
-			v := verdictOf(t, func(t T) { Replay(t, goodHarness(), fstest.MapFS{"f.json": {Data: []byte(bad)}}) })
+			v := verdictOf(t, func(t suite.T) { catalogue.Replay(t, goodHarness(), fstest.MapFS{"f.json": {Data: []byte(bad)}}) })
 			if all := strings.Join(v.Failures, "\n"); !strings.Contains(all, "f.json is not a fixture") {
 				t.Errorf("%s with %s: want an error, got %q", name, what, all)
 			}
@@ -137,43 +141,43 @@ func TestReplayFindsFilesAnywhere(t *testing.T) {
 		"no fixture":          {fstest.MapFS{"README.md": {Data: good}, "a.json/README.md": {Data: good}}, "no *.json file"},
 		"an empty one":        {fstest.MapFS{"good.json": {Data: good}, "empty.json": {}}, "empty.json is not a fixture"},
 	} {
-		v := verdictOf(t, func(t T) { Replay(t, goodHarness(), tt.files) })
+		v := verdictOf(t, func(t suite.T) { catalogue.Replay(t, goodHarness(), tt.files) })
 		if all := strings.Join(v.Failures, "\n"); v.Failed() != (tt.want != "") || !strings.Contains(all, tt.want) {
 			t.Errorf("%s: want a failure with %q, got %q", name, tt.want, all)
 		}
 	}
-	if v := verdictOf(t, func(t T) { Replay(t, goodHarness(), nil) }); !v.Failed() {
+	if v := verdictOf(t, func(t suite.T) { catalogue.Replay(t, goodHarness(), nil) }); !v.Failed() {
 		t.Error("no file system at all is not a failure")
 	}
 }
 
 // A number that does not fit must reach the store, which must refuse it.
 func TestNumbersThatDoNotFitAreMalformed(t *testing.T) {
-	for text, want := range map[string]number{
+	for text, want := range map[string]fixtures.Number{
 		"0": 0, "7": 7, "1.0": 1, "1e2": 100, "9223372036854775807": 1<<63 - 1, "18446744073709551616": math.MaxUint64, "1e400": math.MaxUint64, "-1": math.MaxUint64, "0.5": math.MaxUint64, "1e20": math.MaxUint64,
 	} {
-		var n number
+		var n fixtures.Number
 		if err := json.Unmarshal([]byte(text), &n); err != nil || n != want {
 			t.Errorf("%s became %d, %v, want %d", text, n, err, want)
 		}
 	}
-	var v version
+	var v fixtures.Version
 	if err := json.Unmarshal([]byte("4294967297"), &v); err != nil || v != math.MaxUint32 {
 		t.Errorf("a version of 33 bits became %d, %v", v, err)
 	}
 }
 
-// parseFixture must never panic. If it accepts a file, the suite can make requests of it.
+// fixtures.Parse must never panic. If it accepts a file, the suite can make requests of it.
 func FuzzParseFixture(f *testing.F) {
 	eachFixture(f, func(_ string, data []byte) { f.Add(data) })
 	f.Fuzz(func(_ *testing.T, data []byte) {
-		fx, err := parseFixture(data)
+		fx, err := fixtures.Parse(data)
 		if err != nil {
 			return
 		}
 		for _, s := range fx.Scenarios {
 			for _, st := range s.Steps {
-				_ = describe(s.request(st.Op))
+				_ = model.Describe(s.Request(st.Op))
 			}
 		}
 	})

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -14,6 +14,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
@@ -23,8 +26,10 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
+	"github.com/countersign/countersign/storetest/internal/cases/jobs"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // crashesOn returns a fault that dereferences nil for requests of one type.
@@ -35,11 +40,11 @@ func crashesOn[R any]() fault {
 }
 
 // requireOneCrash checks that a verdict has one short failure, which names the place and a cause.
-func requireOneCrash(t *testing.T, v Verdict, place string) {
+func requireOneCrash(t *testing.T, v suite.Verdict, place string) {
 	t.Helper()
 	require.Len(t, v.Failures, 1, v.Case)
 	assert.Contains(t, v.Failures[0], place, v.Case)
-	assert.Equal(t, 1, strings.Count(v.Failures[0], causeLabel), v.Failures[0])
+	assert.Equal(t, 1, strings.Count(v.Failures[0], suite.CauseLabel), v.Failures[0])
 	assert.NotContains(t, v.Failures[0], "nil pointer")
 	assert.Less(t, strings.Count(v.Failures[0], "\n"), 10, v.Failures[0])
 }
@@ -73,12 +78,12 @@ func TestPanicInTheRetryOfAProjectionFailsTheCase(t *testing.T) {
 
 func TestPanicOutsideOfRequestsFailsTheCase(t *testing.T) {
 	inCleanup := goodHarness()
-	inCleanup.New = func(t T) Opener {
+	inCleanup.New = func(t suite.T) suite.Opener {
 		t.Cleanup(func() { panic("in a cleanup") })
 		return goodHarness().New(t)
 	}
-	for place, h := range map[string]Harness{
-		"in New":        {New: func(T) Opener { panic("in New") }},
+	for place, h := range map[string]suite.Harness{
+		"in New":        {New: func(suite.T) suite.Opener { panic("in New") }},
 		"in the opener": fault{opened: func(*data) { panic("in the opener") }}.harness(),
 		"in Close":      fault{closes: func(*broken) error { panic("in Close") }}.harness(),
 		"in a cleanup":  inCleanup,
@@ -95,8 +100,8 @@ func TestCasesRunAfterAProbeHasPanicked(t *testing.T) {
 		closes: func(*broken) error { panic("in Close") },
 	}.harness()
 	hasRun := false
-	later := Case{Group: "test", Name: "later", Needs: []Need{NeedAnswers}, Run: func(T, Harness) { hasRun = true }}
-	v := verdictOf(t, func(t T) { runAll(t, h, []Case{later}) })
+	later := suite.Case{Group: "test", Name: "later", Needs: []suite.Need{suite.NeedAnswers}, Run: func(suite.T, suite.Harness) { hasRun = true }}
+	v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, []suite.Case{later}) })
 	require.Len(t, v.Failures, 2)
 	assert.Contains(t, v.Failures[0], "suite/runs_an_empty_transaction: the case has crashed: in Atomically")
 	assert.Contains(t, v.Failures[1], "suite/closes_a_handle: the case has crashed: in Close")
@@ -104,8 +109,8 @@ func TestCasesRunAfterAProbeHasPanicked(t *testing.T) {
 }
 
 func TestGoroutineThatOutlivesItsCaseIsSilent(t *testing.T) {
-	var late T
-	t.Run("case", func(t *testing.T) { guard(t, "", func(t T) { late = t }) })
+	var late suite.T
+	t.Run("case", func(t *testing.T) { suite.Guard(t, "", func(t suite.T) { late = t }) })
 	var goroutine sync.WaitGroup
 	goroutine.Go(func() {
 		late.Logf("package testing would panic")
@@ -119,7 +124,7 @@ func TestHarnessGetsTheTestAndCanSkipIt(t *testing.T) {
 	var skipped *testing.T
 	t.Run("case", func(t *testing.T) {
 		skipped = t
-		caseNamed(t, inNames).Run(t, Harness{New: func(t T) Opener {
+		caseNamed(t, inNames).Run(t, suite.Harness{New: func(t suite.T) suite.Opener {
 			t.(*testing.T).Skip("as a harness does that has no server")
 			return nil
 		}})
@@ -169,10 +174,10 @@ func (tx caselessTx) Read(ctx context.Context, reads ...*driver.Read) error {
 	return tx.Tx.Read(ctx, reads...)
 }
 
-func caselessHarness(table string) Harness {
-	return Harness{New: func(T) Opener {
+func caselessHarness(table string) suite.Harness {
+	return suite.Harness{New: func(suite.T) suite.Opener {
 		medium := memory.NewMedium()
-		return func(_ context.Context, o OpenOptions) (Backend, error) {
+		return func(_ context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			rows := memory.OpenWith(medium, &memory.Options{Clock: o.Clock})
 			db := caselessDriver{engine.DriverOf(rows.Store), table}
 			return &concurrentStore{Store: engine.New(db, engine.Options{BusyTimeout: time.Minute}), Closer: rows}, nil
@@ -181,39 +186,43 @@ func caselessHarness(table string) Harness {
 }
 
 func TestCollationIsNamed(t *testing.T) {
-	uniqueKeys := Case{Run: func(t T, h Harness) {
-		s := newSession(t, h)
-		s.recordJob(1, occurrence.RecordOptions{UniqueKey: "key"})
-		s.recordJob(2, occurrence.RecordOptions{UniqueKey: "Key"})
+	uniqueKeys := suite.Case{Run: func(t suite.T, h suite.Harness) {
+		s := session.New(t, h)
+		jobs.RecordJob(s, 1, occurrence.RecordOptions{UniqueKey: "key"})
+		jobs.RecordJob(s, 2, occurrence.RecordOptions{UniqueKey: "Key"})
 	}}
-	for table, c := range map[string]Case{"owners": caseNamed(t, inNames), "sequences": caseNamed(t, inNames), "unique_keys": uniqueKeys} {
+	for table, c := range map[string]suite.Case{"owners": caseNamed(t, inNames), "sequences": caseNamed(t, inNames), "unique_keys": uniqueKeys} {
 		v := c.Try(t.Context(), caselessHarness(table))
 		require.Len(t, v.Failures, 1, table)
 		assert.Contains(t, v.Failures[0], "in table "+table+" when it was asked for another name")
 	}
 	trimming := sends(func(_ *broken, c *durable.Commit) { c.Inbox.ID = strings.TrimRight(c.Inbox.ID, " ") })
-	assert.Contains(t, strings.Join(caseNamed(t, inNames).Try(t.Context(), trimming.harness()).Failures, "\n"), causeLabel+causeText)
+	assert.Contains(t, strings.Join(caseNamed(t, inNames).Try(t.Context(), trimming.harness()).Failures, "\n"), suite.CauseLabel+catalogue.CauseText)
 }
 
 func TestLikelyCausesBelongToCases(t *testing.T) {
-	for name := range likelyCauses {
-		assert.True(t, slices.ContainsFunc(Cases(), func(c Case) bool { return c.Group == name || c.String() == name }), name)
+	for name := range catalogue.LikelyCauses {
+		assert.True(t, slices.ContainsFunc(catalogue.Cases(), func(c suite.Case) bool { return c.Group == name || c.String() == name }), name)
 	}
 }
 
 func TestGoroutinesOfCasesDeferFailOnPanic(t *testing.T) {
-	files, err := filepath.Glob("*.go")
+	files, err := filepath.Glob("../*/*.go")
 	require.NoError(t, err)
+	ofSubjects, err := filepath.Glob("../cases/*/*.go")
+	require.NoError(t, err)
+	require.NotEmpty(t, ofSubjects)
+	exempt := []string{"../catalogue/run.go", "../suite/try.go", "../crashes/appends.go"}
 	positions := token.NewFileSet()
-	for _, name := range files {
-		if strings.HasSuffix(name, "_test.go") || name == "run.go" || name == "try.go" || name == "ladder_appends.go" {
+	for _, name := range slices.Concat(files, ofSubjects) {
+		if strings.HasSuffix(name, "_test.go") || slices.Contains(exempt, filepath.ToSlash(name)) {
 			continue // their goroutines run whole cases, or in a child process
 		}
 		file, err := parser.ParseFile(positions, name, nil, parser.SkipObjectResolution)
 		require.NoError(t, err)
 		for node := range ast.Preorder(file) {
 			if started := startedBy(node); started != nil && !isSafeGoroutine(started) {
-				t.Errorf("%s: the goroutine must defer failOnPanic", positions.Position(node.Pos()))
+				t.Errorf("%s: the goroutine must defer suite.FailOnPanic", positions.Position(node.Pos()))
 			}
 		}
 	}
@@ -232,13 +241,13 @@ func startedBy(node ast.Node) ast.Expr {
 	return nil
 }
 
-// isSafeGoroutine reports whether a function defers failOnPanic, or only waits for other goroutines.
+// isSafeGoroutine reports whether a function defers suite.FailOnPanic, or only waits for other goroutines.
 func isSafeGoroutine(function ast.Expr) bool {
 	onlyWaits := true
 	for node := range ast.Preorder(function) {
 		if call, ok := node.(*ast.CallExpr); ok {
 			name := types.ExprString(call.Fun)
-			if name == "failOnPanic" {
+			if strings.TrimPrefix(name, "suite.") == "FailOnPanic" {
 				return true
 			}
 			onlyWaits = onlyWaits && (name == "close" || strings.HasSuffix(name, ".Wait"))

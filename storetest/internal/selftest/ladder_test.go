@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bytes"
@@ -12,6 +12,8 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/crashes"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // journal is a small durable store: a memory store, and a file with one line for each
@@ -141,13 +143,13 @@ func (j *journal) RecordReceipt(ctx context.Context, req durable.RecordReceipt) 
 	return res, err
 }
 
-func journalLadder(fault string) Ladder {
-	return Ladder{Open: func(_ context.Context, location string, step func()) (Backend, error) {
+func journalLadder(fault string) crashes.Ladder {
+	return crashes.Ladder{Open: func(_ context.Context, location string, step func()) (suite.Backend, error) {
 		return openJournal(location, fault, step)
 	}}
 }
 
-func TestCrashLadder(t *testing.T) { CrashLadder(t, journalLadder("")) }
+func TestCrashLadder(t *testing.T) { crashes.CrashLadder(t, journalLadder("")) }
 
 // CrashLadder must find stores that lose acknowledged requests, and stores that keep a
 // part of an unacknowledged one. Each child process runs one of these subtests.
@@ -158,11 +160,11 @@ func TestCrashLadderFindsFaults(t *testing.T) {
 		"keeps the fence in memory":     "the store must hold what was acknowledged",
 	} {
 		t.Run(strings.ReplaceAll(fault, " ", "_"), func(t *testing.T) {
-			if os.Getenv(ladderTest) != "" {
-				CrashLadder(t, journalLadder(fault)) // the child
+			if os.Getenv(crashes.LadderTest) != "" {
+				crashes.CrashLadder(t, journalLadder(fault)) // the child
 				return
 			}
-			v := verdictOf(t, func(inner T) { killAtEachStep(namedT{inner, t.Name()}, journalLadder(fault)) })
+			v := verdictOf(t, func(inner suite.T) { crashes.KillAtEachStep(namedT{inner, t.Name()}, journalLadder(fault)) })
 			if all := strings.Join(v.Failures, "\n"); !strings.Contains(all, want) {
 				t.Fatalf("want a failure with %q, got %q", want, all)
 			}
@@ -172,7 +174,7 @@ func TestCrashLadderFindsFaults(t *testing.T) {
 
 // namedT is a recording T with the name of a test that a child process can run.
 type namedT struct {
-	T
+	suite.T
 	name string
 }
 
@@ -180,14 +182,14 @@ func (l namedT) Name() string { return l.name }
 
 // CrashLadder must fail if the store does not call step.
 func TestCrashLadderNeedsSteps(t *testing.T) {
-	silent := Ladder{Open: func(_ context.Context, location string, _ func()) (Backend, error) {
+	silent := crashes.Ladder{Open: func(_ context.Context, location string, _ func()) (suite.Backend, error) {
 		return openJournal(location, "", func() {})
 	}}
-	if os.Getenv(ladderTest) != "" {
-		CrashLadder(t, silent)
+	if os.Getenv(crashes.LadderTest) != "" {
+		crashes.CrashLadder(t, silent)
 		return
 	}
-	v := verdictOf(t, func(inner T) { killAtEachStep(namedT{inner, t.Name()}, silent) })
+	v := verdictOf(t, func(inner suite.T) { crashes.KillAtEachStep(namedT{inner, t.Name()}, silent) })
 	if all := strings.Join(v.Failures, "\n"); !strings.Contains(all, "does not call step") {
 		t.Fatalf("got %q", all)
 	}
@@ -195,17 +197,17 @@ func TestCrashLadderNeedsSteps(t *testing.T) {
 
 // A child that fails by itself must not count as killed.
 func TestCrashLadderReportsAFailingChild(t *testing.T) {
-	failing := Ladder{Open: func(_ context.Context, location string, step func()) (Backend, error) {
-		if os.Getenv(ladderTest) != "" {
+	failing := crashes.Ladder{Open: func(_ context.Context, location string, step func()) (suite.Backend, error) {
+		if os.Getenv(crashes.LadderTest) != "" {
 			return nil, os.ErrPermission
 		}
 		return openJournal(location, "", step)
 	}}
-	if os.Getenv(ladderTest) != "" {
-		CrashLadder(t, failing)
+	if os.Getenv(crashes.LadderTest) != "" {
+		crashes.CrashLadder(t, failing)
 		return
 	}
-	v := verdictOf(t, func(inner T) { killAtEachStep(namedT{inner, t.Name()}, failing) })
+	v := verdictOf(t, func(inner suite.T) { crashes.KillAtEachStep(namedT{inner, t.Name()}, failing) })
 	if all := strings.Join(v.Failures, "\n"); !strings.Contains(all, "neither killed at its step nor did it finish") || !strings.Contains(all, "permission") {
 		t.Fatalf("got %q", all)
 	}
@@ -213,7 +215,7 @@ func TestCrashLadderReportsAFailingChild(t *testing.T) {
 
 func TestOnlyTest(t *testing.T) {
 	for name, want := range map[string]string{"TestA": "^TestA$", "TestA/b_(c)": `^TestA$/^b_\(c\)$`} {
-		if got := onlyTest(name); got != want {
+		if got := crashes.OnlyTest(name); got != want {
 			t.Errorf("%s: want %s, got %s", name, want, got)
 		}
 	}

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bytes"
@@ -14,6 +14,8 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/drivers"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A driverMutant is a driver with one fault.
@@ -21,7 +23,7 @@ type driverMutant struct {
 	name  string
 	found string // the case of RunDriver that must find it
 	says  string // a part of the failure
-	fresh func() OpenDriver
+	fresh func() drivers.OpenDriver
 }
 
 var driverMutants = slices.Concat(rowWriteMutants, queryMutants, columnMutants, uniqueIndexMutants, bodyMutants, crashingDrivers, serverMutants, guessMutants)
@@ -45,12 +47,12 @@ const (
 	inOneState    = "reads_are_one_state"
 )
 
-func withWrites(hook writeHook) func() OpenDriver { return brokenDriver{writes: hook}.fresh }
+func withWrites(hook writeHook) func() drivers.OpenDriver { return brokenDriver{writes: hook}.fresh }
 
-func leavingOut(kind driver.Kind) func() OpenDriver {
+func leavingOut(kind driver.Kind) func() drivers.OpenDriver {
 	return withWrites(eachRowOf(kind, func(ctx context.Context, tx driver.Tx, t *driver.Table, row []any) error {
 		if row[0] == "id" { // of the store, which the cases delete before they begin
-			return tx.Write(ctx, rowWrite(kind, t, row))
+			return tx.Write(ctx, drivers.RowWrite(kind, t, row))
 		}
 		return nil
 	}))
@@ -63,16 +65,16 @@ var insertsByPut = eachWrite(func(w *driver.Write) {
 })
 
 // deletingWhere makes DeleteAll delete the rows whose first column matches.
-func deletingWhere(matches func(stored, given string) bool) func() OpenDriver {
+func deletingWhere(matches func(stored, given string) bool) func() drivers.OpenDriver {
 	return brokenDriver{deletes: func(ctx context.Context, tx driver.Tx, t *driver.Table, key []any) (int, error) {
 		given, isText := key[0].(string)
 		if !isText || len(key) > 1 {
 			return tx.DeleteAll(ctx, t, key...)
 		}
-		all := scanOf(t, nil)
+		all := drivers.ScanOf(t, nil)
 		err := tx.Read(ctx, all)
 		rows := slices.DeleteFunc(slices.Collect(slices.Chunk(all.Found.Values, len(t.Columns))), func(row []any) bool { return !matches(row[0].(string), given) })
-		return len(rows), errors.Join(err, tx.Write(ctx, rowWrite(driver.Delete, t, rows...)))
+		return len(rows), errors.Join(err, tx.Write(ctx, drivers.RowWrite(driver.Delete, t, rows...)))
 	}}.fresh
 }
 
@@ -88,7 +90,7 @@ var rowWriteMutants = []driverMutant{
 				row[c] = old
 			}
 		}
-		return tx.Write(ctx, rowWrite(driver.Put, t, row))
+		return tx.Write(ctx, drivers.RowWrite(driver.Put, t, row))
 	}))},
 	{"sets columns in the order of the table", inWrites, "in that order", withWrites(eachWrite(func(w *driver.Write) {
 		if w.Table.Name == "event_stores" {
@@ -108,8 +110,8 @@ var rowWriteMutants = []driverMutant{
 		return tx.Write(ctx, writes...)
 	})},
 	{"replaces columns that it does not know", "columns_of_later_releases_are_kept", "replaces the whole row", withWrites(eachRowOf(driver.Put, func(ctx context.Context, tx driver.Tx, t *driver.Table, row []any) error {
-		whole := engineTable(t.Name)
-		return tx.Write(ctx, rowWrite(driver.Put, whole, slices.Concat(row, make([]any, len(whole.Columns)-len(row)))))
+		whole := drivers.EngineTable(t.Name)
+		return tx.Write(ctx, drivers.RowWrite(driver.Put, whole, slices.Concat(row, make([]any, len(whole.Columns)-len(row)))))
 	}))},
 	{"has a limit of parameters", inManyRows, "limits parameters", withWrites(func(ctx context.Context, tx driver.Tx, writes []driver.Write) error {
 		if len(writes[0].Values) > math.MaxUint16 {
@@ -128,7 +130,7 @@ var rowWriteMutants = []driverMutant{
 	})},
 	{"cuts the key of a DeleteAll", inKeyColumns, "whole values", deletingWhere(func(stored, given string) bool { return stored == given[:min(len(given), 512)] })},
 	{"joins the columns of a key", inKeyColumns, "separator", reading(nil, func(r *driver.Read) {
-		joined := func(row []any) string { return textOf(row[0]) + "#" + textOf(row[1]) }
+		joined := func(row []any) string { return drivers.TextOf(row[0]) + "#" + drivers.TextOf(row[1]) }
 		if r.Table.Name == "answers" {
 			rows := slices.Collect(slices.Chunk(r.Found.Values, r.Found.Width))
 			slices.SortFunc(rows, func(a, b []any) int { return strings.Compare(joined(a), joined(b)) })
@@ -149,8 +151,8 @@ func sortLookUps(r *driver.Read) {
 }
 
 // readApart sends each look-up as a statement of its own, or each read.
-func readApart(isEachLookUp, isInTx bool) func() OpenDriver {
-	return func() OpenDriver {
+func readApart(isEachLookUp, isInTx bool) func() drivers.OpenDriver {
+	return func() drivers.OpenDriver {
 		open := onServer(isSoundServer)() // its transactions overlap
 		return func(ctx context.Context) (driver.Driver, error) {
 			db, err := open(ctx)
@@ -165,7 +167,7 @@ func readApart(isEachLookUp, isInTx bool) func() OpenDriver {
 						size = r.LookUps.Width
 					}
 					for values := range slices.Chunk(r.LookUps.Values, size) {
-						part := lookUp(r.Query, values...)
+						part := drivers.LookUp(r.Query, values...)
 						if err := db.Read(ctx, part); err != nil {
 							return err
 						}
@@ -182,7 +184,7 @@ func readApart(isEachLookUp, isInTx bool) func() OpenDriver {
 var queryMutants = []driverMutant{
 	{"answers look-ups in the order of the index", inQueries, "order of the look-ups", reading(sortLookUps, nil)},
 	{"finds the rows of a repeated look-up once", inQueries, "given twice", reading(func(r *driver.Read) {
-		if last := r.LookUps.Len() - 1; last > 0 && isSameRow(r.LookUps.Row(0), r.LookUps.Row(last)) {
+		if last := r.LookUps.Len() - 1; last > 0 && drivers.IsSameRow(r.LookUps.Row(0), r.LookUps.Row(last)) {
 			r.LookUps.Values = r.LookUps.Values[:last*r.LookUps.Width]
 		}
 	}, nil)},
@@ -249,7 +251,7 @@ var queryMutants = []driverMutant{
 			w.Table.Indexes[i] = &driver.Index{Name: x.Name, Columns: x.Columns, Unique: x.Unique}
 		}
 	}))},
-	{"does not see its own writes", inQueries, "its own writes", brokenDriver{transact: func(ctx context.Context, db driver.Driver, body txBody) error {
+	{"does not see its own writes", inQueries, "its own writes", brokenDriver{transact: func(ctx context.Context, db driver.Driver, body drivers.TxBody) error {
 		return db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 			outside := &brokenDriver{reads: func(ctx context.Context, _ driver.Reader, reads []*driver.Read) error { return db.Read(ctx, reads...) }}
 			return body(ctx, &brokenTx{tx, outside})
@@ -266,7 +268,7 @@ var queryMutants = []driverMutant{
 	}}.fresh},
 	{"fetches only the first page", inManyRows, "every page", reading(nil, func(r *driver.Read) { keepRows(r, 2000) })},
 	{"counts MaxBytes for each statement", inManyRows, "only within each of them", reading(func(r *driver.Read) { r.MaxBytes *= 1 + r.LookUps.Len()/1000 }, nil)},
-	{"uses its buffer again", "memory_is_not_shared", "RawBytes", func() OpenDriver {
+	{"uses its buffer again", "memory_is_not_shared", "RawBytes", func() drivers.OpenDriver {
 		buffer := make([]byte, 8)
 		return reading(nil, func(r *driver.Read) {
 			for i, v := range r.Found.Values {
@@ -276,7 +278,7 @@ var queryMutants = []driverMutant{
 			}
 		})()
 	}},
-	{"returns bytes that it keeps", "memory_is_not_shared", "keeps a []byte", func() OpenDriver {
+	{"returns bytes that it keeps", "memory_is_not_shared", "keeps a []byte", func() drivers.OpenDriver {
 		cache := map[string][]byte{}
 		return finding(func(v any) any {
 			b, ok := v.([]byte)
@@ -340,7 +342,7 @@ var columnMutants = []driverMutant{
 }
 
 // withoutUnique writes as if an index were not unique.
-func withoutUnique(name string) func() OpenDriver {
+func withoutUnique(name string) func() drivers.OpenDriver {
 	return withWrites(func(ctx context.Context, tx driver.Tx, writes []driver.Write) error {
 		for _, w := range writes {
 			err := tx.Write(ctx, w)
@@ -363,10 +365,10 @@ var uniqueIndexMutants = []driverMutant{
 		if conflictOf(ctx, tx, t, row) != nil {
 			return nil
 		}
-		return tx.Write(ctx, rowWrite(driver.Insert, t, row))
+		return tx.Write(ctx, drivers.RowWrite(driver.Insert, t, row))
 	}))},
 	{"returns the database's error", inUniqueKeys, "error of package store", withWrites(func(ctx context.Context, tx driver.Tx, writes []driver.Write) error {
-		return replaceError(tx.Write(ctx, writes...))
+		return drivers.ReplaceError(tx.Write(ctx, writes...))
 	})},
 	{"lacks the first unique index", inUniqueIndex, "owners_id is missing or not unique", withoutUnique("owners_id")},
 	{"lacks the last unique index", inUniqueIndex, "queues_scope is missing or not unique", withoutUnique("queues_scope")},
@@ -374,15 +376,15 @@ var uniqueIndexMutants = []driverMutant{
 		if other := conflictOf(ctx, tx, t, row); other != nil {
 			row = slices.Concat(other[:t.Key], row[t.Key:])
 		}
-		return tx.Write(ctx, rowWrite(driver.Put, t, row))
+		return tx.Write(ctx, drivers.RowWrite(driver.Put, t, row))
 	}))},
 	{"puts with REPLACE", inUniqueIndex, "Put is an upsert", withWrites(eachRowOf(driver.Put, func(ctx context.Context, tx driver.Tx, t *driver.Table, row []any) error {
 		for other := conflictOf(ctx, tx, t, row); other != nil; other = conflictOf(ctx, tx, t, row) {
-			if err := tx.Write(ctx, rowWrite(driver.Delete, t, other)); err != nil {
+			if err := tx.Write(ctx, drivers.RowWrite(driver.Delete, t, other)); err != nil {
 				return err
 			}
 		}
-		return tx.Write(ctx, rowWrite(driver.Insert, t, row))
+		return tx.Write(ctx, drivers.RowWrite(driver.Insert, t, row))
 	}))},
 	{"updates with IGNORE", inUniqueIndex, "Update is an upsert, ignores errors", withWrites(func(ctx context.Context, tx driver.Tx, writes []driver.Write) error {
 		if writes[0].Kind == driver.Update {
@@ -392,23 +394,23 @@ var uniqueIndexMutants = []driverMutant{
 	})},
 }
 
-func withTransact(transact func(ctx context.Context, db driver.Driver, body txBody) error) func() OpenDriver {
+func withTransact(transact func(ctx context.Context, db driver.Driver, body drivers.TxBody) error) func() drivers.OpenDriver {
 	return brokenDriver{transact: transact}.fresh
 }
 
-func withClock(clock func(now time.Time, isInTx bool) time.Time) func() OpenDriver {
+func withClock(clock func(now time.Time, isInTx bool) time.Time) func() drivers.OpenDriver {
 	return brokenDriver{clock: clock}.fresh
 }
 
 var bodyMutants = []driverMutant{
-	{"commits although the body has failed", inFailedBody, "does not roll back", withTransact(func(ctx context.Context, db driver.Driver, body txBody) (own error) {
+	{"commits although the body has failed", inFailedBody, "does not roll back", withTransact(func(ctx context.Context, db driver.Driver, body drivers.TxBody) (own error) {
 		_ = db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 			own = body(ctx, tx)
 			return nil
 		})
 		return own
 	})},
-	{"deletes rows although the body has failed", inFailedBody, "outside of the transaction", withTransact(func(ctx context.Context, db driver.Driver, body txBody) error {
+	{"deletes rows although the body has failed", inFailedBody, "outside of the transaction", withTransact(func(ctx context.Context, db driver.Driver, body drivers.TxBody) error {
 		again := func(context.Context, driver.Tx) error { return nil }
 		remembering := &brokenDriver{deletes: func(ctx context.Context, tx driver.Tx, t *driver.Table, key []any) (int, error) {
 			again = func(ctx context.Context, tx driver.Tx) error {
@@ -420,14 +422,14 @@ var bodyMutants = []driverMutant{
 		defer func() { _ = db.Transact(ctx, again) }()
 		return db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return body(ctx, &brokenTx{tx, remembering}) })
 	})},
-	{"wraps the body's error", inFailedBody, "as it is", withTransact(func(ctx context.Context, db driver.Driver, body txBody) error {
+	{"wraps the body's error", inFailedBody, "as it is", withTransact(func(ctx context.Context, db driver.Driver, body drivers.TxBody) error {
 		if err := db.Transact(ctx, body); err != nil {
 			return &store.UnavailableError{Err: err}
 		}
 		return nil
 	})},
 	{"does not check the context", "contexts_are_checked", "store.CheckContext", brokenDriver{ignoresContext: true}.fresh},
-	{"fails after its commit if the context has ended", "contexts_are_checked", "the context has ended between two writes", withTransact(func(ctx context.Context, db driver.Driver, body txBody) error {
+	{"fails after its commit if the context has ended", "contexts_are_checked", "the context has ended between two writes", withTransact(func(ctx context.Context, db driver.Driver, body drivers.TxBody) error {
 		if err := db.Transact(ctx, body); err != nil {
 			return err
 		}
@@ -482,26 +484,26 @@ var crashingDrivers = []driverMutant{
 	{"does not set the width", inDeadlocks, "wrong width", reading(nil, func(r *driver.Read) { r.Found.Width = 0 })},
 	{"finds nothing", inOneState, "missed a row", reading(nil, func(r *driver.Read) { r.Found = driver.Rows{} })},
 	{"panics in a read", inWrites, "a bug in Read", brokenDriver{reads: crashInRead}.fresh},
-	{"panics in a body that has its own goroutine", inLocks, "a bug in Read", brokenDriver{reads: crashInRead, transact: func(ctx context.Context, db driver.Driver, body txBody) error {
+	{"panics in a body that has its own goroutine", inLocks, "a bug in Read", brokenDriver{reads: crashInRead, transact: func(ctx context.Context, db driver.Driver, body drivers.TxBody) error {
 		result := make(chan error)
 		go func() { result <- db.Transact(ctx, body) }()
 		return <-result
 	}}.fresh},
-	{"does not call the body", inWrites, "has not called its body", withTransact(func(context.Context, driver.Driver, txBody) error { return nil })},
-	{"gives the body no transaction", inWrites, "a context and a transaction", func() OpenDriver {
+	{"does not call the body", inWrites, "has not called its body", withTransact(func(context.Context, driver.Driver, drivers.TxBody) error { return nil })},
+	{"gives the body no transaction", inWrites, "a context and a transaction", func() drivers.OpenDriver {
 		return func(context.Context) (driver.Driver, error) { return nilTxDriver{}, nil }
 	}},
-	{"can't be opened", inWrites, "can't connect", func() OpenDriver {
+	{"can't be opened", inWrites, "can't connect", func() drivers.OpenDriver {
 		return func(context.Context) (driver.Driver, error) { return nil, errors.New("connection refused") }
 	}},
-	{"opens nothing", inWrites, "the driver <nil>", func() OpenDriver {
+	{"opens nothing", inWrites, "the driver <nil>", func() drivers.OpenDriver {
 		return func(context.Context) (driver.Driver, error) { return nil, nil }
 	}},
 	{hangsInRead, inWrites, "Likely cause", brokenDriver{reads: func(ctx context.Context, _ driver.Reader, _ []*driver.Read) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}}.fresh},
-	{retriesForEver, inUniqueKeys, "without end", withTransact(func(ctx context.Context, db driver.Driver, body txBody) error {
+	{retriesForEver, inUniqueKeys, "without end", withTransact(func(ctx context.Context, db driver.Driver, body drivers.TxBody) error {
 		for ; ; time.Sleep(100 * time.Microsecond) {
 			err := db.Transact(ctx, body)
 			if _, isDuplicate := errors.AsType[*store.UnusableError](err); !isDuplicate {
@@ -520,10 +522,10 @@ const (
 
 type nilTxDriver struct{ driver.Driver }
 
-func (nilTxDriver) Transact(ctx context.Context, body txBody) error { return body(ctx, nil) }
+func (nilTxDriver) Transact(ctx context.Context, body drivers.TxBody) error { return body(ctx, nil) }
 
 // guessing makes guesses that compare each row with a function.
-func guessing(isSame func(stored, given []any) bool) func() OpenDriver {
+func guessing(isSame func(stored, given []any) bool) func() drivers.OpenDriver {
 	return brokenDriver{guesses: func(ctx context.Context, tx driver.Tx, same []driver.Same, writes []driver.Write) (bool, error) {
 		for _, s := range same {
 			for i := range s.Len() {
@@ -545,9 +547,11 @@ func guessing(isSame func(stored, given []any) bool) func() OpenDriver {
 
 var guessMutants = []driverMutant{
 	{"believes every guess", "guess_is_checked", "does not exist", guessing(func(_, _ []any) bool { return true })},
-	{"compares no value as SQL does", "guess_is_checked", "that is right", guessing(func(stored, given []any) bool { return isSameRow(stored, given) && !slices.Contains(given, nil) })},
+	{"compares no value as SQL does", "guess_is_checked", "that is right", guessing(func(stored, given []any) bool {
+		return drivers.IsSameRow(stored, given) && !slices.Contains(given, nil)
+	})},
 	{"does not compare the last column", "guess_is_checked", "another value of pruned_through", guessing(func(stored, given []any) bool {
-		return stored != nil && isSameRow(stored[:len(stored)-1], given[:len(given)-1])
+		return stored != nil && drivers.IsSameRow(stored[:len(stored)-1], given[:len(given)-1])
 	})},
 	{"commits a guess without its writes", "guess_meets_the_faults_of_its_commit", "want 1 rows", brokenDriver{
 		guesses: func(context.Context, driver.Tx, []driver.Same, []driver.Write) (bool, error) { return true, nil }}.fresh},
@@ -558,9 +562,9 @@ var guessMutants = []driverMutant{
 }
 
 // driverCaseOn returns a case of RunDriver on some driver.
-func driverCaseOn(name string, fresh func() OpenDriver) Case {
-	at := slices.IndexFunc(driverCases, func(c driverCase) bool { return c.name == name })
-	return Case{Group: "driver", Name: name, Run: func(t T, _ Harness) { runDriverCase(t, fresh(), driverCases[at].run) }}
+func driverCaseOn(name string, fresh func() drivers.OpenDriver) suite.Case {
+	at := slices.IndexFunc(drivers.Cases, func(c drivers.Case) bool { return c.Name == name })
+	return suite.Case{Group: "driver", Name: name, Run: func(t suite.T, _ suite.Harness) { drivers.RunCase(t, fresh(), drivers.Cases[at].Run) }}
 }
 
 // Each broken driver is found by the case that was made for its fault, and the failure says what is wrong.
@@ -570,11 +574,11 @@ func TestBrokenDriversAreFound(t *testing.T) {
 			t.Parallel()
 			ctx := t.Context()
 			if m.name == hangsInRead || m.name == retriesForEver || m.name == ignoresBrief {
-				ctx = withPatience(ctx, 100*time.Millisecond)
+				ctx = suite.WithPatience(ctx, 100*time.Millisecond)
 			}
 			var said string
 			for range 20 { // on a crowded machine, a case can take a slow transaction for one that waits
-				if said = strings.Join(driverCaseOn(m.found, m.fresh).Try(ctx, Harness{}).Failures, "\n"); strings.Contains(said, m.says) {
+				if said = strings.Join(driverCaseOn(m.found, m.fresh).Try(ctx, suite.Harness{}).Failures, "\n"); strings.Contains(said, m.says) {
 					return
 				}
 			}
@@ -584,9 +588,9 @@ func TestBrokenDriversAreFound(t *testing.T) {
 }
 
 func TestEveryDriverCaseFindsAMutant(t *testing.T) {
-	for _, c := range driverCases {
-		if !slices.ContainsFunc(driverMutants, func(m driverMutant) bool { return m.found == c.name }) {
-			t.Errorf("no mutant is made for %s", c.name)
+	for _, c := range drivers.Cases {
+		if !slices.ContainsFunc(driverMutants, func(m driverMutant) bool { return m.found == c.Name }) {
+			t.Errorf("no mutant is made for %s", c.Name)
 		}
 	}
 }

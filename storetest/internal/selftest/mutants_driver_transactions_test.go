@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/drivers"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // The cases of RunDriver that many mutants name.
@@ -22,8 +24,8 @@ const (
 	inIgnoredError = "ignored_error_splits_no_transaction"
 )
 
-func onServer(f serverFault) func() OpenDriver {
-	return func() OpenDriver {
+func onServer(f serverFault) func() drivers.OpenDriver {
+	return func() drivers.OpenDriver {
 		server := newRowServer(f)
 		return func(context.Context) (driver.Driver, error) { return &serverHandle{rowServer: server}, nil }
 	}
@@ -79,11 +81,11 @@ var serverMutants = []driverMutant{
 
 // So the mutants of this server are found for their faults. It also shows that the cases accept a driver whose waits block.
 func TestSoundRowServerPassesTheCasesOfTransactions(t *testing.T) {
-	first := slices.IndexFunc(driverCases, func(c driverCase) bool { return c.name == "error_of_the_body_writes_nothing" })
-	for _, c := range driverCases[first:] {
-		t.Run(c.name, func(t *testing.T) {
+	first := slices.IndexFunc(drivers.Cases, func(c drivers.Case) bool { return c.Name == "error_of_the_body_writes_nothing" })
+	for _, c := range drivers.Cases[first:] {
+		t.Run(c.Name, func(t *testing.T) {
 			t.Parallel()
-			if v := driverCaseOn(c.name, onServer(isSoundServer)).Try(t.Context(), Harness{}); v.Failed() {
+			if v := driverCaseOn(c.Name, onServer(isSoundServer)).Try(t.Context(), suite.Harness{}); v.Failed() {
 				t.Errorf("%v", v.Failures)
 			}
 		})

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bytes"
@@ -11,10 +11,14 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/text/unicode/norm"
+
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
-	"golang.org/x/text/unicode/norm"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 type (
@@ -82,7 +86,7 @@ func overlooks(such func(v violation) bool) fault {
 // scopes returns a fault that looks for other scopes than those of the request.
 func scopes(change func(s *eventlog.Scope)) fault {
 	return instead(func(_ context.Context, _ *broken, r appending, next func(appending) (any, error)) (any, error) {
-		other := clone(r)
+		other := deep.Clone(r)
 		for i := range other.Scopes {
 			if isValid(r) {
 				change(&other.Scopes[i])
@@ -91,7 +95,7 @@ func scopes(change func(s *eventlog.Scope)) fault {
 		a, err := next(other)
 		if e, ok := errors.AsType[*eventlog.ScopesViolatedError](err); ok {
 			for i, v := range e.Violations {
-				at := slices.IndexFunc(other.Scopes, func(s eventlog.Scope) bool { return text(s) == text(v.Scope) })
+				at := slices.IndexFunc(other.Scopes, func(s eventlog.Scope) bool { return deep.Text(s) == deep.Text(v.Scope) })
 				e.Violations[i].Scope, e.Violations[i].Expected = r.Scopes[at], r.Scopes[at].Expected
 			}
 		}
@@ -134,8 +138,8 @@ var eventMutants = []mutant{
 	})},
 	{"a refused batch takes a number", inEvents, instead(func(_ context.Context, _ *broken, r appending, next func(appending) (any, error)) (any, error) {
 		a, err := next(r)
-		if is[*eventlog.ViolationsError](err) {
-			_, _ = next(appending{Sequence: r.Sequence, Events: notes(1)})
+		if model.Is[*eventlog.ViolationsError](err) {
+			_, _ = next(appending{Sequence: r.Sequence, Events: sample.Notes(1)})
 		}
 		return a, err
 	})},
@@ -193,7 +197,7 @@ var eventMutants = []mutant{
 	})},
 	{"keeps the old schema silently", inEvents, fails(func(*eventlog.SchemaChangedError) error { return nil })},
 	{"registers one type after another", inEvents, instead(func(_ context.Context, _ *broken, r eventlog.RegisterEventTypes, next func(eventlog.RegisterEventTypes) (any, error)) (any, error) {
-		for len(r.Types) > 1 && len(r.Types) < len(standardTypes) && isValid(r) {
+		for len(r.Types) > 1 && len(r.Types) < len(sample.StandardTypes) && isValid(r) {
 			one := r
 			one.Types = r.Types[len(r.Types)-1:]
 			if a, err := next(one); err != nil {
@@ -239,7 +243,7 @@ var eventMutants = []mutant{
 	})},
 	{"checks the scopes first", inEvents, instead(func(ctx context.Context, b *broken, r appending, next func(appending) (any, error)) (any, error) {
 		a, err := next(r)
-		if is[*eventlog.ViolationsError](err) {
+		if model.Is[*eventlog.ViolationsError](err) {
 			if first := dry(ctx, b, appending{Sequence: r.Sequence, Scopes: r.Scopes}); first != nil {
 				err = first
 			}
@@ -326,7 +330,7 @@ var eventMutants = []mutant{
 	{"numbers go on after a drop", inEvents, instead(func(ctx context.Context, b *broken, ns countersign.Namespace, next func(countersign.Namespace) (any, error)) (any, error) {
 		d, err := next(ns)
 		if isValid(ns) {
-			_, _ = b.Backend.AppendEvents(ctx, appending{Sequence: eventlog.Sequence{Namespace: ns, Name: "orders"}, Events: notes(1)})
+			_, _ = b.Backend.AppendEvents(ctx, appending{Sequence: eventlog.Sequence{Namespace: ns, Name: "orders"}, Events: sample.Notes(1)})
 		}
 		return d, err
 	})},
@@ -342,9 +346,9 @@ var eventMutants = []mutant{
 func judges(change func(content string) string) fault {
 	key := func(q eventlog.Sequence, n uint64) string { return fmt.Sprint("content ", q.Named(), n) }
 	return instead(func(_ context.Context, b *broken, r appending, next func(appending) (any, error)) (any, error) {
-		other := clone(r)
+		other := deep.Clone(r)
 		for i, e := range r.Events {
-			if e.Type == renamed && isValid(r) {
+			if e.Type == sample.Renamed && isValid(r) {
 				other.Events[i].Content = []byte(change(string(e.Content)))
 			}
 		}
@@ -388,7 +392,7 @@ func constrains(change func(c *constraint)) fault {
 				change(&r.Constraints[i])
 			}
 		}
-	}).and(returns(func(b *broken, _ readDefinitions, d *eventlog.Definitions, _ *error) {
+	}).and(returns(func(b *broken, _ model.ReadDefinitions, d *eventlog.Definitions, _ *error) {
 		for i, one := range d.All {
 			if sent, ok := b.data.get("constraint " + one.Name).([]byte); ok && one.Kind == eventlog.ConstraintDefinition && len(one.Body) > 0 {
 				d.All[i].Body = bytes.Clone(sent)
@@ -414,10 +418,10 @@ func refuses(such func(stored, sent eventlog.Event) bool) fault {
 var constraintMutants = []mutant{
 	{"checks no constraint", inEvents + " fixtures/schema_and_constraint", overlooks(isUnique)},
 	{"refuses a value that its own source holds", inEvents, refuses(func(stored, sent eventlog.Event) bool {
-		return stored.Type == opened && sent.Type == opened && stored.Source == sent.Source && string(stored.Content) == string(sent.Content)
+		return stored.Type == sample.Opened && sent.Type == sample.Opened && stored.Source == sent.Source && string(stored.Content) == string(sent.Content)
 	})},
 	{"a source keeps its old values", inEvents, refuses(func(stored, sent eventlog.Event) bool {
-		return stored.Type == opened && sent.Type == opened && stored.Source != sent.Source && string(stored.Content) == string(sent.Content)
+		return stored.Type == sample.Opened && sent.Type == sample.Opened && stored.Source != sent.Source && string(stored.Content) == string(sent.Content)
 	})},
 	{"names the wrong holder", inEvents, tells(func(all []violation) []violation {
 		for i := range all {

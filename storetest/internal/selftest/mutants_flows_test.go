@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -11,6 +11,10 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/cases/flows"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 const (
@@ -52,7 +56,7 @@ var flowMutants = []mutant{
 		}
 		_ = b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 			claimed, err = tx.ClaimOccurrences(ctx, r)
-			return errBody
+			return model.ErrBody
 		})
 		return claimed, err
 	})},
@@ -67,7 +71,7 @@ var flowMutants = []mutant{
 	})},
 	{"gives a flow to any worker", "flows/only_its_own_worker_claims_a_flow", sends(func(_ *broken, r *claiming) {
 		if len(r.Triggers) == 0 {
-			r.Triggers = []string{"order", orderFlow.Trigger()}
+			r.Triggers = []string{"order", flows.OrderFlow.Trigger()}
 		}
 	})},
 	{"starts the application's flows in a tenant's queue", "flows/each_queue_has_its_own_flows", sends(func(_ *broken, r *recordAll) {
@@ -80,7 +84,7 @@ var flowMutants = []mutant{
 
 // hidingEngine returns a harness whose stores have all interfaces, and don't pass the context of a read on. A store that is not built
 // on the engine looks the same.
-func hidingEngine(where func(b *broken) bool) Harness {
+func hidingEngine(where func(b *broken) bool) suite.Harness {
 	return instead(func(_ context.Context, b *broken, r occurrence.ReadOccurrence, next func(occurrence.ReadOccurrence) (any, error)) (any, error) {
 		if !where(b) {
 			return next(r)
@@ -90,17 +94,17 @@ func hidingEngine(where func(b *broken) bool) Harness {
 }
 
 func TestFlowsAreListedAsMissingIfTheEngineIsHidden(t *testing.T) {
-	cases := slices.DeleteFunc(Cases(), func(c Case) bool { return !slices.Contains(c.Needs, NeedFlows) })
-	for name, h := range map[string]Harness{
+	cases := slices.DeleteFunc(catalogue.Cases(), func(c suite.Case) bool { return !slices.Contains(c.Needs, suite.NeedFlows) })
+	for name, h := range map[string]suite.Harness{
 		"everywhere":      hidingEngine(func(*broken) bool { return true }),
 		"in transactions": hidingEngine(func(b *broken) bool { return b.outside != nil }),
 	} {
-		v := verdictOf(t, func(t T) { runAll(t, h, cases) })
-		if want := "missing: " + string(NeedFlows) + "; not run: results, flows"; v.Failed() || !strings.Contains(strings.Join(v.Log, "\n"), want) {
+		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, cases) })
+		if want := "missing: " + string(suite.NeedFlows) + "; not run: results, flows"; v.Failed() || !strings.Contains(strings.Join(v.Log, "\n"), want) {
 			t.Errorf("%s: want %q in the log, got %+v", name, want, v)
 		}
 		for _, c := range cases { // as a program does that knows nothing of the need
-			if v := c.Try(t.Context(), h); v.Failed() || !strings.Contains(strings.Join(v.Log, "\n"), string(NeedFlows)) {
+			if v := c.Try(t.Context(), h); v.Failed() || !strings.Contains(strings.Join(v.Log, "\n"), string(suite.NeedFlows)) {
 				t.Errorf("%s: want the case to say that it has not run, got %+v", name, v)
 			}
 		}

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bytes"
@@ -18,6 +18,10 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // forgets returns a store that loses some data of every owner when a handle is opened.
@@ -48,11 +52,11 @@ func caches[R any]() fault {
 	}
 	return instead(func(_ context.Context, b *broken, r R, next func(R) (any, error)) (any, error) {
 		v, err := next(r)
-		key := "cached " + describe(r)
-		if known, ok := b.data.get(key).(entry); ok && err == nil && known.was == text(v) {
+		key := "cached " + model.Describe(r)
+		if known, ok := b.data.get(key).(entry); ok && err == nil && known.was == deep.Text(v) {
 			return known.value, nil
 		}
-		b.data.put(key, entry{v, text(v)})
+		b.data.put(key, entry{v, deep.Text(v)})
 		return v, err
 	})
 }
@@ -83,7 +87,7 @@ var handleMutants = []mutant{
 	{"returns images from a cache", inOwners, caches[durable.LoadOwner]()},
 	{"uses the memory of a result again", inOwners, fault{call: func(ctx context.Context, b *broken, req any, next next) (any, error) {
 		if last := b.data.get("last result"); last != nil {
-			scribble(last)
+			deep.Scribble(last)
 		}
 		v, err := next(ctx, req)
 		b.data.put("last result", v)
@@ -91,7 +95,7 @@ var handleMutants = []mutant{
 	}}},
 	{"returns events from a cache", inEvents, caches[eventlog.ReadEvents]()},
 	{"returns receipts from a cache", inEvents, caches[receipt.ListReceipts]()},
-	{"returns definitions from a cache", inEvents, caches[readDefinitions]()},
+	{"returns definitions from a cache", inEvents, caches[model.ReadDefinitions]()},
 	{"cuts payloads from one piece of memory", inOwners, shows(func(img *ownerImage) {
 		var all []byte
 		for _, e := range img.Outbox {
@@ -143,7 +147,7 @@ var handleMutants = []mutant{
 
 	// Handles.
 	{"loses receipts when it is opened", inOwners, forgets(func(img *ownerImage) { img.Receipts = nil })},
-	{"loses the fence when it is opened", inNumbers, forgets(func(img *ownerImage) { img.Fence = min(img.Fence, firstFence) })},
+	{"loses the fence when it is opened", inNumbers, forgets(func(img *ownerImage) { img.Fence = min(img.Fence, sample.FirstFence) })},
 	{"a closed handle goes on", inCalls, fault{closes: func(*broken) error { return nil }}},
 	{"a closed handle returns the driver's error", inCalls, returnsWith(func(_ context.Context, err error) error {
 		if errors.Is(err, store.ErrClosed) {
@@ -183,7 +187,7 @@ var handleMutants = []mutant{
 	})},
 	{"each handle has its own events", "concurrency/events_are_linearizable", returns(func(b *broken, r eventlog.ReadEvents, page *eventlog.Page, _ *error) {
 		known, _ := b.local.Load().(eventlog.Page)
-		if b.local.Store(clone(*page)); len(known.Events) > 0 && known.Events[0].Source == "a" && r.From == 0 {
+		if b.local.Store(deep.Clone(*page)); len(known.Events) > 0 && known.Events[0].Source == "a" && r.From == 0 {
 			*page = known
 		}
 	})},
@@ -257,9 +261,9 @@ var raceMutants = []mutant{
 		return head, nil
 	})},
 	{"records receipts without a lock", raceOwners, instead(func(_ context.Context, b *broken, r recording, next func(recording) (any, error)) (any, error) {
-		img, m := b.image(r.Owner), newModel(newClock())
-		m.owners[r.Owner] = &img
-		if plan, err := ownerrules.DecideReceipt(m.slice(r.Owner), r); err != nil || plan.Duplicate || b.outside != nil {
+		img, m := b.image(r.Owner), model.New(suite.NewClock())
+		m.Owners[r.Owner] = &img
+		if plan, err := ownerrules.DecideReceipt(m.Slice(r.Owner), r); err != nil || plan.Duplicate || b.outside != nil {
 			return next(r)
 		}
 		pause()
@@ -302,8 +306,8 @@ var raceMutants = []mutant{
 		before := dry(ctx, b, r)
 		pause()
 		a, err := next(r)
-		if before == nil && is[*eventlog.ViolationsError](err) {
-			return next(appending{Sequence: r.Sequence, Events: notes(len(r.Events))})
+		if before == nil && model.Is[*eventlog.ViolationsError](err) {
+			return next(appending{Sequence: r.Sequence, Events: sample.Notes(len(r.Events))})
 		}
 		return a, err
 	})},
@@ -445,7 +449,7 @@ var transactionMutants = []mutant{
 	}}},
 	{"takes a failed read for a missing owner", "transactions/say_what_became_of_their_commit", instead(func(_ context.Context, _ *broken, r durable.LoadOwner, next func(durable.LoadOwner) (any, error)) (any, error) {
 		result, err := next(r)
-		if is[*store.UnavailableError](err) {
+		if model.Is[*store.UnavailableError](err) {
 			return result, &durable.UnknownOwnerError{Owner: r.Owner}
 		}
 		return result, err
@@ -483,7 +487,7 @@ var onceMutants = []mutant{
 	{"truncates answers", storesAnswer, records(func(r *once.Record) { r.Answer = r.Answer[:min(len(r.Answer), once.MaxAnswerBytes)] })},
 	{"accepts any message id", storesAnswer, sends(func(_ *broken, k *once.Key) { k.ID = strings.ToValidUTF8(k.ID, "?") })},
 	{"records an answer outside of the transaction", storesAnswer, instead(func(_ context.Context, b *broken, r once.Record, _ func(once.Record) (any, error)) (any, error) {
-		b.data.put("answer "+r.Handler+r.ID, clone(r))
+		b.data.put("answer "+r.Handler+r.ID, deep.Clone(r))
 		return nil, nil
 	}).and(instead(func(_ context.Context, b *broken, k once.Key, _ func(once.Key) (any, error)) (any, error) {
 		if r, ok := b.data.get("answer " + k.Handler + k.ID).(once.Record); ok {

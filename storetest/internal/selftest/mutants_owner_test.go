@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bytes"
@@ -15,6 +15,8 @@ import (
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
 )
 
 type (
@@ -155,7 +157,7 @@ var ownerMutants = []mutant{
 			if first, known := b.data.get("effect " + e.ID).(durable.Payload); *err == nil && known && !first.Equal(e.Payload) {
 				*res, *err = committed{}, &durable.IdentityConflictError{Kind: durable.EffectIdentity, Owner: c.Owner, ID: e.ID}
 			} else if *err == nil {
-				b.data.put("effect "+e.ID, clone(e.Payload))
+				b.data.put("effect "+e.ID, deep.Clone(e.Payload))
 			}
 		}
 	})},
@@ -175,7 +177,7 @@ var ownerMutants = []mutant{
 	{"the fence advances by one at a time", inNumbers, sends(func(b *broken, r *durable.AdvanceFence) { r.Fence = min(r.Fence, b.image(r.Owner).Fence+1) })},
 	{"a new fence creates its owner", inOwners, instead(func(ctx context.Context, b *broken, r durable.AdvanceFence, next func(durable.AdvanceFence) (any, error)) (any, error) {
 		res, err := next(r)
-		if is[*durable.UnknownOwnerError](err) {
+		if model.Is[*durable.UnknownOwnerError](err) {
 			return b.Backend.CreateOwner(ctx, durable.CreateOwner{Owner: r.Owner, Mode: durable.EventHistory, Fence: r.Fence})
 		}
 		return res, err
@@ -209,10 +211,10 @@ var ownerMutants = []mutant{
 		return &durable.StateModeMismatchError{Owner: c.Owner, Mode: img.Mode}
 	})},
 	{"checks receipts before effects", "fixtures/ordered_replay", refusesFirst(func(_ *broken, c commit, img ownerImage) error {
-		m := newModel(nil)
-		m.owners[c.Owner] = &img
+		m := model.New(nil)
+		m.Owners[c.Owner] = &img
 		c.Effects = nil
-		if _, err := ownerrules.DecideCommit(m.slice(c.Owner), c); is[*durable.IdentityConflictError](err) {
+		if _, err := ownerrules.DecideCommit(m.Slice(c.Owner), c); model.Is[*durable.IdentityConflictError](err) {
 			return err
 		}
 		return nil
@@ -258,14 +260,14 @@ var ownerMutants = []mutant{
 
 	// What a commit writes.
 	{"a refused commit leaves its inbox record", inOwners, returns(func(b *broken, c commit, _ *committed, err *error) {
-		if is[*durable.UnknownEffectError](*err) {
+		if model.Is[*durable.UnknownEffectError](*err) {
 			b.edit(c.Owner, func(img *ownerImage) {
 				img.Inbox = append(img.Inbox, durable.InboxRecord{ID: c.Inbox.ID, CommittedThrough: img.Position})
 			})
 		}
 	})},
 	{"a refused commit moves the position", inOwners, returns(func(b *broken, c commit, _ *committed, err *error) {
-		if is[*durable.StaleFenceError](*err) {
+		if model.Is[*durable.StaleFenceError](*err) {
 			b.edit(c.Owner, func(img *ownerImage) { img.Position++ })
 		}
 	})},
@@ -361,12 +363,12 @@ var ownerMutants = []mutant{
 		}
 	})},
 	{"a receipt needs no effect", inOwners, returns(func(b *broken, r recording, res *recorded, err *error) {
-		if is[*durable.UnknownEffectError](*err) {
+		if model.Is[*durable.UnknownEffectError](*err) {
 			recordAnyway(b, r, res, err)
 		}
 	})},
 	{"an effect takes a second receipt", inOwners, returns(func(b *broken, r recording, res *recorded, err *error) {
-		if is[*durable.EffectAlreadyReceiptedError](*err) {
+		if model.Is[*durable.EffectAlreadyReceiptedError](*err) {
 			recordAnyway(b, r, res, err)
 		}
 	})},

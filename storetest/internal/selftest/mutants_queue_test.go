@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -65,7 +67,7 @@ var queueMutants = []mutant{
 	})},
 	{"takes another payload for the same", inQueues, returns(func(_ *broken, r recordAll, res *[]occurrence.Recorded, _ *error) {
 		for i, one := range *res {
-			if is[*occurrence.IDConflictError](one.Err) {
+			if model.Is[*occurrence.IDConflictError](one.Err) {
 				(*res)[i] = occurrence.Recorded{ID: occurrence.ID(r.Scope, r.Records[i].Trigger, r.Records[i].IdempotencyID), AlreadyRecorded: true}
 			}
 		}
@@ -126,7 +128,7 @@ var queueMutants = []mutant{
 	})},
 	{"knows the first queue only", "queues/worker_of_an_event_store_finds_every_queue", sends(func(_ *broken, r *claiming) {
 		if r.Scope.Namespace == "" && !r.Scope.Application {
-			r.Scope = shop.Scope()
+			r.Scope = sample.Shop.Scope()
 		}
 	})},
 	{"has no order keys among many triggers", "queues/queue_with_many_triggers_follows_the_contract", eachRecord(func(r *occurrence.Record) { r.OrderKey = "" })},
@@ -168,12 +170,12 @@ var queueMutants = []mutant{
 		return b.Backend.CancelOccurrence(ctx, occurrence.CancelOccurrence(r))
 	})},
 	{"retries what is not quarantined", inQueues, returns(func(_ *broken, _ occurrence.RetryQuarantined, _ *settled, err *error) {
-		if is[*occurrence.NotQuarantinedError](*err) {
+		if model.Is[*occurrence.NotQuarantinedError](*err) {
 			*err = nil
 		}
 	})},
 	{"cancels what has ended", inQueues, returns(func(_ *broken, _ occurrence.CancelOccurrence, _ *settled, err *error) {
-		if is[*occurrence.FinishedError](*err) {
+		if model.Is[*occurrence.FinishedError](*err) {
 			*err = nil
 		}
 	})},
@@ -207,8 +209,8 @@ var queueMutants = []mutant{
 		},
 		atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) error {
 			err := b.handle.Atomically(ctx, func(ctx context.Context, tx store.Backend) error { return body(ctx, b.within(tx)) })
-			if r, ok := b.data.get("follow-up").(recordAll); ok && errors.Is(err, errBody) {
-				_, _ = b.Backend.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: r.Scope.EventStore, Triggers: []trigger.Trigger{anyPayload("send")}})
+			if r, ok := b.data.get("follow-up").(recordAll); ok && errors.Is(err, model.ErrBody) {
+				_, _ = b.Backend.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: r.Scope.EventStore, Triggers: []trigger.Trigger{sample.AnyPayload("send")}})
 				_, _ = b.Backend.RecordOccurrences(ctx, r)
 			}
 			return err

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 type withReceipt = receipt.AppendWithReceipt
@@ -33,7 +35,7 @@ func noReceipt(ctx context.Context, b *broken, r withReceipt) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	one := receipt.Receipt{Key: r.Key(), Outcome: receipt.NoEvents, Epoch: r.Epoch, RecordedAt: microseconds(b.clock.Now()), Response: r.Response}
+	one := receipt.Receipt{Key: r.Key(), Outcome: receipt.NoEvents, Epoch: r.Epoch, RecordedAt: model.Microseconds(b.clock.Now()), Response: r.Response}
 	if a.Count > 0 {
 		one.Outcome, one.Sequence, one.First, one.Last = receipt.Appended, a.Sequence, a.First, a.Last
 	}
@@ -63,14 +65,14 @@ var receiptMutants = []mutant{
 		}
 	})},
 	{"checks the scopes before it looks for the receipt", inEvents, instead(func(ctx context.Context, b *broken, r withReceipt, next func(withReceipt) (any, error)) (any, error) {
-		if err := dry(ctx, b, eventlog.AppendEvents{Sequence: r.Sequence, Scopes: r.Scopes}); is[*eventlog.ScopesViolatedError](err) {
+		if err := dry(ctx, b, eventlog.AppendEvents{Sequence: r.Sequence, Scopes: r.Scopes}); model.Is[*eventlog.ScopesViolatedError](err) {
 			return nil, err
 		}
 		return next(r)
 	})},
 	{"a refused append leaves its receipt", inEvents, instead(func(ctx context.Context, b *broken, r withReceipt, next func(withReceipt) (any, error)) (any, error) {
 		v, err := next(r)
-		if is[*eventlog.ViolationsError](err) {
+		if model.Is[*eventlog.ViolationsError](err) {
 			_, _ = b.Backend.RecordEffect(ctx, receipt.RecordEffect{Effect: receipt.Effect{Key: r.Key()}, Reasons: []string{"refused"}})
 		}
 		return v, err
@@ -96,7 +98,7 @@ var receiptMutants = []mutant{
 	})},
 	{"finds a receipt whatever the case", inNames, instead(func(_ context.Context, _ *broken, key receipt.Key, next func(receipt.Key) (any, error)) (any, error) {
 		v, err := next(key)
-		if is[*receipt.UnknownReceiptError](err) {
+		if model.Is[*receipt.UnknownReceiptError](err) {
 			key.Occurrence, key.Effect = strings.ToLower(key.Occurrence), strings.ToLower(key.Effect)
 			return next(key)
 		}
@@ -121,7 +123,7 @@ var receiptMutants = []mutant{
 	{"a record is an event", inEvents + " fixtures/effect_without_events", instead(func(ctx context.Context, b *broken, r receipt.RecordEffect, next func(receipt.RecordEffect) (any, error)) (any, error) {
 		v, err := next(r)
 		if known, _ := v.(receipt.Result); err == nil && !known.AlreadyRecorded {
-			_, _ = b.Backend.AppendEvents(ctx, eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: r.Namespace, Name: "orders"}, Events: notes(1)})
+			_, _ = b.Backend.AppendEvents(ctx, eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: r.Namespace, Name: "orders"}, Events: sample.Notes(1)})
 		}
 		return v, err
 	})},

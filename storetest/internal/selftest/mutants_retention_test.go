@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 const (
@@ -50,7 +51,7 @@ var retentionMutants = []mutant{
 	{"takes the cut of a pass for its mark", "retention/new_messages_are_handled_after_a_wrong_clock", returns(func(b *broken, c durable.Commit, _ *durable.Committed, err *error) {
 		img, _ := b.Backend.LoadOwner(context.Background(), durable.LoadOwner{Owner: c.Owner, Parts: &durable.Parts{}})
 		if *err == nil && !img.PrunedThrough.IsZero() {
-			*err = countersign.CheckRetention(c.Owner, c.Inbox.ID, c.Inbox.PublishedAt, img.PrunedThrough.Add(year-30*day))
+			*err = countersign.CheckRetention(c.Owner, c.Inbox.ID, c.Inbox.PublishedAt, img.PrunedThrough.Add(sample.Year-30*sample.Day))
 		}
 	})},
 	{"deletes everything", refusesOld, sends(func(_ *broken, p *retention.Policy) {

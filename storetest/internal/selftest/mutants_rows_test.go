@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -14,22 +14,25 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/cases/rows"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // withRows adds sound hooks to the harness of a broken store, and then lets the fault change them. A row of the user's is an owner
 // with one event, so that it passes through the faults of requests and of the wire.
-func (f fault) withRows(h Harness) Harness {
-	h.WriteRow = func(ctx context.Context, _ Backend, tx store.Backend, id string) error {
+func (f fault) withRows(h suite.Harness) suite.Harness {
+	h.WriteRow = func(ctx context.Context, _ suite.Backend, tx store.Backend, id string) error {
 		return insertOwner(ctx, tx, id)
 	}
-	h.CountRows = func(ctx context.Context, b Backend, id string) (int, error) {
+	h.CountRows = func(ctx context.Context, b suite.Backend, id string) (int, error) {
 		img, err := b.(store.Store).LoadOwner(ctx, durable.LoadOwner{Owner: id, Parts: &durable.Parts{}})
 		if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown {
 			return 0, nil
 		}
 		return int(img.Position), err
 	}
-	h.Endings = map[string]Ending{"deadlock": endVisibly}
+	h.Endings = map[string]suite.Ending{"deadlock": endVisibly}
 	if f.rows != nil {
 		f.rows(&h)
 	}
@@ -49,12 +52,12 @@ func insertOwner(ctx context.Context, db store.Store, id string) error {
 	if head.Position > 0 {
 		return errDuplicateKey
 	}
-	_, err = db.CommitOwner(ctx, durable.Commit{Owner: id, Fence: head.Fence, Inbox: durable.Inbox{ID: "insert"}, State: stateOf(durable.EventHistory, "row")})
+	_, err = db.CommitOwner(ctx, durable.Commit{Owner: id, Fence: head.Fence, Inbox: durable.Inbox{ID: "insert"}, State: sample.StateOf(durable.EventHistory, "row")})
 	return err
 }
 
 // endVisibly ends a transaction so that the engine knows.
-func endVisibly(ctx context.Context, _ Backend, tx store.Backend) error {
+func endVisibly(ctx context.Context, _ suite.Backend, tx store.Backend) error {
 	return engine.Exec(ctx, tx.(*broken).Backend.(*memory.Tx).Tx, func(context.Context, driver.Tx) error { return errDeadlock })
 }
 
@@ -109,7 +112,7 @@ func (s carelessServer) atomically(ctx context.Context, b *broken, body func(con
 	c.tx.local.Store(c)
 	c.begin()
 	b.data.put("last connection", c)
-	err = errHandlerPanic // unless body returns
+	err = rows.ErrHandlerPanic // unless body returns
 	defer func() {
 		if s.autocommits && c.wasEnded {
 			_ = c.finish(nil)
@@ -123,12 +126,12 @@ func (s carelessServer) atomically(ctx context.Context, b *broken, body func(con
 	return store.CheckContext(ctx)
 }
 
-func (s carelessServer) changeHooks(h *Harness) {
-	h.WriteRow = func(ctx context.Context, _ Backend, tx store.Backend, id string) error {
+func (s carelessServer) changeHooks(h *suite.Harness) {
+	h.WriteRow = func(ctx context.Context, _ suite.Backend, tx store.Backend, id string) error {
 		connectionOf(tx).rows++
 		return insertOwner(ctx, tx, id)
 	}
-	h.Endings["deadlock"] = func(ctx context.Context, b Backend, tx store.Backend) error {
+	h.Endings["deadlock"] = func(ctx context.Context, b suite.Backend, tx store.Backend) error {
 		c := connectionOf(tx)
 		if s.misses != nil && !s.misses(c) {
 			return endVisibly(ctx, b, tx)
@@ -148,8 +151,8 @@ func missesTheEndAfter(rows int) fault {
 
 // endsInARequest returns a store that meets the end of a killed session in its own request for the job, reports it, and goes on.
 func endsInARequest() fault {
-	f := carelessServer{}.fault().withHooks(func(h *Harness) {
-		h.Endings["deadlock"] = func(_ context.Context, _ Backend, tx store.Backend) error {
+	f := carelessServer{}.fault().withHooks(func(h *suite.Harness) {
+		h.Endings["deadlock"] = func(_ context.Context, _ suite.Backend, tx store.Backend) error {
 			connectionOf(tx).isKilled = true
 			return nil
 		}
@@ -166,8 +169,8 @@ func endsInARequest() fault {
 
 // endsAfterDuplicates returns a store whose server rolls back after a failed statement.
 func endsAfterDuplicates() fault {
-	return carelessServer{}.fault().withHooks(func(h *Harness) {
-		h.WriteRow = func(ctx context.Context, _ Backend, tx store.Backend, id string) error {
+	return carelessServer{}.fault().withHooks(func(h *suite.Harness) {
+		h.WriteRow = func(ctx context.Context, _ suite.Backend, tx store.Backend, id string) error {
 			err := insertOwner(ctx, tx, id)
 			if errors.Is(err, errDuplicateKey) {
 				connectionOf(tx).endOnTheServer()
@@ -178,12 +181,12 @@ func endsAfterDuplicates() fault {
 }
 
 // withHooks returns a fault with other changes to the hooks.
-func (f fault) withHooks(change func(h *Harness)) fault {
+func (f fault) withHooks(change func(h *suite.Harness)) fault {
 	f.rows = change
 	return f
 }
 
-func hooks(change func(h *Harness)) fault { return fault{rows: change} }
+func hooks(change func(h *suite.Harness)) fault { return fault{rows: change} }
 
 // changesResult returns a fault that changes the error of each transaction.
 func changesResult(change func(error) error) fault {
@@ -228,8 +231,8 @@ func holdsRowsBack(keepsAfterPanic bool) fault {
 			}
 			return err
 		})
-	}}.withHooks(func(h *Harness) {
-		h.WriteRow = func(_ context.Context, _ Backend, tx store.Backend, id string) error {
+	}}.withHooks(func(h *suite.Harness) {
+		h.WriteRow = func(_ context.Context, _ suite.Backend, tx store.Backend, id string) error {
 			in := tx.(*broken)
 			in.data.put(held{in.outside}, append(take(in), id))
 			return nil
@@ -264,18 +267,18 @@ type explainedMutant struct {
 const saysPartial = "only a part of the transaction is stored"
 
 var explainedRowMutants = []explainedMutant{
-	{mutant{"commits each statement after the server has rolled back", allEndings, carelessServer{autocommits: true}.fault()}, causeOfUnnoticedEnd},
-	{mutant{"commits another transaction after the server has rolled back", allEndings, carelessServer{}.fault()}, causeOfUnnoticedEnd},
+	{mutant{"commits each statement after the server has rolled back", allEndings, carelessServer{autocommits: true}.fault()}, rows.CauseOfUnnoticedEnd},
+	{mutant{"commits another transaction after the server has rolled back", allEndings, carelessServer{}.fault()}, rows.CauseOfUnnoticedEnd},
 	{mutant{"misses an end that no statement reports", allEndings, carelessServer{isSilent: true}.fault()}, saysPartial},
 	{mutant{"goes on after a request of its own has met the end", allEndings, endsInARequest()}, saysPartial},
 	{mutant{"misses an end after the last row of a transaction", endedTx, missesTheEndAfter(2)}, "reported success, but nothing is stored"},
 	{mutant{"misses an end just before the answer", endedDo, missesTheEndAfter(2)}, "this is stored: the answer. This is missing: the first row"},
 	{mutant{"misses an end at the end of a savepoint", endedIn, missesTheEndAfter(3)}, saysPartial},
-	{mutant{"keeps the row of one failed message among several", rowsOfBatches, holdsRowsBack(false)}, causeOfWrongSavepoint},
+	{mutant{"keeps the row of one failed message among several", rowsOfBatches, holdsRowsBack(false)}, rows.CauseOfWrongSavepoint},
 	{mutant{"misses an end after a savepoint", endedIn, missesTheEndAfter(4)}, "reported success, but nothing is stored"},
-	{mutant{"goes on after a failed statement has ended the transaction", rowsOfTx + " " + rowsOfDo + " " + rowsOfIn + " " + rowsInDeadlock, endsAfterDuplicates()}, remedyOfEnd},
-	{mutant{"goes on with a new connection after a kill", rowsOfKill, carelessServer{}.fault().withHooks(func(h *Harness) {
-		h.Kill = func(_ context.Context, b Backend) error {
+	{mutant{"goes on after a failed statement has ended the transaction", rowsOfTx + " " + rowsOfDo + " " + rowsOfIn + " " + rowsInDeadlock, endsAfterDuplicates()}, rows.RemedyOfEnd},
+	{mutant{"goes on with a new connection after a kill", rowsOfKill, carelessServer{}.fault().withHooks(func(h *suite.Harness) {
+		h.Kill = func(_ context.Context, b suite.Backend) error {
 			b.(*broken).data.get("last connection").(*connection).endOnTheServer()
 			return nil
 		}
@@ -285,34 +288,34 @@ var explainedRowMutants = []explainedMutant{
 			return countersign.WithoutKind(err)
 		}
 		return err
-	})}, causeOfWrongKind},
+	})}, rows.CauseOfWrongKind},
 	{mutant{"takes a duplicate key of the user's for a conflict", rowsOfDo, changesResult(func(err error) error {
 		if errors.Is(err, errDuplicateKey) {
 			return &store.BusyError{}
 		}
 		return err
-	})}, causeOfRetriedDuplicate},
+	})}, rows.CauseOfRetriedDuplicate},
 
-	{mutant{"has savepoints that leave the user's rows out", rowsOfIn, holdsRowsBack(false)}, causeOfKeptFailure},
-	{mutant{"gives a connection back with the rows of a panic", rowsOfTx + " " + rowsOfDo, holdsRowsBack(true)}, causeOfLateCommit},
-	{mutant{"commits the user's rows after a panic", rowsOfTx + " " + rowsOfDo + " " + rowsOfIn, fault{atomically: commitAfterPanic}}, causeOfKeptPanic},
+	{mutant{"has savepoints that leave the user's rows out", rowsOfIn, holdsRowsBack(false)}, rows.CauseOfKeptFailure},
+	{mutant{"gives a connection back with the rows of a panic", rowsOfTx + " " + rowsOfDo, holdsRowsBack(true)}, rows.CauseOfLateCommit},
+	{mutant{"commits the user's rows after a panic", rowsOfTx + " " + rowsOfDo + " " + rowsOfIn, fault{atomically: commitAfterPanic}}, rows.CauseOfKeptPanic},
 	{mutant{"commits what was written before the context ended", rowsOfTx, fault{atomically: func(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) error {
 		return b.handle.Atomically(context.WithoutCancel(ctx), func(_ context.Context, tx store.Backend) error { return body(ctx, b.within(tx)) })
-	}}}, causeOfEndedCtx},
+	}}}, rows.CauseOfEndedCtx},
 	{mutant{"takes the unknown commit of rows for a failed one", rowsOfCommits, changesResult(func(err error) error {
 		if errors.Is(err, countersign.ErrUnknownOutcome) {
 			return errNotSent
 		}
 		return err
 	})}, "the error says that nothing was written"},
-	{mutant{"sends the statements of an ended transaction to the pool", rowsAfterTheEnd, hooks(func(h *Harness) {
-		h.WriteRow = func(ctx context.Context, b Backend, tx store.Backend, id string) error {
+	{mutant{"sends the statements of an ended transaction to the pool", rowsAfterTheEnd, hooks(func(h *suite.Harness) {
+		h.WriteRow = func(ctx context.Context, b suite.Backend, tx store.Backend, id string) error {
 			if err := insertOwner(ctx, tx, id); !errors.Is(err, store.ErrTxDone) {
 				return err
 			}
 			return insertOwner(context.Background(), b.(store.Store), id)
 		}
-	})}, causeOfLateWrite},
+	})}, rows.CauseOfLateWrite},
 	{mutant{"misses the answer of a concurrent delivery, and keeps the first", rowsAtOnce, fault{call: func(ctx context.Context, b *broken, req any, next next) (any, error) {
 		switch req := req.(type) {
 		case once.Key:
@@ -325,47 +328,47 @@ var explainedRowMutants = []explainedMutant{
 			}
 		}
 		return next(ctx, req)
-	}}}, causeOfSecondEffect},
-	{mutant{"takes the lost commit of rows for done", rowsOnTheWire, fault{wire: wireFault{surely: true}}}, causeOfLostMessage},
+	}}}, rows.CauseOfSecondEffect},
+	{mutant{"takes the lost commit of rows for done", rowsOnTheWire, fault{wire: wireFault{surely: true}}}, rows.CauseOfLostMessage},
 	{mutant{"takes a lost reply to the commit of rows for a failure", rowsOnTheWire, fault{wire: wireFault{surelyNot: true, inTx: true}}}, "the error says that nothing was written"},
 
-	{mutant{"has no hook to count rows", rowHooks + " " + rowsOnTheWire + " " + rowsOfKill, hooks(func(h *Harness) { h.CountRows = nil })}, "Harness.CountRows is nil"},
-	{mutant{"has no hook to write rows", rowHooks, hooks(func(h *Harness) { h.WriteRow = nil })}, "Harness.WriteRow is nil"},
-	{mutant{"has endings without rows", rowHooks, hooks(func(h *Harness) { h.WriteRow, h.CountRows = nil, nil })}, "can't see what Harness.Endings do"},
-	{mutant{"has an ending that is nil", rowHooks, hooks(func(h *Harness) { h.Endings["kill"] = nil })}, `Harness.Endings["kill"] is nil`},
-	{mutant{"has a hook that writes no row", rowHooks + " " + endedDo, hooks(func(h *Harness) {
-		h.WriteRow = func(context.Context, Backend, store.Backend, string) error { return nil }
+	{mutant{"has no hook to count rows", rowHooks + " " + rowsOnTheWire + " " + rowsOfKill, hooks(func(h *suite.Harness) { h.CountRows = nil })}, "Harness.CountRows is nil"},
+	{mutant{"has no hook to write rows", rowHooks, hooks(func(h *suite.Harness) { h.WriteRow = nil })}, "Harness.WriteRow is nil"},
+	{mutant{"has endings without rows", rowHooks, hooks(func(h *suite.Harness) { h.WriteRow, h.CountRows = nil, nil })}, "can't see what Harness.Endings do"},
+	{mutant{"has an ending that is nil", rowHooks, hooks(func(h *suite.Harness) { h.Endings["kill"] = nil })}, `Harness.Endings["kill"] is nil`},
+	{mutant{"has a hook that writes no row", rowHooks + " " + endedDo, hooks(func(h *suite.Harness) {
+		h.WriteRow = func(context.Context, suite.Backend, store.Backend, string) error { return nil }
 	})}, "WriteRow does nothing"},
-	{mutant{"has a hook that writes outside of the transaction", rowHooks, hooks(func(h *Harness) {
-		h.WriteRow = func(_ context.Context, b Backend, _ store.Backend, id string) error {
+	{mutant{"has a hook that writes outside of the transaction", rowHooks, hooks(func(h *suite.Harness) {
+		h.WriteRow = func(_ context.Context, b suite.Backend, _ store.Backend, id string) error {
 			b.(*broken).data.put(id, 1)
 			return nil
 		}
-		h.CountRows = func(_ context.Context, b Backend, id string) (int, error) {
+		h.CountRows = func(_ context.Context, b suite.Backend, id string) (int, error) {
 			n, _ := b.(*broken).data.get(id).(int)
 			return n, nil
 		}
 	})}, "WriteRow writes outside of the transaction"},
-	{mutant{"has a hook that waits for its own transaction", rowHooks, hooks(func(h *Harness) {
-		h.WriteRow = func(ctx context.Context, b Backend, _ store.Backend, id string) error {
+	{mutant{"has a hook that waits for its own transaction", rowHooks, hooks(func(h *suite.Harness) {
+		h.WriteRow = func(ctx context.Context, b suite.Backend, _ store.Backend, id string) error {
 			return insertOwner(ctx, b.(store.Store), id)
 		}
 	})}, "WriteRow writes outside of the transaction"},
-	{mutant{"has a hook that always counts one row", rowHooks, hooks(func(h *Harness) {
-		h.CountRows = func(context.Context, Backend, string) (int, error) { return 1, nil }
+	{mutant{"has a hook that always counts one row", rowHooks, hooks(func(h *suite.Harness) {
+		h.CountRows = func(context.Context, suite.Backend, string) (int, error) { return 1, nil }
 	})}, "CountRows returns a constant"},
-	{mutant{"has a hook that ignores the id", rowHooks, hooks(func(h *Harness) {
+	{mutant{"has a hook that ignores the id", rowHooks, hooks(func(h *suite.Harness) {
 		count := h.CountRows
-		h.CountRows = func(ctx context.Context, b Backend, _ string) (int, error) { return count(ctx, b, takenRow) }
+		h.CountRows = func(ctx context.Context, b suite.Backend, _ string) (int, error) { return count(ctx, b, rows.TakenRow) }
 	})}, "it counts all rows"},
-	{mutant{"has a hook that drops errors", rowHooks, hooks(func(h *Harness) {
-		h.WriteRow = func(ctx context.Context, _ Backend, tx store.Backend, id string) error {
+	{mutant{"has a hook that drops errors", rowHooks, hooks(func(h *suite.Harness) {
+		h.WriteRow = func(ctx context.Context, _ suite.Backend, tx store.Backend, id string) error {
 			_ = insertOwner(ctx, tx, id)
 			return nil
 		}
 	})}, "drops the statement's error"},
-	{mutant{"has an ending that ends nothing", allEndings, hooks(func(h *Harness) {
-		h.Endings["deadlock"] = func(context.Context, Backend, store.Backend) error { return errDeadlock }
+	{mutant{"has an ending that ends nothing", allEndings, hooks(func(h *suite.Harness) {
+		h.Endings["deadlock"] = func(context.Context, suite.Backend, store.Backend) error { return errDeadlock }
 	})}, `Harness.Endings["deadlock"] has not ended the transaction`},
 }
 
@@ -411,7 +414,7 @@ func (b forgetfulInTx) InTx(ctx context.Context, body func(context.Context, *bro
 
 func TestOnceDoIsTestedOnTheBackendsInTx(t *testing.T) {
 	h := goodHarness()
-	h.New = narrow(goodHarness(), func(b *broken) Backend { return forgetfulInTx{b} }).New
+	h.New = narrow(goodHarness(), func(b *broken) suite.Backend { return forgetfulInTx{b} }).New
 	for name, wantsFailure := range map[string]bool{rowsOfTx: false, rowsOfDo: true} {
 		if v := caseNamed(t, name).Try(t.Context(), h); v.Failed() != wantsFailure {
 			t.Errorf("%s: want a failure: %t, got %q", name, wantsFailure, v.Failures)

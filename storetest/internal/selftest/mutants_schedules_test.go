@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 var scheduleMutants = []mutant{
@@ -26,7 +27,7 @@ var scheduleMutants = []mutant{
 		_ = b.Backend.RemoveSchedule(context.Background(), occurrence.RemoveSchedule{Scope: r.Scope, ID: r.Schedule.ID})
 	})},
 	{"a rate limit waits for a time in the future", "queues/rate_limit_recovers_from_a_wrong_clock", sends(func(_ *broken, r *occurrence.ConfigureTrigger) {
-		r.RateLimit.Period = year
+		r.RateLimit.Period = sample.Year
 	})},
 	{"lets any trigger replace a schedule", "queues/schedule_belongs_to_its_trigger", fails(func(*occurrence.ScheduleConflictError) error { return nil })},
 	{"removes the schedule of another trigger", "queues/schedule_belongs_to_its_trigger", sends(func(_ *broken, r *occurrence.RemoveSchedule) { r.Trigger = "" })},

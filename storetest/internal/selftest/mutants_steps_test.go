@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 const (
@@ -24,7 +25,7 @@ var stepMutants = []mutant{
 	{"lists no steps", resumesSteps, returns(func(_ *broken, _ receipt.ListReceipts, all *[]receipt.Receipt, _ *error) { *all = nil })},
 	{"stores a step without its lease", fencesSteps + " " + dropsSteps + " " + sleepsInSteps, sends(func(_ *broken, r *receipt.RecordEffect) { r.Step = receipt.Step{} })},
 	{"ends a sleep too early", sleepsInSteps, sends(func(_ *broken, r *receipt.RecordEffect) { r.Step.Sleep -= min(r.Step.Sleep, time.Microsecond) })},
-	{"lets the evidence of a call expire", prunesSteps, sends(func(_ *broken, r *ack.AdmitDelivery) { r.Terms.KeepFor = day })},
+	{"lets the evidence of a call expire", prunesSteps, sends(func(_ *broken, r *ack.AdmitDelivery) { r.Terms.KeepFor = sample.Day })},
 	{"only says that jobs are pruned", prunesSteps, instead(func(context.Context, *broken, occurrence.PruneOccurrences, func(occurrence.PruneOccurrences) (any, error)) (any, error) {
 		return 1, nil
 	})},

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -6,6 +6,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A mutant is a store with one fault, and the cases that must find it.
@@ -46,20 +49,20 @@ const (
 )
 
 // caseNamed finds a case by group/name.
-func caseNamed(t *testing.T, name string) Case {
+func caseNamed(t *testing.T, name string) suite.Case {
 	t.Helper()
-	for _, c := range Cases() {
+	for _, c := range catalogue.Cases() {
 		if c.String() == name {
 			return c
 		}
 	}
 	t.Fatalf("there is no case %s", name)
-	return Case{}
+	return suite.Case{}
 }
 
 // finds reports whether a case finds a fault. Races and random histories may pass by chance, so it
 // tries up to sixty times. A case that ctx has cut off fails on any store, so it has found nothing.
-func finds(ctx context.Context, c Case, h Harness) bool {
+func finds(ctx context.Context, c suite.Case, h suite.Harness) bool {
 	for range 60 {
 		verdict := c.Try(ctx, h)
 		if ctx.Err() != nil {
@@ -79,7 +82,7 @@ func TestMutantsAreKilled(t *testing.T) {
 			for _, name := range strings.Fields(m.found) {
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 				if slices.Contains(hangingMutants, m.name) {
-					ctx = withPatience(ctx, 300*time.Millisecond)
+					ctx = suite.WithPatience(ctx, 300*time.Millisecond)
 				}
 				if !finds(ctx, caseNamed(t, name), m.fault.harness()) {
 					t.Errorf("%s does not find the fault (context: %v)", name, ctx.Err())
@@ -95,7 +98,7 @@ func TestHarmlessMutantSurvivesTheTimeLimit(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	queues := caseNamed(t, inQueues)
-	cutOff := Case{Run: func(t T, h Harness) {
+	cutOff := suite.Case{Run: func(t suite.T, h suite.Harness) {
 		cancel()
 		queues.Run(t, h)
 	}}
@@ -106,7 +109,7 @@ func TestHarmlessMutantSurvivesTheTimeLimit(t *testing.T) {
 
 // Each case must find at least one mutant. This shows that the case really tests something.
 func TestEveryCaseFindsAMutant(t *testing.T) {
-	for _, c := range Cases() {
+	for _, c := range catalogue.Cases() {
 		if !slices.ContainsFunc(mutants, func(m mutant) bool { return slices.Contains(strings.Fields(m.found), c.String()) }) {
 			t.Errorf("no mutant is made for %s", c)
 		}

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -7,6 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
@@ -17,8 +20,8 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // Short names for the fields of adapters.
@@ -79,7 +82,7 @@ var (
 )
 
 // adapters are backends as somebody writes them by hand, from the narrowest to the widest.
-var adapters = []Backend{
+var adapters = []suite.Backend{
 	onlyOwners,
 	onlyEvents,
 	onlyReceipts,
@@ -314,19 +317,23 @@ type decoy struct {
 func (d decoy) Close() error { return d.real.Close() }
 
 // narrowTo returns a harness whose backends have only the interfaces of an adapter.
-func narrowTo(f fault, adapter Backend) Harness {
+func narrowTo(f fault, adapter suite.Backend) suite.Harness {
 	wide := f.harness()
-	unwrap := func(b Backend) Backend { return reflect.ValueOf(b).FieldByName("Closer").Interface().(decoy).real }
-	h := Harness{Wire: true, Faults: true, Rounds: 2, WriteRow: wide.WriteRow, Endings: wide.Endings}
-	h.CountRows = func(ctx context.Context, b Backend, id string) (int, error) {
+	unwrap := func(b suite.Backend) suite.Backend {
+		return reflect.ValueOf(b).FieldByName("Closer").Interface().(decoy).real
+	}
+	h := suite.Harness{Wire: true, Faults: true, Rounds: 2, WriteRow: wide.WriteRow, Endings: wide.Endings}
+	h.CountRows = func(ctx context.Context, b suite.Backend, id string) (int, error) {
 		return wide.CountRows(ctx, unwrap(b), id)
 	}
-	h.Kill = func(ctx context.Context, b Backend) error { return wide.Kill(ctx, unwrap(b)) }
-	h.Plant = func(ctx context.Context, b Backend, img durable.Image) error { return wide.Plant(ctx, unwrap(b), img) }
-	h.New = func(t T) Opener {
+	h.Kill = func(ctx context.Context, b suite.Backend) error { return wide.Kill(ctx, unwrap(b)) }
+	h.Plant = func(ctx context.Context, b suite.Backend, img durable.Image) error {
+		return wide.Plant(ctx, unwrap(b), img)
+	}
+	h.New = func(t suite.T) suite.Opener {
 		open := wide.New(t)
 		other := memory.New()
-		return func(ctx context.Context, o OpenOptions) (Backend, error) {
+		return func(ctx context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			opened, err := open(ctx, o)
 			if err != nil {
 				return nil, err
@@ -343,13 +350,13 @@ func narrowTo(f fault, adapter Backend) Harness {
 					value.Set(reflect.ValueOf(b.handle))
 				}
 			}
-			return filled.Interface().(Backend), nil
+			return filled.Interface().(suite.Backend), nil
 		}
 	}
 	return h
 }
 
-func nameOf(adapter Backend) string {
+func nameOf(adapter suite.Backend) string {
 	var names []string
 	for field := range reflect.TypeOf(adapter).Fields() {
 		names = append(names, field.Name)
@@ -357,28 +364,28 @@ func nameOf(adapter Backend) string {
 	return strings.Join(names[1:], "+")
 }
 
-// needsMetBy returns what metNeeds finds for the harness of [narrowTo].
-func needsMetBy(t *testing.T, adapter Backend) needSet {
+// needsMetBy returns what catalogue.MetNeeds finds for the harness of [narrowTo].
+func needsMetBy(t *testing.T, adapter suite.Backend) suite.NeedSet {
 	t.Helper()
-	return metNeeds(t, narrowTo(fault{}, adapter), Cases())
+	return catalogue.MetNeeds(t, narrowTo(fault{}, adapter), catalogue.Cases())
 }
 
 // Needs must be true. Each case runs on the first adapter that meets them. If it has a choice, it runs on the first adapter for each
 // of the choices. With make thorough, it runs on all adapters that meet them.
 func TestNarrowStoresPassTheCasesThatApply(t *testing.T) {
 	isThorough := os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1"
-	tried := map[string][]Need{} // the choices of each case
+	tried := map[string][]suite.Need{} // the choices of each case
 	for _, adapter := range adapters {
 		met := needsMetBy(t, adapter)
 		t.Run(nameOf(adapter), func(t *testing.T) {
-			for _, c := range Cases() {
-				if !met.meets(c.needs()...) {
+			for _, c := range catalogue.Cases() {
+				if !met.Meets(c.Required()...) {
 					continue
 				}
 				before := len(tried[c.String()])
-				for _, need := range c.needs() {
-					choices := slices.DeleteFunc(need.choices(), func(choice Need) bool { return !met.meets(choice) })
-					tried[c.String()] = appendNew(tried[c.String()], choices[0])
+				for _, need := range c.Required() {
+					choices := slices.DeleteFunc(need.Choices(), func(choice suite.Need) bool { return !met.Meets(choice) })
+					tried[c.String()] = suite.AppendNew(tried[c.String()], choices[0])
 				}
 				// The samples of all interfaces build on each other.
 				isForEach := c.String() == inCalls
@@ -397,7 +404,7 @@ var costlyCases = []string{
 
 func TestNarrowStoresGetTheirCases(t *testing.T) {
 	for _, tt := range []struct {
-		adapter Backend
+		adapter suite.Backend
 		cases   string
 	}{
 		{onlyOwners, "random/owners_follow_the_contract fixtures/atomic_crash_boundary results/long_lists wire/faults_at_random " + inNames},
@@ -409,14 +416,14 @@ func TestNarrowStoresGetTheirCases(t *testing.T) {
 	} {
 		met := needsMetBy(t, tt.adapter)
 		for name := range strings.FieldsSeq(tt.cases) {
-			assert.Empty(t, met.missing(caseNamed(t, name).needs()), "%s on %s", name, nameOf(tt.adapter))
+			assert.Empty(t, met.Missing(caseNamed(t, name).Required()), "%s on %s", name, nameOf(tt.adapter))
 		}
 	}
 }
 
 func TestNarrowStoresWithAFaultFail(t *testing.T) {
 	for _, tt := range []struct {
-		adapter Backend
+		adapter suite.Backend
 		found   string
 		fault   fault
 	}{
@@ -441,11 +448,11 @@ func TestNarrowStoresWithAFaultFail(t *testing.T) {
 }
 
 func TestStoreToWhichNoCaseAppliesFails(t *testing.T) {
-	for _, adapter := range []Backend{struct{ Closer }{}, struct {
+	for _, adapter := range []suite.Backend{struct{ Closer }{}, struct {
 		Closer
 		Sender
 	}{}} {
-		v := verdictOf(t, func(t T) { runAll(t, narrowTo(fault{}, adapter), Cases()) })
+		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, narrowTo(fault{}, adapter), catalogue.Cases()) })
 		require.Len(t, v.Failures, 1)
 		assert.Contains(t, v.Failures[0], "no case applies")
 	}

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"bufio"
@@ -18,6 +18,10 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A server commits the requests of clients, to test the wire cases. The client's own memory store does
@@ -37,7 +41,7 @@ type commitPoint struct {
 	void    bool // the connection ended before the commit arrived
 }
 
-func (s *server) start(t T) error {
+func (s *server) start(t suite.T) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.listener != nil {
@@ -161,7 +165,7 @@ func (c *conversation) say(format string, args ...any) error {
 }
 
 // idle opens a connection on which nothing is ever said, like those in a pool.
-func (c *client) idle(ctx context.Context, t T) error {
+func (c *client) idle(ctx context.Context, t suite.T) error {
 	conn, err := c.dial(ctx, "tcp", c.server.listener.Addr().String())
 	if err != nil {
 		return nil //nolint:nilerr // it tries again with the first request
@@ -176,22 +180,22 @@ func (c *client) call(ctx context.Context, b *broken, req any, next next) (any, 
 	if _, ok := req.(eventlog.AwaitEvents); ok {
 		return next(ctx, req)
 	}
-	var a answer
+	var a model.Answer
 	err := c.transact(ctx, b, req, func(ctx context.Context, tx *broken) error {
-		a = ask(ctx, handleOf(tx), req)
-		return a.err
+		a = session.Ask(ctx, session.HandleOf(tx), req)
+		return a.Err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if one, ok := a.value.(occurrence.Recorded); ok { // see recordedAnswer
+	if one, ok := a.Value.(occurrence.Recorded); ok { // see model.RecordedAnswer
 		return []occurrence.Recorded{one}, nil
 	}
-	return a.value, nil
+	return a.Value, nil
 }
 
 func (c *client) atomically(ctx context.Context, b *broken, body func(context.Context, store.Backend) error) error {
-	return c.transact(ctx, b, transaction{}, func(ctx context.Context, tx *broken) error { return body(ctx, tx) })
+	return c.transact(ctx, b, model.Transaction{}, func(ctx context.Context, tx *broken) error { return body(ctx, tx) })
 }
 
 func (c *client) transact(ctx context.Context, b *broken, req any, body func(context.Context, *broken) error) error {
@@ -251,7 +255,7 @@ func (c *client) transact(ctx context.Context, b *broken, req any, body func(con
 // call announces a request inside of a transaction to the server. Its result is settled when the
 // client knows of the commit.
 func (c *conversation) call(ctx context.Context, _ *broken, req any, next next) (any, error) {
-	if err := c.say("request %q", text(req)); err != nil {
+	if err := c.say("request %q", deep.Text(req)); err != nil {
 		c.lost = true
 		return nil, err
 	}
@@ -267,7 +271,7 @@ func (c *conversation) call(ctx context.Context, _ *broken, req any, next next) 
 
 // lostCommit returns the client's error for a commit whose reply was lost.
 func (c *client) lostCommit(ctx context.Context, req any) error {
-	_, inTx := req.(transaction)
+	_, inTx := req.(model.Transaction)
 	if c.fault.contextNot { // a real server takes so long that the caller has given up by then
 		select {
 		case <-ctx.Done():
@@ -287,7 +291,7 @@ func (c *client) lostCommit(ctx context.Context, req any) error {
 		elsewhere = " elsewhere"
 	}
 	lost := errors.New("its reply was lost")
-	if op := queueOps[reflect.TypeOf(req)]; op != "" {
+	if op := model.QueueOps[reflect.TypeOf(req)]; op != "" {
 		return &occurrence.UnknownOutcomeError{Op: op + elsewhere, Err: lost}
 	}
 	switch r := req.(type) {

@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/storetest/internal/drivers"
 )
 
 // A serverFault is the one thing that is wrong with a [rowServer] or its driver.
@@ -89,11 +90,11 @@ func newRowServer(f serverFault) *rowServer {
 }
 
 // A serverState is all tables. It never changes.
-type serverState map[*driver.Table]*tableModel
+type serverState map[*driver.Table]*drivers.TableModel
 
-func (s serverState) table(t *driver.Table) *tableModel {
+func (s serverState) table(t *driver.Table) *drivers.TableModel {
 	if s[t] == nil {
-		return newTableModel(t)
+		return drivers.NewTableModel(t)
 	}
 	return s[t]
 }
@@ -103,20 +104,20 @@ func (s serverState) with(writes ...driver.Write) (serverState, error) {
 	next := serverState{}
 	maps.Copy(next, s)
 	for _, w := range writes {
-		m := next.table(w.Table).clone()
+		m := next.table(w.Table).Clone()
 		next[w.Table] = m
 		for i := range w.Len() {
-			if w.Kind == driver.Insert && (m.stored(w.Row(i)) != nil || !m.allows(w.Row(i))) {
+			if w.Kind == driver.Insert && (m.Stored(w.Row(i)) != nil || !m.Allows(w.Row(i))) {
 				return s, errServerDuplicate
 			}
-			m.apply(driver.Write{Change: w.Change, Rows: driver.Rows{Width: w.Width, Values: w.Row(i)}})
+			m.Apply(driver.Write{Change: w.Change, Rows: driver.Rows{Width: w.Width, Values: w.Row(i)}})
 		}
 	}
 	return next, nil
 }
 
 func (s serverState) read(r *driver.Read) {
-	rows, _ := s.table(r.Table).find(r)
+	rows, _ := s.table(r.Table).Find(r)
 	r.Found = driver.Rows{Width: len(r.Shown()), Values: slices.Concat(rows...)}
 }
 
@@ -164,7 +165,7 @@ func (h *serverHandle) Read(ctx context.Context, reads ...*driver.Read) error {
 	return nil
 }
 
-func (h *serverHandle) Transact(ctx context.Context, body txBody) error {
+func (h *serverHandle) Transact(ctx context.Context, body drivers.TxBody) error {
 	if err := store.CheckContext(ctx); err != nil {
 		return err
 	}
@@ -304,9 +305,9 @@ func (t *serverTx) acquire(ctx context.Context, name string) error {
 
 func lockOfRow(t *driver.Table, x *driver.Index, row []any) string {
 	if x == nil {
-		return t.Name + " " + valuesKey(row[:t.Key])
+		return t.Name + " " + drivers.ValuesKey(row[:t.Key])
 	}
-	return x.Name + " " + valuesKey(columnsIn(row, x.Columns))
+	return x.Name + " " + drivers.ValuesKey(drivers.ColumnsIn(row, x.Columns))
 }
 
 // latest returns the committed rows with the transaction's own writes.
@@ -351,7 +352,7 @@ func (t *serverTx) lock(ctx context.Context, r *driver.Read) error {
 	if t.fault != skipCountsLockedRows {
 		candidates.Limit = 0
 	}
-	rows, _ := t.latest().table(r.Table).find(&candidates)
+	rows, _ := t.latest().table(r.Table).Find(&candidates)
 	r.Found = driver.Rows{Width: len(r.Shown())}
 	for n, row := range rows {
 		if r.Limit > 0 && r.Found.Len() == r.Limit {
@@ -374,7 +375,7 @@ func (t *serverTx) lock(ctx context.Context, r *driver.Read) error {
 			}
 		}
 		if t.fault != readsBeforeLock {
-			row = t.latest().table(r.Table).stored(row)
+			row = t.latest().table(r.Table).Stored(row)
 		}
 		r.Found.Values = append(r.Found.Values, row...)
 	}
@@ -395,10 +396,10 @@ func (t *serverTx) Write(ctx context.Context, writes ...driver.Write) error {
 		}
 		if t.fault == updatesWholeRows && w.Kind == driver.Update {
 			updated, _ := t.latest().with(w)
-			w = rowWrite(driver.Put, w.Table, updated.table(w.Table).stored(w.Values))
+			w = drivers.RowWrite(driver.Put, w.Table, updated.table(w.Table).Stored(w.Values))
 		}
 		for i := 0; i < w.Len() && t.fault != locksAreAdvisory; i++ {
-			for _, x := range keyAndIndexes(w.Table) {
+			for _, x := range drivers.KeyAndIndexes(w.Table) {
 				if x != nil && (!x.Unique || w.Kind != driver.Insert) {
 					continue
 				}
@@ -423,9 +424,9 @@ func (t *serverTx) Write(ctx context.Context, writes ...driver.Write) error {
 
 func (t *serverTx) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
 	t.mu.Lock()
-	rows, _ := t.latest().table(table).find(lookUp(&driver.Query{Table: table, Equal: len(key)}, key...))
+	rows, _ := t.latest().table(table).Find(drivers.LookUp(&driver.Query{Table: table, Equal: len(key)}, key...))
 	t.mu.Unlock()
-	return len(rows), t.Write(ctx, rowWrite(driver.Delete, table, rows...))
+	return len(rows), t.Write(ctx, drivers.RowWrite(driver.Delete, table, rows...))
 }
 
 func (t *serverTx) Reserve(ctx context.Context, name string) error {

@@ -1,22 +1,27 @@
-package storetest
+package selftest
 
 import (
 	"context"
 	"regexp"
 	"testing"
+
+	"github.com/countersign/countersign/storetest/internal/cases/outages"
+	"github.com/countersign/countersign/storetest/internal/cases/values"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // verdictOf returns what f reports.
-func verdictOf(t *testing.T, f func(t T)) Verdict {
+func verdictOf(t *testing.T, f func(t suite.T)) suite.Verdict {
 	t.Helper()
-	return Case{Group: "test", Name: "case", Run: func(t T, _ Harness) { f(t) }}.Try(t.Context(), Harness{})
+	return suite.Case{Group: "test", Name: "case", Run: func(t suite.T, _ suite.Harness) { f(t) }}.Try(t.Context(), suite.Harness{})
 }
 
-func TestGoodStorePassesEveryCase(t *testing.T) { Run(t, goodHarness()) }
+func TestGoodStorePassesEveryCase(t *testing.T) { catalogue.Run(t, goodHarness()) }
 
 func TestCaseNamesAreStableAndUnique(t *testing.T) {
 	seen := map[string]bool{}
-	for _, c := range Cases() {
+	for _, c := range catalogue.Cases() {
 		if seen[c.String()] || !regexp.MustCompile(`^[a-z]+/[a-z][a-z_]*$`).MatchString(c.String()) || c.Run == nil {
 			t.Errorf("%s is a duplicate, or not lower-case with underscores, or has no function", c)
 		}
@@ -25,10 +30,10 @@ func TestCaseNamesAreStableAndUnique(t *testing.T) {
 }
 
 // narrow returns a harness whose stores have other methods.
-func narrow(h Harness, to func(b *broken) Backend) Harness {
-	return Harness{New: func(t T) Opener {
+func narrow(h suite.Harness, to func(b *broken) suite.Backend) suite.Harness {
+	return suite.Harness{New: func(t suite.T) suite.Opener {
 		open := h.New(t)
-		return func(ctx context.Context, o OpenOptions) (Backend, error) {
+		return func(ctx context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			b, err := open(ctx, o)
 			if err != nil {
 				return nil, err
@@ -39,11 +44,11 @@ func narrow(h Harness, to func(b *broken) Backend) Harness {
 }
 
 func TestRunGroupsKnowsItsGroups(t *testing.T) {
-	if cases, err := casesOf([]string{"values", "kill"}); err != nil || len(cases) != len(valueCases)+len(schemaCases)+len(killCases)+1 { // and one of rowOutageCases
+	if cases, err := catalogue.CasesOf([]string{"values", "kill"}); err != nil || len(cases) != len(values.Cases)+len(values.SchemaCases)+len(outages.KillCases)+1 { // and one of rows.OutageCases
 		t.Errorf("%d cases, %v", len(cases), err)
 	}
 	for _, groups := range [][]string{nil, {"wires"}} {
-		if _, err := casesOf(groups); err == nil {
+		if _, err := catalogue.CasesOf(groups); err == nil {
 			t.Errorf("%q is a group", groups)
 		}
 	}

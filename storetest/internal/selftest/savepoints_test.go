@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -6,13 +6,16 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
+
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
-	"github.com/stretchr/testify/assert"
+	"github.com/countersign/countersign/storetest/internal/cases/rows"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A joinFault is what is wrong with a [joinedBackend].
@@ -97,11 +100,11 @@ func (d *savepointDriver) Rollback(ctx context.Context, cause error) (err error)
 	return d.pop().Rollback(ctx, cause)
 }
 
-func (f joinFault) harness() Harness {
+func (f joinFault) harness() suite.Harness {
 	h := goodHarness()
-	h.New = func(T) Opener {
+	h.New = func(suite.T) suite.Opener {
 		medium := memory.NewMedium()
-		return func(_ context.Context, o OpenOptions) (Backend, error) {
+		return func(_ context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			return joinedBackend{memory.OpenWith(medium, &memory.Options{Clock: o.Clock}), o.Faults, f}, nil
 		}
 	}
@@ -114,8 +117,8 @@ func TestFaultsOfHandWrittenTransactionsAreNamed(t *testing.T) {
 	}
 	assert.Empty(t, failuresOf(rowsOfBatches, isSoundJoin))
 	for _, f := range []joinFault{rollsBackToFirst, rollsBackToNewest, keepsPanickedHandler, keepsCancelledHandler} {
-		assert.Contains(t, failuresOf(rowsOfBatches, f), causeOfWrongSavepoint, f)
+		assert.Contains(t, failuresOf(rowsOfBatches, f), rows.CauseOfWrongSavepoint, f)
 	}
 	assert.Empty(t, failuresOf(rowsOfCommits, isSoundJoin))
-	assert.Contains(t, failuresOf(rowsOfCommits, settlesUnknownCommit), causeOfEarlyCommitted)
+	assert.Contains(t, failuresOf(rowsOfCommits, settlesUnknownCommit), rows.CauseOfEarlyCommitted)
 }

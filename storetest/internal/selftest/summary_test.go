@@ -1,4 +1,4 @@
-package storetest
+package selftest
 
 import (
 	"context"
@@ -9,19 +9,23 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/crashes"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // summaryOf runs some cases, and returns the summary or "".
-func summaryOf(t *testing.T, h Harness, names ...string) string {
+func summaryOf(t *testing.T, h suite.Harness, names ...string) string {
 	t.Helper()
-	var cases []Case
+	var cases []suite.Case
 	for _, name := range names {
 		cases = append(cases, caseNamed(t, name))
 	}
-	v := verdictOf(t, func(t T) { runAll(t, h, cases) })
+	v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, cases) })
 	require.Empty(t, v.Failures)
 	_, text, _ := strings.Cut(strings.Join(v.Log, "\n"), "storetest: ")
 	return text
@@ -51,35 +55,35 @@ func TestSummarySaysIfTheMainPromiseWasNotTested(t *testing.T) {
 
 func TestSummaryNamesOptionsThatTheOpenerIgnores(t *testing.T) {
 	const personal = "results/personal_data"
-	passing := func(change func(b Backend) Backend, o func(OpenOptions) OpenOptions) Harness {
-		return Harness{New: func(t T) Opener {
+	passing := func(change func(b suite.Backend) suite.Backend, o func(suite.OpenOptions) suite.OpenOptions) suite.Harness {
+		return suite.Harness{New: func(t suite.T) suite.Opener {
 			open := memoryHarness().New(t)
-			return func(ctx context.Context, all OpenOptions) (Backend, error) {
+			return func(ctx context.Context, all suite.OpenOptions) (suite.Backend, error) {
 				b, err := open(ctx, o(all))
 				return change(b), err
 			}
 		}}
 	}
-	same := func(b Backend) Backend { return b }
-	text := summaryOf(t, passing(same, func(o OpenOptions) OpenOptions { return OpenOptions{Clock: o.Clock} }), personal)
+	same := func(b suite.Backend) suite.Backend { return b }
+	text := summaryOf(t, passing(same, func(o suite.OpenOptions) suite.OpenOptions { return suite.OpenOptions{Clock: o.Clock} }), personal)
 	assert.Contains(t, text, "The opener ignores OpenOptions.Keys. Pass it on to the store to run "+personal)
 	assert.Contains(t, text, "The opener ignores OpenOptions.Telemetry.")
 	assert.Empty(t, summaryOf(t, memoryHarness(), personal))
 
 	// This backend stores traces, and has no method that says so.
-	hiding := func(b Backend) Backend {
+	hiding := func(b suite.Backend) suite.Backend {
 		return struct {
 			Closer
 			store.Backend
 		}{b, b.(store.Backend)}
 	}
-	assert.Empty(t, summaryOf(t, passing(hiding, func(o OpenOptions) OpenOptions { return o }), personal))
+	assert.Empty(t, summaryOf(t, passing(hiding, func(o suite.OpenOptions) suite.OpenOptions { return o }), personal))
 }
 
 func TestSummaryIsPrintedWithoutVerboseAndCasesAreSkipped(t *testing.T) {
 	const variable = "COUNTERSIGN_TEST_SUMMARY_CHILD"
 	if os.Getenv(variable) != "" {
-		RunGroups(t, memoryHarness(), "recover")
+		catalogue.RunGroups(t, memoryHarness(), "recover")
 		return
 	}
 	output := func(flags ...string) string {
@@ -87,7 +91,7 @@ func TestSummaryIsPrintedWithoutVerboseAndCasesAreSkipped(t *testing.T) {
 		file, err := os.Create(filepath.Join(t.TempDir(), "output"))
 		require.NoError(t, err)
 		defer file.Close()
-		child := exec.CommandContext(t.Context(), os.Args[0], append(flags, "-test.run="+onlyTest(t.Name()))...)
+		child := exec.CommandContext(t.Context(), os.Args[0], append(flags, "-test.run="+crashes.OnlyTest(t.Name()))...)
 		child.Env = append(os.Environ(), variable+"=1")
 		child.Stdout = file
 		require.NoError(t, child.Run())
@@ -111,12 +115,12 @@ func TestSummarySaysIfAQueueHasRunNoJob(t *testing.T) {
 
 // Such a loop can't know the needs that were added after it was written.
 func TestLoopOverCasesNeedsNoHooksForRows(t *testing.T) {
-	h := Harness{New: goodHarness().New}
-	for _, c := range Cases() {
-		if slices.Contains(c.Needs, NeedRows) {
+	h := suite.Harness{New: goodHarness().New}
+	for _, c := range catalogue.Cases() {
+		if slices.Contains(c.Needs, suite.NeedRows) {
 			v := c.Try(t.Context(), h)
 			assert.Empty(t, v.Failures, c)
-			assert.Contains(t, strings.Join(v.Log, "\n"), "not run; missing: "+NeedRows, c)
+			assert.Contains(t, strings.Join(v.Log, "\n"), "not run; missing: "+suite.NeedRows, c)
 		}
 	}
 }

@@ -1,26 +1,27 @@
-package storetest
+package session
 
 import (
 	"context"
 	"sync"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// database is a fresh database of the store under test, with the handles that the case has opened.
-type database struct {
-	t       T
-	h       Harness
-	open    Opener
-	clock   *testClock
-	limits  triggerLimits // only for a backend without occurrence.Operations
+// Database is a fresh database of the store under test, with the handles that the case has opened.
+type Database struct {
+	T       suite.T
+	Harness suite.Harness
+	open    suite.Opener
+	Clock   *suite.Clock
+	Limits  triggerLimits // only for a backend without occurrence.Operations
 	mu      sync.Mutex
-	handles []*handle
+	handles []*Handle
 }
 
-// handle is one open handle, or a transaction. It has the interfaces that the backend implements.
+// Handle is one open handle, or a transaction. It has the interfaces that the backend implements.
 // The others are nil.
-type handle struct {
+type Handle struct {
 	store.Store
 	store.EventStore
 	store.ObserverStore
@@ -37,57 +38,60 @@ type handle struct {
 	store.OwnerOperations
 	store.AuditStore
 	store.AnswerStore
-	backend Backend // nil for a transaction
-	met     needSet // the interfaces of backend
+	Backend suite.Backend // nil for a transaction
+	Met     suite.NeedSet // the interfaces of backend
 }
 
-// handleOf returns a transaction as a handle.
-func handleOf(tx store.Backend) *handle {
-	return &handle{Store: tx, EventStore: tx, ObserverStore: tx, ReceiptStore: tx, TriggerStore: tx, OccurrenceQueue: tx, OccurrenceOperations: tx, OccurrenceSchedules: tx, EffectStore: tx, EffectOperations: tx, ProjectionStore: tx, EvidenceLedger: tx, EvidenceOperations: tx, OwnerOperations: tx, AuditStore: tx, AnswerStore: tx}
+// HandleOf returns a transaction as a handle.
+func HandleOf(tx store.Backend) *Handle {
+	return &Handle{Store: tx, EventStore: tx, ObserverStore: tx, ReceiptStore: tx, TriggerStore: tx, OccurrenceQueue: tx, OccurrenceOperations: tx, OccurrenceSchedules: tx, EffectStore: tx, EffectOperations: tx, ProjectionStore: tx, EvidenceLedger: tx, EvidenceOperations: tx, OwnerOperations: tx, AuditStore: tx, AnswerStore: tx}
 }
 
-func newDatabase(t T, h Harness) *database {
+// NewDatabase creates a fresh database. Its handles are closed when the case ends.
+func NewDatabase(t suite.T, h suite.Harness) *Database {
 	t.Helper()
 	if h.New == nil {
 		t.Fatalf("Harness.New is nil")
 	}
-	d := &database{t: t, h: h, open: h.New(t), clock: newClock()}
-	t.Cleanup(func() { _ = d.close() })
+	d := &Database{T: t, Harness: h, open: h.New(t), Clock: suite.NewClock()}
+	t.Cleanup(func() { _ = d.Close() })
 	return d
 }
 
-// handle opens another handle, as another process would.
-func (d *database) handle() *handle {
-	d.t.Helper()
-	return d.handleWith(OpenOptions{})
+// Handle opens another handle, as another process would.
+func (d *Database) Handle() *Handle {
+	d.T.Helper()
+	return d.HandleWith(suite.OpenOptions{})
 }
 
-func (d *database) handleWith(o OpenOptions) *handle {
-	d.t.Helper()
-	hd, err := d.openHandle(d.t.Context(), o)
+// HandleWith is [Database.Handle] with options.
+func (d *Database) HandleWith(o suite.OpenOptions) *Handle {
+	d.T.Helper()
+	hd, err := d.OpenHandle(d.T.Context(), o)
 	if err != nil {
-		failToOpen(d.t, err)
+		FailToOpen(d.T, err)
 	}
 	return hd
 }
 
-func failToOpen(t T, err error) {
+// FailToOpen ends the case with the error of an opener, and its likely cause.
+func FailToOpen(t suite.T, err error) {
 	t.Helper()
-	t.Fatalf("open: %v\n%sthe harness can't reach its database, or can't open it a second time.", err, causeLabel)
+	t.Fatalf("open: %v\n%sthe harness can't reach its database, or can't open it a second time.", err, suite.CauseLabel)
 }
 
-// openHandle is like handle, but returns the error. It may be called from any goroutine.
-func (d *database) openHandle(ctx context.Context, o OpenOptions) (*handle, error) {
+// OpenHandle is like handle, but returns the error. It may be called from any goroutine.
+func (d *Database) OpenHandle(ctx context.Context, o suite.OpenOptions) (*Handle, error) {
 	if o.Clock == nil {
-		o.Clock = d.clock
+		o.Clock = d.Clock
 	}
 	b, err := d.open(ctx, o)
 	if err != nil {
 		return nil, err
 	}
-	hd := newHandle(b)
-	if hd.met[needQueue] && !hd.met[needQueueOperations] {
-		hd.OccurrenceQueue = limitedQueue{hd.OccurrenceQueue, &d.limits}
+	hd := NewHandle(b)
+	if hd.Met[suite.NeedQueue] && !hd.Met[suite.NeedQueueOperations] {
+		hd.OccurrenceQueue = limitedQueue{hd.OccurrenceQueue, &d.Limits}
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -95,8 +99,9 @@ func (d *database) openHandle(ctx context.Context, o OpenOptions) (*handle, erro
 	return hd, nil
 }
 
-func newHandle(b Backend) *handle {
-	hd := &handle{backend: b, met: interfacesOf(b)}
+// NewHandle returns a backend as a handle.
+func NewHandle(b suite.Backend) *Handle {
+	hd := &Handle{Backend: b, Met: suite.InterfacesOf(b)}
 	hd.Store, _ = b.(store.Store)
 	hd.OwnerOperations, _ = b.(store.OwnerOperations)
 	hd.AuditStore, _ = b.(store.AuditStore)
@@ -116,23 +121,23 @@ func newHandle(b Backend) *handle {
 	return hd
 }
 
-// pool opens handles until there are two, and assigns one of them to client i. So goroutines act as
+// Pool opens handles until there are two, and assigns one of them to client i. So goroutines act as
 // several processes.
-func (d *database) pool() func(i int) *handle {
-	d.t.Helper()
+func (d *Database) Pool() func(i int) *Handle {
+	d.T.Helper()
 	for len(d.handles) < 2 {
-		d.handle()
+		d.Handle()
 	}
 	handles := d.handles
-	return func(i int) *handle { return handles[i%len(handles)] }
+	return func(i int) *Handle { return handles[i%len(handles)] }
 }
 
-// close closes all handles, as if their processes had ended.
-func (d *database) close() (err error) {
+// Close closes all handles, as if their processes had ended.
+func (d *Database) Close() (err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, hd := range d.handles {
-		if e := hd.backend.Close(); e != nil {
+		if e := hd.Backend.Close(); e != nil {
 			err = e
 		}
 	}

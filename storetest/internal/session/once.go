@@ -1,4 +1,4 @@
-package storetest
+package session
 
 import (
 	"context"
@@ -10,28 +10,31 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// onceDB implements [once.Database] with any backend.
-type onceDB struct{ store.Transactor }
+// OnceDB implements [once.Database] with any backend.
+type OnceDB struct{ store.Transactor }
 
-// onceTx is a transaction of onceDB.
-type onceTx struct {
+// OnceTx is a transaction of onceDB.
+type OnceTx struct {
 	store.Backend
 	once.Tx
 }
 
 // InTx implements [once.Database].
-func (d onceDB) InTx(ctx context.Context, body func(ctx context.Context, tx onceTx) error) error {
+func (d OnceDB) InTx(ctx context.Context, body func(ctx context.Context, tx OnceTx) error) error {
 	return d.Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-		return body(ctx, onceTx{tx, tx.(once.Tx)})
+		return body(ctx, OnceTx{tx, tx.(once.Tx)})
 	})
 }
 
-func databaseOf(hd *handle) onceDB { return onceDB{hd.backend.(store.Transactor)} }
+// DatabaseOf returns a handle as a database for package once. Its backend must have transactions.
+func DatabaseOf(hd *Handle) OnceDB { return OnceDB{hd.Backend.(store.Transactor)} }
 
-// hasOnce reports whether the backend's transactions implement [once.Tx].
-func hasOnce(ctx context.Context, b Backend) (has bool, err error) {
+// HasOnce reports whether the backend's transactions implement [once.Tx].
+func HasOnce(ctx context.Context, b suite.Backend) (has bool, err error) {
 	t, ok := b.(store.Transactor)
 	if !ok {
 		return false, nil
@@ -43,23 +46,23 @@ func hasOnce(ctx context.Context, b Backend) (has bool, err error) {
 	return has, err
 }
 
-// deliver handles a message. The handler sells something: it adds an event to the owner, which stands
+// Deliver handles a message. The handler sells something: it adds an event to the owner, which stands
 // for the user's own tables. Then it returns the answer or an error.
-func deliver(ctx context.Context, hd *handle, owner string, m once.Message, answer string, fails error) (string, error) {
-	return once.Do(ctx, databaseOf(hd), m, func(ctx context.Context, tx onceTx) (string, error) {
+func Deliver(ctx context.Context, hd *Handle, owner string, m once.Message, answer string, fails error) (string, error) {
+	return once.Do(ctx, DatabaseOf(hd), m, func(ctx context.Context, tx OnceTx) (string, error) {
 		img, err := tx.LoadOwner(ctx, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
 		if err != nil {
 			return "", err
 		}
 		_, err = tx.CommitOwner(ctx, durable.Commit{
-			Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence, Inbox: durable.Inbox{ID: fmt.Sprint("sale ", img.Position)}, State: stateOf(durable.EventHistory, "sold"),
+			Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence, Inbox: durable.Inbox{ID: fmt.Sprint("sale ", img.Position)}, State: sample.StateOf(durable.EventHistory, "sold"),
 		})
 		return answer, errors.Join(err, fails)
 	})
 }
 
-// sales returns how many messages have left their sale.
-func sales(t T, hd *handle, owner string) uint64 {
+// Sales returns how many messages have left their sale.
+func Sales(t suite.T, hd *Handle, owner string) uint64 {
 	t.Helper()
 	img, err := hd.LoadOwner(t.Context(), durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
 	if err != nil {
@@ -68,8 +71,8 @@ func sales(t T, hd *handle, owner string) uint64 {
 	return img.Position
 }
 
-// retryUntilDone repeats a request while its error says that a repetition can help.
-func retryUntilDone[R any](ctx context.Context, send func() (R, error)) (R, error) {
+// RetryUntilDone repeats a request while its error says that a repetition can help.
+func RetryUntilDone[R any](ctx context.Context, send func() (R, error)) (R, error) {
 	const patience, pause = 150 * time.Second, 5 * time.Millisecond
 	for end := time.Now().Add(patience); ; time.Sleep(pause) {
 		res, err := send()

@@ -1,4 +1,4 @@
-package storetest
+package session
 
 import (
 	"context"
@@ -10,28 +10,29 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A worker, a consumer, a gate, a relay and a projection call the store from goroutines of their own, where a panic would end the process.
 // So the cases give them these wrappers, which fail the case instead.
 
-// callOrFail calls a method of the store under [failOnPanic]. After the case has stopped, it acts as a closed store. Otherwise the
+// callOrFail calls a method of the store under [suite.FailOnPanic]. After the case has stopped, it acts as a closed store. Otherwise the
 // runner could reach the engine with a probe, and go on without the wrapper.
-func callOrFail[R, V any](ctx context.Context, t T, method func(context.Context, R) (V, error), req R) (V, error) {
+func callOrFail[R, V any](ctx context.Context, t suite.T, method func(context.Context, R) (V, error), req R) (V, error) {
 	if t.Context().Err() != nil {
 		var none V
 		return none, store.ErrClosed
 	}
-	defer failOnPanic(t)
+	defer suite.FailOnPanic(t)
 	return method(ctx, req)
 }
 
-// guardQueue returns the queue for a worker.
-func guardQueue(t T, queue occurrence.Queue) occurrence.Queue { return workerQueue{t, queue} }
+// GuardQueue returns the queue for a worker.
+func GuardQueue(t suite.T, queue occurrence.Queue) occurrence.Queue { return workerQueue{t, queue} }
 
 // A workerQueue does not embed its queue, or the worker would find the backend's other methods.
 type workerQueue struct {
-	t     T
+	t     suite.T
 	queue occurrence.Queue
 }
 
@@ -63,12 +64,12 @@ func (q workerQueue) ReadOccurrence(ctx context.Context, req occurrence.ReadOccu
 	return callOrFail(ctx, q.t, q.queue.ReadOccurrence, req)
 }
 
-// guardLedger returns the ledger for a gate.
-func guardLedger(t T, ledger ack.Ledger) ack.Ledger { return gateLedger{ledger, t} }
+// GuardLedger returns the ledger for a gate.
+func GuardLedger(t suite.T, ledger ack.Ledger) ack.Ledger { return gateLedger{ledger, t} }
 
 type gateLedger struct {
 	ack.Ledger
-	t T
+	t suite.T
 }
 
 func (l gateLedger) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.Admitted, error) {
@@ -87,25 +88,25 @@ func (l gateLedger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack
 	return callOrFail(ctx, l.t, l.Ledger.ListEvidence, req)
 }
 
-// guardDatabase returns the database for a consumer.
-func guardDatabase(t T, db onceDB) once.Database[onceTx] { return consumerDB{db, t} }
+// GuardDatabase returns the database for a consumer.
+func GuardDatabase(t suite.T, db OnceDB) once.Database[OnceTx] { return consumerDB{db, t} }
 
 type consumerDB struct {
-	onceDB
-	t T
+	OnceDB
+	t suite.T
 }
 
-func (d consumerDB) InTx(ctx context.Context, body func(ctx context.Context, tx onceTx) error) error {
-	defer failOnPanic(d.t)
-	return d.onceDB.InTx(ctx, body)
+func (d consumerDB) InTx(ctx context.Context, body func(ctx context.Context, tx OnceTx) error) error {
+	defer suite.FailOnPanic(d.t)
+	return d.OnceDB.InTx(ctx, body)
 }
 
-// guardOutbox returns the outbox for a relay.
-func guardOutbox(t T, outbox relay.Store) relay.Store { return relayStore{outbox, t} }
+// GuardOutbox returns the outbox for a relay.
+func GuardOutbox(t suite.T, outbox relay.Store) relay.Store { return relayStore{outbox, t} }
 
 type relayStore struct {
 	relay.Store
-	t T
+	t suite.T
 }
 
 func (s relayStore) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]relay.Claimed, error) {
@@ -116,13 +117,15 @@ func (s relayStore) SettleEffects(ctx context.Context, req relay.SettleEffects) 
 	return callOrFail(ctx, s.t, s.Store.SettleEffects, req)
 }
 
-// guardProjections returns the backend for a projection.
-func guardProjections(t T, b projection.Backend) projection.Backend { return projectionBackend{b, t} }
+// GuardProjections returns the backend for a projection.
+func GuardProjections(t suite.T, b projection.Backend) projection.Backend {
+	return projectionBackend{b, t}
+}
 
 // A projectionBackend wraps the methods that a projection calls outside of its handler, whose panics are errors.
 type projectionBackend struct {
 	projection.Backend
-	t T
+	t suite.T
 }
 
 func (b projectionBackend) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (eventlog.Page, error) {
@@ -130,6 +133,6 @@ func (b projectionBackend) ReadEvents(ctx context.Context, req eventlog.ReadEven
 }
 
 func (b projectionBackend) AwaitEvents(ctx context.Context, req eventlog.AwaitEvents) error {
-	defer failOnPanic(b.t)
+	defer suite.FailOnPanic(b.t)
 	return b.Backend.AwaitEvents(ctx, req)
 }

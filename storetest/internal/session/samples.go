@@ -1,4 +1,4 @@
-package storetest
+package session
 
 import (
 	"slices"
@@ -8,92 +8,96 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
-func (s *session) commit(owner, inbox string) durable.Commit { return s.model.commit(owner, inbox) }
+// Commit returns a commit that the owner accepts now.
+func (s *Session) Commit(owner, inbox string) durable.Commit { return s.Model.Commit(owner, inbox) }
 
-// create creates an owner with firstFence.
-func (s *session) create(owner string, mode durable.Mode) {
+// Create creates an owner with sample.FirstFence.
+func (s *Session) Create(owner string, mode durable.Mode) {
 	s.Helper()
-	s.send(accepted, durable.CreateOwner{Owner: owner, Mode: mode, Fence: firstFence})
+	s.Send(model.Accepted, durable.CreateOwner{Owner: owner, Mode: mode, Fence: sample.FirstFence})
 }
 
-// effect is like the function, but leaves out the events if the backend can't register their types.
-func (s *session) effect(occurrence string, events ...eventlog.Event) receipt.AppendWithReceipt {
-	if !s.has.Events {
+// Effect is like the function, but leaves out the events if the backend can't register their types.
+func (s *Session) Effect(occurrence string, events ...eventlog.Event) receipt.AppendWithReceipt {
+	if !s.Has.Events {
 		events = nil
 	}
-	return effect(occurrence, events...)
+	return sample.Effect(occurrence, events...)
 }
 
-// samples writes some data and returns a request for each method that the backend has. The store
+// Samples writes some data and returns a request for each method that the backend has. The store
 // would accept each of them now.
-func (s *session) samples() []any {
+func (s *Session) Samples() []any {
 	s.Helper()
 	var all []any
-	if s.has.Owners {
-		s.create("orders", durable.EventHistory)
-		s.create("basket", durable.Snapshot)
-		s.send(accepted, s.commit("orders", "m1"))
-		s.send(accepted, s.commit("basket", "m1"))
+	if s.Has.Owners {
+		s.Create("orders", durable.EventHistory)
+		s.Create("basket", durable.Snapshot)
+		s.Send(model.Accepted, s.Commit("orders", "m1"))
+		s.Send(model.Accepted, s.Commit("basket", "m1"))
 		all = append(all,
-			durable.CreateOwner{Owner: "unseen", Mode: durable.Snapshot, Fence: 1}, s.commit("orders", "unseen"), s.commit("basket", "unseen"), durable.AdvanceFence{Owner: "orders", Fence: firstFence + 1},
-			durable.RecordReceipt{Owner: "orders", Fence: firstFence, Receipt: applied("unseen", "pending of m1")}, durable.ReadHistory{Owner: "orders", Limit: 1},
+			durable.CreateOwner{Owner: "unseen", Mode: durable.Snapshot, Fence: 1}, s.Commit("orders", "unseen"), s.Commit("basket", "unseen"), durable.AdvanceFence{Owner: "orders", Fence: sample.FirstFence + 1},
+			durable.RecordReceipt{Owner: "orders", Fence: sample.FirstFence, Receipt: sample.Applied("unseen", "pending of m1")}, durable.ReadHistory{Owner: "orders", Limit: 1},
 			durable.LoadOwner{Owner: "orders"}, durable.LoadOwner{Owner: "orders", Parts: &durable.Parts{Inbox: []string{"m1", "m2"}, State: true, Pending: true}},
 			durable.ReadPending{Owner: "orders", AfterAccepted: 1, AfterID: "pending", Limit: 1})
 	}
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
-		s.send(accepted, appendOf(notes(3)...))
-		scoped := appendOf(fullEvent("unseen"))
-		scoped.Scopes = []eventlog.Scope{{Label: "l", Source: "a", SourceType: "b", StreamType: "c", StreamID: "d", EventTypes: []string{noted}, Expected: eventlog.NoneYet()}}
-		filter := eventlog.Filter{Source: "source-1", SourceType: "a", StreamType: "b", StreamID: "c", EventTypes: []string{noted}, Tags: []eventlog.Tag{{Name: "n", Value: "v"}}}
-		all = append(all, register(eventlog.EventType{ID: "unseen", Generation: 1, Schema: []byte(`{"type":"object"}`)}), constrain(uniqueName("unseen")), scoped, readDefinitions{shop.EventStore},
-			eventlog.ReadEvents{Sequence: orders, Filter: filter, From: 1, Before: 9, Limit: 1}, eventlog.ReadTail{Sequence: orders, Filter: filter}, eventlog.AwaitEvents{Sequence: orders, From: 1}, shop)
+	if s.Has.Events {
+		s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
+		s.Send(model.Accepted, sample.AppendOf(sample.Notes(3)...))
+		scoped := sample.AppendOf(sample.FullEvent("unseen"))
+		scoped.Scopes = []eventlog.Scope{{Label: "l", Source: "a", SourceType: "b", StreamType: "c", StreamID: "d", EventTypes: []string{sample.Noted}, Expected: eventlog.NoneYet()}}
+		filter := eventlog.Filter{Source: "source-1", SourceType: "a", StreamType: "b", StreamID: "c", EventTypes: []string{sample.Noted}, Tags: []eventlog.Tag{{Name: "n", Value: "v"}}}
+		all = append(all, sample.Register(eventlog.EventType{ID: "unseen", Generation: 1, Schema: []byte(`{"type":"object"}`)}), sample.Constrain(sample.UniqueName("unseen")), scoped, model.ReadDefinitions{EventStore: sample.Shop.EventStore},
+			eventlog.ReadEvents{Sequence: sample.Orders, Filter: filter, From: 1, Before: 9, Limit: 1}, eventlog.ReadTail{Sequence: sample.Orders, Filter: filter}, eventlog.AwaitEvents{Sequence: sample.Orders, From: 1}, sample.Shop)
 	}
-	if s.has.Receipts {
-		s.send(accepted, s.effect("there", notes(2)...))
-		all = append(all, s.effect("unseen", fullEvent("unseen too")), refusal("unseen too", "one", "two"), effect("there").Key(), receipt.ListReceipts{Namespace: shop, Occurrences: []string{"there", "z", "a"}})
+	if s.Has.Receipts {
+		s.Send(model.Accepted, s.Effect("there", sample.Notes(2)...))
+		all = append(all, s.Effect("unseen", sample.FullEvent("unseen too")), sample.Refusal("unseen too", "one", "two"), sample.Effect("there").Key(), receipt.ListReceipts{Namespace: sample.Shop, Occurrences: []string{"there", "z", "a"}})
 	}
-	if s.has.Observers {
-		if !s.has.Receipts { // the observer needs the two events that came with a receipt
-			s.send(accepted, appendOf(notes(2)...))
+	if s.Has.Observers {
+		if !s.Has.Receipts { // the observer needs the two events that came with a receipt
+			s.Send(model.Accepted, sample.AppendOf(sample.Notes(2)...))
 		}
-		s.send(accepted, eventlog.ClaimObserver{Key: mailer, Holder: "one"})
+		s.Send(model.Accepted, eventlog.ClaimObserver{Key: sample.Mailer, Holder: "one"})
 		for range 11 { // then it is quarantined
-			s.send(accepted, eventlog.SaveObserver{Key: mailer, Fence: 1, Next: 4, Partitions: []eventlog.PartitionProgress{failure("q", 3)}})
-			s.send(accepted, eventlog.ReadPartitions{Key: mailer})
+			s.Send(model.Accepted, eventlog.SaveObserver{Key: sample.Mailer, Fence: 1, Next: 4, Partitions: []eventlog.PartitionProgress{sample.Failure("q", 3)}})
+			s.Send(model.Accepted, eventlog.ReadPartitions{Key: sample.Mailer})
 		}
-		other := mailer
+		other := sample.Mailer
 		other.Name = "unseen"
-		all = append(all, eventlog.ClaimObserver{Key: other, Holder: "one", StartAt: 1, Lease: time.Second}, eventlog.SaveObserver{Key: mailer, Fence: 1, Next: 5, Partitions: []eventlog.PartitionProgress{failure("unseen", 3)}},
-			eventlog.RetryPartition{Key: mailer, Source: "q", Operator: "operator"}, eventlog.ReplayObserver{Key: mailer, Source: "a", From: 1}, mailer, eventlog.ReadPartitions{Key: mailer, After: "a", Limit: 1})
+		all = append(all, eventlog.ClaimObserver{Key: other, Holder: "one", StartAt: 1, Lease: time.Second}, eventlog.SaveObserver{Key: sample.Mailer, Fence: 1, Next: 5, Partitions: []eventlog.PartitionProgress{sample.Failure("unseen", 3)}},
+			eventlog.RetryPartition{Key: sample.Mailer, Source: "q", Operator: "operator"}, eventlog.ReplayObserver{Key: sample.Mailer, Source: "a", From: 1}, sample.Mailer, eventlog.ReadPartitions{Key: sample.Mailer, After: "a", Limit: 1})
 	}
 	all = append(all, s.queueSamples()...)
-	if s.has.Transactions && s.has.Owners {
-		all = append(all, transaction{Requests: []any{s.commit("orders", "unseen in a transaction")}})
+	if s.Has.Transactions && s.Has.Owners {
+		all = append(all, model.Transaction{Requests: []any{s.Commit("orders", "unseen in a transaction")}})
 	}
 	return all
 }
 
 // queueSamples is the part of samples about the work queue.
-func (s *session) queueSamples() []any {
+func (s *Session) queueSamples() []any {
 	s.Helper()
-	scope := shop.Scope()
-	s.setUp(registerTriggers(anyPayload("send")))
+	scope := sample.Shop.Scope()
+	s.SetUp(sample.RegisterTriggers(sample.AnyPayload("send")))
 	// A queue without triggers has no jobs, so it gets leases that it does not know.
 	claimed := slices.Repeat([]occurrence.Claimed{{Lease: occurrence.Lease{ID: occurrence.ID(scope, "send", "a"), Epoch: 1, Worker: "w"}}}, 5)
-	if s.met.meets(NeedJobs) {
-		s.setUp(occurrence.ConfigureTrigger{Scope: scope, Trigger: "send", LiveLeases: 20, AttemptLimit: 5})
-		s.send(accepted, workOf(scope, "send", "a", "b", "c", "d", "e", "f"))
-		claimed = s.send(accepted, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 5}).value.([]occurrence.Claimed)
-		s.send(accepted, occurrence.FailOccurrence{Scope: scope, Lease: claimed[4].Lease, Error: "no such order", Never: true})
+	if s.Met.Meets(suite.NeedJobs) {
+		s.SetUp(occurrence.ConfigureTrigger{Scope: scope, Trigger: "send", LiveLeases: 20, AttemptLimit: 5})
+		s.Send(model.Accepted, sample.WorkOf(scope, "send", "a", "b", "c", "d", "e", "f"))
+		claimed = s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 5}).Value.([]occurrence.Claimed)
+		s.Send(model.Accepted, occurrence.FailOccurrence{Scope: scope, Lease: claimed[4].Lease, Error: "no such order", Never: true})
 	}
-	full := workOf(scope, "send", "unseen", "unseen too")
+	full := sample.WorkOf(scope, "send", "unseen", "unseen too")
 	full.Records[0].Priority, full.Records[0].OrderKey, full.Records[0].Kind, full.Records[0].NotBefore = 3, "k", occurrence.Startup, time.Date(2020, 2, 3, 4, 5, 6, 7_891, time.UTC)
-	return s.met.offered([]any{
-		registerTriggers(trigger.Trigger{ID: "unseen", Name: "A name", Schema: []byte(`{"type":"object"}`)}), trigger.ReadTriggers{EventStore: shop.EventStore, ID: "send"}, full,
+	return model.Offered(s.Met, []any{
+		sample.RegisterTriggers(trigger.Trigger{ID: "unseen", Name: "A name", Schema: []byte(`{"type":"object"}`)}), trigger.ReadTriggers{EventStore: sample.Shop.EventStore, ID: "send"}, full,
 		occurrence.ClaimOccurrences{Scope: scope, Worker: "w2", Max: 2, Lease: time.Second, Triggers: []string{"send"}}, occurrence.RenewLease{Scope: scope, Lease: claimed[0].Lease, Length: time.Hour},
 		occurrence.CompleteOccurrence{Scope: scope, Lease: claimed[1].Lease}, occurrence.FailOccurrence{Scope: scope, Lease: claimed[2].Lease, Error: "it fails"},
 		occurrence.ReleaseOccurrence{Scope: scope, Lease: claimed[3].Lease, Delay: time.Second}, occurrence.ReadOccurrence{Scope: scope, ID: claimed[0].ID},
@@ -104,34 +108,34 @@ func (s *session) queueSamples() []any {
 	})
 }
 
-// writes are requests that can be sent again and again, each with another id.
-func (s *session) writes(id string) []any {
+// Writes are requests that can be sent again and again, each with another id.
+func (s *Session) Writes(id string) []any {
 	var all []any
-	if s.has.Owners {
-		all = append(all, s.commit("orders", id))
+	if s.Has.Owners {
+		all = append(all, s.Commit("orders", id))
 	}
-	if s.has.Events {
-		all = append(all, appendOf(fullEvent(id), fullEvent(id)))
+	if s.Has.Events {
+		all = append(all, sample.AppendOf(sample.FullEvent(id), sample.FullEvent(id)))
 	}
-	if s.has.Receipts {
-		all = append(all, s.effect(id, notes(2)...))
+	if s.Has.Receipts {
+		all = append(all, s.Effect(id, sample.Notes(2)...))
 	}
-	if s.met.meets(NeedJobs) {
-		all = append(all, workOf(work1, "a", id))
+	if s.Met.Meets(suite.NeedJobs) {
+		all = append(all, sample.WorkOf(sample.Queue, "a", id))
 	}
 	return all
 }
 
-// prepareWrites writes what the requests of writes need.
-func (s *session) prepareWrites() {
+// PrepareWrites writes what the requests of writes need.
+func (s *Session) PrepareWrites() {
 	s.Helper()
-	if s.has.Owners {
-		s.create("orders", durable.EventHistory)
+	if s.Has.Owners {
+		s.Create("orders", durable.EventHistory)
 	}
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
+	if s.Has.Events {
+		s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	}
-	if s.met.meets(NeedJobs) {
-		s.send(accepted, registerTriggers(anyPayload("a")))
+	if s.Met.Meets(suite.NeedJobs) {
+		s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("a")))
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package session
 
 import (
 	"context"
@@ -8,192 +8,196 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// A session sends the requests of a case to the store and to the model, and compares the answers
+// A Session sends the requests of a case to the store and to the model, and compares the answers
 // with all their fields. With each request it also checks that the store and the caller share no
-// memory. Send the requests with send. Everything that the store holds is compared by compareAll,
+// memory. Send the requests with send. Everything that the store holds is compared by CompareAll,
 // which every case calls at least once.
-type session struct {
-	T
-	db     *database
-	store  *handle
-	has    store.Capabilities
-	met    needSet // like has, for each single interface. A transaction has more methods, which need not work
-	model  *model
-	step   int
+type Session struct {
+	suite.T
+	DB     *Database
+	Store  *Handle
+	Has    store.Capabilities
+	Met    suite.NeedSet // like has, for each single interface. A transaction has more methods, which need not work
+	Model  *model.Model
+	Step   int
 	inside bool // store is a transaction that has not yet committed
 
 	last     any // the last result, which later calls must not change
 	lastText string
 }
 
-func newSession(t T, h Harness) *session {
+// New returns a session on a fresh database.
+func New(t suite.T, h suite.Harness) *Session {
 	t.Helper()
-	return newSessionOn(newDatabase(t, h))
+	return newSessionOn(NewDatabase(t, h))
 }
 
-func newSessionOn(db *database) *session {
-	db.t.Helper()
-	s := &session{T: db.t, db: db, store: db.handle(), model: newModel(db.clock)}
-	s.has = store.CapabilitiesOf(s.store.backend)
-	s.has.Observers = s.has.Observers && s.has.Events // without events, an observer can save no progress
-	s.met = s.store.met
+func newSessionOn(db *Database) *Session {
+	db.T.Helper()
+	s := &Session{T: db.T, DB: db, Store: db.Handle(), Model: model.New(db.Clock)}
+	s.Has = store.CapabilitiesOf(s.Store.Backend)
+	s.Has.Observers = s.Has.Observers && s.Has.Events // without events, an observer can save no progress
+	s.Met = s.Store.Met
 	return s
 }
 
-// canTest reports whether the backend has the interfaces for a part of the case. If not, the summary says so.
-func (s *session) canTest(needs ...Need) bool {
+// CanTest reports whether the backend has the interfaces for a part of the case. If not, the summary says so.
+func (s *Session) CanTest(needs ...suite.Need) bool {
 	s.Helper()
-	missing := s.met.missing(needs)
+	missing := s.Met.Missing(needs)
 	for _, need := range missing {
-		s.db.h.omit(s, need)
+		s.DB.Harness.Omit(s, need)
 	}
 	return len(missing) == 0
 }
 
-// apart returns a session on the same database with a model of its own. It must use other names. So
+// Apart returns a session on the same database with a model of its own. It must use other names. So
 // several goroutines can have a session each.
-func (s *session) apart(hd *handle) *session {
-	return &session{T: s.T, db: s.db, store: hd, has: s.has, met: s.met, model: newModel(s.db.clock)}
+func (s *Session) Apart(hd *Handle) *Session {
+	return &Session{T: s.T, DB: s.DB, Store: hd, Has: s.Has, Met: s.Met, Model: model.New(s.DB.Clock)}
 }
 
-// failf ends the case with a failure that names the current step.
-func (s *session) failf(req any, format string, args ...any) {
+// Failf ends the case with a failure that names the current step.
+func (s *Session) Failf(req any, format string, args ...any) {
 	s.Helper()
-	s.Fatalf("step %d, %s: %s", s.step, describe(req), fmt.Sprintf(format, args...))
+	s.Fatalf("step %d, %s: %s", s.Step, model.Describe(req), fmt.Sprintf(format, args...))
 }
 
-// send sends a request, which must have the outcome want. The model computes the whole answer.
-func (s *session) send(want string, req any) answer {
+// Send sends a request, which must have the outcome want. The model computes the whole answer.
+func (s *Session) Send(want string, req any) model.Answer {
 	s.Helper()
-	got := s.exchange(req)
-	if outcome := got.outcome(); outcome != want {
-		s.failf(req, "bug in storetest: the case expects %s, the contract asks for %s", want, outcome)
+	got := s.Exchange(req)
+	if outcome := got.Outcome(); outcome != want {
+		s.Failf(req, "bug in storetest: the case expects %s, the contract asks for %s", want, outcome)
 	}
 	return got
 }
 
-// exchange sends a request to the model and to the store, and compares the answers.
-func (s *session) exchange(req any) answer {
+// Exchange sends a request to the model and to the store, and compares the answers.
+func (s *Session) Exchange(req any) model.Answer {
 	s.Helper()
-	s.step++
-	want := s.model.ask(clone(req))
-	sent := clone(req)
-	got := ask(s.Context(), s.store, sent)
-	if !sameText(sent, req) {
-		s.failf(req, "the store modified the caller's request: %s", describe(sent))
+	s.Step++
+	want := s.Model.Ask(deep.Clone(req))
+	sent := deep.Clone(req)
+	got := Ask(s.Context(), s.Store, sent)
+	if !deep.SameText(sent, req) {
+		s.Failf(req, "the store modified the caller's request: %s", model.Describe(sent))
 	}
-	if text(s.last) != s.lastText {
-		s.failf(req, "the call changed a result that was returned before:\n%s", diffLines(s.lastText, text(s.last)))
+	if deep.Text(s.last) != s.lastText {
+		s.Failf(req, "the call changed a result that was returned before:\n%s", deep.DiffLines(s.lastText, deep.Text(s.last)))
 	}
-	if s.inside && got.settles && got.err == nil {
-		if got.settlement.Settled() {
-			s.failf(req, "a result inside a transaction must not be settled before the commit: %s", got)
+	if s.inside && got.Settles && got.Err == nil {
+		if got.Settlement.Settled() {
+			s.Failf(req, "a result inside a transaction must not be settled before the commit: %s", got)
 		}
-		got.settlement = nil
+		got.Settlement = nil
 	}
-	spill(got.value) // if slices share an array, this changes the result
-	if diff := got.differs(want); diff != "" {
-		s.failf(req, "%s", diff)
+	deep.Spill(got.Value) // if slices share an array, this changes the result
+	if diff := got.Differs(want); diff != "" {
+		s.Failf(req, "%s", diff)
 	}
-	scribble(sent) // the store must not have kept it
-	scribble(s.last)
-	s.last, s.lastText = got.value, text(got.value)
-	return answer{value: clone(got.value), err: got.err, inner: got.inner}
+	deep.Scribble(sent) // the store must not have kept it
+	deep.Scribble(s.last)
+	s.last, s.lastText = got.Value, deep.Text(got.Value)
+	return model.Answer{Value: deep.Clone(got.Value), Err: got.Err, Inner: got.Inner}
 }
 
-// compareAll compares everything that the store holds under the names that requests have used.
-func (s *session) compareAll() {
+// CompareAll compares everything that the store holds under the names that requests have used.
+func (s *Session) CompareAll() {
 	s.Helper()
-	for _, req := range s.model.readsFor(s.met) {
-		s.exchange(req)
+	for _, req := range s.Model.ReadsFor(s.Met) {
+		s.Exchange(req)
 	}
 }
 
-// reopen closes all handles, continues with a new one as another process would, and compares
+// Reopen closes all handles, continues with a new one as another process would, and compares
 // everything.
-func (s *session) reopen() {
+func (s *Session) Reopen() {
 	s.Helper()
-	if err := s.db.close(); err != nil {
+	if err := s.DB.Close(); err != nil {
 		s.Errorf("close: %v", err)
 	}
-	s.store = s.db.handle()
-	s.compareAll()
+	s.Store = s.DB.Handle()
+	s.CompareAll()
 }
 
-// atomically calls body with a session inside of a transaction. The body may run again. If the
+// Atomically calls body with a session inside of a transaction. The body may run again. If the
 // transaction fails, the model stays unchanged.
-func (s *session) atomically(body func(tx *session) error) error {
+func (s *Session) Atomically(body func(tx *Session) error) error {
 	s.Helper()
-	var after *model
-	err := s.store.backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, b store.Backend) error {
-		after = s.model.clone()
-		return body(&session{T: withContext(ctx, s.T), db: s.db, store: handleOf(b), has: s.has, met: s.met, model: after, step: s.step, inside: true})
+	var after *model.Model
+	err := s.Store.Backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, b store.Backend) error {
+		after = s.Model.Clone()
+		return body(&Session{T: WithContext(ctx, s.T), DB: s.DB, Store: HandleOf(b), Has: s.Has, Met: s.Met, Model: after, Step: s.Step, inside: true})
 	})
 	if err == nil {
-		s.model = after
+		s.Model = after
 	}
 	return err
 }
 
-// withContext returns a T with another context.
-func withContext(ctx context.Context, t T) T { return tWithContext{t, ctx} }
+// WithContext returns a T with another context.
+func WithContext(ctx context.Context, t suite.T) suite.T { return tWithContext{t, ctx} }
 
 type tWithContext struct {
-	T
+	suite.T
 	ctx context.Context
 }
 
 func (c tWithContext) Context() context.Context { return c.ctx }
 
-// untilAnswered repeats a request until the store answers it without a retryable error. A server may
+// UntilAnswered repeats a request until the store answers it without a retryable error. A server may
 // hold the locks of a lost client for a while.
-func (s *session) untilAnswered(req any) answer {
+func (s *Session) UntilAnswered(req any) model.Answer {
 	const patience, pause = 150 * time.Second, 5 * time.Millisecond
 	for end := time.Now().Add(patience); ; time.Sleep(pause) {
-		a := ask(s.Context(), s.store, clone(req))
-		if !a.isTransient() || errors.Is(a.err, countersign.ErrUnknownOutcome) || s.Context().Err() != nil || time.Now().After(end) {
+		a := Ask(s.Context(), s.Store, deep.Clone(req))
+		if !a.IsTransient() || errors.Is(a.Err, countersign.ErrUnknownOutcome) || s.Context().Err() != nil || time.Now().After(end) {
 			return a
 		}
 	}
 }
 
-// settle finds out what became of a request that was interrupted: its context has ended, the network
+// Settle finds out what became of a request that was interrupted: its context has ended, the network
 // has failed, or the server was killed. got is the answer. settle sends the request again, and from
 // the second answer it learns whether the first request was carried out. It fails unless got has
 // said so.
-func (s *session) settle(req any, got answer) {
+func (s *Session) Settle(req any, got model.Answer) {
 	s.Helper()
-	s.step++
-	next := s.model.clone()
-	wantFirst := next.ask(clone(req))
-	afterNext := next.clone()
-	wantAgain := afterNext.ask(clone(req))
+	s.Step++
+	next := s.Model.Clone()
+	wantFirst := next.Ask(deep.Clone(req))
+	afterNext := next.Clone()
+	wantAgain := afterNext.Ask(deep.Clone(req))
 
-	now := s.untilAnswered(req)
-	first, again := now.differs(wantFirst) == "", now.differs(wantAgain) == ""
-	written := again && !errors.Is(got.err, countersign.ErrRetryable)
+	now := s.UntilAnswered(req)
+	first, again := now.Differs(wantFirst) == "", now.Differs(wantAgain) == ""
+	written := again && !errors.Is(got.Err, countersign.ErrRetryable)
 	switch {
 	case !first && !again:
-		s.failf(req, "the answer was %s; after repeating the request: %s", got, now.differs(wantAgain))
-	case got.err == nil && !again:
-		s.failf(req, "the call returned success, but its changes are not in the store")
-	case got.err == nil && got.differs(wantFirst) != "":
-		s.failf(req, "%s", got.differs(wantFirst))
-	case got.err == nil:
-	case checkKind(got.err) != nil:
-		s.failf(req, "%v", checkKind(got.err))
-	case errors.Is(got.err, countersign.ErrUnknownOutcome):
-		if diff := s.model.unknownDiffers(req, got.err); diff != "" {
-			s.failf(req, "%s", diff)
+		s.Failf(req, "the answer was %s; after repeating the request: %s", got, now.Differs(wantAgain))
+	case got.Err == nil && !again:
+		s.Failf(req, "the call returned success, but its changes are not in the store")
+	case got.Err == nil && got.Differs(wantFirst) != "":
+		s.Failf(req, "%s", got.Differs(wantFirst))
+	case got.Err == nil:
+	case model.CheckKind(got.Err) != nil:
+		s.Failf(req, "%v", model.CheckKind(got.Err))
+	case errors.Is(got.Err, countersign.ErrUnknownOutcome):
+		if diff := s.Model.UnknownDiffers(req, got.Err); diff != "" {
+			s.Failf(req, "%s", diff)
 		}
-	case !errors.Is(got.err, countersign.ErrRetryable):
-		s.failf(req, "an interrupted request must succeed, or return ErrRetryable or ErrUnknownOutcome, got %v", got.err)
+	case !errors.Is(got.Err, countersign.ErrRetryable):
+		s.Failf(req, "an interrupted request must succeed, or return ErrRetryable or ErrUnknownOutcome, got %v", got.Err)
 	case !first:
-		s.failf(req, "the call returned a retryable error (%v), which means that nothing was written, but its changes are in the store", got.err)
+		s.Failf(req, "the call returned a retryable error (%v), which means that nothing was written, but its changes are in the store", got.Err)
 	}
-	if s.model = next; written {
-		s.model = afterNext
+	if s.Model = next; written {
+		s.Model = afterNext
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package session
 
 import (
 	"cmp"
@@ -9,25 +9,27 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // Many cases about jobs use [occurrence.Operations] only to set something up, or to look at the result. This file has what they
 // do instead on a backend without that interface.
 
-// setUp sends a request that prepares a case. If the backend lacks its method, setUp reaches the same state in another way, or
+// SetUp sends a request that prepares a case. If the backend lacks its method, SetUp reaches the same state in another way, or
 // leaves the request out if only the requests of its own interface depend on it.
-func (s *session) setUp(req any) {
+func (s *Session) SetUp(req any) {
 	s.Helper()
-	if s.met.offers(req) {
-		s.send(accepted, req)
+	if model.Offers(s.Met, req) {
+		s.Send(model.Accepted, req)
 		return
 	}
 	switch r := req.(type) {
 	case occurrence.ConfigureTrigger:
-		s.model.ask(r)
-		s.db.limits.set(r)
+		s.Model.Ask(r)
+		s.DB.Limits.Set(r)
 	case occurrence.ExpireWorker:
-		s.db.clock.pass(occurrence.MaxLease)
+		s.DB.Clock.Pass(occurrence.MaxLease)
 	}
 }
 
@@ -38,8 +40,8 @@ type triggerLimits struct {
 	byScope map[countersign.Scope]map[string]occurrence.Definition
 }
 
-// set changes the limits as the request would. It can't pause a trigger.
-func (l *triggerLimits) set(req occurrence.ConfigureTrigger) {
+// Set changes the limits as the request would. It can't pause a trigger.
+func (l *triggerLimits) Set(req occurrence.ConfigureTrigger) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byScope == nil {
@@ -58,8 +60,8 @@ func (l *triggerLimits) set(req occurrence.ConfigureTrigger) {
 	l.byScope[req.Scope][req.Trigger] = d
 }
 
-// addTo returns the claim with the limits of its queues, unless it has definitions of its own.
-func (l *triggerLimits) addTo(claim occurrence.ClaimOccurrences) occurrence.ClaimOccurrences {
+// AddTo returns the claim with the limits of its queues, unless it has definitions of its own.
+func (l *triggerLimits) AddTo(claim occurrence.ClaimOccurrences) occurrence.ClaimOccurrences {
 	if claim.Definitions != nil {
 		return claim
 	}
@@ -80,18 +82,18 @@ type limitedQueue struct {
 }
 
 func (q limitedQueue) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
-	return q.Queue.ClaimOccurrences(ctx, q.limits.addTo(req))
+	return q.Queue.ClaimOccurrences(ctx, q.limits.AddTo(req))
 }
 
-// listJobs returns the jobs of a queue in the order in which they were recorded, without their numbers. If the backend can't list
+// ListJobs returns the jobs of a queue in the order in which they were recorded, without their numbers. If the backend can't list
 // them, it looks only for the candidates, which are ids.
-func (s *session) listJobs(scope countersign.Scope, candidates ...string) (all []occurrence.Occurrence, err error) {
-	defer func() { inRecordingOrder(all) }()
-	if !s.met[needQueueOperations] {
+func (s *Session) ListJobs(scope countersign.Scope, candidates ...string) (all []occurrence.Occurrence, err error) {
+	defer func() { model.InRecordingOrder(all) }()
+	if !s.Met[suite.NeedQueueOperations] {
 		return s.readJobs(scope, candidates)
 	}
 	for req := (occurrence.ListOccurrences{Scope: scope, Limit: occurrence.MaxPageLimit}); ; {
-		page, err := s.store.ListOccurrences(s.Context(), req)
+		page, err := s.Store.ListOccurrences(s.Context(), req)
 		if err != nil {
 			return nil, err
 		}
@@ -103,21 +105,21 @@ func (s *session) listJobs(scope countersign.Scope, candidates ...string) (all [
 }
 
 // readJobs returns those of the jobs that exist, each once.
-func (s *session) readJobs(scope countersign.Scope, ids []string) (all []occurrence.Occurrence, err error) {
-	for _, id := range appendNew(nil, ids...) {
-		job, err := s.store.ReadOccurrence(s.Context(), occurrence.ReadOccurrence{Scope: scope, ID: id})
+func (s *Session) readJobs(scope countersign.Scope, ids []string) (all []occurrence.Occurrence, err error) {
+	for _, id := range suite.AppendNew(nil, ids...) {
+		job, err := s.Store.ReadOccurrence(s.Context(), occurrence.ReadOccurrence{Scope: scope, ID: id})
 		switch {
 		case err == nil:
 			all = append(all, job)
-		case !is[*occurrence.UnknownOccurrenceError](err):
+		case !model.Is[*occurrence.UnknownOccurrenceError](err):
 			return nil, fmt.Errorf("read job %s: %w", id, err)
 		}
 	}
 	return all, nil
 }
 
-// jobIDs returns the ids of a trigger's jobs.
-func jobIDs(scope countersign.Scope, trigger string, idempotencyIDs ...string) []string {
+// JobIDs returns the ids of a trigger's jobs.
+func JobIDs(scope countersign.Scope, trigger string, idempotencyIDs ...string) []string {
 	ids := make([]string, len(idempotencyIDs))
 	for i, id := range idempotencyIDs {
 		ids[i] = occurrence.ID(scope, trigger, id)

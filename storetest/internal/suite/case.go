@@ -1,4 +1,4 @@
-package storetest
+package suite
 
 import (
 	"context"
@@ -21,32 +21,32 @@ type Case struct {
 // String returns group/name.
 func (c Case) String() string { return c.Group + "/" + c.Name }
 
-// needs returns the needs of the case, and never nil.
-func (c Case) needs() []Need {
+// Required returns the needs of the case, and never nil.
+func (c Case) Required() []Need {
 	if c.Needs == nil {
 		return []Need{needModelled}
 	}
 	return c.Needs
 }
 
-// within returns the harness for a guarded case. Its opener ends the case if the backend lacks one of the needs. [Run] does not
+// Within returns the harness for a guarded case. Its opener ends the case if the backend lacks one of the needs. [catalogue.Run] does not
 // start such a case, but other callers need not look at the needs, and can be older than some of them.
-func (h Harness) within(g *guardedT, needs []Need) Harness {
+func (h Harness) Within(g *GuardedT, needs []Need) Harness {
 	newDatabase := h.New
 	if newDatabase == nil {
 		return h
 	}
 	h.New = func(T) Opener {
-		open := newDatabase(unguarded(g))
+		open := newDatabase(Unguarded(g))
 		return func(ctx context.Context, o OpenOptions) (Backend, error) {
 			b, err := open(ctx, o)
 			if err != nil {
 				return nil, err
 			}
-			met := interfacesOf(b)
+			met := InterfacesOf(b)
 			hasInterface := len(met) > 0
 			met[NeedAnswers] = met[NeedTransactions] // only a transaction could tell
-			missing := slices.DeleteFunc(met.missing(needs), func(n Need) bool { return interfaceTypes[n] == nil })
+			missing := slices.DeleteFunc(met.Missing(needs), func(n Need) bool { return interfaceTypes[n] == nil })
 			if len(missing) == 0 {
 				return b, nil
 			}
@@ -54,9 +54,9 @@ func (h Harness) within(g *guardedT, needs []Need) Harness {
 				_ = b.Close()
 			}
 			if !hasInterface {
-				return nil, noCaseError(b)
+				return nil, NoCaseError(b)
 			}
-			g.Logf("not run; %s", describeMissing(missing))
+			g.Logf("not run; %s", DescribeMissing(missing))
 			g.leave()
 			return nil, nil // leave does not return
 		}

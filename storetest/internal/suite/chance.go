@@ -1,4 +1,4 @@
-package storetest
+package suite
 
 import (
 	"flag"
@@ -8,8 +8,8 @@ import (
 	_ "pgregory.net/rapid" // defines the flags -rapid.seed and -rapid.checks
 )
 
-// newSeed returns the seed of a case, and logs it. It is random unless -rapid.seed is set.
-func newSeed(t T) uint64 {
+// NewSeed returns the seed of a case, and logs it. It is random unless -rapid.seed is set.
+func NewSeed(t T) uint64 {
 	t.Helper()
 	seed := numberFlag("rapid.seed")
 	if seed == 0 {
@@ -19,13 +19,13 @@ func newSeed(t T) uint64 {
 	return seed
 }
 
-// newRand returns one of the independent streams of a seed.
-func newRand(seed uint64, stream int) *rand.Rand {
+// NewRand returns one of the independent streams of a seed.
+func NewRand(seed uint64, stream int) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, uint64(stream)))
 }
 
-// mostHistories returns the value of -rapid.checks, or a fifth of it with -short, as package rapid does.
-func mostHistories() int {
+// MostHistories returns the value of -rapid.checks, or a fifth of it with -short, as package rapid does.
+func MostHistories() int {
 	checks := int(numberFlag("rapid.checks"))
 	if short := flag.Lookup("test.short"); short != nil && short.Value.String() == "true" {
 		checks /= 5

@@ -1,38 +1,40 @@
-package storetest
+package suite
 
 import (
 	"sync"
 	"time"
 )
 
-// testClock is the clock of a case. It moves only if the case moves it.
-type testClock struct {
+// Clock is the clock of a case. It moves only if the case moves it.
+type Clock struct {
 	mu  sync.Mutex
 	now time.Time
 }
 
-func newClock() *testClock {
-	c := &testClock{}
-	c.reset()
+// NewClock returns a clock at the time that [Clock.Reset] sets.
+func NewClock() *Clock {
+	c := &Clock{}
+	c.Reset()
 	return c
 }
 
-// reset sets a time with a fraction of a microsecond, which the store must truncate. The first fence
+// Reset sets a time with a fraction of a microsecond, which the store must truncate. The first fence
 // of an observer is the time in microseconds, so here it is 1.
-func (c *testClock) reset() {
+func (c *Clock) Reset() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.now = time.Unix(0, 1_567).UTC()
 }
 
 // Now implements [countersign.Clock].
-func (c *testClock) Now() time.Time {
+func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.now
 }
 
-func (c *testClock) pass(d time.Duration) {
+// Pass moves the clock.
+func (c *Clock) Pass(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.now = c.now.Add(d)

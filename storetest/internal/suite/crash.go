@@ -1,4 +1,4 @@
-package storetest
+package suite
 
 import (
 	"fmt"
@@ -33,7 +33,7 @@ func describePanic(value any) string {
 	if len(calls) > 0 {
 		origin = calls[0].Function
 	}
-	return b.String() + "\n" + causeLabel + causeOfPanicIn(origin)
+	return b.String() + "\n" + CauseLabel + causeOfPanicIn(origin)
 }
 
 // panickingCalls returns the calls that have led to the first panic of this goroutine, without those of the runtime.
@@ -67,7 +67,7 @@ func causeOfPanicIn(function string) string {
 	case strings.HasPrefix(function, library+"/store/internal/group."):
 		return "the driver has panicked in the goroutine of a batch, or has returned rows that made the engine panic there. " +
 			"Run RunDriver, or turn engine.Options.Remote off to see the calls."
-	case strings.HasPrefix(function, library+"/storetest."):
+	case strings.HasPrefix(function, library+"/storetest/internal/"):
 		return "the backend has returned fewer records than it holds, or no result and no error."
 	default:
 		return "a bug in the backend or its harness, in one of these calls."
@@ -89,7 +89,7 @@ func describeHang(limit time.Duration, label string) string {
 		calls := callsInProfile(stack)
 		fmt.Fprintf(&b, "\na goroutine waits\n\tin %s", strings.Join(calls[:min(len(calls), shownCalls)], "\n\tin "))
 	}
-	return b.String() + "\n" + causeLabel + "a lock that is taken twice or never released, or a wait that ignores its context. " +
+	return b.String() + "\n" + CauseLabel + "a lock that is taken twice or never released, or a wait that ignores its context. " +
 		"If the store is only slow, raise the -timeout of go test."
 }
 

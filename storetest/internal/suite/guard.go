@@ -1,4 +1,4 @@
-package storetest
+package suite
 
 import (
 	"context"
@@ -13,27 +13,27 @@ import (
 	"github.com/countersign/countersign/internal/timer"
 )
 
-// guard runs a case so that a broken backend fails it, and the process lives on for the later cases. likelyCause, unless it is
+// Guard runs a case so that a broken backend fails it, and the process lives on for the later cases. likelyCause, unless it is
 // empty, is added to the first failure.
 //
 // The case runs in a goroutine of its own, which guard abandons if it must:
 //
-//   - A panic is a failure. That includes those of cleanups, and of the goroutines that defer [failOnPanic].
+//   - A panic is a failure. That includes those of cleanups, and of the goroutines that defer [FailOnPanic].
 //   - Fatalf stops the case from any goroutine. It cancels the context, and drops later errors, which would only be consequences.
 //     The case then has a moment to return, because it may be waiting for the goroutine that has ended.
 //   - A case hangs if nobody uses its context for some minutes. Each request does, so a slow store is not taken for one that hangs.
 //   - After the last cleanup, the T of the case is silent. Package testing would panic.
 //
 // Like Fatalf, guard does not return if the case has not returned.
-func guard(t T, likelyCause string, run func(t T)) {
+func Guard(t T, likelyCause string, run func(t T)) {
 	t.Helper()
-	if g, isGuarded := t.(*guardedT); isGuarded {
-		g.suspect(likelyCause)
+	if g, isGuarded := t.(*GuardedT); isGuarded {
+		g.Suspect(likelyCause)
 		run(g)
 		return
 	}
 	g := newGuardedT(t)
-	g.suspect(likelyCause)
+	g.Suspect(likelyCause)
 	t.Cleanup(g.end)
 	switch {
 	case g.watch(func() { run(g) }), g.isLeft.Load():
@@ -44,27 +44,27 @@ func guard(t T, likelyCause string, run func(t T)) {
 	}
 }
 
-// failOnPanic turns a panic into the failure of a case. Defer it in each goroutine that a case starts. If a deferred call tells the
-// case that the goroutine has ended, defer failOnPanic after that call, so that it runs first.
-func failOnPanic(t T) {
+// FailOnPanic turns a panic into the failure of a case. Defer it in each goroutine that a case starts. If a deferred call tells the
+// case that the goroutine has ended, defer FailOnPanic after that call, so that it runs first.
+func FailOnPanic(t T) {
 	if value := recover(); value != nil {
 		t.Fatalf("%s", describePanic(value))
 	}
 }
 
-// unguarded returns the T that guard was given. The code of a harness gets that one, since it may assert a [*testing.T].
-func unguarded(t T) T {
-	if g, isGuarded := t.(*guardedT); isGuarded {
+// Unguarded returns the T that guard was given. The code of a harness gets that one, since it may assert a [*testing.T].
+func Unguarded(t T) T {
+	if g, isGuarded := t.(*GuardedT); isGuarded {
 		return g.T
 	}
 	return t
 }
 
-// causeLabel begins the sentence of a failure that names its likely cause.
-const causeLabel = "Likely cause: "
+// CauseLabel begins the sentence of a failure that names its likely cause.
+const CauseLabel = "Likely cause: "
 
-// A guardedT is the T of a case that runs under [guard]. It is safe for concurrent use.
-type guardedT struct {
+// A GuardedT is the T of a case that runs under [Guard]. It is safe for concurrent use.
+type GuardedT struct {
 	T
 	ctx     *watchedContext
 	cancel  context.CancelFunc
@@ -79,8 +79,8 @@ type guardedT struct {
 	hasEnded    bool
 }
 
-func newGuardedT(t T) *guardedT {
-	g := &guardedT{T: t, stopped: make(chan struct{})}
+func newGuardedT(t T) *GuardedT {
+	g := &GuardedT{T: t, stopped: make(chan struct{})}
 	g.label = fmt.Sprintf("storetest case %p", g)
 	ctx, cancel := context.WithCancel(pprof.WithLabels(t.Context(), pprof.Labels(g.label, t.Name())))
 	g.ctx = &watchedContext{Context: ctx}
@@ -88,12 +88,14 @@ func newGuardedT(t T) *guardedT {
 	return g
 }
 
-func (g *guardedT) Context() context.Context {
+// Context returns a context whose use counts as progress.
+func (g *GuardedT) Context() context.Context {
 	g.ctx.noteUse()
 	return g.ctx
 }
 
-func (g *guardedT) Logf(format string, args ...any) {
+// Logf logs unless the case has ended.
+func (g *GuardedT) Logf(format string, args ...any) {
 	g.Helper()
 	line := fmt.Sprintf(format, args...)
 	g.mu.Lock()
@@ -103,7 +105,8 @@ func (g *guardedT) Logf(format string, args ...any) {
 	}
 }
 
-func (g *guardedT) Errorf(format string, args ...any) {
+// Errorf reports a failure unless the case has stopped. The first one gets the likely cause.
+func (g *GuardedT) Errorf(format string, args ...any) {
 	g.Helper()
 	failure := fmt.Sprintf(format, args...)
 	g.mu.Lock()
@@ -111,20 +114,22 @@ func (g *guardedT) Errorf(format string, args ...any) {
 	if g.isStopped || g.hasEnded {
 		return
 	}
-	if g.likelyCause != "" && !strings.Contains(failure, causeLabel) {
-		failure += "\n" + causeLabel + g.likelyCause
+	if g.likelyCause != "" && !strings.Contains(failure, CauseLabel) {
+		failure += "\n" + CauseLabel + g.likelyCause
 	}
 	g.likelyCause = ""
 	g.T.Errorf("%s", failure)
 }
 
-func (g *guardedT) Fatalf(format string, args ...any) {
+// Fatalf is Errorf and FailNow.
+func (g *GuardedT) Fatalf(format string, args ...any) {
 	g.Helper()
 	g.Errorf(format, args...)
 	g.FailNow()
 }
 
-func (g *guardedT) FailNow() {
+// FailNow stops the case, and ends the goroutine that calls it.
+func (g *GuardedT) FailNow() {
 	g.Helper()
 	if !g.Failed() {
 		g.Errorf("failed")
@@ -133,7 +138,8 @@ func (g *guardedT) FailNow() {
 	runtime.Goexit()
 }
 
-func (g *guardedT) Cleanup(f func()) {
+// Cleanup adds a cleanup, which is guarded like the case.
+func (g *GuardedT) Cleanup(f func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.hasEnded {
@@ -142,18 +148,19 @@ func (g *guardedT) Cleanup(f func()) {
 }
 
 // leave ends the case as if it had returned. Call it only from the goroutine that runs the case.
-func (g *guardedT) leave() {
+func (g *GuardedT) leave() {
 	g.isLeft.Store(true)
 	runtime.Goexit()
 }
 
-func (g *guardedT) suspect(likelyCause string) {
+// Suspect sets the likely cause of the next failure.
+func (g *GuardedT) Suspect(likelyCause string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.likelyCause = likelyCause
 }
 
-func (g *guardedT) stop() {
+func (g *GuardedT) stop() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.isStopped {
@@ -163,7 +170,7 @@ func (g *guardedT) stop() {
 	}
 }
 
-func (g *guardedT) end() {
+func (g *GuardedT) end() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.hasEnded = true
@@ -171,15 +178,15 @@ func (g *guardedT) end() {
 }
 
 // watch calls f in another goroutine, and reports whether it has returned.
-func (g *guardedT) watch(f func()) (hasReturned bool) {
+func (g *GuardedT) watch(f func()) (hasReturned bool) {
 	// The limit is counted in checks, so that a pause of the whole machine uses up only one of them.
 	const checks = 10
-	limit := hangLimit(g.T)
+	limit := HangLimit(g.T)
 	ended := make(chan bool, 1)
 	go func() {
 		hasReturned := false
 		defer func() { ended <- hasReturned }()
-		defer failOnPanic(g)
+		defer FailOnPanic(g)
 		pprof.SetGoroutineLabels(g.ctx)
 		f()
 		hasReturned = true
@@ -219,14 +226,14 @@ func awaitEnd(ended <-chan bool, wait time.Duration) bool {
 	}
 }
 
-// hangLimit returns how long a case may do nothing. That is longer than the waits of the cases themselves, whose failures say more.
+// HangLimit returns how long a case may do nothing. That is longer than the waits of the cases themselves, whose failures say more.
 // But the case must fail before the timeout of go test, which would print none of the failures.
-func hangLimit(t T) time.Duration {
-	return max(min(3*patience(t), timeLeft(t)/3), 100*time.Millisecond)
+func HangLimit(t T) time.Duration {
+	return max(min(3*Patience(t), TimeLeft(t)/3), 100*time.Millisecond)
 }
 
-// timeLeft returns the time until the timeout of go test, or a day if there is none.
-func timeLeft(t T) (left time.Duration) {
+// TimeLeft returns the time until the timeout of go test, or a day if there is none.
+func TimeLeft(t T) (left time.Duration) {
 	left = 24 * time.Hour
 	defer func() { _ = recover() }() // Deadline panics in a bubble of package synctest
 	if timed, ok := t.(interface{ Deadline() (time.Time, bool) }); ok {

@@ -1,4 +1,4 @@
-package storetest
+package suite
 
 import (
 	"fmt"
@@ -21,10 +21,10 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// A Need is an interface of the backend, or a field of the harness, that a case requires. Cases also have needs for which there is
-// no constant: an optional interface, or a choice of interfaces.
+// A Need is an interface of the backend, or a field of the harness, that a case requires, or a choice of these.
 type Need string
 
+// Package storetest has constants with the same names and texts, by which users choose cases.
 const (
 	NeedOwners       Need = "durable.Store of the backend"
 	NeedEvents       Need = "eventlog.Store of the backend"
@@ -55,86 +55,87 @@ const (
 
 // The endings of needs, which say who must meet them.
 const (
-	ofBackend = " of the backend"
-	ofHarness = " of the harness"
-	ofOpener  = " of the opener"
+	OfBackend = " of the backend"
+	OfHarness = " of the harness"
+	OfOpener  = " of the opener"
 )
 
 const (
-	needTriggers         Need = "trigger.Store" + ofBackend
-	needQueue            Need = "occurrence.Queue" + ofBackend
-	needQueueOperations  Need = "occurrence.Operations" + ofBackend
-	needRelayOperations  Need = "relay.Operations" + ofBackend
-	needLedgerOperations Need = "ack.Operations" + ofBackend
-	needActs             Need = "audit.Store" + ofBackend
-	needAnswerReads      Need = "once.Answers" + ofBackend
-	needSender           Need = "relay.Sender" + ofBackend
-	needWaker            Need = "occurrence.Waker" + ofBackend
-	needJobEraser        Need = "occurrence.Eraser" + ofBackend
-	needAnswerEraser     Need = "once.Eraser" + ofBackend
-	needStates           Need = "durable.StateStore" + ofBackend
-	needIndexer          Need = "eventlog.Indexer" + ofBackend
-	needErasures         Need = "retention.Erasures" + ofBackend
-	needKeyStore         Need = "countersign.KeyStore" + ofBackend
+	NeedTriggers         Need = "trigger.Store" + OfBackend
+	NeedQueue            Need = "occurrence.Queue" + OfBackend
+	NeedQueueOperations  Need = "occurrence.Operations" + OfBackend
+	NeedRelayOperations  Need = "relay.Operations" + OfBackend
+	NeedLedgerOperations Need = "ack.Operations" + OfBackend
+	NeedActs             Need = "audit.Store" + OfBackend
+	NeedAnswerReads      Need = "once.Answers" + OfBackend
+	NeedSender           Need = "relay.Sender" + OfBackend
+	NeedWaker            Need = "occurrence.Waker" + OfBackend
+	NeedJobEraser        Need = "occurrence.Eraser" + OfBackend
+	NeedAnswerEraser     Need = "once.Eraser" + OfBackend
+	NeedStates           Need = "durable.StateStore" + OfBackend
+	NeedIndexer          Need = "eventlog.Indexer" + OfBackend
+	needErasures         Need = "retention.Erasures" + OfBackend
+	NeedKeyStore         Need = "countersign.KeyStore" + OfBackend
 
 	// Only a case can find out that these are ignored.
-	needKeys      Need = "OpenOptions.Keys" + ofOpener
-	needTelemetry Need = "OpenOptions.Telemetry" + ofOpener
+	NeedKeys      Need = "OpenOptions.Keys" + OfOpener
+	NeedTelemetry Need = "OpenOptions.Telemetry" + OfOpener
 )
 
 var (
-	// needModelled is met by a backend for which [session.samples] has a request.
-	needModelled = anyOf(NeedOwners, NeedEvents, NeedReceipts, needQueue, needTriggers)
-	// needWrites is met by a backend for which [session.writes] has a request.
-	needWrites   = anyOf(NeedOwners, NeedEvents, NeedReceipts, NeedJobs)
-	needEventLog = anyOf(NeedEvents, NeedObservers, NeedReceipts)
+	// needModelled is met by a backend for which Samples of a session has a request.
+	needModelled = AnyOf(NeedOwners, NeedEvents, NeedReceipts, NeedQueue, NeedTriggers)
+	// NeedWrites is met by a backend for which Writes of a session has a request.
+	NeedWrites = AnyOf(NeedOwners, NeedEvents, NeedReceipts, NeedJobs)
+	// NeedEventLog is met by a backend with any part of the event log.
+	NeedEventLog = AnyOf(NeedEvents, NeedObservers, NeedReceipts)
 )
 
 // interfaceTypes has the needs that are one interface of the backend.
 var interfaceTypes = map[Need]reflect.Type{
 	NeedOwners:           reflect.TypeFor[durable.Store](),
 	NeedClosing:          reflect.TypeFor[durable.Operations](),
-	needStates:           reflect.TypeFor[durable.StateStore](),
+	NeedStates:           reflect.TypeFor[durable.StateStore](),
 	NeedEvents:           reflect.TypeFor[eventlog.Store](),
 	NeedObservers:        reflect.TypeFor[eventlog.Observers](),
-	needIndexer:          reflect.TypeFor[eventlog.Indexer](),
+	NeedIndexer:          reflect.TypeFor[eventlog.Indexer](),
 	NeedReceipts:         reflect.TypeFor[receipt.Store](),
-	needTriggers:         reflect.TypeFor[trigger.Store](),
-	needQueue:            reflect.TypeFor[occurrence.Queue](),
-	needQueueOperations:  reflect.TypeFor[occurrence.Operations](),
+	NeedTriggers:         reflect.TypeFor[trigger.Store](),
+	NeedQueue:            reflect.TypeFor[occurrence.Queue](),
+	NeedQueueOperations:  reflect.TypeFor[occurrence.Operations](),
 	NeedSchedules:        reflect.TypeFor[occurrence.Schedules](),
-	needWaker:            reflect.TypeFor[occurrence.Waker](),
-	needJobEraser:        reflect.TypeFor[occurrence.Eraser](),
+	NeedWaker:            reflect.TypeFor[occurrence.Waker](),
+	NeedJobEraser:        reflect.TypeFor[occurrence.Eraser](),
 	NeedOutbox:           reflect.TypeFor[relay.Store](),
-	needRelayOperations:  reflect.TypeFor[relay.Operations](),
-	needSender:           reflect.TypeFor[relay.Sender](),
+	NeedRelayOperations:  reflect.TypeFor[relay.Operations](),
+	NeedSender:           reflect.TypeFor[relay.Sender](),
 	NeedProjections:      reflect.TypeFor[projection.Store](),
 	NeedLedger:           reflect.TypeFor[ack.Ledger](),
-	needLedgerOperations: reflect.TypeFor[ack.Operations](),
+	NeedLedgerOperations: reflect.TypeFor[ack.Operations](),
 	NeedRetention:        reflect.TypeFor[retention.Store](),
 	needErasures:         reflect.TypeFor[retention.Erasures](),
-	needActs:             reflect.TypeFor[audit.Store](),
-	needAnswerReads:      reflect.TypeFor[once.Answers](),
-	needAnswerEraser:     reflect.TypeFor[once.Eraser](),
-	needKeyStore:         reflect.TypeFor[countersign.KeyStore](),
+	NeedActs:             reflect.TypeFor[audit.Store](),
+	NeedAnswerReads:      reflect.TypeFor[once.Answers](),
+	NeedAnswerEraser:     reflect.TypeFor[once.Eraser](),
+	NeedKeyStore:         reflect.TypeFor[countersign.KeyStore](),
 	NeedTransactions:     reflect.TypeFor[store.Transactor](),
 }
 
 // partsOfNeeds has the needs that are met if all their parts are.
 var partsOfNeeds = map[Need][]Need{
-	NeedJobs:     {needTriggers, needQueue},
-	NeedQueues:   {needTriggers, needQueue, needQueueOperations},
-	NeedRelays:   {NeedOutbox, needRelayOperations},
-	NeedEvidence: {NeedLedger, needLedgerOperations},
-	NeedAudit:    {needActs, needAnswerReads},
+	NeedJobs:     {NeedTriggers, NeedQueue},
+	NeedQueues:   {NeedTriggers, NeedQueue, NeedQueueOperations},
+	NeedRelays:   {NeedOutbox, NeedRelayOperations},
+	NeedEvidence: {NeedLedger, NeedLedgerOperations},
+	NeedAudit:    {NeedActs, NeedAnswerReads},
 	NeedAnswers:  {NeedTransactions, NeedAnswers},
 }
 
-// anyOf returns a need that is met if one of these is.
-func anyOf(choices ...Need) Need { return Need(joinNeeds(choices, " or ")) }
+// AnyOf returns a need that is met if one of these is.
+func AnyOf(choices ...Need) Need { return Need(JoinNeeds(choices, " or ")) }
 
-// choices undoes [anyOf]. Any other need is its own only choice.
-func (n Need) choices() (all []Need) {
+// Choices undoes [AnyOf]. Any other need is its own only choice.
+func (n Need) Choices() (all []Need) {
 	for choice := range strings.SplitSeq(string(n), " or ") {
 		all = append(all, Need(choice))
 	}
@@ -148,7 +149,8 @@ func (n Need) parts() []Need {
 	return []Need{n}
 }
 
-func joinNeeds(needs []Need, separator string) string {
+// JoinNeeds returns the texts of the needs, with a separator between them.
+func JoinNeeds(needs []Need, separator string) string {
 	texts := make([]string, len(needs))
 	for i, n := range needs {
 		texts[i] = string(n)
@@ -156,20 +158,21 @@ func joinNeeds(needs []Need, separator string) string {
 	return strings.Join(texts, separator)
 }
 
-// describeMissing returns the reason for which a case does not run.
-func describeMissing(missing []Need) string { return "missing: " + joinNeeds(missing, ", ") }
+// DescribeMissing returns the reason for which a case does not run.
+func DescribeMissing(missing []Need) string { return "missing: " + JoinNeeds(missing, ", ") }
 
-func noCaseError(b Backend) error {
+// NoCaseError returns the error for a backend to which no case applies.
+func NoCaseError(b Backend) error {
 	return fmt.Errorf("no case applies to %T: it implements neither durable.Store, eventlog.Store, receipt.Store nor occurrence.Queue, "+
 		"nor another interface that can be tested alone. Compare its methods with those of the interface", b)
 }
 
-// A needSet has the needs that are met, as their parts.
-type needSet map[Need]bool
+// A NeedSet has the needs that are met, as their parts.
+type NeedSet map[Need]bool
 
-// interfacesOf returns the needs that the methods of a backend meet.
-func interfacesOf(b any) needSet {
-	met := needSet{}
+// InterfacesOf returns the needs that the methods of a backend meet.
+func InterfacesOf(b any) NeedSet {
+	met := NeedSet{}
 	if b == nil {
 		return met
 	}
@@ -183,31 +186,31 @@ func interfacesOf(b any) needSet {
 	return met
 }
 
-// meets reports whether all the needs are met.
-func (met needSet) meets(needs ...Need) bool { return len(met.missing(needs)) == 0 }
+// Meets reports whether all the needs are met.
+func (met NeedSet) Meets(needs ...Need) bool { return len(met.Missing(needs)) == 0 }
 
-// missing returns the parts of the needs that are not met. If no choice of a need is met, it returns those of the first one.
-func (met needSet) missing(needs []Need) (all []Need) {
+// Missing returns the parts of the needs that are not met. If no choice of a need is met, it returns those of the first one.
+func (met NeedSet) Missing(needs []Need) (all []Need) {
 	for _, need := range needs {
-		choices := need.choices()
+		choices := need.Choices()
 		if !slices.ContainsFunc(choices, func(choice Need) bool { return len(met.missingParts(choice)) == 0 }) {
-			all = appendNew(all, met.missingParts(choices[0])...)
+			all = AppendNew(all, met.missingParts(choices[0])...)
 		}
 	}
 	return all
 }
 
-// missingChoices returns the parts of all choices that are not met. A case that runs without them leaves something out.
-func (met needSet) missingChoices(needs []Need) (all []Need) {
+// MissingChoices returns the parts of all choices that are not met. A case that runs without them leaves something out.
+func (met NeedSet) MissingChoices(needs []Need) (all []Need) {
 	for _, need := range needs {
-		for _, choice := range need.choices() {
-			all = appendNew(all, met.missingParts(choice)...)
+		for _, choice := range need.Choices() {
+			all = AppendNew(all, met.missingParts(choice)...)
 		}
 	}
 	return all
 }
 
-func (met needSet) missingParts(need Need) (missing []Need) {
+func (met NeedSet) missingParts(need Need) (missing []Need) {
 	for _, part := range need.parts() {
 		if !met[part] {
 			missing = append(missing, part)
@@ -216,8 +219,8 @@ func (met needSet) missingParts(need Need) (missing []Need) {
 	return missing
 }
 
-// appendNew appends the values that the list does not have yet.
-func appendNew[V comparable](list []V, values ...V) []V {
+// AppendNew appends the values that the list does not have yet.
+func AppendNew[V comparable](list []V, values ...V) []V {
 	for _, v := range values {
 		if !slices.Contains(list, v) {
 			list = append(list, v)
@@ -226,8 +229,8 @@ func appendNew[V comparable](list []V, values ...V) []V {
 	return list
 }
 
-// needOfMethod returns the interface that has a method.
-func needOfMethod(name string) Need {
+// NeedOfMethod returns the interface that has a method.
+func NeedOfMethod(name string) Need {
 	for need, t := range interfaceTypes {
 		if _, found := t.MethodByName(name); found {
 			return need
@@ -239,5 +242,5 @@ func needOfMethod(name string) Need {
 	panic("storetest: no interface has the method " + name)
 }
 
-// operationsNeeds are the interfaces that package ops calls.
-var operationsNeeds = []Need{NeedOwners, NeedEvents, NeedObservers, NeedQueues, NeedSchedules, NeedRelays, NeedEvidence, NeedClosing, NeedAudit}
+// OperationsNeeds are the interfaces that package ops calls.
+var OperationsNeeds = []Need{NeedOwners, NeedEvents, NeedObservers, NeedQueues, NeedSchedules, NeedRelays, NeedEvidence, NeedClosing, NeedAudit}

@@ -1,4 +1,4 @@
-package storetest
+package suite
 
 import (
 	"context"
@@ -30,7 +30,7 @@ func (c Case) Try(ctx context.Context, h Harness) Verdict {
 		defer close(done)
 		defer r.clean()
 		defer cancel() // before the cleanups, like package testing
-		guard(r, "", func(t T) { c.Run(t, h) })
+		Guard(r, "", func(t T) { c.Run(t, h) })
 	}()
 	select {
 	case <-done:
@@ -38,6 +38,12 @@ func (c Case) Try(ctx context.Context, h Harness) Verdict {
 		r.Errorf("the case was still running when its context ended: %v", context.Cause(ctx))
 	}
 	return r.verdict()
+}
+
+// IsTried reports whether a case runs under [Case.Try].
+func IsTried(t T) bool {
+	_, isTried := Unguarded(t).(*recorder)
+	return isTried
 }
 
 // recorder is a T that records failures and logs.
@@ -116,7 +122,7 @@ func (r *recorder) clean() {
 		r.mu.Unlock()
 		var cleaning sync.WaitGroup
 		cleaning.Go(func() { // it can call Fatalf, and the others must still run
-			defer failOnPanic(r)
+			defer FailOnPanic(r)
 			last()
 		})
 		cleaning.Wait()

@@ -1,4 +1,4 @@
-package storetest
+package answers
 
 import (
 	"errors"
@@ -9,46 +9,49 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-func keepResentAnswers(t T, h Harness) {
-	s := newSession(t, h)
-	s.create("till", durable.EventHistory)
+func keepResentAnswers(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Create("till", durable.EventHistory)
 	send := func(published time.Time, answer string) {
 		t.Helper()
 		m := once.Message{Handler: "sell", ID: "message", PublishedAt: published}
-		if got, err := deliver(t.Context(), s.store, "till", m, answer, nil); got != "first" || err != nil {
+		if got, err := session.Deliver(t.Context(), s.Store, "till", m, answer, nil); got != "first" || err != nil {
 			t.Fatalf("%+v: want the first answer, got %q, %v", m, got, err)
 		}
 	}
-	policy := retention.Policy{Answers: 5 * day}
-	original := s.db.clock.Now()
+	policy := retention.Policy{Answers: 5 * sample.Day}
+	original := s.DB.Clock.Now()
 	send(original, "first")
-	s.db.clock.pass(3 * day)
-	resent := s.db.clock.Now()
+	s.DB.Clock.Pass(3 * sample.Day)
+	resent := s.DB.Clock.Now()
 	send(resent, "second")
 	send(original, "third") // a late delivery must not move the time back
-	s.db.clock.pass(3 * day)
-	s.prune(policy)
+	s.DB.Clock.Pass(3 * sample.Day)
+	s.Prune(policy)
 	send(resent, "fourth")
 
-	s.db.clock.pass(6 * day)
-	if p := s.prune(policy); p.Answers != 1 {
+	s.DB.Clock.Pass(6 * sample.Day)
+	if p := s.Prune(policy); p.Answers != 1 {
 		t.Errorf("want the answer deleted in the end, got %+v", p)
 	}
-	_, err := deliver(t.Context(), s.store, "till", once.Message{Handler: "sell", ID: "message", PublishedAt: resent}, "fifth", nil)
+	_, err := session.Deliver(t.Context(), s.Store, "till", once.Message{Handler: "sell", ID: "message", PublishedAt: resent}, "fifth", nil)
 	if _, gap := errors.AsType[*countersign.RetentionGapError](err); !gap {
 		t.Errorf("want a retention gap after pruning, got %v", err)
 	}
 }
 
-func eraseAnswers(t T, h Harness) {
-	s := newSession(t, h)
-	eraser := s.store.backend.(once.Eraser)
-	s.create("till", durable.EventHistory)
+func eraseAnswers(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	eraser := s.Store.Backend.(once.Eraser)
+	s.Create("till", durable.EventHistory)
 	send := func(id string, fails error) (string, error) {
-		s.db.clock.pass(time.Minute)
-		return deliver(t.Context(), s.store, "till", once.Message{Handler: "sell", ID: id, PublishedAt: s.db.clock.Now()}, "personal", fails)
+		s.DB.Clock.Pass(time.Minute)
+		return session.Deliver(t.Context(), s.Store, "till", once.Message{Handler: "sell", ID: id, PublishedAt: s.DB.Clock.Now()}, "personal", fails)
 	}
 	for id, fails := range map[string]error{"answered": nil, "kept": nil, "refused": once.Refuse(errors.New("personal"))} {
 		if _, err := send(id, fails); !once.AckSafe(err) {
@@ -74,13 +77,13 @@ func eraseAnswers(t T, h Harness) {
 	if got, err := send("kept", nil); got != "personal" || err != nil {
 		t.Errorf("want the other answer kept, got %q, %v", got, err)
 	}
-	if n := sales(t, s.store, "till"); n != 2 {
+	if n := session.Sales(t, s.Store, "till"); n != 2 {
 		t.Errorf("2 messages have left %d sales", n)
 	}
-	if !s.canTest(needActs) {
+	if !s.CanTest(suite.NeedActs) {
 		return
 	}
-	if page, err := s.store.backend.(audit.Store).ListActs(t.Context(), audit.ListActs{}); len(page.Acts) != 2 || err != nil {
+	if page, err := s.Store.Backend.(audit.Store).ListActs(t.Context(), audit.ListActs{}); len(page.Acts) != 2 || err != nil {
 		t.Errorf("want an act for each of 2 erasures, got %+v, %v", page.Acts, err)
 	}
 }

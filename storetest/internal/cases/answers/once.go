@@ -1,4 +1,4 @@
-package storetest
+package answers
 
 import (
 	"context"
@@ -11,33 +11,39 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var onceCases = []Case{
-	{Group: "once", Name: "each_message_is_handled_once", Needs: []Need{NeedAnswers, NeedOwners}, Run: handleMessages},
-	{Group: "once", Name: "answers_come_back_byte_by_byte", Needs: []Need{NeedAnswers}, Run: storeAnswers},
-	{Group: "once", Name: "concurrent_deliveries_get_one_answer", Needs: []Need{NeedAnswers, NeedOwners}, Run: deliverAtOnce},
-	{Group: "once", Name: "answers_outlive_their_latest_publication", Needs: []Need{NeedAnswers, NeedOwners, NeedRetention}, Run: keepResentAnswers},
-	{Group: "once", Name: "erased_answers_stay_handled", Needs: []Need{NeedAnswers, NeedOwners, needAnswerEraser}, Run: eraseAnswers},
-	{Group: "once", Name: "rejected_messages_are_listed", Needs: []Need{NeedAnswers, needLedgerOperations, NeedRetention}, Run: listRejectedMessages},
-	{Group: "once", Name: "positions_can_be_reused", Needs: []Need{NeedAnswers, NeedRetention}, Run: reusePositionWithOnce},
-	{Group: "evidence", Name: "positions_can_be_reused", Needs: []Need{NeedLedger, NeedRetention}, Run: reusePositionWithGate},
+// Cases are about messages that are handled once, and their answers.
+var Cases = []suite.Case{
+	{Group: "once", Name: "each_message_is_handled_once", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners}, Run: handleMessages},
+	{Group: "once", Name: "answers_come_back_byte_by_byte", Needs: []suite.Need{suite.NeedAnswers}, Run: storeAnswers},
+	{Group: "once", Name: "concurrent_deliveries_get_one_answer", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners}, Run: deliverAtOnce},
+	{Group: "once", Name: "answers_outlive_their_latest_publication", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedRetention}, Run: keepResentAnswers},
+	{Group: "once", Name: "erased_answers_stay_handled", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedAnswerEraser}, Run: eraseAnswers},
+	{Group: "once", Name: "rejected_messages_are_listed", Needs: []suite.Need{suite.NeedAnswers, suite.NeedLedgerOperations, suite.NeedRetention}, Run: listRejectedMessages},
+	{Group: "once", Name: "positions_can_be_reused", Needs: []suite.Need{suite.NeedAnswers, suite.NeedRetention}, Run: reusePositionWithOnce},
+	{Group: "evidence", Name: "positions_can_be_reused", Needs: []suite.Need{suite.NeedLedger, suite.NeedRetention}, Run: reusePositionWithGate},
 }
 
-func handleMessages(t T, h Harness) {
-	s := newSession(t, h)
-	s.create("till", durable.EventHistory)
+func handleMessages(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Create("till", durable.EventHistory)
 	sold := uint64(0)
 	expect := func(m once.Message, answer string, fails error, want string, ok func(error) bool, sells uint64) {
 		t.Helper()
-		got, err := deliver(t.Context(), s.store, "till", m, answer, fails)
+		got, err := session.Deliver(t.Context(), s.Store, "till", m, answer, fails)
 		sold += sells
-		if n := sales(t, s.store, "till"); got != want || !ok(err) || n != sold {
+		if n := session.Sales(t, s.Store, "till"); got != want || !ok(err) || n != sold {
 			t.Fatalf("message %q of handler %q, body %q: want the answer %q and %d sales, got %q, %v and %d sales", m.ID, m.Handler, m.Body, want, sold, got, err, n)
 		}
 	}
 	fine := func(err error) bool { return err == nil }
-	for i, p := range joined {
+	for i, p := range sample.Joined {
 		m := once.Message{Handler: p[0], ID: p[1], Body: []byte("one book")}
 		first := fmt.Sprint("answer ", i)
 		expect(m, first, nil, first, fine, 1)
@@ -48,11 +54,11 @@ func handleMessages(t T, h Harness) {
 			return ok && conflict.Handler == p[0] && conflict.ID == p[1] && !once.AckSafe(err)
 		}, 0)
 	}
-	if err := s.db.close(); err != nil {
+	if err := s.DB.Close(); err != nil {
 		t.Errorf("close: %v", err)
 	}
-	s.store = s.db.handle()
-	m := once.Message{Handler: joined[0][0], ID: joined[0][1], Body: []byte("one book")}
+	s.Store = s.DB.Handle()
+	m := once.Message{Handler: sample.Joined[0][0], ID: sample.Joined[0][1], Body: []byte("one book")}
 	expect(m, "another", nil, "answer 0", fine, 0)
 
 	refused := func(err error) bool {
@@ -63,34 +69,34 @@ func handleMessages(t T, h Harness) {
 	expect(m, "", once.Refuse(errors.New("sold out")), "", refused, 0)
 	expect(m, "now there are some", nil, "", refused, 0)
 	m.ID = "failed"
-	expect(m, "lost", errBody, "", func(err error) bool { return errors.Is(err, errBody) && errors.Is(err, countersign.ErrRetryable) }, 0)
+	expect(m, "lost", model.ErrBody, "", func(err error) bool { return errors.Is(err, model.ErrBody) && errors.Is(err, countersign.ErrRetryable) }, 0)
 	expect(m, "second", nil, "second", fine, 1)
 }
 
 // storeAnswers records answers that a database may change, and keys and answers that it must refuse.
 // Before each, LockMessage must find nothing, and after it the record, also within the transaction.
-func storeAnswers(t T, h Harness) {
-	s := newSession(t, h)
-	record := func(ctx context.Context, tx onceTx, r once.Record) error {
+func storeAnswers(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	record := func(ctx context.Context, tx session.OnceTx, r once.Record) error {
 		if found, err := tx.LockMessage(ctx, r.Key); found != nil || err != nil {
 			return errors.Join(fmt.Errorf("there must be no record yet, got %+v", found), err)
 		}
-		sent := clone(r)
-		defer scribble(sent) // the store keeps none of it
+		sent := deep.Clone(r)
+		defer deep.Scribble(sent) // the store keeps none of it
 		return tx.RecordAnswer(ctx, sent)
 	}
-	find := func(ctx context.Context, tx onceTx, r once.Record) error {
+	find := func(ctx context.Context, tx session.OnceTx, r once.Record) error {
 		found, err := tx.LockMessage(ctx, r.Key)
-		if found == nil || text(*found) != text(r) {
-			return errors.Join(fmt.Errorf("want the record %s, got %s", text(r), text(found)), err)
+		if found == nil || deep.Text(*found) != deep.Text(r) {
+			return errors.Join(fmt.Errorf("want the record %s, got %s", deep.Text(r), deep.Text(found)), err)
 		}
 		return nil
 	}
-	db := databaseOf(s.store)
-	for i, answer := range append(hostile, strings.Repeat("x", once.MaxAnswerBytes)) {
+	db := session.DatabaseOf(s.Store)
+	for i, answer := range append(sample.Hostile, strings.Repeat("x", once.MaxAnswerBytes)) {
 		r := once.Record{Key: once.Key{Handler: "a \xf0\x9f\x92\xa1", ID: fmt.Sprint("ä", i), BodySum: [32]byte{0, 1, 0xff}}, Refused: i%2 == 0, Answer: []byte(answer)}
-		for _, end := range []error{errBody, nil} {
-			err := db.InTx(t.Context(), func(ctx context.Context, tx onceTx) error {
+		for _, end := range []error{model.ErrBody, nil} {
+			err := db.InTx(t.Context(), func(ctx context.Context, tx session.OnceTx) error {
 				if err := errors.Join(record(ctx, tx, r), find(ctx, tx, r)); err != nil {
 					return err
 				}
@@ -100,15 +106,15 @@ func storeAnswers(t T, h Harness) {
 				t.Fatalf("record %d: want %v, got %v", i, end, err)
 			}
 		}
-		if err := db.InTx(t.Context(), func(ctx context.Context, tx onceTx) error { return find(ctx, tx, r) }); err != nil {
+		if err := db.InTx(t.Context(), func(ctx context.Context, tx session.OnceTx) error { return find(ctx, tx, r) }); err != nil {
 			t.Fatalf("record %d, after the commit: %v", i, err)
 		}
 	}
-	err := db.InTx(t.Context(), func(ctx context.Context, tx onceTx) error {
-		for _, bad := range badTexts {
+	err := db.InTx(t.Context(), func(ctx context.Context, tx session.OnceTx) error {
+		for _, bad := range deep.BadTexts {
 			for _, key := range []once.Key{{Handler: bad, ID: "m"}, {Handler: "h", ID: bad}} {
 				if _, err := tx.LockMessage(ctx, key); key.Check() != nil && !errors.Is(err, countersign.ErrMalformed) {
-					t.Errorf("LockMessage of %s: want a malformed key, got %v", text(key), err)
+					t.Errorf("LockMessage of %s: want a malformed key, got %v", deep.Text(key), err)
 				}
 			}
 		}
@@ -124,19 +130,19 @@ func storeAnswers(t T, h Harness) {
 }
 
 // deliverAtOnce delivers the same messages to two processes at the same time.
-func deliverAtOnce(t T, h Harness) {
+func deliverAtOnce(t suite.T, h suite.Harness) {
 	const messages, callers = 10, 6
-	s := newSession(t, h)
-	s.create("till", durable.EventHistory)
-	handles := s.db.pool()
+	s := session.New(t, h)
+	s.Create("till", durable.EventHistory)
+	handles := s.DB.Pool()
 	var answers [messages][callers]string
 	var wg sync.WaitGroup
 	for caller := range callers {
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for n := range messages {
-				answer, err := retryUntilDone(t.Context(), func() (string, error) {
-					answer, err := deliver(t.Context(), handles(caller), "till", once.Message{Handler: "sell", ID: fmt.Sprint(n)}, fmt.Sprint("of caller ", caller), nil)
+				answer, err := session.RetryUntilDone(t.Context(), func() (string, error) {
+					answer, err := session.Deliver(t.Context(), handles(caller), "till", once.Message{Handler: "sell", ID: fmt.Sprint(n)}, fmt.Sprint("of caller ", caller), nil)
 					if _, broken := errors.AsType[*store.UnusableError](err); broken { // another try would not help
 						err = countersign.WithoutKind(err)
 					}
@@ -157,7 +163,7 @@ func deliverAtOnce(t T, h Harness) {
 			}
 		}
 	}
-	if n := sales(t, s.store, "till"); n != messages {
+	if n := session.Sales(t, s.Store, "till"); n != messages {
 		t.Errorf("%d messages have left %d sales", messages, n)
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package answers
 
 import (
 	"context"
@@ -11,6 +11,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A singleDelivery is a source with one delivery, and that delivery.
@@ -48,10 +51,10 @@ func (d *singleDelivery) Reject(context.Context, string) error {
 }
 
 // A sourceConsumer handles the messages of a source, and calls handled for each run of its handler.
-type sourceConsumer func(s *session, source ack.Source, handled func(key string)) error
+type sourceConsumer func(s *session.Session, source ack.Source, handled func(key string)) error
 
 // expect delivers a message. It must end with the outcome, after runs of the handler with these keys.
-func (consume sourceConsumer) expect(s *session, m ack.Message, outcome string, keys ...string) {
+func (consume sourceConsumer) expect(s *session.Session, m ack.Message, outcome string, keys ...string) {
 	s.Helper()
 	d := &singleDelivery{message: m}
 	var got []string
@@ -62,20 +65,20 @@ func (consume sourceConsumer) expect(s *session, m ack.Message, outcome string, 
 	}
 }
 
-const sourceHorizon = 5 * day
+const sourceHorizon = 5 * sample.Day
 
-func consumeOnce(s *session, source ack.Source, handled func(key string)) error {
-	return ack.Once(s.Context(), source, guardDatabase(s, databaseOf(s.store)), "sell", func(_ context.Context, _ onceTx, m ack.Message) (bool, error) {
+func consumeOnce(s *session.Session, source ack.Source, handled func(key string)) error {
+	return ack.Once(s.Context(), source, session.GuardDatabase(s, session.DatabaseOf(s.Store)), "sell", func(_ context.Context, _ session.OnceTx, m ack.Message) (bool, error) {
 		handled(m.Key)
 		return true, nil
 	}, ack.Options{Logger: slog.New(slog.DiscardHandler), KeepRefusals: sourceHorizon})
 }
 
-func consumeWithGate(s *session, source ack.Source, handled func(key string)) error {
-	gate, err := ack.NewGate(guardLedger(s, s.store.EvidenceLedger), ack.Contract{
+func consumeWithGate(s *session.Session, source ack.Source, handled func(key string)) error {
+	gate, err := ack.NewGate(session.GuardLedger(s, s.Store.EvidenceLedger), ack.Contract{
 		Version: 1, OperationScope: "sell", RequiredEffect: "the case counts it", EvidenceSource: "the case",
 		Effect: ack.ExternalWithoutLookup, Reviewer: "nobody", Confirms: true,
-		Retry: ack.RetryPolicy{AttemptLimit: 1}, Retention: ack.Retention{Redelivery: day, Evidence: sourceHorizon},
+		Retry: ack.RetryPolicy{AttemptLimit: 1}, Retention: ack.Retention{Redelivery: sample.Day, Evidence: sourceHorizon},
 	}, ack.Options{})
 	if err != nil {
 		return err
@@ -86,21 +89,21 @@ func consumeWithGate(s *session, source ack.Source, handled func(key string)) er
 	})
 }
 
-func reusePositionWithOnce(t T, h Harness) {
-	s := newSession(t, h)
+func reusePositionWithOnce(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	reusePosition(t, s, consumeOnce)
 }
 
-func reusePositionWithGate(t T, h Harness) {
-	s := newSession(t, h)
+func reusePositionWithGate(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	reusePosition(t, s, consumeWithGate)
 }
 
 // reusePosition delivers the first messages of three streams that had the same name one after another.
-func reusePosition(t T, s *session, consume sourceConsumer) {
+func reusePosition(t suite.T, s *session.Session, consume sourceConsumer) {
 	publish := func(payload string) ack.Message {
-		at := s.db.clock.Now().Add(time.Nanosecond) // finer than stored times
-		s.db.clock.pass(day)
+		at := s.DB.Clock.Now().Add(time.Nanosecond) // finer than stored times
+		s.DB.Clock.Pass(sample.Day)
 		return ack.Message{ID: "orders/1", Key: "orders/1", IDIsPosition: true, Payload: []byte(payload), PublishedAt: at}
 	}
 	messages := []ack.Message{publish("book")}
@@ -119,14 +122,14 @@ func reusePosition(t T, s *session, consume sourceConsumer) {
 	resent.ID = "orders/2"
 	consume.expect(s, resent, "acknowledged")
 	consume.expect(s, messages[0], "acknowledged")
-	s.db.clock.pass(3 * day)
+	s.DB.Clock.Pass(3 * sample.Day)
 	resent = publish("pen")
 	resent.Key = fmt.Sprint("orders/1@", messages[2].PublishedAt.UnixMicro())
 	consume.expect(s, resent, "acknowledged")
 
 	// Only the record of the third message is left.
-	s.db.clock.pass(2 * day)
-	if p := s.prune(retention.Policy{Answers: sourceHorizon}); p.Answers+p.Evidence != 2 {
+	s.DB.Clock.Pass(2 * sample.Day)
+	if p := s.Prune(retention.Policy{Answers: sourceHorizon}); p.Answers+p.Evidence != 2 {
 		t.Fatalf("want two records deleted, got %+v", p)
 	}
 	consume.expect(s, messages[2], "acknowledged")
@@ -135,12 +138,12 @@ func reusePosition(t T, s *session, consume sourceConsumer) {
 	consume.expect(s, messages[0], "rejected")
 }
 
-func listRejectedMessages(t T, h Harness) {
-	s := newSession(t, h)
+func listRejectedMessages(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	consume := sourceConsumer(consumeOnce)
 	expectListed := func(want ...string) {
 		t.Helper()
-		page, err := s.store.backend.(ack.Operations).ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
+		page, err := s.Store.Backend.(ack.Operations).ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{})
 		var got []string
 		for _, d := range page.Deliveries {
 			got = append(got, fmt.Sprintf("%s %s %s", d.Key, d.Delivery, d.Refusal))
@@ -149,14 +152,14 @@ func listRejectedMessages(t T, h Harness) {
 			t.Fatalf("want the refused deliveries %q, got %q, %v", want, got, err)
 		}
 	}
-	first := ack.Message{ID: "1", Key: "a", PublishedAt: s.db.clock.Now()}
+	first := ack.Message{ID: "1", Key: "a", PublishedAt: s.DB.Clock.Now()}
 	consume.expect(s, first, "acknowledged", "a")
 	consume.expect(s, ack.Message{ID: "2", Key: "a", Payload: []byte("other")}, "rejected")
 	consume.expect(s, ack.Message{ID: "3"}, "rejected")
 	expectListed("sell:?3 3 malformed", "sell:a 2 conflict")
 
-	s.db.clock.pass(sourceHorizon + day)
-	s.prune(retention.Policy{Answers: sourceHorizon})
+	s.DB.Clock.Pass(sourceHorizon + sample.Day)
+	s.Prune(retention.Policy{Answers: sourceHorizon})
 	consume.expect(s, first, "rejected")
 	expectListed("sell:a 1 retention_gap")
 }

@@ -1,4 +1,4 @@
-package storetest
+package events
 
 import (
 	"context"
@@ -13,11 +13,15 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A stock is an owner whose events are random facts, with the checkpoint that they give.
 type stock struct {
-	*session
+	*session.Session
 	random *rand.Rand
 	facts  []*proof.Fact // by position, from 1
 	want   proof.Checkpoint
@@ -33,7 +37,7 @@ func (s *stock) commit(events, retractions int) {
 	from := s.want.Through
 	payloads := make([]durable.Payload, events)
 	for i := range payloads {
-		payloads[i] = payloadOf("event")
+		payloads[i] = sample.PayloadOf("event")
 		value := strings.Repeat("\x00\xff", s.random.IntN(1000))
 		fact := &proof.Fact{Type: proof.Create, EntityID: fmt.Sprint("\xff", len(s.facts)), Value: value}
 		switch luck, entries := s.random.IntN(10), s.want.Entries; {
@@ -53,29 +57,29 @@ func (s *stock) commit(events, retractions int) {
 		}
 	}
 	c := durable.Commit{Owner: "a", Create: true, ExpectedPosition: from, Inbox: durable.Inbox{ID: fmt.Sprint(from)}, State: durable.Append(payloads...)}
-	if _, err := s.store.CommitOwner(s.Context(), c); err != nil {
+	if _, err := s.Store.CommitOwner(s.Context(), c); err != nil {
 		s.Fatalf("commit: %v", err)
 	}
 }
 
 func (s *stock) catchUp() {
 	s.Helper()
-	if err := projection.New(guardProjections(s, s.store.backend.(projection.Backend)), "p", s.factOf, projection.Options{}).CatchUp(s.Context()); err != nil {
+	if err := projection.New(session.GuardProjections(s, s.Store.Backend.(projection.Backend)), "p", s.factOf, projection.Options{}).CatchUp(s.Context()); err != nil {
 		s.Fatalf("catch up: %v", err)
 	}
 }
 
 func (s *stock) compare(when string) {
 	s.Helper()
-	got, err := projection.Read(s.Context(), s.store, "p", "a")
+	got, err := projection.Read(s.Context(), s.Store, "p", "a")
 	if err != nil || !got.Equal(s.want) {
 		s.Fatalf("%s: want %d entities at position %d, got %d at %d, or other ones (error: %v)", when, len(s.want.Entries), s.want.Through, len(got.Entries), got.Through, err)
 	}
 }
 
 // followInPages lets an owner's entities grow into pages, outgrow them and vanish. Readers must never notice pages.
-func followInPages(t T, h Harness) {
-	s := &stock{session: newSession(t, h), random: rand.New(rand.NewPCG(1, 2))} //nolint:gosec // it must repeat
+func followInPages(t suite.T, h suite.Harness) {
+	s := &stock{Session: session.New(t, h), random: rand.New(rand.NewPCG(1, 2))} //nolint:gosec // it must repeat
 	ctx := t.Context()
 	for _, round := range []struct{ events, retractions int }{{5, 0}, {25, 0}, {1, 0}, {10, 4}, {150, 0}, {200, 10}, {1, 10}, {30, 0}} {
 		s.commit(round.events, round.retractions)
@@ -84,7 +88,7 @@ func followInPages(t T, h Harness) {
 	}
 	s.refuseSteps()
 
-	if err := s.store.DropProjection(ctx, "p"); err != nil {
+	if err := s.Store.DropProjection(ctx, "p"); err != nil {
 		t.Fatalf("drop: %v", err)
 	}
 	before := s.want
@@ -97,7 +101,7 @@ func followInPages(t T, h Harness) {
 	s.compare("after it was built again")
 
 	replaced := proof.Checkpoint{Through: s.want.Through}
-	if err := s.store.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "p", Owner: "a", From: s.want.Through, Checkpoint: replaced}); err != nil {
+	if err := s.Store.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "p", Owner: "a", From: s.want.Through, Checkpoint: replaced}); err != nil {
 		t.Fatalf("replace the checkpoint: %v", err)
 	}
 	s.want = replaced
@@ -106,10 +110,10 @@ func followInPages(t T, h Harness) {
 	s.catchUp()
 	s.commit(1, 0)
 	s.catchUp()
-	if !s.canTest(NeedClosing) {
+	if !s.CanTest(suite.NeedClosing) {
 		return
 	}
-	if _, err := s.store.backend.(durable.Operations).EraseOwner(ctx, durable.EndOwner{Owner: "a", Operator: "ann", Reason: "asked"}); err != nil {
+	if _, err := s.Store.Backend.(durable.Operations).EraseOwner(ctx, durable.EndOwner{Owner: "a", Operator: "ann", Reason: "asked"}); err != nil {
 		t.Fatalf("erase: %v", err)
 	}
 	s.want = proof.Checkpoint{}
@@ -119,11 +123,11 @@ func followInPages(t T, h Harness) {
 // refuseSteps sends steps that must change nothing.
 func (s *stock) refuseSteps() {
 	ctx := s.Context()
-	claim, err := s.store.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("p"), Holder: "runner"})
+	claim, err := s.Store.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("p"), Holder: "runner"})
 	if err != nil {
 		s.Fatalf("claim: %v", err)
 	}
-	paged, err := s.store.ReadProgress(ctx, projection.ReadProgress{Projection: "p", Owner: "a", SkipPages: true})
+	paged, err := s.Store.ReadProgress(ctx, projection.ReadProgress{Projection: "p", Owner: "a", SkipPages: true})
 	if err != nil || paged.Checkpoint.Through != s.want.Through || paged.Paged != (len(paged.Checkpoint.Entries) == 0) {
 		s.Errorf("without its pages: got %d entities at %d, paged: %t (error: %v)", len(paged.Checkpoint.Entries), paged.Checkpoint.Through, paged.Paged, err)
 	}
@@ -142,7 +146,7 @@ func (s *stock) refuseSteps() {
 		{"*countersign.LimitError", claim.Fence, []proof.Step{{Position: next, Fact: tooLarge}}},
 		{"*countersign.MalformedError", claim.Fence, []proof.Step{{Position: 0}}},
 	} {
-		err := s.store.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "p", Owner: "a", From: c.steps[0].Position - 1, Steps: c.steps, Fence: c.fence})
+		err := s.Store.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "p", Owner: "a", From: c.steps[0].Position - 1, Steps: c.steps, Fence: c.fence})
 		for err != nil && fmt.Sprintf("%T", err) != c.want {
 			err = errors.Unwrap(err)
 		}
@@ -151,17 +155,17 @@ func (s *stock) refuseSteps() {
 		}
 		s.compare("after a " + c.want)
 	}
-	s.db.clock.pass(eventlog.DefaultLease)
+	s.DB.Clock.Pass(eventlog.DefaultLease)
 }
 
 // keepStateCheckpoints saves the state of a host. It goes with a transaction that is rolled back, and when its owner is closed.
-func keepStateCheckpoints(t T, h Harness) {
-	s := newSession(t, h)
-	states := s.store.backend.(durable.StateStore)
+func keepStateCheckpoints(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	states := s.Store.Backend.(durable.StateStore)
 	ctx := t.Context()
-	s.commitOf("a")
+	s.CommitEffects("a")
 	none := durable.StateCheckpoint{Owner: "a"}
-	saved := durable.StateCheckpoint{Owner: "a", Position: 1, Data: everyByte()}
+	saved := durable.StateCheckpoint{Owner: "a", Position: 1, Data: sample.EveryByte()}
 	want := func(when string, want durable.StateCheckpoint) {
 		got, err := states.ReadStateCheckpoint(ctx, "a")
 		if err != nil || !reflect.DeepEqual(got, want) {
@@ -173,16 +177,16 @@ func keepStateCheckpoints(t T, h Harness) {
 			t.Fatalf("save a state at position %d: %v", c.Position, err)
 		}
 	}
-	if s.canTest(NeedTransactions) {
-		err := s.store.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+	if s.CanTest(suite.NeedTransactions) {
+		err := s.Store.Backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 			if inside, ok := tx.(durable.StateStore); ok {
 				if err := inside.SaveStateCheckpoint(ctx, saved); err != nil {
 					return err
 				}
 			}
-			return errBody
+			return model.ErrBody
 		})
-		if !errors.Is(err, errBody) {
+		if !errors.Is(err, model.ErrBody) {
 			t.Fatalf("save a state in a transaction: %v", err)
 		}
 	}
@@ -192,10 +196,10 @@ func keepStateCheckpoints(t T, h Harness) {
 		save(c)
 		want("after it was saved", c)
 	}
-	if !s.canTest(NeedClosing) {
+	if !s.CanTest(suite.NeedClosing) {
 		return
 	}
-	if _, err := s.store.backend.(durable.Operations).CloseOwner(ctx, durable.EndOwner{Owner: "a", Operator: "ann", Reason: "done"}); err != nil {
+	if _, err := s.Store.Backend.(durable.Operations).CloseOwner(ctx, durable.EndOwner{Owner: "a", Operator: "ann", Reason: "done"}); err != nil {
 		t.Fatalf("close: %v", err)
 	}
 	want("after the closing", none)

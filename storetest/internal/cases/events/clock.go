@@ -1,4 +1,4 @@
-package storetest
+package events
 
 import (
 	"fmt"
@@ -6,33 +6,37 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // useOwnClock opens the store without a clock. Then events, receipts and jobs have the store's own time.
-func useOwnClock(t T, h Harness) {
-	b, err := h.New(t)(t.Context(), OpenOptions{})
+func useOwnClock(t suite.T, h suite.Harness) {
+	b, err := h.New(t)(t.Context(), suite.OpenOptions{})
 	if err != nil {
-		failToOpen(t, err)
+		session.FailToOpen(t, err)
 	}
 	t.Cleanup(func() { _ = b.Close() })
-	c := ownClock{t, newHandle(b)}
-	if c.store.met[NeedEvents] {
-		c.must(c.store.RegisterEventTypes(t.Context(), register(standardTypes...)))
+	c := ownClock{t, session.NewHandle(b)}
+	if c.store.Met[suite.NeedEvents] {
+		c.must(c.store.RegisterEventTypes(t.Context(), sample.Register(sample.StandardTypes...)))
 		c.check("events", c.appendEvents)
 	}
-	if c.store.met[NeedReceipts] {
+	if c.store.Met[suite.NeedReceipts] {
 		c.check("receipts", c.recordEffect)
 	}
-	if c.store.met.meets(NeedJobs) {
-		c.must(c.store.RegisterTriggers(t.Context(), registerTriggers(anyPayload("a"))))
+	if c.store.Met.Meets(suite.NeedJobs) {
+		c.must(c.store.RegisterTriggers(t.Context(), sample.RegisterTriggers(sample.AnyPayload("a"))))
 		c.check("jobs", c.recordJob)
 	}
 }
 
 // An ownClock reads the time of a store by writing records. Each function gets an id that is new.
 type ownClock struct {
-	T
-	store *handle
+	suite.T
+	store *session.Handle
 }
 
 func (c ownClock) must(_ any, err error) {
@@ -55,11 +59,11 @@ func (c ownClock) check(what string, write func(id string) time.Time) {
 	for n := range samples {
 		at := write(fmt.Sprint(what, n))
 		now := time.Now()
-		if now.Sub(at).Abs() > skew || at != microseconds(at) {
+		if now.Sub(at).Abs() > skew || at != model.Microseconds(at) {
 			c.Fatalf("one of the %s has the time %v, which must be now, in UTC, in microseconds", what, at)
 		}
 		storeUnit = min(storeUnit, unitOf(at))
-		systemUnit = min(systemUnit, unitOf(microseconds(now)))
+		systemUnit = min(systemUnit, unitOf(model.Microseconds(now)))
 		if storeUnit == time.Microsecond {
 			return
 		}
@@ -83,14 +87,14 @@ func unitOf(at time.Time) time.Duration {
 
 func (c ownClock) appendEvents(id string) time.Time {
 	c.Helper()
-	c.must(c.store.AppendEvents(c.Context(), appendOf(event(noted, id, `1`), event(noted, id, `2`))))
+	c.must(c.store.AppendEvents(c.Context(), sample.AppendOf(sample.Event(sample.Noted, id, `1`), sample.Event(sample.Noted, id, `2`))))
 	return c.timeOfEvents(id)
 }
 
 // timeOfEvents returns the time of the two events that one request has appended for a source.
 func (c ownClock) timeOfEvents(source string) time.Time {
 	c.Helper()
-	page, err := c.store.ReadEvents(c.Context(), eventlog.ReadEvents{Sequence: orders, Filter: eventlog.Filter{Source: source}})
+	page, err := c.store.ReadEvents(c.Context(), eventlog.ReadEvents{Sequence: sample.Orders, Filter: eventlog.Filter{Source: source}})
 	if err != nil || len(page.Events) != 2 || page.Events[0].Occurred != page.Events[1].Occurred {
 		c.Fatalf("want the two events of a request with the same time, got %+v, %v", page.Events, err)
 	}
@@ -99,9 +103,9 @@ func (c ownClock) timeOfEvents(source string) time.Time {
 
 func (c ownClock) recordEffect(id string) time.Time {
 	c.Helper()
-	req := effect(id)
-	if c.store.met[NeedEvents] {
-		req.Events = []eventlog.Event{event(noted, id, `1`), event(noted, id, `2`)}
+	req := sample.Effect(id)
+	if c.store.Met[suite.NeedEvents] {
+		req.Events = []eventlog.Event{sample.Event(sample.Noted, id, `1`), sample.Event(sample.Noted, id, `2`)}
 	}
 	result, err := c.store.AppendWithReceipt(c.Context(), req)
 	c.must(result, err)
@@ -114,8 +118,8 @@ func (c ownClock) recordEffect(id string) time.Time {
 
 func (c ownClock) recordJob(id string) time.Time {
 	c.Helper()
-	c.must(c.store.RecordOccurrences(c.Context(), workOf(work1, "a", id)))
-	job, err := c.store.ReadOccurrence(c.Context(), occurrence.ReadOccurrence{Scope: work1, ID: occurrence.ID(work1, "a", id)})
+	c.must(c.store.RecordOccurrences(c.Context(), sample.WorkOf(sample.Queue, "a", id)))
+	job, err := c.store.ReadOccurrence(c.Context(), occurrence.ReadOccurrence{Scope: sample.Queue, ID: occurrence.ID(sample.Queue, "a", id)})
 	c.must(job, err)
 	return job.RecordedAt
 }

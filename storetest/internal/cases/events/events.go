@@ -1,4 +1,4 @@
-package storetest
+package events
 
 import (
 	"context"
@@ -6,62 +6,67 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var eventCases = []Case{
-	{Group: "events", Name: "wake_those_who_wait", Needs: []Need{NeedEvents}, Run: awaitEvents},
-	{Group: "events", Name: "numbers_belong_to_one_incarnation", Needs: []Need{NeedEvents}, Run: createAgain},
-	{Group: "events", Name: "have_the_time_of_the_store", Needs: []Need{anyOf(NeedEvents, NeedReceipts, NeedJobs)}, Run: useOwnClock},
+// Cases are about what random histories of events can't show, such as waits and the store's own clock.
+var Cases = []suite.Case{
+	{Group: "events", Name: "wake_those_who_wait", Needs: []suite.Need{suite.NeedEvents}, Run: awaitEvents},
+	{Group: "events", Name: "numbers_belong_to_one_incarnation", Needs: []suite.Need{suite.NeedEvents}, Run: createAgain},
+	{Group: "events", Name: "have_the_time_of_the_store", Needs: []suite.Need{suite.AnyOf(suite.NeedEvents, suite.NeedReceipts, suite.NeedJobs)}, Run: useOwnClock},
 }
 
 // awaitEvents waits through one handle for events that another one appends.
-func awaitEvents(t T, h Harness) {
-	s := newSession(t, h)
-	s.send(accepted, register(standardTypes...))
-	other := s.db.handle()
+func awaitEvents(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
+	other := s.DB.Handle()
 	const brief = 20 * time.Millisecond
 	for n := range uint64(3) {
 		ctx, cancel := context.WithTimeout(t.Context(), brief)
-		if err := other.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: n}); !errors.Is(err, context.DeadlineExceeded) {
+		if err := other.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: sample.Orders, From: n}); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("there is no event %d, and AwaitEvents must end with its context, got %v", n, err)
 		}
 		cancel()
-		ctx, cancel = context.WithTimeout(t.Context(), patience(t))
+		ctx, cancel = context.WithTimeout(t.Context(), suite.Patience(t))
 		woken := make(chan error, 1)
 		go func() {
-			defer failOnPanic(t)
-			woken <- other.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: orders, From: n})
+			defer suite.FailOnPanic(t)
+			woken <- other.AwaitEvents(ctx, eventlog.AwaitEvents{Sequence: sample.Orders, From: n})
 		}()
 		select {
 		case err := <-woken:
 			t.Fatalf("AwaitEvents returned before there was event %d: %v", n, err)
 		case <-time.After(brief):
 		}
-		s.send(accepted, appendOf(notes(1)...))
+		s.Send(model.Accepted, sample.AppendOf(sample.Notes(1)...))
 		if err := <-woken; err != nil {
 			t.Errorf("event %d was appended, but AwaitEvents returned %v", n, err)
 		}
 		cancel()
 	}
-	s.compareAll()
+	s.CompareAll()
 }
 
 // createAgain drops a namespace and appends to it again. Whoever names the old sequence gets an error,
 // also if its number exists again.
-func createAgain(t T, h Harness) {
-	s := newSession(t, h)
-	s.send(accepted, register(standardTypes...))
+func createAgain(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	var known []uint64
 	for range 3 {
-		s.send(accepted, appendOf(notes(2)...))
-		tail, err := s.store.ReadTail(t.Context(), eventlog.ReadTail{Sequence: orders})
-		page, readErr := s.store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: orders, From: 1, Incarnation: tail.Incarnation})
+		s.Send(model.Accepted, sample.AppendOf(sample.Notes(2)...))
+		tail, err := s.Store.ReadTail(t.Context(), eventlog.ReadTail{Sequence: sample.Orders})
+		page, readErr := s.Store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: sample.Orders, From: 1, Incarnation: tail.Incarnation})
 		if err != nil || readErr != nil || len(page.Events) != 1 || page.Incarnation != tail.Incarnation {
 			t.Fatalf("read event 1 with the incarnation that ReadTail returns: %v, %v, %+v, %+v", err, readErr, tail, page)
 		}
 		for _, old := range known {
-			_, err := s.store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: orders, From: 1, Incarnation: old})
-			waitErr := s.store.AwaitEvents(t.Context(), eventlog.AwaitEvents{Sequence: orders, From: 1, Incarnation: old})
+			_, err := s.Store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: sample.Orders, From: 1, Incarnation: old})
+			waitErr := s.Store.AwaitEvents(t.Context(), eventlog.AwaitEvents{Sequence: sample.Orders, From: 1, Incarnation: old})
 			for _, err := range []error{err, waitErr} {
 				if e, ok := errors.AsType[*eventlog.IncarnationError](err); !ok || e.Expected != old || e.Actual != tail.Incarnation {
 					t.Errorf("the namespace was dropped: want an *IncarnationError with %d and %d, got %v", old, tail.Incarnation, err)
@@ -69,7 +74,7 @@ func createAgain(t T, h Harness) {
 			}
 		}
 		known = append(known, tail.Incarnation)
-		s.send(accepted, shop)
+		s.Send(model.Accepted, sample.Shop)
 	}
-	s.compareAll()
+	s.CompareAll()
 }

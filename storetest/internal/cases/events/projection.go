@@ -1,4 +1,4 @@
-package storetest
+package events
 
 import (
 	"context"
@@ -14,44 +14,49 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var projectionCases = []Case{
-	{Group: "projections", Name: "feed_has_every_owner_that_moves", Needs: []Need{NeedOwners, NeedEvents}, Run: followFeed},
-	{Group: "projections", Name: "projections_follow_the_history", Needs: []Need{NeedOwners, NeedEvents, NeedObservers, NeedProjections}, Run: followHistories},
-	{Group: "projections", Name: "checkpoints_replace_the_one_before", Needs: []Need{NeedOwners, NeedProjections}, Run: saveCheckpoints},
-	{Group: "projections", Name: "latest_values_replace_older_ones", Needs: []Need{NeedOwners, NeedProjections}, Run: replaceLatest},
-	{Group: "projections", Name: "feed_belongs_to_the_store", Needs: []Need{NeedOwners, NeedEvents}, Run: keepFeed},
-	{Group: "projections", Name: "drop_never_restarts_a_runner", Needs: []Need{NeedOwners, NeedObservers, NeedProjections}, Run: dropBesideRunner},
-	{Group: "projections", Name: "failing_owner_is_not_hidden_by_a_skip", Needs: []Need{NeedOwners, NeedEvents, NeedObservers, NeedProjections}, Run: skipFailingOwner},
-	{Group: "projections", Name: "pages_hold_what_the_whole_checkpoint_would", Needs: []Need{NeedOwners, NeedEvents, NeedObservers, NeedProjections}, Run: followInPages},
-	{Group: "projections", Name: "state_checkpoints_end_with_their_owner", Needs: []Need{NeedOwners, needStates}, Run: keepStateCheckpoints},
+// ProjectionCases are about the feed of owners, and the projections that follow it.
+var ProjectionCases = []suite.Case{
+	{Group: "projections", Name: "feed_has_every_owner_that_moves", Needs: []suite.Need{suite.NeedOwners, suite.NeedEvents}, Run: followFeed},
+	{Group: "projections", Name: "projections_follow_the_history", Needs: []suite.Need{suite.NeedOwners, suite.NeedEvents, suite.NeedObservers, suite.NeedProjections}, Run: followHistories},
+	{Group: "projections", Name: "checkpoints_replace_the_one_before", Needs: []suite.Need{suite.NeedOwners, suite.NeedProjections}, Run: saveCheckpoints},
+	{Group: "projections", Name: "latest_values_replace_older_ones", Needs: []suite.Need{suite.NeedOwners, suite.NeedProjections}, Run: replaceLatest},
+	{Group: "projections", Name: "feed_belongs_to_the_store", Needs: []suite.Need{suite.NeedOwners, suite.NeedEvents}, Run: keepFeed},
+	{Group: "projections", Name: "drop_never_restarts_a_runner", Needs: []suite.Need{suite.NeedOwners, suite.NeedObservers, suite.NeedProjections}, Run: dropBesideRunner},
+	{Group: "projections", Name: "failing_owner_is_not_hidden_by_a_skip", Needs: []suite.Need{suite.NeedOwners, suite.NeedEvents, suite.NeedObservers, suite.NeedProjections}, Run: skipFailingOwner},
+	{Group: "projections", Name: "pages_hold_what_the_whole_checkpoint_would", Needs: []suite.Need{suite.NeedOwners, suite.NeedEvents, suite.NeedObservers, suite.NeedProjections}, Run: followInPages},
+	{Group: "projections", Name: "state_checkpoints_end_with_their_owner", Needs: []suite.Need{suite.NeedOwners, suite.NeedStates}, Run: keepStateCheckpoints},
 }
 
 // followFeed reads the feed while many processes commit, and while a transaction is held open. No move is missed, and
 // none comes twice.
-func followFeed(t T, h Harness) {
+func followFeed(t suite.T, h suite.Harness) {
 	const writers, commits = 64, 6
-	s := newSession(t, h)
-	pool := s.db.pool()
+	s := session.New(t, h)
+	pool := s.DB.Pool()
 	commit := func(ctx context.Context, db durable.Store, owner string, n int) error {
-		_, err := db.CommitOwner(ctx, durable.Commit{Owner: owner, Create: true, ExpectedPosition: uint64(n), Inbox: durable.Inbox{ID: fmt.Sprint(n)}, State: durable.Append(payloadOf("event"))})
+		_, err := db.CommitOwner(ctx, durable.Commit{Owner: owner, Create: true, ExpectedPosition: uint64(n), Inbox: durable.Inbox{ID: fmt.Sprint(n)}, State: durable.Append(sample.PayloadOf("event"))})
 		return err
 	}
-	canHold := s.canTest(NeedTransactions)
+	canHold := s.CanTest(suite.NeedTransactions)
 	held, release, ended := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
-		defer failOnPanic(t)
+		defer suite.FailOnPanic(t)
 		if !canHold {
 			defer close(held)
-			if err := commit(t.Context(), s.store, "held", 0); err != nil {
+			if err := commit(t.Context(), s.Store, "held", 0); err != nil {
 				t.Errorf("commit: %v", err)
 			}
 			return
 		}
 		var once sync.Once
-		err := pool(1).backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
+		err := pool(1).Backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
 			err := commit(ctx, tx, "held", 0)
 			once.Do(func() { close(held) })
 			<-release
@@ -62,7 +67,7 @@ func followFeed(t T, h Harness) {
 		}
 	}()
 	<-held
-	exclusive := !canHold || s.writesWait(h) // a database with one writer
+	exclusive := !canHold || writesWait(s, h) // a database with one writer
 	if exclusive {
 		close(release)
 		<-ended
@@ -70,7 +75,7 @@ func followFeed(t T, h Harness) {
 	var wg sync.WaitGroup
 	for n := range writers {
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for i := range commits {
 				for {
 					err := commit(t.Context(), pool(n), fmt.Sprint("owner ", n), i)
@@ -89,7 +94,7 @@ func followFeed(t T, h Harness) {
 	go func() { wg.Wait(); close(written) }()
 	seen, next := map[string]uint64{}, uint64(0)
 	look := func() {
-		for m, err := range projection.Moves(t.Context(), s.store.EventStore, next) {
+		for m, err := range projection.Moves(t.Context(), s.Store.EventStore, next) {
 			if err != nil {
 				if !errors.Is(err, countersign.ErrRetryable) {
 					t.Errorf("feed: %v", err)
@@ -125,7 +130,7 @@ func followFeed(t T, h Harness) {
 		return positions < writers*commits+1
 	}
 	// An owner that was locked a moment ago comes later.
-	for begin := time.Now(); isBehind() && !t.Failed() && time.Since(begin) < patience(t); {
+	for begin := time.Now(); isBehind() && !t.Failed() && time.Since(begin) < suite.Patience(t); {
 		time.Sleep(time.Millisecond)
 		look()
 	}
@@ -141,14 +146,14 @@ func followFeed(t T, h Harness) {
 
 // writesWait reports whether a write waits for the transaction that is open. Only time can tell that. A
 // server hardly ever has a single writer, so it gets long enough that a slow one is not taken for such.
-func (s *session) writesWait(h Harness) bool {
+func writesWait(s *session.Session, h suite.Harness) bool {
 	limit := 300 * time.Millisecond
 	if h.Wire {
 		limit = 20 * time.Second
 	}
 	ctx, cancel := context.WithTimeout(s.Context(), limit)
 	defer cancel()
-	_, err := s.store.CreateOwner(ctx, durable.CreateOwner{Owner: "another", Mode: durable.EventHistory})
+	_, err := s.Store.CreateOwner(ctx, durable.CreateOwner{Owner: "another", Mode: durable.EventHistory})
 	if err != nil {
 		s.Logf("not checked: commits beside an open transaction, because the store seems to have one writer: %v", err)
 	}
@@ -156,19 +161,19 @@ func (s *session) writesWait(h Harness) bool {
 }
 
 // keepFeed tries to change the feed.
-func keepFeed(t T, h Harness) {
-	s := newSession(t, h)
-	s.commitOf("a")
-	_, appended := s.store.AppendEvents(t.Context(), eventlog.AppendEvents{Sequence: projection.Feed(), Events: []eventlog.Event{{Type: projection.Moved, Source: "b", Content: []byte("1")}}})
-	_, dropped := s.store.DropNamespace(t.Context(), projection.Feed().Namespace)
-	_, filtered := s.store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: projection.Feed(), Filter: eventlog.Filter{SourceType: "x"}})
+func keepFeed(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.CommitEffects("a")
+	_, appended := s.Store.AppendEvents(t.Context(), eventlog.AppendEvents{Sequence: projection.Feed(), Events: []eventlog.Event{{Type: projection.Moved, Source: "b", Content: []byte("1")}}})
+	_, dropped := s.Store.DropNamespace(t.Context(), projection.Feed().Namespace)
+	_, filtered := s.Store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: projection.Feed(), Filter: eventlog.Filter{SourceType: "x"}})
 	for what, err := range map[string]error{"append": appended, "drop": dropped, "filter": filtered} {
 		if !errors.Is(err, countersign.ErrMalformed) {
 			t.Errorf("%s must be refused as malformed, got %v", what, err)
 		}
 	}
 	for source, want := range map[string]int{"": 1, "a": 1, "b": 0} {
-		page, err := s.store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: projection.Feed(), Filter: eventlog.Filter{Source: source}})
+		page, err := s.Store.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: projection.Feed(), Filter: eventlog.Filter{Source: source}})
 		if err != nil || len(page.Events) != want {
 			t.Errorf("the feed has %+v for source %q, want %d moves; %v", page.Events, source, want, err)
 		}
@@ -187,11 +192,11 @@ func factOf(_ string, r durable.Record) (*proof.Fact, error) {
 
 // followHistories commits random facts of some owners, and now and then lets a projection catch up, each time in a new
 // process. It must have what a projection of the whole history has.
-func followHistories(t T, h Harness) {
+func followHistories(t suite.T, h suite.Harness) {
 	const owners = 3
-	rounds := h.rounds(12)
-	r := newRand(newSeed(t), 0)
-	s := newSession(t, h)
+	rounds := h.LimitRounds(12)
+	r := suite.NewRand(suite.NewSeed(t), 0)
+	s := session.New(t, h)
 	entities := make([]map[string]bool, owners)
 	positions := make([]uint64, owners)
 	ids := 0
@@ -211,9 +216,9 @@ func followHistories(t T, h Harness) {
 			case r.IntN(3) > 0:
 				text = fmt.Sprint("amend ", id, " \xff", ids)
 			}
-			c.State.AppendEvents = append(c.State.AppendEvents, payloadOf(text))
+			c.State.AppendEvents = append(c.State.AppendEvents, sample.PayloadOf(text))
 		}
-		done, err := s.store.CommitOwner(t.Context(), c)
+		done, err := s.Store.CommitOwner(t.Context(), c)
 		if err != nil {
 			t.Fatalf("commit: %v", err)
 		}
@@ -221,9 +226,9 @@ func followHistories(t T, h Harness) {
 		if r.IntN(2) == 0 && round < rounds-1 {
 			continue
 		}
-		hd := s.db.handle()
-		backend := hd.backend.(projection.Backend)
-		if err := projection.New(guardProjections(t, backend), "p", factOf, projection.Options{}).CatchUp(t.Context()); err != nil {
+		hd := s.DB.Handle()
+		backend := hd.Backend.(projection.Backend)
+		if err := projection.New(session.GuardProjections(t, backend), "p", factOf, projection.Options{}).CatchUp(t.Context()); err != nil {
 			t.Fatalf("catch up: %v", err)
 		}
 		for n := range owners {
@@ -240,11 +245,11 @@ func followHistories(t T, h Harness) {
 	t.Logf("ran %d rounds", rounds)
 }
 
-func saveCheckpoints(t T, h Harness) {
-	s := newSession(t, h)
-	s.commitOf("a")
+func saveCheckpoints(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.CommitEffects("a")
 	save := func(from uint64, c proof.Checkpoint) error {
-		return s.store.SaveCheckpoint(t.Context(), projection.SaveCheckpoint{Projection: "p", Owner: "a", From: from, Checkpoint: c})
+		return s.Store.SaveCheckpoint(t.Context(), projection.SaveCheckpoint{Projection: "p", Owner: "a", From: from, Checkpoint: c})
 	}
 	first := proof.Checkpoint{Through: 2, ProjectionVersion: 2, Entries: []proof.Entry{{EntityID: "a\x00", Value: ""}, {EntityID: "b", Value: "\xff"}}}
 	second := proof.Checkpoint{Through: 5, ProjectionVersion: 3}
@@ -258,35 +263,35 @@ func saveCheckpoints(t T, h Harness) {
 		if step.passes != (err == nil) || err != nil && !errors.Is(err, countersign.ErrConflict) && !errors.Is(err, countersign.ErrMalformed) {
 			t.Errorf("step %d: %v", i, err)
 		}
-		got, err := projection.Read(t.Context(), s.store, "p", "a")
+		got, err := projection.Read(t.Context(), s.Store, "p", "a")
 		if err != nil || !got.Equal(step.now) {
 			t.Errorf("step %d: want %+v, got %+v, %v", i, step.now, got, err)
 		}
 	}
-	if err := s.store.DropProjection(t.Context(), "p"); err != nil {
+	if err := s.Store.DropProjection(t.Context(), "p"); err != nil {
 		t.Errorf("drop: %v", err)
 	}
-	if got, err := projection.Read(t.Context(), s.store, "p", "a"); err != nil || got.Through != 0 {
+	if got, err := projection.Read(t.Context(), s.Store, "p", "a"); err != nil || got.Through != 0 {
 		t.Errorf("after the projection was dropped there is %+v, %v", got, err)
 	}
-	if _, err := s.store.ReadProgress(t.Context(), projection.ReadProgress{Projection: "p", Owner: "b"}); answered(0, err).outcome() != "unknown_owner" {
+	if _, err := s.Store.ReadProgress(t.Context(), projection.ReadProgress{Projection: "p", Owner: "b"}); model.Answered(0, err).Outcome() != "unknown_owner" {
 		t.Errorf("an unknown owner has progress: %v", err)
 	}
 }
 
-func replaceLatest(t T, h Harness) {
-	s := newSession(t, h)
+func replaceLatest(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for n, values := range []map[string]string{{"x": "1", "y": "1"}, {"x": "2"}, {"z": "3"}} {
-		c := durable.Commit{Owner: "a", Create: true, ExpectedPosition: uint64(n), Inbox: durable.Inbox{ID: fmt.Sprint(n)}, State: durable.Append(payloadOf("event"))}
+		c := durable.Commit{Owner: "a", Create: true, ExpectedPosition: uint64(n), Inbox: durable.Inbox{ID: fmt.Sprint(n)}, State: durable.Append(sample.PayloadOf("event"))}
 		for name, value := range values {
-			c.Latest = append(c.Latest, durable.Latest{Name: name, Payload: payloadOf(value)})
+			c.Latest = append(c.Latest, durable.Latest{Name: name, Payload: sample.PayloadOf(value)})
 		}
-		if _, err := s.store.CommitOwner(t.Context(), c); err != nil {
+		if _, err := s.Store.CommitOwner(t.Context(), c); err != nil {
 			t.Fatalf("commit: %v", err)
 		}
 	}
 	for after, want := range []string{"x2@2 y1@1 z3@3 ", "x2@2 z3@3 ", "z3@3 ", ""} {
-		all, err := s.store.ReadLatest(t.Context(), projection.ReadLatest{Owner: "a", After: uint64(after)})
+		all, err := s.Store.ReadLatest(t.Context(), projection.ReadLatest{Owner: "a", After: uint64(after)})
 		got := ""
 		for _, v := range all {
 			got += fmt.Sprintf("%s%s@%d ", v.Name, v.Payload.Bytes, v.Position)

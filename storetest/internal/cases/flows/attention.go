@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"errors"
@@ -10,18 +10,20 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// flowAttentionCases are about what operators are told of flows.
-var flowAttentionCases = []Case{
-	flowCase("a_cycle_of_order_keys_is_reported_until_a_cancellation", reportDeadlocks, needQueueOperations),
-	flowCase("operators_are_warned_of_an_old_key", warnOfOldSteps, needQueueOperations),
-	flowCase("operators_list_and_dismiss_unread_signals", dismissUnreadAsOperator, needQueueOperations),
+// AttentionCases are about what operators are told of flows.
+var AttentionCases = []suite.Case{
+	flowCase("a_cycle_of_order_keys_is_reported_until_a_cancellation", reportDeadlocks, suite.NeedQueueOperations),
+	flowCase("operators_are_warned_of_an_old_key", warnOfOldSteps, suite.NeedQueueOperations),
+	flowCase("operators_list_and_dismiss_unread_signals", dismissUnreadAsOperator, suite.NeedQueueOperations),
 }
 
 // operatorOf returns the backend for package ops. It logs if the backend lacks a part of that.
 func operatorOf(w *flowWorld) (_ store.Backend, isWhole bool) {
-	db, isWhole := w.store.backend.(store.Backend)
+	db, isWhole := w.store.Backend.(store.Backend)
 	if !isWhole {
 		w.Logf("not run; package ops needs a store.Backend")
 	}
@@ -70,14 +72,14 @@ func reportDeadlocks(w *flowWorld) {
 		if account == "" {
 			return "credited", nil
 		}
-		credit, err := orderFlow.StartChild(f, "credit", "", flow.OrderKey(account))
+		credit, err := OrderFlow.StartChild(f, "credit", "", flow.OrderKey(account))
 		if err != nil {
 			return "", err
 		}
 		return credit.Wait(f, "credited")
 	}}
 	start := func(id, from, to string) flow.Ref[string] {
-		ref, err := orderFlow.Start(w.Context(), w.store, to, &occurrence.RecordOptions{ID: id, OrderKey: from})
+		ref, err := OrderFlow.Start(w.Context(), w.store, to, &occurrence.RecordOptions{ID: id, OrderKey: from})
 		w.must("start a flow", err)
 		return ref
 	}
@@ -119,11 +121,11 @@ func warnOfOldSteps(w *flowWorld) {
 	}}
 	w.start("1")
 	w.work(code)
-	w.db.clock.pass(day - time.Second)
+	w.db.Clock.Pass(sample.Day - time.Second)
 	if held := w.expectNeedy(db, 1)[0]; held.OldStep.Name != "" {
 		w.Fatalf("a step of less than 24 hours is not old: %+v", held)
 	}
-	w.db.clock.pass(2 * time.Second)
+	w.db.Clock.Pass(2 * time.Second)
 	if held := w.expectNeedy(db, 1)[0]; held.OldStep.Name != "charge" {
 		w.Fatalf("want the old step charge, got %+v", held)
 	}

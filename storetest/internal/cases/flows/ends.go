@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 func cancelFlowInItsOwnStep(w *flowWorld) {
@@ -16,11 +18,11 @@ func cancelFlowInItsOwnStep(w *flowWorld) {
 	withVerdict := func(verdict error) flowCode {
 		return flowCode{order: func(f *flow.Run, id string) (string, error) {
 			_ = reserve(f, w.store)
-			_, err := flow.Tx(f, patientDB{w.store}, "check", func(ctx context.Context, tx onceTx) (string, error) {
+			_, err := flow.Tx(f, patientDB{w.store}, "check", func(ctx context.Context, tx session.OnceTx) (string, error) {
 				if err := writeRow(ctx, tx, id, "fraud"); err != nil {
 					return "", err
 				}
-				if err := cancelling(orderFlow.Ref(id))(ctx, tx); err != nil {
+				if err := cancelling(OrderFlow.Ref(id))(ctx, tx); err != nil {
 					return "", err
 				}
 				return "", verdict
@@ -70,7 +72,7 @@ func cancelPollingFlow(w *flowWorld) {
 func (w *flowWorld) expectNotEnded(ref flow.Ref[string]) {
 	w.Helper()
 	var err error
-	for limit := 50 * time.Millisecond; limit < patience(w); limit *= 2 {
+	for limit := 50 * time.Millisecond; limit < suite.Patience(w); limit *= 2 {
 		ctx, cancel := context.WithTimeout(w.Context(), limit)
 		_, err = ref.Wait(ctx, w.store)
 		cancel()

@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -14,21 +14,24 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// flowErasureCases are about what is deleted with a flow, and what stays.
-var flowErasureCases = []Case{
+// ErasureCases are about what is deleted with a flow, and what stays.
+var ErasureCases = []suite.Case{
 	erasureCase("erasure_covers_the_history_and_all_descendants", eraseFlows),
 	erasureCase("erasure_finds_the_descendants_of_pruned_flows", erasePrunedFlows),
 	erasureCase("an_erased_child_holds_its_parent_unless_it_had_ended", eraseChildren),
-	flowCase("a_dropped_flow_leaves_nothing_to_the_next", dropFlows, needQueueOperations, NeedEvents, NeedLedger, NeedRetention),
+	flowCase("a_dropped_flow_leaves_nothing_to_the_next", dropFlows, suite.NeedQueueOperations, suite.NeedEvents, suite.NeedLedger, suite.NeedRetention),
 }
 
 // personal is in each value that an erasure must delete.
 const personal = "personal"
 
-func erasureCase(name string, run func(w *flowWorld)) Case {
-	return flowCase(name, run, needJobEraser, needQueueOperations, NeedLedger, NeedRetention)
+func erasureCase(name string, run func(w *flowWorld)) suite.Case {
+	return flowCase(name, run, suite.NeedJobEraser, suite.NeedQueueOperations, suite.NeedLedger, suite.NeedRetention)
 }
 
 // familyCode gives each order the children "quick", which completes, and "slow", which waits. Each of them starts a child that nobody
@@ -54,7 +57,7 @@ func (w *flowWorld) familyCode() flowCode {
 			if strings.HasSuffix(input, "quick") {
 				return input, nil
 			}
-			return paidSignal.Await(f, "payment", 0)
+			return PaidSignal.Await(f, "payment", 0)
 		},
 		undoPart: func(f *flow.Run, input string) (string, error) {
 			_, err := partFlow.StartChild(f, "last", personal)
@@ -66,7 +69,7 @@ func (w *flowWorld) familyCode() flowCode {
 // startFamily starts an order of [flowWorld.familyCode], and runs it until it waits.
 func (w *flowWorld) startFamily(id string, scope countersign.Scope) flow.Ref[string] {
 	w.Helper()
-	ref, err := orderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: id, Scope: scope, OrderKey: personal + " " + id})
+	ref, err := OrderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: id, Scope: scope, OrderKey: personal + " " + id})
 	w.must("start a flow", err)
 	w.send(ref, personal)
 	w.workIn(scope)
@@ -87,7 +90,7 @@ func erasureOf(scope countersign.Scope, job string) occurrence.EraseOccurrence {
 func (w *flowWorld) erase(scope countersign.Scope, job string) {
 	w.Helper()
 	for _, isRepeated := range []bool{false, true} {
-		erased, err := w.store.backend.(occurrence.Eraser).EraseOccurrence(w.Context(), erasureOf(scope, job))
+		erased, err := w.store.Backend.(occurrence.Eraser).EraseOccurrence(w.Context(), erasureOf(scope, job))
 		w.must("erase a flow", err)
 		if erased.Already != isRepeated {
 			w.Fatalf("repeated: %t, and the erasure returns %+v", isRepeated, erased)
@@ -128,7 +131,7 @@ func (w *flowWorld) expectCalls(want int) {
 
 func (w *flowWorld) expectNoResult(ref flow.Ref[string]) {
 	w.Helper()
-	ctx, cancel := context.WithTimeout(w.Context(), patience(w))
+	ctx, cancel := context.WithTimeout(w.Context(), suite.Patience(w))
 	defer cancel()
 	_, err := ref.Wait(ctx, w.store)
 	if _, hasNoResult := errors.AsType[*flow.NoResultError](err); !hasNoResult {
@@ -139,7 +142,7 @@ func (w *flowWorld) expectNoResult(ref flow.Ref[string]) {
 func eraseFlows(w *flowWorld) {
 	const members, undoers = 5, 2
 	for i, scope := range []countersign.Scope{countersign.DefaultScope(), countersign.Application("shop")} {
-		jobOf := func(ref flow.Ref[string]) string { return occurrence.ID(scope, orderFlow.Trigger(), ref.ID()) }
+		jobOf := func(ref flow.Ref[string]) string { return occurrence.ID(scope, OrderFlow.Trigger(), ref.ID()) }
 		w.startFamily("other", scope)
 		waiting := w.startFamily("waiting", scope)
 		undone := w.startFamily("undone", scope)
@@ -154,15 +157,15 @@ func eraseFlows(w *flowWorld) {
 					return err
 				}
 			}
-			return errBody
+			return model.ErrBody
 		})
-		if !errors.Is(err, errBody) {
+		if !errors.Is(err, model.ErrBody) {
 			w.Fatalf("erase in a transaction: %v", err)
 		}
 		w.expectErased(scope, 0, 3*members+undoers)
 
 		w.background.Go(func() {
-			defer failOnPanic(w)
+			defer suite.FailOnPanic(w)
 			w.expectNoResult(waiting)
 		})
 		w.erase(scope, jobOf(waiting))
@@ -178,9 +181,9 @@ func eraseFlows(w *flowWorld) {
 // startAgain checks that an erased flow takes no signal, and that it can be started again without an error.
 func (w *flowWorld) startAgain(ref flow.Ref[string], scope countersign.Scope) {
 	w.Helper()
-	_, err := orderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: ref.ID(), Scope: scope})
+	_, err := OrderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: ref.ID(), Scope: scope})
 	w.must("start an erased flow", err)
-	if _, isTooLate := errors.AsType[*flow.TooLateError](paidSignal.Send(w.Context(), w.store, ref, personal)); !isTooLate {
+	if _, isTooLate := errors.AsType[*flow.TooLateError](PaidSignal.Send(w.Context(), w.store, ref, personal)); !isTooLate {
 		w.Errorf("a signal to an erased flow must be too late")
 	}
 	w.workIn(scope)
@@ -192,20 +195,20 @@ func childJob(parent, step string) string {
 
 func (w *flowWorld) pruneAfter(age time.Duration) {
 	w.Helper()
-	w.db.clock.pass(age + time.Second)
-	_, err := retention.PruneAll(w.Context(), w.store.backend.(retention.Store), retention.Policy{Jobs: age}, nil)
+	w.db.Clock.Pass(age + time.Second)
+	_, err := retention.PruneAll(w.Context(), w.store.Backend.(retention.Store), retention.Policy{Jobs: age}, nil)
 	w.must("prune", err)
 }
 
 func erasePrunedFlows(w *flowWorld) {
 	scope := countersign.DefaultScope()
 	completed := w.startFamily("completed", scope)
-	w.db.clock.pass(day)
+	w.db.Clock.Pass(sample.Day)
 	waiting := w.startFamily("waiting", scope)
 	w.send(partFlow.Ref(jobstep.ChildID(jobOf(completed).ID, "slow")), personal)
 	w.workIn(scope)
 	w.expectEnd(completed, personal+" quick", nil)
-	w.pruneAfter(day)
+	w.pruneAfter(sample.Day)
 	w.expectNoResult(completed)
 
 	w.erase(scope, jobOf(completed).ID) // only its grandchildren still have their input
@@ -239,7 +242,7 @@ func dropFlows(w *flowWorld) {
 		return order(f, input)
 	}
 	for range 2 {
-		ref, err := orderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: "order"})
+		ref, err := OrderFlow.Start(w.Context(), w.store, personal, &occurrence.RecordOptions{ID: "order"})
 		w.must("start a flow", err)
 		w.work(code)
 		w.expectBooked("deposit")
@@ -249,10 +252,10 @@ func dropFlows(w *flowWorld) {
 		_, err = w.store.DropNamespace(w.Context(), jobstep.Namespace(scope))
 		w.must("drop the namespace", err)
 		w.expectErased(scope, 0, 0)
-		if _, isUnknown := errors.AsType[*flow.UnknownError](paidSignal.Send(w.Context(), w.store, ref, personal)); !isUnknown {
+		if _, isUnknown := errors.AsType[*flow.UnknownError](PaidSignal.Send(w.Context(), w.store, ref, personal)); !isUnknown {
 			w.Fatalf("a dropped flow must be unknown")
 		}
 	}
-	w.pruneAfter(day)
+	w.pruneAfter(sample.Day)
 	w.expectCalls(0)
 }

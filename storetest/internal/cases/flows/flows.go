@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -9,17 +9,21 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// flowCases are about what the worker of a flow stores.
-var flowCases = []Case{
+// Cases are about what the worker of a flow stores.
+var Cases = []suite.Case{
 	flowCase("each_kind_of_step_is_made_and_undone_once", runEachKindOfStep),
 	flowCase("rows_commit_with_the_outcome_of_their_step", commitRowsOfSteps),
 	flowCase("a_flow_cancels_itself_together_with_its_rows", cancelFlowInItsOwnStep),
 	flowCase("a_cancellation_leaves_a_step_without_an_undo_behind", cancelPollingFlow),
-	flowCase("a_lost_lease_commits_nothing", fenceFlows, needQueueOperations),
-	flowCase("an_order_key_is_kept_while_held_and_undoing", keepOrderKeyOfFlow, needQueueOperations),
-	flowCase("a_flow_is_held_and_never_quarantined", holdFlows, needQueueOperations),
+	flowCase("a_lost_lease_commits_nothing", fenceFlows, suite.NeedQueueOperations),
+	flowCase("an_order_key_is_kept_while_held_and_undoing", keepOrderKeyOfFlow, suite.NeedQueueOperations),
+	flowCase("a_flow_is_held_and_never_quarantined", holdFlows, suite.NeedQueueOperations),
 	flowCase("only_its_own_worker_claims_a_flow", claimFlows),
 	flowCase("each_queue_has_its_own_flows", runFlowsOfTenants),
 }
@@ -40,8 +44,8 @@ func (w *flowWorld) eachKindOfStep() flowCode {
 		_, _ = flow.Step(f, "label", w.book("label"), flow.UndoStep(w.takeBack))
 		child, _ := partFlow.StartChild(f, "pack", "box", flow.UndoChild(returnFlow))
 		box, _ := child.Wait(f, "packed")
-		_ = flow.Sleep(f, "pause", day)
-		payment, _ := paidSignal.Await(f, "payment", 7*day)
+		_ = flow.Sleep(f, "pause", sample.Day)
+		payment, _ := PaidSignal.Await(f, "payment", 7*sample.Day)
 		if payment == "declined" {
 			return "", errDeclined
 		}
@@ -64,11 +68,11 @@ func runEachKindOfStep(w *flowWorld) {
 		ref := w.start(id)
 		w.work(code)
 		w.expectBooked("charge", "label", "box")
-		w.db.clock.pass(day - time.Microsecond)
+		w.db.Clock.Pass(sample.Day - time.Microsecond)
 		if runs := w.work(code); runs != 0 {
 			w.Fatalf("the flow has run before its sleep had ended")
 		}
-		w.db.clock.pass(time.Microsecond)
+		w.db.Clock.Pass(time.Microsecond)
 		w.work(code)
 		w.expectWaiting(ref)
 		return ref
@@ -100,10 +104,10 @@ func runEachKindOfStep(w *flowWorld) {
 }
 
 func commitRowsOfSteps(w *flowWorld) {
-	answers := map[string]error{"refused": errDeclined, "retried": errFlow}
+	answers := map[string]error{"refused": errDeclined, "retried": sample.ErrHandler}
 	code := flowCode{order: func(f *flow.Run, id string) (string, error) {
 		write := func(row string) (string, error) {
-			return flow.Tx(f, databaseOf(w.store), row, func(ctx context.Context, tx onceTx) (string, error) {
+			return flow.Tx(f, session.DatabaseOf(w.store), row, func(ctx context.Context, tx session.OnceTx) (string, error) {
 				if err := writeRow(ctx, tx, id, row); err != nil {
 					return "", err
 				}
@@ -114,7 +118,7 @@ func commitRowsOfSteps(w *flowWorld) {
 			return "the refusal was not kept", err
 		}
 		row, _ := write("retried")
-		return row, flow.Sleep(f, "pause", day)
+		return row, flow.Sleep(f, "pause", sample.Day)
 	}}
 	ref := w.start("order")
 	w.work(code)
@@ -122,10 +126,10 @@ func commitRowsOfSteps(w *flowWorld) {
 	w.expectRows(ref)
 
 	clear(answers)
-	w.db.clock.pass(time.Hour)
+	w.db.Clock.Pass(time.Hour)
 	w.work(code)
 	w.expectRows(ref, "retried")
-	w.db.clock.pass(day)
+	w.db.Clock.Pass(sample.Day)
 	w.work(code)
 	w.expectEnd(ref, "retried", nil)
 	w.expectRows(ref, "retried")
@@ -141,7 +145,7 @@ func fenceFlows(w *flowWorld) {
 		{"Step", func(f *flow.Run) { _, _ = flow.Step(f, "label", w.book("label")) }},
 		{"Call", func(f *flow.Run) { _, _ = flow.Call(f, "card", w.book("charge"), nil) }},
 		{"StartChild", func(f *flow.Run) { _, _ = partFlow.StartChild(f, "pack", "box") }},
-		{"Sleep", func(f *flow.Run) { _ = flow.Sleep(f, "pause", day) }},
+		{"Sleep", func(f *flow.Run) { _ = flow.Sleep(f, "pause", sample.Day) }},
 		{"the end", func(*flow.Run) {}},
 	} {
 		ref := w.start(next.name)
@@ -152,7 +156,7 @@ func fenceFlows(w *flowWorld) {
 				return "done", nil
 			}}
 		})
-		w.db.clock.pass(time.Hour)
+		w.db.Clock.Pass(time.Hour)
 		current := w.claim("current")
 		w.finish(stale)
 		if job := w.job(ref); job.State != occurrence.InProgress || job.Worker != "current" || len(job.Receipts) > 0 {
@@ -169,8 +173,8 @@ func fenceFlows(w *flowWorld) {
 }
 
 func keepOrderKeyOfFlow(w *flowWorld) {
-	ofStep := errFlow
-	ofUndo := errFlow
+	ofStep := sample.ErrHandler
+	ofUndo := sample.ErrHandler
 	undo := func(ctx context.Context, key, effect string) error {
 		if ofUndo != nil {
 			return ofUndo
@@ -187,7 +191,7 @@ func keepOrderKeyOfFlow(w *flowWorld) {
 	first := w.startWith(occurrence.RecordOptions{ID: "first", OrderKey: "customer"})
 	second := w.startWith(occurrence.RecordOptions{ID: "second", OrderKey: "customer"})
 	w.work(code)
-	w.db.clock.pass(day)
+	w.db.Clock.Pass(sample.Day)
 	w.work(code)
 	w.expectHeld(first)
 	w.expectBooked("first")
@@ -199,7 +203,7 @@ func keepOrderKeyOfFlow(w *flowWorld) {
 	w.expectBooked()
 
 	ofUndo = nil
-	w.db.clock.pass(time.Hour)
+	w.db.Clock.Pass(time.Hour)
 	w.work(code)
 	w.expectBooked("-first", "second")
 	w.expectEnd(first, "", errDeclined)
@@ -220,11 +224,11 @@ func holdFlows(w *flowWorld) {
 	ref := w.start("renamed")
 	w.work(code)
 	for range moreThanAttempts {
-		w.db.clock.pass(time.Hour)
+		w.db.Clock.Pass(time.Hour)
 		w.work(codeWith("renamed card"))
 		w.expectHeld(ref)
 	}
-	w.db.clock.pass(occurrence.LongestRetry)
+	w.db.Clock.Pass(occurrence.LongestRetry)
 	w.work(code)
 	w.expectEnd(ref, "charge", nil)
 	w.expectBooked("charge")
@@ -233,7 +237,7 @@ func holdFlows(w *flowWorld) {
 	ref = w.start("crashing")
 	for range moreThanAttempts {
 		w.claim("killed")
-		w.db.clock.pass(time.Hour)
+		w.db.Clock.Pass(time.Hour)
 	}
 	w.work(code)
 	w.expectHeld(ref)
@@ -244,7 +248,7 @@ func holdFlows(w *flowWorld) {
 	w.expectBooked("charge")
 
 	// The requests of plain jobs can neither complete it, nor give it up.
-	w.db.clock.pass(time.Hour)
+	w.db.Clock.Pass(time.Hour)
 	job := w.claim("by hand")
 	if err := job.Complete(w.Context(), w.store.OccurrenceQueue); !errors.Is(err, countersign.ErrRefused) {
 		w.Fatalf("want CompleteOccurrence of a flow refused, got %v", err)
@@ -280,7 +284,7 @@ func claimFlows(w *flowWorld) {
 func runFlowsOfTenants(w *flowWorld) {
 	code := echoPart(func() {})
 	code.order = func(f *flow.Run, input string) (string, error) {
-		payment, _ := paidSignal.Await(f, "payment", 0)
+		payment, _ := PaidSignal.Await(f, "payment", 0)
 		return gather(f, []string{input, payment}, func() {})
 	}
 	work := func(scope countersign.Scope) {
@@ -293,14 +297,14 @@ func runFlowsOfTenants(w *flowWorld) {
 	}
 	scopes := []countersign.Scope{tenant("eu"), countersign.Application("shop"), tenant("us")}
 	for n, scope := range scopes {
-		_, err := orderFlow.Start(w.Context(), w.store, fmt.Sprint("input ", n), &occurrence.RecordOptions{ID: "order", Scope: scope})
+		_, err := OrderFlow.Start(w.Context(), w.store, fmt.Sprint("input ", n), &occurrence.RecordOptions{ID: "order", Scope: scope})
 		w.must("start a flow", err)
 	}
 	work(countersign.Scope{EventStore: "shop"})
 
-	ref := orderFlow.Ref("order")
+	ref := OrderFlow.Ref("order")
 	for _, unknown := range []flow.Ref[string]{ref, ref.In(tenant("asia"))} {
-		if err := paidSignal.Send(w.Context(), w.store, unknown, "lost"); !is[*flow.UnknownError](err) {
+		if err := PaidSignal.Send(w.Context(), w.store, unknown, "lost"); !model.Is[*flow.UnknownError](err) {
 			w.Fatalf("want no flow in another queue, got %v", err)
 		}
 	}

@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -9,6 +9,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A race of a flow has two sides: a run that has read its history and is about to write, and a request from outside. The cases stop
@@ -27,7 +29,7 @@ func (w *flowWorld) inBackground(f func() error) (wait func() error, done <-chan
 	var err error
 	w.background.Go(func() {
 		defer close(ended)
-		defer failOnPanic(w)
+		defer suite.FailOnPanic(w)
 		err = f()
 	})
 	return func() error {
@@ -52,7 +54,7 @@ type pausedWorker struct {
 }
 
 // pauseWorker starts a worker, and returns when a handler has called pause. Later calls of pause return at once.
-func (w *flowWorld) pauseWorker(hd *handle, code func(pause func()) flowCode) pausedWorker {
+func (w *flowWorld) pauseWorker(hd *session.Handle, code func(pause func()) flowCode) pausedWorker {
 	w.Helper()
 	paused := make(chan struct{})
 	resumed := make(chan struct{})
@@ -85,14 +87,14 @@ func (w *flowWorld) finish(p pausedWorker) {
 // An interleaving sends a request on a handle while a worker goes on. It returns the request's error.
 type interleaving struct {
 	name string
-	send func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error
+	send func(w *flowWorld, hd *session.Handle, p pausedWorker, request flowRequest) error
 }
 
 var interleavings = []interleaving{
-	{"request first", func(w *flowWorld, hd *handle, _ pausedWorker, request flowRequest) error {
+	{"request first", func(w *flowWorld, hd *session.Handle, _ pausedWorker, request flowRequest) error {
 		return request(w.Context(), hd)
 	}},
-	{"run during the open transaction of the request", func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error {
+	{"run during the open transaction of the request", func(w *flowWorld, hd *session.Handle, p pausedWorker, request flowRequest) error {
 		return w.atomically(hd, func(ctx context.Context, tx store.Backend) error {
 			if err := request(ctx, tx); err != nil {
 				return err
@@ -102,7 +104,7 @@ var interleavings = []interleaving{
 			return nil
 		})
 	}},
-	{"request in a transaction that is older than the run", func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error {
+	{"request in a transaction that is older than the run", func(w *flowWorld, hd *session.Handle, p pausedWorker, request flowRequest) error {
 		return w.atomically(hd, func(ctx context.Context, tx store.Backend) error {
 			if _, err := tx.ReadQueue(ctx, countersign.DefaultScope()); err != nil { // some databases take their snapshot now
 				return err
@@ -112,7 +114,7 @@ var interleavings = []interleaving{
 			return request(ctx, tx)
 		})
 	}},
-	{"run first", func(w *flowWorld, hd *handle, p pausedWorker, request flowRequest) error {
+	{"run first", func(w *flowWorld, hd *session.Handle, p pausedWorker, request flowRequest) error {
 		w.finish(p)
 		return request(w.Context(), hd)
 	}},
@@ -123,7 +125,7 @@ var interleavings = []interleaving{
 func (w *flowWorld) interleave(i interleaving, code func(pause func()) flowCode, request flowRequest) error {
 	w.Helper()
 	p := w.pauseWorker(w.store, code)
-	err := i.send(w, w.db.pool()(1), p, request)
+	err := i.send(w, w.db.Pool()(1), p, request)
 	w.finish(p)
 	w.work(code(func() {}))
 	return err
@@ -132,13 +134,13 @@ func (w *flowWorld) interleave(i interleaving, code func(pause func()) flowCode,
 // A meetingClock makes the transactions of several handles overlap. A store asks for the time between its reads and its writes, so
 // the clock holds each caller there for a moment, until all have come.
 type meetingClock struct {
-	*testClock
+	*suite.Clock
 	missing atomic.Int64 // how many have not come; nobody waits if it is not positive
 	met     chan struct{}
 }
 
-func newMeetingClock(c *testClock) *meetingClock {
-	return &meetingClock{testClock: c, met: make(chan struct{})}
+func newMeetingClock(c *suite.Clock) *meetingClock {
+	return &meetingClock{Clock: c, met: make(chan struct{})}
 }
 
 // expect begins the meeting. There is only one.
@@ -152,5 +154,5 @@ func (c *meetingClock) Now() time.Time {
 	case missing > 0:
 		awaitMoment(c.met)
 	}
-	return c.testClock.Now()
+	return c.Clock.Now()
 }

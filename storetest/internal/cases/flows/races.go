@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -9,9 +9,14 @@ import (
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var flowRaceCases = []Case{
+// RaceCases let signals and cancellations meet a flow that runs.
+var RaceCases = []suite.Case{
 	flowCase("a_signal_meets_the_beginning_of_its_wait", raceSignalWithWait),
 	flowCase("a_signal_meets_its_timeout", raceSignalWithTimeout),
 	flowCase("a_signal_meets_the_deadline_of_a_closing_wait", raceSignalWithDeadline),
@@ -27,7 +32,7 @@ var flowRaceCases = []Case{
 
 func signalling(ref flow.Ref[string], value string) flowRequest {
 	return func(ctx context.Context, db occurrence.Queue) error {
-		_, err := paidSignal.SendOnce(ctx, db, ref, value, value)
+		_, err := PaidSignal.SendOnce(ctx, db, ref, value, value)
 		return err
 	}
 }
@@ -43,7 +48,7 @@ func (w *flowWorld) startRace(id string) flow.Ref[string] {
 	ref := w.start(id)
 	w.must("send a signal", otherSignal.Send(w.Context(), w.store, ref, "early"))
 	w.claim("killed")
-	w.db.clock.pass(time.Hour)
+	w.db.Clock.Pass(time.Hour)
 	return ref
 }
 
@@ -54,7 +59,7 @@ func (w *flowWorld) awaitPayment(pause func()) flowCode {
 			return "", err
 		}
 		pause()
-		return paidSignal.Await(f, "payment", 0)
+		return PaidSignal.Await(f, "payment", 0)
 	}}
 }
 
@@ -82,11 +87,11 @@ func raceSignalWithTimeout(w *flowWorld) {
 	code := func(pause func()) flowCode {
 		return flowCode{order: func(f *flow.Run, _ string) (string, error) {
 			pause()
-			first, err := paidSignal.Await(f, "first", time.Hour)
+			first, err := PaidSignal.Await(f, "first", time.Hour)
 			if errors.Is(err, flow.ErrTimeout) {
 				first = "timeout"
 			}
-			second, err := paidSignal.Await(f, "second", 0)
+			second, err := PaidSignal.Await(f, "second", 0)
 			return first + " " + second, err
 		}}
 	}
@@ -94,7 +99,7 @@ func raceSignalWithTimeout(w *flowWorld) {
 	for _, i := range interleavings {
 		ref := w.startRace(i.name)
 		w.work(unpaused)
-		w.db.clock.pass(time.Hour)
+		w.db.Clock.Pass(time.Hour)
 		w.must(i.name, w.interleave(i, code, signalling(ref, "paid")))
 		if !w.job(ref).EndedAt.IsZero() {
 			w.expectEnd(ref, "timeout paid", nil)
@@ -108,12 +113,12 @@ func raceSignalWithTimeout(w *flowWorld) {
 	// A signal that has come in time wins, also if the worker is late.
 	ref := w.start("in time")
 	w.work(unpaused)
-	w.db.clock.pass(time.Hour - time.Microsecond)
+	w.db.Clock.Pass(time.Hour - time.Microsecond)
 	if runs := w.work(unpaused); runs != 0 {
 		w.Fatalf("the flow has run before its timeout")
 	}
 	w.send(ref, "paid")
-	w.db.clock.pass(day)
+	w.db.Clock.Pass(sample.Day)
 	w.work(unpaused)
 	w.send(ref, "again")
 	w.work(unpaused)
@@ -161,10 +166,10 @@ func raceChildren(w *flowWorld) {
 	w.work(parent)
 
 	// Each of the last children has a handle of its own, or they would share a transaction.
-	clock := newMeetingClock(w.db.clock)
+	clock := newMeetingClock(w.db.Clock)
 	last := make([]pausedWorker, 3)
 	for n := range last {
-		last[n] = w.pauseWorker(w.db.handleWith(OpenOptions{Clock: clock}), echoPart)
+		last[n] = w.pauseWorker(w.db.HandleWith(suite.OpenOptions{Clock: clock}), echoPart)
 	}
 	if runs := w.work(echoPart(func() {})); runs != 2 {
 		w.Fatalf("want the two other children to run, got %d runs", runs)
@@ -191,9 +196,9 @@ func raceChildWithWait(w *flowWorld) {
 	}
 	for _, id := range []string{"child first", "at once"} {
 		ref := w.start(id)
-		clock := newMeetingClock(w.db.clock)
-		parent := w.pauseWorker(w.db.handleWith(OpenOptions{Clock: clock}), code)
-		child := w.pauseWorker(w.db.handleWith(OpenOptions{Clock: clock}), echoPart)
+		clock := newMeetingClock(w.db.Clock)
+		parent := w.pauseWorker(w.db.HandleWith(suite.OpenOptions{Clock: clock}), code)
+		child := w.pauseWorker(w.db.HandleWith(suite.OpenOptions{Clock: clock}), echoPart)
 		if id == "at once" {
 			clock.expect(2)
 			parent.resume()
@@ -208,7 +213,7 @@ func raceChildWithWait(w *flowWorld) {
 // expectCancelled wants the flow to have ended as Cancel has said: undone, or else with this result and these rows.
 func (w *flowWorld) expectCancelled(ref flow.Ref[string], ofCancel error, result string, rows ...string) {
 	w.Helper()
-	if is[*flow.TooLateError](ofCancel) {
+	if model.Is[*flow.TooLateError](ofCancel) {
 		w.expectEnd(ref, result, nil)
 		w.expectRows(ref, rows...)
 		return
@@ -247,13 +252,13 @@ func raceCancelWithShipping(w *flowWorld) {
 			_ = reserve(f, w.store)
 			before()
 			parcel, _ := ship(f, w.store, inside)
-			return parcel, flow.Sleep(f, "delivery", day)
+			return parcel, flow.Sleep(f, "delivery", sample.Day)
 		}}
 	}
 	goOn := func() {}
 	expect := func(ref flow.Ref[string], ofCancel error) {
 		w.Helper()
-		w.db.clock.pass(day)
+		w.db.Clock.Pass(sample.Day)
 		w.work(shipping(goOn, goOn))
 		w.expectCancelled(ref, ofCancel, "parcel", "stock", "parcel")
 	}
@@ -263,7 +268,7 @@ func raceCancelWithShipping(w *flowWorld) {
 	}
 
 	ref := w.startRace("request during the open transaction of the step")
-	other := w.db.pool()(1)
+	other := w.db.Pool()(1)
 	p := w.pauseWorker(w.store, func(pause func()) flowCode { return shipping(goOn, pause) })
 	wait, done := w.inBackground(func() error { return w.sendUntilDone(other, cancelling(ref)) })
 	awaitMoment(done)
@@ -272,7 +277,7 @@ func raceCancelWithShipping(w *flowWorld) {
 }
 
 // sendUntilDone repeats a request while that can help. It may be called from any goroutine.
-func (w *flowWorld) sendUntilDone(hd *handle, request flowRequest) error {
-	_, err := retryUntilDone(w.Context(), func() (struct{}, error) { return struct{}{}, request(w.Context(), hd) })
+func (w *flowWorld) sendUntilDone(hd *session.Handle, request flowRequest) error {
+	_, err := session.RetryUntilDone(w.Context(), func() (struct{}, error) { return struct{}{}, request(w.Context(), hd) })
 	return err
 }

@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -12,6 +12,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A flowStage is a place in the handler of [raceAtRandom].
@@ -37,7 +40,7 @@ type flowRival struct {
 // newRival returns a rival with a random stage, up to latest, and a random way to the database.
 func (w *flowWorld) newRival(random *rand.Rand, latest flowStage, request flowRequest) *flowRival {
 	r := &flowRival{stage: flowStage(random.IntN(int(latest) + 1))}
-	hd := w.db.pool()(random.IntN(2))
+	hd := w.db.Pool()(random.IntN(2))
 	send := func() { r.err = w.sendUntilDone(hd, request) }
 	if random.IntN(2) == 0 {
 		send = func() {
@@ -46,7 +49,7 @@ func (w *flowWorld) newRival(random *rand.Rand, latest flowStage, request flowRe
 	}
 	r.begin = sync.OnceFunc(func() {
 		w.background.Go(func() {
-			defer failOnPanic(w)
+			defer suite.FailOnPanic(w)
 			send()
 		})
 	})
@@ -66,9 +69,9 @@ func (all flowRivals) reach(stage flowStage) {
 
 // raceAtRandom runs flows on several workers, while signals and cancellations come at random places.
 func raceAtRandom(w *flowWorld) {
-	random := newRand(newSeed(w), 0)
+	random := suite.NewRand(suite.NewSeed(w), 0)
 	rivals := map[string]flowRivals{}
-	for n := range w.db.h.rounds(24) {
+	for n := range w.db.Harness.LimitRounds(24) {
 		ref := w.start(fmt.Sprint("order ", n))
 		rivals[ref.ID()] = flowRivals{
 			first:  w.newRival(random, beforeFirstSignal, signalling(ref, "a")),
@@ -76,17 +79,17 @@ func raceAtRandom(w *flowWorld) {
 			cancel: w.newRival(random, noStage, cancelling(ref)),
 		}
 	}
-	w.workUntilIdle(func(hd *handle) flowCode {
+	w.workUntilIdle(func(hd *session.Handle) flowCode {
 		code := echoPart(func() {})
 		code.order = func(f *flow.Run, id string) (string, error) { return runAmongRivals(f, hd, rivals[id]) }
 		return code
 	})
 
 	for id, r := range rivals {
-		ref := orderFlow.Ref(id)
-		isCancelled := r.cancel.stage != noStage && !is[*flow.TooLateError](r.cancel.err)
+		ref := OrderFlow.Ref(id)
+		isCancelled := r.cancel.stage != noStage && !model.Is[*flow.TooLateError](r.cancel.err)
 		for _, err := range []error{r.first.err, r.second.err} {
-			if !isCancelled || !is[*flow.TooLateError](err) {
+			if !isCancelled || !model.Is[*flow.TooLateError](err) {
 				w.must("send a signal to flow "+id, err)
 			}
 		}
@@ -103,7 +106,7 @@ func raceAtRandom(w *flowWorld) {
 	}
 }
 
-func runAmongRivals(f *flow.Run, hd *handle, rivals flowRivals) (string, error) {
+func runAmongRivals(f *flow.Run, hd *session.Handle, rivals flowRivals) (string, error) {
 	rivals.reach(beforeReserving)
 	if err := reserve(f, hd); err != nil {
 		return "", err
@@ -115,7 +118,7 @@ func runAmongRivals(f *flow.Run, hd *handle, rivals flowRivals) (string, error) 
 	var signals []string
 	for _, stage := range []flowStage{beforeFirstSignal, beforeSecondSignal} {
 		rivals.reach(stage)
-		value, err := paidSignal.Await(f, fmt.Sprint("signal ", len(signals)), 0)
+		value, err := PaidSignal.Await(f, fmt.Sprint("signal ", len(signals)), 0)
 		if err != nil {
 			return "", err
 		}
@@ -131,16 +134,16 @@ func runAmongRivals(f *flow.Run, hd *handle, rivals flowRivals) (string, error) 
 }
 
 // workUntilIdle runs four workers on two handles, until no flow is due and no request is under way.
-func (w *flowWorld) workUntilIdle(codeOn func(hd *handle) flowCode) {
+func (w *flowWorld) workUntilIdle(codeOn func(hd *session.Handle) flowCode) {
 	w.Helper()
-	handles := w.db.pool()
+	handles := w.db.Pool()
 	for {
 		var workers sync.WaitGroup
 		var runs atomic.Int64
 		errs := make([]error, 4)
 		for n := range errs {
 			workers.Go(func() {
-				defer failOnPanic(w)
+				defer suite.FailOnPanic(w)
 				ran, err := w.runDue(handles(n), countersign.DefaultScope(), codeOn(handles(n)))
 				runs.Add(int64(ran))
 				errs[n] = err

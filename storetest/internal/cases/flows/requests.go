@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -12,16 +12,20 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// flowRequestCases are about the requests that come to a flow from outside.
-var flowRequestCases = []Case{
+// RequestCases are about the requests that come to a flow from outside.
+var RequestCases = []suite.Case{
 	flowCase("requests_commit_with_their_transaction", sendToFlowsInTransactions),
 	flowCase("signals_are_taken_once_and_in_order", orderSignals),
 	flowCase("a_late_sender_can_commit", commitAfterLateSignal),
-	flowCase("unread_signals_are_listed_until_they_go", listUnreadSignals, needQueueOperations, needJobEraser, NeedRetention),
-	flowCase("another_process_waits_for_the_end", waitForFlows, needQueueOperations),
-	flowCase("the_history_stays_as_long_as_its_flow", pruneFlows, NeedRetention),
+	flowCase("unread_signals_are_listed_until_they_go", listUnreadSignals, suite.NeedQueueOperations, suite.NeedJobEraser, suite.NeedRetention),
+	flowCase("another_process_waits_for_the_end", waitForFlows, suite.NeedQueueOperations),
+	flowCase("the_history_stays_as_long_as_its_flow", pruneFlows, suite.NeedRetention),
 }
 
 // A flowTransaction runs body in a transaction. id is that of its message, if it has one.
@@ -32,7 +36,7 @@ func sendToFlowsInTransactions(w *flowWorld) {
 		return w.atomically(w.store, body)
 	})
 	w.commitRequests("webhook", func(id string, body func(context.Context, store.Backend) error) error {
-		_, err := once.Do(w.Context(), databaseOf(w.store), once.Message{Handler: "webhook", ID: id}, func(ctx context.Context, tx onceTx) (bool, error) {
+		_, err := once.Do(w.Context(), session.DatabaseOf(w.store), once.Message{Handler: "webhook", ID: id}, func(ctx context.Context, tx session.OnceTx) (bool, error) {
 			return true, body(ctx, tx)
 		})
 		return err
@@ -43,22 +47,22 @@ func sendToFlowsInTransactions(w *flowWorld) {
 func (w *flowWorld) commitRequests(id string, inTx flowTransaction) {
 	code := flowCode{order: func(f *flow.Run, _ string) (string, error) {
 		for _, step := range []string{"first", "second", "third"} {
-			if value, err := paidSignal.Await(f, step, 0); err == nil {
+			if value, err := PaidSignal.Await(f, step, 0); err == nil {
 				_, _ = flow.Step(f, "after "+step, w.book(value))
 			}
 		}
 		return "", nil
 	}}
-	ref := orderFlow.Ref(id)
+	ref := OrderFlow.Ref(id)
 	commit := func(what string, request func(ctx context.Context, tx store.Backend) error) {
 		w.Helper()
 		err := inTx(what, func(ctx context.Context, tx store.Backend) error {
 			if err := request(ctx, tx); err != nil {
 				return err
 			}
-			return errBody
+			return model.ErrBody
 		})
-		if !errors.Is(err, errBody) {
+		if !errors.Is(err, model.ErrBody) {
 			w.Fatalf("%s in transaction %q: want the body's error, got %v", what, id, err)
 		}
 		if runs := w.work(code); runs != 0 {
@@ -69,17 +73,17 @@ func (w *flowWorld) commitRequests(id string, inTx flowTransaction) {
 	}
 
 	commit("start", func(ctx context.Context, tx store.Backend) error {
-		if err := signalling(ref, "too early")(ctx, tx); !is[*flow.UnknownError](err) { // leaves the transaction usable
+		if err := signalling(ref, "too early")(ctx, tx); !model.Is[*flow.UnknownError](err) { // leaves the transaction usable
 			return errors.Join(errors.New("want no flow before its start"), err)
 		}
-		if _, err := orderFlow.Start(ctx, tx, "", &occurrence.RecordOptions{ID: id}); err != nil {
+		if _, err := OrderFlow.Start(ctx, tx, "", &occurrence.RecordOptions{ID: id}); err != nil {
 			return err
 		}
 		return signalling(ref, "with the start")(ctx, tx)
 	})
 	w.expectBooked("with the start")
 	commit("send", func(ctx context.Context, tx store.Backend) error {
-		isDuplicate, err := paidSignal.SendOnce(ctx, tx, ref, "event", "later")
+		isDuplicate, err := PaidSignal.SendOnce(ctx, tx, ref, "event", "later")
 		if isDuplicate {
 			return errors.New("a signal that was rolled back has kept its id")
 		}
@@ -96,12 +100,12 @@ func orderSignals(w *flowWorld) {
 	code := flowCode{order: func(f *flow.Run, _ string) (string, error) {
 		values := make([]string, signals)
 		for n := range values {
-			values[n], _ = paidSignal.Await(f, fmt.Sprint("signal ", n), 0)
+			values[n], _ = PaidSignal.Await(f, fmt.Sprint("signal ", n), 0)
 		}
 		return strings.Join(values, ""), nil
 	}}
 	ref := w.start("order")
-	handles := w.db.pool()
+	handles := w.db.Pool()
 	send := func(signal flow.Signal[string], id, value string, wantDuplicate bool) {
 		w.Helper()
 		if isDuplicate, err := signal.SendOnce(w.Context(), w.store, ref, id, value); err != nil || isDuplicate != wantDuplicate {
@@ -109,13 +113,13 @@ func orderSignals(w *flowWorld) {
 		}
 	}
 	for n, value := range strings.Split("abcdefghij", "") {
-		send(paidSignal, fmt.Sprint(signals-n), value, false)
+		send(PaidSignal, fmt.Sprint(signals-n), value, false)
 		if n == 2 {
 			w.work(code)
 		}
 	}
-	send(paidSignal, "12", "taken before", true)
-	send(paidSignal, "5", "not yet taken", true)
+	send(PaidSignal, "12", "taken before", true)
+	send(PaidSignal, "5", "not yet taken", true)
 	w.work(code)
 	send(otherSignal, "12", "another name", false)
 	if runs := w.work(code); runs != 0 {
@@ -126,7 +130,7 @@ func orderSignals(w *flowWorld) {
 	errs := make([]error, 4)
 	for n := range errs {
 		senders.Go(func() {
-			defer failOnPanic(w)
+			defer suite.FailOnPanic(w)
 			errs[n] = w.sendUntilDone(handles(n), signalling(ref, "k"))
 		})
 	}
@@ -136,22 +140,22 @@ func orderSignals(w *flowWorld) {
 	w.work(code)
 	w.expectEnd(ref, "abcdefghijkl", nil)
 
-	send(paidSignal, "12", "after the end", true)
-	if err := paidSignal.Send(w.Context(), w.store, ref, "new"); !is[*flow.TooLateError](err) {
+	send(PaidSignal, "12", "after the end", true)
+	if err := PaidSignal.Send(w.Context(), w.store, ref, "new"); !model.Is[*flow.TooLateError](err) {
 		w.Errorf("want it too late for a signal to a flow that has ended, got %v", err)
 	}
 }
 
 func waitForFlows(w *flowWorld) {
 	code := flowCode{order: func(f *flow.Run, id string) (string, error) {
-		payment, err := paidSignal.Await(f, "payment", 0)
+		payment, err := PaidSignal.Await(f, "payment", 0)
 		if id == "failed" {
 			return "", errDeclined
 		}
 		return payment, err
 	}}
-	other := w.db.handle()
-	ctx, cancel := context.WithTimeout(w.Context(), patience(w))
+	other := w.db.Handle()
+	ctx, cancel := context.WithTimeout(w.Context(), suite.Patience(w))
 	defer cancel()
 	waitFor := func(ref flow.Ref[string], result string, isWanted func(error) bool) (wait func() error) {
 		wait, _ = w.inBackground(func() error {
@@ -170,8 +174,8 @@ func waitForFlows(w *flowWorld) {
 		waitFor(completed, "paid", func(err error) bool { return err == nil }),
 		waitFor(failed, "", func(err error) bool { return errors.Is(err, errDeclined) }),
 		waitFor(cancelled, "", func(err error) bool { return errors.Is(err, flow.ErrCancelled) }),
-		waitFor(aborted, "", is[*flow.NoResultError]),
-		waitFor(orderFlow.Ref("unknown"), "", is[*flow.UnknownError]),
+		waitFor(aborted, "", model.Is[*flow.NoResultError]),
+		waitFor(OrderFlow.Ref("unknown"), "", model.Is[*flow.UnknownError]),
 	}
 	w.work(code)
 	impatient, stop := context.WithTimeout(ctx, moment) // meanwhile the others begin to wait
@@ -197,32 +201,32 @@ func pruneFlows(w *flowWorld) {
 	code.order = func(f *flow.Run, _ string) (string, error) {
 		charge, _ := flow.Call(f, "card", w.book("charge"), nil)
 		box, _ := gather(f, []string{"box"}, func() {})
-		_ = flow.Sleep(f, "pause", 1000*day)
-		payment, err := paidSignal.Await(f, "payment", 0)
+		_ = flow.Sleep(f, "pause", 1000*sample.Day)
+		payment, err := PaidSignal.Await(f, "payment", 0)
 		return charge + " " + box + " " + payment, err
 	}
 	prune := func() {
 		w.Helper()
-		policy := retention.Policy{Answers: day, Inbox: day, Jobs: day, Effects: day}
-		_, err := retention.PruneAll(w.Context(), w.store.backend.(retention.Store), policy, nil)
+		policy := retention.Policy{Answers: sample.Day, Inbox: sample.Day, Jobs: sample.Day, Effects: sample.Day}
+		_, err := retention.PruneAll(w.Context(), w.store.Backend.(retention.Store), policy, nil)
 		w.must("prune", err)
 	}
 	ref := w.start("order")
 	w.send(ref, "early")
 	w.work(code)
-	w.db.clock.pass(1000 * day)
+	w.db.Clock.Pass(1000 * sample.Day)
 	prune() // takes the child
 	w.work(code)
 	prune()
 	w.expectEnd(ref, "charge box early", nil)
 	w.expectBooked("charge")
 
-	w.db.clock.pass(2 * day)
+	w.db.Clock.Pass(2 * sample.Day)
 	prune()
 	if job := w.job(ref); len(job.Receipts) > 0 {
 		w.Errorf("the history stays after its flow was pruned: %+v", job.Receipts)
 	}
-	if _, err := ref.Wait(w.Context(), w.store); !is[*flow.NoResultError](err) {
+	if _, err := ref.Wait(w.Context(), w.store); !model.Is[*flow.NoResultError](err) {
 		w.Errorf("want no result of a pruned flow, got %v", err)
 	}
 }

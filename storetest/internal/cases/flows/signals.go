@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -12,6 +12,10 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // These cases ask what becomes of each signal: it is refused, taken, or listed as unread.
@@ -19,7 +23,7 @@ import (
 func (w *flowWorld) flows() flowstore.Store {
 	w.Helper()
 	scope := countersign.DefaultScope()
-	port, err := flowstore.Reach(w.Context(), w.store, scope, occurrence.ID(scope, orderFlow.Trigger(), "none"))
+	port, err := flowstore.Reach(w.Context(), w.store, scope, occurrence.ID(scope, OrderFlow.Trigger(), "none"))
 	w.must("reach the flows", err)
 	return port.Flows()
 }
@@ -45,7 +49,7 @@ func (w *flowWorld) expectUnread(want map[string]int) {
 
 func (w *flowWorld) expectTooLate(what string, err error) {
 	w.Helper()
-	if !is[*flow.TooLateError](err) {
+	if !model.Is[*flow.TooLateError](err) {
 		w.Fatalf("%s: want the signal to be too late, got %v", what, err)
 	}
 }
@@ -54,8 +58,8 @@ func (w *flowWorld) expectTooLate(what string, err error) {
 func awaitOnlyPayment(pause func()) flowCode {
 	return flowCode{order: func(f *flow.Run, _ string) (string, error) {
 		pause()
-		payment, err := paidSignal.AwaitOnly(f, "payment", time.Hour)
-		if asleep := flow.Sleep(f, "pause", day); asleep != nil {
+		payment, err := PaidSignal.AwaitOnly(f, "payment", time.Hour)
+		if asleep := flow.Sleep(f, "pause", sample.Day); asleep != nil {
 			return "", asleep
 		}
 		return payment, err
@@ -65,18 +69,18 @@ func awaitOnlyPayment(pause func()) flowCode {
 // endSleep lets a flow of [awaitOnlyPayment] end.
 func (w *flowWorld) endSleep() {
 	w.Helper()
-	w.db.clock.pass(day)
+	w.db.Clock.Pass(sample.Day)
 	w.work(awaitOnlyPayment(func() {}))
 }
 
 // The run has found the deadline over, and no signal. A sender whose clock reading is older can still be accepted, and must then win.
 func raceSignalWithDeadline(w *flowWorld) {
 	for _, lag := range []time.Duration{0, time.Microsecond} {
-		sender := w.db.handleWith(OpenOptions{Clock: laggingClock{w.db.clock, lag}})
+		sender := w.db.HandleWith(suite.OpenOptions{Clock: laggingClock{w.db.Clock, lag}})
 		for n, i := range interleavings {
 			ref := w.startRace(fmt.Sprint(i.name, " ", lag))
 			w.work(awaitOnlyPayment(func() {}))
-			w.db.clock.pass(time.Hour)
+			w.db.Clock.Pass(time.Hour)
 			p := w.pauseWorker(w.store, awaitOnlyPayment)
 			err := i.send(w, sender, p, signalling(ref, "paid"))
 			w.finish(p)
@@ -96,12 +100,12 @@ func raceSignalWithDeadline(w *flowWorld) {
 
 // A laggingClock is behind another one.
 type laggingClock struct {
-	*testClock
+	*suite.Clock
 	lag time.Duration
 }
 
 // Now implements [countersign.Clock].
-func (c laggingClock) Now() time.Time { return c.testClock.Now().Add(-c.lag) }
+func (c laggingClock) Now() time.Time { return c.Clock.Now().Add(-c.lag) }
 
 func raceSecondSignal(w *flowWorld) {
 	unpaused := awaitOnlyPayment(func() {})
@@ -117,8 +121,8 @@ func raceSecondSignal(w *flowWorld) {
 	// Two senders meet. Each has a handle of its own, or they would share a transaction.
 	ref := w.startRace("two senders")
 	w.work(unpaused)
-	clock := newMeetingClock(w.db.clock)
-	senders := map[string]*handle{"a": w.db.handleWith(OpenOptions{Clock: clock}), "b": w.db.handleWith(OpenOptions{Clock: clock})}
+	clock := newMeetingClock(w.db.Clock)
+	senders := map[string]*session.Handle{"a": w.db.HandleWith(suite.OpenOptions{Clock: clock}), "b": w.db.HandleWith(suite.OpenOptions{Clock: clock})}
 	clock.expect(len(senders))
 	answers := map[string]func() error{}
 	for value, hd := range senders {
@@ -165,13 +169,13 @@ func commitAfterLateSignal(w *flowWorld) {
 	var first, second, repeated error
 	var isDuplicate bool
 	w.must("commit after a signal that was too late", w.atomically(w.store, func(ctx context.Context, tx store.Backend) error {
-		_, first = paidSignal.SendOnce(ctx, tx, ref, "first", "first")
+		_, first = PaidSignal.SendOnce(ctx, tx, ref, "first", "first")
 		if first != nil {
 			return first
 		}
-		_, second = paidSignal.SendOnce(ctx, tx, ref, "second", "second")
-		isDuplicate, repeated = paidSignal.SendOnce(ctx, tx, ref, "first", "first")
-		return writeRow(ctx, onceTx{Backend: tx}, ref.ID(), "refund")
+		_, second = PaidSignal.SendOnce(ctx, tx, ref, "second", "second")
+		isDuplicate, repeated = PaidSignal.SendOnce(ctx, tx, ref, "first", "first")
+		return writeRow(ctx, session.OnceTx{Backend: tx}, ref.ID(), "refund")
 	}))
 	w.expectTooLate("the second signal", second)
 	if !isDuplicate || repeated != nil {
@@ -199,20 +203,20 @@ func listUnreadSignals(w *flowWorld) {
 	_, err := w.store.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: scope, ID: jobOf(refs["aborted"]).ID, Operator: "ann"})
 	w.must("cancel a job", err)
 	w.startWith(occurrence.RecordOptions{ID: "replacement", UniqueKey: "replaced", Replace: true})
-	w.work(flowCode{order: func(f *flow.Run, _ string) (string, error) { return paidSignal.Await(f, "payment", 0) }})
+	w.work(flowCode{order: func(f *flow.Run, _ string) (string, error) { return PaidSignal.Await(f, "payment", 0) }})
 	want := map[string]int{"completed": 1, "dismissed": 1, "erased": 1, "cancelled": 2, "aborted": 2, "replaced": 2}
 	w.reopen()
 	w.expectUnread(want)
 
 	w.must("dismiss", w.flows().Dismiss(ctx, flowstore.Dismiss{Flow: flowstore.Ref{Scope: scope, Name: "order", ID: "dismissed"}, Operator: "ann"}))
-	_, err = w.store.backend.(occurrence.Eraser).EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: scope, ID: jobOf(refs["erased"]).ID, Operator: "ann"})
+	_, err = w.store.Backend.(occurrence.Eraser).EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: scope, ID: jobOf(refs["erased"]).ID, Operator: "ann"})
 	w.must("erase a flow", err)
 	delete(want, "dismissed")
 	delete(want, "erased")
 	w.expectUnread(want)
 
-	w.db.clock.pass(2 * day)
-	_, err = retention.PruneAll(ctx, w.store.backend.(retention.Store), retention.Policy{Jobs: day}, nil)
+	w.db.Clock.Pass(2 * sample.Day)
+	_, err = retention.PruneAll(ctx, w.store.Backend.(retention.Store), retention.Policy{Jobs: sample.Day}, nil)
 	w.must("prune", err)
 	w.expectUnread(nil)
 }

@@ -1,4 +1,4 @@
-package storetest
+package flows
 
 import (
 	"context"
@@ -14,13 +14,17 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
+// The flows and signals of the cases.
 var (
-	orderFlow   = flow.Define[string, string]("order", flow.Options{})
+	OrderFlow   = flow.Define[string, string]("order", flow.Options{})
 	partFlow    = flow.Define[string, string]("part", flow.Options{})
 	returnFlow  = flow.Define[string, string]("return", flow.Options{}) // undoes a part
-	paidSignal  = flow.NewSignal[string]("paid")
+	PaidSignal  = flow.NewSignal[string]("paid")
 	otherSignal = flow.NewSignal[string]("other") // no flow waits for it
 	errDeclined = flow.NewError("declined")
 )
@@ -30,11 +34,11 @@ type flowHandler = func(f *flow.Run, input string) (string, error)
 // flowCode has the handlers of a worker. It claims only the flows for which it has one.
 type flowCode struct{ order, part, undoPart flowHandler }
 
-// hasFlows reports whether package flow can reach the engine through a backend, and through its transactions if it has any.
-func hasFlows(ctx context.Context, b Backend) bool {
+// HasFlows reports whether package flow can reach the engine through a backend, and through its transactions if it has any.
+func HasFlows(ctx context.Context, b suite.Backend) bool {
 	reach := func(ctx context.Context, db occurrence.Queue) error {
 		scope := countersign.DefaultScope()
-		_, err := flowstore.Reach(ctx, db, scope, occurrence.ID(scope, orderFlow.Trigger(), "none"))
+		_, err := flowstore.Reach(ctx, db, scope, occurrence.ID(scope, OrderFlow.Trigger(), "none"))
 		return err
 	}
 	queue, isQueue := b.(occurrence.Queue)
@@ -45,12 +49,12 @@ func hasFlows(ctx context.Context, b Backend) bool {
 	return !hasTransactions || db.Atomically(ctx, func(ctx context.Context, tx store.Backend) error { return reach(ctx, tx) }) == nil
 }
 
-// canRunFlows is [hasFlows] inside a case. A program can run cases without looking at their needs, and it can be older than [NeedFlows].
-func canRunFlows(t T, b Backend) bool {
+// CanRunFlows is [HasFlows] inside a case. A program can run cases without looking at their needs, and it can be older than [suite.NeedFlows].
+func CanRunFlows(t suite.T, b suite.Backend) bool {
 	t.Helper()
-	has := hasFlows(t.Context(), b)
+	has := HasFlows(t.Context(), b)
 	if !has {
-		t.Logf("not run; missing: %s", NeedFlows)
+		t.Logf("not run; missing: %s", suite.NeedFlows)
 	}
 	return has
 }
@@ -58,9 +62,9 @@ func canRunFlows(t T, b Backend) bool {
 // A flowWorld is a database with flows, and the books of the systems that they call. Each flow that it starts has an owner with the
 // same id, whose events stand for the user's rows. The clock stands still, so a flow goes on only if something has woken it.
 type flowWorld struct {
-	T
-	db    *database
-	store *handle
+	suite.T
+	db    *session.Database
+	store *session.Handle
 
 	background sync.WaitGroup
 
@@ -69,15 +73,15 @@ type flowWorld struct {
 }
 
 // flowNeeds has the owners for the user's rows, and the transactions in which the steps write them.
-var flowNeeds = []Need{NeedJobs, NeedOwners, NeedAnswers, NeedFlows}
+var flowNeeds = []suite.Need{suite.NeedJobs, suite.NeedOwners, suite.NeedAnswers, suite.NeedFlows}
 
 // flowCase returns a case of the group "flows".
-func flowCase(name string, run func(w *flowWorld), needs ...Need) Case {
-	return Case{Group: "flows", Name: name, Needs: slices.Concat(flowNeeds, needs), Run: func(t T, h Harness) {
-		w := &flowWorld{T: t, db: newDatabase(t, h)}
-		w.store = w.db.handle()
+func flowCase(name string, run func(w *flowWorld), needs ...suite.Need) suite.Case {
+	return suite.Case{Group: "flows", Name: name, Needs: slices.Concat(flowNeeds, needs), Run: func(t suite.T, h suite.Harness) {
+		w := &flowWorld{T: t, db: session.NewDatabase(t, h)}
+		w.store = w.db.Handle()
 		t.Cleanup(w.background.Wait)
-		if canRunFlows(t, w.store.backend) {
+		if CanRunFlows(t, w.store.Backend) {
 			run(w)
 		}
 	}}
@@ -86,8 +90,8 @@ func flowCase(name string, run func(w *flowWorld), needs ...Need) Case {
 // reopen closes all handles, and goes on with a new one, as another process would.
 func (w *flowWorld) reopen() {
 	w.Helper()
-	w.must("close", w.db.close())
-	w.store = w.db.handle()
+	w.must("close", w.db.Close())
+	w.store = w.db.Handle()
 }
 
 func (w *flowWorld) must(what string, err error) {
@@ -107,25 +111,26 @@ func (w *flowWorld) startWith(o occurrence.RecordOptions) flow.Ref[string] {
 	w.Helper()
 	_, err := w.store.CreateOwner(w.Context(), durable.CreateOwner{Owner: o.ID, Mode: durable.EventHistory})
 	w.must("create an owner", err)
-	ref, err := orderFlow.Start(w.Context(), w.store, o.ID, &o)
+	ref, err := OrderFlow.Start(w.Context(), w.store, o.ID, &o)
 	w.must("start a flow", err)
 	return ref
 }
 
 func (w *flowWorld) send(to flow.Recipient, value string) {
 	w.Helper()
-	w.must("send a signal", paidSignal.Send(w.Context(), w.store, to, value))
+	w.must("send a signal", PaidSignal.Send(w.Context(), w.store, to, value))
 }
 
-func newFlowWorker(db occurrence.Queue, scope countersign.Scope) *occurrence.Worker {
+// NewWorker returns a silent worker with the longest lease.
+func NewWorker(db occurrence.Queue, scope countersign.Scope) *occurrence.Worker {
 	return occurrence.NewWorker(db, scope, occurrence.WorkerOptions{Lease: occurrence.MaxLease, Logger: slog.New(slog.DiscardHandler)})
 }
 
 // runDue lets a new worker run what is due, and returns the number of runs. It may be called from any goroutine.
-func (w *flowWorld) runDue(hd *handle, scope countersign.Scope, code flowCode) (runs int, err error) {
-	worker := newFlowWorker(hd.backend.(occurrence.Queue), scope)
+func (w *flowWorld) runDue(hd *session.Handle, scope countersign.Scope, code flowCode) (runs int, err error) {
+	worker := NewWorker(hd.Backend.(occurrence.Queue), scope)
 	if code.order != nil {
-		orderFlow.Handle(worker, code.order)
+		OrderFlow.Handle(worker, code.order)
 	}
 	if code.part != nil {
 		partFlow.Handle(worker, code.part)
@@ -133,9 +138,9 @@ func (w *flowWorld) runDue(hd *handle, scope countersign.Scope, code flowCode) (
 	if code.undoPart != nil {
 		returnFlow.Handle(worker, code.undoPart)
 	}
-	ctx, cancel := context.WithTimeout(w.Context(), patience(w))
+	ctx, cancel := context.WithTimeout(w.Context(), suite.Patience(w))
 	defer cancel()
-	return retryUntilDone(ctx, func() (int, error) {
+	return session.RetryUntilDone(ctx, func() (int, error) {
 		handled, err := worker.RunDue(ctx)
 		runs += len(handled.Done) + len(handled.Failed) + len(handled.Postponed)
 		return runs, err
@@ -152,23 +157,23 @@ func (w *flowWorld) work(code flowCode) int {
 
 // A patientDB repeats a transaction while that can help. A backend may leave that to its caller after a conflict. A step would then
 // wait for its next attempt, and the clock stands still.
-type patientDB struct{ hd *handle }
+type patientDB struct{ hd *session.Handle }
 
 // InTx implements [github.com/countersign/countersign/once.Database].
-func (d patientDB) InTx(ctx context.Context, body func(ctx context.Context, tx onceTx) error) error {
-	_, err := retryUntilDone(ctx, func() (struct{}, error) { return struct{}{}, databaseOf(d.hd).InTx(ctx, body) })
+func (d patientDB) InTx(ctx context.Context, body func(ctx context.Context, tx session.OnceTx) error) error {
+	_, err := session.RetryUntilDone(ctx, func() (struct{}, error) { return struct{}{}, session.DatabaseOf(d.hd).InTx(ctx, body) })
 	return err
 }
 
 // atomically runs a user's transaction. It may be called from any goroutine.
-func (w *flowWorld) atomically(hd *handle, body func(ctx context.Context, tx store.Backend) error) error {
-	return patientDB{hd}.InTx(w.Context(), func(ctx context.Context, tx onceTx) error { return body(ctx, tx.Backend) })
+func (w *flowWorld) atomically(hd *session.Handle, body func(ctx context.Context, tx store.Backend) error) error {
+	return patientDB{hd}.InTx(w.Context(), func(ctx context.Context, tx session.OnceTx) error { return body(ctx, tx.Backend) })
 }
 
 // jobOf returns the request that reads the job of an order in the default queue.
 func jobOf(ref flow.Ref[string]) occurrence.ReadOccurrence {
 	scope := countersign.DefaultScope()
-	return occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, orderFlow.Trigger(), ref.ID())}
+	return occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, OrderFlow.Trigger(), ref.ID())}
 }
 
 func (w *flowWorld) job(ref flow.Ref[string]) occurrence.Occurrence {
@@ -181,7 +186,7 @@ func (w *flowWorld) job(ref flow.Ref[string]) occurrence.Occurrence {
 // claim claims the only due order for a worker that never runs it.
 func (w *flowWorld) claim(worker string) occurrence.Claimed {
 	w.Helper()
-	req := occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Worker: worker, Triggers: []string{orderFlow.Trigger()}}
+	req := occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Worker: worker, Triggers: []string{OrderFlow.Trigger()}}
 	claimed, err := w.store.ClaimOccurrences(w.Context(), req)
 	if err != nil || len(claimed) != 1 {
 		w.Fatalf("claim: %d flows, %v", len(claimed), err)
@@ -207,7 +212,7 @@ func (w *flowWorld) expectEnd(ref flow.Ref[string], result string, failure error
 
 func (w *flowWorld) expectWait(ref flow.Ref[string], result string, failure error) {
 	w.Helper()
-	ctx, cancel := context.WithTimeout(w.Context(), patience(w))
+	ctx, cancel := context.WithTimeout(w.Context(), suite.Patience(w))
 	defer cancel()
 	if got, err := ref.Wait(ctx, w.store); got != result || !errors.Is(err, failure) {
 		w.Fatalf("flow %q: want %q, %v; got %q, %v", ref.ID(), result, failure, got, err)
@@ -230,30 +235,32 @@ func (w *flowWorld) expectHeld(ref flow.Ref[string]) {
 }
 
 // writeRow adds a row to those of a flow. It does so again each time that it is called.
-func writeRow(ctx context.Context, tx onceTx, owner, row string) error {
+func writeRow(ctx context.Context, tx session.OnceTx, owner, row string) error {
 	img, err := tx.LoadOwner(ctx, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
 	if err != nil {
 		return err
 	}
 	_, err = tx.CommitOwner(ctx, durable.Commit{
-		Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence, Inbox: durable.Inbox{ID: fmt.Sprint("row ", img.Position)}, State: stateOf(durable.EventHistory, row),
+		Owner: owner, ExpectedPosition: img.Position, Fence: img.Fence, Inbox: durable.Inbox{ID: fmt.Sprint("row ", img.Position)}, State: sample.StateOf(durable.EventHistory, row),
 	})
 	return err
 }
 
 // reserve is a Tx that writes the row "stock". Its undo writes "-stock".
-func reserve(f *flow.Run, hd *handle) error {
-	do := func(ctx context.Context, tx onceTx) (string, error) {
+func reserve(f *flow.Run, hd *session.Handle) error {
+	do := func(ctx context.Context, tx session.OnceTx) (string, error) {
 		return "stock", writeRow(ctx, tx, f.ID(), "stock")
 	}
-	undo := func(ctx context.Context, tx onceTx, row string) error { return writeRow(ctx, tx, f.ID(), "-"+row) }
+	undo := func(ctx context.Context, tx session.OnceTx, row string) error {
+		return writeRow(ctx, tx, f.ID(), "-"+row)
+	}
 	_, err := flow.Tx(f, patientDB{hd}, "reserve", do, flow.UndoTx(undo))
 	return err
 }
 
 // ship is an irreversible Tx that writes the row "parcel". It calls meanwhile in its transaction.
-func ship(f *flow.Run, hd *handle, meanwhile func()) (string, error) {
-	return flow.Tx(f, patientDB{hd}, "ship", func(ctx context.Context, tx onceTx) (string, error) {
+func ship(f *flow.Run, hd *session.Handle, meanwhile func()) (string, error) {
+	return flow.Tx(f, patientDB{hd}, "ship", func(ctx context.Context, tx session.OnceTx) (string, error) {
 		err := writeRow(ctx, tx, f.ID(), "parcel")
 		meanwhile()
 		return "parcel", err

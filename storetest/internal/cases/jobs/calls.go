@@ -1,4 +1,4 @@
-package storetest
+package jobs
 
 import (
 	"context"
@@ -10,12 +10,15 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var callCases = []Case{
-	{"steps", "a_call_in_doubt_waits_for_an_operator", []Need{NeedQueues, NeedReceipts, NeedLedger}, resolveCalls},
-	{"steps", "a_call_outlives_its_worker", []Need{NeedJobs, NeedReceipts, NeedLedger}, takeCallsOver},
-	{"steps", "a_call_in_doubt_outlives_its_job", []Need{NeedQueues, NeedReceipts, NeedLedger, NeedRetention}, keepCallsInDoubt},
+// CallCases are about the calls of a job to other systems.
+var CallCases = []suite.Case{
+	{Group: "steps", Name: "a_call_in_doubt_waits_for_an_operator", Needs: []suite.Need{suite.NeedQueues, suite.NeedReceipts, suite.NeedLedger}, Run: resolveCalls},
+	{Group: "steps", Name: "a_call_outlives_its_worker", Needs: []suite.Need{suite.NeedJobs, suite.NeedReceipts, suite.NeedLedger}, Run: takeCallsOver},
+	{Group: "steps", Name: "a_call_in_doubt_outlives_its_job", Needs: []suite.Need{suite.NeedQueues, suite.NeedReceipts, suite.NeedLedger, suite.NeedRetention}, Run: keepCallsInDoubt},
 }
 
 var errLostAnswer = errors.New("timeout")
@@ -30,7 +33,7 @@ func counting(runs *int, err error) func() error {
 
 // call is the step "charge".
 func (f *flowSession) call(ctx context.Context, job occurrence.Claimed, do func() error, lookUp func(context.Context, string) (string, bool, error)) (string, error) {
-	return ack.Call(ctx, f.store, job, "charge", func(context.Context, string) (string, error) { return "answer", do() }, lookUp)
+	return ack.Call(ctx, f.Store, job, "charge", func(context.Context, string) (string, error) { return "answer", do() }, lookUp)
 }
 
 // charging returns a handler that makes the call, which must have this result in the end.
@@ -46,7 +49,7 @@ func (f *flowSession) charging(want string, do func() error) occurrence.Handler 
 
 func (f *flowSession) evidence() ack.Record {
 	f.Helper()
-	r, err := f.store.GetEvidence(f.Context(), jobstep.CallKey(f.id, "charge"))
+	r, err := f.Store.GetEvidence(f.Context(), jobstep.CallKey(f.id, "charge"))
 	if err != nil {
 		f.Fatalf("get the evidence: %v", err)
 	}
@@ -58,18 +61,18 @@ func (f *flowSession) resolve(r ack.Resolution) {
 	r.Record = f.evidence()
 	r.Operator = "ann"
 	r.Reason = "asked the bank"
-	if _, err := ack.Resolve(f.Context(), f.store, r); err != nil {
+	if _, err := ack.Resolve(f.Context(), f.Store, r); err != nil {
 		f.Fatalf("resolve: %v", err)
 	}
 }
 
 // The clock stands still after each decision, so the job goes on only if that has woken it.
-func resolveCalls(t T, h Harness) {
+func resolveCalls(t suite.T, h suite.Harness) {
 	f := newFlow(t, h, countersign.Application("shop"))
 	calls := 0
 	handler := f.charging("ch_1", counting(&calls, errLostAnswer))
 	f.expect(occurrence.Waiting, 0, handler)
-	f.db.clock.pass(day)
+	f.DB.Clock.Pass(sample.Day)
 	f.expect(occurrence.Waiting, 0, handler)
 	f.resolve(ack.Resolution{Absent: true})
 	f.expect(occurrence.Waiting, 0, handler)
@@ -95,7 +98,7 @@ func resolveCalls(t T, h Harness) {
 	}
 }
 
-func takeCallsOver(t T, h Harness) {
+func takeCallsOver(t suite.T, h suite.Harness) {
 	f := newFlow(t, h, countersign.DefaultScope())
 	calls := 0
 	handler := func(ctx context.Context, job occurrence.Claimed) error {
@@ -105,9 +108,9 @@ func takeCallsOver(t T, h Harness) {
 	stale := f.claim("stale")
 	_, err := f.call(t.Context(), stale, func() error {
 		calls++
-		f.db.clock.pass(2 * occurrence.DefaultLease)
+		f.DB.Clock.Pass(2 * occurrence.DefaultLease)
 		f.expect(occurrence.Waiting, 1, handler)
-		f.db.clock.pass(3 * time.Minute) // the first call's time is not over
+		f.DB.Clock.Pass(3 * time.Minute) // the first call's time is not over
 		f.expect(occurrence.Waiting, 1, handler)
 		return nil
 	}, nil)
@@ -115,21 +118,21 @@ func takeCallsOver(t T, h Harness) {
 		t.Fatalf("want the late answer stored, got %v", err)
 	}
 	f.expect(occurrence.Completed, 2, f.charging("answer", counting(&calls, nil)))
-	_, err = ack.Call(t.Context(), f.store, stale, "other", func(context.Context, string) (int, error) { return 0, counting(&calls, nil)() }, nil)
+	_, err = ack.Call(t.Context(), f.Store, stale, "other", func(context.Context, string) (int, error) { return 0, counting(&calls, nil)() }, nil)
 	if _, isLost := errors.AsType[*occurrence.LeaseLostError](err); !isLost || calls != 1 {
 		t.Errorf("want one call, and no other without a lease; got %d and %v", calls, err)
 	}
 }
 
-func keepCallsInDoubt(t T, h Harness) {
-	policy := retention.Policy{Jobs: day}
+func keepCallsInDoubt(t suite.T, h suite.Harness) {
+	policy := retention.Policy{Jobs: sample.Day}
 	f := newFlow(t, h, countersign.DefaultScope())
 	f.expect(occurrence.Waiting, 0, f.charging("", func() error { return ack.Safe(errLostAnswer) }))
-	if _, err := f.store.CancelOccurrence(t.Context(), occurrence.CancelOccurrence{Scope: f.scope, ID: f.id, Operator: "ann"}); err != nil {
+	if _, err := f.Store.CancelOccurrence(t.Context(), occurrence.CancelOccurrence{Scope: f.scope, ID: f.id, Operator: "ann"}); err != nil {
 		t.Fatalf("cancel: %v", err)
 	}
-	f.db.clock.pass(2 * day)
-	f.prune(policy)
+	f.DB.Clock.Pass(2 * sample.Day)
+	f.Prune(policy)
 	if r := f.evidence(); r.State != ack.EffectIndeterminate || r.Reason != "" {
 		t.Fatalf("want the call in doubt and without its reason after its job was pruned, got %+v", r)
 	}
@@ -137,7 +140,7 @@ func keepCallsInDoubt(t T, h Harness) {
 	if o, r := f.read(), f.evidence(); o.State != occurrence.Cancelled || len(o.Receipts) != 0 || r.State != ack.Acknowledged {
 		t.Fatalf("after the decision: %+v and %+v", o, r)
 	}
-	f.prune(policy)
+	f.Prune(policy)
 	if r := f.evidence(); r.Key != "" {
 		t.Errorf("the call stays after it was resolved: %+v", r)
 	}

@@ -1,4 +1,4 @@
-package storetest
+package jobs
 
 import (
 	"context"
@@ -8,20 +8,23 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// progressCases are about what a job keeps while it fails: its steps, and its place.
-var progressCases = []Case{
-	{Group: "steps", Name: "a_new_result_resets_the_attempts", Needs: []Need{NeedQueues, NeedReceipts}, Run: resetAttempts},
-	{Group: "queues", Name: "held_job_counts_nothing_and_keeps_its_key", Needs: []Need{NeedJobs}, Run: holdJob},
-	{Group: "queues", Name: "compensation_keeps_its_order_key", Needs: []Need{NeedJobs}, Run: compensateInOrder},
-	{Group: "queues", Name: "compensation_shares_the_limits_of_its_job", Needs: []Need{NeedJobs}, Run: compensateWithinLimits},
+// ProgressCases are about what a job keeps while it fails: its steps, and its place.
+var ProgressCases = []suite.Case{
+	{Group: "steps", Name: "a_new_result_resets_the_attempts", Needs: []suite.Need{suite.NeedQueues, suite.NeedReceipts}, Run: resetAttempts},
+	{Group: "queues", Name: "held_job_counts_nothing_and_keeps_its_key", Needs: []suite.Need{suite.NeedJobs}, Run: holdJob},
+	{Group: "queues", Name: "compensation_keeps_its_order_key", Needs: []suite.Need{suite.NeedJobs}, Run: compensateInOrder},
+	{Group: "queues", Name: "compensation_shares_the_limits_of_its_job", Needs: []suite.Need{suite.NeedJobs}, Run: compensateWithinLimits},
 }
 
-func resetAttempts(t T, h Harness) {
-	f := newFlow(t, h, work1)
+func resetAttempts(t suite.T, h suite.Harness) {
+	f := newFlow(t, h, sample.Queue)
 	const limit = 3
-	if _, err := f.store.ConfigureTrigger(t.Context(), occurrence.ConfigureTrigger{Scope: work1, Trigger: f.job.Trigger(), AttemptLimit: limit}); err != nil {
+	if _, err := f.Store.ConfigureTrigger(t.Context(), occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: f.job.Trigger(), AttemptLimit: limit}); err != nil {
 		t.Fatalf("configure: %v", err)
 	}
 	runs := 0
@@ -37,9 +40,9 @@ func resetAttempts(t T, h Harness) {
 			return err
 		})
 	}
-	if f.canTest(NeedLedger) {
+	if f.CanTest(suite.NeedLedger) {
 		steps = append(steps, func(ctx context.Context, job occurrence.Claimed) error {
-			_, err := ack.Call(ctx, f.store, job, "call", func(context.Context, string) (int, error) { return 1, nil }, nil)
+			_, err := ack.Call(ctx, f.Store, job, "call", func(context.Context, string) (int, error) { return 1, nil }, nil)
 			return err
 		})
 	}
@@ -50,7 +53,7 @@ func resetAttempts(t T, h Harness) {
 					return err
 				}
 			}
-			return errFlow
+			return sample.ErrHandler
 		}
 	}
 	attempts := 0
@@ -67,7 +70,7 @@ func resetAttempts(t T, h Harness) {
 				t.Fatalf("after %d steps and %d failures: the job is failing since %v, and before it was since %v", n, failures, o.FailingSince, failingSince)
 			}
 			failingSince = o.FailingSince
-			f.db.clock.pass(occurrence.FirstRetry << (failures - 1)) // the back-off has begun again too
+			f.DB.Clock.Pass(occurrence.FirstRetry << (failures - 1)) // the back-off has begun again too
 		}
 	}
 	f.expect(occurrence.Quarantined, attempts+1, failsAfter(len(steps)))
@@ -77,43 +80,43 @@ func resetAttempts(t T, h Harness) {
 	}
 }
 
-func holdJob(t T, h Harness) {
-	s := newSession(t, h)
+func holdJob(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	defined := occurrence.Definition{AttemptLimit: 1}
-	first := s.recordJob(0, occurrence.RecordOptions{ID: "first", OrderKey: "key"})
-	s.recordJob(0, occurrence.RecordOptions{ID: "second", OrderKey: "key"})
+	first := RecordJob(s, 0, occurrence.RecordOptions{ID: "first", OrderKey: "key"})
+	RecordJob(s, 0, occurrence.RecordOptions{ID: "second", OrderKey: "key"})
 	var since time.Time
 	for _, wait := range []time.Duration{time.Second, time.Hour, occurrence.LongestRetry} {
-		job := s.claimDefined(defined, 1, "when the held job is due")[0]
+		job := claimDefined(s, defined, 1, "when the held job is due")[0]
 		for range 2 { // as after a lost reply
-			s.failJob(occurrence.FailOccurrence{Lease: job.Lease, Error: "no fit", Hold: true})
+			failJob(s, occurrence.FailOccurrence{Lease: job.Lease, Error: "no fit", Hold: true})
 		}
-		o := s.readJob(first.ID)
+		o := readJob(s, first.ID)
 		if since.IsZero() {
 			since = o.HeldSince
 		}
 		if o.State != occurrence.Waiting || o.Attempt != 0 || o.LastError != "no fit" || since.IsZero() || !o.HeldSince.Equal(since) {
 			t.Fatalf("want the job held since %v without an attempt, got %+v", since, o)
 		}
-		s.claimDefined(defined, 0, "while the first job of the key is held")
-		s.db.clock.pass(wait)
+		claimDefined(s, defined, 0, "while the first job of the key is held")
+		s.DB.Clock.Pass(wait)
 	}
-	job := s.claimDefined(defined, 1, "after the longest interval")[0]
-	if err := job.Complete(t.Context(), s.store.OccurrenceQueue); err != nil {
+	job := claimDefined(s, defined, 1, "after the longest interval")[0]
+	if err := job.Complete(t.Context(), s.Store.OccurrenceQueue); err != nil {
 		t.Fatalf("complete: %v", err)
 	}
-	if o := s.readJob(first.ID); !o.HeldSince.IsZero() {
+	if o := readJob(s, first.ID); !o.HeldSince.IsZero() {
 		t.Errorf("a completed job is held since %v", o.HeldSince)
 	}
-	s.claimDefined(defined, 1, "after the held job has ended")
+	claimDefined(s, defined, 1, "after the held job has ended")
 }
 
 // claimWithCompensations claims as a worker with OnGiveUp does. want are the ids, with "undo " before those of compensations.
-func (s *session) claimWithCompensations(d occurrence.Definition, when string, want ...string) []occurrence.Claimed {
+func claimWithCompensations(s *session.Session, d occurrence.Definition, when string, want ...string) []occurrence.Claimed {
 	s.Helper()
 	d.GivesUp = true
 	definitions := map[string]occurrence.Definition{"a": d, occurrence.GiveUpTrigger("a"): {}}
-	claimed, err := s.store.ClaimOccurrences(s.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Max: 100, Definitions: definitions})
+	claimed, err := s.Store.ClaimOccurrences(s.Context(), occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Max: 100, Definitions: definitions})
 	var got []string
 	for _, job := range claimed {
 		if job.Trigger != "a" {
@@ -127,59 +130,59 @@ func (s *session) claimWithCompensations(d occurrence.Definition, when string, w
 	return claimed
 }
 
-func (s *session) completeJob(job occurrence.Claimed) {
+func completeJob(s *session.Session, job occurrence.Claimed) {
 	s.Helper()
-	if err := job.Complete(s.Context(), s.store.OccurrenceQueue); err != nil {
+	if err := job.Complete(s.Context(), s.Store.OccurrenceQueue); err != nil {
 		s.Fatalf("complete a job: %v", err)
 	}
 }
 
-func compensateInOrder(t T, h Harness) {
-	s := newSession(t, h)
+func compensateInOrder(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	d := occurrence.Definition{AttemptLimit: 1}
 	for i := range 3 {
-		s.recordJob(0, occurrence.RecordOptions{ID: fmt.Sprint(i), OrderKey: "key"})
+		RecordJob(s, 0, occurrence.RecordOptions{ID: fmt.Sprint(i), OrderKey: "key"})
 	}
-	job := s.claimWithCompensations(d, "at first", "0")[0]
-	s.failJob(occurrence.FailOccurrence{Lease: job.Lease})
-	undo := s.claimWithCompensations(d, "after a failure", "undo 0")[0]
-	s.recordJob(0, occurrence.RecordOptions{ID: "other", OrderKey: "other key"})
-	s.completeJob(s.claimWithCompensations(d, "while the compensation runs", "other")[0])
-	s.failJob(occurrence.FailOccurrence{Lease: undo.Lease})
-	s.claimWithCompensations(d, "while the compensation waits for its next attempt")
-	s.db.clock.pass(occurrence.FirstRetry)
-	s.completeJob(s.claimWithCompensations(d, "when that is due", "undo 0")[0])
+	job := claimWithCompensations(s, d, "at first", "0")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease})
+	undo := claimWithCompensations(s, d, "after a failure", "undo 0")[0]
+	RecordJob(s, 0, occurrence.RecordOptions{ID: "other", OrderKey: "other key"})
+	completeJob(s, claimWithCompensations(s, d, "while the compensation runs", "other")[0])
+	failJob(s, occurrence.FailOccurrence{Lease: undo.Lease})
+	claimWithCompensations(s, d, "while the compensation waits for its next attempt")
+	s.DB.Clock.Pass(occurrence.FirstRetry)
+	completeJob(s, claimWithCompensations(s, d, "when that is due", "undo 0")[0])
 
-	s.claimWithCompensations(d, "after the compensation", "1")
-	s.db.clock.pass(2 * occurrence.DefaultLease)
-	undo = s.claimWithCompensations(d, "after a crash in the last attempt", "undo 1")[0]
-	s.failJob(occurrence.FailOccurrence{Lease: undo.Lease, Never: true})
-	job = s.claimWithCompensations(d, "after the compensation was quarantined", "2")[0]
-	if !s.canTest(needQueueOperations) {
+	claimWithCompensations(s, d, "after the compensation", "1")
+	s.DB.Clock.Pass(2 * occurrence.DefaultLease)
+	undo = claimWithCompensations(s, d, "after a crash in the last attempt", "undo 1")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: undo.Lease, Never: true})
+	job = claimWithCompensations(s, d, "after the compensation was quarantined", "2")[0]
+	if !s.CanTest(suite.NeedQueueOperations) {
 		return
 	}
-	if _, err := s.store.RetryQuarantined(t.Context(), occurrence.RetryQuarantined{Scope: work1, ID: undo.ID, Operator: "ann"}); err != nil {
+	if _, err := s.Store.RetryQuarantined(t.Context(), occurrence.RetryQuarantined{Scope: sample.Queue, ID: undo.ID, Operator: "ann"}); err != nil {
 		t.Fatalf("retry: %v", err)
 	}
-	s.claimWithCompensations(d, "while a job of its key runs")
-	s.completeJob(job)
-	s.claimWithCompensations(d, "after that job", "undo 1")
+	claimWithCompensations(s, d, "while a job of its key runs")
+	completeJob(s, job)
+	claimWithCompensations(s, d, "after that job", "undo 1")
 }
 
-func compensateWithinLimits(t T, h Harness) {
-	s := newSession(t, h)
+func compensateWithinLimits(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	d := occurrence.Definition{AttemptLimit: 1, LiveLeases: 1, RateLimit: occurrence.RateLimit{Count: 3, Period: time.Hour, Burst: 3}}
 	for i := range 3 {
-		s.recordJob(0, occurrence.RecordOptions{ID: fmt.Sprint(i)})
+		RecordJob(s, 0, occurrence.RecordOptions{ID: fmt.Sprint(i)})
 	}
-	job := s.claimWithCompensations(d, "at first", "0")[0]
-	s.failJob(occurrence.FailOccurrence{Lease: job.Lease})
-	undo := s.claimWithCompensations(d, "with room for one", "undo 0")[0]
-	s.claimWithCompensations(d, "while the compensation runs")
-	s.completeJob(undo)
-	job = s.claimWithCompensations(d, "after the compensation", "1")[0]
-	s.failJob(occurrence.FailOccurrence{Lease: job.Lease})
-	s.claimWithCompensations(d, "after two jobs and a compensation have used up the rate")
-	s.db.clock.pass(21 * time.Minute)
-	s.claimWithCompensations(d, "with one more token", "undo 1")
+	job := claimWithCompensations(s, d, "at first", "0")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease})
+	undo := claimWithCompensations(s, d, "with room for one", "undo 0")[0]
+	claimWithCompensations(s, d, "while the compensation runs")
+	completeJob(s, undo)
+	job = claimWithCompensations(s, d, "after the compensation", "1")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease})
+	claimWithCompensations(s, d, "after two jobs and a compensation have used up the rate")
+	s.DB.Clock.Pass(21 * time.Minute)
+	claimWithCompensations(s, d, "with one more token", "undo 1")
 }

@@ -1,19 +1,23 @@
-package storetest
+package jobs
 
 import (
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
 // leaveOutScopes takes a job through all requests, and names no scope in any of them.
-func leaveOutScopes(t T, h Harness) {
-	s := newSession(t, h)
+func leaveOutScopes(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	ctx := t.Context()
 	var zero countersign.Scope
-	canOperate := s.canTest(needQueueOperations)
+	canOperate := s.CanTest(suite.NeedQueueOperations)
 	id := occurrence.ID(countersign.DefaultScope(), "a", "1")
 	must := func(_ any, err error) {
 		t.Helper()
@@ -23,44 +27,44 @@ func leaveOutScopes(t T, h Harness) {
 	}
 	expect := func(want occurrence.State) {
 		t.Helper()
-		job, err := s.store.ReadOccurrence(ctx, occurrence.ReadOccurrence{ID: occurrence.ID(zero, "a", "1")})
+		job, err := s.Store.ReadOccurrence(ctx, occurrence.ReadOccurrence{ID: occurrence.ID(zero, "a", "1")})
 		if err != nil || job.State != want || job.ID != id || job.Scope != countersign.DefaultScope() {
 			t.Fatalf("want the job %s in the default queue, got %+v, %v", want, job, err)
 		}
 		if !canOperate {
 			return
 		}
-		page, err := s.store.ListOccurrences(ctx, occurrence.ListOccurrences{State: want})
+		page, err := s.Store.ListOccurrences(ctx, occurrence.ListOccurrences{State: want})
 		if err != nil || len(page.Occurrences) != 1 || page.Occurrences[0].Scope != job.Scope {
 			t.Fatalf("list the jobs that are %s: %+v, %v", want, page, err)
 		}
 	}
 	claim := func() occurrence.Lease {
 		t.Helper()
-		claimed, err := s.store.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Worker: "w", Max: 10})
+		claimed, err := s.Store.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Worker: "w", Max: 10})
 		if err != nil || len(claimed) != 1 || claimed[0].Scope != countersign.DefaultScope() {
 			t.Fatalf("want the job of the default queue, got %+v, %v", claimed, err)
 		}
 		return claimed[0].Lease
 	}
 
-	must(s.store.RegisterTriggers(ctx, trigger.RegisterTriggers{Triggers: []trigger.Trigger{anyPayload("a")}}))
-	if all, err := s.store.ReadTriggers(ctx, trigger.ReadTriggers{}); err != nil || len(all) != 1 {
+	must(s.Store.RegisterTriggers(ctx, trigger.RegisterTriggers{Triggers: []trigger.Trigger{sample.AnyPayload("a")}}))
+	if all, err := s.Store.ReadTriggers(ctx, trigger.ReadTriggers{}); err != nil || len(all) != 1 {
 		t.Fatalf("read the triggers: %+v, %v", all, err)
 	}
 	if canOperate {
-		must(s.store.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Trigger: "a", LiveLeases: 3}))
+		must(s.Store.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{Trigger: "a", LiveLeases: 3}))
 	}
 	records := []occurrence.Record{{Trigger: "a", IdempotencyID: "1", Payload: []byte("1")}}
-	must(s.store.RecordOccurrences(ctx, occurrence.RecordOccurrences{Records: records}))
+	must(s.Store.RecordOccurrences(ctx, occurrence.RecordOccurrences{Records: records}))
 	neighbour := countersign.Application(countersign.DefaultScope().EventStore) // no request may reach it
-	must(s.store.RecordOccurrences(ctx, occurrence.RecordOccurrences{Scope: neighbour, Records: records}))
+	must(s.Store.RecordOccurrences(ctx, occurrence.RecordOccurrences{Scope: neighbour, Records: records}))
 	expect(occurrence.Waiting)
 	if canOperate {
-		if all, err := s.store.ReadQueue(ctx, zero); err != nil || len(all) != 1 || all[0].Settings.LiveLeases != 3 {
+		if all, err := s.Store.ReadQueue(ctx, zero); err != nil || len(all) != 1 || all[0].Settings.LiveLeases != 3 {
 			t.Fatalf("read the queue: %+v, %v", all, err)
 		}
-		for snapshot, err := range s.store.ObserveOccurrences(ctx, occurrence.ObserveOccurrences{}) {
+		for snapshot, err := range s.Store.ObserveOccurrences(ctx, occurrence.ObserveOccurrences{}) {
 			if err != nil || len(snapshot.Occurrences) != 1 {
 				t.Fatalf("observe the queue: %+v, %v", snapshot, err)
 			}
@@ -68,40 +72,40 @@ func leaveOutScopes(t T, h Harness) {
 		}
 	}
 
-	must(s.store.RenewLease(ctx, occurrence.RenewLease{Lease: claim()}))
+	must(s.Store.RenewLease(ctx, occurrence.RenewLease{Lease: claim()}))
 	if !canOperate {
-		s.db.clock.pass(occurrence.MaxLease)
-	} else if count, err := s.store.ExpireWorker(ctx, occurrence.ExpireWorker{Worker: "w"}); err != nil || count != 1 {
+		s.DB.Clock.Pass(occurrence.MaxLease)
+	} else if count, err := s.Store.ExpireWorker(ctx, occurrence.ExpireWorker{Worker: "w"}); err != nil || count != 1 {
 		t.Fatalf("expire the worker: %d, %v", count, err)
 	}
-	must(s.store.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Lease: claim()}))
-	if waker, ok := s.store.backend.(occurrence.Waker); ok {
+	must(s.Store.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Lease: claim()}))
+	if waker, ok := s.Store.Backend.(occurrence.Waker); ok {
 		must(waker.WakeOccurrence(ctx, occurrence.WakeOccurrence{ID: id}))
 	}
 	if canOperate {
-		must(s.store.FailOccurrence(ctx, occurrence.FailOccurrence{Lease: claim(), Never: true}))
+		must(s.Store.FailOccurrence(ctx, occurrence.FailOccurrence{Lease: claim(), Never: true}))
 		expect(occurrence.Quarantined)
-		must(s.store.RetryQuarantined(ctx, occurrence.RetryQuarantined{ID: id, Operator: "ann"}))
+		must(s.Store.RetryQuarantined(ctx, occurrence.RetryQuarantined{ID: id, Operator: "ann"}))
 	}
-	must(s.store.CompleteOccurrence(ctx, occurrence.CompleteOccurrence{Lease: claim()}))
+	must(s.Store.CompleteOccurrence(ctx, occurrence.CompleteOccurrence{Lease: claim()}))
 	expect(occurrence.Completed)
 	if canOperate {
-		if _, err := s.store.CancelOccurrence(ctx, occurrence.CancelOccurrence{ID: id, Operator: "ann"}); !is[*occurrence.FinishedError](err) {
+		if _, err := s.Store.CancelOccurrence(ctx, occurrence.CancelOccurrence{ID: id, Operator: "ann"}); !model.Is[*occurrence.FinishedError](err) {
 			t.Errorf("cancel the completed job: %v", err)
 		}
-		if count, err := s.store.PruneOccurrences(ctx, occurrence.PruneOccurrences{State: occurrence.Completed}); err != nil || count != 1 {
+		if count, err := s.Store.PruneOccurrences(ctx, occurrence.PruneOccurrences{State: occurrence.Completed}); err != nil || count != 1 {
 			t.Errorf("prune: %d, %v", count, err)
 		}
 	}
-	if eraser, ok := s.store.backend.(occurrence.Eraser); ok {
+	if eraser, ok := s.Store.Backend.(occurrence.Eraser); ok {
 		must(eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{ID: id, Operator: "ann"}))
 	}
 
-	if !s.canTest(NeedSchedules) {
+	if !s.CanTest(suite.NeedSchedules) {
 		return
 	}
-	s.mustSchedule(occurrence.Schedule{ID: "s", Trigger: "a", Cron: "@every 1h"})
-	s.db.clock.pass(time.Hour)
-	must(s.store.TickSchedules(ctx, zero))
+	s.MustSchedule(occurrence.Schedule{ID: "s", Trigger: "a", Cron: "@every 1h"})
+	s.DB.Clock.Pass(time.Hour)
+	must(s.Store.TickSchedules(ctx, zero))
 	claim()
 }

@@ -1,4 +1,4 @@
-package storetest
+package jobs
 
 import (
 	"fmt"
@@ -7,110 +7,114 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var snapshotCases = []Case{
-	{Group: "queues", Name: "snapshot_shows_what_can_be_claimed", Needs: []Need{NeedQueues}, Run: observeClaimable},
-	{Group: "queues", Name: "snapshot_of_large_jobs_shows_what_can_be_claimed", Needs: []Need{NeedQueues}, Run: observeBehindLargeJobs},
+var snapshotCases = []suite.Case{
+	{Group: "queues", Name: "snapshot_shows_what_can_be_claimed", Needs: []suite.Need{suite.NeedQueues}, Run: observeClaimable},
+	{Group: "queues", Name: "snapshot_of_large_jobs_shows_what_can_be_claimed", Needs: []suite.Need{suite.NeedQueues}, Run: observeBehindLargeJobs},
 }
 
 // A hiddenJob is a queue in which only the job "wanted" of trigger "b" can be claimed, and many others come first in a list.
 type hiddenJob struct {
 	behind string
-	fill   func(s *session)
+	fill   func(s *session.Session)
 }
 
 // crowd is more jobs than the snapshots of observeClaimable have room for.
 const crowd = 12
 
 var hiddenJobs = []hiddenJob{
-	{"running jobs", func(s *session) {
-		s.recordCrowd("b", func(*occurrence.Record) {})
-		s.claimCrowd("b", crowd, time.Minute)
-		s.recordWanted(func(*occurrence.Record) {})
+	{"running jobs", func(s *session.Session) {
+		recordCrowd(s, "b", func(*occurrence.Record) {})
+		claimCrowd(s, "b", crowd, time.Minute)
+		recordWanted(s, func(*occurrence.Record) {})
 	}},
-	{"the backlog of a paused trigger", func(s *session) {
-		s.recordCrowd("a", func(*occurrence.Record) {})
-		s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", Pause: true, Operator: "ann"})
-		s.recordWanted(func(*occurrence.Record) {})
+	{"the backlog of a paused trigger", func(s *session.Session) {
+		recordCrowd(s, "a", func(*occurrence.Record) {})
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", Pause: true, Operator: "ann"})
+		recordWanted(s, func(*occurrence.Record) {})
 	}},
-	{"the backlog of a full trigger", func(s *session) {
-		s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", LiveLeases: 2})
-		s.recordCrowd("a", func(*occurrence.Record) {})
-		s.claimCrowd("a", 2, time.Minute)
-		s.recordWanted(func(*occurrence.Record) {})
+	{"the backlog of a full trigger", func(s *session.Session) {
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: 2})
+		recordCrowd(s, "a", func(*occurrence.Record) {})
+		claimCrowd(s, "a", 2, time.Minute)
+		recordWanted(s, func(*occurrence.Record) {})
 	}},
-	{"the backlog of an order key whose first job runs", func(s *session) {
-		s.recordCrowd("b", func(r *occurrence.Record) { r.OrderKey = "key" })
-		s.claimCrowd("b", 1, time.Minute)
-		s.recordWanted(func(*occurrence.Record) {})
+	{"the backlog of an order key whose first job runs", func(s *session.Session) {
+		recordCrowd(s, "b", func(r *occurrence.Record) { r.OrderKey = "key" })
+		claimCrowd(s, "b", 1, time.Minute)
+		recordWanted(s, func(*occurrence.Record) {})
 	}},
-	{"delayed jobs that are due and wait for their order key", func(s *session) {
-		s.recordCrowd("b", func(r *occurrence.Record) {
+	{"delayed jobs that are due and wait for their order key", func(s *session.Session) {
+		recordCrowd(s, "b", func(r *occurrence.Record) {
 			r.OrderKey = "key"
-			r.NotBefore = s.model.now().Add(time.Second)
+			r.NotBefore = s.Model.Now().Add(time.Second)
 			if r.IdempotencyID == "0" {
-				r.NotBefore = s.model.now().Add(time.Hour)
+				r.NotBefore = s.Model.Now().Add(time.Hour)
 			}
 		})
-		s.recordWanted(func(r *occurrence.Record) { r.NotBefore = s.model.now().Add(time.Minute) })
-		s.db.clock.pass(2 * time.Minute)
+		recordWanted(s, func(r *occurrence.Record) { r.NotBefore = s.Model.Now().Add(time.Minute) })
+		s.DB.Clock.Pass(2 * time.Minute)
 	}},
-	{"the ended leases of a paused trigger", func(s *session) {
-		s.recordCrowd("a", func(*occurrence.Record) {})
-		s.claimCrowd("a", crowd, time.Second)
-		s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", Pause: true, Operator: "ann"})
-		s.recordWanted(func(*occurrence.Record) {})
-		s.claimCrowd("b", 1, time.Minute)
-		s.db.clock.pass(2 * time.Minute)
+	{"the ended leases of a paused trigger", func(s *session.Session) {
+		recordCrowd(s, "a", func(*occurrence.Record) {})
+		claimCrowd(s, "a", crowd, time.Second)
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", Pause: true, Operator: "ann"})
+		recordWanted(s, func(*occurrence.Record) {})
+		claimCrowd(s, "b", 1, time.Minute)
+		s.DB.Clock.Pass(2 * time.Minute)
 	}},
-	{"ended leases without another attempt", func(s *session) {
-		s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: "b", AttemptLimit: 1})
-		s.recordCrowd("b", func(*occurrence.Record) {})
-		s.claimCrowd("b", crowd, time.Second)
-		s.recordWanted(func(*occurrence.Record) {})
-		s.db.clock.pass(time.Minute)
+	{"ended leases without another attempt", func(s *session.Session) {
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "b", AttemptLimit: 1})
+		recordCrowd(s, "b", func(*occurrence.Record) {})
+		claimCrowd(s, "b", crowd, time.Second)
+		recordWanted(s, func(*occurrence.Record) {})
+		s.DB.Clock.Pass(time.Minute)
 	}},
 }
 
 // newObservedQueue returns a session whose triggers "a" and "b" have room for many leases.
-func newObservedQueue(t T, h Harness) *session {
-	s := newSession(t, h)
-	s.send(accepted, registerTriggers(anyPayload("a"), anyPayload("b")))
+func newObservedQueue(t suite.T, h suite.Harness) *session.Session {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("a"), sample.AnyPayload("b")))
 	for _, trigger := range []string{"a", "b"} {
-		s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: trigger, LiveLeases: 100})
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: trigger, LiveLeases: 100})
 	}
 	return s
 }
 
-func (s *session) recordCrowd(trigger string, edit func(*occurrence.Record)) {
+func recordCrowd(s *session.Session, trigger string, edit func(*occurrence.Record)) {
 	s.Helper()
-	jobs := workOf(work1, trigger)
+	jobs := sample.WorkOf(sample.Queue, trigger)
 	for i := range crowd {
-		jobs.Records = append(jobs.Records, workOf(work1, trigger, fmt.Sprint(i)).Records...)
+		jobs.Records = append(jobs.Records, sample.WorkOf(sample.Queue, trigger, fmt.Sprint(i)).Records...)
 		edit(&jobs.Records[i])
 	}
-	s.send(accepted, jobs)
+	s.Send(model.Accepted, jobs)
 }
 
-func (s *session) recordWanted(edit func(*occurrence.Record)) {
+func recordWanted(s *session.Session, edit func(*occurrence.Record)) {
 	s.Helper()
-	job := workOf(work1, "b", "wanted")
+	job := sample.WorkOf(sample.Queue, "b", "wanted")
 	edit(&job.Records[0])
-	s.send(accepted, job)
+	s.Send(model.Accepted, job)
 }
 
-func (s *session) claimCrowd(trigger string, jobs int, lease time.Duration) {
+func claimCrowd(s *session.Session, trigger string, jobs int, lease time.Duration) {
 	s.Helper()
 	for range jobs { // one at a time, because a claim can end early at a limit of bytes
-		s.send(accepted, occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Triggers: []string{trigger}, Max: 1, Lease: lease})
+		s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Triggers: []string{trigger}, Max: 1, Lease: lease})
 	}
 }
 
 // mustObserve fails unless the first snapshot is well formed, and has the jobs with these idempotency ids. It returns its length.
-func (s *session) mustObserve(limit int, behind string, want ...string) int {
+func mustObserve(s *session.Session, limit int, behind string, want ...string) int {
 	s.Helper()
-	for seen, err := range s.store.ObserveOccurrences(s.Context(), occurrence.ObserveOccurrences{Scope: work1, Limit: limit}) {
+	for seen, err := range s.Store.ObserveOccurrences(s.Context(), occurrence.ObserveOccurrences{Scope: sample.Queue, Limit: limit}) {
 		if err != nil {
 			s.Fatalf("observe: %v", err)
 		}
@@ -136,32 +140,32 @@ func (s *session) mustObserve(limit int, behind string, want ...string) int {
 }
 
 // observeClaimable hides the only job that can be claimed in each possible way.
-func observeClaimable(t T, h Harness) {
+func observeClaimable(t suite.T, h suite.Harness) {
 	for _, hidden := range hiddenJobs {
 		s := newObservedQueue(t, h)
 		hidden.fill(s)
 		for _, limit := range []int{1, 2, crowd - 1, crowd + 1} {
-			if shown := s.mustObserve(limit, hidden.behind, "wanted"); shown != limit {
+			if shown := mustObserve(s, limit, hidden.behind, "wanted"); shown != limit {
 				t.Fatalf("behind %s: a snapshot with the limit %d has %d of %d jobs", hidden.behind, limit, shown, crowd+1)
 			}
 		}
 	}
 
 	s := newObservedQueue(t, h)
-	s.recordCrowd("a", func(*occurrence.Record) {})
-	s.recordWanted(func(*occurrence.Record) {})
-	s.mustObserve(2, "the backlog of another worker's trigger", "0", "wanted")
+	recordCrowd(s, "a", func(*occurrence.Record) {})
+	recordWanted(s, func(*occurrence.Record) {})
+	mustObserve(s, 2, "the backlog of another worker's trigger", "0", "wanted")
 }
 
 // observeBehindLargeJobs hides it behind more bytes than a page has.
-func observeBehindLargeJobs(t T, h Harness) {
+func observeBehindLargeJobs(t suite.T, h suite.Harness) {
 	s := newObservedQueue(t, h)
-	s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", Pause: true, Operator: "ann"})
+	s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", Pause: true, Operator: "ann"})
 	for i := range occurrence.MaxPageBytes / occurrence.MaxPayloadBytes {
-		job := workOf(work1, "a", fmt.Sprint(i))
+		job := sample.WorkOf(sample.Queue, "a", fmt.Sprint(i))
 		job.Records[0].Payload = []byte(`"` + strings.Repeat("x", occurrence.MaxPayloadBytes-len(`""`)) + `"`)
-		s.send(accepted, job)
+		s.Send(model.Accepted, job)
 	}
-	s.recordWanted(func(*occurrence.Record) {})
-	s.mustObserve(occurrence.DefaultPageLimit, "large jobs", "wanted")
+	recordWanted(s, func(*occurrence.Record) {})
+	mustObserve(s, occurrence.DefaultPageLimit, "large jobs", "wanted")
 }

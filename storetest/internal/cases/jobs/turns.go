@@ -1,25 +1,29 @@
-package storetest
+package jobs
 
 import (
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // takeTurns claims one job at a time, each with a handle that knows nothing of the earlier claims.
-func takeTurns(t T, h Harness) {
+func takeTurns(t suite.T, h suite.Harness) {
 	const tenants = 3
-	s := newSession(t, h)
-	s.send(accepted, registerTriggers(anyPayload("a")))
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("a")))
 	for n := range tenants {
-		s.setUp(occurrence.ConfigureTrigger{Scope: tenantScope(n), Trigger: "a", LiveLeases: 10})
-		s.send(accepted, workOf(tenantScope(n), "a", "1", "2", "3"))
-		s.db.clock.pass(time.Second)
+		s.SetUp(occurrence.ConfigureTrigger{Scope: tenantScope(n), Trigger: "a", LiveLeases: 10})
+		s.Send(model.Accepted, sample.WorkOf(tenantScope(n), "a", "1", "2", "3"))
+		s.DB.Clock.Pass(time.Second)
 	}
 	claim := func() occurrence.Claimed {
 		t.Helper()
-		all, err := s.db.handle().ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: shop.EventStore}, Worker: "w"})
+		all, err := s.DB.Handle().ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: sample.Shop.EventStore}, Worker: "w"})
 		if err != nil || len(all) != 1 {
 			t.Fatalf("want one job, got %+v, %v", all, err)
 		}
@@ -35,9 +39,9 @@ func takeTurns(t T, h Harness) {
 			served[job.Scope] = true
 		}
 	}
-	urgent := workOf(tenantScope(tenants-1), "a", "urgent")
+	urgent := sample.WorkOf(tenantScope(tenants-1), "a", "urgent")
 	urgent.Records[0].Priority = 1
-	s.send(accepted, urgent)
+	s.Send(model.Accepted, urgent)
 	if job := claim(); job.IdempotencyID != "urgent" {
 		t.Fatalf("want the higher priority before the next turn, got job %s of %+v", job.IdempotencyID, job.Scope)
 	}

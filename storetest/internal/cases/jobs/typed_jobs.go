@@ -1,4 +1,4 @@
-package storetest
+package jobs
 
 import (
 	"context"
@@ -12,40 +12,45 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // typedJobCases are about what [occurrence.Job] needs of a store.
-var typedJobCases = []Case{
-	{Group: "queues", Name: "unique_key_holds_until_the_first_attempt", Needs: []Need{NeedJobs}, Run: holdUniqueKey},
-	{Group: "queues", Name: "debounced_job_replaces_the_waiting_one", Needs: []Need{NeedJobs}, Run: debounceJobs},
-	{Group: "queues", Name: "debounced_job_has_a_longest_wait", Needs: []Need{NeedJobs}, Run: limitDebouncing},
-	{Group: "queues", Name: "overdue_debounced_job_passes_a_backlog", Needs: []Need{NeedJobs}, Run: debounceBehindBacklog},
-	{Group: "queues", Name: "job_is_read_and_cancelled_by_its_own_id", Needs: []Need{NeedJobs, NeedTransactions}, Run: referToJobs},
-	{Group: "queues", Name: "zero_scope_is_the_default_queue", Needs: []Need{NeedJobs}, Run: leaveOutScopes},
-	{Group: "queues", Name: "racing_records_share_a_unique_key", Needs: []Need{NeedJobs}, Run: raceForUniqueKey},
-	{Group: "queues", Name: "duplicate_keeps_the_waiting_job_from_beginning", Needs: []Need{NeedJobs, NeedTransactions}, Run: holdJobOfUniqueKey},
-	{Group: "queues", Name: "rate_limit_holds_over_all_workers", Needs: []Need{NeedJobs}, Run: limitRate},
-	{Group: "queues", Name: "claims_store_what_a_definition_changes", Needs: []Need{NeedJobs}, Run: storeDefinitions},
-	{Group: "queues", Name: "quarantined_job_is_given_up_once", Needs: []Need{NeedJobs}, Run: giveUpJobs},
-	{Group: "queues", Name: "jobs_wait_as_long_as_asked", Needs: []Need{NeedJobs}, Run: delayJobs},
-	{Group: "queues", Name: "wide_integers_are_compared_exactly", Needs: []Need{NeedJobs}, Run: recordWideIntegers},
+var typedJobCases = []suite.Case{
+	{Group: "queues", Name: "unique_key_holds_until_the_first_attempt", Needs: []suite.Need{suite.NeedJobs}, Run: holdUniqueKey},
+	{Group: "queues", Name: "debounced_job_replaces_the_waiting_one", Needs: []suite.Need{suite.NeedJobs}, Run: debounceJobs},
+	{Group: "queues", Name: "debounced_job_has_a_longest_wait", Needs: []suite.Need{suite.NeedJobs}, Run: limitDebouncing},
+	{Group: "queues", Name: "overdue_debounced_job_passes_a_backlog", Needs: []suite.Need{suite.NeedJobs}, Run: debounceBehindBacklog},
+	{Group: "queues", Name: "job_is_read_and_cancelled_by_its_own_id", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions}, Run: referToJobs},
+	{Group: "queues", Name: "zero_scope_is_the_default_queue", Needs: []suite.Need{suite.NeedJobs}, Run: leaveOutScopes},
+	{Group: "queues", Name: "racing_records_share_a_unique_key", Needs: []suite.Need{suite.NeedJobs}, Run: raceForUniqueKey},
+	{Group: "queues", Name: "duplicate_keeps_the_waiting_job_from_beginning", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions}, Run: holdJobOfUniqueKey},
+	{Group: "queues", Name: "rate_limit_holds_over_all_workers", Needs: []suite.Need{suite.NeedJobs}, Run: limitRate},
+	{Group: "queues", Name: "claims_store_what_a_definition_changes", Needs: []suite.Need{suite.NeedJobs}, Run: storeDefinitions},
+	{Group: "queues", Name: "quarantined_job_is_given_up_once", Needs: []suite.Need{suite.NeedJobs}, Run: giveUpJobs},
+	{Group: "queues", Name: "jobs_wait_as_long_as_asked", Needs: []suite.Need{suite.NeedJobs}, Run: delayJobs},
+	{Group: "queues", Name: "wide_integers_are_compared_exactly", Needs: []suite.Need{suite.NeedJobs}, Run: recordWideIntegers},
 }
 
 var numberJob = occurrence.Define[int64]("a", occurrence.JobOptions{})
 
-func (s *session) recordJob(payload int64, o occurrence.RecordOptions) occurrence.Recorded {
+// RecordJob records a typed job in [sample.Queue].
+func RecordJob(s *session.Session, payload int64, o occurrence.RecordOptions) occurrence.Recorded {
 	s.Helper()
-	o.Scope = work1
-	recorded, err := numberJob.Record(s.Context(), s.store, payload, &o)
+	o.Scope = sample.Queue
+	recorded, err := numberJob.Record(s.Context(), s.Store, payload, &o)
 	if err != nil {
 		s.Fatalf("record %d with %+v: %v", payload, o, err)
 	}
 	return recorded
 }
 
-func (s *session) readJob(id string) occurrence.Occurrence {
+func readJob(s *session.Session, id string) occurrence.Occurrence {
 	s.Helper()
-	job, err := s.store.ReadOccurrence(s.Context(), occurrence.ReadOccurrence{Scope: work1, ID: id})
+	job, err := s.Store.ReadOccurrence(s.Context(), occurrence.ReadOccurrence{Scope: sample.Queue, ID: id})
 	if err != nil {
 		s.Fatalf("read job %s: %v", id, err)
 	}
@@ -53,103 +58,103 @@ func (s *session) readJob(id string) occurrence.Occurrence {
 }
 
 // claimDefined claims all jobs of trigger "a" that a worker with this definition can get, and wants so many.
-func (s *session) claimDefined(d occurrence.Definition, want int, when string) []occurrence.Claimed {
+func claimDefined(s *session.Session, d occurrence.Definition, want int, when string) []occurrence.Claimed {
 	s.Helper()
-	req := occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Max: 100, Triggers: []string{"a"}, Definitions: map[string]occurrence.Definition{"a": d}}
-	claimed, err := s.store.ClaimOccurrences(s.Context(), req)
+	req := occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Max: 100, Triggers: []string{"a"}, Definitions: map[string]occurrence.Definition{"a": d}}
+	claimed, err := s.Store.ClaimOccurrences(s.Context(), req)
 	if err != nil || len(claimed) != want {
 		s.Fatalf("%s: want %d jobs, got %d, %v", when, want, len(claimed), err)
 	}
 	return claimed
 }
 
-func (s *session) failJob(req occurrence.FailOccurrence) {
+func failJob(s *session.Session, req occurrence.FailOccurrence) {
 	s.Helper()
-	req.Scope = work1
-	if _, err := s.store.FailOccurrence(s.Context(), req); err != nil {
+	req.Scope = sample.Queue
+	if _, err := s.Store.FailOccurrence(s.Context(), req); err != nil {
 		s.Fatalf("fail a job: %v", err)
 	}
 }
 
-func holdUniqueKey(t T, h Harness) {
-	s := newSession(t, h)
+func holdUniqueKey(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	keyed := occurrence.RecordOptions{UniqueKey: "user-7"}
-	first := s.recordJob(1, occurrence.RecordOptions{UniqueKey: keyed.UniqueKey, ID: "first"}) // so pruning keeps its row
-	second := s.recordJob(2, keyed)
+	first := RecordJob(s, 1, occurrence.RecordOptions{UniqueKey: keyed.UniqueKey, ID: "first"}) // so pruning keeps its row
+	second := RecordJob(s, 2, keyed)
 	if first.AlreadyRecorded || !second.AlreadyRecorded || second.ID != first.ID {
 		t.Fatalf("want a new job and its duplicate, got %+v and %+v", first, second)
 	}
-	if other := s.recordJob(3, occurrence.RecordOptions{UniqueKey: "user-8", Delay: time.Hour}); other.AlreadyRecorded {
+	if other := RecordJob(s, 3, occurrence.RecordOptions{UniqueKey: "user-8", Delay: time.Hour}); other.AlreadyRecorded {
 		t.Errorf("a job with another key is a duplicate")
 	}
-	running := s.claimDefined(occurrence.Definition{}, 1, "of two records with one key")[0]
+	running := claimDefined(s, occurrence.Definition{}, 1, "of two records with one key")[0]
 	if string(running.Payload) != "1" {
 		t.Errorf("want the first payload, got %s", running.Payload)
 	}
-	s.failJob(occurrence.FailOccurrence{Lease: running.Lease})
-	third := s.recordJob(4, keyed)
+	failJob(s, occurrence.FailOccurrence{Lease: running.Lease})
+	third := RecordJob(s, 4, keyed)
 	if third.AlreadyRecorded {
 		t.Fatalf("a job that has had an attempt still holds its key")
 	}
 
-	if !s.canTest(needQueueOperations) {
+	if !s.CanTest(suite.NeedQueueOperations) {
 		return
 	}
 	// Pruning the first job must leave the key to the third.
-	if _, err := s.store.CancelOccurrence(t.Context(), occurrence.CancelOccurrence{Scope: work1, ID: first.ID, Operator: "ann"}); err != nil {
+	if _, err := s.Store.CancelOccurrence(t.Context(), occurrence.CancelOccurrence{Scope: sample.Queue, ID: first.ID, Operator: "ann"}); err != nil {
 		t.Fatalf("cancel: %v", err)
 	}
-	if _, err := s.store.PruneOccurrences(t.Context(), occurrence.PruneOccurrences{Scope: work1, State: occurrence.Cancelled}); err != nil {
+	if _, err := s.Store.PruneOccurrences(t.Context(), occurrence.PruneOccurrences{Scope: sample.Queue, State: occurrence.Cancelled}); err != nil {
 		t.Fatalf("prune: %v", err)
 	}
-	if key := s.readJob(first.ID).UniqueKey; key != "" {
+	if key := readJob(s, first.ID).UniqueKey; key != "" {
 		t.Errorf("a pruned job still has the key %q", key)
 	}
-	if again := s.recordJob(5, keyed); again.ID != third.ID {
+	if again := RecordJob(s, 5, keyed); again.ID != third.ID {
 		t.Errorf("want a duplicate of %s, got %+v", third.ID, again)
 	}
 }
 
-func debounceJobs(t T, h Harness) {
-	s := newSession(t, h)
+func debounceJobs(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	debounced := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, OrderKey: "user-7"}
-	first := s.recordJob(1, debounced)
-	s.db.clock.pass(50 * time.Second)
+	first := RecordJob(s, 1, debounced)
+	s.DB.Clock.Pass(50 * time.Second)
 	record := func(id, payload string) occurrence.Record {
 		return occurrence.Record{Trigger: "a", IdempotencyID: id, Payload: []byte(payload), UniqueKey: "user-7", Replace: true, Delay: time.Minute, OrderKey: "user-7"}
 	}
-	batch := occurrence.RecordOccurrences{Scope: work1, Records: []occurrence.Record{record("2", "2"), record("3", "3"), record("broken", "{")}}
+	batch := occurrence.RecordOccurrences{Scope: sample.Queue, Records: []occurrence.Record{record("2", "2"), record("3", "3"), record("broken", "{")}}
 	for range 2 { // as after a lost reply
-		all, err := s.store.RecordOccurrences(t.Context(), batch)
+		all, err := s.Store.RecordOccurrences(t.Context(), batch)
 		if err != nil || all[0].Err != nil || all[1].Err != nil || all[2].Err == nil {
 			t.Fatalf("record a batch: %+v, %v", all, err)
 		}
 	}
-	if replaced := s.readJob(first.ID); replaced.State != occurrence.Cancelled || string(replaced.Payload) != "1" {
+	if replaced := readJob(s, first.ID); replaced.State != occurrence.Cancelled || string(replaced.Payload) != "1" {
 		t.Errorf("want the first job cancelled, with its payload: %+v", replaced)
 	}
-	s.db.clock.pass(50 * time.Second)
-	s.claimDefined(occurrence.Definition{}, 0, "before the last job's time")
-	s.db.clock.pass(11 * time.Second)
-	running := s.claimDefined(occurrence.Definition{}, 1, "after the last job's time")[0]
+	s.DB.Clock.Pass(50 * time.Second)
+	claimDefined(s, occurrence.Definition{}, 0, "before the last job's time")
+	s.DB.Clock.Pass(11 * time.Second)
+	running := claimDefined(s, occurrence.Definition{}, 1, "after the last job's time")[0]
 	if running.IdempotencyID != "3" {
 		t.Errorf("want the last valid job, got %q", running.IdempotencyID)
 	}
-	s.recordJob(4, debounced)
-	if state := s.readJob(running.ID).State; state != occurrence.InProgress {
+	RecordJob(s, 4, debounced)
+	if state := readJob(s, running.ID).State; state != occurrence.InProgress {
 		t.Errorf("a running job was replaced: it is %s", state)
 	}
 }
 
-func limitDebouncing(t T, h Harness) {
-	s := newSession(t, h)
+func limitDebouncing(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	limited := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, MaxDelay: 150 * time.Second}
-	first := s.readJob(s.recordJob(0, occurrence.RecordOptions{UniqueKey: "user-7", Delay: time.Minute}).ID)
+	first := readJob(s, RecordJob(s, 0, occurrence.RecordOptions{UniqueKey: "user-7", Delay: time.Minute}).ID)
 	deadline := first.RecordedAt.Add(limited.MaxDelay)
 	for n := range int64(3) {
-		s.db.clock.pass(40 * time.Second)
-		s.claimDefined(occurrence.Definition{}, 0, "while records keep coming")
-		job := s.readJob(s.recordJob(n+1, limited).ID)
+		s.DB.Clock.Pass(40 * time.Second)
+		claimDefined(s, occurrence.Definition{}, 0, "while records keep coming")
+		job := readJob(s, RecordJob(s, n+1, limited).ID)
 		want := job.RecordedAt.Add(limited.Delay)
 		if n == 2 {
 			want = deadline
@@ -158,43 +163,43 @@ func limitDebouncing(t T, h Harness) {
 			t.Fatalf("replacement %d: want it due at %v, with its own priority: %+v", n+1, want, job)
 		}
 	}
-	s.db.clock.pass(31 * time.Second)
-	if running := s.claimDefined(occurrence.Definition{}, 1, "after the longest wait")[0]; string(running.Payload) != "3" {
+	s.DB.Clock.Pass(31 * time.Second)
+	if running := claimDefined(s, occurrence.Definition{}, 1, "after the longest wait")[0]; string(running.Payload) != "3" {
 		t.Errorf("want the last payload, got %s", running.Payload)
 	}
-	if next := s.readJob(s.recordJob(4, limited).ID); next.DueAt.Sub(next.RecordedAt) != limited.Delay {
+	if next := readJob(s, RecordJob(s, 4, limited).ID); next.DueAt.Sub(next.RecordedAt) != limited.Delay {
 		t.Errorf("want a new wait after the job has begun: %+v", next)
 	}
 	limited.UniqueKey = "user-8"
 	limited.Delay = time.Hour
-	if long := s.readJob(s.recordJob(5, limited).ID); long.DueAt.Sub(long.RecordedAt) != limited.MaxDelay {
+	if long := readJob(s, RecordJob(s, 5, limited).ID); long.DueAt.Sub(long.RecordedAt) != limited.MaxDelay {
 		t.Errorf("want the limit to hold for the first record too: %+v", long)
 	}
 }
 
 // debounceBehindBacklog replaces a job faster than a worker gets through the jobs before it.
-func debounceBehindBacklog(t T, h Harness) {
-	s := newSession(t, h)
+func debounceBehindBacklog(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	limited := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, MaxDelay: 2 * time.Minute}
-	s.recordJob(1, limited)
-	s.db.clock.pass(3 * time.Minute)
-	s.recordJob(0, occurrence.RecordOptions{})
-	s.recordJob(2, limited)
-	last := s.recordJob(3, limited)
-	claimed, err := s.store.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w"})
+	RecordJob(s, 1, limited)
+	s.DB.Clock.Pass(3 * time.Minute)
+	RecordJob(s, 0, occurrence.RecordOptions{})
+	RecordJob(s, 2, limited)
+	last := RecordJob(s, 3, limited)
+	claimed, err := s.Store.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w"})
 	if err != nil || len(claimed) != 1 || claimed[0].ID != last.ID {
 		t.Fatalf("want the overdue job first, got %+v, %v", claimed, err)
 	}
-	if priority := s.readJob(last.ID).Priority; priority != 1 {
+	if priority := readJob(s, last.ID).Priority; priority != 1 {
 		t.Errorf("want the priority raised once, got %d", priority)
 	}
 }
 
-func referToJobs(t T, h Harness) {
-	s := newSession(t, h)
+func referToJobs(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	ctx := t.Context()
-	s.recordJob(7, occurrence.RecordOptions{ID: "mine"})
-	ref := numberJob.Ref("mine").In(work1)
+	RecordJob(s, 7, occurrence.RecordOptions{ID: "mine"})
+	ref := numberJob.Ref("mine").In(sample.Queue)
 	expect := func(db occurrence.Queue, want occurrence.State, when string) {
 		t.Helper()
 		if job, err := ref.Read(ctx, db); err != nil || job.State != want || job.Payload != 7 {
@@ -203,8 +208,8 @@ func referToJobs(t T, h Harness) {
 	}
 	errRollBack := errors.New("roll back")
 	cancelInTx := func(end error) error {
-		return s.store.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-			if err := numberJob.Ref("other").In(work1).Cancel(ctx, tx, ""); !is[*occurrence.UnknownOccurrenceError](err) {
+		return s.Store.Backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+			if err := numberJob.Ref("other").In(sample.Queue).Cancel(ctx, tx, ""); !model.Is[*occurrence.UnknownOccurrenceError](err) {
 				return fmt.Errorf("cancel an unknown job: %w", err)
 			}
 			for range 2 {
@@ -221,27 +226,27 @@ func referToJobs(t T, h Harness) {
 	if err := cancelInTx(errRollBack); !errors.Is(err, errRollBack) {
 		t.Fatalf("cancel and roll back: %v", err)
 	}
-	expect(s.store, occurrence.Waiting, "after a rollback")
+	expect(s.Store, occurrence.Waiting, "after a rollback")
 	if err := cancelInTx(nil); err != nil {
 		t.Fatalf("cancel and commit: %v", err)
 	}
-	expect(s.store, occurrence.Cancelled, "after the commit")
-	if !s.canTest(needQueueOperations) {
+	expect(s.Store, occurrence.Cancelled, "after the commit")
+	if !s.CanTest(suite.NeedQueueOperations) {
 		return
 	}
-	if _, err := s.store.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: work1, State: occurrence.Cancelled}); err != nil {
+	if _, err := s.Store.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: sample.Queue, State: occurrence.Cancelled}); err != nil {
 		t.Fatalf("prune: %v", err)
 	}
-	if job, err := ref.Read(ctx, s.store); err != nil || job.HasPayload || job.CancelledBy.Reason != "paid" {
+	if job, err := ref.Read(ctx, s.Store); err != nil || job.HasPayload || job.CancelledBy.Reason != "paid" {
 		t.Errorf("want a pruned job with its reason and without its payload, got %+v, %v", job, err)
 	}
 }
 
 // recordInTx records a job in a transaction, and calls beforeCommit. It goes on while the store is busy.
-func recordInTx(ctx context.Context, hd *handle, o occurrence.RecordOptions, beforeCommit func()) (recorded occurrence.Recorded, err error) {
-	o.Scope = work1
+func recordInTx(ctx context.Context, hd *session.Handle, o occurrence.RecordOptions, beforeCommit func()) (recorded occurrence.Recorded, err error) {
+	o.Scope = sample.Queue
 	for {
-		err = hd.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) (err error) {
+		err = hd.Backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) (err error) {
 			recorded, err = numberJob.Record(ctx, tx, 0, &o)
 			if err == nil {
 				beforeCommit()
@@ -254,21 +259,21 @@ func recordInTx(ctx context.Context, hd *handle, o occurrence.RecordOptions, bef
 	}
 }
 
-func raceForUniqueKey(t T, h Harness) {
-	s := newSession(t, h)
-	s.recordJob(0, occurrence.RecordOptions{Delay: time.Hour})
-	handles := []*handle{s.store, s.db.handle()}
+func raceForUniqueKey(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	RecordJob(s, 0, occurrence.RecordOptions{Delay: time.Hour})
+	handles := []*session.Handle{s.Store, s.DB.Handle()}
 	var racers sync.WaitGroup
 	for n := range 8 {
 		racers.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			o := occurrence.RecordOptions{UniqueKey: fmt.Sprint("key ", n/4), Replace: n/4 == 1}
 			var err error
-			if hd := handles[n%2]; s.has.Transactions {
+			if hd := handles[n%2]; s.Has.Transactions {
 				_, err = recordInTx(t.Context(), hd, o, func() {})
 			} else {
-				o.Scope = work1
-				_, err = retryUntilDone(t.Context(), func() (occurrence.Recorded, error) { return numberJob.Record(t.Context(), hd, 0, &o) })
+				o.Scope = sample.Queue
+				_, err = session.RetryUntilDone(t.Context(), func() (occurrence.Recorded, error) { return numberJob.Record(t.Context(), hd, 0, &o) })
 			}
 			if err != nil {
 				t.Errorf("record with %+v: %v", o, err)
@@ -276,21 +281,21 @@ func raceForUniqueKey(t T, h Harness) {
 		})
 	}
 	racers.Wait()
-	s.claimDefined(occurrence.Definition{}, 2, "after four records with each of two keys")
+	claimDefined(s, occurrence.Definition{}, 2, "after four records with each of two keys")
 }
 
 // holdJobOfUniqueKey claims while the transaction of a duplicate is open. The job must not begin before the commit, or its handler
 // would miss that transaction's rows for good.
-func holdJobOfUniqueKey(t T, h Harness) {
-	s := newSession(t, h)
+func holdJobOfUniqueKey(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	keyed := occurrence.RecordOptions{UniqueKey: "user-7"}
-	s.recordJob(1, keyed)
-	worker := s.db.handle()
+	RecordJob(s, 1, keyed)
+	worker := s.DB.Handle()
 	var early []occurrence.Claimed
-	recorded, err := recordInTx(t.Context(), s.store, keyed, func() {
+	recorded, err := recordInTx(t.Context(), s.Store, keyed, func() {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond) // some stores wait for the transaction
 		defer cancel()
-		claimed, _ := worker.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: work1, Worker: "w"})
+		claimed, _ := worker.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w"})
 		early = append(early, claimed...)
 	})
 	if err != nil {
@@ -304,28 +309,28 @@ func holdJobOfUniqueKey(t T, h Harness) {
 	}
 }
 
-func limitRate(t T, h Harness) {
-	s := newSession(t, h)
+func limitRate(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for n := range int64(16) {
-		s.recordJob(n, occurrence.RecordOptions{})
+		RecordJob(s, n, occurrence.RecordOptions{})
 	}
-	limit := occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", LiveLeases: 100, RateLimit: occurrence.RateLimit{Count: 6, Period: time.Minute, Burst: 3}}
+	limit := occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: 100, RateLimit: occurrence.RateLimit{Count: 6, Period: time.Minute, Burst: 3}}
 	configure := func(req occurrence.ConfigureTrigger) {
 		t.Helper()
-		if !s.met.offers(req) {
-			s.db.limits.set(req)
+		if !model.Offers(s.Met, req) {
+			s.DB.Limits.Set(req)
 			return
 		}
-		if settings, err := s.store.ConfigureTrigger(t.Context(), req); err != nil || settings.RateLimit != req.RateLimit {
+		if settings, err := s.Store.ConfigureTrigger(t.Context(), req); err != nil || settings.RateLimit != req.RateLimit {
 			t.Fatalf("configure %+v: %+v, %v", req, settings, err)
 		}
 	}
-	workers := []*handle{s.store, s.db.handle()}
+	workers := []*session.Handle{s.Store, s.DB.Handle()}
 	expect := func(want int, when string) {
 		t.Helper()
 		got := 0
 		for n := range want + 2 {
-			claimed, err := workers[n%2].ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Max: 2, Lease: occurrence.MaxLease})
+			claimed, err := workers[n%2].ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Max: 2, Lease: occurrence.MaxLease})
 			if err != nil {
 				t.Fatalf("%s: %v", when, err)
 			}
@@ -339,76 +344,76 @@ func limitRate(t T, h Harness) {
 	expect(3, "at first")
 	configure(limit)
 	expect(0, "after the same limit was set again")
-	s.db.clock.pass(11 * time.Second)
+	s.DB.Clock.Pass(11 * time.Second)
 	expect(1, "after a sixth of the period")
-	s.db.clock.pass(5 * time.Minute)
+	s.DB.Clock.Pass(5 * time.Minute)
 	expect(3, "after a long pause")
-	configure(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", RateLimit: occurrence.RateLimit{Count: 1, Period: 5 * time.Second}})
-	if !s.met[needQueueOperations] {
+	configure(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", RateLimit: occurrence.RateLimit{Count: 1, Period: 5 * time.Second}})
+	if !s.Met[suite.NeedQueueOperations] {
 		expect(0, "in the claim that brings the new rate")
 	}
-	s.db.clock.pass(6 * time.Second)
+	s.DB.Clock.Pass(6 * time.Second)
 	expect(1, "after the rate was raised")
-	configure(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", NoRateLimit: true})
+	configure(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", NoRateLimit: true})
 	expect(8, "without the limit")
 }
 
-func storeDefinitions(t T, h Harness) {
-	s := newSession(t, h)
+func storeDefinitions(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for n := range int64(12) {
-		s.recordJob(n, occurrence.RecordOptions{})
+		RecordJob(s, n, occurrence.RecordOptions{})
 	}
 	expect := func(want occurrence.Settings, when string) {
 		t.Helper()
-		triggers, err := s.store.ReadQueue(t.Context(), work1)
+		triggers, err := s.Store.ReadQueue(t.Context(), sample.Queue)
 		if err != nil || len(triggers) != 1 || triggers[0].Settings != want {
 			t.Fatalf("%s: want the settings %+v, got %+v, %v", when, want, triggers, err)
 		}
 	}
 	defined := occurrence.Definition{LiveLeases: 2, AttemptLimit: 3}
-	s.claimDefined(defined, 2, "with the first definition")
-	if !s.canTest(needQueueOperations) {
-		s.claimDefined(occurrence.Definition{LiveLeases: 5}, 3, "after a change in the code, on a full trigger")
-		s.claimDefined(occurrence.Definition{}, 7, "without options")
+	claimDefined(s, defined, 2, "with the first definition")
+	if !s.CanTest(suite.NeedQueueOperations) {
+		claimDefined(s, occurrence.Definition{LiveLeases: 5}, 3, "after a change in the code, on a full trigger")
+		claimDefined(s, occurrence.Definition{}, 7, "without options")
 		return
 	}
 	expect(occurrence.Settings{LiveLeases: 2, AttemptLimit: 3}, "after the first claim")
-	if _, err := s.store.ConfigureTrigger(t.Context(), occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", LiveLeases: 3, AttemptLimit: 7}); err != nil {
+	if _, err := s.Store.ConfigureTrigger(t.Context(), occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: 3, AttemptLimit: 7}); err != nil {
 		t.Fatalf("configure: %v", err)
 	}
-	s.claimDefined(defined, 1, "after an operator's change")
+	claimDefined(s, defined, 1, "after an operator's change")
 	defined.LiveLeases = 5
-	s.claimDefined(defined, 2, "after a change in the code, on a full trigger")
+	claimDefined(s, defined, 2, "after a change in the code, on a full trigger")
 	expect(occurrence.Settings{LiveLeases: 5, AttemptLimit: 7}, "after a change in the code")
-	s.claimDefined(occurrence.Definition{}, 7, "without options")
+	claimDefined(s, occurrence.Definition{}, 7, "without options")
 	expect(occurrence.Settings{LiveLeases: occurrence.DefaultConcurrency, AttemptLimit: occurrence.DefaultAttemptLimit}, "without options")
 }
 
-func giveUpJobs(t T, h Harness) {
-	s := newSession(t, h)
+func giveUpJobs(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	ctx := t.Context()
-	s.recordJob(0, occurrence.RecordOptions{ID: "before"})
-	before := s.claimDefined(occurrence.Definition{}, 1, "without giving up")[0]
-	s.failJob(occurrence.FailOccurrence{Lease: before.Lease, Never: true})
+	RecordJob(s, 0, occurrence.RecordOptions{ID: "before"})
+	before := claimDefined(s, occurrence.Definition{}, 1, "without giving up")[0]
+	failJob(s, occurrence.FailOccurrence{Lease: before.Lease, Never: true})
 	for _, id := range []string{"fails", "crashes", "completes"} {
-		s.recordJob(0, occurrence.RecordOptions{ID: id})
+		RecordJob(s, 0, occurrence.RecordOptions{ID: id})
 	}
 	defined := occurrence.Definition{AttemptLimit: 1, GivesUp: true}
-	running := s.claimDefined(defined, 3, "with giving up")
+	running := claimDefined(s, defined, 3, "with giving up")
 	for range 2 {
-		s.failJob(occurrence.FailOccurrence{Lease: running[0].Lease})
+		failJob(s, occurrence.FailOccurrence{Lease: running[0].Lease})
 	}
-	if s.readJob(running[0].ID).GivenUpAt.IsZero() {
+	if readJob(s, running[0].ID).GivenUpAt.IsZero() {
 		t.Errorf("a job was quarantined, and not given up in the same transaction")
 	}
-	if err := running[2].Complete(ctx, s.store.OccurrenceQueue); err != nil {
+	if err := running[2].Complete(ctx, s.Store.OccurrenceQueue); err != nil {
 		t.Fatalf("complete: %v", err)
 	}
-	s.db.clock.pass(2 * time.Minute)
-	s.claimDefined(defined, 0, "after the last lease has ended")
+	s.DB.Clock.Pass(2 * time.Minute)
+	claimDefined(s, defined, 0, "after the last lease has ended")
 
 	name := occurrence.GiveUpTrigger("a")
-	compensating, err := s.store.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: work1, Worker: "w", Max: 10, Definitions: map[string]occurrence.Definition{name: {}}})
+	compensating, err := s.Store.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Max: 10, Definitions: map[string]occurrence.Definition{name: {}}})
 	var ids []string
 	for _, job := range compensating {
 		ids = append(ids, job.Trigger+" "+job.IdempotencyID)
@@ -417,46 +422,46 @@ func giveUpJobs(t T, h Harness) {
 	if want := []string{name + " before", name + " crashes", name + " fails"}; err != nil || !slices.Equal(ids, want) {
 		t.Fatalf("want the jobs %q, got %q, %v", want, ids, err)
 	}
-	if !s.canTest(needQueueOperations) {
+	if !s.CanTest(suite.NeedQueueOperations) {
 		return
 	}
 	for _, job := range compensating {
-		id := occurrence.ID(work1, "a", job.IdempotencyID)
-		cancel := occurrence.CancelOccurrence{Scope: work1, ID: id, Operator: "ann"}
-		if _, err := s.store.CancelOccurrence(ctx, cancel); !is[*occurrence.GivenUpError](err) {
+		id := occurrence.ID(sample.Queue, "a", job.IdempotencyID)
+		cancel := occurrence.CancelOccurrence{Scope: sample.Queue, ID: id, Operator: "ann"}
+		if _, err := s.Store.CancelOccurrence(ctx, cancel); !model.Is[*occurrence.GivenUpError](err) {
 			t.Errorf("cancel %q while it is compensated for: %v", job.IdempotencyID, err)
 		}
-		if err := job.Complete(ctx, s.store.OccurrenceQueue); err != nil {
+		if err := job.Complete(ctx, s.Store.OccurrenceQueue); err != nil {
 			t.Fatalf("complete: %v", err)
 		}
-		if _, err := s.store.RetryQuarantined(ctx, occurrence.RetryQuarantined(cancel)); !is[*occurrence.GivenUpError](err) {
+		if _, err := s.Store.RetryQuarantined(ctx, occurrence.RetryQuarantined(cancel)); !model.Is[*occurrence.GivenUpError](err) {
 			t.Errorf("retry %q after it was compensated for: %v", job.IdempotencyID, err)
 		}
-		if _, err := s.store.CancelOccurrence(ctx, cancel); err != nil {
+		if _, err := s.Store.CancelOccurrence(ctx, cancel); err != nil {
 			t.Errorf("cancel %q after it was compensated for: %v", job.IdempotencyID, err)
 		}
 	}
 }
 
-func delayJobs(t T, h Harness) {
-	s := newSession(t, h)
-	id := s.recordJob(0, occurrence.RecordOptions{Delay: time.Hour}).ID
-	if job := s.readJob(id); job.DueAt.Sub(job.RecordedAt) != time.Hour {
+func delayJobs(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	id := RecordJob(s, 0, occurrence.RecordOptions{Delay: time.Hour}).ID
+	if job := readJob(s, id); job.DueAt.Sub(job.RecordedAt) != time.Hour {
 		t.Fatalf("want a delay of an hour by the store's clock: %+v", job)
 	}
 	expectAfter := func(wait time.Duration, what string) occurrence.Claimed {
 		t.Helper()
-		s.db.clock.pass(wait - time.Minute)
-		s.claimDefined(occurrence.Definition{}, 0, "before the end of "+what)
-		s.db.clock.pass(2 * time.Minute)
-		return s.claimDefined(occurrence.Definition{}, 1, "after "+what)[0]
+		s.DB.Clock.Pass(wait - time.Minute)
+		claimDefined(s, occurrence.Definition{}, 0, "before the end of "+what)
+		s.DB.Clock.Pass(2 * time.Minute)
+		return claimDefined(s, occurrence.Definition{}, 1, "after "+what)[0]
 	}
 	job := expectAfter(time.Hour, "the record's delay")
-	s.failJob(occurrence.FailOccurrence{Lease: job.Lease, Delay: 3 * time.Hour})
+	failJob(s, occurrence.FailOccurrence{Lease: job.Lease, Delay: 3 * time.Hour})
 	job = expectAfter(3*time.Hour, "the failure's delay")
 	release := func(job occurrence.Claimed) {
 		t.Helper()
-		if _, err := s.store.ReleaseOccurrence(t.Context(), occurrence.ReleaseOccurrence{Scope: work1, Lease: job.Lease, Until: s.model.now().Add(24 * time.Hour)}); err != nil {
+		if _, err := s.Store.ReleaseOccurrence(t.Context(), occurrence.ReleaseOccurrence{Scope: sample.Queue, Lease: job.Lease, Until: s.Model.Now().Add(24 * time.Hour)}); err != nil {
 			t.Fatalf("release: %v", err)
 		}
 	}
@@ -465,33 +470,33 @@ func delayJobs(t T, h Harness) {
 	if job.Attempt != 2 {
 		t.Errorf("want attempt 2, got %d", job.Attempt)
 	}
-	if !s.canTest(needWaker) {
+	if !s.CanTest(suite.NeedWaker) {
 		return
 	}
-	waker := s.store.backend.(occurrence.Waker)
-	wake := occurrence.WakeOccurrence{Scope: work1, ID: id}
-	if _, err := waker.WakeOccurrence(t.Context(), wake); !is[*occurrence.NotWaitingError](err) {
+	waker := s.Store.Backend.(occurrence.Waker)
+	wake := occurrence.WakeOccurrence{Scope: sample.Queue, ID: id}
+	if _, err := waker.WakeOccurrence(t.Context(), wake); !model.Is[*occurrence.NotWaitingError](err) {
 		t.Errorf("wake a running job: %v", err)
 	}
 	release(job)
 	if _, err := waker.WakeOccurrence(t.Context(), wake); err != nil {
 		t.Fatalf("wake: %v", err)
 	}
-	s.claimDefined(occurrence.Definition{}, 1, "after waking")
+	claimDefined(s, occurrence.Definition{}, 1, "after waking")
 }
 
-func recordWideIntegers(t T, h Harness) {
-	s := newSession(t, h)
+func recordWideIntegers(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for n, payload := range []int64{math.MaxInt64, math.MinInt64 + 2, 1871234567890123777} {
-		o := occurrence.RecordOptions{ID: fmt.Sprint(n), Scope: work1}
-		if got := s.readJob(s.recordJob(payload, o).ID).Payload; string(got) != fmt.Sprint(payload) {
+		o := occurrence.RecordOptions{ID: fmt.Sprint(n), Scope: sample.Queue}
+		if got := readJob(s, RecordJob(s, payload, o).ID).Payload; string(got) != fmt.Sprint(payload) {
 			t.Errorf("want the payload %d, got %s", payload, got)
 		}
-		if _, err := numberJob.Record(t.Context(), s.store, payload-1, &o); !is[*occurrence.IDConflictError](err) {
+		if _, err := numberJob.Record(t.Context(), s.Store, payload-1, &o); !model.Is[*occurrence.IDConflictError](err) {
 			t.Errorf("record %d under the id of %d: %v", payload-1, payload, err)
 		}
 	}
-	if all, err := s.store.RecordOccurrences(t.Context(), occurrence.RecordOccurrences{Scope: work1}); err != nil || len(all) > 0 {
+	if all, err := s.Store.RecordOccurrences(t.Context(), occurrence.RecordOccurrences{Scope: sample.Queue}); err != nil || len(all) > 0 {
 		t.Errorf("an empty batch: %+v, %v", all, err)
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package ledger
 
 import (
 	"context"
@@ -15,44 +15,47 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 var (
-	gateNeeds = []Need{NeedLedger}
+	gateNeeds = []suite.Need{suite.NeedLedger}
 	// placingNeeds are those of a handler that commits an order together with its evidence.
-	placingNeeds = []Need{NeedLedger, NeedOwners, NeedTransactions}
+	placingNeeds = []suite.Need{suite.NeedLedger, suite.NeedOwners, suite.NeedTransactions}
 )
 
-// acknowledgmentCases test failures between the delivery of a message and its acknowledgment. The case simulates the broker, and a
+// AcknowledgmentCases test failures between the delivery of a message and its acknowledgment. The case simulates the broker, and a
 // gate handles its deliveries. Only dieAfterPublication tests a relay instead.
-var acknowledgmentCases = slices.Concat([]Case{
-	{"acknowledgment", "kill_the_worker_after_local_commit_but_before_acknowledgment", placingNeeds, dieBeforeAck},
-	{"acknowledgment", "kill_the_worker_after_durable_pending_intent_but_before_effect_attempt", placingNeeds, dieAfterIntent},
-	{"acknowledgment", "lose_the_provider_response_after_the_external_effect_commits", gateNeeds, loseResponse},
-	{"acknowledgment", "expire_the_lease_while_the_first_worker_is_still_running", placingNeeds, overtakeWorker},
-	{"acknowledgment", "deliver_the_same_key_with_a_changed_payload", gateNeeds, changePayload},
-	{"acknowledgment", "fail_the_broker_acknowledgment_after_effect_confirmation", gateNeeds, failAck},
-	{"acknowledgment", "publish_an_outbox_item_then_crash_before_marking_it_sent", []Need{NeedOwners, NeedOutbox}, dieAfterPublication},
-	{"acknowledgment", "let_the_deduplication_record_expire_before_a_delayed_redelivery", []Need{NeedEvidence}, expireEvidence},
-	{"acknowledgment", "exhaust_lease_extensions_during_a_slow_effect", gateNeeds, exhaustLease},
-	{"acknowledgment", "return_a_successful_handler_result_without_durable_evidence", gateNeeds, proveNothing},
-	{"acknowledgment", "make_the_evidence_store_unavailable_after_an_effect_attempt", gateNeeds, loseLedger},
-	{"acknowledgment", "send_malformed_or_unsupported_message_versions", gateNeeds, sendPoison},
-	{"acknowledgment", "replay_a_terminally_failed_item", gateNeeds, replayFailed},
-	{"acknowledgment", "redeliver_after_successful_acknowledgment_evidence", gateNeeds, deliverAgain},
+var AcknowledgmentCases = slices.Concat([]suite.Case{
+	{Group: "acknowledgment", Name: "kill_the_worker_after_local_commit_but_before_acknowledgment", Needs: placingNeeds, Run: dieBeforeAck},
+	{Group: "acknowledgment", Name: "kill_the_worker_after_durable_pending_intent_but_before_effect_attempt", Needs: placingNeeds, Run: dieAfterIntent},
+	{Group: "acknowledgment", Name: "lose_the_provider_response_after_the_external_effect_commits", Needs: gateNeeds, Run: loseResponse},
+	{Group: "acknowledgment", Name: "expire_the_lease_while_the_first_worker_is_still_running", Needs: placingNeeds, Run: overtakeWorker},
+	{Group: "acknowledgment", Name: "deliver_the_same_key_with_a_changed_payload", Needs: gateNeeds, Run: changePayload},
+	{Group: "acknowledgment", Name: "fail_the_broker_acknowledgment_after_effect_confirmation", Needs: gateNeeds, Run: failAck},
+	{Group: "acknowledgment", Name: "publish_an_outbox_item_then_crash_before_marking_it_sent", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: dieAfterPublication},
+	{Group: "acknowledgment", Name: "let_the_deduplication_record_expire_before_a_delayed_redelivery", Needs: []suite.Need{suite.NeedEvidence}, Run: expireEvidence},
+	{Group: "acknowledgment", Name: "exhaust_lease_extensions_during_a_slow_effect", Needs: gateNeeds, Run: exhaustLease},
+	{Group: "acknowledgment", Name: "return_a_successful_handler_result_without_durable_evidence", Needs: gateNeeds, Run: proveNothing},
+	{Group: "acknowledgment", Name: "make_the_evidence_store_unavailable_after_an_effect_attempt", Needs: gateNeeds, Run: loseLedger},
+	{Group: "acknowledgment", Name: "send_malformed_or_unsupported_message_versions", Needs: gateNeeds, Run: sendPoison},
+	{Group: "acknowledgment", Name: "replay_a_terminally_failed_item", Needs: gateNeeds, Run: replayFailed},
+	{Group: "acknowledgment", Name: "redeliver_after_successful_acknowledgment_evidence", Needs: gateNeeds, Run: deliverAgain},
 }, doubtCases, ledgerPruningCases)
 
 // A gateSession is a session with a simulated broker. It counts the effects of the broker's messages.
 type gateSession struct {
-	*session
+	*session.Session
 	contract ack.Contract
 	mu       sync.Mutex
 	effects  int
 	onAck    func() error // instead of an acknowledgment
 }
 
-func newGated(t T, h Harness, effect ack.EffectShape) *gateSession {
-	g := &gateSession{session: newSession(t, h), contract: ack.Contract{
+func newGated(t suite.T, h suite.Harness, effect ack.EffectShape) *gateSession {
+	g := &gateSession{Session: session.New(t, h), contract: ack.Contract{
 		Version: 1, OperationScope: "shop/orders", RequiredEffect: "the order is placed once", Effect: effect, EvidenceSource: "the test", Confirms: true,
 		Retry: ack.RetryPolicy{AttemptLimit: 5}, Retention: ack.Retention{Redelivery: 24 * time.Hour, Evidence: 24 * time.Hour},
 	}}
@@ -101,7 +104,7 @@ func (d *testDelivery) Reject(context.Context, string) error {
 }
 
 func (g *gateSession) message() ack.Message {
-	return ack.Message{ID: "delivery", Key: "order-1", Payload: []byte("a book"), ReceiveCount: 1, PublishedAt: g.db.clock.Now()}
+	return ack.Message{ID: "delivery", Key: "order-1", Payload: []byte("a book"), ReceiveCount: 1, PublishedAt: g.DB.Clock.Now()}
 }
 
 // deliver lets a gate handle a message, and compares what it tells the broker.
@@ -116,7 +119,7 @@ func (g *gateSession) deliver(m ack.Message, handle ack.Handler, want string) {
 // runGate lets a gate handle a message, and returns what it tells the broker.
 func (g *gateSession) runGate(m ack.Message, handle ack.Handler) (told string) {
 	g.Helper()
-	gate, err := ack.NewGate(guardLedger(g, g.store.EvidenceLedger), g.contract, ack.Options{})
+	gate, err := ack.NewGate(session.GuardLedger(g, g.Store.EvidenceLedger), g.contract, ack.Options{})
 	if err != nil {
 		g.Fatalf("new gate: %v", err)
 	}
@@ -138,7 +141,7 @@ func (g *gateSession) runGate(m ack.Message, handle ack.Handler) (told string) {
 // expect compares the number of effects and the state of the record.
 func (g *gateSession) expect(effects int, state ack.State) ack.Record {
 	g.Helper()
-	r, err := g.store.GetEvidence(g.Context(), "shop/orders:order-1")
+	r, err := g.Store.GetEvidence(g.Context(), "shop/orders:order-1")
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if err != nil || r.State != state || g.effects != effects {
@@ -149,10 +152,10 @@ func (g *gateSession) expect(effects int, state ack.State) ack.Record {
 
 // restartStore closes the store as the end of a process does, and opens it as another one.
 func (g *gateSession) restartStore() {
-	if err := g.db.close(); err != nil {
+	if err := g.DB.Close(); err != nil {
 		g.Errorf("close: %v", err)
 	}
-	g.store = g.db.handle()
+	g.Store = g.DB.Handle()
 }
 
 // transactor gives the transactions of any backend to [ack.Atomic].
@@ -164,9 +167,9 @@ func (t transactor) InTx(ctx context.Context, body func(ctx context.Context, tx 
 
 // place returns a handler that commits an order together with its evidence.
 func (g *gateSession) place(e ack.Evidence) ack.Handler {
-	hd := g.store
-	return ack.Atomic(transactor{hd.backend.(store.Transactor)}, func(ctx context.Context, tx store.Backend, a *ack.Attempt) (ack.Evidence, error) {
-		c := durable.Commit{Owner: a.Key, Create: true, Inbox: durable.Inbox{ID: fmt.Sprint(a.Number)}, State: durable.Append(payloadOf("placed")), Effects: []durable.Intent{{ID: "mail", Payload: payloadOf("mail")}}}
+	hd := g.Store
+	return ack.Atomic(transactor{hd.Backend.(store.Transactor)}, func(ctx context.Context, tx store.Backend, a *ack.Attempt) (ack.Evidence, error) {
+		c := durable.Commit{Owner: a.Key, Create: true, Inbox: durable.Inbox{ID: fmt.Sprint(a.Number)}, State: durable.Append(sample.PayloadOf("placed")), Effects: []durable.Intent{{ID: "mail", Payload: sample.PayloadOf("mail")}}}
 		_, err := tx.CommitOwner(ctx, c)
 		return e, err
 	})
@@ -175,7 +178,7 @@ func (g *gateSession) place(e ack.Evidence) ack.Handler {
 // countPlaced sets the number of effects to the number of orders that were placed.
 func (g *gateSession) countPlaced() {
 	g.Helper()
-	records, err := g.store.ReadHistory(g.Context(), durable.ReadHistory{Owner: "order-1"})
+	records, err := g.Store.ReadHistory(g.Context(), durable.ReadHistory{Owner: "order-1"})
 	if err != nil {
 		g.Errorf("read the history: %v", err)
 	}
@@ -192,7 +195,7 @@ func (g *gateSession) charge(context.Context, *ack.Attempt) (ack.Evidence, error
 	return ack.Evidence{ID: "charge-1"}, nil
 }
 
-func dieBeforeAck(t T, h Harness) {
+func dieBeforeAck(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.LocalAtomic)
 	g.onAck = func() error { g.restartStore(); return errors.New("the process is gone") }
 	g.deliver(g.message(), g.place(ack.Evidence{ID: "order-1@1"}), "")
@@ -200,7 +203,7 @@ func dieBeforeAck(t T, h Harness) {
 	g.deliver(g.message(), g.place(ack.Evidence{ID: "order-1@1"}), "acknowledged")
 	g.countPlaced()
 	g.expect(1, ack.AcknowledgmentPending)
-	g.db.clock.pass(time.Hour)
+	g.DB.Clock.Pass(time.Hour)
 	g.deliver(g.message(), g.place(ack.Evidence{ID: "order-1@1"}), "acknowledged")
 	g.expect(1, ack.Acknowledged)
 }
@@ -209,7 +212,7 @@ func dieBeforeAck(t T, h Harness) {
 // transaction has ended within the lease.
 func (g *gateSession) storeIntent(lease time.Duration) (isInTime bool) {
 	g.contract.Lookup = func(ctx context.Context, r ack.Record) (ack.Finding, error) {
-		return ack.LookUpEffect(g.store.Store)(ctx, r)
+		return ack.LookUpEffect(g.Store.Store)(ctx, r)
 	}
 	handoff := ack.Evidence{Handoff: ack.EffectID("order-1", "mail")}
 	placeOnClosed := g.place(handoff)
@@ -218,7 +221,7 @@ func (g *gateSession) storeIntent(lease time.Duration) (isInTime bool) {
 		return placeOnClosed(ctx, a)
 	}, "")
 	g.expect(0, ack.Reserved)
-	g.db.clock.pass(time.Hour)
+	g.DB.Clock.Pass(time.Hour)
 
 	usual := g.contract.Lease.Length
 	g.contract.Lease.Length = lease
@@ -235,7 +238,7 @@ func (g *gateSession) storeIntent(lease time.Duration) (isInTime bool) {
 	return inTime.Load()
 }
 
-func dieAfterIntent(t T, h Harness) {
+func dieAfterIntent(t suite.T, h suite.Harness) {
 	// The gate waits for the relay until the lease has ended, so take the shortest that is enough for this store.
 	var g *gateSession
 	for _, lease := range []time.Duration{time.Second, 8 * time.Second, time.Minute} {
@@ -248,7 +251,7 @@ func dieAfterIntent(t T, h Harness) {
 	g.countPlaced()
 	g.expect(1, ack.PendingEffect)
 	g.restartStore()
-	if _, err := g.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-1", Receipt: durable.TerminalReceipt{ID: "mail", EffectID: "mail", Outcome: durable.Applied, Payload: payloadOf("")}}); err != nil {
+	if _, err := g.Store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-1", Receipt: durable.TerminalReceipt{ID: "mail", EffectID: "mail", Outcome: durable.Applied, Payload: sample.PayloadOf("")}}); err != nil {
 		t.Fatalf("publish: %v", err)
 	}
 	g.deliver(g.message(), g.place(ack.Evidence{Handoff: "again"}), "acknowledged")
@@ -256,7 +259,7 @@ func dieAfterIntent(t T, h Harness) {
 	g.expect(1, ack.Acknowledged)
 }
 
-func loseResponse(t T, h Harness) {
+func loseResponse(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithKey)
 	known := false
 	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) {
@@ -278,14 +281,14 @@ func loseResponse(t T, h Harness) {
 	g.expect(1, ack.Acknowledged)
 }
 
-func overtakeWorker(t T, h Harness) {
+func overtakeWorker(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.LocalAtomic)
 	m := g.message()
 	m.ReceiveCount = 2 // else the effect commits together with its reservation
 	slow := g.place(ack.Evidence{ID: "slow"})
 	g.deliver(m, func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
 		g.deliver(m, slow, "given back") // somebody has it
-		g.db.clock.pass(time.Hour)
+		g.DB.Clock.Pass(time.Hour)
 		g.deliver(m, g.place(ack.Evidence{ID: "fast"}), "acknowledged")
 		return slow(ctx, a)
 	}, "")
@@ -295,7 +298,7 @@ func overtakeWorker(t T, h Harness) {
 	}
 }
 
-func changePayload(t T, h Harness) {
+func changePayload(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	g.deliver(g.message(), g.charge, "acknowledged")
@@ -310,16 +313,16 @@ func changePayload(t T, h Harness) {
 
 func (g *gateSession) expectRefused(delivery string, why ack.Refusal) {
 	g.Helper()
-	if !g.canTest(needLedgerOperations) {
+	if !g.CanTest(suite.NeedLedgerOperations) {
 		return
 	}
-	page, err := g.store.ListRefusedDeliveries(g.Context(), ack.ListRefusedDeliveries{})
+	page, err := g.Store.ListRefusedDeliveries(g.Context(), ack.ListRefusedDeliveries{})
 	if err != nil || len(page.Deliveries) != 1 || page.Deliveries[0].Delivery != delivery || page.Deliveries[0].Refusal != why || page.Deliveries[0].Count != 1 {
 		g.Errorf("refused are %+v, want %s because of %s; %v", page.Deliveries, delivery, why, err)
 	}
 }
 
-func failAck(t T, h Harness) {
+func failAck(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	g.onAck = func() error { return errors.New("the broker can't be reached") }
@@ -330,13 +333,13 @@ func failAck(t T, h Harness) {
 	g.expect(1, ack.Acknowledged)
 }
 
-func dieAfterPublication(t T, h Harness) {
-	s := newSession(t, h)
-	s.commitOf("order-1", "mail")
+func dieAfterPublication(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.CommitEffects("order-1", "mail")
 	published := map[string]int{}
 	publish := relay.PublisherFunc(func(_ context.Context, p relay.Publication) error {
 		published[p.ID]++
-		if err := s.db.close(); err != nil {
+		if err := s.DB.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
 		return nil
@@ -347,25 +350,25 @@ func dieAfterPublication(t T, h Harness) {
 		if published[p.ID] == 0 {
 			return "", nil
 		}
-		return durable.Applied, s.db.close() // or the relay would not end
+		return durable.Applied, s.DB.Close() // or the relay would not end
 	}}
-	if err := relay.New(guardOutbox(t, s.store.EffectStore), publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) {
+	if err := relay.New(session.GuardOutbox(t, s.Store.EffectStore), publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) {
 		t.Errorf("relay: %v", err)
 	}
-	s.db.clock.pass(time.Hour)
-	s.store = s.db.handle()
-	if err := relay.New(guardOutbox(t, s.store.EffectStore), publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) || len(published) != 1 || asked != 1 {
+	s.DB.Clock.Pass(time.Hour)
+	s.Store = s.DB.Handle()
+	if err := relay.New(session.GuardOutbox(t, s.Store.EffectStore), publish, o).Run(t.Context()); !errors.Is(err, countersign.ErrClosed) || len(published) != 1 || asked != 1 {
 		t.Errorf("after %d look-ups, published were %v; %v", asked, published, err)
 	}
 }
 
-func expireEvidence(t T, h Harness) {
+func expireEvidence(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	old := g.message()
 	g.deliver(old, g.charge, "acknowledged")
-	g.db.clock.pass(26 * time.Hour)
-	if n, err := g.store.PruneEvidence(t.Context(), 0); err != nil || n != 1 {
+	g.DB.Clock.Pass(26 * time.Hour)
+	if n, err := g.Store.PruneEvidence(t.Context(), 0); err != nil || n != 1 {
 		t.Errorf("%d records were deleted; %v", n, err)
 	}
 	g.deliver(old, g.charge, "rejected")
@@ -373,12 +376,12 @@ func expireEvidence(t T, h Harness) {
 	g.expectRefused("delivery", ack.RetentionGap)
 }
 
-func exhaustLease(t T, h Harness) {
+func exhaustLease(t suite.T, h suite.Harness) {
 	// A gate counts its lease on the real clock. If the machine pauses for longer than the lease, the
 	// attempt proves nothing. So only the failure with the longest lease counts.
 	for length := 300 * time.Millisecond; ; length *= 4 {
 		g := newGated(t, h, ack.ExternalWithoutLookup)
-		verdict := Case{Run: func(t T, _ Harness) {
+		verdict := suite.Case{Run: func(t suite.T, _ suite.Harness) {
 			g.T = t
 			if g.outlastLease(length).Renewals == 0 {
 				t.Errorf("the reservation was never extended")
@@ -387,7 +390,7 @@ func exhaustLease(t T, h Harness) {
 		if !verdict.Failed() {
 			return
 		}
-		if 4*length > patience(t) {
+		if 4*length > suite.Patience(t) {
 			t.Fatalf("with a lease of %v: %s", length, strings.Join(verdict.Failures, "\n"))
 		}
 	}
@@ -406,7 +409,7 @@ func (g *gateSession) outlastLease(length time.Duration) ack.Record {
 	return g.expect(1, ack.EffectIndeterminate)
 }
 
-func proveNothing(t T, h Harness) {
+func proveNothing(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	g.deliver(g.message(), func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
@@ -416,19 +419,19 @@ func proveNothing(t T, h Harness) {
 	g.expect(1, ack.EffectIndeterminate)
 }
 
-func loseLedger(t T, h Harness) {
+func loseLedger(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	g.deliver(g.message(), func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
 		g.restartStore()
 		return g.charge(ctx, a)
 	}, "")
-	g.db.clock.pass(time.Hour)
+	g.DB.Clock.Pass(time.Hour)
 	g.deliver(g.message(), g.charge, "given back")
 	g.expect(1, ack.EffectIndeterminate)
 }
 
-func sendPoison(t T, h Harness) {
+func sendPoison(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer, g.contract.SchemaVersions = "ann", []uint32{1, 2}
 	m := g.message()
@@ -438,7 +441,7 @@ func sendPoison(t T, h Harness) {
 	g.expectRefused("delivery", ack.Malformed)
 }
 
-func replayFailed(t T, h Harness) {
+func replayFailed(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	dead := 0
@@ -455,7 +458,7 @@ func replayFailed(t T, h Harness) {
 	}
 }
 
-func deliverAgain(t T, h Harness) {
+func deliverAgain(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	for range 3 {

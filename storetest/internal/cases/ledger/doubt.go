@@ -1,4 +1,4 @@
-package storetest
+package ledger
 
 import (
 	"context"
@@ -7,18 +7,21 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // doubtCases test that only evidence ends the doubt about an effect, and that no local transaction commits twice.
-var doubtCases = []Case{
-	{"acknowledgment", "a_refused_repetition_keeps_the_doubt_and_the_key", gateNeeds, refuseRepetition},
-	{"acknowledgment", "a_rejected_handoff_is_not_committed_again", []Need{NeedLedger, NeedOwners}, rejectHandoff},
-	{"acknowledgment", "the_reconciler_takes_the_calls_of_dead_workers", gateNeeds, reconcileDeadWorkers},
-	{"acknowledgment", "an_operator_grants_one_more_attempt", gateNeeds, grantOneAttempt},
+var doubtCases = []suite.Case{
+	{Group: "acknowledgment", Name: "a_refused_repetition_keeps_the_doubt_and_the_key", Needs: gateNeeds, Run: refuseRepetition},
+	{Group: "acknowledgment", Name: "a_rejected_handoff_is_not_committed_again", Needs: []suite.Need{suite.NeedLedger, suite.NeedOwners}, Run: rejectHandoff},
+	{Group: "acknowledgment", Name: "the_reconciler_takes_the_calls_of_dead_workers", Needs: gateNeeds, Run: reconcileDeadWorkers},
+	{Group: "acknowledgment", Name: "an_operator_grants_one_more_attempt", Needs: gateNeeds, Run: grantOneAttempt},
 }
 
 // newReviewed returns a session whose lost calls only a person can settle.
-func newReviewed(t T, h Harness) *gateSession {
+func newReviewed(t suite.T, h suite.Harness) *gateSession {
 	g := newGated(t, h, ack.ExternalWithoutLookup)
 	g.contract.Reviewer = "ann"
 	return g
@@ -31,14 +34,14 @@ func timeOut(context.Context, *ack.Attempt) (ack.Evidence, error) {
 func (g *gateSession) resolve(r ack.Resolution) {
 	g.Helper()
 	r.Operator = "ann"
-	if _, err := ack.Resolve(g.Context(), g.store, r); err != nil {
+	if _, err := ack.Resolve(g.Context(), g.Store, r); err != nil {
 		g.Fatalf("resolve: %v", err)
 	}
 }
 
 func (g *gateSession) reconcile(want ack.Reconciled) {
 	g.Helper()
-	gate, err := ack.NewGate(guardLedger(g, g.store.EvidenceLedger), g.contract, ack.Options{})
+	gate, err := ack.NewGate(session.GuardLedger(g, g.Store.EvidenceLedger), g.contract, ack.Options{})
 	if err != nil {
 		g.Fatalf("new gate: %v", err)
 	}
@@ -50,31 +53,31 @@ func (g *gateSession) reconcile(want ack.Reconciled) {
 // admitAndDie leaves the record of a worker that has begun an attempt, recorded some steps, and died.
 func (g *gateSession) admitAndDie(steps ...ack.Step) {
 	g.Helper()
-	req := admission("shop/orders:order-1", 1, string(g.message().Payload))
+	req := sample.Admission("shop/orders:order-1", 1, string(g.message().Payload))
 	req.Terms.Effect = g.contract.Effect
 	req.Owner = "dead"
 	req.Attempt = "dead"
 	req.Steps = steps
-	if _, err := g.store.AdmitDelivery(g.Context(), req); err != nil {
+	if _, err := g.Store.AdmitDelivery(g.Context(), req); err != nil {
 		g.Fatalf("admit: %v", err)
 	}
 }
 
 // newHandedOver returns a session whose record waits for an effect. The effect has a receipt, with an id of its own.
-func newHandedOver(t T, h Harness, outcome durable.Outcome) *gateSession {
+func newHandedOver(t suite.T, h suite.Harness, outcome durable.Outcome) *gateSession {
 	g := newGated(t, h, ack.LocalWithOutbox)
-	g.contract.Lookup = ack.LookUpEffect(g.store.Store)
-	g.commitOf("order-1", "mail")
+	g.contract.Lookup = ack.LookUpEffect(g.Store.Store)
+	g.CommitEffects("order-1", "mail")
 	g.admitAndDie(ack.Step{Event: ack.Intent, Value: ack.EffectID("order-1", "mail")})
-	receipt := durable.TerminalReceipt{ID: "receipt-1", EffectID: "mail", Outcome: outcome, Payload: payloadOf("")}
-	if _, err := g.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-1", Receipt: receipt}); err != nil {
+	receipt := durable.TerminalReceipt{ID: "receipt-1", EffectID: "mail", Outcome: outcome, Payload: sample.PayloadOf("")}
+	if _, err := g.Store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-1", Receipt: receipt}); err != nil {
 		t.Fatalf("record the receipt: %v", err)
 	}
-	g.db.clock.pass(time.Hour)
+	g.DB.Clock.Pass(time.Hour)
 	return g
 }
 
-func refuseRepetition(t T, h Harness) {
+func refuseRepetition(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithKey)
 	g.contract.Retry = ack.RetryPolicy{AttemptLimit: 4, RepeatLost: true}
 	g.contract.Retention.ProviderWindow = 24 * time.Hour
@@ -91,7 +94,7 @@ func refuseRepetition(t T, h Harness) {
 	}
 }
 
-func rejectHandoff(t T, h Harness) {
+func rejectHandoff(t suite.T, h suite.Harness) {
 	for _, byReconciler := range []bool{false, true} {
 		g := newHandedOver(t, h, durable.Rejected)
 		if byReconciler {
@@ -105,16 +108,16 @@ func rejectHandoff(t T, h Harness) {
 	}
 }
 
-func reconcileDeadWorkers(t T, h Harness) {
+func reconcileDeadWorkers(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithKey)
 	var finding ack.Finding
 	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return finding, nil }
 	g.admitAndDie()
 	g.reconcile(ack.Reconciled{})
-	g.db.clock.pass(ledgerTerms.Lease)
+	g.DB.Clock.Pass(sample.LedgerTerms.Lease)
 	g.reconcile(ack.Reconciled{Unknown: 1})
 	g.expect(0, ack.Reserved) // a delivery can still repeat the call
-	g.db.clock.pass(ledgerTerms.ProviderWindow)
+	g.DB.Clock.Pass(sample.LedgerTerms.ProviderWindow)
 	g.reconcile(ack.Reconciled{Unknown: 1})
 	g.expect(0, ack.EffectIndeterminate)
 	finding.Evidence = "charge-1"
@@ -123,7 +126,7 @@ func reconcileDeadWorkers(t T, h Harness) {
 	g.expect(0, ack.Acknowledged)
 }
 
-func grantOneAttempt(t T, h Harness) {
+func grantOneAttempt(t suite.T, h suite.Harness) {
 	g := newGated(t, h, ack.ExternalWithKey)
 	var finding ack.Finding
 	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return finding, nil }

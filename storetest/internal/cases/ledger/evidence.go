@@ -1,4 +1,4 @@
-package storetest
+package ledger
 
 import (
 	"cmp"
@@ -15,21 +15,27 @@ import (
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var evidenceCases = []Case{
-	{Group: "evidence", Name: "records_follow_the_rules", Needs: []Need{NeedLedger}, Run: followEvidence},
-	{Group: "evidence", Name: "messages_have_one_worker_at_a_time", Needs: []Need{NeedLedger}, Run: reserveAtOnce},
-	{Group: "evidence", Name: "evidence_commits_with_its_transaction", Needs: []Need{NeedLedger, NeedTransactions}, Run: proveInTransactions},
-	{Group: "evidence", Name: "old_records_are_deleted", Needs: []Need{NeedEvidence}, Run: pruneEvidence},
-	{Group: "evidence", Name: "malformed_requests_are_refused", Needs: []Need{NeedLedger}, Run: refuseEvidence},
+// EvidenceCases send the requests of the ledger, without a gate.
+var EvidenceCases = []suite.Case{
+	{Group: "evidence", Name: "records_follow_the_rules", Needs: []suite.Need{suite.NeedLedger}, Run: followEvidence},
+	{Group: "evidence", Name: "messages_have_one_worker_at_a_time", Needs: []suite.Need{suite.NeedLedger}, Run: reserveAtOnce},
+	{Group: "evidence", Name: "evidence_commits_with_its_transaction", Needs: []suite.Need{suite.NeedLedger, suite.NeedTransactions}, Run: proveInTransactions},
+	{Group: "evidence", Name: "old_records_are_deleted", Needs: []suite.Need{suite.NeedEvidence}, Run: pruneEvidence},
+	{Group: "evidence", Name: "malformed_requests_are_refused", Needs: []suite.Need{suite.NeedLedger}, Run: refuseEvidence},
 }
 
 // followEvidence makes random requests, and compares every record with what the rules say.
-func followEvidence(t T, h Harness) {
-	steps := 20 * h.rounds(25)
-	g := newRand(newSeed(t), 0)
-	s := newSession(t, h)
+func followEvidence(t suite.T, h suite.Harness) {
+	steps := 20 * h.LimitRounds(25)
+	g := suite.NewRand(suite.NewSeed(t), 0)
+	s := session.New(t, h)
 	known := map[string]*ack.Record{}
 	var last any
 	for step := range steps {
@@ -40,10 +46,10 @@ func followEvidence(t T, h Harness) {
 		}
 		var req any
 		if g.IntN(4) == 0 {
-			a := admission(key, 1, fmt.Sprint("content ", g.IntN(5)/4))
+			a := sample.Admission(key, 1, fmt.Sprint("content ", g.IntN(5)/4))
 			a.Terms.Effect = []ack.EffectShape{ack.LocalAtomic, ack.ExternalWithKey, ack.ExternalWithoutLookup}[g.IntN(3)]
 			a.Terms.HandoffIsComplete = g.IntN(2) == 0
-			a.PublishedAt = s.model.now().Add(-time.Duration(g.IntN(25)) * time.Hour)
+			a.PublishedAt = s.Model.Now().Add(-time.Duration(g.IntN(25)) * time.Hour)
 			if g.IntN(2) == 0 {
 				a.Owner, a.Attempt = fmt.Sprint("w", g.IntN(3)), "a"
 				if g.IntN(3) == 0 {
@@ -76,22 +82,22 @@ func followEvidence(t T, h Harness) {
 		}
 		req = withRequestID(req, step)
 		last = req
-		want, wantErr, refused := ackRecord(known, req, s.model.now())
-		a := ask(t.Context(), s.store, req)
+		want, wantErr, refused := ackRecord(known, req, s.Model.Now())
+		a := session.Ask(t.Context(), s.Store, req)
 		got := ack.Record{}
-		switch v := a.value.(type) {
+		switch v := a.Value.(type) {
 		case ack.Admitted:
 			if got = v.Record; v.Refused != refused {
-				t.Fatalf("%s: refused because of %q, want %q", describe(req), v.Refused, refused)
+				t.Fatalf("%s: refused because of %q, want %q", model.Describe(req), v.Refused, refused)
 			}
 		case ack.Recorded:
 			got = v.Record
 		}
-		if fmt.Sprint(a.err) != fmt.Sprint(wantErr) || a.err == nil && text(got) != text(want) {
-			t.Fatalf("%s: got %v\n%s", describe(req), a.err, diffLines(text(want), text(got)))
+		if fmt.Sprint(a.Err) != fmt.Sprint(wantErr) || a.Err == nil && deep.Text(got) != deep.Text(want) {
+			t.Fatalf("%s: got %v\n%s", model.Describe(req), a.Err, deep.DiffLines(deep.Text(want), deep.Text(got)))
 		}
 		if g.IntN(3) == 0 {
-			s.db.clock.pass([]time.Duration{time.Second, time.Minute, time.Hour}[g.IntN(3)])
+			s.DB.Clock.Pass([]time.Duration{time.Second, time.Minute, time.Hour}[g.IntN(3)])
 		}
 	}
 	compareEvidence(s, known)
@@ -130,7 +136,7 @@ func ackRecord(known map[string]*ack.Record, req any, now time.Time) (r ack.Reco
 }
 
 // compareEvidence compares all records, and those that need attention.
-func compareEvidence(s *session, known map[string]*ack.Record) {
+func compareEvidence(s *session.Session, known map[string]*ack.Record) {
 	s.Helper()
 	for _, state := range []ack.State{"", ack.EffectIndeterminate, ack.TerminalFailure} {
 		var want, got []string
@@ -141,16 +147,16 @@ func compareEvidence(s *session, known map[string]*ack.Record) {
 		}
 		slices.Sort(want)
 		for req := (ack.ListEvidence{State: state, Limit: 1}); ; {
-			page, err := s.store.ListEvidence(s.Context(), req)
+			page, err := s.Store.ListEvidence(s.Context(), req)
 			if err != nil || len(page.Records) > 1 {
 				s.Fatalf("list %s: %+v, %v", state, page, err)
 			}
 			for _, r := range page.Records {
 				got = append(got, r.Key)
 				now := *known[r.Key]
-				now.AsOf = s.model.now()
-				if one, err := s.store.GetEvidence(s.Context(), r.Key); err != nil || text(r) != text(now) || text(one) != text(now) {
-					s.Errorf("a list has another record; %v\n%s", err, diffLines(text(now), text(r)))
+				now.AsOf = s.Model.Now()
+				if one, err := s.Store.GetEvidence(s.Context(), r.Key); err != nil || deep.Text(r) != deep.Text(now) || deep.Text(one) != deep.Text(now) {
+					s.Errorf("a list has another record; %v\n%s", err, deep.DiffLines(deep.Text(now), deep.Text(r)))
 				}
 			}
 			if req.After = page.Next; req.After == "" {
@@ -164,27 +170,27 @@ func compareEvidence(s *session, known map[string]*ack.Record) {
 }
 
 // reserveAtOnce lets several processes reserve the same messages. Each reservation has one owner.
-func reserveAtOnce(t T, h Harness) {
+func reserveAtOnce(t suite.T, h suite.Harness) {
 	const workers, rounds = 4, 10
-	s := newSession(t, h)
-	pool := s.db.pool()
+	s := session.New(t, h)
+	pool := s.DB.Pool()
 	var holders [2]atomic.Int64
 	var taken atomic.Int64
 	var wg sync.WaitGroup
 	for n := range workers {
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for i := range rounds {
 				which, owner := i%2, fmt.Sprint("worker ", n, " ", i)
-				req := admission(fmt.Sprint("message ", which), 1, "c")
+				req := sample.Admission(fmt.Sprint("message ", which), 1, "c")
 				req.Owner, req.Request = owner, owner
-				var a answer
-				for a = ask(t.Context(), pool(n), req); a.isTransient() && t.Context().Err() == nil; a = ask(t.Context(), pool(n), req) {
+				var a model.Answer
+				for a = session.Ask(t.Context(), pool(n), req); a.IsTransient() && t.Context().Err() == nil; a = session.Ask(t.Context(), pool(n), req) {
 					continue
 				}
-				admitted, _ := a.value.(ack.Admitted)
-				if a.err != nil {
-					t.Errorf("admit: %v", a.err)
+				admitted, _ := a.Value.(ack.Admitted)
+				if a.Err != nil {
+					t.Errorf("admit: %v", a.Err)
 				}
 				if admitted.Record.Owner != owner {
 					continue
@@ -195,17 +201,17 @@ func reserveAtOnce(t T, h Harness) {
 				}
 				holders[which].Add(-1)
 				back := ack.RecordEvidence{Request: "back " + owner, Key: req.Key, Owner: owner, FencingVersion: admitted.Record.FencingVersion, Steps: []ack.Step{{Event: ack.GiveBack}}}
-				for a = ask(t.Context(), pool(n), back); a.isTransient() && t.Context().Err() == nil; a = ask(t.Context(), pool(n), back) {
+				for a = session.Ask(t.Context(), pool(n), back); a.IsTransient() && t.Context().Err() == nil; a = session.Ask(t.Context(), pool(n), back) {
 					continue
 				}
-				if a.err != nil {
-					t.Errorf("give back: %v", a.err)
+				if a.Err != nil {
+					t.Errorf("give back: %v", a.Err)
 				}
 			}
 		})
 	}
 	wg.Wait()
-	records, err := allEvidence(s)
+	records, err := session.AllEvidence(s)
 	versions, deliveries := uint64(0), 0
 	for _, r := range records {
 		versions, deliveries = versions+r.FencingVersion, deliveries+r.Deliveries
@@ -216,16 +222,16 @@ func reserveAtOnce(t T, h Harness) {
 }
 
 // proveInTransactions records evidence in a transaction that is rolled back, and in one that commits.
-func proveInTransactions(t T, h Harness) {
-	s := newSession(t, h)
-	req := admission("message", 1, "c")
+func proveInTransactions(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	req := sample.Admission("message", 1, "c")
 	req.Owner = "w"
-	if a := ask(t.Context(), s.store, req); a.err != nil {
-		t.Fatalf("admit: %v", a.err)
+	if a := session.Ask(t.Context(), s.Store, req); a.Err != nil {
+		t.Fatalf("admit: %v", a.Err)
 	}
-	for _, want := range []error{errBody, nil} {
+	for _, want := range []error{model.ErrBody, nil} {
 		var res ack.Recorded
-		err := s.store.backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) (err error) {
+		err := s.Store.Backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) (err error) {
 			res, err = tx.RecordEvidence(ctx, ack.RecordEvidence{Key: "message", Owner: "w", FencingVersion: 1, Steps: []ack.Step{{Event: ack.Evidenced, Value: "e"}}})
 			if err == nil && (res.Settlement == nil || res.Settlement.Settled()) {
 				t.Errorf("the result is settled before the commit")
@@ -235,26 +241,26 @@ func proveInTransactions(t T, h Harness) {
 		if !errors.Is(err, want) || res.Settlement.Settled() != (want == nil) {
 			t.Errorf("want %v, got %v; settled: %t", want, err, res.Settlement.Settled())
 		}
-		if r, err := s.store.GetEvidence(t.Context(), "message"); err != nil || r.State == ack.EffectConfirmed != (want == nil) {
+		if r, err := s.Store.GetEvidence(t.Context(), "message"); err != nil || r.State == ack.EffectConfirmed != (want == nil) {
 			t.Errorf("after %v the record is %+v; %v", want, r, err)
 		}
 	}
 }
 
 // pruneEvidence deletes records and refused deliveries whose time is over, and keeps those that somebody needs.
-func pruneEvidence(t T, h Harness) {
-	s := newSession(t, h)
+func pruneEvidence(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for i, steps := range [][]ack.Step{{{Event: ack.GiveUp}}, {{Event: ack.AttemptBegun, Value: "a"}}, {{Event: ack.ResponseLost}}, {{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}}, nil} {
-		req := admission(fmt.Sprint(i), 1, "c")
+		req := sample.Admission(fmt.Sprint(i), 1, "c")
 		req.Owner = "w"
-		other := admission(req.Key, 1, "other")
+		other := sample.Admission(req.Key, 1, "other")
 		all := []any{req, other, other}
 		if steps != nil {
 			all = append(all, ack.RecordEvidence{Key: req.Key, Owner: "w", FencingVersion: 1, Steps: steps})
 		}
 		for _, req := range all {
-			if a := ask(t.Context(), s.store, req); a.err != nil {
-				t.Fatalf("%s: %v", describe(req), a.err)
+			if a := session.Ask(t.Context(), s.Store, req); a.Err != nil {
+				t.Fatalf("%s: %v", model.Describe(req), a.Err)
 			}
 		}
 	}
@@ -262,7 +268,7 @@ func pruneEvidence(t T, h Harness) {
 		t.Helper()
 		n := 0
 		for range 10 {
-			some, err := s.store.PruneEvidence(t.Context(), 1)
+			some, err := s.Store.PruneEvidence(t.Context(), 1)
 			if err != nil || some > 1 {
 				t.Fatalf("%d records were deleted; %v", some, err)
 			}
@@ -274,7 +280,7 @@ func pruneEvidence(t T, h Harness) {
 	}
 	keys := func() (all []string) {
 		for req := (ack.ListRefusedDeliveries{Limit: 1}); ; {
-			page, err := s.store.ListRefusedDeliveries(t.Context(), req)
+			page, err := s.Store.ListRefusedDeliveries(t.Context(), req)
 			for _, d := range page.Deliveries {
 				if all = append(all, d.Key); d.Count != 2 || d.Refusal != ack.Conflict {
 					t.Errorf("listed as refused: %+v", d)
@@ -289,16 +295,16 @@ func pruneEvidence(t T, h Harness) {
 	if got := keys(); !slices.Equal(got, []string{"0", "1", "2", "3", "4"}) {
 		t.Errorf("refused deliveries have the keys %q", got)
 	}
-	if page, err := s.store.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{Key: "2"}); err != nil || len(page.Deliveries) != 1 || page.Deliveries[0].Key != "2" {
+	if page, err := s.Store.ListRefusedDeliveries(t.Context(), ack.ListRefusedDeliveries{Key: "2"}); err != nil || len(page.Deliveries) != 1 || page.Deliveries[0].Key != "2" {
 		t.Errorf("listed for one message: %+v, %v", page, err)
 	}
-	s.db.clock.pass(23 * time.Hour)
-	if a := ask(t.Context(), s.store, admission("3", 1, "c")); a.err != nil { // it is needed for longer
-		t.Fatalf("admit: %v", a.err)
+	s.DB.Clock.Pass(23 * time.Hour)
+	if a := session.Ask(t.Context(), s.Store, sample.Admission("3", 1, "c")); a.Err != nil { // it is needed for longer
+		t.Fatalf("admit: %v", a.Err)
 	}
-	s.db.clock.pass(3 * time.Hour)
+	s.DB.Clock.Pass(3 * time.Hour)
 	prune(6)
-	records, err := allEvidence(s)
+	records, err := session.AllEvidence(s)
 	left := ""
 	for _, r := range records {
 		left += r.Key
@@ -308,11 +314,11 @@ func pruneEvidence(t T, h Harness) {
 	}
 }
 
-func refuseEvidence(t T, h Harness) {
-	s := newSession(t, h)
+func refuseEvidence(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	long := strings.Repeat("x", countersign.MaxIdentityBytes+1)
 	admits := func(change func(r *ack.AdmitDelivery)) ack.AdmitDelivery {
-		r := admission("k", 1, "c")
+		r := sample.Admission("k", 1, "c")
 		change(&r)
 		return r
 	}
@@ -332,27 +338,27 @@ func refuseEvidence(t T, h Harness) {
 		var err error
 		switch r := req.(type) {
 		case ack.ListEvidence:
-			_, err = s.store.ListEvidence(t.Context(), r)
+			_, err = s.Store.ListEvidence(t.Context(), r)
 		case ack.ListRefusedDeliveries:
-			if !s.canTest(needLedgerOperations) {
+			if !s.CanTest(suite.NeedLedgerOperations) {
 				continue
 			}
-			_, err = s.store.ListRefusedDeliveries(t.Context(), r)
+			_, err = s.Store.ListRefusedDeliveries(t.Context(), r)
 		case string:
-			_, err = s.store.GetEvidence(t.Context(), r)
+			_, err = s.Store.GetEvidence(t.Context(), r)
 		case int:
-			if !s.canTest(needLedgerOperations) {
+			if !s.CanTest(suite.NeedLedgerOperations) {
 				continue
 			}
-			_, err = s.store.PruneEvidence(t.Context(), r)
+			_, err = s.Store.PruneEvidence(t.Context(), r)
 		default:
-			err = ask(t.Context(), s.store, req).err
+			err = session.Ask(t.Context(), s.Store, req).Err
 		}
 		if !errors.Is(err, countersign.ErrMalformed) {
-			t.Errorf("%s must be refused as malformed, got %v", describe(req), err)
+			t.Errorf("%s must be refused as malformed, got %v", model.Describe(req), err)
 		}
 	}
-	if err := ask(t.Context(), s.store, records(ack.Step{Event: ack.Evidenced})).err; !errors.Is(err, ack.ErrNoEvidence) {
+	if err := session.Ask(t.Context(), s.Store, records(ack.Step{Event: ack.Evidenced})).Err; !errors.Is(err, ack.ErrNoEvidence) {
 		t.Errorf("evidence without an id: %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package ledger
 
 import (
 	"bytes"
@@ -18,32 +18,35 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // listingNeeds are those of [ops.List] for deliveries, which finds the engine with a request about jobs.
-var listingNeeds = []Need{NeedEvidence, needQueueOperations}
+var listingNeeds = []suite.Need{suite.NeedEvidence, suite.NeedQueueOperations}
 
-var letterCases = []Case{
-	{"evidence", "dead_letters_come_back_byte_by_byte", listingNeeds, withLetters(readLettersBack)},
-	{"evidence", "dead_letters_are_erased_and_expire", operationsNeeds, withLetters(eraseLetters)},
-	{"evidence", "provisional_letters_end_with_their_failure", append([]Need{NeedAnswers, NeedRetention}, listingNeeds...), withLetters(keepProvisionally)},
-	{"evidence", "failed_attempts_count_until_the_answer", append([]Need{NeedAnswers, NeedRetention}, operationsNeeds...), withLetters(countFailures)},
+// LetterCases are about dead letters.
+var LetterCases = []suite.Case{
+	{Group: "evidence", Name: "dead_letters_come_back_byte_by_byte", Needs: listingNeeds, Run: withLetters(readLettersBack)},
+	{Group: "evidence", Name: "dead_letters_are_erased_and_expire", Needs: suite.OperationsNeeds, Run: withLetters(eraseLetters)},
+	{Group: "evidence", Name: "provisional_letters_end_with_their_failure", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, listingNeeds...), Run: withLetters(keepProvisionally)},
+	{Group: "evidence", Name: "failed_attempts_count_until_the_answer", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, suite.OperationsNeeds...), Run: withLetters(countFailures)},
 }
 
 // A letterTest has two handles: one writes as a consumer does, and an operator uses the other.
 type letterTest struct {
-	T
-	db       *database
+	suite.T
+	db       *session.Database
 	consumer deadletter.Store
-	operator *handle
+	operator *session.Handle
 }
 
 // withLetters runs a case if the backend keeps dead letters, as all do that are built on package engine.
-func withLetters(run func(l letterTest)) func(T, Harness) {
-	return func(t T, h Harness) {
-		l := letterTest{T: t, db: newDatabase(t, h)}
-		l.db.clock.pass(1000 * time.Hour)
-		consumer := l.db.handle()
+func withLetters(run func(l letterTest)) func(suite.T, suite.Harness) {
+	return func(t suite.T, h suite.Harness) {
+		l := letterTest{T: t, db: session.NewDatabase(t, h)}
+		l.db.Clock.Pass(1000 * time.Hour)
+		consumer := l.db.Handle()
 		p, err := port.Reach(t.Context(), consumer, port.GetEvidence, func(ctx context.Context) error {
 			_, err := consumer.GetEvidence(ctx, "key")
 			return err
@@ -54,7 +57,7 @@ func withLetters(run func(l letterTest)) func(T, Harness) {
 		}
 		l.must("GetEvidence", err)
 		l.consumer = p.Letters()
-		l.operator = l.db.handle()
+		l.operator = l.db.Handle()
 		run(l)
 	}
 }
@@ -68,7 +71,7 @@ func (l letterTest) must(what string, err error) {
 
 func (l letterTest) keep(id string, c deadletter.Content, keepFor time.Duration) {
 	l.Helper()
-	l.db.clock.pass(time.Second)
+	l.db.Clock.Pass(time.Second)
 	origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Delivery: "d", Reason: "no"}
 	_, err := l.consumer.KeepLetter(l.Context(), deadletter.Letter{Origin: origin, Content: c, KeepFor: keepFor})
 	l.must("keep a dead letter", err)
@@ -76,7 +79,7 @@ func (l letterTest) keep(id string, c deadletter.Content, keepFor time.Duration)
 
 func (l letterTest) answer(id string) {
 	l.Helper()
-	l.must("answer", l.operator.backend.(store.Transactor).Atomically(l.Context(), func(ctx context.Context, tx store.Backend) error {
+	l.must("answer", l.operator.Backend.(store.Transactor).Atomically(l.Context(), func(ctx context.Context, tx store.Backend) error {
 		return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "orders", ID: id, PublishedNow: true}, Answer: []byte("1")})
 	}))
 }
@@ -162,9 +165,9 @@ func eraseLetters(l letterTest) {
 	l.must("erase", err)
 	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("comes again"), letterSubject("erased too"), letterSubject("expires"))
 
-	l.db.clock.pass(40 * time.Minute)
+	l.db.Clock.Pass(40 * time.Minute)
 	l.keep("comes again", deadletter.Content{}, time.Hour)
-	l.db.clock.pass(40 * time.Minute)
+	l.db.Clock.Pass(40 * time.Minute)
 	if n, err := l.operator.PruneEvidence(l.Context(), 0); n != 1 || err != nil {
 		l.Errorf("PruneEvidence: want 1, got %d, %v", n, err)
 	}
@@ -205,8 +208,8 @@ func keepProvisionally(l letterTest) {
 	left := []countersign.Subject{letterSubject("failing"), letterSubject("given up"), letterSubject("reused"), letterSubject("waiting")}
 	l.expectListed(ops.Filter{State: "dead_letter"}, left...)
 
-	l.db.clock.pass(2 * time.Hour)
-	_, err = retention.PruneAll(ctx, l.operator.backend.(retention.Store), retention.Policy{Answers: time.Hour}, nil)
+	l.db.Clock.Pass(2 * time.Hour)
+	_, err = retention.PruneAll(ctx, l.operator.Backend.(retention.Store), retention.Policy{Answers: time.Hour}, nil)
 	l.must("PruneAll", err)
 	l.expectListed(ops.Filter{State: "dead_letter"}, left...)
 	if _, next, err := l.consumer.ListLetters(ctx, deadletter.Page{Limit: len(left) + 1}); next != "" || err != nil {
@@ -228,7 +231,7 @@ func countFailures(l letterTest) {
 	var failing sync.WaitGroup
 	for n := range counts {
 		failing.Go(func() {
-			defer failOnPanic(l)
+			defer suite.FailOnPanic(l)
 			counts[n], errs[n] = fail(ids[n%2])
 		})
 	}
@@ -241,7 +244,7 @@ func countFailures(l letterTest) {
 	l.expectListed(ops.Filter{State: "failing"}, subject("heals"), subject("poison"))
 	l.expectListed(ops.Filter{})
 
-	l.db.clock.pass(2 * time.Hour)
+	l.db.Clock.Pass(2 * time.Hour)
 	l.answer("heals")
 	if n, err := fail("heals"); n != 0 || err != nil {
 		l.Errorf("a failure after the answer: want 0, got %d, %v", n, err)
@@ -252,10 +255,10 @@ func countFailures(l letterTest) {
 		l.Errorf("Status: want one message that is stuck, got %+v, %v", status, err)
 	}
 
-	l.db.clock.pass(2 * time.Hour)
+	l.db.Clock.Pass(2 * time.Hour)
 	_, err = fail("young")
 	l.must("count a failure", err)
-	_, err = retention.PruneAll(ctx, l.operator.backend.(retention.Store), retention.Policy{Answers: time.Hour}, nil)
+	_, err = retention.PruneAll(ctx, l.operator.Backend.(retention.Store), retention.Policy{Answers: time.Hour}, nil)
 	l.must("PruneAll", err)
 	l.expectListed(ops.Filter{State: "failing"}, subject("young"))
 	if n, err := fail("poison"); n != 1 || err != nil {

@@ -1,4 +1,4 @@
-package storetest
+package ledger
 
 import (
 	"context"
@@ -7,26 +7,27 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // ledgerPruningCases test that deleting records never changes how a message ends.
-var ledgerPruningCases = []Case{
-	{"acknowledgment", "unfinished_records_outlive_their_retention", []Need{NeedEvidence}, outliveRetention},
-	{"acknowledgment", "a_raised_retention_runs_nothing_again", []Need{NeedEvidence}, raiseEvidenceRetention},
-	{"acknowledgment", "an_awaited_receipt_is_not_pruned", []Need{NeedLedger, NeedOwners, NeedRetention}, keepAwaitedReceipt},
-	{"acknowledgment", "erasure_keeps_the_outcome_of_a_handoff", []Need{NeedLedger, NeedOwners, NeedClosing}, eraseAwaitedReceipt},
+var ledgerPruningCases = []suite.Case{
+	{Group: "acknowledgment", Name: "unfinished_records_outlive_their_retention", Needs: []suite.Need{suite.NeedEvidence}, Run: outliveRetention},
+	{Group: "acknowledgment", Name: "a_raised_retention_runs_nothing_again", Needs: []suite.Need{suite.NeedEvidence}, Run: raiseEvidenceRetention},
+	{Group: "acknowledgment", Name: "an_awaited_receipt_is_not_pruned", Needs: []suite.Need{suite.NeedLedger, suite.NeedOwners, suite.NeedRetention}, Run: keepAwaitedReceipt},
+	{Group: "acknowledgment", Name: "erasure_keeps_the_outcome_of_a_handoff", Needs: []suite.Need{suite.NeedLedger, suite.NeedOwners, suite.NeedClosing}, Run: eraseAwaitedReceipt},
 }
 
 // pruneAfter lets time pass, and compares the number of records and refused deliveries that are deleted then.
 func (g *gateSession) pruneAfter(d time.Duration, want int) {
 	g.Helper()
-	g.db.clock.pass(d)
-	if n, err := g.store.PruneEvidence(g.Context(), 0); err != nil || n != want {
+	g.DB.Clock.Pass(d)
+	if n, err := g.Store.PruneEvidence(g.Context(), 0); err != nil || n != want {
 		g.Errorf("%d records were deleted, want %d; %v", n, want, err)
 	}
 }
 
-func outliveRetention(t T, h Harness) {
+func outliveRetention(t suite.T, h suite.Harness) {
 	const long = 48 * time.Hour
 	g := newReviewed(t, h)
 	committed := 0
@@ -41,7 +42,7 @@ func outliveRetention(t T, h Harness) {
 		resolution.Record = g.expect(0, ack.EffectIndeterminate)
 		g.resolve(resolution)
 		g.pruneAfter(long, 0)
-		page, err := g.store.ListEvidence(t.Context(), ack.ListEvidence{Overdue: true})
+		page, err := g.Store.ListEvidence(t.Context(), ack.ListEvidence{Overdue: true})
 		if isListed := len(page.Records) == 1; err != nil || isListed != resolution.Absent {
 			t.Errorf("overdue are %+v; %v", page.Records, err)
 		}
@@ -54,7 +55,7 @@ func outliveRetention(t T, h Harness) {
 	g.pruneAfter(long, 1)
 }
 
-func raiseEvidenceRetention(t T, h Harness) {
+func raiseEvidenceRetention(t suite.T, h suite.Harness) {
 	g := newReviewed(t, h)
 	first := g.message()
 	g.deliver(first, g.charge, "acknowledged")
@@ -86,26 +87,26 @@ func raiseEvidenceRetention(t T, h Harness) {
 	g.deliver(first, g.charge, "acknowledged")
 }
 
-func keepAwaitedReceipt(t T, h Harness) {
+func keepAwaitedReceipt(t suite.T, h suite.Harness) {
 	g := newHandedOver(t, h, durable.Applied)
 	prune := func(want int) {
 		t.Helper()
-		pruned, err := retention.PruneAll(t.Context(), g.store.backend.(retention.Store), retention.Policy{Effects: time.Hour}, nil)
+		pruned, err := retention.PruneAll(t.Context(), g.Store.Backend.(retention.Store), retention.Policy{Effects: time.Hour}, nil)
 		if err != nil || pruned.Effects != want {
 			t.Fatalf("%d effects were deleted, want %d; %v", pruned.Effects, want, err)
 		}
 	}
-	g.db.clock.pass(48 * time.Hour)
+	g.DB.Clock.Pass(48 * time.Hour)
 	prune(0)
 	g.deliver(g.message(), g.charge, "acknowledged")
 	g.expect(0, ack.Acknowledged)
 	prune(1)
 }
 
-func eraseAwaitedReceipt(t T, h Harness) {
+func eraseAwaitedReceipt(t suite.T, h suite.Harness) {
 	for outcome, told := range map[durable.Outcome]string{durable.Applied: "acknowledged", durable.Rejected: "rejected"} {
 		g := newHandedOver(t, h, outcome)
-		if _, err := g.store.EraseOwner(t.Context(), durable.EndOwner{Owner: "order-1", Operator: "ann", Reason: "asked"}); err != nil {
+		if _, err := g.Store.EraseOwner(t.Context(), durable.EndOwner{Owner: "order-1", Operator: "ann", Reason: "asked"}); err != nil {
 			t.Fatalf("erase: %v", err)
 		}
 		g.deliver(g.message(), timeOut, told)

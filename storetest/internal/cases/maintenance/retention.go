@@ -1,4 +1,4 @@
-package storetest
+package maintenance
 
 import (
 	"context"
@@ -13,28 +13,32 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var retentionCases = []Case{
-	{"retention", "old_messages_are_refused", []Need{NeedOwners, NeedAnswers, NeedRetention}, pruneOldMessages},
-	{"retention", "messages_are_handled_once_while_others_are_deleted", []Need{NeedOwners, NeedAnswers, NeedRetention}, pruneDuringDeliveries},
-	{"retention", "closed_owners_refuse_commits", []Need{NeedOwners, NeedClosing}, closeOwners},
-	{"retention", "erased_owners_keep_their_digest", []Need{NeedOwners, NeedClosing}, eraseOwners},
-	{"retention", "inbox_records_outlive_the_latest_publication", []Need{NeedOwners, NeedRetention}, keepRepublished},
-	{"retention", "each_policy_sees_all_records", []Need{NeedOwners, NeedRetention}, pruneBesideOtherPolicies},
-	{"retention", "erasure_discards_timers_that_are_not_due", []Need{NeedOwners, NeedClosing, NeedOutbox}, eraseTimers},
+// RetentionCases are about pruning and erasure.
+var RetentionCases = []suite.Case{
+	{Group: "retention", Name: "old_messages_are_refused", Needs: []suite.Need{suite.NeedOwners, suite.NeedAnswers, suite.NeedRetention}, Run: pruneOldMessages},
+	{Group: "retention", Name: "messages_are_handled_once_while_others_are_deleted", Needs: []suite.Need{suite.NeedOwners, suite.NeedAnswers, suite.NeedRetention}, Run: pruneDuringDeliveries},
+	{Group: "retention", Name: "closed_owners_refuse_commits", Needs: []suite.Need{suite.NeedOwners, suite.NeedClosing}, Run: closeOwners},
+	{Group: "retention", Name: "erased_owners_keep_their_digest", Needs: []suite.Need{suite.NeedOwners, suite.NeedClosing}, Run: eraseOwners},
+	{Group: "retention", Name: "inbox_records_outlive_the_latest_publication", Needs: []suite.Need{suite.NeedOwners, suite.NeedRetention}, Run: keepRepublished},
+	{Group: "retention", Name: "each_policy_sees_all_records", Needs: []suite.Need{suite.NeedOwners, suite.NeedRetention}, Run: pruneBesideOtherPolicies},
+	{Group: "retention", Name: "erasure_discards_timers_that_are_not_due", Needs: []suite.Need{suite.NeedOwners, suite.NeedClosing, suite.NeedOutbox}, Run: eraseTimers},
 }
 
 // handleAt lets an owner handle a message that was published at a time, with an effect.
-func (s *session) handleAt(owner, id string, published time.Time) (durable.Committed, error) {
+func handleAt(s *session.Session, owner, id string, published time.Time) (durable.Committed, error) {
 	s.Helper()
-	img, err := s.store.LoadOwner(s.Context(), durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
+	img, err := s.Store.LoadOwner(s.Context(), durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
 	if _, unknown := errors.AsType[*durable.UnknownOwnerError](err); err != nil && !unknown {
 		s.Fatalf("load: %v", err)
 	}
-	return s.store.CommitOwner(s.Context(), durable.Commit{
+	return s.Store.CommitOwner(s.Context(), durable.Commit{
 		Owner: owner, Create: true, ExpectedPosition: img.Position, Fence: img.Fence, Inbox: durable.Inbox{ID: id, PublishedAt: published},
-		State: durable.Append(payloadOf(id)), Effects: []durable.Intent{{ID: id, Payload: payloadOf("effect")}},
+		State: durable.Append(sample.PayloadOf(id)), Effects: []durable.Intent{{ID: id, Payload: sample.PayloadOf("effect")}},
 	})
 }
 
@@ -45,13 +49,13 @@ type sendAgain struct {
 	want        string // "handled", "known" or "too old"
 }
 
-func pruneOldMessages(t T, h Harness) {
-	s := newSession(t, h)
-	s.db.clock.pass(1000 * time.Hour)
-	old, never := s.db.clock.Now(), time.Time{}
+func pruneOldMessages(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.DB.Clock.Pass(1000 * time.Hour)
+	old, never := s.DB.Clock.Now(), time.Time{}
 	handled := 0
 	answer := func(handler, id string, published time.Time) error {
-		_, err := once.Do(t.Context(), databaseOf(s.store), once.Message{Handler: handler, ID: id, PublishedAt: published}, func(context.Context, onceTx) (int, error) {
+		_, err := once.Do(t.Context(), session.DatabaseOf(s.Store), once.Message{Handler: handler, ID: id, PublishedAt: published}, func(context.Context, session.OnceTx) (int, error) {
 			handled++
 			return handled, nil
 		})
@@ -59,7 +63,7 @@ func pruneOldMessages(t T, h Harness) {
 	}
 	first := func(subject, id string, published time.Time) {
 		t.Helper()
-		_, err := s.handleAt(subject, id, published)
+		_, err := handleAt(s, subject, id, published)
 		if err := errors.Join(err, answer(subject, id, published)); err != nil {
 			t.Fatalf("message %q: %v", id, err)
 		}
@@ -68,29 +72,29 @@ func pruneOldMessages(t T, h Harness) {
 	first("orders", "timeless", never)
 	first("others", "timeless", never)
 	for _, effect := range []string{"old", "timeless"} {
-		if _, err := s.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "orders", Receipt: durable.TerminalReceipt{ID: effect, EffectID: effect, Outcome: durable.Applied, Payload: payloadOf("")}}); err != nil {
+		if _, err := s.Store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "orders", Receipt: durable.TerminalReceipt{ID: effect, EffectID: effect, Outcome: durable.Applied, Payload: sample.PayloadOf("")}}); err != nil {
 			t.Fatalf("receipt: %v", err)
 		}
 	}
-	s.db.clock.pass(10 * day)
-	recent := s.db.clock.Now()
+	s.DB.Clock.Pass(10 * sample.Day)
+	recent := s.DB.Clock.Now()
 	first("orders", "recent", recent)
-	if p := s.prune(retention.Policy{}); p.Answers+p.Inbox+p.Effects > 0 {
+	if p := s.Prune(retention.Policy{}); p.Answers+p.Inbox+p.Effects > 0 {
 		t.Errorf("without a policy, %+v was deleted", p)
 	}
-	if p := s.prune(retention.Policy{Answers: 7 * day, Inbox: 7 * day, Effects: 7 * day}); p.Answers != 1 || p.Inbox != 1 || p.Effects != 2 {
+	if p := s.Prune(retention.Policy{Answers: 7 * sample.Day, Inbox: 7 * sample.Day, Effects: 7 * sample.Day}); p.Answers != 1 || p.Inbox != 1 || p.Effects != 2 {
 		t.Errorf("want one answer, one inbox record and two effects deleted, got %+v", p)
 	}
-	if err := s.db.close(); err != nil {
+	if err := s.DB.Close(); err != nil {
 		t.Errorf("close: %v", err)
 	}
-	s.store = s.db.handle()
+	s.Store = s.DB.Handle()
 	for _, m := range []sendAgain{
 		{"orders", "old", old, "too old"}, {"orders", "late", old, "too old"}, {"orders", "another", never, "too old"},
 		{"orders", "timeless", never, "known"}, {"orders", "recent", recent, "known"}, {"orders", "new", recent, "handled"},
 		{"others", "timeless", never, "known"}, {"others", "another", never, "handled"},
 	} {
-		committed, err := s.handleAt(m.subject, m.id, m.published)
+		committed, err := handleAt(s, m.subject, m.id, m.published)
 		if got := ending(committed.Duplicate, err); got != m.want {
 			t.Errorf("owner: want message %+v to be %s, it was %s: %v", m, m.want, got, err)
 		}
@@ -103,7 +107,7 @@ func pruneOldMessages(t T, h Harness) {
 			t.Errorf("IsDeadLetter of %v is wrong", err)
 		}
 	}
-	img, err := durable.Recover(t.Context(), s.store, "orders")
+	img, err := durable.Recover(t.Context(), s.Store, "orders")
 	if err != nil || len(img.History) != 4 || len(img.Outbox) != 2 || len(img.Pending) != 2 || len(img.Receipts) != 0 {
 		t.Errorf("the history and pending effects must stay, got %+v, %v", img, err)
 	}
@@ -123,24 +127,24 @@ func ending(known bool, err error) string {
 }
 
 // pruneDuringDeliveries delivers messages several times, while another process deletes the answers to old ones.
-func pruneDuringDeliveries(t T, h Harness) {
+func pruneDuringDeliveries(t suite.T, h suite.Harness) {
 	const messages, callers = 40, 4
-	s := newSession(t, h)
-	s.db.clock.pass(1000 * time.Hour)
-	s.create("till", durable.EventHistory)
-	pool := s.db.pool()
+	s := session.New(t, h)
+	s.DB.Clock.Pass(1000 * time.Hour)
+	s.Create("till", durable.EventHistory)
+	pool := s.DB.Pool()
 	published, handled := make([]time.Time, messages), make([]bool, messages)
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	deliverOne := func(caller, n int) {
 		mu.Lock()
 		if published[n].IsZero() {
-			published[n] = s.db.clock.Now()
+			published[n] = s.DB.Clock.Now()
 		}
 		m := once.Message{Handler: "sell", ID: fmt.Sprint(n), PublishedAt: published[n]}
 		mu.Unlock()
-		_, err := retryUntilDone(t.Context(), func() (string, error) {
-			return deliver(t.Context(), pool(caller), "till", m, "sold", nil)
+		_, err := session.RetryUntilDone(t.Context(), func() (string, error) {
+			return session.Deliver(t.Context(), pool(caller), "till", m, "sold", nil)
 		})
 		if _, gap := errors.AsType[*countersign.RetentionGapError](err); err != nil && !gap {
 			t.Errorf("message %d: %v", n, err)
@@ -149,11 +153,11 @@ func pruneDuringDeliveries(t T, h Harness) {
 		defer mu.Unlock()
 		handled[n] = handled[n] || err == nil
 	}
-	seed := newSeed(t)
+	seed := suite.NewSeed(t)
 	for caller := range callers {
-		r := newRand(seed, caller)
+		r := suite.NewRand(seed, caller)
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for n := range messages {
 				deliverOne(caller, n)
 				deliverOne(caller, r.IntN(n+1))
@@ -162,15 +166,15 @@ func pruneDuringDeliveries(t T, h Harness) {
 	}
 	delivered := make(chan struct{})
 	go func() { wg.Wait(); close(delivered) }()
-	pruner, deleted := pool(callers).backend.(retention.Store), 0
+	pruner, deleted := pool(callers).Backend.(retention.Store), 0
 	for running := true; running || deleted == 0; {
 		select {
 		case <-delivered:
 			running = false
 		default:
 		}
-		s.db.clock.pass(10 * time.Minute)
-		p, err := retryUntilDone(t.Context(), func() (retention.Pruned, error) {
+		s.DB.Clock.Pass(10 * time.Minute)
+		p, err := session.RetryUntilDone(t.Context(), func() (retention.Pruned, error) {
 			return pruner.Prune(t.Context(), retention.Policy{Answers: time.Hour})
 		})
 		if deleted += p.Answers; err != nil {
@@ -186,13 +190,13 @@ func pruneDuringDeliveries(t T, h Harness) {
 			sold++
 		}
 	}
-	if n := sales(t, s.store, "till"); n != sold {
+	if n := session.Sales(t, s.Store, "till"); n != sold {
 		t.Errorf("%d messages were handled, and %d sales are stored", sold, n)
 	}
 }
 
 // closes checks who has closed an owner.
-func (s *session) closes(got durable.Closing, err error, closed, erased string) {
+func closes(s *session.Session, got durable.Closing, err error, closed, erased string) {
 	s.Helper()
 	if err != nil || got.Operator != closed || got.ErasedBy != erased || got.At.IsZero() || (erased == "") != got.ErasedAt.IsZero() {
 		s.Errorf("want it closed by %q and erased by %q, got %+v, %v", closed, erased, got, err)
@@ -200,7 +204,7 @@ func (s *session) closes(got durable.Closing, err error, closed, erased string) 
 }
 
 // refusesClosed checks the error of a request for a closed owner.
-func (s *session) refusesClosed(err error, closed, erased string) {
+func refusesClosed(s *session.Session, err error, closed, erased string) {
 	s.Helper()
 	c, ok := errors.AsType[*durable.ClosedError](err)
 	if !ok || c.Operator != closed || c.ErasedBy != erased {
@@ -208,101 +212,101 @@ func (s *session) refusesClosed(err error, closed, erased string) {
 	}
 }
 
-func closeOwners(t T, h Harness) {
-	s := newSession(t, h)
+func closeOwners(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for _, owner := range []string{"a", "b"} {
-		if _, err := s.handleAt(owner, "m", time.Time{}); err != nil {
+		if _, err := handleAt(s, owner, "m", time.Time{}); err != nil {
 			t.Fatalf("commit: %v", err)
 		}
 	}
-	_, err := s.store.CloseOwner(t.Context(), durable.EndOwner{Owner: "none", Operator: "ann"})
+	_, err := s.Store.CloseOwner(t.Context(), durable.EndOwner{Owner: "none", Operator: "ann"})
 	if _, ok := errors.AsType[*durable.UnknownOwnerError](err); !ok {
 		t.Errorf("want an *UnknownOwnerError, got %v", err)
 	}
-	if _, err := s.store.CloseOwner(t.Context(), durable.EndOwner{Owner: "a"}); !errors.Is(err, countersign.ErrMalformed) {
+	if _, err := s.Store.CloseOwner(t.Context(), durable.EndOwner{Owner: "a"}); !errors.Is(err, countersign.ErrMalformed) {
 		t.Errorf("an operator without a name must be malformed, got %v", err)
 	}
 	for _, operator := range []string{"ann", "bob"} {
-		closing, err := s.store.CloseOwner(t.Context(), durable.EndOwner{Owner: "a", Operator: operator, Reason: "gone"})
-		s.closes(closing, err, "ann", "")
+		closing, err := s.Store.CloseOwner(t.Context(), durable.EndOwner{Owner: "a", Operator: operator, Reason: "gone"})
+		closes(s, closing, err, "ann", "")
 	}
 	for range 2 {
-		_, err := s.handleAt("a", "another", time.Time{})
-		s.refusesClosed(err, "ann", "")
-		_, err = s.store.AdvanceFence(t.Context(), durable.AdvanceFence{Owner: "a", Next: true})
-		s.refusesClosed(err, "ann", "")
-		if c, err := s.handleAt("a", "m", time.Time{}); err != nil || !c.Duplicate || c.Through != 1 {
+		_, err := handleAt(s, "a", "another", time.Time{})
+		refusesClosed(s, err, "ann", "")
+		_, err = s.Store.AdvanceFence(t.Context(), durable.AdvanceFence{Owner: "a", Next: true})
+		refusesClosed(s, err, "ann", "")
+		if c, err := handleAt(s, "a", "m", time.Time{}); err != nil || !c.Duplicate || c.Through != 1 {
 			t.Errorf("a message that was handled before must be a duplicate, got %+v, %v", c, err)
 		}
-		if _, err := s.handleAt("b", fmt.Sprint(s.step), time.Time{}); err != nil {
+		if _, err := handleAt(s, "b", fmt.Sprint(s.Step), time.Time{}); err != nil {
 			t.Errorf("another owner: %v", err)
 		}
-		if err := s.db.close(); err != nil {
+		if err := s.DB.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
-		s.store = s.db.handle()
-		s.step++
+		s.Store = s.DB.Handle()
+		s.Step++
 	}
-	if _, err := s.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "a", Receipt: durable.TerminalReceipt{ID: "r", EffectID: "m", Outcome: durable.Applied, Payload: payloadOf("")}}); err != nil {
+	if _, err := s.Store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "a", Receipt: durable.TerminalReceipt{ID: "r", EffectID: "m", Outcome: durable.Applied, Payload: sample.PayloadOf("")}}); err != nil {
 		t.Errorf("a closed owner must take receipts, got %v", err)
 	}
 }
 
-func eraseOwners(t T, h Harness) {
-	s := newSession(t, h)
+func eraseOwners(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	for _, id := range []string{"1", "2"} {
-		if _, err := s.handleAt("a", id, time.Time{}); err != nil {
+		if _, err := handleAt(s, "a", id, time.Time{}); err != nil {
 			t.Fatalf("commit: %v", err)
 		}
 	}
-	if s.has.Projections {
-		if err := s.store.SaveCheckpoint(t.Context(), projection.SaveCheckpoint{Projection: "p", Owner: "a", Checkpoint: proof.Checkpoint{Through: 2, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "e", Value: "private"}}}}); err != nil {
+	if s.Has.Projections {
+		if err := s.Store.SaveCheckpoint(t.Context(), projection.SaveCheckpoint{Projection: "p", Owner: "a", Checkpoint: proof.Checkpoint{Through: 2, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "e", Value: "private"}}}}); err != nil {
 			t.Fatalf("save: %v", err)
 		}
 	}
 	erase := durable.EndOwner{Owner: "a", Operator: "bob", Reason: "the customer asked for it"}
-	_, err := s.store.EraseOwner(t.Context(), erase)
+	_, err := s.Store.EraseOwner(t.Context(), erase)
 	if _, ok := errors.AsType[*durable.PendingEffectsError](err); !ok {
 		t.Errorf("want a *PendingEffectsError, got %v", err)
 	}
-	if closing, err := s.store.ReadClosing(t.Context(), "a"); err != nil || closing != (durable.Closing{}) {
+	if closing, err := s.Store.ReadClosing(t.Context(), "a"); err != nil || closing != (durable.Closing{}) {
 		t.Errorf("an owner that can't be erased must stay open, got %+v, %v", closing, err)
 	}
 	for _, id := range []string{"1", "2"} {
-		if _, err := s.store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "a", Receipt: durable.TerminalReceipt{ID: id, EffectID: id, Outcome: durable.Applied, Payload: payloadOf("")}}); err != nil {
+		if _, err := s.Store.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "a", Receipt: durable.TerminalReceipt{ID: id, EffectID: id, Outcome: durable.Applied, Payload: sample.PayloadOf("")}}); err != nil {
 			t.Fatalf("receipt: %v", err)
 		}
 	}
-	before, err := s.store.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
+	before, err := s.Store.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
 	if err != nil {
 		t.Fatalf("load: %v", err)
 	}
-	whole, err := proof.FingerprintHistory("a", before.History, payloadOf(""))
+	whole, err := proof.FingerprintHistory("a", before.History, sample.PayloadOf(""))
 	if err != nil {
 		t.Fatalf("fingerprint: %v", err)
 	}
 	for range 2 {
-		closing, err := s.store.EraseOwner(t.Context(), erase)
-		if s.closes(closing, err, "bob", "bob"); closing.Digest != whole.SourceDigest() {
+		closing, err := s.Store.EraseOwner(t.Context(), erase)
+		if closes(s, closing, err, "bob", "bob"); closing.Digest != whole.SourceDigest() {
 			t.Errorf("the digest of the history must stay: want %s, got %s", whole.SourceDigest(), closing.Digest)
 		}
-		_, err = s.handleAt("a", "1", time.Time{})
-		s.refusesClosed(err, "bob", "bob")
-		img, err := durable.Recover(t.Context(), s.store, "a")
+		_, err = handleAt(s, "a", "1", time.Time{})
+		refusesClosed(s, err, "bob", "bob")
+		img, err := durable.Recover(t.Context(), s.Store, "a")
 		if err != nil || img.Position != 2 || img.Fence != before.Fence || !img.Erased || len(img.History)+len(img.Inbox)+len(img.Outbox)+len(img.Receipts) > 0 {
 			t.Errorf("want position and fence only, got %+v, %v", img, err)
 		}
-		if s.has.Projections {
-			if p, err := s.store.ReadProgress(t.Context(), projection.ReadProgress{Projection: "p", Owner: "a"}); err != nil || len(p.Checkpoint.Entries) > 0 {
+		if s.Has.Projections {
+			if p, err := s.Store.ReadProgress(t.Context(), projection.ReadProgress{Projection: "p", Owner: "a"}); err != nil || len(p.Checkpoint.Entries) > 0 {
 				t.Errorf("its part of projections must be deleted, got %+v, %v", p, err)
 			}
 		}
-		if err := s.db.close(); err != nil {
+		if err := s.DB.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
-		s.store = s.db.handle()
+		s.Store = s.DB.Handle()
 	}
-	if _, err := s.store.EraseOwner(t.Context(), durable.EndOwner{Owner: "none", Operator: "ann"}); !errors.Is(err, countersign.ErrRefused) {
+	if _, err := s.Store.EraseOwner(t.Context(), durable.EndOwner{Owner: "none", Operator: "ann"}); !errors.Is(err, countersign.ErrRefused) {
 		t.Errorf("want an *UnknownOwnerError, got %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package maintenance
 
 import (
 	"fmt"
@@ -10,19 +10,24 @@ import (
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var unfinishedCases = []Case{
-	{"operations", "unfinished_work_is_found_without_its_runner", append([]Need{NeedReceipts, NeedProjections}, operationsNeeds...), findNeglectedWork},
-	{"operations", "a_large_backlog_hides_no_other_kind", []Need{NeedOwners, NeedRelays}, findKindBehindBacklog},
-	{"operations", "waiting_deliveries_are_listed_oldest_first", []Need{NeedLedger}, listWaitingDeliveries},
+// UnfinishedCases are about finding work that waits.
+var UnfinishedCases = []suite.Case{
+	{Group: "operations", Name: "unfinished_work_is_found_without_its_runner", Needs: append([]suite.Need{suite.NeedReceipts, suite.NeedProjections}, suite.OperationsNeeds...), Run: findNeglectedWork},
+	{Group: "operations", Name: "a_large_backlog_hides_no_other_kind", Needs: []suite.Need{suite.NeedOwners, suite.NeedRelays}, Run: findKindBehindBacklog},
+	{Group: "operations", Name: "waiting_deliveries_are_listed_oldest_first", Needs: []suite.Need{suite.NeedLedger}, Run: listWaitingDeliveries},
 }
 
-func findNeglectedWork(t T, h Harness) {
-	d := newDatabase(t, h)
-	d.clock.pass(1000 * time.Hour)
-	db := d.handle()
-	want, err := neglect.Fill(t.Context(), db, d.clock.Now(), d.clock.pass)
+func findNeglectedWork(t suite.T, h suite.Harness) {
+	d := session.NewDatabase(t, h)
+	d.Clock.Pass(1000 * time.Hour)
+	db := d.Handle()
+	want, err := neglect.Fill(t.Context(), db, d.Clock.Now(), d.Clock.Pass)
 	if err != nil {
 		t.Fatalf("fill the store: %v", err)
 	}
@@ -30,8 +35,8 @@ func findNeglectedWork(t T, h Harness) {
 	if err != nil {
 		t.Fatalf("ReadOverview: %v", err)
 	}
-	if !microseconds(overview.Now).Equal(microseconds(d.clock.Now())) {
-		t.Errorf("want the store's time %v, got %v", d.clock.Now(), overview.Now)
+	if !model.Microseconds(overview.Now).Equal(model.Microseconds(d.Clock.Now())) {
+		t.Errorf("want the store's time %v, got %v", d.Clock.Now(), overview.Now)
 	}
 	wanted := neglect.Lines(want)
 	found := neglect.Lines(overview.Places)
@@ -47,24 +52,24 @@ func findNeglectedWork(t T, h Harness) {
 	}
 }
 
-func findKindBehindBacklog(t T, h Harness) {
-	d := newDatabase(t, h)
-	db := d.handle()
+func findKindBehindBacklog(t suite.T, h suite.Harness) {
+	d := session.NewDatabase(t, h)
+	db := d.Handle()
 	commit := func(owner string, effects []durable.Intent) {
-		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payloadOf("")), Effects: effects})
+		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(sample.PayloadOf("")), Effects: effects})
 		if err != nil {
 			t.Fatalf("CommitOwner: %v", err)
 		}
 	}
-	due := microseconds(d.clock.Now()).Add(time.Hour)
+	due := model.Microseconds(d.Clock.Now()).Add(time.Hour)
 	timers := make([]durable.Intent, relay.MaxBacklog/2)
 	for i := range timers {
-		timers[i] = durable.Intent{ID: fmt.Sprint(i), Kind: "many", Payload: payloadOf(""), NotBefore: due}
+		timers[i] = durable.Intent{ID: fmt.Sprint(i), Kind: "many", Payload: sample.PayloadOf(""), NotBefore: due}
 	}
 	commit("first", timers)
 	commit("second", timers)
-	commit("third", []durable.Intent{{ID: "1", Kind: "one", Payload: payloadOf(""), NotBefore: due.Add(time.Hour)}})
-	d.clock.pass(3 * time.Hour)
+	commit("third", []durable.Intent{{ID: "1", Kind: "one", Payload: sample.PayloadOf(""), NotBefore: due.Add(time.Hour)}})
+	d.Clock.Pass(3 * time.Hour)
 	got, err := db.ReadBacklog(t.Context())
 	want := []relay.Backlog{{Kind: "many", Owners: 2, Since: due}, {Kind: "one", Owners: 1, Since: due.Add(time.Hour)}}
 	isSame := func(a, b relay.Backlog) bool {
@@ -75,11 +80,11 @@ func findKindBehindBacklog(t T, h Harness) {
 	}
 }
 
-func listWaitingDeliveries(t T, h Harness) {
-	d := newDatabase(t, h)
-	db := d.handle()
+func listWaitingDeliveries(t suite.T, h suite.Harness) {
+	d := session.NewDatabase(t, h)
+	db := d.Handle()
 	deliver := func(key string, steps ...ack.Step) {
-		d.clock.pass(time.Hour)
+		d.Clock.Pass(time.Hour)
 		terms := ack.Terms{Effect: ack.Reproducible, Lease: time.Minute}
 		admitted, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: key, Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms})
 		if err == nil && steps != nil {

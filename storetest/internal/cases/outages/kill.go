@@ -1,4 +1,4 @@
-package storetest
+package outages
 
 import (
 	"context"
@@ -12,41 +12,47 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var killCases = []Case{
-	{Group: "kill", Name: "acknowledged_requests_survive_the_server", Needs: []Need{needWrites, NeedKill}, Run: killBetweenRequests},
-	{Group: "kill", Name: "callers_under_load_learn_the_truth", Needs: []Need{needWrites, NeedKill}, Run: killUnderLoad},
+// KillCases kill the server.
+var KillCases = []suite.Case{
+	{Group: "kill", Name: "acknowledged_requests_survive_the_server", Needs: []suite.Need{suite.NeedWrites, suite.NeedKill}, Run: killBetweenRequests},
+	{Group: "kill", Name: "callers_under_load_learn_the_truth", Needs: []suite.Need{suite.NeedWrites, suite.NeedKill}, Run: killUnderLoad},
 }
 
 // killBetweenRequests kills the server after each round of requests. Then it sends another request
 // through the old handle, which must return an error or reconnect.
-func killBetweenRequests(t T, h Harness) {
-	s := newSession(t, h)
-	s.prepareWrites()
+func killBetweenRequests(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.PrepareWrites()
 	for round := range 2 {
-		for _, req := range s.writes(fmt.Sprint("before kill ", round)) {
-			s.send(accepted, req)
+		for _, req := range s.Writes(fmt.Sprint("before kill ", round)) {
+			s.Send(model.Accepted, req)
 		}
 		if round == 0 && h.Wire {
-			s.checkKill()
-		} else if err := h.Kill(t.Context(), s.store.backend); err != nil {
+			checkKill(s)
+		} else if err := h.Kill(t.Context(), s.Store.Backend); err != nil {
 			t.Fatalf("Harness.Kill: %v", err)
 		}
-		req := s.writes(fmt.Sprint("after kill ", round))[0]
-		got := ask(t.Context(), s.store, clone(req))
-		_ = s.db.close() // closing a handle whose server is gone may fail
-		s.store = s.db.handle()
-		s.settle(req, got)
-		s.compareAll()
+		req := s.Writes(fmt.Sprint("after kill ", round))[0]
+		got := session.Ask(t.Context(), s.Store, deep.Clone(req))
+		_ = s.DB.Close() // closing a handle whose server is gone may fail
+		s.Store = s.DB.Handle()
+		s.Settle(req, got)
+		s.CompareAll()
 	}
 }
 
 // checkKill kills the server, and checks that Kill really does: a connection to it must end.
-func (s *session) checkKill() {
+func checkKill(s *session.Session) {
 	s.Helper()
 	var ended atomic.Bool
-	hd, err := s.db.openHandle(s.Context(), OpenOptions{Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+	hd, err := s.DB.OpenHandle(s.Context(), suite.OpenOptions{Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 		c, err := (&net.Dialer{}).DialContext(ctx, network, address)
 		return &watchedConn{c, &ended}, err
 	}})
@@ -54,18 +60,18 @@ func (s *session) checkKill() {
 		s.Fatalf("open: %v", err)
 	}
 	var read any = durable.LoadOwner{Owner: "orders"}
-	if !s.has.Owners {
-		reads := s.model.readsFor(s.met)
+	if !s.Has.Owners {
+		reads := s.Model.ReadsFor(s.Met)
 		read = reads[len(reads)-1]
 	}
 	for range 3 { // the handle may have closed its idle connections just before
-		_ = ask(s.Context(), hd, read)
+		_ = session.Ask(s.Context(), hd, read)
 		ended.Store(false)
-		if err := s.db.h.Kill(s.Context(), hd.backend); err != nil {
+		if err := s.DB.Harness.Kill(s.Context(), hd.Backend); err != nil {
 			s.Fatalf("Harness.Kill: %v", err)
 		}
-		_ = s.untilAnswered(read)
-		if _ = ask(s.Context(), hd, read); ended.Load() {
+		_ = s.UntilAnswered(read)
+		if _ = session.Ask(s.Context(), hd, read); ended.Load() {
 			return
 		}
 	}
@@ -96,17 +102,17 @@ func (c *watchedConn) watch(err error) error {
 }
 
 // killUnderLoad kills the server while callers write. Each caller opens another handle after an error.
-func killUnderLoad(t T, h Harness) {
-	s := newSession(t, h)
+func killUnderLoad(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	const between = 40 // requests between kills
-	kills := h.rounds(2)
+	kills := h.LimitRounds(2)
 	var sent atomic.Int64
 	var over atomic.Bool
 	due, gone := make(chan struct{}, kills), make(chan struct{})
 	go func() {
 		defer close(gone)
-		defer failOnPanic(t)
-		s.underLoad(func(int) bool { return !over.Load() }, func() *handle { return s.openAgain() }, func(string) func() {
+		defer suite.FailOnPanic(t)
+		underLoad(s, func(int) bool { return !over.Load() }, func() *session.Handle { return openAgain(s) }, func(string) func() {
 			if sent.Add(1)%between == 0 {
 				select {
 				case due <- struct{}{}:
@@ -121,7 +127,7 @@ func killUnderLoad(t T, h Harness) {
 		case <-due:
 		case <-gone: // all callers have failed and reported it
 		}
-		if err := h.Kill(t.Context(), s.store.backend); err != nil {
+		if err := h.Kill(t.Context(), s.Store.Backend); err != nil {
 			t.Errorf("Harness.Kill: %v", err)
 		}
 	}
@@ -131,8 +137,8 @@ func killUnderLoad(t T, h Harness) {
 
 // openAgain opens another handle on a server that may still be starting. If it can't, it reports a
 // failure and returns nil.
-func (s *session) openAgain() *handle {
-	hd, err := retryUntilDone(s.Context(), func() (*handle, error) { return s.db.openHandle(s.Context(), OpenOptions{}) })
+func openAgain(s *session.Session) *session.Handle {
+	hd, err := session.RetryUntilDone(s.Context(), func() (*session.Handle, error) { return s.DB.OpenHandle(s.Context(), suite.OpenOptions{}) })
 	if err != nil {
 		s.Errorf("open a handle while the server restarts: %v", err)
 		return nil
@@ -144,52 +150,52 @@ func (s *session) openAgain() *handle {
 // own, and repeats each request until it succeeds. It sends as long as more returns true. open
 // returns its handle, at first and after each error. before is called ahead of each attempt with a
 // name that only this request contains, and the function that it returns after the attempt.
-func (s *session) underLoad(more func(n int) bool, open func() *handle, before func(name string) (after func())) {
+func underLoad(s *session.Session, more func(n int) bool, open func() *session.Handle, before func(name string) (after func())) {
 	s.Helper()
 	const callers = 6
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
+	if s.Has.Events {
+		s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	}
 	var wg sync.WaitGroup
 	var unknown, retried atomic.Int64
-	sessions := make([]*session, callers)
+	sessions := make([]*session.Session, callers)
 	writes := make([]func(id string) any, callers)
 	for i := range sessions {
-		one := s.apart(s.store)
+		one := s.Apart(s.Store)
 		sessions[i] = one
-		one.model.stores = maps.Clone(s.model.stores)
-		writes[i] = one.newWriter(fmt.Sprint("caller ", i))
+		one.Model.Stores = maps.Clone(s.Model.Stores)
+		writes[i] = newWriter(one, fmt.Sprint("caller ", i))
 	}
 	for i, one := range sessions { // faults begin with the first caller, so all owners must exist by now
 		owner := fmt.Sprint("caller ", i)
 		wg.Go(func() {
-			defer failOnPanic(s)
+			defer suite.FailOnPanic(s)
 			hd := open()
 			for n := 0; hd != nil && more(n) && s.Context().Err() == nil; n++ {
 				name := fmt.Sprintf("load-%d-%d-wire", i, n)
 				req := writes[i](name)
-				if s.has.Events && s.has.Receipts && n%2 == 1 {
-					with := effect(name, event(noted, name, `1`), event(noted, name, `2`))
+				if s.Has.Events && s.Has.Receipts && n%2 == 1 {
+					with := sample.Effect(name, sample.Event(sample.Noted, name, `1`), sample.Event(sample.Noted, name, `2`))
 					with.Sequence.Name = owner
 					req = with
 				}
-				want := one.model.ask(clone(req))
-				repeated := one.model.ask(clone(req))
+				want := one.Model.Ask(deep.Clone(req))
+				repeated := one.Model.Ask(deep.Clone(req))
 				sure := true // no earlier attempt can have been carried out
 				for hd != nil && s.Context().Err() == nil {
 					after := before(name)
-					got := ask(s.Context(), hd, clone(req))
+					got := session.Ask(s.Context(), hd, deep.Clone(req))
 					after()
-					if got.err == nil || (!sure && got.differs(repeated) == "") {
-						if diff := got.differs(want); diff != "" && (sure || got.differs(repeated) != "") {
-							s.Errorf("%s, which was not acknowledged before (outcomes were unknown: %t): %s", describe(req), !sure, diff)
+					if got.Err == nil || (!sure && got.Differs(repeated) == "") {
+						if diff := got.Differs(want); diff != "" && (sure || got.Differs(repeated) != "") {
+							s.Errorf("%s, which was not acknowledged before (outcomes were unknown: %t): %s", model.Describe(req), !sure, diff)
 							return
 						}
 						break
 					}
-					isUnknown := errors.Is(got.err, countersign.ErrUnknownOutcome)
-					if checkKind(got.err) != nil || !isUnknown && !errors.Is(got.err, countersign.ErrRetryable) {
-						s.Errorf("%s: want success, ErrRetryable or ErrUnknownOutcome, got %v", describe(req), got.err)
+					isUnknown := errors.Is(got.Err, countersign.ErrUnknownOutcome)
+					if model.CheckKind(got.Err) != nil || !isUnknown && !errors.Is(got.Err, countersign.ErrRetryable) {
+						s.Errorf("%s: want success, ErrRetryable or ErrUnknownOutcome, got %v", model.Describe(req), got.Err)
 						return
 					}
 					if retried.Add(1); isUnknown {
@@ -206,12 +212,12 @@ func (s *session) underLoad(more func(n int) bool, open func() *handle, before f
 	if s.Failed() {
 		return
 	}
-	if err := s.db.close(); err != nil {
+	if err := s.DB.Close(); err != nil {
 		s.Logf("close: %v", err) // the handle of a server that was killed
 	}
-	fresh := s.db.handle()
+	fresh := s.DB.Handle()
 	for _, one := range sessions {
-		one.store = fresh
-		one.compareAll()
+		one.Store = fresh
+		one.CompareAll()
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package outbox
 
 import (
 	"context"
@@ -15,24 +15,29 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var messageCases = []Case{
-	messageCase("commit_with_their_transaction", sendInTransactions, NeedTransactions),
+// MessageCases are about messages that are sent without a commit of an owner.
+var MessageCases = []suite.Case{
+	messageCase("commit_with_their_transaction", sendInTransactions, suite.NeedTransactions),
 	messageCase("keep_their_bytes_and_their_order", sendInOrder),
 	messageCase("with_an_id_are_stored_once", sendTwice),
 	messageCase("outlast_an_outage", sendDuringOutage),
-	messageCase("of_concurrent_senders_all_arrive", sendAtOnce, NeedTransactions),
-	messageCase("keep_the_reason_of_a_rejection", rejectMessage, needRelayOperations),
-	messageCase("have_owners_that_take_no_commits", commitToKey, NeedOwners, NeedClosing),
-	messageCase("are_pruned_with_their_owners", pruneMessages, NeedOwners, NeedRetention),
-	messageCase("are_erased_and_their_key_goes_on", eraseMessages, NeedOwners, NeedClosing),
+	messageCase("of_concurrent_senders_all_arrive", sendAtOnce, suite.NeedTransactions),
+	messageCase("keep_the_reason_of_a_rejection", rejectMessage, suite.NeedRelayOperations),
+	messageCase("have_owners_that_take_no_commits", commitToKey, suite.NeedOwners, suite.NeedClosing),
+	messageCase("are_pruned_with_their_owners", pruneMessages, suite.NeedOwners, suite.NeedRetention),
+	messageCase("are_erased_and_their_key_goes_on", eraseMessages, suite.NeedOwners, suite.NeedClosing),
 }
 
-func messageCase(name string, run func(s *session), needs ...Need) Case {
-	return Case{Group: "messages", Name: name, Needs: append(needs, NeedOutbox, needSender), Run: func(t T, h Harness) {
-		s := newSession(t, h)
-		s.db.clock.pass(time.Hour)
+func messageCase(name string, run func(s *session.Session), needs ...suite.Need) suite.Case {
+	return suite.Case{Group: "messages", Name: name, Needs: append(needs, suite.NeedOutbox, suite.NeedSender), Run: func(t suite.T, h suite.Harness) {
+		s := session.New(t, h)
+		s.DB.Clock.Pass(time.Hour)
 		run(s)
 	}}
 }
@@ -41,39 +46,39 @@ func keyed(key, text string) relay.Message {
 	return relay.Message{Kind: "orders", Key: key, Payload: []byte(text)}
 }
 
-func (s *session) mustSend(messages ...relay.Message) {
+func mustSend(s *session.Session, messages ...relay.Message) {
 	s.Helper()
-	if err := relay.Send(s.Context(), s.store.EffectStore, messages...); err != nil {
+	if err := relay.Send(s.Context(), s.Store.EffectStore, messages...); err != nil {
 		s.Fatalf("send: %v", err)
 	}
 }
 
-func (s *session) claimMessages() []relay.Claimed {
+func claimMessages(s *session.Session) []relay.Claimed {
 	s.Helper()
-	all, err := s.store.ClaimEffects(s.Context(), relay.ClaimEffects{Relay: "r", Owners: relay.MaxOwners, AttemptLimit: 2})
+	all, err := s.Store.ClaimEffects(s.Context(), relay.ClaimEffects{Relay: "r", Owners: relay.MaxOwners, AttemptLimit: 2})
 	if err != nil {
 		s.Fatalf("claim: %v", err)
 	}
 	return all
 }
 
-func (s *session) mustSettle(req relay.SettleEffects) {
+func mustSettle(s *session.Session, req relay.SettleEffects) {
 	s.Helper()
-	if _, err := s.store.SettleEffects(s.Context(), req); err != nil {
+	if _, err := s.Store.SettleEffects(s.Context(), req); err != nil {
 		s.Fatalf("settle: %v", err)
 	}
 }
 
 // publishMessages publishes all that is due. The keys are in order, and so are the messages of each.
-func (s *session) publishMessages() (all []relay.Publication) {
+func publishMessages(s *session.Session) (all []relay.Publication) {
 	s.Helper()
-	for claimed := s.claimMessages(); len(claimed) > 0; claimed = s.claimMessages() {
+	for claimed := claimMessages(s); len(claimed) > 0; claimed = claimMessages(s) {
 		for _, c := range claimed {
 			req := relay.SettleEffects{Lease: c.Lease}
 			for _, p := range c.Publications {
 				req.Results = append(req.Results, relay.Result{EffectID: p.Effect.ID, Outcome: durable.Applied})
 			}
-			s.mustSettle(req)
+			mustSettle(s, req)
 			all = append(all, c.Publications...)
 		}
 	}
@@ -82,9 +87,9 @@ func (s *session) publishMessages() (all []relay.Publication) {
 }
 
 // mustPublish publishes all that is due, and compares it with texts of the form key=payload.
-func (s *session) mustPublish(want ...string) []relay.Publication {
+func mustPublish(s *session.Session, want ...string) []relay.Publication {
 	s.Helper()
-	all := s.publishMessages()
+	all := publishMessages(s)
 	var got []string
 	for _, p := range all {
 		got = append(got, p.Key()+"="+string(p.Effect.Payload.Bytes))
@@ -96,11 +101,11 @@ func (s *session) mustPublish(want ...string) []relay.Publication {
 }
 
 // mustHaveOwners checks how many of the publications' owners exist.
-func (s *session) mustHaveOwners(want int, published []relay.Publication) {
+func mustHaveOwners(s *session.Session, want int, published []relay.Publication) {
 	s.Helper()
 	got := 0
 	for _, p := range published {
-		_, err := s.store.LoadOwner(s.Context(), durable.LoadOwner{Owner: p.Owner})
+		_, err := s.Store.LoadOwner(s.Context(), durable.LoadOwner{Owner: p.Owner})
 		if _, isGone := errors.AsType[*durable.UnknownOwnerError](err); !isGone {
 			got++
 		}
@@ -110,10 +115,10 @@ func (s *session) mustHaveOwners(want int, published []relay.Publication) {
 	}
 }
 
-func sendInTransactions(s *session) {
+func sendInTransactions(s *session.Session) {
 	errUndo := errors.New("undo")
 	for _, result := range []error{errUndo, nil, errUndo} {
-		err := s.store.backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
+		err := s.Store.Backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
 			text := fmt.Sprint(result)
 			return errors.Join(relay.Send(ctx, tx, keyed("a", text)), relay.Send(ctx, tx, keyed("a", "next"), keyed("", text)), result)
 		})
@@ -121,23 +126,23 @@ func sendInTransactions(s *session) {
 			s.Fatalf("the transaction returned %v, want %v", err, result)
 		}
 	}
-	s.mustPublish("=<nil>", "a=<nil>", "a=next")
+	mustPublish(s, "=<nil>", "a=<nil>", "a=next")
 }
 
-func sendInOrder(s *session) {
+func sendInOrder(s *session.Session) {
 	binary := []byte("\x00\xff{ }")
-	s.mustSend()
-	s.mustSend(
+	mustSend(s)
+	mustSend(s,
 		relay.Message{Kind: "placed", Key: "a", ID: "z", Payload: binary},
 		relay.Message{Kind: "placed", Key: "A\n"},
 		relay.Message{Kind: "paid", Key: "a", ID: "y", Payload: []byte("2")},
 		keyed("", "same"),
 	)
 	clear(binary)
-	s.mustSend(keyed("a", "3"), keyed("", "same"))
+	mustSend(s, keyed("a", "3"), keyed("", "same"))
 	ids := map[string]bool{}
 	var kinds []string
-	for _, p := range s.mustPublish("=same", "=same", "A\n=", "a=\x00\xff{ }", "a=2", "a=3") {
+	for _, p := range mustPublish(s, "=same", "=same", "A\n=", "a=\x00\xff{ }", "a=2", "a=3") {
 		ids[p.ID] = true
 		kinds = append(kinds, p.Effect.Kind)
 	}
@@ -146,52 +151,52 @@ func sendInOrder(s *session) {
 	}
 }
 
-func sendTwice(s *session) {
+func sendTwice(s *session.Session) {
 	first := relay.Message{Kind: "orders", Key: "a", ID: "1", Payload: []byte("first")}
 	alone := relay.Message{Kind: "orders", ID: "1", Payload: []byte("alone")}
-	s.mustSend(first, first, alone)
-	s.mustSend(alone, first)
-	s.mustPublish("=alone", "a=first")
-	s.mustSend(first, alone)
+	mustSend(s, first, first, alone)
+	mustSend(s, alone, first)
+	mustPublish(s, "=alone", "a=first")
+	mustSend(s, first, alone)
 	first.Payload = []byte("other")
-	err := relay.Send(s.Context(), s.store.EffectStore, keyed("A", "with the refused one"), first)
+	err := relay.Send(s.Context(), s.Store.EffectStore, keyed("A", "with the refused one"), first)
 	if _, ok := errors.AsType[*durable.IdentityConflictError](err); !ok {
 		s.Errorf("another payload under the same id: got %v, want an IdentityConflictError", err)
 	}
-	s.mustPublish()
+	mustPublish(s)
 }
 
-func sendDuringOutage(s *session) {
-	s.mustSend(keyed("a", "1"), keyed("a", "2"))
+func sendDuringOutage(s *session.Session) {
+	mustSend(s, keyed("a", "1"), keyed("a", "2"))
 	for attempt := 1; attempt <= relay.DefaultAttemptLimit+1; attempt++ {
-		claimed := s.claimMessages()
+		claimed := claimMessages(s)
 		if len(claimed) != 1 || claimed[0].Publications[0].Attempt != attempt {
 			s.Fatalf("attempt %d has claimed %+v", attempt, claimed)
 		}
-		s.mustSettle(relay.SettleEffects{Lease: claimed[0].Lease, Failed: claimed[0].Publications[0].Effect.ID, Error: "away"})
+		mustSettle(s, relay.SettleEffects{Lease: claimed[0].Lease, Failed: claimed[0].Publications[0].Effect.ID, Error: "away"})
 		if attempt == 1 {
-			s.mustSend(keyed("b", "goes on"), keyed("", "goes on"))
-			s.mustPublish("=goes on", "b=goes on")
+			mustSend(s, keyed("b", "goes on"), keyed("", "goes on"))
+			mustPublish(s, "=goes on", "b=goes on")
 		}
-		s.db.clock.pass(time.Hour)
+		s.DB.Clock.Pass(time.Hour)
 	}
-	s.mustPublish("a=1", "a=2")
+	mustPublish(s, "a=1", "a=2")
 }
 
 // sendAtOnce lets transactions create the same two keys and send with them, in opposite orders.
-func sendAtOnce(s *session) {
+func sendAtOnce(s *session.Session) {
 	const senders, rounds = 4, 5
-	handle := s.db.pool()
+	handle := s.DB.Pool()
 	failures := make([]error, senders)
 	var wg sync.WaitGroup
 	for sender := range senders {
 		keys := []string{"a", "b", "a"}[sender%2:][:2]
 		wg.Go(func() {
-			defer failOnPanic(s)
+			defer suite.FailOnPanic(s)
 			for round := 0; round < rounds && failures[sender] == nil; round++ {
 				text := fmt.Sprint(sender, " ", round)
 				failures[sender] = untilNotBusy(s.Context(), func() error {
-					return handle(sender).backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
+					return handle(sender).Backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
 						if err := relay.Send(ctx, tx, keyed(keys[0], text)); err != nil {
 							return err
 						}
@@ -206,7 +211,7 @@ func sendAtOnce(s *session) {
 		s.Fatalf("send: %v", err)
 	}
 	byKey := map[string][]string{}
-	for _, p := range s.publishMessages() {
+	for _, p := range publishMessages(s) {
 		byKey[p.Key()] = append(byKey[p.Key()], string(p.Effect.Payload.Bytes))
 	}
 	// Both keys have the order of the commits.
@@ -225,87 +230,87 @@ func untilNotBusy(ctx context.Context, transact func() error) error {
 	}
 }
 
-func rejectMessage(s *session) {
-	s.mustSend(keyed("a", "1"), keyed("a", "2"))
-	c := s.claimMessages()[0]
+func rejectMessage(s *session.Session) {
+	mustSend(s, keyed("a", "1"), keyed("a", "2"))
+	c := claimMessages(s)[0]
 	id := c.Publications[0].Effect.ID
 	reason := "no postcode " + strings.Repeat("x", relay.MaxErrorBytes)
-	s.mustSettle(relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: id, Outcome: durable.Rejected, Reason: reason}}})
-	s.mustPublish("a=2")
-	found, err := s.store.ListEffects(s.Context(), relay.ListEffects{Owner: relay.OwnerOfKey("a"), ID: id})
+	mustSettle(s, relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: id, Outcome: durable.Rejected, Reason: reason}}})
+	mustPublish(s, "a=2")
+	found, err := s.Store.ListEffects(s.Context(), relay.ListEffects{Owner: relay.OwnerOfKey("a"), ID: id})
 	if err != nil || len(found) != 1 || !strings.HasPrefix(found[0].Error, "no postcode") || len(found[0].Error) > relay.MaxErrorBytes {
-		s.Fatalf("the rejected message is %.300s; %v", text(found), err)
+		s.Fatalf("the rejected message is %.300s; %v", deep.Text(found), err)
 	}
-	page, err := s.store.ListParked(s.Context(), relay.ListParked{})
+	page, err := s.Store.ListParked(s.Context(), relay.ListParked{})
 	if err != nil || len(page.Parked) > 0 || !found[0].ParkedAt.IsZero() {
-		s.Errorf("a rejected message counts as parked: %.300s; %v", text(page), err)
+		s.Errorf("a rejected message counts as parked: %.300s; %v", deep.Text(page), err)
 	}
 }
 
-func commitToKey(s *session) {
-	s.mustSend(keyed("used", "1"))
+func commitToKey(s *session.Session) {
+	mustSend(s, keyed("used", "1"))
 	for _, owner := range []string{relay.OwnerOfKey("used"), relay.OwnerOfKey("unused")} {
-		_, created := s.store.CreateOwner(s.Context(), durable.CreateOwner{Owner: owner, Mode: durable.Snapshot})
-		_, committed := s.store.CommitOwner(s.Context(), durable.Commit{
-			Owner: owner, Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Replace(payloadOf("state")),
+		_, created := s.Store.CreateOwner(s.Context(), durable.CreateOwner{Owner: owner, Mode: durable.Snapshot})
+		_, committed := s.Store.CommitOwner(s.Context(), durable.Commit{
+			Owner: owner, Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Replace(sample.PayloadOf("state")),
 		})
-		_, fenced := s.store.AdvanceFence(s.Context(), durable.AdvanceFence{Owner: owner, Next: true})
-		_, closed := s.store.CloseOwner(s.Context(), durable.EndOwner{Owner: owner, Operator: "ann", Reason: "by mistake"})
+		_, fenced := s.Store.AdvanceFence(s.Context(), durable.AdvanceFence{Owner: owner, Next: true})
+		_, closed := s.Store.CloseOwner(s.Context(), durable.EndOwner{Owner: owner, Operator: "ann", Reason: "by mistake"})
 		for _, err := range []error{created, committed, fenced, closed} {
 			if !errors.Is(err, countersign.ErrRefused) {
 				s.Errorf("a request for %q got %v, want a refusal", owner, err)
 			}
 		}
 	}
-	s.commitOf("used", "orders:of the user's owner")
-	s.mustSend(keyed("used", "2"), keyed("unused", "1"))
-	if all := s.publishMessages(); len(all) != 4 {
-		s.Errorf("published %s, want three messages and one effect", text(all))
+	s.CommitEffects("used", "orders:of the user's owner")
+	mustSend(s, keyed("used", "2"), keyed("unused", "1"))
+	if all := publishMessages(s); len(all) != 4 {
+		s.Errorf("published %s, want three messages and one effect", deep.Text(all))
 	}
 }
 
-func pruneMessages(s *session) {
+func pruneMessages(s *session.Session) {
 	prune := func() {
-		s.db.clock.pass(2 * time.Hour)
-		if _, err := retention.PruneAll(s.Context(), s.store.backend.(retention.Store), retention.Policy{Effects: time.Hour}, nil); err != nil {
+		s.DB.Clock.Pass(2 * time.Hour)
+		if _, err := retention.PruneAll(s.Context(), s.Store.Backend.(retention.Store), retention.Policy{Effects: time.Hour}, nil); err != nil {
 			s.Fatalf("prune: %v", err)
 		}
 	}
-	s.mustSend(keyed("a", "1"), keyed("b", "1"), keyed("", "1"))
-	before := s.mustPublish("=1", "a=1", "b=1")
-	s.mustSend(keyed("b", "waits"))
+	mustSend(s, keyed("a", "1"), keyed("b", "1"), keyed("", "1"))
+	before := mustPublish(s, "=1", "a=1", "b=1")
+	mustSend(s, keyed("b", "waits"))
 	prune()
-	s.mustHaveOwners(1, before)
-	s.mustSend(keyed("a", "1"))
-	after := s.mustPublish("a=1", "b=waits")
+	mustHaveOwners(s, 1, before)
+	mustSend(s, keyed("a", "1"))
+	after := mustPublish(s, "a=1", "b=waits")
 	if after[0].ID == before[1].ID {
 		s.Errorf("a new message has the id of a pruned one: %s", after[0].ID)
 	}
 	prune()
-	s.mustHaveOwners(0, before)
+	mustHaveOwners(s, 0, before)
 }
 
-func eraseMessages(s *session) {
+func eraseMessages(s *session.Session) {
 	erase := durable.EndOwner{Owner: relay.OwnerOfKey("a"), Operator: "ann", Reason: "asked for"}
-	s.mustSend(keyed("a", "personal"), keyed("b", "stays"))
-	_, err := s.store.EraseOwner(s.Context(), erase)
+	mustSend(s, keyed("a", "personal"), keyed("b", "stays"))
+	_, err := s.Store.EraseOwner(s.Context(), erase)
 	if _, ok := errors.AsType[*durable.PendingEffectsError](err); !ok {
 		s.Fatalf("erase a key with a pending message: got %v, want a PendingEffectsError", err)
 	}
-	published := s.mustPublish("a=personal", "b=stays")
+	published := mustPublish(s, "a=personal", "b=stays")
 	for range 2 {
-		closing, err := s.store.EraseOwner(s.Context(), erase)
+		closing, err := s.Store.EraseOwner(s.Context(), erase)
 		if err != nil || closing.ErasedBy != "ann" {
 			s.Fatalf("erase: %+v, %v", closing, err)
 		}
-		s.mustHaveOwners(1, published)
+		mustHaveOwners(s, 1, published)
 	}
-	if s.canTest(needActs) {
-		acts, err := s.store.ListActs(s.Context(), audit.ListActs{})
-		if err != nil || !strings.Contains(text(acts), "asked for") {
-			s.Errorf("the audit log lacks the erasure: %s; %v", text(acts), err)
+	if s.CanTest(suite.NeedActs) {
+		acts, err := s.Store.ListActs(s.Context(), audit.ListActs{})
+		if err != nil || !strings.Contains(deep.Text(acts), "asked for") {
+			s.Errorf("the audit log lacks the erasure: %s; %v", deep.Text(acts), err)
 		}
 	}
-	s.mustSend(keyed("a", "new"))
-	s.mustPublish("a=new")
+	mustSend(s, keyed("a", "new"))
+	mustPublish(s, "a=new")
 }

@@ -1,4 +1,4 @@
-package storetest
+package outbox
 
 import (
 	"cmp"
@@ -15,20 +15,26 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var relayCases = []Case{
-	{Group: "relays", Name: "effects_are_claimed_in_order", Needs: []Need{NeedOwners, NeedOutbox}, Run: followClaims},
-	{Group: "relays", Name: "each_kind_waits_for_its_relay", Needs: []Need{NeedOwners, NeedOutbox}, Run: divideKinds},
-	{Group: "relays", Name: "effects_behind_a_users_receipt_are_published", Needs: []Need{NeedOwners, NeedOutbox}, Run: publishBehindOwnReceipts},
-	{Group: "relays", Name: "retry_after_delays_the_next_attempt", Needs: []Need{NeedOwners, NeedOutbox}, Run: waitForRetryAfter},
-	{Group: "relays", Name: "a_backlog_hides_no_other_kind", Needs: []Need{NeedOwners, NeedOutbox}, Run: claimBehindBacklog},
-	{Group: "relays", Name: "a_users_receipts_stay_when_many_effects_are_settled", Needs: []Need{NeedOwners, NeedRelays}, Run: settleOddRun},
-	{Group: "relays", Name: "effects_have_one_relay_at_a_time", Needs: []Need{NeedOwners, NeedOutbox}, Run: publishAtOnce},
-	{Group: "relays", Name: "effects_whose_relays_keep_dying_run_alone", Needs: []Need{NeedOwners, NeedOutbox}, Run: separateSuspects},
-	{Group: "relays", Name: "waiting_relays_are_woken", Needs: []Need{NeedOwners, NeedOutbox}, Run: waitForEffects},
-	{Group: "relays", Name: "receipts_commit_with_their_transaction", Needs: []Need{NeedOwners, NeedOutbox, NeedTransactions}, Run: settleInTransactions},
-	{Group: "relays", Name: "malformed_requests_are_refused", Needs: []Need{NeedOutbox}, Run: refuseRelays},
+// Cases are about claiming and settling effects.
+var Cases = []suite.Case{
+	{Group: "relays", Name: "effects_are_claimed_in_order", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: followClaims},
+	{Group: "relays", Name: "each_kind_waits_for_its_relay", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: divideKinds},
+	{Group: "relays", Name: "effects_behind_a_users_receipt_are_published", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: publishBehindOwnReceipts},
+	{Group: "relays", Name: "retry_after_delays_the_next_attempt", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: waitForRetryAfter},
+	{Group: "relays", Name: "a_backlog_hides_no_other_kind", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: claimBehindBacklog},
+	{Group: "relays", Name: "a_users_receipts_stay_when_many_effects_are_settled", Needs: []suite.Need{suite.NeedOwners, suite.NeedRelays}, Run: settleOddRun},
+	{Group: "relays", Name: "effects_have_one_relay_at_a_time", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: publishAtOnce},
+	{Group: "relays", Name: "effects_whose_relays_keep_dying_run_alone", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: separateSuspects},
+	{Group: "relays", Name: "waiting_relays_are_woken", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: waitForEffects},
+	{Group: "relays", Name: "receipts_commit_with_their_transaction", Needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox, suite.NeedTransactions}, Run: settleInTransactions},
+	{Group: "relays", Name: "malformed_requests_are_refused", Needs: []suite.Need{suite.NeedOutbox}, Run: refuseRelays},
 }
 
 // An outbox is what an owner should have to publish.
@@ -72,7 +78,7 @@ func (o *outbox) find(id string) *outboxEffect {
 
 // A relayHistory is a random history of relays, and what the contract expects.
 type relayHistory struct {
-	*session
+	*session.Session
 	*rand.Rand
 	owners   []*outbox
 	messages int
@@ -82,10 +88,10 @@ const attemptLimit = 3
 
 // followClaims makes random commits, claims, settlements and decisions of operators, and compares every claim with
 // what the contract says.
-func followClaims(t T, h Harness) {
-	steps := 10 * h.rounds(25)
-	r := &relayHistory{session: newSession(t, h), Rand: newRand(newSeed(t), 0)}
-	r.db.clock.pass(time.Hour) // times before 1970 are not what this is about
+func followClaims(t suite.T, h suite.Harness) {
+	steps := 10 * h.LimitRounds(25)
+	r := &relayHistory{Session: session.New(t, h), Rand: suite.NewRand(suite.NewSeed(t), 0)}
+	r.DB.Clock.Pass(time.Hour) // times before 1970 are not what this is about
 	for n := range 4 {
 		r.owners = append(r.owners, &outbox{owner: fmt.Sprint("owner ", n), fence: uint64(n)})
 	}
@@ -103,10 +109,10 @@ func followClaims(t T, h Harness) {
 		case 10:
 			r.decide(o)
 		case 11:
-			r.db.clock.pass([]time.Duration{time.Second, 5 * time.Second, time.Minute, time.Hour}[r.IntN(4)])
+			r.DB.Clock.Pass([]time.Duration{time.Second, 5 * time.Second, time.Minute, time.Hour}[r.IntN(4)])
 		}
 	}
-	r.db.clock.pass(24 * time.Hour)
+	r.DB.Clock.Pass(24 * time.Hour)
 	r.claim()
 	r.compareOutboxes()
 	t.Logf("ran %d steps", steps)
@@ -114,15 +120,15 @@ func followClaims(t T, h Harness) {
 
 func (r *relayHistory) commitEffects(o *outbox) {
 	r.messages++
-	c := durable.Commit{Owner: o.owner, Create: true, ExpectedPosition: o.position, Fence: o.fence, Inbox: durable.Inbox{ID: fmt.Sprint(r.messages)}, State: durable.Append(payloadOf("event"))}
+	c := durable.Commit{Owner: o.owner, Create: true, ExpectedPosition: o.position, Fence: o.fence, Inbox: durable.Inbox{ID: fmt.Sprint(r.messages)}, State: durable.Append(sample.PayloadOf("event"))}
 	for range 1 + r.IntN(3) {
-		e := durable.Intent{ID: fmt.Sprint(r.IntN(1000), " of ", r.messages, len(c.Effects)), Payload: payloadOf("effect"), Kind: []string{"", "", "k"}[r.IntN(3)]}
+		e := durable.Intent{ID: fmt.Sprint(r.IntN(1000), " of ", r.messages, len(c.Effects)), Payload: sample.PayloadOf("effect"), Kind: []string{"", "", "k"}[r.IntN(3)]}
 		if r.IntN(4) == 0 {
-			e.NotBefore = r.model.now().Add(time.Duration(r.IntN(100)-5) * time.Second)
+			e.NotBefore = r.Model.Now().Add(time.Duration(r.IntN(100)-5) * time.Second)
 		}
 		c.Effects = append(c.Effects, e)
 	}
-	done, err := r.store.CommitOwner(r.Context(), c)
+	done, err := r.Store.CommitOwner(r.Context(), c)
 	if err != nil {
 		r.Fatalf("commit: %v", err)
 	}
@@ -135,8 +141,8 @@ func (r *relayHistory) commitEffects(o *outbox) {
 func (r *relayHistory) claim() {
 	const lease = 30 * time.Second
 	most := 1 + r.IntN(3)
-	now := r.model.now()
-	all, err := r.store.ClaimEffects(r.Context(), relay.ClaimEffects{Relay: "r", Owners: 10, Effects: most, Lease: lease, AttemptLimit: attemptLimit})
+	now := r.Model.Now()
+	all, err := r.Store.ClaimEffects(r.Context(), relay.ClaimEffects{Relay: "r", Owners: 10, Effects: most, Lease: lease, AttemptLimit: attemptLimit})
 	if err != nil {
 		r.Fatalf("claim: %v", err)
 	}
@@ -164,7 +170,7 @@ func (r *relayHistory) claim() {
 		for n, p := range all[i].Publications {
 			got = append(got, p.Effect.ID)
 			if n < len(free) && p.Effect.ID == free[n].ID {
-				if text(p.Effect) != text(free[n].Effect) || p.Owner != o.owner || len(p.ID) != 36 || free[n].given && !p.Repeated || n == 0 && p.Attempt != o.attempts+1 {
+				if deep.Text(p.Effect) != deep.Text(free[n].Effect) || p.Owner != o.owner || len(p.ID) != 36 || free[n].given && !p.Repeated || n == 0 && p.Attempt != o.attempts+1 {
 					r.Fatalf("after attempt %d, effect %+v, given %t, was claimed as %+v", o.attempts, free[n].Effect, free[n].given, p)
 				}
 				free[n].given = true
@@ -202,7 +208,7 @@ func (r *relayHistory) settleSome(o *outbox) {
 	if o.lease.Epoch == 0 {
 		return
 	}
-	now := r.model.now()
+	now := r.Model.Now()
 	req := relay.SettleEffects{Lease: o.lease}
 	for _, id := range o.covered[:r.IntN(len(o.covered)+1)] {
 		req.Results = append(req.Results, relay.Result{EffectID: id, Outcome: []durable.Outcome{durable.Applied, durable.Applied, durable.Rejected}[r.IntN(3)]})
@@ -223,7 +229,7 @@ func (r *relayHistory) settleSome(o *outbox) {
 	if r.IntN(10) == 0 {
 		req.Epoch--
 	}
-	_, err := r.store.SettleEffects(r.Context(), req)
+	_, err := r.Store.SettleEffects(r.Context(), req)
 	if !o.held || req.Epoch != o.lease.Epoch {
 		if _, lost := errors.AsType[*relay.LeaseLostError](err); !lost {
 			r.Fatalf("%s: a lease that has ended was settled: %v", o.owner, err)
@@ -275,7 +281,7 @@ func (r *relayHistory) receiveByHand(o *outbox) {
 	}
 	r.messages++
 	e := o.effects[r.IntN(len(o.effects))]
-	_, err := r.store.RecordReceipt(r.Context(), durable.RecordReceipt{Owner: o.owner, Fence: o.fence, Receipt: durable.TerminalReceipt{ID: fmt.Sprint("by hand ", r.messages), EffectID: e.ID, Outcome: durable.Applied, Payload: payloadOf("")}})
+	_, err := r.Store.RecordReceipt(r.Context(), durable.RecordReceipt{Owner: o.owner, Fence: o.fence, Receipt: durable.TerminalReceipt{ID: fmt.Sprint("by hand ", r.messages), EffectID: e.ID, Outcome: durable.Applied, Payload: sample.PayloadOf("")}})
 	if known, wanted := err != nil, e.outcome != ""; known != wanted {
 		r.Fatalf("record a receipt for %+v: %v", e, err)
 	}
@@ -284,7 +290,7 @@ func (r *relayHistory) receiveByHand(o *outbox) {
 
 // decide retries or skips an effect, which need not be parked.
 func (r *relayHistory) decide(o *outbox) {
-	if len(o.effects) == 0 || !r.canTest(needRelayOperations) {
+	if len(o.effects) == 0 || !r.CanTest(suite.NeedRelayOperations) {
 		return
 	}
 	e := o.effects[r.IntN(len(o.effects))]
@@ -294,9 +300,9 @@ func (r *relayHistory) decide(o *outbox) {
 		}
 	}
 	req := relay.ResolveParked{Owner: o.owner, EffectID: e.ID, Operator: "ann", Reason: "repaired"}
-	decide, retries := r.store.SkipParked, r.IntN(3) > 0
+	decide, retries := r.Store.SkipParked, r.IntN(3) > 0
 	if retries {
-		decide = r.store.RetryParked
+		decide = r.Store.RetryParked
 	}
 	_, err := decide(r.Context(), req)
 	if !e.parked {
@@ -321,9 +327,9 @@ func (r *relayHistory) decide(o *outbox) {
 // compareOutboxes compares the receipts and the parked effects with what the contract says.
 func (r *relayHistory) compareOutboxes() {
 	parked := map[string]bool{}
-	canList := r.canTest(needRelayOperations)
+	canList := r.CanTest(suite.NeedRelayOperations)
 	for req := (relay.ListParked{Limit: 2}); canList; {
-		page, err := r.store.ListParked(r.Context(), req)
+		page, err := r.Store.ListParked(r.Context(), req)
 		if err != nil || len(page.Parked) > 2 {
 			r.Fatalf("list: %+v, %v", page, err)
 		}
@@ -341,7 +347,7 @@ func (r *relayHistory) compareOutboxes() {
 		if o.position == 0 {
 			continue
 		}
-		img, err := durable.Recover(r.Context(), r.store, o.owner)
+		img, err := durable.Recover(r.Context(), r.Store, o.owner)
 		if err != nil {
 			r.Fatalf("recover: %v", err)
 		}
@@ -365,21 +371,21 @@ func (r *relayHistory) compareOutboxes() {
 }
 
 // divideKinds lets two relays publish the effects of one owner. None gets what is the other's.
-func divideKinds(t T, h Harness) {
-	s := newSession(t, h)
-	s.commitOf("a", "1:mail", "2:text", "3:text")
-	s.commitOf("b", "2:text")
+func divideKinds(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.CommitEffects("a", "1:mail", "2:text", "3:text")
+	s.CommitEffects("b", "2:text")
 	for _, want := range []struct {
 		kinds []string
 		got   string
 	}{{[]string{"3"}, ""}, {[]string{"2", "4"}, "b 2:text"}, {[]string{"1"}, "a 1:mail"}, {[]string{"1"}, ""}, {[]string{"2"}, "a 2:text"}, {nil, "a 3:text"}, {nil, ""}} {
-		all, err := s.store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Kinds: want.kinds, Owners: 10})
+		all, err := s.Store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Kinds: want.kinds, Owners: 10})
 		got := ""
 		for _, c := range all {
 			for _, p := range c.Publications {
 				got += c.Owner + " " + p.Effect.ID
 			}
-			_, settleErr := s.store.SettleEffects(t.Context(), relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: c.Publications[0].Effect.ID, Outcome: durable.Applied}}})
+			_, settleErr := s.Store.SettleEffects(t.Context(), relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: c.Publications[0].Effect.ID, Outcome: durable.Applied}}})
 			err = cmp.Or(err, settleErr)
 		}
 		if err != nil || got != want.got {
@@ -390,17 +396,17 @@ func divideKinds(t T, h Harness) {
 
 // publishAtOnce lets several relays publish everything. Each effect has one relay, and those of an owner come in
 // their order.
-func publishAtOnce(t T, h Harness) {
+func publishAtOnce(t suite.T, h suite.Harness) {
 	const owners, each, relays = 15, 4, 4
-	s := newSession(t, h)
+	s := session.New(t, h)
 	ids := make([]string, each)
 	for i := range ids {
 		ids[i] = fmt.Sprint(i)
 	}
 	for n := range owners {
-		s.commitOf(fmt.Sprint("owner ", n), ids...)
+		s.CommitEffects(fmt.Sprint("owner ", n), ids...)
 	}
-	pool := s.db.pool()
+	pool := s.DB.Pool()
 	var mu sync.Mutex
 	published := map[string][]string{}
 	left := owners * each
@@ -408,10 +414,10 @@ func publishAtOnce(t T, h Harness) {
 	var wg sync.WaitGroup
 	for n := range relays {
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for !done() && !t.Failed() && t.Context().Err() == nil {
 				all, err := pool(n).ClaimEffects(t.Context(), relay.ClaimEffects{Relay: fmt.Sprint("r", n), Owners: 3, Effects: 2})
-				if err != nil && !answered(all, err).isTransient() {
+				if err != nil && !model.Answered(all, err).IsTransient() {
 					t.Errorf("claim: %v", err)
 				}
 				for _, c := range all {
@@ -424,7 +430,7 @@ func publishAtOnce(t T, h Harness) {
 					mu.Unlock()
 					for {
 						res, err := pool(n).SettleEffects(t.Context(), req)
-						if a := answered(res, err); err == nil || !a.isTransient() {
+						if a := model.Answered(res, err); err == nil || !a.IsTransient() {
 							if _, lost := errors.AsType[*relay.LeaseLostError](err); err != nil && !lost {
 								t.Errorf("settle: %v", err)
 							}
@@ -448,41 +454,41 @@ func publishAtOnce(t T, h Harness) {
 
 // waitForEffects claims before there is anything to publish. The relay gets the effect as soon as it is committed,
 // also by another process.
-func waitForEffects(t T, h Harness) {
+func waitForEffects(t suite.T, h suite.Harness) {
 	const moment = 20 * time.Millisecond
-	s := newSession(t, h)
-	other := s.db.handle()
+	s := session.New(t, h)
+	other := s.DB.Handle()
 	began := time.Now()
 	if all, err := other.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Wait: moment}); err != nil || len(all) > 0 || time.Since(began) < moment {
 		t.Errorf("claimed %+v after %v, while there was nothing; %v", all, time.Since(began), err)
 	}
-	for i, hd := range []*handle{s.store, other} {
-		got := make(chan answer, 1)
+	for i, hd := range []*session.Handle{s.Store, other} {
+		got := make(chan model.Answer, 1)
 		began := time.Now()
 		go func() {
-			defer failOnPanic(t)
-			got <- answered(hd.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Wait: patience(t)}))
+			defer suite.FailOnPanic(t)
+			got <- model.Answered(hd.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Wait: suite.Patience(t)}))
 		}()
-		s.commitOf(fmt.Sprint("owner ", i), "1")
+		s.CommitEffects(fmt.Sprint("owner ", i), "1")
 		g := <-got
-		all, _ := g.value.([]relay.Claimed)
-		if g.err != nil || len(all) != 1 || time.Since(began) >= patience(t) {
-			t.Fatalf("handle %d claimed %+v after %v; %v", i, all, time.Since(began), g.err)
+		all, _ := g.Value.([]relay.Claimed)
+		if g.Err != nil || len(all) != 1 || time.Since(began) >= suite.Patience(t) {
+			t.Fatalf("handle %d claimed %+v after %v; %v", i, all, time.Since(began), g.Err)
 		}
 	}
 }
 
 // settleInTransactions settles an effect in a transaction that is rolled back, and in one that commits.
-func settleInTransactions(t T, h Harness) {
-	s := newSession(t, h)
-	s.commitOf("a", "1")
-	all, err := s.store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+func settleInTransactions(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.CommitEffects("a", "1")
+	all, err := s.Store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
 	if err != nil || len(all) != 1 {
 		t.Fatalf("claim: %+v, %v", all, err)
 	}
-	for _, want := range []error{errBody, nil} {
+	for _, want := range []error{model.ErrBody, nil} {
 		var res relay.Settled
-		err := s.store.backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) (err error) {
+		err := s.Store.Backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) (err error) {
 			res, err = tx.SettleEffects(ctx, relay.SettleEffects{Lease: all[0].Lease, Results: []relay.Result{{EffectID: "1", Outcome: durable.Applied}}})
 			if err == nil && (res.Settlement == nil || res.Settlement.Settled()) {
 				t.Errorf("the result is settled before the commit")
@@ -492,15 +498,15 @@ func settleInTransactions(t T, h Harness) {
 		if !errors.Is(err, want) || res.Settlement.Settled() != (want == nil) {
 			t.Errorf("want %v, got %v; settled: %t", want, err, res.Settlement.Settled())
 		}
-		img, err := durable.Recover(t.Context(), s.store, "a")
+		img, err := durable.Recover(t.Context(), s.Store, "a")
 		if err != nil || len(img.Receipts) == 1 != (want == nil) {
 			t.Errorf("after %v there are the receipts %+v; %v", want, img.Receipts, err)
 		}
 	}
 }
 
-func refuseRelays(t T, h Harness) {
-	s := newSession(t, h)
+func refuseRelays(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	long := strings.Repeat("x", countersign.MaxIdentityBytes+1)
 	lease := relay.Lease{Owner: "a"}
 	for _, req := range []any{
@@ -515,22 +521,22 @@ func refuseRelays(t T, h Harness) {
 		var err error
 		switch r := req.(type) {
 		case relay.ClaimEffects:
-			_, err = s.store.ClaimEffects(t.Context(), r)
+			_, err = s.Store.ClaimEffects(t.Context(), r)
 		case relay.SettleEffects:
-			_, err = s.store.SettleEffects(t.Context(), r)
+			_, err = s.Store.SettleEffects(t.Context(), r)
 		case relay.ListParked:
-			if !s.canTest(needRelayOperations) {
+			if !s.CanTest(suite.NeedRelayOperations) {
 				continue
 			}
-			_, err = s.store.ListParked(t.Context(), r)
+			_, err = s.Store.ListParked(t.Context(), r)
 		case relay.ResolveParked:
-			if !s.canTest(needRelayOperations) {
+			if !s.CanTest(suite.NeedRelayOperations) {
 				continue
 			}
-			_, err = s.store.RetryParked(t.Context(), r)
+			_, err = s.Store.RetryParked(t.Context(), r)
 		}
 		if !errors.Is(err, countersign.ErrMalformed) {
-			t.Errorf("%s must be refused as malformed, got %v", describe(req), err)
+			t.Errorf("%s must be refused as malformed, got %v", model.Describe(req), err)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package outbox
 
 import (
 	"fmt"
@@ -6,16 +6,18 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // separateSuspects loses three attempts of some effects. From then on none of them may share its process.
-func separateSuspects(t T, h Harness) {
+func separateSuspects(t suite.T, h suite.Harness) {
 	const owners, lostAttempts = 3, 3
-	s := newSession(t, h)
-	s.db.clock.pass(time.Hour)
+	s := session.New(t, h)
+	s.DB.Clock.Pass(time.Hour)
 	claim := func(req relay.ClaimEffects) []relay.Claimed {
 		req.Relay, req.Owners, req.Lease = "r", 10, relay.MaxLease
-		all, err := s.store.ClaimEffects(t.Context(), req)
+		all, err := s.Store.ClaimEffects(t.Context(), req)
 		if err != nil {
 			t.Fatalf("claim: %v", err)
 		}
@@ -23,18 +25,18 @@ func separateSuspects(t T, h Harness) {
 	}
 	settle := func(c relay.Claimed) {
 		applied := relay.Result{EffectID: c.Publications[0].Effect.ID, Outcome: durable.Applied}
-		if _, err := s.store.SettleEffects(t.Context(), relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{applied}}); err != nil {
+		if _, err := s.Store.SettleEffects(t.Context(), relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{applied}}); err != nil {
 			t.Fatalf("settle: %v", err)
 		}
 	}
 	for n := range owners {
-		s.commitOf(fmt.Sprint("suspect ", n), "mail:1")
+		s.CommitEffects(fmt.Sprint("suspect ", n), "mail:1")
 	}
 	for range lostAttempts {
 		if all := claim(relay.ClaimEffects{}); len(all) != owners {
 			t.Fatalf("a claim that does not separate suspects got %d of %d owners", len(all), owners)
 		}
-		s.db.clock.pass(time.Hour)
+		s.DB.Clock.Pass(time.Hour)
 	}
 	for n := range owners {
 		all := claim(relay.ClaimEffects{SeparateSuspects: true, Wait: time.Minute})
@@ -42,7 +44,7 @@ func separateSuspects(t T, h Harness) {
 			t.Fatalf("want one suspect, which has lost no attempt by waiting, got %+v", all)
 		}
 		if n == owners-1 {
-			s.commitOf("new", "mail:1")
+			s.CommitEffects("new", "mail:1")
 		}
 		if beside := claim(relay.ClaimEffects{SeparateSuspects: true}); len(beside) > 0 {
 			t.Fatalf("%s was claimed beside %s, which must run alone", beside[0].Owner, all[0].Owner)

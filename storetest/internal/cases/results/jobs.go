@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"time"
@@ -8,15 +8,16 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/trigger"
 )
 
 var (
 	scriptQueue    = scriptSpace.Scope()
-	scriptTrigger  = longName("send")
+	scriptTrigger  = sample.LongName("send")
 	scriptTriggers = trigger.RegisterTriggers{EventStore: scriptSpace.EventStore, Triggers: []trigger.Trigger{
-		{ID: scriptTrigger, Name: longText("name", trigger.MaxNameBytes), Schema: oddSchema(5000)},
-		{ID: longName("check"), Schema: []byte(`{"properties":{"a":{"type":"null"},"z":{"type":"null"}}}`)},
+		{ID: scriptTrigger, Name: sample.LongText("name", trigger.MaxNameBytes), Schema: oddSchema(5000)},
+		{ID: sample.LongName("check"), Schema: []byte(`{"properties":{"a":{"type":"null"},"z":{"type":"null"}}}`)},
 	}}
 )
 
@@ -25,32 +26,32 @@ func fullJobs(scope countersign.Scope, labels ...string) occurrence.RecordOccurr
 	req := occurrence.RecordOccurrences{Scope: scope}
 	for i, l := range labels {
 		req.Records = append(req.Records, occurrence.Record{
-			Trigger: scriptTrigger, IdempotencyID: longName(l), Payload: oddObject("job "+l, 0), Kind: occurrence.Startup,
-			NotBefore: scriptStart, Priority: i - occurrence.MaxPriority, OrderKey: longName("key " + l), UniqueKey: longName("unique " + l),
+			Trigger: scriptTrigger, IdempotencyID: sample.LongName(l), Payload: oddObject("job "+l, 0), Kind: occurrence.Startup,
+			NotBefore: scriptStart, Priority: i - occurrence.MaxPriority, OrderKey: sample.LongName("key " + l), UniqueKey: sample.LongName("unique " + l),
 		})
 	}
 	return req
 }
 
-func (p *pair) claimAll(scope countersign.Scope) []occurrence.Claimed {
+func (p *Pair) claimAll(scope countersign.Scope) []occurrence.Claimed {
 	p.Helper()
-	req := occurrence.ClaimOccurrences{Scope: scope, Worker: longName("worker"), Max: occurrence.MaxClaims, Lease: occurrence.MaxLease}
+	req := occurrence.ClaimOccurrences{Scope: scope, Worker: sample.LongName("worker"), Max: occurrence.MaxClaims, Lease: occurrence.MaxLease}
 	return p.write("ClaimOccurrences", req).([]occurrence.Claimed)
 }
 
 // compareJobs brings two jobs into each state, in another order than that of their recording.
-func compareJobs(p *pair) {
+func compareJobs(p *Pair) {
 	scope := scriptQueue
 	p.recordJobs()
 	jobs := p.claimAll(scope)
 	p.write("RegisterEventTypes", scriptTypes)
 	receipts := p.writeReceipts(jobs[0].ID)
 	for i, job := range jobs[:6] {
-		p.writeTwice("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: job.Lease, Error: longText("error", occurrence.MaxErrorBytes), Never: i < 3})
+		p.writeTwice("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: job.Lease, Error: sample.LongText("error", occurrence.MaxErrorBytes), Never: i < 3})
 	}
 	p.writeTwice("RetryQuarantined", occurrence.RetryQuarantined{Scope: scope, ID: jobs[0].ID, Operator: scriptOperator, Reason: scriptReason})
 	for i := range 2 {
-		p.writeTwice("CancelOccurrence", occurrence.CancelOccurrence{Scope: scope, ID: jobs[3+i].ID, Operator: longName("canceller"), Reason: scriptReason})
+		p.writeTwice("CancelOccurrence", occurrence.CancelOccurrence{Scope: scope, ID: jobs[3+i].ID, Operator: sample.LongName("canceller"), Reason: scriptReason})
 		p.writeTwice("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: scope, Lease: jobs[6+i].Lease})
 		p.write("RenewLease", occurrence.RenewLease{Scope: scope, Lease: jobs[8+i].Lease, Length: 5 * time.Minute})
 	}
@@ -67,7 +68,7 @@ func compareJobs(p *pair) {
 	}
 	p.reopen()
 	p.readJobs(scope, jobs)
-	p.writeTwice("ExpireWorker", occurrence.ExpireWorker{Scope: scope, Worker: longName("worker")})
+	p.writeTwice("ExpireWorker", occurrence.ExpireWorker{Scope: scope, Worker: sample.LongName("worker")})
 	p.claimAll(scope)
 
 	application := countersign.Application(scope.EventStore)
@@ -92,12 +93,12 @@ func compareJobs(p *pair) {
 }
 
 // giveUpJob leaves, in a queue of its own, a job that was given up and one whose lease has ended.
-func (p *pair) giveUpJob() {
+func (p *Pair) giveUpJob() {
 	p.Helper()
 	scope := countersign.Namespace{EventStore: scriptSpace.EventStore, Name: "giving up"}.Scope()
 	const name = "short enough"
-	p.write("RegisterTriggers", trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{anyPayload(name)}})
-	p.write("RecordOccurrences", workOf(scope, name, "given up", "abandoned"))
+	p.write("RegisterTriggers", trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{sample.AnyPayload(name)}})
+	p.write("RecordOccurrences", sample.WorkOf(scope, name, "given up", "abandoned"))
 	claim := occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 2, Lease: time.Millisecond, Definitions: map[string]occurrence.Definition{name: {GivesUp: true}}}
 	jobs := p.write("ClaimOccurrences", claim).([]occurrence.Claimed)
 	p.write("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: jobs[0].Lease, Never: true})
@@ -107,7 +108,7 @@ func (p *pair) giveUpJob() {
 }
 
 // holdJob leaves, in a queue of its own, a job that has stored a step in its second attempt, and was held.
-func (p *pair) holdJob() {
+func (p *Pair) holdJob() {
 	p.Helper()
 	scope := countersign.Namespace{EventStore: scriptSpace.EventStore, Name: "holding"}.Scope()
 	p.write("RecordOccurrences", fullJobs(scope, "held"))
@@ -126,22 +127,22 @@ func (p *pair) holdJob() {
 }
 
 // recordJobs records eleven jobs, and some that are refused.
-func (p *pair) recordJobs() {
+func (p *Pair) recordJobs() {
 	p.Helper()
 	configure := occurrence.ConfigureTrigger{Scope: scriptQueue, Trigger: scriptTrigger, AttemptLimit: 7, LiveLeases: 20, RateLimit: occurrence.RateLimit{Count: 1001, Period: time.Second + 1, Burst: 1000}}
 	p.refuse("ConfigureTrigger", configure)
 	p.write("RegisterTriggers", scriptTriggers)
 	p.write("ConfigureTrigger", configure)
-	p.writeTwice("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: scriptQueue, Trigger: longName("check"), Pause: true, Operator: scriptOperator, Reason: scriptReason})
+	p.writeTwice("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: scriptQueue, Trigger: sample.LongName("check"), Pause: true, Operator: scriptOperator, Reason: scriptReason})
 	p.write("RecordOccurrences", fullJobs(scriptQueue, "k", "a", "j", "b", "i", "c", "h", "d", "g", "e"))
 	mixed := fullJobs(scriptQueue, "f", "a", "b", "invalid", "unknown")
 	mixed.Records[2].Payload = []byte(`"another"`)
-	mixed.Records[3].Trigger = longName("check")
-	mixed.Records[4].Trigger = longName("unknown")
+	mixed.Records[3].Trigger = sample.LongName("check")
+	mixed.Records[4].Trigger = sample.LongName("unknown")
 	p.write("RecordOccurrences", mixed)
 }
 
-func (p *pair) readJobs(scope countersign.Scope, jobs []occurrence.Claimed) {
+func (p *Pair) readJobs(scope countersign.Scope, jobs []occurrence.Claimed) {
 	p.Helper()
 	for _, job := range jobs {
 		p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: job.ID})
@@ -150,30 +151,30 @@ func (p *pair) readJobs(scope countersign.Scope, jobs []occurrence.Claimed) {
 		p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope, State: state})
 		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: scope, State: state, Trigger: scriptTrigger, Limit: 2})
 	}
-	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope, Trigger: longName("check")})
+	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope, Trigger: sample.LongName("check")})
 	p.read("ReadQueue", scope)
 	p.read("FindOccurrences", occurrence.FindOccurrences{ID: jobs[0].ID})
 	for _, limit := range []int{0, 2} {
 		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scope, Limit: limit})
-		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.clock.Now(), Limit: limit})
+		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.Clock.Now(), Limit: limit})
 	}
 }
 
 func fullSchedule(label string, size int) occurrence.SetSchedule {
 	const longestID = countersign.MaxIdentityBytes - len("schedule//2006-01-02T15:04:05Z")
 	return occurrence.SetSchedule{Scope: scriptQueue, Schedule: occurrence.Schedule{
-		ID: longText(label, longestID), Trigger: scriptTrigger, Cron: "30  * * * *", TimeZone: "UTC", Payload: oddObject("tick "+label, size), Missed: occurrence.MissedAll,
+		ID: sample.LongText(label, longestID), Trigger: scriptTrigger, Cron: "30  * * * *", TimeZone: "UTC", Payload: oddObject("tick "+label, size), Missed: occurrence.MissedAll,
 		SkipIfUnfinished: label == "c",
 	}}
 }
 
 // compareSchedules lets schedules tick until a new revision of their trigger refuses their payloads.
-func compareSchedules(p *pair) {
+func compareSchedules(p *Pair) {
 	withSchema := func(schema string) trigger.RegisterTriggers {
 		return edited(scriptTriggers, func(r *trigger.RegisterTriggers) { r.Triggers[0].Schema = []byte(schema) })
 	}
 	tick := func() {
-		p.db.clock.pass(2 * time.Hour)
+		p.db.Clock.Pass(2 * time.Hour)
 		p.writeTwice("TickSchedules", scriptQueue)
 		p.read("ListSchedules", scriptQueue)
 		p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scriptQueue})

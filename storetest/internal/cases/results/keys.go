@@ -1,14 +1,16 @@
-package storetest
+package results
 
 import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // comparePersonalData reads encrypted events and receipts, before and after a key is destroyed.
-func comparePersonalData(p *pair) {
+func comparePersonalData(p *Pair) {
 	testedKeys := p.newKeyStore()
 	referenceKeys := p.newKeyStore()
 	p.keys = testedKeys
@@ -19,7 +21,7 @@ func comparePersonalData(p *pair) {
 	p.write("RegisterTriggers", scriptTriggers)
 	p.write("RecordOccurrences", fullJobs(scriptQueue, "a"))
 	p.claimAll(scriptQueue)
-	job := occurrence.ID(scriptQueue, scriptTrigger, longName("a"))
+	job := occurrence.ID(scriptQueue, scriptTrigger, sample.LongName("a"))
 	events := fullAppend("erased", "kept")
 	subject := events.Events[0].Subject
 	appended := receipt.AppendWithReceipt{
@@ -32,7 +34,7 @@ func comparePersonalData(p *pair) {
 		p.Fatalf("read a key: %v", err)
 	}
 	if key == nil {
-		p.db.h.omit(p, needKeys)
+		p.db.Harness.Omit(p, suite.NeedKeys)
 		return
 	}
 
@@ -53,7 +55,7 @@ func comparePersonalData(p *pair) {
 	readAll()
 }
 
-func (p *pair) newKeyStore() *memory.Store {
+func (p *Pair) newKeyStore() *memory.Store {
 	keys := memory.OpenWith(memory.NewMedium(), nil)
 	p.Cleanup(func() { _ = keys.Close() })
 	return keys

@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"slices"
@@ -16,22 +16,23 @@ import (
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/trigger"
 )
 
 // claimOnBothRoutes calls claim with writes in a transaction, and after the leases have ended on the handle.
-func (p *pair) claimOnBothRoutes(claim func()) {
-	p.writeRoute = inTransaction
+func (p *Pair) claimOnBothRoutes(claim func()) {
+	p.writeRoute = InTransaction
 	claim()
-	p.db.clock.pass(time.Hour)
+	p.db.Clock.Pass(time.Hour)
 	p.writeRoute = onHandle
 	claim()
 }
 
 // compareLargestPayloads reads the largest payload of each kind of an owner's records in every way.
-func compareLargestPayloads(p *pair) {
+func compareLargestPayloads(p *Pair) {
 	largest := oddPayload("largest", durable.MaxPayloadBytes)
-	parts := &durable.Parts{State: true, Pending: true, Receipts: []string{longName("receipt a1")}}
+	parts := &durable.Parts{State: true, Pending: true, Receipts: []string{sample.LongName("receipt a1")}}
 
 	c := fullCommit("orders", 0, "a")
 	c.State.AppendEvents[0] = largest
@@ -41,11 +42,11 @@ func compareLargestPayloads(p *pair) {
 	p.read("LoadOwner", durable.LoadOwner{Owner: c.Owner, Parts: parts})
 	p.read("ReadHistory", durable.ReadHistory{Owner: c.Owner})
 	p.read("ReadPending", durable.ReadPending{Owner: c.Owner})
-	p.read("ListEffects", relay.ListEffects{Owner: c.Owner, ID: longName("a1")})
+	p.read("ListEffects", relay.ListEffects{Owner: c.Owner, ID: sample.LongName("a1")})
 	var claimed []relay.Claimed
 	p.claimOnBothRoutes(func() { claimed = p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) })
 	for _, one := range claimed {
-		p.write("SettleEffects", relay.SettleEffects{Lease: one.Lease, Failed: longName("a1"), Park: true})
+		p.write("SettleEffects", relay.SettleEffects{Lease: one.Lease, Failed: sample.LongName("a1"), Park: true})
 	}
 	p.read("ListParked", relay.ListParked{})
 
@@ -64,7 +65,7 @@ func compareLargestPayloads(p *pair) {
 }
 
 // compareLargestJSON reads the largest event, job, schedule and answer in every way.
-func compareLargestJSON(p *pair) {
+func compareLargestJSON(p *Pair) {
 	p.write("RegisterEventTypes", scriptTypes)
 	events := fullAppend("a")
 	e := &events.Events[0]
@@ -78,7 +79,7 @@ func compareLargestJSON(p *pair) {
 	jobs := fullJobs(scriptQueue, "a")
 	jobs.Records[0].Payload = oddObject("job", occurrence.MaxPayloadBytes)
 	p.writeTwice("RecordOccurrences", jobs)
-	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scriptQueue, ID: occurrence.ID(scriptQueue, scriptTrigger, longName("a"))})
+	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scriptQueue, ID: occurrence.ID(scriptQueue, scriptTrigger, sample.LongName("a"))})
 	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scriptQueue})
 	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scriptQueue, State: occurrence.Waiting})
 	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: scriptQueue})
@@ -95,24 +96,24 @@ func compareLargestJSON(p *pair) {
 const longList = 102
 
 // compareLongLists reads lists with the default limit, and with a greater one.
-func compareLongLists(p *pair) {
-	ids := numbered("id", longList)
+func compareLongLists(p *Pair) {
+	ids := sample.Numbered("id", longList)
 	p.fillOwner(ids)
 	p.fillQueue(ids)
 	for _, id := range ids {
 		p.write("RecordAct", audit.Act{Operator: "ann", Action: id, Subject: "person/1"})
 		p.write("RecordAnswer", once.Record{Key: once.Key{Handler: "h", ID: id}})
-		p.write("AdmitDelivery", admission(ledgerScope+id, 1, "content"))
-		p.write("AdmitDelivery", admission(ledgerScope+id, 1, "another content"))
+		p.write("AdmitDelivery", sample.Admission(ledgerScope+id, 1, "content"))
+		p.write("AdmitDelivery", sample.Admission(ledgerScope+id, 1, "another content"))
 	}
 	for _, limit := range []int{0, 1000} {
 		p.read("ReadHistory", durable.ReadHistory{Owner: "orders", Limit: limit})
 		p.read("ReadPending", durable.ReadPending{Owner: "orders", Limit: limit})
 		p.read("ListMessages", durable.ListMessages{Owner: "orders", Limit: limit})
 		p.read("ListEffects", relay.ListEffects{Owner: "orders", Limit: limit})
-		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: work1, Limit: limit})
-		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.clock.Now(), Limit: limit})
-		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, Limit: limit})
+		p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: sample.Queue, Limit: limit})
+		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.Clock.Now(), Limit: limit})
+		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: sample.Queue, Limit: limit})
 		p.readPages("ListParked", relay.ListParked{Limit: limit})
 		p.readPages("ListActs", audit.ListActs{Limit: limit})
 		p.readPages("ListEvidence", ack.ListEvidence{Limit: limit})
@@ -123,18 +124,18 @@ func compareLongLists(p *pair) {
 	p.read("ReadBacklog")
 	p.read("FindAnswers", ids)
 	p.read("FindEvidence", ids)
-	p.read("ReadTriggers", trigger.ReadTriggers{EventStore: shop.EventStore})
-	p.read("ReadQueue", work1)
-	p.claimOnBothRoutes(func() { p.claimAll(work1) })
+	p.read("ReadTriggers", trigger.ReadTriggers{EventStore: sample.Shop.EventStore})
+	p.read("ReadQueue", sample.Queue)
+	p.claimOnBothRoutes(func() { p.claimAll(sample.Queue) })
 
-	most := refusal("o", ids[:receipt.MaxReasons]...)
+	most := sample.Refusal("o", ids[:receipt.MaxReasons]...)
 	p.writeTwice("RecordEffect", most)
 	p.read("ReadReceipt", most.Key)
-	p.read("ListReceipts", receipt.ListReceipts{Namespace: shop, Occurrences: append(numbered("a", receipt.MaxOccurrences-1), "o")})
+	p.read("ListReceipts", receipt.ListReceipts{Namespace: sample.Shop, Occurrences: append(sample.Numbered("a", receipt.MaxOccurrences-1), "o")})
 }
 
 // fillOwner gives an owner a message, an event, a latest value and a parked effect for each id.
-func (p *pair) fillOwner(ids []string) {
+func (p *Pair) fillOwner(ids []string) {
 	p.Helper()
 	for i, id := range ids {
 		p.write("CommitOwner", commitOf("orders", i, id))
@@ -147,15 +148,15 @@ func (p *pair) fillOwner(ids []string) {
 }
 
 // fillQueue registers a trigger and records a job for each id.
-func (p *pair) fillQueue(ids []string) {
+func (p *Pair) fillQueue(ids []string) {
 	p.Helper()
 	var triggers []trigger.Trigger
 	for _, id := range ids {
-		triggers = append(triggers, anyPayload(id))
+		triggers = append(triggers, sample.AnyPayload(id))
 	}
-	p.write("RegisterTriggers", registerTriggers(triggers...))
-	p.write("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: work1, Trigger: ids[0], LiveLeases: len(ids)})
-	p.write("RecordOccurrences", workOf(work1, ids[0], ids...))
+	p.write("RegisterTriggers", sample.RegisterTriggers(triggers...))
+	p.write("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: ids[0], LiveLeases: len(ids)})
+	p.write("RecordOccurrences", sample.WorkOf(sample.Queue, ids[0], ids...))
 }
 
 // largePage is more than the 1,000 or 1,024 records at which databases and their clients often stop.
@@ -163,8 +164,8 @@ const largePage = 1_030
 
 // compareLargePages reads the lists that a few batches can fill beyond largePage. The history is
 // cheap enough to fill beyond its greatest limit.
-func compareLargePages(p *pair) {
-	ids := numbered("id", largePage+2)
+func compareLargePages(p *Pair) {
+	ids := sample.Numbered("id", largePage+2)
 	position := 0
 	for batch := range slices.Chunk(ids, durable.MaxCommitItems/2) {
 		p.write("CommitOwner", batchCommit(position, len(batch), batch...))
@@ -172,9 +173,9 @@ func compareLargePages(p *pair) {
 	}
 	p.appendOneEach(ids)
 	observer := p.failPartitions("mailer", 0, ids...)
-	p.write("RegisterTriggers", registerTriggers(anyPayload("send")))
+	p.write("RegisterTriggers", sample.RegisterTriggers(sample.AnyPayload("send")))
 	for batch := range slices.Chunk(ids, occurrence.MaxRecords) {
-		p.write("RecordOccurrences", workOf(work1, "send", batch...))
+		p.write("RecordOccurrences", sample.WorkOf(sample.Queue, "send", batch...))
 	}
 
 	p.read("ReadHistory", durable.ReadHistory{Owner: "orders", After: 1, Limit: largePage})
@@ -189,10 +190,10 @@ func compareLargePages(p *pair) {
 	}
 	p.read("ReadEvents", eventlog.ReadEvents{Sequence: scriptSequence})
 	p.read("ReadPartitions", eventlog.ReadPartitions{Key: observer})
-	p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, Limit: largePage})
-	p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, State: occurrence.Waiting, Limit: largePage})
-	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: work1, Limit: largePage})
-	p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.clock.Now(), Limit: largePage})
+	p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: sample.Queue, Limit: largePage})
+	p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: sample.Queue, State: occurrence.Waiting, Limit: largePage})
+	p.read("ObserveOccurrences", occurrence.ObserveOccurrences{Scope: sample.Queue, Limit: largePage})
+	p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: scriptStart, Until: p.db.Clock.Now(), Limit: largePage})
 
 	for ; position <= durable.MaxPageLimit; position += durable.MaxCommitItems {
 		p.write("CommitOwner", batchCommit(position, durable.MaxCommitItems))
@@ -204,6 +205,6 @@ func compareLargePages(p *pair) {
 func batchCommit(position, events int, effects ...string) durable.Commit {
 	c := commitOf("orders", position, strconv.Itoa(position))
 	c.State.AppendEvents = slices.Repeat(c.State.AppendEvents, events)
-	c.Effects = intents(effects...)
+	c.Effects = sample.Intents(effects...)
 	return c
 }

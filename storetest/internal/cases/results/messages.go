@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"bytes"
@@ -11,20 +11,22 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // ledgerScope begins the keys of a gate. FindEvidence takes the rest of a key.
 const ledgerScope = "shop:"
 
 func ledgerID(label string) string {
-	return longText(label, countersign.MaxIdentityBytes-len(ledgerScope))
+	return sample.LongText(label, countersign.MaxIdentityBytes-len(ledgerScope))
 }
 
 // fullAdmission returns a delivery that reserves nothing.
 func fullAdmission(label string) ack.AdmitDelivery {
 	return ack.AdmitDelivery{
 		Key: ledgerScope + ledgerID(label), Fingerprints: []ack.Fingerprint{ack.FingerprintOf(3, label)}, SchemaVersion: 4,
-		Delivery: longName("delivery " + label), ReceiveCount: 5, DeliveryEnds: scriptStart.Add(time.Minute), PublishedAt: scriptStart, KeyIsPosition: true,
+		Delivery: sample.LongName("delivery " + label), ReceiveCount: 5, DeliveryEnds: scriptStart.Add(time.Minute), PublishedAt: scriptStart, KeyIsPosition: true,
 		Terms: ack.Terms{
 			Version: 2, Effect: ack.ExternalWithKey, HandoffIsComplete: true, AttemptLimit: 9, Lease: time.Minute, ProviderWindow: 12 * time.Hour, KeepFor: 24 * time.Hour,
 		},
@@ -37,23 +39,23 @@ func withOtherContent(req ack.AdmitDelivery) ack.AdmitDelivery {
 }
 
 // compareLedger leads a record through its life, and reads it in every way after each stage.
-func compareLedger(p *pair) {
-	worker := longName("worker")
+func compareLedger(p *Pair) {
+	worker := sample.LongName("worker")
 	admit := fullAdmission("b")
 	request := func(steps ...ack.Step) ack.RecordEvidence {
 		record := p.read("GetEvidence", admit.Key).(ack.Record)
-		return ack.RecordEvidence{Request: longName(record.AsOf.String()), Key: admit.Key, Owner: worker, FencingVersion: record.FencingVersion, Steps: steps}
+		return ack.RecordEvidence{Request: sample.LongName(record.AsOf.String()), Key: admit.Key, Owner: worker, FencingVersion: record.FencingVersion, Steps: steps}
 	}
 	advance := func(req ack.RecordEvidence) {
 		p.writeTwice("RecordEvidence", req)
-		admit.Request = longName(p.db.clock.Now().String())
+		admit.Request = sample.LongName(p.db.Clock.Now().String())
 		p.write("AdmitDelivery", admit)
 		p.read("FindEvidence", []string{ledgerID("a"), ledgerID("b"), "unknown"})
 		p.read("ListEvidence", ack.ListEvidence{})
 	}
-	step := func(e ack.Event) ack.Step { return ack.Step{Event: e, Value: longName(string(e))} }
+	step := func(e ack.Event) ack.Step { return ack.Step{Event: e, Value: sample.LongName(string(e))} }
 	reserve := ack.Step{Event: ack.Reserve}
-	attempt := ack.Step{Event: ack.AttemptBegun, Value: longName("attempt"), ProviderKey: longName("provider")}
+	attempt := ack.Step{Event: ack.AttemptBegun, Value: sample.LongName("attempt"), ProviderKey: sample.LongName("provider")}
 
 	p.refuse("RecordEvidence", request(reserve))
 	p.admitOthers()
@@ -62,13 +64,13 @@ func compareLedger(p *pair) {
 	advance(request(reserve, ack.Step{Event: ack.Renew}, attempt, step(ack.Denied)))
 	p.refuse("RecordEvidence", request(reserve))
 	p.refuse("RecordEvidence", request(ack.Step{Event: ack.Acknowledging}))
-	p.db.clock.pass(time.Hour)
+	p.db.Clock.Pass(time.Hour)
 	advance(request(reserve, attempt, attempt))
 
 	// Erasing an owner copies the outcome of its effect into the record that waits for it.
 	handoff := fullCommit("orders", 0, "a")
-	handoff.Effects = intents(randomLetters(400))
-	handoff.Receipts = []durable.TerminalReceipt{applied("receipt", handoff.Effects[0].ID)}
+	handoff.Effects = sample.Intents(sample.RandomLetters(400))
+	handoff.Receipts = []durable.TerminalReceipt{sample.Applied("receipt", handoff.Effects[0].ID)}
 	p.write("CommitOwner", handoff)
 	advance(request(ack.Step{Event: ack.Intent, Value: ack.EffectID(handoff.Owner, handoff.Effects[0].ID)}, step(ack.ResponseLost)))
 	p.write("CloseOwner", durable.EndOwner{Owner: handoff.Owner, Operator: scriptOperator})
@@ -78,7 +80,7 @@ func compareLedger(p *pair) {
 
 	found := request(step(ack.Found))
 	found.Operator = scriptOperator
-	found.Reason = longText("seen", ack.MaxReasonBytes)
+	found.Reason = sample.LongText("seen", ack.MaxReasonBytes)
 	advance(found)
 	advance(request(step(ack.LocalCommitted), ack.Step{Event: ack.Acknowledging}, ack.Step{Event: ack.AcknowledgmentConfirmed}))
 	p.refuse("RecordEvidence", request(reserve))
@@ -86,25 +88,25 @@ func compareLedger(p *pair) {
 	p.prune()
 	p.listLedger()
 	p.write("AdmitDelivery", admit)
-	p.db.clock.pass(1000 * time.Hour)
+	p.db.Clock.Pass(1000 * time.Hour)
 	p.writeTwice("PruneEvidence", 0)
 }
 
 // admitOthers leaves two records in each list for operators, and a malformed delivery.
-func (p *pair) admitOthers() {
+func (p *Pair) admitOthers() {
 	p.Helper()
 	for i, label := range []string{"g", "f", "e", "d", "c", "a"} {
 		req := fullAdmission(label)
-		req.Owner = longName("worker " + label)
-		req.Attempt = longName("attempt " + label)
-		req.Steps = [][]ack.Step{nil, {{Event: ack.GiveUp, Value: longName("why")}}, {{Event: ack.ResponseLost}}}[i%3]
+		req.Owner = sample.LongName("worker " + label)
+		req.Attempt = sample.LongName("attempt " + label)
+		req.Steps = [][]ack.Step{nil, {{Event: ack.GiveUp, Value: sample.LongName("why")}}, {{Event: ack.ResponseLost}}}[i%3]
 		p.write("AdmitDelivery", req)
 	}
 	p.write("AdmitDelivery", withOtherContent(fullAdmission("c")))
-	p.writeTwice("AdmitDelivery", edited(fullAdmission("a"), func(r *ack.AdmitDelivery) { r.Malformed = longText("malformed", ack.MaxReasonBytes) }))
+	p.writeTwice("AdmitDelivery", edited(fullAdmission("a"), func(r *ack.AdmitDelivery) { r.Malformed = sample.LongText("malformed", ack.MaxReasonBytes) }))
 }
 
-func (p *pair) listLedger() {
+func (p *Pair) listLedger() {
 	p.Helper()
 	p.read("CountEvidence")
 	for _, req := range []ack.ListEvidence{{}, {State: ack.EffectIndeterminate}, {State: ack.TerminalFailure}, {Overdue: true}} {
@@ -116,24 +118,24 @@ func (p *pair) listLedger() {
 }
 
 func fullAnswer(handler, id string, size int) once.Record {
-	key := once.Key{Handler: longName(handler), ID: longName(id), BodySum: sha256.Sum256([]byte(id)), PublishedAt: scriptStart}
+	key := once.Key{Handler: sample.LongName(handler), ID: sample.LongName(id), BodySum: sha256.Sum256([]byte(id)), PublishedAt: scriptStart}
 	return once.Record{Key: key, Answer: oddObject(handler+id, size)}
 }
 
-func (p *pair) readAnswers(all ...once.Record) {
+func (p *Pair) readAnswers(all ...once.Record) {
 	p.Helper()
 	for _, r := range all {
-		p.change(call{"LockMessage", []any{r.Key}})
+		p.change(Call{"LockMessage", []any{r.Key}})
 		p.read("ReadAnswer", r.Handler, r.ID)
 	}
-	p.read("FindAnswers", []string{longName("1"), longName("2")})
+	p.read("FindAnswers", []string{sample.LongName("1"), sample.LongName("2")})
 }
 
 // compareAnswers also compares the acts of operators, and the keys of persons.
-func compareAnswers(p *pair) {
+func compareAnswers(p *Pair) {
 	all := []once.Record{fullAnswer("b", "2", 0), fullAnswer("b", "1", 0), fullAnswer("a", "1", 0)}
 	all[1].Refused = true
-	all[1].Answer = everyByte()
+	all[1].Answer = sample.EveryByte()
 	for _, r := range all {
 		p.write("RecordAnswer", r)
 		p.write("RecordAct", audit.Act{Operator: scriptOperator, Action: r.Handler, Subject: scriptCause, Reason: scriptReason})
@@ -156,36 +158,36 @@ func compareAnswers(p *pair) {
 }
 
 // checkSubjectKeys needs no reference, because keys are random.
-func (p *pair) checkSubjectKeys() {
+func (p *Pair) checkSubjectKeys() {
 	const keyBytes = 32
-	key := func(b Backend, subject string, create bool) []byte {
-		k, err := b.(countersign.KeyStore).SubjectKey(p.Context(), longName(subject), create)
+	key := func(b suite.Backend, subject string, create bool) []byte {
+		k, err := b.(countersign.KeyStore).SubjectKey(p.Context(), sample.LongName(subject), create)
 		if err != nil || create && len(k) != keyBytes {
 			p.Fatalf("SubjectKey: got %d bytes, %v", len(k), err)
 		}
 		return k
 	}
-	ann := key(p.tested.handle, "ann", true)
-	bob := key(p.tested.handle, "bob", true)
-	if bytes.Equal(ann, bob) || !bytes.Equal(key(p.tested.other, "ann", true), ann) {
+	ann := key(p.Tested.handle, "ann", true)
+	bob := key(p.Tested.handle, "bob", true)
+	if bytes.Equal(ann, bob) || !bytes.Equal(key(p.Tested.other, "ann", true), ann) {
 		p.Errorf("each subject must have one key of its own")
 	}
-	p.writeTwice("DestroySubjectKey", longName("ann"))
-	if key(p.tested.other, "ann", false) != nil || !bytes.Equal(key(p.tested.other, "bob", false), bob) {
+	p.writeTwice("DestroySubjectKey", sample.LongName("ann"))
+	if key(p.Tested.other, "ann", false) != nil || !bytes.Equal(key(p.Tested.other, "bob", false), bob) {
 		p.Errorf("DestroySubjectKey must destroy the key of its subject, and no other")
 	}
-	if bytes.Equal(key(p.tested.handle, "ann", true), ann) {
+	if bytes.Equal(key(p.Tested.handle, "ann", true), ann) {
 		p.Errorf("a destroyed key has come back")
 	}
 }
 
-func compareMessages(p *pair) {
-	message := relay.Message{Kind: longName("kind"), Key: longText("key", relay.MaxKeyBytes), ID: longText("id", relay.MaxKeyBytes), Payload: []byte("\x00\xff")}
+func compareMessages(p *Pair) {
+	message := relay.Message{Kind: sample.LongName("kind"), Key: sample.LongText("key", relay.MaxKeyBytes), ID: sample.LongText("id", relay.MaxKeyBytes), Payload: []byte("\x00\xff")}
 	p.writeTwice("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
 	message.Payload = nil
 	p.refuse("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
 	for _, c := range p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) {
-		result := relay.Result{EffectID: message.ID, Outcome: durable.Rejected, Reason: longText("reason", relay.MaxErrorBytes)}
+		result := relay.Result{EffectID: message.ID, Outcome: durable.Rejected, Reason: sample.LongText("reason", relay.MaxErrorBytes)}
 		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{result}})
 	}
 	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key), ID: message.ID})

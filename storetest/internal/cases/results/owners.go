@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"time"
@@ -9,36 +9,38 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 // fullCommit returns a commit of two events, with the effects label+"1" and label+"2" in reverse order.
 func fullCommit(owner string, position uint64, label string) durable.Commit {
 	return durable.Commit{
 		Owner: owner, Create: true, ExpectedPosition: position, Fence: inexact,
-		Inbox: durable.Inbox{ID: longName(label), Fingerprint: oddObject(label, 256), PublishedAt: scriptStart},
+		Inbox: durable.Inbox{ID: sample.LongName(label), Fingerprint: oddObject(label, 256), PublishedAt: scriptStart},
 		State: durable.Append(oddPayload("event "+label, 0), binaryPayload()),
 		Effects: []durable.Intent{
-			{ID: longName(label + "2"), Payload: binaryPayload(), Kind: longName(label)},
-			{ID: longName(label + "1"), Payload: oddPayload("effect "+label, 0), Kind: longName(label), NotBefore: scriptStart},
+			{ID: sample.LongName(label + "2"), Payload: binaryPayload(), Kind: sample.LongName(label)},
+			{ID: sample.LongName(label + "1"), Payload: oddPayload("effect "+label, 0), Kind: sample.LongName(label), NotBefore: scriptStart},
 		},
 	}
 }
 
 func fullReceipt(owner, effect string) durable.RecordReceipt {
 	return durable.RecordReceipt{Owner: owner, Fence: inexact, Receipt: durable.TerminalReceipt{
-		ID: longName("receipt " + effect), EffectID: longName(effect), Outcome: durable.Rejected, Payload: oddPayload("receipt "+effect, 0),
+		ID: sample.LongName("receipt " + effect), EffectID: sample.LongName(effect), Outcome: durable.Rejected, Payload: oddPayload("receipt "+effect, 0),
 	}}
 }
 
 // edited returns a changed copy of a request.
 func edited[R any](req R, change func(*R)) R {
-	req = clone(req)
+	req = deep.Clone(req)
 	change(&req)
 	return req
 }
 
-func compareOwners(p *pair) {
-	owner := longOwner("orders")
+func compareOwners(p *Pair) {
+	owner := sample.LongOwner("orders")
 	create := durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: inexact}
 	p.readOwner(owner)
 	p.refuse("AdvanceFence", durable.AdvanceFence{Owner: owner, Next: true})
@@ -54,12 +56,12 @@ func compareOwners(p *pair) {
 	next := fullCommit(owner, 6, "d")
 	p.refuse("CreateOwner", durable.CreateOwner{Owner: owner, Mode: durable.Snapshot})
 	p.refuse("CommitOwner", fullCommit(owner, inexact, "d"))
-	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Inbox.ID = longName("a") }))
-	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Effects[1].ID = longName("a1") }))
+	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Inbox.ID = sample.LongName("a") }))
+	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.Effects[1].ID = sample.LongName("a1") }))
 	p.refuse("CommitOwner", edited(next, func(c *durable.Commit) { c.State = durable.Replace(binaryPayload()) }))
 	for _, wrong := range []durable.RecordReceipt{
 		fullReceipt(owner, "unknown"),
-		edited(fullReceipt(owner, "c2"), func(r *durable.RecordReceipt) { r.Receipt.ID = longName("second") }),
+		edited(fullReceipt(owner, "c2"), func(r *durable.RecordReceipt) { r.Receipt.ID = sample.LongName("second") }),
 		edited(fullReceipt(owner, "c2"), func(r *durable.RecordReceipt) { r.Receipt.Outcome = durable.Applied }),
 	} {
 		p.refuse("RecordReceipt", wrong)
@@ -69,7 +71,7 @@ func compareOwners(p *pair) {
 	p.refuse("CommitOwner", next)
 	p.refuse("RecordReceipt", fullReceipt(owner, "a1"))
 
-	basket := fullCommit(longOwner("basket"), 0, "a")
+	basket := fullCommit(sample.LongOwner("basket"), 0, "a")
 	basket.State = durable.Replace(oddPayload("snapshot", 0))
 	p.write("CommitOwner", basket)
 	p.readOwner(owner)
@@ -79,30 +81,30 @@ func compareOwners(p *pair) {
 	p.write("CommitOwner", fullCommit(owner, 0, "c"))
 }
 
-func (p *pair) readOwner(owner string) {
+func (p *Pair) readOwner(owner string) {
 	p.Helper()
 	p.read("LoadOwner", durable.LoadOwner{Owner: owner})
 	for _, limit := range []int{0, 2} {
 		p.read("LoadOwner", durable.LoadOwner{Owner: owner, Parts: &durable.Parts{
-			Inbox: []string{longName("c"), longName("a")}, Receipts: []string{longName("receipt c2"), longName("receipt a2")},
+			Inbox: []string{sample.LongName("c"), sample.LongName("a")}, Receipts: []string{sample.LongName("receipt c2"), sample.LongName("receipt a2")},
 			State: true, StateAfter: uint64(limit), HistoryLimit: limit, Pending: true, PendingLimit: limit,
 		}})
 		p.read("ReadHistory", durable.ReadHistory{Owner: owner, After: uint64(limit), Limit: limit})
-		p.read("ReadPending", durable.ReadPending{Owner: owner, AfterAccepted: uint64(limit), AfterID: longName("c1"), Limit: limit})
+		p.read("ReadPending", durable.ReadPending{Owner: owner, AfterAccepted: uint64(limit), AfterID: sample.LongName("c1"), Limit: limit})
 	}
 }
 
 // compareClosedOwners follows an owner and its read models while it is pruned, closed and erased.
-func compareClosedOwners(p *pair) {
-	owner := longOwner("orders")
-	name := longText("projection", 400)
-	pagedName := longText("paged", 400)
+func compareClosedOwners(p *Pair) {
+	owner := sample.LongOwner("orders")
+	name := sample.LongText("projection", 400)
+	pagedName := sample.LongText("paged", 400)
 	readAll := func() {
 		p.read("LoadOwner", durable.LoadOwner{Owner: owner})
 		p.read("LoadOwner", durable.LoadOwner{Owner: owner, Parts: &durable.Parts{}})
 		p.read("ReadClosing", owner)
 		p.read("ListMessages", durable.ListMessages{Owner: owner})
-		p.read("ListMessages", durable.ListMessages{Owner: owner, After: longName("a"), Limit: 1})
+		p.read("ListMessages", durable.ListMessages{Owner: owner, After: sample.LongName("a"), Limit: 1})
 		p.read("ReadLatest", projection.ReadLatest{Owner: owner})
 		p.read("ReadLatest", projection.ReadLatest{Owner: owner, After: 2})
 		p.read("ReadProgress", projection.ReadProgress{Projection: name, Owner: owner})
@@ -111,7 +113,7 @@ func compareClosedOwners(p *pair) {
 		if p.has("ReadStateCheckpoint") {
 			p.read("ReadStateCheckpoint", owner)
 		}
-		p.change(call{"AdvanceFence", []any{durable.AdvanceFence{Owner: owner, Next: true}}})
+		p.change(Call{"AdvanceFence", []any{durable.AdvanceFence{Owner: owner, Next: true}}})
 		p.write("CreateOwner", durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: inexact})
 	}
 	end := durable.EndOwner{Owner: owner, Operator: scriptOperator, Reason: scriptReason}
@@ -121,13 +123,13 @@ func compareClosedOwners(p *pair) {
 	for i, label := range []string{"c", "a", "b"} {
 		c := fullCommit(owner, uint64(2*i), label)
 		c.Effects = c.Effects[1:]
-		c.Latest = []durable.Latest{{Name: longName(label), Payload: oddPayload("latest "+label, 0)}, {Name: "always", Payload: binaryPayload()}}
+		c.Latest = []durable.Latest{{Name: sample.LongName(label), Payload: oddPayload("latest "+label, 0)}, {Name: "always", Payload: binaryPayload()}}
 		p.write("CommitOwner", c)
 		p.refuse("EraseOwner", end)
 		p.write("RecordReceipt", fullReceipt(owner, label+"1"))
 	}
 	save := projection.SaveCheckpoint{Projection: name, Owner: owner, Checkpoint: proof.Checkpoint{Through: 5, ProjectionVersion: 4, Entries: []proof.Entry{
-		{EntityID: longName("a"), Value: string(oddObject("entry", 5000))}, {EntityID: longName("b"), Value: string(everyByte())},
+		{EntityID: sample.LongName("a"), Value: string(oddObject("entry", 5000))}, {EntityID: sample.LongName("b"), Value: string(sample.EveryByte())},
 	}}}
 	p.write("SaveCheckpoint", save)
 	save.From = 1
@@ -145,7 +147,7 @@ func compareClosedOwners(p *pair) {
 	readAll()
 	p.writeTwice("CloseOwner", end)
 	readAll()
-	p.writeTwice("EraseOwner", durable.EndOwner{Owner: owner, Operator: longName("eraser"), Reason: longText("law", durable.MaxReasonBytes)})
+	p.writeTwice("EraseOwner", durable.EndOwner{Owner: owner, Operator: sample.LongName("eraser"), Reason: sample.LongText("law", durable.MaxReasonBytes)})
 	p.reopen()
 	p.write("CloseOwner", end)
 	p.refuse("CommitOwner", fullCommit(owner, 6, "late"))
@@ -156,7 +158,7 @@ func compareClosedOwners(p *pair) {
 }
 
 // savePages gives an owner a large checkpoint at position 3.
-func (p *pair) savePages(name, owner string) {
+func (p *Pair) savePages(name, owner string) {
 	p.Helper()
 	if !p.has("ClaimObserver") {
 		return
@@ -165,49 +167,49 @@ func (p *pair) savePages(name, owner string) {
 	save := func(position uint64, fact proof.Fact) projection.SaveCheckpoint {
 		return projection.SaveCheckpoint{Projection: name, Owner: owner, From: position - 1, Fence: claim.Fence, Steps: []proof.Step{{Position: position, Fact: &fact}}}
 	}
-	p.write("SaveCheckpoint", save(1, proof.Fact{Type: proof.Create, EntityID: longName("a"), Value: string(oddObject("entry", 20_000))}))
-	p.write("SaveCheckpoint", save(2, proof.Fact{Type: proof.Create, EntityID: string(everyByte()), Value: string(everyByte())}))
-	p.writeTwice("SaveCheckpoint", save(3, proof.Fact{Type: proof.Create, EntityID: longName("b")}))
+	p.write("SaveCheckpoint", save(1, proof.Fact{Type: proof.Create, EntityID: sample.LongName("a"), Value: string(oddObject("entry", 20_000))}))
+	p.write("SaveCheckpoint", save(2, proof.Fact{Type: proof.Create, EntityID: string(sample.EveryByte()), Value: string(sample.EveryByte())}))
+	p.writeTwice("SaveCheckpoint", save(3, proof.Fact{Type: proof.Create, EntityID: sample.LongName("b")}))
 }
 
 // prune lets a month pass, and deletes what is old then.
-func (p *pair) prune() {
+func (p *Pair) prune() {
 	p.Helper()
 	const day = 24 * time.Hour
-	p.db.clock.pass(30 * day)
+	p.db.Clock.Pass(30 * day)
 	p.pruneOlderThan(day)
 }
 
 // compareEffects follows effects that fail, are parked, are retried, and end.
-func compareEffects(p *pair) {
+func compareEffects(p *Pair) {
 	labels := []string{"c", "a", "b"}
 	for _, label := range labels {
-		p.write("CommitOwner", fullCommit(longOwner(label), 0, label))
+		p.write("CommitOwner", fullCommit(sample.LongOwner(label), 0, label))
 	}
 	readAll := func() {
-		owner := longOwner("a")
+		owner := sample.LongOwner("a")
 		p.read("ReadBacklog")
 		p.read("ListEffects", relay.ListEffects{Owner: owner})
 		p.read("ListEffects", relay.ListEffects{Owner: owner, Limit: 1})
-		p.read("ListEffects", relay.ListEffects{Owner: owner, After: longName("a1")})
-		p.read("ListEffects", relay.ListEffects{Owner: owner, ID: longName("a1")})
-		p.read("ListEffects", relay.ListEffects{Owner: owner, ID: longName("a2")})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, After: sample.LongName("a1")})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, ID: sample.LongName("a1")})
+		p.read("ListEffects", relay.ListEffects{Owner: owner, ID: sample.LongName("a2")})
 		p.readPages("ListParked", relay.ListParked{Limit: 2})
 	}
 	claim := func() []relay.Claimed {
-		p.db.clock.pass(time.Hour)
-		return p.write("ClaimEffects", relay.ClaimEffects{Relay: longName("relay"), Owners: 10}).([]relay.Claimed)
+		p.db.Clock.Pass(time.Hour)
+		return p.write("ClaimEffects", relay.ClaimEffects{Relay: sample.LongName("relay"), Owners: 10}).([]relay.Claimed)
 	}
 	failAll := func(park bool) {
 		for _, c := range claim() {
 			p.write("SettleEffects", relay.SettleEffects{
-				Lease: c.Lease, Failed: c.Publications[0].Effect.ID, Error: longText(c.Owner[:1], relay.MaxErrorBytes), Park: park, RetryAfter: time.Minute,
+				Lease: c.Lease, Failed: c.Publications[0].Effect.ID, Error: sample.LongText(c.Owner[:1], relay.MaxErrorBytes), Park: park, RetryAfter: time.Minute,
 			})
 		}
 		readAll()
 	}
 	resolve := func(label string) relay.ResolveParked {
-		return relay.ResolveParked{Owner: longOwner(label), EffectID: longName(label + "1"), Operator: scriptOperator, Reason: scriptReason}
+		return relay.ResolveParked{Owner: sample.LongOwner(label), EffectID: sample.LongName(label + "1"), Operator: scriptOperator, Reason: scriptReason}
 	}
 	failAll(false)
 	failAll(true)
@@ -215,11 +217,11 @@ func compareEffects(p *pair) {
 	p.reopen()
 	failAll(true)
 	p.writeTwice("SkipParked", resolve("b"))
-	p.write("RecordReceipt", fullReceipt(longOwner("a"), "a1"))
+	p.write("RecordReceipt", fullReceipt(sample.LongOwner("a"), "a1"))
 	for _, c := range claim() {
 		p.writeTwice("SettleEffects", relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{{EffectID: c.Publications[0].Effect.ID, Outcome: durable.Applied}}})
 	}
 	readAll()
-	p.read("LoadOwner", durable.LoadOwner{Owner: longOwner("b")})
+	p.read("LoadOwner", durable.LoadOwner{Owner: sample.LongOwner("b")})
 	p.read("ListActs", audit.ListActs{})
 }

@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"slices"
@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 // A store often has one query for the first page and another for the later ones. So these scripts
@@ -19,19 +20,19 @@ import (
 // commitOf returns a commit whose message, event, effect and latest value all have the id.
 func commitOf(owner string, position int, id string) durable.Commit {
 	return durable.Commit{
-		Owner: owner, Create: true, ExpectedPosition: uint64(position), Inbox: durable.Inbox{ID: id}, State: durable.Append(payload(id)),
-		Effects: intents(id), Latest: []durable.Latest{{Name: id, Payload: payload(id)}},
+		Owner: owner, Create: true, ExpectedPosition: uint64(position), Inbox: durable.Inbox{ID: id}, State: durable.Append(sample.Payload(id)),
+		Effects: sample.Intents(id), Latest: []durable.Latest{{Name: id, Payload: sample.Payload(id)}},
 	}
 }
 
-func compareOwnerPages(p *pair) {
+func compareOwnerPages(p *Pair) {
 	const owner = "orders"
 	ids := []string{"a", "b", "c", "d"}
 	for i, id := range ids {
 		p.write("CommitOwner", commitOf("basket", i, id+" of the basket"))
-		p.write("CommitOwner", edited(commitOf(owner, i, id), func(c *durable.Commit) { c.Effects = intents(id, id+"2", id+"3") }))
+		p.write("CommitOwner", edited(commitOf(owner, i, id), func(c *durable.Commit) { c.Effects = sample.Intents(id, id+"2", id+"3") }))
 		p.write("CommitOwner", commitOf("stock", i, id+" of the stock"))
-		p.write("RecordReceipt", durable.RecordReceipt{Owner: owner, Receipt: applied(id, id+"2")})
+		p.write("RecordReceipt", durable.RecordReceipt{Owner: owner, Receipt: sample.Applied(id, id+"2")})
 	}
 	for i, id := range slices.Concat([]string{""}, ids) {
 		position := uint64(i)
@@ -53,7 +54,7 @@ func compareOwnerPages(p *pair) {
 	p.readPages("ListParked", relay.ListParked{Limit: 2})
 }
 
-func compareEventPages(p *pair) {
+func compareEventPages(p *Pair) {
 	wanted := fullAppend("a").Events[0]
 	batch := eventlog.AppendEvents{Sequence: scriptSequence}
 	for _, change := range []func(*eventlog.Event){ // each is left out by one field of a filter
@@ -64,7 +65,7 @@ func compareEventPages(p *pair) {
 		func(e *eventlog.Event) { e.Subject = "another" },
 		func(e *eventlog.Event) { e.Tags = nil },
 		func(e *eventlog.Event) {
-			e.Type = opened
+			e.Type = sample.Opened
 			e.Generation = 0
 		},
 	} {
@@ -76,7 +77,7 @@ func compareEventPages(p *pair) {
 		Source: wanted.Source, SourceType: wanted.SourceType, StreamType: wanted.StreamType, StreamID: wanted.StreamID,
 		Subject: wanted.Subject, EventTypes: []string{wanted.Type}, Tags: wanted.Tags,
 	}
-	p.write("AppendEvents", eventlog.AppendEvents{Sequence: scriptSequence, Events: []eventlog.Event{event(opened, "last", `{}`)}})
+	p.write("AppendEvents", eventlog.AppendEvents{Sequence: scriptSequence, Events: []eventlog.Event{sample.Event(sample.Opened, "last", `{}`)}})
 	second := uint64(len(batch.Events))
 	for _, f := range []eventlog.Filter{
 		{}, all, {Source: all.Source}, {SourceType: all.SourceType}, {StreamType: all.StreamType}, {StreamID: all.StreamID},
@@ -96,20 +97,20 @@ func compareEventPages(p *pair) {
 }
 
 // appendOneEach appends an event for each source.
-func (p *pair) appendOneEach(sources []string) {
+func (p *Pair) appendOneEach(sources []string) {
 	p.Helper()
 	p.write("RegisterEventTypes", scriptTypes)
 	for batch := range slices.Chunk(sources, eventlog.MaxEvents) {
 		req := eventlog.AppendEvents{Sequence: scriptSequence}
 		for _, source := range batch {
-			req.Events = append(req.Events, event(opened, source, `{}`))
+			req.Events = append(req.Events, sample.Event(sample.Opened, source, `{}`))
 		}
 		p.write("AppendEvents", req)
 	}
 }
 
 // failPartitions lets the partitions of an observer fail at an event, and returns its key.
-func (p *pair) failPartitions(observer string, from uint64, sources ...string) eventlog.ObserverKey {
+func (p *Pair) failPartitions(observer string, from uint64, sources ...string) eventlog.ObserverKey {
 	p.Helper()
 	key := eventlog.ObserverKey{Sequence: scriptSequence, Name: observer}
 	state := p.write("ClaimObserver", eventlog.ClaimObserver{Key: key, Holder: "holder"}).(eventlog.ObserverState)
@@ -122,7 +123,7 @@ func (p *pair) failPartitions(observer string, from uint64, sources ...string) e
 	return key
 }
 
-func comparePartitionPages(p *pair) {
+func comparePartitionPages(p *Pair) {
 	sources := []string{"a", "b", "c", "d", "e", "f", "g"}
 	p.appendOneEach(sources)
 	key := p.failPartitions("mailer", 0, sources...)
@@ -157,56 +158,56 @@ func comparePartitionPages(p *pair) {
 }
 
 // compareJobPages brings jobs of two triggers into each state by turns.
-func compareJobPages(p *pair) {
+func compareJobPages(p *Pair) {
 	states := []occurrence.State{occurrence.Waiting, occurrence.InProgress, occurrence.Completed, occurrence.Quarantined, occurrence.Cancelled}
 	triggers := []string{"print", "send"}
-	ids := numbered("id", 5*len(states))
-	p.write("RegisterTriggers", registerTriggers(anyPayload("print"), anyPayload("send")))
+	ids := sample.Numbered("id", 5*len(states))
+	p.write("RegisterTriggers", sample.RegisterTriggers(sample.AnyPayload("print"), sample.AnyPayload("send")))
 	for _, id := range triggers {
-		p.write("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: work1, Trigger: id, LiveLeases: len(ids)})
+		p.write("ConfigureTrigger", occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: id, LiveLeases: len(ids)})
 	}
-	work := workOf(work1, "", ids...)
+	work := sample.WorkOf(sample.Queue, "", ids...)
 	for i := range work.Records {
 		work.Records[i].Trigger = triggers[i%len(triggers)]
 	}
 	p.write("RecordOccurrences", work)
-	for i, job := range p.claimAll(work1) {
+	for i, job := range p.claimAll(sample.Queue) {
 		switch states[i/5] {
 		case occurrence.Waiting:
-			p.write("ReleaseOccurrence", occurrence.ReleaseOccurrence{Scope: work1, Lease: job.Lease, Delay: time.Hour})
+			p.write("ReleaseOccurrence", occurrence.ReleaseOccurrence{Scope: sample.Queue, Lease: job.Lease, Delay: time.Hour})
 		case occurrence.InProgress:
-			p.write("RenewLease", occurrence.RenewLease{Scope: work1, Lease: job.Lease, Length: occurrence.MaxLease})
+			p.write("RenewLease", occurrence.RenewLease{Scope: sample.Queue, Lease: job.Lease, Length: occurrence.MaxLease})
 		case occurrence.Completed:
-			p.write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: work1, Lease: job.Lease})
+			p.write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: sample.Queue, Lease: job.Lease})
 		case occurrence.Quarantined:
-			p.write("FailOccurrence", occurrence.FailOccurrence{Scope: work1, Lease: job.Lease, Never: true})
+			p.write("FailOccurrence", occurrence.FailOccurrence{Scope: sample.Queue, Lease: job.Lease, Never: true})
 		case occurrence.Cancelled:
-			p.write("CancelOccurrence", occurrence.CancelOccurrence{Scope: work1, ID: job.ID, Operator: "ann"})
+			p.write("CancelOccurrence", occurrence.CancelOccurrence{Scope: sample.Queue, ID: job.ID, Operator: "ann"})
 		}
 	}
 	for _, id := range triggers {
-		p.write("RecordOccurrences", workOf(work1, id, "due", "also due"))
-		p.write("RecordOccurrences", workOf(countersign.Application(work1.EventStore), id, "of another queue"))
+		p.write("RecordOccurrences", sample.WorkOf(sample.Queue, id, "due", "also due"))
+		p.write("RecordOccurrences", sample.WorkOf(countersign.Application(sample.Queue.EventStore), id, "of another queue"))
 	}
 	for _, state := range slices.Concat(states, []occurrence.State{""}) {
-		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, State: state, Limit: 2})
-		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: work1, State: state, Trigger: "send", Limit: 1})
+		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: sample.Queue, State: state, Limit: 2})
+		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: sample.Queue, State: state, Trigger: "send", Limit: 1})
 	}
 }
 
-func compareLedgerPages(p *pair) {
+func compareLedgerPages(p *Pair) {
 	steps := [][]ack.Step{nil, {{Event: ack.GiveUp, Value: "why"}}, {{Event: ack.ResponseLost}}, {{Event: ack.Evidenced, Value: "evidence"}}}
-	keys := numbered(ledgerScope, 3*len(steps)+1)
+	keys := sample.Numbered(ledgerScope, 3*len(steps)+1)
 	for i, key := range keys {
-		req := admission(key, 1, "content")
+		req := sample.Admission(key, 1, "content")
 		req.Owner = "worker"
 		req.Attempt = "attempt"
 		req.Steps = steps[i%len(steps)]
 		p.write("AdmitDelivery", req)
 	}
-	for _, delivery := range numbered("delivery", 3) {
+	for _, delivery := range sample.Numbered("delivery", 3) {
 		for _, key := range keys[:3] {
-			p.write("AdmitDelivery", edited(admission(key, 1, "another content"), func(r *ack.AdmitDelivery) { r.Delivery = delivery }))
+			p.write("AdmitDelivery", edited(sample.Admission(key, 1, "another content"), func(r *ack.AdmitDelivery) { r.Delivery = delivery }))
 		}
 	}
 	p.readPages("ListRefusedDeliveries", ack.ListRefusedDeliveries{Limit: 2})

@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"bytes"
@@ -16,40 +16,45 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// A route is a way on which a call reaches a store.
-type route string
+// A Route is a way on which a call reaches a store.
+type Route string
 
 const (
-	onHandle      route = "on a handle"
-	onOtherHandle route = "on another handle"
-	inTransaction route = "in a transaction"
+	onHandle      Route = "on a handle"
+	onOtherHandle Route = "on another handle"
+	InTransaction Route = "in a transaction"
 )
 
-// A call is the name of a method, and its arguments after the context.
-type call struct {
-	method string
-	args   []any
+// A Call is the name of a method, and its arguments after the context.
+type Call struct {
+	Method string
+	Args   []any
 }
 
-// A pair sends the calls of a script to the store under test and to package memory, and compares
+// A Pair sends the calls of a script to the store under test and to package memory, and compares
 // the replies in all their fields. So it reaches the methods and fields for which there is no
 // model. Its methods return the reference's result, with ordinals for opaque values.
 //
 // A call whose method the store lacks goes to neither side, and its result is the zero value.
-type pair struct {
-	T
-	db        *database
-	tested    side
+type Pair struct {
+	suite.T
+	db        *session.Database
+	Tested    side
 	reference side
-	met       needSet              // by the store under test
+	met       suite.NeedSet        // by the store under test
 	trace     *constantTrace       // its telemetry
 	medium    *memory.Medium       // of the reference
 	keys      countersign.KeyStore // for the handles that the store under test opens next; can be nil
 
-	writeRoute route
-	readRoutes []route
+	writeRoute Route
+	readRoutes []Route
 
 	isClockStopped bool // writes don't move the clock
 	isPartial      bool // a write was dropped, so later ones need not end as the script expects
@@ -57,8 +62,8 @@ type pair struct {
 	called map[string]bool // methods
 	sent   map[uint64]bool // hashes of the bytes in all requests
 
-	// inspect, if set, gets each reply of the store, and the check that it must pass.
-	inspect func(c call, via route, got reply, differs func(reply) string)
+	// Inspect, if set, gets each reply of the store, and the check that it must pass.
+	Inspect func(c Call, via Route, got Reply, differs func(Reply) string)
 }
 
 // constantTrace is a [countersign.Telemetry] that gives every record the longest trace.
@@ -70,7 +75,7 @@ func (*constantTrace) Begin(ctx context.Context, _ countersign.Operation) (conte
 
 func (c *constantTrace) Trace(context.Context) string {
 	c.isUsed.Store(true)
-	return longText("trace", countersign.MaxTraceBytes)
+	return sample.LongText("trace", countersign.MaxTraceBytes)
 }
 
 // followingTrace is the telemetry of the reference if the store does not say which it has. It gives traces only after the store has
@@ -88,20 +93,20 @@ func (f followingTrace) Trace(ctx context.Context) string {
 	return f.constantTrace.Trace(ctx)
 }
 
-func newPair(t T, h Harness, writeRoute route, readRoutes ...route) *pair {
+func newPair(t suite.T, h suite.Harness, writeRoute Route, readRoutes ...Route) *Pair {
 	t.Helper()
 	cause := countersign.WithCause(t.Context(), scriptCause)
-	p := &pair{
-		T: withContext(cause, t), db: newDatabase(t, h), writeRoute: writeRoute, readRoutes: readRoutes,
+	p := &Pair{
+		T: session.WithContext(cause, t), db: session.NewDatabase(t, h), writeRoute: writeRoute, readRoutes: readRoutes,
 		trace: &constantTrace{}, called: map[string]bool{}, sent: map[uint64]bool{},
 	}
-	p.db.clock.pass(time.Duration(scriptStart.UnixNano()))
-	p.tested.ordinals = ordinals{}
+	p.db.Clock.Pass(time.Duration(scriptStart.UnixNano()))
+	p.Tested.ordinals = ordinals{}
 	p.reopen()
-	p.met = interfacesOf(p.tested.handle)
-	if p.met[NeedTransactions] {
+	p.met = suite.InterfacesOf(p.Tested.handle)
+	if p.met[suite.NeedTransactions] {
 		var err error
-		if p.met[NeedAnswers], err = hasOnce(t.Context(), p.tested.handle); err != nil {
+		if p.met[suite.NeedAnswers], err = session.HasOnce(t.Context(), p.Tested.handle); err != nil {
 			t.Fatalf("run an empty transaction: %v", err)
 		}
 	}
@@ -112,13 +117,13 @@ func newPair(t T, h Harness, writeRoute route, readRoutes ...route) *pair {
 }
 
 // openReference gives the reference a new handle, with these keys or none.
-func (p *pair) openReference(keys countersign.KeyStore) {
-	options := memory.Options{Clock: p.db.clock, Keys: keys}
-	traced, ok := p.tested.handle.(interface{ Telemetry() countersign.Telemetry })
+func (p *Pair) openReference(keys countersign.KeyStore) {
+	options := memory.Options{Clock: p.db.Clock, Keys: keys}
+	traced, ok := p.Tested.handle.(interface{ Telemetry() countersign.Telemetry })
 	if ok && traced.Telemetry() != nil {
 		options.Telemetry = traced.Telemetry()
 	} else {
-		options.Telemetry = followingTrace{p.trace, sync.OnceFunc(func() { p.db.h.omit(p, needTelemetry) })}
+		options.Telemetry = followingTrace{p.trace, sync.OnceFunc(func() { p.db.Harness.Omit(p, suite.NeedTelemetry) })}
 	}
 	reference := memory.OpenWith(p.medium, &options)
 	p.Cleanup(func() { _ = reference.Close() })
@@ -126,31 +131,31 @@ func (p *pair) openReference(keys countersign.KeyStore) {
 }
 
 // reopen closes the handles of the store under test, and opens new ones.
-func (p *pair) reopen() {
+func (p *Pair) reopen() {
 	p.Helper()
-	if err := p.db.close(); err != nil {
+	if err := p.db.Close(); err != nil {
 		p.Errorf("close: %v", err)
 	}
-	options := OpenOptions{Telemetry: p.trace, Keys: p.keys}
-	p.tested.handle = p.db.handleWith(options).backend
-	p.tested.other = p.db.handleWith(options).backend
+	options := suite.OpenOptions{Telemetry: p.trace, Keys: p.keys}
+	p.Tested.handle = p.db.HandleWith(options).Backend
+	p.Tested.other = p.db.HandleWith(options).Backend
 }
 
 // has reports whether the store has the interface of a method. If not, the summary says so.
-func (p *pair) has(method string) bool {
+func (p *Pair) has(method string) bool {
 	p.Helper()
-	need := needOfMethod(method)
+	need := suite.NeedOfMethod(method)
 	if !p.met[need] && !p.called[method] {
 		p.called[method] = true
-		p.db.h.omit(p, need)
+		p.db.Harness.Omit(p, need)
 	}
 	return p.met[need]
 }
 
 // write sends a call that must succeed.
-func (p *pair) write(method string, args ...any) any {
+func (p *Pair) write(method string, args ...any) any {
 	p.Helper()
-	want := p.change(call{method, args})
+	want := p.change(Call{method, args})
 	if want.err != nil && !p.isPartial {
 		p.Fatalf("bug in storetest: %s must succeed: %v", method, want.err)
 	}
@@ -158,16 +163,16 @@ func (p *pair) write(method string, args ...any) any {
 }
 
 // writeTwice also sends the call again, as a caller does whose answer was lost.
-func (p *pair) writeTwice(method string, args ...any) {
+func (p *Pair) writeTwice(method string, args ...any) {
 	p.Helper()
 	p.write(method, args...)
-	p.change(call{method, args})
+	p.change(Call{method, args})
 }
 
 // refuse sends a well-formed call that must fail.
-func (p *pair) refuse(method string, args ...any) {
+func (p *Pair) refuse(method string, args ...any) {
 	p.Helper()
-	want := p.change(call{method, args})
+	want := p.change(Call{method, args})
 	_, isMalformed := contractError(want.err).(countersign.MalformedError)
 	if (want.err == nil || isMalformed) && !p.isPartial {
 		p.Fatalf("bug in storetest: %s must be well-formed and fail: %v", method, want.err)
@@ -176,32 +181,32 @@ func (p *pair) refuse(method string, args ...any) {
 
 // change sends a call that may write. Then it moves the clock, so that all times differ, and no
 // list has ties that a store may order as it likes.
-func (p *pair) change(c call) reply {
+func (p *Pair) change(c Call) Reply {
 	p.Helper()
 	if !p.isClockStopped {
-		defer p.db.clock.pass(time.Second + time.Microsecond)
+		defer p.db.Clock.Pass(time.Second + time.Microsecond)
 	}
-	if !p.has(c.method) {
+	if !p.has(c.Method) {
 		p.drop(c)
-		return reply{Value: zeroResultOf(c.method)}
+		return Reply{Value: zeroResultOf(c.Method)}
 	}
-	if c.method == "ClaimOccurrences" {
-		c.args = []any{p.db.limits.addTo(c.args[0].(occurrence.ClaimOccurrences))}
+	if c.Method == "ClaimOccurrences" {
+		c.Args = []any{p.db.Limits.AddTo(c.Args[0].(occurrence.ClaimOccurrences))}
 	}
-	eachUserBytes(c.args, func(hash uint64) { p.sent[hash] = true })
+	eachUserBytes(c.Args, func(hash uint64) { p.sent[hash] = true })
 	via := p.routeFor(c, p.writeRoute)
 	p.abandonFirst(c, via)
-	got := p.tested.send(p.Context(), c, via) // first, because of followingTrace
+	got := p.Tested.Send(p.Context(), c, via) // first, because of followingTrace
 	want := p.expect(c, via)
 	p.compare(c, via, got, want)
 	return want
 }
 
 // drop notes a write that the store can't get. The limits of a trigger go with the later claims instead.
-func (p *pair) drop(c call) {
+func (p *Pair) drop(c Call) {
 	p.isPartial = true
-	if c.method == "ConfigureTrigger" {
-		p.db.limits.set(c.args[0].(occurrence.ConfigureTrigger))
+	if c.Method == "ConfigureTrigger" {
+		p.db.Limits.Set(c.Args[0].(occurrence.ConfigureTrigger))
 	}
 }
 
@@ -215,20 +220,20 @@ func zeroResultOf(method string) any {
 }
 
 // read sends a call on each route for reads.
-func (p *pair) read(method string, args ...any) any {
+func (p *Pair) read(method string, args ...any) any {
 	p.Helper()
 	if !p.has(method) {
 		return zeroResultOf(method)
 	}
-	c := call{method, args}
+	c := Call{method, args}
 	p.abandonFirst(c, onHandle)
-	var want reply
+	var want Reply
 	for i, via := range p.readRoutes {
 		via = p.routeFor(c, via)
-		if i == 0 || via == inTransaction { // there, results have settlements
+		if i == 0 || via == InTransaction { // there, results have settlements
 			want = p.expect(c, via)
 		}
-		p.compare(c, via, p.tested.send(p.Context(), c, via), want)
+		p.compare(c, via, p.Tested.Send(p.Context(), c, via), want)
 	}
 	if errors.Is(want.err, countersign.ErrMalformed) && !p.isPartial {
 		p.Fatalf("bug in storetest: %s: %v", method, want.err)
@@ -237,7 +242,7 @@ func (p *pair) read(method string, args ...any) any {
 }
 
 // readPages reads a list to its end. The request has a field After, and the page a field Next.
-func (p *pair) readPages(method string, first any) {
+func (p *Pair) readPages(method string, first any) {
 	p.Helper()
 	req := reflect.New(reflect.TypeOf(first)).Elem()
 	req.Set(reflect.ValueOf(first))
@@ -251,14 +256,14 @@ func (p *pair) readPages(method string, first any) {
 }
 
 // routeFor returns the wanted route if the contract offers the method there, and else one where it does.
-func (p *pair) routeFor(c call, wanted route) route {
-	_, needsTransaction := reflect.TypeFor[once.Tx]().MethodByName(c.method)
-	_, isRequired := reflect.TypeFor[store.Backend]().MethodByName(c.method)
-	waits := c.method == "ObserveOccurrences"
+func (p *Pair) routeFor(c Call, wanted Route) Route {
+	_, needsTransaction := reflect.TypeFor[once.Tx]().MethodByName(c.Method)
+	_, isRequired := reflect.TypeFor[store.Backend]().MethodByName(c.Method)
+	waits := c.Method == "ObserveOccurrences"
 	switch {
 	case needsTransaction:
-		return inTransaction
-	case wanted == inTransaction && (!isRequired || !p.met[NeedTransactions] || waits):
+		return InTransaction
+	case wanted == InTransaction && (!isRequired || !p.met[suite.NeedTransactions] || waits):
 		return onHandle
 	default:
 		return wanted
@@ -267,48 +272,48 @@ func (p *pair) routeFor(c call, wanted route) route {
 
 // abandonFirst sends the first call of each method in a way that must leave nothing behind: in a
 // transaction that is rolled back, or with a context that has ended.
-func (p *pair) abandonFirst(c call, via route) {
+func (p *Pair) abandonFirst(c Call, via Route) {
 	p.Helper()
-	if p.called[c.method] {
+	if p.called[c.Method] {
 		return
 	}
-	p.called[c.method] = true
-	if via == inTransaction {
-		p.tested.sendInTransaction(p.Context(), c, errBody)
+	p.called[c.Method] = true
+	if via == InTransaction {
+		p.Tested.sendInTransaction(p.Context(), c, model.ErrBody)
 		return
 	}
 	ended, cancel := context.WithCancel(p.Context())
 	cancel()
-	if got := p.tested.send(ended, c, via); !errors.Is(got.err, context.Canceled) {
-		p.Fatalf("%s with a cancelled context: want context.Canceled, got %v", c.method, got.err)
+	if got := p.Tested.Send(ended, c, via); !errors.Is(got.err, context.Canceled) {
+		p.Fatalf("%s with a cancelled context: want context.Canceled, got %v", c.Method, got.err)
 	}
 }
 
-func (p *pair) expect(c call, via route) reply {
-	return p.reference.send(p.Context(), c, via).canonical(p.reference.ordinals)
+func (p *Pair) expect(c Call, via Route) Reply {
+	return p.reference.Send(p.Context(), c, via).canonical(p.reference.ordinals)
 }
 
-func (p *pair) compare(c call, via route, got, want reply) {
+func (p *Pair) compare(c Call, via Route, got, want Reply) {
 	p.Helper()
-	spill(got.Value)
-	if p.inspect != nil {
-		p.inspect(c, via, got, func(r reply) string { return p.differs(r.canonical(p.tested.ordinals.clone()), want) })
+	deep.Spill(got.Value)
+	if p.Inspect != nil {
+		p.Inspect(c, via, got, func(r Reply) string { return p.differs(r.canonical(p.Tested.ordinals.clone()), want) })
 	}
-	if diff := p.differs(got.canonical(p.tested.ordinals), want); diff != "" {
-		p.Fatalf("%s %s, %s: %s", c.method, via, describe(c.args), diff)
+	if diff := p.differs(got.canonical(p.Tested.ordinals), want); diff != "" {
+		p.Fatalf("%s %s, %s: %s", c.Method, via, model.Describe(c.Args), diff)
 	}
-	scribble(got.Value) // the store must not have kept it
+	deep.Scribble(got.Value) // the store must not have kept it
 }
 
 // differs returns how a reply differs from the reference's, or "". User bytes are also compared
 // with the requests, because the reference shares its engine with most stores.
-func (p *pair) differs(got, want reply) (diff string) {
-	if !sameText(got, want) {
-		return fmt.Sprintf("wrong reply (error: %v):\n%s", got.err, diffLines(text(want), text(got)))
+func (p *Pair) differs(got, want Reply) (diff string) {
+	if !deep.SameText(got, want) {
+		return fmt.Sprintf("wrong reply (error: %v):\n%s", got.err, deep.DiffLines(deep.Text(want), deep.Text(got)))
 	}
 	eachUserBytes(got.Value, func(hash uint64) {
 		if !p.sent[hash] {
-			diff = "the reply has bytes that no request had: " + text(got)
+			diff = "the reply has bytes that no request had: " + deep.Text(got)
 		}
 	})
 	return diff
@@ -316,9 +321,9 @@ func (p *pair) differs(got, want reply) (diff string) {
 
 // eachUserBytes calls f with the hash of each result of oddObject in v.
 func eachUserBytes(v any, f func(hash uint64)) {
-	eachSlice(reflect.ValueOf(v), func(s reflect.Value) {
+	deep.EachSlice(reflect.ValueOf(v), func(s reflect.Value) {
 		if s.Type().Elem().Kind() == reflect.Uint8 && bytes.Contains(s.Bytes(), []byte(oddKey)) {
-			f(maphash.Bytes(seed, s.Bytes()))
+			f(maphash.Bytes(deep.Seed, s.Bytes()))
 		}
 	})
 }

@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"errors"
@@ -16,10 +16,12 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
 )
 
-// A reply is what a method has returned to a pair. The exported fields are compared.
-type reply struct {
+// A Reply is what a method has returned to a pair. The exported fields are compared.
+type Reply struct {
 	Value   any
 	Errors  []errorFacts // of the call, and of single records in it
 	Settled []bool       // each settlement at the return, and again after the transaction
@@ -36,8 +38,8 @@ type errorFacts struct {
 	Fields any
 }
 
-func newReply(value any, err error) reply {
-	r := reply{Value: value, err: err}
+func newReply(value any, err error) Reply {
+	r := Reply{Value: value, err: err}
 	r.noteError(0, err)
 	records, _ := value.([]occurrence.Recorded)
 	for i, one := range records {
@@ -46,7 +48,7 @@ func newReply(value any, err error) reply {
 	return r
 }
 
-func (r *reply) noteError(record int, err error) {
+func (r *Reply) noteError(record int, err error) {
 	if err == nil {
 		return
 	}
@@ -60,16 +62,16 @@ func (r *reply) noteError(record int, err error) {
 
 // contractError is like typed, and also knows the errors of the packages that have no model.
 func contractError(err error) any {
-	if modelled := typed(err); modelled != nil {
+	if modelled := model.Typed(err); modelled != nil {
 		return modelled
 	}
-	return typedIn(err, []string{
+	return model.TypedIn(err, []string{
 		reflect.TypeFor[countersign.Scope]().PkgPath(), reflect.TypeFor[relay.Lease]().PkgPath(),
 		reflect.TypeFor[projection.Progress]().PkgPath(), reflect.TypeFor[ack.Record]().PkgPath(),
 	})
 }
 
-func (r *reply) noteSettlements() {
+func (r *Reply) noteSettlements() {
 	eachField(reflect.ValueOf(&r.Value), func(_ fieldName, v reflect.Value) {
 		if v.Type() == reflect.TypeFor[*countersign.Settlement]() {
 			r.Settled = append(r.Settled, v.Interface().(*countersign.Settlement).Settled())
@@ -78,16 +80,16 @@ func (r *reply) noteSettlements() {
 }
 
 // canonical replaces, in place, what sound stores may answer differently.
-func (r reply) canonical(seen ordinals) reply {
+func (r Reply) canonical(seen ordinals) Reply {
 	switch v := r.Value.(type) {
 	case []relay.Claimed:
 		slices.SortFunc(v, func(a, b relay.Claimed) int { return strings.Compare(a.Owner, b.Owner) })
 	case []countersign.Scope:
-		slices.SortFunc(v, func(a, b countersign.Scope) int { return strings.Compare(text(a), text(b)) })
+		slices.SortFunc(v, func(a, b countersign.Scope) int { return strings.Compare(deep.Text(a), deep.Text(b)) })
 	case eventlog.Definitions:
 		for i, one := range v.All {
 			if one.Kind == eventlog.ConstraintDefinition {
-				v.All[i].Body = canonicalConstraint(one.Body)
+				v.All[i].Body = model.CanonicalConstraint(one.Body)
 			}
 		}
 	}
@@ -180,9 +182,9 @@ func eachField(v reflect.Value, f func(name fieldName, field reflect.Value)) {
 			}
 		}
 	case reflect.Struct:
-		for _, field := range exportedFields(v.Type()) {
-			f(fieldName{v.Type().String(), field.name}, v.Field(field.index))
-			eachField(v.Field(field.index), f)
+		for _, field := range deep.ExportedFields(v.Type()) {
+			f(fieldName{v.Type().String(), field.Name}, v.Field(field.Index))
+			eachField(v.Field(field.Index), f)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"context"
@@ -10,18 +10,21 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A side is one of the two stores of a pair.
 type side struct {
-	handle   Backend
-	other    Backend // stands for another process
+	handle   suite.Backend
+	other    suite.Backend // stands for another process
 	ordinals ordinals
 }
 
-func (s *side) send(ctx context.Context, c call, via route) reply {
+func (s *side) Send(ctx context.Context, c Call, via Route) Reply {
 	switch via {
-	case inTransaction:
+	case InTransaction:
 		return s.sendInTransaction(ctx, c, nil)
 	case onOtherHandle:
 		return s.invoke(ctx, s.other, c)
@@ -31,16 +34,16 @@ func (s *side) send(ctx context.Context, c call, via route) reply {
 }
 
 // sendInTransaction sends a call in a transaction of its own. Its body returns end, also after a refusal.
-func (s *side) sendInTransaction(ctx context.Context, c call, end error) reply {
-	var r reply
+func (s *side) sendInTransaction(ctx context.Context, c Call, end error) Reply {
+	var r Reply
 	err := s.handle.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
-		if c.method == "RecordAnswer" {
-			if _, err := tx.(once.Tx).LockMessage(ctx, c.args[0].(once.Record).Key); err != nil {
+		if c.Method == "RecordAnswer" {
+			if _, err := tx.(once.Tx).LockMessage(ctx, c.Args[0].(once.Record).Key); err != nil {
 				return err
 			}
 		}
 		r = s.invoke(ctx, tx, c)
-		if (answer{err: r.err}).isTransient() && contractError(r.err) == nil {
+		if (model.Answer{Err: r.err}).IsTransient() && contractError(r.err) == nil {
 			return r.err // of the database, which may run the body again
 		}
 		return end
@@ -53,23 +56,23 @@ func (s *side) sendInTransaction(ctx context.Context, c call, end error) reply {
 }
 
 // invoke calls a method of target with copies of the arguments, and then overwrites the copies.
-func (s *side) invoke(ctx context.Context, target any, c call) reply {
-	args := clone(c.args)
+func (s *side) invoke(ctx context.Context, target any, c Call) Reply {
+	args := deep.Clone(c.Args)
 	s.ordinals.resolve(&args)
 	in := []reflect.Value{reflect.ValueOf(ctx)}
 	for _, arg := range args {
 		in = append(in, reflect.ValueOf(arg))
 	}
-	before := text(args)
+	before := deep.Text(args)
 	asked := time.Now()
-	value, err := unpack(reflect.ValueOf(target).MethodByName(c.method).Call(in))
-	if text(args) != before {
+	value, err := unpack(reflect.ValueOf(target).MethodByName(c.Method).Call(in))
+	if deep.Text(args) != before {
 		err = errors.New("the store modified the caller's request")
 	}
 	r := newReply(value, err)
 	r.asked = asked
 	r.noteSettlements()
-	scribble(args)
+	deep.Scribble(args)
 	return r
 }
 

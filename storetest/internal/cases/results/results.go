@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"fmt"
@@ -7,75 +7,79 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// A resultScript makes methods return every field of their results and errors with a value that a
+// A Script makes methods return every field of their results and errors with a value that a
 // store could damage. A pair compares them. TestEveryDamageIsNoticed says what the scripts leave out.
 // The pair drops the calls whose methods the backend lacks, so a script needs only the interfaces that it is about.
-type resultScript struct {
-	name  string
-	needs []Need
-	run   func(p *pair)
+type Script struct {
+	Name  string
+	needs []suite.Need
+	Run   func(p *Pair)
 
 	// isHeavy says that the script runs once. Others run again, with each call in a transaction.
 	isHeavy bool
 }
 
-var resultScripts = []resultScript{
-	{name: "owners", needs: []Need{NeedOwners}, run: compareOwners},
-	{name: "closed_owners", needs: []Need{NeedOwners, anyOf(NeedClosing, NeedProjections, NeedRetention)}, run: compareClosedOwners},
-	{name: "effects", needs: []Need{NeedOwners, NeedOutbox}, run: compareEffects},
-	{name: "messages", needs: []Need{NeedOutbox, needSender}, run: compareMessages},
-	{name: "events", needs: []Need{NeedEvents}, run: compareEvents},
-	{name: "receipts", needs: []Need{NeedReceipts}, run: compareReceipts},
-	{name: "personal_data", needs: []Need{NeedEvents, NeedReceipts}, run: comparePersonalData},
-	{name: "observers", needs: []Need{NeedObservers}, run: compareObservers},
-	{name: "jobs", needs: []Need{NeedJobs}, run: compareJobs},
-	{name: "flows", needs: []Need{NeedJobs, NeedFlows}, run: compareFlows, isHeavy: true},
-	{name: "schedules", needs: []Need{anyOf(NeedSchedules, needTriggers)}, run: compareSchedules},
-	{name: "evidence", needs: []Need{NeedLedger}, run: compareLedger},
-	{name: "answers", needs: []Need{anyOf(NeedAnswers, needActs, needKeyStore)}, run: compareAnswers},
-	{name: "largest_payloads", needs: []Need{NeedOwners}, run: compareLargestPayloads, isHeavy: true},
-	{name: "largest_json", needs: []Need{anyOf(NeedEvents, NeedJobs, NeedAnswers)}, run: compareLargestJSON, isHeavy: true},
-	{name: "long_lists", needs: []Need{anyOf(NeedOwners, NeedReceipts, needTriggers, NeedLedger, needActs, NeedAnswers)}, run: compareLongLists, isHeavy: true},
-	{name: "large_pages", needs: []Need{anyOf(NeedOwners, NeedEvents, NeedObservers, NeedQueues)}, run: compareLargePages, isHeavy: true},
-	{name: "owner_pages", needs: []Need{NeedOwners}, run: compareOwnerPages, isHeavy: true},
-	{name: "event_pages", needs: []Need{NeedEvents}, run: compareEventPages, isHeavy: true},
-	{name: "partition_pages", needs: []Need{NeedEvents, NeedObservers}, run: comparePartitionPages, isHeavy: true},
-	{name: "job_pages", needs: []Need{NeedQueues}, run: compareJobPages, isHeavy: true},
-	{name: "ledger_pages", needs: []Need{NeedLedger}, run: compareLedgerPages, isHeavy: true},
-	{name: "time_ranges", needs: []Need{anyOf(NeedQueues, needActs)}, run: compareTimeRanges, isHeavy: true},
-	{name: "deadlines", needs: []Need{anyOf(NeedJobs, NeedOutbox, NeedRetention)}, run: compareDeadlines},
+// Scripts are all scripts, in the order of their cases.
+var Scripts = []Script{
+	{Name: "owners", needs: []suite.Need{suite.NeedOwners}, Run: compareOwners},
+	{Name: "closed_owners", needs: []suite.Need{suite.NeedOwners, suite.AnyOf(suite.NeedClosing, suite.NeedProjections, suite.NeedRetention)}, Run: compareClosedOwners},
+	{Name: "effects", needs: []suite.Need{suite.NeedOwners, suite.NeedOutbox}, Run: compareEffects},
+	{Name: "messages", needs: []suite.Need{suite.NeedOutbox, suite.NeedSender}, Run: compareMessages},
+	{Name: "events", needs: []suite.Need{suite.NeedEvents}, Run: compareEvents},
+	{Name: "receipts", needs: []suite.Need{suite.NeedReceipts}, Run: compareReceipts},
+	{Name: "personal_data", needs: []suite.Need{suite.NeedEvents, suite.NeedReceipts}, Run: comparePersonalData},
+	{Name: "observers", needs: []suite.Need{suite.NeedObservers}, Run: compareObservers},
+	{Name: "jobs", needs: []suite.Need{suite.NeedJobs}, Run: compareJobs},
+	{Name: "flows", needs: []suite.Need{suite.NeedJobs, suite.NeedFlows}, Run: compareFlows, isHeavy: true},
+	{Name: "schedules", needs: []suite.Need{suite.AnyOf(suite.NeedSchedules, suite.NeedTriggers)}, Run: compareSchedules},
+	{Name: "evidence", needs: []suite.Need{suite.NeedLedger}, Run: compareLedger},
+	{Name: "answers", needs: []suite.Need{suite.AnyOf(suite.NeedAnswers, suite.NeedActs, suite.NeedKeyStore)}, Run: compareAnswers},
+	{Name: "largest_payloads", needs: []suite.Need{suite.NeedOwners}, Run: compareLargestPayloads, isHeavy: true},
+	{Name: "largest_json", needs: []suite.Need{suite.AnyOf(suite.NeedEvents, suite.NeedJobs, suite.NeedAnswers)}, Run: compareLargestJSON, isHeavy: true},
+	{Name: "long_lists", needs: []suite.Need{suite.AnyOf(suite.NeedOwners, suite.NeedReceipts, suite.NeedTriggers, suite.NeedLedger, suite.NeedActs, suite.NeedAnswers)}, Run: compareLongLists, isHeavy: true},
+	{Name: "large_pages", needs: []suite.Need{suite.AnyOf(suite.NeedOwners, suite.NeedEvents, suite.NeedObservers, suite.NeedQueues)}, Run: compareLargePages, isHeavy: true},
+	{Name: "owner_pages", needs: []suite.Need{suite.NeedOwners}, Run: compareOwnerPages, isHeavy: true},
+	{Name: "event_pages", needs: []suite.Need{suite.NeedEvents}, Run: compareEventPages, isHeavy: true},
+	{Name: "partition_pages", needs: []suite.Need{suite.NeedEvents, suite.NeedObservers}, Run: comparePartitionPages, isHeavy: true},
+	{Name: "job_pages", needs: []suite.Need{suite.NeedQueues}, Run: compareJobPages, isHeavy: true},
+	{Name: "ledger_pages", needs: []suite.Need{suite.NeedLedger}, Run: compareLedgerPages, isHeavy: true},
+	{Name: "time_ranges", needs: []suite.Need{suite.AnyOf(suite.NeedQueues, suite.NeedActs)}, Run: compareTimeRanges, isHeavy: true},
+	{Name: "deadlines", needs: []suite.Need{suite.AnyOf(suite.NeedJobs, suite.NeedOutbox, suite.NeedRetention)}, Run: compareDeadlines},
 }
 
-func resultCases() []Case {
-	var all []Case
-	for _, s := range resultScripts {
-		all = append(all, Case{Group: "results", Name: s.name, Needs: s.needs, Run: func(t T, h Harness) { s.eachPair(t, h, s.run) }})
+// Cases returns a case for each script.
+func Cases() []suite.Case {
+	var all []suite.Case
+	for _, s := range Scripts {
+		all = append(all, suite.Case{Group: "results", Name: s.Name, Needs: s.needs, Run: func(t suite.T, h suite.Harness) { s.EachPair(t, h, s.Run) }})
 	}
 	return all
 }
 
-// eachPair calls run with the pairs that together take all routes.
-func (s resultScript) eachPair(t T, h Harness, run func(p *pair)) {
+// EachPair calls run with the pairs that together take all routes.
+func (s Script) EachPair(t suite.T, h suite.Harness, run func(p *Pair)) {
 	if s.isHeavy {
-		run(newPair(t, h, onHandle, onHandle, inTransaction))
+		run(newPair(t, h, onHandle, onHandle, InTransaction))
 		return
 	}
 	direct := newPair(t, h, onHandle, onHandle, onOtherHandle)
 	run(direct)
-	if direct.met[NeedTransactions] {
-		run(newPair(t, h, inTransaction, inTransaction))
+	if direct.met[suite.NeedTransactions] {
+		run(newPair(t, h, InTransaction, InTransaction))
 	}
 }
 
 // The values that all scripts use.
 var (
 	scriptStart    = time.Date(2040, 1, 2, 3, 4, 5, 6_000, time.UTC) // its seconds need more than 31 bits
-	scriptCause    = countersign.NewSubject(countersign.MessageSubject, "handler", randomLetters(400))
-	scriptOperator = longName("operator")
-	scriptReason   = longText("reason", durable.MaxReasonBytes)
-	scriptSpace    = countersign.Namespace{EventStore: longName("shop"), Name: longName("eu")}
+	scriptCause    = countersign.NewSubject(countersign.MessageSubject, "handler", sample.RandomLetters(400))
+	scriptOperator = sample.LongName("operator")
+	scriptReason   = sample.LongText("reason", durable.MaxReasonBytes)
+	scriptSpace    = countersign.Namespace{EventStore: sample.LongName("shop"), Name: sample.LongName("eu")}
 )
 
 // inexact is the least integer that a float64 can't hold.
@@ -102,4 +106,4 @@ func oddPayload(label string, size int) durable.Payload {
 	return durable.Payload{SchemaVersion: durable.MaxVersion, CodecVersion: durable.MaxVersion - 1, Bytes: oddObject(label, size)}
 }
 
-func binaryPayload() durable.Payload { return payload(string(everyByte())) }
+func binaryPayload() durable.Payload { return sample.Payload(string(sample.EveryByte())) }

@@ -1,4 +1,4 @@
-package storetest
+package results
 
 import (
 	"time"
@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
 // around returns an edge and its two neighbours, at the precision of a store.
@@ -18,27 +19,27 @@ func around(edge time.Time) []time.Time {
 }
 
 // passEdge stops the clock just before, at and just after an edge, and calls f each time.
-func (p *pair) passEdge(edge time.Time, f func()) {
+func (p *Pair) passEdge(edge time.Time, f func()) {
 	p.Helper()
 	p.isClockStopped = true
 	for _, at := range around(edge) {
-		ahead := at.Sub(p.db.clock.Now())
+		ahead := at.Sub(p.db.Clock.Now())
 		if ahead < 0 {
 			p.Fatalf("bug in storetest: the clock has passed %v", at)
 		}
-		p.db.clock.pass(ahead)
+		p.db.Clock.Pass(ahead)
 		f()
 	}
 	p.isClockStopped = false
 }
 
 // compareTimeRanges puts each bound of a search on the time of a record, and on both sides of it.
-func compareTimeRanges(p *pair) {
-	p.write("RegisterTriggers", registerTriggers(anyPayload("send")))
+func compareTimeRanges(p *Pair) {
+	p.write("RegisterTriggers", sample.RegisterTriggers(sample.AnyPayload("send")))
 	edge := scriptStart.Add(time.Hour)
 	p.passEdge(edge, func() {
-		id := p.db.clock.Now().String()
-		p.write("RecordOccurrences", workOf(work1, "send", id))
+		id := p.db.Clock.Now().String()
+		p.write("RecordOccurrences", sample.WorkOf(sample.Queue, "send", id))
 		p.write("RecordAct", audit.Act{Operator: "ann", Action: id, Subject: "person/1"})
 	})
 	for _, at := range around(edge) {
@@ -52,36 +53,36 @@ func compareTimeRanges(p *pair) {
 }
 
 // compareDeadlines passes the times at which work is due, leases end, and records can be pruned.
-func compareDeadlines(p *pair) {
+func compareDeadlines(p *Pair) {
 	due := scriptStart.Add(time.Hour)
-	p.write("RegisterTriggers", registerTriggers(anyPayload("send")))
-	p.write("RecordOccurrences", edited(workOf(work1, "send", "a"), func(r *occurrence.RecordOccurrences) { r.Records[0].NotBefore = due }))
+	p.write("RegisterTriggers", sample.RegisterTriggers(sample.AnyPayload("send")))
+	p.write("RecordOccurrences", edited(sample.WorkOf(sample.Queue, "send", "a"), func(r *occurrence.RecordOccurrences) { r.Records[0].NotBefore = due }))
 	p.write("CommitOwner", edited(commitOf("orders", 0, "a"), func(c *durable.Commit) { c.Effects[0].NotBefore = due }))
 	var lease occurrence.Lease
 	for _, edge := range []time.Time{due, due.Add(occurrence.MaxLease)} {
 		p.passEdge(edge, func() {
 			p.write("ClaimEffects", relay.ClaimEffects{Relay: "r", Lease: occurrence.MaxLease})
-			for _, job := range p.claimAll(work1) {
+			for _, job := range p.claimAll(sample.Queue) {
 				lease = job.Lease
 			}
 		})
 	}
 
 	const age = 24 * time.Hour
-	ended := p.db.clock.Now()
-	p.write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: work1, Lease: lease})
+	ended := p.db.Clock.Now()
+	p.write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: sample.Queue, Lease: lease})
 	p.passEdge(ended.Add(age), func() {
-		p.write("PruneOccurrences", occurrence.PruneOccurrences{Scope: work1, State: occurrence.Completed, Age: age})
+		p.write("PruneOccurrences", occurrence.PruneOccurrences{Scope: sample.Queue, State: occurrence.Completed, Age: age})
 	})
 
-	p.write("RecordOccurrences", workOf(work1, "send", "b"))
+	p.write("RecordOccurrences", sample.WorkOf(sample.Queue, "send", "b"))
 	var written []time.Time
 	write := func(method string, req any) {
-		written = append(written, p.db.clock.Now())
+		written = append(written, p.db.Clock.Now())
 		p.write(method, req)
 	}
-	for _, job := range p.claimAll(work1) {
-		write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: work1, Lease: job.Lease})
+	for _, job := range p.claimAll(sample.Queue) {
+		write("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: sample.Queue, Lease: job.Lease})
 	}
 	write("RecordAnswer", fullAnswer("a", "1", 0))
 	write("CommitOwner", fullCommit("basket", 0, "a"))
@@ -92,7 +93,7 @@ func compareDeadlines(p *pair) {
 }
 
 // pruneOlderThan prunes records of all kinds.
-func (p *pair) pruneOlderThan(age time.Duration) {
+func (p *Pair) pruneOlderThan(age time.Duration) {
 	p.Helper()
 	for p.has("Prune") {
 		pruned := p.write("Prune", retention.Policy{Answers: age, Inbox: age, Jobs: age, Effects: age}).(retention.Pruned)

@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"cmp"
@@ -10,13 +10,14 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/session"
 )
 
 // followUp is the kind of the job that each handler records between its rows.
 var followUp = occurrence.Define[string]("follow-up", occurrence.JobOptions{})
 
-// errHandlerPanic is the value with which a script panics, and then the error of its delivery.
-var errHandlerPanic = errors.New("the handler has panicked")
+// ErrHandlerPanic is the value with which a script panics, and then the error of its delivery.
+var ErrHandlerPanic = errors.New("the handler has panicked")
 
 // A rowMessage is a message with all its deliveries. Through Atomically, each of them is a transaction with no answer.
 type rowMessage struct {
@@ -38,7 +39,7 @@ func (m *rowMessage) add(d *rowDelivery) {
 // A rowDelivery is one call of Atomically or once.Do, and what its caller has learned.
 type rowDelivery struct {
 	session *rowSession
-	handle  *handle
+	handle  *session.Handle
 	message *rowMessage
 	script  rowScript
 
@@ -61,7 +62,7 @@ type rowRun struct {
 func (r *rowRun) idOf(part rowPart) string { return r.id + "-" + part.suffix }
 
 // deliver delivers a message once, and checks nothing. Several goroutines can call it.
-func (s *rowSession) deliver(ctx context.Context, hd *handle, m *rowMessage, script rowScript) (d *rowDelivery) {
+func (s *rowSession) deliver(ctx context.Context, hd *session.Handle, m *rowMessage, script rowScript) (d *rowDelivery) {
 	d = &rowDelivery{session: s, handle: hd, message: m, script: script}
 	defer m.add(d)
 	defer catchHandlerPanic(&d.err)
@@ -80,8 +81,8 @@ func (s *rowSession) deliver(ctx context.Context, hd *handle, m *rowMessage, scr
 func catchHandlerPanic(err *error) {
 	switch value := recover(); value {
 	case nil:
-	case any(errHandlerPanic):
-		*err = errHandlerPanic
+	case any(ErrHandlerPanic):
+		*err = ErrHandlerPanic
 	default:
 		panic(value)
 	}
@@ -96,7 +97,7 @@ func (d *rowDelivery) obstacle() error {
 }
 
 func (d *rowDelivery) callAtomically(ctx context.Context) {
-	d.err = d.handle.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+	d.err = d.handle.Backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 		_, err := d.runHandler(ctx, tx, d.newRun())
 		return err
 	})
@@ -104,8 +105,8 @@ func (d *rowDelivery) callAtomically(ctx context.Context) {
 }
 
 func (d *rowDelivery) callOnceDo(ctx context.Context) {
-	db := onceDB{inTxOf(d.handle.backend)}
-	d.answer, d.err = once.Do(ctx, db, d.message.asOnce(), func(ctx context.Context, tx onceTx) (string, error) {
+	db := session.OnceDB{Transactor: inTxOf(d.handle.Backend)}
+	d.answer, d.err = once.Do(ctx, db, d.message.asOnce(), func(ctx context.Context, tx session.OnceTx) (string, error) {
 		return d.runHandler(ctx, tx.Backend, d.newRun())
 	})
 	d.isAckSafe = once.AckSafe(d.err)
@@ -113,7 +114,7 @@ func (d *rowDelivery) callOnceDo(ctx context.Context) {
 
 func (d *rowDelivery) callOnceIn(ctx context.Context) {
 	var result once.Result[string]
-	d.err = d.handle.backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
+	d.err = d.handle.Backend.(store.Transactor).Atomically(ctx, func(ctx context.Context, tx store.Backend) error {
 		run := d.newRun()
 		result, d.inErr = once.Result[string]{}, nil
 		if err := d.write(ctx, tx, run, rowBeforeIn); err != nil {
@@ -182,7 +183,7 @@ func (d *rowDelivery) writePart(ctx context.Context, tx store.Backend, part rowP
 		_, err := followUp.Record(ctx, tx, id, &occurrence.RecordOptions{ID: id})
 		return err
 	}
-	return d.session.hooks.WriteRow(ctx, d.handle.backend, tx, id)
+	return d.session.hooks.WriteRow(ctx, d.handle.Backend, tx, id)
 }
 
 // pass is called at each position, and calls the script's disturb if that is due.

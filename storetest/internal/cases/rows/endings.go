@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	remedyOfEnd = "Later statements then commit by themselves, or begin a new transaction that is committed. " +
+	RemedyOfEnd = "Later statements then commit by themselves, or begin a new transaction that is committed. " +
 		"After such an error, all later statements and the commit must fail, whatever the handler does: see engine.InTx and engine.Exec. " +
 		"If you use them already, no error has reached engine.Exec: make it fail when the connection has left its transaction."
-	causeOfUnnoticedEnd = "the server has rolled the transaction back, and the backend has not noticed. " + remedyOfEnd
-	causeOfWrongKind    = "the driver returns the server's error as it is. Return a *store.BusyError for a conflict, and a *store.UnavailableError for a lost connection."
+	CauseOfUnnoticedEnd = "the server has rolled the transaction back, and the backend has not noticed. " + RemedyOfEnd
+	CauseOfWrongKind    = "the driver returns the server's error as it is. Return a *store.BusyError for a conflict, and a *store.UnavailableError for a lost connection."
 )
 
 // endOnTheServer lets the server end the transaction in each way of the harness, at each position, with each reaction of the handler.
@@ -35,9 +35,9 @@ func (s *rowSession) endingScript(name string, at rowPosition, r reaction) rowSc
 	return rowScript{
 		event:    fmt.Sprintf("the server ends the transaction (%s)", name),
 		at:       at,
-		disturb:  func(ctx context.Context, tx store.Backend) error { return end(ctx, s.observer.backend, tx) },
+		disturb:  func(ctx context.Context, tx store.Backend) error { return end(ctx, s.observer.Backend, tx) },
 		reaction: r,
-		cause:    causeOfUnnoticedEnd,
+		cause:    CauseOfUnnoticedEnd,
 	}
 }
 
@@ -45,6 +45,6 @@ func (s *rowSession) endingScript(name string, at rowPosition, r reaction) rowSc
 func (s *rowSession) requireAnotherTry(d *rowDelivery) {
 	s.Helper()
 	if d.message.way == throughOnceDo && !d.isAckSafe && !isWorthRepeating(d.err) {
-		s.failDelivery(d, "the error must match ErrRetryable or ErrUnknownOutcome", causeOfWrongKind)
+		s.failDelivery(d, "the error must match ErrRetryable or ErrUnknownOutcome", CauseOfWrongKind)
 	}
 }

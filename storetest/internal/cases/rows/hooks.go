@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -6,16 +6,18 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A hook that does nothing would let every backend pass, and one that writes outside of the transaction would let each one fail. So
 // the cases check the hooks before they rely on them.
 
-// takenRow is the id of a row that exists in each session.
-const takenRow = "taken"
+// TakenRow is the id of a row that exists in each session.
+const TakenRow = "taken"
 
 // checkFields fails if the harness has only some of the hooks that belong together.
-func checkFields(t T, h Harness) {
+func checkFields(t suite.T, h suite.Harness) {
 	t.Helper()
 	switch {
 	case h.WriteRow == nil && h.CountRows == nil:
@@ -37,16 +39,16 @@ func (s *rowSession) checkRowHooks() {
 	s.Helper()
 	fail := func(problem, cause string) {
 		s.Helper()
-		s.Fatalf("%s.\n%s%s", problem, causeLabel, cause)
+		s.Fatalf("%s.\n%s%s", problem, suite.CauseLabel, cause)
 	}
-	if s.countRows(takenRow) != 0 {
+	if s.countRows(TakenRow) != 0 {
 		fail("Harness.CountRows finds a row in a new database", "Harness.New does not create an empty table, or CountRows returns a constant.")
 	}
-	if err := s.writeAlone(takenRow, nil); err != nil {
+	if err := s.writeAlone(TakenRow, nil); err != nil {
 		fail("a transaction with one call of Harness.WriteRow has failed: "+err.Error(),
 			"Harness.New does not create the table. If the statement has waited for a lock, WriteRow writes outside of the transaction.")
 	}
-	if s.countRows(takenRow) != 1 {
+	if s.countRows(TakenRow) != 1 {
 		fail("Harness.CountRows does not find exactly one row after Harness.WriteRow and a commit",
 			"WriteRow does nothing, the hooks use different tables or databases, or Atomically does not commit the user's statements.")
 	}
@@ -54,20 +56,20 @@ func (s *rowSession) checkRowHooks() {
 	if s.countRows(undone) != 0 {
 		fail("Harness.CountRows finds a row that was never written", "it counts all rows, and not those with the given id.")
 	}
-	_ = s.writeAlone(undone, errBody)
+	_ = s.writeAlone(undone, model.ErrBody)
 	if s.countRows(undone) != 0 {
 		fail("a row of Harness.WriteRow is stored although its transaction was rolled back",
 			"WriteRow writes outside of the transaction, for example through the pool; or the table has no transactions; or Atomically commits after an error.")
 	}
-	if s.writeAlone(takenRow, nil) == nil {
+	if s.writeAlone(TakenRow, nil) == nil {
 		fail("Harness.WriteRow has written an id twice without an error", "id is not the table's primary key, or WriteRow drops the statement's error.")
 	}
 }
 
 // writeAlone writes a row in a transaction of its own, whose body then returns end.
 func (s *rowSession) writeAlone(id string, end error) error {
-	return s.actor.backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
-		if err := s.hooks.WriteRow(ctx, s.actor.backend, tx, id); err != nil {
+	return s.actor.Backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
+		if err := s.hooks.WriteRow(ctx, s.actor.Backend, tx, id); err != nil {
 			return err
 		}
 		return end
@@ -80,6 +82,6 @@ func (s *rowSession) checkEnding(name string) {
 	d := s.play(s.Context(), throughAtomically, s.endingScript(name, justAfter(firstRow), ignoresErrors))
 	if s.countRows(d.disturbed.idOf(firstRow)) > 0 {
 		s.Fatalf("Harness.Endings[%q] has not ended the transaction: a row that was written before it is committed. It returned: %v.\n%s%s",
-			name, d.disturbance, causeLabel, "it only makes one statement fail, ends another transaction, or returns before the server has rolled back.")
+			name, d.disturbance, suite.CauseLabel, "it only makes one statement fail, ends another transaction, or returns before the server has rolled back.")
 	}
 }

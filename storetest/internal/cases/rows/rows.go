@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -6,9 +6,12 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// The cases of this group test the main promise: a handler's rows, its follow-up job and its answer are committed together, or not
+// Cases test the main promise: a handler's rows, its follow-up job and its answer are committed together, or not
 // at all. Most of them have the same steps, those of [rowSession.play]:
 //
 //  1. A message is delivered through Atomically, once.Do or once.In. A [rowScript] says what goes wrong at which step of the handler,
@@ -19,40 +22,40 @@ import (
 //
 // Databases differ in what they allow: one goes on after a failed statement, another fails the commit, and a third runs the body
 // again. So the cases don't predict the outcome. They accept each one that is whole, and that is reported truthfully.
-var rowCases = []Case{
+var Cases = []suite.Case{
 	rowCase("hooks_work_in_the_transaction", func(*rowSession) {}), // every session checks them
 	rowCase("follow_the_outcome_of_a_transaction", throughAtomically.endInEachWay),
-	rowCase("follow_the_outcome_of_once_do", throughOnceDo.endInEachWay, NeedAnswers),
-	rowCase("follow_the_outcome_of_once_in", throughOnceIn.endInEachWay, NeedOnceIn),
-	rowCase("of_several_messages_stay_apart", handleBatches, NeedOnceIn),
-	rowCase("follow_failed_and_unknown_commits", failCommitsOfRows, NeedFaults),
+	rowCase("follow_the_outcome_of_once_do", throughOnceDo.endInEachWay, suite.NeedAnswers),
+	rowCase("follow_the_outcome_of_once_in", throughOnceIn.endInEachWay, suite.NeedOnceIn),
+	rowCase("of_several_messages_stay_apart", handleBatches, suite.NeedOnceIn),
+	rowCase("follow_failed_and_unknown_commits", failCommitsOfRows, suite.NeedFaults),
 	rowCase("are_not_written_after_the_end", writeRowsAfterTheEnd),
-	rowCase("of_concurrent_deliveries_are_written_once", deliverRowsAtOnce, NeedAnswers),
+	rowCase("of_concurrent_deliveries_are_written_once", deliverRowsAtOnce, suite.NeedAnswers),
 	rowCase("stay_whole_in_a_deadlock", deadlockOnRows),
-	rowCase("stay_whole_if_the_server_ends_a_transaction", throughAtomically.endOnTheServer, NeedEndings),
-	rowCase("stay_whole_if_the_server_ends_once_do", throughOnceDo.endOnTheServer, NeedAnswers, NeedEndings),
-	rowCase("stay_whole_if_the_server_ends_once_in", throughOnceIn.endOnTheServer, NeedOnceIn, NeedEndings),
+	rowCase("stay_whole_if_the_server_ends_a_transaction", throughAtomically.endOnTheServer, suite.NeedEndings),
+	rowCase("stay_whole_if_the_server_ends_once_do", throughOnceDo.endOnTheServer, suite.NeedAnswers, suite.NeedEndings),
+	rowCase("stay_whole_if_the_server_ends_once_in", throughOnceIn.endOnTheServer, suite.NeedOnceIn, suite.NeedEndings),
 }
 
-func rowCase(name string, run func(s *rowSession), needs ...Need) Case {
-	return Case{Group: "rows", Name: name, Needs: append([]Need{NeedRows, NeedTransactions}, needs...), Run: func(t T, h Harness) {
+func rowCase(name string, run func(s *rowSession), needs ...suite.Need) suite.Case {
+	return suite.Case{Group: "rows", Name: name, Needs: append([]suite.Need{suite.NeedRows, suite.NeedTransactions}, needs...), Run: func(t suite.T, h suite.Harness) {
 		t.Helper()
-		run(newRowSession(newDatabase(t, h)))
+		run(newRowSession(session.NewDatabase(t, h)))
 	}}
 }
 
 const (
 	causeOfLostSuccess = "the user's statements don't run in the transaction that has the library's requests, or that is not committed."
-	causeOfKeptFailure = "after an error of the handler, its transaction or savepoint is not rolled back, or not all of the user's statements are in it."
-	causeOfKeptPanic   = "the transaction is not rolled back after a panic. Roll back in a deferred call."
-	causeOfEndedCtx    = "the transaction is committed although its context has ended, and statements have failed for that reason."
-	causeOfFailedWrite = "a failed statement has ended the transaction, and the backend has not noticed. " + remedyOfEnd
+	CauseOfKeptFailure = "after an error of the handler, its transaction or savepoint is not rolled back, or not all of the user's statements are in it."
+	CauseOfKeptPanic   = "the transaction is not rolled back after a panic. Roll back in a deferred call."
+	CauseOfEndedCtx    = "the transaction is committed although its context has ended, and statements have failed for that reason."
+	causeOfFailedWrite = "a failed statement has ended the transaction, and the backend has not noticed. " + RemedyOfEnd
 	causeOfCommitFault = "the error of a commit does not say what became of it. Only ErrUnknownOutcome may follow a commit that was carried out."
-	causeOfLateWrite   = "the transaction that the body gets still leads to the connection, or to the pool, after it has ended."
+	CauseOfLateWrite   = "the transaction that the body gets still leads to the connection, or to the pool, after it has ended."
 
-	causeOfEarlyCommitted = "the backend calls the function that engine.Join returns before it knows that the commit has succeeded."
+	CauseOfEarlyCommitted = "the backend calls the function that engine.Join returns before it knows that the commit has succeeded."
 
-	causeOfRetriedDuplicate = "the error of the user's statement is treated like one of the driver's own, which is retried or reported as busy. " +
+	CauseOfRetriedDuplicate = "the error of the user's statement is treated like one of the driver's own, which is retried or reported as busy. " +
 		"Only conflicts and lost connections get an error of package store. Return a violated constraint of the user's as it is."
 )
 
@@ -74,15 +77,15 @@ func (s *rowSession) outcomes() []outcome {
 		},
 		{
 			event:     "the handler meets an error of its own",
-			disturb:   func(context.Context, store.Backend, context.CancelFunc) error { return errBody },
+			disturb:   func(context.Context, store.Backend, context.CancelFunc) error { return model.ErrBody },
 			reactions: []reaction{returnsErrors, refusesAfterErrors},
-			cause:     causeOfKeptFailure,
+			cause:     CauseOfKeptFailure,
 		},
 		{
 			event:     "the handler panics",
-			disturb:   func(context.Context, store.Backend, context.CancelFunc) error { panic(errHandlerPanic) },
+			disturb:   func(context.Context, store.Backend, context.CancelFunc) error { panic(ErrHandlerPanic) },
 			reactions: []reaction{returnsErrors},
-			cause:     causeOfKeptPanic,
+			cause:     CauseOfKeptPanic,
 		},
 		{
 			event: "the context ends",
@@ -91,12 +94,12 @@ func (s *rowSession) outcomes() []outcome {
 				return nil
 			},
 			reactions: []reaction{returnsErrors, ignoresErrors},
-			cause:     causeOfEndedCtx,
+			cause:     CauseOfEndedCtx,
 		},
 		{
 			event: "a statement of the user's violates a primary key",
 			disturb: func(ctx context.Context, tx store.Backend, _ context.CancelFunc) error {
-				return s.hooks.WriteRow(ctx, s.actor.backend, tx, takenRow)
+				return s.hooks.WriteRow(ctx, s.actor.Backend, tx, TakenRow)
 			},
 			reactions: allReactions,
 			cause:     causeOfFailedWrite,
@@ -140,9 +143,9 @@ func (s *rowSession) requireRefusal(way rowWay) {
 	d := s.play(s.Context(), way, rowScript{
 		event:    "the handler finds a reason to refuse",
 		at:       justAfter(secondRow),
-		disturb:  func(context.Context, store.Backend) error { return errBody },
+		disturb:  func(context.Context, store.Backend) error { return model.ErrBody },
 		reaction: refusesAfterErrors,
-		cause:    causeOfKeptFailure,
+		cause:    CauseOfKeptFailure,
 	})
 	if !d.isAckSafe {
 		s.failDelivery(d, "the refusal can't be acknowledged", "the rollback of the handler's rows leaves the transaction or the connection unusable.")
@@ -157,14 +160,14 @@ func (s *rowSession) requireRefusalOfDuplicate() {
 		event: "a statement of the user's violates a primary key",
 		at:    justAfter(secondRow),
 		disturb: func(ctx context.Context, tx store.Backend) error {
-			return s.hooks.WriteRow(ctx, s.actor.backend, tx, takenRow)
+			return s.hooks.WriteRow(ctx, s.actor.Backend, tx, TakenRow)
 		},
 		isLasting: true,
 		reaction:  refusesAfterErrors,
 		cause:     causeOfFailedWrite,
 	})
 	if !d.isAckSafe {
-		s.failDelivery(d, "the refusal can't be acknowledged", causeOfRetriedDuplicate)
+		s.failDelivery(d, "the refusal can't be acknowledged", CauseOfRetriedDuplicate)
 	}
 }
 
@@ -175,7 +178,7 @@ func failCommitsOfRows(s *rowSession) {
 		refused, lost error
 	}
 	var next atomic.Pointer[commitFault]
-	s.actor = s.db.handleWith(OpenOptions{Faults: func(commits bool) (refused, lost error) {
+	s.actor = s.db.HandleWith(suite.OpenOptions{Faults: func(commits bool) (refused, lost error) {
 		if !commits {
 			return nil, nil
 		}
@@ -195,7 +198,7 @@ func failCommitsOfRows(s *rowSession) {
 					disturb: func(context.Context, store.Backend) error {
 						next.Store(&fault)
 						if r == refusesAfterErrors {
-							return errBody
+							return model.ErrBody
 						}
 						return nil
 					},
@@ -212,7 +215,7 @@ func writeRowsAfterTheEnd(s *rowSession) {
 		var writeLate func(id string) error
 		keeping := o
 		keeping.disturb = func(ctx context.Context, tx store.Backend, cancel context.CancelFunc) error {
-			writeLate = func(id string) error { return s.hooks.WriteRow(context.WithoutCancel(ctx), s.actor.backend, tx, id) }
+			writeLate = func(id string) error { return s.hooks.WriteRow(context.WithoutCancel(ctx), s.actor.Backend, tx, id) }
 			return o.disturb(ctx, tx, cancel)
 		}
 		s.playOutcome(throughAtomically, keeping, justAfter(secondRow), returnsErrors)
@@ -220,14 +223,14 @@ func writeRowsAfterTheEnd(s *rowSession) {
 		check := func(when, id string, err error) {
 			if n := s.countRows(id); err == nil || n > 0 {
 				s.Fatalf("a transaction has ended (%s). A row that is written through it %s must get an error, and not be stored. The error is %v, and %d rows are stored.\n%s%s",
-					o.event, when, err, n, causeLabel, causeOfLateWrite)
+					o.event, when, err, n, suite.CauseLabel, CauseOfLateWrite)
 			}
 		}
 		idle, busy := fmt.Sprint("late-idle-", i), fmt.Sprint("late-busy-", i)
 		check("afterwards", idle, writeLate(idle))
 
 		var lateErr error
-		s.play(s.Context(), throughAtomically, rowScript{event: "an earlier transaction is written to", at: justAfter(firstRow), cause: causeOfLateWrite,
+		s.play(s.Context(), throughAtomically, rowScript{event: "an earlier transaction is written to", at: justAfter(firstRow), cause: CauseOfLateWrite,
 			disturb: func(context.Context, store.Backend) error {
 				lateErr = writeLate(busy)
 				return nil

@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -8,9 +8,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-const causeOfWrongSavepoint = "a rollback goes to another savepoint than its own, or does not take place. Give each savepoint its own name, " +
+const CauseOfWrongSavepoint = "a rollback goes to another savepoint than its own, or does not take place. Give each savepoint its own name, " +
 	"and roll back also after a panic and after the context has ended."
 
 // A handlerFailure is a way in which a handler of once.In fails, while the transaction around it goes on.
@@ -20,8 +22,8 @@ type handlerFailure struct {
 }
 
 var handlerFailures = []handlerFailure{
-	{"return an error", func(context.CancelFunc) error { return errBody }},
-	{"panic", func(context.CancelFunc) error { panic(errHandlerPanic) }},
+	{"return an error", func(context.CancelFunc) error { return model.ErrBody }},
+	{"panic", func(context.CancelFunc) error { panic(ErrHandlerPanic) }},
 	{"outlast their own context", func(cancel context.CancelFunc) error {
 		cancel()
 		return context.Canceled
@@ -62,7 +64,7 @@ type batchCall struct {
 func handleBatches(s *rowSession) {
 	for _, failure := range handlerFailures {
 		var runs []*batchRun
-		err := s.actor.backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
+		err := s.actor.Backend.(store.Transactor).Atomically(s.Context(), func(ctx context.Context, tx store.Backend) error {
 			run := &batchRun{session: s, tx: tx, failure: failure, id: fmt.Sprint("batch-", s.lastID.Add(1))}
 			runs = append(runs, run)
 			run.handleAll(ctx, mixedBatch)
@@ -94,7 +96,7 @@ func (r *batchRun) handle(ctx context.Context, m batchMessage, message *rowMessa
 	defer cancel()
 	defer catchHandlerPanic(&err)
 	return once.In(ctx, r.tx.(once.Tx), message.asOnce(), func(ctx context.Context) (bool, error) {
-		if err := r.session.hooks.WriteRow(ctx, r.session.actor.backend, r.tx, message.id); err != nil {
+		if err := r.session.hooks.WriteRow(ctx, r.session.actor.Backend, r.tx, message.id); err != nil {
 			return false, err
 		}
 		r.handleAll(ctx, m.inner)
@@ -116,7 +118,7 @@ func (r *batchRun) verify(isCommitted bool, err error) {
 		if hasAnswer != want || hasRow != want || call.result.AckSafe() != want {
 			s.Fatalf("a transaction calls once.In for several messages, goes on when some handlers %s, and returns %v. "+
 				"The message %s has its row: %t, has its answer: %t, may be acknowledged: %t. Want %t for each.\n%s%s",
-				r.failure.event, err, call.message.id, hasRow, hasAnswer, call.result.AckSafe(), want, causeLabel, causeOfWrongSavepoint)
+				r.failure.event, err, call.message.id, hasRow, hasAnswer, call.result.AckSafe(), want, suite.CauseLabel, CauseOfWrongSavepoint)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -8,30 +8,33 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
 // A rowSession delivers messages whose handlers write rows of the user's, and verifies what they leave behind.
 type rowSession struct {
-	T
-	db       *database
-	hooks    Harness
-	actor    *handle // runs the handlers
-	observer *handle // reads what is stored, as another process
-	hasJobs  bool    // without a work queue, handlers record no job
+	suite.T
+	db       *session.Database
+	hooks    suite.Harness
+	actor    *session.Handle // runs the handlers
+	observer *session.Handle // reads what is stored, as another process
+	hasJobs  bool            // without a work queue, handlers record no job
 	lastID   atomic.Int64
 }
 
 // newRowSession fails the case if the hooks of the harness don't work.
-func newRowSession(db *database) *rowSession {
-	db.t.Helper()
-	checkFields(db.t, db.h)
-	s := &rowSession{T: db.t, db: db, hooks: db.h}
+func newRowSession(db *session.Database) *rowSession {
+	db.T.Helper()
+	checkFields(db.T, db.Harness)
+	s := &rowSession{T: db.T, db: db, hooks: db.Harness}
 	s.openHandles()
 	s.checkRowHooks()
-	s.hasJobs = store.CapabilitiesOf(s.actor.backend).Queues
+	s.hasJobs = store.CapabilitiesOf(s.actor.Backend).Queues
 	if s.hasJobs {
-		register := trigger.RegisterTriggers{EventStore: countersign.DefaultScope().EventStore, Triggers: []trigger.Trigger{anyPayload(followUp.Trigger())}}
+		register := trigger.RegisterTriggers{EventStore: countersign.DefaultScope().EventStore, Triggers: []trigger.Trigger{sample.AnyPayload(followUp.Trigger())}}
 		if _, err := s.observer.RegisterTriggers(s.Context(), register); err != nil {
 			s.Fatalf("register the trigger of follow-up jobs: %v", err)
 		}
@@ -41,8 +44,8 @@ func newRowSession(db *database) *rowSession {
 
 func (s *rowSession) openHandles() {
 	s.Helper()
-	s.actor = s.db.handle()
-	s.observer = s.db.handle()
+	s.actor = s.db.Handle()
+	s.observer = s.db.Handle()
 }
 
 func (s *rowSession) newMessage(way rowWay) *rowMessage {
@@ -69,22 +72,22 @@ func (s *rowSession) requireDisturbance(d *rowDelivery) {
 
 const (
 	causeOfUnusableHandle = "an earlier transaction has given its connection back to the pool in a failed state, or still holds its locks."
-	causeOfLateCommit     = "a connection went back to the pool with its transaction open, and the next transaction has committed that; or LockMessage misses the answer."
+	CauseOfLateCommit     = "a connection went back to the pool with its transaction open, and the next transaction has committed that; or LockMessage misses the answer."
 )
 
 // verifyAndRepeat verifies a message, delivers it again, and verifies it again. Pools usually hand out the connection that came back
 // last, so on the same handle the repetition meets whatever the first delivery has left in it.
-func (s *rowSession) verifyAndRepeat(hd *handle, m *rowMessage, cause string) {
+func (s *rowSession) verifyAndRepeat(hd *session.Handle, m *rowMessage, cause string) {
 	s.Helper()
 	s.verify(m, cause)
 	s.deliverUntilSettled(hd, m)
-	s.verify(m, causeOfLateCommit)
+	s.verify(m, CauseOfLateCommit)
 }
 
 // deliverUntilSettled delivers a message to a careful handler until it can be acknowledged.
-func (s *rowSession) deliverUntilSettled(hd *handle, m *rowMessage) {
+func (s *rowSession) deliverUntilSettled(hd *session.Handle, m *rowMessage) {
 	s.Helper()
-	d, _ := retryUntilDone(s.Context(), func() (*rowDelivery, error) {
+	d, _ := session.RetryUntilDone(s.Context(), func() (*rowDelivery, error) {
 		d := s.deliver(s.Context(), hd, m, rowScript{event: "nothing goes wrong"})
 		return d, d.obstacle()
 	})

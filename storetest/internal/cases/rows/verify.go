@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -11,6 +11,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // verify fails the case unless what is stored of a message is whole, and agrees with what each delivery has told its caller. No
@@ -31,7 +33,7 @@ func (s *rowSession) verify(m *rowMessage, cause string) {
 			s.failDelivery(d, problem, cause)
 		}
 		if d.isAckSafe && d.answer != "" && errors.Is(d.err, countersign.ErrUnknownOutcome) {
-			s.failDelivery(d, "the message may be acknowledged, although the commit may have failed", causeOfEarlyCommitted)
+			s.failDelivery(d, "the message may be acknowledged, although the commit may have failed", CauseOfEarlyCommitted)
 		}
 	}
 }
@@ -46,7 +48,7 @@ func (s *rowSession) failDelivery(d *rowDelivery, problem, cause string) {
 	if d.disturbance != nil {
 		results += fmt.Sprint("\nThe handler had met: ", d.disturbance)
 	}
-	s.Fatalf("in %s, %s: %s.\n%s\n%s%s", d.message.way, d.script, problem, results, causeLabel, cause)
+	s.Fatalf("in %s, %s: %s.\n%s\n%s%s", d.message.way, d.script, problem, results, suite.CauseLabel, cause)
 }
 
 // judgeRun returns what is wrong with what a run has left, or "".
@@ -162,9 +164,9 @@ func (s *rowSession) isStored(part rowPart, id string) bool {
 
 func (s *rowSession) countRows(id string) int {
 	s.Helper()
-	n, err := s.hooks.CountRows(s.Context(), s.observer.backend, id)
+	n, err := s.hooks.CountRows(s.Context(), s.observer.Backend, id)
 	if err != nil {
-		s.Fatalf("Harness.CountRows of %q: %v\n%sHarness.New does not create the table, or a transaction that was left open still locks it.", id, err, causeLabel)
+		s.Fatalf("Harness.CountRows of %q: %v\n%sHarness.New does not create the table, or a transaction that was left open still locks it.", id, err, suite.CauseLabel)
 	}
 	return n
 }
@@ -177,15 +179,15 @@ func (s *rowSession) readRecord(m *rowMessage) *once.Record {
 		return nil
 	}
 	key := once.Key{Handler: m.asOnce().Handler, ID: m.id}
-	record, err := retryUntilDone(s.Context(), func() (record *once.Record, err error) {
-		err = databaseOf(s.observer).InTx(s.Context(), func(ctx context.Context, tx onceTx) (err error) {
+	record, err := session.RetryUntilDone(s.Context(), func() (record *once.Record, err error) {
+		err = session.DatabaseOf(s.observer).InTx(s.Context(), func(ctx context.Context, tx session.OnceTx) (err error) {
 			record, err = tx.LockMessage(ctx, key)
 			return err
 		})
 		return record, err
 	})
 	if err != nil {
-		s.Fatalf("look for the answer to %s: %v\n%s%s", m.id, err, causeLabel, causeOfUnusableHandle)
+		s.Fatalf("look for the answer to %s: %v\n%s%s", m.id, err, suite.CauseLabel, causeOfUnusableHandle)
 	}
 	return record
 }

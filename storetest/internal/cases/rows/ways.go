@@ -1,4 +1,4 @@
-package storetest
+package rows
 
 import (
 	"context"
@@ -7,6 +7,9 @@ import (
 
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // A rowWay is one of the ways in which users get a transaction for their rows.
@@ -22,22 +25,22 @@ const (
 func (s *rowSession) ways() []rowWay {
 	s.Helper()
 	ways := []rowWay{throughAtomically}
-	hasAnswers, err := hasOnce(s.Context(), s.observer.backend)
+	hasAnswers, err := session.HasOnce(s.Context(), s.observer.Backend)
 	if err != nil {
 		s.Fatalf("run an empty transaction: %v", err)
 	}
 	if hasAnswers {
 		ways = append(ways, throughOnceDo)
 	}
-	if hasOnceIn(s.Context(), s.observer.backend) {
+	if HasOnceIn(s.Context(), s.observer.Backend) {
 		ways = append(ways, throughOnceIn)
 	}
 	return ways
 }
 
-// hasOnceIn reports whether [once.In] accepts the backend's transactions. It writes nothing. If In fails for another reason, the
+// HasOnceIn reports whether [once.In] accepts the backend's transactions. It writes nothing. If In fails for another reason, the
 // result is true, so that the cases report it.
-func hasOnceIn(ctx context.Context, b Backend) (has bool) {
+func HasOnceIn(ctx context.Context, b suite.Backend) (has bool) {
 	db, ok := b.(store.Transactor)
 	if !ok {
 		return false
@@ -48,14 +51,14 @@ func hasOnceIn(ctx context.Context, b Backend) (has bool) {
 			_, isMisused := errors.AsType[*once.UsageError](err)
 			has = !isMisused && !errors.Is(err, errors.ErrUnsupported)
 		}
-		return errBody
+		return model.ErrBody
 	})
 	return has
 }
 
 // inTxOf returns the method that [once.Do] calls when a user passes the backend to it. That takes reflection, because each backend's
 // InTx has its own type of transaction. If there is no such method, Atomically stands in for it.
-func inTxOf(b Backend) store.Transactor {
+func inTxOf(b suite.Backend) store.Transactor {
 	method := reflect.ValueOf(b).MethodByName("InTx")
 	if method.IsValid() && isInTx(method.Type()) {
 		return reflectedInTx{method}

@@ -1,4 +1,4 @@
-package storetest
+package transactions
 
 import (
 	"errors"
@@ -8,23 +8,30 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
-var concurrencyCases = []Case{
-	{Group: "concurrency", Name: "owners_are_linearizable", Needs: []Need{NeedOwners}, Run: func(t T, h Harness) { race(t, h, ownerRivals) }},
-	{Group: "concurrency", Name: "events_are_linearizable", Needs: []Need{needEventLog}, Run: func(t T, h Harness) { race(t, h, eventRivals) }},
-	{Group: "concurrency", Name: "claims_are_linearizable", Needs: []Need{NeedJobs}, Run: func(t T, h Harness) { race(t, h, claimRivals) }},
-	{Group: "concurrency", Name: "ends_of_attempts_are_linearizable", Needs: []Need{NeedJobs}, Run: func(t T, h Harness) { race(t, h, leaseRivals) }},
-	{Group: "concurrency", Name: "takeovers_are_linearizable", Needs: []Need{NeedJobs}, Run: func(t T, h Harness) { race(t, h, takeoverRivals) }},
-	{Group: "concurrency", Name: "registrations_are_linearizable", Needs: []Need{needTriggers}, Run: func(t T, h Harness) { race(t, h, triggerRivals) }},
-	{Group: "concurrency", Name: "drop_leaves_no_receipt_without_its_events", Needs: []Need{NeedEvents, NeedReceipts}, Run: dropDuringAppends},
-	{Group: "concurrency", Name: "transactions_are_linearizable", Needs: []Need{NeedOwners, NeedTransactions}, Run: func(t T, h Harness) { race(t, h, transactionRivals) }},
+// ConcurrencyCases send requests from several goroutines and handles at once.
+var ConcurrencyCases = []suite.Case{
+	{Group: "concurrency", Name: "owners_are_linearizable", Needs: []suite.Need{suite.NeedOwners}, Run: func(t suite.T, h suite.Harness) { race(t, h, ownerRivals) }},
+	{Group: "concurrency", Name: "events_are_linearizable", Needs: []suite.Need{suite.NeedEventLog}, Run: func(t suite.T, h suite.Harness) { race(t, h, eventRivals) }},
+	{Group: "concurrency", Name: "claims_are_linearizable", Needs: []suite.Need{suite.NeedJobs}, Run: func(t suite.T, h suite.Harness) { race(t, h, claimRivals) }},
+	{Group: "concurrency", Name: "ends_of_attempts_are_linearizable", Needs: []suite.Need{suite.NeedJobs}, Run: func(t suite.T, h suite.Harness) { race(t, h, leaseRivals) }},
+	{Group: "concurrency", Name: "takeovers_are_linearizable", Needs: []suite.Need{suite.NeedJobs}, Run: func(t suite.T, h suite.Harness) { race(t, h, takeoverRivals) }},
+	{Group: "concurrency", Name: "registrations_are_linearizable", Needs: []suite.Need{suite.NeedTriggers}, Run: func(t suite.T, h suite.Harness) { race(t, h, triggerRivals) }},
+	{Group: "concurrency", Name: "drop_leaves_no_receipt_without_its_events", Needs: []suite.Need{suite.NeedEvents, suite.NeedReceipts}, Run: dropDuringAppends},
+	{Group: "concurrency", Name: "transactions_are_linearizable", Needs: []suite.Need{suite.NeedOwners, suite.NeedTransactions}, Run: func(t suite.T, h suite.Harness) { race(t, h, transactionRivals) }},
 }
 
 // rivals returns requests that compete for the same things, and those that must be sent before. All
@@ -37,16 +44,16 @@ func ownerRivals(suffix string) (before, all []any) {
 	commit := func(at, fence uint64, inbox, sum string) durable.Commit {
 		return durable.Commit{
 			Owner: owner, ExpectedPosition: at, Fence: fence, Inbox: durable.Inbox{ID: inbox, Fingerprint: []byte(sum)},
-			State: stateOf(durable.EventHistory, inbox+sum), Effects: intents("effect of " + inbox),
+			State: sample.StateOf(durable.EventHistory, inbox+sum), Effects: sample.Intents("effect of " + inbox),
 		}
 	}
 	first := commit(0, 1, "m0", "sum")
-	first.Effects = intents("e1", "e2")
+	first.Effects = sample.Intents("e1", "e2")
 	before = []any{durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: 1}, first}
 	all = []any{
 		commit(1, 1, "m1", "sum"), commit(1, 1, "m1", "other"), commit(1, 1, "m2", "sum"), commit(1, 1, "m3", "sum"), commit(2, 1, "m4", "sum"), commit(2, 2, "m5", "sum"), commit(2, 1, "m1", "sum"),
 		durable.AdvanceFence{Owner: owner, Fence: 2}, durable.AdvanceFence{Owner: owner, Fence: 3},
-		durable.RecordReceipt{Owner: owner, Fence: 1, Receipt: applied("r1", "e1")}, durable.RecordReceipt{Owner: owner, Fence: 1, Receipt: applied("r2", "e1")}, durable.RecordReceipt{Owner: owner, Fence: 2, Receipt: applied("r1", "e2")},
+		durable.RecordReceipt{Owner: owner, Fence: 1, Receipt: sample.Applied("r1", "e1")}, durable.RecordReceipt{Owner: owner, Fence: 1, Receipt: sample.Applied("r2", "e1")}, durable.RecordReceipt{Owner: owner, Fence: 2, Receipt: sample.Applied("r1", "e2")},
 		durable.LoadOwner{Owner: owner}, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{State: true, Pending: true}}, durable.ReadHistory{Owner: owner}, durable.ReadPending{Owner: owner},
 		durable.CreateOwner{Owner: "new" + suffix, Mode: durable.Snapshot, Fence: 1}, durable.CreateOwner{Owner: "new" + suffix, Mode: durable.Snapshot, Fence: 2},
 	}
@@ -58,17 +65,17 @@ func eventRivals(suffix string) (before, all []any) {
 	ns := countersign.Namespace{EventStore: "shop" + suffix, Name: "eu"}
 	q := eventlog.Sequence{Namespace: ns, Name: "orders"}
 	named := func(q eventlog.Sequence, source string) eventlog.AppendEvents {
-		return eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{event(noted, source, `1`), event(opened, source, `{"name":"x"}`)}}
+		return eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{sample.Event(sample.Noted, source, `1`), sample.Event(sample.Opened, source, `{"name":"x"}`)}}
 	}
-	scoped := eventlog.AppendEvents{Sequence: q, Events: notes(2), Scopes: []eventlog.Scope{{EventTypes: []string{noted}, Expected: eventlog.NoneYet()}}}
+	scoped := eventlog.AppendEvents{Sequence: q, Events: sample.Notes(2), Scopes: []eventlog.Scope{{EventTypes: []string{sample.Noted}, Expected: eventlog.NoneYet()}}}
 	another := eventlog.Sequence{Namespace: ns, Name: "another"}
 	key := receipt.Key{Namespace: ns, Occurrence: "o", Effect: "e"}
 	with := func(q eventlog.Sequence, source string) receipt.AppendWithReceipt {
-		return receipt.AppendWithReceipt{AppendEvents: eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{event(noted, source, `1`), event(noted, source, `2`)}}, Occurrence: "o", Effect: "e", Response: []byte(`"` + source + `"`)}
+		return receipt.AppendWithReceipt{AppendEvents: eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{sample.Event(sample.Noted, source, `1`), sample.Event(sample.Noted, source, `2`)}}, Occurrence: "o", Effect: "e", Response: []byte(`"` + source + `"`)}
 	}
 	observer := eventlog.ObserverKey{Sequence: q, Name: "mailer"}
-	constraint := eventlog.RegisterConstraints{EventStore: ns.EventStore, Constraints: []eventlog.Constraint{uniqueName("c")}}
-	before = []any{eventlog.RegisterEventTypes{EventStore: ns.EventStore, Types: standardTypes}, constraint}
+	constraint := eventlog.RegisterConstraints{EventStore: ns.EventStore, Constraints: []eventlog.Constraint{sample.UniqueName("c")}}
+	before = []any{eventlog.RegisterEventTypes{EventStore: ns.EventStore, Types: sample.StandardTypes}, constraint}
 	all = []any{
 		named(q, "a"), named(q, "b"), named(another, "a"), named(another, "b"), scoped, scoped, with(q, "a"), with(another, "b"), receipt.RecordEffect{Effect: receipt.Effect{Key: key}, Reasons: []string{"late"}},
 		eventlog.ReadEvents{Sequence: q}, eventlog.ReadEvents{Sequence: q}, eventlog.ReadTail{Sequence: q}, receipt.ListReceipts{Namespace: ns, Occurrences: []string{"o"}},
@@ -85,11 +92,11 @@ func claimRivals(suffix string) (before, all []any) {
 	claim := func(worker string, most int) occurrence.ClaimOccurrences {
 		return occurrence.ClaimOccurrences{Scope: scope, Worker: worker, Max: most}
 	}
-	before = []any{trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{anyPayload("a")}}, workOf(scope, "a", "1", "2")}
-	other := workOf(scope, "a", "3")
+	before = []any{trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{sample.AnyPayload("a")}}, sample.WorkOf(scope, "a", "1", "2")}
+	other := sample.WorkOf(scope, "a", "3")
 	other.Records[0].Payload = []byte(`"another"`)
 	all = []any{
-		claim("one", 1), claim("two", 1), claim("three", 5), workOf(scope, "a", "1", "3"), other, workOf(scope, "a", "4"),
+		claim("one", 1), claim("two", 1), claim("three", 5), sample.WorkOf(scope, "a", "1", "3"), other, sample.WorkOf(scope, "a", "4"),
 		occurrence.ConfigureTrigger{Scope: scope, Trigger: "a", LiveLeases: 2}, occurrence.ConfigureTrigger{Scope: scope, Trigger: "a", Pause: true, Operator: "ann"}, occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, "a", "1")},
 	}
 	return before, all
@@ -100,12 +107,12 @@ func leaseRivals(suffix string) (before, all []any) {
 	scope := countersign.Namespace{EventStore: "shop" + suffix, Name: "eu"}.Scope()
 	lease := occurrence.Lease{ID: occurrence.ID(scope, "a", "1"), Epoch: 1, Worker: "one"}
 	before = []any{
-		trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{anyPayload("a")}}, workOf(scope, "a", "1"), occurrence.ClaimOccurrences{Scope: scope, Worker: "one"},
+		trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{sample.AnyPayload("a")}}, sample.WorkOf(scope, "a", "1"), occurrence.ClaimOccurrences{Scope: scope, Worker: "one"},
 	}
 	complete, fail := occurrence.CompleteOccurrence{Scope: scope, Lease: lease}, occurrence.FailOccurrence{Scope: scope, Lease: lease, Error: "no", Never: true}
 	all = []any{
 		complete, complete, fail, fail, occurrence.FailOccurrence{Scope: scope, Lease: lease, Error: "no"}, occurrence.RenewLease{Scope: scope, Lease: lease, Length: time.Hour},
-		occurrence.ReleaseOccurrence{Scope: scope, Lease: lease}, occurrence.ReadOccurrence{Scope: scope, ID: lease.ID}, workOf(scope, "a", "1"),
+		occurrence.ReleaseOccurrence{Scope: scope, Lease: lease}, occurrence.ReadOccurrence{Scope: scope, ID: lease.ID}, sample.WorkOf(scope, "a", "1"),
 		occurrence.CancelOccurrence{Scope: scope, ID: lease.ID, Operator: "ann"}, occurrence.RetryQuarantined{Scope: scope, ID: lease.ID, Operator: "ann"},
 	}
 	return before, all
@@ -136,15 +143,15 @@ func triggerRivals(suffix string) (before, all []any) {
 
 // dropDuringAppends drops a namespace while others append to new sequences in it. An append is deleted
 // or stays, but always together with its receipt.
-func dropDuringAppends(t T, h Harness) {
+func dropDuringAppends(t suite.T, h suite.Harness) {
 	const clients, each = 3, 6
-	rounds := h.rounds(20)
-	s := newSession(t, h)
-	s.send(accepted, register(standardTypes...))
-	pool := s.db.pool()
+	rounds := h.LimitRounds(20)
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
+	pool := s.DB.Pool()
 	first := time.Now()
 	for round := range rounds {
-		ns := countersign.Namespace{EventStore: shop.EventStore, Name: fmt.Sprint("round ", round)}
+		ns := countersign.Namespace{EventStore: sample.Shop.EventStore, Name: fmt.Sprint("round ", round)}
 		var wg sync.WaitGroup
 		var occurrences []string
 		for client := range clients {
@@ -152,23 +159,23 @@ func dropDuringAppends(t T, h Harness) {
 				occurrences = append(occurrences, fmt.Sprint(client, n))
 			}
 			wg.Go(func() {
-				defer failOnPanic(t)
+				defer suite.FailOnPanic(t)
 				for n := range each {
 					name := fmt.Sprint(client, n)
 					operate(t, pool(client), client, receipt.AppendWithReceipt{
-						AppendEvents: eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: ns, Name: name}, Events: notes(1)}, Occurrence: name, Effect: "e",
+						AppendEvents: eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: ns, Name: name}, Events: sample.Notes(1)}, Occurrence: name, Effect: "e",
 					}, first)
 				}
 			})
 		}
 		wg.Go(func() {
-			defer failOnPanic(t)
+			defer suite.FailOnPanic(t)
 			for range each {
 				operate(t, pool(1), clients, ns, first)
 			}
 		})
 		wg.Wait()
-		kept, err := s.store.ListReceipts(t.Context(), receipt.ListReceipts{Namespace: ns, Occurrences: occurrences})
+		kept, err := s.Store.ListReceipts(t.Context(), receipt.ListReceipts{Namespace: ns, Occurrences: occurrences})
 		if err != nil {
 			t.Fatalf("list receipts: %v", err)
 		}
@@ -177,7 +184,7 @@ func dropDuringAppends(t T, h Harness) {
 			receipts[r.Key.Occurrence] = true
 		}
 		for _, name := range occurrences {
-			tail, err := s.store.ReadTail(t.Context(), eventlog.ReadTail{Sequence: eventlog.Sequence{Namespace: ns, Name: name}})
+			tail, err := s.Store.ReadTail(t.Context(), eventlog.ReadTail{Sequence: eventlog.Sequence{Namespace: ns, Name: name}})
 			if err != nil || (tail.Next > 0) != receipts[name] {
 				t.Fatalf("sequence %s has %d events, and its receipt exists: %t; %v", name, tail.Next, receipts[name], err)
 			}
@@ -189,16 +196,16 @@ func dropDuringAppends(t T, h Harness) {
 // transactionRivals write to owners and sequences in both orders. Some are rolled back.
 func transactionRivals(suffix string) (before, all []any) {
 	ns := countersign.Namespace{EventStore: "shop" + suffix, Name: "eu"}
-	before = []any{eventlog.RegisterEventTypes{EventStore: ns.EventStore, Types: standardTypes}}
+	before = []any{eventlog.RegisterEventTypes{EventStore: ns.EventStore, Types: sample.StandardTypes}}
 	var commits, appends [2]any
 	for i, name := range []string{"debit", "credit"} {
 		before = append(before, durable.CreateOwner{Owner: name + suffix, Mode: durable.EventHistory})
-		commits[i] = durable.Commit{Owner: name + suffix, Inbox: durable.Inbox{ID: "m"}, State: stateOf(durable.EventHistory, "moved")}
-		appends[i] = receipt.AppendWithReceipt{AppendEvents: eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: ns, Name: name}, Events: notes(2)}, Occurrence: name, Effect: "e"}
+		commits[i] = durable.Commit{Owner: name + suffix, Inbox: durable.Inbox{ID: "m"}, State: sample.StateOf(durable.EventHistory, "moved")}
+		appends[i] = receipt.AppendWithReceipt{AppendEvents: eventlog.AppendEvents{Sequence: eventlog.Sequence{Namespace: ns, Name: name}, Events: sample.Notes(2)}, Occurrence: name, Effect: "e"}
 	}
 	all = []any{
-		transaction{Requests: []any{commits[0], commits[1]}}, transaction{Requests: []any{commits[1], commits[0]}}, transaction{Requests: []any{commits[0], appends[0]}}, transaction{Requests: []any{appends[0], commits[0]}},
-		transaction{Requests: []any{appends[0], appends[1]}}, transaction{Requests: []any{appends[1], appends[0]}}, transaction{Requests: []any{commits[0], appends[0]}, RollBack: true}, commits[0], commits[1], appends[0], appends[1],
+		model.Transaction{Requests: []any{commits[0], commits[1]}}, model.Transaction{Requests: []any{commits[1], commits[0]}}, model.Transaction{Requests: []any{commits[0], appends[0]}}, model.Transaction{Requests: []any{appends[0], commits[0]}},
+		model.Transaction{Requests: []any{appends[0], appends[1]}}, model.Transaction{Requests: []any{appends[1], appends[0]}}, model.Transaction{Requests: []any{commits[0], appends[0]}, RollBack: true}, commits[0], commits[1], appends[0], appends[1],
 	}
 	return before, all
 }
@@ -207,26 +214,26 @@ func transactionRivals(suffix string) (before, all []any) {
 // its own. Then it checks that the answers are linearizable: there must be an order of all requests,
 // each between its call and its return, in which the model gives the same answers. In the end the
 // clients read everything, so the order also explains what was written.
-func race(t T, h Harness, rivals rivals) {
+func race(t suite.T, h suite.Harness, rivals rivals) {
 	const clients, most = 4, 5
-	rounds := h.rounds(40)
-	seed := newSeed(t)
-	s := newSession(t, h)
-	pool := s.db.pool()
+	rounds := h.LimitRounds(40)
+	seed := suite.NewSeed(t)
+	s := session.New(t, h)
+	pool := s.DB.Pool()
 	for round := range rounds {
 		suffix := fmt.Sprintf(" %d", round)
 		before, all := rivals(suffix)
-		one := s.apart(s.store)
+		one := s.Apart(s.Store)
 		for _, req := range before {
-			one.setUp(req)
+			one.SetUp(req)
 		}
-		all = s.met.offered(all)
+		all = model.Offered(s.Met, all)
 		each := min(most, len(all))
-		r := newRand(seed, round)
+		r := suite.NewRand(seed, round)
 		r.Shuffle(len(all), func(i, k int) { all[i], all[k] = all[k], all[i] })
-		named := one.model.clone()
+		named := one.Model.Clone()
 		for _, req := range all[:each] {
-			named.ask(clone(req))
+			named.Ask(deep.Clone(req))
 		}
 		begin := time.Now()
 		operations := make([][]porcupine.Operation, clients+1)
@@ -235,7 +242,7 @@ func race(t T, h Harness, rivals rivals) {
 		for client := range clients {
 			order := r.Perm(each)
 			wg.Go(func() {
-				defer failOnPanic(t)
+				defer suite.FailOnPanic(t)
 				<-start
 				for _, n := range order {
 					operations[client] = append(operations[client], operate(t, pool(client), client, all[n], begin))
@@ -244,8 +251,8 @@ func race(t T, h Harness, rivals rivals) {
 		}
 		close(start)
 		wg.Wait()
-		for _, req := range named.readsFor(s.met) {
-			operations[clients] = append(operations[clients], operate(t, s.store, clients, req, begin))
+		for _, req := range named.ReadsFor(s.Met) {
+			operations[clients] = append(operations[clients], operate(t, s.Store, clients, req, begin))
 		}
 		if t.Failed() {
 			return
@@ -254,7 +261,7 @@ func race(t T, h Harness, rivals rivals) {
 		for _, some := range operations {
 			ops = append(ops, some...)
 		}
-		if !porcupine.CheckOperations(linearModel(one.model), ops) {
+		if !porcupine.CheckOperations(linearModel(one.Model), ops) {
 			t.Fatalf("round %d: the answers are not linearizable:%s", round, showOperations(ops))
 		}
 	}
@@ -262,51 +269,51 @@ func race(t T, h Harness, rivals rivals) {
 }
 
 // operate sends a request and repeats it after a transient error, as every caller under load must.
-func operate(t T, hd *handle, client int, req any, begin time.Time) porcupine.Operation {
+func operate(t suite.T, hd *session.Handle, client int, req any, begin time.Time) porcupine.Operation {
 	const attempts = 1000
 	op := porcupine.Operation{ClientId: client, Input: req, Call: time.Since(begin).Nanoseconds()}
-	a := answer{}
+	a := model.Answer{}
 	for range attempts {
-		a = ask(t.Context(), hd, clone(req))
-		transient := a.isTransient() && !errors.Is(a.err, countersign.ErrUnknownOutcome)
-		for _, one := range a.inner {
-			transient = transient || one.isTransient()
+		a = session.Ask(t.Context(), hd, deep.Clone(req))
+		transient := a.IsTransient() && !errors.Is(a.Err, countersign.ErrUnknownOutcome)
+		for _, one := range a.Inner {
+			transient = transient || one.IsTransient()
 		}
 		if !transient || t.Context().Err() != nil {
 			break
 		}
 	}
-	if a.err != nil && typed(a.err) == nil && !errors.Is(a.err, errBody) && !errors.Is(a.err, countersign.ErrMalformed) {
-		t.Errorf("%s: %v", describe(req), a.err)
+	if a.Err != nil && model.Typed(a.Err) == nil && !errors.Is(a.Err, model.ErrBody) && !errors.Is(a.Err, countersign.ErrMalformed) {
+		t.Errorf("%s: %v", model.Describe(req), a.Err)
 	}
 	op.Output, op.Return = a, time.Since(begin).Nanoseconds()
 	return op
 }
 
 // linearModel describes the store for porcupine. The state is a model.
-func linearModel(start *model) porcupine.Model {
-	texts := map[*model]string{}
-	shown := func(m *model) string {
+func linearModel(start *model.Model) porcupine.Model {
+	texts := map[*model.Model]string{}
+	shown := func(m *model.Model) string {
 		if texts[m] == "" {
-			texts[m] = m.text()
+			texts[m] = m.Text()
 		}
 		return texts[m]
 	}
 	return porcupine.Model{
 		Init: func() any { return start },
 		Step: func(state, input, output any) (bool, any) {
-			after := state.(*model).clone()
-			want := after.ask(input)
-			return output.(answer).differs(want) == "", after
+			after := state.(*model.Model).Clone()
+			want := after.Ask(input)
+			return output.(model.Answer).Differs(want) == "", after
 		},
-		Equal: func(a, b any) bool { return shown(a.(*model)) == shown(b.(*model)) },
+		Equal: func(a, b any) bool { return shown(a.(*model.Model)) == shown(b.(*model.Model)) },
 	}
 }
 
 func showOperations(ops []porcupine.Operation) string {
 	var b strings.Builder
 	for _, op := range ops {
-		fmt.Fprintf(&b, "\nclient %d [%d, %d] %s: %s", op.ClientId, op.Call, op.Return, describe(op.Input), op.Output.(answer))
+		fmt.Fprintf(&b, "\nclient %d [%d, %d] %s: %s", op.ClientId, op.Call, op.Return, model.Describe(op.Input), op.Output.(model.Answer))
 	}
 	return b.String()
 }

@@ -1,20 +1,25 @@
-package storetest
+package values
 
 import (
 	"fmt"
 	"slices"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-var constraintCases = []Case{
-	{Group: "constraints", Name: "values_are_compared_by_their_meaning", Needs: []Need{NeedEvents}, Run: compareValues},
-	{Group: "constraints", Name: "cover_thousands_of_stored_events", Needs: []Need{NeedEvents}, Run: constrainLater},
+// ConstraintCases are about the values that constraints of events compare.
+var ConstraintCases = []suite.Case{
+	{Group: "constraints", Name: "values_are_compared_by_their_meaning", Needs: []suite.Need{suite.NeedEvents}, Run: compareValues},
+	{Group: "constraints", Name: "cover_thousands_of_stored_events", Needs: []suite.Need{suite.NeedEvents}, Run: constrainLater},
 }
 
 // onProperties returns a constraint on properties of renamed events.
 func onProperties(properties ...string) eventlog.Constraint {
-	return eventlog.Constraint{Name: "c", Kind: eventlog.UniqueValue, Covers: []eventlog.Covered{{Type: renamed, Properties: properties}}, RemovedBy: []string{closedType}}
+	return eventlog.Constraint{Name: "c", Kind: eventlog.UniqueValue, Covers: []eventlog.Covered{{Type: sample.Renamed, Properties: properties}}, RemovedBy: []string{sample.Closed}}
 }
 
 // equalOrNot are JSON values of which some are equal. The model knows which.
@@ -26,9 +31,9 @@ var equalOrNot = []string{
 
 // compareValues takes many values under each constraint. The first batch has those that are free, and
 // the second one all of them: it must be refused with all conflicts.
-func compareValues(t T, h Harness) {
-	s := newSession(t, h)
-	s.send(accepted, register(standardTypes...))
+func compareValues(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	folded := onProperties("v")
 	folded.IgnoreCase = true
 	var single []string
@@ -50,70 +55,70 @@ func compareValues(t T, h Harness) {
 		{onProperties("v"), single}, {folded, single}, {parted, slices.Repeat([]string{`{"v":1}`}, 9)}, {onProperties("/a/b~1c/1", "/x~0y", "a/b"), deep}, {onProperties("one", "two"), pairs},
 		{onProperties("one"), pairs}, {other, append(pairs, `{"one":"p","two":"q"}`, `{"one":"q","two":"p"}`)}, // both hold at the same time
 	} {
-		s.exchange(constrain(one.constraint))
-		q := eventlog.Sequence{Namespace: shop, Name: fmt.Sprint("values ", i)}
+		s.Exchange(sample.Constrain(one.constraint))
+		q := eventlog.Sequence{Namespace: sample.Shop, Name: fmt.Sprint("values ", i)}
 		var free, all []eventlog.Event
 		for n, content := range one.contents {
-			e := event(renamed, fmt.Sprint("source ", n), content)
+			e := sample.Event(sample.Renamed, fmt.Sprint("source ", n), content)
 			e.SourceType, e.StreamType, e.StreamID = fmt.Sprint(n%2), fmt.Sprint(n/2%2), fmt.Sprint(n/4%2)
-			if found, _ := s.model.violations(q, append(free, e)); found == nil {
+			if found, _ := s.Model.Violations(q, append(free, e)); found == nil {
 				free = append(free, e)
 			}
 			e.Source = "another " + e.Source
 			all = append(all, e)
 		}
-		s.send(accepted, eventlog.AppendEvents{Sequence: q, Events: free})
-		s.send(violations, eventlog.AppendEvents{Sequence: q, Events: all})
+		s.Send(model.Accepted, eventlog.AppendEvents{Sequence: q, Events: free})
+		s.Send(model.Violations, eventlog.AppendEvents{Sequence: q, Events: all})
 	}
-	s.reopen()
+	s.Reopen()
 }
 
 // constrainLater registers constraints when there are more events than a store indexes, or forgets, in
 // one step.
-func constrainLater(t T, h Harness) {
-	s := newSession(t, h)
-	s.send(accepted, register(standardTypes...))
+func constrainLater(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	for batch, n := range []int{eventlog.MaxEvents, 30} {
 		var events []eventlog.Event
 		for i := range n {
-			events = append(events, event(renamed, fmt.Sprintf("s%d-%d", batch, i), fmt.Sprintf(`{"one":"%d-%d","two":"%d-%d"}`, batch, i, batch, i)))
+			events = append(events, sample.Event(sample.Renamed, fmt.Sprintf("s%d-%d", batch, i), fmt.Sprintf(`{"one":"%d-%d","two":"%d-%d"}`, batch, i, batch, i)))
 		}
-		s.send(accepted, appendOf(events...))
+		s.Send(model.Accepted, sample.AppendOf(events...))
 	}
 	// These events are far apart: a source takes a value that another one holds, and the holder moves on.
-	s.send(accepted, appendOf(event(renamed, "late", `{"one":"0-0"}`), event(renamed, "s0-0", `{"one":"moved"}`), event(closedType, "s0-1", `1`)))
+	s.Send(model.Accepted, sample.AppendOf(sample.Event(sample.Renamed, "late", `{"one":"0-0"}`), sample.Event(sample.Renamed, "s0-0", `{"one":"moved"}`), sample.Event(sample.Closed, "s0-1", `1`)))
 	taken := func(property string, values ...string) eventlog.AppendEvents {
 		var events []eventlog.Event
 		for _, v := range values {
-			events = append(events, event(renamed, "new "+v, fmt.Sprintf(`{%q:%q}`, property, v)))
+			events = append(events, sample.Event(sample.Renamed, "new "+v, fmt.Sprintf(`{%q:%q}`, property, v)))
 		}
-		return appendOf(events...)
+		return sample.AppendOf(events...)
 	}
-	s.send(accepted, constrain(onProperties("one")))
-	s.buildIndex()
+	s.Send(model.Accepted, sample.Constrain(onProperties("one")))
+	buildIndex(s)
 	held := []string{"0-0", "0-1", "0-2", "0-999", "1-0", "1-29", "moved"}
 	for i := range 150 {
 		held = append(held, fmt.Sprint("0-", 3+i))
 	}
-	s.send(violations, taken("one", held...))
-	s.send(accepted, taken("one", "0-0", "0-1"))
-	s.send(accepted, constrain(onProperties("two"))) // what was claimed before is free
-	s.send(violations, taken("two", "0-0", "0-2", "0-999", "1-29"))
-	s.send(accepted, taken("one", "0-999", "1-29"))
-	s.reopen()
+	s.Send(model.Violations, taken("one", held...))
+	s.Send(model.Accepted, taken("one", "0-0", "0-1"))
+	s.Send(model.Accepted, sample.Constrain(onProperties("two"))) // what was claimed before is free
+	s.Send(model.Violations, taken("two", "0-0", "0-2", "0-999", "1-29"))
+	s.Send(model.Accepted, taken("one", "0-999", "1-29"))
+	s.Reopen()
 }
 
 // buildIndex completes the constraint index, if the store can do that without an append.
-func (s *session) buildIndex() {
+func buildIndex(s *session.Session) {
 	s.Helper()
 	const most = 1_000 // steps
-	if !s.canTest(needIndexer) {
+	if !s.CanTest(suite.NeedIndexer) {
 		return
 	}
-	x := s.store.backend.(eventlog.Indexer)
+	x := s.Store.Backend.(eventlog.Indexer)
 	for n := 0; ; n++ {
-		p, err := x.BuildIndex(s.Context(), orders)
-		if next := len(s.model.events[orders]); err != nil || p.Next != uint64(next) || n == most {
+		p, err := x.BuildIndex(s.Context(), sample.Orders)
+		if next := len(s.Model.Events[sample.Orders]); err != nil || p.Next != uint64(next) || n == most {
 			s.Fatalf("BuildIndex, step %d: want the next number %d, got %+v, %v", n, next, p, err)
 		}
 		if p.Complete {

@@ -1,69 +1,72 @@
-package storetest
+package values
 
 import (
 	"fmt"
 	"strings"
 
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
 )
 
 // These are the parts of the value cases about triggers and jobs.
 
 // newJobs registers the trigger "a", and returns a request that records a job for each id.
-func (s *session) newJobs(ids ...string) occurrence.RecordOccurrences {
+func newJobs(s *session.Session, ids ...string) occurrence.RecordOccurrences {
 	s.Helper()
-	s.exchange(registerTriggers(anyPayload("a")))
-	jobs := occurrence.RecordOccurrences{Scope: work1}
+	s.Exchange(sample.RegisterTriggers(sample.AnyPayload("a")))
+	jobs := occurrence.RecordOccurrences{Scope: sample.Queue}
 	for i, id := range ids {
 		jobs.Records = append(jobs.Records, occurrence.Record{Trigger: "a", IdempotencyID: id, Payload: fmt.Append(nil, i)})
 	}
 	return jobs
 }
 
-func (s *session) sendTriggerNames(names []string) {
+func sendTriggerNames(s *session.Session, names []string) {
 	s.Helper()
-	req := registerTriggers()
+	req := sample.RegisterTriggers()
 	for _, name := range names {
-		req.Triggers = append(req.Triggers, anyPayload(name))
+		req.Triggers = append(req.Triggers, sample.AnyPayload(name))
 	}
-	s.send(accepted, req)
+	s.Send(model.Accepted, req)
 }
 
 // sendJobNames also claims the jobs. Their order keys differ, so none waits for another.
-func (s *session) sendJobNames(names []string) {
+func sendJobNames(s *session.Session, names []string) {
 	s.Helper()
-	jobs := s.newJobs(names...)
+	jobs := newJobs(s, names...)
 	for i, name := range names {
 		jobs.Records[i].OrderKey = name
 	}
-	s.setUp(occurrence.ConfigureTrigger{Scope: work1, Trigger: "a", LiveLeases: len(names)})
-	s.send(accepted, jobs)
-	s.send(accepted, occurrence.ClaimOccurrences{Scope: work1, Worker: names[0], Max: len(names)})
+	s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: len(names)})
+	s.Send(model.Accepted, jobs)
+	s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: names[0], Max: len(names)})
 }
 
-func (s *session) sendJobContents() {
+func sendJobContents(s *session.Session) {
 	s.Helper()
-	jobs := s.newJobs(numbered("job", len(oddJSON))...)
+	jobs := newJobs(s, sample.Numbered("job", len(oddJSON))...)
 	for i, content := range oddJSON {
 		jobs.Records[i].Payload = []byte(content)
 	}
-	s.send(accepted, jobs)
+	s.Send(model.Accepted, jobs)
 }
 
-func (s *session) sendJobNumbers() {
+func sendJobNumbers(s *session.Session) {
 	s.Helper()
-	jobs := s.newJobs(numbered("job", len(oddTimes))...)
+	jobs := newJobs(s, sample.Numbered("job", len(oddTimes))...)
 	for i, at := range oddTimes {
 		jobs.Records[i].NotBefore = at
 		jobs.Records[i].Priority = []int{occurrence.MaxPriority, -occurrence.MaxPriority}[i%2]
 	}
-	s.send(accepted, jobs)
+	s.Send(model.Accepted, jobs)
 }
 
-func (s *session) sendLargestJobs(both func(at, above any)) {
+func sendLargestJobs(s *session.Session, both func(at, above any)) {
 	s.Helper()
 	sized := func(size int) occurrence.RecordOccurrences {
-		jobs := s.newJobs(fmt.Sprint(size))
+		jobs := newJobs(s, fmt.Sprint(size))
 		jobs.Records[0].Payload = []byte(`"` + strings.Repeat("x", size-2) + `"`)
 		return jobs
 	}

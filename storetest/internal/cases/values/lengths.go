@@ -1,4 +1,4 @@
-package storetest
+package values
 
 import (
 	"context"
@@ -23,6 +23,9 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -30,28 +33,28 @@ import (
 // records again. So it also reaches the limit that a database can have for a whole key.
 //
 // Each part builds on those before it, and names the tables that it is the first to fill.
-func sendLongestNames(t T, h Harness) {
-	db := newDatabase(t, h)
-	db.clock.pass(1000 * time.Hour)
-	l := lengthTest{T: t, handle: db.handle(), clock: db.clock}
-	has := store.CapabilitiesOf(l.backend)
+func sendLongestNames(t suite.T, h suite.Harness) {
+	db := session.NewDatabase(t, h)
+	db.Clock.Pass(1000 * time.Hour)
+	l := lengthTest{T: t, Handle: db.Handle(), clock: db.Clock}
+	has := store.CapabilitiesOf(l.Backend)
 	for _, part := range []struct {
 		applies bool
 		tables  string
 		run     func(lengthTest)
 	}{
 		{has.Owners, "owners inbox outbox receipts latest_values relay_marks", keepLongOwner},
-		{l.met.meets(NeedOwners, NeedRelays), "relay_marks relay_leases parked_effects", keepLongRelay},
+		{l.Met.Meets(suite.NeedOwners, suite.NeedRelays), "relay_marks relay_leases parked_effects", keepLongRelay},
 		{has.Owners && has.Projections, "checkpoints latest_values", keepLongCheckpoint},
 		{has.Owners && has.Projections && has.Observers, "observers paged_checkpoints checkpoint_pages", keepLongPages},
 		{has.Events, "event_stores definitions sequences events event_tags claims", keepLongEvents},
 		{has.Receipts, "effect_receipts", keepLongReceipt},
 		{has.Events && has.Observers, "observers observer_partitions observer_skips", keepLongObserver},
-		{l.met.meets(NeedJobs), "triggers queues queue_triggers occurrences occurrence_ids unique_keys", keepLongJob},
-		{l.met.meets(NeedJobs, NeedSchedules), "schedules", keepLongSchedule},
+		{l.Met.Meets(suite.NeedJobs), "triggers queues queue_triggers occurrences occurrence_ids unique_keys", keepLongJob},
+		{l.Met.Meets(suite.NeedJobs, suite.NeedSchedules), "schedules", keepLongSchedule},
 		{has.Events, "store", dropLongNamespace},
 		{has.Evidence, "evidence refused_deliveries", keepLongEvidence},
-		{l.met[NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
+		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
 		{has.Transactions, "answers", keepLongAnswer},
 		{true, "subject_keys", keepLongSubject},
 	} {
@@ -64,9 +67,9 @@ func sendLongestNames(t T, h Harness) {
 
 // A lengthTest is one part of [sendLongestNames].
 type lengthTest struct {
-	T
-	*handle
-	clock  *testClock
+	suite.T
+	*session.Handle
+	clock  *suite.Clock
 	tables []string
 }
 
@@ -113,20 +116,20 @@ func namesOf[R any](records []R, names func(R) []string) (all []string) {
 }
 
 func longProjection() string {
-	return longText("projection", countersign.MaxIdentityBytes-len(projection.Key("").Name))
+	return sample.LongText("projection", countersign.MaxIdentityBytes-len(projection.Key("").Name))
 }
 
 func longSequence() eventlog.Sequence {
-	return eventlog.Sequence{Namespace: countersign.Namespace{EventStore: longName("store"), Name: longName("namespace")}, Name: longName("sequence")}
+	return eventlog.Sequence{Namespace: countersign.Namespace{EventStore: sample.LongName("store"), Name: sample.LongName("namespace")}, Name: sample.LongName("sequence")}
 }
 
 func keepLongOwner(l lengthTest) {
-	done := durable.Intent{ID: longName("done"), Kind: longName("kind"), Payload: payload("")}
-	timer := durable.Intent{ID: longName("timer"), Kind: longName("kind"), Payload: payload(""), NotBefore: l.clock.Now().Add(time.Minute)}
+	done := durable.Intent{ID: sample.LongName("done"), Kind: sample.LongName("kind"), Payload: sample.Payload("")}
+	timer := durable.Intent{ID: sample.LongName("timer"), Kind: sample.LongName("kind"), Payload: sample.Payload(""), NotBefore: l.clock.Now().Add(time.Minute)}
 	c := durable.Commit{
-		Owner: longOwner("owner"), Inbox: durable.Inbox{ID: longName("inbox")}, State: durable.Append(payload("")),
-		Effects: []durable.Intent{done, timer}, Receipts: []durable.TerminalReceipt{applied(longName("receipt"), done.ID)},
-		Latest: []durable.Latest{{Name: longName("latest"), Payload: payload("")}},
+		Owner: sample.LongOwner("owner"), Inbox: durable.Inbox{ID: sample.LongName("inbox")}, State: durable.Append(sample.Payload("")),
+		Effects: []durable.Intent{done, timer}, Receipts: []durable.TerminalReceipt{sample.Applied(sample.LongName("receipt"), done.ID)},
+		Latest: []durable.Latest{{Name: sample.LongName("latest"), Payload: sample.Payload("")}},
 	}
 	_, err := l.CreateOwner(l.Context(), durable.CreateOwner{Owner: c.Owner, Mode: durable.EventHistory})
 	l.must("CreateOwner", err)
@@ -136,33 +139,33 @@ func keepLongOwner(l lengthTest) {
 	l.must("LoadOwner", err)
 	l.expectNames("the inbox", namesOf(img.Inbox, func(r durable.InboxRecord) []string { return []string{r.ID} }), c.Inbox.ID)
 	l.expectNames("the outbox", namesOf(img.Outbox, func(e durable.Effect) []string { return []string{e.ID, e.Kind} }), done.ID, done.Kind, timer.ID, timer.Kind)
-	l.expectNames("the receipts", namesOf(img.Receipts, func(r durable.Receipt) []string { return []string{r.ID, r.EffectID} }), longName("receipt"), done.ID)
+	l.expectNames("the receipts", namesOf(img.Receipts, func(r durable.Receipt) []string { return []string{r.ID, r.EffectID} }), sample.LongName("receipt"), done.ID)
 }
 
 // keepLongRelay finds the timer by its mark, and then by its lease.
 func keepLongRelay(l lengthTest) {
 	for _, isParked := range []bool{false, true} {
-		l.clock.pass(time.Hour)
-		claimed, err := l.ClaimEffects(l.Context(), relay.ClaimEffects{Relay: longName("relay"), Kinds: []string{longName("kind")}})
+		l.clock.Pass(time.Hour)
+		claimed, err := l.ClaimEffects(l.Context(), relay.ClaimEffects{Relay: sample.LongName("relay"), Kinds: []string{sample.LongName("kind")}})
 		l.must("ClaimEffects", err)
 		ids := namesOf(claimed, func(c relay.Claimed) []string {
 			return namesOf(c.Publications, func(p relay.Publication) []string { return []string{p.Effect.ID} })
 		})
-		l.expectNames("the claimed effects", ids, longName("timer"))
-		_, err = l.SettleEffects(l.Context(), relay.SettleEffects{Lease: claimed[0].Lease, Failed: longName("timer"), Error: "no", Park: isParked})
+		l.expectNames("the claimed effects", ids, sample.LongName("timer"))
+		_, err = l.SettleEffects(l.Context(), relay.SettleEffects{Lease: claimed[0].Lease, Failed: sample.LongName("timer"), Error: "no", Park: isParked})
 		l.must("SettleEffects", err)
 	}
 	page, err := l.ListParked(l.Context(), relay.ListParked{})
 	l.must("ListParked", err)
-	l.expectNames("the parked effects", namesOf(page.Parked, func(p relay.Parked) []string { return []string{p.Effect.ID} }), longName("timer"))
+	l.expectNames("the parked effects", namesOf(page.Parked, func(p relay.Parked) []string { return []string{p.Effect.ID} }), sample.LongName("timer"))
 }
 
 func keepLongCheckpoint(l lengthTest) {
-	latest, err := l.ReadLatest(l.Context(), projection.ReadLatest{Owner: longOwner("owner")})
+	latest, err := l.ReadLatest(l.Context(), projection.ReadLatest{Owner: sample.LongOwner("owner")})
 	l.must("ReadLatest", err)
-	l.expectNames("the latest values", namesOf(latest, func(v durable.LatestValue) []string { return []string{v.Name} }), longName("latest"))
+	l.expectNames("the latest values", namesOf(latest, func(v durable.LatestValue) []string { return []string{v.Name} }), sample.LongName("latest"))
 
-	save := projection.SaveCheckpoint{Projection: longProjection(), Owner: longOwner("owner")}
+	save := projection.SaveCheckpoint{Projection: longProjection(), Owner: sample.LongOwner("owner")}
 	save.Checkpoint = proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "small", Value: "1"}}}
 	l.must("SaveCheckpoint", l.SaveCheckpoint(l.Context(), save))
 	l.expectEntities("small")
@@ -172,8 +175,8 @@ func keepLongCheckpoint(l lengthTest) {
 func keepLongPages(l lengthTest) {
 	state, err := l.ClaimObserver(l.Context(), eventlog.ClaimObserver{Key: projection.Key(longProjection()), Holder: "one"})
 	l.must("ClaimObserver", err)
-	save := projection.SaveCheckpoint{Projection: longProjection(), Owner: longOwner("owner"), From: 1, Fence: state.Fence}
-	save.Checkpoint = proof.Checkpoint{Through: 2, ProjectionVersion: 2, Entries: []proof.Entry{{EntityID: "large", Value: randomLetters(20 << 10)}}}
+	save := projection.SaveCheckpoint{Projection: longProjection(), Owner: sample.LongOwner("owner"), From: 1, Fence: state.Fence}
+	save.Checkpoint = proof.Checkpoint{Through: 2, ProjectionVersion: 2, Entries: []proof.Entry{{EntityID: "large", Value: sample.RandomLetters(20 << 10)}}}
 	l.must("SaveCheckpoint", l.SaveCheckpoint(l.Context(), save))
 	save.From = 2
 	save.Checkpoint = proof.Checkpoint{}
@@ -184,7 +187,7 @@ func keepLongPages(l lengthTest) {
 
 func (l lengthTest) expectEntities(ids ...string) {
 	l.Helper()
-	progress, err := l.ReadProgress(l.Context(), projection.ReadProgress{Projection: longProjection(), Owner: longOwner("owner")})
+	progress, err := l.ReadProgress(l.Context(), projection.ReadProgress{Projection: longProjection(), Owner: sample.LongOwner("owner")})
 	l.must("ReadProgress", err)
 	l.expectNames("the checkpoint", namesOf(progress.Checkpoint.Entries, func(e proof.Entry) []string { return []string{e.EntityID} }), ids...)
 }
@@ -193,14 +196,14 @@ func keepLongEvents(l lengthTest) {
 	ctx := l.Context()
 	sequence := longSequence()
 	eventStore := sequence.Namespace.EventStore
-	tag := eventlog.Tag{Name: longName("tag"), Value: longName("value")}
+	tag := eventlog.Tag{Name: sample.LongName("tag"), Value: sample.LongName("value")}
 	e := eventlog.Event{
-		Type: longName("type"), Source: longName("source"), SourceType: longName("source type"), StreamType: longName("stream type"), StreamID: longName("stream"),
+		Type: sample.LongName("type"), Source: sample.LongName("source"), SourceType: sample.LongName("source type"), StreamType: sample.LongName("stream type"), StreamID: sample.LongName("stream"),
 		Tags: []eventlog.Tag{tag}, Content: []byte(`{"seat":1}`),
 	}
 	_, err := l.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: eventStore, Types: []eventlog.EventType{{ID: e.Type, Schema: []byte("true")}}})
 	l.must("RegisterEventTypes", err)
-	unique := eventlog.Constraint{Name: longName("constraint"), Kind: eventlog.UniqueValue, Covers: []eventlog.Covered{{Type: e.Type, Properties: []string{"seat"}}}}
+	unique := eventlog.Constraint{Name: sample.LongName("constraint"), Kind: eventlog.UniqueValue, Covers: []eventlog.Covered{{Type: e.Type, Properties: []string{"seat"}}}}
 	_, err = l.RegisterConstraints(ctx, eventlog.RegisterConstraints{EventStore: eventStore, Constraints: []eventlog.Constraint{unique}})
 	l.must("RegisterConstraints", err)
 	for range 2 { // the source must find out that the value is its own
@@ -223,7 +226,7 @@ func keepLongEvents(l lengthTest) {
 }
 
 func keepLongReceipt(l lengthTest) {
-	key := receipt.Key{Namespace: longSequence().Namespace, Occurrence: longName("occurrence"), Effect: longName("effect")}
+	key := receipt.Key{Namespace: longSequence().Namespace, Occurrence: sample.LongName("occurrence"), Effect: sample.LongName("effect")}
 	_, err := l.RecordEffect(l.Context(), receipt.RecordEffect{Effect: receipt.Effect{Key: key}})
 	l.must("RecordEffect", err)
 	_, err = l.ReadReceipt(l.Context(), key)
@@ -232,13 +235,13 @@ func keepLongReceipt(l lengthTest) {
 
 func keepLongObserver(l lengthTest) {
 	ctx := l.Context()
-	key := eventlog.ObserverKey{Sequence: longSequence(), Name: longName("mail observer")}
-	source := longName("source")
-	state, err := l.ClaimObserver(ctx, eventlog.ClaimObserver{Key: key, Holder: longName("holder")})
+	key := eventlog.ObserverKey{Sequence: longSequence(), Name: sample.LongName("mail observer")}
+	source := sample.LongName("source")
+	state, err := l.ClaimObserver(ctx, eventlog.ClaimObserver{Key: key, Holder: sample.LongName("holder")})
 	l.must("ClaimObserver", err)
-	_, err = l.SaveObserver(ctx, eventlog.SaveObserver{Key: key, Fence: state.Fence, Next: 1, Partitions: []eventlog.PartitionProgress{failure(source, 0)}})
+	_, err = l.SaveObserver(ctx, eventlog.SaveObserver{Key: key, Fence: state.Fence, Next: 1, Partitions: []eventlog.PartitionProgress{sample.Failure(source, 0)}})
 	l.must("SaveObserver", err)
-	_, err = l.RetryPartition(ctx, eventlog.RetryPartition{Key: key, Source: source, Operator: longName("operator"), Reason: "no", Skip: true})
+	_, err = l.RetryPartition(ctx, eventlog.RetryPartition{Key: key, Source: source, Operator: sample.LongName("operator"), Reason: "no", Skip: true})
 	l.must("RetryPartition", err)
 	skipped, err := l.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Skipped: true})
 	l.must("ReadPartitions", err)
@@ -248,7 +251,7 @@ func keepLongObserver(l lengthTest) {
 func keepLongJob(l lengthTest) {
 	ctx := l.Context()
 	scope := longSequence().Namespace.Scope()
-	job := occurrence.Record{Trigger: longName("trigger"), IdempotencyID: longName("job"), OrderKey: longName("order"), UniqueKey: longName("unique"), Payload: []byte("1")}
+	job := occurrence.Record{Trigger: sample.LongName("trigger"), IdempotencyID: sample.LongName("job"), OrderKey: sample.LongName("order"), UniqueKey: sample.LongName("unique"), Payload: []byte("1")}
 	_, err := l.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{{ID: job.Trigger, Schema: []byte("true")}}})
 	l.must("RegisterTriggers", err)
 	sameKey := job
@@ -275,18 +278,18 @@ func keepLongJob(l lengthTest) {
 func (l lengthTest) claimLongJob(id string) occurrence.Claimed {
 	l.Helper()
 	everywhere := countersign.Scope{EventStore: longSequence().Namespace.EventStore}
-	claimed, err := l.ClaimOccurrences(l.Context(), occurrence.ClaimOccurrences{Scope: everywhere, Worker: longName("worker")})
+	claimed, err := l.ClaimOccurrences(l.Context(), occurrence.ClaimOccurrences{Scope: everywhere, Worker: sample.LongName("worker")})
 	l.must("ClaimOccurrences", err)
-	l.expectNames("the claimed jobs", namesOf(claimed, func(c occurrence.Claimed) []string { return []string{c.Trigger, c.IdempotencyID} }), longName("trigger"), id)
+	l.expectNames("the claimed jobs", namesOf(claimed, func(c occurrence.Claimed) []string { return []string{c.Trigger, c.IdempotencyID} }), sample.LongName("trigger"), id)
 	return claimed[0]
 }
 
 func keepLongSchedule(l lengthTest) {
 	scope := longSequence().Namespace.Scope()
-	s := occurrence.Schedule{Trigger: longName("trigger"), Cron: "@hourly", SkipIfUnfinished: true}
-	s.ID = longText("schedule", countersign.MaxIdentityBytes-len(s.Tick(time.Time{}).IdempotencyID))
+	s := occurrence.Schedule{Trigger: sample.LongName("trigger"), Cron: "@hourly", SkipIfUnfinished: true}
+	s.ID = sample.LongText("schedule", countersign.MaxIdentityBytes-len(s.Tick(time.Time{}).IdempotencyID))
 	l.must("SetSchedule", l.SetSchedule(l.Context(), occurrence.SetSchedule{Scope: scope, Schedule: s}))
-	l.clock.pass(time.Hour)
+	l.clock.Pass(time.Hour)
 	_, err := l.TickSchedules(l.Context(), countersign.Scope{EventStore: scope.EventStore})
 	l.must("TickSchedules", err)
 	l.claimLongJob(s.Tick(l.clock.Now().Truncate(time.Hour)).IdempotencyID)
@@ -302,7 +305,7 @@ func keepLongEvidence(l lengthTest) {
 	ctx := l.Context()
 	const scope = "gate:"
 	admit := ack.AdmitDelivery{
-		Key: longName(scope), Delivery: longName("delivery"), Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1)}, Owner: "one", Attempt: "first",
+		Key: sample.LongName(scope), Delivery: sample.LongName("delivery"), Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1)}, Owner: "one", Attempt: "first",
 		Terms: ack.Terms{Effect: ack.ExternalWithoutLookup, Lease: time.Minute}, Steps: []ack.Step{{Event: ack.ResponseLost, Value: "no answer"}},
 	}
 	_, err := l.AdmitDelivery(ctx, admit)
@@ -326,7 +329,7 @@ func keepLongEvidence(l lengthTest) {
 
 func keepLongLetter(l lengthTest) {
 	ctx := l.Context()
-	p, err := port.Reach(ctx, l.handle, port.GetEvidence, func(ctx context.Context) error {
+	p, err := port.Reach(ctx, l.Handle, port.GetEvidence, func(ctx context.Context) error {
 		_, err := l.GetEvidence(ctx, "key")
 		return err
 	})
@@ -335,7 +338,7 @@ func keepLongLetter(l lengthTest) {
 	}
 	l.must("GetEvidence", err)
 	letters := p.Letters()
-	origin := deadletter.Origin{Key: longName("key"), MessageID: longName("message"), OrderKey: longName("order"), Delivery: longName("delivery"), Handler: longName("handler")}
+	origin := deadletter.Origin{Key: sample.LongName("key"), MessageID: sample.LongName("message"), OrderKey: sample.LongName("order"), Delivery: sample.LongName("delivery"), Handler: sample.LongName("handler")}
 	id, err := letters.KeepLetter(ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})
 	l.must("keep a dead letter", err)
 	for _, name := range []string{origin.MessageID, origin.OrderKey} {
@@ -354,11 +357,11 @@ func keepLongLetter(l lengthTest) {
 }
 
 func keepLongAnswer(l lengthTest) {
-	key := once.Key{Handler: longName("handler"), ID: longName("answered")}
+	key := once.Key{Handler: sample.LongName("handler"), ID: sample.LongName("answered")}
 	var found *once.Record
 	hasAnswers := false
 	for range 2 {
-		l.must("answer a message", l.backend.(store.Transactor).Atomically(l.Context(), func(ctx context.Context, tx store.Backend) (err error) {
+		l.must("answer a message", l.Backend.(store.Transactor).Atomically(l.Context(), func(ctx context.Context, tx store.Backend) (err error) {
 			var answers once.Tx
 			answers, hasAnswers = tx.(once.Tx)
 			if !hasAnswers {
@@ -377,13 +380,13 @@ func keepLongAnswer(l lengthTest) {
 }
 
 func keepLongSubject(l lengthTest) {
-	keys, hasKeys := l.backend.(countersign.KeyStore)
+	keys, hasKeys := l.Backend.(countersign.KeyStore)
 	if !hasKeys {
 		return
 	}
-	created, err := keys.SubjectKey(l.Context(), longName("subject"), true)
+	created, err := keys.SubjectKey(l.Context(), sample.LongName("subject"), true)
 	l.must("SubjectKey", err)
-	found, err := keys.SubjectKey(l.Context(), longName("subject"), false)
+	found, err := keys.SubjectKey(l.Context(), sample.LongName("subject"), false)
 	l.must("SubjectKey", err)
 	if !slices.Equal(created, found) {
 		l.failf("the key of a subject is not found again")

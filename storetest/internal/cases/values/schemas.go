@@ -1,46 +1,50 @@
-package storetest
+package values
 
 import (
 	"strings"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
-// A store may keep a schema of 2020-12 in another form, so that older releases can read it. Its users
+// SchemaCases register schemas of 2020-12. A store may keep one in another form, so that older releases can read it. Its users
 // must not notice that.
-var schemaCases = []Case{
-	{Group: "values", Name: "event_types_keep_schemas_of_later_drafts", Needs: []Need{NeedEvents}, Run: registerLaterEventType},
-	{Group: "values", Name: "triggers_keep_schemas_of_later_drafts", Needs: []Need{needTriggers}, Run: registerLaterTrigger},
+var SchemaCases = []suite.Case{
+	{Group: "values", Name: "event_types_keep_schemas_of_later_drafts", Needs: []suite.Need{suite.NeedEvents}, Run: registerLaterEventType},
+	{Group: "values", Name: "triggers_keep_schemas_of_later_drafts", Needs: []suite.Need{suite.NeedTriggers}, Run: registerLaterTrigger},
 }
 
 const laterSchema = ` {"$schema": "https://json-schema.org/draft/2020-12/schema", "$ref": "#/$defs/place", "unevaluatedProperties": false,
 	"$defs": {"place": {"properties": {"at": {"prefixItems": [{"type": "number"}], "items": false}}}}} `
 
-func registerLaterEventType(t T, h Harness) {
-	s := newSession(t, h)
-	s.send(accepted, register(eventlog.EventType{ID: noted, Schema: []byte(laterSchema)}))
-	s.reopen()
-	s.send(duplicate, register(eventlog.EventType{ID: noted, Schema: []byte(strings.ReplaceAll(laterSchema, " ", ""))}))
-	s.send(accepted, appendOf(event(noted, "a", `{"at":[1]}`)))
-	s.send(violations, appendOf(event(noted, "a", `{"at":["x",2],"other":1}`)))
-	s.compareAll()
+func registerLaterEventType(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.Register(eventlog.EventType{ID: sample.Noted, Schema: []byte(laterSchema)}))
+	s.Reopen()
+	s.Send(model.Duplicate, sample.Register(eventlog.EventType{ID: sample.Noted, Schema: []byte(strings.ReplaceAll(laterSchema, " ", ""))}))
+	s.Send(model.Accepted, sample.AppendOf(sample.Event(sample.Noted, "a", `{"at":[1]}`)))
+	s.Send(model.Violations, sample.AppendOf(sample.Event(sample.Noted, "a", `{"at":["x",2],"other":1}`)))
+	s.CompareAll()
 }
 
-func registerLaterTrigger(t T, h Harness) {
-	s := newSession(t, h)
-	s.send(accepted, registerTriggers(anyPayload("send")))
-	s.send(accepted, registerTriggers(trigger.Trigger{ID: "send", Schema: []byte(laterSchema)}))
-	s.reopen()
+func registerLaterTrigger(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("send")))
+	s.Send(model.Accepted, sample.RegisterTriggers(trigger.Trigger{ID: "send", Schema: []byte(laterSchema)}))
+	s.Reopen()
 	compact := trigger.Trigger{ID: "send", Schema: []byte(strings.ReplaceAll(laterSchema, " ", ""))}
-	s.send(duplicate, registerTriggers(compact))
+	s.Send(model.Duplicate, sample.RegisterTriggers(compact))
 	compact.Name = "A name"
-	s.send(accepted, registerTriggers(compact))
-	work := workOf(shop.Scope(), "send", "valid", "has another member")
+	s.Send(model.Accepted, sample.RegisterTriggers(compact))
+	work := sample.WorkOf(sample.Shop.Scope(), "send", "valid", "has another member")
 	work.Records[0].Payload = []byte(`{"at":[1]}`)
-	if s.canTest(needQueue) {
-		s.exchange(work)
+	if s.CanTest(suite.NeedQueue) {
+		s.Exchange(work)
 	}
-	s.exchange(trigger.ReadTriggers{EventStore: shop.EventStore, ID: "send"})
-	s.compareAll()
+	s.Exchange(trigger.ReadTriggers{EventStore: sample.Shop.EventStore, ID: "send"})
+	s.CompareAll()
 }

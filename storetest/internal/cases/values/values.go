@@ -1,4 +1,4 @@
-package storetest
+package values
 
 import (
 	"errors"
@@ -13,11 +13,16 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// These cases send values that a driver may change: names, bytes and numbers at their limits. Each
+// Cases send values that a driver may change: names, bytes and numbers at their limits. Each
 // sends as many of them as it can in one request.
-var valueCases = []Case{
+var Cases = []suite.Case{
 	{Group: "values", Name: "names_are_compared_byte_by_byte", Run: sendNames},
 	{Group: "values", Name: "longest_names_are_kept", Run: sendLongestNames},
 	{Group: "values", Name: "contents_come_back_byte_by_byte", Run: sendContents},
@@ -34,132 +39,132 @@ var lookalikes = []string{
 	"1", "01", "1.0", "10", "9", "%", "_", "*", "$set", "a.b", `'`, `''`, `"`, `\`, `\\`, "..", "/", "null", "\x01", "\U00010000", "\uffff",
 }
 
-func sendNames(t T, h Harness) {
-	s := newSession(t, h)
+func sendNames(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	longest := func(n int) []string { // they differ in the last byte only
-		return []string{randomLetters(n-1) + "1", randomLetters(n-1) + "2", randomRunes(n-1) + "1", randomRunes(n-1) + "2"}
+		return []string{sample.RandomLetters(n-1) + "1", sample.RandomLetters(n-1) + "2", sample.RandomRunes(n-1) + "1", sample.RandomRunes(n-1) + "2"}
 	}
-	pairs := slices.Clone(joined)
+	pairs := slices.Clone(sample.Joined)
 	for _, name := range append(longest(durable.MaxOwnerBytes), lookalikes...) {
 		pairs = append(pairs, [2]string{name, name})
 	}
 	names := append(longest(countersign.MaxIdentityBytes), lookalikes...)
-	if s.has.Owners {
-		s.sendOwnerNames(names, pairs)
+	if s.Has.Owners {
+		sendOwnerNames(s, names, pairs)
 	}
-	if s.has.Events {
-		s.sendEventNames(names)
+	if s.Has.Events {
+		sendEventNames(s, names)
 	}
-	if s.has.Events || s.has.Receipts {
-		s.sendSequenceNames(append(pairs, [2]string{names[0], names[1]}))
+	if s.Has.Events || s.Has.Receipts {
+		sendSequenceNames(s, append(pairs, [2]string{names[0], names[1]}))
 	}
-	if s.has.Observers {
-		s.sendObserverNames(names)
+	if s.Has.Observers {
+		sendObserverNames(s, names)
 	}
-	if s.has.Events {
-		s.send(accepted, countersign.Namespace{EventStore: shop.EventStore, Name: "a"})
+	if s.Has.Events {
+		s.Send(model.Accepted, countersign.Namespace{EventStore: sample.Shop.EventStore, Name: "a"})
 	}
-	if s.met[needTriggers] {
-		s.sendTriggerNames(names)
+	if s.Met[suite.NeedTriggers] {
+		sendTriggerNames(s, names)
 	}
-	if s.met.meets(NeedJobs) {
-		s.sendJobNames(names)
+	if s.Met.Meets(suite.NeedJobs) {
+		sendJobNames(s, names)
 	}
-	s.reopen()
+	s.Reopen()
 }
 
-func (s *session) sendOwnerNames(names []string, pairs [][2]string) {
+func sendOwnerNames(s *session.Session, names []string, pairs [][2]string) {
 	s.Helper()
 	for i, p := range pairs {
-		s.exchange(durable.CreateOwner{Owner: p[0], Mode: durable.EventHistory, Fence: uint64(i)})
-		if i > len(joined)+4 {
+		s.Exchange(durable.CreateOwner{Owner: p[0], Mode: durable.EventHistory, Fence: uint64(i)})
+		if i > len(sample.Joined)+4 {
 			continue // the longest names and those that could be joined are ids of records too
 		}
-		c := s.commit(p[0], p[1])
-		c.Effects = []durable.Intent{{ID: p[1], Payload: payload(fmt.Sprint("of pair ", i)), Kind: p[1]}}
-		c.Receipts = []durable.TerminalReceipt{applied(p[1], p[1])}
-		s.send(accepted, c)
+		c := s.Commit(p[0], p[1])
+		c.Effects = []durable.Intent{{ID: p[1], Payload: sample.Payload(fmt.Sprint("of pair ", i)), Kind: p[1]}}
+		c.Receipts = []durable.TerminalReceipt{sample.Applied(p[1], p[1])}
+		s.Send(model.Accepted, c)
 	}
-	s.create("all", durable.Snapshot)
+	s.Create("all", durable.Snapshot)
 	for i, name := range names {
-		c := s.commit("all", name)
+		c := s.Commit("all", name)
 		c.Effects, c.Receipts = nil, nil
 		if i == 0 {
-			c.Effects = intents(names...)
+			c.Effects = sample.Intents(names...)
 			for _, done := range names[len(names)/2:] {
-				c.Receipts = append(c.Receipts, applied(done, done))
+				c.Receipts = append(c.Receipts, sample.Applied(done, done))
 			}
 		}
-		s.send(accepted, c)
+		s.Send(model.Accepted, c)
 	}
 }
 
-func (s *session) sendEventNames(names []string) {
+func sendEventNames(s *session.Session, names []string) {
 	s.Helper()
-	s.send(accepted, register(standardTypes...))
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	var events []eventlog.Event
 	for _, name := range names {
 		events = append(events, eventlog.Event{
-			Type: noted, Source: name, SourceType: name, StreamType: name, StreamID: name, Subject: name, CorrelationID: name, CausationID: name, CausedBy: name,
+			Type: sample.Noted, Source: name, SourceType: name, StreamType: name, StreamID: name, Subject: name, CorrelationID: name, CausationID: name, CausedBy: name,
 			Tags: []eventlog.Tag{{Value: name}, {Name: name, Value: name}, {Name: name}}, Content: []byte(`1`),
 		})
 	}
-	s.send(accepted, appendOf(events...))
+	s.Send(model.Accepted, sample.AppendOf(events...))
 	for some := range slices.Chunk(names, eventlog.MaxScopes/2) {
 		var scopes []eventlog.Scope
 		for _, name := range some {
 			scopes = append(scopes, eventlog.Scope{Source: name, Expected: eventlog.NoneYet()}, eventlog.Scope{SourceType: name, StreamType: name, StreamID: name, Expected: eventlog.NoneYet()})
 		}
-		s.send("scopes_violated", eventlog.AppendEvents{Sequence: orders, Scopes: scopes})
+		s.Send("scopes_violated", eventlog.AppendEvents{Sequence: sample.Orders, Scopes: scopes})
 	}
-	for i, p := range joined {
-		s.send(accepted, eventlog.RegisterEventTypes{EventStore: p[0], Types: []eventlog.EventType{{ID: p[1], Schema: []byte(fmt.Sprintf(`{"const":%d}`, i))}}})
+	for i, p := range sample.Joined {
+		s.Send(model.Accepted, eventlog.RegisterEventTypes{EventStore: p[0], Types: []eventlog.EventType{{ID: p[1], Schema: []byte(fmt.Sprintf(`{"const":%d}`, i))}}})
 	}
 	for _, name := range names[:16] {
-		s.send(accepted, eventlog.ReadTail{Sequence: orders, Filter: eventlog.Filter{Source: name, SourceType: name, StreamType: name, StreamID: name, Tags: []eventlog.Tag{{Name: name, Value: name}}}})
+		s.Send(model.Accepted, eventlog.ReadTail{Sequence: sample.Orders, Filter: eventlog.Filter{Source: name, SourceType: name, StreamType: name, StreamID: name, Tags: []eventlog.Tag{{Name: name, Value: name}}}})
 	}
 }
 
 // sendSequenceNames also uses the names for receipts.
-func (s *session) sendSequenceNames(pairs [][2]string) {
+func sendSequenceNames(s *session.Session, pairs [][2]string) {
 	s.Helper()
 	for i, p := range pairs {
-		q := eventlog.Sequence{Namespace: shop, Name: p[1]}
-		if i < len(joined) {
+		q := eventlog.Sequence{Namespace: sample.Shop, Name: p[1]}
+		if i < len(sample.Joined) {
 			q.Namespace.Name = p[0]
 		}
-		req := eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{event(noted, "a", fmt.Sprint(i))}}
-		if !s.has.Receipts {
-			s.send(accepted, req)
+		req := eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{sample.Event(sample.Noted, "a", fmt.Sprint(i))}}
+		if !s.Has.Receipts {
+			s.Send(model.Accepted, req)
 			continue
 		}
-		if !s.has.Events {
+		if !s.Has.Events {
 			req.Events = nil
 		}
-		s.send(accepted, receipt.AppendWithReceipt{AppendEvents: req, Occurrence: p[0], Effect: p[1]})
-		if i < len(joined) { // in another namespace
-			r := refusal(p[0], fmt.Sprint(i))
+		s.Send(model.Accepted, receipt.AppendWithReceipt{AppendEvents: req, Occurrence: p[0], Effect: p[1]})
+		if i < len(sample.Joined) { // in another namespace
+			r := sample.Refusal(p[0], fmt.Sprint(i))
 			r.Effect.Effect = p[1]
-			s.send(accepted, r)
+			s.Send(model.Accepted, r)
 		}
 	}
-	if s.has.Receipts {
-		s.send("unknown_receipt", receipt.Key{Namespace: shop, Occurrence: "iD", Effect: "iD"})
+	if s.Has.Receipts {
+		s.Send("unknown_receipt", receipt.Key{Namespace: sample.Shop, Occurrence: "iD", Effect: "iD"})
 	}
 }
 
-func (s *session) sendObserverNames(names []string) {
+func sendObserverNames(s *session.Session, names []string) {
 	s.Helper()
 	for _, name := range names[:16] {
-		s.send(accepted, eventlog.ClaimObserver{Key: eventlog.ObserverKey{Sequence: orders, Name: name}, Holder: name})
+		s.Send(model.Accepted, eventlog.ClaimObserver{Key: eventlog.ObserverKey{Sequence: sample.Orders, Name: name}, Holder: name})
 	}
 	var partitions []eventlog.PartitionProgress
 	for _, name := range names {
-		partitions = append(partitions, failure(name, 1))
+		partitions = append(partitions, sample.Failure(name, 1))
 	}
-	key := eventlog.ObserverKey{Sequence: orders, Name: names[0]}
-	s.send(accepted, eventlog.SaveObserver{Key: key, Fence: 1, Next: 2, Partitions: partitions})
-	s.send(accepted, eventlog.ReadPartitions{Key: key, After: "\u00e9", Limit: 3})
+	key := eventlog.ObserverKey{Sequence: sample.Orders, Name: names[0]}
+	s.Send(model.Accepted, eventlog.SaveObserver{Key: key, Fence: 1, Next: 2, Partitions: partitions})
+	s.Send(model.Accepted, eventlog.ReadPartitions{Key: key, After: "\u00e9", Limit: 3})
 }
 
 // oddJSON are valid JSON texts that a store might change.
@@ -169,88 +174,88 @@ var oddJSON = []string{
 	`null`, `true`, `""`, `{}`, `[]`, `{"a":null}`, strings.Repeat("[", 512) + strings.Repeat("]", 512), `"` + strings.Repeat("x", 60_000) + `"`, `"` + "\x7f\u0080\ufffe\U0010ffff" + `"`,
 }
 
-func sendContents(t T, h Harness) {
-	s := newSession(t, h)
-	if s.has.Owners {
-		s.create("orders", durable.EventHistory)
-		s.create("basket", durable.Snapshot)
-		c := s.commit("orders", "all")
-		c.Inbox.Fingerprint, c.State, c.Effects, c.Receipts = everyByte(), durable.StateChange{}, nil, nil
-		for i, b := range hostile {
-			p, id := payload(b), fmt.Sprint(i)
+func sendContents(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	if s.Has.Owners {
+		s.Create("orders", durable.EventHistory)
+		s.Create("basket", durable.Snapshot)
+		c := s.Commit("orders", "all")
+		c.Inbox.Fingerprint, c.State, c.Effects, c.Receipts = sample.EveryByte(), durable.StateChange{}, nil, nil
+		for i, b := range sample.Hostile {
+			p, id := sample.Payload(b), fmt.Sprint(i)
 			c.State.AppendEvents = append(c.State.AppendEvents, p)
 			c.Effects = append(c.Effects, durable.Intent{ID: id, Payload: p}, durable.Intent{ID: id + " pending", Payload: p})
 			c.Receipts = append(c.Receipts, durable.TerminalReceipt{ID: id, EffectID: id, Outcome: durable.Rejected, Payload: p})
 		}
-		s.send(accepted, c)
-		s.send(duplicate, c)
+		s.Send(model.Accepted, c)
+		s.Send(model.Duplicate, c)
 		c.Inbox.Fingerprint = c.Inbox.Fingerprint[:255]
-		s.send("inbox_identity_conflict", c)
-		for i := range hostile[16:] { // a parser could take neighbours for equal
+		s.Send("inbox_identity_conflict", c)
+		for i := range sample.Hostile[16:] { // a parser could take neighbours for equal
 			i += 16
-			next := s.commit("orders", "other")
-			next.Effects = []durable.Intent{{ID: fmt.Sprint(i), Payload: payload(hostile[(i+1)%len(hostile)])}}
-			s.send(effectConflict, next)
+			next := s.Commit("orders", "other")
+			next.Effects = []durable.Intent{{ID: fmt.Sprint(i), Payload: sample.Payload(sample.Hostile[(i+1)%len(sample.Hostile)])}}
+			s.Send(model.EffectConflict, next)
 		}
-		for i, b := range hostile[:9] {
-			c := s.commit("basket", fmt.Sprint(i))
-			c.State = durable.Replace(payload(b))
-			s.send(accepted, c)
-			s.send(accepted, durable.LoadOwner{Owner: "basket"})
+		for i, b := range sample.Hostile[:9] {
+			c := s.Commit("basket", fmt.Sprint(i))
+			c.State = durable.Replace(sample.Payload(b))
+			s.Send(model.Accepted, c)
+			s.Send(model.Accepted, durable.LoadOwner{Owner: "basket"})
 		}
 	}
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
+	if s.Has.Events {
+		s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 		var events []eventlog.Event
 		for _, content := range oddJSON {
-			events = append(events, event(noted, "a", content))
+			events = append(events, sample.Event(sample.Noted, "a", content))
 		}
-		s.send(accepted, appendOf(events...))
+		s.Send(model.Accepted, sample.AppendOf(events...))
 	}
-	if s.has.Receipts {
+	if s.Has.Receipts {
 		for i := range oddJSON {
-			with, without := s.effect(fmt.Sprint("with events ", i), event(noted, "a", oddJSON[0])), refusal(fmt.Sprint("refused ", i), "b", "a", "b", "\x00", " ", oddJSON[i])
+			with, without := s.Effect(fmt.Sprint("with events ", i), sample.Event(sample.Noted, "a", oddJSON[0])), sample.Refusal(fmt.Sprint("refused ", i), "b", "a", "b", "\x00", " ", oddJSON[i])
 			with.Response, without.Response = []byte(oddJSON[i]), []byte(oddJSON[i])
-			s.send(accepted, with)
-			s.send(accepted, without)
-			s.send(duplicate, with)
-			s.send(duplicate, without)
-			s.send(duplicate, with.Key())
-			s.send(duplicate, without.Key)
+			s.Send(model.Accepted, with)
+			s.Send(model.Accepted, without)
+			s.Send(model.Duplicate, with)
+			s.Send(model.Duplicate, without)
+			s.Send(model.Duplicate, with.Key())
+			s.Send(model.Duplicate, without.Key)
 		}
 	}
-	if s.has.Observers {
-		s.sendErrorTexts()
+	if s.Has.Observers {
+		sendErrorTexts(s)
 	}
-	if s.met.meets(NeedJobs) {
-		s.sendJobContents()
+	if s.Met.Meets(suite.NeedJobs) {
+		sendJobContents(s)
 	}
-	s.reopen()
+	s.Reopen()
 }
 
 // sendErrorTexts saves failures whose texts not every database can hold. The store may change them,
 // but it must keep what stands before the first character that does not fit.
-func (s *session) sendErrorTexts() {
+func sendErrorTexts(s *session.Session) {
 	s.Helper()
-	key := mailer
+	key := sample.Mailer
 	key.Name = "errors"
 	ctx := s.Context()
-	if _, err := s.store.ClaimObserver(ctx, eventlog.ClaimObserver{Key: key, Holder: "one"}); err != nil {
+	if _, err := s.Store.ClaimObserver(ctx, eventlog.ClaimObserver{Key: key, Holder: "one"}); err != nil {
 		s.Fatalf("claim: %v", err)
 	}
 	long := strings.Repeat("é", eventlog.MaxErrorBytes)
 	for sent, kept := range map[string]string{
 		"plain": "plain", "a\x00b": "a", "é\xff\xfe": "é", strings.Repeat("\xff\x00", 5000): "", long: long[:eventlog.MaxErrorBytes/2-2*utf8.UTFMax],
 	} {
-		p := failure("a", 1)
+		p := sample.Failure("a", 1)
 		p.Error = sent
-		_, err := s.store.SaveObserver(ctx, eventlog.SaveObserver{Key: key, Fence: 1, Partitions: []eventlog.PartitionProgress{p}})
-		all, readErr := s.store.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key})
+		_, err := s.Store.SaveObserver(ctx, eventlog.SaveObserver{Key: key, Fence: 1, Partitions: []eventlog.PartitionProgress{p}})
+		all, readErr := s.Store.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key})
 		if err != nil || readErr != nil || len(all) != 1 {
-			s.Fatalf("save the error %s: %v, %v", quote(sent), err, readErr)
+			s.Fatalf("save the error %s: %v, %v", deep.Quote(sent), err, readErr)
 		}
 		if got := all[0].LastError; !strings.HasPrefix(got, kept) || len(got) > eventlog.MaxErrorBytes || !utf8.ValidString(got) || strings.Contains(got, "\x00") {
-			s.Errorf("the error %s must begin with %s and be valid UTF-8 without NUL, it is %s", quote(sent), quote(kept), quote(got))
+			s.Errorf("the error %s must begin with %s and be valid UTF-8 without NUL, it is %s", deep.Quote(sent), deep.Quote(kept), deep.Quote(got))
 		}
 	}
 }
@@ -264,9 +269,9 @@ var oddTimes = []time.Time{
 	time.Date(1, 1, 1, 0, 0, 0, 1_000, time.UTC), time.Date(9999, 12, 31, 23, 59, 59, 999_999_000, time.UTC), time.Date(1582, 10, 10, 0, 0, 0, 0, time.UTC), time.Unix(0, 0),
 }
 
-func sendNumbers(t T, h Harness) {
-	s := newSession(t, h)
-	if s.has.Owners {
+func sendNumbers(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	if s.Has.Owners {
 		var versions []durable.Intent
 		for _, schema := range []uint32{1, 1<<16 - 1, 1 << 16, 1<<31 - 1} {
 			for _, codec := range []uint32{1, 2, 1 << 16, 1<<31 - 1} {
@@ -274,76 +279,76 @@ func sendNumbers(t T, h Harness) {
 			}
 		}
 		for i, at := range oddTimes {
-			versions = append(versions, durable.Intent{ID: fmt.Sprint("at ", i), Payload: payload(""), NotBefore: at})
+			versions = append(versions, durable.Intent{ID: fmt.Sprint("at ", i), Payload: sample.Payload(""), NotBefore: at})
 		}
-		s.create("orders", durable.EventHistory)
+		s.Create("orders", durable.EventHistory)
 		for _, fence := range edges {
 			owner := fmt.Sprint(fence)
-			s.send(accepted, durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: fence})
-			c := s.commit(owner, "m1")
+			s.Send(model.Accepted, durable.CreateOwner{Owner: owner, Mode: durable.EventHistory, Fence: fence})
+			c := s.Commit(owner, "m1")
 			c.Fence ^= 1 // the next integer, which may be the same float
-			s.send("stale_fence", c)
+			s.Send("stale_fence", c)
 			c.Fence, c.Effects = fence, append(c.Effects, versions...)
-			s.send(accepted, c)
-			if s.exchange(durable.AdvanceFence{Owner: "orders", Fence: fence}); fence > firstFence {
-				s.send("fence_did_not_advance", durable.AdvanceFence{Owner: "orders", Fence: fence})
+			s.Send(model.Accepted, c)
+			if s.Exchange(durable.AdvanceFence{Owner: "orders", Fence: fence}); fence > sample.FirstFence {
+				s.Send("fence_did_not_advance", durable.AdvanceFence{Owner: "orders", Fence: fence})
 			}
 		}
 	}
-	if s.has.Events {
-		s.send(accepted, register(standardTypes...))
-		s.send(accepted, register(eventlog.EventType{ID: noted, Generation: eventlog.MaxGeneration, Schema: []byte(`true`)}))
+	if s.Has.Events {
+		s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
+		s.Send(model.Accepted, sample.Register(eventlog.EventType{ID: sample.Noted, Generation: eventlog.MaxGeneration, Schema: []byte(`true`)}))
 		var events []eventlog.Event
 		for _, at := range oddTimes {
-			e := fullEvent("1")
+			e := sample.FullEvent("1")
 			e.Occurred, e.Generation = at, eventlog.MaxGeneration
 			events = append(events, e)
 		}
-		s.send(accepted, appendOf(events...))
+		s.Send(model.Accepted, sample.AppendOf(events...))
 	}
-	if s.has.Observers {
-		s.send(accepted, eventlog.ClaimObserver{Key: mailer, Holder: "one", Lease: time.Second})
-		s.db.clock.pass(time.Second - time.Microsecond)
-		s.send(observerHeld, eventlog.ClaimObserver{Key: mailer, Holder: "two"})
-		s.db.clock.pass(time.Microsecond)
-		s.send(accepted, eventlog.ClaimObserver{Key: mailer, Holder: "two"})
-		s.send(accepted, eventlog.SaveObserver{Key: mailer, Fence: 2, Partitions: []eventlog.PartitionProgress{failure("a", 0)}})
+	if s.Has.Observers {
+		s.Send(model.Accepted, eventlog.ClaimObserver{Key: sample.Mailer, Holder: "one", Lease: time.Second})
+		s.DB.Clock.Pass(time.Second - time.Microsecond)
+		s.Send(model.ObserverHeld, eventlog.ClaimObserver{Key: sample.Mailer, Holder: "two"})
+		s.DB.Clock.Pass(time.Microsecond)
+		s.Send(model.Accepted, eventlog.ClaimObserver{Key: sample.Mailer, Holder: "two"})
+		s.Send(model.Accepted, eventlog.SaveObserver{Key: sample.Mailer, Fence: 2, Partitions: []eventlog.PartitionProgress{sample.Failure("a", 0)}})
 		for range 2 { // the partition is due after a second
-			s.send(accepted, eventlog.ReadPartitions{Key: mailer, Due: true})
-			s.db.clock.pass(time.Second)
+			s.Send(model.Accepted, eventlog.ReadPartitions{Key: sample.Mailer, Due: true})
+			s.DB.Clock.Pass(time.Second)
 		}
-		s.db.clock.reset()
+		s.DB.Clock.Reset()
 	}
 	for _, n := range edges {
-		if s.has.Receipts {
-			req := s.effect(fmt.Sprint(n), notes(1)...)
+		if s.Has.Receipts {
+			req := s.Effect(fmt.Sprint(n), sample.Notes(1)...)
 			req.Epoch = n
-			s.send(accepted, req)
+			s.Send(model.Accepted, req)
 		}
-		if s.has.Observers {
-			key := mailer
+		if s.Has.Observers {
+			key := sample.Mailer
 			key.Name = fmt.Sprint(n)
-			s.send(accepted, eventlog.ClaimObserver{Key: key, Holder: "one", StartAt: n, Lease: time.Duration(n)})
-			s.send(accepted, eventlog.SaveObserver{Key: key, Fence: 1, Lease: time.Duration(n), Partitions: []eventlog.PartitionProgress{failure("a", n)}})
+			s.Send(model.Accepted, eventlog.ClaimObserver{Key: key, Holder: "one", StartAt: n, Lease: time.Duration(n)})
+			s.Send(model.Accepted, eventlog.SaveObserver{Key: key, Fence: 1, Lease: time.Duration(n), Partitions: []eventlog.PartitionProgress{sample.Failure("a", n)}})
 		}
 	}
-	if s.met.meets(NeedJobs) {
-		s.sendJobNumbers()
+	if s.Met.Meets(suite.NeedJobs) {
+		sendJobNumbers(s)
 	}
-	s.reopen()
+	s.Reopen()
 }
 
 // sendLargest sends requests that are exactly at each limit, and requests that are one above it.
-func sendLargest(t T, h Harness) {
-	s := newSession(t, h)
+func sendLargest(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
 	both := func(at, above any) {
 		s.Helper()
-		s.send(accepted, at)
-		s.send(malformed, above)
+		s.Send(model.Accepted, at)
+		s.Send(model.Malformed, above)
 	}
-	if s.has.Owners {
-		s.create("orders", durable.EventHistory)
-		c := s.commit("orders", "heavy")
+	if s.Has.Owners {
+		s.Create("orders", durable.EventHistory)
+		c := s.Commit("orders", "heavy")
 		c.State = durable.Append(randomPayload(durable.MaxPayloadBytes))
 		c.Effects[0].Payload, c.Receipts[0].Payload = randomPayload(durable.MaxPayloadBytes), randomPayload(durable.MaxPayloadBytes)
 		rest := &c.Effects[0].Payload
@@ -351,96 +356,96 @@ func sendLargest(t T, h Harness) {
 		above := c
 		above.Inbox.ID += "er"
 		both(c, above)
-		above = s.commit("orders", "large")
+		above = s.Commit("orders", "large")
 		above.Effects[0].Payload = randomPayload(durable.MaxPayloadBytes + 1)
-		s.send(malformed, above)
-		r := applied("r", "pending of heavy")
+		s.Send(model.Malformed, above)
+		r := sample.Applied("r", "pending of heavy")
 		r.Payload = randomPayload(durable.MaxPayloadBytes + 1)
-		s.send(malformed, durable.RecordReceipt{Owner: "orders", Fence: firstFence, Receipt: r})
+		s.Send(model.Malformed, durable.RecordReceipt{Owner: "orders", Fence: sample.FirstFence, Receipt: r})
 
-		s.create("basket", durable.EventHistory)
-		c = s.commit("basket", "many")
-		c.Effects, c.Receipts = intents(numbered("e", 600)...), nil
+		s.Create("basket", durable.EventHistory)
+		c = s.Commit("basket", "many")
+		c.Effects, c.Receipts = sample.Intents(sample.Numbered("e", 600)...), nil
 		for _, e := range c.Effects[:398] {
-			c.Receipts = append(c.Receipts, applied(e.ID, e.ID))
+			c.Receipts = append(c.Receipts, sample.Applied(e.ID, e.ID))
 		}
 		above = c
-		above.Receipts = append(slices.Clone(c.Receipts), applied("one more", "e000599"))
+		above.Receipts = append(slices.Clone(c.Receipts), sample.Applied("one more", "e000599"))
 		both(c, above)
-		c = s.commit("basket", "again")
-		c.State, c.Effects, c.Receipts = stateOf(durable.EventHistory, numbered("event", durable.MaxCommitItems)...), nil, nil
-		s.send(accepted, c)
-		s.send(accepted, durable.ReadHistory{Owner: "basket", After: 1}) // pages of the default size
-		s.send(accepted, durable.ReadPending{Owner: "basket"})
-		inbox := append(numbered("nothing", durable.MaxCommitItems-1), "many")
+		c = s.Commit("basket", "again")
+		c.State, c.Effects, c.Receipts = sample.StateOf(durable.EventHistory, sample.Numbered("event", durable.MaxCommitItems)...), nil, nil
+		s.Send(model.Accepted, c)
+		s.Send(model.Accepted, durable.ReadHistory{Owner: "basket", After: 1}) // pages of the default size
+		s.Send(model.Accepted, durable.ReadPending{Owner: "basket"})
+		inbox := append(sample.Numbered("nothing", durable.MaxCommitItems-1), "many")
 		both(durable.LoadOwner{Owner: "basket", Parts: &durable.Parts{Inbox: inbox, State: true, Pending: true}}, durable.LoadOwner{Owner: "basket", Parts: &durable.Parts{Inbox: append(inbox, "x")}})
 	}
-	if s.has.Events {
-		s.sendLargestEvents(both)
+	if s.Has.Events {
+		sendLargestEvents(s, both)
 	}
-	if s.has.Receipts {
+	if s.Has.Receipts {
 		long := strings.Repeat("x", receipt.MaxResponseBytes-2)
-		at, above := effect("o"), effect("p")
+		at, above := sample.Effect("o"), sample.Effect("p")
 		at.Response, above.Response = []byte(`"`+long+`"`), []byte(`"`+long+`" `)
 		both(at, above)
 		reasons := slices.Repeat([]string{"reason"}, receipt.MaxReasons)
-		both(refusal("q", reasons...), refusal("r", append(reasons, "more")...))
-		both(refusal("s", long+"xx"), refusal("t", long+"xx", "y"))
-		ids := append(numbered("nothing", receipt.MaxOccurrences), "q")
+		both(sample.Refusal("q", reasons...), sample.Refusal("r", append(reasons, "more")...))
+		both(sample.Refusal("s", long+"xx"), sample.Refusal("t", long+"xx", "y"))
+		ids := append(sample.Numbered("nothing", receipt.MaxOccurrences), "q")
 		// A database may look for each id by itself, so the accepted request has a tenth of them.
-		both(receipt.ListReceipts{Namespace: shop, Occurrences: ids[receipt.MaxOccurrences*9/10:]}, receipt.ListReceipts{Namespace: shop, Occurrences: ids})
+		both(receipt.ListReceipts{Namespace: sample.Shop, Occurrences: ids[receipt.MaxOccurrences*9/10:]}, receipt.ListReceipts{Namespace: sample.Shop, Occurrences: ids})
 		var many []any // more receipts of one occurrence than a database may return at once
-		for _, id := range numbered("effect", 300) {
-			r := refusal("many")
+		for _, id := range sample.Numbered("effect", 300) {
+			r := sample.Refusal("many")
 			r.Effect.Effect = id
 			many = append(many, r)
 		}
-		if s.has.Transactions { // one transaction is faster
-			many = []any{transaction{Requests: many}}
+		if s.Has.Transactions { // one transaction is faster
+			many = []any{model.Transaction{Requests: many}}
 		}
 		for _, req := range many {
-			s.exchange(req)
+			s.Exchange(req)
 		}
 	}
-	if s.has.Observers {
+	if s.Has.Observers {
 		var partitions []eventlog.PartitionProgress
-		for _, source := range numbered("s", eventlog.DefaultPageLimit+1) {
-			partitions = append(partitions, failure(source, 1))
+		for _, source := range sample.Numbered("s", eventlog.DefaultPageLimit+1) {
+			partitions = append(partitions, sample.Failure(source, 1))
 		}
-		s.send(accepted, eventlog.ClaimObserver{Key: mailer, Holder: "one"})
-		both(eventlog.SaveObserver{Key: mailer, Fence: 1, Partitions: partitions}, eventlog.SaveObserver{Key: mailer, Fence: 1, Partitions: make([]eventlog.PartitionProgress, eventlog.MaxPartitionSave+1)})
-		s.send(accepted, eventlog.ReadPartitions{Key: mailer})
+		s.Send(model.Accepted, eventlog.ClaimObserver{Key: sample.Mailer, Holder: "one"})
+		both(eventlog.SaveObserver{Key: sample.Mailer, Fence: 1, Partitions: partitions}, eventlog.SaveObserver{Key: sample.Mailer, Fence: 1, Partitions: make([]eventlog.PartitionProgress, eventlog.MaxPartitionSave+1)})
+		s.Send(model.Accepted, eventlog.ReadPartitions{Key: sample.Mailer})
 	}
-	if s.met.meets(NeedJobs) {
-		s.sendLargestJobs(both)
+	if s.Met.Meets(suite.NeedJobs) {
+		sendLargestJobs(s, both)
 	}
-	s.reopen()
+	s.Reopen()
 }
 
-func (s *session) sendLargestEvents(both func(at, above any)) {
+func sendLargestEvents(s *session.Session, both func(at, above any)) {
 	s.Helper()
 	sized := func(size int) eventlog.Event { // an event of that size
-		e := fullEvent("1")
+		e := sample.FullEvent("1")
 		e.Content = []byte(`"` + strings.Repeat("x", size-(e.Size()-len(e.Content))-2) + `"`)
 		return e
 	}
-	s.send(accepted, register(standardTypes...))
-	both(appendOf(notes(eventlog.MaxEvents)...), appendOf(notes(eventlog.MaxEvents+1)...))
+	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
+	both(sample.AppendOf(sample.Notes(eventlog.MaxEvents)...), sample.AppendOf(sample.Notes(eventlog.MaxEvents+1)...))
 	largest := sized(eventlog.MaxEventBytes)
-	both(appendOf(largest, largest, largest), appendOf(largest, largest, largest, notes(1)[0])) // MaxBatchBytes
-	both(appendOf(largest), appendOf(sized(eventlog.MaxEventBytes+1)))                          // now there are more than a page holds
-	s.send(accepted, eventlog.ReadEvents{Sequence: orders})                                     // as many as the default limit
+	both(sample.AppendOf(largest, largest, largest), sample.AppendOf(largest, largest, largest, sample.Notes(1)[0])) // MaxBatchBytes
+	both(sample.AppendOf(largest), sample.AppendOf(sized(eventlog.MaxEventBytes+1)))                                 // now there are more than a page holds
+	s.Send(model.Accepted, eventlog.ReadEvents{Sequence: sample.Orders})                                             // as many as the default limit
 	var tags []eventlog.Tag
 	var scopes []eventlog.Scope
-	for _, id := range numbered("t", eventlog.MaxTags) {
+	for _, id := range sample.Numbered("t", eventlog.MaxTags) {
 		tags = append(tags, eventlog.Tag{Name: "tag", Value: id})
 		scopes = append(scopes, eventlog.Scope{Source: id, Expected: eventlog.NoneYet()})
 	}
-	at, above := fullEvent("2"), fullEvent("2")
+	at, above := sample.FullEvent("2"), sample.FullEvent("2")
 	at.Tags, above.Tags = tags, slices.Concat(tags, []eventlog.Tag{{Value: "one more"}})
-	both(appendOf(at), appendOf(above))
-	within := eventlog.AppendEvents{Sequence: orders, Scopes: scopes}
-	more := eventlog.AppendEvents{Sequence: orders, Scopes: append(scopes, scopes[0])}
+	both(sample.AppendOf(at), sample.AppendOf(above))
+	within := eventlog.AppendEvents{Sequence: sample.Orders, Scopes: scopes}
+	more := eventlog.AppendEvents{Sequence: sample.Orders, Scopes: append(scopes, scopes[0])}
 	both(within, more)
 }
 
@@ -454,28 +459,28 @@ func randomPayload(n int) durable.Payload {
 // sendMalformed damages each field of each request. A malformed request must be refused before
 // anything is read, and must leave nothing behind. Only an effect that has a receipt is answered
 // with it.
-func sendMalformed(t T, h Harness) {
-	s := newSession(t, h)
-	all := s.samples()
-	if s.has.Receipts {
-		all = append(all, effect("there", notes(1)...), refusal("there", "reason"))
+func sendMalformed(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	all := s.Samples()
+	if s.Has.Receipts {
+		all = append(all, sample.Effect("there", sample.Notes(1)...), sample.Refusal("there", "reason"))
 	}
 	sent := 0
 	for _, req := range all {
-		if _, ok := req.(transaction); ok {
+		if _, ok := req.(model.Transaction); ok {
 			continue
 		}
-		damaged(req, func(field string, bad any) {
+		deep.Damaged(req, func(field string, bad any) {
 			err := bad.(interface{ Check() error }).Check()
 			if err == nil {
 				return
 			}
 			sent++
-			if got := s.exchange(bad); got.err != nil && !errors.Is(got.err, countersign.ErrMalformed) {
-				s.failf(bad, "%s is malformed: want ErrMalformed, got %v", field, got.err)
+			if got := s.Exchange(bad); got.Err != nil && !errors.Is(got.Err, countersign.ErrMalformed) {
+				s.Failf(bad, "%s is malformed: want ErrMalformed, got %v", field, got.Err)
 			}
 		})
 	}
 	s.Logf("%d malformed requests", sent)
-	s.reopen()
+	s.Reopen()
 }
