@@ -3,46 +3,22 @@ package jobhost
 import (
 	"sync"
 	"time"
+
+	"github.com/countersign/countersign/internal/isolation"
 )
-
-// A Risk says which other jobs a job may share a process with. When a process dies, the leases of
-// all its jobs end, and nothing tells which of them is to blame. If they kept running together,
-// they would all use up their attempts.
-type Risk int
-
-const (
-	// Ordinary jobs run together.
-	Ordinary Risk = iota
-	// A Suspect runs beside ordinary jobs only.
-	Suspect
-	// A job on its LastChance runs alone, so that no other one can get it quarantined.
-	LastChance
-)
-
-// RiskOfTakeover returns the risk of a job whose lease has ended after so many attempts. One crash
-// is usually no job's fault, so the recovery from it is not slowed down.
-func RiskOfTakeover(attempts, limit int) Risk {
-	switch {
-	case attempts+1 >= limit:
-		return LastChance
-	case attempts > 1:
-		return Suspect
-	}
-	return Ordinary
-}
 
 // AskAgain is how often a claim must ask for a job that was not admitted. Otherwise the host
 // assumes that another process has taken it, and stops making room.
 const AskAgain = time.Second
 
-// A Host counts the running jobs of all workers on one store handle, which stands for their
+// A Host keeps the [isolation.State] for all workers on one store handle, which stands for their
 // process. The zero value is ready to use.
 type Host struct {
 	mu         sync.Mutex
-	running    [LastChance + 1]int // by risk
-	youngest   time.Time           // when a job was last admitted that runs beside others
-	drainUntil time.Time           // no other job is admitted before
-	refused    bool                // a job was not admitted since the last call of wake
+	running    [isolation.Alone + 1]int // by risk
+	youngest   time.Time                // when a job was last admitted that runs beside others
+	drainUntil time.Time                // no other job is admitted before
+	refused    bool                     // a job was not admitted since the last call of wake
 	wake       func()
 }
 
@@ -54,61 +30,59 @@ func (h *Host) OnRoom(wake func()) {
 }
 
 // enter counts a job as running, if it may run.
-func (h *Host) enter(risk Risk, patience time.Duration) bool {
+func (h *Host) enter(risk isolation.Risk, patience time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var fits bool
-	switch {
-	case h.running[LastChance] > 0:
-	case risk == LastChance:
-		fits = h.drain(patience)
-	default:
-		fits = !h.isDraining() && (risk == Ordinary || h.running[Suspect] == 0)
-		if fits {
-			h.youngest = time.Now()
-		}
-	}
-	if fits {
-		h.running[risk]++
-	} else {
-		h.refused = true
-	}
-	return fits
-}
-
-// drain keeps new jobs out until a job can run alone, and reports whether it can. Handlers that
-// have outlasted patience without killing the process are not waited for: one that takes hours
-// would stop the queue.
-func (h *Host) drain(patience time.Duration) bool {
 	now := time.Now()
-	h.drainUntil = now.Add(3 * AskAgain)
-	return h.running[Suspect] == 0 && h.running[Ordinary] == 0 || now.Sub(h.youngest) >= patience
+	verdict := h.state(now, patience).Decide(risk)
+	switch {
+	case verdict == isolation.Wait:
+	case risk == isolation.Alone: // also if it may run, because its claim can withdraw it and pick again
+		h.drainUntil = now.Add(3 * AskAgain)
+	default:
+		h.youngest = now
+	}
+	if verdict != isolation.Run {
+		h.refused = true
+		return false
+	}
+	h.running[risk]++
+	return true
 }
 
-func (h *Host) isDraining() bool { return !h.drainUntil.IsZero() && time.Now().Before(h.drainUntil) }
+// state describes the process. A drain does not wait for handlers that have outlasted patience. The caller holds h.mu.
+func (h *Host) state(now time.Time, patience time.Duration) isolation.State {
+	isIdle := h.running[isolation.Ordinary] == 0 && h.running[isolation.Suspect] == 0
+	return isolation.State{
+		HasAlone:   h.running[isolation.Alone] > 0,
+		HasSuspect: h.running[isolation.Suspect] > 0,
+		IsDraining: now.Before(h.drainUntil),
+		IsDrained:  isIdle || now.Sub(h.youngest) >= patience,
+	}
+}
 
 func (h *Host) isExclusive() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.running[LastChance] > 0 || h.isDraining()
+	return h.state(time.Now(), 0).IsExclusive()
 }
 
 // leave frees the place of a job that was not started.
-func (h *Host) leave(risk Risk) {
+func (h *Host) leave(risk isolation.Risk) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.running[risk]--
 }
 
 // finish frees the place of a job that has run.
-func (h *Host) finish(risk Risk) {
+func (h *Host) finish(risk isolation.Risk) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.running[risk]--
-	if risk == LastChance {
+	if risk == isolation.Alone {
 		h.drainUntil = time.Time{}
 	}
-	if h.refused && h.wake != nil && (risk != Ordinary || h.running[Ordinary] == 0) {
+	if h.refused && h.wake != nil && (risk != isolation.Ordinary || h.running[isolation.Ordinary] == 0) {
 		h.refused = false
 		h.wake()
 	}

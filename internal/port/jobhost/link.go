@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/isolation"
 )
 
 // A Job identifies an occurrence.
@@ -38,15 +39,15 @@ type Link struct {
 	start     func(func(ctx context.Context)) // nil unless the link is that of a run
 
 	mu       sync.Mutex
-	admitted map[Job]Risk // by the current claim, and not started yet
-	backlogs Backlogs     // of the last claim, or nil
-	leases   Leases       // of the last claim
-	guards   []Guard      // of the current claim
+	admitted map[Job]isolation.Risk // by the current claim, and not started yet
+	backlogs Backlogs               // of the last claim, or nil
+	leases   Leases                 // of the last claim
+	guards   []Guard                // of the current claim
 }
 
 // NewLink returns a link. connected is called once, at the beginning of the first claim.
 func NewLink(connected func(Cancellations)) *Link {
-	return &Link{connected: connected, admitted: map[Job]Risk{}}
+	return &Link{connected: connected, admitted: map[Job]isolation.Risk{}}
 }
 
 // NewObserver returns a link that only learns of cancellations. The host does not count its jobs.
@@ -71,7 +72,7 @@ func (l *Link) Connect(host *Host, cancellations Cancellations) *Link {
 
 // Admit reserves a place for a job, unless it may not run beside the others now. A job that must
 // run alone waits for ordinary ones only as long as patience.
-func (l *Link) Admit(job Job, risk Risk, patience time.Duration) bool {
+func (l *Link) Admit(job Job, risk isolation.Risk, patience time.Duration) bool {
 	if l == nil {
 		return true
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -18,8 +19,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// An isolation is for one claim of a remote worker what a [jobhost.Host] is for the workers of a process. The calls of a remote
-// worker can go to any server, so all that it knows comes from the database.
+// A remoteIsolation keeps the [isolation.State] of a remote worker for one claim. The calls of such a worker can go to any server,
+// so all that it knows comes from the database. A job that must run alone is on its last chance.
 //
 // # Steps
 //
@@ -37,7 +38,7 @@ import (
 //   - Step 5 keeps two risky jobs from going to one worker. Step 1 follows the locks of the triggers, so a claim also sees every
 //     earlier claim from these. Only an ordinary job of another trigger, which the same worker claims at the same moment, can still
 //     join a last chance. To prevent that, every claim would have to lock a row.
-type isolation struct {
+type remoteIsolation struct {
 	schema.Isolation // as the claim will leave it
 
 	stored  schema.Isolation // as step 1 has found it
@@ -45,7 +46,7 @@ type isolation struct {
 	hasJobs *bool            // the result of step 3, or nil before it
 
 	// picked counts the picks of the current round by risk.
-	picked [jobhost.LastChance + 1]int
+	picked [isolation.Alone + 1]int
 }
 
 // errIsolationChanged rolls a claim back that must begin again, because another claim of its worker was faster.
@@ -56,7 +57,7 @@ var (
 	holdersOfLease = table.With(dueAfter, table.Show("queue_key number phase at worker"))
 )
 
-// isIsolated reports whether the claim takes the steps of an [isolation].
+// isIsolated reports whether the claim takes the steps of a [remoteIsolation].
 func (c *claim) isIsolated() bool { return c.remote != nil && c.remote.isIsolated }
 
 // findIsolation returns the read of step 1, or nil if the round needs none.
@@ -83,7 +84,7 @@ func (c *claim) readIsolation(ctx context.Context, tx driver.Tx, found *table.Re
 			return err
 		}
 	}
-	if s.hasJobs != nil || s.runsAlone() || !slices.ContainsFunc(c.triggers, (*claimTrigger).offersLastChance) {
+	if s.hasJobs != nil || c.isolationState().HasAlone || !slices.ContainsFunc(c.triggers, (*claimTrigger).offersLastChance) {
 		return nil
 	}
 	hasJobs, err := c.workerHasJobs(ctx, tx)
@@ -166,46 +167,38 @@ func (c *claim) workerHasJobs(ctx context.Context, tx driver.Tx) (bool, error) {
 // offersLastChance reports whether the rule can ask for a job of the trigger that must run alone.
 func (t *claimTrigger) offersLastChance() bool {
 	return t.lane.HasRoom() && slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool {
-		return job.Attempt < t.lane.Settings.AttemptLimit && t.riskOf(job) == jobhost.LastChance
+		return job.Attempt < t.lane.Settings.AttemptLimit && t.riskOf(job) == isolation.Alone
 	})
 }
 
-func (s *isolation) runsAlone() bool {
-	return s.LastChance != (schema.JobLease{}) || s.picked[jobhost.LastChance] > 0
+func (s *remoteIsolation) isDraining() bool { return s.Awaited != (schema.JobLease{}) }
+
+// isolationState describes the worker with the picks of the current round.
+func (c *claim) isolationState() isolation.State {
+	s := &c.isolation
+	return isolation.State{
+		HasAlone:   s.LastChance != (schema.JobLease{}) || s.picked[isolation.Alone] > 0,
+		HasSuspect: s.Suspect != (schema.JobLease{}) || s.picked[isolation.Suspect] > 0,
+		IsDraining: s.isDraining(),
+		IsDrained:  c.isDrained(),
+	}
 }
-
-func (s *isolation) hasSuspect() bool {
-	return s.Suspect != (schema.JobLease{}) || s.picked[jobhost.Suspect] > 0
-}
-
-func (s *isolation) isDraining() bool { return s.Awaited != (schema.JobLease{}) }
-
-// isExclusive reports whether no ordinary job is admitted now.
-func (s *isolation) isExclusive() bool { return s.runsAlone() || s.isDraining() }
 
 // admitRemote is step 4. It reports whether a job may run beside the others of the worker.
-func (c *claim) admitRemote(job schema.JobLease, risk jobhost.Risk) (fits bool) {
-	s := &c.isolation
-	switch {
-	case s.runsAlone():
-	case risk == jobhost.LastChance:
-		fits = c.isDrained()
-		if !fits {
-			c.drainFor(job)
-		}
-	default:
-		fits = !s.isDraining() && (risk == jobhost.Ordinary || !s.hasSuspect())
+func (c *claim) admitRemote(job schema.JobLease, risk isolation.Risk) bool {
+	verdict := c.isolationState().Decide(risk)
+	if verdict == isolation.Drain {
+		c.drainFor(job)
 	}
-	if fits {
-		s.picked[risk]++
-	} else {
+	if verdict != isolation.Run {
 		c.remote.wasRefused = true
+		return false
 	}
-	return fits
+	c.isolation.picked[risk]++
+	return true
 }
 
-// isDrained reports whether a job can run alone. Jobs that have run for a whole lease without killing the worker are not waited for:
-// one that takes hours would stop it.
+// isDrained reports whether a job can run alone. Jobs that have run for a whole lease are not waited for.
 func (c *claim) isDrained() bool {
 	s := &c.isolation
 	if len(c.claimed) > 0 || slices.Max(s.picked[:]) > 0 || s.hasJobs == nil {
@@ -227,15 +220,15 @@ func (c *claim) drainFor(job schema.JobLease) {
 }
 
 // noteLease follows the lease of a job.
-func (c *claim) noteLease(job schema.JobLease, risk jobhost.Risk) {
+func (c *claim) noteLease(job schema.JobLease, risk isolation.Risk) {
 	s := &c.isolation
-	if risk == jobhost.LastChance {
+	if risk == isolation.Alone {
 		s.LastChance = job
 		s.Awaited = schema.JobLease{}
 		s.DrainsUntil = 0
 		return
 	}
-	if risk == jobhost.Suspect {
+	if risk == isolation.Suspect {
 		s.Suspect = job
 	}
 	s.QuietSince = 0

@@ -24,7 +24,7 @@ const maxRepicks = 8
 type claim struct {
 	request occurrence.ClaimOccurrences // Max is at least 1
 	claimant
-	isolation isolation // of a remote worker
+	isolation remoteIsolation
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -144,11 +145,11 @@ func (c *claim) admit(t *claimTrigger, candidate queuerules.Candidate) bool {
 }
 
 // riskOf returns the risk of one of the trigger's candidates.
-func (t *claimTrigger) riskOf(candidate queuerules.Candidate) jobhost.Risk {
+func (t *claimTrigger) riskOf(candidate queuerules.Candidate) isolation.Risk {
 	if t.entries[candidate.Number].Phase != schema.Leased {
-		return jobhost.Ordinary
+		return isolation.Ordinary
 	}
-	return jobhost.RiskOfTakeover(candidate.Attempt, t.lane.Settings.AttemptLimit)
+	return isolation.RiskOfTakeover(candidate.Attempt, candidate.Attempt+1 >= t.lane.Settings.AttemptLimit)
 }
 
 // withdrawUnclaimed undoes admit for earlier picks that were not taken, or were rolled back.

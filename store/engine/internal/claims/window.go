@@ -49,7 +49,7 @@ const (
 func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (mustReread bool, err error) {
 	hasWork := len(picks) > 0 || len(c.claimed) > 0
 	hasBlockedEnough := c.blocked >= maxBlocked || (hasWork && c.blocked >= maxBlockedBesideWork)
-	if c.link.IsExclusive() || c.isolation.isExclusive() || hasBlockedEnough {
+	if c.link.IsExclusive() || c.isolationState().IsExclusive() || hasBlockedEnough {
 		return false, nil
 	}
 	n := len(picks)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -26,15 +27,10 @@ const (
 	askAgain = 100 * time.Millisecond
 )
 
-// An Isolation decides which leases may run together in a process, by their risk. It belongs to a store handle, which
-// stands for the process, so it covers all relays on that handle.
+// An Isolation keeps the [isolation.State] for all relays on one store handle, which stands for their process.
 //
-// A claim enters a lease before it commits, so an effect that is refused loses no attempt. The lease leaves when its
-// settlement has committed, because until then a crash would still cost it one. A lease that is never settled leaves
-// when it ends.
-//
-// Workers do the same for jobs in package jobhost. The two are apart because a job can run for hours, and can wait for
-// its own messages.
+// A claim enters a lease before it commits, and the lease leaves when its settlement has committed. A lease that is never
+// settled leaves when it ends.
 //
 // The zero value is ready to use. It is safe for concurrent use.
 type Isolation struct {
@@ -48,7 +44,7 @@ type Isolation struct {
 }
 
 type runningLease struct {
-	risk      risk
+	risk      isolation.Risk
 	enteredAt time.Time
 	endsAt    time.Time               // by the store's clock
 	ending    *countersign.Settlement // of a transaction that has settled it, and may not commit; or nil
@@ -71,30 +67,32 @@ func (i *Isolation) beginClaim(now time.Time) {
 
 // isWorthLocking reports whether a claim's transaction should look at an owner: it could enter, or begin or extend a drain.
 // length is that of the claim's leases.
-func (i *Isolation) isWorthLocking(r risk, length time.Duration) bool {
+func (i *Isolation) isWorthLocking(r isolation.Risk, length time.Duration) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	needsDrain := r == alone && time.Until(i.drainUntil) < drainTime/2
-	isWorth := i.fits(r, length) || (needsDrain && i.mayDrain(length))
+	verdict := i.decide(r, length)
+	needsDrain := verdict == isolation.Drain && time.Until(i.drainUntil) < drainTime/2
+	isWorth := verdict == isolation.Run || needsDrain
 	i.isAwaited = i.isAwaited || !isWorth
 	return isWorth
 }
 
 // enter counts a lease as running, if it may run now. Only a transaction that has locked the owner begins a drain, so an
 // owner that stays locked holds up no others.
-func (i *Isolation) enter(lease relay.Lease, r risk, length time.Duration, endsAt time.Time) bool {
+func (i *Isolation) enter(lease relay.Lease, r isolation.Risk, length time.Duration, endsAt time.Time) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	now := time.Now()
-	if !i.fits(r, length) {
-		if r == alone && i.mayDrain(length) {
-			i.drainUntil = now.Add(drainTime)
-		}
+	verdict := i.decide(r, length)
+	if verdict == isolation.Drain {
+		i.drainUntil = now.Add(drainTime)
+	}
+	if verdict != isolation.Run {
 		i.isAwaited = true
 		return false
 	}
 	i.running[lease] = runningLease{risk: r, enteredAt: now, endsAt: endsAt}
-	if r == alone {
+	if r == isolation.Alone {
 		i.aloneLease = lease
 		i.drainUntil = time.Time{}
 	} else {
@@ -128,7 +126,7 @@ func (i *Isolation) leave(lease relay.Lease, ending *countersign.Settlement) (wa
 		l.ending = ending
 		i.running[lease] = l
 	}
-	if l.risk != alone {
+	if l.risk != isolation.Alone {
 		i.busyAt = time.Now()
 	}
 	wakesRelays = i.isAwaited
@@ -138,32 +136,28 @@ func (i *Isolation) leave(lease relay.Lease, ending *countersign.Settlement) (wa
 
 // The caller of the methods below holds i.mu.
 
-func (i *Isolation) fits(r risk, length time.Duration) bool {
-	switch {
-	case i.hasAlone():
-		return false
-	case r == alone:
-		hasOthers := i.hasEntered(ordinary, drainPatience) || i.hasEntered(suspect, drainPatience)
-		return !hasOthers && (i.hadHeadStart(length) || time.Since(i.busyAt) >= quietPause)
-	case time.Now().Before(i.drainUntil):
-		return false
+// decide asks the rule, and puts a drain off during the head start. Suspects go first too: they are more likely to be healthy.
+func (i *Isolation) decide(r isolation.Risk, length time.Duration) isolation.Verdict {
+	state := isolation.State{
+		HasAlone:   i.running[i.aloneLease].risk == isolation.Alone,
+		IsDraining: time.Now().Before(i.drainUntil),
 	}
-	return r == ordinary || !i.hasEntered(suspect, suspectPause)
+	if r == isolation.Ordinary { // the other fields cost a pass over all leases
+		return state.Decide(r)
+	}
+	hadHeadStart := time.Since(i.startedAt) >= min(headStart, length)
+	hasOthers := i.hasEntered(isolation.Ordinary, drainPatience) || i.hasEntered(isolation.Suspect, drainPatience)
+	state.HasSuspect = i.hasEntered(isolation.Suspect, suspectPause)
+	state.IsDrained = !hasOthers && (hadHeadStart || time.Since(i.busyAt) >= quietPause)
+	verdict := state.Decide(r)
+	if verdict == isolation.Drain && (!hadHeadStart || state.HasSuspect) {
+		return isolation.Wait
+	}
+	return verdict
 }
-
-// mayDrain lets suspects go first: they are more likely to be healthy.
-func (i *Isolation) mayDrain(length time.Duration) bool {
-	return i.hadHeadStart(length) && !i.hasAlone() && !i.hasEntered(suspect, suspectPause)
-}
-
-func (i *Isolation) hadHeadStart(length time.Duration) bool {
-	return time.Since(i.startedAt) >= min(headStart, length)
-}
-
-func (i *Isolation) hasAlone() bool { return i.running[i.aloneLease].risk == alone }
 
 // hasEntered reports whether a running lease with this risk is younger than age.
-func (i *Isolation) hasEntered(r risk, age time.Duration) bool {
+func (i *Isolation) hasEntered(r isolation.Risk, age time.Duration) bool {
 	for _, l := range i.running {
 		if l.risk == r && time.Since(l.enteredAt) < age {
 			return true

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/relay"
 	relayrules "github.com/countersign/countersign/relay/rules"
@@ -20,7 +21,7 @@ import (
 type choice struct {
 	lease       relayrules.OwnerLease // to store
 	effects     []schema.EffectRow    // for the relay to publish, in order; none if it does not get the owner
-	risk        risk                  // of these effects
+	risk        isolation.Risk        // of these effects
 	parked      *schema.EffectRow     // the first effect, if it has no attempts left
 	reason      string                // why that is parked
 	wakesRelays bool                  // the owner is left for another claim
@@ -69,30 +70,17 @@ func messageAttemptLimit(lease relayrules.OwnerLease, limit int) int {
 	return notCounted + min(max(limit, relay.DefaultAttemptLimit), math.MaxInt-notCounted)
 }
 
-// A risk says beside which others an effect may be published. When a process dies, all its attempts are lost, and nothing
-// tells which effect is to blame. If they kept running together, they would all be parked.
-type risk int
-
-const (
-	ordinary risk = iota // runs beside any others
-	suspect              // runs beside ordinary effects, so that the next crash takes few suspects with it
-	alone                // runs beside nothing, so that it neither causes lost attempts nor suffers them
-)
-
-// riskOf returns the risk of an owner's first effect. lease is a result of Begin. One crash is usually no effect's
-// fault, so the recovery from it is not slowed down.
-func riskOf(lease relayrules.OwnerLease, attemptLimit int) risk {
+// riskOf returns the risk of an owner's first effect. lease is a result of Begin.
+func riskOf(lease relayrules.OwnerLease, attemptLimit int) isolation.Risk {
 	lost := lease.LostAttempts()
-	isLastAttempt := lease.Attempts+1 == cmp.Or(attemptLimit, relay.DefaultAttemptLimit)
 	switch {
 	case lost == 0 || lease.IsExhausted(attemptLimit): // parking it is harmless
-		return ordinary
-	case lost > 2 || isLastAttempt:
-		return alone
-	case lost == 2:
-		return suspect
+		return isolation.Ordinary
+	case lost > 2: // effects have many more attempts than jobs, so the last one is too many crashes away
+		return isolation.Alone
 	}
-	return ordinary
+	isLast := lease.Attempts+1 == cmp.Or(attemptLimit, relay.DefaultAttemptLimit)
+	return isolation.RiskOfTakeover(lost, isLast)
 }
 
 func serves(req relay.ClaimEffects, kind string) bool {

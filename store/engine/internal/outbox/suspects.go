@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/internal/isolation"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
@@ -20,7 +21,7 @@ const suspectsPerClaim = 4
 // A riskyOwner is due, and its first effect has a risk.
 type riskyOwner struct {
 	schema.RelayLeaseRow // as a claim would begin
-	risk                 risk
+	risk                 isolation.Risk
 }
 
 // chooseSeparately returns the candidates of a claim that separates suspects: first some owners with a risk, and then
@@ -45,7 +46,7 @@ func (r *Relays) chooseSeparately(ctx context.Context, due *dueOwners, req relay
 		due.setAside(isRisky)
 		due.next = min(due.next, askAgain)
 	}
-	if !r.isolation.isWorthLocking(ordinary, leaseLength(req)) {
+	if !r.isolation.isWorthLocking(isolation.Ordinary, leaseLength(req)) {
 		due.next = min(due.next, askAgain)
 		due.hasMore = false // a larger page would not help
 		return found, nil
@@ -85,7 +86,7 @@ func readRisks(ctx context.Context, db driver.Reader, owners []int64, req relay.
 		if isReserved[effect.Owner] {
 			limit = messageAttemptLimit(lease.OwnerLease, limit)
 		}
-		if r := riskOf(lease.OwnerLease, limit); r != ordinary && serves(req, effect.Kind) {
+		if r := riskOf(lease.OwnerLease, limit); r != isolation.Ordinary && serves(req, effect.Kind) {
 			risky = append(risky, riskyOwner{lease, r})
 		}
 	}
