@@ -10,14 +10,17 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// While an old snapshot is open, as during pg_dump, Postgres can't remove the entries of finished jobs from the due index. Each scan
-// from the beginning of a phase must step over all of them. So if a full probe has become slow, claims take a shortcut
-// for a moment: they begin where probes have found the first jobs. In a large scope they also leave out the wake index, which has the
-// same entries, and take their triggers from the list alone.
+// Finished jobs leave deleted entries in the due index. Postgres keeps them until a vacuum, which an old snapshot such as that of pg_dump
+// holds up. MongoDB keeps them for a while in any case. Each scan from the beginning of a phase must step over all of them. So if a full
+// probe has become slow, claims take a shortcut for a moment: they begin where probes have found the first jobs. In a large scope they
+// also leave out the wake index, which has the same entries, and take their triggers from the list alone.
 //
 // A job that becomes ready before that position waits until the next full probe. That comes at once if the shortcut finds nothing.
 //
 // A busy machine makes probes slow, too. So a shortcut is taken only if a trial shows that it is much faster than all recent probes.
+//
+// Relays ask the database for an old snapshot instead, with a txn.SnapshotWatch. That would miss MongoDB, where a busy queue needs the
+// shortcut all the time, and a role on Postgres that may not ask.
 const (
 	recentProbes    = 8
 	slowProbe       = 3  // times as long as a fast one
