@@ -21,7 +21,7 @@ const (
 	longStateEntry  = 128 // longer entries are the first to be dropped
 
 	// packedVersion marks a stored text that has a tracestate after its traceparent. The standard lets later versions add
-	// fields, which readers must skip. So release 1c69713, which takes the whole text for a traceparent, continues the trace.
+	// fields, which readers must skip.
 	packedVersion = "fe"
 )
 

@@ -4,12 +4,8 @@ package upgrade
 
 import (
 	"bytes"
-	"os"
-	"slices"
 	"testing"
-	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -63,21 +59,11 @@ func TestImportIsTheSameAsMigration(t *testing.T) {
 			compareWithImports(t, restore(t, version, "sqlite"), fixture(t, version, exportFile), clock)
 		})
 	}
-	t.Run("a call that 1c69713 has left in doubt", func(t *testing.T) {
-		at := newPlace(t, "sqlite")
-		require.NoError(t, os.WriteFile(at.Name, fixture(t, folderOf1c69713, sqliteFile), 0o600))
-		d := &deployment{T: t, program: buildReleasedProgram(t), at: at}
-		export := d.released("admit payment:3", "export")
-		view := compareWithImports(t, at, []byte(export), newClock(time.Now().Add(time.Hour)))
-		isTheCall := func(item ops.Item) bool {
-			return item.Subject == countersign.NewSubject(countersign.DeliverySubject, "payment:3")
-		}
-		assert.True(t, slices.ContainsFunc(view.Lists["delivery "], isTheCall))
-	})
 }
 
-// compareWithImports migrates a store, and imports its earlier export into each backend. It returns what operators see.
-func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *manualClock) (view operatorView) {
+// compareWithImports migrates a store, and imports its earlier export into each backend.
+func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *manualClock) {
+	var view operatorView
 	var rows []byte
 	use(t, at, clock, func(db processes.Database) {
 		rows = exportOf(t, processes.EngineOf(db))
@@ -97,5 +83,4 @@ func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *
 			use(t, importInto(t, kind, export), clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
 		})
 	}
-	return view
 }

@@ -13,17 +13,15 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
-	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-// manyTenants is more than a claim polls one by one. So this version depends on the wake indexes,
-// which release 1c69713 doesn't maintain.
+// manyTenants is more than a claim polls one by one. So this version depends on the release's
+// entries in the wake indexes.
 const manyTenants = 34
 
 // A pair is a process of the release and a worker of this version on one database.
@@ -36,13 +34,7 @@ type pair struct {
 // Both versions get the same messages, commits, appends, jobs and deliveries, and finish each other's work.
 func TestSameRecordsComeToBothVersions(t *testing.T) {
 	t.Parallel()
-	for _, commit := range []release.Commit{release.Second, release.Third, release.Fourth} {
-		t.Run(commit.Short(), func(t *testing.T) { workBeside(t, commit) })
-	}
-}
-
-func workBeside(t *testing.T, commit release.Commit) {
-	program := peer.Build(t, commit)
+	program := peer.Build(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		addresses := map[string]string{"postgres": os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), "mongo": os.Getenv("COUNTERSIGN_TEST_MONGO_URI")}
 		older, err := program.Start(t, peer.Database{Kind: at.Kind, Address: addresses[at.Kind], Name: at.Name}, "old")
@@ -54,15 +46,10 @@ func workBeside(t *testing.T, commit release.Commit) {
 		p.do(p.older, peer.Prepare)
 		p.writeTheSame()
 		p.finishDeliveries()
-		if commit != release.Second {
-			p.handOverFlows("a", p.older, p.newer)
-			p.handOverFlows("b", p.newer, p.older)
-		}
+		p.handOverFlows("a", p.older, p.newer)
+		p.handOverFlows("b", p.newer, p.older)
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
-		if commit != release.Fourth { // which can read that schedule
-			p.keepTicksOfTheLastDay(at)
-		}
 		checkIndexes(t, db)
 	})
 }
@@ -89,7 +76,7 @@ func (p pair) race(verb peer.Verb, ids ...string) []string {
 	return slices.Concat(done[:]...)
 }
 
-// collect repeats a step until it has returned as many ids as are wanted. A sweep can take some seconds to find them.
+// collect repeats a step until it has returned as many ids as are wanted. A retry can take some seconds.
 func (p pair) collect(wanted []string, step func() []string) {
 	p.Helper()
 	found := step()
@@ -116,7 +103,6 @@ func (p pair) writeTheSame() {
 	p.collect(slices.Concat(all, peer.Prefixed("after-", all)), func() []string { return p.race(peer.Work) })
 }
 
-// Release 1c69713 leaves a record in the index of waiting deliveries when it finishes it.
 func (p pair) finishDeliveries() {
 	p.do(p.older, peer.Finish, "n0/new")
 	p.do(p.newer, peer.Finish, peer.IDs("old", 2)...)
@@ -147,9 +133,9 @@ func (p pair) handOverFlows(name string, first, second peer.Peer) {
 }
 
 func (p pair) findJobsOfTheRelease() {
-	unindexed := peer.IDs("unindexed", manyTenants)
-	p.do(p.older, peer.Record, unindexed...)
-	p.collect(unindexed, func() []string { return p.do(p.newer, peer.Work) })
+	spread := peer.IDs("spread", manyTenants)
+	p.do(p.older, peer.Record, spread...)
+	p.collect(spread, func() []string { return p.do(p.newer, peer.Work) })
 
 	indexed := slices.Concat(peer.IDs("first", 3), peer.IDs("second", 3))
 	p.do(p.newer, peer.Record, indexed...)
@@ -193,30 +179,4 @@ func checkIndexes(t *testing.T, db processes.Database) {
 			assert.ElementsMatch(t, wanted, slices.Collect(slices.Chunk(all.Found.Values, len(table.Columns))), index.Name)
 		}
 	}
-}
-
-// keepTicksOfTheLastDay lets the release look first at a schedule that it can't read, and that has missed two ticks.
-func (p pair) keepTicksOfTheLastDay(at processes.Place) {
-	clock := newClock(time.Date(2024, 1, 15, 0, 0, 0, 0, time.UTC))
-	use(p.T, at, clock, func(db processes.Database) {
-		monthly := occurrence.Schedule{ID: "monthly", Trigger: "monthly", Cron: "0 8 L * *", Missed: occurrence.MissedAll}
-		require.NoError(p, db.SetSchedule(p.Context(), occurrence.SetSchedule{Schedule: monthly}))
-		for range 2 {
-			p.do(p.older, peer.Tick)
-		}
-		stored, err := db.ListSchedules(p.Context(), countersign.DefaultScope())
-		require.NoError(p, err)
-		require.Len(p, stored, 1)
-		assert.Empty(p, stored[0].LastError)
-
-		clock.add(50 * 24 * time.Hour)
-		p.do(peer.Worker{DB: db}, peer.Tick)
-		page, err := db.ListOccurrences(p.Context(), occurrence.ListOccurrences{Trigger: monthly.Trigger})
-		require.NoError(p, err)
-		var ticks []string
-		for _, job := range page.Occurrences {
-			ticks = append(ticks, job.IdempotencyID)
-		}
-		assert.Equal(p, []string{"schedule/monthly/2024-01-31T08:00:00Z", "schedule/monthly/2024-02-29T08:00:00Z"}, ticks)
-	})
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The channels of the schemas "countersign" and "b", as release 1c69713 names them.
+// The channels of the schemas "countersign" and "b", as all releases name them.
 const (
 	defaultChannel = "countersign_events_e094991d661844a0480a60c264544ccc"
 	channelOfB     = "countersign_events_3bbce55ab7cc3824f7c3fb43a253c2f3"
@@ -125,7 +125,7 @@ func TestStoresOfAPoolHearOnlyTheirSchema(t *testing.T) {
 	round()
 }
 
-// The other session does what a process of release 1c69713 does.
+// The other session does what a process of an older release does.
 func TestStoresOfAPoolWakeOlderProcesses(t *testing.T) {
 	parallel(t)
 	pool := tenantsPool(t, "b")

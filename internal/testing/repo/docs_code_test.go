@@ -175,7 +175,7 @@ func TestUncheckedCodeIsFound(t *testing.T) {
 		"text\n\n    x := f()",
 		"<!-- missing.go -->\n```go\nf()\n```",
 		"<!-- doc.go -->\n```go\nf()\n```",
-		"<!-- examples/consumer/testdata/redelivery/main.go -->\n```go\npackage main\n```",
+		"<!-- bench/testdata/build/base/main.go -->\n```go\npackage main\n```",
 	} {
 		blocks := findGoBlocks(page)
 		require.Len(t, blocks, 1, page)

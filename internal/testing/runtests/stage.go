@@ -36,7 +36,6 @@ var outsideCore = map[string]share{
 	"internal/testing/suites/chaos":     {modes, allTests},
 	"internal/testing/suites/shards":    {modes, allTests},
 
-	"store/engine/internal/registration":  {releases, "^TestRelease"},
 	"internal/testing/release/conversion": {releases, allTests},
 	"internal/testing/release/install":    {releases, allTests},
 	"internal/upgrade":                    {releases, allTests},

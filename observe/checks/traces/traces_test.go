@@ -20,7 +20,6 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/nats-io/nats-server/v2/server"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -250,17 +249,6 @@ func TestHeadersOfOtherSenders(t *testing.T) {
 			})
 		}
 	}
-}
-
-// Release 1c69713 hands the whole stored text to the propagator, as a traceparent.
-func TestReleaseReadsAStoredTracestate(t *testing.T) {
-	s := newSystem(t)
-	effects, err := s.commit(s.request()).ListEffects(t.Context(), relay.ListEffects{Owner: "order"})
-	require.NoError(t, err)
-	require.Contains(t, effects[0].Trace, tracestate)
-	ctx := propagation.TraceContext{}.Extract(t.Context(), propagation.MapCarrier{"traceparent": effects[0].Trace})
-	assert.Equal(t, []string{"request", "commit owner"}, s.ancestry(trace.SpanContextFromContext(ctx)))
-	assert.True(t, trace.SpanContextFromContext(ctx).IsSampled())
 }
 
 func TestTraceParksNoEffectThatFitsWithoutIt(t *testing.T) {

@@ -1,6 +1,6 @@
 package peer
 
-// This file is also compiled inside release 8df8771, so it uses only what that release has.
+// This file is also compiled inside the newest release, so it uses only what that has.
 
 import (
 	"context"
@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/relay"
 )
 
-// Release 1c69713 does not know these verbs.
+// The verbs for jobs with steps, debounced jobs and outbox messages.
 const (
 	Order    Verb = "order"    // records a job with the steps "reserve", "charge" and "ship"
 	Run      Verb = "run"      // runs the orders and debounced jobs that are due. The step that an id names fails. It returns what was done

@@ -3,7 +3,6 @@
 package peer
 
 import (
-	"bytes"
 	"context"
 	_ "embed"
 	"encoding/json"
@@ -25,8 +24,6 @@ var (
 	workSource []byte
 	//go:embed flows.go
 	flowsSource []byte
-	//go:embed testdata/no_flows.go
-	noFlowsSource []byte
 	//go:embed testdata/main.go
 	mainSource []byte
 )
@@ -42,20 +39,12 @@ type Peer interface {
 // A Program is the path of a program that was built inside the release.
 type Program string
 
-// Build builds the program inside a release. It is removed when the test ends.
-func Build(t testing.TB, commit release.Commit) Program {
+// Build builds the program inside the newest release, which is the only one that works beside this version. It is removed when the
+// test ends.
+func Build(t testing.TB) Program {
 	t.Helper()
-	files := map[string][]byte{"work.go": workSource, "flows.go": flowsSource}
-	tour := "internal/testing/harness/tour"
-	switch commit {
-	case release.Second:
-		files["flows.go"] = noFlowsSource
-		tour = "internal/tour"
-	case release.Third:
-		tour = "internal/testing/tour"
-	}
-	files["program/main.go"] = bytes.ReplaceAll(mainSource, []byte("internal/testing/harness/tour"), []byte(tour))
-	dir := filepath.Join(release.Checkout(t, commit), "internal", "testing", "peer")
+	files := map[string][]byte{"work.go": workSource, "flows.go": flowsSource, "program/main.go": mainSource}
+	dir := filepath.Join(release.Checkout(t, release.Fourth), "internal", "testing", "peer")
 	require.NoError(t, os.RemoveAll(dir)) // the release's own
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "program"), 0o700))
 	for name, source := range files {

@@ -1,6 +1,6 @@
 package peer
 
-// This file is also compiled inside each release, so it uses only what 1c69713 has.
+// This file is also compiled inside the newest release, so it uses only what that has.
 
 import (
 	"context"
@@ -43,7 +43,6 @@ var Writes = []Verb{Handle, Commit, Append, Record, Admit}
 const (
 	Prepare  Verb = "prepare"  // registers what the others need
 	Schedule Verb = "schedule" // sets an hourly schedule in the namespace of each id
-	Tick     Verb = "tick"     // records the ticks that are due in the default queue
 	Finish   Verb = "finish"   // finishes the deliveries that Admit has reserved
 	Work     Verb = "work"     // completes the jobs that are due
 	Publish  Verb = "publish"  // publishes the effects that are due
@@ -65,9 +64,6 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 	switch verb {
 	case Prepare:
 		return nil, w.prepare(ctx)
-	case Tick:
-		_, err := w.DB.TickSchedules(ctx, countersign.DefaultScope())
-		return nil, err
 	case Work:
 		return w.work(ctx)
 	case Publish:

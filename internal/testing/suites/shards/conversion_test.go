@@ -41,17 +41,16 @@ import (
 type converter struct {
 	cluster
 	command  string       // countersign
-	released peer.Program // of 1c69713, which does not know the sharded layout
+	released peer.Program // of 1d212f7b
 }
 
 func (c cluster) testConversion(t *testing.T) {
-	v := converter{cluster: c, command: build(t, ".", "../../../../cmd/countersign"), released: peer.Build(t, release.Second)}
+	v := converter{cluster: c, command: build(t, ".", "../../../../cmd/countersign"), released: peer.Build(t)}
 	for name, test := range map[string]func(*testing.T){
 		"is killed and goes on":       v.testKilled,
 		"after one for three shards":  v.testOtherChunks,
 		"mistakes":                    v.testMistakes,
-		"beside 1c69713":              v.testRelease,
-		"beside 1d212f7b":             v.testNewestRelease,
+		"beside 1d212f7b":             v.testRelease,
 		"of a store of 72a88a7":       v.testFirstFormat,
 		"by an import from SQLite":    v.testImport,
 		"beside a forgotten instance": v.testForgottenInstance,
@@ -107,7 +106,7 @@ func (v converter) startRelease(t *testing.T, database string) (*peer.Process, e
 func (v converter) requireReleaseRefuses(t *testing.T, database string) {
 	t.Helper()
 	_, err := v.startRelease(t, database)
-	require.ErrorContains(t, err, "needs a library that knows version")
+	require.ErrorContains(t, err, "migrate -shard")
 }
 
 // fillEveryTable begins with the records of the release's fixture, which has every column of that release.
@@ -254,7 +253,6 @@ func (v converter) testKilled(t *testing.T) {
 	v.requireSame(t, before, where)
 	v.finishWork(t, database)
 	v.run(t, "migrate", "-shard", where)
-	v.requireReleaseRefuses(t, database)
 }
 
 // requireWritesNothing tries new records and duplicates, and the jobs and effects that are due.
@@ -273,7 +271,8 @@ func requireWritesNothing(t *testing.T, forgotten peer.Peer) {
 	}
 }
 
-// Release 1c69713 has written the store, and nobody has stopped its process. Two conversions finish what a killed one has begun.
+// The newest release has written the store, and nobody has stopped its process. Two conversions finish what a killed one has begun.
+// Then a restarted process works beside this version.
 func (v converter) testRelease(t *testing.T) {
 	const database = "release"
 	where := address(v.Routers[0].Host, database)
@@ -289,25 +288,11 @@ func (v converter) testRelease(t *testing.T) {
 	requireWritesNothing(t, running)
 
 	v.convertTwiceAtOnce(t, database)
-	v.requireReleaseRefuses(t, database)
 	requireWritesNothing(t, running)
 	v.requireSame(t, before, where)
 	v.finishWork(t, database)
-}
 
-// The newest release has written the store. Its forgotten process writes nothing, and a restarted one works beside this version.
-func (v converter) testNewestRelease(t *testing.T) {
-	const database = "newest"
-	program := peer.Build(t, release.Fourth)
-	at := peer.Database{Kind: "mongo", Address: v.Routers[0].URI(), Name: database}
-	forgotten, err := program.Start(t, at, "forgotten")
-	require.NoError(t, err)
-	beginWork(t, forgotten)
-	v.run(t, "migrate", "-shard", address(v.Routers[0].Host, database))
-	requireWritesNothing(t, forgotten)
-	v.finishWork(t, database)
-
-	restarted, err := program.Start(t, at, "restarted")
+	restarted, err := v.startRelease(t, database)
 	require.NoError(t, err)
 	latest := peer.IDs("latest", len(earlier))
 	for _, verb := range peer.Writes {
