@@ -21,7 +21,7 @@ func TestRecursiveUnionWithADiscriminator(t *testing.T) {
 	nested := func(inner string) string {
 		return strings.Repeat(`{"of":[`, 200) + inner + strings.Repeat(`],"version":1,"op":"xor"}],"version":1,"op":"and"}`, 100)
 	}
-	f := storedForms(t, expressions(`"version","op"`))
+	f := store(t, expressions(`"version","op"`))
 	f.check(t, nested(`"a"`), true)
 	f.check(t, nested(`1`), false)
 	f.check(t, nested(`{"version":1,"op":"or","op":"not"}`), false)

@@ -4,8 +4,8 @@
 // could take too long, and [Schema.Validate] refuses a document that takes too long.
 //
 // The schemas of one request share the limits of a [Compiler], and its documents those of a
-// [Batch]. A [Loader] compiles schemas that are stored already. A store writes
-// [Source.Stored], which older releases can compile too, and shows its users the [Original].
+// [Batch]. A [Loader] compiles schemas that are stored already. A store shows its users
+// the [Original] of each, because older releases have wrapped some.
 //
 // The package has its own evaluator, and only its tests import gojsonschema, which has these problems:
 //

@@ -69,9 +69,9 @@ var laterCases = map[string]struct {
 func TestKeywordsOfLaterDrafts(t *testing.T) {
 	for name, c := range laterCases {
 		t.Run(name, func(t *testing.T) {
-			f := storedForms(t, `{`+c.draft+`,`+c.keywords+`}`)
+			f := store(t, `{`+c.draft+`,`+c.keywords+`}`)
 			for doc, want := range c.docs {
-				problems(t, f.current, doc, want...)
+				problems(t, f.loaded, doc, want...)
 				f.check(t, doc, want == nil)
 			}
 		})
@@ -166,8 +166,8 @@ func randomDocument(r *rand.Rand, depth int) string {
 
 const randomDefs = `"$defs":{"a":{"properties":{"a":{"const":1}},"required":["a"]},"b":{"$dynamicAnchor":"b","prefixItems":[{"const":1}]}}`
 
-// FuzzLaterDrafts compares three ways to a verdict: with problems, under a double not, where
-// the evaluation stops early, and through the translation for older releases.
+// FuzzLaterDrafts compares two ways to a verdict: with problems, and under a double not, where
+// the evaluation stops early.
 func FuzzLaterDrafts(f *testing.F) {
 	for seed := range uint64(200) {
 		f.Add(seed)
@@ -175,7 +175,7 @@ func FuzzLaterDrafts(f *testing.F) {
 	f.Fuzz(func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		keywords := randomSchema(r, 2)
-		stored := storedForms(t, `{`+inDraft2020+`,`+randomDefs+`,`+keywords+`}`)
+		stored := store(t, `{`+inDraft2020+`,`+randomDefs+`,`+keywords+`}`)
 		negated, err := jsonschema.Compile([]byte(`{` + inDraft2020 + `,` + randomDefs + `,"not":{"not":{` + keywords + `}}}`))
 		require.NoError(t, err)
 		for range 10 {

@@ -23,7 +23,7 @@ func TestLookarounds(t *testing.T) {
 		`a(?=b(?!c)(?<=^ab))`:        {[]string{"ab", "abd"}, []string{"abc", "xab"}},
 		`(?i)^(?=AB\b)`:              {[]string{"ab c"}, []string{"abc", "ba"}},
 	} {
-		f := storedForms(t, withPattern(source))
+		f := store(t, withPattern(source))
 		for _, text := range texts.right {
 			f.check(t, strconv.Quote(text), true)
 		}
@@ -31,7 +31,7 @@ func TestLookarounds(t *testing.T) {
 			f.check(t, strconv.Quote(text), false)
 		}
 	}
-	names := storedForms(t, `{"properties":{"x":true},"patternProperties":{"^(?!x)":{"const":1}},"additionalProperties":false}`)
+	names := store(t, `{"properties":{"x":true},"patternProperties":{"^(?!x)":{"const":1}},"additionalProperties":false}`)
 	names.check(t, `{"a":1,"x":2}`, true)
 	names.check(t, `{"a":2}`, false)
 	names.check(t, `{"xa":1}`, false)

@@ -71,7 +71,7 @@ func TestFormatsAgreeWithTheStandardLibrary(t *testing.T) {
 	}
 }
 
-// Older releases check stored schemas with gojsonschema, so both must take the same ones.
+// Older releases have checked stored schemas with gojsonschema, so both must take the same ones.
 func TestMetaschemaAgreesWithGojsonschema(t *testing.T) {
 	keywords := strings.Fields(`id $id $comment title default readOnly examples multipleOf maximum exclusiveMaximum minLength maxItems
 		pattern additionalItems items uniqueItems contains required additionalProperties definitions properties patternProperties

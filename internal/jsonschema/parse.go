@@ -17,8 +17,7 @@ type parser struct {
 	draft draft
 	nodes []*node
 
-	parsed        []*node // the nodes before bindDynamic, also those that nothing refers to
-	needsEnvelope bool    // release 1c69713 can't compile the schema; see envelopeStart
+	parsed []*node // the nodes before bindDynamic, also those that nothing refers to
 
 	compiler *Compiler
 	scratch  []byte

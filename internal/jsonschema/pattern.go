@@ -26,7 +26,6 @@ func (p *parser) pattern(place int32, source string) (*pattern, error) {
 	}
 	p.patternSteps = max(p.patternSteps, compiled.stepsPerByte())
 	p.patternSize += compiled.size
-	p.needsEnvelope = p.needsEnvelope || compiled.hasLookarounds()
 	if p.patternSize > 10*MaxPatternSize {
 		return nil, p.errorAt(place, "the patterns are too large together")
 	}

@@ -113,7 +113,6 @@ func (p *parser) checkDocument() error {
 			return p.errorAt(place, "$schema is not that of draft 4, 6, 7, 2019-09 or 2020-12")
 		}
 	}
-	p.needsEnvelope = p.draft >= draft2019
 	return nil
 }
 

@@ -430,7 +430,7 @@ func FuzzCompile(f *testing.F) {
 		cost.Check(t, max(len(schema), cost.MiB), func() {
 			registered := source(t, schema)
 			registered.Unchecked()
-			require.Equal(t, schema, string(jsonschema.Original(registered.Stored(jsonschema.CheckLess))))
+			require.Equal(t, schema, string(jsonschema.Original(registered.Text())))
 		})
 		var first []jsonschema.Problem
 		cost.Check(t, max(len(doc), cost.MiB), func() { first, err = s.Validate([]byte(doc)) })

@@ -82,9 +82,9 @@ func (g suiteGroup) run(t *testing.T, draft string, counts map[string]int) {
 		counts["refused"] += len(g.Tests)
 		return
 	}
-	forms := storedForms(t, schema)
+	stored := store(t, schema)
 	for _, c := range g.Tests {
-		if forms.check(t, string(c.Data), c.Valid) {
+		if stored.check(t, string(c.Data), c.Valid) {
 			counts["right"]++
 		} else {
 			counts["wrong"]++

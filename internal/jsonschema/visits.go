@@ -8,16 +8,12 @@ const maxVisitWork = 200_000_000
 // checkVisits refuses a schema that may evaluate one value of a document more than
 // MaxVisits times.
 func (p *parser) checkVisits() error {
-	err := p.checkAllVisits()
+	err := p.searchVisits(false) // this is cheaper, but also counts the alternatives that a discriminator rules out
 	if err == nil || !slices.ContainsFunc(p.nodes, func(n *node) bool { return len(n.discriminators) > 0 }) {
 		return err
 	}
-	p.needsEnvelope = true
 	return p.searchVisits(true)
 }
-
-// checkAllVisits counts as release 1c69713 does: also the alternatives that a discriminator rules out.
-func (p *parser) checkAllVisits() error { return p.searchVisits(false) }
 
 // searchVisits considers all possible documents at once. It starts with the nodes that are
 // evaluated for the root value. From those it computes the nodes for the member "a",

@@ -54,8 +54,7 @@ func (e *Events) RegisterEventTypes(ctx context.Context, req eventlog.RegisterEv
 	}
 	req.Types = slices.Clone(req.Types)
 	for i, source := range sources {
-		// An older process loses nothing if it refuses a generation that it doesn't know.
-		req.Types[i].Schema = source.Stored(jsonschema.RefuseAll)
+		req.Types[i].Schema = source.Text()
 	}
 	registered, err := e.register(ctx, eventlog.OpRegisterEventTypes, req.EventStore, func(before eventlog.Definitions) (eventrules.DefinitionPlan, error) {
 		return eventrules.DecideEventTypes(before, req)

@@ -38,8 +38,7 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 	}
 	req.Triggers = slices.Clone(req.Triggers)
 	for i, source := range sources {
-		// Older processes go on recording jobs, and must not lose valid ones.
-		req.Triggers[i].Schema = source.Stored(jsonschema.CheckLess)
+		req.Triggers[i].Schema = source.Text()
 	}
 	var r trigger.Registered
 	hasRevised := false
