@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -86,8 +85,7 @@ func (g *Gate) Reconcile(ctx context.Context) (Reconciled, error) {
 	return all, err
 }
 
-// pagesPerRound is how many pages of records a running gate reads in a round, to find open calls and handoffs. It can't rely on the
-// index of waiting deliveries, because older releases don't maintain it. The walk repairs that index.
+// pagesPerRound is how many pages of records a running gate reads in a round, to find open calls and handoffs.
 const pagesPerRound = 10
 
 // keepReconciling reconciles until ctx ends.
@@ -115,7 +113,7 @@ func (g *Gate) reconcileRound(ctx context.Context, cursor string, pages int, all
 func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pages int, all *Reconciled) (string, error) {
 	prefix := g.c.OperationScope + ":"
 	for range pages {
-		page, err := g.listAndRepair(ctx, ListEvidence{State: state, After: cmp.Or(cursor, prefix), Limit: MaxPageLimit})
+		page, err := g.ledger.ListEvidence(ctx, ListEvidence{State: state, After: cmp.Or(cursor, prefix), Limit: MaxPageLimit})
 		if err != nil {
 			return cursor, err
 		}
@@ -137,23 +135,6 @@ func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pa
 		}
 	}
 	return cursor, nil
-}
-
-// listAndRepair reads a page. If that is one of all records, it then repairs the index of waiting deliveries for it.
-func (g *Gate) listAndRepair(ctx context.Context, req ListEvidence) (page Page, err error) {
-	ports, err := port.Follow(ctx, g.ledger, port.ListEvidence, func(ctx context.Context) (err error) {
-		page, err = g.ledger.ListEvidence(ctx, req)
-		return err
-	})
-	if err != nil || req.State != "" || len(page.Records) == 0 {
-		return page, err
-	}
-	for _, p := range ports {
-		if err := p.RepairWaiting(ctx, req.After, len(page.Records)); err != nil {
-			return Page{}, err
-		}
-	}
-	return page, nil
 }
 
 // reconcileRecord looks up one effect. It reserves the record only to store a result, because a reservation fences off the evidence

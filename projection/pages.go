@@ -2,9 +2,6 @@ package projection
 
 import (
 	"context"
-
-	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/durable/proof"
 )
 
 // maxStepBytes is the size of the facts at which a runner saves its steps.
@@ -13,9 +10,6 @@ const maxStepBytes = 2 * MaxCheckpointBytes
 // projectPages is [Projection.project] for an owner that has pages.
 func (p *Projection) projectPages(ctx context.Context, progress Progress, fence uint64, facts FactFunc) error {
 	head := progress.Head
-	if head.Erased {
-		return p.forgetPages(ctx, head, fence)
-	}
 	save := SaveCheckpoint{Projection: p.name, Owner: head.Owner, From: progress.Checkpoint.Through, Fence: fence}
 	size := 0
 	for through := save.From; through < head.Position; {
@@ -49,21 +43,8 @@ func (p *Projection) projectPages(ctx context.Context, progress Progress, fence 
 	return nil
 }
 
-// forgetPages deletes the pages that release 1c69713 has left when it erased the owner.
-func (p *Projection) forgetPages(ctx context.Context, head durable.Head, fence uint64) error {
-	current, err := Read(ctx, p.store, p.name, head.Owner)
-	if err != nil {
-		return err
-	}
-	erased := proof.Checkpoint{Through: head.Position}
-	return p.store.SaveCheckpoint(ctx, SaveCheckpoint{Projection: p.name, Owner: head.Owner, From: current.Through, Checkpoint: erased, Fence: fence})
-}
-
 // readThrough returns a position that the projection has reached. Unless exact is set, it reads no entities of a large owner.
 func readThrough(ctx context.Context, s Store, name, owner string, exact bool) (uint64, error) {
 	progress, err := s.ReadProgress(ctx, ReadProgress{Projection: name, Owner: owner, SkipPages: !exact})
-	if progress.Paged && progress.Head.Erased {
-		return 0, err // the pages don't count
-	}
 	return progress.Checkpoint.Through, err
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/operating/commandhook"
 	"github.com/countersign/countersign/internal/operating/connstring"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -38,6 +39,9 @@ type result = commandhook.Result
 
 func migrate(ctx context.Context, m commandhook.Migration) error {
 	c := migration{m}
+	if c.Backfill && (c.DryRun || c.Shard) {
+		return c.Misused("-backfill goes with neither -dry-run nor -shard")
+	}
 	if c.Shard {
 		return c.migrateToShards(ctx)
 	}
@@ -47,28 +51,41 @@ func migrate(ctx context.Context, m commandhook.Migration) error {
 		return err
 	case state.isCurrent && c.DryRun: // the output can be run as SQL
 		return c.Print("-- the tables are up to date", result{Result: "up_to_date", DryRun: true})
-	case state.isCurrent:
-		return c.Print("the tables are up to date", result{Result: "up_to_date"})
 	case state.isFirstFormat && c.DryRun:
 		const note = "-- the tables are those of release 72a88a7: run countersign migrate without -dry-run to convert them"
 		return c.Print(note, result{Result: state.outcome(), DryRun: true})
 	case c.DryRun:
 		return c.printSteps(state)
 	}
-	db, err := c.Create(ctx)
+	db, err := c.Create(ctx) // also for current tables, whose backfill can be unfinished
 	if err != nil {
 		return err
 	}
-	sentence := "the tables were " + state.outcome()
-	if state.isFirstFormat {
-		sentence = "the tables of release 72a88a7 were converted"
+	if c.Backfill {
+		err = port.Of(db).(port.Setup).RepeatBackfill(ctx)
 	}
-	return errors.Join(c.Print(sentence, result{Result: state.outcome()}), db.Close())
+	if err == nil {
+		err = c.Print(state.sentence(), result{Result: state.outcome()})
+	}
+	return errors.Join(err, db.Close())
 }
 
-// outcome says what a migration does to tables that are not current.
+// sentence is outcome for people.
+func (s schemaState) sentence() string {
+	switch {
+	case s.isCurrent:
+		return "the tables are up to date"
+	case s.isFirstFormat:
+		return "the tables of release 72a88a7 were converted"
+	}
+	return "the tables were " + s.outcome()
+}
+
+// outcome says what a migration does to the tables.
 func (s schemaState) outcome() string {
 	switch {
+	case s.isCurrent:
+		return "up_to_date"
 	case s.isFirstFormat:
 		return "converted"
 	case s.version == 0 && !s.isHalfApplied:

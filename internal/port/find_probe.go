@@ -19,7 +19,6 @@ const (
 
 	ListQueues
 	CountEvidence
-	ListEvidence
 )
 
 // A probe collects the ports of the stores that one call comes to. Other methods ignore it, because a wrapper can use the call's

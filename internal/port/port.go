@@ -31,9 +31,15 @@ type Port interface {
 
 	// ListHandlers returns the names of the handlers that have answers and begin with prefix, in ascending order.
 	ListHandlers(ctx context.Context, prefix string) ([]string, error)
+}
 
-	// RepairWaiting corrects the index of waiting deliveries for so many records after a key. Older releases don't maintain it.
-	RepairWaiting(ctx context.Context, after string, limit int) error
+// Setup is what the port of a store can do besides. That of a transaction can't.
+type Setup interface {
+	// EnsureID gives the store its id. Unlike engine.Initialise, it leaves the backfill to the first claim.
+	EnsureID(ctx context.Context) error
+
+	// RepeatBackfill runs the whole backfill, also if the store has had it.
+	RepeatBackfill(ctx context.Context) error
 }
 
 // A Carrier gives the type that embeds it a port, and no exported method. The engine's Store and Tx embed one, and so does each

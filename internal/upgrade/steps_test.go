@@ -5,12 +5,19 @@ package upgrade
 import (
 	"crypto/sha256"
 	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // steps returns a line for each step of the schemas: the database, the step, and the SHA-256 of its statements.
@@ -31,6 +38,42 @@ func countSteps(t *testing.T, version, kind string) (n int) {
 		}
 	}
 	return n
+}
+
+// releasedOpen is a program for a release. It prints the error of opening a file.
+const releasedOpen = `package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+func main() {
+	_, err := sqlite.Open(context.Background(), os.Args[1], nil)
+	fmt.Print(err)
+}
+`
+
+// Of the releases, only the newest can open a migrated store. Each refuses it in the same way, so one is built.
+func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
+	t.Parallel()
+	newest := release.Fourth.Short()
+	assert.Equal(t, countSteps(t, newest, "sqlite"), sqlite.Migrations()[len(sqlite.Migrations())-1].OldestLibrary)
+	assert.Equal(t, countSteps(t, newest, "postgres"), postgres.Migrations()[len(postgres.Migrations())-1].OldestLibrary)
+
+	at := restore(t, release.Third.Short(), "sqlite")
+	use(t, at, newClock(time.Now()), func(processes.Database) {})
+	dir := release.Checkout(t, release.Third)
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "open"), 0o700))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "open", "main.go"), []byte(releasedOpen), 0o600))
+	cmd := exec.CommandContext(t.Context(), "go", "run", "./open", at.Name) //nolint:gosec // a temporary file
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	assert.Contains(t, string(out), "needs a library that knows version 7, this one knows 6")
 }
 
 // Databases have run the steps of a release, and never run them again.

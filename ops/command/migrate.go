@@ -27,6 +27,7 @@ func (c *call) migration() commandhook.Migration {
 		Tables:   c.tables,
 		DryRun:   c.dryRun,
 		Shard:    c.shard,
+		Backfill: c.backfill,
 		Open:     func(ctx context.Context) (io.Closer, error) { return c.open(ctx, Read) },
 		Create:   func(ctx context.Context) (io.Closer, error) { return c.open(ctx, Create) },
 		Print:    func(sentence string, r result) error { return c.printResult(sentence, r) },

@@ -50,7 +50,7 @@ type options struct {
 	payload          bool
 	keys, keysTables string
 	replace          bool
-	shard            bool
+	shard, backfill  bool
 	limit            int
 	state, trigger   string
 	group, tenant    string

@@ -12,12 +12,14 @@ import (
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/backfill"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // This file implements the port, whose interfaces document the methods.
@@ -27,6 +29,8 @@ var (
 
 	_ flowstore.Port = (*storePort)(nil)
 	_ flowstore.Port = (*txPort)(nil)
+
+	_ port.Setup = (*storePort)(nil)
 )
 
 // carrier keeps the embedded field unexported.
@@ -44,6 +48,15 @@ func (p *storePort) Connections() int           { return p.connections }
 func (p *storePort) Workers() port.Workers      { return jobs.Workers(p.queues) }
 func (*storePort) IsTx() bool                   { return false }
 func (*storePort) Savepoints() *savepoint.Stack { return nil }
+
+// EnsureID implements [port.Setup].
+func (p *storePort) EnsureID(ctx context.Context) error {
+	_, err := txn.EnsureStoreID(ctx, DriverOf(p.store))
+	return err
+}
+
+// RepeatBackfill implements [port.Setup].
+func (p *storePort) RepeatBackfill(ctx context.Context) error { return backfill.Run(ctx, p.db) }
 
 // A txPort is the port of a [Tx].
 type txPort struct {
@@ -81,10 +94,6 @@ func (o *operations) ListSent(ctx context.Context) ([]inspect.Effect, error) {
 
 func (o *operations) ListHandlers(ctx context.Context, prefix string) ([]string, error) {
 	return answers.ListHandlers(ctx, o.db, prefix)
-}
-
-func (o *operations) RepairWaiting(ctx context.Context, after string, limit int) error {
-	return ledger.RepairWaiting(ctx, o.ledger, after, limit)
 }
 
 func (o *operations) ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error {

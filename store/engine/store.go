@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/answers"
+	"github.com/countersign/countersign/store/engine/internal/backfill"
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
@@ -60,6 +61,8 @@ type processState struct {
 	events events.Cache
 	jobs   jobs.Cache
 	ledger ledger.Cache
+
+	backfill backfill.Progress
 
 	writeLock *group.WriteLock // nil unless the database has one writer
 }
@@ -147,6 +150,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		Partition:   opts.Partition,
 	}
 	h := &base.handle
+	h.Backfill = func(ctx context.Context) { process.backfill.FinishBeforeClaim(ctx, h.DB) }
 	h.Snapshots, _ = db.(txn.SnapshotReporter)
 	p := &base.port
 	h.Port = p
@@ -186,13 +190,20 @@ func WakeAll(s Store) {
 	}
 }
 
-// Initialise gives a store its id, unless it has one. The keys that jobs and effects send to other
-// systems depend on it. A backend calls it after it has created its tables, so that every backup
-// has the id. Otherwise the first claim creates it. The errors are those of package [store].
+// Initialise ends a migration. A backend calls it whenever it has created, updated or checked its tables.
+//
+//   - It gives the store its id, unless it has one. The keys that jobs and effects send to other systems depend on it, so every backup
+//     should have it.
+//   - It runs the backfill, which brings the rows of old releases up to date: see docs/run/upgrading.md. A store needs that once. It
+//     works in small transactions, only ctx limits its duration, and the next call goes on where this one has stopped.
+//
+// Otherwise the first claim does both. The errors are those of package [store].
 func Initialise(ctx context.Context, s Store) error {
 	if err := txn.CheckCall(ctx, s.Owners == nil, nil); err != nil {
 		return err
 	}
-	_, err := txn.EnsureStoreID(ctx, DriverOf(s))
-	return err
+	if err := s.base.port.EnsureID(ctx); err != nil {
+		return err
+	}
+	return s.base.process.backfill.Finish(ctx, DriverOf(s))
 }

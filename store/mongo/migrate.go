@@ -24,10 +24,15 @@ type step struct {
 	// still use a database after this step, so that old and new processes can run
 	// side by side while a new release is rolled out.
 	oldestLibrary int
-	run           func(ctx context.Context, s *Store) error
+
+	// run is nil if the step changes nothing. Such a step is not recorded, and counts as done with the one before it.
+	run func(ctx context.Context, s *Store) error
 }
 
-var steps = []step{{oldestLibrary: 1, run: createRows}}
+// Steps 2 and 3 only raise the version that this release knows. All releases from 1c69713 to 1d212f7b know version 1, and 72a88a7
+// knows a version 2 of its own. So a later step refuses them all with oldestLibrary 3. A document for either step would let 72a88a7
+// open a converted store, and the conversion keeps its progress under number 2: see convert.go.
+var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}}
 
 // createRows makes the collections explicitly, since not every server can do so inside a
 // transaction, and their indexes.
@@ -58,12 +63,20 @@ type version struct {
 	AppliedAt     int64 `bson:"applied_at"` // microseconds since 1970, UTC
 }
 
-// migrate runs the steps that are missing. A step's version is written after the
-// step, so who sees the version has everything of it.
+// migrate converts the first format, runs the missing steps, and then the backfill. Only ctx limits the first and the last.
 func (s *Store) migrate(ctx context.Context) error {
 	if err := s.convertFirstFormat(ctx); err != nil {
 		return err
 	}
+	if err := s.runSteps(ctx); err != nil {
+		return err
+	}
+	return engine.Initialise(ctx, s.Store)
+}
+
+// runSteps runs the steps that are missing. A step's version is written after the
+// step, so who sees the version has everything of it.
+func (s *Store) runSteps(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	found, err := s.schemaVersion(ctx)
@@ -74,6 +87,9 @@ func (s *Store) migrate(ctx context.Context) error {
 		return wrap(ctx, err, 0)
 	}
 	for i, step := range steps[min(found.Found, len(steps)):] {
+		if step.run == nil {
+			continue
+		}
 		v := version{Version: int64(found.Found + i + 1), OldestLibrary: int64(step.oldestLibrary), AppliedAt: s.systemTime().UnixMicro()}
 		if err := step.run(ctx, s); err != nil {
 			return wrap(ctx, fmt.Errorf("migration %d: %w", v.Version, err), 0)
@@ -85,10 +101,7 @@ func (s *Store) migrate(ctx context.Context) error {
 	if err := s.checkCollections(ctx); err != nil {
 		return wrap(ctx, err, 0)
 	}
-	if err := s.checkIndexes(ctx, max(found.Found, found.Known)); err != nil {
-		return wrap(ctx, err, 0)
-	}
-	return engine.Initialise(ctx, s.Store)
+	return wrap(ctx, s.checkIndexes(ctx, max(found.Found, found.Known)), 0)
 }
 
 func (s *Store) systemTime() time.Time {
@@ -117,6 +130,9 @@ func (s *Store) schemaVersion(ctx context.Context) (*store.SchemaVersionError, e
 	}
 	if found.Found > found.Known && found.Oldest > found.Known {
 		return nil, found
+	}
+	for found.Found < found.Known && steps[found.Found].run == nil {
+		found.Found++
 	}
 	return found, nil
 }

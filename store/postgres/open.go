@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -200,11 +201,11 @@ func New(ctx context.Context, pool *pgxpool.Pool, opts *Options) (*Store, error)
 		s.closePools()
 		return nil, err
 	}
-	_ = engine.Initialise(ctx, s.Store) // for tables made with printed SQL; if this role can't write, the first claim does it
+	_ = port.Of(s).(port.Setup).EnsureID(ctx) // for tables made with printed SQL; if this role can't write, the first claim does it
 	return s, nil
 }
 
-// setUp creates what is missing of the tables and the store's id. A role or a server that can only read
+// setUp creates what is missing of the tables and the store's id, and runs the backfill. A role or a server that can only read
 // opens a store without an id, too.
 func (s *Store) setUp(ctx context.Context) error {
 	release, err := s.takeMigrationTurn(ctx)

@@ -49,6 +49,7 @@ type Names interface {
 type Migration struct {
 	Database, Tables string
 	DryRun, Shard    bool
+	Backfill         bool // run it again
 
 	Open   func(ctx context.Context) (io.Closer, error) // opens the store for reading
 	Create func(ctx context.Context) (io.Closer, error) // creates or updates its tables

@@ -61,7 +61,7 @@ type Database struct {
 	first   engine.Store // all handles wake each other, and share its write lock
 }
 
-// NewDatabase returns a database on a store.
+// NewDatabase returns a database on a store. It calls [engine.Initialise], which reads parts of an old store once.
 func NewDatabase(s Store, opts Options) *Database {
 	opts.BusyTimeout, opts.Poll = cmp.Or(opts.BusyTimeout, 5*time.Second), cmp.Or(opts.Poll, time.Second)
 	d := &Database{store: s, options: opts}

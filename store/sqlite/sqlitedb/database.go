@@ -70,7 +70,7 @@ func (d database) lockWriter(ctx context.Context) (unlock func(), err error) {
 	d.s.writer.tend()
 	return func() {
 		d.s.writer.use.releasedAt = time.Now()
-		d.s.dropIfClosed()
+		d.s.releaseWriter()
 		d.s.turn.Leave()
 	}, nil
 }

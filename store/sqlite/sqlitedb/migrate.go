@@ -13,7 +13,7 @@ import (
 	lib "modernc.org/sqlite/lib"
 )
 
-// migrate creates or updates the tables, and gives a new store its id. Nobody else uses s yet.
+// migrate creates or updates the tables, gives a new store its id, and runs the backfill. Nobody else uses s yet.
 func (s *Store) migrate(ctx context.Context) error {
 	if err := s.convertFirstFormat(ctx); err != nil {
 		return err
@@ -22,7 +22,8 @@ func (s *Store) migrate(ctx context.Context) error {
 		return err
 	}
 	if !s.ownsDB {
-		s.writer.drop() // Initialise reads, and the pool may have no second connection
+		s.writer.drop()
+		s.returnsWriter = true
 	}
 	return whileBusy(ctx, s.options.BusyTimeout, func() error { return engine.Initialise(ctx, s.Store) })
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/backend/sqlitename"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -89,6 +90,8 @@ type Store struct {
 	writer   *writer
 	readers  chan *reader // idle connections for reading, if the pool is the store's own
 	closed   atomic.Bool
+
+	returnsWriter bool // after each transaction: [Migrate] reads in between, and its pool may have no second connection
 }
 
 var (
@@ -208,7 +211,7 @@ func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {
 	if err := s.verify(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	_ = engine.Initialise(ctx, s.Store) // for tables made with printed SQL; if it fails now, the first claim does it
+	_ = port.Of(s).(port.Setup).EnsureID(ctx) // for tables made with printed SQL; if it fails now, the first claim does it
 	return s, nil
 }
 
@@ -324,9 +327,9 @@ func (s *Store) Close() error {
 	return err
 }
 
-// dropIfClosed is for the holder of the turn: Close does not wait for ever.
-func (s *Store) dropIfClosed() {
-	if s.closed.Load() {
+// releaseWriter is for the holder of the turn. It also finishes a Close, which does not wait for ever.
+func (s *Store) releaseWriter() {
+	if s.closed.Load() || s.returnsWriter {
 		s.writer.drop()
 	}
 }

@@ -51,7 +51,7 @@ func withWrites(hook writeHook) func() drivers.OpenDriver { return brokenDriver{
 
 func leavingOut(kind driver.Kind) func() drivers.OpenDriver {
 	return withWrites(eachRowOf(kind, func(ctx context.Context, tx driver.Tx, t *driver.Table, row []any) error {
-		if row[0] == "id" { // of the store, which the cases delete before they begin
+		if row[0] == "id" || row[0] == "backfill" { // of the store, which the cases delete before they begin
 			return tx.Write(ctx, drivers.RowWrite(kind, t, row))
 		}
 		return nil

@@ -103,7 +103,7 @@ func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large 
 	if err != nil {
 		return jobqueue.View{}, err
 	}
-	keys, _ := state.dueUnindexed(func(trigger string) bool { return wantsTrigger(b.request, trigger) }, now)
+	var keys []schema.QueueTriggerKey
 	filter := newTriggerFilter(b.request, large.OnlyQueue(b.request.Scope))
 	scan := newWakeScan(b.claimer.handle.DB, filter, &state.largeScopeOf(b.request.Triggers).stops, firstReady, now)
 	for scan.hasMoreTimers || scan.hasMoreReady() {

@@ -42,7 +42,7 @@ const busyPause = 5 * time.Millisecond
 //  7. If there are none, run the steps of the sweeps that are due, and search again if these ask for it. Then wait for a notice or
 //     for the next due time, and begin again, until the request's Wait is over.
 //
-// [claim.execute] has steps 3 to 5. Three of the sweeps also run before step 1, because a busy worker never gets to step 7. A claim
+// [claim.execute] has steps 3 to 5. Two of the sweeps also run before step 1, because a busy worker never gets to step 7. A claim
 // for a worker in another process differs in steps 4, 5 and 7: see [remoteWorker].
 //
 // # Invariants
@@ -54,8 +54,8 @@ const busyPause = 5 * time.Millisecond
 //   - A claim asks the driver to skip a picked job that is locked, because a handler's transaction can hold that lock for long. For the
 //     exception see busy.go. It waits for the lock of a trigger only if the request has no Wait, and takes these locks in the order
 //     of their keys.
-//   - The wake index and the blocking of jobs only save reads. Older releases write to the same tables and maintain neither, so a
-//     sweep finds the jobs that they hide (sweep.go).
+//   - A large scope finds a job only by its entry in the wake index, and no claim reads a blocked job. So every write of a job sets
+//     its entry, and whoever ends a job unblocks the next one of its order key.
 //
 // # Other designs
 //
@@ -64,8 +64,7 @@ const busyPause = 5 * time.Millisecond
 // another, so that they don't meet each other's locks.
 //
 // Claims used to probe every trigger of every queue, and to read the whole backlog of an order key. That needs no hints, but its cost
-// grows with the tenants and with the backlogs. Small scopes are still probed in this way, because it takes only one read, and finds
-// the jobs of older releases at once.
+// grows with the tenants and with the backlogs. Small scopes are still probed in this way, because it takes only one read.
 //
 // An index of all ready jobs by priority and queue would spare the list. But each job would pay for its entry, and a claim would have
 // to step over the backlogs of full triggers and of other workers.
@@ -87,6 +86,7 @@ func New(h *txn.Handle, cache *Cache, views *jobqueue.Views) Claimer {
 // Claim is [occurrence.Queue.ClaimOccurrences] for a checked request.
 func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
 	cl.panics.Raise()
+	cl.handle.FinishBackfill(ctx)
 	req.Max = max(req.Max, 1)
 	marks := port.MarksOf(ctx)
 	if req.Remote.IsSet() && marks.RemoteBytes == 0 { // a wrapper has replaced the context
@@ -150,9 +150,6 @@ var errTriggerLocked = errors.New("engine: the trigger is locked")
 // errTriggerLocked if it is worth trying again soon.
 func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, who claimant) (claimed []occurrence.Claimed, next time.Duration, err error) {
 	state := cl.stateOf(req.Scope)
-	if err := cl.sweepWhileBusy(ctx, state); err != nil {
-		return nil, 0, err
-	}
 	if _, err := cl.sweepGiveUps(ctx, req, state, false); err != nil {
 		return nil, 0, err
 	}
@@ -166,10 +163,6 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 			return claimed, next, err
 		}
 		// A caller may stop at the first empty result, so the sweeps run before it is returned.
-		hasHiddenJobs, sweepErr := cl.sweepWhileIdle(ctx, state)
-		if sweepErr != nil {
-			return nil, 0, sweepErr
-		}
 		hasCompensations, sweepErr := cl.sweepGiveUps(ctx, req, state, true)
 		if sweepErr != nil {
 			return nil, 0, sweepErr
@@ -182,7 +175,7 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
-		if !hasHiddenJobs && !hasCompensations && !hasMoreQueues && !hasRepairs {
+		if !hasCompensations && !hasMoreQueues && !hasRepairs {
 			return nil, next, err
 		}
 	}

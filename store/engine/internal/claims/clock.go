@@ -103,23 +103,28 @@ const (
 // first job in each phase, and that can be an ordinary delayed job or a live lease. The sweep only reads, because a repair must wait
 // from when it was asked for.
 type timeSweep struct {
-	last  schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
-	pause time.Duration        // before the next round; zero before the first claim
-	since jobqueue.Pace        // when the pause began
+	mu   sync.Mutex           // is held during a step; nobody waits for it
+	last schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
+	pace jobqueue.Pace        // zero before the first search
 }
 
-// sweepTimes reads a page of the later part of the wake index, if a round is due. The caller holds the lock of the [jobSweep].
+// sweepTimes reads a page of the later part of the wake index, if a step is due.
 func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.Time) error {
-	s := &state.sweep.times
-	if s.pause == 0 {
-		*s = timeSweep{pause: beforeFirstTimeRound, since: jobqueue.PaceAfter(time.Now(), now)}
+	s := &state.times
+	if !s.mu.TryLock() {
+		return nil
 	}
-	isInRound := s.last.Wake != schema.Wake{}
-	if !isInRound && !s.since.HasWaited(s.pause, now) {
+	defer s.mu.Unlock()
+	began := time.Now()
+	if s.pace.Ended.IsZero() {
+		s.pace = jobqueue.PaceAfter(began, now)
+		s.pace.Pause = beforeFirstTimeRound
+	}
+	if !s.pace.HasWaited(s.pace.Pause, now) {
 		return nil
 	}
 	from := s.last
-	if !isInRound {
+	if from.Wake == (schema.Wake{}) {
 		from = beforeLateTimes(state.scope, now)
 	}
 	page := table.Find(timesAfter, from)
@@ -131,8 +136,10 @@ func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.T
 		state.clock.noteJob(row, now)
 		s.last = row
 	}
+	s.pace = jobqueue.PaceAfter(began, now)
 	if page.Found.Len() < repairPage {
-		*s = timeSweep{pause: betweenTimeRounds, since: jobqueue.PaceAfter(time.Now(), now)}
+		s.last = schema.OccurrenceRow{}
+		s.pace.Pause = betweenTimeRounds
 	}
 	return nil
 }

@@ -3,5 +3,5 @@
 //
 //   - Two claims from one trigger never run at the same time, so its limits hold over all workers.
 //   - Whatever is read outside the claim's transaction, or kept in a [Cache], only says where to search.
-//   - Claims run the sweeps that repair what older releases leave behind. No goroutine does.
+//   - Claims run the sweeps: for compensations, for definitions, and after a wrong clock. No goroutine does.
 package claims

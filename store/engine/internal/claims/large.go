@@ -15,7 +15,7 @@ import (
 
 // In a large scope, no claim can afford to look at each busy trigger. So the process keeps them in a [dueList], and a search does this:
 //
-//  1. It adds the triggers of the due timers, and those that the wake index misses because an older release has written their jobs.
+//  1. It adds the triggers of the due timers.
 //  2. It adds the next part of the ready entries, at least one trigger for each job that the claim asks for. So the scan goes round
 //     before claims have taken the jobs that the list knew, and a new trigger is listed before its job is the oldest, and before its
 //     queue's turn. Triggers that the scan has not seen before don't count, so the first search of a process reads them all.
@@ -73,14 +73,6 @@ func (s *search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 	}
 	filter := newTriggerFilter(s.request, view.OnlyQueue(s.request.Scope))
 	s.large.scan = newWakeScan(s.claimer.handle.DB, filter, &known.stops, *from, now)
-
-	unindexed, next := s.state.dueUnindexed(func(trigger string) bool { return wantsTrigger(s.request, trigger) }, now)
-	s.next = min(s.next, next)
-	for _, key := range unindexed {
-		if !s.list.has(key) {
-			s.list.offer(listedTrigger{key: key, head: queuerules.Candidate{Priority: occurrence.MaxPriority}, isTimed: true})
-		}
-	}
 	for i := 0; i < timerRepairs && s.large.scan.hasMoreTimers; i++ {
 		if err := s.scanTimers(ctx); err != nil {
 			return err
@@ -178,11 +170,7 @@ func (s *search) probeListed(ctx context.Context, triggers []listedTrigger) erro
 	}
 	isFirst := s.large.probed == 0
 	s.large.probed += len(keys)
-	if sc.isOpen() {
-		return nil
-	}
-	s.state.noteUnindexed(keys, p.heads.Rows(), now)
-	if !isFirst {
+	if sc.isOpen() || !isFirst {
 		return nil
 	}
 	return s.tryShortcut(ctx, view, p, took, now)

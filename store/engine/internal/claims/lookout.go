@@ -108,20 +108,12 @@ func (cl *Claimer) lookOut(ctx context.Context, whole countersign.Scope, most in
 			r.lull.stopListening()
 		}
 	}()
-	state := cl.stateOf(whole)
-	var s *search
-	for searchAgain := true; searchAgain; {
-		s = newSearch(cl, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, state)
-		s.shortcut = shortcut{} // it would miss triggers
-		s.batchSize = most
-		s.ignoresLimits = true
-		if _, err := s.nextBatches(ctx); err != nil {
-			return nil, err
-		}
-		searchAgain, err = cl.sweepWhileIdle(ctx, state)
-		if err != nil {
-			return nil, err
-		}
+	s := newSearch(cl, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, cl.stateOf(whole))
+	s.shortcut = shortcut{} // it would miss triggers
+	s.batchSize = most
+	s.ignoresLimits = true
+	if _, err := s.nextBatches(ctx); err != nil {
+		return nil, err
 	}
 	r.isPartial = !s.hasProbedAll()
 	r.due = map[countersign.Scope][]string{}

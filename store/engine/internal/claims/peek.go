@@ -91,18 +91,14 @@ func (p *peek) findDue(ctx context.Context, db driver.Reader, triggers []schema.
 		heads[row.QueueTrigger()] = append(heads[row.QueueTrigger()], row)
 	}
 	for _, row := range triggers {
-		own := heads[row.Key()]
 		t := dueTrigger{QueueTriggerRow: row, scope: p.request.Scope}
-		for _, head := range own {
+		for _, head := range heads[row.Key()] {
 			if head.IsDue(p.now) {
 				t.phases = append(t.phases, head.Phase)
 			}
 		}
 		if t.phases != nil {
 			due = append(due, t)
-		}
-		if len(own) == 1 && own[0].IsBlocked() { // an older release has left it behind, and the next claim unblocks it
-			p.found = append(p.found, peeked{Candidate: queuerules.Candidate{Number: own[0].Number}, trigger: row.Key(), isGuess: true})
 		}
 	}
 	return due, nil

@@ -113,6 +113,9 @@ func (s *search) begin(ctx context.Context) error {
 		s.shortcut = shortcut{}
 		return s.begin(ctx)
 	}
+	if err := s.claimer.sweepTimes(ctx, s.state, now); err != nil {
+		return err
+	}
 	if view.IsLarge() {
 		return s.beginLarge(ctx, view, now)
 	}
@@ -121,7 +124,6 @@ func (s *search) begin(ctx context.Context) error {
 	if s.shortcut.isOpen() {
 		return nil
 	}
-	s.state.noteOrdered(p.heads.Rows())
 	return s.tryShortcut(ctx, view, p, took, now)
 }
 

@@ -152,11 +152,10 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			row = &schema.ObserverRow{Key: e.partition.NewKey(now, key.Sequence.Namespace.EventStore, key.Sequence.Namespace.Name)}
 			write = table.Insert[schema.ObserverRow]
 		}
-		fenceBefore := row.State.Fence
 		row.State = plan.State
 		row.State.Key = key
 		if projection.IsKey(key) {
-			notePaging(row, fenceBefore, op == eventlog.OpClaimObserver, slice.Now)
+			row.PagingFence = int64(row.State.Fence) //nolint:gosec // at most countersign.MaxInteger
 		}
 		if row.PagedNext > 0 {
 			*row = row.WithPagedCursor()

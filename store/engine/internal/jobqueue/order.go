@@ -18,8 +18,6 @@ import (
 //   - A transaction blocks a job only if it has locked or inserted an earlier waiting one. A running job does not count: its
 //     handler may complete it in a transaction whose snapshot is older.
 //   - A transaction that ends a job locks the next ready one, and unblocks it.
-//
-// Older releases don't know the second rule. The sweep unblocks what they leave behind.
 
 var lockSuccessor = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "number", table.Locked, table.Show("queue_key number trigger_id phase at priority order_key"))
 
@@ -54,12 +52,11 @@ func UnblockSuccessors(ctx context.Context, tx driver.Tx, eventStore string, end
 	if err := tx.Read(ctx, &successors.Read); err != nil {
 		return err
 	}
-	_, err := Unblock(ctx, tx, eventStore, successors.Rows())
-	return err
+	return unblock(ctx, tx, eventStore, successors.Rows())
 }
 
-// Unblock unblocks those of the locked jobs that are blocked, and returns their number.
-func Unblock(ctx context.Context, tx driver.Tx, eventStore string, locked []schema.OccurrenceRow) (int, error) {
+// unblock unblocks those of the locked jobs that are blocked.
+func unblock(ctx context.Context, tx driver.Tx, eventStore string, locked []schema.OccurrenceRow) error {
 	moved := table.Update(schema.OccurrenceTable, MoveEntry)
 	done := map[JobKey]bool{}
 	for _, row := range locked {
@@ -71,8 +68,8 @@ func Unblock(ctx context.Context, tx driver.Tx, eventStore string, locked []sche
 		}
 	}
 	if len(done) == 0 {
-		return 0, nil
+		return nil
 	}
 	tx.Notify(Notice(eventStore))
-	return len(done), tx.Write(ctx, moved.Write)
+	return tx.Write(ctx, moved.Write)
 }

@@ -18,7 +18,7 @@ type View struct {
 }
 
 // SmallScope is how many triggers, queues or schedules a scope can have and still be polled by a look at each of them. That takes
-// one read, and sees at once what older releases have written. Larger scopes are polled through the wake indexes.
+// one read. Larger scopes are polled through the wake indexes.
 const SmallScope = 32
 
 // IsLarge reports whether the scope has more queues or triggers than [SmallScope].

@@ -9,5 +9,4 @@
 //   - The record of a job's call changes in one transaction with the job and its steps, and is deleted with them.
 //   - Pruning raises a watermark in the transaction that deletes, so a pruned message is not taken for a new one.
 //   - Only the parts of dead letters have bodies and headers. They change only under the lock of their letter's row.
-//   - Open calls and waiting handoffs have no index, because older releases would not maintain one.
 package ledger

@@ -76,7 +76,6 @@ func (l *Ledger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Pa
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.Page{}, err
 	}
-	port.Offer(ctx, port.ListEvidence, l.handle.Port)
 	if req.Overdue {
 		return l.listOverdue(ctx, req)
 	}

@@ -18,6 +18,7 @@ func (r *Relays) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]re
 	if err := r.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
+	r.finishBackfill(ctx)
 	req.Owners = max(req.Owners, 1)
 	return txn.UntilFound(ctx, r.db, r.shared, ownerrows.EffectsNotice, req.Wait, func() ([]relay.Claimed, time.Duration, error) {
 		return txn.InTurn(ctx, r.shared, ownerrows.EffectsNotice, req.Wait, r.settlement != nil,
@@ -34,9 +35,6 @@ const (
 func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []relay.Claimed, next time.Duration, err error) {
 	if claimed, err := r.claimOffered(ctx, req); err != nil || len(claimed) > 0 {
 		return claimed, 0, err
-	}
-	if err := r.sweepOtherKinds(ctx, req.Kinds); err != nil {
-		return nil, 0, err
 	}
 	for limit := 4*req.Owners + 16; ; {
 		due, err := r.findDue(ctx, req, limit)

@@ -24,13 +24,23 @@ type clockRepair struct {
 
 	mu       sync.Mutex // is held during a step; nobody waits for it
 	since    time.Time  // of the repair that position belongs to
-	position sweep
+	position repairPosition
 }
+
+// A repairPosition has the last mark and the last lease that a repair has checked.
+type repairPosition struct {
+	mark  schema.MarkRow
+	lease schema.RelayLeaseRow
+}
+
+const repairPage = 256 // marks, and as many leases
+
+var marksAfter = table.NewQuery(schema.MarkTable, "", "at kind owner_key effect_id")
 
 // repairTimes takes the result of a search, and carries out a step of the repair if one is due. It reports whether that has changed
 // anything.
 func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged bool, err error) {
-	c := &r.sweeps.clock
+	c := &r.clock
 	now := found.now
 	if now.IsZero() || r.settlement != nil { // it has read nothing, or runs in a user's transaction
 		return false, nil
@@ -46,14 +56,14 @@ func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged 
 	defer c.mu.Unlock()
 	if !c.since.Equal(since) {
 		c.since = since
-		c.position = sweep{mark: schema.MarkRow{At: now.UnixMicro()}}
+		c.position = repairPosition{mark: schema.MarkRow{At: now.UnixMicro()}}
 		c.position.lease.At = now
 	}
 	next := c.position
 	marks := table.Find(marksAfter, next.mark)
-	marks.Limit = sweepPage
+	marks.Limit = repairPage
 	leases := table.Find(wholeLeasesAfter, next.lease)
-	leases.Limit = sweepPage
+	leases.Limit = repairPage
 	if err := r.db.Read(ctx, &marks.Read, &leases.Read); err != nil {
 		return false, err
 	}
@@ -77,7 +87,7 @@ func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged 
 		}
 	}
 	c.position = next
-	if marks.Found.Len() < sweepPage && leases.Found.Len() < sweepPage {
+	if marks.Found.Len() < repairPage && leases.Found.Len() < repairPage {
 		c.watch.Done(since)
 		c.since = time.Time{}
 	}

@@ -47,7 +47,7 @@ func endDelay(ctx context.Context, tx driver.Tx, owner, id string, act audit.Act
 	key := locked.Row(0).Key
 	effects := table.Find(effectTimes, schema.EffectRow{Owner: key, Effect: durable.Effect{ID: id}})
 	leases := table.Find(relayLeaseOf, schema.RelayLeaseRow{Owner: key})
-	queued := findFirstQueued([]int64{key})
+	queued := FindFirstQueued([]int64{key})
 	if err := tx.Read(ctx, &effects.Read, &leases.Read, &queued.Read); err != nil || effects.Found.Len() == 0 {
 		return unknown, err
 	}

@@ -75,7 +75,7 @@ func (c *effectClaim) execute(ctx context.Context, tx driver.Tx, found []candida
 	if err := tx.Write(ctx, due, ended.Write); err != nil {
 		return err
 	}
-	if err := routeOwners(ctx, tx, rerouted); err != nil {
+	if err := RouteOwners(ctx, tx, rerouted); err != nil {
 		return err
 	}
 	w := newRelayWrites()

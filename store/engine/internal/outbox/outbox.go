@@ -40,9 +40,11 @@ type Relays struct {
 	isolation  *Isolation
 	busy       txn.BusyOwners
 	offers     offers
-	sweeps     sweeps
+	clock      clockRepair
 	kinds      kindScanner
 	shortcut   shortcut
+
+	finishBackfill func(context.Context) // see [txn.Handle.FinishBackfill]
 }
 
 // Shared is what a store and its transactions have in common. The zero value is ready to use.
@@ -53,16 +55,17 @@ type Shared struct {
 // NewRelays returns the outbox of a handle.
 func NewRelays(h *txn.Handle, shared *Shared) *Relays {
 	return &Relays{
-		db:         h.DB,
-		port:       h.Port,
-		batcher:    txn.NewBatcher(h, executeRelays(h.Rows)),
-		partition:  h.Partition,
-		settlement: h.Settlement,
-		changed:    h.Changed,
-		telemetry:  h.Telemetry,
-		shared:     h.Shared,
-		isolation:  &shared.isolation,
-		shortcut:   shortcut{watch: txn.SnapshotWatch{Reporter: h.Snapshots}},
+		db:             h.DB,
+		port:           h.Port,
+		finishBackfill: h.FinishBackfill,
+		batcher:        txn.NewBatcher(h, executeRelays(h.Rows)),
+		partition:      h.Partition,
+		settlement:     h.Settlement,
+		changed:        h.Changed,
+		telemetry:      h.Telemetry,
+		shared:         h.Shared,
+		isolation:      &shared.isolation,
+		shortcut:       shortcut{watch: txn.SnapshotWatch{Reporter: h.Snapshots}},
 	}
 }
 

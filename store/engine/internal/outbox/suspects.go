@@ -60,7 +60,7 @@ func readRisks(ctx context.Context, db driver.Reader, owners []int64, req relay.
 	if len(owners) == 0 {
 		return nil, nil
 	}
-	first := findFirstQueued(owners)
+	first := FindFirstQueued(owners)
 	leases := table.Find(relayLeaseOf)
 	names := table.Find(ownerNames)
 	for _, owner := range owners {

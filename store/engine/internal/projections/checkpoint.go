@@ -139,9 +139,9 @@ func (c *storedCheckpoint) conflict(from uint64) error {
 	return &projection.CheckpointConflictError{Projection: c.projection, Owner: c.ownerID, From: from, Current: c.through()}
 }
 
-// mayPage reports whether the runner with this fence may write pages: see [schema.ObserverRow].
-func (c *storedCheckpoint) mayPage(fence uint64, now time.Time) bool {
-	return fence != 0 && !now.Before(c.observer.PagingFrom) && c.owner.Closed != schema.OwnerErased
+// mayPage reports whether the runner with this fence may write pages.
+func (c *storedCheckpoint) mayPage(fence uint64) bool {
+	return fence != 0 && c.owner.Closed != schema.OwnerErased
 }
 
 // replace writes the whole checkpoint, and new pages if it is large. Then the observer must be locked, too.
@@ -159,7 +159,7 @@ func (c *storedCheckpoint) replace(ctx context.Context, tx driver.Tx, next proof
 		Projection: c.projection, Owner: c.ownerID, Through: next.Through, Version: next.ProjectionVersion, Entries: schema.EncodeEntries(next.Entries), SavedAt: now,
 	})
 	size := schema.SizeOfEntries(next.Entries)
-	if size <= maxUnpagedBytes || !c.mayPage(fence, now) {
+	if size <= maxUnpagedBytes || !c.mayPage(fence) {
 		return tx.Write(ctx, whole.Write)
 	}
 	paged := schema.PagedRow{

@@ -7,8 +7,7 @@
 //
 //   - A checkpoint is saved only if the stored one is at the position that the request starts from. If the request has a fence,
 //     that must be the observer's current one.
-//   - A large checkpoint is stored twice: whole, and in pages that can be ahead. The one that is further counts. Release 1c69713
-//     knows only the whole one, and can take it past the pages.
+//   - A large checkpoint is stored twice: whole, and in pages that can be ahead. The one that is further counts.
 //   - Pages don't count if their owner was erased or their observer was dropped: see [schema.PagedRow.IsOrphan].
 //   - All transactions lock the rows of a checkpoint in one order: see checkpointQueries.read.
 //

@@ -31,7 +31,7 @@ func saveIncrementally(ctx context.Context, tx driver.Tx, req projection.SaveChe
 	if err != nil {
 		return err
 	}
-	if stored.hasPages() && stored.paged.Through == req.From && stored.mayPage(req.Fence, now) {
+	if stored.hasPages() && stored.paged.Through == req.From && stored.mayPage(req.Fence) {
 		saved, err := stored.changePages(ctx, tx, req.Steps, now)
 		if saved || err != nil {
 			return err
@@ -96,7 +96,7 @@ func rewriteWhole(ctx context.Context, tx driver.Tx, req projection.SaveCheckpoi
 	if from != stored.through() && !continuesPages {
 		return stored.conflict(from)
 	}
-	// A runner of release 1c69713 may have taken the whole checkpoint past the pages.
+	// In an old store, a release without pages may have taken the whole checkpoint past them.
 	done := min(stored.through()-from, uint64(len(req.Steps)))
 	next, err := proof.Project(stored.newest(), req.Steps[done:])
 	if err != nil {

@@ -63,7 +63,7 @@ func (p *Projections) readCheckpoint(ctx context.Context, req projection.ReadPro
 		if err != nil {
 			return nil, false, err
 		}
-		if stored.paged.Pages > 0 && stored.paged.Observer == stored.observer.Key { // also of an erased owner, so that the runner deletes them
+		if stored.hasPages() {
 			return stored, true, nil
 		}
 	}

@@ -1,5 +1,4 @@
-// Package prune owns retention: it deletes old records in small steps, erases answers, finishes interrupted erasures, and deletes
-// the checkpoints that an older release has left behind.
+// Package prune owns retention: it deletes old records in small steps, erases answers, and finishes interrupted erasures.
 //
 // There is no index by age, because it would slow every commit. A pass reads all records in the order of their keys, without their
 // payloads. Its cursor is stored, so any process can do the next step.

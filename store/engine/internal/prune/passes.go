@@ -14,7 +14,7 @@ import (
 )
 
 // passesProperty has a cursor for each policy: with a common one, a policy would pass over the records that only another one deletes.
-// Processes of release 1c69713 share the property "retention", which is not read here for the same reason.
+// Old stores can have such a common one in the property "retention".
 const passesProperty = "retention passes"
 
 // maxPolicies is the number of cursors that are kept. A policy that has lost its cursor begins a new pass.

@@ -52,11 +52,14 @@ type pruning struct {
 
 // parts are the parts of a pass, in their order. Each function does one step, and reports whether this was the last one of its part.
 var parts = []func(*pruning, context.Context) (end bool, err error){
-	(*pruning).answers, (*pruning).inbox, (*pruning).effects, (*pruning).jobs, (*pruning).evidence, (*pruning).states, (*pruning).pages,
+	(*pruning).answers, (*pruning).inbox, (*pruning).effects, (*pruning).jobs, (*pruning).evidence, (*pruning).nothing, (*pruning).nothing,
 	(*pruning).reservedOwners,
 	(*pruning).steps, (*pruning).calls, (*pruning).failures, (*pruning).provisionalLetters,
 	(*pruning).workers,
 }
+
+// nothing keeps the number of a part that is gone. Processes of 1d212f7b share the cursors, and still have those parts.
+func (*pruning) nothing(context.Context) (end bool, err error) { return true, nil }
 
 // Prune implements [retention.Store].
 func (r *Retention) Prune(ctx context.Context, p retention.Policy) (retention.Pruned, error) {

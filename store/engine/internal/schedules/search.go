@@ -28,7 +28,8 @@ const (
 	scheduleRounds = time.Minute // between the end of one round of the sweep and the next
 )
 
-// A scheduleSweep looks at all schedules of a large scope in turn, and so finds those that older releases have written or changed.
+// A scheduleSweep looks at all schedules of a large scope in turn. It finds what the wake index can't show: schedules whose entries
+// were written while the clock was ahead (cursor.go), and those without an entry, which never tick or come from an old store.
 // The first round of a process has no pauses.
 type scheduleSweep struct {
 	isNeeded atomic.Bool // the scope has too many schedules for a look at each

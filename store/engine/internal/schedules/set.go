@@ -23,7 +23,7 @@ import (
 // Set is [occurrence.Schedules.SetSchedule] for a checked request.
 func (sc *Scheduler) Set(ctx context.Context, req occurrence.SetSchedule) error {
 	c := &scheduleChange{scheduler: sc, scope: cmp.Or(req.Scope, countersign.DefaultScope()), schedule: req.Schedule}
-	c.schedule.Payload = c.schedule.Tick(time.Time{}).Payload // release 1c69713 can't record an empty one
+	c.schedule.Payload = c.schedule.Tick(time.Time{}).Payload // an empty one is stored as what its ticks get
 	err := c.loadTrigger(ctx)
 	if _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); isUnknown && c.scope != req.Scope {
 		err = c.registerTrigger(ctx)

@@ -136,7 +136,7 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 // warn tells the worker if the schedule records no jobs.
 func (p *tickPlan) warn(ctx context.Context, scope countersign.Scope) {
 	watcher := port.MarksOf(ctx).ScheduleWatcher
-	lastError := p.after.Status().LastError
+	lastError := p.after.LastError
 	neverTicks := !p.isUnreadable && p.after.Wake == schema.Wake{}
 	if watcher != nil && (lastError != "" || neverTicks) {
 		watcher.Warn(scheduleSubject(scope, p.after.ID), lastError)

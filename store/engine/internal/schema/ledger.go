@@ -20,8 +20,7 @@ type (
 		ExpiresAt time.Time
 		Record    string
 
-		// WaitingAt is the latest reservation of an unfinished record that is not Listed. It is only a hint: older releases write
-		// none, and leave it as it is when they finish the record.
+		// WaitingAt is the latest reservation of an unfinished record that is not Listed.
 		WaitingAt time.Time
 	}
 

@@ -14,14 +14,12 @@ type (
 		Key   int64
 		State eventlog.ObserverState
 
-		// The other fields are for projections. Release 1c69713 knows neither them nor pages: see [PagedRow].
-
-		// PagedNext is the cursor plus one, once any owner has pages. State.Next is then stored as 0. So if a runner of 1c69713 takes
-		// over, it looks at every owner, and brings the whole checkpoints up to date.
+		// PagedNext is the cursor of a projection plus one, once any owner has pages. State.Next is then stored as 0.
 		PagedNext int64
 
-		PagingFence int64     // the last fence of a release that knows pages; if State.Fence differs, 1c69713 has run since
-		PagingFrom  time.Time // before this time, no pages are written
+		// Only release 1d212f7b reads these. If it finds another fence than PagingFence, it writes no pages until PagingFrom, an hour later.
+		PagingFence int64
+		PagingFrom  time.Time
 	}
 
 	// A PartitionRow is a partition that is set aside, or an event that was skipped.
@@ -94,7 +92,7 @@ func ObserverIn(ns countersign.Namespace) ObserverRow {
 	return ObserverRow{State: eventlog.ObserverState{Key: eventlog.ObserverKey{Sequence: eventlog.Sequence{Namespace: ns}}}}
 }
 
-// PagedCursor returns the cursor from which runners of this release go on.
+// PagedCursor returns the cursor from which runners go on.
 func (r ObserverRow) PagedCursor() uint64 {
 	if r.PagedNext > 0 {
 		return uint64(r.PagedNext) - 1

@@ -235,7 +235,7 @@ func (r *OccurrenceRow) IsHeld() bool {
 const BlockedOffset = 1 << 40
 
 // IsBlocked reports whether a ready job was moved out of the way of claims, because an earlier job with its order key is unfinished.
-// It comes after all other ready jobs in the due index. Older releases see an ordinary ready job.
+// It comes after all other ready jobs in the due index.
 func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
 
 // SetReady makes a waiting job ready, and says whether it is blocked.

@@ -12,8 +12,8 @@ import (
 type (
 	// A PagedRow is a large checkpoint without its entries. Those are spread over pages, so that a fact changes only one of them.
 	//
-	// The owner has a [CheckpointRow], too. That one is rewritten seldom, and is all that release 1c69713 reads and writes. Both are
-	// true at their own positions, and the greater position counts.
+	// The owner has a [CheckpointRow], too. That one is rewritten seldom. Both are true at their own positions, and the
+	// greater position counts.
 	PagedRow struct {
 		Projection string
 		Owner      string // its id
@@ -67,8 +67,8 @@ func (r PagedRow) PageOf(entityID string) int {
 	return int(binary.BigEndian.Uint32(sum[:])>>1) % r.Pages
 }
 
-// IsOrphan reports whether the owner was erased or the projection dropped. Release 1c69713 does both without deleting pages. A row
-// that does not exist is passed as the zero value.
+// IsOrphan reports whether the owner was erased or the projection dropped. Both delete the pages, so only a store
+// whose backfill is unfinished has orphans. A row that does not exist is passed as the zero value.
 func (r PagedRow) IsOrphan(owner OwnerRow, observer ObserverRow) bool {
 	return owner.Closed == OwnerErased || observer.Key != r.Observer
 }

@@ -1,11 +1,8 @@
 package schema
 
 import (
-	"strings"
 	"time"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -20,31 +17,13 @@ type ScheduleRow struct {
 // IsRewound reports whether the schedule's next tick is not after Through, because the clock was set back.
 func (r ScheduleRow) IsRewound() bool { return r.Wake.At != 0 && r.Wake.At <= r.Through.UnixMicro() }
 
-// Status returns the schedule as users see it. A worker of release 1c69713 leaves an error if it can't read a newer syntax. That
-// says nothing about the schedule: such a worker leaves its ticks to others.
+// Status returns the schedule as users see it.
 func (r ScheduleRow) Status() occurrence.ScheduleStatus {
 	s := r.ScheduleStatus
-	if isSyntaxError(s) && s.Check() == nil {
-		s.LastError = ""
-	}
 	if r.IsRewound() {
 		s.Through = time.UnixMicro(r.Wake.At - 1).UTC()
 	}
 	return s
-}
-
-func isSyntaxError(s occurrence.ScheduleStatus) bool {
-	if s.LastError == "" {
-		return false
-	}
-	isAbout := func(field string) bool {
-		return strings.HasPrefix(s.LastError, (&countersign.MalformedError{Field: field}).Error())
-	}
-	if isAbout(cron.ZoneField) { // if this machine knows the name as it is, the other one lacks its time zones
-		_, err := time.LoadLocation(s.TimeZone)
-		return err != nil
-	}
-	return isAbout(cron.ExpressionField)
 }
 
 // ScheduleTable has the rows of schedules.

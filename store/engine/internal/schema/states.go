@@ -8,7 +8,7 @@ import (
 )
 
 // StateProjection is the name under which [CheckpointTable] has the state checkpoints of hosts. They are there, and look like those of a
-// projection with one entry, because release 1c69713 then deletes them with their owner, and can verify and export them.
+// projection with one entry, so they need no table of their own.
 const StateProjection = "countersign:states"
 
 // StateKey returns the key of an owner's state checkpoint.

@@ -8,16 +8,16 @@ import (
 // A Wake is a row's entry in the wake index of its table. That index finds what needs a worker in all queues of an event store,
 // without a look at each queue. The zero Wake is no entry.
 //
-// An entry is only a hint. Older releases write none, and leave an entry as it is when they change its row.
+// An entry can be too early, but never too late.
 type Wake struct {
 	EventStore string
 	At         int64 // the level of a due job, a Unix time in µs, or such a time plus wakeHeld
 }
 
 const (
-	// WakeNow is the first level, which is that of priority 0. Release 8df8771 gives it to all due jobs.
+	// WakeNow is the first level, which is that of priority 0. Due jobs that release 8df8771 has written have it with any priority.
 	WakeNow = 1
-	// FirstWakeTime is behind all levels. To release 8df8771, the levels after WakeNow are times that have long passed.
+	// FirstWakeTime is behind all levels.
 	FirstWakeTime = firstNegativeLevel + levelsPerSign
 	// wakeHeld is behind all times.
 	wakeHeld = 1 << 62
@@ -115,6 +115,16 @@ func (r *OccurrenceRow) IsDue(now time.Time) bool {
 		return !r.IsBlocked()
 	}
 	return (r.Phase == Delayed || r.Phase == Leased) && r.At <= now.UnixMicro()
+}
+
+// LacksWake reports whether the wake index leads a claim to an unfinished job too late, or never.
+func (r *OccurrenceRow) LacksWake(eventStore string) bool {
+	if r.Phase >= Completed || r.IsBlocked() {
+		return false
+	}
+	right := *r
+	right.SetWake(eventStore)
+	return r.Wake.EventStore != eventStore || r.Wake.At > max(right.Wake.At, FirstWakeTime-1)
 }
 
 // HasRightWake reports whether the entry leads a claim to the job when it is due, and not before.

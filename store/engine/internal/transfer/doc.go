@@ -2,7 +2,7 @@
 //
 //   - An export ends with the number of its records, so one that is cut off is refused.
 //   - An export that can be read twice is checked to its end before anything is written.
-//   - Rows of an older release get the values that a migration would give them.
+//   - An import ends with the backfill, as a migration does.
 //   - A store answers no request from the first transaction of an import to its last one.
 //   - An import that is started again deletes what the earlier one has written, and stops that one.
 package transfer

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/backfill"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -57,6 +58,9 @@ func Export(ctx context.Context, db driver.Reader, w io.Writer) error {
 		for row, err := range table.Rows(ctx, db, t) {
 			if err != nil {
 				return err
+			}
+			if isStoreProperty(t, row, backfill.Property) {
+				continue
 			}
 			line := exportedRow{t.Name, map[string]any{}}
 			for i, c := range t.Columns {

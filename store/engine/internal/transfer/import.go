@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/backfill"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -97,6 +98,12 @@ func isWorker(t *driver.Table, row []any) bool {
 	return t == &schema.PropertyTable.Table && schema.IsWorkerProperty(row[0].(string))
 }
 
+// fitsEmptyStore reports whether a row is one of the properties that an empty store can have.
+func fitsEmptyStore(t *driver.Table, row []any) bool {
+	isProperty := func(name string) bool { return isStoreProperty(t, row, name) }
+	return isProperty(txn.IDProperty) || isProperty(importProperty) || isProperty(backfill.Property) || isWorker(t, row)
+}
+
 // firstRecords returns the keys of the first rows that a scan finds, without the properties that an empty store can have.
 func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (driver.Rows, error) {
 	t := scan.Table
@@ -107,7 +114,7 @@ func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (dri
 	}
 	for i := range read.Found.Len() {
 		row := read.Found.Row(i)
-		if !isStoreProperty(t, row, txn.IDProperty) && !isStoreProperty(t, row, importProperty) && !isWorker(t, row) {
+		if !fitsEmptyStore(t, row) {
 			copy(keys.Add(), row)
 		}
 	}
@@ -161,7 +168,9 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 		r.id = []schema.PropertyRow{{Name: row[0].(string), Value: row[1].(string)}}
 		return nil
 	}
-	backfill(t, row)
+	if isStoreProperty(t, row, backfill.Property) { // release 1d212f7b exports it
+		return nil
+	}
 	kind := driver.Insert
 	if isWorker(t, row) {
 		kind = driver.Put
@@ -186,8 +195,15 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 	return err
 }
 
-// finish writes the last batch and the id, and makes the store usable.
+// finish writes the last batch, runs the backfill, and makes the store usable. An export does not say which releases have written its rows.
 func (r *importRun) finish(ctx context.Context) error {
+	if err := r.write(ctx, r.batch...); err != nil {
+		return err
+	}
+	if err := backfill.Run(ctx, r.store.DB); err != nil {
+		return err
+	}
 	defer r.store.Shared.ForgetStoreID()
-	return r.write(ctx, append(r.batch, table.Put(schema.PropertyTable, r.id...).Write, table.Delete(schema.PropertyTable, schema.PropertyRow{Name: importProperty}).Write)...)
+	properties := table.Put(schema.PropertyTable, append(r.id, backfill.Finished())...)
+	return r.write(ctx, properties.Write, table.Delete(schema.PropertyTable, schema.PropertyRow{Name: importProperty}).Write)
 }

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,6 +27,8 @@ type Handle struct {
 	Settlement *countersign.Settlement
 	// Changed wakes those in this process who wait for the notice. In a joined transaction it does so after the commit.
 	Changed func(notice string)
+	// Backfill is nil in a joined transaction: see [Handle.FinishBackfill].
+	Backfill func(context.Context)
 
 	// These are the options of package engine with the same names.
 	BusyTimeout time.Duration
@@ -35,6 +38,14 @@ type Handle struct {
 
 	hasOutdated atomic.Bool                  // see Outdate
 	queues      []interface{ Waiting() int } // of its batchers
+}
+
+// FinishBackfill runs what is left of the store's backfill. Claims call it, so that the work of old releases is found even if no
+// migration has run. Once the process knows that nothing is left, it reads nothing.
+func (h *Handle) FinishBackfill(ctx context.Context) {
+	if h.Backfill != nil {
+		h.Backfill(ctx)
+	}
 }
 
 // Waiting returns how many requests wait for the next transaction.

@@ -168,6 +168,9 @@ func (c *queueCheck) job(o *schema.OccurrenceRow) {
 		c.wrong(c.key, rule, what, "%s", detail)
 		return
 	}
+	if o.LacksWake(c.scope.EventStore) {
+		c.wrong(c.key, "occurrence_hidden", what, "workers can miss it, because the index of due jobs lacks it: stop the processes of old releases, and run countersign migrate -backfill")
+	}
 	revision := o.Revision
 	refer(c.verifier, triggerByRevision, c.triggerRow(o.Trigger, revision), func(found *schema.TriggerRow) {
 		if found == nil {

@@ -11,7 +11,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -66,13 +68,20 @@ func dropHints(w driver.Write) driver.Write {
 
 func (s *jobShop) oldProcess() *jobShop { return s.on(withoutHints{s.meter.Driver}) }
 
+// upgraded returns a new process, which has opened a store without a backfill and has not migrated it.
+func (s *jobShop) upgraded() *jobShop {
+	damage(s.T, s.base, "store", map[string]any{"name": "backfill"}, nil)
+	return s.on(s.meter)
+}
+
 // A program that ends when nothing is due must have seen everything.
-func TestNewProcessFindsOldJobsAtOnce(t *testing.T) {
+func TestFirstClaimRunsTheBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newJobShop(t)
 		old := s.oldProcess()
-		old.addIdleTenants(300)
+		old.addIdleTenants(600)
 		old.record(tenant(0), jobs(3, occurrence.Record{Trigger: "a"}))
+		s = s.upgraded()
 		for range 3 {
 			claimed := s.claim(wholeShop, 10)
 			require.Len(t, claimed, 1)
@@ -80,26 +89,64 @@ func TestNewProcessFindsOldJobsAtOnce(t *testing.T) {
 		}
 		assert.Empty(t, s.claim(wholeShop, 10))
 		time.Sleep(367 * 24 * time.Hour)
-		assert.Len(t, s.claim(wholeShop, 10), 10, "the timers are remembered")
+		assert.Len(t, s.claim(wholeShop, 10), 10, "the timers are indexed")
 	})
 }
 
-func TestBusyProcessFindsOldJobs(t *testing.T) {
+// withoutEvidence is a role that may not read the records of gates.
+type withoutEvidence struct {
+	driver.Driver
+	refusals *int
+}
+
+func (d withoutEvidence) Read(ctx context.Context, reads ...*driver.Read) error {
+	if len(reads) > 0 && reads[0].Table.Name == "evidence" {
+		*d.refusals++
+		return &store.UnusableError{Reason: "the user lacks a permission"}
+	}
+	return d.Driver.Read(ctx, reads...)
+}
+
+func TestRoleWithFewRightsWorksBesideAnUnfinishedBackfill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newJobShop(t)
-		s.addIdleTenants(300)
-		s.record(tenant(0), jobs(100, occurrence.Record{Trigger: "a"}))
-		s.oldProcess().record(tenant(1), jobs(1, occurrence.Record{Trigger: "a"}))
-		isFound := false
-		for range 60 {
-			time.Sleep(time.Second)
-			claimed := s.claim(wholeShop, 10)
-			require.NotEmpty(t, claimed)
-			isFound = isFound || len(claimed) == 2
-			s.complete(claimed)
-		}
-		assert.True(t, isFound)
+		s.addIdleTenants(40)
+		s.oldProcess().record(tenant(0), jobs(1, occurrence.Record{Trigger: "a"}))
+		refusals := 0
+		s = s.upgraded().on(withoutEvidence{s.meter, &refusals})
+		require.NoError(t, engine.Initialise(t.Context(), s.Store))
+		assert.Len(t, s.claim(wholeShop, 10), 1)
+		assert.Empty(t, s.claim(wholeShop, 10))
+		assert.Equal(t, 2, refusals, "the second claim leaves it alone")
+		time.Sleep(time.Minute)
+		s.claim(wholeShop, 10)
+		assert.Equal(t, 3, refusals)
 	})
+}
+
+func TestBackfillCostsAFinishedStoreOneRead(t *testing.T) {
+	s := newJobShop(t)
+	s.addIdleTenants(40)
+	s.meter.claimCost = claimCost{}
+	require.NoError(t, engine.Initialise(t.Context(), s.Store))
+	assert.Equal(t, claimCost{rows: 4, calls: 2}, s.meter.claimCost, "the id and the position")
+}
+
+func TestBackfillStepsOverFinishedJobs(t *testing.T) {
+	s := newJobShop(t)
+	s.configure(occurrence.ConfigureTrigger{Scope: tenant(0), Trigger: "a", LiveLeases: 100})
+	s.record(tenant(0), jobs(2_000, occurrence.Record{Trigger: "a"}))
+	for range 20 {
+		s.complete(s.claim(tenant(0), 100))
+	}
+	s.oldProcess().record(tenant(0), jobs(1, occurrence.Record{Trigger: "b"}))
+	s = s.upgraded()
+	s.meter.rows = 0
+	require.NoError(t, engine.Initialise(t.Context(), s.Store))
+	assert.Less(t, s.meter.rows, 600)
+	violations, err := engine.Verify(t.Context(), s.Store, nil)
+	require.NoError(t, err)
+	assert.Empty(t, violations)
 }
 
 func TestEntriesOfFinishedJobsAreRemoved(t *testing.T) {
@@ -121,17 +168,19 @@ func TestEntriesOfFinishedJobsAreRemoved(t *testing.T) {
 	})
 }
 
-func TestOrderKeyGoesOnAtOnceIfNothingElseWaits(t *testing.T) {
+func TestBackfillUnblocksOrderKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newJobShop(t)
 		require.Empty(t, s.claim(tenant(0), 1))
 		s.record(tenant(0), jobs(3, occurrence.Record{Trigger: "a", OrderKey: "\x01"}))
 		old := s.oldProcess()
 		old.complete(old.claim(tenant(0), 1))
-		assert.Len(t, s.claim(tenant(0), 1), 1)
+		require.Empty(t, s.claim(tenant(0), 1))
+		assert.Len(t, s.upgraded().claim(tenant(0), 1), 1)
 	})
 }
 
+// The sweep of schedules needs no backfill.
 func TestSchedulesOfOldProcessesTick(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newJobShop(t)
@@ -149,17 +198,24 @@ func TestSchedulesOfOldProcessesTick(t *testing.T) {
 	})
 }
 
-// Old and new processes record, claim, fail, cancel and complete at random. Then the new one alone finishes all, in each key's order.
+// Old and new processes record, claim, fail, cancel and complete at random. After the backfill, a new one finishes all, in each key's
+// order. Without old processes, it needs no backfill.
 func TestNoJobIsHiddenForGood(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range uint64(60) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newJobShop(t)
 				s.addIdleTenants(int(seed%2) * 40)
 				h := &mixedHistory{jobShop: s, random: rand.New(rand.NewPCG(seed, 0)), waiting: map[string][]string{}}
 				processes := []*jobShop{s, s.oldProcess()}
+				if seed >= 40 {
+					processes = processes[:1]
+				}
 				for step := range 150 {
-					h.step(processes[h.random.IntN(2)], step)
+					h.step(processes[h.random.IntN(len(processes))], step)
+				}
+				if len(processes) > 1 {
+					s = s.upgraded()
 				}
 				for range 400 {
 					time.Sleep(5 * time.Second)

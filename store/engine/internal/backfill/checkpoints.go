@@ -1,4 +1,4 @@
-package prune
+package backfill
 
 import (
 	"context"
@@ -11,8 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Release 1c69713 leaves some checkpoints behind when it closes or erases an owner, or drops a projection. These parts delete them,
-// whatever the policy is.
+// Release 1c69713 leaves some checkpoints behind when it closes or erases an owner, or drops a projection.
 
 var (
 	statesAfter = table.NewQuery(schema.CheckpointTable, "projection", "owner_id", table.Show("projection owner_id"))
@@ -20,19 +19,19 @@ var (
 	lockPaged   = table.With(schema.PagedOf, table.Locked)
 )
 
-// states deletes the state checkpoints of closed owners.
-func (p *pruning) states(ctx context.Context) (end bool, err error) {
-	page := table.Find(statesAfter, schema.StateKey(p.next.Name))
-	page.Limit = prunedAtOnce
-	if err := p.db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+// deleteStates deletes the state checkpoints of closed owners.
+func deleteStates(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
+	page := table.Find(statesAfter, schema.StateKey(at.Name))
+	page.Limit = pageRows
+	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
 		return true, err
 	}
 	heads := table.Find(schema.OwnerByID)
 	for row := range page.Each {
 		heads.Add(schema.OwnerRow{ID: row.Owner})
-		p.next.Name = row.Owner
+		at.Name = row.Owner
 	}
-	if err := p.db.Read(ctx, &heads.Read); err != nil {
+	if err := db.Read(ctx, &heads.Read); err != nil {
 		return false, err
 	}
 	gone := table.Delete(schema.CheckpointTable)
@@ -42,32 +41,32 @@ func (p *pruning) states(ctx context.Context) (end bool, err error) {
 		}
 	}
 	if gone.Rows.Len() > 0 {
-		err = p.change(ctx, func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, gone.Write) })
+		err = change(ctx, db, func(ctx context.Context, tx driver.Tx) error { return tx.Write(ctx, gone.Write) })
 	}
-	return page.Found.Len() < prunedAtOnce, err
+	return page.Found.Len() < pageRows, err
 }
 
-// pages deletes the pages of erased owners and dropped projections. A step ends with the first checkpoint that it deletes,
+// deletePages deletes the pages of erased owners and dropped projections. A step ends with the first checkpoint that it deletes,
 // because that can have thousands of pages.
-func (p *pruning) pages(ctx context.Context) (end bool, err error) {
-	page := table.Find(pagedAfter, schema.PagedRow{Projection: p.next.Name, Owner: p.next.Second})
-	page.Limit = prunedAtOnce
-	if err := p.db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+func deletePages(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
+	page := table.Find(pagedAfter, schema.PagedRow{Projection: at.Name, Owner: at.Second})
+	page.Limit = pageRows
+	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
 		return true, err
 	}
 	rows := page.Rows()
-	orphan, err := findOrphan(ctx, p.db, rows)
+	orphan, err := findOrphan(ctx, db, rows)
 	if err != nil {
 		return false, err
 	}
 	if orphan == nil {
-		p.next.Name = rows[len(rows)-1].Projection
-		p.next.Second = rows[len(rows)-1].Owner
-		return len(rows) < prunedAtOnce, nil
+		at.Name = rows[len(rows)-1].Projection
+		at.Second = rows[len(rows)-1].Owner
+		return len(rows) < pageRows, nil
 	}
-	p.next.Name = orphan.Projection
-	p.next.Second = orphan.Owner
-	return false, p.change(ctx, func(ctx context.Context, tx driver.Tx) error {
+	at.Name = orphan.Projection
+	at.Second = orphan.Owner
+	return false, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		current := table.Find(lockPaged, *orphan)
 		if err := tx.Read(ctx, &current.Read); err != nil {
 			return err

@@ -1,0 +1,134 @@
+package backfill
+
+import (
+	"context"
+	"math"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// Release 1c69713 hides jobs from claims in two ways: it writes no entries of the wake index, and it does not unblock the next job of
+// an order key. Entries that are too early need no backfill, because the search that finds one corrects it.
+
+const jobColumns = "queue_key number trigger_id phase at priority order_key ended_at event_store wake_at"
+
+var (
+	dueIndexAfter = table.NewQuery(schema.OccurrenceTable, "", "queue_key trigger_id phase at number", table.Show(jobColumns))
+	lockJob       = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.Show(jobColumns))
+	// An update that sets one column of an index must set all.
+	setRepaired = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at")
+)
+
+// repairJobs goes through the due index. It steps over the finished jobs of each trigger, and so reads at most a page of them.
+func repairJobs(ctx context.Context, db driver.Driver, at *position) (isLast bool, err error) {
+	after := schema.OccurrenceRow{Queue: at.Key, Item: schema.ItemOf(at.Name), Phase: at.Phase, At: at.At}
+	after.Number = at.Number
+	page := table.Find(dueIndexAfter, after)
+	page.Limit = pageRows
+	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+		return true, err
+	}
+	last := page.Row(page.Found.Len() - 1)
+	*at = position{Part: at.Part, Key: last.Queue, Name: last.Trigger, Phase: last.Phase, At: last.At, Number: last.Number}
+	if isFinished(last) {
+		at.Phase = math.MaxInt32
+	}
+	isLast = page.Found.Len() < pageRows
+	wrong, err := repairedJobs(ctx, db, page.Rows())
+	if err != nil || len(wrong) == 0 {
+		return isLast, err
+	}
+	return isLast, change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+		locked := table.Find(lockJob, wrong...)
+		if err := tx.Read(ctx, &locked.Read); err != nil {
+			return err
+		}
+		repaired, err := repairedJobs(ctx, tx, locked.Rows())
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx, table.Update(schema.OccurrenceTable, setRepaired, repaired...).Write)
+	})
+}
+
+func isFinished(job schema.OccurrenceRow) bool { return job.Phase >= schema.Completed }
+
+// repairedJobs returns those of the jobs that need a repair, as they should be.
+func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow) (repaired []schema.OccurrenceRow, err error) {
+	jobs = slices.DeleteFunc(jobs, isFinished)
+	scopes, err := readScopes(ctx, r, jobs)
+	if err != nil {
+		return nil, err
+	}
+	firsts, err := readFirstOfOrder(ctx, r, jobs)
+	if err != nil {
+		return nil, err
+	}
+	for _, job := range jobs {
+		scope, hasQueue := scopes[job.Queue]
+		switch {
+		case !hasQueue: // it is being erased
+			continue
+		case job.IsBlocked() && firsts[orderKeyOf(job)] == job.Number:
+			job.SetReady(scope.EventStore, false)
+		case job.LacksWake(scope.EventStore):
+			job.SetWake(scope.EventStore)
+		default:
+			continue
+		}
+		repaired = append(repaired, job)
+	}
+	return repaired, nil
+}
+
+// readScopes returns the scopes of the jobs' queues, by their keys.
+func readScopes(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow) (map[int64]countersign.Scope, error) {
+	if len(jobs) == 0 {
+		return nil, nil
+	}
+	queues := table.Find(jobqueue.QueueByKey)
+	isAsked := map[int64]bool{}
+	for _, job := range jobs {
+		if !isAsked[job.Queue] {
+			isAsked[job.Queue] = true
+			queues.Add(schema.QueueRow{Key: job.Queue})
+		}
+	}
+	err := r.Read(ctx, &queues.Read)
+	return jobqueue.ScopesByKey(queues), err
+}
+
+// An orderKey names the jobs that run one after another.
+type orderKey struct {
+	trigger schema.QueueTriggerKey
+	key     string
+}
+
+func orderKeyOf(job schema.OccurrenceRow) orderKey { return orderKey{job.QueueTrigger(), job.OrderKey} }
+
+// readFirstOfOrder returns the number of the first unfinished job for the order key of each blocked job.
+func readFirstOfOrder(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow) (map[orderKey]uint64, error) {
+	firsts := map[orderKey]uint64{}
+	heads := table.Find(jobqueue.FirstOfOrder)
+	heads.Limit = 1
+	for _, job := range jobs {
+		if _, isAsked := firsts[orderKeyOf(job)]; job.IsBlocked() && job.OrderKey != "" && !isAsked {
+			firsts[orderKeyOf(job)] = math.MaxUint64
+			jobqueue.AddOrderKeys(heads, schema.QueueTriggerRow{Queue: job.Queue, Trigger: job.Trigger}, []string{job.OrderKey})
+		}
+	}
+	if len(firsts) == 0 {
+		return nil, nil
+	}
+	err := r.Read(ctx, &heads.Read)
+	for head := range heads.Each {
+		key := orderKeyOf(head)
+		firsts[key] = min(firsts[key], head.Number)
+	}
+	return firsts, err
+}

@@ -1,0 +1,2 @@
+-- This step changes no table. Its row in the table of versions keeps the releases before 1d212f7b from opening the store.
+-- The library brings their rows up to date afterwards. If you run this SQL yourself, run countersign migrate, too.
