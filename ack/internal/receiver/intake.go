@@ -73,13 +73,16 @@ func Run[M any, D Delivery[M]](ctx context.Context, s Source[D], c Consumer[M, D
 // start has a delivery handled in the background.
 func (in *intake[M, D]) start(d D, freePlace func()) {
 	h := in.newHold(d, freePlace)
+	if h != nil {
+		in.tasks.start(func() {
+			defer h.freePlace()
+			in.hold(in.handling, h)
+		})
+		return
+	}
 	in.tasks.start(func() {
 		defer freePlace()
-		if h != nil {
-			in.hold(in.handling, h)
-		} else {
-			in.try(func() { in.consumer.Handle(in.handling, d) })
-		}
+		in.try(func() { in.consumer.Handle(in.handling, d) })
 	})
 }
 
