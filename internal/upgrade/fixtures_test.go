@@ -317,6 +317,9 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 		var all any
 		require.NoError(t, json.Unmarshal(found, &all))
 		assert.Empty(t, missing("", map[string]any(written.Content), all))
+		if version != folderOf1c69713 {
+			checkShopWaits(t, db)
+		}
 	})
 	clock := newClock(time.Now())
 	use(t, at, clock, func(db processes.Database) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
@@ -15,13 +16,13 @@ import (
 // Release 1c69713 hides jobs from claims in two ways: it writes no entries of the wake index, and it does not unblock the next job of
 // an order key. Entries that are too early need no backfill, because the search that finds one corrects it.
 
-const jobColumns = "queue_key number trigger_id phase at priority order_key ended_at event_store wake_at"
+const jobColumns = "queue_key number trigger_id phase at priority order_key ended_at event_store wake_at " + waitColumns
 
 var (
 	dueIndexAfter = table.NewQuery(schema.OccurrenceTable, "", "queue_key trigger_id phase at number", table.Show(jobColumns))
 	lockJob       = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.Show(jobColumns))
 	// An update that sets one column of an index must set all.
-	setRepaired = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at")
+	setRepaired = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at acts event_store wake_at")
 )
 
 // repairJobs goes through the due index. It steps over the finished jobs of each trigger, and so reads at most a page of them.
@@ -39,7 +40,11 @@ func repairJobs(ctx context.Context, db driver.Driver, at *position) (isLast boo
 		at.Phase = math.MaxInt32
 	}
 	isLast = page.Found.Len() < pageRows
-	wrong, err := repairedJobs(ctx, db, page.Rows())
+	now, err := db.Now(ctx)
+	if err != nil {
+		return isLast, err
+	}
+	wrong, err := repairedJobs(ctx, db, page.Rows(), now)
 	if err != nil || len(wrong) == 0 {
 		return isLast, err
 	}
@@ -48,7 +53,7 @@ func repairJobs(ctx context.Context, db driver.Driver, at *position) (isLast boo
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
 		}
-		repaired, err := repairedJobs(ctx, tx, locked.Rows())
+		repaired, err := repairedJobs(ctx, tx, locked.Rows(), now)
 		if err != nil {
 			return err
 		}
@@ -59,7 +64,7 @@ func repairJobs(ctx context.Context, db driver.Driver, at *position) (isLast boo
 func isFinished(job schema.OccurrenceRow) bool { return job.Phase >= schema.Completed }
 
 // repairedJobs returns those of the jobs that need a repair, as they should be.
-func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow) (repaired []schema.OccurrenceRow, err error) {
+func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow, now time.Time) (repaired []schema.OccurrenceRow, err error) {
 	jobs = slices.DeleteFunc(jobs, isFinished)
 	scopes, err := readScopes(ctx, r, jobs)
 	if err != nil {
@@ -69,16 +74,22 @@ func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.Occurrence
 	if err != nil {
 		return nil, err
 	}
+	steps, err := readSteps(ctx, r, scopes, jobs)
+	if err != nil {
+		return nil, err
+	}
 	for _, job := range jobs {
 		scope, hasQueue := scopes[job.Queue]
-		switch {
-		case !hasQueue: // it is being erased
+		if !hasQueue { // it is being erased
 			continue
+		}
+		job, hasNewFacts := withWaitFacts(job, steps[jobqueue.KeyOf(job)], now)
+		switch {
 		case job.IsBlocked() && firsts[orderKeyOf(job)] == job.Number:
 			job.SetReady(scope.EventStore, false)
 		case job.LacksWake(scope.EventStore):
 			job.SetWake(scope.EventStore)
-		default:
+		case !hasNewFacts:
 			continue
 		}
 		repaired = append(repaired, job)

@@ -1,25 +1,42 @@
 package backfill
 
 import (
+	"context"
+	"encoding/json"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // Releases before 1d212f7b store neither why a job waits, nor since when it fails. This file derives both from what they have stored.
 
+// waitColumns are what this file needs, beside the key, the trigger and the phase.
+const waitColumns = "idempotency_id attempt epoch failed last_error recorded_at not_before due_at acts"
+
+var (
+	stepKeysOf = table.With(schema.EffectReceiptsOf, table.Show("event_store namespace occurrence effect"))
+	stepAt     = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
+)
+
 // withWaitFacts returns the row of a job with the reason of its wait and the time of its first failure, and whether one was missing.
-// steps are the job's receipts. They are needed only if [lacksReason] is true.
+// steps are those of [readSteps].
 func withWaitFacts(row schema.OccurrenceRow, steps []receipt.Receipt, now time.Time) (_ schema.OccurrenceRow, isChanged bool) {
 	acts := row.DecodeActs()
 	switch {
+	case len(row.Acts) > 0 && !json.Valid(row.Acts):
+		return row, false
 	case lacksReason(row) && acts.WaitsFor != "":
 		acts.Wait = reasonInWords(acts.WaitsFor)
 	case lacksReason(row):
@@ -31,6 +48,41 @@ func withWaitFacts(row schema.OccurrenceRow, steps []receipt.Receipt, now time.T
 	}
 	row.Acts = failurelog.Marshal(acts)
 	return row, true
+}
+
+// readSteps returns the sleeps and calls of those jobs that lack a reason. The results of steps can be large, so it reads the keys first.
+func readSteps(ctx context.Context, r driver.Reader, scopes map[int64]countersign.Scope, jobs []schema.OccurrenceRow) (map[jobqueue.JobKey][]receipt.Receipt, error) {
+	byID := map[string]jobqueue.JobKey{}
+	keys := table.Find(stepKeysOf)
+	for _, job := range jobs {
+		if scope, hasQueue := scopes[job.Queue]; hasQueue && lacksReason(job) {
+			id := occurrence.ID(scope, job.Trigger, job.IdempotencyID)
+			byID[id] = jobqueue.KeyOf(job)
+			keys.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: id}})
+		}
+	}
+	if len(byID) == 0 {
+		return nil, nil
+	}
+	if err := r.Read(ctx, &keys.Read); err != nil {
+		return nil, err
+	}
+	found := table.Find(stepAt)
+	for step := range keys.Each {
+		if kind, _, _ := jobstep.Parse(step.Key.Effect); kind == jobstep.Sleep || kind == jobstep.Call {
+			found.Add(step)
+		}
+	}
+	if found.LookUps.Len() == 0 {
+		return nil, nil
+	}
+	err := r.Read(ctx, &found.Read)
+	steps := map[jobqueue.JobKey][]receipt.Receipt{}
+	for step := range found.Each {
+		job := byID[step.Key.Occurrence]
+		steps[job] = append(steps[job], step)
+	}
+	return steps, err
 }
 
 // lacksReason reports whether a run that has not failed has delayed a job without storing why.

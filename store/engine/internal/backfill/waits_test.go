@@ -89,6 +89,7 @@ func TestJobsThatLackNoFactStayAsTheyAre(t *testing.T) {
 		"never run":           func(row *schema.OccurrenceRow) { row.Epoch = 0 },
 		"ready":               func(row *schema.OccurrenceRow) { row.Phase = schema.Ready },
 		"with a reason":       func(row *schema.OccurrenceRow) { row.Acts = []byte(`{"Wait":"scheduled","WaitsFor":"signal a"}`) },
+		"damaged":             func(row *schema.OccurrenceRow) { row.Acts = []byte(`{"Wait`) },
 		"held":                failedWith(`{"HeldSince":"2026-01-01T00:00:00Z"}`),
 		"failing":             failedWith(`{"FailingSince":"2026-01-01T00:00:00Z"}`),
 		"after a late answer": failedWith(`{"Failures":[{"error":"no","at":"2026-01-01T00:00:00Z"}]}`),
