@@ -56,7 +56,7 @@ func (l *look) jobItem(o occurrence.Occurrence) Item {
 	if jobstep.IsFlow(o.Trigger) {
 		i.describeFlow(o, l.now)
 	}
-	if wait, _ := l.waitOfJob(o); wait.Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
+	if l.waitOfJob(o).Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
 		i.Seen = seenOfFailing(i, o)
 	}
 	return i

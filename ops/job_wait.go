@@ -7,9 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/failurelog"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -35,39 +33,15 @@ func (l *look) readWaits(ctx context.Context, jobs []occurrence.Occurrence) erro
 		return err
 	}
 	maps.Copy(l.waits, waits)
-	return l.findOldDoubts(ctx, jobs)
-}
-
-// findOldDoubts corrects the reason of jobs that an older release has left waiting for a call in doubt. Their rows are those of
-// sleeping jobs, so only the calls tell. Such a job is checked again within [ack.LongestRetry], and a longer wait needs no read.
-func (l *look) findOldDoubts(ctx context.Context, jobs []occurrence.Occurrence) error {
-	mayBeInDoubt := func(o occurrence.Occurrence) bool {
-		return l.waits[o.ID].MayBeInDoubt && o.DueAt.Sub(l.now) <= ack.LongestRetry
-	}
-	if !slices.ContainsFunc(jobs, mayBeInDoubt) {
-		return nil
-	}
-	calls, err := l.db.ListEvidence(ctx, ack.ListEvidence{State: ack.EffectIndeterminate, Limit: ack.MaxPageLimit})
-	if err != nil {
-		return err
-	}
-	for _, call := range calls.Records {
-		id, _, _ := jobstep.ParseCallKey(call.Key)
-		if wait := l.waits[id]; wait.MayBeInDoubt {
-			wait.Reason = jobwait.InDoubt
-			l.waits[id] = wait
-		}
-	}
 	return nil
 }
 
-// waitOfJob returns what [look.readWaits] has found out about an unfinished job, or else a guess.
-func (l *look) waitOfJob(o occurrence.Occurrence) (wait inspect.JobWait, isKnown bool) {
-	wait, isKnown = l.waits[o.ID]
-	if !isKnown {
-		wait = inspect.GuessWait(o, l.now)
+// waitOfJob returns what [look.readWaits] has found out about an unfinished job, or else what its public fields tell.
+func (l *look) waitOfJob(o occurrence.Occurrence) inspect.JobWait {
+	if wait, isKnown := l.waits[o.ID]; isKnown {
+		return wait
 	}
-	return wait, isKnown
+	return inspect.WaitOf(o, l.now)
 }
 
 // currentError returns the error that holds a waiting or running job up, or "". The store keeps LastError after a job has recovered.
@@ -90,8 +64,7 @@ func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 
 // describeRun completes the item of a claimed job.
 func (l *look) describeRun(i *Item, o occurrence.Occurrence) {
-	wait, _ := l.waitOfJob(o)
-	i.Error = currentError(o, wait)
+	i.Error = currentError(o, l.waitOfJob(o))
 	i.Actions = []Action{Cancel}
 	i.Since = time.Time{}
 	i.Due = o.LeaseUntil
@@ -102,7 +75,7 @@ func (l *look) describeRun(i *Item, o occurrence.Occurrence) {
 
 // describeWait completes the item of a waiting job.
 func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
-	wait, isKnown := l.waitOfJob(o)
+	wait := l.waitOfJob(o)
 	i.Error = currentError(o, wait)
 	i.Wait = string(wait.Reason)
 	i.Due = o.DueAt
@@ -113,7 +86,7 @@ func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
 		i.Since = o.HeldSince
 	}
 	i.describeDeadlock(wait.Deadlock)
-	maySleep := !isKnown && wait.Reason == jobwait.Scheduled && o.Epoch > 0 && !jobstep.IsFlow(o.Trigger)
+	maySleep := wait.Reason == jobwait.Scheduled && o.Epoch > 0 && o.WaitReason == "" // an adapter need not store the reason
 	if maySleep {
 		i.addNote(`It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)
 	}

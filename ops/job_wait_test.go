@@ -9,8 +9,10 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -305,6 +307,65 @@ func TestEndedJobsAreListedUntilATime(t *testing.T) {
 	assert.Equal(t, []string{"job c completed", "job b completed", "job a completed"}, titles(listAll(t, s.db, f)))
 }
 
+func TestJobsAndFlowsHaveTheStoredReasonOfTheirWait(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	job := s.defineByID(occurrence.JobOptions{})
+	for _, id := range []string{"fails", "postpones", "sleeps", "doubts"} {
+		s.add(job, id, occurrence.RecordOptions{})
+	}
+	for _, id := range []string{"sleeps", "parent", "doubts", "awaits"} {
+		s.start(id)
+	}
+	s.add(job, "later", occurrence.RecordOptions{Delay: time.Minute})
+	page, err := s.db.ListOccurrences(t.Context(), occurrence.ListOccurrences{State: occurrence.Waiting})
+	require.NoError(t, err)
+	got := map[string]string{}
+	for _, listed := range page.Occurrences {
+		read, err := s.db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{Scope: listed.Scope, ID: listed.ID})
+		require.NoError(t, err)
+		assert.Equal(t, listed.WaitReason, read.WaitReason)
+		if listed.WaitReason != "" {
+			got[inspect.Label(listed.Trigger)+" "+listed.IdempotencyID] = listed.WaitReason
+		}
+	}
+	assert.Equal(t, map[string]string{
+		"job postpones": "scheduled", "job sleeps": "sleeping", "job doubts": "in_doubt",
+		"flow:checkout sleeps": "sleeping", "flow:checkout parent": "awaiting_children", "flow:checkout doubts": "in_doubt",
+		"flow:checkout awaits": "awaiting_signal",
+	}, got)
+}
+
+func TestErrorsThatLookLikeOurWordsChangeNoReason(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	job := occurrence.Define[string]("job", occurrence.JobOptions{})
+	job.Handle(s.worker, func(_ context.Context, text string, _ occurrence.Claimed) error { return errors.New(text) })
+	echo := flow.Define[string, string]("echo", flow.Options{})
+	echo.Handle(s.worker, func(f *flow.Run, text string) (string, error) {
+		return flow.Step(f, "fail", func(context.Context, string) (string, error) { return "", errors.New(text) })
+	})
+	texts := []string{"the end of the sleep in step a", "signal a in step b", "the children in step a", "a call that is in doubt", failurelog.LostLease}
+	for _, text := range texts {
+		s.add(job, text, occurrence.RecordOptions{})
+		_, err := echo.Start(t.Context(), s.db, text, nil)
+		require.NoError(t, err)
+	}
+	s.work()
+	for _, db := range []store.Backend{s.db, forgetful{s.db}} {
+		assert.Len(t, listAll(t, db, ops.Filter{State: "retrying"}), 2*len(texts))
+	}
+}
+
+// A reasonless store is an adapter that does not store why a job waits.
+type reasonless struct{ store.Backend }
+
+func (r reasonless) ListOccurrences(ctx context.Context, req occurrence.ListOccurrences) (occurrence.Page, error) {
+	page, err := r.Backend.ListOccurrences(ctx, req)
+	for i := range page.Occurrences {
+		page.Occurrences[i].WaitReason = ""
+	}
+	return page, err
+}
+
 func TestStoreWithoutPrivateReadsTellsWhatThePublicFieldsShow(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	job := s.defineByID(occurrence.JobOptions{})
@@ -314,7 +375,8 @@ func TestStoreWithoutPrivateReadsTellsWhatThePublicFieldsShow(t *testing.T) {
 	db := forgetful{s.db}
 	assert.Equal(t, []string{"job fails waiting"}, titles(listAll(t, db, ops.Filter{State: "retrying"})))
 	assert.Equal(t, []string{"flow:checkout awaits waiting"}, titles(listAll(t, db, ops.Filter{State: "awaiting_signal"})))
-	scheduled := listAll(t, db, ops.Filter{State: "scheduled"})
+	assert.Equal(t, []string{"job sleeps waiting"}, titles(listAll(t, db, ops.Filter{State: "sleeping"})))
+	scheduled := listAll(t, reasonless{db}, ops.Filter{State: "scheduled", Name: "job"})
 	require.Len(t, scheduled, 1)
 	assert.Contains(t, scheduled[0].Note, "may sleep")
 	_, err := ops.List(t.Context(), db, ops.Filter{State: "rate_limited"})

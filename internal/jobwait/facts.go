@@ -1,11 +1,9 @@
 package jobwait
 
-import "strings"
-
 // Facts are what decides the reason of a waiting job.
 type Facts struct {
 	IsHeld    bool
-	Stored    Wait // what its last run has left it waiting for; empty if that is not known
+	Stored    Wait // what its last run has left it waiting for, or empty
 	HasFailed bool // its last attempt has failed
 	IsLater   bool // its time has not come
 
@@ -23,7 +21,7 @@ func (f Facts) Wait() Wait {
 		return f.Stored
 	case f.IsLater && (f.Stored == Sleeping || f.Stored == Signal):
 		return f.Stored
-	case f.HasFailed, f.Stored == Retrying: // also after the back-off, or a job that keeps failing would look healthy in between
+	case f.HasFailed: // also after the back-off, or a job that keeps failing would look healthy in between
 		return Retrying
 	case f.IsLater:
 		return Scheduled
@@ -38,34 +36,6 @@ func (f Facts) Wait() Wait {
 // OutlastsDueTime reports whether the due time of a job with this reason is only that of its next check. What it waits for has then
 // not happened, so whoever ends such a wait must remove the stored reason, even from a job that is due.
 func (w Wait) OutlastsDueTime() bool { return w == InDoubt || w == Children }
-
-// InDoubtWords is the WaitsFor of a flow with a call in doubt.
-const InDoubtWords = "a call that is in doubt"
-
-// beginnings are how the texts begin that flows store as their WaitsFor.
-var beginnings = []struct {
-	text string
-	wait Wait
-}{
-	{"the end of the sleep", Sleeping},
-	{"signal ", Signal},
-	{"the child", Children},
-	{"the end of its ", Children},
-	{InDoubtWords, InDoubt},
-	{"the next attempt", Retrying},
-	{"its next run", Retrying},
-}
-
-// FromWords returns the reason that the WaitsFor of a flow stands for, or "". It is for flows whose stored reason is missing, or
-// can't be read.
-func FromWords(waitsFor string) Wait {
-	for _, b := range beginnings {
-		if strings.HasPrefix(waitsFor, b.text) {
-			return b.wait
-		}
-	}
-	return ""
-}
 
 // A Setback says why a job is released, if not because its handler has asked for that.
 type Setback struct {

@@ -254,7 +254,7 @@ func itemAhead(job occurrence.Occurrence, now time.Time) ops.Item {
 		Error:   job.LastError,
 	}
 	if job.State == occurrence.Waiting {
-		item.Wait = string(inspect.GuessWait(job, now).Reason)
+		item.Wait = string(inspect.WaitOf(job, now).Reason)
 	} else if job.LeaseUntil.Before(now) {
 		item.Note = inspect.AbandonedNote
 	}

@@ -22,7 +22,6 @@ type JobWait struct {
 	Reason       jobwait.Wait
 	FailingSince time.Time // only if it is retrying
 	IsPaused     bool      // its trigger is
-	MayBeInDoubt bool      // an older release has left it waiting, and its row does not tell a sleep from a call in doubt
 	LosesLeases  bool      // it is retrying because its workers die, so its LastError is empty or an old one
 
 	Deadlock Deadlock // zero unless it is a flow in one
@@ -34,9 +33,9 @@ type Deadlock struct {
 	Unbegun string // the id of one of them that has never run. No step can keep it from being cancelled
 }
 
-// GuessWait returns why a job waits, as far as its public fields tell. They show no rate limit and no order, and only of a flow a sleep
-// or a call in doubt.
-func GuessWait(o occurrence.Occurrence, now time.Time) JobWait {
+// WaitOf returns why a job waits, as far as its public fields tell. They show no rate limit and no order. An adapter can leave
+// FailingSince zero, so the counters are consulted too.
+func WaitOf(o occurrence.Occurrence, now time.Time) JobWait {
 	if o.State == occurrence.InProgress {
 		if !o.FailingSince.IsZero() || (o.LastError != "" && IsRepeatedAttempt(o)) {
 			return JobWait{Reason: jobwait.Retrying}
@@ -45,12 +44,9 @@ func GuessWait(o occurrence.Occurrence, now time.Time) JobWait {
 	}
 	facts := jobwait.Facts{
 		IsHeld:    !o.HeldSince.IsZero(),
-		Stored:    jobwait.FromWords(o.WaitsFor),
-		HasFailed: !o.FailingSince.IsZero() || (o.LastError != "" && HasOnlyCountedClaims(o)),
+		Stored:    jobwait.Wait(o.WaitReason),
+		HasFailed: !o.FailingSince.IsZero() || (o.LastError != "" && hasOnlyCountedClaims(o)),
 		IsLater:   o.DueAt.After(now),
-	}
-	if facts.Stored == jobwait.Retrying && o.LastError == "" { // the step has postponed its attempt
-		facts.Stored = jobwait.Scheduled
 	}
 	w := JobWait{Reason: facts.Wait()}
 	if w.Reason == jobwait.Retrying {
@@ -59,25 +55,26 @@ func GuessWait(o occurrence.Occurrence, now time.Time) JobWait {
 	return w
 }
 
-// HasOnlyCountedClaims reports whether a job was never postponed, put to sleep, held, given back or retried by an operator.
-func HasOnlyCountedClaims(o occurrence.Occurrence) bool { return o.Epoch == uint64(o.Attempt) }
+// hasOnlyCountedClaims reports whether a job was never postponed, put to sleep, held, given back or retried by an operator.
+func hasOnlyCountedClaims(o occurrence.Occurrence) bool { return o.Epoch == uint64(o.Attempt) }
 
 // IsRepeatedAttempt reports whether the attempt before that of a running job has failed or lost its lease, as far as the counters prove it.
 func IsRepeatedAttempt(o occurrence.Occurrence) bool {
-	return o.Attempt-o.UncountedAttempts > 1 && HasOnlyCountedClaims(o)
+	return o.Attempt-o.UncountedAttempts > 1 && hasOnlyCountedClaims(o)
 }
 
 // FailingSince returns since when a job that fails has been failing.
 //
-// Older releases don't store that. If the job has done nothing but fail, it counts from when it could first have run. Otherwise it may
-// have slept for weeks, so it counts only from when its next attempt was due.
+// A job lacks that time if an adapter or a release before 1d212f7b has failed it, or if a late answer to a call has ended its series of
+// failures. If the job has done nothing but fail, it counts from when it could first have run. Otherwise it may have slept for weeks,
+// so it counts only from when its next attempt was due.
 func FailingSince(o occurrence.Occurrence, now time.Time) time.Time {
 	switch {
 	case !o.FailingSince.IsZero():
 		return o.FailingSince
-	case HasOnlyCountedClaims(o) && o.NotBefore.After(o.RecordedAt) && o.NotBefore.Before(now): // an operator can have run it earlier
+	case hasOnlyCountedClaims(o) && o.NotBefore.After(o.RecordedAt) && o.NotBefore.Before(now): // an operator can have run it earlier
 		return o.NotBefore
-	case HasOnlyCountedClaims(o) && !o.NotBefore.After(o.RecordedAt):
+	case hasOnlyCountedClaims(o) && !o.NotBefore.After(o.RecordedAt):
 		return o.RecordedAt
 	case !o.DueAt.IsZero() && o.DueAt.Before(now):
 		return o.DueAt

@@ -34,12 +34,18 @@ func TestCallInDoubtOfAnOlderReleaseIsNoSleep(t *testing.T) {
 		require.NoError(t, err)
 		c.query(t, "UPDATE "+c.tables+"occurrences SET acts = NULL RETURNING number")
 
-		page, err := ops.List(t.Context(), c.db, ops.Filter{State: occurrence.Waiting})
-		require.NoError(t, err)
-		waits := map[string]string{}
-		for _, i := range page.Items {
-			waits[i.Title] = i.Wait
+		waits := func() map[string]string {
+			page, err := ops.List(t.Context(), c.db, ops.Filter{State: occurrence.Waiting})
+			require.NoError(t, err)
+			byTitle := map[string]string{}
+			for _, i := range page.Items {
+				byTitle[i.Title] = i.Wait
+			}
+			return byTitle
 		}
-		assert.Equal(t, map[string]string{"pay sleeps": "sleeping", "pay doubts": "in_doubt"}, waits)
+		assert.Equal(t, map[string]string{"pay sleeps": "scheduled", "pay doubts": "scheduled"}, waits(), "nothing is guessed")
+		repeatBackfill(t, c.db)
+		assert.Equal(t, map[string]string{"pay sleeps": "sleeping", "pay doubts": "in_doubt"}, waits())
+		compareJobsInView(t, c)
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
@@ -68,7 +69,7 @@ func TestReasonsAgree(t *testing.T) {
 	})
 }
 
-// Older releases store neither the reason of a wait nor the first failure.
+// Older releases store neither the reason of a wait nor the first failure. The backfill adds both.
 func TestReasonsAgreeOnRowsOfOlderReleases(t *testing.T) {
 	t.Parallel()
 	inEachViewedStore(t, incident.WaitsDuration, func(t *testing.T, c console, clock *movedClock) {
@@ -78,9 +79,15 @@ func TestReasonsAgreeOnRowsOfOlderReleases(t *testing.T) {
 			without = "convert_to(replace(replace(convert_from(acts, 'UTF8'), '\"Wait\":', '\"A\":'), '\"FailingSince\":', '\"B\":'), 'UTF8')"
 		}
 		c.query(t, "UPDATE "+c.tables+"occurrences SET acts = "+without+" WHERE acts IS NOT NULL RETURNING number")
+		repeatBackfill(t, c.db)
 		assert.Equal(t, want, reasonsInStatus(t, c.db))
 		compareJobsInView(t, c)
 	})
+}
+
+func repeatBackfill(t *testing.T, db store.Backend) {
+	t.Helper()
+	require.NoError(t, port.Of(db).(port.Setup).RepeatBackfill(t.Context()))
 }
 
 // A rate limit explains a backlog only while workers use it up.

@@ -36,7 +36,6 @@ type waitCounts struct {
 
 	failing        int
 	longestFailing failingJob
-	mayBeFailing   []failingJob // running jobs that an older release has claimed again: they are failing if they have an error
 
 	dueRetries    int  // the retrying jobs whose delay is over
 	isRateLimited bool // set by settleReasons
@@ -97,12 +96,8 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 
 // addRunning counts a job as failing during its next attempt too. Otherwise health would recover with each attempt.
 func (c *waitCounts) addRunning(row *schema.OccurrenceRow, f ownFacts, now time.Time) {
-	switch {
-	case f.IsHeld:
-	case f.HasFailed:
+	if f.HasFailed && !f.IsHeld {
 		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
-	case f.mayBeFailing(row):
-		c.mayBeFailing = append(c.mayBeFailing, failingJob{number: row.Number, since: f.failingSince(row, now)})
 	}
 }
 
@@ -173,9 +168,6 @@ func readErrors(ctx context.Context, db driver.Reader, tallies []*tally) error {
 		if t.failing > 0 {
 			read.Add(schema.OccurrenceRowAt(t.Queue, t.longestFailing.number))
 		}
-		for _, job := range t.mayBeFailing {
-			read.Add(schema.OccurrenceRowAt(t.Queue, job.number))
-		}
 	}
 	if read.LookUps.Len() == 0 {
 		return nil
@@ -189,11 +181,6 @@ func readErrors(ctx context.Context, db driver.Reader, tallies []*tally) error {
 	}
 	for _, t := range tallies {
 		rowOf := func(number uint64) schema.OccurrenceRow { return rows[jobqueue.JobKey{Queue: t.Queue, Number: number}] }
-		for _, job := range t.mayBeFailing {
-			if rowOf(job.number).LastError != "" { // otherwise it has only lost a worker
-				t.addFailing(job)
-			}
-		}
 		if jobstep.IsFlow(t.Trigger) {
 			t.holdReason = rowOf(t.firstHeld).LastError
 		}

@@ -1,7 +1,6 @@
 package inspector
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -18,7 +17,7 @@ import (
 // anyway: see tallies_waits.go.
 
 // waitColumns are what [readOwnFacts] needs.
-const waitColumns = "queue_key number trigger_id phase at attempt order_key recorded_at not_before due_at epoch failed postponed acts"
+const waitColumns = "queue_key number trigger_id phase at attempt order_key recorded_at not_before due_at epoch failed acts"
 
 var (
 	waitAt     = table.With(schema.OccurrenceAt, table.Show(waitColumns))
@@ -29,8 +28,6 @@ var (
 type ownFacts struct {
 	jobwait.Facts
 	acts schema.OccurrenceActs
-
-	isSleepGuessed bool
 }
 
 func readOwnFacts(row *schema.OccurrenceRow, now time.Time) (f ownFacts) {
@@ -40,14 +37,7 @@ func readOwnFacts(row *schema.OccurrenceRow, now time.Time) (f ownFacts) {
 	f.IsHeld = !f.acts.HeldSince.IsZero()
 	f.HasFailed = row.Failed || !f.acts.FailingSince.IsZero()
 	f.IsLater = row.Phase == schema.Delayed && row.At > now.UnixMicro()
-	f.Stored = cmp.Or(f.acts.Wait, jobwait.FromWords(f.acts.WaitsFor))
-
-	// Older releases store no reason. If they have delayed a job that has run, and it has neither failed nor been postponed, then one of
-	// its steps has done so. That is nearly always a sleep, which an operator must not end unawares.
-	if f.Stored == "" && row.Epoch > 0 && row.Postponed == 0 && !f.HasFailed {
-		f.Stored = jobwait.Sleeping
-		f.isSleepGuessed = true
-	}
+	f.Stored = f.acts.Wait
 	return f
 }
 
@@ -56,14 +46,6 @@ func (f ownFacts) failingSince(row *schema.OccurrenceRow, now time.Time) time.Ti
 	job := row.Occurrence
 	job.FailingSince = f.acts.FailingSince
 	return inspect.FailingSince(job, now)
-}
-
-// mayBeFailing reports whether a running job without a stored first failure is failing if it has an error. That is so if an older
-// release has stored the failure. Those releases keep no recent failures, and in a row that has some, the error is an old one.
-func (f ownFacts) mayBeFailing(row *schema.OccurrenceRow) bool {
-	job := row.Occurrence
-	job.UncountedAttempts = f.acts.Uncounted
-	return f.acts.Failures == "" && inspect.IsRepeatedAttempt(job)
 }
 
 // needsWait reports whether [inspect.WaitReader] has an entry for a job.
@@ -77,7 +59,7 @@ func explainRunning(row *schema.OccurrenceRow, now time.Time) inspect.JobWait {
 	switch f := readOwnFacts(row, now); {
 	case f.IsHeld:
 		return inspect.JobWait{Reason: jobwait.Held}
-	case f.HasFailed, f.mayBeFailing(row):
+	case f.HasFailed:
 		return inspect.JobWait{Reason: jobwait.Retrying, LosesLeases: f.acts.Failures.EndsWithLosses()}
 	}
 	return inspect.JobWait{}
@@ -160,7 +142,6 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 		f.IsBehindOrderKey = o.isBehind(keys[i], rows[i].OrderKey, rows[i].Number)
 		f.IsRateLimited = o.isRateLimited(keys[i])
 		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}
-		waits[i].MayBeInDoubt = f.isSleepGuessed && waits[i].Reason == jobwait.Sleeping
 		if waits[i].Reason == jobwait.Retrying {
 			waits[i].FailingSince = f.failingSince(&rows[i], now)
 			waits[i].LosesLeases = f.acts.Failures.EndsWithLosses()

@@ -21,26 +21,20 @@ func olderRow(change func(row *schema.OccurrenceRow)) *schema.OccurrenceRow {
 	return row
 }
 
-func TestRowsWithoutAStoredReasonGetOne(t *testing.T) {
-	waitsFor := func(text string) func(*schema.OccurrenceRow) {
-		return func(row *schema.OccurrenceRow) { row.Acts = []byte(`{"WaitsFor":"` + text + `"}`) }
+func TestOnlyStoredFactsDecideAReason(t *testing.T) {
+	acts := func(text string) func(*schema.OccurrenceRow) {
+		return func(row *schema.OccurrenceRow) { row.Acts = []byte(text) }
 	}
 	for n, c := range []struct {
 		change func(*schema.OccurrenceRow)
 		want   jobwait.Wait
 	}{
-		{func(row *schema.OccurrenceRow) { row.Epoch = 0 }, jobwait.Scheduled},
-		{func(row *schema.OccurrenceRow) { row.Postponed = 1 }, jobwait.Scheduled},
+		{func(*schema.OccurrenceRow) {}, jobwait.Scheduled},
 		{func(row *schema.OccurrenceRow) { row.Failed = true }, jobwait.Retrying},
-		{func(*schema.OccurrenceRow) {}, jobwait.Sleeping},
 		{func(row *schema.OccurrenceRow) { row.At = noon.UnixMicro() }, jobwait.Due},
-		{waitsFor("the end of the sleep in step a"), jobwait.Sleeping},
-		{waitsFor("signal a in step b"), jobwait.Signal},
-		{waitsFor("the children in step a"), jobwait.Children},
-		{waitsFor("the child that is the undo of step a"), jobwait.Children},
-		{waitsFor("the end of its children, which it has cancelled"), jobwait.Children},
-		{waitsFor("a call that is in doubt"), jobwait.InDoubt},
-		{waitsFor("the next attempt of step a"), jobwait.Retrying},
+		{acts(`{"Wait":"sleeping"}`), jobwait.Sleeping},
+		{acts(`{"WaitsFor":"a call that is in doubt"}`), jobwait.Scheduled},
+		{acts(`{"Wait":"awaiting_signal","WaitsFor":"the children in step a"}`), jobwait.Signal},
 	} {
 		assert.Equal(t, c.want, readOwnFacts(olderRow(c.change), noon).Wait(), "case %d", n)
 	}

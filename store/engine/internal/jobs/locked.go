@@ -149,7 +149,7 @@ func (m *Moves) Release(j Locked, lease occurrence.Lease, wait time.Duration, re
 		}
 		d.Item.WaitReason = string(reason)
 		if jobstep.IsFlow(i.Trigger) { // a flow's other waits are stored by package flows
-			d.Item.WaitsFor = jobwait.InDoubtWords
+			d.Item.WaitsFor = "a call that is in doubt"
 		}
 		return d, nil
 	})
