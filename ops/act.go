@@ -45,5 +45,3 @@ func (a Act) String() string {
 	}
 	return text + ": " + a.Reason
 }
-
-func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }

@@ -1,21 +1,14 @@
 package ops
 
 import (
-	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/store"
 )
 
 // stateOf returns the state in which the next worker or operator finds a record. If a worker has died during a call, its outcome is
@@ -113,131 +106,6 @@ func refusedItem(d ack.RefusedDelivery) Item {
 		Subject: deliverySubject(d.Key), Title: string(d.Refusal) + " " + d.Delivery, State: stateRefused, Since: d.FirstAt, Error: d.Reason, Note: refusals[d.Refusal],
 		Name: gateOf(d.Key), Attempts: d.Count,
 	}
-}
-
-func deliveryParts(_ context.Context, l *look, f Filter) (all []part, err error) {
-	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
-		if f.State == "" || string(f.State) == string(state) {
-			all = append(all, deliveriesIn(l.db, f, state))
-		}
-	}
-	if f.State == "" {
-		all = append(all, overdueDeliveries(l.db, f))
-	}
-	if isListed := waitingFilters[string(f.State)]; isListed != nil {
-		all = append(all, waitingDeliveries(l.db, f, isListed))
-	}
-	if f.State == "" || f.State == stateWaiting || f.State == stateFailing {
-		all = append(all, failingMessages(l, f))
-	}
-	if f.State == "" || f.State == stateRefused {
-		all = append(all, refusedDeliveries(l.db, f))
-	}
-	if f.State == stateDeadLetter {
-		all = append(all, deadLetters(l, f))
-	}
-	return all, nil
-}
-
-// startOfGate returns the cursor with which a list in the order of the keys goes on. It begins at the gate of the filter.
-func startOfGate(f Filter, after string) string {
-	if after == "" && f.Name != "" {
-		return f.Name + ":"
-	}
-	return after
-}
-
-// endOfGate returns the next cursor of such a list, which ends with the gate of the filter.
-func endOfGate(f Filter, next string) string {
-	if f.Name != "" && gateOf(next) != f.Name {
-		return ""
-	}
-	return next
-}
-
-func deliveriesIn(db store.Backend, f Filter, state ack.State) part {
-	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		page, err := db.ListEvidence(ctx, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit})
-		for _, r := range page.Records {
-			if state != ack.EffectConfirmed || !r.IsReserved() { // otherwise a worker does the rest just now
-				items = append(items, deliveryItem(r))
-			}
-		}
-		return f.keep(items), endOfGate(f, page.Next), err
-	}}
-}
-
-// overdueDeliveries lists the unfinished deliveries whose messages have stopped coming.
-func overdueDeliveries(db store.Backend, f Filter) part {
-	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		page, err := db.ListEvidence(ctx, ack.ListEvidence{Overdue: true, After: after, Limit: limit})
-		for _, r := range page.Records {
-			if r.IsOverdue() && !inspect.IsFailedCall(r) { // a ledger that doesn't know the filter returns all records
-				items = append(items, deliveryItem(r))
-			}
-		}
-		return f.keep(items), page.Next, err
-	}}
-}
-
-// waitingFilters choose among the deliveries that wait, by the state of a filter.
-var waitingFilters = map[string]func(ack.Record) bool{
-	"":           func(r ack.Record) bool { return backlog.IsStuckDelivery(r) && !r.IsOverdue() }, // those have a part of their own
-	stateWaiting: func(r ack.Record) bool { return !inspect.IsFailedCall(r) },
-
-	// Their worker has died during the call.
-	string(ack.EffectIndeterminate): func(r ack.Record) bool { return hasOpenCall(r) && !r.IsReserved() },
-}
-
-func waitingDeliveries(db store.Backend, f Filter, isListed func(ack.Record) bool) part {
-	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		page, err := db.ListEvidence(ctx, ack.ListEvidence{Waiting: true, After: after, Limit: limit})
-		for _, r := range page.Records {
-			isWaiting := !r.State.IsFinished() && !r.State.NeedsAttention() // a ledger that doesn't know the filter returns all records
-			if isWaiting && isListed(r) {
-				items = append(items, deliveryItem(r))
-			}
-		}
-		return f.keep(items), page.Next, err
-	}}
-}
-
-func refusedDeliveries(db store.Backend, f Filter) part {
-	return part{"delivery/refused", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		page, err := db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
-		for _, d := range page.Deliveries {
-			items = append(items, refusedItem(d))
-		}
-		return f.keep(items), endOfGate(f, page.Next), err
-	}}
-}
-
-func deliverySubject(key string) countersign.Subject {
-	return countersign.NewSubject(countersign.DeliverySubject, key)
-}
-
-// storedKey returns the key of a message as package ack puts it into the key of a delivery.
-func storedKey(key string) string {
-	if len(key) <= countersign.MaxIdentityBytes/2 {
-		return key
-	}
-	sum := sha256.Sum256([]byte(key))
-	return hex.EncodeToString(sum[:])
-}
-
-// gateOf returns the OperationScope in the key of a delivery, or "".
-func gateOf(key string) string {
-	scope, _, ofGate := strings.Cut(key, ":")
-	if !ofGate {
-		return ""
-	}
-	return scope
-}
-
-// jobOf returns the id of the job that a delivery with this key is about, if its gate has it from [ack.Jobs]. Otherwise it is any text.
-func jobOf(key string) string {
-	_, id, _ := strings.Cut(key, ":")
-	return id
 }
 
 // checkDelivery removes the actions that don't help a job in the state of its delivery, and says why.

@@ -6,9 +6,7 @@ import (
 	"strconv"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/relay"
@@ -83,48 +81,6 @@ func behindNote(behind inspect.Behind) string {
 	return fmt.Sprintf("%d more messages wait behind it.", behind.Count)
 }
 
-// sendNow ends the delay of an effect whose last attempt has failed. Like a job, one that is due already needs nothing.
-func sendNow(ctx context.Context, l *look, d Decision, names []string) error {
-	owner, id := names[0], names[1]
-	subject := countersign.NewSubject(countersign.EffectSubject, owner, id) // the decision can spell it in another way
-	p, err := inspect.ReachOutbox(ctx, l.db, owner, id)
-	if port.IsHidden(err) {
-		err = unsupported(l.db, "ending the delay of an outbox message")
-	}
-	if err != nil {
-		return err
-	}
-	result, err := p.EndEffectDelay(ctx, owner, id, audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(Run), Subject: subject})
-	switch {
-	case err != nil || result.Outcome == inspect.DelayEnded:
-		return err
-	case result.Outcome == inspect.EffectIsUnknown:
-		return &UnknownSubjectError{Subject: subject}
-	case result.Outcome == inspect.EffectIsDue:
-		return nil
-	case d.Seen != "" && result.Outcome != inspect.EffectIsLeased: // it was retrying when the operator looked
-		return &ChangedError{Subject: subject}
-	}
-	return &notOfferedError{Run, Item{Note: whyNotSentNow(owner, result)}}
-}
-
-// whyNotSentNow says why an effect has no delay that an operator could end.
-func whyNotSentNow(owner string, result inspect.DelayResult) string {
-	switch result.Outcome {
-	case inspect.EffectIsLeased:
-		return "A relay is sending it or an earlier message right now. Try again if that fails."
-	case inspect.EffectIsBehind:
-		first := countersign.NewSubject(countersign.EffectSubject, owner, result.First)
-		return fmt.Sprintf("It waits behind %s, because their order is kept. Send that one now, and this one follows.", first)
-	case inspect.EffectIsTimer:
-		return "It is a timer whose time has not come, and a timer is never sent early."
-	case inspect.EffectIsParked:
-		return "It is parked: retry or skip it."
-	default:
-		return "It has been sent or rejected already."
-	}
-}
-
 // withKey describes the owner that carries messages of relay.Send.
 func withKey(owner string) string {
 	if key := reserved.KeyOf(owner); key != "" {
@@ -143,24 +99,4 @@ func (l *look) readEffect(ctx context.Context, owner, id string) (relay.EffectSt
 		return relay.EffectStatus{}, &UnknownSubjectError{Subject: countersign.NewSubject(countersign.EffectSubject, owner, id)}
 	}
 	return found[0], nil
-}
-
-func effectParts(_ context.Context, l *look, f Filter) ([]part, error) {
-	if f.State == statePending || f.State == stateRetrying {
-		return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-			effects, next, err := l.reader.ListEffects(ctx, inspect.ListEffects{Failed: f.State == stateRetrying, Limit: limit, After: after})
-			if err != nil {
-				return nil, "", err
-			}
-			items, err = l.effectItems(ctx, effects)
-			return f.keep(items), next, err
-		}}}, nil
-	}
-	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		page, err := l.db.ListParked(ctx, relay.ListParked{Limit: limit, After: after})
-		for _, p := range page.Parked {
-			items = append(items, effectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt}))
-		}
-		return f.keep(items), page.Next, err
-	}}}, nil
 }

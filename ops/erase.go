@@ -15,9 +15,6 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// stateErased is the state of a record after [Erase].
-const stateErased = "erased"
-
 // eraseJob erases a job, the one that compensates for it, and what their handlers have stored under their ids.
 func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
 	eraser, ok := l.db.(occurrence.Eraser)

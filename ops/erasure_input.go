@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -60,3 +61,15 @@ func (p *planner) refuseSubject(ctx context.Context) error {
 	}
 	return &countersign.MalformedError{Field: "id", Reason: "is the subject of a record: give your own id of the person, or erase that one record by its subject"}
 }
+
+// defaultErasureLimit is the default of [ErasureQuery].Limit.
+const defaultErasureLimit = 5_000
+
+func (q ErasureQuery) check() error {
+	if q.Limit < 0 {
+		return &countersign.MalformedError{Field: "limit", Reason: "is negative"}
+	}
+	return cmp.Or(countersign.CheckIdentity("id", q.ID), countersign.CheckText("tenant", q.Tenant, countersign.MaxIdentityBytes))
+}
+
+func (q ErasureQuery) limit() int { return cmp.Or(q.Limit, defaultErasureLimit) }

@@ -12,12 +12,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// An OpenStep is a step of a flow that can get its outcome from [GiveOutcome].
-type OpenStep struct {
-	Name   string `json:"name"`          // for [Decision].Step
-	IsUndo bool   `json:"undo,omitzero"` // it is the undo of that step, so it takes neither a result nor an error
-}
-
 // A history is that of one flow, with what is needed to explain its steps.
 type history struct {
 	flowstore.History

@@ -1,14 +1,9 @@
 package ops
 
 import (
-	"cmp"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobwait"
-	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
 // A FlowProgress says how far a flow has come. It has neither errors nor payloads: those are in the story's entries.
@@ -58,136 +53,8 @@ type FlowSignal struct {
 	DismissedBy string `json:"dismissed_by,omitzero"`
 }
 
-// The states of a [FlowStep] that no record has.
-const (
-	stepDone    = "done"
-	stepUndone  = "undone"
-	stepLeft    = "left"
-	stepRunning = "running"
-)
-
-// progress returns the last steps and signals of a flow: at most limit of each.
-func (h *history) progress(limit int) FlowProgress {
-	steps := h.Steps[max(len(h.Steps)-limit, 0):]
-	signals := h.Signals[max(len(h.Signals)-limit, 0):]
-	p := FlowProgress{
-		Subject: jobSubject(h.job.ID), WaitsFor: h.job.WaitsFor, Steps: []FlowStep{},
-		Earlier: len(h.Steps) - len(steps) + len(h.Signals) - len(signals),
-	}
-	isUndone := map[string]bool{}
-	for _, s := range h.Steps {
-		if flowstore.IsUndo(s.Name) && s.HasSucceeded() {
-			isUndone[h.nameOf(s)] = true
-		}
-	}
-	for _, s := range steps {
-		step := h.describeStep(s)
-		if flowstore.IsUndo(s.Name) {
-			p.Undos = append(p.Undos, step)
-			continue
-		}
-		if isUndone[s.Name] {
-			step.State = stepUndone
-		}
-		if s.Child != nil {
-			p.Children = append(p.Children, step)
-		} else {
-			p.Steps = append(p.Steps, step)
-		}
-	}
-	p.Signals = h.describeSignals(signals)
-	return p
-}
-
-func (h *history) describeSignals(signals []flowstore.Signal) (described []FlowSignal) {
-	takers := h.takers()
-	unread := h.unread()
-	for _, s := range signals {
-		signal := FlowSignal{Name: s.Name, At: s.At, TakenBy: takers[s.Position], IsUnread: unread[s.Position]}
-		if signal.IsUnread && h.Dismissed != nil {
-			signal.DismissedBy = h.Dismissed.Operator
-		}
-		described = append(described, signal)
-	}
-	return described
-}
-
-// takers returns the names of the steps that have taken signals, by the positions of these.
-func (h *history) takers() map[int]string {
-	takers := map[int]string{}
-	for _, s := range h.Steps {
-		if s.Outcome != nil && s.Outcome.Signal > 0 {
-			takers[s.Outcome.Signal] = s.Name
-		}
-	}
-	return takers
-}
-
-func (h *history) describeStep(s flowstore.Step) FlowStep {
-	e := h.entryOf(s)
-	step := FlowStep{
-		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: s.Of, Attempts: s.Attempts, By: e.By, Link: e.Link,
-		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible, IsClosing: s.IsClosing,
-	}
-	step.State, step.Detail = h.progressOf(s)
-	if s.IsClosing {
-		step.Detail = strings.TrimPrefix(step.Detail+", "+h.closingOf(s), ", ")
-	}
-	if step.State == string(jobwait.Sleeping) || step.State == string(jobwait.Signal) {
-		step.Until = s.Until
-	}
-	return step
-}
-
-// closingOf says whether a wait that closes its signal has done so.
-func (h *history) closingOf(s flowstore.Step) string {
-	takers := h.takers()
-	hasSignal := func(signal flowstore.Signal) bool { return signal.Name == s.Of && takers[signal.Position] == "" }
-	isOver := !s.Until.IsZero() && !h.now.Before(s.Until)
-	if s.Outcome != nil || isOver || slices.ContainsFunc(h.Signals, hasSignal) {
-		return "has closed its signal"
-	}
-	return "takes only one signal"
-}
-
-// progressOf is [history.stateOf] for scripts and badges.
-func (h *history) progressOf(s flowstore.Step) (state, detail string) {
-	switch words := h.stateOf(s); {
-	case s.HasSucceeded(), words == stepDone:
-		return stepDone, ""
-	case s.Outcome != nil:
-		return stateFailed, ""
-	case s.Child != nil:
-		return h.progressOfChild(s)
-	case words == wordsInDoubt:
-		return string(jobwait.InDoubt), ""
-	case words == wordsLeft:
-		return stepLeft, "without an outcome"
-	case words == wordsStuck, words == wordsAtLimit:
-		return stateHeld, words
-	case s.Kind == flowstore.KindSleep:
-		return string(jobwait.Sleeping), ""
-	case !h.job.HeldSince.IsZero():
-		return stateHeld, ""
-	case s.Kind == flowstore.KindAwait:
-		return string(jobwait.Signal), ""
-	case s.Kind == flowstore.KindWait:
-		return string(jobwait.Children), ""
-	case s.Attempts > 0:
-		return stateRetrying, ""
-	}
-	return stepRunning, ""
-}
-
-// progressOfChild returns the state of a child that has given its parent no outcome.
-func (h *history) progressOfChild(s flowstore.Step) (state, detail string) {
-	child, isKnown := h.children[s.Name]
-	wait := jobwait.Wait(h.childItems[s.Name].Wait)
-	switch {
-	case s.Child.IsLost, isKnown && hasEnded(child):
-		return stepLeft, h.stateOfChild(s)
-	case wait != "":
-		return string(wait), ""
-	}
-	return stepRunning, ""
+// An OpenStep is a step of a flow that can get its outcome from [GiveOutcome].
+type OpenStep struct {
+	Name   string `json:"name"`          // for [Decision].Step
+	IsUndo bool   `json:"undo,omitzero"` // it is the undo of that step, so it takes neither a result nor an error
 }

@@ -5,14 +5,10 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/operating/selection"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store"
 )
 
@@ -80,47 +76,6 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	return result, nil
 }
 
-// visitNewest is visitParts for the newest records of a filter, as far as the store can tell which these are.
-func (l *look) visitNewest(ctx context.Context, f Filter, visit func(Item)) (isCut bool, err error) {
-	reader, canSort := l.reader.(inspect.LatestFailureReader)
-	if !canSort || f.Kind != countersign.JobSubject || f.State != stateRetrying {
-		parts, err := newestParts(ctx, l, f)
-		if err != nil {
-			return false, err
-		}
-		return visitParts(ctx, parts, f.Limit, visit)
-	}
-	scopes, trigger, err := queuesOf(ctx, l, f)
-	if err != nil {
-		return false, err
-	}
-	jobs, isCut, err := reader.ListLatestFailures(ctx, inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Since: f.Since, Until: f.Until, Limit: f.Limit})
-	if err != nil {
-		return false, err
-	}
-	items, err := l.jobItems(ctx, jobs)
-	for _, i := range items {
-		if i.Wait == stateRetrying { // otherwise it has moved on
-			visit(i)
-		}
-	}
-	return isCut, err
-}
-
-// newestParts is partsOf with the jobs that have ended in reverse order, if the store can do that.
-func newestParts(ctx context.Context, l *look, f Filter) ([]part, error) {
-	parts, err := partsOf(ctx, l, f)
-	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State) && f.State != stateUnread
-	if err != nil || !hasEndedJobs || l.port == nil {
-		return parts, err
-	}
-	f.Kind = countersign.JobSubject
-	f.Newest = true
-	newest, err := partsOf(ctx, l, f)
-	others := slices.DeleteFunc(parts, func(p part) bool { return p.place == countersign.JobSubject })
-	return append(newest, others...), err
-}
-
 // with returns the group with one more item.
 func (g ErrorGroup) with(pattern string, i Item) ErrorGroup {
 	if i.OldStep.Name != "" {
@@ -177,30 +132,4 @@ func (l *look) nameExamples(ctx context.Context, groups []ErrorGroup) error {
 		groups[n].Example = examples[n]
 	}
 	return err
-}
-
-// hasError reports whether the filter lets the error of an item pass.
-func (f Filter) hasError(i Item) bool {
-	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, ownIDs(i)...)
-}
-
-// ownIDs returns the ids that the application has given to a record.
-func ownIDs(i Item) []string {
-	kind, names, err := i.Subject.Parse()
-	if err != nil {
-		return nil
-	}
-	last := names[len(names)-1]
-	switch kind {
-	case countersign.JobSubject:
-		return []string{strings.TrimPrefix(i.Title, inspect.Label(i.Name)+" ")}
-	case countersign.EffectSubject: // the id of an effect is mostly a word that all owners use
-		if reserved.IsOwner(names[0]) {
-			return []string{reserved.KeyOf(names[0])}
-		}
-		return names[:1]
-	case countersign.DeliverySubject:
-		return []string{strings.TrimPrefix(last, gateOf(last)+":")}
-	}
-	return []string{last}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/failurelog"
@@ -12,12 +11,6 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
-
-// waitOf returns the reason that a state of a filter names, if it names one.
-func waitOf(state occurrence.State) (wait jobwait.Wait, isWait bool) {
-	wait = jobwait.Wait(state)
-	return wait, slices.Contains(jobwait.All(), wait)
-}
 
 // readWaits finds out why some jobs wait, for [look.jobItem]. Without it, their items have only what their public fields tell.
 func (l *look) readWaits(ctx context.Context, jobs []occurrence.Occurrence) error {

@@ -1,17 +1,9 @@
 package ops
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/audit"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -66,151 +58,69 @@ func ReadLimits(ctx context.Context, db store.Backend, f Filter) ([]KindLimits, 
 	return l.readLimits(ctx, f)
 }
 
-func (l *look) readLimits(ctx context.Context, f Filter) ([]KindLimits, error) {
-	scopes, trigger, err := queuesOf(ctx, l, Filter{Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger})
-	if err != nil {
-		return nil, err
+// A LimitsChange is the request of [ChangeLimits]. What it leaves zero stays as it is.
+type LimitsChange struct {
+	Subject countersign.Subject // a job kind in one tenant, as [ReadLimits] returns it
+
+	Concurrency int // from 1 to 1,000,000. To let no job begin, use [Pause]
+	RateLimit   occurrence.RateLimit
+	NoRateLimit bool // remove the rate limit
+	Reset       bool // instead of the fields above: give both limits back to the program
+
+	Operator string // who decides; the caller must have authenticated them
+	Reason   string // required
+	Seen     string // that of the [KindLimits] that the operator has looked at; optional
+	DryRun   bool   // return the result, and change nothing
+}
+
+// ChangedLimits is the result of [ChangeLimits].
+type ChangedLimits struct {
+	KindLimits        // after the change. In a dry run, Seen and LastChange are those from before
+	Before     Limits `json:"before"`
+}
+
+// ChangeLimits changes the concurrency or the rate limit of a job kind or a flow in one tenant. The audit log gets the old and the new
+// values in the same transaction. Running workers obey from their next claim on, and jobs that have begun go on.
+//
+// A changed limit holds until an operator changes or resets it, whatever the code's options say, and whatever [occurrence.Configure]
+// sets without an Operator. Reset takes the latest options. If the store knows none, it takes what Configure has set last, or else the
+// defaults. If there is no override either, it is refused with a [*countersign.MalformedError]. A request that repeats an override
+// writes nothing.
+//
+// On a store that is not built on package engine, and after a worker of an older release has claimed the kind with options, a limit
+// holds only until the program changes that same limit.
+//
+// If the limits are not as they were seen, the error is a [*ChangedError]. Only if db is no [store.Transactor] and not built on package
+// engine, two changes in the same instant can both pass that check.
+func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (ChangedLimits, error) {
+	if err := check(ctx, db); err != nil {
+		return ChangedLimits{}, err
 	}
-	all, err := l.limitsIn(ctx, scopes)
+	req, err := c.request()
 	if err != nil {
-		return nil, err
+		return ChangedLimits{}, err
 	}
-	all = slices.DeleteFunc(all, func(k KindLimits) bool {
-		isOtherTrigger := f.Trigger != "" && k.Name != trigger
-		hasOtherName := f.Name != "" && !inspect.IsNamed(k.Name, f.Name)
-		return isOtherTrigger || hasOtherName
+	// This refuses an unknown tenant before the lock below would create its queue.
+	planned, err := c.plan(ctx, db, req)
+	if err != nil || c.DryRun {
+		return planned.result(), err
+	}
+	if !store.CapabilitiesOf(db).Transactions {
+		if err := lockLimits(ctx, db, req); err != nil {
+			return ChangedLimits{}, err
+		}
+		return c.apply(ctx, db, req)
+	}
+	var changed ChangedLimits
+	err = store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) error {
+		err := lockLimits(ctx, tx, req)
+		if err == nil {
+			changed, err = c.apply(ctx, tx, req)
+		}
+		return err
 	})
-	if f.Trigger != "" && len(all) == 0 {
-		return l.limitsOfUnused(ctx, f.Trigger, scopes)
-	}
-	changes, err := l.recentLimitChanges(ctx)
 	if err != nil {
-		return nil, err
+		return ChangedLimits{}, err
 	}
-	for i := range all {
-		all[i].addChanges(changes[all[i].Subject])
-	}
-	slices.SortFunc(all, func(a, b KindLimits) int {
-		return cmp.Or(cmp.Compare(inspect.Label(a.Name), inspect.Label(b.Name)), cmp.Compare(a.Subject, b.Subject))
-	})
-	return all, nil
-}
-
-// limitsIn returns the limits of all kinds in some queues. A store without the private read tells only those in effect.
-func (l *look) limitsIn(ctx context.Context, scopes []countersign.Scope) ([]KindLimits, error) {
-	all := []KindLimits{}
-	if reader, ok := l.reader.(inspect.SettingsReader); ok {
-		stored, err := reader.ReadSettings(ctx, scopes)
-		for _, settings := range stored {
-			all = append(all, limitsOf(settings))
-		}
-		return all, err
-	}
-	for _, scope := range scopes {
-		triggers, err := l.db.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
-		if err != nil {
-			return nil, err
-		}
-		for _, t := range triggers {
-			k := limitsOf(inspect.TriggerSettings{Scope: scope, Trigger: t.Trigger, Stored: t.Settings})
-			k.ConcurrencyFrom = ""
-			k.RateLimitFrom = ""
-			all = append(all, k)
-		}
-	}
-	return all, nil
-}
-
-// limitsOfUnused returns the defaults for a registered kind that has neither jobs nor settings in its queue. scopes is that queue, or
-// empty if it does not exist: a misspelt tenant must not look like one whose limits were changed.
-func (l *look) limitsOfUnused(ctx context.Context, subject countersign.Subject, scopes []countersign.Scope) ([]KindLimits, error) {
-	_, names, err := subject.Parse()
-	if err != nil {
-		return nil, err
-	}
-	scope := scopeOf(names[0], names[1])
-	if len(scopes) == 0 && scope != countersign.DefaultScope() {
-		return nil, &UnknownSubjectError{Subject: subject}
-	}
-	if _, _, err := l.readTrigger(ctx, scope, names[2]); err != nil {
-		return nil, err
-	}
-	k := limitsOf(inspect.TriggerSettings{Scope: scope, Trigger: names[2]})
-	k.addChanges(nil)
-	return []KindLimits{k}, nil
-}
-
-func limitsOf(s inspect.TriggerSettings) KindLimits {
-	k := KindLimits{Subject: triggerSubject(s.Scope, s.Trigger), Name: s.Trigger, Tenant: s.Scope.Namespace}
-	k.Concurrency = cmp.Or(s.Stored.LiveLeases, occurrence.DefaultLiveLeases)
-	k.RateLimit = s.Stored.RateLimit
-	if s.Code != nil {
-		k.Code = &Limits{Concurrency: cmp.Or(s.Code.LiveLeases, occurrence.DefaultConcurrency), RateLimit: s.Code.RateLimit}
-	}
-	k.ConcurrencyFrom = concurrencySource(s, k)
-	k.RateLimitFrom = rateLimitSource(s, k)
-	return k
-}
-
-func concurrencySource(s inspect.TriggerSettings, k KindLimits) LimitSource {
-	switch {
-	case s.IsConcurrencyOverridden:
-		return FromOverride
-	case k.Code != nil && k.Concurrency == k.Code.Concurrency:
-		return FromCode
-	case k.Code == nil && s.Stored.LiveLeases == 0:
-		return FromDefault
-	}
-	return FromConfigure
-}
-
-func rateLimitSource(s inspect.TriggerSettings, k KindLimits) LimitSource {
-	switch {
-	case s.IsRateLimitOverridden:
-		return FromOverride
-	case k.Code != nil && k.RateLimit == k.Code.RateLimit:
-		return FromCode
-	case k.Code == nil && k.RateLimit == (occurrence.RateLimit{}) && !s.IsRateLimitRemoved:
-		return FromDefault
-	}
-	return FromConfigure
-}
-
-const (
-	configureAction = "configure" // what the audit log calls a ConfigureTrigger that neither pauses nor resumes
-	recentActs      = 200         // the audit log has no index by subject
-)
-
-// recentLimitChanges returns the changes among the newest acts, the latest first. A store without an audit log has none.
-func (l *look) recentLimitChanges(ctx context.Context) (map[countersign.Subject][]audit.Act, error) {
-	page, err := l.db.ListActs(ctx, audit.ListActs{Newest: true, Limit: recentActs})
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		return nil, err
-	}
-	changes := map[countersign.Subject][]audit.Act{}
-	for _, act := range page.Acts {
-		if act.Action == configureAction {
-			changes[act.Subject] = append(changes[act.Subject], act)
-		}
-	}
-	return changes, nil
-}
-
-// addChanges sets LastChange and Seen. Seen marks the values, and after a dot the latest change. With the values alone, a form that
-// is sent again would undo the work of a colleague who has just restored them.
-func (k *KindLimits) addChanges(latestFirst []audit.Act) {
-	k.Seen = mark("limits", fmt.Sprint(k.Limits))
-	if len(latestFirst) == 0 {
-		return
-	}
-	last := latestFirst[0]
-	k.LastChange = new(newAct(last))
-	simultaneous := slices.DeleteFunc(slices.Clone(latestFirst), func(a audit.Act) bool { return !a.At.Equal(last.At) })
-	k.Seen += "." + mark("limits", fmt.Sprint(last.At.UnixMicro(), len(simultaneous)))
-}
-
-// isAsSeen reports whether nothing has changed since an earlier Seen. A change that is no longer among the newest acts is no news.
-func (k KindLimits) isAsSeen(seen string) bool {
-	values, _, _ := strings.Cut(seen, ".")
-	return k.Seen == seen || k.Seen == values
+	return changed, nil
 }

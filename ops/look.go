@@ -56,11 +56,6 @@ func newLook(ctx context.Context, db store.Backend) (*look, error) {
 	return l, err
 }
 
-// unsupported returns the error of a db that lacks something.
-func unsupported(db store.Backend, capability string) error {
-	return &store.UnsupportedError{Capability: capability + " (" + port.Remedy(db) + ")"}
-}
-
 // scopes returns all queues. It asks the store itself, so that a wrapper can hide some.
 func (l *look) scopes(ctx context.Context) (_ []countersign.Scope, err error) {
 	if l.queues == nil {

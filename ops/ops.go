@@ -3,11 +3,9 @@ package ops
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/store"
 )
 
@@ -100,27 +98,4 @@ func check(ctx context.Context, db store.Backend) error {
 		return &countersign.MalformedError{Field: "store", Reason: "is nil"}
 	}
 	return store.CheckContext(ctx)
-}
-
-func triggerSubject(scope countersign.Scope, trigger string) countersign.Subject {
-	return countersign.NewSubject(countersign.TriggerSubject, scope.EventStore, scope.Namespace, trigger)
-}
-
-func scopeOf(eventStore, namespace string) countersign.Scope {
-	if namespace == "" {
-		return countersign.Application(eventStore)
-	}
-	return countersign.Namespace{EventStore: eventStore, Name: namespace}.Scope()
-}
-
-// mark returns an [Item].Seen for what a decision depends on.
-func mark(state, version string) string { return digest.Of("countersign/seen/v1", state, version)[:8] }
-
-func (i *Item) addNote(note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
-
-func plural(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
 }

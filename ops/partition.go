@@ -1,25 +1,11 @@
 package ops
 
 import (
-	"cmp"
-	"context"
-	"slices"
 	"strconv"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 )
-
-func partitionSubject(key eventlog.ObserverKey, source string) countersign.Subject {
-	ns := key.Sequence.Namespace
-	return countersign.NewSubject(countersign.PartitionSubject, ns.EventStore, ns.Name, key.Sequence.Name, key.Name, source)
-}
-
-// observerOf returns the observer in the names of a partition's subject.
-func observerOf(names []string) eventlog.ObserverKey {
-	return eventlog.ObserverKey{Sequence: eventlog.Sequence{Namespace: countersign.Namespace{EventStore: names[0], Name: names[1]}, Name: names[2]}, Name: names[3]}
-}
 
 // tenantOf returns the namespace of an observer. A projection reads the owners of all tenants.
 func tenantOf(key eventlog.ObserverKey) string {
@@ -46,120 +32,6 @@ func partitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
 		i.Actions = []Action{Retry} // the store refuses to skip an owner's records
 	}
 	return i
-}
-
-func compareObservers(a, b eventlog.ObserverKey) int {
-	return cmp.Compare(partitionSubject(a, ""), partitionSubject(b, ""))
-}
-
-// partitionParts has the subject of the last partition as its cursor.
-func partitionParts(_ context.Context, l *look, f Filter) ([]part, error) {
-	var observers []eventlog.ObserverStatus
-	return []part{{countersign.PartitionSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		if observers == nil {
-			observers, err = l.failingObservers(ctx, f)
-			if err != nil {
-				return nil, "", err
-			}
-		}
-		reqs, next, err := nextPartitions(observers, after, limit)
-		if err != nil || len(reqs) == 0 {
-			return nil, "", err
-		}
-		found, err := l.reader.ReadPartitions(ctx, reqs)
-		if err != nil {
-			return nil, "", err
-		}
-		read := 0
-		for _, req := range reqs {
-			for _, p := range found[req.Key] {
-				i := partitionItem(req.Key, p)
-				if i.Actions != nil && f.has(i) && (f.State == "" || i.State == string(f.State)) {
-					items = append(items, i)
-				}
-				read++
-				if read == limit {
-					return items, string(i.Subject), nil
-				}
-			}
-		}
-		return items, next, nil
-	}}}, nil
-}
-
-// failingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
-func (l *look) failingObservers(ctx context.Context, f Filter) ([]eventlog.ObserverStatus, error) {
-	all, err := l.db.ListObservers(ctx)
-	failing := []eventlog.ObserverStatus{}
-	for _, o := range all {
-		hasSome := o.Retrying > 0 && f.State != stateQuarantined || o.Quarantined > 0 && f.State != stateRetrying
-		if hasSome && f.hasName(countersign.PartitionSubject, o.Key.Name, tenantOf(o.Key)) {
-			failing = append(failing, o)
-		}
-	}
-	slices.SortFunc(failing, func(a, b eventlog.ObserverStatus) int { return compareObservers(a.Key, b.Key) })
-	return failing, err
-}
-
-// nextPartitions returns the requests for as many observers from a cursor on as can fill a page, and the cursor behind them.
-func nextPartitions(observers []eventlog.ObserverStatus, after string, limit int) (reqs []eventlog.ReadPartitions, next string, err error) {
-	var last eventlog.ReadPartitions
-	if after != "" {
-		kind, names, err := countersign.Subject(after).Parse()
-		if err != nil || kind != countersign.PartitionSubject {
-			return nil, "", errCursor
-		}
-		last = eventlog.ReadPartitions{Key: observerOf(names), After: names[4]}
-		if last.Check() != nil {
-			return nil, "", errCursor
-		}
-	}
-	expected := 0
-	for _, o := range observers {
-		req := eventlog.ReadPartitions{Key: o.Key, Limit: limit}
-		switch order := compareObservers(o.Key, last.Key); {
-		case after != "" && order < 0:
-			continue
-		case expected >= limit:
-			return reqs, string(partitionSubject(o.Key, "")), nil
-		case order == 0 && last.After != "":
-			req.After = last.After
-		default:
-			expected += o.Retrying + o.Quarantined
-		}
-		reqs = append(reqs, req)
-	}
-	return reqs, "", nil
-}
-
-// findPartitions returns the partitions of all observers that have a source.
-func (l *look) findPartitions(ctx context.Context, source string) (items []Item, err error) {
-	observers, err := l.db.ListObservers(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var reqs []eventlog.ReadPartitions
-	for _, o := range observers {
-		reqs = append(reqs, eventlog.ReadPartitions{Key: o.Key, Source: source})
-	}
-	found, err := l.reader.ReadPartitions(ctx, reqs)
-	if err != nil {
-		return nil, err
-	}
-	for i := range reqs {
-		reqs[i].Skipped = true
-		reqs[i].Limit = 1
-	}
-	skipped, err := l.reader.ReadPartitions(ctx, reqs)
-	for _, o := range observers {
-		switch {
-		case len(found[o.Key]) > 0:
-			items = append(items, partitionItem(o.Key, found[o.Key][0]))
-		case len(skipped[o.Key]) > 0:
-			items = append(items, caughtUpItem(o.Key, source))
-		}
-	}
-	return items, err
 }
 
 // caughtUpItem returns a partition of which the store has only the events that were skipped.

@@ -18,13 +18,6 @@ import (
 // stateNotAnswered is the state of a message of which the store has no record.
 const stateNotAnswered = "not_answered"
 
-// isGone reports whether an error says that there is no record with some subject.
-func isGone(err error) bool {
-	_, isUnknown := errors.AsType[*UnknownSubjectError](err)
-	_, isTooLong := errors.AsType[*countersign.LimitError](err)
-	return isUnknown || isTooLong || errors.Is(err, countersign.ErrMalformed) // as the cause that an application has set itself
-}
-
 // read returns a record as it is now, without its story. If there is none, the error is an [*UnknownSubjectError].
 func (l *look) read(ctx context.Context, s countersign.Subject) (Item, error) {
 	kind, names, err := s.Parse()
@@ -102,10 +95,6 @@ func messageItem(a once.Answered) Item {
 		i.State = stateErased
 	}
 	return i
-}
-
-func ownerSubject(owner string) countersign.Subject {
-	return countersign.NewSubject(countersign.OwnerSubject, owner)
 }
 
 func ownerItem(head durable.Head, closing durable.Closing) Item {

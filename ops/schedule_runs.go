@@ -131,24 +131,3 @@ func (s placedSchedule) noteLastRun(i *Item, runs []scheduleRun) {
 	}
 	i.addNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].state(), runs[0].job.Subject))
 }
-
-// tellLastRuns completes the item of a schedule that the story has, and returns the jobs of its last runs, the latest first.
-func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, status occurrence.ScheduleStatus) (jobs []countersign.Subject, err error) {
-	s := placedSchedule{scope, status}
-	runs, err := t.lastRuns(ctx, []placedSchedule{s}, runsOfStory)
-	if err != nil {
-		return nil, err
-	}
-	subject := scheduleSubject(scope, s.ID)
-	for n := range t.story.Items {
-		if i := &t.story.Items[n]; i.Subject == subject {
-			s.noteLastRun(i, runs[s.name()])
-			i.Note = fmt.Sprintf("Its expression is %q. %s", s.Cron, i.Note) // the note can end with a subject
-		}
-	}
-	for _, run := range runs[s.name()] {
-		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.state(), Link: run.job.Subject, Failed: run.hasFailed()})
-		jobs = append(jobs, run.job.Subject)
-	}
-	return jobs, nil
-}

@@ -210,3 +210,47 @@ func (t *teller) tellSchedule(ctx context.Context, scope countersign.Scope, id s
 	runs, err := t.tellLastRuns(ctx, scope, status)
 	return relatives{others: append([]countersign.Subject{triggerSubject(scope, status.Trigger)}, runs...)}, err
 }
+
+// tellUnanswered adds a message that has no answer.
+func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relatives, error) {
+	i, f, err := t.readUnanswered(ctx, handler, id)
+	if err != nil {
+		return relatives{}, err
+	}
+	t.item(i)
+	if f.Attempts == 0 {
+		t.unknown("%s has no answer: it was never delivered, it is being handled, its handler has failed each time and so wrote nothing, or its answer was deleted because of its age.", i.Subject)
+		return relatives{others: refusalsOf(handler, id)}, nil
+	}
+	if f.Attempts > 1 {
+		t.add(Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
+	}
+	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
+	return relatives{others: refusalsOf(handler, id)}, nil
+}
+
+// refusalsOf returns the subject under which ack.Once stores the refusals and the dead letters of a message.
+func refusalsOf(handler, id string) []countersign.Subject {
+	return []countersign.Subject{deliverySubject(handler + ":" + storedKey(id))}
+}
+
+// tellLastRuns completes the item of a schedule that the story has, and returns the jobs of its last runs, the latest first.
+func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, status occurrence.ScheduleStatus) (jobs []countersign.Subject, err error) {
+	s := placedSchedule{scope, status}
+	runs, err := t.lastRuns(ctx, []placedSchedule{s}, runsOfStory)
+	if err != nil {
+		return nil, err
+	}
+	subject := scheduleSubject(scope, s.ID)
+	for n := range t.story.Items {
+		if i := &t.story.Items[n]; i.Subject == subject {
+			s.noteLastRun(i, runs[s.name()])
+			i.Note = fmt.Sprintf("Its expression is %q. %s", s.Cron, i.Note) // the note can end with a subject
+		}
+	}
+	for _, run := range runs[s.name()] {
+		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.state(), Link: run.job.Subject, Failed: run.hasFailed()})
+		jobs = append(jobs, run.job.Subject)
+	}
+	return jobs, nil
+}

@@ -3,8 +3,6 @@ package ops
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -78,48 +76,4 @@ func (l *look) triggerItems(ctx context.Context, scopes []countersign.Scope, nam
 		}
 	}
 	return items, nil
-}
-
-func triggerParts(ctx context.Context, l *look, f Filter) ([]part, error) {
-	if f.Kind == "" { // a pause is somebody's decision
-		return nil, nil
-	}
-	scopes, name, err := queuesOf(ctx, l, f)
-	return []part{{countersign.TriggerSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		// Counting is what costs, so it reads only as many queues as fill the page.
-		unread := queuesFrom(scopes, countersign.Subject(after))
-		for n := limit + 2; len(unread) > 0 && len(items) <= limit; n *= 4 {
-			some := unread[:min(n, len(unread))]
-			unread = unread[len(some):]
-			found, err := l.triggerItems(ctx, some, name)
-			if err != nil {
-				return nil, "", err
-			}
-			found = slices.DeleteFunc(found, func(i Item) bool { return i.Subject <= countersign.Subject(after) || (name != "" && i.Name != name) })
-			items = append(items, keepState(f.keep(found), string(f.State))...)
-		}
-		slices.SortFunc(items, compareSubjects)
-		items, next = firstItems(items, limit)
-		return items, next, nil
-	}}}, err
-}
-
-// queuesFrom returns the queues that can have a trigger whose subject is greater than after, in the order of these subjects.
-func queuesFrom(scopes []countersign.Scope, after countersign.Subject) []countersign.Scope {
-	prefixes := make(map[countersign.Scope]string, len(scopes))
-	var from []countersign.Scope
-	for _, scope := range scopes {
-		prefix := string(triggerSubject(scope, ""))
-		if prefix > string(after) || strings.HasPrefix(string(after), prefix) {
-			prefixes[scope] = prefix
-			from = append(from, scope)
-		}
-	}
-	slices.SortFunc(from, func(a, b countersign.Scope) int { return strings.Compare(prefixes[a], prefixes[b]) })
-	return from
-}
-
-// keepState returns the items that are in a state, or all of them if it is empty.
-func keepState(items []Item, state string) []Item {
-	return slices.DeleteFunc(items, func(i Item) bool { return state != "" && i.State != state })
 }

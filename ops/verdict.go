@@ -18,20 +18,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// A Verdict says in a sentence how the records of a story are. The one in the worst state decides. A replaced job, a reminder that was
-// cancelled before its time, and a child whose end its parent has waited for don't decide for others: the text only mentions them.
-type Verdict struct {
-	// State is, from the worst to the best: "in_doubt", "held", "deadlocked", "quarantined", "parked", "failing", "paused", "unread",
-	// "retrying", "failed", "running", "waiting", "unknown", "cancelled", "erased" or "done".
-	State string `json:"state"`
-	Text  string `json:"text"` // it never quotes an error or a payload
-
-	// Subject is the record that decides. Its item in the story has the error, and the actions that help.
-	Subject countersign.Subject `json:"subject"`
-
-	NeedsAttention bool `json:"needs_attention,omitzero"` // it does not go on by itself
-}
-
 // A finding is the verdict of one record.
 type finding struct {
 	Verdict

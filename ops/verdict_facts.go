@@ -3,12 +3,10 @@ package ops
 import (
 	"context"
 	"encoding/json"
-	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/once"
 )
 
@@ -37,16 +35,6 @@ func (l *look) factsOf(s countersign.Subject) *facts {
 		l.facts[s] = &facts{}
 	}
 	return l.facts[s]
-}
-
-// noteCancellation notes why a job was cancelled.
-func (l *look) noteCancellation(o occurrence.Occurrence) {
-	if o.State != occurrence.Cancelled || o.Epoch > 0 {
-		return
-	}
-	f := l.factsOf(jobSubject(o.ID))
-	f.isReplaced = o.CancelledBy.Operator == queuerules.Replacer && strings.HasPrefix(o.CancelledBy.Reason, "replaced")
-	f.isCalledOff = o.NotBefore.After(o.EndedAt)
 }
 
 // noteUndoing notes what the history of a flow says about undoing it.

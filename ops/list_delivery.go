@@ -1,0 +1,136 @@
+package ops
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/store"
+)
+
+func deliveryParts(_ context.Context, l *look, f Filter) (all []part, err error) {
+	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
+		if f.State == "" || string(f.State) == string(state) {
+			all = append(all, deliveriesIn(l.db, f, state))
+		}
+	}
+	if f.State == "" {
+		all = append(all, overdueDeliveries(l.db, f))
+	}
+	if isListed := waitingFilters[string(f.State)]; isListed != nil {
+		all = append(all, waitingDeliveries(l.db, f, isListed))
+	}
+	if f.State == "" || f.State == stateWaiting || f.State == stateFailing {
+		all = append(all, failingMessages(l, f))
+	}
+	if f.State == "" || f.State == stateRefused {
+		all = append(all, refusedDeliveries(l.db, f))
+	}
+	if f.State == stateDeadLetter {
+		all = append(all, deadLetters(l, f))
+	}
+	return all, nil
+}
+
+// startOfGate returns the cursor with which a list in the order of the keys goes on. It begins at the gate of the filter.
+func startOfGate(f Filter, after string) string {
+	if after == "" && f.Name != "" {
+		return f.Name + ":"
+	}
+	return after
+}
+
+// endOfGate returns the next cursor of such a list, which ends with the gate of the filter.
+func endOfGate(f Filter, next string) string {
+	if f.Name != "" && gateOf(next) != f.Name {
+		return ""
+	}
+	return next
+}
+
+func deliveriesIn(db store.Backend, f Filter, state ack.State) part {
+	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		page, err := db.ListEvidence(ctx, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit})
+		for _, r := range page.Records {
+			if state != ack.EffectConfirmed || !r.IsReserved() { // otherwise a worker does the rest just now
+				items = append(items, deliveryItem(r))
+			}
+		}
+		return f.keep(items), endOfGate(f, page.Next), err
+	}}
+}
+
+// overdueDeliveries lists the unfinished deliveries whose messages have stopped coming.
+func overdueDeliveries(db store.Backend, f Filter) part {
+	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		page, err := db.ListEvidence(ctx, ack.ListEvidence{Overdue: true, After: after, Limit: limit})
+		for _, r := range page.Records {
+			if r.IsOverdue() && !inspect.IsFailedCall(r) { // a ledger that doesn't know the filter returns all records
+				items = append(items, deliveryItem(r))
+			}
+		}
+		return f.keep(items), page.Next, err
+	}}
+}
+
+// waitingFilters choose among the deliveries that wait, by the state of a filter.
+var waitingFilters = map[string]func(ack.Record) bool{
+	"":           func(r ack.Record) bool { return backlog.IsStuckDelivery(r) && !r.IsOverdue() }, // those have a part of their own
+	stateWaiting: func(r ack.Record) bool { return !inspect.IsFailedCall(r) },
+
+	// Their worker has died during the call.
+	string(ack.EffectIndeterminate): func(r ack.Record) bool { return hasOpenCall(r) && !r.IsReserved() },
+}
+
+func waitingDeliveries(db store.Backend, f Filter, isListed func(ack.Record) bool) part {
+	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		page, err := db.ListEvidence(ctx, ack.ListEvidence{Waiting: true, After: after, Limit: limit})
+		for _, r := range page.Records {
+			isWaiting := !r.State.IsFinished() && !r.State.NeedsAttention() // a ledger that doesn't know the filter returns all records
+			if isWaiting && isListed(r) {
+				items = append(items, deliveryItem(r))
+			}
+		}
+		return f.keep(items), page.Next, err
+	}}
+}
+
+func refusedDeliveries(db store.Backend, f Filter) part {
+	return part{"delivery/refused", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		page, err := db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
+		for _, d := range page.Deliveries {
+			items = append(items, refusedItem(d))
+		}
+		return f.keep(items), endOfGate(f, page.Next), err
+	}}
+}
+
+func deadLetters(l *look, f Filter) part {
+	return part{"delivery/" + stateDeadLetter, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+		letters, err := l.letters(ctx)
+		if err != nil || letters == nil {
+			return nil, "", err
+		}
+		heads, next, err := letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
+		return f.keep(letterItems(heads)), next, err
+	}}
+}
+
+// failingMessages lists all failing messages, or without a state in the filter, those that are stuck.
+func failingMessages(l *look, f Filter) part {
+	return part{"delivery/" + stateFailing, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		letters, err := l.letters(ctx)
+		if err != nil || letters == nil {
+			return nil, "", err
+		}
+		failures, next, err := letters.ListFailures(ctx, deadletter.Page{Name: f.Name, After: after, Limit: limit})
+		for _, failure := range failures {
+			if f.State != "" || backlog.IsStuckFailure(failure, l.now) {
+				items = append(items, l.failureItem(failure))
+			}
+		}
+		return f.keep(items), next, err
+	}}
+}

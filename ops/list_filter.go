@@ -1,0 +1,114 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+)
+
+func (f Filter) check() error {
+	states := States(f.Kind)
+	hasTriggers := f.Kind == countersign.JobSubject || f.Kind == countersign.ScheduleSubject || f.Kind == countersign.TriggerSubject
+	switch {
+	case f.Limit < 0 || f.Limit > occurrence.MaxPageLimit:
+		return &countersign.MalformedError{Field: "limit", Reason: fmt.Sprint("is not between 0 and ", occurrence.MaxPageLimit)}
+	case f.Kind != "" && states == nil:
+		return &countersign.MalformedError{Field: "kind", Reason: "is none of job, effect, partition, delivery, schedule and trigger"}
+	case f.Trigger != "" && !hasTriggers:
+		return &countersign.MalformedError{Field: "kind", Reason: "is not job, schedule or trigger: only these have a trigger to choose"}
+	case f.State != "" && !slices.Contains(states, string(f.State)):
+		return &countersign.MalformedError{Field: "state", Reason: fmt.Sprintf("of a %s is one of %s", f.Kind, strings.Join(states, ", "))}
+	case f.Newest && (f.Kind != countersign.JobSubject || isUnfinishedState(f.State)):
+		return &countersign.MalformedError{Field: "newest", Reason: "is only for jobs that have ended"}
+	case f.Newest && f.State == stateUnread:
+		return &countersign.MalformedError{Field: "newest", Reason: "is not possible for flows with unread signals: they are in the order of their start"}
+	case !f.Until.IsZero() && f.Until.Before(f.Since):
+		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
+	}
+	return cmp.Or(
+		countersign.CheckText("name", f.Name, inspect.MaxNameBytes),
+		countersign.CheckText("tenant", f.Tenant, countersign.MaxIdentityBytes),
+		countersign.CheckTime("since", f.Since),
+		countersign.CheckTime("until", f.Until),
+		countersign.CheckText("error", f.Error, occurrence.MaxErrorBytes),
+	)
+}
+
+// hasName reports whether the filter lets the name and the tenant of a kind of subjects pass.
+func (f Filter) hasName(kind, name, tenant string) bool {
+	return (f.Name == "" || inspect.IsNamedIn(kind, name, f.Name)) && f.hasTenant(tenant)
+}
+
+func (f Filter) hasTenant(tenant string) bool { return f.Tenant == "" || f.Tenant == tenant }
+
+// hasTime reports whether the filter lets a time pass. A zero time is unknown, and passes only if the filter asks for none.
+func (f Filter) hasTime(t time.Time) bool {
+	if t.Before(f.Since) {
+		return false
+	}
+	return f.Until.IsZero() || (!t.IsZero() && t.Before(f.Until))
+}
+
+// hasError reports whether the filter lets the error of an item pass.
+func (f Filter) hasError(i Item) bool {
+	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, ownIDs(i)...)
+}
+
+// has reports whether the filter lets an item pass, whatever its state and its error.
+func (f Filter) has(i Item) bool {
+	kind, _, _ := strings.Cut(string(i.Subject), "/") // Parse is too slow for each record of a search
+	return f.hasName(kind, i.Name, i.Tenant) && f.hasTime(i.Since)
+}
+
+// mayPassOver reports whether a read for the filter can find nothing, although more records follow.
+func (f Filter) mayPassOver() bool {
+	if f.Name != "" || f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
+		return true
+	}
+	if f.Kind != countersign.JobSubject {
+		return f.State != ""
+	}
+	return f.State == stateFailed || (f.State != stateHeld && slices.Contains(waitStates(), string(f.State)))
+}
+
+// keep returns the items that the filter lets pass.
+func (f Filter) keep(items []Item) []Item {
+	return slices.DeleteFunc(items, func(i Item) bool { return !f.has(i) })
+}
+
+// keepState returns the items that are in a state, or all of them if it is empty.
+func keepState(items []Item, state string) []Item {
+	return slices.DeleteFunc(items, func(i Item) bool { return state != "" && i.State != state })
+}
+
+// queuesOf returns the queues that a filter chooses, and the name in its Trigger. It has none if Trigger and Name differ.
+func queuesOf(ctx context.Context, l *look, f Filter) (scopes []countersign.Scope, trigger string, err error) {
+	if f.Trigger == "" {
+		scopes, err = l.scopes(ctx)
+		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasTenant(s.Namespace) }), "", err
+	}
+	kind, names, err := f.Trigger.Parse()
+	if err != nil {
+		return nil, "", err
+	}
+	if kind != countersign.TriggerSubject {
+		return nil, "", &countersign.MalformedError{Field: "trigger", Reason: "is another subject"}
+	}
+	scope := scopeOf(names[0], names[1])
+	if err := scope.Check(); err != nil {
+		return nil, "", err
+	}
+	scopes, err = l.scopes(ctx)
+	if err != nil || !slices.Contains(scopes, scope) || !f.hasName(kind, names[2], names[1]) {
+		return nil, "", err
+	}
+	return []countersign.Scope{scope}, names[2], nil
+}

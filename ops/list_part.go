@@ -1,0 +1,105 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+)
+
+const (
+	mostOfOneRead = 1_000 // that every store returns at once
+
+	// mostReadsOfPart ends a page early if a filter passes over much, so that the cost of a page does not grow with the store.
+	mostReadsOfPart = 20
+)
+
+// A part is one of the lists that List consists of.
+type part struct {
+	place string // names the part in the cursor; without spaces
+	list  func(ctx context.Context, after string, limit int) (items []Item, next string, err error)
+}
+
+// onlyIn returns the part without the items that are in another state.
+func (p part) onlyIn(state string) part {
+	return part{p.place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+		items, next, err := p.list(ctx, after, limit)
+		return keepState(items, state), next, err
+	}}
+}
+
+// mostAtOnce returns the greatest limit of one read. Each read of jobs looks at all triggers, so a page of them takes only one.
+func (p part) mostAtOnce() int {
+	if p.place == countersign.JobSubject {
+		return occurrence.MaxPageLimit
+	}
+	return mostOfOneRead
+}
+
+// visitParts calls visit for the first items of each part: for at most limit, so that a long part hides no other. It reports whether
+// some part can have more.
+func visitParts(ctx context.Context, parts []part, limit int, visit func(Item)) (isCut bool, err error) {
+	for _, p := range parts {
+		hasMore, err := p.visit(ctx, limit, visit)
+		if err != nil {
+			return false, err
+		}
+		isCut = isCut || hasMore
+	}
+	return isCut, nil
+}
+
+func (p part) visit(ctx context.Context, limit int, visit func(Item)) (hasMore bool, err error) {
+	after := ""
+	for range mostReadsOfPart {
+		// It asks for one more than it needs, since a full page has a cursor even if nothing follows.
+		items, next, err := p.list(ctx, after, min(limit+1, p.mostAtOnce()))
+		if err != nil {
+			return false, err
+		}
+		for _, i := range items {
+			if limit == 0 {
+				return true, nil
+			}
+			limit--
+			visit(i)
+		}
+		if next == "" {
+			return false, nil
+		}
+		after = next
+	}
+	return true, nil
+}
+
+// sortedPart makes a part of a list that is read as a whole. Its order is that of the subjects.
+func sortedPart(place string, read func(ctx context.Context) ([]Item, error)) part {
+	var all []Item
+	return part{place, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+		if all == nil {
+			all, err = read(ctx)
+			if err != nil {
+				return nil, "", err
+			}
+			slices.SortFunc(all, compareSubjects)
+		}
+		first, isThere := slices.BinarySearchFunc(all, countersign.Subject(after), func(i Item, s countersign.Subject) int { return cmp.Compare(i.Subject, s) })
+		if isThere {
+			first++
+		}
+		items, next = firstItems(all[first:], limit)
+		return slices.Clone(items), next, nil // the caller can change them
+	}}
+}
+
+func compareSubjects(a, b Item) int { return cmp.Compare(a.Subject, b.Subject) }
+
+// firstItems returns a page of items that are sorted by their subjects, and the cursor of the rest.
+func firstItems(sorted []Item, limit int) (items []Item, next string) {
+	if len(sorted) > limit {
+		return sorted[:limit], string(sorted[limit-1].Subject)
+	}
+	return sorted, ""
+}

@@ -1,0 +1,63 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/countersign/countersign/internal/port/deadletter"
+)
+
+// mostLetterBytes is how much of its letters a story reads before it stops.
+const mostLetterBytes = 16 << 20
+
+// addLetters adds the letters of a delivery. Their subjects and headers are payloads, like their bodies.
+func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error {
+	read := 0
+	for _, h := range heads {
+		kept := Entry{
+			At: h.KeptAt, Subject: deliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
+			Detail: plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
+		}
+		if h.Provisional {
+			kept.Detail += ", provisional: the broker may deliver it again"
+		}
+		if h.IsPartial() {
+			kept.Detail += ", not all stored: the broker was not told"
+		}
+		if t.payloads && read > mostLetterBytes {
+			t.unknown("The dead letters are too large to show them all. Read them with the command countersign letters.")
+		}
+		if !t.payloads || read > mostLetterBytes {
+			t.add(kept)
+			continue
+		}
+		content, _, err := t.ledger.Letters().ReadLetter(ctx, h)
+		if err != nil {
+			return err
+		}
+		read += h.Stored
+		kept.Payload = content.Body
+		t.add(kept)
+		if headers := formatHeaders(content); len(headers) > 0 {
+			t.add(Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "headers", Payload: headers})
+		}
+	}
+	return nil
+}
+
+// formatHeaders returns a line for each header, and for what else the broker knew about the message.
+func formatHeaders(c deadletter.Content) []byte {
+	var lines strings.Builder
+	if c.Subject != "" {
+		fmt.Fprintf(&lines, "subject %q\n", c.Subject)
+	}
+	if len(c.OrderKey) > 0 {
+		fmt.Fprintf(&lines, "order key %q\n", c.OrderKey)
+	}
+	for _, h := range c.Headers {
+		fmt.Fprintf(&lines, "%s: %q\n", strings.Trim(strconv.Quote(h.Name), `"`), h.Value)
+	}
+	return []byte(strings.TrimSuffix(lines.String(), "\n"))
+}

@@ -1,0 +1,250 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// The values of [Entry].Stage.
+const (
+	stageRequest        = "request"
+	stageCommit         = "commit"
+	stageJob            = "job"
+	stageStep           = "step"
+	stageCall           = "call"
+	stageEffect         = "effect"
+	stageReceipt        = "receipt"
+	stageAcknowledgment = "acknowledgment"
+	stageEvent          = "event"
+	stageAct            = "act"
+)
+
+const (
+	maxItems    = 100 // of a story
+	maxSearches = 20  // for jobs that something has recorded
+	maxFlows    = 3   // whose progress a story has
+
+	defaultEntries = 200
+
+	pageSize = 1_000 // of the messages or effects of an owner
+	maxPages = 10
+	mostActs = 500 // that are read from each end of the audit log
+
+	// recordedWithin is how long before its answer a message can have recorded the jobs that are found. The store doesn't know when
+	// its handler began.
+	recordedWithin = time.Minute
+)
+
+// readStory returns a story that needs [look.finish].
+func (l *look) readStory(ctx context.Context, subject countersign.Subject, o ShowOptions) (Story, error) {
+	t := l.newTeller(o)
+	first, err := t.tell(ctx, subject)
+	if err != nil {
+		return Story{}, err
+	}
+	subject = t.story.Items[0].Subject // as the store writes it
+	if err := t.tellCauses(ctx, subject, first.cause); err != nil {
+		return Story{}, err
+	}
+	if err := t.tellRecorded(ctx, subject, first); err != nil {
+		return Story{}, err
+	}
+	if err := t.openJobs(ctx, &allowance{}); err != nil {
+		return Story{}, err
+	}
+	err = t.tellActs(ctx)
+	return t.story, err
+}
+
+// finish sorts and cuts the entries, and adds the verdict.
+func (l *look) finish(s *Story, o ShowOptions) {
+	slices.SortStableFunc(s.Entries, func(a, b Entry) int { return a.At.Compare(b.At) })
+	s.Earlier = max(len(s.Entries)-o.entries(), 0)
+	s.Entries = s.Entries[s.Earlier:]
+	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
+	s.Verdict = l.judge(*s).worst().Verdict
+}
+
+// entries returns how many entries a story has at most.
+func (o ShowOptions) entries() int {
+	if o.Limit < 0 {
+		return math.MaxInt
+	}
+	return cmp.Or(o.Limit, defaultEntries)
+}
+
+func (l *look) newTeller(o ShowOptions) *teller {
+	return &teller{
+		look: l, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
+		told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
+	}
+}
+
+// A teller collects a story. Each record is told once.
+type teller struct {
+	*look
+	payloads   bool
+	isThorough bool // the caller wants more than a page
+	mostSteps  int  // in the progress of a flow
+	mostItems  int
+
+	onlyBlockers bool // leave out what the records have recorded or sent, because they don't wait for that
+
+	story    Story
+	told     map[countersign.Subject]bool
+	acts     []audit.Act // that the records have themselves
+	openings []opening
+	used     *allowance
+}
+
+// relatives say where to look for what belongs to a record.
+type relatives struct {
+	cause  countersign.Subject   // what has recorded it; empty if that is not known
+	others []countersign.Subject // that belong to it, too
+
+	// It has recorded its jobs between from and until. until is zero if it was never handled.
+	from, until time.Time
+	commits     []time.Time // of its steps, in their order
+	id          string      // the user's own, which its jobs often have too
+}
+
+func (t *teller) unknown(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(t.story.Unknown, text) {
+		t.story.Unknown = append(t.story.Unknown, text)
+	}
+}
+
+// cut is [teller.unknown] for a limit that leaves records out.
+func (t *teller) cut(format string, args ...any) {
+	t.story.IsCut = true
+	t.unknown(format, args...)
+}
+
+func (t *teller) item(i Item) {
+	if !t.told[i.Subject] {
+		t.told[i.Subject] = true
+		t.story.Items = append(t.story.Items, i)
+	}
+}
+
+// add adds an entry, unless it has no time.
+func (t *teller) add(e Entry) {
+	e.HasPayload = e.HasPayload || len(e.Payload) > 0
+	if !t.payloads {
+		e.Payload = nil
+	}
+	if _, _, err := e.Link.Parse(); err != nil {
+		e.Link = ""
+	}
+	if !e.At.IsZero() {
+		t.story.Entries = append(t.story.Entries, e)
+	}
+}
+
+// noteAct notes an act that a record has itself, so that the story has it wherever it is in the audit log.
+func (t *teller) noteAct(s countersign.Subject, action Action, a occurrence.Act) {
+	if a.Operator != "" {
+		t.acts = append(t.acts, audit.Act{At: a.At, Operator: a.Operator, Action: string(action), Subject: s, Reason: a.Reason})
+	}
+}
+
+// tellCauses tells what has recorded a record, what has recorded that, and so on.
+func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) error {
+	for cause != "" && !t.told[cause] && len(t.story.Items) < maxItems {
+		next, err := t.tell(ctx, cause)
+		if isGone(err) {
+			t.unknown("%s was caused by %s, of which there is no record any more.", of, cause)
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		t.told[cause] = true // it can be escaped in another way than its item
+		of = cause
+		cause = next.cause
+	}
+	return nil
+}
+
+// tellRecorded tells what a record has caused, what that has caused, and so on.
+func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, r relatives) error {
+	type open struct {
+		subject countersign.Subject
+		relatives
+	}
+	for next := []open{{subject, r}}; len(next) > 0; next = next[1:] {
+		if t.onlyBlockers {
+			next[0].until = time.Time{}
+		}
+		recorded, err := t.findRecorded(ctx, next[0].subject, next[0].relatives)
+		if err != nil {
+			return err
+		}
+		sent, err := t.findSent(ctx, next[0].relatives)
+		if err != nil {
+			return err
+		}
+		for _, s := range slices.Concat(next[0].others, recorded, sent) {
+			if t.told[s] {
+				continue
+			}
+			if len(t.story.Items) >= t.mostItems {
+				t.cut("There is more than is shown here. Look at the last records to see what they have caused.")
+				return nil
+			}
+			more, err := t.tell(ctx, s)
+			if isGone(err) {
+				continue
+			}
+			if err != nil {
+				return err
+			}
+			next = append(next, open{s, more})
+		}
+	}
+	return nil
+}
+
+// findRecorded returns the jobs that something has recorded. If too many others were recorded while it was handled, it also looks just
+// before each of its commits.
+func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r relatives) (all []countersign.Subject, err error) {
+	if r.until.IsZero() {
+		return nil, nil
+	}
+	req := inspect.FindCaused{Cause: cause, From: r.from, ID: r.id, Limit: maxItems}
+	for n, until := range append([]time.Time{r.until}, r.commits...) {
+		t.used.searches++
+		if t.used.searches > maxSearches || t.workLeft <= 0 {
+			t.cut("The jobs that the last records have caused were not looked for. Show these records one by one.")
+			break
+		}
+		req.Until = until
+		found, err := t.findCaused(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		for _, job := range found.Jobs {
+			t.places[job.ID] = job
+			all = append(all, jobSubject(job.ID))
+		}
+		if n > 0 {
+			req.From = until
+			continue
+		}
+		if !found.IsPartial {
+			break
+		}
+		req.ID = ""
+		t.cut("Too many jobs were recorded while %s was handled to look at all of them. If you miss one that it has recorded, search for its id.", cause)
+	}
+	return all, nil
+}
