@@ -7,6 +7,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/ops/internal/limits"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // An Act is an [audit.Act] as operators read it.
@@ -33,13 +35,13 @@ var deeds = map[Action]string{
 	Retry: "retried it", Skip: "skipped it", Cancel: "cancelled it", Run: "made it due", Undo: "cancelled it with undoing",
 	Found: "confirmed that it has happened", Absent: "confirmed that it has not happened", GiveUp: "gave it up",
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
-	Dismiss: "dismissed its unread signals", configureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
+	Dismiss: "dismissed its unread signals", limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
 }
 
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.
 func (a Act) String() string {
 	deed := cmp.Or(deeds[Action(a.Action)], "changed it ("+a.Action+")")
-	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, formatTime(a.At))
+	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, record.FormatTime(a.At))
 	if a.Reason == "" {
 		return text
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -20,7 +21,7 @@ const (
 	// A subject does not say in which queue its job is, so each id is looked for in all of them.
 	mostPlacesOfActs = 20_000
 
-	mostGenerations = 4 // of flows, that a title names
+	mostActs = 500 // that are named together
 )
 
 // NameActs adds your own ids to acts on jobs, flows, calls and outbox messages: see [Act].Title. The log does not store them, so a
@@ -32,7 +33,7 @@ func NameActs(ctx context.Context, db store.Backend, acts []audit.Act) ([]Act, e
 	if err := check(ctx, db); err != nil || len(acts) == 0 {
 		return nil, err
 	}
-	l, err := newLook(ctx, db)
+	v, err := record.NewView(ctx, storeOf(db))
 	if err != nil {
 		return nil, err
 	}
@@ -47,12 +48,12 @@ func NameActs(ctx context.Context, db store.Backend, acts []audit.Act) ([]Act, e
 	for n, a := range named {
 		named[n].IsGone = erased[a.Subject] || erased[ownerOfEffect(a.Subject)]
 	}
-	namer, canName := l.reader.(inspect.Namer)
+	namer, canName := v.Reader.(inspect.Namer)
 	if !canName {
 		return named, nil
 	}
 	for some := range slices.Chunk(named, mostActs) {
-		if err := l.nameJobActs(ctx, namer, some); err != nil {
+		if err := nameJobActs(ctx, v, namer, some); err != nil {
 			return nil, err
 		}
 		if err := nameEffectActs(ctx, namer, some); err != nil {
@@ -68,7 +69,7 @@ func ownerOfEffect(s countersign.Subject) countersign.Subject {
 	if err != nil || kind != countersign.EffectSubject {
 		return ""
 	}
-	return ownerSubject(names[0])
+	return record.OwnerSubject(names[0])
 }
 
 // jobOfAct returns the job that an act is about, and the words that come before its title.
@@ -82,10 +83,10 @@ func jobOfAct(a Act) (id, prefix string) {
 		if job, step, isCall := jobstep.ParseCallKey(names[0]); isCall {
 			return job, "call " + inspect.StepLabel(step) + " of "
 		}
-		id = jobOf(names[0])
-		prefix = "call " + gateOf(names[0]) + " of "
+		id = record.JobOf(names[0])
+		prefix = "call " + record.GateOf(names[0]) + " of "
 	}
-	if len(id) != jobIDDigits || !isHex(id) {
+	if len(id) != record.JobIDDigits || !record.IsHex(id) {
 		return "", ""
 	}
 	return id, prefix
@@ -97,14 +98,14 @@ type jobNames struct {
 	erased []string
 }
 
-func (l *look) nameJobActs(ctx context.Context, namer inspect.Namer, acts []Act) error {
+func nameJobActs(ctx context.Context, v *record.View, namer inspect.Namer, acts []Act) error {
 	var ids []string
 	for _, a := range acts {
 		if id, _ := jobOfAct(a); id != "" && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}
-	names, err := l.readJobNames(ctx, namer, ids)
+	names, err := readJobNames(ctx, v, namer, ids)
 	for n, a := range acts {
 		id, prefix := jobOfAct(a)
 		acts[n].IsGone = a.IsGone || slices.Contains(names.erased, id)
@@ -116,10 +117,10 @@ func (l *look) nameJobActs(ctx context.Context, namer inspect.Namer, acts []Act)
 }
 
 // readJobNames reads some jobs, and the parents of those that are children. Only the first of a family has an id of the user.
-func (l *look) readJobNames(ctx context.Context, namer inspect.Namer, ids []string) (jobNames, error) {
+func readJobNames(ctx context.Context, v *record.View, namer inspect.Namer, ids []string) (jobNames, error) {
 	names := jobNames{jobs: map[string]occurrence.Occurrence{}}
-	for generation := 0; generation < mostGenerations && len(ids) > 0; generation++ {
-		scopes, err := l.scopes(ctx)
+	for generation := 0; generation < record.MostGenerations && len(ids) > 0; generation++ {
+		scopes, err := v.Scopes(ctx)
 		if err != nil || len(scopes) == 0 {
 			return names, err
 		}
@@ -145,7 +146,7 @@ func (n jobNames) titleOf(o occurrence.Occurrence) string {
 	if parent := n.jobs[id]; isChild && parent.ID != "" {
 		return fmt.Sprintf("%s %s of %s", inspect.Label(o.Trigger), inspect.StepLabel(step), n.titleOf(parent))
 	}
-	return titleOf(o)
+	return record.TitleOf(o)
 }
 
 func nameEffectActs(ctx context.Context, namer inspect.Namer, acts []Act) error {

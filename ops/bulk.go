@@ -1,11 +1,11 @@
 package ops
 
 import (
-	"cmp"
 	"context"
-	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/bulk"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -41,37 +41,30 @@ type Outcome struct {
 // has what was done until then. You can call DoAll again with the same items: those that were done count as changed or refused.
 // Only [Run] is done again, for a record that has failed once more.
 func DoAll(ctx context.Context, db store.Backend, d Decision, items []Item, progress func(Outcome)) (Outcome, error) {
-	items = distinct(items)
-	outcome := Outcome{Total: len(items)}
-	if err := cmp.Or(check(ctx, db), d.checkForAll(len(items))); err != nil {
+	distinct := record.Distinct(convertAll(items, privateItem))
+	outcome := Outcome{Total: len(distinct)}
+	if err := check(ctx, db); err != nil {
 		return outcome, err
 	}
-	l, err := newLook(ctx, db)
-	if err != nil {
-		return outcome, err
-	}
-	for _, seen := range items {
-		item, err := l.doOne(ctx, d, seen)
-		_, isChanged := errors.AsType[*ChangedError](err)
-		_, isUnknown := errors.AsType[*UnknownSubjectError](err)
-		switch {
-		case err == nil:
-			outcome.Done++
-			if item.OldStep.Name != "" && (d.Action == Retry || d.Action == Run) {
-				outcome.Risked = append(outcome.Risked, item)
-			}
-		case isChanged || isUnknown:
-			outcome.Changed = append(outcome.Changed, seen.Subject)
-		case isRefusal(err):
-			item.Subject = seen.Subject
-			item.Error = err.Error()
-			outcome.Refused = append(outcome.Refused, item)
-		default:
-			return outcome, err
-		}
+	err := bulk.Run(ctx, storeOf(db), privateDecision(d), distinct, func(result bulk.Result, i record.Item) {
+		outcome.add(result, publicItem(i))
 		if progress != nil {
 			progress(outcome)
 		}
+	})
+	return outcome, err
+}
+
+func (o *Outcome) add(result bulk.Result, i Item) {
+	switch result {
+	case bulk.Done:
+		o.Done++
+	case bulk.Risked:
+		o.Done++
+		o.Risked = append(o.Risked, i)
+	case bulk.Changed:
+		o.Changed = append(o.Changed, i.Subject)
+	case bulk.Refused:
+		o.Refused = append(o.Refused, i)
 	}
-	return outcome, nil
 }

@@ -3,6 +3,8 @@ package ops
 import (
 	"context"
 
+	"github.com/countersign/countersign/ops/internal/count"
+	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/store"
 )
 
@@ -20,38 +22,9 @@ type StateCount struct {
 // counted, nor are the states that the store can't tell apart. Large numbers are cut, as in [Status]. With an Error or a time, it looks
 // at about 1,000 records of each state that has any.
 func Count(ctx context.Context, db store.Backend, f Filter) ([]StateCount, error) {
-	ctx, l, err := beginList(ctx, db, &f)
-	if err != nil {
+	if err := check(ctx, db); err != nil {
 		return nil, err
 	}
-	narrow := f
-	f = Filter{Kind: f.Kind, Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger}
-	sums := tally{}
-	states := countedStates(f.Kind)
-	for _, k := range listers {
-		if f.Kind != "" && f.Kind != k.kind {
-			continue
-		}
-		if f.Tenant != "" && !k.hasTenant {
-			sums.begin(states...)
-			continue
-		}
-		if err := k.count(ctx, l, f, sums); err != nil {
-			return nil, err
-		}
-	}
-	var counts []StateCount
-	for _, state := range states {
-		sum, isCounted := sums[state]
-		if !isCounted {
-			continue
-		}
-		if sum.Count > 0 && (narrow.Error != "" || !narrow.Since.IsZero() || !narrow.Until.IsZero()) {
-			if sum, err = l.countMatches(ctx, narrow, state); err != nil {
-				return nil, err
-			}
-		}
-		counts = append(counts, sum)
-	}
-	return counts, nil
+	sums, err := count.ByState(ctx, storeOf(db), list.Filter(f))
+	return convertAll(sums, func(s count.Sum) StateCount { return StateCount(s) }), err
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -54,12 +55,12 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	if kind != countersign.DeliverySubject {
 		return nil, &countersign.MalformedError{Field: "subject", Reason: "is not a delivery"}
 	}
-	letters, err := (&look{db: db}).requireLetters(ctx)
+	letters, err := (&record.View{Store: storeOf(db)}).RequireLetters(ctx)
 	if err != nil {
 		return nil, err
 	}
 	all := []DeadLetter{}
-	for page := (deadletter.Page{Name: names[0], Limit: mostOfOneRead}); ; {
+	for page := (deadletter.Page{Name: names[0], Limit: record.MostOfOneRead}); ; {
 		heads, next, err := letters.ListLetters(ctx, page)
 		if err != nil {
 			return nil, err

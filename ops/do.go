@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/store"
 )
 
@@ -39,23 +40,6 @@ func Do(ctx context.Context, db store.Backend, d Decision) (Item, error) {
 	if err := check(ctx, db); err != nil {
 		return Item{}, err
 	}
-	if _, _, err := d.act(); err != nil {
-		return Item{}, err
-	}
-	l, err := newLook(ctx, db)
-	if err != nil {
-		return Item{}, err
-	}
-	if err := l.checkSeen(ctx, d); err != nil {
-		return Item{}, err
-	}
-	if err := l.checkCancel(ctx, d); err != nil {
-		return Item{}, err
-	}
-	var item Item
-	err = l.do(ctx, d, func(ctx context.Context, l *look) { item = l.readAfter(ctx, d) })
-	if err != nil {
-		return Item{}, err
-	}
-	return item, nil
+	item, err := decision.Do(ctx, storeOf(db), privateDecision(d))
+	return publicItem(item), err
 }

@@ -1,10 +1,10 @@
 package ops
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/erasure"
 	"github.com/countersign/countersign/store"
 )
 
@@ -99,18 +99,8 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 	if err := check(ctx, db); err != nil {
 		return ErasurePlan{}, err
 	}
-	p, err := searchTypedID(ctx, db, q)
-	if err != nil {
-		return ErasurePlan{}, err
-	}
-	if err := cmp.Or(p.checkTenant(ctx), p.refuseSubject(ctx)); err != nil {
-		return ErasurePlan{}, err
-	}
-	plan, err := p.plan(ctx)
-	if plan.ID != q.ID && len(plan.Records) > 0 {
-		plan.Warnings = append(plan.Warnings, "No record has the id with the white space around it. These have it without.")
-	}
-	return plan, err
+	plan, err := erasure.NewPlan(ctx, storeOf(db), erasure.Query(q))
+	return publicPlan(plan), err
 }
 
 // EraseAll erases the records of a plan that have no Obstacle, and then looks again. Of d it needs only the Operator and the Reason, and
@@ -132,30 +122,9 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // If the id has more records than the plan's limit, the error is a [*countersign.LimitError], and nothing is erased. After any other
 // error, the outcome has the number of records that were erased until then.
 func EraseAll(ctx context.Context, db store.Backend, d Decision, plan ErasurePlan, progress func(erased int) bool) (ErasureOutcome, error) {
-	d.Action = cmp.Or(d.Action, Erase)
-	if err := cmp.Or(check(ctx, db), plan.check(), d.checkErasure(plan)); err != nil {
+	if err := check(ctx, db); err != nil {
 		return ErasureOutcome{}, err
 	}
-	isConfirmed := d.Seen != ""
-	d.Seen = "" // it is not that of a record
-	first, err := newPlanner(ctx, db, plan.ErasureQuery, nil)
-	if err != nil {
-		return ErasureOutcome{}, err
-	}
-	p, err := first.protectLinks(ctx)
-	if err != nil {
-		return ErasureOutcome{}, err
-	}
-	plan.IsPartial = plan.IsPartial && p == first // else a scan has closed the gaps
-	if plan.IsCut || p.isCut {
-		limit := int64(plan.limit())
-		return ErasureOutcome{}, &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
-	}
-	run := &erasureRun{planner: p, first: first, decision: d, failures: map[countersign.Subject]error{}}
-	run.keepOthers(plan, isConfirmed)
-	if err := run.eraseInOrder(ctx, progress); err != nil || run.outcome.IsStopped {
-		return run.outcome, err
-	}
-	err = run.lookAgain(ctx, plan)
-	return run.outcome, err
+	outcome, err := erasure.Erase(ctx, storeOf(db), privateDecision(d), privatePlan(plan), progress)
+	return publicOutcome(outcome), err
 }

@@ -5,9 +5,12 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/ops/internal/search"
 	"github.com/countersign/countersign/store"
 )
+
+// moreMatches is the Next of a search that has left something out.
+const moreMatches = "more"
 
 // Find returns the records with this id, such as your order's number: owners, jobs, flows, schedules, messages of once.Do, deliveries with
 // their dead letters, and partitions that are stuck or have skipped an event. It also finds triggers by their name or that of their
@@ -23,12 +26,8 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
 	}
-	ctx = port.WithSurvey(ctx)
-	l, err := newLook(ctx, db)
-	if err != nil {
-		return nil, err
-	}
-	return l.find(ctx, id)
+	items, err := search.Find(ctx, storeOf(db), id)
+	return publicItems(items), err
 }
 
 // Search returns the records that somebody can mean with a text, the best matches first:
@@ -50,9 +49,13 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 // evidence of calls, and the ids of outbox messages, with 500 and 100 of them. It compares the key of an HTTP request that has a caller
 // with the causes of these jobs, and with 5,000 requests. [Locate] can look at all, and at the results of calls.
 func Search(ctx context.Context, db store.Backend, text string) (Page, error) {
-	s, err := runSearch(ctx, db, text, LocateOptions{})
-	if err != nil {
+	if err := check(ctx, db); err != nil {
 		return Page{}, err
 	}
-	return s.page, nil
+	found, _, err := search.Run(ctx, storeOf(db), text, search.Options{})
+	page := Page{Items: publicItems(found.Items)}
+	if found.HasMore {
+		page.Next = moreMatches
+	}
+	return page, err
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -36,20 +37,20 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 	if err := check(ctx, db); err != nil || len(items) == 0 {
 		return nil, err
 	}
-	l, err := newLook(ctx, db)
+	v, err := record.NewView(ctx, storeOf(db))
 	if err != nil {
 		return nil, err
 	}
-	items = distinct(items)
-	items = items[:min(len(items), mostExplained)]
-	logged, err := l.readLatestActs(ctx, items)
+	explained := record.Distinct(convertAll(items, privateItem))
+	explained = explained[:min(len(explained), mostExplained)]
+	logged, err := readLatestActs(ctx, v, explained)
 	if err != nil {
 		return nil, err
 	}
 	var first []Act
-	for _, seen := range items {
-		c := change{action: action, seen: seen.Seen, after: after, now: l.now, act: logged[seen.Subject]}
-		if err := l.readChange(ctx, seen.Subject, &c); err != nil && !isGone(err) {
+	for _, seen := range explained {
+		c := change{action: action, seen: seen.Seen, after: after, now: v.Now, act: logged[seen.Subject]}
+		if err := readChange(ctx, v, seen.Subject, &c); err != nil && !record.IsGone(err) {
 			return nil, err
 		}
 		if c.isByOperator() {
@@ -60,17 +61,17 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 }
 
 // readLatestActs returns the latest act on each item, as far as the end of the audit log has one. The log has no index of subjects.
-func (l *look) readLatestActs(ctx context.Context, items []Item) (map[countersign.Subject]audit.Act, error) {
+func readLatestActs(ctx context.Context, v *record.View, items []record.Item) (map[countersign.Subject]audit.Act, error) {
 	latest := map[countersign.Subject]audit.Act{}
 	req := audit.ListActs{Newest: true}
 	for _, req.Limit = range []int{newestActs, olderActs} {
-		page, err := l.db.ListActs(ctx, req)
+		page, err := v.DB.ListActs(ctx, req)
 		if err != nil {
 			return nil, err
 		}
 		for _, a := range page.Acts {
 			_, hasLater := latest[a.Subject]
-			if !hasLater && slices.ContainsFunc(items, func(i Item) bool { return i.Subject == a.Subject }) {
+			if !hasLater && slices.ContainsFunc(items, func(i record.Item) bool { return i.Subject == a.Subject }) {
 				latest[a.Subject] = a
 			}
 		}
@@ -121,18 +122,18 @@ func (c *change) noteAct(s countersign.Subject, action Action, a occurrence.Act)
 }
 
 // readChange adds what the record says about its change.
-func (l *look) readChange(ctx context.Context, s countersign.Subject, c *change) error {
+func readChange(ctx context.Context, v *record.View, s countersign.Subject, c *change) error {
 	kind, names, err := s.Parse()
 	if err != nil {
 		return err
 	}
 	switch kind {
 	case countersign.JobSubject:
-		o, err := l.readJobHead(ctx, names[0])
+		o, err := v.ReadJobHead(ctx, names[0])
 		c.noteJob(o)
 		return err
 	case countersign.DeliverySubject:
-		r, err := l.db.GetEvidence(ctx, names[0])
+		r, err := v.DB.GetEvidence(ctx, names[0])
 		c.noteAct(s, "resolve", occurrence.Act{Operator: r.Operator, Reason: r.OperatorReason, At: r.OperatorAt})
 		c.isShown = Action(c.act.Action) != Absent || !r.AttemptedAt.After(c.act.At) // the other decisions are final
 		return err
@@ -140,7 +141,7 @@ func (l *look) readChange(ctx context.Context, s countersign.Subject, c *change)
 		wasParked := c.action == Retry || c.action == Skip
 		c.isShown = Action(c.act.Action) == Skip || (Action(c.act.Action) == Retry && wasParked)
 	case countersign.TriggerSubject:
-		_, paused, err := l.readTrigger(ctx, scopeOf(names[0], names[1]), names[2])
+		_, paused, err := v.ReadTrigger(ctx, record.ScopeOf(names[0], names[1]), names[2])
 		c.noteAct(s, Pause, paused)
 		c.isShown = true // no worker changes its settings
 		return err
@@ -151,7 +152,7 @@ func (l *look) readChange(ctx context.Context, s countersign.Subject, c *change)
 }
 
 func (c *change) noteJob(o occurrence.Occurrence) {
-	s := jobSubject(o.ID)
+	s := record.JobSubject(o.ID)
 	c.noteAct(s, Retry, o.RetriedBy)
 	// A cancellation is the job's last change but for these, also if the log has another act with the same time.
 	if !slices.Contains([]Action{Undo, Erase, Dismiss}, Action(c.act.Action)) && o.CancelledBy.Operator != "" {
@@ -170,7 +171,7 @@ func (c *change) wasQuarantined(o occurrence.Occurrence) bool {
 		return c.action == Retry && !jobstep.IsFlow(o.Trigger)
 	}
 	for epoch := o.Epoch - min(o.Epoch, mostEpochs); epoch <= o.Epoch; epoch++ {
-		if c.seen == mark(string(occurrence.Quarantined), strconv.FormatUint(epoch, 10)) {
+		if c.seen == record.Mark(string(occurrence.Quarantined), strconv.FormatUint(epoch, 10)) {
 			return true
 		}
 	}

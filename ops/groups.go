@@ -9,6 +9,8 @@ import (
 
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/operating/selection"
+	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -48,19 +50,24 @@ const defaultGrouped = 5_000
 // quarantined ones, it takes the newest, so that old failures don't hide those of the latest deployment. With the State "retrying" it
 // takes the jobs that have begun to fail last. Of other records it takes the first of the list. After and Newest are not used.
 func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, error) {
-	f.Limit = cmp.Or(f.Limit, defaultGrouped)
-	f.Newest = false
-	ctx, l, err := beginList(ctx, db, &f)
+	if err := check(ctx, db); err != nil {
+		return ErrorGroups{}, err
+	}
+	filter := list.Filter(f)
+	filter.Limit = cmp.Or(f.Limit, defaultGrouped)
+	filter.Newest = false
+	ctx, v, err := list.Begin(ctx, storeOf(db), &filter)
 	if err != nil {
 		return ErrorGroups{}, err
 	}
 	var result ErrorGroups
 	groups := map[string]ErrorGroup{}
 	waits := selection.NewTally(string(Run), string(f.State))
-	isCut, err := l.visitNewest(ctx, f, func(i Item) {
+	isCut, err := list.VisitNewest(ctx, v, filter, func(r record.Item) {
 		result.Read++
-		if i.Error != "" && f.hasError(i) {
-			pattern := errorgroup.Pattern(i.Error, ownIDs(i)...)
+		if r.Error != "" && filter.HasError(r) {
+			pattern := errorgroup.Pattern(r.Error, record.OwnIDs(r)...)
+			i := publicItem(r)
 			groups[pattern] = groups[pattern].with(pattern, i).withRemedy(remedyOf(i, waits))
 		}
 	})
@@ -70,7 +77,7 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	result.IsCut = isCut
 	result.Groups = slices.AppendSeq([]ErrorGroup{}, maps.Values(groups))
 	slices.SortFunc(result.Groups, compareGroups)
-	if err := l.nameExamples(ctx, result.Groups); err != nil {
+	if err := nameExamples(ctx, v, result.Groups); err != nil {
 		return ErrorGroups{}, err
 	}
 	return result, nil
@@ -122,14 +129,14 @@ func compareGroups(a, b ErrorGroup) int {
 }
 
 // nameExamples makes the examples equal to the items of a list.
-func (l *look) nameExamples(ctx context.Context, groups []ErrorGroup) error {
-	examples := make([]Item, len(groups))
+func nameExamples(ctx context.Context, v *record.View, groups []ErrorGroup) error {
+	examples := make([]record.Item, len(groups))
 	for n, g := range groups {
-		examples[n] = g.Example
+		examples[n] = privateItem(g.Example)
 	}
-	err := l.nameJobsOfCalls(ctx, examples)
+	err := v.NameJobsOfCalls(ctx, examples)
 	for n := range groups {
-		groups[n].Example = examples[n]
+		groups[n].Example = publicItem(examples[n])
 	}
 	return err
 }

@@ -5,6 +5,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/limits"
+	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/store"
 )
 
@@ -51,11 +53,8 @@ func ReadLimits(ctx context.Context, db store.Backend, f Filter) ([]KindLimits, 
 	if err := check(ctx, db); err != nil {
 		return nil, err
 	}
-	l, err := newLook(ctx, db)
-	if err != nil {
-		return nil, err
-	}
-	return l.readLimits(ctx, f)
+	kinds, err := limits.Read(ctx, storeOf(db), list.Filter(f))
+	return convertAll(kinds, publicLimits), err
 }
 
 // A LimitsChange is the request of [ChangeLimits]. What it leaves zero stays as it is.
@@ -96,31 +95,6 @@ func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (Change
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err
 	}
-	req, err := c.request()
-	if err != nil {
-		return ChangedLimits{}, err
-	}
-	// This refuses an unknown tenant before the lock below would create its queue.
-	planned, err := c.plan(ctx, db, req)
-	if err != nil || c.DryRun {
-		return planned.result(), err
-	}
-	if !store.CapabilitiesOf(db).Transactions {
-		if err := lockLimits(ctx, db, req); err != nil {
-			return ChangedLimits{}, err
-		}
-		return c.apply(ctx, db, req)
-	}
-	var changed ChangedLimits
-	err = store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) error {
-		err := lockLimits(ctx, tx, req)
-		if err == nil {
-			changed, err = c.apply(ctx, tx, req)
-		}
-		return err
-	})
-	if err != nil {
-		return ChangedLimits{}, err
-	}
-	return changed, nil
+	changed, err := limits.Apply(ctx, storeOf(db), limits.Change(c))
+	return ChangedLimits{KindLimits: publicLimits(changed.Kind), Before: Limits(changed.Before)}, err
 }

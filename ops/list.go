@@ -1,14 +1,12 @@
 package ops
 
 import (
-	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/store"
 )
 
@@ -53,7 +51,7 @@ type Page struct {
 // attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
 // calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
 // of the kind message. "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
-func States(kind string) []string { return slices.Clone(statesOfKinds[kind]) }
+func States(kind string) []string { return list.States(kind) }
 
 // List returns a page of what a filter finds. By default that is what needs somebody:
 //
@@ -71,42 +69,9 @@ func States(kind string) []string { return slices.Clone(statesOfKinds[kind]) }
 // State "failed", the reason of a wait, or a State of another kind than job.
 // A filter that makes no sense is a [*countersign.MalformedError].
 func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
-	f.Limit = cmp.Or(f.Limit, 100)
-	ctx, l, err := beginList(ctx, db, &f)
-	if err != nil {
+	if err := check(ctx, db); err != nil {
 		return Page{}, err
 	}
-	parts, err := partsOf(ctx, l, f)
-	if err != nil {
-		return Page{}, err
-	}
-	queues := 0
-	if f.Kind == "" || f.Kind == countersign.JobSubject {
-		scopes, _, err := queuesOf(ctx, l, f) // the look has them from the parts
-		if err != nil {
-			return Page{}, err
-		}
-		queues = len(scopes)
-	}
-	page, err := readParts(ctx, parts, f, queues)
-	if err != nil {
-		return Page{}, err
-	}
-	if err := l.nameJobsOfCalls(ctx, page.Items); err != nil {
-		return Page{}, err
-	}
-	return page, nil
-}
-
-// beginList gives a filter its default kind and checks it. It returns the context and the look with which to read its records.
-func beginList(ctx context.Context, db store.Backend, f *Filter) (context.Context, *look, error) {
-	if f.Trigger != "" || f.State != "" {
-		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
-	}
-	if err := cmp.Or(check(ctx, db), f.check()); err != nil {
-		return nil, nil, err
-	}
-	ctx = port.WithSurvey(ctx)
-	l, err := newLook(ctx, db)
-	return ctx, l, err
+	items, next, err := list.Read(ctx, storeOf(db), list.Filter(f))
+	return Page{Items: publicItems(items), Next: next}, err
 }

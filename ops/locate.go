@@ -6,6 +6,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/search"
+	"github.com/countersign/countersign/ops/internal/story"
 	"github.com/countersign/countersign/store"
 )
 
@@ -45,16 +48,29 @@ type Location struct {
 // Locate is [Search] with the stories of what it finds. Records belong together if one has caused the other. Outbox messages that have
 // the text as their key or ID belong to the first story, and so do replaced jobs and cancelled reminders.
 func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions) (Location, error) {
-	s, err := runSearch(ctx, db, text, o)
+	if err := check(ctx, db); err != nil {
+		return Location{}, err
+	}
+	options := search.Options{Scan: o.Scan, Bounded: o.Bounded, Payloads: o.Payloads}
+	result, v, err := search.Run(ctx, storeOf(db), text, options)
 	if err != nil {
 		return Location{}, err
 	}
-	all := s.page.Items
-	found := Location{Matches: slices.Clip(all[:s.matches]), Similar: all[s.matches:], HasMore: s.page.Next != "", IsPartial: s.isKeyPartial, Note: s.note}
-	found.Stories, err = s.tellMatches(ctx, strings.TrimSpace(text), found.Matches, o)
+	all := publicItems(result.Items)
+	found := Location{Matches: slices.Clip(all[:result.Matches]), Similar: all[result.Matches:], HasMore: result.HasMore, IsPartial: v.IsKeyPartial, Note: result.Note}
+	matches := result.Items[:result.Matches]
+	if len(matches) == 0 || slices.ContainsFunc(matches, record.IsSetting) {
+		return found, nil
+	}
+	var stories []story.Story
+	sent, err := search.SentWithID(ctx, v, strings.TrimSpace(text), options)
+	if err == nil {
+		stories, err = story.OfMatches(ctx, v, record.Distinct(slices.Concat(matches, sent)), story.Options(o.ShowOptions))
+	}
 	if _, isUnusable := errors.AsType[*store.UnusableError](err); isUnusable { // as without the keys of encrypted payloads, which the matches don't need
 		found.Note = "The stories of these records can't be read. Open one of them to see why."
 		return found, nil
 	}
+	found.Stories = convertAll(stories, publicStory)
 	return found, err
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -80,7 +81,9 @@ func (e *UnknownSubjectError) Error() string {
 }
 
 // Is reports whether target is the error's kind.
-func (e *UnknownSubjectError) Is(target error) bool { return target == countersign.ErrRefused }
+func (e *UnknownSubjectError) Is(target error) bool {
+	return target == countersign.ErrRefused || target == record.ErrUnknown
+}
 
 // ChangedError says that a record has changed since the operator has looked at it. Nothing was done. It matches
 // [countersign.ErrConflict].
@@ -91,7 +94,9 @@ func (e *ChangedError) Error() string {
 }
 
 // Is reports whether target is the error's kind.
-func (e *ChangedError) Is(target error) bool { return target == countersign.ErrConflict }
+func (e *ChangedError) Is(target error) bool {
+	return target == countersign.ErrConflict || target == record.ErrChanged
+}
 
 func check(ctx context.Context, db store.Backend) error {
 	if db == nil {

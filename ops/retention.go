@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 )
@@ -81,11 +82,11 @@ func checkRepairReason(reason string) error {
 // reachPruned returns the stores behind db. A wrapper can keep the ledger in another one than the rest.
 func reachPruned(ctx context.Context, db store.Backend) ([]inspect.Port, error) {
 	if _, canPrune := db.(retention.Store); !canPrune { // a wrapper may be there to refuse writes
-		return nil, unsupported(db, "repairing retention")
+		return nil, record.Unsupported(db, "repairing retention")
 	}
 	main, err := inspect.ReachJobs(ctx, db)
 	if port.IsHidden(err) {
-		return nil, unsupported(db, "repairing retention")
+		return nil, record.Unsupported(db, "repairing retention")
 	}
 	if err != nil {
 		return nil, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/search"
 	"github.com/countersign/countersign/store"
 )
 
@@ -24,39 +25,6 @@ func Scan(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
 	}
-	all, err := Find(ctx, db, id)
-	if err != nil {
-		return nil, err
-	}
-	l, err := newLook(ctx, db)
-	if err != nil {
-		return nil, err
-	}
-	scopes, err := l.scopes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	subjects, err := l.reader.Scan(ctx, scopes, id)
-	if err != nil {
-		return nil, err
-	}
-	isFound := map[countersign.Subject]bool{}
-	for _, i := range all {
-		isFound[i.Subject] = true
-	}
-	for _, s := range subjects {
-		if isFound[s] {
-			continue
-		}
-		isFound[s] = true
-		i, err := l.read(ctx, s)
-		if isGone(err) || i.State == stateNotAnswered && err == nil {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, i)
-	}
-	return all, nil
+	items, err := search.Scan(ctx, storeOf(db), id)
+	return publicItems(items), err
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/story"
 	"github.com/countersign/countersign/store"
 )
 
@@ -62,16 +63,8 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 	if err := check(ctx, db); err != nil {
 		return Story{}, err
 	}
-	l, err := newLook(ctx, db)
-	if err != nil {
-		return Story{}, err
-	}
-	story, err := l.readStory(ctx, subject, o)
-	if err != nil {
-		return Story{}, err
-	}
-	l.finish(&story, o)
-	return story, nil
+	told, err := story.Read(ctx, storeOf(db), subject, story.Options(o))
+	return publicStory(told), err
 }
 
 // A Verdict says in a sentence how the records of a story are. The one in the worst state decides. A replaced job, a reminder that was

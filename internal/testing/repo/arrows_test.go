@@ -28,6 +28,9 @@ var floors = [][]string{
 	{"flow", "internal/facade"},
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},
 	{"internal/operating/backlog"},
+	{"ops/internal/record"},
+	{"ops/internal/list", "ops/internal/search", "ops/internal/story", "ops/internal/decision"},
+	{"ops/internal/count", "ops/internal/limits", "ops/internal/bulk", "ops/internal/erasure"},
 	{"ops", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
 	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate", "internal/testing/harness/lengths"},
 	{"store/engine/internal/table", "app"},
@@ -85,5 +88,38 @@ func TestArrowsPointDown(t *testing.T) {
 				assert.Less(t, to, from, "%s imports %s", packages[0], imported)
 			}
 		}
+	}
+}
+
+// opsArrows says which of the packages in ops/internal each of them imports. Floors alone would let an erasure use the search.
+var opsArrows = map[string][]string{
+	"record":   nil,
+	"list":     {"record"},
+	"search":   {"record"},
+	"story":    {"record"},
+	"decision": {"record"},
+	"count":    {"record", "list"},
+	"limits":   {"record", "list"},
+	"bulk":     {"record", "decision"},
+	"erasure":  {"record", "decision"},
+}
+
+func TestOpsHasOnlyItsArrows(t *testing.T) {
+	t.Chdir(root)
+	const prefix = "github.com/countersign/countersign/ops/internal/"
+	out, err := exec.CommandContext(t.Context(), "go", "list", "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./ops/...").Output()
+	require.NoError(t, err)
+	for line := range strings.Lines(string(out)) {
+		packages := strings.Fields(line)
+		if strings.HasSuffix(packages[0], "/ops") { // it uses them all. The console and the command use none
+			continue
+		}
+		var imported []string
+		for _, path := range packages[1:] {
+			if name, isPrivate := strings.CutPrefix(path, prefix); isPrivate {
+				imported = append(imported, name)
+			}
+		}
+		assert.ElementsMatch(t, opsArrows[strings.TrimPrefix(packages[0], prefix)], imported, packages[0])
 	}
 }

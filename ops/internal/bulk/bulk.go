@@ -1,7 +1,8 @@
-package ops
+package bulk
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -10,43 +11,86 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/decision"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
+// A Result says what has become of one record: see ops.Outcome.
+type Result int
+
+// The results.
+const (
+	Done    Result = iota
+	Risked         // it is done, in spite of its old step
+	Changed        // it is not as it was seen, or it is gone
+	Refused        // its item has the reason as its Error
+)
+
+// Run carries out a decision for one item after another, and reports each. The items must be distinct. It stops at the first error that
+// is not about one record.
+func Run(ctx context.Context, s record.Store, d decision.Decision, items []record.Item, report func(Result, record.Item)) error {
+	if err := d.CheckForAll(len(items)); err != nil {
+		return err
+	}
+	v, err := record.NewView(ctx, s)
+	if err != nil {
+		return err
+	}
+	for _, seen := range items {
+		item, err := doOne(ctx, v, d, seen)
+		switch {
+		case err == nil && item.OldStep.Name != "" && (d.Action == record.Retry || d.Action == record.Run):
+			report(Risked, item)
+		case err == nil:
+			report(Done, item)
+		case errors.Is(err, record.ErrChanged) || errors.Is(err, record.ErrUnknown):
+			report(Changed, seen)
+		case decision.IsRefusal(err):
+			item.Subject = seen.Subject
+			item.Error = err.Error()
+			report(Refused, item)
+		default:
+			return err
+		}
+	}
+	return nil
+}
+
 // doOne carries out a decision about a record that was seen. It returns the record as it was before.
-func (l *look) doOne(ctx context.Context, d Decision, seen Item) (Item, error) {
-	if err := l.locate(ctx, seen); err != nil {
+func doOne(ctx context.Context, v *record.View, d decision.Decision, seen record.Item) (record.Item, error) {
+	if err := locate(ctx, v, seen); err != nil {
 		return seen, err
 	}
-	now, err := l.read(ctx, seen.Subject)
+	now, err := v.Read(ctx, seen.Subject)
 	switch {
 	case err != nil:
 		return seen, err
-	case d.Action == Run && hasNoDelayLeft(seen, now, l.now):
-		return now, &notOfferedError{Run, Item{Note: "Its next attempt is due or under way already, so there is no delay to end."}}
+	case d.Action == record.Run && hasNoDelayLeft(seen, now, v.Now):
+		return now, decision.NotOffered(record.Run, record.Item{Note: "Its next attempt is due or under way already, so there is no delay to end."})
 	case hasChanged(d.Action, seen, now):
-		return now, &ChangedError{Subject: seen.Subject}
-	case !slices.Contains(now.Actions, d.Action) && d.Action != GiveOutcome && d.Action != Dismiss: // only the history knows about these
-		return now, &notOfferedError{d.Action, now}
+		return now, v.ChangedError(seen.Subject)
+	case !slices.Contains(now.Actions, d.Action) && d.Action != record.GiveOutcome && d.Action != record.Dismiss: // only the history knows about these
+		return now, decision.NotOffered(d.Action, now)
 	}
 	d.Subject = seen.Subject
 	d.Seen = now.Seen
-	return now, l.do(ctx, d, nil)
+	return now, decision.CarryOut(ctx, v, d)
 }
 
 // hasChanged reports whether a record is no longer what the operator has chosen.
-func hasChanged(action Action, seen, now Item) bool {
+func hasChanged(action record.Action, seen, now record.Item) bool {
 	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State
 	return !selection.IsAsSeen(string(action), seen.Seen, now.Seen) || hasOtherState || hasOtherWait(jobwait.Wait(seen.Wait), jobwait.Wait(now.Wait))
 }
 
 // hasNoDelayLeft reports whether a record that was seen in the delay after a failure has come to its next attempt, and is otherwise the same.
-func hasNoDelayLeft(seen, now Item, at time.Time) bool {
-	if seen.Seen == seenOfDelayedEffect() {
-		return now.State == statePending && now.Attempts > 0 && now.Wait == ""
+func hasNoDelayLeft(seen, now record.Item, at time.Time) bool {
+	if seen.Seen == record.SeenOfDelayedEffect() {
+		return now.State == record.StatePending && now.Attempts > 0 && now.Wait == ""
 	}
 	isRunning := now.State == string(occurrence.InProgress)
 	isDue := now.Wait == string(jobwait.Retrying) && !now.Due.After(at)
-	return (isRunning || isDue) && selection.IsAsSeen(string(Run), seen.Seen, now.Seen)
+	return (isRunning || isDue) && selection.IsAsSeen(string(record.Run), seen.Seen, now.Seen)
 }
 
 // hasOtherWait ignores what only other jobs have changed, because the action itself does that: when it cancels the first job of an
@@ -59,20 +103,20 @@ func hasOtherWait(seen, now jobwait.Wait) bool {
 	return now != seen
 }
 
-// locate finds the queue of a job that [List] has returned, without a search in all queues. Its id is a hash of what the item shows.
-func (l *look) locate(ctx context.Context, i Item) error {
+// locate finds the queue of a job that ops.List has returned, without a search in all queues. Its id is a hash of what the item shows.
+func locate(ctx context.Context, v *record.View, i record.Item) error {
 	idempotencyID, isJob := strings.CutPrefix(i.Title, inspect.Label(i.Name)+" ")
 	if !isJob {
 		return nil
 	}
-	scopes, err := l.scopes(ctx)
+	scopes, err := v.Scopes(ctx)
 	for _, scope := range scopes {
 		if scope.Namespace != i.Tenant {
 			continue
 		}
 		id := occurrence.ID(scope, i.Name, idempotencyID)
-		if jobSubject(id) == i.Subject {
-			l.places[id] = occurrence.ReadOccurrence{Scope: scope, ID: id}
+		if record.JobSubject(id) == i.Subject {
+			v.NotePlace(occurrence.ReadOccurrence{Scope: scope, ID: id})
 		}
 	}
 	return err

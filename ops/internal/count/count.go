@@ -1,4 +1,4 @@
-package ops
+package count
 
 import (
 	"context"
@@ -7,40 +7,91 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/internal/record"
 )
+
+// A Sum is an ops.StateCount.
+type Sum struct {
+	State   string
+	Count   int
+	AtLeast bool
+}
+
+// A counter adds the records of one kind to a tally.
+type counter func(ctx context.Context, v *record.View, f list.Filter, t tally) error
+
+var counters = []struct {
+	kind  string
+	count counter
+}{
+	{countersign.JobSubject, countJobs},
+	{countersign.EffectSubject, countEffects},
+	{countersign.PartitionSubject, countPartitions},
+	{countersign.DeliverySubject, countDeliveries},
+	{countersign.ScheduleSubject, countItems(countersign.ScheduleSubject)},
+	{countersign.TriggerSubject, countItems(countersign.TriggerSubject)},
+}
 
 // mostListed is how many records of one state are counted, if they must be read for that.
 const mostListed = 1_000
 
-// countMatches counts the records of a state that have the error and the time of a filter. No index has these, so it reads records. A
-// page has many tabs, so each part gets only one read.
-func (l *look) countMatches(ctx context.Context, f Filter, state string) (StateCount, error) {
-	f.State = occurrence.State(state)
-	f.Newest = false
-	parts, err := newestParts(ctx, l, f)
+// ByState counts the records of a filter in each state: see ops.Count.
+func ByState(ctx context.Context, s record.Store, f list.Filter) ([]Sum, error) {
+	ctx, v, err := list.Begin(ctx, s, &f)
 	if err != nil {
-		return StateCount{}, err
+		return nil, err
 	}
-	sum := StateCount{State: state}
-	for _, p := range parts {
-		items, next, err := p.list(ctx, "", mostOfOneRead)
-		if err != nil {
-			return StateCount{}, err
+	narrow := f
+	f = list.Filter{Kind: f.Kind, Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger}
+	sums := tally{}
+	states := countedStates(f.Kind)
+	for _, k := range counters {
+		if f.Kind != "" && f.Kind != k.kind {
+			continue
 		}
-		for _, i := range items {
-			if f.hasError(i) {
-				sum.Count++
+		if f.Tenant != "" && !list.HasTenant(k.kind) {
+			sums.begin(states...)
+			continue
+		}
+		if err := k.count(ctx, v, f, sums); err != nil {
+			return nil, err
+		}
+	}
+	var counts []Sum
+	for _, state := range states {
+		sum, isCounted := sums[state]
+		if !isCounted {
+			continue
+		}
+		if sum.Count > 0 && (narrow.Error != "" || !narrow.Since.IsZero() || !narrow.Until.IsZero()) {
+			if sum, err = countMatches(ctx, v, narrow, state); err != nil {
+				return nil, err
 			}
 		}
-		sum.AtLeast = sum.AtLeast || next != ""
+		counts = append(counts, sum)
 	}
-	return sum, nil
+	return counts, nil
 }
 
-func countedStates(kind string) []string { return append([]string{""}, States(kind)...) }
+// countMatches counts the records of a state that have the error and the time of a filter. No index has these, so it reads records. A
+// page has many tabs, so each part gets only one read.
+func countMatches(ctx context.Context, v *record.View, f list.Filter, state string) (Sum, error) {
+	f.State = occurrence.State(state)
+	f.Newest = false
+	n := 0
+	isCut, err := list.VisitOneRead(ctx, v, f, func(i record.Item) {
+		if f.HasError(i) {
+			n++
+		}
+	})
+	return Sum{State: state, Count: n, AtLeast: isCut}, err
+}
+
+func countedStates(kind string) []string { return append([]string{""}, list.States(kind)...) }
 
 // A tally has the states that were counted.
-type tally map[string]StateCount
+type tally map[string]Sum
 
 // begin notes states as counted, even if no record follows.
 func (t tally) begin(states ...string) {
@@ -50,19 +101,19 @@ func (t tally) begin(states ...string) {
 }
 
 func (t tally) add(state string, n int, isCut bool) {
-	t[state] = StateCount{State: state, Count: t[state].Count + n, AtLeast: t[state].AtLeast || isCut}
+	t[state] = Sum{State: state, Count: t[state].Count + n, AtLeast: t[state].AtLeast || isCut}
 }
 
 // countJobs takes its numbers from the request that status makes, so the two agree.
-func countJobs(ctx context.Context, l *look, f Filter, t tally) error {
-	scopes, trigger, err := queuesOf(ctx, l, f)
+func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+	scopes, trigger, err := list.QueuesOf(ctx, v, f)
 	if err != nil {
 		return err
 	}
-	t.begin("", stateWaiting, string(occurrence.InProgress), stateQuarantined)
-	if l.port != nil {
-		t.begin(waitStates()...)
-		t.begin(stateDeadlocked, stateUnread)
+	t.begin("", record.StateWaiting, string(occurrence.InProgress), record.StateQuarantined)
+	if v.Port != nil {
+		t.begin(list.WaitStates()...)
+		t.begin(record.StateDeadlocked, record.StateUnread)
 	}
 	focus := make(map[countersign.Scope]bool, len(scopes))
 	for _, scope := range scopes {
@@ -71,17 +122,17 @@ func countJobs(ctx context.Context, l *look, f Filter, t tally) error {
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.Focus = focus })
 	for _, scope := range scopes {
 		ctx, details := port.WithDetails(ctx)
-		triggers, err := l.db.ReadQueue(ctx, scope)
+		triggers, err := v.DB.ReadQueue(ctx, scope)
 		if err != nil {
 			return err
 		}
 		for _, status := range triggers {
-			if (trigger != "" && status.Trigger != trigger) || !f.hasName(countersign.JobSubject, status.Trigger, scope.Namespace) {
+			if (trigger != "" && status.Trigger != trigger) || !f.HasName(countersign.JobSubject, status.Trigger, scope.Namespace) {
 				continue
 			}
 			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
 			t.addTrigger(status, detail)
-			if l.port != nil {
+			if v.Port != nil {
 				t.addReasons(status, detail)
 			}
 		}
@@ -106,60 +157,56 @@ func (t tally) addReasons(status occurrence.TriggerStatus, detail port.Detail) {
 	for _, reason := range jobwait.All() {
 		t.add(string(reason), detail.ByWait[reason], detail.IsCut || unexplained > 0)
 	}
-	t.add(stateDeadlocked, len(detail.Deadlocked), false)
-	t.add(stateUnread, detail.Unread, detail.IsUnreadCut)
+	t.add(record.StateDeadlocked, len(detail.Deadlocked), false)
+	t.add(record.StateUnread, detail.Unread, detail.IsUnreadCut)
 }
 
 // countEffects takes its numbers from the request that status makes.
-func countEffects(ctx context.Context, l *look, f Filter, t tally) error {
+func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) error {
 	ctx, details := port.WithDetails(ctx)
-	backlogs, err := l.db.ReadBacklog(ctx)
+	backlogs, err := v.DB.ReadBacklog(ctx)
 	if err != nil {
 		return err
 	}
-	t.begin("", stateParked)
+	t.begin("", record.StateParked)
 	for _, b := range backlogs {
-		if f.hasName(countersign.EffectSubject, b.Kind, "") {
+		if f.HasName(countersign.EffectSubject, b.Kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: b.Kind})
 			t.add("", b.Parked, detail.IsCut)
-			t.add(stateParked, b.Parked, detail.IsCut)
+			t.add(record.StateParked, b.Parked, detail.IsCut)
 		}
 	}
-	if l.port == nil {
+	if v.Port == nil {
 		return nil
 	}
-	t.begin(stateRetrying, statePending)
+	t.begin(record.StateRetrying, record.StatePending)
 	for _, kind := range details.Names() {
-		if f.hasName(countersign.EffectSubject, kind, "") {
+		if f.HasName(countersign.EffectSubject, kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: kind})
-			t.add(stateRetrying, detail.Retrying, detail.IsCut)
-			t.add(statePending, detail.Pending+detail.Later, detail.IsCut || detail.IsPendingCut)
+			t.add(record.StateRetrying, detail.Retrying, detail.IsCut)
+			t.add(record.StatePending, detail.Pending+detail.Later, detail.IsCut || detail.IsPendingCut)
 		}
 	}
 	return nil
 }
 
-func countPartitions(ctx context.Context, l *look, f Filter, t tally) error {
-	observers, err := l.failingObservers(ctx, f)
-	t.begin("", stateQuarantined, stateRetrying)
+func countPartitions(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+	observers, err := list.FailingObservers(ctx, v, f)
+	t.begin("", record.StateQuarantined, record.StateRetrying)
 	for _, o := range observers {
 		t.add("", o.Quarantined+o.Retrying, false)
-		t.add(stateQuarantined, o.Quarantined, false)
-		t.add(stateRetrying, o.Retrying, false)
+		t.add(record.StateQuarantined, o.Quarantined, false)
+		t.add(record.StateRetrying, o.Retrying, false)
 	}
 	return err
 }
 
 // countDeliveries reads each list, because they overlap, and an item does not say in which ones it is.
-func countDeliveries(ctx context.Context, l *look, f Filter, t tally) error {
+func countDeliveries(ctx context.Context, v *record.View, f list.Filter, t tally) error {
 	for _, state := range countedStates(f.Kind) {
 		f.State = occurrence.State(state)
-		parts, err := deliveryParts(ctx, l, f)
-		if err != nil {
-			return err
-		}
 		n := 0
-		isCut, err := visitParts(ctx, parts, mostListed, func(Item) { n++ })
+		isCut, err := list.Visit(ctx, v, countersign.DeliverySubject, f, mostListed, func(record.Item) { n++ })
 		if err != nil {
 			return err
 		}
@@ -169,13 +216,9 @@ func countDeliveries(ctx context.Context, l *look, f Filter, t tally) error {
 }
 
 // countItems counts a kind whose list has all its records by default, each in one state.
-func countItems(partsOfKind partsFunc) countFunc {
-	return func(ctx context.Context, l *look, f Filter, t tally) error {
-		parts, err := partsOfKind(ctx, l, f)
-		if err != nil {
-			return err
-		}
-		isCut, err := visitParts(ctx, parts, mostListed, func(i Item) {
+func countItems(kind string) counter {
+	return func(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+		isCut, err := list.Visit(ctx, v, kind, f, mostListed, func(i record.Item) {
 			t.add("", 1, false)
 			t.add(i.State, 1, false)
 		})

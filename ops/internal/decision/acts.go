@@ -1,4 +1,4 @@
-package ops
+package decision
 
 import (
 	"context"
@@ -14,46 +14,47 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/relay"
 )
 
 // An act carries out a decision. names are those of its subject.
-type act func(ctx context.Context, l *look, d Decision, names []string) error
+type act func(ctx context.Context, v *record.View, d Decision, names []string) error
 
 // acts are all actions, by the kind of their subjects.
-var acts = map[string]map[Action]act{
+var acts = map[string]map[record.Action]act{
 	countersign.JobSubject: {
-		Retry: settleJob, Cancel: settleJob, Run: runJob, Erase: eraseJob,
-		Undo: undoFlow, Abort: settleJob, GiveOutcome: giveOutcome, Dismiss: dismissSignals,
+		record.Retry: settleJob, record.Cancel: settleJob, record.Run: runJob, record.Erase: eraseJob,
+		record.Undo: undoFlow, record.Abort: settleJob, record.GiveOutcome: giveOutcome, record.Dismiss: dismissSignals,
 	},
-	countersign.MessageSubject:   {Erase: eraseMessage},
-	countersign.EffectSubject:    {Retry: resolveEffect, Skip: resolveEffect, Run: sendNow, Erase: eraseEffect},
-	countersign.PartitionSubject: {Retry: retryPartition, Skip: retryPartition, Erase: erasePartition},
-	countersign.ScheduleSubject:  {Erase: eraseSchedule},
-	countersign.DeliverySubject:  {Found: resolveDelivery, Absent: resolveDelivery, GiveUp: resolveDelivery, Erase: eraseDelivery},
-	countersign.TriggerSubject:   {Pause: configureTrigger, Resume: configureTrigger},
-	countersign.OwnerSubject:     {Close: endOwner, Erase: endOwner},
+	countersign.MessageSubject:   {record.Erase: eraseMessage},
+	countersign.EffectSubject:    {record.Retry: resolveEffect, record.Skip: resolveEffect, record.Run: sendNow, record.Erase: eraseEffect},
+	countersign.PartitionSubject: {record.Retry: retryPartition, record.Skip: retryPartition, record.Erase: erasePartition},
+	countersign.ScheduleSubject:  {record.Erase: eraseSchedule},
+	countersign.DeliverySubject:  {record.Found: resolveDelivery, record.Absent: resolveDelivery, record.GiveUp: resolveDelivery, record.Erase: eraseDelivery},
+	countersign.TriggerSubject:   {record.Pause: configureTrigger, record.Resume: configureTrigger},
+	countersign.OwnerSubject:     {record.Close: endOwner, record.Erase: endOwner},
 }
 
-func settleJob(ctx context.Context, l *look, d Decision, names []string) error {
-	job, err := l.requireJob(ctx, names[0])
+func settleJob(ctx context.Context, v *record.View, d Decision, names []string) error {
+	job, err := v.RequireJob(ctx, names[0])
 	if err != nil {
 		return err
 	}
-	if d.Action == Retry {
-		_, err = l.db.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+	if d.Action == record.Retry {
+		_, err = v.DB.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	} else {
-		_, err = l.db.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+		_, err = v.DB.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	}
 	return err
 }
 
-func runJob(ctx context.Context, l *look, d Decision, names []string) error {
-	waker, ok := l.db.(occurrence.Waker)
+func runJob(ctx context.Context, v *record.View, d Decision, names []string) error {
+	waker, ok := v.DB.(occurrence.Waker)
 	if !ok {
-		return unsupported(l.db, "WakeOccurrence")
+		return record.Unsupported(v.DB, "WakeOccurrence")
 	}
-	job, err := l.requireJob(ctx, names[0])
+	job, err := v.RequireJob(ctx, names[0])
 	if err != nil {
 		return err
 	}
@@ -61,44 +62,44 @@ func runJob(ctx context.Context, l *look, d Decision, names []string) error {
 	return err
 }
 
-func resolveEffect(ctx context.Context, l *look, d Decision, names []string) error {
-	resolve := l.db.RetryParked
-	if d.Action == Skip {
-		resolve = l.db.SkipParked
+func resolveEffect(ctx context.Context, v *record.View, d Decision, names []string) error {
+	resolve := v.DB.RetryParked
+	if d.Action == record.Skip {
+		resolve = v.DB.SkipParked
 	}
 	_, err := resolve(ctx, relay.ResolveParked{Owner: names[0], EffectID: names[1], Operator: d.Operator, Reason: d.Reason})
-	if _, isNotParked := errors.AsType[*relay.NotParkedError](err); !isNotParked || d.Action != Retry {
+	if _, isNotParked := errors.AsType[*relay.NotParkedError](err); !isNotParked || d.Action != record.Retry {
 		return err
 	}
-	if e, readErr := l.readEffect(ctx, names[0], names[1]); readErr == nil && e.IsDelayed {
+	if e, readErr := v.ReadEffect(ctx, names[0], names[1]); readErr == nil && e.IsDelayed {
 		return fmt.Errorf("%w: it is tried again by itself; to send it now, use the action run", err)
 	}
 	return err
 }
 
 // sendNow ends the delay of an effect whose last attempt has failed. Like a job, one that is due already needs nothing.
-func sendNow(ctx context.Context, l *look, d Decision, names []string) error {
+func sendNow(ctx context.Context, v *record.View, d Decision, names []string) error {
 	owner, id := names[0], names[1]
 	subject := countersign.NewSubject(countersign.EffectSubject, owner, id) // the decision can spell it in another way
-	p, err := inspect.ReachOutbox(ctx, l.db, owner, id)
+	p, err := inspect.ReachOutbox(ctx, v.DB, owner, id)
 	if port.IsHidden(err) {
-		err = unsupported(l.db, "ending the delay of an outbox message")
+		err = record.Unsupported(v.DB, "ending the delay of an outbox message")
 	}
 	if err != nil {
 		return err
 	}
-	result, err := p.EndEffectDelay(ctx, owner, id, audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(Run), Subject: subject})
+	result, err := p.EndEffectDelay(ctx, owner, id, audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(record.Run), Subject: subject})
 	switch {
 	case err != nil || result.Outcome == inspect.DelayEnded:
 		return err
 	case result.Outcome == inspect.EffectIsUnknown:
-		return &UnknownSubjectError{Subject: subject}
+		return v.UnknownError(subject)
 	case result.Outcome == inspect.EffectIsDue:
 		return nil
 	case d.Seen != "" && result.Outcome != inspect.EffectIsLeased: // it was retrying when the operator looked
-		return &ChangedError{Subject: subject}
+		return v.ChangedError(subject)
 	}
-	return &notOfferedError{Run, Item{Note: whyNotSentNow(owner, result)}}
+	return &notOfferedError{record.Run, record.Item{Note: whyNotSentNow(owner, result)}}
 }
 
 // whyNotSentNow says why an effect has no delay that an operator could end.
@@ -120,57 +121,57 @@ func whyNotSentNow(owner string, result inspect.DelayResult) string {
 
 var errNotSeen = &countersign.MalformedError{Field: "seen", Reason: "is missing: it says what you have looked at, as List and Show return it"}
 
-func retryPartition(ctx context.Context, l *look, d Decision, names []string) error {
-	req := eventlog.RetryPartition{Key: observerOf(names), Source: names[4], Operator: d.Operator, Reason: d.Reason}
-	if d.Action == Skip {
+func retryPartition(ctx context.Context, v *record.View, d Decision, names []string) error {
+	req := eventlog.RetryPartition{Key: record.ObserverOf(names), Source: names[4], Operator: d.Operator, Reason: d.Reason}
+	if d.Action == record.Skip {
 		event, err := strconv.ParseUint(d.Seen, 10, 64)
 		if err != nil {
 			return errNotSeen
 		}
 		req.Skip, req.Event = true, event
 	}
-	_, err := l.db.RetryPartition(ctx, req)
+	_, err := v.DB.RetryPartition(ctx, req)
 	return err
 }
 
-func resolveDelivery(ctx context.Context, l *look, d Decision, names []string) error {
+func resolveDelivery(ctx context.Context, v *record.View, d Decision, names []string) error {
 	if d.Seen == "" {
 		return errNotSeen
 	}
-	r, err := l.db.GetEvidence(ctx, names[0])
+	r, err := v.DB.GetEvidence(ctx, names[0])
 	switch {
 	case err != nil:
 		return err
 	case r.Key == "":
-		return &UnknownSubjectError{Subject: d.Subject}
-	case deliveryItem(r).Seen != d.Seen:
-		return &ChangedError{Subject: d.Subject}
-	case d.Action == Found && d.Evidence == "":
+		return v.UnknownError(d.Subject)
+	case record.DeliveryItem(r).Seen != d.Seen:
+		return v.ChangedError(d.Subject)
+	case d.Action == record.Found && d.Evidence == "":
 		return errNoEvidence
 	}
-	resolution := ack.Resolution{Record: r, Operator: d.Operator, Reason: d.Reason, Absent: d.Action == Absent, GiveUp: d.Action == GiveUp}
-	if d.Action == Found {
+	resolution := ack.Resolution{Record: r, Operator: d.Operator, Reason: d.Reason, Absent: d.Action == record.Absent, GiveUp: d.Action == record.GiveUp}
+	if d.Action == record.Found {
 		resolution.Evidence = d.Evidence
 	}
-	_, err = ack.Resolve(ctx, l.db, resolution)
+	_, err = ack.Resolve(ctx, v.DB, resolution)
 	return err
 }
 
-func configureTrigger(ctx context.Context, l *look, d Decision, names []string) error {
-	_, err := l.db.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{
-		Scope: scopeOf(names[0], names[1]), Trigger: names[2], Pause: d.Action == Pause, Resume: d.Action == Resume, Operator: d.Operator, Reason: d.Reason,
+func configureTrigger(ctx context.Context, v *record.View, d Decision, names []string) error {
+	_, err := v.DB.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{
+		Scope: record.ScopeOf(names[0], names[1]), Trigger: names[2], Pause: d.Action == record.Pause, Resume: d.Action == record.Resume, Operator: d.Operator, Reason: d.Reason,
 	})
 	return err
 }
 
-func endOwner(ctx context.Context, l *look, d Decision, names []string) error {
-	end := l.db.CloseOwner
-	if d.Action == Erase {
-		end = l.db.EraseOwner
+func endOwner(ctx context.Context, v *record.View, d Decision, names []string) error {
+	end := v.DB.CloseOwner
+	if d.Action == record.Erase {
+		end = v.DB.EraseOwner
 	}
 	closing, err := end(ctx, durable.EndOwner{Owner: names[0], Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
 	by, reason := closing.Operator, closing.Reason
-	if d.Action == Erase {
+	if d.Action == record.Erase {
 		by, reason = closing.ErasedBy, closing.EraseReason
 	}
 	if err == nil && (by != d.Operator || reason != d.Reason) { // somebody else has done it before

@@ -1,4 +1,4 @@
-package ops
+package decision
 
 import (
 	"cmp"
@@ -13,14 +13,61 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
+
+// A Decision is an ops.Decision.
+type Decision struct {
+	Action   record.Action
+	Subject  countersign.Subject
+	Operator string
+	Reason   string
+	Seen     string
+	Evidence string
+	DryRun   bool
+	Step     string
+	Result   string
+	Failure  string
+}
 
 var (
 	errNoReason   = &countersign.MalformedError{Field: "reason", Reason: "is empty"}
 	errNoEvidence = &countersign.MalformedError{Field: "evidence", Reason: "is missing: it is the id under which the other system knows the effect"}
 	errDryRun     = errors.New("ops: nothing is to be changed")
 )
+
+// Do checks a decision against its record, carries it out, and returns how the record is after that: see ops.Do.
+func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
+	if err := d.Check(); err != nil {
+		return record.Item{}, err
+	}
+	v, err := record.NewView(ctx, s)
+	if err != nil {
+		return record.Item{}, err
+	}
+	if err := checkSeen(ctx, v, d); err != nil {
+		return record.Item{}, err
+	}
+	if err := checkCancel(ctx, v, d); err != nil {
+		return record.Item{}, err
+	}
+	var item record.Item
+	err = do(ctx, v, d, func(ctx context.Context, v *record.View) { item = readAfter(ctx, v, d) })
+	if err != nil {
+		return record.Item{}, err
+	}
+	return item, nil
+}
+
+// CarryOut is [Do] for a caller that has checked the record itself, and does not need it afterwards.
+func CarryOut(ctx context.Context, v *record.View, d Decision) error { return do(ctx, v, d, nil) }
+
+// Check returns what is wrong with a decision, whatever the state of its record.
+func (d Decision) Check() error {
+	_, _, err := d.act()
+	return err
+}
 
 // act returns what carries out the decision, and the names of its subject.
 func (d Decision) act() (act, []string, error) {
@@ -42,40 +89,39 @@ func (d Decision) act() (act, []string, error) {
 
 // checkSeen refuses a decision about a job or an effect that has changed. The acts of the other kinds do that themselves. One that has
 // ended has no mark, and the store says what became of it.
-func (l *look) checkSeen(ctx context.Context, d Decision) error {
+func checkSeen(ctx context.Context, v *record.View, d Decision) error {
 	kind, _, _ := d.Subject.Parse()
 	if d.Seen == "" || kind != countersign.JobSubject && kind != countersign.EffectSubject {
 		return nil
 	}
-	now, err := l.read(ctx, d.Subject)
+	now, err := v.Read(ctx, d.Subject)
 	if err == nil && now.Seen != "" && !selection.IsAsSeen(string(d.Action), d.Seen, now.Seen) {
-		return &ChangedError{Subject: d.Subject}
+		return v.ChangedError(d.Subject)
 	}
 	return err
 }
 
 // do carries out a decision, and then calls after, which can be nil. In a dry run, after still sees the change.
-func (l *look) do(ctx context.Context, d Decision, after func(context.Context, *look)) error {
+func do(ctx context.Context, v *record.View, d Decision, after func(context.Context, *record.View)) error {
 	carryOut, names, err := d.act()
 	if err != nil {
 		return err
 	}
-	body := func(ctx context.Context, l *look) error {
-		err := carryOut(ctx, l, d, names)
+	body := func(ctx context.Context, v *record.View) error {
+		err := carryOut(ctx, v, d, names)
 		if err == nil && after != nil {
-			after(ctx, l)
+			after(ctx, v)
 		}
 		return err
 	}
 	if !d.DryRun {
-		return body(ctx, l)
+		return body(ctx, v)
 	}
-	err = store.Atomically(ctx, l.db, func(ctx context.Context, tx store.Backend) error {
-		inTx, err := newLook(ctx, tx)
+	err = store.Atomically(ctx, v.DB, func(ctx context.Context, tx store.Backend) error {
+		inTx, err := v.ViewWithin(ctx, tx)
 		if err != nil {
 			return err
 		}
-		inTx.places = l.places
 		return cmp.Or(body(ctx, inTx), errDryRun)
 	})
 	if errors.Is(err, errDryRun) {
@@ -85,25 +131,25 @@ func (l *look) do(ctx context.Context, d Decision, after func(context.Context, *
 }
 
 // readAfter returns a record after a decision. If it can't be read, the decision is done all the same.
-func (l *look) readAfter(ctx context.Context, d Decision) Item {
-	now, err := l.reader.Now(ctx)
+func readAfter(ctx context.Context, v *record.View, d Decision) record.Item {
+	now, err := v.Reader.Now(ctx)
 	if err != nil {
-		return Item{Subject: d.Subject}
+		return record.Item{Subject: d.Subject}
 	}
-	l.now = now
-	item, err := l.read(ctx, d.Subject)
+	v.Now = now
+	item, err := v.Read(ctx, d.Subject)
 	if err != nil {
-		item = Item{Subject: d.Subject}
+		item = record.Item{Subject: d.Subject}
 	}
-	if d.Action == Erase { // a job's own state does not say so
-		item.State = stateErased
+	if d.Action == record.Erase { // a job's own state does not say so
+		item.State = record.StateErased
 		item.Error = ""
 	}
 	return item
 }
 
-// checkForAll returns what would be wrong with the decision for each of n records.
-func (d Decision) checkForAll(n int) error {
+// CheckForAll returns what would be wrong with the decision for each of n records.
+func (d Decision) CheckForAll(n int) error {
 	isKnown := false
 	for _, ofKind := range acts {
 		isKnown = isKnown || ofKind[d.Action] != nil
@@ -113,29 +159,32 @@ func (d Decision) checkForAll(n int) error {
 		return &countersign.MalformedError{Field: "action", Reason: fmt.Sprintf("%.40q is unknown", string(d.Action))}
 	case d.Reason == "":
 		return errNoReason
-	case d.Action == Found && n > 1:
+	case d.Action == record.Found && n > 1:
 		return &countersign.MalformedError{Field: "action", Reason: "needs the evidence of each delivery: decide about them one by one"}
-	case d.Action == Found && d.Evidence == "":
+	case d.Action == record.Found && d.Evidence == "":
 		return errNoEvidence
 	}
 	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), d.checkOutcome())
 }
 
-// isRefusal reports whether an error is about one record, so that others can still be done.
-func isRefusal(err error) bool {
+// IsRefusal reports whether an error is about one record, so that others can still be done.
+func IsRefusal(err error) bool {
 	_, isPending := errors.AsType[*durable.PendingEffectsError](err)
 	_, isReserved := errors.AsType[*ack.ReservedError](err)
 	return isPending || isReserved || errors.Is(err, countersign.ErrRefused) || errors.Is(err, countersign.ErrConflict)
 }
 
+// NotOffered returns the refusal of an action that an item does not offer. The item's note says why.
+func NotOffered(action record.Action, i record.Item) error { return &notOfferedError{action, i} }
+
 // A notOfferedError says why a record does not offer an action.
 type notOfferedError struct {
-	action Action
-	item   Item
+	action record.Action
+	item   record.Item
 }
 
 func (e *notOfferedError) Error() string {
-	if e.action == Cancel && slices.Contains(e.item.Actions, Abort) {
+	if e.action == record.Cancel && slices.Contains(e.item.Actions, record.Abort) {
 		return "It is a flow: undo it, or abort it to undo nothing."
 	}
 	return cmp.Or(e.item.Note, fmt.Sprintf("It is %s, and does not offer %s.", e.item.State, e.action))

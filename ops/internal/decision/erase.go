@@ -1,4 +1,4 @@
-package ops
+package decision
 
 import (
 	"context"
@@ -12,16 +12,17 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
 // eraseJob erases a job, the one that compensates for it, and what their handlers have stored under their ids.
-func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
-	eraser, ok := l.db.(occurrence.Eraser)
+func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) error {
+	eraser, ok := v.DB.(occurrence.Eraser)
 	if !ok {
-		return unsupported(l.db, "EraseOccurrence")
+		return record.Unsupported(v.DB, "EraseOccurrence")
 	}
-	place, err := l.requireJob(ctx, names[0])
+	place, err := v.RequireJob(ctx, names[0])
 	if err != nil {
 		return err
 	}
@@ -29,30 +30,30 @@ func eraseJob(ctx context.Context, l *look, d Decision, names []string) error {
 	if err != nil {
 		return err
 	}
-	jobs, err := l.reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{place})
+	jobs, err := v.Reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{place})
 	if err != nil {
 		return err
 	}
 	if len(jobs) > 0 && !jobs[0].GivenUpAt.IsZero() {
-		if err := eraseMessagesOfJob(ctx, l, d, giveUpOf(jobs[0]).ID); err != nil {
+		if err := eraseMessagesOfJob(ctx, v, d, record.GiveUpOf(jobs[0]).ID); err != nil {
 			return err
 		}
 	}
-	return eraseMessagesOfJob(ctx, l, d, place.ID)
+	return eraseMessagesOfJob(ctx, v, d, place.ID)
 }
 
 // eraseMessagesOfJob erases the answers, the failures and the deliveries that have the id of a job: see once.Do and ack.Jobs.
-func eraseMessagesOfJob(ctx context.Context, l *look, d Decision, id string) error {
-	items, err := l.findMessages(ctx, id)
+func eraseMessagesOfJob(ctx context.Context, v *record.View, d Decision, id string) error {
+	items, err := v.FindMessages(ctx, id)
 	if err != nil {
 		return err
 	}
-	letters, err := l.letters(ctx)
+	letters, err := v.Letters(ctx)
 	if err != nil {
 		return err
 	}
 	if letters != nil { // else nothing can erase them
-		deliveries, err := l.findDeliveries(ctx, id)
+		deliveries, err := v.FindDeliveries(ctx, id)
 		if err != nil {
 			return err
 		}
@@ -67,8 +68,8 @@ func eraseMessagesOfJob(ctx context.Context, l *look, d Decision, id string) err
 		if kind == countersign.DeliverySubject {
 			erase = eraseDelivery
 		}
-		err = erase(ctx, l, d, names)
-		if _, isGone := errors.AsType[*UnknownSubjectError](err); err != nil && !isGone {
+		err = erase(ctx, v, d, names)
+		if err != nil && !errors.Is(err, record.ErrUnknown) {
 			return err
 		}
 	}
@@ -77,36 +78,36 @@ func eraseMessagesOfJob(ctx context.Context, l *look, d Decision, id string) err
 
 // eraseSchedule removes a schedule, and erases its jobs, which have copies of its payload. Only the schedule leads to them, so most
 // are erased before it is removed, and an erasure that has failed can be repeated.
-func eraseSchedule(ctx context.Context, l *look, d Decision, names []string) error {
-	scope := scopeOf(names[0], names[1])
-	act := d.erasure(scheduleSubject(scope, names[2]))
+func eraseSchedule(ctx context.Context, v *record.View, d Decision, names []string) error {
+	scope := record.ScopeOf(names[0], names[1])
+	act := d.erasure(record.ScheduleSubject(scope, names[2]))
 	if err := act.Check(); err != nil {
 		return err
 	}
-	s, err := l.readSchedule(ctx, scope, names[2])
+	s, err := v.ReadSchedule(ctx, scope, names[2])
 	if err != nil {
 		return err
 	}
-	if err := eraseTicks(ctx, l, d, scope, s.Schedule); err != nil {
+	if err := eraseTicks(ctx, v, d, scope, s.Schedule); err != nil {
 		return err
 	}
-	if err := l.db.RemoveSchedule(ctx, occurrence.RemoveSchedule{Scope: scope, ID: s.ID}); err != nil {
+	if err := v.DB.RemoveSchedule(ctx, occurrence.RemoveSchedule{Scope: scope, ID: s.ID}); err != nil {
 		return err
 	}
-	if err := l.db.RecordAct(ctx, act); err != nil {
+	if err := v.DB.RecordAct(ctx, act); err != nil {
 		return err
 	}
-	return eraseTicks(ctx, l, d, scope, s.Schedule)
+	return eraseTicks(ctx, v, d, scope, s.Schedule)
 }
 
-func eraseTicks(ctx context.Context, l *look, d Decision, scope countersign.Scope, s occurrence.Schedule) error {
-	ids, _, err := l.reader.FindTicks(ctx, scope, s, inspect.AllJobs)
+func eraseTicks(ctx context.Context, v *record.View, d Decision, scope countersign.Scope, s occurrence.Schedule) error {
+	ids, _, err := v.Reader.FindTicks(ctx, scope, s, inspect.AllJobs)
 	if err != nil || d.DryRun { // they can be too many for one transaction
 		return err
 	}
 	for _, id := range ids {
-		l.places[id] = occurrence.ReadOccurrence{Scope: scope, ID: id}
-		if err := eraseJob(ctx, l, d, []string{id}); err != nil {
+		v.NotePlace(occurrence.ReadOccurrence{Scope: scope, ID: id})
+		if err := eraseJob(ctx, v, d, []string{id}); err != nil {
 			return err
 		}
 	}
@@ -114,55 +115,57 @@ func eraseTicks(ctx context.Context, l *look, d Decision, scope countersign.Scop
 }
 
 // erasePartition erases the errors of a partition, which can quote its events.
-func erasePartition(ctx context.Context, l *look, d Decision, names []string) error {
-	if l.port == nil {
-		return unsupported(l.db, "the erasure of partitions")
+func erasePartition(ctx context.Context, v *record.View, d Decision, names []string) error {
+	if v.Port == nil {
+		return record.Unsupported(v.DB, "the erasure of partitions")
 	}
-	key := observerOf(names)
-	i, _, err := l.readPartition(ctx, key, names[4])
+	key := record.ObserverOf(names)
+	i, _, err := v.ReadPartition(ctx, key, names[4])
 	if err != nil {
 		return err
 	}
-	return l.port.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
+	return v.Port.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
 }
 
 // eraseEffect deletes one message of relay.Send, and leaves the others with its key.
-func eraseEffect(ctx context.Context, l *look, d Decision, names []string) error {
+func eraseEffect(ctx context.Context, v *record.View, d Decision, names []string) error {
 	if !reserved.IsOwner(names[0]) {
 		return &countersign.MalformedError{Field: "action", Reason: "is only possible for a message of relay.Send: erase the owner of this effect"}
 	}
-	if _, err := l.letters(ctx); err != nil { // the ledger can wait for the message's receipt, so they are in one store
+	if _, err := v.Letters(ctx); err != nil { // the ledger can wait for the message's receipt, so they are in one store
 		return err
 	}
-	if l.ledger == nil {
-		return unsupported(l.db, "the erasure of single outbox messages")
+	if v.Ledger == nil {
+		return record.Unsupported(v.DB, "the erasure of single outbox messages")
 	}
-	return d.requireFound(l.ledger.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject)))
+	found, err := v.Ledger.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject))
+	return requireFound(v, d, found, err)
 }
 
 func (d Decision) erasure(s countersign.Subject) audit.Act {
-	return audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(Erase), Subject: s}
+	return audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(record.Erase), Subject: s}
 }
 
-func eraseMessage(ctx context.Context, l *look, d Decision, names []string) error {
-	found, err := eraseAnswer(ctx, l.db, d, names[0], names[1])
+func eraseMessage(ctx context.Context, v *record.View, d Decision, names []string) error {
+	found, err := eraseAnswer(ctx, v.DB, d, names[0], names[1])
 	if err != nil || found {
 		return err
 	}
-	letters, err := l.letters(ctx)
+	letters, err := v.Letters(ctx)
 	if letters != nil {
 		found, err = letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
 	}
-	return d.requireFound(found, err)
+	return requireFound(v, d, found, err)
 }
 
 // eraseDelivery erases the dead letters of a delivery, its refusals, and the reason in its evidence.
-func eraseDelivery(ctx context.Context, l *look, d Decision, names []string) error {
-	letters, err := l.requireLetters(ctx)
+func eraseDelivery(ctx context.Context, v *record.View, d Decision, names []string) error {
+	letters, err := v.RequireLetters(ctx)
 	if err != nil {
 		return err
 	}
-	return d.requireFound(letters.EraseDelivery(ctx, names[0], d.operator()))
+	found, err := letters.EraseDelivery(ctx, names[0], d.operator())
+	return requireFound(v, d, found, err)
 }
 
 func (d Decision) operator() deadletter.Operator {
@@ -173,9 +176,9 @@ func (d Decision) operator() deadletter.Operator {
 func (d Decision) dryRun() port.Flag { return port.FlagIf(d.DryRun) }
 
 // requireFound returns the error of an erasure that has failed, or has found no record.
-func (d Decision) requireFound(found bool, err error) error {
+func requireFound(v *record.View, d Decision, found bool, err error) error {
 	if err == nil && !found {
-		return &UnknownSubjectError{Subject: d.Subject}
+		return v.UnknownError(d.Subject)
 	}
 	return err
 }
@@ -191,7 +194,7 @@ func eraseAnswer(ctx context.Context, db store.Backend, d Decision, handler, id 
 	}
 	eraser, ok := db.(once.Eraser)
 	if !ok {
-		return false, unsupported(db, "EraseAnswer")
+		return false, record.Unsupported(db, "EraseAnswer")
 	}
 	return eraser.EraseAnswer(ctx, req)
 }

@@ -1,4 +1,4 @@
-package ops
+package decision
 
 import (
 	"context"
@@ -11,20 +11,21 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 var errCancelsFlow = &countersign.MalformedError{
 	Field: "action", Reason: "is cancel, and the job is a flow: choose undo to cancel it and undo its steps, or abort to end it at once and undo nothing",
 }
 
-// checkCancel refuses [Cancel] for an unfinished flow. Whoever cancels a flow expects its undos to run.
-func (l *look) checkCancel(ctx context.Context, d Decision) error {
-	if d.Action != Cancel {
+// checkCancel refuses [record.Cancel] for an unfinished flow. Whoever cancels a flow expects its undos to run.
+func checkCancel(ctx context.Context, v *record.View, d Decision) error {
+	if d.Action != record.Cancel {
 		return nil
 	}
 	_, names, _ := d.Subject.Parse() // only jobs have this action
-	o, err := l.readJobHead(ctx, names[0])
-	if err == nil && jobstep.IsFlow(o.Trigger) && !hasEnded(o) {
+	o, err := v.ReadJobHead(ctx, names[0])
+	if err == nil && jobstep.IsFlow(o.Trigger) && !record.HasEnded(o) {
 		return errCancelsFlow
 	}
 	return err
@@ -38,21 +39,21 @@ type reachedFlow struct {
 }
 
 // reachFlow returns the flow that a decision is about. id is that of its job.
-func (l *look) reachFlow(ctx context.Context, d Decision, id string) (reachedFlow, error) {
+func reachFlow(ctx context.Context, v *record.View, d Decision, id string) (reachedFlow, error) {
 	if err := countersign.CheckIdentity("operator", d.Operator); err != nil { // without one, the store would record no act
 		return reachedFlow{}, err
 	}
-	o, err := l.readJobHead(ctx, id)
+	o, err := v.ReadJobHead(ctx, id)
 	if err != nil {
 		return reachedFlow{}, err
 	}
 	name, isFlow := jobstep.FlowName(o.Trigger)
 	if !isFlow {
-		return reachedFlow{}, &notOfferedError{d.Action, Item{Note: fmt.Sprintf("%s is not a flow, and only flows offer %s.", d.Subject, d.Action)}}
+		return reachedFlow{}, &notOfferedError{d.Action, record.Item{Note: fmt.Sprintf("%s is not a flow, and only flows offer %s.", d.Subject, d.Action)}}
 	}
-	p, err := flowstore.Reach(ctx, l.db, o.Scope, o.ID)
+	p, err := flowstore.Reach(ctx, v.DB, o.Scope, o.ID)
 	if port.IsHidden(err) {
-		err = unsupported(l.db, "decisions about flows")
+		err = record.Unsupported(v.DB, "decisions about flows")
 	}
 	if err != nil {
 		return reachedFlow{}, err
@@ -60,29 +61,29 @@ func (l *look) reachFlow(ctx context.Context, d Decision, id string) (reachedFlo
 	return reachedFlow{job: o, ref: flowstore.Ref{Scope: o.Scope, Name: name, ID: o.IdempotencyID}, store: p.Flows()}, nil
 }
 
-func undoFlow(ctx context.Context, l *look, d Decision, names []string) error {
-	f, err := l.reachFlow(ctx, d, names[0])
+func undoFlow(ctx context.Context, v *record.View, d Decision, names []string) error {
+	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
 	}
 	return f.store.Cancel(ctx, flowstore.Cancel{Flow: f.ref, Cancellation: flowstore.Cancellation{Operator: d.Operator, Reason: d.Reason}})
 }
 
-func dismissSignals(ctx context.Context, l *look, d Decision, names []string) error {
-	f, err := l.reachFlow(ctx, d, names[0])
+func dismissSignals(ctx context.Context, v *record.View, d Decision, names []string) error {
+	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
 	}
 	return f.store.Dismiss(ctx, flowstore.Dismiss{Flow: f.ref, Operator: d.Operator, Reason: d.Reason})
 }
 
-func giveOutcome(ctx context.Context, l *look, d Decision, names []string) error {
-	f, err := l.reachFlow(ctx, d, names[0])
+func giveOutcome(ctx context.Context, v *record.View, d Decision, names []string) error {
+	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
 	}
-	if f.job.State == occurrence.InProgress && f.job.LeaseUntil.After(l.now) {
-		return &notOfferedError{d.Action, Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
+	if f.job.State == occurrence.InProgress && f.job.LeaseUntil.After(v.Now) {
+		return &notOfferedError{d.Action, record.Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
 	}
 	req := flowstore.GiveOutcome{Flow: f.ref, Step: d.Step, Outcome: flowstore.Outcome{Operator: d.Operator}, Reason: d.Reason}
 	switch {
@@ -112,10 +113,10 @@ func (f reachedFlow) undoOrStep(ctx context.Context, step string) (string, error
 	return step, nil
 }
 
-// checkOutcome returns what is wrong with the fields for [GiveOutcome], whatever the flow.
+// checkOutcome returns what is wrong with the fields for [record.GiveOutcome], whatever the flow.
 func (d Decision) checkOutcome() error {
 	switch {
-	case d.Action != GiveOutcome:
+	case d.Action != record.GiveOutcome:
 		return nil
 	case d.Result != "" && d.Failure != "":
 		return &countersign.MalformedError{Field: "outcome", Reason: "has both a result and an error"}

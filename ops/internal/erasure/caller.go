@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A job that deletes an account is often named after that account, and so finds itself. It can't be erased while it runs, and it may run
@@ -16,7 +17,7 @@ import (
 // callersOf returns the jobs whose handler a context may belong to. A consumer of jobs has their ids only in its cause.
 func callersOf(ctx context.Context) []countersign.Subject {
 	if id := jobstep.RunningJob(ctx); id != "" {
-		return []countersign.Subject{jobSubject(id)}
+		return []countersign.Subject{record.JobSubject(id)}
 	}
 	return jobsNamedIn(namesOfSubject(countersign.CauseOf(ctx)))
 }

@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"cmp"
@@ -7,16 +7,16 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A mistake in the query finds nothing, and an erasure that finds nothing is complete. So the usual mistakes are repaired or refused.
 
 // searchTypedID searches for an id as it is, or else without the white space that was pasted with it.
-func searchTypedID(ctx context.Context, db store.Backend, q ErasureQuery) (*planner, error) {
+func searchTypedID(ctx context.Context, s record.Store, q Query) (*planner, error) {
 	trimmed := strings.TrimSpace(q.ID)
 	if trimmed != q.ID && q.check() == nil {
-		p, err := newPlanner(ctx, db, q, nil)
+		p, err := newPlanner(ctx, s, q, nil)
 		if err != nil || p.hasWholeMatch() {
 			return p, err
 		}
@@ -25,7 +25,7 @@ func searchTypedID(ctx context.Context, db store.Backend, q ErasureQuery) (*plan
 	if err := q.check(); err != nil {
 		return nil, err
 	}
-	return newPlanner(ctx, db, q, nil)
+	return newPlanner(ctx, s, q, nil)
 }
 
 func (p *planner) hasWholeMatch() bool {
@@ -37,7 +37,7 @@ func (p *planner) checkTenant(ctx context.Context) error {
 	if tenant == "" || slices.ContainsFunc(p.found, func(n *node) bool { return n.tenant == tenant }) {
 		return nil
 	}
-	scopes, err := p.scopes(ctx)
+	scopes, err := p.Scopes(ctx)
 	if err != nil || slices.ContainsFunc(scopes, func(s countersign.Scope) bool { return s.Namespace == tenant }) {
 		return err
 	}
@@ -50,9 +50,9 @@ func (p *planner) refuseSubject(ctx context.Context) error {
 		return nil
 	}
 	job, isJob := strings.CutPrefix(strings.TrimSuffix(p.query.ID, "…"), countersign.JobSubject+"/")
-	if !isJob || len(job) < shortIDDigits || !isHex(job) {
-		i, err := p.read(ctx, countersign.Subject(p.query.ID))
-		if isGone(err) || i.State == stateNotAnswered {
+	if !isJob || len(job) < record.ShortIDDigits || !record.IsHex(job) {
+		i, err := p.Read(ctx, countersign.Subject(p.query.ID))
+		if record.IsGone(err) || i.State == record.StateNotAnswered {
 			return nil
 		}
 		if err != nil {
@@ -62,14 +62,14 @@ func (p *planner) refuseSubject(ctx context.Context) error {
 	return &countersign.MalformedError{Field: "id", Reason: "is the subject of a record: give your own id of the person, or erase that one record by its subject"}
 }
 
-// defaultErasureLimit is the default of [ErasureQuery].Limit.
+// defaultErasureLimit is the default of [Query].Limit.
 const defaultErasureLimit = 5_000
 
-func (q ErasureQuery) check() error {
+func (q Query) check() error {
 	if q.Limit < 0 {
 		return &countersign.MalformedError{Field: "limit", Reason: "is negative"}
 	}
 	return cmp.Or(countersign.CheckIdentity("id", q.ID), countersign.CheckText("tenant", q.Tenant, countersign.MaxIdentityBytes))
 }
 
-func (q ErasureQuery) limit() int { return cmp.Or(q.Limit, defaultErasureLimit) }
+func (q Query) limit() int { return cmp.Or(q.Limit, defaultErasureLimit) }

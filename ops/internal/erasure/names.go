@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"regexp"
@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A match says how the names of a record have an id.
@@ -80,8 +81,8 @@ func namesOfJob(job inspect.ErasableJob) []string {
 func jobsNamedIn(names []string) (jobs []countersign.Subject) {
 	for _, name := range names {
 		for part := range strings.FieldsFuncSeq(name, inspect.IsSeparator) {
-			if len(part) == jobIDDigits && isHex(part) {
-				jobs = append(jobs, jobSubject(part))
+			if len(part) == record.JobIDDigits && record.IsHex(part) {
+				jobs = append(jobs, record.JobSubject(part))
 			}
 		}
 	}

@@ -1,6 +1,10 @@
-package ops
+package erasure
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/countersign/countersign/ops/internal/record"
+)
 
 // A name that has the id only as a part can be somebody else's: "acme" is a part of "acme-north". An erasure can't be taken back, so
 // such a record is only erased if the caller confirms the plan. The same goes for the records that only it leads to.
@@ -24,7 +28,7 @@ func (n *node) markCertain() {
 		switch {
 		case n.includes(below) || below.match != partMatch:
 			below.markCertain()
-		case below.job == nil || hasEnded(below.job.Occurrence): // what it has caused can be a neighbour's
+		case below.job == nil || record.HasEnded(below.job.Occurrence): // what it has caused can be a neighbour's
 			below.isCertain = true
 		}
 	}

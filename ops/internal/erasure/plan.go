@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"context"
@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A planner decides what an erasure takes, and in which order.
@@ -24,8 +24,8 @@ import (
 //   - A record is erased after all that is below it.
 //   - A record stays if it is needed to find one that stays: see [planner.holdBackOne].
 type planner struct {
-	*look
-	query ErasureQuery
+	*record.View
+	query Query
 
 	nodes map[countersign.Subject]*node
 	found []*node                         // in the order in which they were found
@@ -58,7 +58,7 @@ type node struct {
 
 	// Reading the record sets these.
 	isRead      bool
-	item        Item // not of a job: those are read together
+	item        record.Item // not of a job: those are read together
 	hasData     bool
 	from, until time.Time // when it was handled; until is zero if it never was
 
@@ -109,7 +109,7 @@ func (n *node) includes(below *node) bool {
 		return below.kind == countersign.MessageSubject || below.kind == countersign.DeliverySubject
 	}
 	parent, _, _ := jobstep.ParseChildID(below.job.IdempotencyID)
-	return parent == n.job.ID || below.job.ID == giveUpOf(n.job.Occurrence).ID
+	return parent == n.job.ID || below.job.ID == record.GiveUpOf(n.job.Occurrence).ID
 }
 
 // isFoundAfterErasure reports whether a search for id still starts from the record when it is erased.
@@ -117,7 +117,7 @@ func (n *node) isFoundAfterErasure(id string) bool {
 	if n.job != nil {
 		return matchOf([]string{n.job.IdempotencyID}, id) != noMatch
 	}
-	return n.match != noMatch && n.kind == countersign.MessageSubject && n.item.State != stateFailing
+	return n.match != noMatch && n.kind == countersign.MessageSubject && n.item.State != record.StateFailing
 }
 
 // cutsLink reports whether its erasure hides from a later scan the jobs that it has caused.
@@ -129,13 +129,13 @@ func (n *node) cutsLink(id string) bool {
 func (n *node) isShared() bool { return n.job != nil && n.match == noMatch && n.job.UniqueKey != "" }
 
 // newPlanner searches and walks. ended are jobs that belong to the id although nothing leads to them any more.
-func newPlanner(ctx context.Context, db store.Backend, q ErasureQuery, ended []*node) (*planner, error) {
-	l, err := newLook(ctx, db)
+func newPlanner(ctx context.Context, s record.Store, q Query, ended []*node) (*planner, error) {
+	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	l.setDepth(q.Bounded, q.Scan)
-	p := &planner{look: l, query: q, callers: callersOf(ctx), nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
+	v.SetDepth(q.Bounded, q.Scan)
+	p := &planner{View: v, query: q, callers: callersOf(ctx), nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
 	if err := p.findRoots(ctx); err != nil {
 		return nil, err
 	}
@@ -168,7 +168,7 @@ func (p *planner) roots() []*node {
 		case n.match == noMatch && !n.isFresh:
 		case n.job != nil && n.job.IsErased:
 			erased = append(erased, n)
-		case n.job != nil && hasEnded(n.job.Occurrence):
+		case n.job != nil && record.HasEnded(n.job.Occurrence):
 			finished = append(finished, n)
 		default:
 			others = append(others, n)
@@ -210,7 +210,7 @@ func (p *planner) visit(ctx context.Context, n, above *node) error {
 		}
 		p.records++
 	}
-	if n.isShared() && !hasEnded(n.job.Occurrence) && n.obstacle == "" {
+	if n.isShared() && !record.HasEnded(n.job.Occurrence) && n.obstacle == "" {
 		n.obstacle = obstacleShared
 	}
 	if err := p.findBelow(ctx, n); err != nil {
@@ -296,10 +296,10 @@ func (p *planner) holdBackOne(n *node) {
 	}
 }
 
-// mostLeftAlone limits [ErasurePlan].LeftAlone.
+// mostLeftAlone limits [Plan].LeftAlone.
 const mostLeftAlone = 100
 
-func (p *planner) plan(ctx context.Context) (plan ErasurePlan, err error) {
+func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
 	taken := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.needsErasure() })
 	var others []*node
 	for _, n := range p.passed {
@@ -316,18 +316,18 @@ func (p *planner) plan(ctx context.Context) (plan ErasurePlan, err error) {
 			break
 		}
 	}
-	plan = ErasurePlan{ErasureQuery: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(taken), Unknown: p.unknown(), Kept: keptByErasure()}
+	plan = Plan{Query: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(taken), Unknown: p.unknown(), Kept: keptByErasure()}
 	plan.Records, err = p.recordsOf(ctx, taken)
 	if err != nil {
-		return ErasurePlan{}, err
+		return Plan{}, err
 	}
 	plan.LeftAlone, err = p.recordsOf(ctx, others)
 	if err != nil {
-		return ErasurePlan{}, err
+		return Plan{}, err
 	}
 	unattributed, err := p.unattributedRecords(ctx)
 	if err != nil {
-		return ErasurePlan{}, err
+		return Plan{}, err
 	}
 	plan.LeftAlone = append(unattributed, plan.LeftAlone...)
 	var erasable []string
@@ -337,17 +337,17 @@ func (p *planner) plan(ctx context.Context) (plan ErasurePlan, err error) {
 		}
 	}
 	slices.Sort(erasable)
-	plan.Seen = mark(string(Erase), strings.Join(erasable, "\n"))
+	plan.Seen = record.Mark(string(record.Erase), strings.Join(erasable, "\n"))
 	return plan, nil
 }
 
-func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]ErasureRecord, error) {
+func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]Record, error) {
 	if err := p.readJobItems(ctx, nodes); err != nil {
 		return nil, err
 	}
-	records := make([]ErasureRecord, len(nodes))
+	records := make([]Record, len(nodes))
 	for at, n := range nodes {
-		records[at] = ErasureRecord{Item: n.item, Why: n.why}
+		records[at] = Record{Item: n.item, Why: n.why}
 		if n.isHeldBack { // none of its own actions helps
 			records[at].Actions = nil
 		}

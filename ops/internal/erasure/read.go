@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"cmp"
@@ -9,20 +9,21 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/retention"
 )
 
 // readErasable returns those of some jobs that exist, by their ids.
-func (l *look) readErasable(ctx context.Context, places []occurrence.ReadOccurrence) (map[string]inspect.ErasableJob, error) {
+func readErasable(ctx context.Context, v *record.View, places []occurrence.ReadOccurrence) (map[string]inspect.ErasableJob, error) {
 	byID := map[string]inspect.ErasableJob{}
-	if reader, ok := l.reader.(inspect.ErasureReader); ok {
+	if reader, ok := v.Reader.(inspect.ErasureReader); ok {
 		jobs, err := reader.ReadErasable(ctx, places)
 		for _, job := range jobs {
 			byID[job.ID] = job
 		}
 		return byID, err
 	}
-	jobs, err := l.reader.FindJobsAt(ctx, places) // with their payloads and receipts, from such a store
+	jobs, err := v.Reader.FindJobsAt(ctx, places) // with their payloads and receipts, from such a store
 	for _, o := range jobs {
 		job := inspect.ErasableJob{Occurrence: o, IsErased: len(o.Payload) == 0}
 		for _, r := range o.Receipts {
@@ -41,7 +42,7 @@ func (p *planner) readJobItems(ctx context.Context, nodes []*node) error {
 			jobs = append(jobs, n.job.Occurrence)
 		}
 	}
-	items, err := p.jobItems(ctx, jobs)
+	items, err := p.JobItems(ctx, jobs)
 	for _, i := range items {
 		p.nodes[i.Subject].item = i
 	}
@@ -72,12 +73,12 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 	case countersign.EffectSubject:
 		err = p.readEffectNode(ctx, n, names[0], names[1])
 	case countersign.PartitionSubject:
-		err = p.readPartitionNode(ctx, n, observerOf(names), names[4])
+		err = p.readPartitionNode(ctx, n, record.ObserverOf(names), names[4])
 	case countersign.ScheduleSubject:
-		n.item, err = p.read(ctx, n.subject)
+		n.item, err = p.Read(ctx, n.subject)
 		n.hasData = !inspect.IsNamed(n.item.Name, names[2]) // else it is named after its job kind, and not after a person
 	}
-	if isGone(err) {
+	if record.IsGone(err) {
 		n.hasData = false
 		return nil
 	}
@@ -88,33 +89,33 @@ func (p *planner) readJobNode(n *node) {
 	job := n.job
 	n.hasData = !job.IsErased
 	switch {
-	case job.State == occurrence.InProgress && job.LeaseUntil.After(p.now) && !p.isCalledBy(n):
+	case job.State == occurrence.InProgress && job.LeaseUntil.After(p.Now) && !p.isCalledBy(n):
 		n.obstacle = obstacleRunning
-	case job.HeldUntil.After(p.now):
+	case job.HeldUntil.After(p.Now):
 		n.hasData = true
 		n.obstacle = obstacleStopping
 	}
 	if job.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
 		n.from = job.RecordedAt
-		n.until = cmp.Or(job.EndedAt, p.now)
+		n.until = cmp.Or(job.EndedAt, p.Now)
 		if n.isFresh || n.obstacle != "" {
-			n.until = p.now
+			n.until = p.Now
 		}
 	}
 }
 
 func (p *planner) readMessageNode(ctx context.Context, n *node) (err error) {
-	n.item, err = p.read(ctx, n.subject)
+	n.item, err = p.Read(ctx, n.subject)
 	switch n.item.State {
-	case stateNotAnswered:
+	case record.StateNotAnswered:
 		return err
-	case stateFailing:
+	case record.StateFailing:
 		n.hasData = true
-	case stateRefused: // its transaction was rolled back
+	case record.StateRefused: // its transaction was rolled back
 		n.hasData = n.item.Error != ""
 	default:
-		n.hasData = n.item.State != stateErased
-		n.from = n.item.Since.Add(-recordedWithin)
+		n.hasData = n.item.State != record.StateErased
+		n.from = n.item.Since.Add(-record.RecordedWithin)
 		n.until = n.item.Since
 	}
 	return err
@@ -123,18 +124,18 @@ func (p *planner) readMessageNode(ctx context.Context, n *node) (err error) {
 func isUnerased(errorText string) bool { return errorText != "" && errorText != inspect.ErasedText }
 
 func (p *planner) readDeliveryNode(ctx context.Context, n *node, key string) error {
-	d, err := p.readDelivery(ctx, key)
-	n.item = d.item
-	r := d.record
-	n.hasData = len(d.letters)+len(d.refused) > 0 || isUnerased(r.Reason)
+	d, err := p.ReadDelivery(ctx, key)
+	n.item = d.Item
+	r := d.Record
+	n.hasData = len(d.Letters)+len(d.Refused) > 0 || isUnerased(r.Reason)
 	if r.Key == "" {
 		return err
 	}
-	if isInDoubt(r) {
+	if record.IsInDoubt(r) {
 		n.hasData = true
 		n.obstacle = obstacleInDoubt
 	}
-	if _, isCall := jobOfCall(d.item); !isCall {
+	if _, isCall := record.JobOfCall(d.Item); !isCall {
 		n.from = r.ReceivedAt
 		n.until = cmp.Or(r.AcknowledgedAt, r.EvidencedAt, r.AttemptedAt)
 	}
@@ -142,9 +143,9 @@ func (p *planner) readDeliveryNode(ctx context.Context, n *node, key string) err
 }
 
 func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) (err error) {
-	n.item, _, err = p.readOwner(ctx, owner)
-	n.hasData = n.item.State != stateErased
-	lister, canList := p.db.(retention.Erasures)
+	n.item, _, err = p.ReadOwner(ctx, owner)
+	n.hasData = n.item.State != record.StateErased
+	lister, canList := p.DB.(retention.Erasures)
 	if err != nil || n.hasData || !canList {
 		return err
 	}
@@ -154,11 +155,11 @@ func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) (err
 }
 
 func (p *planner) readEffectNode(ctx context.Context, n *node, owner, id string) error {
-	e, err := p.readEffect(ctx, owner, id)
+	e, err := p.ReadEffect(ctx, owner, id)
 	if err != nil {
 		return err
 	}
-	n.item, err = p.read(ctx, n.subject)
+	n.item, err = p.Read(ctx, n.subject)
 	n.hasData = true
 	switch {
 	case !e.ParkedAt.IsZero():
@@ -170,12 +171,12 @@ func (p *planner) readEffectNode(ctx context.Context, n *node, owner, id string)
 }
 
 func (p *planner) readPartitionNode(ctx context.Context, n *node, key eventlog.ObserverKey, source string) error {
-	i, failed, err := p.readPartition(ctx, key, source)
+	i, failed, err := p.ReadPartition(ctx, key, source)
 	if err != nil {
 		return err
 	}
 	n.item = i
-	skipped, err := p.db.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source, Skipped: true})
+	skipped, err := p.DB.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source, Skipped: true})
 	if failed != nil {
 		skipped = append(skipped, *failed)
 	}

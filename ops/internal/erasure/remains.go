@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -32,7 +33,7 @@ func (p *planner) findRemains(ctx context.Context) error {
 			return err
 		}
 	}
-	reader, canScan := p.reader.(inspect.ErasureReader)
+	reader, canScan := p.Reader.(inspect.ErasureReader)
 	if !canScan || !p.query.Scan {
 		return nil
 	}
@@ -64,11 +65,11 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 		if err := p.addJobs(ctx, []occurrence.ReadOccurrence{place}); err != nil {
 			return err
 		}
-		n := p.nodes[jobSubject(place.ID)]
+		n := p.nodes[record.JobSubject(place.ID)]
 		if n == nil || n.job == nil || n.isTaken || n.isCaller || n.job.IsErased {
 			continue
 		}
-		whole, _, err := p.reader.ReadJob(ctx, place)
+		whole, _, err := p.Reader.ReadJob(ctx, place)
 		if err != nil {
 			return err
 		}
@@ -137,11 +138,11 @@ func (p *planner) checkParent(ctx context.Context, child *node) error {
 	if err := p.addJobs(ctx, []occurrence.ReadOccurrence{place}); err != nil {
 		return err
 	}
-	parent := p.nodes[jobSubject(id)]
+	parent := p.nodes[record.JobSubject(id)]
 	if parent == nil || parent.job == nil || parent.isVisited || parent.job.IsErased {
 		return nil
 	}
-	whole, _, err := p.reader.ReadJob(ctx, place)
+	whole, _, err := p.Reader.ReadJob(ctx, place)
 	if err != nil {
 		return err
 	}
@@ -150,7 +151,7 @@ func (p *planner) checkParent(ctx context.Context, child *node) error {
 	if at := slices.IndexFunc(history.Steps, func(s flowstore.Step) bool { return s.Name == stepName }); at >= 0 {
 		outcome = history.Steps[at].Outcome
 	}
-	isAwaited := !hasEnded(whole) && (outcome == nil || !hasEnded(child.job.Occurrence))
+	isAwaited := !record.HasEnded(whole) && (outcome == nil || !record.HasEnded(child.job.Occurrence))
 	if isAwaited && child.obstacle == "" {
 		child.obstacle = fmt.Sprintf(obstacleAwaited, parent.subject)
 	}
@@ -203,8 +204,8 @@ func (n *node) mayHaveSent(at time.Time) bool {
 	if n.job.NotBefore.After(start) {
 		start = n.job.NotBefore
 	}
-	isEarly := isBetween(at, start, start.Add(recordedWithin))
-	isLate := !n.job.EndedAt.IsZero() && at.After(n.job.EndedAt.Add(-recordedWithin))
+	isEarly := isBetween(at, start, start.Add(record.RecordedWithin))
+	isLate := !n.job.EndedAt.IsZero() && at.After(n.job.EndedAt.Add(-record.RecordedWithin))
 	return isBetween(at, n.from, n.until) && (isEarly || isLate)
 }
 
@@ -212,7 +213,7 @@ func (n *node) mayHaveSent(at time.Time) bool {
 func (p *planner) listUnsent(ctx context.Context) (all []inspect.Effect, err error) {
 	hasNoKey := func(owner string) bool { return reserved.KeyOf(owner) == "" }
 	for req := (inspect.ListEffects{Limit: pageSize}); ; {
-		page, next, err := p.reader.ListEffects(ctx, req)
+		page, next, err := p.Reader.ListEffects(ctx, req)
 		if err != nil {
 			return nil, err
 		}
@@ -222,7 +223,7 @@ func (p *planner) listUnsent(ctx context.Context) (all []inspect.Effect, err err
 		}
 	}
 	for req := (relay.ListParked{}); ; {
-		page, err := p.db.ListParked(ctx, req)
+		page, err := p.DB.ListParked(ctx, req)
 		if err != nil {
 			return nil, err
 		}
@@ -230,8 +231,8 @@ func (p *planner) listUnsent(ctx context.Context) (all []inspect.Effect, err err
 			if !hasNoKey(parked.Owner) {
 				continue
 			}
-			e, err := p.readEffect(ctx, parked.Owner, parked.Effect.ID) // for the time of its commit
-			if err != nil && !isGone(err) {
+			e, err := p.ReadEffect(ctx, parked.Owner, parked.Effect.ID) // for the time of its commit
+			if err != nil && !record.IsGone(err) {
 				return nil, err
 			}
 			all = append(all, inspect.Effect{Owner: parked.Owner, EffectStatus: e})

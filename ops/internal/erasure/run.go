@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"cmp"
@@ -10,14 +10,16 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/decision"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-// linkScanTimeout limits the scan with which [EraseAll] checks a plan that was made without one.
+// linkScanTimeout limits the scan with which [Erase] checks a plan that was made without one.
 const linkScanTimeout = 10 * time.Second
 
 // protectLinks returns a planner whose erasure hides nothing from a later scan: one that has scanned, or p with more obstacles.
 func (p *planner) protectLinks(ctx context.Context) (*planner, error) {
-	_, canScan := p.reader.(inspect.ErasureReader)
+	_, canScan := p.Reader.(inspect.ErasureReader)
 	cutsLink := func(n *node) bool { return n.obstacle == "" && n.cutsLink(p.query.ID) }
 	if p.query.Scan || p.isCut || !canScan || !slices.ContainsFunc(p.order, cutsLink) {
 		return p, nil
@@ -27,7 +29,7 @@ func (p *planner) protectLinks(ctx context.Context) (*planner, error) {
 		q.Scan = true
 		limited, cancel := context.WithTimeout(ctx, linkScanTimeout)
 		defer cancel()
-		scanned, err := newPlanner(limited, p.db, q, nil)
+		scanned, err := newPlanner(limited, p.Store, q, nil)
 		if err == nil || limited.Err() == nil || ctx.Err() != nil {
 			return scanned, err
 		}
@@ -41,35 +43,34 @@ func (p *planner) protectLinks(ctx context.Context) (*planner, error) {
 	return p, nil
 }
 
-func (d Decision) checkErasure(plan ErasurePlan) error {
+func checkDecision(d decision.Decision, plan Plan) error {
 	switch {
-	case d.Action != Erase:
+	case d.Action != record.Erase:
 		return &countersign.MalformedError{Field: "action", Reason: "must be erase, or empty"}
 	case d.DryRun:
 		return &countersign.MalformedError{Field: "dry run", Reason: "is not needed: the plan says what would be done"}
 	case d.Seen != "" && d.Seen != plan.Seen:
 		return &countersign.MalformedError{Field: "seen", Reason: "is not that of the plan: read its records again, and confirm it by its Seen"}
 	}
-	d.Subject = ownerSubject("any") // so that a wrong operator is refused before the first record
-	_, _, err := d.act()
-	return cmp.Or(err, d.checkForAll(0))
+	d.Subject = record.OwnerSubject("any") // so that a wrong operator is refused before the first record
+	return cmp.Or(d.Check(), d.CheckForAll(0))
 }
 
-// An erasureRun is one call of [EraseAll].
-type erasureRun struct {
+// A run is one call of [Erase].
+type run struct {
 	*planner
 	first    *planner // the search as the plan has made it; the other one can have scanned in addition
-	decision Decision
+	decision decision.Decision
 	failures map[countersign.Subject]error // the store's refusals
 	ended    []*node                       // jobs that the run has cancelled
-	outcome  ErasureOutcome
+	outcome  Outcome
 }
 
 // keepOthers keeps the records that the operator has not agreed to.
-func (r *erasureRun) keepOthers(plan ErasurePlan, isConfirmed bool) {
+func (r *run) keepOthers(plan Plan, isConfirmed bool) {
 	isAgreed := map[countersign.Subject]bool{}
-	for _, record := range plan.Records {
-		isAgreed[record.Subject] = record.Obstacle == ""
+	for _, rec := range plan.Records {
+		isAgreed[rec.Subject] = rec.Obstacle == ""
 	}
 	for _, n := range r.order {
 		switch {
@@ -83,7 +84,7 @@ func (r *erasureRun) keepOthers(plan ErasurePlan, isConfirmed bool) {
 	r.holdBack()
 }
 
-func (r *erasureRun) eraseInOrder(ctx context.Context, progress func(erased int) bool) error {
+func (r *run) eraseInOrder(ctx context.Context, progress func(erased int) bool) error {
 	for _, n := range r.order {
 		r.holdBackOne(n) // the store can have refused a record below it
 		if !n.needsErasure() || n.obstacle != "" || n.erasedWith != nil {
@@ -96,7 +97,7 @@ func (r *erasureRun) eraseInOrder(ctx context.Context, progress func(erased int)
 		switch {
 		case err == nil:
 			r.noteErased(n)
-		case isRefusal(err) || errors.Is(err, errors.ErrUnsupported):
+		case decision.IsRefusal(err) || errors.Is(err, errors.ErrUnsupported):
 			n.obstacle = obstacleRefused
 			r.failures[n.subject] = err
 		default:
@@ -109,20 +110,20 @@ func (r *erasureRun) eraseInOrder(ctx context.Context, progress func(erased int)
 }
 
 // erase erases one record. A job that has run since the search stays, because it can have recorded jobs to which only it leads.
-func (r *erasureRun) erase(ctx context.Context, n *node) error {
-	if n.job != nil && !hasEnded(n.job.Occurrence) {
-		now, err := r.readJobHead(ctx, n.job.ID)
-		if err != nil && !isGone(err) {
+func (r *run) erase(ctx context.Context, n *node) error {
+	if n.job != nil && !record.HasEnded(n.job.Occurrence) {
+		now, err := r.ReadJobHead(ctx, n.job.ID)
+		if err != nil && !record.IsGone(err) {
 			return err
 		}
 		if err == nil && now.Epoch != n.job.Epoch {
-			return &ChangedError{Subject: n.subject}
+			return r.ChangedError(n.subject)
 		}
 	}
 	d := r.decision
 	d.Subject = n.subject
-	err := r.do(ctx, d, nil)
-	_, isUnknown := errors.AsType[*UnknownSubjectError](err)
+	err := decision.CarryOut(ctx, r.View, d)
+	isUnknown := errors.Is(err, record.ErrUnknown)
 	closed, isClosed := errors.AsType[*durable.ClosedError](err)
 	if isUnknown || (isClosed && closed.ErasedBy != "") { // retention or another operator was faster
 		return nil
@@ -131,9 +132,9 @@ func (r *erasureRun) erase(ctx context.Context, n *node) error {
 }
 
 // noteErased counts a record, and the jobs that the store has erased with it.
-func (r *erasureRun) noteErased(n *node) {
+func (r *run) noteErased(n *node) {
 	r.outcome.Erased++
-	if n.job != nil && !hasEnded(n.job.Occurrence) {
+	if n.job != nil && !record.HasEnded(n.job.Occurrence) {
 		r.ended = append(r.ended, n)
 	}
 	for _, below := range n.taken {
@@ -144,8 +145,8 @@ func (r *erasureRun) noteErased(n *node) {
 }
 
 // lookAgain completes the outcome. A worker can have claimed a job just before its erasure, so the search also starts from those jobs.
-func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
-	p, err := newPlanner(ctx, r.db, r.query, r.ended)
+func (r *run) lookAgain(ctx context.Context, preview Plan) error {
+	p, err := newPlanner(ctx, r.Store, r.query, r.ended)
 	if err != nil {
 		return err
 	}
@@ -154,30 +155,30 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 		return err
 	}
 	for at := range remains.Records {
-		record := &remains.Records[at]
-		failure := r.failures[record.Subject]
-		_, hasChanged := errors.AsType[*ChangedError](failure)
-		before := r.nodes[record.Subject]
+		rec := &remains.Records[at]
+		failure := r.failures[rec.Subject]
+		hasChanged := errors.Is(failure, record.ErrChanged)
+		before := r.nodes[rec.Subject]
 		switch {
-		case record.Obstacle != "":
+		case rec.Obstacle != "":
 		case before != nil && (before.obstacle == obstacleUnscanned || before.obstacle == obstaclePart || before.isHeldBack):
-			record.Obstacle = before.obstacle
-		case before != nil && r.first.nodes[record.Subject] == nil:
-			record.Obstacle = obstacleScanned
+			rec.Obstacle = before.obstacle
+		case before != nil && r.first.nodes[rec.Subject] == nil:
+			rec.Obstacle = obstacleScanned
 		case failure != nil && !hasChanged:
-			record.Obstacle = obstacleRefused
-			record.Error = failure.Error()
+			rec.Obstacle = obstacleRefused
+			rec.Error = failure.Error()
 		default:
-			record.Obstacle = obstacleNew
+			rec.Obstacle = obstacleNew
 		}
 	}
 	unattributed, err := r.unattributedRecords(ctx) // the preview lacks them if it had no scan
 	if err != nil {
 		return err
 	}
-	for _, record := range slices.Concat(unattributed, preview.LeftAlone) { // the erased records no longer lead to them
-		if !slices.ContainsFunc(remains.LeftAlone, func(other ErasureRecord) bool { return other.Subject == record.Subject }) {
-			remains.LeftAlone = append(remains.LeftAlone, record)
+	for _, rec := range slices.Concat(unattributed, preview.LeftAlone) { // the erased records no longer lead to them
+		if !slices.ContainsFunc(remains.LeftAlone, func(other Record) bool { return other.Subject == rec.Subject }) {
+			remains.LeftAlone = append(remains.LeftAlone, rec)
 		}
 	}
 	// The erased records no longer lead to where the earlier searches have stopped.
@@ -194,7 +195,7 @@ func (r *erasureRun) lookAgain(ctx context.Context, preview ErasurePlan) error {
 	remains.Warnings = nil
 	r.outcome.Remains = remains
 	r.outcome.Caller = cmp.Or(r.caller, p.caller)
-	isUncertain := slices.ContainsFunc(remains.LeftAlone, func(record ErasureRecord) bool { return record.MayHaveData })
+	isUncertain := slices.ContainsFunc(remains.LeftAlone, func(rec Record) bool { return rec.MayHaveData })
 	r.outcome.IsComplete = len(remains.Records) == 0 && !remains.IsCut && !remains.IsPartial && !isUncertain
 	return nil
 }

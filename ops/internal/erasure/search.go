@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -22,6 +23,8 @@ const (
 	mostSearchedEffects = 10  // without a scan: of one owner
 	mostPendingRead     = 100 // outbox messages of one owner, among which it looks for some that are due
 	mostPendingListed   = 3   // of those
+
+	pageSize = 1_000 // of outbox messages
 )
 
 // add returns the node of a record. A new one is put below the jobs that it is named after.
@@ -60,15 +63,15 @@ func (p *planner) addSubject(subject countersign.Subject) *node {
 
 // addJobs adds those of some jobs that exist, in their order.
 func (p *planner) addJobs(ctx context.Context, places []occurrence.ReadOccurrence) error {
-	places = slices.DeleteFunc(slices.Clone(places), func(place occurrence.ReadOccurrence) bool { return p.nodes[jobSubject(place.ID)] != nil })
-	for some := range slices.Chunk(places, mostOfOneRead) {
-		jobs, err := p.readErasable(ctx, some)
+	places = slices.DeleteFunc(slices.Clone(places), func(place occurrence.ReadOccurrence) bool { return p.nodes[record.JobSubject(place.ID)] != nil })
+	for some := range slices.Chunk(places, record.MostOfOneRead) {
+		jobs, err := readErasable(ctx, p.View, some)
 		if err != nil {
 			return err
 		}
 		for _, place := range some {
-			if job, exists := jobs[place.ID]; exists && p.nodes[jobSubject(job.ID)] == nil {
-				p.places[job.ID] = place
+			if job, exists := jobs[place.ID]; exists && p.nodes[record.JobSubject(job.ID)] == nil {
+				p.NotePlace(place)
 				p.addJob(job)
 			}
 		}
@@ -77,41 +80,41 @@ func (p *planner) addJobs(ctx context.Context, places []occurrence.ReadOccurrenc
 }
 
 func (p *planner) addJob(job inspect.ErasableJob) {
-	n := p.add(jobSubject(job.ID), namesOfJob(job))
+	n := p.add(record.JobSubject(job.ID), namesOfJob(job))
 	n.job = &job
 	n.tenant = job.Scope.Namespace
 	if job.ID == p.query.ID {
 		n.match = wholeMatch
 	}
 	if job.Schedule != "" {
-		p.link(n, scheduleSubject(job.Scope, job.Schedule))
+		p.link(n, record.ScheduleSubject(job.Scope, job.Schedule))
 	}
 	if job.Cause == "" {
 		return
 	}
 	p.link(n, append(jobsNamedIn(namesOfSubject(job.Cause)), job.Cause)...)
 	if kind, names, _ := job.Cause.Parse(); kind == countersign.EffectSubject {
-		p.link(n, ownerSubject(names[0]))
+		p.link(n, record.OwnerSubject(names[0]))
 	}
 }
 
 // findRoots adds the records that have the id, and after a scan also all that they may have caused.
 func (p *planner) findRoots(ctx context.Context) error {
-	scopes, err := p.scopes(ctx)
+	scopes, err := p.Scopes(ctx)
 	if err != nil {
 		return err
 	}
 	id := p.query.ID
-	found, err := p.reader.FindJobs(ctx, scopes, id, p.depth)
+	found, err := p.Reader.FindJobs(ctx, scopes, id, p.Depth)
 	if err != nil {
 		return err
 	}
-	p.isKeyPartial = found.IsPartial
+	p.IsKeyPartial = found.IsPartial
 	places := make([]occurrence.ReadOccurrence, len(found.Jobs))
 	for at, o := range found.Jobs { // without the job kinds of that name
 		places[at] = occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID}
 	}
-	own, err := p.findJob(ctx, id)
+	own, err := p.FindJob(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -121,7 +124,7 @@ func (p *planner) findRoots(ctx context.Context) error {
 	if err := p.addJobs(ctx, places); err != nil {
 		return err
 	}
-	named, err := p.addNamed(ctx, id, p.findSchedules, p.findPartitions)
+	named, err := p.addNamed(ctx, id, p.FindSchedules, p.FindPartitions)
 	for _, n := range named {
 		n.match = wholeMatch // also if its subject has only the hash of the id
 	}
@@ -131,12 +134,12 @@ func (p *planner) findRoots(ctx context.Context) error {
 	return p.scan(ctx, scopes)
 }
 
-type finder = func(ctx context.Context, id string) ([]Item, error)
+type finder = func(ctx context.Context, id string) ([]record.Item, error)
 
 // addNamed adds the deliveries, messages and owners with an id, and what more finders return. Erasing a message also erases its
 // provisional letter, so the deliveries come first.
 func (p *planner) addNamed(ctx context.Context, id string, more ...finder) (named []*node, err error) {
-	for _, find := range append([]finder{p.findDeliveries, p.findMessages, p.findOwners}, more...) {
+	for _, find := range append([]finder{p.FindDeliveries, p.FindMessages, p.FindOwners}, more...) {
 		items, err := find(ctx, id)
 		if err != nil {
 			return nil, err
@@ -149,9 +152,9 @@ func (p *planner) addNamed(ctx context.Context, id string, more ...finder) (name
 }
 
 func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
-	reader, ok := p.reader.(inspect.ErasureReader)
+	reader, ok := p.Reader.(inspect.ErasureReader)
 	if !ok {
-		return unsupported(p.db, "Scan")
+		return record.Unsupported(p.DB, "Scan")
 	}
 	jobs, others, err := reader.ScanNames(ctx, scopes, p.query.ID)
 	if err != nil {
@@ -164,7 +167,7 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 	for _, subject := range others {
 		n := p.addSubject(subject)
 		// The scan has matched the id in a dead letter, which the key of its delivery need not have.
-		if _, isCall := jobOfCall(Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall {
+		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall {
 			n.match = max(n.match, partMatch)
 		}
 	}
@@ -208,7 +211,7 @@ func (p *planner) findBelow(ctx context.Context, n *node) error {
 	case n.kind == countersign.OwnerSubject && n.hasData:
 		return p.findBelowOwner(ctx, n, names[0])
 	case n.kind == countersign.ScheduleSubject && n.hasData:
-		return p.findTicks(ctx, n, scopeOf(names[0], names[1]), names[2])
+		return p.findTicks(ctx, n, record.ScopeOf(names[0], names[1]), names[2])
 	case n.until.IsZero():
 		return nil
 	case !p.maySearch():
@@ -237,29 +240,30 @@ func (p *planner) findBelow(ctx context.Context, n *node) error {
 
 func (p *planner) maySearch() bool {
 	p.searches++
-	return p.query.Scan || (p.searches <= mostErasureSearches && p.workLeft > 0)
+	return p.query.Scan || (p.searches <= mostErasureSearches && p.WorkLeft > 0)
 }
 
 func (p *planner) findCausedBy(ctx context.Context, cause countersign.Subject, from, until time.Time) (isPartial bool, err error) {
-	found, err := p.findCaused(ctx, inspect.FindCaused{Cause: cause, From: from, Until: until, Limit: occurrence.MaxPageLimit})
+	found, err := p.FindCaused(ctx, inspect.FindCaused{Cause: cause, From: from, Until: until, Limit: occurrence.MaxPageLimit})
 	if err != nil {
 		return false, err
 	}
 	return found.IsPartial || len(found.Jobs) == occurrence.MaxPageLimit, p.addJobs(ctx, found.Jobs)
 }
 
-// findSentBy adds the outbox messages that the story of a record shows: see [teller.findSent].
+// findSentBy adds the outbox messages that have the id of a record as their key, and were sent while it was handled. Its story shows
+// the same ones.
 func (p *planner) findSentBy(ctx context.Context, n *node) error {
 	if n.kind == countersign.EffectSubject {
 		return nil
 	}
 	key := strings.TrimPrefix(n.ownID(), inspect.WithoutCaller(""))
 	owner := reserved.OwnerOfKey(key)
-	if key == "" || generatedID.MatchString(key) || durable.CheckOwner(owner) != nil || p.nodes[ownerSubject(owner)] != nil {
+	if key == "" || generatedID.MatchString(key) || durable.CheckOwner(owner) != nil || p.nodes[record.OwnerSubject(owner)] != nil {
 		return nil
 	}
 	for req := (relay.ListEffects{Owner: owner, Limit: pageSize}); ; {
-		page, err := p.db.ListEffects(ctx, req)
+		page, err := p.DB.ListEffects(ctx, req)
 		if err != nil {
 			return err
 		}
@@ -295,10 +299,10 @@ func (p *planner) findBelowJob(ctx context.Context, n *node) error {
 	}
 	var places []occurrence.ReadOccurrence
 	if !job.GivenUpAt.IsZero() {
-		places = append(places, giveUpOf(job))
+		places = append(places, record.GiveUpOf(job))
 	}
 	if job.State != occurrence.Completed || n.isFlow() {
-		whole, _, err := p.reader.ReadJob(ctx, p.places[job.ID])
+		whole, _, err := p.Reader.ReadJob(ctx, p.PlaceOf(job.ID))
 		if err != nil {
 			return err
 		}
@@ -335,14 +339,14 @@ func (p *planner) addCallsInDoubt(ctx context.Context, job occurrence.Occurrence
 			keys = append(keys, key)
 		}
 	}
-	for some := range slices.Chunk(keys, mostOfOneRead) {
-		calls, err := p.db.FindEvidence(ctx, some)
+	for some := range slices.Chunk(keys, record.MostOfOneRead) {
+		calls, err := p.DB.FindEvidence(ctx, some)
 		if err != nil {
 			return err
 		}
 		for _, call := range calls {
-			if isInDoubt(call) {
-				p.addSubject(deliverySubject(call.Key))
+			if record.IsInDoubt(call) {
+				p.addSubject(record.DeliverySubject(call.Key))
 			}
 		}
 	}
@@ -351,18 +355,18 @@ func (p *planner) addCallsInDoubt(ctx context.Context, job occurrence.Occurrence
 
 // findBelowOwner adds the first outbox messages that keep an owner from being erased, and the jobs that publishers have recorded.
 func (p *planner) findBelowOwner(ctx context.Context, n *node, owner string) error {
-	pending, err := p.db.ReadPending(ctx, durable.ReadPending{Owner: owner, Limit: mostPendingRead})
+	pending, err := p.DB.ReadPending(ctx, durable.ReadPending{Owner: owner, Limit: mostPendingRead})
 	if err != nil {
 		return err
 	}
-	due := slices.DeleteFunc(pending, func(e durable.Effect) bool { return e.NotBefore.After(p.now) }) // the erasure discards the others
+	due := slices.DeleteFunc(pending, func(e durable.Effect) bool { return e.NotBefore.After(p.Now) }) // the erasure discards the others
 	for _, e := range due[:min(len(due), mostPendingListed)] {
 		p.link(p.addSubject(countersign.NewSubject(countersign.EffectSubject, owner, e.ID)), n.subject)
 	}
 	if p.query.Scan {
 		return nil
 	}
-	effects, err := p.db.ListEffects(ctx, relay.ListEffects{Owner: owner, Limit: mostSearchedEffects})
+	effects, err := p.DB.ListEffects(ctx, relay.ListEffects{Owner: owner, Limit: mostSearchedEffects})
 	if err != nil {
 		return err
 	}
@@ -383,10 +387,10 @@ func (p *planner) findBelowOwner(ctx context.Context, n *node, owner string) err
 
 // findTicks adds the jobs of a schedule. A store that can't find them refuses the erasure of the schedule.
 func (p *planner) findTicks(ctx context.Context, schedule *node, scope countersign.Scope, id string) error {
-	if _, canFind := p.reader.(inspect.ErasureReader); !canFind || p.query.Scan {
+	if _, canFind := p.Reader.(inspect.ErasureReader); !canFind || p.query.Scan {
 		return nil
 	}
-	ids, isPartial, err := p.reader.FindTicks(ctx, scope, occurrence.Schedule{ID: id}, p.depth)
+	ids, isPartial, err := p.Reader.FindTicks(ctx, scope, occurrence.Schedule{ID: id}, p.Depth)
 	if err != nil {
 		return err
 	}

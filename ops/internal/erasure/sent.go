@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"bytes"
@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // An outbox message does not store its cause. So a scan reads the messages that were committed while a taken record was handled:
@@ -41,8 +42,8 @@ func (n *node) sendingTimes() (times []sendingTime) {
 	if n.job == nil || !n.job.EndedAt.IsZero() || n.obstacle != "" { // else it waits, and has not run in the last minute
 		ends = append(ends, n.until)
 	}
-	for _, end := range append(ends, start.Add(recordedWithin)) {
-		from := slices.MaxFunc([]time.Time{n.from, end.Add(-recordedWithin)}, time.Time.Compare)
+	for _, end := range append(ends, start.Add(record.RecordedWithin)) {
+		from := slices.MaxFunc([]time.Time{n.from, end.Add(-record.RecordedWithin)}, time.Time.Compare)
 		until := slices.MinFunc([]time.Time{n.until, end}, time.Time.Compare)
 		if !until.Before(from) {
 			times = append(times, sendingTime{from: from, until: until, sender: n})
@@ -86,7 +87,7 @@ func (p *planner) findSentMeanwhile(ctx context.Context, reader inspect.ErasureR
 	var own []inspect.SentMessage
 	err := reader.ScanSent(ctx, func(at time.Time) bool { return line.senderAt(at) != nil }, func(m inspect.SentMessage) {
 		subject := countersign.NewSubject(countersign.EffectSubject, m.Owner, m.ID)
-		if p.hasDecided(subject) || p.hasDecided(ownerSubject(m.Owner)) {
+		if p.hasDecided(subject) || p.hasDecided(record.OwnerSubject(m.Owner)) {
 			return
 		}
 		isOwn, isOthers := p.whoseMessage(namesOfSubject(subject), m.Payload)
@@ -147,13 +148,13 @@ func (p *planner) whoseMessage(names []string, payload []byte) (isOwn, isOthers 
 func isNumber(id string) bool { return isBareID(id) && shapeOf(id) != uuidShape }
 
 // unattributedRecords returns the outbox messages that were left alone, and may have the person's data.
-func (p *planner) unattributedRecords(ctx context.Context) (records []ErasureRecord, err error) {
+func (p *planner) unattributedRecords(ctx context.Context) (records []Record, err error) {
 	for _, n := range p.unattributed {
 		if err := p.readNode(ctx, n); err != nil {
 			return nil, err
 		}
 		if n.hasData && !n.isTaken {
-			records = append(records, ErasureRecord{Item: n.item, Why: n.why, MayHaveData: true})
+			records = append(records, Record{Item: n.item, Why: n.why, MayHaveData: true})
 		}
 	}
 	return records, nil

@@ -1,4 +1,4 @@
-package ops
+package erasure
 
 import (
 	"fmt"
@@ -7,9 +7,10 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-// The values of [ErasureRecord].Obstacle that name no other record.
+// The values of [Record].Obstacle that name no other record.
 const (
 	obstacleRunning    = "It is running, and its handler can still store data. Wait until the attempt has ended, or cancel it."
 	obstacleStopping   = "It was cancelled, but its handler may still run and store data. Wait until that has returned, or its lease has ended."
@@ -28,7 +29,7 @@ const (
 	obstacleRefused = "The store has refused to erase it. Its error says why."
 )
 
-// The values of [ErasureRecord].Obstacle that name other records.
+// The values of [Record].Obstacle that name other records.
 const (
 	obstacleIncludes = "Its erasure includes %s, which can't be erased now."
 	obstacleAwaited  = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
@@ -43,13 +44,13 @@ const (
 // whyUnattributed is the Why of a record that MayHaveData.
 const whyUnattributed = "It was sent while %s was handled, and nothing tells whose it is. If it has this person's data, erase it by its subject, with the command."
 
-// The Why of the job that calls [EraseAll], and of the records that it needs.
+// The Why of the job that calls [Erase], and of the records that it needs.
 const (
 	whyCaller   = "It is the job that has asked for this erasure. Erase it by its subject once it has ended, or let retention delete it."
 	whyOfCaller = "It can only be erased together with %s, which has asked for this erasure."
 )
 
-// The sentences of [ErasurePlan].Unknown that go with IsPartial.
+// The sentences of [Plan].Unknown that go with IsPartial.
 const (
 	unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
 		"A scan finds them, but an erased job may no longer lead to them."
@@ -78,7 +79,7 @@ func (p *planner) unknown() []string {
 			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
 			"A scan finds most of them, so a job that may lead to some is only erased after a scan.")
 	}
-	if p.port == nil {
+	if p.Port == nil {
 		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
 	}
 	return append(all, p.gaps()...)
@@ -89,7 +90,7 @@ func (p *planner) gaps() (all []string) {
 	if p.isPartial {
 		all = append(all, unknownCauses)
 	}
-	if p.isKeyPartial {
+	if p.IsKeyPartial {
 		all = append(all, unknownKeys)
 	}
 	return all
@@ -104,15 +105,15 @@ func (p *planner) warnings(taken []*node) (all []string) {
 	}
 	switch {
 	case p.isCut:
-		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", plural(p.query.limit(), "record")))
+		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", record.Plural(p.query.limit(), "record")))
 	case len(taken) >= manyRecords:
-		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", plural(len(taken), "record")))
+		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", record.Plural(len(taken), "record")))
 	}
 	if parts := p.countParts(); parts > 0 {
-		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", plural(parts, "name")))
+		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", record.Plural(parts, "name")))
 	}
 	if foreign := countForeignWork(taken); foreign > 0 {
-		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", plural(foreign, "unfinished job")))
+		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", record.Plural(foreign, "unfinished job")))
 	}
 	if len(tenants) > 1 {
 		all = append(all, fmt.Sprintf("The records belong to %d tenants, in which the id can mean different people.", len(tenants)))
@@ -120,7 +121,7 @@ func (p *planner) warnings(taken []*node) (all []string) {
 	if p.isPartial && len(taken) > 0 {
 		all = append(all, "The search could not follow all causes. Scan before you erase.")
 	}
-	if p.isKeyPartial {
+	if p.IsKeyPartial {
 		all = append(all, "The search has not looked at all jobs that can have this unique key. Scan to find the older ones.")
 	}
 	return all
@@ -129,7 +130,7 @@ func (p *planner) warnings(taken []*node) (all []string) {
 // countForeignWork counts the jobs that an erasure would end although the application has named them after something else.
 func countForeignWork(taken []*node) (count int) {
 	for _, n := range taken {
-		isEnded := n.job != nil && !hasEnded(n.job.Occurrence) && n.obstacle == ""
+		isEnded := n.job != nil && !record.HasEnded(n.job.Occurrence) && n.obstacle == ""
 		if isEnded && n.match == noMatch && !n.isIncluded && slices.ContainsFunc(n.names, isChosenName) {
 			count++
 		}
@@ -156,9 +157,9 @@ func whyTaken(n, above *node) string {
 func consequenceOf(n *node) (text string, endsWork bool) {
 	switch n.kind {
 	case countersign.JobSubject:
-		return consequenceOfJob(n), !hasEnded(n.job.Occurrence)
+		return consequenceOfJob(n), !record.HasEnded(n.job.Occurrence)
 	case countersign.MessageSubject:
-		if n.item.State == stateFailing {
+		if n.item.State == record.StateFailing {
 			return "Its error and its provisional dead letter are deleted. If the message comes again, it is handled.", false
 		}
 		return "Its answer is deleted. If the message comes again, it is not handled.", false
@@ -171,14 +172,14 @@ func consequenceOf(n *node) (text string, endsWork bool) {
 	case countersign.PartitionSubject:
 		return "The observer's errors are deleted. The events stay.", false
 	}
-	if strings.HasPrefix(string(n.subject), string(ownerSubject(reserved.Prefix))) {
+	if strings.HasPrefix(string(n.subject), string(record.OwnerSubject(reserved.Prefix))) {
 		return "These outbox messages and their receipts are deleted. Those that are not due yet are never sent.", false
 	}
 	return "The owner is closed for good. Its history, inbox, outbox messages, timers and its part of the projections are deleted.", n.item.State == "open"
 }
 
 func consequenceOfJob(n *node) string {
-	switch isFinished := hasEnded(n.job.Occurrence); {
+	switch isFinished := record.HasEnded(n.job.Occurrence); {
 	case isFinished && n.isFlow():
 		return "Its input, steps, signals and result are deleted, with those of its children."
 	case isFinished:

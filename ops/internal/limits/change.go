@@ -1,4 +1,4 @@
-package ops
+package limits
 
 import (
 	"cmp"
@@ -13,6 +13,8 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
@@ -20,6 +22,56 @@ const (
 	maxConcurrency       = 1_000_000
 	maxLimitsReasonBytes = audit.MaxReasonBytes - 256 // the rest is for the old and the new values
 )
+
+// A Change is an ops.LimitsChange.
+type Change struct {
+	Subject     countersign.Subject
+	Concurrency int
+	RateLimit   occurrence.RateLimit
+	NoRateLimit bool
+	Reset       bool
+	Operator    string
+	Reason      string
+	Seen        string
+	DryRun      bool
+}
+
+// Changed is an ops.ChangedLimits.
+type Changed struct {
+	Kind
+	Before Limits
+}
+
+// Apply changes the limits of one job kind: see ops.ChangeLimits.
+func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
+	req, err := c.request()
+	if err != nil {
+		return Changed{}, err
+	}
+	// This refuses an unknown tenant before the lock below would create its queue.
+	planned, err := c.plan(ctx, s, req)
+	if err != nil || c.DryRun {
+		return planned.result(), err
+	}
+	if !store.CapabilitiesOf(s.DB).Transactions {
+		if err := lockLimits(ctx, s.DB, req); err != nil {
+			return Changed{}, err
+		}
+		return c.apply(ctx, s, req)
+	}
+	var changed Changed
+	err = store.Atomically(ctx, s.DB, func(ctx context.Context, tx store.Backend) error {
+		err := lockLimits(ctx, tx, req)
+		if err == nil {
+			changed, err = c.apply(ctx, s.Within(tx), req)
+		}
+		return err
+	})
+	if err != nil {
+		return Changed{}, err
+	}
+	return changed, nil
+}
 
 // lockLimits sends a request without values. In a transaction, that locks the kind's row, so nobody comes between the check of Seen and
 // the write. It also finds a wrapper that would turn the override into an ordinary setting, before any limit has changed.
@@ -40,7 +92,7 @@ var errUnknownCode = &countersign.MalformedError{
 }
 
 // request checks the change, and returns it as the store takes it.
-func (c LimitsChange) request() (occurrence.ConfigureTrigger, error) {
+func (c Change) request() (occurrence.ConfigureTrigger, error) {
 	kind, names, err := c.Subject.Parse()
 	hasValues := c.Concurrency != 0 || c.RateLimit != (occurrence.RateLimit{}) || c.NoRateLimit
 	switch {
@@ -54,7 +106,7 @@ func (c LimitsChange) request() (occurrence.ConfigureTrigger, error) {
 	case !c.Reset && !hasValues:
 		err = &countersign.MalformedError{Field: "request", Reason: "changes no limit"}
 	case c.Reason == "":
-		err = errNoReason
+		err = &countersign.MalformedError{Field: "reason", Reason: "is empty"}
 	case c.Operator == reserved.Application:
 		err = &countersign.MalformedError{Field: "operator", Reason: "is reserved for the application's own code: use your name"}
 	default:
@@ -64,115 +116,125 @@ func (c LimitsChange) request() (occurrence.ConfigureTrigger, error) {
 		return occurrence.ConfigureTrigger{}, err
 	}
 	req := occurrence.ConfigureTrigger{
-		Scope: scopeOf(names[0], names[1]), Trigger: names[2], Operator: c.Operator,
+		Scope: record.ScopeOf(names[0], names[1]), Trigger: names[2], Operator: c.Operator,
 		LiveLeases: c.Concurrency, RateLimit: c.RateLimit, NoRateLimit: c.NoRateLimit,
 	}
 	return req, req.Check()
 }
 
-// A limitsPlan has the limits before and after a change, and the complete request that makes them so.
-type limitsPlan struct {
-	before, after KindLimits
+// A plan has the limits before and after a change, and the complete request that makes them so.
+type plan struct {
+	before, after Kind
 	req           occurrence.ConfigureTrigger
 }
 
 // plan reads the limits, and works out the change.
-func (c LimitsChange) plan(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (limitsPlan, error) {
-	all, err := ReadLimits(ctx, db, Filter{Trigger: c.Subject})
+func (c Change) plan(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (plan, error) {
+	now, err := c.readKind(ctx, s)
 	if err != nil {
-		return limitsPlan{}, err
+		return plan{}, err
 	}
-	now := all[0]
 	if c.Seen != "" && !now.isAsSeen(c.Seen) {
-		return limitsPlan{}, &ChangedError{Subject: c.Subject}
+		return plan{}, s.ChangedError(c.Subject)
 	}
-	p := limitsPlan{before: now, after: now.overridden(req), req: req}
+	p := plan{before: now, after: now.overridden(req), req: req}
 	if c.Reset {
-		if err := p.reset(ctx, db); err != nil {
-			return limitsPlan{}, err
+		if err := p.reset(ctx, s); err != nil {
+			return plan{}, err
 		}
 	}
 	p.req.Reason = fmt.Sprintf("%s (%s)", c.Reason, p.describe(c.Reset))
 	return p, nil
 }
 
+// readKind returns the limits that the change is about.
+func (c Change) readKind(ctx context.Context, s record.Store) (Kind, error) {
+	if err := store.CheckContext(ctx); err != nil {
+		return Kind{}, err
+	}
+	all, err := Read(ctx, s, list.Filter{Trigger: c.Subject})
+	if err != nil {
+		return Kind{}, err
+	}
+	return all[0], nil
+}
+
 // reset makes the plan give both limits back to the program.
-func (p *limitsPlan) reset(ctx context.Context, db store.Backend) error {
+func (p *plan) reset(ctx context.Context, s record.Store) error {
 	if code := p.before.Code; code != nil {
 		p.req.LiveLeases = code.Concurrency
 		p.req.RateLimit = code.RateLimit
 		p.req.NoRateLimit = code.RateLimit == occurrence.RateLimit{}
-		p.after.setLimits(KindLimits{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
+		p.after.setLimits(Kind{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
 		return nil
 	}
 	if p.before.ConcurrencyFrom != FromOverride && p.before.RateLimitFrom != FromOverride {
 		return errUnknownCode
 	}
 	// The request needs no values, because the store has kept those that the overrides hide.
-	hidden, err := readHiddenLimits(ctx, db, p.req)
+	hidden, err := readHiddenLimits(ctx, s, p.req)
 	p.after.setLimits(hidden)
 	return err
 }
 
 // readHiddenLimits returns the limits that a job kind would have without its overrides.
-func readHiddenLimits(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (KindLimits, error) {
-	l, err := newLook(ctx, db)
+func readHiddenLimits(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (Kind, error) {
+	v, err := record.NewView(ctx, s)
 	if err != nil {
-		return KindLimits{}, err
+		return Kind{}, err
 	}
-	reader, ok := l.reader.(inspect.SettingsReader)
+	reader, ok := v.Reader.(inspect.SettingsReader)
 	if !ok {
-		return KindLimits{}, errUnknownCode
+		return Kind{}, errUnknownCode
 	}
 	all, err := reader.ReadSettings(ctx, []countersign.Scope{req.Scope})
 	if err != nil {
-		return KindLimits{}, err
+		return Kind{}, err
 	}
-	for _, s := range all {
-		if s.Trigger == req.Trigger {
-			return limitsOf(inspect.TriggerSettings{Stored: s.Program, Code: s.Code, IsRateLimitRemoved: s.IsRateLimitRemoved}), nil
+	for _, settings := range all {
+		if settings.Trigger == req.Trigger {
+			return limitsOf(inspect.TriggerSettings{Stored: settings.Program, Code: settings.Code, IsRateLimitRemoved: settings.IsRateLimitRemoved}), nil
 		}
 	}
-	return KindLimits{}, errUnknownCode
+	return Kind{}, errUnknownCode
 }
 
-func (p *limitsPlan) result() ChangedLimits {
-	return ChangedLimits{KindLimits: p.after, Before: p.before.Limits}
+func (p *plan) result() Changed {
+	return Changed{Kind: p.after, Before: p.before.Limits}
 }
 
 // changesNothing is false for an override with the value in effect, because that keeps the program from changing it.
-func (p *limitsPlan) changesNothing() bool {
+func (p *plan) changesNothing() bool {
 	hasSameSources := p.after.ConcurrencyFrom == p.before.ConcurrencyFrom && p.after.RateLimitFrom == p.before.RateLimitFrom
 	return hasSameSources && p.after.Limits == p.before.Limits
 }
 
-func (c LimitsChange) apply(ctx context.Context, db store.Backend, req occurrence.ConfigureTrigger) (ChangedLimits, error) {
-	p, err := c.plan(ctx, db, req)
+func (c Change) apply(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (Changed, error) {
+	p, err := c.plan(ctx, s, req)
 	if err != nil {
-		return ChangedLimits{}, err
+		return Changed{}, err
 	}
 	if p.changesNothing() {
 		return p.result(), nil
 	}
-	p.req.Change = c.forEngine(p)
-	if _, err := db.ConfigureTrigger(ctx, p.req); err != nil {
-		return ChangedLimits{}, err
+	p.req.Change = c.forEngine(s, p)
+	if _, err := s.DB.ConfigureTrigger(ctx, p.req); err != nil {
+		return Changed{}, err
 	}
-	all, err := ReadLimits(ctx, db, Filter{Trigger: c.Subject})
+	p.after, err = c.readKind(ctx, s)
 	if err != nil {
-		return ChangedLimits{}, err
+		return Changed{}, err
 	}
-	p.after = all[0]
 	return p.result(), nil
 }
 
 // forEngine tells the engine that the request is an override or a reset. It also lets the engine repeat the check of Seen under the
 // kind's lock, for a db that has no transaction to hold it.
-func (c LimitsChange) forEngine(p limitsPlan) *port.LimitsChange {
+func (c Change) forEngine(s record.Store, p plan) *port.LimitsChange {
 	change := &port.LimitsChange{IsReset: c.Reset}
 	if c.Seen != "" {
 		change.Seen = &port.SeenLimits{
-			Concurrency: p.before.Concurrency, RateLimit: port.RateLimit(p.before.RateLimit), Refusal: &ChangedError{Subject: c.Subject},
+			Concurrency: p.before.Concurrency, RateLimit: port.RateLimit(p.before.RateLimit), Refusal: s.ChangedError(c.Subject),
 		}
 	}
 	return change
@@ -183,7 +245,7 @@ func changesRateLimit(req occurrence.ConfigureTrigger) bool {
 }
 
 // overridden returns the limits with those of a request as overrides.
-func (k KindLimits) overridden(req occurrence.ConfigureTrigger) KindLimits {
+func (k Kind) overridden(req occurrence.ConfigureTrigger) Kind {
 	if req.LiveLeases != 0 {
 		k.Concurrency = req.LiveLeases
 		k.ConcurrencyFrom = FromOverride
@@ -196,14 +258,14 @@ func (k KindLimits) overridden(req occurrence.ConfigureTrigger) KindLimits {
 }
 
 // setLimits copies the limits and their sources.
-func (k *KindLimits) setLimits(from KindLimits) {
+func (k *Kind) setLimits(from Kind) {
 	k.Limits = from.Limits
 	k.ConcurrencyFrom = from.ConcurrencyFrom
 	k.RateLimitFrom = from.RateLimitFrom
 }
 
 // describe returns the old and the new value of each limit that the change names.
-func (p *limitsPlan) describe(isReset bool) string {
+func (p *plan) describe(isReset bool) string {
 	var parts []string
 	if isReset || p.req.LiveLeases != 0 {
 		parts = append(parts, fmt.Sprintf("concurrency from %d to %d", p.before.Concurrency, p.after.Concurrency))

@@ -1,4 +1,4 @@
-package ops
+package limits
 
 import (
 	"cmp"
@@ -13,42 +13,77 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-func (l *look) readLimits(ctx context.Context, f Filter) ([]KindLimits, error) {
-	scopes, trigger, err := queuesOf(ctx, l, Filter{Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger})
+// Limits are ops.Limits.
+type Limits struct {
+	Concurrency int
+	RateLimit   occurrence.RateLimit
+}
+
+// A Source is an ops.LimitSource.
+type Source string
+
+// The sources have the names and the values of those of package ops.
+const (
+	FromCode      Source = "code"
+	FromOverride  Source = "override"
+	FromConfigure Source = "configured"
+	FromDefault   Source = "default"
+)
+
+// A Kind is an ops.KindLimits.
+type Kind struct {
+	Subject      countersign.Subject
+	Name, Tenant string
+	Limits
+	ConcurrencyFrom, RateLimitFrom Source
+	Code                           *Limits
+	LastChange                     *audit.Act
+	Seen                           string
+}
+
+// Read returns the limits of the job kinds that a filter chooses: see ops.ReadLimits.
+func Read(ctx context.Context, s record.Store, f list.Filter) ([]Kind, error) {
+	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	all, err := l.limitsIn(ctx, scopes)
+	scopes, trigger, err := list.QueuesOf(ctx, v, list.Filter{Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger})
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(k KindLimits) bool {
+	all, err := limitsIn(ctx, v, scopes)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(k Kind) bool {
 		isOtherTrigger := f.Trigger != "" && k.Name != trigger
 		hasOtherName := f.Name != "" && !inspect.IsNamed(k.Name, f.Name)
 		return isOtherTrigger || hasOtherName
 	})
 	if f.Trigger != "" && len(all) == 0 {
-		return l.limitsOfUnused(ctx, f.Trigger, scopes)
+		return limitsOfUnused(ctx, v, f.Trigger, scopes)
 	}
-	changes, err := l.recentLimitChanges(ctx)
+	changes, err := recentLimitChanges(ctx, v)
 	if err != nil {
 		return nil, err
 	}
 	for i := range all {
 		all[i].addChanges(changes[all[i].Subject])
 	}
-	slices.SortFunc(all, func(a, b KindLimits) int {
+	slices.SortFunc(all, func(a, b Kind) int {
 		return cmp.Or(cmp.Compare(inspect.Label(a.Name), inspect.Label(b.Name)), cmp.Compare(a.Subject, b.Subject))
 	})
 	return all, nil
 }
 
 // limitsIn returns the limits of all kinds in some queues. A store without the private read tells only those in effect.
-func (l *look) limitsIn(ctx context.Context, scopes []countersign.Scope) ([]KindLimits, error) {
-	all := []KindLimits{}
-	if reader, ok := l.reader.(inspect.SettingsReader); ok {
+func limitsIn(ctx context.Context, v *record.View, scopes []countersign.Scope) ([]Kind, error) {
+	all := []Kind{}
+	if reader, ok := v.Reader.(inspect.SettingsReader); ok {
 		stored, err := reader.ReadSettings(ctx, scopes)
 		for _, settings := range stored {
 			all = append(all, limitsOf(settings))
@@ -56,7 +91,7 @@ func (l *look) limitsIn(ctx context.Context, scopes []countersign.Scope) ([]Kind
 		return all, err
 	}
 	for _, scope := range scopes {
-		triggers, err := l.db.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
+		triggers, err := v.DB.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
 		if err != nil {
 			return nil, err
 		}
@@ -72,25 +107,25 @@ func (l *look) limitsIn(ctx context.Context, scopes []countersign.Scope) ([]Kind
 
 // limitsOfUnused returns the defaults for a registered kind that has neither jobs nor settings in its queue. scopes is that queue, or
 // empty if it does not exist: a misspelt tenant must not look like one whose limits were changed.
-func (l *look) limitsOfUnused(ctx context.Context, subject countersign.Subject, scopes []countersign.Scope) ([]KindLimits, error) {
+func limitsOfUnused(ctx context.Context, v *record.View, subject countersign.Subject, scopes []countersign.Scope) ([]Kind, error) {
 	_, names, err := subject.Parse()
 	if err != nil {
 		return nil, err
 	}
-	scope := scopeOf(names[0], names[1])
+	scope := record.ScopeOf(names[0], names[1])
 	if len(scopes) == 0 && scope != countersign.DefaultScope() {
-		return nil, &UnknownSubjectError{Subject: subject}
+		return nil, v.UnknownError(subject)
 	}
-	if _, _, err := l.readTrigger(ctx, scope, names[2]); err != nil {
+	if _, _, err := v.ReadTrigger(ctx, scope, names[2]); err != nil {
 		return nil, err
 	}
 	k := limitsOf(inspect.TriggerSettings{Scope: scope, Trigger: names[2]})
 	k.addChanges(nil)
-	return []KindLimits{k}, nil
+	return []Kind{k}, nil
 }
 
-func limitsOf(s inspect.TriggerSettings) KindLimits {
-	k := KindLimits{Subject: triggerSubject(s.Scope, s.Trigger), Name: s.Trigger, Tenant: s.Scope.Namespace}
+func limitsOf(s inspect.TriggerSettings) Kind {
+	k := Kind{Subject: record.TriggerSubject(s.Scope, s.Trigger), Name: s.Trigger, Tenant: s.Scope.Namespace}
 	k.Concurrency = cmp.Or(s.Stored.LiveLeases, occurrence.DefaultLiveLeases)
 	k.RateLimit = s.Stored.RateLimit
 	if s.Code != nil {
@@ -101,7 +136,7 @@ func limitsOf(s inspect.TriggerSettings) KindLimits {
 	return k
 }
 
-func concurrencySource(s inspect.TriggerSettings, k KindLimits) LimitSource {
+func concurrencySource(s inspect.TriggerSettings, k Kind) Source {
 	switch {
 	case s.IsConcurrencyOverridden:
 		return FromOverride
@@ -113,7 +148,7 @@ func concurrencySource(s inspect.TriggerSettings, k KindLimits) LimitSource {
 	return FromConfigure
 }
 
-func rateLimitSource(s inspect.TriggerSettings, k KindLimits) LimitSource {
+func rateLimitSource(s inspect.TriggerSettings, k Kind) Source {
 	switch {
 	case s.IsRateLimitOverridden:
 		return FromOverride
@@ -126,19 +161,19 @@ func rateLimitSource(s inspect.TriggerSettings, k KindLimits) LimitSource {
 }
 
 const (
-	configureAction = "configure" // what the audit log calls a ConfigureTrigger that neither pauses nor resumes
+	ConfigureAction = "configure" // what the audit log calls a ConfigureTrigger that neither pauses nor resumes
 	recentActs      = 200         // the audit log has no index by subject
 )
 
 // recentLimitChanges returns the changes among the newest acts, the latest first. A store without an audit log has none.
-func (l *look) recentLimitChanges(ctx context.Context) (map[countersign.Subject][]audit.Act, error) {
-	page, err := l.db.ListActs(ctx, audit.ListActs{Newest: true, Limit: recentActs})
+func recentLimitChanges(ctx context.Context, v *record.View) (map[countersign.Subject][]audit.Act, error) {
+	page, err := v.DB.ListActs(ctx, audit.ListActs{Newest: true, Limit: recentActs})
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		return nil, err
 	}
 	changes := map[countersign.Subject][]audit.Act{}
 	for _, act := range page.Acts {
-		if act.Action == configureAction {
+		if act.Action == ConfigureAction {
 			changes[act.Subject] = append(changes[act.Subject], act)
 		}
 	}
@@ -147,19 +182,19 @@ func (l *look) recentLimitChanges(ctx context.Context) (map[countersign.Subject]
 
 // addChanges sets LastChange and Seen. Seen marks the values, and after a dot the latest change. With the values alone, a form that
 // is sent again would undo the work of a colleague who has just restored them.
-func (k *KindLimits) addChanges(latestFirst []audit.Act) {
-	k.Seen = mark("limits", fmt.Sprint(k.Limits))
+func (k *Kind) addChanges(latestFirst []audit.Act) {
+	k.Seen = record.Mark("limits", fmt.Sprint(k.Limits))
 	if len(latestFirst) == 0 {
 		return
 	}
 	last := latestFirst[0]
-	k.LastChange = new(newAct(last))
+	k.LastChange = &last
 	simultaneous := slices.DeleteFunc(slices.Clone(latestFirst), func(a audit.Act) bool { return !a.At.Equal(last.At) })
-	k.Seen += "." + mark("limits", fmt.Sprint(last.At.UnixMicro(), len(simultaneous)))
+	k.Seen += "." + record.Mark("limits", fmt.Sprint(last.At.UnixMicro(), len(simultaneous)))
 }
 
 // isAsSeen reports whether nothing has changed since an earlier Seen. A change that is no longer among the newest acts is no news.
-func (k KindLimits) isAsSeen(seen string) bool {
+func (k Kind) isAsSeen(seen string) bool {
 	values, _, _ := strings.Cut(seen, ".")
 	return k.Seen == seen || k.Seen == values
 }

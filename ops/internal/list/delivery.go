@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"context"
@@ -7,29 +7,30 @@ import (
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/store"
 )
 
-func deliveryParts(_ context.Context, l *look, f Filter) (all []part, err error) {
+func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err error) {
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
 		if f.State == "" || string(f.State) == string(state) {
-			all = append(all, deliveriesIn(l.db, f, state))
+			all = append(all, deliveriesIn(v.DB, f, state))
 		}
 	}
 	if f.State == "" {
-		all = append(all, overdueDeliveries(l.db, f))
+		all = append(all, overdueDeliveries(v.DB, f))
 	}
 	if isListed := waitingFilters[string(f.State)]; isListed != nil {
-		all = append(all, waitingDeliveries(l.db, f, isListed))
+		all = append(all, waitingDeliveries(v.DB, f, isListed))
 	}
-	if f.State == "" || f.State == stateWaiting || f.State == stateFailing {
-		all = append(all, failingMessages(l, f))
+	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
+		all = append(all, failingMessages(v, f))
 	}
-	if f.State == "" || f.State == stateRefused {
-		all = append(all, refusedDeliveries(l.db, f))
+	if f.State == "" || f.State == record.StateRefused {
+		all = append(all, refusedDeliveries(v.DB, f))
 	}
-	if f.State == stateDeadLetter {
-		all = append(all, deadLetters(l, f))
+	if f.State == record.StateDeadLetter {
+		all = append(all, deadLetters(v, f))
 	}
 	return all, nil
 }
@@ -44,18 +45,18 @@ func startOfGate(f Filter, after string) string {
 
 // endOfGate returns the next cursor of such a list, which ends with the gate of the filter.
 func endOfGate(f Filter, next string) string {
-	if f.Name != "" && gateOf(next) != f.Name {
+	if f.Name != "" && record.GateOf(next) != f.Name {
 		return ""
 	}
 	return next
 }
 
 func deliveriesIn(db store.Backend, f Filter, state ack.State) part {
-	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		page, err := db.ListEvidence(ctx, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit})
 		for _, r := range page.Records {
 			if state != ack.EffectConfirmed || !r.IsReserved() { // otherwise a worker does the rest just now
-				items = append(items, deliveryItem(r))
+				items = append(items, record.DeliveryItem(r))
 			}
 		}
 		return f.keep(items), endOfGate(f, page.Next), err
@@ -64,11 +65,11 @@ func deliveriesIn(db store.Backend, f Filter, state ack.State) part {
 
 // overdueDeliveries lists the unfinished deliveries whose messages have stopped coming.
 func overdueDeliveries(db store.Backend, f Filter) part {
-	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		page, err := db.ListEvidence(ctx, ack.ListEvidence{Overdue: true, After: after, Limit: limit})
 		for _, r := range page.Records {
 			if r.IsOverdue() && !inspect.IsFailedCall(r) { // a ledger that doesn't know the filter returns all records
-				items = append(items, deliveryItem(r))
+				items = append(items, record.DeliveryItem(r))
 			}
 		}
 		return f.keep(items), page.Next, err
@@ -77,20 +78,20 @@ func overdueDeliveries(db store.Backend, f Filter) part {
 
 // waitingFilters choose among the deliveries that wait, by the state of a filter.
 var waitingFilters = map[string]func(ack.Record) bool{
-	"":           func(r ack.Record) bool { return backlog.IsStuckDelivery(r) && !r.IsOverdue() }, // those have a part of their own
-	stateWaiting: func(r ack.Record) bool { return !inspect.IsFailedCall(r) },
+	"":                  func(r ack.Record) bool { return backlog.IsStuckDelivery(r) && !r.IsOverdue() }, // those have a part of their own
+	record.StateWaiting: func(r ack.Record) bool { return !inspect.IsFailedCall(r) },
 
 	// Their worker has died during the call.
-	string(ack.EffectIndeterminate): func(r ack.Record) bool { return hasOpenCall(r) && !r.IsReserved() },
+	string(ack.EffectIndeterminate): func(r ack.Record) bool { return record.HasOpenCall(r) && !r.IsReserved() },
 }
 
 func waitingDeliveries(db store.Backend, f Filter, isListed func(ack.Record) bool) part {
-	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		page, err := db.ListEvidence(ctx, ack.ListEvidence{Waiting: true, After: after, Limit: limit})
 		for _, r := range page.Records {
 			isWaiting := !r.State.IsFinished() && !r.State.NeedsAttention() // a ledger that doesn't know the filter returns all records
 			if isWaiting && isListed(r) {
-				items = append(items, deliveryItem(r))
+				items = append(items, record.DeliveryItem(r))
 			}
 		}
 		return f.keep(items), page.Next, err
@@ -98,37 +99,37 @@ func waitingDeliveries(db store.Backend, f Filter, isListed func(ack.Record) boo
 }
 
 func refusedDeliveries(db store.Backend, f Filter) part {
-	return part{"delivery/refused", func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+	return part{"delivery/refused", func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		page, err := db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
 		for _, d := range page.Deliveries {
-			items = append(items, refusedItem(d))
+			items = append(items, record.RefusedItem(d))
 		}
 		return f.keep(items), endOfGate(f, page.Next), err
 	}}
 }
 
-func deadLetters(l *look, f Filter) part {
-	return part{"delivery/" + stateDeadLetter, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
-		letters, err := l.letters(ctx)
+func deadLetters(v *record.View, f Filter) part {
+	return part{"delivery/" + record.StateDeadLetter, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		letters, err := v.Letters(ctx)
 		if err != nil || letters == nil {
 			return nil, "", err
 		}
 		heads, next, err := letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
-		return f.keep(letterItems(heads)), next, err
+		return f.keep(record.LetterItems(heads)), next, err
 	}}
 }
 
 // failingMessages lists all failing messages, or without a state in the filter, those that are stuck.
-func failingMessages(l *look, f Filter) part {
-	return part{"delivery/" + stateFailing, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		letters, err := l.letters(ctx)
+func failingMessages(v *record.View, f Filter) part {
+	return part{"delivery/" + record.StateFailing, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+		letters, err := v.Letters(ctx)
 		if err != nil || letters == nil {
 			return nil, "", err
 		}
 		failures, next, err := letters.ListFailures(ctx, deadletter.Page{Name: f.Name, After: after, Limit: limit})
 		for _, failure := range failures {
-			if f.State != "" || backlog.IsStuckFailure(failure, l.now) {
-				items = append(items, l.failureItem(failure))
+			if f.State != "" || backlog.IsStuckFailure(failure, v.Now) {
+				items = append(items, v.FailureItem(failure))
 			}
 		}
 		return f.keep(items), next, err

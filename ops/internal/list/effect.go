@@ -1,28 +1,29 @@
-package ops
+package list
 
 import (
 	"context"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/relay"
 )
 
-func effectParts(_ context.Context, l *look, f Filter) ([]part, error) {
-	if f.State == statePending || f.State == stateRetrying {
-		return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-			effects, next, err := l.reader.ListEffects(ctx, inspect.ListEffects{Failed: f.State == stateRetrying, Limit: limit, After: after})
+func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
+	if f.State == record.StatePending || f.State == record.StateRetrying {
+		return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+			effects, next, err := v.Reader.ListEffects(ctx, inspect.ListEffects{Failed: f.State == record.StateRetrying, Limit: limit, After: after})
 			if err != nil {
 				return nil, "", err
 			}
-			items, err = l.effectItems(ctx, effects)
+			items, err = v.EffectItems(ctx, effects)
 			return f.keep(items), next, err
 		}}}, nil
 	}
-	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
-		page, err := l.db.ListParked(ctx, relay.ListParked{Limit: limit, After: after})
+	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+		page, err := v.DB.ListParked(ctx, relay.ListParked{Limit: limit, After: after})
 		for _, p := range page.Parked {
-			items = append(items, effectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt}))
+			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt}))
 		}
 		return f.keep(items), page.Next, err
 	}}}, nil

@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"cmp"
@@ -12,7 +12,23 @@ import (
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
+
+// A Filter is an ops.Filter.
+type Filter struct {
+	Kind    string
+	Trigger countersign.Subject
+	State   occurrence.State
+	Limit   int
+	After   string
+	Name    string
+	Tenant  string
+	Since   time.Time
+	Until   time.Time
+	Error   string
+	Newest  bool
+}
 
 func (f Filter) check() error {
 	states := States(f.Kind)
@@ -28,7 +44,7 @@ func (f Filter) check() error {
 		return &countersign.MalformedError{Field: "state", Reason: fmt.Sprintf("of a %s is one of %s", f.Kind, strings.Join(states, ", "))}
 	case f.Newest && (f.Kind != countersign.JobSubject || isUnfinishedState(f.State)):
 		return &countersign.MalformedError{Field: "newest", Reason: "is only for jobs that have ended"}
-	case f.Newest && f.State == stateUnread:
+	case f.Newest && f.State == record.StateUnread:
 		return &countersign.MalformedError{Field: "newest", Reason: "is not possible for flows with unread signals: they are in the order of their start"}
 	case !f.Until.IsZero() && f.Until.Before(f.Since):
 		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
@@ -42,8 +58,8 @@ func (f Filter) check() error {
 	)
 }
 
-// hasName reports whether the filter lets the name and the tenant of a kind of subjects pass.
-func (f Filter) hasName(kind, name, tenant string) bool {
+// HasName reports whether the filter lets the name and the tenant of a kind of subjects pass.
+func (f Filter) HasName(kind, name, tenant string) bool {
 	return (f.Name == "" || inspect.IsNamedIn(kind, name, f.Name)) && f.hasTenant(tenant)
 }
 
@@ -57,15 +73,15 @@ func (f Filter) hasTime(t time.Time) bool {
 	return f.Until.IsZero() || (!t.IsZero() && t.Before(f.Until))
 }
 
-// hasError reports whether the filter lets the error of an item pass.
-func (f Filter) hasError(i Item) bool {
-	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, ownIDs(i)...)
+// HasError reports whether the filter lets the error of an item pass.
+func (f Filter) HasError(i record.Item) bool {
+	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, record.OwnIDs(i)...)
 }
 
 // has reports whether the filter lets an item pass, whatever its state and its error.
-func (f Filter) has(i Item) bool {
+func (f Filter) has(i record.Item) bool {
 	kind, _, _ := strings.Cut(string(i.Subject), "/") // Parse is too slow for each record of a search
-	return f.hasName(kind, i.Name, i.Tenant) && f.hasTime(i.Since)
+	return f.HasName(kind, i.Name, i.Tenant) && f.hasTime(i.Since)
 }
 
 // mayPassOver reports whether a read for the filter can find nothing, although more records follow.
@@ -76,23 +92,23 @@ func (f Filter) mayPassOver() bool {
 	if f.Kind != countersign.JobSubject {
 		return f.State != ""
 	}
-	return f.State == stateFailed || (f.State != stateHeld && slices.Contains(waitStates(), string(f.State)))
+	return f.State == record.StateFailed || (f.State != record.StateHeld && slices.Contains(WaitStates(), string(f.State)))
 }
 
 // keep returns the items that the filter lets pass.
-func (f Filter) keep(items []Item) []Item {
-	return slices.DeleteFunc(items, func(i Item) bool { return !f.has(i) })
+func (f Filter) keep(items []record.Item) []record.Item {
+	return slices.DeleteFunc(items, func(i record.Item) bool { return !f.has(i) })
 }
 
 // keepState returns the items that are in a state, or all of them if it is empty.
-func keepState(items []Item, state string) []Item {
-	return slices.DeleteFunc(items, func(i Item) bool { return state != "" && i.State != state })
+func keepState(items []record.Item, state string) []record.Item {
+	return slices.DeleteFunc(items, func(i record.Item) bool { return state != "" && i.State != state })
 }
 
-// queuesOf returns the queues that a filter chooses, and the name in its Trigger. It has none if Trigger and Name differ.
-func queuesOf(ctx context.Context, l *look, f Filter) (scopes []countersign.Scope, trigger string, err error) {
+// QueuesOf returns the queues that a filter chooses, and the name in its Trigger. It has none if Trigger and Name differ.
+func QueuesOf(ctx context.Context, v *record.View, f Filter) (scopes []countersign.Scope, trigger string, err error) {
 	if f.Trigger == "" {
-		scopes, err = l.scopes(ctx)
+		scopes, err = v.Scopes(ctx)
 		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasTenant(s.Namespace) }), "", err
 	}
 	kind, names, err := f.Trigger.Parse()
@@ -102,12 +118,12 @@ func queuesOf(ctx context.Context, l *look, f Filter) (scopes []countersign.Scop
 	if kind != countersign.TriggerSubject {
 		return nil, "", &countersign.MalformedError{Field: "trigger", Reason: "is another subject"}
 	}
-	scope := scopeOf(names[0], names[1])
+	scope := record.ScopeOf(names[0], names[1])
 	if err := scope.Check(); err != nil {
 		return nil, "", err
 	}
-	scopes, err = l.scopes(ctx)
-	if err != nil || !slices.Contains(scopes, scope) || !f.hasName(kind, names[2], names[1]) {
+	scopes, err = v.Scopes(ctx)
+	if err != nil || !slices.Contains(scopes, scope) || !f.HasName(kind, names[2], names[1]) {
 		return nil, "", err
 	}
 	return []countersign.Scope{scope}, names[2], nil

@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // waitOf returns the reason that a state of a filter names, if it names one.
@@ -17,8 +18,8 @@ func waitOf(state occurrence.State) (wait jobwait.Wait, isWait bool) {
 	return wait, slices.Contains(jobwait.All(), wait)
 }
 
-func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
-	scopes, trigger, err := queuesOf(ctx, l, f)
+func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
+	scopes, trigger, err := QueuesOf(ctx, v, f)
 	if err != nil {
 		return nil, err
 	}
@@ -33,30 +34,30 @@ func jobParts(ctx context.Context, l *look, f Filter) ([]part, error) {
 	switch wait, isWait := waitOf(f.State); {
 	case isWait && wait != jobwait.Held:
 		byWait := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Wait: wait}
-		return []part{l.jobPart(countersign.JobSubject, byWait, f)}, nil
-	case f.State == stateFailed:
+		return []part{jobPart(v, countersign.JobSubject, byWait, f)}, nil
+	case f.State == record.StateFailed:
 		req.State = occurrence.Completed
 		req.Flows = true
-		return []part{l.jobPart(countersign.JobSubject, req, f).onlyIn(stateFailed)}, nil
-	case f.State == stateHeld:
-		return []part{l.jobPart(stateHeld, held, f)}, nil
-	case f.State == stateDeadlocked:
-		return []part{l.jobPart(stateDeadlocked, deadlocked, f)}, nil
-	case f.State == stateUnread:
-		return []part{l.jobPart(stateUnread, unread, f)}, nil
+		return []part{jobPart(v, countersign.JobSubject, req, f).onlyIn(record.StateFailed)}, nil
+	case f.State == record.StateHeld:
+		return []part{jobPart(v, record.StateHeld, held, f)}, nil
+	case f.State == record.StateDeadlocked:
+		return []part{jobPart(v, record.StateDeadlocked, deadlocked, f)}, nil
+	case f.State == record.StateUnread:
+		return []part{jobPart(v, record.StateUnread, unread, f)}, nil
 	case f.State == "" && !f.Newest:
 		return []part{
-			l.jobPart(countersign.JobSubject, req, f), l.jobPart(stateHeld, held, f), l.jobPart(stateDeadlocked, deadlocked, f), l.jobPart(stateUnread, unread, f),
+			jobPart(v, countersign.JobSubject, req, f), jobPart(v, record.StateHeld, held, f), jobPart(v, record.StateDeadlocked, deadlocked, f), jobPart(v, record.StateUnread, unread, f),
 		}, nil
 	}
-	return []part{l.jobPart(countersign.JobSubject, req, f)}, nil
+	return []part{jobPart(v, countersign.JobSubject, req, f)}, nil
 }
 
-func (l *look) jobPart(place string, req inspect.ListJobs, f Filter) part {
-	return part{place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+func jobPart(v *record.View, place string, req inspect.ListJobs, f Filter) part {
+	return part{place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
 		req.After = after
 		req.Limit = limit
-		page, err := l.reader.ListJobs(ctx, req)
+		page, err := v.Reader.ListJobs(ctx, req)
 		if err != nil {
 			return nil, "", err
 		}
@@ -71,12 +72,12 @@ func (l *look) jobPart(place string, req inspect.ListJobs, f Filter) part {
 			}
 			return !f.hasTime(o.EndedAt)
 		})
-		items, err := l.jobItems(ctx, jobs)
+		items, err := v.JobItems(ctx, jobs)
 		if req.Wait != "" { // a plain reader returns all waiting jobs, and with any other one a job can have moved on
-			items = slices.DeleteFunc(items, func(i Item) bool { return i.Wait != string(req.Wait) })
+			items = slices.DeleteFunc(items, func(i record.Item) bool { return i.Wait != string(req.Wait) })
 		}
 		if req.Wait == jobwait.Retrying {
-			items = slices.DeleteFunc(items, func(i Item) bool { return !f.hasTime(i.Since) })
+			items = slices.DeleteFunc(items, func(i record.Item) bool { return !f.hasTime(i.Since) })
 		}
 		return items, page.Next, err
 	}}

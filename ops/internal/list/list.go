@@ -1,56 +1,56 @@
-package ops
+package list
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-type (
-	partsFunc func(ctx context.Context, l *look, f Filter) ([]part, error)
-	countFunc func(ctx context.Context, l *look, f Filter, t tally) error
-)
-
-// A lister makes the parts of the list of one kind, and counts its records.
+// A lister makes the parts of the list of one kind.
 type lister struct {
 	kind      string
 	hasTenant bool
-	parts     partsFunc
-	count     countFunc
+	parts     func(ctx context.Context, v *record.View, f Filter) ([]part, error)
 }
 
 // listers are in the order of a list of all kinds.
 var listers = []lister{
-	{countersign.JobSubject, true, jobParts, countJobs},
-	{countersign.EffectSubject, false, effectParts, countEffects},
-	{countersign.PartitionSubject, true, partitionParts, countPartitions},
-	{countersign.DeliverySubject, false, deliveryParts, countDeliveries},
-	{countersign.ScheduleSubject, true, scheduleParts, countItems(scheduleParts)},
-	{countersign.TriggerSubject, true, triggerParts, countItems(triggerParts)},
+	{countersign.JobSubject, true, jobParts},
+	{countersign.EffectSubject, false, effectParts},
+	{countersign.PartitionSubject, true, partitionParts},
+	{countersign.DeliverySubject, false, deliveryParts},
+	{countersign.ScheduleSubject, true, scheduleParts},
+	{countersign.TriggerSubject, true, triggerParts},
 }
 
 var statesOfKinds = map[string][]string{
 	countersign.JobSubject:       jobStates(),
-	countersign.EffectSubject:    {stateParked, stateRetrying, statePending},
-	countersign.PartitionSubject: {stateQuarantined, stateRetrying},
-	countersign.DeliverySubject:  {string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed), stateRefused, stateWaiting, stateFailing, stateDeadLetter},
-	countersign.ScheduleSubject:  {stateActive, stateFailing},
-	countersign.TriggerSubject:   {stateActive, statePaused},
+	countersign.EffectSubject:    {record.StateParked, record.StateRetrying, record.StatePending},
+	countersign.PartitionSubject: {record.StateQuarantined, record.StateRetrying},
+	countersign.DeliverySubject: {
+		string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed),
+		record.StateRefused, record.StateWaiting, record.StateFailing, record.StateDeadLetter,
+	},
+	countersign.ScheduleSubject: {record.StateActive, record.StateFailing},
+	countersign.TriggerSubject:  {record.StateActive, record.StatePaused},
 }
 
 // jobStates has newer states after older ones, so that these keep their positions.
 func jobStates() []string {
-	states := []string{stateWaiting, "claimed", "completed", stateQuarantined, "cancelled", stateHeld, stateFailed}
-	states = append(states, slices.DeleteFunc(waitStates(), func(state string) bool { return state == stateHeld })...)
-	return append(states, stateDeadlocked, stateUnread)
+	states := []string{record.StateWaiting, "claimed", "completed", record.StateQuarantined, "cancelled", record.StateHeld, record.StateFailed}
+	states = append(states, slices.DeleteFunc(WaitStates(), func(state string) bool { return state == record.StateHeld })...)
+	return append(states, record.StateDeadlocked, record.StateUnread)
 }
 
-// waitStates returns the states that are reasons for which jobs wait.
-func waitStates() (states []string) {
+// WaitStates returns the states that are reasons for which jobs wait.
+func WaitStates() (states []string) {
 	for _, reason := range jobwait.All() {
 		states = append(states, string(reason))
 	}
@@ -59,15 +59,75 @@ func waitStates() (states []string) {
 
 // isUnfinishedState reports whether the jobs of a state wait or run.
 func isUnfinishedState(state occurrence.State) bool {
-	return state == occurrence.Waiting || state == occurrence.InProgress || state == stateDeadlocked || slices.Contains(jobwait.All(), jobwait.Wait(state))
+	return state == occurrence.Waiting || state == occurrence.InProgress || state == record.StateDeadlocked || slices.Contains(jobwait.All(), jobwait.Wait(state))
 }
 
-func partsOf(ctx context.Context, l *look, f Filter) (all []part, err error) {
+// States returns the values of [Filter].State for a kind of subjects, or nil if there is no list of that kind.
+func States(kind string) []string { return slices.Clone(statesOfKinds[kind]) }
+
+// HasTenant reports whether the records of a kind belong to tenants.
+func HasTenant(kind string) bool {
+	return slices.ContainsFunc(listers, func(k lister) bool { return k.kind == kind && k.hasTenant })
+}
+
+// Begin gives a filter its default kind and checks it. It returns the context and the view with which to read its records.
+func Begin(ctx context.Context, s record.Store, f *Filter) (context.Context, *record.View, error) {
+	if f.Trigger != "" || f.State != "" {
+		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
+	}
+	if err := f.check(); err != nil {
+		return nil, nil, err
+	}
+	ctx = port.WithSurvey(ctx)
+	v, err := record.NewView(ctx, s)
+	return ctx, v, err
+}
+
+// Read returns one page of a list, and the cursor of the next one.
+func Read(ctx context.Context, s record.Store, f Filter) (items []record.Item, next string, err error) {
+	f.Limit = cmp.Or(f.Limit, 100)
+	ctx, v, err := Begin(ctx, s, &f)
+	if err != nil {
+		return nil, "", err
+	}
+	parts, err := partsOf(ctx, v, f)
+	if err != nil {
+		return nil, "", err
+	}
+	queues := 0
+	if f.Kind == "" || f.Kind == countersign.JobSubject {
+		scopes, _, err := QueuesOf(ctx, v, f) // the view has them from the parts
+		if err != nil {
+			return nil, "", err
+		}
+		queues = len(scopes)
+	}
+	items, next, err = readParts(ctx, parts, f, queues)
+	if err != nil {
+		return nil, "", err
+	}
+	if err := v.NameJobsOfCalls(ctx, items); err != nil {
+		return nil, "", err
+	}
+	return items, next, nil
+}
+
+// Visit calls visit for the first items of one kind: for at most limit of each part. It reports whether there can be more.
+func Visit(ctx context.Context, v *record.View, kind string, f Filter, limit int, visit func(record.Item)) (isCut bool, err error) {
+	at := slices.IndexFunc(listers, func(k lister) bool { return k.kind == kind })
+	parts, err := listers[at].parts(ctx, v, f)
+	if err != nil {
+		return false, err
+	}
+	return visitParts(ctx, parts, limit, visit)
+}
+
+func partsOf(ctx context.Context, v *record.View, f Filter) (all []part, err error) {
 	for _, k := range listers {
 		if (f.Kind != "" && f.Kind != k.kind) || (f.Tenant != "" && !k.hasTenant) {
 			continue
 		}
-		some, err := k.parts(ctx, l, f)
+		some, err := k.parts(ctx, v, f)
 		if err != nil {
 			return nil, err
 		}

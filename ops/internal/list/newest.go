@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"context"
@@ -6,19 +6,20 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-// visitNewest is visitParts for the newest records of a filter, as far as the store can tell which these are.
-func (l *look) visitNewest(ctx context.Context, f Filter, visit func(Item)) (isCut bool, err error) {
-	reader, canSort := l.reader.(inspect.LatestFailureReader)
-	if !canSort || f.Kind != countersign.JobSubject || f.State != stateRetrying {
-		parts, err := newestParts(ctx, l, f)
+// VisitNewest is [Visit] for the newest records of a filter, as far as the store can tell which these are.
+func VisitNewest(ctx context.Context, v *record.View, f Filter, visit func(record.Item)) (isCut bool, err error) {
+	reader, canSort := v.Reader.(inspect.LatestFailureReader)
+	if !canSort || f.Kind != countersign.JobSubject || f.State != record.StateRetrying {
+		parts, err := newestParts(ctx, v, f)
 		if err != nil {
 			return false, err
 		}
 		return visitParts(ctx, parts, f.Limit, visit)
 	}
-	scopes, trigger, err := queuesOf(ctx, l, f)
+	scopes, trigger, err := QueuesOf(ctx, v, f)
 	if err != nil {
 		return false, err
 	}
@@ -26,25 +27,44 @@ func (l *look) visitNewest(ctx context.Context, f Filter, visit func(Item)) (isC
 	if err != nil {
 		return false, err
 	}
-	items, err := l.jobItems(ctx, jobs)
+	items, err := v.JobItems(ctx, jobs)
 	for _, i := range items {
-		if i.Wait == stateRetrying { // otherwise it has moved on
+		if i.Wait == record.StateRetrying { // otherwise it has moved on
 			visit(i)
 		}
 	}
 	return isCut, err
 }
 
+// VisitOneRead calls visit for what one read of each part returns, with the newest jobs first. It reports whether there is more.
+func VisitOneRead(ctx context.Context, v *record.View, f Filter, visit func(record.Item)) (isCut bool, err error) {
+	parts, err := newestParts(ctx, v, f)
+	if err != nil {
+		return false, err
+	}
+	for _, p := range parts {
+		items, next, err := p.list(ctx, "", record.MostOfOneRead)
+		if err != nil {
+			return false, err
+		}
+		for _, i := range items {
+			visit(i)
+		}
+		isCut = isCut || next != ""
+	}
+	return isCut, nil
+}
+
 // newestParts is partsOf with the jobs that have ended in reverse order, if the store can do that.
-func newestParts(ctx context.Context, l *look, f Filter) ([]part, error) {
-	parts, err := partsOf(ctx, l, f)
-	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State) && f.State != stateUnread
-	if err != nil || !hasEndedJobs || l.port == nil {
+func newestParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
+	parts, err := partsOf(ctx, v, f)
+	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State) && f.State != record.StateUnread
+	if err != nil || !hasEndedJobs || v.Port == nil {
 		return parts, err
 	}
 	f.Kind = countersign.JobSubject
 	f.Newest = true
-	newest, err := partsOf(ctx, l, f)
+	newest, err := partsOf(ctx, v, f)
 	others := slices.DeleteFunc(parts, func(p part) bool { return p.place == countersign.JobSubject })
 	return append(newest, others...), err
 }

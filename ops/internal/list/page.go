@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // Each read of jobs looks into all queues. So many of them make it about twice as dear, and a page gets fewer reads.
@@ -20,51 +21,50 @@ func (p part) mostReads(queues int) int {
 }
 
 // readParts fills a page from one part after another. queues is in how many queues the parts look.
-func readParts(ctx context.Context, parts []part, f Filter, queues int) (Page, error) {
+func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []record.Item, next string, err error) {
 	place, after, _ := strings.Cut(f.After, " ")
 	if f.After != "" {
 		first := slices.IndexFunc(parts, func(p part) bool { return p.place == place })
 		if first < 0 {
-			return Page{}, errCursor
+			return nil, "", record.ErrCursor
 		}
 		parts = parts[first:]
 	}
-	page := Page{Items: []Item{}}
+	page = []record.Item{}
 	for _, p := range parts {
 		mostReads := p.mostReads(queues)
 		for reads := 0; reads == 0 || after != ""; reads++ {
-			hasReadEnough := reads >= mostReads && (f.mayPassOver() || len(page.Items) > 0)
-			if len(page.Items) == f.Limit || hasReadEnough {
-				page.Next = p.place + " " + after
-				return page, nil
+			hasReadEnough := reads >= mostReads && (f.mayPassOver() || len(page) > 0)
+			if len(page) == f.Limit || hasReadEnough {
+				return page, p.place + " " + after, nil
 			}
-			room := min(f.Limit-len(page.Items), p.mostAtOnce())
+			room := min(f.Limit-len(page), p.mostAtOnce())
 			length := room
 			if f.Error != "" { // fewer reads are longer, so that a page gets as far
 				length = min(room*mostReadsOfPart/mostReads, p.mostAtOnce())
 			}
 			items, next, err := p.readMatches(ctx, f, after, length, room)
 			if err != nil {
-				return Page{}, err
+				return nil, "", err
 			}
-			page.Items = append(page.Items, items...)
+			page = append(page, items...)
 			after = next
 		}
 	}
-	return page, nil
+	return page, "", nil
 }
 
 // readMatches reads up to length records, and returns at most room of those that have the filter's error. A cursor exists only for
 // the end of a read. So if too many match, it reads again, and stops before the first one for which there is no room.
-func (p part) readMatches(ctx context.Context, f Filter, after string, length, room int) ([]Item, string, error) {
+func (p part) readMatches(ctx context.Context, f Filter, after string, length, room int) ([]record.Item, string, error) {
 	for {
 		items, next, err := p.list(ctx, after, length)
 		if err != nil {
 			return nil, "", err
 		}
-		var matches []Item
-		end := slices.IndexFunc(items, func(i Item) bool {
-			if f.hasError(i) {
+		var matches []record.Item
+		end := slices.IndexFunc(items, func(i record.Item) bool {
+			if f.HasError(i) {
 				matches = append(matches, i)
 			}
 			return len(matches) > room

@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"cmp"
@@ -7,24 +7,21 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-const (
-	mostOfOneRead = 1_000 // that every store returns at once
+// mostReadsOfPart ends a page early if a filter passes over much, so that the cost of a page does not grow with the store.
+const mostReadsOfPart = 20
 
-	// mostReadsOfPart ends a page early if a filter passes over much, so that the cost of a page does not grow with the store.
-	mostReadsOfPart = 20
-)
-
-// A part is one of the lists that List consists of.
+// A part is one of the lists that [Read] consists of.
 type part struct {
 	place string // names the part in the cursor; without spaces
-	list  func(ctx context.Context, after string, limit int) (items []Item, next string, err error)
+	list  func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error)
 }
 
 // onlyIn returns the part without the items that are in another state.
 func (p part) onlyIn(state string) part {
-	return part{p.place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+	return part{p.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
 		items, next, err := p.list(ctx, after, limit)
 		return keepState(items, state), next, err
 	}}
@@ -35,12 +32,12 @@ func (p part) mostAtOnce() int {
 	if p.place == countersign.JobSubject {
 		return occurrence.MaxPageLimit
 	}
-	return mostOfOneRead
+	return record.MostOfOneRead
 }
 
 // visitParts calls visit for the first items of each part: for at most limit, so that a long part hides no other. It reports whether
 // some part can have more.
-func visitParts(ctx context.Context, parts []part, limit int, visit func(Item)) (isCut bool, err error) {
+func visitParts(ctx context.Context, parts []part, limit int, visit func(record.Item)) (isCut bool, err error) {
 	for _, p := range parts {
 		hasMore, err := p.visit(ctx, limit, visit)
 		if err != nil {
@@ -51,7 +48,7 @@ func visitParts(ctx context.Context, parts []part, limit int, visit func(Item)) 
 	return isCut, nil
 }
 
-func (p part) visit(ctx context.Context, limit int, visit func(Item)) (hasMore bool, err error) {
+func (p part) visit(ctx context.Context, limit int, visit func(record.Item)) (hasMore bool, err error) {
 	after := ""
 	for range mostReadsOfPart {
 		// It asks for one more than it needs, since a full page has a cursor even if nothing follows.
@@ -75,9 +72,9 @@ func (p part) visit(ctx context.Context, limit int, visit func(Item)) (hasMore b
 }
 
 // sortedPart makes a part of a list that is read as a whole. Its order is that of the subjects.
-func sortedPart(place string, read func(ctx context.Context) ([]Item, error)) part {
-	var all []Item
-	return part{place, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+func sortedPart(place string, read func(ctx context.Context) ([]record.Item, error)) part {
+	var all []record.Item
+	return part{place, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		if all == nil {
 			all, err = read(ctx)
 			if err != nil {
@@ -85,7 +82,7 @@ func sortedPart(place string, read func(ctx context.Context) ([]Item, error)) pa
 			}
 			slices.SortFunc(all, compareSubjects)
 		}
-		first, isThere := slices.BinarySearchFunc(all, countersign.Subject(after), func(i Item, s countersign.Subject) int { return cmp.Compare(i.Subject, s) })
+		first, isThere := slices.BinarySearchFunc(all, countersign.Subject(after), func(i record.Item, s countersign.Subject) int { return cmp.Compare(i.Subject, s) })
 		if isThere {
 			first++
 		}
@@ -94,10 +91,10 @@ func sortedPart(place string, read func(ctx context.Context) ([]Item, error)) pa
 	}}
 }
 
-func compareSubjects(a, b Item) int { return cmp.Compare(a.Subject, b.Subject) }
+func compareSubjects(a, b record.Item) int { return cmp.Compare(a.Subject, b.Subject) }
 
 // firstItems returns a page of items that are sorted by their subjects, and the cursor of the rest.
-func firstItems(sorted []Item, limit int) (items []Item, next string) {
+func firstItems(sorted []record.Item, limit int) (items []record.Item, next string) {
 	if len(sorted) > limit {
 		return sorted[:limit], string(sorted[limit-1].Subject)
 	}

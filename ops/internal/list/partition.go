@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"cmp"
@@ -7,18 +7,19 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 func compareObservers(a, b eventlog.ObserverKey) int {
-	return cmp.Compare(partitionSubject(a, ""), partitionSubject(b, ""))
+	return cmp.Compare(record.PartitionSubject(a, ""), record.PartitionSubject(b, ""))
 }
 
 // partitionParts has the subject of the last partition as its cursor.
-func partitionParts(_ context.Context, l *look, f Filter) ([]part, error) {
+func partitionParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
 	var observers []eventlog.ObserverStatus
-	return []part{{countersign.PartitionSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+	return []part{{countersign.PartitionSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		if observers == nil {
-			observers, err = l.failingObservers(ctx, f)
+			observers, err = FailingObservers(ctx, v, f)
 			if err != nil {
 				return nil, "", err
 			}
@@ -27,14 +28,14 @@ func partitionParts(_ context.Context, l *look, f Filter) ([]part, error) {
 		if err != nil || len(reqs) == 0 {
 			return nil, "", err
 		}
-		found, err := l.reader.ReadPartitions(ctx, reqs)
+		found, err := v.Reader.ReadPartitions(ctx, reqs)
 		if err != nil {
 			return nil, "", err
 		}
 		read := 0
 		for _, req := range reqs {
 			for _, p := range found[req.Key] {
-				i := partitionItem(req.Key, p)
+				i := record.PartitionItem(req.Key, p)
 				if i.Actions != nil && f.has(i) && (f.State == "" || i.State == string(f.State)) {
 					items = append(items, i)
 				}
@@ -48,13 +49,13 @@ func partitionParts(_ context.Context, l *look, f Filter) ([]part, error) {
 	}}}, nil
 }
 
-// failingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
-func (l *look) failingObservers(ctx context.Context, f Filter) ([]eventlog.ObserverStatus, error) {
-	all, err := l.db.ListObservers(ctx)
+// FailingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
+func FailingObservers(ctx context.Context, v *record.View, f Filter) ([]eventlog.ObserverStatus, error) {
+	all, err := v.DB.ListObservers(ctx)
 	failing := []eventlog.ObserverStatus{}
 	for _, o := range all {
-		hasSome := o.Retrying > 0 && f.State != stateQuarantined || o.Quarantined > 0 && f.State != stateRetrying
-		if hasSome && f.hasName(countersign.PartitionSubject, o.Key.Name, tenantOf(o.Key)) {
+		hasSome := o.Retrying > 0 && f.State != record.StateQuarantined || o.Quarantined > 0 && f.State != record.StateRetrying
+		if hasSome && f.HasName(countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
 			failing = append(failing, o)
 		}
 	}
@@ -68,11 +69,11 @@ func nextPartitions(observers []eventlog.ObserverStatus, after string, limit int
 	if after != "" {
 		kind, names, err := countersign.Subject(after).Parse()
 		if err != nil || kind != countersign.PartitionSubject {
-			return nil, "", errCursor
+			return nil, "", record.ErrCursor
 		}
-		last = eventlog.ReadPartitions{Key: observerOf(names), After: names[4]}
+		last = eventlog.ReadPartitions{Key: record.ObserverOf(names), After: names[4]}
 		if last.Check() != nil {
-			return nil, "", errCursor
+			return nil, "", record.ErrCursor
 		}
 	}
 	expected := 0
@@ -82,7 +83,7 @@ func nextPartitions(observers []eventlog.ObserverStatus, after string, limit int
 		case after != "" && order < 0:
 			continue
 		case expected >= limit:
-			return reqs, string(partitionSubject(o.Key, "")), nil
+			return reqs, string(record.PartitionSubject(o.Key, "")), nil
 		case order == 0 && last.After != "":
 			req.After = last.After
 		default:

@@ -1,55 +1,56 @@
-package ops
+package list
 
 import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-func scheduleParts(ctx context.Context, l *look, f Filter) ([]part, error) {
+func scheduleParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 	state := string(f.State)
 	if f.Kind == "" {
-		state = stateFailing
+		state = record.StateFailing
 	}
-	scopes, name, err := queuesOf(ctx, l, f)
-	bySubject := map[countersign.Subject]placedSchedule{}
-	all := sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]Item, error) {
-		items := []Item{}
+	scopes, name, err := QueuesOf(ctx, v, f)
+	bySubject := map[countersign.Subject]record.PlacedSchedule{}
+	all := sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]record.Item, error) {
+		items := []record.Item{}
 		for _, scope := range scopes {
-			schedules, err := l.db.ListSchedules(ctx, scope)
+			schedules, err := v.DB.ListSchedules(ctx, scope)
 			if err != nil {
 				return nil, err
 			}
 			for _, s := range schedules {
-				if (name == "" || s.Trigger == name) && (state != stateFailing || s.LastError != "") {
-					items = append(items, scheduleItem(scope, s))
-					bySubject[scheduleSubject(scope, s.ID)] = placedSchedule{scope, s}
+				if (name == "" || s.Trigger == name) && (state != record.StateFailing || s.LastError != "") {
+					items = append(items, record.ScheduleItem(scope, s))
+					bySubject[record.ScheduleSubject(scope, s.ID)] = record.PlacedSchedule{Scope: scope, ScheduleStatus: s}
 				}
 			}
 		}
 		return keepState(f.keep(items), state), nil
 	})
-	return []part{{all.place, func(ctx context.Context, after string, limit int) ([]Item, string, error) {
+	return []part{{all.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
 		items, next, err := all.list(ctx, after, limit)
 		if err != nil {
 			return nil, "", err
 		}
-		return items, next, l.noteLastRuns(ctx, items, bySubject)
+		return items, next, noteLastRuns(ctx, v, items, bySubject)
 	}}}, err
 }
 
 // noteLastRuns adds the last run to the schedules of one page.
-func (l *look) noteLastRuns(ctx context.Context, items []Item, bySubject map[countersign.Subject]placedSchedule) error {
-	schedules := make([]placedSchedule, len(items))
+func noteLastRuns(ctx context.Context, v *record.View, items []record.Item, bySubject map[countersign.Subject]record.PlacedSchedule) error {
+	schedules := make([]record.PlacedSchedule, len(items))
 	for n, i := range items {
 		schedules[n] = bySubject[i.Subject]
 	}
-	runs, err := l.lastRuns(ctx, schedules, runsOfRow)
+	runs, err := v.LastRuns(ctx, schedules, record.RunsOfRow)
 	if err != nil {
 		return err
 	}
 	for n, s := range schedules {
-		s.noteLastRun(&items[n], runs[s.name()])
+		s.NoteLastRun(&items[n], runs[s.Name()])
 	}
 	return nil
 }

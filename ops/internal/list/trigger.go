@@ -1,4 +1,4 @@
-package ops
+package list
 
 import (
 	"context"
@@ -6,24 +6,27 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
-func triggerParts(ctx context.Context, l *look, f Filter) ([]part, error) {
+func triggerParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 	if f.Kind == "" { // a pause is somebody's decision
 		return nil, nil
 	}
-	scopes, name, err := queuesOf(ctx, l, f)
-	return []part{{countersign.TriggerSubject, func(ctx context.Context, after string, limit int) (items []Item, next string, err error) {
+	scopes, name, err := QueuesOf(ctx, v, f)
+	return []part{{countersign.TriggerSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		// Counting is what costs, so it reads only as many queues as fill the page.
 		unread := queuesFrom(scopes, countersign.Subject(after))
 		for n := limit + 2; len(unread) > 0 && len(items) <= limit; n *= 4 {
 			some := unread[:min(n, len(unread))]
 			unread = unread[len(some):]
-			found, err := l.triggerItems(ctx, some, name)
+			found, err := v.TriggerItems(ctx, some, name)
 			if err != nil {
 				return nil, "", err
 			}
-			found = slices.DeleteFunc(found, func(i Item) bool { return i.Subject <= countersign.Subject(after) || (name != "" && i.Name != name) })
+			found = slices.DeleteFunc(found, func(i record.Item) bool {
+				return i.Subject <= countersign.Subject(after) || (name != "" && i.Name != name)
+			})
 			items = append(items, keepState(f.keep(found), string(f.State))...)
 		}
 		slices.SortFunc(items, compareSubjects)
@@ -37,7 +40,7 @@ func queuesFrom(scopes []countersign.Scope, after countersign.Subject) []counter
 	prefixes := make(map[countersign.Scope]string, len(scopes))
 	var from []countersign.Scope
 	for _, scope := range scopes {
-		prefix := string(triggerSubject(scope, ""))
+		prefix := string(record.TriggerSubject(scope, ""))
 		if prefix > string(after) || strings.HasPrefix(string(after), prefix) {
 			prefixes[scope] = prefix
 			from = append(from, scope)

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -14,17 +14,17 @@ import (
 // mostPlacesOfCalls is in how many places a list looks for the jobs of its calls.
 const mostPlacesOfCalls = 500
 
-// isInDoubt reports whether nobody knows what a call has done, and no worker waits for its answer.
-func isInDoubt(r ack.Record) bool {
-	return r.State == ack.EffectIndeterminate || hasOpenCall(r) && !r.IsReserved() && !r.State.IsFinished()
+// IsInDoubt reports whether nobody knows what a call has done, and no worker waits for its answer.
+func IsInDoubt(r ack.Record) bool {
+	return r.State == ack.EffectIndeterminate || HasOpenCall(r) && !r.IsReserved() && !r.State.IsFinished()
 }
 
 // describeCall changes the item of a delivery into that of a job's call, for which no message comes.
 func (i *Item) describeCall(r ack.Record, job, name string) {
 	i.Title = "call " + inspect.StepLabel(name)
-	i.Cause = jobSubject(job)
+	i.Cause = JobSubject(job)
 	switch {
-	case isInDoubt(r):
+	case IsInDoubt(r):
 		i.Note = "Nobody knows whether this call of a job has happened. Ask the other system for its idempotency key, and then decide."
 		return
 	case inspect.IsFailedCall(r):
@@ -40,19 +40,19 @@ func (i *Item) describeCall(r ack.Record, job, name string) {
 	i.Seen = ""
 }
 
-// nameJobsOfCalls adds its job to the title of each call, so that the calls of a list can be told apart. A call does not store the queue
+// NameJobsOfCalls adds its job to the title of each call, so that the calls of a list can be told apart. A call does not store the queue
 // of its job. So with many queues, only the first calls get it, or none.
-func (l *look) nameJobsOfCalls(ctx context.Context, items []Item) error {
+func (v *View) NameJobsOfCalls(ctx context.Context, items []Item) error {
 	var ids []string
 	for _, i := range items {
-		if id, isCall := jobOfCall(i); isCall {
+		if id, isCall := JobOfCall(i); isCall {
 			ids = append(ids, id)
 		}
 	}
 	if len(ids) == 0 {
 		return nil
 	}
-	scopes, err := l.scopes(ctx)
+	scopes, err := v.Scopes(ctx)
 	if err != nil || len(scopes) == 0 || len(scopes) > mostPlacesOfCalls {
 		return err
 	}
@@ -62,7 +62,7 @@ func (l *look) nameJobsOfCalls(ctx context.Context, items []Item) error {
 			places = append(places, occurrence.ReadOccurrence{Scope: scope, ID: id})
 		}
 	}
-	jobs, err := l.reader.FindJobsAt(ctx, places)
+	jobs, err := v.Reader.FindJobsAt(ctx, places)
 	if err != nil {
 		return err
 	}
@@ -71,17 +71,17 @@ func (l *look) nameJobsOfCalls(ctx context.Context, items []Item) error {
 		byID[o.ID] = o
 	}
 	for n, i := range items {
-		id, _ := jobOfCall(i)
+		id, _ := JobOfCall(i)
 		if o, isFound := byID[id]; isFound {
-			items[n].Title += " of " + titleOf(o)
+			items[n].Title += " of " + TitleOf(o)
 			items[n].checkCaller(o)
 		}
 	}
 	return nil
 }
 
-// jobOfCall returns the id of the job that has made a call, if the item is one.
-func jobOfCall(i Item) (id string, isCall bool) {
+// JobOfCall returns the id of the job that has made a call, if the item is one.
+func JobOfCall(i Item) (id string, isCall bool) {
 	kind, names, err := i.Subject.Parse()
 	if err != nil || kind != countersign.DeliverySubject {
 		return "", false

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -9,55 +9,59 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 )
 
-// stateDeadLetter is the state of a delivery of which the store has a body.
-const stateDeadLetter = "dead_letter"
+// mostLetters is how many letters of one delivery are read for its item and its story.
+const mostLetters = 100
 
-// letters returns the dead letters and failed attempts, or nil if db keeps none. A wrapper can have them in another store than the jobs.
-func (l *look) letters(ctx context.Context) (deadletter.Store, error) {
-	if !l.hasAskedForLedger {
-		p, err := inspect.ReachLedger(ctx, l.db)
+// StateDeadLetter is the state of a delivery of which the store has a body.
+const StateDeadLetter = "dead_letter"
+
+// Letters returns the dead letters and failed attempts, or nil if db keeps none. A wrapper can have them in another store than the jobs.
+func (v *View) Letters(ctx context.Context) (deadletter.Store, error) {
+	if !v.hasAskedForLedger {
+		p, err := inspect.ReachLedger(ctx, v.DB)
 		if err != nil && !port.IsHidden(err) {
 			return nil, err
 		}
-		l.ledger = p
-		l.hasAskedForLedger = true
+		v.Ledger = p
+		v.hasAskedForLedger = true
 	}
-	if l.ledger == nil {
+	if v.Ledger == nil {
 		return nil, nil
 	}
-	return l.ledger.Letters(), nil
+	return v.Ledger.Letters(), nil
 }
 
-func (l *look) requireLetters(ctx context.Context) (deadletter.Store, error) {
-	letters, err := l.letters(ctx)
+// RequireLetters is [View.Letters] for a caller that can't do without them.
+func (v *View) RequireLetters(ctx context.Context) (deadletter.Store, error) {
+	letters, err := v.Letters(ctx)
 	if err == nil && letters == nil {
-		err = unsupported(l.db, "dead letters, and the erasure of deliveries")
+		err = Unsupported(v.DB, "dead letters, and the erasure of deliveries")
 	}
 	return letters, err
 }
 
 // readLetters returns the first letters with a key.
-func (l *look) readLetters(ctx context.Context, key string) ([]deadletter.Head, error) {
-	letters, err := l.letters(ctx)
+func (v *View) readLetters(ctx context.Context, key string) ([]deadletter.Head, error) {
+	letters, err := v.Letters(ctx)
 	if err != nil || letters == nil {
 		return nil, err
 	}
-	heads, _, err := letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: maxItems})
+	heads, _, err := letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: mostLetters})
 	return heads, err
 }
 
-// findLetters returns an item for each key that has such letters.
-func (l *look) findLetters(ctx context.Context, m deadletter.Match) ([]Item, error) {
-	letters, err := l.letters(ctx)
+// FindLetters returns an item for each key that has such letters.
+func (v *View) FindLetters(ctx context.Context, m deadletter.Match) ([]Item, error) {
+	letters, err := v.Letters(ctx)
 	if err != nil || letters == nil {
 		return nil, err
 	}
 	heads, err := letters.FindLetters(ctx, m)
-	return letterItems(heads), err
+	return LetterItems(heads), err
 }
 
-// letterItems returns an item for each run of letters with the same key.
-func letterItems(heads []deadletter.Head) (items []Item) {
+// LetterItems returns an item for each run of letters with the same key.
+func LetterItems(heads []deadletter.Head) (items []Item) {
 	for _, h := range slices.CompactFunc(heads, func(a, b deadletter.Head) bool { return a.Key == b.Key }) {
 		items = append(items, letterItem(h))
 	}
@@ -65,7 +69,7 @@ func letterItems(heads []deadletter.Head) (items []Item) {
 }
 
 func letterItem(h deadletter.Head) Item {
-	i := Item{Subject: deliverySubject(h.Key), Title: h.Delivery, State: stateDeadLetter, Since: h.KeptAt, Error: h.Reason, Name: gateOf(h.Key)}
+	i := Item{Subject: DeliverySubject(h.Key), Title: h.Delivery, State: StateDeadLetter, Since: h.KeptAt, Error: h.Reason, Name: GateOf(h.Key)}
 	i.Actions = []Action{Erase}
 	i.Note = "The store keeps the message as a dead letter, until you erase it or it expires."
 	if h.Provisional {
@@ -76,6 +80,6 @@ func letterItem(h deadletter.Head) Item {
 
 // addLetter says that the store has the body of a delivery.
 func (i *Item) addLetter(letter Item) {
-	i.addNote(letter.Note)
+	i.AddNote(letter.Note)
 	i.Actions = append(i.Actions, letter.Actions...)
 }

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"fmt"
@@ -33,7 +33,8 @@ var deliveryNotes = map[ack.State]string{
 	ack.TerminalFailure:       "It is never handled again. If the work is still needed, send a new message with another key.",
 }
 
-func deliveryItem(r ack.Record) Item {
+// DeliveryItem returns the item of a record of the ledger, which is that of a message or of a job's call.
+func DeliveryItem(r ack.Record) Item {
 	i := messageDeliveryItem(r)
 	if job, name, isCall := jobstep.ParseCallKey(r.Key); isCall {
 		i.describeCall(r, job, name)
@@ -44,7 +45,7 @@ func deliveryItem(r ack.Record) Item {
 
 func (i *Item) explainTypeName() {
 	if isTypeName(i.Error) {
-		i.addNote("Only the type of the error is stored, because it was not marked with ack.Safe.")
+		i.AddNote("Only the type of the error is stored, because it was not marked with ack.Safe.")
 	}
 }
 
@@ -55,14 +56,14 @@ var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
 
 // messageDeliveryItem returns the item of a record as that of a message.
 func messageDeliveryItem(r ack.Record) Item {
-	i := Item{Subject: deliverySubject(r.Key), State: string(r.State), Since: r.ReceivedAt, Error: r.Reason, Name: gateOf(r.Key), Attempts: r.Attempts}
+	i := Item{Subject: DeliverySubject(r.Key), State: string(r.State), Since: r.ReceivedAt, Error: r.Reason, Name: GateOf(r.Key), Attempts: r.Attempts}
 	state := stateOf(r)
 	switch state {
 	case ack.EffectIndeterminate:
 		i.Actions = []Action{Found, Absent, GiveUp}
 	case ack.Received, ack.Reserved, ack.PendingEffect:
 		i.Actions = []Action{GiveUp}
-		if hasOpenCall(r) && !r.IsReserved() { // a delivery may repeat the call, but none may come
+		if HasOpenCall(r) && !r.IsReserved() { // a delivery may repeat the call, but none may come
 			i.Actions = []Action{Found, Absent, GiveUp}
 		}
 	case ack.Acknowledged:
@@ -72,21 +73,21 @@ func messageDeliveryItem(r ack.Record) Item {
 		i.Note = "A worker handles it."
 	}
 	if r.IsOverdue() {
-		i.addNote("The message has not come for longer than its contract keeps evidence.")
+		i.AddNote("The message has not come for longer than its contract keeps evidence.")
 	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, Found) {
-		i.addNote(silentNote)
+		i.AddNote(silentNote)
 	}
 	if r.Handoff != "" && (state == ack.TerminalFailure || state == ack.EffectIndeterminate) {
 		i.Note += " Its local transaction is committed, and is neither undone nor repeated."
 	}
 	if i.Actions != nil { // a look-up or a renewed reservation changes nothing that matters for the decision
-		i.Seen = mark(string(r.State), r.Attempt)
+		i.Seen = Mark(string(r.State), r.Attempt)
 	}
 	return i
 }
 
-// hasOpenCall reports whether a call to another system has no answer.
-func hasOpenCall(r ack.Record) bool {
+// HasOpenCall reports whether a call to another system has no answer.
+func HasOpenCall(r ack.Record) bool {
 	return r.Unanswered && (r.Terms.Effect == ack.ExternalWithKey || r.Terms.Effect == ack.ExternalWithoutLookup)
 }
 
@@ -101,16 +102,17 @@ var refusals = map[ack.Refusal]string{
 	ack.Exhausted:        "It has used up its attempts or deliveries without being handled. If it is needed, fix the cause and send it again.",
 }
 
-func refusedItem(d ack.RefusedDelivery) Item {
+// RefusedItem returns the item of a delivery that the ledger has refused.
+func RefusedItem(d ack.RefusedDelivery) Item {
 	return Item{
-		Subject: deliverySubject(d.Key), Title: string(d.Refusal) + " " + d.Delivery, State: stateRefused, Since: d.FirstAt, Error: d.Reason, Note: refusals[d.Refusal],
-		Name: gateOf(d.Key), Attempts: d.Count,
+		Subject: DeliverySubject(d.Key), Title: string(d.Refusal) + " " + d.Delivery, State: StateRefused, Since: d.FirstAt, Error: d.Reason, Note: refusals[d.Refusal],
+		Name: GateOf(d.Key), Attempts: d.Count,
 	}
 }
 
 // checkDelivery removes the actions that don't help a job in the state of its delivery, and says why.
 func (i *Item) checkDelivery(r ack.Record) {
-	delivery := deliverySubject(r.Key)
+	delivery := DeliverySubject(r.Key)
 	useless := Cancel
 	switch state := stateOf(r); {
 	case i.Actions == nil: // the job has ended
@@ -122,7 +124,7 @@ func (i *Item) checkDelivery(r ack.Record) {
 	case state == ack.TerminalFailure:
 		useless = Retry
 		i.Note = fmt.Sprintf("A retry can't help, because %s was given up. If the work is still needed, record a new job with another id.", delivery)
-	case hasOpenCall(r) || state != ack.Received && state != ack.Reserved:
+	case HasOpenCall(r) || state != ack.Received && state != ack.Reserved:
 		i.Note = fmt.Sprintf("Cancelling the job does not undo its effect: see %s.", delivery)
 	default:
 		return

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"errors"
@@ -8,16 +8,22 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-var errCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
+// The errors that a [Store] makes match these.
+var (
+	ErrUnknown = errors.New("record: there is none with this subject")
+	ErrChanged = errors.New("record: it is not as it was seen")
+)
 
-// isGone reports whether an error says that there is no record with some subject.
-func isGone(err error) bool {
-	_, isUnknown := errors.AsType[*UnknownSubjectError](err)
+// ErrCursor refuses a cursor that no page has returned.
+var ErrCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
+
+// IsGone reports whether an error says that there is no record with some subject.
+func IsGone(err error) bool {
 	_, isTooLong := errors.AsType[*countersign.LimitError](err)
-	return isUnknown || isTooLong || errors.Is(err, countersign.ErrMalformed) // as the cause that an application has set itself
+	return errors.Is(err, ErrUnknown) || isTooLong || errors.Is(err, countersign.ErrMalformed) // as the cause that an application has set itself
 }
 
-// unsupported returns the error of a db that lacks something.
-func unsupported(db store.Backend, capability string) error {
+// Unsupported returns the error of a db that lacks something.
+func Unsupported(db store.Backend, capability string) error {
 	return &store.UnsupportedError{Capability: capability + " (" + port.Remedy(db) + ")"}
 }

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -14,53 +14,57 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// findSchedules leaves out a schedule that is named after its trigger, because that name stands for the trigger.
-func (l *look) findSchedules(ctx context.Context, id string) (items []Item, err error) {
-	scopes, err := l.scopes(ctx)
+// FindSchedules leaves out a schedule that is named after its trigger, because that name stands for the trigger.
+func (v *View) FindSchedules(ctx context.Context, id string) (items []Item, err error) {
+	scopes, err := v.Scopes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	found, err := l.reader.FindSchedules(ctx, scopes, id)
+	found, err := v.Reader.FindSchedules(ctx, scopes, id)
 	for _, scope := range scopes {
 		if s, exists := found[scope]; exists && s.Trigger != id {
-			items = append(items, scheduleItem(scope, s))
+			items = append(items, ScheduleItem(scope, s))
 		}
 	}
 	return items, err
 }
 
-func (l *look) findMessages(ctx context.Context, id string) ([]Item, error) {
-	answered, err := l.findAnswered(ctx, id)
+// FindMessages returns the answered messages with an id, and then the failing ones.
+func (v *View) FindMessages(ctx context.Context, id string) ([]Item, error) {
+	answered, err := v.FindAnswered(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	failing, err := l.findUnanswered(ctx, id)
+	failing, err := v.FindUnanswered(ctx, id)
 	return append(answered, failing...), err
 }
 
-func (l *look) findUnanswered(ctx context.Context, id string) ([]Item, error) {
-	return l.findFailing(ctx, deadletter.Match{ID: id, Limit: mostOfOneRead})
+// FindUnanswered returns the failing messages with an id.
+func (v *View) FindUnanswered(ctx context.Context, id string) ([]Item, error) {
+	return v.FindFailing(ctx, deadletter.Match{ID: id, Limit: MostOfOneRead})
 }
 
-func (l *look) findAnswered(ctx context.Context, id string) (items []Item, err error) {
+// FindAnswered returns the answered messages with an id, and the HTTP requests without a caller that have it as their key.
+func (v *View) FindAnswered(ctx context.Context, id string) (items []Item, err error) {
 	ids := []string{id}
 	if request := inspect.WithoutCaller(id); len(request) <= countersign.MaxIdentityBytes {
 		ids = append(ids, request)
 	}
-	found, err := l.db.FindAnswers(ctx, ids)
+	found, err := v.DB.FindAnswers(ctx, ids)
 	for _, a := range found {
-		items = append(items, messageItem(a))
+		items = append(items, MessageItem(a))
 	}
 	return items, err
 }
 
-func (l *look) findOwners(ctx context.Context, id string) (items []Item, err error) {
+// FindOwners returns the owner with an id, and those that carry outbox messages with it as their key or their own id.
+func (v *View) FindOwners(ctx context.Context, id string) (items []Item, err error) {
 	for _, owner := range []string{id, reserved.OwnerOfKey(id), reserved.OwnerOfMessage(id)} {
 		if durable.CheckOwner(owner) != nil { // it is too long for an owner
 			continue
 		}
-		i, _, err := l.readOwner(ctx, owner)
-		if isGone(err) {
+		i, _, err := v.ReadOwner(ctx, owner)
+		if IsGone(err) {
 			continue
 		}
 		if err != nil {
@@ -71,34 +75,35 @@ func (l *look) findOwners(ctx context.Context, id string) (items []Item, err err
 	return items, nil
 }
 
-func (l *look) findDeliveries(ctx context.Context, id string) (items []Item, err error) {
-	keys := slices.Compact([]string{id, storedKey(id)})
-	found, err := l.db.FindEvidence(ctx, keys)
+// FindDeliveries returns the deliveries with an id, also those that were refused or are only dead letters.
+func (v *View) FindDeliveries(ctx context.Context, id string) (items []Item, err error) {
+	keys := slices.Compact([]string{id, StoredKey(id)})
+	found, err := v.DB.FindEvidence(ctx, keys)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range found {
-		i := deliveryItem(r)
-		if err := l.checkCall(ctx, &i); err != nil {
+		i := DeliveryItem(r)
+		if err := v.CheckCall(ctx, &i); err != nil {
 			return nil, err
 		}
 		items = append(items, i)
 	}
-	refused, err := l.reader.FindRefused(ctx, storedKey(id))
+	refused, err := v.Reader.FindRefused(ctx, StoredKey(id))
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range refused {
 		if !slices.ContainsFunc(found, func(r ack.Record) bool { return r.Key == d.Key }) {
-			items = append(items, refusedItem(d))
+			items = append(items, RefusedItem(d))
 		}
 	}
-	letters, err := l.findLetters(ctx, deadletter.Match{ID: id, Limit: occurrence.MaxPageLimit})
-	return withLetters(items, letters), err
+	letters, err := v.FindLetters(ctx, deadletter.Match{ID: id, Limit: occurrence.MaxPageLimit})
+	return WithLetters(items, letters), err
 }
 
-// withLetters notes the letters in the items of their deliveries, and adds those that have none.
-func withLetters(items, letters []Item) []Item {
+// WithLetters notes the letters in the items of their deliveries, and adds those that have none.
+func WithLetters(items, letters []Item) []Item {
 	for _, letter := range letters {
 		if at := slices.IndexFunc(items, func(i Item) bool { return i.Subject == letter.Subject }); at >= 0 {
 			items[at].addLetter(letter)
@@ -109,9 +114,9 @@ func withLetters(items, letters []Item) []Item {
 	return items
 }
 
-// findPartitions returns the partitions of all observers that have a source.
-func (l *look) findPartitions(ctx context.Context, source string) (items []Item, err error) {
-	observers, err := l.db.ListObservers(ctx)
+// FindPartitions returns the partitions of all observers that have a source.
+func (v *View) FindPartitions(ctx context.Context, source string) (items []Item, err error) {
+	observers, err := v.DB.ListObservers(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -119,7 +124,7 @@ func (l *look) findPartitions(ctx context.Context, source string) (items []Item,
 	for _, o := range observers {
 		reqs = append(reqs, eventlog.ReadPartitions{Key: o.Key, Source: source})
 	}
-	found, err := l.reader.ReadPartitions(ctx, reqs)
+	found, err := v.Reader.ReadPartitions(ctx, reqs)
 	if err != nil {
 		return nil, err
 	}
@@ -127,11 +132,11 @@ func (l *look) findPartitions(ctx context.Context, source string) (items []Item,
 		reqs[i].Skipped = true
 		reqs[i].Limit = 1
 	}
-	skipped, err := l.reader.ReadPartitions(ctx, reqs)
+	skipped, err := v.Reader.ReadPartitions(ctx, reqs)
 	for _, o := range observers {
 		switch {
 		case len(found[o.Key]) > 0:
-			items = append(items, partitionItem(o.Key, found[o.Key][0]))
+			items = append(items, PartitionItem(o.Key, found[o.Key][0]))
 		case len(skipped[o.Key]) > 0:
 			items = append(items, caughtUpItem(o.Key, source))
 		}

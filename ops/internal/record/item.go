@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"fmt"
@@ -12,32 +12,84 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 )
 
-// The states of lists that are not those of another package.
+// An Action is an ops.Action.
+type Action string
+
+// The actions have the names and the values of those of package ops.
 const (
-	stateActive      = "active"
-	stateDeadlocked  = "deadlocked"
-	stateFailing     = "failing"
-	stateHeld        = "held"
-	stateParked      = "parked"
-	statePaused      = "paused"
-	statePending     = "pending"
-	stateQuarantined = "quarantined"
-	stateRefused     = "refused"
-	stateRetrying    = "retrying"
-	stateUnread      = "unread"
-	stateWaiting     = "waiting"
+	Retry       Action = "retry"
+	Skip        Action = "skip"
+	Cancel      Action = "cancel"
+	Found       Action = "found"
+	Absent      Action = "absent"
+	GiveUp      Action = "give_up"
+	Pause       Action = "pause"
+	Resume      Action = "resume"
+	Close       Action = "close"
+	Erase       Action = "erase"
+	Run         Action = "run"
+	Undo        Action = "undo"
+	Abort       Action = "abort"
+	GiveOutcome Action = "outcome"
+	Dismiss     Action = "dismiss"
 )
 
-// stateErased is the state of a record after [Erase].
-const stateErased = "erased"
+// An Item is a record as it is now: see ops.Item.
+type Item struct {
+	Subject      countersign.Subject
+	Title        string
+	State        string
+	Since        time.Time
+	Error        string
+	Note         string
+	Actions      []Action
+	Seen         string
+	Name         string
+	Tenant       string
+	Cause        countersign.Subject
+	Attempts     int
+	Due          time.Time
+	Wait         string
+	Flow         string
+	WaitsFor     string
+	IsDeadlocked bool
+	OldStep      OpenStep
+	Unread       int
+}
 
-// mark returns an [Item].Seen for what a decision depends on.
-func mark(state, version string) string { return digest.Of("countersign/seen/v1", state, version)[:8] }
+// An OpenStep is an ops.OpenStep.
+type OpenStep struct {
+	Name   string
+	IsUndo bool
+}
 
-func (i *Item) addNote(note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
+// The states of lists that are not those of another package.
+const (
+	StateActive      = "active"
+	StateDeadlocked  = "deadlocked"
+	StateFailing     = "failing"
+	StateHeld        = "held"
+	StateParked      = "parked"
+	StatePaused      = "paused"
+	StatePending     = "pending"
+	StateQuarantined = "quarantined"
+	StateRefused     = "refused"
+	StateRetrying    = "retrying"
+	StateUnread      = "unread"
+	StateWaiting     = "waiting"
+)
 
-// distinct returns the first item of each subject.
-func distinct(items []Item) []Item {
+// StateErased is the state of a record after [Erase].
+const StateErased = "erased"
+
+// Mark returns an [Item].Seen for what a decision depends on.
+func Mark(state, version string) string { return digest.Of("countersign/seen/v1", state, version)[:8] }
+
+// AddNote appends a sentence to the note.
+func (i *Item) AddNote(note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
+
+// Distinct returns the first item of each subject.
+func Distinct(items []Item) []Item {
 	seen := make(map[countersign.Subject]bool, len(items))
 	return slices.DeleteFunc(slices.Clone(items), func(i Item) bool {
 		isRepeated := seen[i.Subject]
@@ -46,8 +98,8 @@ func distinct(items []Item) []Item {
 	})
 }
 
-// ownIDs returns the ids that the application has given to a record.
-func ownIDs(i Item) []string {
+// OwnIDs returns the ids that the application has given to a record.
+func OwnIDs(i Item) []string {
 	kind, names, err := i.Subject.Parse()
 	if err != nil {
 		return nil
@@ -62,28 +114,30 @@ func ownIDs(i Item) []string {
 		}
 		return names[:1]
 	case countersign.DeliverySubject:
-		return []string{strings.TrimPrefix(last, gateOf(last)+":")}
+		return []string{strings.TrimPrefix(last, GateOf(last)+":")}
 	}
 	return []string{last}
 }
 
-// isSetting reports whether an item is a job kind or a schedule. Many records that have nothing else in common share one.
-func isSetting(i Item) bool {
-	kind := kindOf(i.Subject)
+// IsSetting reports whether an item is a job kind or a schedule. Many records that have nothing else in common share one.
+func IsSetting(i Item) bool {
+	kind := KindOf(i.Subject)
 	return kind == countersign.TriggerSubject || kind == countersign.ScheduleSubject
 }
 
-// isSent reports whether an item is a message of relay.Send, or the owner that carries such messages.
-func isSent(i Item) bool {
+// IsSent reports whether an item is a message of relay.Send, or the owner that carries such messages.
+func IsSent(i Item) bool {
 	kind, names, err := i.Subject.Parse()
 	return err == nil && (kind == countersign.OwnerSubject || kind == countersign.EffectSubject) && reserved.IsOwner(names[0])
 }
 
-func plural(n int, what string) string {
+// Plural returns a number with its noun, as in "2 attempts".
+func Plural(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
 	}
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-func formatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }
+// FormatTime returns a time as notes and verdicts have it.
+func FormatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -17,39 +17,40 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 )
 
-func hasEnded(o occurrence.Occurrence) bool {
+// HasEnded reports whether a job is completed or cancelled. A quarantined one can still run again.
+func HasEnded(o occurrence.Occurrence) bool {
 	return o.State == occurrence.Completed || o.State == occurrence.Cancelled
 }
 
-// giveUpOf returns the place of the job that compensates for one that was given up.
-func giveUpOf(o occurrence.Occurrence) occurrence.ReadOccurrence {
+// GiveUpOf returns the place of the job that compensates for one that was given up.
+func GiveUpOf(o occurrence.Occurrence) occurrence.ReadOccurrence {
 	return occurrence.ReadOccurrence{Scope: o.Scope, ID: occurrence.ID(o.Scope, occurrence.GiveUpTrigger(o.Trigger), o.IdempotencyID)}
 }
 
-func (l *look) jobItem(o occurrence.Occurrence) Item {
+func (v *View) jobItem(o occurrence.Occurrence) Item {
 	i := Item{
-		Subject: jobSubject(o.ID), Title: titleOf(o), State: string(o.State), Since: o.EndedAt, Error: o.LastError,
+		Subject: JobSubject(o.ID), Title: TitleOf(o), State: string(o.State), Since: o.EndedAt, Error: o.LastError,
 		Name: o.Trigger, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: o.Attempt,
 	}
 	switch o.State {
 	case occurrence.Quarantined:
 		i.Actions = []Action{Retry, Cancel}
 	case occurrence.Waiting:
-		l.describeWait(&i, o)
+		v.describeWait(&i, o)
 	case occurrence.InProgress:
-		l.describeRun(&i, o)
+		v.describeRun(&i, o)
 	case occurrence.Completed: // an error of an earlier attempt is history
 		i.Error = ""
 	}
 	// Each attempt has a new epoch, and only an attempt can begin a sleep or another wait that an operator must know of. A renewed lease,
 	// or a wait that has become "due", changes nothing that matters.
 	if i.Actions != nil {
-		i.Seen = mark(i.State, strconv.FormatUint(o.Epoch, 10))
+		i.Seen = Mark(i.State, strconv.FormatUint(o.Epoch, 10))
 	}
 	if jobstep.IsFlow(o.Trigger) {
-		i.describeFlow(o, l.now)
+		i.describeFlow(o, v.Now)
 	}
-	if l.waitOfJob(o).Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
+	if v.waitOfJob(o).Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
 		i.Seen = seenOfFailing(i, o)
 	}
 	return i
@@ -61,81 +62,81 @@ func seenOfFailing(i Item, o occurrence.Occurrence) string {
 	if o.FailingSince.IsZero() {        // older releases don't store it, but each sleep and postponement is a claim that is no attempt
 		began = int64(o.Epoch) - int64(o.Attempt)
 	}
-	streak := mark(string(jobwait.Retrying), fmt.Sprint(began, o.UncountedAttempts))
+	streak := Mark(string(jobwait.Retrying), fmt.Sprint(began, o.UncountedAttempts))
 	if o.State == occurrence.InProgress { // this attempt may be succeeding, so it has no known cause
 		return selection.JoinMarks(i.Seen, streak, "")
 	}
-	return selection.JoinMarks(i.Seen, streak, mark(streak, errorgroup.Pattern(i.Error, ownIDs(i)...)))
+	return selection.JoinMarks(i.Seen, streak, Mark(streak, errorgroup.Pattern(i.Error, OwnIDs(i)...)))
 }
 
-// jobItems returns jobs as they are now, with what their deliveries and their compensation mean for their actions.
-func (l *look) jobItems(ctx context.Context, jobs []occurrence.Occurrence) ([]Item, error) {
+// JobItems returns jobs as they are now, with what their deliveries and their compensation mean for their actions.
+func (v *View) JobItems(ctx context.Context, jobs []occurrence.Occurrence) ([]Item, error) {
 	var ids []string
 	for _, o := range jobs {
-		if !hasEnded(o) {
+		if !HasEnded(o) {
 			ids = append(ids, o.ID)
 		}
 	}
 	var deliveries []ack.Record
-	for some := range slices.Chunk(ids, mostOfOneRead) {
-		found, err := l.db.FindEvidence(ctx, some)
+	for some := range slices.Chunk(ids, MostOfOneRead) {
+		found, err := v.DB.FindEvidence(ctx, some)
 		if err != nil {
 			return nil, err
 		}
 		deliveries = append(deliveries, found...)
 	}
-	return l.jobItemsWith(ctx, jobs, deliveries)
+	return v.JobItemsWith(ctx, jobs, deliveries)
 }
 
-// jobItemsWith is jobItems for a caller that has the deliveries.
-func (l *look) jobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, deliveries []ack.Record) ([]Item, error) {
-	compensating, err := l.findCompensating(ctx, jobs)
+// JobItemsWith is JobItems for a caller that has the deliveries.
+func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, deliveries []ack.Record) ([]Item, error) {
+	compensating, err := v.findCompensating(ctx, jobs)
 	if err != nil {
 		return nil, err
 	}
-	if err := l.readWaits(ctx, jobs); err != nil {
+	if err := v.ReadWaits(ctx, jobs); err != nil {
 		return nil, err
 	}
 	ofJob := map[string][]ack.Record{}
 	for _, r := range deliveries {
-		id := jobOf(r.Key)
+		id := JobOf(r.Key)
 		ofJob[id] = append(ofJob[id], r)
 	}
 	var items []Item
 	for _, o := range jobs {
-		l.places[o.ID] = occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID}
-		l.noteCancellation(o)
-		i := l.jobItem(o)
+		v.places[o.ID] = occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID}
+		v.noteCancellation(o)
+		i := v.jobItem(o)
 		for _, r := range ofJob[o.ID] {
 			i.checkDelivery(r)
 		}
 		if o.State == occurrence.Quarantined && !o.GivenUpAt.IsZero() {
-			id := giveUpOf(o).ID
-			i.checkGiveUp(jobSubject(id), compensating[id])
+			id := GiveUpOf(o).ID
+			i.checkGiveUp(JobSubject(id), compensating[id])
 		}
 		items = append(items, i)
 	}
-	if err := l.checkOldSteps(ctx, jobs, items); err != nil {
+	if err := v.checkOldSteps(ctx, jobs, items); err != nil {
 		return nil, err
 	}
-	return items, l.checkUnread(ctx, jobs, items)
+	return items, v.checkUnread(ctx, jobs, items)
 }
 
 // findCompensating returns the ids of the unfinished jobs that compensate for some of these.
-func (l *look) findCompensating(ctx context.Context, jobs []occurrence.Occurrence) (map[string]bool, error) {
+func (v *View) findCompensating(ctx context.Context, jobs []occurrence.Occurrence) (map[string]bool, error) {
 	var places []occurrence.ReadOccurrence
 	for _, o := range jobs {
 		if o.State == occurrence.Quarantined && !o.GivenUpAt.IsZero() {
-			places = append(places, giveUpOf(o))
+			places = append(places, GiveUpOf(o))
 		}
 	}
 	if len(places) == 0 {
 		return nil, nil
 	}
-	found, err := l.reader.FindJobsAt(ctx, places)
+	found, err := v.Reader.FindJobsAt(ctx, places)
 	ids := map[string]bool{}
 	for _, o := range found {
-		ids[o.ID] = !hasEnded(o)
+		ids[o.ID] = !HasEnded(o)
 	}
 	return ids, err
 }
@@ -147,15 +148,25 @@ func (i *Item) checkGiveUp(compensation countersign.Subject, isUnfinished bool) 
 	if isUnfinished {
 		note += " It can be cancelled when that job has ended."
 	}
-	i.addNote(note)
+	i.AddNote(note)
 }
 
+// A Cancellation says why a job was cancelled before it has run.
+type Cancellation struct {
+	IsReplaced  bool // by a later job with its unique key
+	IsCalledOff bool // it was recorded for a later time, and cancelled before that, as a reminder is
+}
+
+// CancellationOf returns the zero value for any other record, and for a job whose item the view has not read.
+func (v *View) CancellationOf(s countersign.Subject) Cancellation { return v.cancellations[s] }
+
 // noteCancellation notes why a job was cancelled.
-func (l *look) noteCancellation(o occurrence.Occurrence) {
+func (v *View) noteCancellation(o occurrence.Occurrence) {
 	if o.State != occurrence.Cancelled || o.Epoch > 0 {
 		return
 	}
-	f := l.factsOf(jobSubject(o.ID))
-	f.isReplaced = o.CancelledBy.Operator == queuerules.Replacer && strings.HasPrefix(o.CancelledBy.Reason, "replaced")
-	f.isCalledOff = o.NotBefore.After(o.EndedAt)
+	v.cancellations[JobSubject(o.ID)] = Cancellation{
+		IsReplaced:  o.CancelledBy.Operator == queuerules.Replacer && strings.HasPrefix(o.CancelledBy.Reason, "replaced"),
+		IsCalledOff: o.NotBefore.After(o.EndedAt),
+	}
 }

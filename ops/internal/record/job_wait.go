@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -12,30 +12,33 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// readWaits finds out why some jobs wait, for [look.jobItem]. Without it, their items have only what their public fields tell.
-func (l *look) readWaits(ctx context.Context, jobs []occurrence.Occurrence) error {
-	reader, canTell := l.reader.(inspect.WaitReader)
+// ReadWaits finds out why some jobs wait, for [View.jobItem]. Without it, their items have only what their public fields tell.
+func (v *View) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence) error {
+	reader, canTell := v.Reader.(inspect.WaitReader)
 	if !canTell {
 		return nil
 	}
 	for _, o := range jobs {
-		delete(l.waits, o.ID) // a decision can have changed it
+		delete(v.waits, o.ID) // a decision can have changed it
 	}
 	waits, err := reader.ReadWaits(ctx, jobs)
 	if err != nil {
 		return err
 	}
-	maps.Copy(l.waits, waits)
+	maps.Copy(v.waits, waits)
 	return nil
 }
 
-// waitOfJob returns what [look.readWaits] has found out about an unfinished job, or else what its public fields tell.
-func (l *look) waitOfJob(o occurrence.Occurrence) inspect.JobWait {
-	if wait, isKnown := l.waits[o.ID]; isKnown {
+// waitOfJob returns what [View.ReadWaits] has found out about an unfinished job, or else what its public fields tell.
+func (v *View) waitOfJob(o occurrence.Occurrence) inspect.JobWait {
+	if wait, isKnown := v.waits[o.ID]; isKnown {
 		return wait
 	}
-	return inspect.WaitOf(o, l.now)
+	return inspect.WaitOf(o, v.Now)
 }
+
+// IsKindPaused reports whether [View.ReadWaits] has found that the kind of a job is paused.
+func (v *View) IsKindPaused(id string) bool { return v.waits[id].IsPaused }
 
 // currentError returns the error that holds a waiting or running job up, or "". The store keeps LastError after a job has recovered.
 // Operators choose jobs by their errors, so such an error belongs only in the story.
@@ -56,38 +59,38 @@ func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 }
 
 // describeRun completes the item of a claimed job.
-func (l *look) describeRun(i *Item, o occurrence.Occurrence) {
-	i.Error = currentError(o, l.waitOfJob(o))
+func (v *View) describeRun(i *Item, o occurrence.Occurrence) {
+	i.Error = currentError(o, v.waitOfJob(o))
 	i.Actions = []Action{Cancel}
 	i.Since = time.Time{}
 	i.Due = o.LeaseUntil
-	if o.LeaseUntil.Before(l.now) {
+	if o.LeaseUntil.Before(v.Now) {
 		i.Note = inspect.AbandonedNote
 	}
 }
 
 // describeWait completes the item of a waiting job.
-func (l *look) describeWait(i *Item, o occurrence.Occurrence) {
-	wait := l.waitOfJob(o)
+func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
+	wait := v.waitOfJob(o)
 	i.Error = currentError(o, wait)
 	i.Wait = string(wait.Reason)
 	i.Due = o.DueAt
 	i.Since = wait.FailingSince
-	i.Note = noteOfWait(wait.Reason, o)
+	i.Note = NoteOfWait(wait.Reason, o)
 	if wait.Reason == jobwait.Held {
-		i.State = stateHeld
+		i.State = StateHeld
 		i.Since = o.HeldSince
 	}
 	i.describeDeadlock(wait.Deadlock)
 	maySleep := wait.Reason == jobwait.Scheduled && o.Epoch > 0 && o.WaitReason == "" // an adapter need not store the reason
 	if maySleep {
-		i.addNote(`It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)
+		i.AddNote(`It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)
 	}
 	if wait.IsPaused {
-		i.addNote("Its job kind is paused, so it does not begin until that is resumed.")
+		i.AddNote("Its job kind is paused, so it does not begin until that is resumed.")
 	}
 	i.Actions = []Action{Cancel}
-	if _, canWake := l.db.(occurrence.Waker); canWake && o.DueAt.After(l.now) && endsByRun(wait.Reason) {
+	if _, canWake := v.DB.(occurrence.Waker); canWake && o.DueAt.After(v.Now) && endsByRun(wait.Reason) {
 		i.Actions = []Action{Run, Cancel}
 	}
 }
@@ -98,8 +101,8 @@ func endsByRun(wait jobwait.Wait) bool {
 	return wait != jobwait.Signal && wait != jobwait.Children && wait != jobwait.InDoubt
 }
 
-// noteOfWait returns what an operator could get wrong about a wait, or "".
-func noteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
+// NoteOfWait returns what an operator could get wrong about a wait, or "".
+func NoteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
 	switch wait {
 	case jobwait.Held:
 		return "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"strconv"
@@ -7,19 +7,20 @@ import (
 	"github.com/countersign/countersign/projection"
 )
 
-// tenantOf returns the namespace of an observer. A projection reads the owners of all tenants.
-func tenantOf(key eventlog.ObserverKey) string {
+// TenantOf returns the namespace of an observer. A projection reads the owners of all tenants.
+func TenantOf(key eventlog.ObserverKey) string {
 	if projection.IsKey(key) {
 		return ""
 	}
 	return key.Sequence.Namespace.Name
 }
 
-func partitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
-	i := Item{Subject: partitionSubject(key, p.Source), State: stateRetrying, Error: p.LastError, Name: key.Name, Tenant: tenantOf(key), Attempts: p.Attempts}
+// PartitionItem returns the item of a partition that an observer has not caught up with.
+func PartitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
+	i := Item{Subject: PartitionSubject(key, p.Source), State: StateRetrying, Error: p.LastError, Name: key.Name, Tenant: TenantOf(key), Attempts: p.Attempts}
 	switch {
 	case p.Quarantined:
-		i.State = stateQuarantined
+		i.State = StateQuarantined
 	case p.Attempts == 0 && p.LastError == "": // a delivery takes long, events are replayed, or one was skipped
 		i.State = "catching_up"
 		return i
@@ -36,5 +37,5 @@ func partitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
 
 // caughtUpItem returns a partition of which the store has only the events that were skipped.
 func caughtUpItem(key eventlog.ObserverKey, source string) Item {
-	return Item{Subject: partitionSubject(key, source), State: "up_to_date", Name: key.Name, Tenant: tenantOf(key)}
+	return Item{Subject: PartitionSubject(key, source), State: "up_to_date", Name: key.Name, Tenant: TenantOf(key)}
 }

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"testing"
@@ -9,6 +9,6 @@ import (
 )
 
 func TestProjectionIsNotOfferedASkip(t *testing.T) {
-	item := partitionItem(projection.Key("totals"), eventlog.Partition{Source: "order-1", Quarantined: true})
+	item := PartitionItem(projection.Key("totals"), eventlog.Partition{Source: "order-1", Quarantined: true})
 	assert.Equal(t, []Action{Retry}, item.Actions)
 }

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"cmp"
@@ -24,19 +24,19 @@ func (plainReader) Now(context.Context) (time.Time, error) { return time.Now(), 
 
 func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
 	if req.Newest {
-		return page, unsupported(p.db, "Filter.Newest")
+		return page, Unsupported(p.db, "Filter.Newest")
 	}
 	if req.Wait == jobwait.RateLimited || req.Wait == jobwait.Ordered { // here such jobs are "due"
-		return page, unsupported(p.db, "a list of the jobs in the state "+string(req.Wait))
+		return page, Unsupported(p.db, "a list of the jobs in the state "+string(req.Wait))
 	}
 	if req.Held || req.Deadlocked || req.Unread { // status doesn't count them either
 		return page, nil
 	}
-	placeOf := func(scope countersign.Scope) string { return string(triggerSubject(scope, "")) }
+	placeOf := func(scope countersign.Scope) string { return string(TriggerSubject(scope, "")) }
 	place, after, _ := strings.Cut(req.After, " ")
 	first := slices.IndexFunc(req.Scopes, func(scope countersign.Scope) bool { return place == "" || placeOf(scope) == place })
 	if first < 0 && place != "" {
-		return page, errCursor
+		return page, ErrCursor
 	}
 	for n := max(first, 0); n < len(req.Scopes); n++ {
 		scope := req.Scopes[n]
@@ -91,15 +91,15 @@ func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Sco
 }
 
 func (p plainReader) FindTicks(context.Context, countersign.Scope, occurrence.Schedule, inspect.Depth) (ids []string, isPartial bool, err error) {
-	return nil, false, unsupported(p.db, "a search for the jobs of a schedule")
+	return nil, false, Unsupported(p.db, "a search for the jobs of a schedule")
 }
 
 func (p plainReader) Scan(context.Context, []countersign.Scope, string) ([]countersign.Subject, error) {
-	return nil, unsupported(p.db, "Scan")
+	return nil, Unsupported(p.db, "Scan")
 }
 
 func (p plainReader) FindJobsByID(ctx context.Context, scopes []countersign.Scope, prefix string, _ int) ([]occurrence.Occurrence, error) {
-	if len(prefix) < jobIDDigits {
+	if len(prefix) < JobIDDigits {
 		return nil, nil
 	}
 	var places []occurrence.ReadOccurrence
@@ -129,7 +129,7 @@ func (p plainReader) ReadJob(ctx context.Context, job occurrence.ReadOccurrence)
 }
 
 func (p plainReader) FindCaused(ctx context.Context, req inspect.FindCaused) (inspect.Caused, error) {
-	from := req.Until.Add(-recordedWithin) // the store looks at everything in that time
+	from := req.Until.Add(-RecordedWithin) // the store looks at everything in that time
 	isPartial := from.After(req.From)
 	if !isPartial {
 		from = req.From
@@ -139,7 +139,7 @@ func (p plainReader) FindCaused(ctx context.Context, req inspect.FindCaused) (in
 }
 
 func (p plainReader) ListEffects(context.Context, inspect.ListEffects) ([]inspect.Effect, string, error) {
-	return nil, "", unsupported(p.db, "a list of pending effects")
+	return nil, "", Unsupported(p.db, "a list of pending effects")
 }
 
 func (p plainReader) ReadPartitions(ctx context.Context, reqs []eventlog.ReadPartitions) (map[eventlog.ObserverKey][]eventlog.Partition, error) {

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -15,97 +15,99 @@ import (
 	"github.com/countersign/countersign/once"
 )
 
-// stateNotAnswered is the state of a message of which the store has no record.
-const stateNotAnswered = "not_answered"
+// StateNotAnswered is the state of a message of which the store has no record.
+const StateNotAnswered = "not_answered"
 
-// read returns a record as it is now, without its story. If there is none, the error is an [*UnknownSubjectError].
-func (l *look) read(ctx context.Context, s countersign.Subject) (Item, error) {
+// Read returns a record as it is now, without its story. If there is none, the error is [ErrUnknown].
+func (v *View) Read(ctx context.Context, s countersign.Subject) (Item, error) {
 	kind, names, err := s.Parse()
 	if err != nil {
 		return Item{}, err
 	}
 	switch kind {
 	case countersign.JobSubject:
-		return l.readJob(ctx, names[0])
+		return v.readJob(ctx, names[0])
 	case countersign.MessageSubject:
-		a, err := l.db.ReadAnswer(ctx, names[0], names[1])
+		a, err := v.DB.ReadAnswer(ctx, names[0], names[1])
 		if err != nil {
 			return Item{}, err
 		}
 		if a != nil {
-			return messageItem(*a), nil
+			return MessageItem(*a), nil
 		}
-		i, _, err := l.readUnanswered(ctx, names[0], names[1])
+		i, _, err := v.ReadUnanswered(ctx, names[0], names[1])
 		return i, err
 	case countersign.EffectSubject:
-		e, err := l.readEffect(ctx, names[0], names[1])
-		return effectItem(names[0], e), err
+		e, err := v.ReadEffect(ctx, names[0], names[1])
+		return EffectItem(names[0], e), err
 	case countersign.OwnerSubject:
-		i, _, err := l.readOwner(ctx, names[0])
+		i, _, err := v.ReadOwner(ctx, names[0])
 		return i, err
 	case countersign.DeliverySubject:
-		d, err := l.readDelivery(ctx, names[0])
-		return d.item, err
+		d, err := v.ReadDelivery(ctx, names[0])
+		return d.Item, err
 	case countersign.PartitionSubject:
-		i, _, err := l.readPartition(ctx, observerOf(names), names[4])
+		i, _, err := v.ReadPartition(ctx, ObserverOf(names), names[4])
 		return i, err
 	case countersign.ScheduleSubject:
-		scope := scopeOf(names[0], names[1])
-		status, err := l.readSchedule(ctx, scope, names[2])
-		return scheduleItem(scope, status), err
+		scope := ScopeOf(names[0], names[1])
+		status, err := v.ReadSchedule(ctx, scope, names[2])
+		return ScheduleItem(scope, status), err
 	}
-	i, _, err := l.readTrigger(ctx, scopeOf(names[0], names[1]), names[2])
+	i, _, err := v.ReadTrigger(ctx, ScopeOf(names[0], names[1]), names[2])
 	return i, err
 }
 
-func (l *look) readJob(ctx context.Context, id string) (Item, error) {
-	o, err := l.readJobHead(ctx, id)
+func (v *View) readJob(ctx context.Context, id string) (Item, error) {
+	o, err := v.ReadJobHead(ctx, id)
 	if err != nil {
 		return Item{}, err
 	}
-	items, err := l.jobItems(ctx, []occurrence.Occurrence{o})
+	items, err := v.JobItems(ctx, []occurrence.Occurrence{o})
 	if err != nil {
 		return Item{}, err
 	}
 	return items[0], nil
 }
 
-// readJobHead returns a job without its payload and its receipts, or an [*UnknownSubjectError].
-func (l *look) readJobHead(ctx context.Context, id string) (occurrence.Occurrence, error) {
-	place, err := l.requireJob(ctx, id)
+// ReadJobHead returns a job without its payload and its receipts, or [ErrUnknown].
+func (v *View) ReadJobHead(ctx context.Context, id string) (occurrence.Occurrence, error) {
+	place, err := v.RequireJob(ctx, id)
 	if err != nil {
 		return occurrence.Occurrence{}, err
 	}
-	jobs, err := l.reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{place})
+	jobs, err := v.Reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{place})
 	if err != nil {
 		return occurrence.Occurrence{}, err
 	}
 	if len(jobs) == 0 {
-		return occurrence.Occurrence{}, &UnknownSubjectError{Subject: jobSubject(id)}
+		return occurrence.Occurrence{}, v.UnknownError(JobSubject(id))
 	}
 	return jobs[0], nil
 }
 
-func messageItem(a once.Answered) Item {
+// MessageItem returns the item of a message that has an answer.
+func MessageItem(a once.Answered) Item {
 	i := Item{Subject: countersign.NewSubject(countersign.MessageSubject, a.Handler, a.ID), State: "answered", Since: a.At, Name: a.Handler}
 	if a.Refused {
-		i.State = stateRefused
+		i.State = StateRefused
 		i.Error = string(a.Answer)
 	} else if len(a.Answer) == 0 {
-		i.State = stateErased
+		i.State = StateErased
 	}
 	return i
 }
 
-func ownerItem(head durable.Head, closing durable.Closing) Item {
-	i := Item{Subject: ownerSubject(head.Owner), Title: fmt.Sprintf("%s at position %d", head.Mode, head.Position), State: "open", Actions: []Action{Close, Erase}}
+// OwnerItem returns the item of an owner. closing can be zero, and then the item has no time.
+func OwnerItem(head durable.Head, closing durable.Closing) Item {
+	i := Item{Subject: OwnerSubject(head.Owner), Title: fmt.Sprintf("%s at position %d", head.Mode, head.Position), State: "open", Actions: []Action{Close, Erase}}
 	if reserved.IsOwner(head.Owner) {
-		i.Title = "outbox messages " + withKey(head.Owner)
+		i.Title = "outbox messages " + WithKey(head.Owner)
 		i.Actions = []Action{Erase}
 	}
 	switch {
 	case head.Erased:
-		i.State = stateErased
+		i.State = StateErased
 		i.Since = closing.ErasedAt
 		i.Actions = nil
 	case head.Closed:
@@ -116,90 +118,93 @@ func ownerItem(head durable.Head, closing durable.Closing) Item {
 	return i
 }
 
-// An owner is what a story needs of an owner's own record.
-type owner struct {
+// An Owner is what a story needs of an owner's own record.
+type Owner struct {
 	durable.Head
-	closing durable.Closing
+	Closing durable.Closing
 }
 
-func (l *look) readOwner(ctx context.Context, id string) (Item, owner, error) {
-	img, err := l.db.LoadOwner(ctx, durable.LoadOwner{Owner: id, Parts: &durable.Parts{}})
+// ReadOwner returns an owner, or [ErrUnknown].
+func (v *View) ReadOwner(ctx context.Context, id string) (Item, Owner, error) {
+	img, err := v.DB.LoadOwner(ctx, durable.LoadOwner{Owner: id, Parts: &durable.Parts{}})
 	if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown {
-		err = &UnknownSubjectError{Subject: ownerSubject(id)}
+		err = v.UnknownError(OwnerSubject(id))
 	}
 	if err != nil {
-		return Item{}, owner{}, err
+		return Item{}, Owner{}, err
 	}
-	o := owner{Head: img.Head}
+	o := Owner{Head: img.Head}
 	if o.Closed {
-		o.closing, err = l.db.ReadClosing(ctx, id)
+		o.Closing, err = v.DB.ReadClosing(ctx, id)
 	}
-	return ownerItem(o.Head, o.closing), o, err
+	return OwnerItem(o.Head, o.Closing), o, err
 }
 
-// A delivery is what the ledger has under a key. The record's Key is empty if all deliveries were refused.
-type delivery struct {
-	item    Item
-	record  ack.Record
-	refused []ack.RefusedDelivery
-	letters []deadletter.Head
+// A Delivery is what the ledger has under a key. The record's Key is empty if all deliveries were refused.
+type Delivery struct {
+	Item    Item
+	Record  ack.Record
+	Refused []ack.RefusedDelivery
+	Letters []deadletter.Head
 }
 
-func (l *look) readDelivery(ctx context.Context, key string) (d delivery, err error) {
-	d.record, err = l.db.GetEvidence(ctx, key)
+// ReadDelivery returns all that the ledger has under a key, or [ErrUnknown].
+func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err error) {
+	d.Record, err = v.DB.GetEvidence(ctx, key)
 	if err != nil {
 		return d, err
 	}
-	page, err := l.db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{Key: key})
+	page, err := v.DB.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{Key: key})
 	if err != nil {
 		return d, err
 	}
-	d.refused = page.Deliveries
-	d.letters, err = l.readLetters(ctx, key)
+	d.Refused = page.Deliveries
+	d.Letters, err = v.readLetters(ctx, key)
 	switch {
 	case err != nil:
 		return d, err
-	case d.record.Key != "":
-		d.item = deliveryItem(d.record)
-		if err := l.checkCall(ctx, &d.item); err != nil {
+	case d.Record.Key != "":
+		d.Item = DeliveryItem(d.Record)
+		if err := v.CheckCall(ctx, &d.Item); err != nil {
 			return d, err
 		}
-	case len(d.refused) > 0:
-		d.item = refusedItem(d.refused[0])
-	case len(d.letters) > 0:
-		d.item = letterItem(d.letters[0])
+	case len(d.Refused) > 0:
+		d.Item = RefusedItem(d.Refused[0])
+	case len(d.Letters) > 0:
+		d.Item = letterItem(d.Letters[0])
 		return d, nil
 	default:
-		return d, &UnknownSubjectError{Subject: deliverySubject(key)}
+		return d, v.UnknownError(DeliverySubject(key))
 	}
-	if len(d.letters) > 0 {
-		d.item.addLetter(letterItem(d.letters[0]))
+	if len(d.Letters) > 0 {
+		d.Item.addLetter(letterItem(d.Letters[0]))
 	}
 	return d, nil
 }
 
-// readPartition returns no partition if the observer has caught up after it has skipped an event.
-func (l *look) readPartition(ctx context.Context, key eventlog.ObserverKey, source string) (Item, *eventlog.Partition, error) {
-	subject := partitionSubject(key, source)
+// ReadPartition returns no partition if the observer has caught up after it has skipped an event.
+func (v *View) ReadPartition(ctx context.Context, key eventlog.ObserverKey, source string) (Item, *eventlog.Partition, error) {
+	subject := PartitionSubject(key, source)
 	if source == "" { // that would ask for all
-		return Item{}, nil, &UnknownSubjectError{Subject: subject}
+		return Item{}, nil, v.UnknownError(subject)
 	}
-	found, err := l.db.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source})
+	found, err := v.DB.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source})
 	if err != nil {
 		return Item{}, nil, err
 	}
 	if len(found) > 0 {
-		return partitionItem(key, found[0]), &found[0], nil
+		return PartitionItem(key, found[0]), &found[0], nil
 	}
-	skipped, err := l.db.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source, Skipped: true, Limit: 1})
+	skipped, err := v.DB.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source, Skipped: true, Limit: 1})
 	if err == nil && len(skipped) == 0 {
-		err = &UnknownSubjectError{Subject: subject}
+		err = v.UnknownError(subject)
 	}
 	return caughtUpItem(key, source), nil, err
 }
 
-func (l *look) readSchedule(ctx context.Context, scope countersign.Scope, id string) (occurrence.ScheduleStatus, error) {
-	schedules, err := l.db.ListSchedules(ctx, scope)
+// ReadSchedule returns a schedule, or [ErrUnknown].
+func (v *View) ReadSchedule(ctx context.Context, scope countersign.Scope, id string) (occurrence.ScheduleStatus, error) {
+	schedules, err := v.DB.ListSchedules(ctx, scope)
 	if err != nil {
 		return occurrence.ScheduleStatus{}, err
 	}
@@ -208,5 +213,5 @@ func (l *look) readSchedule(ctx context.Context, scope countersign.Scope, id str
 			return s, nil
 		}
 	}
-	return occurrence.ScheduleStatus{}, &UnknownSubjectError{Subject: scheduleSubject(scope, id)}
+	return occurrence.ScheduleStatus{}, v.UnknownError(ScheduleSubject(scope, id))
 }

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"fmt"
@@ -20,16 +20,17 @@ func scheduleTitle(s occurrence.Schedule) string {
 	return strings.TrimSpace(fmt.Sprintf("%s at %s %s", inspect.Label(s.Trigger), s.Cron, s.TimeZone))
 }
 
-func scheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) Item {
+// ScheduleItem returns the item of a schedule, without its last run.
+func ScheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) Item {
 	i := Item{
-		Subject: scheduleSubject(scope, s.ID), Title: scheduleTitle(s.Schedule), State: stateActive, Error: s.LastError,
+		Subject: ScheduleSubject(scope, s.ID), Title: scheduleTitle(s.Schedule), State: StateActive, Error: s.LastError,
 		Name: s.Trigger, Tenant: scope.Namespace,
 	}
 	next, err := s.Next()
 	i.Due = next
 	switch {
 	case s.LastError != "":
-		i.State = stateFailing
+		i.State = StateFailing
 		i.Note = "Its last tick could not be recorded. Set the schedule again with a payload that its trigger accepts."
 	case err != nil:
 		i.Note = "This program can't compute its ticks: " + err.Error()

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"cmp"
@@ -16,35 +16,37 @@ import (
 
 // How many runs of a schedule are looked for. A list shows only the last one that is found.
 const (
-	runsOfRow   = 2
-	runsOfStory = 5
+	RunsOfRow   = 2
+	RunsOfStory = 5
 )
 
-// A placedSchedule is a schedule with its queue.
-type placedSchedule struct {
-	scope countersign.Scope
+// A PlacedSchedule is a schedule with its queue.
+type PlacedSchedule struct {
+	Scope countersign.Scope
 	occurrence.ScheduleStatus
 }
 
-func (s placedSchedule) name() inspect.ScheduleName {
-	return inspect.ScheduleName{Scope: s.scope, ID: s.ID, Trigger: s.Trigger}
+// Name returns the key of the schedule in the result of [View.LastRuns].
+func (s PlacedSchedule) Name() inspect.ScheduleName {
+	return inspect.ScheduleName{Scope: s.Scope, ID: s.ID, Trigger: s.Trigger}
 }
 
-// A scheduleRun is the job of a tick.
-type scheduleRun struct {
-	at  time.Time // of the tick
-	job Item
+// A ScheduleRun is the job of a tick.
+type ScheduleRun struct {
+	At  time.Time // of the tick
+	Job Item
 }
 
-// state returns the state of the run's job, or the reason of its wait.
-func (r scheduleRun) state() string { return cmp.Or(r.job.Wait, r.job.State) }
+// State returns the state of the run's job, or the reason of its wait.
+func (r ScheduleRun) State() string { return cmp.Or(r.Job.Wait, r.Job.State) }
 
-func (r scheduleRun) hasFailed() bool {
-	return slices.Contains([]string{stateQuarantined, stateFailed, stateHeld, stateRetrying, string(jobwait.InDoubt)}, r.state())
+// HasFailed reports whether the run's job has failed, also if it is tried again.
+func (r ScheduleRun) HasFailed() bool {
+	return slices.Contains([]string{StateQuarantined, StateFailed, StateHeld, StateRetrying, string(jobwait.InDoubt)}, r.State())
 }
 
 // lastTicks returns the last n times of the expression that workers have passed. Not each of them has a job.
-func (s placedSchedule) lastTicks(n int) (ticks []time.Time) {
+func (s PlacedSchedule) lastTicks(n int) (ticks []time.Time) {
 	e, err := cron.Parse(s.Cron, s.TimeZone)
 	if err != nil { // the item's note says so
 		return nil
@@ -60,16 +62,16 @@ func (s placedSchedule) lastTicks(n int) (ticks []time.Time) {
 	return ticks
 }
 
-// lastRuns returns up to n runs of each schedule, the latest first. Its reads don't grow with the schedules, nor its rows with their jobs.
+// LastRuns returns up to n runs of each schedule, the latest first. Its reads don't grow with the schedules, nor its rows with their jobs.
 //
 // No index leads from a schedule to its jobs, but the time of a tick gives the id of its job. So it takes times from two sources. The
 // expression gives the last ticks, however busy the trigger is. The trigger's last jobs give those before a gap, as after an outage, after
 // skipped ticks, or after a change of the expression.
-func (l *look) lastRuns(ctx context.Context, schedules []placedSchedule, n int) (map[inspect.ScheduleName][]scheduleRun, error) {
+func (v *View) LastRuns(ctx context.Context, schedules []PlacedSchedule, n int) (map[inspect.ScheduleName][]ScheduleRun, error) {
 	if len(schedules) == 0 {
 		return nil, nil
 	}
-	recent, err := l.recentTicks(ctx, schedules, n)
+	recent, err := v.recentTicks(ctx, schedules, n)
 	if err != nil {
 		return nil, err
 	}
@@ -80,54 +82,54 @@ func (l *look) lastRuns(ctx context.Context, schedules []placedSchedule, n int) 
 	tickOf := map[countersign.Subject]tick{}
 	var places []occurrence.ReadOccurrence
 	for _, s := range schedules {
-		for _, at := range slices.Concat(s.lastTicks(n), recent[s.name()]) {
-			id := occurrence.ID(s.scope, s.Trigger, s.Tick(at).IdempotencyID)
-			if _, isKnown := tickOf[jobSubject(id)]; !isKnown {
-				tickOf[jobSubject(id)] = tick{s.name(), at}
-				places = append(places, occurrence.ReadOccurrence{Scope: s.scope, ID: id})
+		for _, at := range slices.Concat(s.lastTicks(n), recent[s.Name()]) {
+			id := occurrence.ID(s.Scope, s.Trigger, s.Tick(at).IdempotencyID)
+			if _, isKnown := tickOf[JobSubject(id)]; !isKnown {
+				tickOf[JobSubject(id)] = tick{s.Name(), at}
+				places = append(places, occurrence.ReadOccurrence{Scope: s.Scope, ID: id})
 			}
 		}
 	}
-	jobs, err := l.reader.FindJobsAt(ctx, places)
+	jobs, err := v.Reader.FindJobsAt(ctx, places)
 	if err != nil {
 		return nil, err
 	}
-	items, err := l.jobItems(ctx, jobs)
+	items, err := v.JobItems(ctx, jobs)
 	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(items, func(a, b Item) int { return tickOf[b.Subject].at.Compare(tickOf[a.Subject].at) })
-	runs := map[inspect.ScheduleName][]scheduleRun{}
+	runs := map[inspect.ScheduleName][]ScheduleRun{}
 	for _, job := range items {
 		if t := tickOf[job.Subject]; len(runs[t.schedule]) < n {
-			runs[t.schedule] = append(runs[t.schedule], scheduleRun{t.at, job})
+			runs[t.schedule] = append(runs[t.schedule], ScheduleRun{t.at, job})
 		}
 	}
 	return runs, nil
 }
 
 // recentTicks finds nothing in a store without our private reads.
-func (l *look) recentTicks(ctx context.Context, schedules []placedSchedule, n int) (map[inspect.ScheduleName][]time.Time, error) {
-	reader, ok := l.reader.(inspect.TickReader)
+func (v *View) recentTicks(ctx context.Context, schedules []PlacedSchedule, n int) (map[inspect.ScheduleName][]time.Time, error) {
+	reader, ok := v.Reader.(inspect.TickReader)
 	if !ok {
 		return nil, nil
 	}
 	names := make([]inspect.ScheduleName, len(schedules))
 	for i, s := range schedules {
-		names[i] = s.name()
+		names[i] = s.Name()
 	}
 	return reader.RecentTicks(ctx, names, n)
 }
 
-// noteLastRun adds the first of some runs to the item of a schedule. Its time is on the schedule's own clock, like the title's.
-func (s placedSchedule) noteLastRun(i *Item, runs []scheduleRun) {
+// NoteLastRun adds the first of some runs to the item of a schedule. Its time is on the schedule's own clock, like the title's.
+func (s PlacedSchedule) NoteLastRun(i *Item, runs []ScheduleRun) {
 	if len(runs) == 0 {
 		i.Note = cmp.Or(i.Note, "No recent run was found.") // another note says why
 		return
 	}
-	at := runs[0].at
+	at := runs[0].At
 	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
 		at = at.In(e.Zone())
 	}
-	i.addNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].state(), runs[0].job.Subject))
+	i.AddNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].State(), runs[0].Job.Subject))
 }

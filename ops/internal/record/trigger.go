@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -13,8 +13,9 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-func triggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
-	i := Item{Subject: triggerSubject(scope, t.Trigger), State: stateActive, Actions: []Action{Pause}, Name: t.Trigger, Tenant: scope.Namespace}
+// TriggerItem returns the item of a job kind in one queue.
+func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
+	i := Item{Subject: TriggerSubject(scope, t.Trigger), State: StateActive, Actions: []Action{Pause}, Name: t.Trigger, Tenant: scope.Namespace}
 	i.Title = fmt.Sprintf("%d waiting, %d of at most %d running, %d quarantined",
 		t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Settings.LiveLeases, t.Counts[occurrence.Quarantined])
 	if name, isFlow := jobstep.FlowName(t.Trigger); isFlow {
@@ -26,38 +27,38 @@ func triggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 		i.Title += ", rate limit " + ratetext.Limit(rate)
 	}
 	if t.Settings.Paused.Operator != "" {
-		i.State = statePaused
+		i.State = StatePaused
 		i.Since = t.Settings.Paused.At
 		i.Actions = []Action{Resume}
 	}
 	return i
 }
 
-// readTrigger returns a trigger with the act that has paused it, or an [*UnknownSubjectError].
-func (l *look) readTrigger(ctx context.Context, scope countersign.Scope, name string) (Item, occurrence.Act, error) {
-	all, err := l.db.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
+// ReadTrigger returns a trigger with the act that has paused it, or [ErrUnknown].
+func (v *View) ReadTrigger(ctx context.Context, scope countersign.Scope, name string) (Item, occurrence.Act, error) {
+	all, err := v.DB.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
 	if err != nil {
 		return Item{}, occurrence.Act{}, err
 	}
 	for _, status := range all {
 		if status.Trigger == name {
-			return triggerItem(scope, status), status.Settings.Paused, nil
+			return TriggerItem(scope, status), status.Settings.Paused, nil
 		}
 	}
-	subject := triggerSubject(scope, name)
-	registered, err := l.db.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: scope.EventStore, ID: name})
+	subject := TriggerSubject(scope, name)
+	registered, err := v.DB.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: scope.EventStore, ID: name})
 	if err != nil {
 		return Item{}, occurrence.Act{}, err
 	}
 	if len(registered) == 0 {
-		return Item{}, occurrence.Act{}, &UnknownSubjectError{Subject: subject}
+		return Item{}, occurrence.Act{}, v.UnknownError(subject)
 	}
 	// It has neither jobs nor settings.
-	return Item{Subject: subject, State: stateActive, Actions: []Action{Pause}, Name: name, Tenant: scope.Namespace}, occurrence.Act{}, nil
+	return Item{Subject: subject, State: StateActive, Actions: []Action{Pause}, Name: name, Tenant: scope.Namespace}, occurrence.Act{}, nil
 }
 
-// triggerItems returns the triggers of some queues that have a name, or all of them. In a survey, the queues share their reads.
-func (l *look) triggerItems(ctx context.Context, scopes []countersign.Scope, name string) ([]Item, error) {
+// TriggerItems returns the triggers of some queues that have a name, or all of them. In a survey, the queues share their reads.
+func (v *View) TriggerItems(ctx context.Context, scopes []countersign.Scope, name string) ([]Item, error) {
 	focus := make(map[countersign.Scope]bool, len(scopes))
 	for _, scope := range scopes {
 		focus[scope] = true
@@ -65,13 +66,13 @@ func (l *look) triggerItems(ctx context.Context, scopes []countersign.Scope, nam
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.Focus = focus })
 	items := []Item{}
 	for _, scope := range scopes {
-		triggers, err := l.db.ReadQueue(ctx, scope)
+		triggers, err := v.DB.ReadQueue(ctx, scope)
 		if err != nil {
 			return nil, err
 		}
 		for _, t := range triggers {
 			if name == "" || inspect.IsNamed(t.Trigger, name) {
-				items = append(items, triggerItem(scope, t))
+				items = append(items, TriggerItem(scope, t))
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package ops
+package record
 
 import (
 	"context"
@@ -13,6 +13,12 @@ import (
 )
 
 const (
+	MostOfOneRead = 1_000 // that every store returns at once
+
+	// RecordedWithin is how long before its answer a message can have recorded the jobs that are found. The store doesn't know when
+	// its handler began.
+	RecordedWithin = time.Minute
+
 	// mostWork is how many look-ups and rows a bounded search spends on what records have caused. It takes about a second. The number of
 	// searches alone is no bound, because each of them asks all tenants.
 	mostWork = 120_000
@@ -21,95 +27,127 @@ const (
 	settledAfter = time.Minute
 )
 
-// A look is one call's view of a store. It remembers what all its reads need.
-type look struct {
-	db     store.Backend
-	port   inspect.Port // of the store with the jobs; nil if db leads to no store of the engine, or to several
-	reader inspect.Reader
-	now    time.Time // the store's, when the look began
+// A Store is the caller's store. It comes with the constructors of two errors, because their types belong to package ops.
+type Store struct {
+	DB           store.Backend
+	UnknownError func(countersign.Subject) error // its result matches [ErrUnknown]
+	ChangedError func(countersign.Subject) error // its result matches [ErrChanged]
+}
+
+// Within returns the store as one of its transactions has it.
+func (s Store) Within(tx store.Backend) Store {
+	s.DB = tx
+	return s
+}
+
+// A View is one call's view of a store. It remembers what all its reads need.
+type View struct {
+	Store
+	Port   inspect.Port // of the store with the jobs; nil if DB leads to no store of the engine, or to several
+	Reader inspect.Reader
+	Now    time.Time // the store's, when the view began
 
 	queues []countersign.Scope                  // nil until they are read
 	places map[string]occurrence.ReadOccurrence // of jobs that were found, by their ids
-	waits  map[string]inspect.JobWait           // see [look.readWaits]
-	facts  map[countersign.Subject]*facts       // see [look.factsOf]
+	waits  map[string]inspect.JobWait           // see [View.ReadWaits]
 
-	depth        inspect.Depth // of the searches for unique keys and for the jobs of schedules
-	isKeyPartial bool          // such a search for a unique key has not looked at all jobs
+	cancellations map[countersign.Subject]Cancellation // of the jobs whose items were read
 
-	workLeft int // see [look.findCaused]
+	Depth        inspect.Depth // of the searches for unique keys and for the jobs of schedules
+	IsKeyPartial bool          // such a search for a unique key has not looked at all jobs
 
-	ledger            inspect.Port // see [look.letters]
+	WorkLeft int // see [View.FindCaused]
+
+	Ledger            inspect.Port // see [View.Letters]
 	hasAskedForLedger bool
 }
 
-func newLook(ctx context.Context, db store.Backend) (*look, error) {
-	p, err := inspect.ReachJobs(ctx, db)
+// NewView begins a view. It reads the store's time.
+func NewView(ctx context.Context, s Store) (*View, error) {
+	p, err := inspect.ReachJobs(ctx, s.DB)
 	if err != nil && !port.IsHidden(err) {
 		return nil, err
 	}
-	l := &look{db: db, port: p, reader: plainReader{db}, places: map[string]occurrence.ReadOccurrence{}, waits: map[string]inspect.JobWait{}}
-	l.workLeft = math.MaxInt
+	v := &View{Store: s, Port: p, Reader: plainReader{s.DB}, places: map[string]occurrence.ReadOccurrence{}, waits: map[string]inspect.JobWait{}}
+	v.cancellations = map[countersign.Subject]Cancellation{}
+	v.WorkLeft = math.MaxInt
 	if p != nil {
-		l.reader = p.NewReader()
+		v.Reader = p.NewReader()
 	}
-	l.now, err = l.reader.Now(ctx)
-	return l, err
+	v.Now, err = v.Reader.Now(ctx)
+	return v, err
 }
 
-// scopes returns all queues. It asks the store itself, so that a wrapper can hide some.
-func (l *look) scopes(ctx context.Context) (_ []countersign.Scope, err error) {
-	if l.queues == nil {
-		l.queues, err = l.db.ListQueues(ctx)
+// ViewWithin begins a view of a transaction. It knows where the jobs are that v has found.
+func (v *View) ViewWithin(ctx context.Context, tx store.Backend) (*View, error) {
+	inTx, err := NewView(ctx, v.Within(tx))
+	if err != nil {
+		return nil, err
 	}
-	return l.queues, err
+	inTx.places = v.places
+	return inTx, nil
 }
 
-// setDepth decides how far the searches of the look go. A scan misses nothing, so it has no bound.
-func (l *look) setDepth(isBounded, isScan bool) {
-	l.depth = inspect.AllJobs
+// Scopes returns all queues. It asks the store itself, so that a wrapper can hide some.
+func (v *View) Scopes(ctx context.Context) (_ []countersign.Scope, err error) {
+	if v.queues == nil {
+		v.queues, err = v.DB.ListQueues(ctx)
+	}
+	return v.queues, err
+}
+
+// SetDepth decides how far the searches of the view go. A scan misses nothing, so it has no bound.
+func (v *View) SetDepth(isBounded, isScan bool) {
+	v.Depth = inspect.AllJobs
 	if isBounded && !isScan {
-		l.depth = inspect.RecentJobs
-		l.workLeft = mostWork
+		v.Depth = inspect.RecentJobs
+		v.WorkLeft = mostWork
 	}
 }
 
-// findCaused searches all queues, and takes that from workLeft. A caller that finds none left must not search, and must say so.
-func (l *look) findCaused(ctx context.Context, req inspect.FindCaused) (found inspect.Caused, err error) {
-	req.Scopes, err = l.scopes(ctx)
+// FindCaused searches all queues, and takes that from WorkLeft. A caller that finds none left must not search, and must say so.
+func (v *View) FindCaused(ctx context.Context, req inspect.FindCaused) (found inspect.Caused, err error) {
+	req.Scopes, err = v.Scopes(ctx)
 	if err != nil {
 		return found, err
 	}
-	req.IsSettled = req.Until.Before(l.now.Add(-settledAfter))
-	found, err = l.reader.FindCaused(ctx, req)
-	l.workLeft -= found.Work
+	req.IsSettled = req.Until.Before(v.Now.Add(-settledAfter))
+	found, err = v.Reader.FindCaused(ctx, req)
+	v.WorkLeft -= found.Work
 	return found, err
 }
 
-// findJob returns the request that reads a job, or nil if no job has this id.
-func (l *look) findJob(ctx context.Context, id string) (*occurrence.ReadOccurrence, error) {
-	if place, known := l.places[id]; known {
+// NotePlace remembers the queue of a job, so that no later read searches for it.
+func (v *View) NotePlace(place occurrence.ReadOccurrence) { v.places[place.ID] = place }
+
+// PlaceOf returns the zero value for a job that the view has not met.
+func (v *View) PlaceOf(id string) occurrence.ReadOccurrence { return v.places[id] }
+
+// FindJob returns the request that reads a job, or nil if no job has this id.
+func (v *View) FindJob(ctx context.Context, id string) (*occurrence.ReadOccurrence, error) {
+	if place, known := v.places[id]; known {
 		return &place, nil
 	}
 	req := occurrence.FindOccurrences{ID: id}
 	if req.Check() != nil {
 		return nil, nil
 	}
-	found, err := l.db.FindOccurrences(ctx, req)
+	found, err := v.DB.FindOccurrences(ctx, req)
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}
-	l.places[id] = found[0]
+	v.places[id] = found[0]
 	return &found[0], nil
 }
 
-// requireJob is findJob for a job that must exist.
-func (l *look) requireJob(ctx context.Context, id string) (occurrence.ReadOccurrence, error) {
-	place, err := l.findJob(ctx, id)
+// RequireJob is FindJob for a job that must exist.
+func (v *View) RequireJob(ctx context.Context, id string) (occurrence.ReadOccurrence, error) {
+	place, err := v.FindJob(ctx, id)
 	if err != nil {
 		return occurrence.ReadOccurrence{}, err
 	}
 	if place == nil {
-		return occurrence.ReadOccurrence{}, &UnknownSubjectError{Subject: jobSubject(id)}
+		return occurrence.ReadOccurrence{}, v.UnknownError(JobSubject(id))
 	}
 	return *place, nil
 }

@@ -1,15 +1,71 @@
-package ops
+package search
 
-import "context"
+import (
+	"context"
 
-func (l *look) find(ctx context.Context, id string) ([]Item, error) {
-	all := []Item{}
-	// Erasing a failing message also erases its provisional letter. So it comes after the deliveries, and all items can be erased in order.
-	finders := []func(context.Context, string) ([]Item, error){
-		l.findJobs, l.findSchedules, l.findAnswered, l.findOwners, l.findDeliveries, l.findUnanswered, l.findPartitions,
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+// Find returns the records that have a whole id: see ops.Find.
+func Find(ctx context.Context, s record.Store, id string) ([]record.Item, error) {
+	ctx = port.WithSurvey(ctx)
+	v, err := record.NewView(ctx, s)
+	if err != nil {
+		return nil, err
 	}
-	for _, find := range finders {
-		some, err := find(ctx, id)
+	return find(ctx, v, id)
+}
+
+// Scan returns what [Find] returns, and the records that no index leads to: see ops.Scan.
+func Scan(ctx context.Context, s record.Store, id string) ([]record.Item, error) {
+	all, err := Find(ctx, s, id)
+	if err != nil {
+		return nil, err
+	}
+	v, err := record.NewView(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	scopes, err := v.Scopes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	subjects, err := v.Reader.Scan(ctx, scopes, id)
+	if err != nil {
+		return nil, err
+	}
+	isFound := map[countersign.Subject]bool{}
+	for _, i := range all {
+		isFound[i.Subject] = true
+	}
+	for _, subject := range subjects {
+		if isFound[subject] {
+			continue
+		}
+		isFound[subject] = true
+		i, err := v.Read(ctx, subject)
+		if record.IsGone(err) || i.State == record.StateNotAnswered && err == nil {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, i)
+	}
+	return all, nil
+}
+
+func find(ctx context.Context, v *record.View, id string) ([]record.Item, error) {
+	all := []record.Item{}
+	findJobs := func(ctx context.Context, id string) ([]record.Item, error) { return findTriggersAndJobs(ctx, v, id) }
+	// Erasing a failing message also erases its provisional letter. So it comes after the deliveries, and all items can be erased in order.
+	finders := []func(context.Context, string) ([]record.Item, error){
+		findJobs, v.FindSchedules, v.FindAnswered, v.FindOwners, v.FindDeliveries, v.FindUnanswered, v.FindPartitions,
+	}
+	for _, finder := range finders {
+		some, err := finder(ctx, id)
 		if err != nil {
 			return nil, err
 		}
@@ -18,29 +74,28 @@ func (l *look) find(ctx context.Context, id string) ([]Item, error) {
 	return all, nil
 }
 
-// findJobs finds triggers and jobs.
-func (l *look) findJobs(ctx context.Context, id string) ([]Item, error) {
-	scopes, err := l.scopes(ctx)
+func findTriggersAndJobs(ctx context.Context, v *record.View, id string) ([]record.Item, error) {
+	scopes, err := v.Scopes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	found, err := l.reader.FindJobs(ctx, scopes, id, l.depth)
+	found, err := v.Reader.FindJobs(ctx, scopes, id, v.Depth)
 	if err != nil {
 		return nil, err
 	}
-	l.isKeyPartial = found.IsPartial
+	v.IsKeyPartial = found.IsPartial
 	jobs := found.Jobs
-	if len(id) == jobIDDigits && isHex(id) {
-		same, err := l.reader.FindJobsByID(ctx, scopes, id, 1)
+	if len(id) == record.JobIDDigits && record.IsHex(id) {
+		same, err := v.Reader.FindJobsByID(ctx, scopes, id, 1)
 		if err != nil {
 			return nil, err
 		}
 		jobs = append(same, jobs...)
 	}
-	triggers, err := l.triggerItems(ctx, found.WithTrigger, id)
+	triggers, err := v.TriggerItems(ctx, found.WithTrigger, id)
 	if err != nil {
 		return nil, err
 	}
-	items, err := l.jobItems(ctx, jobs)
+	items, err := v.JobItems(ctx, jobs)
 	return append(triggers, items...), err
 }

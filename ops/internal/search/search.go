@@ -1,4 +1,4 @@
-package ops
+package search
 
 import (
 	"context"
@@ -9,65 +9,76 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 const (
 	mostOfKind   = 25 // that a search finds by a prefix
 	fewestDigits = 4  // of the beginning of a job's id; fewer would match some job by chance
-
-	// moreMatches is the Next of a search that has left something out.
-	moreMatches = "more"
 )
+
+// Options say how far a search goes: see ops.LocateOptions.
+type Options struct{ Scan, Bounded, Payloads bool }
+
+// A Result is what [Run] has found.
+type Result struct {
+	Items   []record.Item // the best matches first
+	Matches int           // how many of the first items the text names exactly
+	HasMore bool          // more ids begin with the text
+	Note    string        // why it has found no record
+}
 
 // A search collects records, each of them once.
 type search struct {
-	*look
-	page    Page
-	matches int    // how many of the first items the text names exactly
-	note    string // see [Location].Note
+	*record.View
+	found Result
 }
 
-func runSearch(ctx context.Context, db store.Backend, text string, o LocateOptions) (*search, error) {
-	if err := check(ctx, db); err != nil {
-		return nil, err
-	}
-	text = strings.TrimSpace(text)
+// Run returns the records that somebody can mean with a text: see ops.Search. It also returns its view, which knows where these
+// records are, and how much work a bounded search has left.
+func Run(ctx context.Context, db record.Store, text string, o Options) (Result, *record.View, error) {
 	ctx = port.WithSurvey(ctx)
-	l, err := newLook(ctx, db)
+	v, err := record.NewView(ctx, db)
 	if err != nil {
-		return nil, err
+		return Result{}, nil, err
 	}
-	l.setDepth(o.Bounded, o.Scan)
-	s := &search{look: l, page: Page{Items: []Item{}}}
+	v.SetDepth(o.Bounded, o.Scan)
+	s := &search{View: v, found: Result{Items: []record.Item{}}}
+	if err := s.addAll(ctx, strings.TrimSpace(text), o); err != nil {
+		return Result{}, nil, err
+	}
+	return s.found, v, nil
+}
+
+func (s *search) addAll(ctx context.Context, text string, o Options) error {
 	kind, names, err := countersign.Subject(text).Parse()
 	isSubject := err == nil
 	if isSubject {
 		if err := s.addSubject(ctx, kind, names); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	if countersign.CheckIdentity("id", text) != nil {
-		return s, nil
+		return nil
 	}
-	whole, err := s.find(ctx, text)
+	whole, err := find(ctx, s.View, text)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	var note string
 	if len(whole) == 0 && !isSubject { // similar records don't end the search: "order-471" must not hide the key "order-47"
-		if whole, note, err = l.findByToken(ctx, text, o); err != nil {
-			return nil, err
+		if whole, note, err = findByToken(ctx, s.View, text, o); err != nil {
+			return err
 		}
 	}
 	s.addMatches(whole)
 	if err := s.addSimilar(ctx, text); err != nil {
-		return nil, err
+		return err
 	}
-	if len(s.page.Items) == 0 {
-		s.note = note
+	if len(s.found.Items) == 0 {
+		s.found.Note = note
 	}
-	return s, nil
+	return nil
 }
 
 // addSimilar adds the jobs of the worker with a name, and the records whose ids begin with it.
@@ -79,54 +90,54 @@ func (s *search) addSimilar(ctx context.Context, text string) error {
 }
 
 // addMatches adds records that the text names exactly. They count as such unless similar ones have come first.
-func (s *search) addMatches(items []Item) {
-	isFirst := s.matches == len(s.page.Items)
+func (s *search) addMatches(items []record.Item) {
+	isFirst := s.found.Matches == len(s.found.Items)
 	s.add(items)
 	if isFirst {
-		s.matches = len(s.page.Items)
+		s.found.Matches = len(s.found.Items)
 	}
 }
 
-func (s *search) add(items []Item) {
-	known := slices.Clip(s.page.Items)
+func (s *search) add(items []record.Item) {
+	known := slices.Clip(s.found.Items)
 	for _, i := range items {
-		if !slices.ContainsFunc(known, func(other Item) bool { return other.Subject == i.Subject }) {
-			s.page.Items = append(s.page.Items, i)
+		if !slices.ContainsFunc(known, func(other record.Item) bool { return other.Subject == i.Subject }) {
+			s.found.Items = append(s.found.Items, i)
 		}
 	}
 }
 
 // addSome adds the first items of one kind, and notes whether there are more.
-func (s *search) addSome(items []Item) {
+func (s *search) addSome(items []record.Item) {
 	if len(items) > mostOfKind {
-		s.page.Next = moreMatches
+		s.found.HasMore = true
 	}
 	s.add(items[:min(len(items), mostOfKind)])
 }
 
-// addJobsOfWorker is no part of [Find], whose results people erase: a worker can have the name of an order or a customer.
+// addJobsOfWorker is no part of ops.Find, whose results people erase: a worker can have the name of an order or a customer.
 func (s *search) addJobsOfWorker(ctx context.Context, name string) error {
-	scopes, err := s.scopes(ctx)
+	scopes, err := s.Scopes(ctx)
 	if err != nil {
 		return err
 	}
-	jobs, err := s.reader.FindJobsOfWorker(ctx, scopes, name, mostOfKind+1)
+	jobs, err := s.Reader.FindJobsOfWorker(ctx, scopes, name, mostOfKind+1)
 	if err != nil {
 		return err
 	}
-	items, err := s.jobItems(ctx, jobs)
+	items, err := s.JobItems(ctx, jobs)
 	s.addSome(items)
 	return err
 }
 
 // addSubject adds the record with a subject, or else those whose subjects begin like it.
 func (s *search) addSubject(ctx context.Context, kind string, names []string) error {
-	i, err := s.read(ctx, countersign.NewSubject(kind, names...))
+	i, err := s.Read(ctx, countersign.NewSubject(kind, names...))
 	switch {
-	case err == nil && i.State != stateNotAnswered:
-		s.addMatches([]Item{i})
+	case err == nil && i.State != record.StateNotAnswered:
+		s.addMatches([]record.Item{i})
 		return nil
-	case err != nil && !isGone(err):
+	case err != nil && !record.IsGone(err):
 		return err
 	case len(names) > 1 || countersign.CheckIdentity("id", names[0]) != nil:
 		return nil
@@ -144,35 +155,35 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 	if kind == countersign.JobSubject {
 		return nil
 	}
-	found, err := s.reader.FindByPrefix(ctx, prefix, mostOfKind+1)
+	found, err := s.Reader.FindByPrefix(ctx, prefix, mostOfKind+1)
 	if err != nil {
 		return err
 	}
-	byKind := map[string][]Item{}
+	byKind := map[string][]record.Item{}
 	for _, a := range found.Messages {
-		byKind[countersign.MessageSubject] = append(byKind[countersign.MessageSubject], messageItem(a))
+		byKind[countersign.MessageSubject] = append(byKind[countersign.MessageSubject], record.MessageItem(a))
 	}
 	for _, head := range found.Owners {
-		byKind[countersign.OwnerSubject] = append(byKind[countersign.OwnerSubject], ownerItem(head, durable.Closing{}))
+		byKind[countersign.OwnerSubject] = append(byKind[countersign.OwnerSubject], record.OwnerItem(head, durable.Closing{}))
 	}
 	for _, r := range found.Deliveries {
-		i := deliveryItem(r)
-		if err := s.checkCall(ctx, &i); err != nil {
+		i := record.DeliveryItem(r)
+		if err := s.CheckCall(ctx, &i); err != nil {
 			return err
 		}
 		byKind[countersign.DeliverySubject] = append(byKind[countersign.DeliverySubject], i)
 	}
 	match := deadletter.Match{ID: prefix, IsPrefix: true, Limit: mostOfKind + 1}
-	failing, err := s.findFailing(ctx, match)
+	failing, err := s.FindFailing(ctx, match)
 	if err != nil {
 		return err
 	}
 	byKind[countersign.MessageSubject] = append(failing, byKind[countersign.MessageSubject]...)
-	letters, err := s.findLetters(ctx, match)
+	letters, err := s.FindLetters(ctx, match)
 	if err != nil {
 		return err
 	}
-	byKind[countersign.DeliverySubject] = withLetters(byKind[countersign.DeliverySubject], letters)
+	byKind[countersign.DeliverySubject] = record.WithLetters(byKind[countersign.DeliverySubject], letters)
 	for _, k := range []string{countersign.MessageSubject, countersign.OwnerSubject, countersign.DeliverySubject} {
 		if kind == "" || kind == k {
 			s.addSome(byKind[k])
@@ -183,18 +194,18 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 
 func (s *search) addJobs(ctx context.Context, prefix string) error {
 	prefix = strings.ToLower(strings.TrimSuffix(prefix, "…")) // as a shortened id is printed
-	if len(prefix) < fewestDigits || len(prefix) > jobIDDigits || !isHex(prefix) {
+	if len(prefix) < fewestDigits || len(prefix) > record.JobIDDigits || !record.IsHex(prefix) {
 		return nil
 	}
-	scopes, err := s.scopes(ctx)
+	scopes, err := s.Scopes(ctx)
 	if err != nil {
 		return err
 	}
-	jobs, err := s.reader.FindJobsByID(ctx, scopes, prefix, mostOfKind+1)
+	jobs, err := s.Reader.FindJobsByID(ctx, scopes, prefix, mostOfKind+1)
 	if err != nil {
 		return err
 	}
-	items, err := s.jobItems(ctx, jobs)
+	items, err := s.JobItems(ctx, jobs)
 	s.addSome(items)
 	return err
 }

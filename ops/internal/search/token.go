@@ -1,4 +1,4 @@
-package ops
+package search
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // How many records of each state a search for a token looks at. Any mistyped id could be evidence, so that search stops earlier.
@@ -31,7 +32,7 @@ var tokenForms = map[inspect.TokenKind]*regexp.Regexp{
 }
 
 // tokenRequests returns the searches for what a text can be. Evidence can look like a key, so it is always the last.
-func tokenRequests(text string, o LocateOptions) []inspect.FindToken {
+func tokenRequests(text string, o Options) []inspect.FindToken {
 	var all []inspect.FindToken
 	key := strings.ToLower(text) // other systems may print it in capitals
 	for kind, form := range tokenForms {
@@ -50,18 +51,18 @@ func tokenRequests(text string, o LocateOptions) []inspect.FindToken {
 }
 
 // findByToken returns the records that another system knows under a text. If there are none, note says how far it has looked.
-func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (items []Item, note string, err error) {
+func findByToken(ctx context.Context, v *record.View, text string, o Options) (items []record.Item, note string, err error) {
 	requests := tokenRequests(text, o)
-	finder, canFind := l.reader.(inspect.TokenFinder)
+	finder, canFind := v.Reader.(inspect.TokenFinder)
 	if !canFind {
 		return nil, "This store can't be searched for idempotency keys or evidence.", nil
 	}
 	for _, req := range requests {
-		subjects, err := l.searchToken(ctx, finder, req)
+		subjects, err := searchToken(ctx, v, finder, req)
 		if err != nil {
 			return nil, "", err
 		}
-		if items, err = l.readMatches(ctx, subjects); err != nil || len(items) > 0 {
+		if items, err = readMatches(ctx, v, subjects); err != nil || len(items) > 0 {
 			return items, "", err
 		}
 	}
@@ -73,7 +74,7 @@ func (l *look) findByToken(ctx context.Context, text string, o LocateOptions) (i
 	if err != nil {
 		return nil, "", err
 	}
-	if items, err = l.readMatches(ctx, subjects); err != nil || len(items) > 0 {
+	if items, err = readMatches(ctx, v, subjects); err != nil || len(items) > 0 {
 		return items, "", err
 	}
 	return nil, noteOfMiss(requests[0], o.Scan), nil
@@ -98,9 +99,9 @@ func noteOfMiss(first inspect.FindToken, isScan bool) string {
 	return strings.Join(notes, " ")
 }
 
-// findSentWithID returns the messages of relay.Send that have a text as their ID, whatever their key is. No index leads to them.
-func (l *look) findSentWithID(ctx context.Context, text string, o LocateOptions) ([]Item, error) {
-	finder, canFind := l.reader.(inspect.TokenFinder)
+// SentWithID returns the messages of relay.Send that have a text as their ID, whatever their key is. No index leads to them.
+func SentWithID(ctx context.Context, v *record.View, text string, o Options) ([]record.Item, error) {
+	finder, canFind := v.Reader.(inspect.TokenFinder)
 	if !canFind || countersign.CheckIdentity("id", text) != nil {
 		return nil, nil
 	}
@@ -109,14 +110,14 @@ func (l *look) findSentWithID(ctx context.Context, text string, o LocateOptions)
 	if err != nil {
 		return nil, err
 	}
-	items, err := l.readMatches(ctx, subjects)
-	return slices.DeleteFunc(items, func(i Item) bool { return !isSent(i) }), err
+	items, err := readMatches(ctx, v, subjects)
+	return slices.DeleteFunc(items, func(i record.Item) bool { return !record.IsSent(i) }), err
 }
 
 // searchToken asks the ledger first, because it stores its keys, and has the calls in doubt.
-func (l *look) searchToken(ctx context.Context, finder inspect.TokenFinder, req inspect.FindToken) (found []countersign.Subject, err error) {
+func searchToken(ctx context.Context, v *record.View, finder inspect.TokenFinder, req inspect.FindToken) (found []countersign.Subject, err error) {
 	if req.Kind == inspect.ProviderKey || req.Kind == inspect.OtherToken {
-		if found, err = l.searchLedger(ctx, req); err != nil || len(found) > 0 {
+		if found, err = searchLedger(ctx, v, req); err != nil || len(found) > 0 {
 			return found, err
 		}
 	}
@@ -125,18 +126,18 @@ func (l *look) searchToken(ctx context.Context, finder inspect.TokenFinder, req 
 			return found, err
 		}
 	}
-	scopes, err := l.scopes(ctx)
+	scopes, err := v.Scopes(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return finder.FindJobByToken(ctx, scopes, req)
 }
 
-func (l *look) searchLedger(ctx context.Context, req inspect.FindToken) ([]countersign.Subject, error) {
-	if _, err := l.letters(ctx); err != nil || l.ledger == nil {
+func searchLedger(ctx context.Context, v *record.View, req inspect.FindToken) ([]countersign.Subject, error) {
+	if _, err := v.Letters(ctx); err != nil || v.Ledger == nil {
 		return nil, err
 	}
-	finder, canFind := l.ledger.NewReader().(inspect.TokenFinder)
+	finder, canFind := v.Ledger.NewReader().(inspect.TokenFinder)
 	if !canFind {
 		return nil, nil
 	}
@@ -144,17 +145,17 @@ func (l *look) searchLedger(ctx context.Context, req inspect.FindToken) ([]count
 }
 
 // readMatches reads the first records of a search through the user's store, which may hide some. A call comes after its job.
-func (l *look) readMatches(ctx context.Context, subjects []countersign.Subject) (items []Item, err error) {
-	var wanted []Item
+func readMatches(ctx context.Context, v *record.View, subjects []countersign.Subject) (items []record.Item, err error) {
+	var wanted []record.Item
 	for _, s := range subjects[:min(len(subjects), mostOfKind)] {
-		if job, isCall := jobOfCall(Item{Subject: s}); isCall {
-			wanted = append(wanted, Item{Subject: jobSubject(job)})
+		if job, isCall := record.JobOfCall(record.Item{Subject: s}); isCall {
+			wanted = append(wanted, record.Item{Subject: record.JobSubject(job)})
 		}
-		wanted = append(wanted, Item{Subject: s})
+		wanted = append(wanted, record.Item{Subject: s})
 	}
-	for _, w := range distinct(wanted) {
-		i, err := l.read(ctx, w.Subject)
-		if isGone(err) || (err == nil && i.State == stateNotAnswered) { // a job can outlive the request that has recorded it
+	for _, w := range record.Distinct(wanted) {
+		i, err := v.Read(ctx, w.Subject)
+		if record.IsGone(err) || (err == nil && i.State == record.StateNotAnswered) { // a job can outlive the request that has recorded it
 			continue
 		}
 		if err != nil {
@@ -162,5 +163,5 @@ func (l *look) readMatches(ctx context.Context, subjects []countersign.Subject) 
 		}
 		items = append(items, i)
 	}
-	return items, l.nameJobsOfCalls(ctx, items)
+	return items, v.NameJobsOfCalls(ctx, items)
 }

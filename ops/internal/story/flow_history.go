@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A history is that of one flow, with what is needed to explain its steps.
@@ -20,14 +21,14 @@ type history struct {
 
 	undoes     map[string]string                // the names of the steps, by the stored names of their undos
 	children   map[string]occurrence.Occurrence // by the stored names of their steps; only those that were read
-	childItems map[string]Item                  // of the same children
+	childItems map[string]record.Item           // of the same children
 	last       int                              // the position of the last step
 	lastEpoch  uint64                           // in which a step was written
 }
 
 func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {
 	decoded, err := flowstore.Decode(o.Receipts)
-	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}, childItems: map[string]Item{}}
+	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}, childItems: map[string]record.Item{}}
 	for _, s := range h.Steps {
 		h.last = max(h.last, s.Position)
 		h.lastEpoch = max(h.lastEpoch, s.Epoch)
@@ -70,7 +71,7 @@ func (h *history) stateOf(s flowstore.Step) string {
 		return "has happened, and has no result yet"
 	case s.IsInDoubt() && h.job.State != occurrence.InProgress:
 		return wordsInDoubt
-	case hasEnded(h.job) || h.isLeftBehind(s):
+	case record.HasEnded(h.job) || h.isLeftBehind(s):
 		return wordsLeft
 	case s.IsStuck && s.Retries == h.Retries:
 		return wordsStuck
@@ -105,7 +106,7 @@ func (h *history) isLeftBehind(s flowstore.Step) bool { return inspect.IsLeftBeh
 
 // unread returns the positions of the signals that a flow has ended without reading, also if they were dismissed.
 func (h *history) unread() map[int]bool {
-	if !hasEnded(h.job) {
+	if !record.HasEnded(h.job) {
 		return nil
 	}
 	positions := map[int]bool{}
@@ -124,20 +125,20 @@ func (h *history) stateOfChild(s flowstore.Step) string {
 		return "started"
 	case !child.HeldSince.IsZero():
 		return "held"
-	case hasEnded(child):
+	case record.HasEnded(child):
 		return "ended"
 	}
 	return "started"
 }
 
 // openSteps returns the steps to which an operator can give an outcome. It follows the rules of the store, which has the last word.
-func (h *history) openSteps() (open []OpenStep) {
-	if hasEnded(h.job) {
+func (h *history) openSteps() (open []record.OpenStep) {
+	if record.HasEnded(h.job) {
 		return nil
 	}
 	for _, s := range h.Steps {
 		if h.isOpen(s) {
-			open = append(open, OpenStep{Name: h.nameOf(s), IsUndo: flowstore.IsUndo(s.Name)})
+			open = append(open, record.OpenStep{Name: h.nameOf(s), IsUndo: flowstore.IsUndo(s.Name)})
 		}
 	}
 	return open[:min(len(open), maxItems)]
@@ -164,31 +165,31 @@ func (h *history) isAborted() bool {
 	return h.End == nil && h.job.State == occurrence.Cancelled && len(h.job.Payload) > 0
 }
 
-// checkHistory corrects the actions of a flow's item, and notes what only its history knows.
-func (i *Item) checkHistory(h *history) {
-	if hasEnded(h.job) {
+// correctItem corrects the actions of a flow's item, and notes what only its history knows.
+func (h *history) correctItem(i *record.Item) {
+	if record.HasEnded(h.job) {
 		if h.isAborted() {
-			i.addNote("It was ended at once, and its steps were not undone.")
+			i.AddNote("It was ended at once, and its steps were not undone.")
 		}
 		if unread := len(h.Unread()); unread > 0 && h.Dismissed == nil && i.Unread == 0 { // an older release has ended it, so no list has it
-			i.describeUnread(unread)
+			i.DescribeUnread(unread)
 			i.Seen = ""
 		}
 		return
 	}
-	i.removeAction(GiveOutcome)
+	i.RemoveAction(record.GiveOutcome)
 	if len(h.openSteps()) > 0 && h.job.State == occurrence.Waiting {
-		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), GiveOutcome)
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.GiveOutcome)
 	}
 	switch {
 	case h.IsIrreversible:
-		i.addNote("An irreversible step has succeeded, so it can't be undone.")
+		i.AddNote("An irreversible step has succeeded, so it can't be undone.")
 	case h.Cancel != nil:
-		i.addNote("It was cancelled, and ends when its steps are undone.")
+		i.AddNote("It was cancelled, and ends when its steps are undone.")
 	case h.Undoing != nil:
-		i.addNote("It has failed, and ends when its steps are undone.")
+		i.AddNote("It has failed, and ends when its steps are undone.")
 	default:
 		return
 	}
-	i.removeAction(Undo)
+	i.RemoveAction(record.Undo)
 }

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // The states of a [FlowStep] that no record has.
@@ -22,7 +23,7 @@ func (h *history) progress(limit int) FlowProgress {
 	steps := h.Steps[max(len(h.Steps)-limit, 0):]
 	signals := h.Signals[max(len(h.Signals)-limit, 0):]
 	p := FlowProgress{
-		Subject: jobSubject(h.job.ID), WaitsFor: h.job.WaitsFor, Steps: []FlowStep{},
+		Subject: record.JobSubject(h.job.ID), WaitsFor: h.job.WaitsFor, Steps: []FlowStep{},
 		Earlier: len(h.Steps) - len(steps) + len(h.Signals) - len(signals),
 	}
 	isUndone := map[string]bool{}
@@ -107,7 +108,7 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 	case s.HasSucceeded(), words == stepDone:
 		return stepDone, ""
 	case s.Outcome != nil:
-		return stateFailed, ""
+		return record.StateFailed, ""
 	case s.Child != nil:
 		return h.progressOfChild(s)
 	case words == wordsInDoubt:
@@ -115,17 +116,17 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 	case words == wordsLeft:
 		return stepLeft, "without an outcome"
 	case words == wordsStuck, words == wordsAtLimit:
-		return stateHeld, words
+		return record.StateHeld, words
 	case s.Kind == flowstore.KindSleep:
 		return string(jobwait.Sleeping), ""
 	case !h.job.HeldSince.IsZero():
-		return stateHeld, ""
+		return record.StateHeld, ""
 	case s.Kind == flowstore.KindAwait:
 		return string(jobwait.Signal), ""
 	case s.Kind == flowstore.KindWait:
 		return string(jobwait.Children), ""
 	case s.Attempts > 0:
-		return stateRetrying, ""
+		return record.StateRetrying, ""
 	}
 	return stepRunning, ""
 }
@@ -135,7 +136,7 @@ func (h *history) progressOfChild(s flowstore.Step) (state, detail string) {
 	child, isKnown := h.children[s.Name]
 	wait := jobwait.Wait(h.childItems[s.Name].Wait)
 	switch {
-	case s.Child.IsLost, isKnown && hasEnded(child):
+	case s.Child.IsLost, isKnown && record.HasEnded(child):
 		return stepLeft, h.stateOfChild(s)
 	case wait != "":
 		return string(wait), ""

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/projection"
 )
 
@@ -34,30 +35,30 @@ func (t *teller) tell(ctx context.Context, s countersign.Subject) (relatives, er
 	case countersign.DeliverySubject:
 		return t.tellDelivery(ctx, names[0])
 	case countersign.PartitionSubject:
-		return relatives{}, t.tellPartition(ctx, observerOf(names), names[4])
+		return relatives{}, t.tellPartition(ctx, record.ObserverOf(names), names[4])
 	case countersign.ScheduleSubject:
-		return t.tellSchedule(ctx, scopeOf(names[0], names[1]), names[2])
+		return t.tellSchedule(ctx, record.ScopeOf(names[0], names[1]), names[2])
 	}
-	return relatives{}, t.tellTrigger(ctx, scopeOf(names[0], names[1]), names[2])
+	return relatives{}, t.tellTrigger(ctx, record.ScopeOf(names[0], names[1]), names[2])
 }
 
 func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name string) error {
-	all, err := t.db.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
+	all, err := t.DB.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
 	if err != nil {
 		return err
 	}
 	at := slices.IndexFunc(all, func(s occurrence.TriggerStatus) bool { return s.Trigger == name })
 	if at < 0 { // it is unknown, or has neither jobs nor settings
-		i, _, err := t.readTrigger(ctx, scope, name)
+		i, _, err := t.ReadTrigger(ctx, scope, name)
 		if err == nil {
 			t.item(i)
 		}
 		return err
 	}
 	status := all[at]
-	i := triggerItem(scope, status)
+	i := record.TriggerItem(scope, status)
 	t.item(i)
-	t.noteAct(i.Subject, Pause, status.Settings.Paused)
+	t.noteAct(i.Subject, record.Pause, status.Settings.Paused)
 	running := status.Counts[occurrence.InProgress] - status.Abandoned
 	t.factsOf(i.Subject).isFull = running > 0 && running >= status.Settings.LiveLeases
 	return nil
@@ -65,20 +66,20 @@ func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name 
 
 func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives, error) {
 	s := countersign.NewSubject(countersign.MessageSubject, handler, id)
-	a, err := t.db.ReadAnswer(ctx, handler, id)
+	a, err := t.DB.ReadAnswer(ctx, handler, id)
 	if err != nil {
 		return relatives{}, err
 	}
 	if a == nil {
 		return t.tellUnanswered(ctx, handler, id)
 	}
-	job, err := t.findJob(ctx, id)
+	job, err := t.FindJob(ctx, id)
 	if err != nil {
 		return relatives{}, err
 	}
-	i := messageItem(*a)
+	i := record.MessageItem(*a)
 	if job != nil { // a worker has handled it with once.Do
-		i.Cause = jobSubject(id)
+		i.Cause = record.JobSubject(id)
 	}
 	t.item(i)
 	t.add(Entry{At: a.PublishedAt, Subject: s, Stage: stageRequest, What: "published"})
@@ -90,7 +91,7 @@ func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives
 	t.unknown("Jobs are only found if they were recorded in the last minute before their message was answered.")
 	t.factsOf(i.Subject).httpStatus = httpStatusOf(*a)
 	key, _ := inspect.CutCaller(id)
-	return relatives{cause: i.Cause, from: a.At.Add(-recordedWithin), until: a.At, id: key}, nil
+	return relatives{cause: i.Cause, from: a.At.Add(-record.RecordedWithin), until: a.At, id: key}, nil
 }
 
 func withTrace(text, trace string) string {
@@ -101,36 +102,36 @@ func withTrace(text, trace string) string {
 }
 
 func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error) {
-	d, err := t.readDelivery(ctx, key)
+	d, err := t.ReadDelivery(ctx, key)
 	if err != nil {
 		return relatives{}, err
 	}
 	if _, _, isCall := jobstep.ParseCallKey(key); isCall {
-		t.item(d.item)
-		t.addCall(d.record)
-		return relatives{cause: d.item.Cause}, nil
+		t.item(d.Item)
+		t.addCall(d.Record)
+		return relatives{cause: d.Item.Cause}, nil
 	}
 	if err := t.addJobOfDelivery(ctx, key, &d); err != nil {
 		return relatives{}, err
 	}
-	t.item(d.item)
-	s := d.item.Subject
-	for _, refused := range d.refused {
+	t.item(d.Item)
+	s := d.Item.Subject
+	for _, refused := range d.Refused {
 		t.add(Entry{
 			At: refused.LastAt, Subject: s, Stage: stageRequest, What: "refused", By: refused.Delivery,
-			Detail: fmt.Sprintf("%s, %s", refused.Refusal, plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
+			Detail: fmt.Sprintf("%s, %s", refused.Refusal, record.Plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
 		})
 	}
-	if err := t.addLetters(ctx, d.letters); err != nil {
+	if err := t.addLetters(ctx, d.Letters); err != nil {
 		return relatives{}, err
 	}
-	r := d.record
-	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", plural(r.Deliveries, "time"), r.Delivery)})
+	r := d.Record
+	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", record.Plural(r.Deliveries, "time"), r.Delivery)})
 	t.add(Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageEffect)
 	t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Detail: r.Evidence})
 	t.add(Entry{At: r.AcknowledgedAt, Subject: s, Stage: stageAcknowledgment, What: "acknowledged"})
-	related := relatives{cause: d.item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: jobOf(key)}
+	related := relatives{cause: d.Item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: record.JobOf(key)}
 	if r.AcknowledgedAt.After(related.until) { // the local transaction comes after the evidence
 		related.until = r.AcknowledgedAt
 	}
@@ -140,7 +141,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 // addAttempt adds the latest attempt of a delivery, and its latest reservation. A later delivery reserves it again, also if it makes no
 // attempt.
 func (t *teller) addAttempt(r ack.Record, stage string) {
-	reserved := Entry{At: r.ReservedAt, Subject: deliverySubject(r.Key), Stage: stage, What: "reserved", By: r.Owner}
+	reserved := Entry{At: r.ReservedAt, Subject: record.DeliverySubject(r.Key), Stage: stage, What: "reserved", By: r.Owner}
 	attempt := fmt.Sprintf("attempt %d, %s", r.Attempts, r.Attempt)
 	if r.AttemptedAt.IsZero() { // release 1c69713 does not store that time
 		reserved.Detail = attempt
@@ -155,23 +156,23 @@ func (t *teller) addAttempt(r ack.Record, stage string) {
 }
 
 // addJobOfDelivery sets the cause of a delivery whose message is a job: see ack.Jobs.
-func (t *teller) addJobOfDelivery(ctx context.Context, key string, d *delivery) error {
-	place, err := t.findJob(ctx, jobOf(key))
+func (t *teller) addJobOfDelivery(ctx context.Context, key string, d *record.Delivery) error {
+	place, err := t.FindJob(ctx, record.JobOf(key))
 	if err != nil || place == nil {
 		return err
 	}
-	d.item.Cause = jobSubject(place.ID)
-	jobs, err := t.reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{*place})
+	d.Item.Cause = record.JobSubject(place.ID)
+	jobs, err := t.Reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{*place})
 	for _, o := range jobs {
-		if hasEnded(o) && (len(d.item.Actions) > 0 || d.record.State == ack.EffectConfirmed) {
-			d.item.addNote(fmt.Sprintf("Its job is %s, so the message never comes again: do the rest by hand.", o.State))
+		if record.HasEnded(o) && (len(d.Item.Actions) > 0 || d.Record.State == ack.EffectConfirmed) {
+			d.Item.AddNote(fmt.Sprintf("Its job is %s, so the message never comes again: do the rest by hand.", o.State))
 		}
 	}
 	return err
 }
 
 func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, source string) error {
-	i, p, err := t.readPartition(ctx, key, source)
+	i, p, err := t.ReadPartition(ctx, key, source)
 	if err != nil {
 		return err
 	}
@@ -179,16 +180,16 @@ func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, so
 		t.item(i)
 		return nil
 	}
-	i.Title = fmt.Sprintf("at event %d, after %s", p.From, plural(p.Attempts, "failure"))
+	i.Title = fmt.Sprintf("at event %d, after %s", p.From, record.Plural(p.Attempts, "failure"))
 	t.item(i)
 	if !p.Quarantined {
 		t.add(Entry{At: p.RetryAt, Subject: i.Subject, Stage: stageEvent, What: "due", Error: p.LastError, Planned: true})
 	}
 	if key.Sequence == projection.Feed() { // to read it writes
-		t.unknown("What has happened to the owner is not shown here. Look at %s.", ownerSubject(source))
+		t.unknown("What has happened to the owner is not shown here. Look at %s.", record.OwnerSubject(source))
 		return nil
 	}
-	page, err := t.db.ReadEvents(ctx, eventlog.ReadEvents{Sequence: key.Sequence, Filter: eventlog.Filter{Source: source}, From: p.From, Limit: 1})
+	page, err := t.DB.ReadEvents(ctx, eventlog.ReadEvents{Sequence: key.Sequence, Filter: eventlog.Filter{Source: source}, From: p.From, Limit: 1})
 	for _, e := range page.Events {
 		t.add(Entry{
 			At: e.Occurred, Subject: i.Subject, Stage: stageEvent, What: "event", By: e.CausedBy,
@@ -199,21 +200,21 @@ func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, so
 }
 
 func (t *teller) tellSchedule(ctx context.Context, scope countersign.Scope, id string) (relatives, error) {
-	status, err := t.readSchedule(ctx, scope, id)
+	status, err := t.ReadSchedule(ctx, scope, id)
 	if err != nil {
 		return relatives{}, err
 	}
-	i := scheduleItem(scope, status)
+	i := record.ScheduleItem(scope, status)
 	t.item(i)
 	t.add(Entry{At: status.Through, Subject: i.Subject, Stage: stageJob, What: "ticked", Detail: "up to this time", Error: i.Error, Failed: i.Error != "", Payload: status.Payload})
 	t.add(Entry{At: i.Due, Subject: i.Subject, Stage: stageJob, What: "due", Planned: true})
 	runs, err := t.tellLastRuns(ctx, scope, status)
-	return relatives{others: append([]countersign.Subject{triggerSubject(scope, status.Trigger)}, runs...)}, err
+	return relatives{others: append([]countersign.Subject{record.TriggerSubject(scope, status.Trigger)}, runs...)}, err
 }
 
 // tellUnanswered adds a message that has no answer.
 func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relatives, error) {
-	i, f, err := t.readUnanswered(ctx, handler, id)
+	i, f, err := t.ReadUnanswered(ctx, handler, id)
 	if err != nil {
 		return relatives{}, err
 	}
@@ -225,32 +226,32 @@ func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relati
 	if f.Attempts > 1 {
 		t.add(Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
 	}
-	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
+	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: record.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
 	return relatives{others: refusalsOf(handler, id)}, nil
 }
 
 // refusalsOf returns the subject under which ack.Once stores the refusals and the dead letters of a message.
 func refusalsOf(handler, id string) []countersign.Subject {
-	return []countersign.Subject{deliverySubject(handler + ":" + storedKey(id))}
+	return []countersign.Subject{record.DeliverySubject(handler + ":" + record.StoredKey(id))}
 }
 
 // tellLastRuns completes the item of a schedule that the story has, and returns the jobs of its last runs, the latest first.
 func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, status occurrence.ScheduleStatus) (jobs []countersign.Subject, err error) {
-	s := placedSchedule{scope, status}
-	runs, err := t.lastRuns(ctx, []placedSchedule{s}, runsOfStory)
+	s := record.PlacedSchedule{Scope: scope, ScheduleStatus: status}
+	runs, err := t.LastRuns(ctx, []record.PlacedSchedule{s}, record.RunsOfStory)
 	if err != nil {
 		return nil, err
 	}
-	subject := scheduleSubject(scope, s.ID)
+	subject := record.ScheduleSubject(scope, s.ID)
 	for n := range t.story.Items {
 		if i := &t.story.Items[n]; i.Subject == subject {
-			s.noteLastRun(i, runs[s.name()])
+			s.NoteLastRun(i, runs[s.Name()])
 			i.Note = fmt.Sprintf("Its expression is %q. %s", s.Cron, i.Note) // the note can end with a subject
 		}
 	}
-	for _, run := range runs[s.name()] {
-		t.add(Entry{At: run.at, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.state(), Link: run.job.Subject, Failed: run.hasFailed()})
-		jobs = append(jobs, run.job.Subject)
+	for _, run := range runs[s.Name()] {
+		t.add(Entry{At: run.At, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.State(), Link: run.Job.Subject, Failed: run.HasFailed()})
+		jobs = append(jobs, run.Job.Subject)
 	}
 	return jobs, nil
 }

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"context"
@@ -49,17 +49,17 @@ func (t *teller) readActs(ctx context.Context, since time.Time) ([]audit.Act, er
 	if t.isThorough {
 		req.Limit = audit.MaxPageLimit
 	}
-	page, err := t.db.ListActs(ctx, req)
+	page, err := t.DB.ListActs(ctx, req)
 	acts := page.Acts
 	for t.isThorough && page.Next != "" && err == nil {
 		req.After = page.Next
-		page, err = t.db.ListActs(ctx, req)
+		page, err = t.DB.ListActs(ctx, req)
 		acts = append(acts, page.Acts...)
 	}
 	if err != nil || page.Next == "" {
 		return acts, err
 	}
-	last, err := t.db.ListActs(ctx, audit.ListActs{Since: acts[len(acts)-1].At, Limit: mostActs, Newest: true})
+	last, err := t.DB.ListActs(ctx, audit.ListActs{Since: acts[len(acts)-1].At, Limit: mostActs, Newest: true})
 	if last.Next != "" {
 		t.unknown("Operators have done too much since then to look at all of it, so some of their acts can be missing. A limit above %d looks at all.", pageSize)
 	}

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A story has no histories of children, nor of the job that holds an order key. Its verdict depends on them, so it opens these jobs:
@@ -27,15 +28,15 @@ type opening struct {
 type allowance struct{ searches, opened int }
 
 // findJobAhead notes the job that holds the order key for which another one waits.
-func (t *teller) findJobAhead(ctx context.Context, o occurrence.Occurrence, i Item) error {
-	reader, canTell := t.reader.(inspect.OrderReader)
+func (t *teller) findJobAhead(ctx context.Context, o occurrence.Occurrence, i record.Item) error {
+	reader, canTell := t.Reader.(inspect.OrderReader)
 	if !canTell || i.Wait != string(jobwait.Ordered) {
 		return nil
 	}
 	ahead, isFound, err := reader.FindJobAhead(ctx, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
 	if isFound {
-		t.places[ahead.ID] = occurrence.ReadOccurrence{Scope: ahead.Scope, ID: ahead.ID}
-		t.openings = append(t.openings, opening{job: jobSubject(ahead.ID), blocks: i.Subject})
+		t.NotePlace(occurrence.ReadOccurrence{Scope: ahead.Scope, ID: ahead.ID})
+		t.openings = append(t.openings, opening{job: record.JobSubject(ahead.ID), blocks: i.Subject})
 	}
 	return err
 }
@@ -48,7 +49,7 @@ func (t *teller) openJobs(ctx context.Context, used *allowance) error {
 			return nil
 		}
 		used.opened++
-		if err := t.openJob(ctx, next, used); err != nil && !isGone(err) {
+		if err := t.openJob(ctx, next, used); err != nil && !record.IsGone(err) {
 			return err
 		}
 	}
@@ -56,7 +57,7 @@ func (t *teller) openJobs(ctx context.Context, used *allowance) error {
 }
 
 func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error {
-	inner := t.newTeller(ShowOptions{Limit: 1})
+	inner := t.newTeller(Options{Limit: 1})
 	inner.used = used
 	inner.mostItems = mostItemsOfOpened
 	inner.onlyBlockers = t.onlyBlockers || o.blocks != ""
@@ -81,7 +82,7 @@ func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error 
 		t.factsOf(o.blocks).ahead = inner.story.Items[0]
 	}
 	for _, i := range t.judge(inner.story).itemsFrom(least) {
-		if slices.ContainsFunc(t.story.Items, func(own Item) bool { return own.Subject == i.Subject }) {
+		if slices.ContainsFunc(t.story.Items, func(own record.Item) bool { return own.Subject == i.Subject }) {
 			continue
 		}
 		if o.blocks != "" {
@@ -95,20 +96,20 @@ func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error 
 
 // itemsFrom returns the records that have at least some urgency, the worst first. Each comes after its causes. The paused job kinds
 // follow, because they have the action that helps.
-func (j judge) itemsFrom(least urgency) (items []Item) {
-	urgent := slices.DeleteFunc(slices.Clone(j.items), func(i Item) bool { return j.examine(i).urgency < least })
+func (j judge) itemsFrom(least urgency) (items []record.Item) {
+	urgent := slices.DeleteFunc(slices.Clone(j.items), func(i record.Item) bool { return j.examine(i).urgency < least })
 	j.sortWorstFirst(urgent)
 	for _, i := range urgent[:min(len(urgent), mostItemsOfOpened)] {
-		chain := []Item{i}
+		chain := []record.Item{i}
 		for cause, isKnown := j.find(i.Cause); isKnown && len(chain) < len(j.items); cause, isKnown = j.find(cause.Cause) {
 			chain = slices.Insert(chain, 0, cause)
 		}
 		items = append(items, chain...)
 	}
 	for _, i := range j.items {
-		if i.State == statePaused && len(urgent) > 0 {
+		if i.State == record.StatePaused && len(urgent) > 0 {
 			items = append(items, i)
 		}
 	}
-	return distinct(items)
+	return record.Distinct(items)
 }

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"context"
@@ -9,12 +9,13 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // addFailures adds the recent failures of a job. It reads nothing for one that can't have any.
-func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i Item) error {
+func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i record.Item) error {
 	isFirstAttempt := o.Epoch <= 1 && o.LastError == ""
-	if isFirstAttempt || hasEnded(o) {
+	if isFirstAttempt || record.HasEnded(o) {
 		return nil
 	}
 	failures, err := t.readFailures(ctx, o)
@@ -33,7 +34,7 @@ func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i Ite
 		if isLastError && f.Repeats == 0 && o.State != occurrence.InProgress { // the entry of its state has that error in full
 			continue
 		}
-		e := Entry{At: f.At, Subject: jobSubject(o.ID), Stage: stageJob, What: "attempt_failed", Error: f.Error, Failed: true}
+		e := Entry{At: f.At, Subject: record.JobSubject(o.ID), Stage: stageJob, What: "attempt_failed", Error: f.Error, Failed: true}
 		if f.Repeats > 0 {
 			e.Detail = fmt.Sprintf("%d times in a row, first at %s", 1+f.Repeats, f.FirstAt.UTC().Format(time.RFC3339))
 		}
@@ -51,7 +52,7 @@ func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i Ite
 
 // readFailures returns none if the store can't tell them.
 func (t *teller) readFailures(ctx context.Context, o occurrence.Occurrence) ([]failurelog.Failure, error) {
-	reader, hasFailures := t.reader.(inspect.FailureReader)
+	reader, hasFailures := t.Reader.(inspect.FailureReader)
 	if !hasFailures {
 		return nil, nil
 	}

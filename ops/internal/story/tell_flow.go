@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A history can have 10,000 entries, and each child has one of its own. These limits keep the flow itself in view.
@@ -27,8 +28,8 @@ var stepWords = map[flowstore.Kind]string{
 }
 
 // addFlow adds a flow's item, its history, and the items of some children.
-func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r *relatives) error {
-	h, err := newHistory(o, t.now)
+func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i record.Item, r *relatives) error {
+	h, err := newHistory(o, t.Now)
 	if err != nil {
 		t.unknown("The history of %s is damaged, and is not shown. Run countersign verify.", i.Subject)
 	}
@@ -48,7 +49,7 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i Item, r
 	t.addSignals(h, signals)
 	t.addStepsOfFlow(h, steps)
 	t.addEndOfFlow(h, i)
-	i.checkHistory(h)
+	h.correctItem(&i)
 	t.noteUndoing(h)
 	if err := t.addCallsOfFlow(ctx, steps, &i, r); err != nil {
 		return err
@@ -74,15 +75,15 @@ func (t *teller) readChildren(ctx context.Context, h *history, steps []flowstore
 			places = append(places, h.childOf(s))
 		}
 	}
-	for some := range slices.Chunk(places, mostOfOneRead) {
-		jobs, err := t.reader.FindJobsAt(ctx, some)
+	for some := range slices.Chunk(places, record.MostOfOneRead) {
+		jobs, err := t.Reader.FindJobsAt(ctx, some)
 		if err != nil {
 			return err
 		}
-		if err := t.readWaits(ctx, jobs); err != nil {
+		if err := t.ReadWaits(ctx, jobs); err != nil {
 			return err
 		}
-		items, err := t.jobItems(ctx, jobs)
+		items, err := t.JobItems(ctx, jobs)
 		if err != nil {
 			return err
 		}
@@ -103,7 +104,7 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 			lastWait = max(lastWait, s.Position)
 		}
 	}
-	var items []Item
+	var items []record.Item
 	for _, s := range steps {
 		if child, isKnown := h.childItems[s.Name]; isKnown {
 			t.factsOf(child.Subject).isAwaited = s.Position < lastWait
@@ -111,14 +112,14 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 		}
 	}
 	j := t.judge(Story{Items: items})
-	rank := func(i Item) urgency {
+	rank := func(i record.Item) urgency {
 		if i.Wait == string(jobwait.Children) || i.Wait == string(jobwait.Ordered) { // what it waits for can be stuck
 			return hasFailed
 		}
 		found, _ := j.judgeJob(i)
 		return found
 	}
-	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(rank(b), rank(a)) })
+	slices.SortStableFunc(items, func(a, b record.Item) int { return cmp.Compare(rank(b), rank(a)) })
 	shown := min(len(items), mostChildren, max(t.mostItems-len(t.story.Items), 0))
 	for _, i := range items[:shown] {
 		if !t.told[i.Subject] {
@@ -127,20 +128,20 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 		t.item(i)
 	}
 	if shown < len(items) {
-		t.cut("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, jobSubject(h.job.ID))
+		t.cut("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, record.JobSubject(h.job.ID))
 	}
 	for _, s := range h.Steps {
 		if s.Child != nil {
-			t.told[jobSubject(h.childOf(s).ID)] = true
+			t.told[record.JobSubject(h.childOf(s).ID)] = true
 		}
 	}
 }
 
 // addCallsOfFlow adds the last calls to the relatives, and notes those that are in doubt.
-func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *Item, r *relatives) error {
+func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *record.Item, r *relatives) error {
 	calls := slices.DeleteFunc(slices.Clone(steps), func(s flowstore.Step) bool { return s.Call.Record == "" })
 	for n, s := range calls {
-		subject := deliverySubject(s.Call.Record)
+		subject := record.DeliverySubject(s.Call.Record)
 		isOpen := s.Call.State == jobstep.Open
 		if isOpen || n >= len(calls)-mostCalls {
 			r.others = append(r.others, subject)
@@ -148,15 +149,15 @@ func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *
 		if !isOpen {
 			continue
 		}
-		call, err := t.db.GetEvidence(ctx, s.Call.Record)
+		call, err := t.DB.GetEvidence(ctx, s.Call.Record)
 		if err != nil {
 			return err
 		}
-		if isInDoubt(call) {
+		if record.IsInDoubt(call) {
 			if i.Wait != string(jobwait.InDoubt) { // else its note says so
-				i.addNote("Nobody knows whether one of its calls has happened.")
+				i.AddNote("Nobody knows whether one of its calls has happened.")
 			}
-			i.addNote(fmt.Sprintf("Resolve %s.", subject))
+			i.AddNote(fmt.Sprintf("Resolve %s.", subject))
 		}
 	}
 	return nil
@@ -179,13 +180,13 @@ func (t *teller) addStepsOfFlow(h *history, steps []flowstore.Step) {
 
 // entryOf returns the entry of a step or an undo. It has the time of the step's last change, but that of a child has its start.
 func (h *history) entryOf(s flowstore.Step) Entry {
-	e := Entry{At: s.At, Subject: jobSubject(h.job.ID), Stage: stageStep, What: cmp.Or(stepWords[s.Kind], stageStep), Error: s.LastError}
+	e := Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageStep, What: cmp.Or(stepWords[s.Kind], stageStep), Error: s.LastError}
 	if flowstore.IsUndo(s.Name) {
 		e.What = "undo_" + e.What
 	}
 	facts := []string{h.stateOf(s)}
 	if s.Attempts > 0 {
-		facts = append(facts, plural(s.Attempts, "failed attempt"))
+		facts = append(facts, record.Plural(s.Attempts, "failed attempt"))
 	}
 	if s.IsClosing {
 		facts = append(facts, h.closingOf(s))
@@ -196,10 +197,10 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	e.Detail = h.nameOf(s) + ": " + strings.Join(facts, ", ")
 	if s.Call.Record != "" {
 		e.Stage = stageCall
-		e.Link = deliverySubject(s.Call.Record)
+		e.Link = record.DeliverySubject(s.Call.Record)
 	}
 	if s.Child != nil {
-		e.Link = jobSubject(h.childOf(s).ID)
+		e.Link = record.JobSubject(h.childOf(s).ID)
 		e.At = cmp.Or(h.children[s.Name].RecordedAt, s.At)
 		e.Failed = s.Child.IsLost && s.Outcome == nil
 	}
@@ -232,12 +233,12 @@ func (t *teller) addSignals(h *history, signals []flowstore.Signal) {
 			state = "unread"
 		}
 		detail := fmt.Sprintf("%s, number %d, %s", s.Name, s.Position, state)
-		t.add(Entry{At: s.At, Subject: jobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})
+		t.add(Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})
 	}
 }
 
 // addEndOfFlow adds how a flow has ended, or what comes next.
-func (t *teller) addEndOfFlow(h *history, i Item) {
+func (t *teller) addEndOfFlow(h *history, i record.Item) {
 	o := h.job
 	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: i.State}
 	switch {
@@ -255,7 +256,7 @@ func (t *teller) addEndOfFlow(h *history, i Item) {
 		e.Error = errorOf(h.End.Outcome)
 		e.Failed = h.End.State == flowstore.Failed
 	case len(o.Payload) > 0: // else it was pruned, and may have been undone
-		t.noteAct(i.Subject, Cancel, o.CancelledBy)
+		t.noteAct(i.Subject, record.Cancel, o.CancelledBy)
 	}
 	t.add(e)
 }
@@ -263,7 +264,7 @@ func (t *teller) addEndOfFlow(h *history, i Item) {
 // causeOfUndoing returns the entry for the cancellation or the failure, or the zero value. Their times are not stored, so it has that of
 // the first undo.
 func (h *history) causeOfUndoing() Entry {
-	e := Entry{Subject: jobSubject(h.job.ID), Stage: stageJob, What: "undoing"}
+	e := Entry{Subject: record.JobSubject(h.job.ID), Stage: stageJob, What: "undoing"}
 	switch {
 	case h.Cancel != nil:
 		e.By = h.Cancel.Operator

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -19,18 +20,18 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err != nil {
 		return relatives{}, err
 	}
-	deliveries, err := t.db.FindEvidence(ctx, []string{id})
+	deliveries, err := t.DB.FindEvidence(ctx, []string{id})
 	if err != nil {
 		return relatives{}, err
 	}
-	items, err := t.jobItemsWith(ctx, []occurrence.Occurrence{o}, deliveries)
+	items, err := t.JobItemsWith(ctx, []occurrence.Occurrence{o}, deliveries)
 	if err != nil {
 		return relatives{}, err
 	}
 	i := items[0]
 	r := relatives{cause: o.Cause, from: o.RecordedAt, id: o.IdempotencyID}
 	for _, d := range deliveries { // a gate handles the job: see ack.Jobs
-		r.others = append(r.others, deliverySubject(d.Key))
+		r.others = append(r.others, record.DeliverySubject(d.Key))
 	}
 	t.add(Entry{At: o.RecordedAt, Subject: i.Subject, Stage: stageJob, What: "recorded", By: string(o.Cause), Link: o.Cause, Detail: withTrace(withOrder(o), o.Trace), Payload: o.Payload})
 	for _, stored := range o.Receipts {
@@ -54,23 +55,23 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err := t.findJobAhead(ctx, o, i); err != nil {
 		return relatives{}, err
 	}
-	t.noteAct(i.Subject, Retry, o.RetriedBy)
+	t.noteAct(i.Subject, record.Retry, o.RetriedBy)
 	if o.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
 		r.until = o.EndedAt
 		if o.State == occurrence.Waiting || o.State == occurrence.InProgress {
-			r.until = t.now
+			r.until = t.Now
 		}
 	}
 	if o.State == occurrence.Waiting {
-		r.others = append(r.others, triggerSubject(o.Scope, o.Trigger)) // it can be paused
+		r.others = append(r.others, record.TriggerSubject(o.Scope, o.Trigger)) // it can be paused
 	}
 	if !o.GivenUpAt.IsZero() {
-		place := giveUpOf(o)
-		t.places[place.ID] = place
-		r.others = append(r.others, jobSubject(place.ID))
-		t.add(Entry{At: o.GivenUpAt, Subject: i.Subject, Stage: stageJob, What: "given_up", Link: jobSubject(place.ID), Detail: "another job compensates for it", Failed: true})
+		place := record.GiveUpOf(o)
+		t.NotePlace(place)
+		r.others = append(r.others, record.JobSubject(place.ID))
+		t.add(Entry{At: o.GivenUpAt, Subject: i.Subject, Stage: stageJob, What: "given_up", Link: record.JobSubject(place.ID), Detail: "another job compensates for it", Failed: true})
 	}
-	message, err := t.db.ReadAnswer(ctx, o.Trigger, id) // of a handler that uses once.Do
+	message, err := t.DB.ReadAnswer(ctx, o.Trigger, id) // of a handler that uses once.Do
 	if message != nil {
 		r.others = append(r.others, countersign.NewSubject(countersign.MessageSubject, o.Trigger, id))
 	}
@@ -78,30 +79,30 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 }
 
 // addPlainJob adds the item of a job that is no flow, its steps, and how far it has come.
-func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i Item, r *relatives) error {
+func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i record.Item, r *relatives) error {
 	if err := t.addSteps(ctx, o, &i, r); err != nil {
 		return err
 	}
 	t.item(i)
 	t.addProgress(o, i)
-	t.noteAct(i.Subject, Cancel, o.CancelledBy)
+	t.noteAct(i.Subject, record.Cancel, o.CancelledBy)
 	return nil
 }
 
 // readWholeJob returns a job with its payload and its receipts.
 func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occurrence, err error) {
-	place, err := t.requireJob(ctx, id)
+	place, err := t.RequireJob(ctx, id)
 	if err != nil {
 		return o, err
 	}
 	hasAllReceipts := true
 	if place.Scope.Application { // the store would ask each namespace
-		o, hasAllReceipts, err = t.reader.ReadJob(ctx, place)
+		o, hasAllReceipts, err = t.Reader.ReadJob(ctx, place)
 	} else {
-		o, err = t.db.ReadOccurrence(ctx, place)
+		o, err = t.DB.ReadOccurrence(ctx, place)
 	}
 	if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown {
-		return o, &UnknownSubjectError{Subject: jobSubject(id)}
+		return o, t.UnknownError(record.JobSubject(id))
 	}
 	if jobstep.IsFlow(o.Trigger) && o.State == occurrence.Completed && len(o.Payload) == 0 { // as the reader returns it
 		o.LastError = cmp.Or(o.LastError, inspect.UnknownEnd)
@@ -113,11 +114,11 @@ func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occu
 }
 
 // addProgress adds how a job has ended, or what comes next.
-func (t *teller) addProgress(o occurrence.Occurrence, i Item) {
-	if hasEnded(o) && o.Attempt > 1 {
+func (t *teller) addProgress(o occurrence.Occurrence, i record.Item) {
+	if record.HasEnded(o) && o.Attempt > 1 {
 		t.unknown("A job that is completed or cancelled keeps only its last error. The logs of the workers have more.")
 	}
-	e := Entry{At: o.EndedAt, Subject: jobSubject(o.ID), Stage: stageJob, What: string(o.State), Detail: "after " + plural(o.Attempt, "attempt")}
+	e := Entry{At: o.EndedAt, Subject: record.JobSubject(o.ID), Stage: stageJob, What: string(o.State), Detail: "after " + record.Plural(o.Attempt, "attempt")}
 	switch o.State {
 	case occurrence.Waiting:
 		e.At = o.DueAt
@@ -147,7 +148,7 @@ func (t *teller) addProgress(o occurrence.Occurrence, i Item) {
 
 // withOrder says what the job is, and whether it waits for others.
 func withOrder(o occurrence.Occurrence) string {
-	text := titleOf(o)
+	text := record.TitleOf(o)
 	if o.OrderKey != "" {
 		text += ", after earlier ones with the order key " + o.OrderKey
 	}

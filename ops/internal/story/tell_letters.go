@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // mostLetterBytes is how much of its letters a story reads before it stops.
@@ -17,8 +18,8 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 	read := 0
 	for _, h := range heads {
 		kept := Entry{
-			At: h.KeptAt, Subject: deliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
-			Detail: plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
+			At: h.KeptAt, Subject: record.DeliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
+			Detail: record.Plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
 		}
 		if h.Provisional {
 			kept.Detail += ", provisional: the broker may deliver it again"
@@ -33,7 +34,7 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 			t.add(kept)
 			continue
 		}
-		content, _, err := t.ledger.Letters().ReadLetter(ctx, h)
+		content, _, err := t.Ledger.Letters().ReadLetter(ctx, h)
 		if err != nil {
 			return err
 		}

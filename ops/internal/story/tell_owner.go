@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"context"
@@ -10,15 +10,16 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/relay"
 )
 
 func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, error) {
-	e, err := t.readEffect(ctx, owner, id)
+	e, err := t.ReadEffect(ctx, owner, id)
 	if err != nil {
 		return relatives{}, err
 	}
-	items, err := t.effectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: e}})
+	items, err := t.EffectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: e}})
 	if err != nil {
 		return relatives{}, err
 	}
@@ -28,7 +29,7 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 		return relatives{}, err
 	}
 	t.addEffect(owner, e, requester)
-	if e.Effect.NotBefore.After(t.now) && e.Receipt == nil { // a timer waits for no other effect until its time has come
+	if e.Effect.NotBefore.After(t.Now) && e.Receipt == nil { // a timer waits for no other effect until its time has come
 		return relatives{}, nil
 	}
 	if e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts == 0 {
@@ -41,7 +42,7 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string) {
 	s := countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID)
 	t.add(Entry{
-		At: e.RequestedAt, Subject: s, Stage: stageEffect, What: "requested", By: requester, Link: ownerSubject(owner),
+		At: e.RequestedAt, Subject: s, Stage: stageEffect, What: "requested", By: requester, Link: record.OwnerSubject(owner),
 		Detail: withTrace(e.Effect.Kind, e.Trace), Payload: e.Effect.Payload.Bytes,
 	})
 	t.add(Entry{At: e.ParkedAt, Subject: s, Stage: stageEffect, What: "parked", Error: e.Error, Failed: true})
@@ -49,7 +50,7 @@ func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string)
 	case e.Receipt != nil:
 		t.add(Entry{At: e.ReceivedAt, Subject: s, Stage: stageReceipt, What: string(e.Receipt.Outcome), Error: e.Error, Failed: e.Receipt.Outcome == durable.Rejected})
 	case e.Attempts > 0:
-		t.add(Entry{At: e.RetryAt, Subject: s, Stage: stageEffect, What: "due", Detail: "after " + plural(e.Attempts, "attempt"), Error: e.Error, Planned: true})
+		t.add(Entry{At: e.RetryAt, Subject: s, Stage: stageEffect, What: "due", Detail: "after " + record.Plural(e.Attempts, "attempt"), Error: e.Error, Planned: true})
 	case e.ParkedAt.IsZero():
 		t.add(Entry{At: e.Effect.NotBefore, Subject: s, Stage: stageEffect, What: "due", Planned: true})
 	}
@@ -78,7 +79,7 @@ func (t *teller) tellRequester(ctx context.Context, owner string, position uint6
 }
 
 func (t *teller) addMessage(owner string, m durable.HandledMessage) {
-	t.add(Entry{At: m.At, Subject: ownerSubject(owner), Stage: stageCommit, What: "handled", By: m.ID, Detail: fmt.Sprintf("now at position %d", m.CommittedThrough)})
+	t.add(Entry{At: m.At, Subject: record.OwnerSubject(owner), Stage: stageCommit, What: "handled", By: m.ID, Detail: fmt.Sprintf("now at position %d", m.CommittedThrough)})
 }
 
 // pages returns how many pages of an owner's messages or effects are looked at.
@@ -93,7 +94,7 @@ func (t *teller) pages() int {
 func (t *teller) messages(ctx context.Context, owner string, f func(durable.HandledMessage)) (isAll bool, err error) {
 	req := durable.ListMessages{Owner: owner, Limit: pageSize}
 	for range t.pages() {
-		page, err := t.db.ListMessages(ctx, req)
+		page, err := t.DB.ListMessages(ctx, req)
 		if err != nil {
 			return false, err
 		}
@@ -112,7 +113,7 @@ func (t *teller) messages(ctx context.Context, owner string, f func(durable.Hand
 func (t *teller) effects(ctx context.Context, owner string, f func(relay.EffectStatus)) (isAll bool, err error) {
 	req := relay.ListEffects{Owner: owner, Limit: pageSize}
 	for range t.pages() {
-		page, err := t.db.ListEffects(ctx, req)
+		page, err := t.DB.ListEffects(ctx, req)
 		if err != nil {
 			return false, err
 		}
@@ -132,12 +133,12 @@ const mostPending = 20
 
 // firstPending returns the first effects of an owner that have no receipt.
 func (t *teller) firstPending(ctx context.Context, owner string) (all []relay.EffectStatus, err error) {
-	pending, err := t.db.ReadPending(ctx, durable.ReadPending{Owner: owner, Limit: mostPending})
+	pending, err := t.DB.ReadPending(ctx, durable.ReadPending{Owner: owner, Limit: mostPending})
 	if err != nil {
 		return nil, err
 	}
 	for _, p := range pending {
-		found, err := t.db.ListEffects(ctx, relay.ListEffects{Owner: owner, ID: p.ID})
+		found, err := t.DB.ListEffects(ctx, relay.ListEffects{Owner: owner, ID: p.ID})
 		if err != nil {
 			return nil, err
 		}
@@ -178,7 +179,7 @@ func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect
 		if !holdsUpOthers(p) {
 			continue
 		}
-		items, err := t.effectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: p}})
+		items, err := t.EffectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: p}})
 		if err != nil {
 			return err
 		}
@@ -196,13 +197,13 @@ func holdsUpOthers(e relay.EffectStatus) bool {
 }
 
 func (t *teller) tellOwner(ctx context.Context, id string) error {
-	i, o, err := t.readOwner(ctx, id)
+	i, o, err := t.ReadOwner(ctx, id)
 	if err != nil {
 		return err
 	}
 	t.item(i)
-	if !o.closing.At.Equal(o.closing.ErasedAt) { // else the erasure has closed it
-		t.noteAct(i.Subject, Close, occurrence.Act{Operator: o.closing.Operator, Reason: o.closing.Reason, At: o.closing.At})
+	if !o.Closing.At.Equal(o.Closing.ErasedAt) { // else the erasure has closed it
+		t.noteAct(i.Subject, record.Close, occurrence.Act{Operator: o.Closing.Operator, Reason: o.Closing.Reason, At: o.Closing.At})
 	}
 	if !o.PrunedThrough.IsZero() {
 		t.unknown("Records of messages that were published until %s can have been deleted.", o.PrunedThrough.Format(time.RFC3339))
@@ -216,7 +217,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 		return err
 	}
 	added := map[string]bool{}
-	var unsent []Item
+	var unsent []record.Item
 	var failed []inspect.Effect // at most one
 	add := func(e relay.EffectStatus) {
 		if added[e.Effect.ID] {
@@ -227,7 +228,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 		case holdsUpOthers(e) && failed == nil:
 			failed = []inspect.Effect{{Owner: id, EffectStatus: e}}
 		case e.Receipt == nil || e.Receipt.Outcome != durable.Applied:
-			unsent = append(unsent, effectItem(id, e))
+			unsent = append(unsent, record.EffectItem(id, e))
 		}
 		t.addEffect(id, e, requesters[e.Effect.AcceptedAt])
 	}
@@ -245,13 +246,13 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 			add(e)
 		}
 	}
-	first, err := t.effectItems(ctx, failed) // with the number of those behind it
+	first, err := t.EffectItems(ctx, failed) // with the number of those behind it
 	t.addUnsent(append(first, unsent...))
 	return err
 }
 
 // addUnsent adds the items of effects that were not published. If there are too many, it adds those in the worst state.
-func (t *teller) addUnsent(unsent []Item) {
+func (t *teller) addUnsent(unsent []record.Item) {
 	if room := max(t.mostItems-len(t.story.Items), 1); len(unsent) > room {
 		t.cut("Only %d of the outbox messages that were not sent are among the records.", room)
 		t.judge(t.story).sortWorstFirst(unsent)

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -12,42 +12,43 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // addSteps adds the steps, sleeps and calls of a job, and notes in its item what it waits for.
-func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *Item, r *relatives) error {
+func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *record.Item, r *relatives) error {
 	for _, s := range jobstep.List(o.Receipts) {
 		t.add(stepEntry(o, s))
 		switch {
 		case s.Kind == jobstep.Result:
 			r.commits = append(r.commits, s.At)
 		case s.Kind == jobstep.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
-			i.Note = strings.Replace(i.Note, noteOfWait(jobwait.Sleeping, o), "", 1) // a list does not know the step
-			i.addNote(fmt.Sprintf("It sleeps in its step %q.", s.Name))
+			i.Note = strings.Replace(i.Note, record.NoteOfWait(jobwait.Sleeping, o), "", 1) // a list does not know the step
+			i.AddNote(fmt.Sprintf("It sleeps in its step %q.", s.Name))
 		case s.Kind == jobstep.Call:
-			r.others = append(r.others, deliverySubject(s.Record))
+			r.others = append(r.others, record.DeliverySubject(s.Record))
 		}
 		if s.State != jobstep.Open {
 			continue
 		}
-		call, err := t.db.GetEvidence(ctx, s.Record)
+		call, err := t.DB.GetEvidence(ctx, s.Record)
 		if err != nil {
 			return err
 		}
-		if isInDoubt(call) {
-			i.addNote(fmt.Sprintf("Nobody knows whether its call %q has happened, and cancelling the job does not undo it. Resolve %s.", s.Name, deliverySubject(s.Record)))
+		if record.IsInDoubt(call) {
+			i.AddNote(fmt.Sprintf("Nobody knows whether its call %q has happened, and cancelling the job does not undo it. Resolve %s.", s.Name, record.DeliverySubject(s.Record)))
 		}
 	}
 	return nil
 }
 
 func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
-	e := Entry{At: s.At, Subject: jobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Detail: s.Name + ": " + string(s.State), Payload: s.Result, Error: s.Reason}
+	e := Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Detail: s.Name + ": " + string(s.State), Payload: s.Result, Error: s.Reason}
 	e.Failed = slices.Contains([]jobstep.State{jobstep.NotDone, jobstep.Refused, jobstep.GivenUp}, s.State)
 	switch {
 	case s.Kind == jobstep.Call:
 		e.Stage = stageCall
-		e.Link = deliverySubject(s.Record)
+		e.Link = record.DeliverySubject(s.Record)
 	case s.Kind == jobstep.Sleep && !s.Until.IsZero():
 		e.Detail = s.Name + ": until " + s.Until.UTC().Format(time.RFC3339)
 	}
@@ -56,7 +57,7 @@ func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
 
 // addCall adds what the ledger knows about a call. Its evidence is the step's result.
 func (t *teller) addCall(r ack.Record) {
-	s := deliverySubject(r.Key)
+	s := record.DeliverySubject(r.Key)
 	t.add(Entry{At: cmp.Or(r.KeySince, r.AttemptedAt), Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageCall)
 	t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Payload: []byte(r.Evidence)})

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // The values of [Entry].Stage.
@@ -38,15 +39,11 @@ const (
 	pageSize = 1_000 // of the messages or effects of an owner
 	maxPages = 10
 	mostActs = 500 // that are read from each end of the audit log
-
-	// recordedWithin is how long before its answer a message can have recorded the jobs that are found. The store doesn't know when
-	// its handler began.
-	recordedWithin = time.Minute
 )
 
-// readStory returns a story that needs [look.finish].
-func (l *look) readStory(ctx context.Context, subject countersign.Subject, o ShowOptions) (Story, error) {
-	t := l.newTeller(o)
+// readStory returns a story that needs [collector.finish].
+func (c *collector) readStory(ctx context.Context, subject countersign.Subject, o Options) (Story, error) {
+	t := c.newTeller(o)
 	first, err := t.tell(ctx, subject)
 	if err != nil {
 		return Story{}, err
@@ -66,32 +63,32 @@ func (l *look) readStory(ctx context.Context, subject countersign.Subject, o Sho
 }
 
 // finish sorts and cuts the entries, and adds the verdict.
-func (l *look) finish(s *Story, o ShowOptions) {
+func (c *collector) finish(s *Story, o Options) {
 	slices.SortStableFunc(s.Entries, func(a, b Entry) int { return a.At.Compare(b.At) })
 	s.Earlier = max(len(s.Entries)-o.entries(), 0)
 	s.Entries = s.Entries[s.Earlier:]
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
-	s.Verdict = l.judge(*s).worst().Verdict
+	s.Verdict = c.judge(*s).worst().Verdict
 }
 
 // entries returns how many entries a story has at most.
-func (o ShowOptions) entries() int {
+func (o Options) entries() int {
 	if o.Limit < 0 {
 		return math.MaxInt
 	}
 	return cmp.Or(o.Limit, defaultEntries)
 }
 
-func (l *look) newTeller(o ShowOptions) *teller {
+func (c *collector) newTeller(o Options) *teller {
 	return &teller{
-		look: l, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
+		collector: c, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
 		told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
 	}
 }
 
 // A teller collects a story. Each record is told once.
 type teller struct {
-	*look
+	*collector
 	payloads   bool
 	isThorough bool // the caller wants more than a page
 	mostSteps  int  // in the progress of a flow
@@ -129,7 +126,7 @@ func (t *teller) cut(format string, args ...any) {
 	t.unknown(format, args...)
 }
 
-func (t *teller) item(i Item) {
+func (t *teller) item(i record.Item) {
 	if !t.told[i.Subject] {
 		t.told[i.Subject] = true
 		t.story.Items = append(t.story.Items, i)
@@ -151,7 +148,7 @@ func (t *teller) add(e Entry) {
 }
 
 // noteAct notes an act that a record has itself, so that the story has it wherever it is in the audit log.
-func (t *teller) noteAct(s countersign.Subject, action Action, a occurrence.Act) {
+func (t *teller) noteAct(s countersign.Subject, action record.Action, a occurrence.Act) {
 	if a.Operator != "" {
 		t.acts = append(t.acts, audit.Act{At: a.At, Operator: a.Operator, Action: string(action), Subject: s, Reason: a.Reason})
 	}
@@ -161,7 +158,7 @@ func (t *teller) noteAct(s countersign.Subject, action Action, a occurrence.Act)
 func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) error {
 	for cause != "" && !t.told[cause] && len(t.story.Items) < maxItems {
 		next, err := t.tell(ctx, cause)
-		if isGone(err) {
+		if record.IsGone(err) {
 			t.unknown("%s was caused by %s, of which there is no record any more.", of, cause)
 			return nil
 		}
@@ -202,7 +199,7 @@ func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, 
 				return nil
 			}
 			more, err := t.tell(ctx, s)
-			if isGone(err) {
+			if record.IsGone(err) {
 				continue
 			}
 			if err != nil {
@@ -223,18 +220,18 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 	req := inspect.FindCaused{Cause: cause, From: r.from, ID: r.id, Limit: maxItems}
 	for n, until := range append([]time.Time{r.until}, r.commits...) {
 		t.used.searches++
-		if t.used.searches > maxSearches || t.workLeft <= 0 {
+		if t.used.searches > maxSearches || t.WorkLeft <= 0 {
 			t.cut("The jobs that the last records have caused were not looked for. Show these records one by one.")
 			break
 		}
 		req.Until = until
-		found, err := t.findCaused(ctx, req)
+		found, err := t.FindCaused(ctx, req)
 		if err != nil {
 			return nil, err
 		}
 		for _, job := range found.Jobs {
-			t.places[job.ID] = job
-			all = append(all, jobSubject(job.ID))
+			t.NotePlace(job)
+			all = append(all, record.JobSubject(job.ID))
 		}
 		if n > 0 {
 			req.From = until

@@ -1,4 +1,4 @@
-package ops
+package story
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 )
 
 // A finding is the verdict of one record.
@@ -49,24 +50,24 @@ const (
 )
 
 var verdictStates = map[urgency]string{
-	allDone: "done", wasErased: stateErased, wasCancelled: "cancelled", notKnown: "unknown", stillWaiting: stateWaiting, stillRunning: "running",
-	hasFailed: stateFailed, beingRetried: stateRetrying, onPause: statePaused, keepsFailing: stateFailing, beenParked: stateParked,
-	inQuarantine: stateQuarantined, onHold: stateHeld, jobInDoubt: string(jobwait.InDoubt), callInDoubt: string(jobwait.InDoubt),
-	hasUnread: stateUnread, inDeadlock: stateDeadlocked,
+	allDone: "done", wasErased: record.StateErased, wasCancelled: "cancelled", notKnown: "unknown", stillWaiting: record.StateWaiting, stillRunning: "running",
+	hasFailed: record.StateFailed, beingRetried: record.StateRetrying, onPause: record.StatePaused, keepsFailing: record.StateFailing, beenParked: record.StateParked,
+	inQuarantine: record.StateQuarantined, onHold: record.StateHeld, jobInDoubt: string(jobwait.InDoubt), callInDoubt: string(jobwait.InDoubt),
+	hasUnread: record.StateUnread, inDeadlock: record.StateDeadlocked,
 }
 
 // A judge finds the verdict of a story.
 type judge struct {
-	*look
-	items []Item
+	*collector
+	items []record.Item
 	isCut bool // see [Story].IsCut
 }
 
-func (l *look) judge(s Story) judge { return judge{look: l, items: s.Items, isCut: s.IsCut} }
+func (c *collector) judge(s Story) judge { return judge{collector: c, items: s.Items, isCut: s.IsCut} }
 
 // worst returns the zero value for the story of a job kind or a schedule, whose jobs have nothing to do with each other.
 func (j judge) worst() (worst finding) {
-	if isSetting(j.items[0]) {
+	if record.IsSetting(j.items[0]) {
 		return worst
 	}
 	var asides []finding
@@ -113,16 +114,17 @@ func (j judge) worst() (worst finding) {
 }
 
 // isAside reports whether a job has ended without success in a way that is normal for an order that succeeds.
-func (j judge) isAside(i Item) bool {
+func (j judge) isAside(i record.Item) bool {
 	f := j.factsOf(i.Subject)
-	isUnsuccessful := i.State == stateFailed || i.State == stateEnded || i.State == string(occurrence.Cancelled)
-	return isUnsuccessful && i.Unread == 0 && !f.isErased && (f.isReplaced || f.isCalledOff || f.isAwaited)
+	isUnsuccessful := i.State == record.StateFailed || i.State == record.StateEnded || i.State == string(occurrence.Cancelled)
+	why := j.CancellationOf(i.Subject)
+	return isUnsuccessful && i.Unread == 0 && !f.isErased && (why.IsReplaced || why.IsCalledOff || f.isAwaited)
 }
 
 // hasSuccessor reports whether a job was replaced, and the story has one of its kind that was not.
-func (j judge) hasSuccessor(i Item) bool {
-	return j.factsOf(i.Subject).isReplaced && slices.ContainsFunc(j.items, func(other Item) bool {
-		return other.Name == i.Name && !isSetting(other) && !j.factsOf(other.Subject).isReplaced
+func (j judge) hasSuccessor(i record.Item) bool {
+	return j.CancellationOf(i.Subject).IsReplaced && slices.ContainsFunc(j.items, func(other record.Item) bool {
+		return other.Name == i.Name && !record.IsSetting(other) && !j.CancellationOf(other.Subject).IsReplaced
 	})
 }
 
@@ -141,32 +143,32 @@ func (j judge) behindOrderKey(s countersign.Subject) string {
 	if !isBlocked {
 		return ""
 	}
-	if kindOf(waiting.Subject) == countersign.EffectSubject {
+	if record.KindOf(waiting.Subject) == countersign.EffectSubject {
 		return j.nameOf(waiting) + " waits behind an earlier one, because their order is kept. "
 	}
 	return j.nameOf(waiting) + " waits behind an earlier job with its order key. "
 }
 
-func (j judge) sortWorstFirst(items []Item) {
+func (j judge) sortWorstFirst(items []record.Item) {
 	urgencies := map[countersign.Subject]urgency{}
 	for _, i := range items {
 		urgencies[i.Subject] = j.examine(i).urgency
 	}
-	slices.SortStableFunc(items, func(a, b Item) int { return cmp.Compare(urgencies[b.Subject], urgencies[a.Subject]) })
+	slices.SortStableFunc(items, func(a, b record.Item) int { return cmp.Compare(urgencies[b.Subject], urgencies[a.Subject]) })
 }
 
-func (j judge) examine(i Item) finding {
+func (j judge) examine(i record.Item) finding {
 	v := finding{Verdict: Verdict{Subject: i.Subject}}
 	named := i
 	var predicate string
-	switch kindOf(i.Subject) {
+	switch record.KindOf(i.Subject) {
 	case countersign.JobSubject:
 		v.urgency, predicate = j.judgeJob(i)
 		if why := j.factsOf(i.Subject).undoneFor; why != "" {
 			predicate = why + ", and is being undone. It " + predicate
 		}
 		if i.OldStep.Name != "" {
-			predicate += ". " + i.OldStep.capitalised() + " was first sent more than 24 hours ago, and " + keyWarning + ": give it its outcome instead"
+			predicate += ". " + i.OldStep.Capitalised() + " was first sent more than 24 hours ago, and " + record.KeyWarning + ": give it its outcome instead"
 		}
 	case countersign.MessageSubject:
 		v.urgency, predicate = j.judgeMessage(i)
@@ -188,16 +190,16 @@ func (j judge) examine(i Item) finding {
 	return v
 }
 
-func (j judge) find(s countersign.Subject) (Item, bool) {
-	at := slices.IndexFunc(j.items, func(i Item) bool { return i.Subject == s })
+func (j judge) find(s countersign.Subject) (record.Item, bool) {
+	at := slices.IndexFunc(j.items, func(i record.Item) bool { return i.Subject == s })
 	if at < 0 {
-		return Item{}, false
+		return record.Item{}, false
 	}
 	return j.items[at], true
 }
 
 // nameOf returns the subject of a sentence about a record.
-func (j judge) nameOf(i Item) string {
+func (j judge) nameOf(i record.Item) string {
 	kind, names, _ := i.Subject.Parse()
 	switch kind {
 	case countersign.JobSubject:
@@ -214,7 +216,7 @@ func (j judge) nameOf(i Item) string {
 		return fmt.Sprintf("The outbox message %s of %s", i.Title, names[0])
 	case countersign.OwnerSubject:
 		if reserved.IsOwner(names[0]) {
-			return "Each outbox message that was found " + withKey(names[0])
+			return "Each outbox message that was found " + record.WithKey(names[0])
 		}
 		return "The owner " + names[0]
 	case countersign.PartitionSubject:
@@ -229,15 +231,15 @@ func (j judge) nameOf(i Item) string {
 }
 
 // titleOfFlow names the parent of a child as its user does, if the story has that parent.
-func (j judge) titleOfFlow(i Item) string {
+func (j judge) titleOfFlow(i record.Item) string {
 	title := strings.TrimPrefix(i.Title, inspect.Label(jobstep.FlowTrigger("")))
-	for range mostGenerations {
+	for range record.MostGenerations {
 		at := strings.LastIndex(title, " of "+countersign.JobSubject+"/")
 		if at < 0 {
 			break
 		}
 		short := title[at+len(" of "):]
-		parent := slices.IndexFunc(j.items, func(p Item) bool { return p.Flow != "" && strings.HasPrefix(string(p.Subject), short) })
+		parent := slices.IndexFunc(j.items, func(p record.Item) bool { return p.Flow != "" && strings.HasPrefix(string(p.Subject), short) })
 		if parent < 0 {
 			break
 		}
@@ -246,45 +248,45 @@ func (j judge) titleOfFlow(i Item) string {
 	return title
 }
 
-func (j judge) judgeJob(i Item) (urgency, string) {
+func (j judge) judgeJob(i record.Item) (urgency, string) {
 	if i.IsDeadlocked {
 		return inDeadlock, "is deadlocked: it is one of several flows that wait for each other's order keys, until one of them is cancelled"
 	}
 	found, predicate := j.judgeState(i)
 	if i.Unread > 0 {
-		return hasUnread, predicate + ", but has left " + plural(i.Unread, "signal") + " unread"
+		return hasUnread, predicate + ", but has left " + record.Plural(i.Unread, "signal") + " unread"
 	}
 	return found, predicate
 }
 
 // judgeState judges a job by its state, and by the reason of its wait.
-func (j judge) judgeState(i Item) (urgency, string) {
+func (j judge) judgeState(i record.Item) (urgency, string) {
 	switch f := j.factsOf(i.Subject); {
 	case f.isErased && i.State == string(occurrence.Completed):
 		return wasErased, "is done, and its data is erased"
 	case f.isErased:
 		return wasErased, "was erased, and never runs again"
-	case f.isReplaced:
+	case j.CancellationOf(i.Subject).IsReplaced:
 		return wasCancelled, "was replaced by a later job with its unique key" + phrase(" at ", i.Since)
 	}
 	switch i.State {
 	case string(occurrence.Completed):
 		return allDone, "is done"
-	case stateEnded:
+	case record.StateEnded:
 		return notKnown, "has ended, and " + inspect.UnknownEnd
-	case stateFailed:
+	case record.StateFailed:
 		return hasFailed, "has failed" + phrase(" at ", i.Since)
 	case string(occurrence.Cancelled):
 		if j.factsOf(i.Subject).isAborted {
 			return wasCancelled, "was cancelled" + phrase(" at ", i.Since) + ", and its steps were not undone"
 		}
 		return wasCancelled, "was cancelled" + phrase(" at ", i.Since)
-	case stateQuarantined:
+	case record.StateQuarantined:
 		return inQuarantine, "is quarantined" + phrase(" since ", i.Since) + ": it has failed, and is not tried again by itself"
-	case stateHeld:
+	case record.StateHeld:
 		return onHold, "is held" + phrase(" since ", i.Since) + ": it can't go on until the cause in its error is gone"
 	case string(occurrence.InProgress):
-		if i.Due.Before(j.now) {
+		if i.Due.Before(j.Now) {
 			return beingRetried, "has lost its worker, and goes on when another one claims it"
 		}
 		return stillRunning, "is running"
@@ -292,14 +294,16 @@ func (j judge) judgeState(i Item) (urgency, string) {
 	return j.judgeWait(i)
 }
 
-func (j judge) judgeWait(i Item) (urgency, string) {
+func (j judge) judgeWait(i record.Item) (urgency, string) {
 	wait := jobwait.Wait(i.Wait)
-	isPaused := j.waits[idOfJobItem(i)].IsPaused
-	isPaused = isPaused || slices.ContainsFunc(j.items, func(t Item) bool { return t.State == statePaused && t.Name == i.Name && t.Tenant == i.Tenant })
+	isPaused := j.IsKindPaused(idOfJobItem(i))
+	isPaused = isPaused || slices.ContainsFunc(j.items, func(t record.Item) bool {
+		return t.State == record.StatePaused && t.Name == i.Name && t.Tenant == i.Tenant
+	})
 	switch {
 	case wait == jobwait.InDoubt:
 		return jobInDoubt, "is in doubt: nobody knows whether one of its calls has happened"
-	case isPaused && !i.Due.After(j.now) && !i.Due.IsZero():
+	case isPaused && !i.Due.After(j.Now) && !i.Due.IsZero():
 		return onPause, "can't begin, because its job kind is paused"
 	case isPaused && wait == jobwait.Retrying:
 		return onPause, "has failed, and is not tried again while its job kind is paused"
@@ -312,7 +316,7 @@ func (j judge) judgeWait(i Item) (urgency, string) {
 }
 
 // judgeReason judges a waiting job by the reason of its wait alone.
-func (j judge) judgeReason(i Item) (urgency, string) {
+func (j judge) judgeReason(i record.Item) (urgency, string) {
 	switch jobwait.Wait(i.Wait) {
 	case jobwait.Retrying:
 		return beingRetried, "is retrying" + phrase(" since ", i.Since) + j.nextAttempt(i)
@@ -330,22 +334,22 @@ func (j judge) judgeReason(i Item) (urgency, string) {
 		}
 		return stillWaiting, "waits behind an earlier job with its order key"
 	}
-	if i.Due.After(j.now) {
-		return stillWaiting, "is scheduled for " + formatTime(i.Due)
+	if i.Due.After(j.Now) {
+		return stillWaiting, "is scheduled for " + record.FormatTime(i.Due)
 	}
-	if j.factsOf(triggerSubject(j.places[idOfJobItem(i)].Scope, i.Name)).isFull {
+	if j.factsOf(record.TriggerSubject(j.PlaceOf(idOfJobItem(i)).Scope, i.Name)).isFull {
 		return stillWaiting, "is due, and waits because the concurrency of its job kind is used up"
 	}
 	return stillWaiting, "is due, and waits for a worker"
 }
 
-func idOfJobItem(i Item) string {
+func idOfJobItem(i record.Item) string {
 	return strings.TrimPrefix(string(i.Subject), countersign.JobSubject+"/")
 }
 
-func (j judge) nextAttempt(i Item) string {
-	if i.Due.After(j.now) {
-		return ": the next attempt is at " + formatTime(i.Due)
+func (j judge) nextAttempt(i record.Item) string {
+	if i.Due.After(j.Now) {
+		return ": the next attempt is at " + record.FormatTime(i.Due)
 	}
 	return ": the next attempt is due"
 }
@@ -355,52 +359,52 @@ func phrase(words string, t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
-	return words + formatTime(t)
+	return words + record.FormatTime(t)
 }
 
-func (j judge) judgeMessage(i Item) (urgency, string) {
+func (j judge) judgeMessage(i record.Item) (urgency, string) {
 	if status := j.factsOf(i.Subject).httpStatus; status >= http.StatusBadRequest {
 		return hasFailed, fmt.Sprintf("was answered with the HTTP status %d, and each retry gets the same", status)
 	}
 	switch i.State {
-	case stateRefused:
+	case record.StateRefused:
 		return hasFailed, "was refused by its handler"
-	case stateFailing:
-		if slices.Contains(i.Actions, Erase) {
+	case record.StateFailing:
+		if slices.Contains(i.Actions, record.Erase) {
 			return keepsFailing, "has failed, and has stopped coming"
 		}
 		return beingRetried, "is retrying" + phrase(" since ", i.Since) + ": it is tried again when the broker delivers it"
-	case stateErased:
+	case record.StateErased:
 		return wasErased, "was handled, and its answer is erased"
-	case stateNotAnswered:
+	case record.StateNotAnswered:
 		return notKnown, "has no answer in this store"
 	}
 	return allDone, "is done"
 }
 
-func (j judge) judgeEffect(i Item) (urgency, string) {
+func (j judge) judgeEffect(i record.Item) (urgency, string) {
 	switch {
-	case i.State == stateParked:
+	case i.State == record.StateParked:
 		return beenParked, "is parked in the outbox" + phrase(" since ", i.Since) + ": no relay sends it until somebody decides"
 	case i.State == string(durable.Applied):
 		return allDone, "is done"
-	case i.State != statePending:
+	case i.State != record.StatePending:
 		return hasFailed, "was rejected or skipped"
 	case i.Error != "":
 		return beingRetried, "is retrying" + j.nextAttempt(i)
-	case i.Attempts == 0 && i.Due.After(j.now):
-		return stillWaiting, "is scheduled for " + formatTime(i.Due)
+	case i.Attempts == 0 && i.Due.After(j.Now):
+		return stillWaiting, "is scheduled for " + record.FormatTime(i.Due)
 	}
 	return stillWaiting, "waits in the outbox for a relay"
 }
 
-func judgeDelivery(i Item) (urgency, string) {
+func judgeDelivery(i record.Item) (urgency, string) {
 	_, names, _ := i.Subject.Parse()
 	_, step, isCall := jobstep.ParseCallKey(names[0])
 	switch {
-	case slices.Contains(i.Actions, Found) && isCall:
+	case slices.Contains(i.Actions, record.Found) && isCall:
 		return callInDoubt, fmt.Sprintf("is in doubt: nobody knows whether the call %s has happened", inspect.StepLabel(step))
-	case slices.Contains(i.Actions, Found):
+	case slices.Contains(i.Actions, record.Found):
 		return callInDoubt, "is in doubt: nobody knows whether its call has happened"
 	case isCall:
 		return noSay, ""
@@ -410,9 +414,9 @@ func judgeDelivery(i Item) (urgency, string) {
 		return allDone, "is done"
 	case string(ack.TerminalFailure):
 		return hasFailed, "was given up, and is never handled again"
-	case stateRefused:
+	case record.StateRefused:
 		return keepsFailing, "was refused, and not handled"
-	case stateDeadLetter:
+	case record.StateDeadLetter:
 		return keepsFailing, "is a dead letter: it has left its broker without being handled"
 	case string(ack.EffectConfirmed):
 		return stillWaiting, "has had its effect, and is finished when the broker delivers it again"
@@ -423,28 +427,28 @@ func judgeDelivery(i Item) (urgency, string) {
 	return stillWaiting, "has arrived, and is not finished yet"
 }
 
-func (j judge) judgeOwner(i Item) (urgency, string) {
+func (j judge) judgeOwner(i record.Item) (urgency, string) {
 	_, owner, _ := i.Subject.Parse()
-	hasUnsent := slices.ContainsFunc(j.items, func(e Item) bool {
+	hasUnsent := slices.ContainsFunc(j.items, func(e record.Item) bool {
 		kind, names, _ := e.Subject.Parse()
 		return kind == countersign.EffectSubject && names[0] == owner[0] && e.State != string(durable.Applied)
 	})
 	switch {
-	case i.State == stateErased:
+	case i.State == record.StateErased:
 		return wasErased, "was erased"
 	case hasUnsent:
 		return noSay, ""
-	case isSent(i):
+	case record.IsSent(i):
 		return allDone, "is done"
 	}
 	return allDone, "is " + i.State + ", and each of its outbox messages that was found is done"
 }
 
-func judgePartition(i Item) (urgency, string) {
+func judgePartition(i record.Item) (urgency, string) {
 	switch i.State {
-	case stateQuarantined:
+	case record.StateQuarantined:
 		return inQuarantine, "is quarantined: its observer has failed at an event, and does not try again by itself"
-	case stateRetrying:
+	case record.StateRetrying:
 		return beingRetried, "is retrying: its observer has failed at an event"
 	case "catching_up":
 		return stillRunning, "is catching up"
