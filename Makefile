@@ -160,12 +160,13 @@ race-here:
 	@$(RUNTESTS) -race only $(MODULES)
 
 .PHONY: thorough
-thorough: ## run all tests at full size: every mode of every driver, and 10000 random histories on all stores
+thorough: ## run all tests at full size: every mode of every driver, 10000 random histories on all stores, and a short fuzz
 	@$(SERVERS) -- $(MAKE) --no-print-directory thorough-here
 	@$(MAKE) --no-print-directory test-postgres
 	@$(MAKE) --no-print-directory test-mysql
 	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/suites/shards
 	@$(MAKE) --no-print-directory chaos
+	@$(MAKE) --no-print-directory fuzz FUZZTIME=20000x
 
 .PHONY: chaos
 chaos: ## run MESSAGES messages (100000) through the faults of three MongoDB nodes and of shards, and print how long failovers take
@@ -245,13 +246,18 @@ generate: ## write the Go code for the .proto file of remote
 tidy: ## tidy go.mod and go.sum
 	@for module in $(MODULES); do (cd $$module && $(GO) mod tidy) || exit 1; done
 
+# The linter analyses all that a package imports, and has a cache for each go.mod that it starts beside.
+# So it always starts here, and reaches each module through a workspace that has only that module.
 .PHONY: lint
 lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
-	@failed=; for module in $(MODULES); do \
+	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; failed=; \
+	for module in $(MODULES); do \
 		echo "lint $$module"; \
-		(cd $$module && $(BIN)/golangci-lint-$(GOLANGCI) run --config $(CURDIR)/.golangci.yml ./... && $(GO) mod tidy -diff) || failed="$$failed $$module"; \
+		rm -f $$folder/go.work && GOWORK=$$folder/go.work $(GO) work init $(CURDIR)/$$module && \
+		GOWORK=$$folder/go.work $(BIN)/golangci-lint-$(GOLANGCI) run $$module... && \
+		$(GO) -C $$module mod tidy -diff || failed="$$failed $$module"; \
 	done; \
 	test -z "$$failed" || { echo "lint failed in$$failed"; exit 1; }
 

@@ -10,13 +10,22 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
+// There are two ways to get the types of a package.
+const (
+	// fromCompiler is cheap for the current library, which the tests have compiled anyway.
+	fromCompiler packages.LoadMode = 0
+	// fromSource is cheaper for a released library, which nothing else needs to compile.
+	fromSource = packages.NeedImports | packages.NeedDeps
+)
+
 // compareModules returns the incompatible changes of one module between two source trees.
-func compareModules(released, current, module string) ([]string, error) {
-	before, err := loadAPI(filepath.Join(released, module))
+// The released module is loaded in the given way.
+func compareModules(released, current, module string, way packages.LoadMode) ([]string, error) {
+	before, err := loadAPI(filepath.Join(released, module), way)
 	if err != nil {
 		return nil, err
 	}
-	after, err := loadAPI(filepath.Join(current, module))
+	after, err := loadAPI(filepath.Join(current, module), fromCompiler)
 	if err != nil {
 		return nil, err
 	}
@@ -31,8 +40,8 @@ func compareModules(released, current, module string) ([]string, error) {
 }
 
 // loadAPI returns the packages of a module that other modules can import.
-func loadAPI(dir string) (*apidiff.Module, error) {
-	loaded, err := loadPackages(dir, "./...", packages.NeedModule)
+func loadAPI(dir string, way packages.LoadMode) (*apidiff.Module, error) {
+	loaded, err := loadPackages(dir, "./...", way|packages.NeedModule)
 	if err != nil {
 		return nil, err
 	}

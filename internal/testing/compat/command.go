@@ -17,11 +17,11 @@ import (
 
 // compareCommands returns the verbs, flags and JSON fields that only the released command has.
 func compareCommands(released, current string) ([]string, error) {
-	before, err := describeCommand(released)
+	before, err := describeCommand(released, fromSource)
 	if err != nil {
 		return nil, err
 	}
-	after, err := describeCommand(current)
+	after, err := describeCommand(current, fromCompiler)
 	if err != nil {
 		return nil, err
 	}
@@ -36,12 +36,12 @@ func compareCommands(released, current string) ([]string, error) {
 
 // describeCommand returns a line for each verb, and for each of its flags and JSON fields. It reads
 // the source, because the output of a run leaves out empty fields.
-func describeCommand(root string) ([]string, error) {
+func describeCommand(root string, way packages.LoadMode) ([]string, error) {
 	folder, entryName := "./ops/command", "Main"
 	if _, err := os.Stat(filepath.Join(root, folder)); err != nil { // a release from before that package
 		folder, entryName = "./cmd/countersign", "main"
 	}
-	loaded, err := loadPackages(root, folder, packages.NeedSyntax|packages.NeedTypesInfo)
+	loaded, err := loadPackages(root, folder, way|packages.NeedSyntax|packages.NeedTypesInfo)
 	if err != nil {
 		return nil, err
 	}

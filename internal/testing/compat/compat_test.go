@@ -59,7 +59,7 @@ func writeTree(t *testing.T, replacements ...string) string {
 func findBreaks(t *testing.T, replacements ...string) string {
 	released := writeTree(t)
 	current := writeTree(t, replacements...)
-	ofAPI, err := compareModules(released, current, ".")
+	ofAPI, err := compareModules(released, current, ".", fromSource)
 	require.NoError(t, err)
 	ofCommand, err := compareCommands(released, current)
 	require.NoError(t, err)

@@ -54,13 +54,15 @@ func compareWith(ctx context.Context, commit release.Commit, current string) (er
 		return err
 	}
 	for _, module := range modules {
+		way := fromSource
 		// Users can upgrade the library alone. A module that does not compile with it fails the comparison.
 		if module != "." && commit != release.Second {
 			if err := useLibrary(ctx, filepath.Join(released, module), current); err != nil {
 				return err
 			}
+			way = fromCompiler
 		}
-		found, err := compareModules(released, current, module)
+		found, err := compareModules(released, current, module, way)
 		if err != nil {
 			return fmt.Errorf("release %s: %w", commit.Short(), err)
 		}

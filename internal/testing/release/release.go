@@ -40,8 +40,8 @@ func (c Commit) Short() string {
 	return string(c[:8])
 }
 
-// Extract writes the files of a release into the empty folder dir. The working directory must be
-// inside a clone that has the commit.
+// Extract writes the files of a release into the empty folder dir, with today's versions of its
+// dependencies. The working directory must be inside a clone that has the commit.
 func Extract(ctx context.Context, commit Commit, dir string) error {
 	root, err := Root(ctx)
 	if err != nil {
@@ -55,7 +55,10 @@ func Extract(ctx context.Context, commit Commit, dir string) error {
 	if err != nil {
 		return err
 	}
-	return os.CopyFS(dir, files)
+	if err := os.CopyFS(dir, files); err != nil {
+		return err
+	}
+	return raiseRequirements(dir, root)
 }
 
 // Checkout returns a temporary folder with the files of a release. Without the history the test

@@ -14,8 +14,11 @@ import (
 
 // raceFlags leave SQLite's translated C code without instrumentation. It works on memory outside
 // Go's heap, which the detector ignores, and would only get slower. The driver's Go code is checked.
+// The detector also turns on checks of unsafe pointers, which only our own packages get.
 var raceFlags = []string{
 	"-race",
+	"-gcflags=all=-dwarf=false -d=checkptr=0",
+	"-gcflags=github.com/countersign/countersign/...=-dwarf=false",
 	"-gcflags=modernc.org/sqlite/lib=-dwarf=false -race=false",
 	"-gcflags=modernc.org/libc/...=-dwarf=false -race=false",
 }
