@@ -15,7 +15,8 @@ import (
 // Marks travel with a public call in its context, from one of our packages to a store or a source. They are no arguments, because
 // the signatures are frozen, and a user's wrapper must see the call. No mark makes a read write. A wrapper can lose
 // them, so what guards a right or a write is a [Flag] in the request instead.
-// ARCHITECTURE.md lists who sets each one, and who reads it.
+//
+// Each mark here is set by released modules, or must cross a wrapper or a user's function. Pass anything else as an argument.
 type Marks struct {
 	// Urgent is for short requests that running handlers depend on, such as the renewal of a lease. A store does not let them queue
 	// behind the handlers' own transactions.
@@ -45,9 +46,11 @@ type Marks struct {
 	WithoutFlows bool
 	// Trace is stored with the jobs that a remote caller records, in place of the trace of the store's own telemetry.
 	Trace string
-	// Setback tells ReleaseOccurrence that the job is given back after a failure, or with an effect in doubt.
+	// Setback tells ReleaseOccurrence that the job is given back after a failure, or with an effect in doubt. After an outage,
+	// no postponement counts.
 	Setback jobwait.Setback
-	// Link connects the claims of a worker with the other jobs of its process.
+	// Link connects the claims of a worker with the other jobs of its process. Suspect jobs then run apart, and the worker
+	// learns of cancellations, backlogs and the leases of a lost claim.
 	Link *jobhost.Link
 	// RemoteBytes is positive in a claim that a server makes for a worker in another process. It limits the size of the claimed jobs.
 	RemoteBytes int

@@ -26,6 +26,9 @@ import (
 // HandleTx and the HTTP middleware are built on it. The body is not trusted to leave the transaction alone, and each round trip adds
 // to the time for which it holds its locks. These two facts explain most of the design.
 //
+// No request calls a function of ours on the server. Two such functions for a message would cost it about as many instructions as
+// our statements do, and would put a domain into a backend.
+//
 // # Steps
 //
 // [Store.repeatBody] repeats steps 1 to 5, which are one run. [retryState] is what it carries from one run to the next.

@@ -5,6 +5,10 @@
 // one [Closing] for each signal that a wait closes. A call also has what package ack stores for it. Every change of the history is made
 // under the lock of the job's row.
 //
+// So a flow needs no table and no second queue. Its trigger has a reserved prefix. A child's id names its parent, so an erasure finds
+// it even below a pruned flow, and a pruned flow without an id is deleted with its last child. The list of flows with unread signals
+// is receipts too, under a reserved name for each trigger, so it needs no index.
+//
 // The JSON of these types is stored format.
 package flowstore
 

@@ -60,7 +60,7 @@ func TestBackendsNeedNoInternalPackage(t *testing.T) {
 	}
 }
 
-// privateOptimisations are all that the engine may ask a driver for by an internal type. They only save reads and round trips.
+// privateOptimisations are all that the engine may ask a driver for by an internal type. No guarantee depends on them.
 var privateOptimisations = []string{"deferred.Comparer", "deferred.Tx", "deferred.Waiver", "txn.SnapshotReporter"}
 
 func TestEngineAsksDriversForPublicTypes(t *testing.T) {

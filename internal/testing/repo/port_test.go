@@ -16,13 +16,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestArchitectureListsEveryMark(t *testing.T) {
+func TestEveryMarkIsExplained(t *testing.T) {
 	t.Chdir(root)
-	text, err := os.ReadFile("ARCHITECTURE.md")
+	text, err := os.ReadFile("internal/port/marks.go")
 	require.NoError(t, err)
 	for mark := range reflect.TypeFor[port.Marks]().Fields() {
 		if mark.IsExported() {
-			assert.Regexp(t, "(?m)^\\|[^|]*`"+mark.Name+"`", string(text))
+			assert.Contains(t, string(text), "\t// "+mark.Name+" ")
 		}
 	}
 }

@@ -13,6 +13,8 @@ import (
 // A claim stores the turn in the row of the trigger that it serves, which it has locked anyway. So the rotation holds over all processes,
 // and survives them. It does so only if another queue waits for that priority: a lone queue needs no write, and urgent jobs don't
 // cost their queue its turn among the others.
+//
+// An index of all ready jobs by queue would cost every job a write, and could not skip the backlog of a full trigger.
 
 // useTurn sends the queue of a trigger to the back, because it has got a job.
 func (c *claim) useTurn(t *claimTrigger, priority int) {

@@ -4,4 +4,9 @@
 //   - It has no index of its own, so it costs the writers nothing. Only erase.go writes.
 //   - No read walks over finished records without a limit, except to find all that must be erased: see keys.go and scan.go.
 //   - All queues share each read.
+//
+// Lists merge the ranges of the due index, and a story looks at a limited number of jobs around the time of its cause. Lists by
+// reason or error, error groups and the search for an idempotency key read a bounded number of rows, and say where they have stopped.
+//
+// A deadlock of flows is derived and never stored, because any cancellation ends it: see deadlocks.go.
 package inspector

@@ -10,4 +10,11 @@
 //   - A record locks rows only for its unique key (unique.go) or its order key (order.go).
 //   - Cached triggers and keys of queues decide nothing: the read that looks for a job's id checks them, too.
 //   - Only the newest epoch can settle a job.
+//   - A job's row never changes its identity, because others read its number before they lock it: see unique.go.
+//
+// # Typed jobs
+//
+// They have no queue of their own. A claim brings a job's options, so they hold in each tenant's queue without a registration.
+// Giving up is a second job, whose claim also locks the first one's trigger to share its limits. A held job is a delayed one with a
+// mark, and a debounced job is cancelled. Its successor carries the start of the wait in the column acts.
 package jobs

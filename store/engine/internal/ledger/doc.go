@@ -9,4 +9,6 @@
 //   - The record of a job's call changes in one transaction with the job and its steps, and is deleted with them.
 //   - Pruning raises a watermark in the transaction that deletes, so a pruned message is not taken for a new one.
 //   - Only the parts of dead letters have bodies and headers. They change only under the lock of their letter's row.
+//   - A success knows nothing of earlier failures. The count and the provisional letter of a message are obsolete once it has an
+//     answer. Reads leave them out, and the consumer that wrote them, pruning and erasure delete them.
 package ledger

@@ -11,7 +11,8 @@
 //
 //   - An owner's row is locked for every send, claim and settlement, so they have one order with its commits.
 //   - An owner with queued effects has a mark or a lease, by which relays find it: see routing.go.
-//   - One relay at a time holds an owner, and gets its queued effects in order, whatever their kinds.
+//   - One relay at a time holds an owner, and gets its queued effects in order, whatever their kinds. Receivers expect that order, so
+//     relays for different kinds wait for each other.
 //   - An effect whose relays keep dying gets its lease only when no other is running: see [Isolation].
 //   - A reserved owner has the messages of one key, or one message without a key: see send.go. It takes no commits, is never
 //     in the feed, and can be deleted when it has no messages left: see reserved.go.

@@ -9,7 +9,8 @@ import (
 )
 
 // Overrides says which limits of a trigger an operator has set. They hold until an operator changes them, whatever the program
-// says in definitions and in ConfigureTrigger.
+// says in definitions and in ConfigureTrigger. Otherwise a rolling deployment would undo them, because its claims apply the old and
+// the new options by turns.
 //
 // The operator's values are in the usual columns, so claims and older releases obey them without knowing of overrides.
 type Overrides struct{ LiveLeases, RateLimit bool }

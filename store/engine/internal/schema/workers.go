@@ -18,7 +18,11 @@ const WorkersPrefix = "workers/"
 // streams many times in this period, so older rows are those of servers that have stopped.
 const WorkerRowLife = 24 * time.Hour
 
-// A Worker is the row of a remote worker. Its JSON is stored as a property.
+// A Worker is the row of a remote worker. Its JSON is stored as a property, so it needs no migration and every backend has it.
+//
+// The worker's next call can go to another server, so all that decides about it is here. A random id names a stream, since a counter
+// would begin again after the row was deleted. The suspects count only as far as their own rows confirm them, so settling a job need
+// not touch this row.
 type Worker struct {
 	EventStore  string    `json:"event_store"`
 	Application bool      `json:"application,omitzero"`

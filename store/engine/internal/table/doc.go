@@ -17,4 +17,5 @@
 //   - Tables and queries have functions instead of methods, because Go compiles a function only where it is called. So a package that
 //     only reads a table compiles nothing to write it.
 //   - Promoted methods are hidden. Call them on the embedded field, as in read.Read.Cut().
+//   - No domain type names a table or a txn.Batcher, because users' packages can reach those types.
 package table
