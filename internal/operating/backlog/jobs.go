@@ -98,7 +98,8 @@ func (p Place) WithoutFailures() Place {
 	return p
 }
 
-// describeLimits tells of the jobs that no further worker would help.
+// describeLimits tells of the jobs that no further worker would help. They still count as late: the age limit is the user's
+// promise of how long a job may wait, and jobs that arrive faster than a rate limit pile up without end.
 func (p *Place) describeLimits(limit occurrence.RateLimit) {
 	switch limited := p.RateLimited(); {
 	case limited > 0:
