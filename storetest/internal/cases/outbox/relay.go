@@ -71,6 +71,16 @@ func (o *outbox) available(now time.Time) (all []*outboxEffect) {
 	return all
 }
 
+// hasOnlyTimersBehind reports whether an effect has got a receipt by hand, and only due timers will be left after some results.
+// The contract leaves open whether such a timer inherits the delay of that effect's failure.
+func (o *outbox) hasOnlyTimersBehind(id string, results []relay.Result, now time.Time) bool {
+	others := slices.DeleteFunc(o.available(now), func(e *outboxEffect) bool {
+		return slices.ContainsFunc(results, func(r relay.Result) bool { return r.EffectID == e.ID })
+	})
+	hasQueued := slices.ContainsFunc(others, func(e *outboxEffect) bool { return e.NotBefore.IsZero() })
+	return o.find(id).outcome != "" && len(others) > 0 && !hasQueued
+}
+
 func (o *outbox) find(id string) *outboxEffect {
 	i := slices.IndexFunc(o.effects, func(e *outboxEffect) bool { return e.ID == id })
 	return o.effects[i]
@@ -218,7 +228,7 @@ func (r *relayHistory) settleSome(o *outbox) {
 	case 0:
 		req.Renew = time.Minute
 	case 1, 2:
-		if len(left) > 0 {
+		if len(left) > 0 && !o.hasOnlyTimersBehind(left[0], req.Results, now) {
 			req.Failed, req.Error, req.Park = left[0], "it fails", r.IntN(4) == 0
 		}
 	case 3:
