@@ -1,4 +1,7 @@
 // Package jobwait names the reasons for which a job waits. Lists, status, health, metrics and the views all use these names.
+//
+// A reason is no state: programs know only "waiting". A job stores what only its handler knows, such as a sleep. Readers derive the
+// rate limit and the order key, because those change without a write to the job.
 package jobwait
 
 // A Wait is why a job in the state "waiting" does not run. Each such job has exactly one.
