@@ -47,13 +47,13 @@ func (l runLog) ClaimObserver(ctx context.Context, req eventlog.ClaimObserver) (
 	r := runOf(ctx)
 	req.MustExist = r.exists
 	state, err := l.ObserverLog.ClaimObserver(ctx, req)
-	_, isHeld := errors.AsType[*eventlog.ObserverHeldError](err)
+	_, hasOtherRunner := errors.AsType[*eventlog.ObserverHeldError](err)
 	_, isDropped := errors.AsType[*eventlog.UnknownObserverError](err)
 	switch {
 	case err == nil:
 		r.exists = true
 		r.fence.Store(state.Fence)
-	case isHeld:
+	case hasOtherRunner:
 		r.exists = true
 	case isDropped:
 		r.dropped = err

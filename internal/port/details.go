@@ -19,12 +19,12 @@ type Details struct {
 
 // A Detail is about one trigger, kind of effects or observer.
 type Detail struct {
-	Later  int                 // jobs or timers whose time has not come
-	Next   time.Time           // when the first of them is due
-	Since  time.Time           // of an observer: when its oldest event could first have been handled
-	Oldest countersign.Subject // the record that has waited longest
-	IsHeld bool                // of an observer: a runner has a lease that has not ended
-	IsCut  bool                // there is more than was counted
+	Later     int                 // jobs or timers whose time has not come
+	Next      time.Time           // when the first of them is due
+	Since     time.Time           // of an observer: when its oldest event could first have been handled
+	Oldest    countersign.Subject // the record that has waited longest
+	HasRunner bool                // of an observer: a runner has a lease that has not ended
+	IsCut     bool                // there is more than was counted
 
 	Held, HeldLater int // of a trigger: its held jobs, and how many of them are among Later
 

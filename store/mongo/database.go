@@ -102,7 +102,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	}
 	defer d.s.calls.Leave()
 	conflicts := 0
-	learnt := skipper{held: map[string]bool{}}
+	learnt := skipper{busy: map[string]bool{}}
 	isWide := false
 	err := d.s.repeat(ctx, func() error {
 		t := &transaction{store: d.s, skipper: learnt}
@@ -111,7 +111,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 		}
 		err := d.attempt(ctx, t, body)
 		if errors.Is(err, errTooNarrow) {
-			t = &transaction{store: d.s, skipper: skipper{held: learnt.held}}
+			t = &transaction{store: d.s, skipper: skipper{busy: learnt.busy}}
 			err = d.attempt(ctx, t, body)
 		}
 		isWide = !t.reach.isNarrow
@@ -344,7 +344,7 @@ func (t *transaction) readInside(ctx context.Context, reads []*driver.Read) erro
 		return t.store.find(ctx, nil, reads)
 	}
 	for _, f := range finds {
-		f.held = t.skipper.held
+		f.busy = t.skipper.busy
 	}
 	session, err := t.beginReading(ctx)
 	if err != nil {

@@ -21,7 +21,7 @@ type find struct {
 	single     map[string][]lookUp // by place
 	limit      int
 	order      int
-	held       map[string]bool // the _ids that reads with Skip leave out
+	busy       map[string]bool // the _ids that reads with Skip leave out
 }
 
 // A lookUp is one of those of a read.
@@ -102,9 +102,9 @@ func (f *find) filter() bson.D {
 	return bson.D{{Key: "$or", Value: any}}
 }
 
-func (f *find) isHeld(document bson.Raw) bool {
+func (f *find) isBusy(document bson.Raw) bool {
 	id, _ := document.Lookup("_id").StringValueOK()
-	return f.held[id]
+	return f.busy[id]
 }
 
 // partitions returns those in which the query can find rows.
@@ -186,8 +186,8 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 	const batch = 10_000
 	o := options.Find().SetBatchSize(batch)
 	filter := f.filter()
-	if f.order != 0 && len(f.held) > 0 && reads[f.spans[0].read].Skip { // held rows must not use up the limit
-		free := bson.D{{Key: "_id", Value: bson.D{{Key: "$nin", Value: slices.Sorted(maps.Keys(f.held))}}}}
+	if f.order != 0 && len(f.busy) > 0 && reads[f.spans[0].read].Skip { // busy rows must not use up the limit
+		free := bson.D{{Key: "_id", Value: bson.D{{Key: "$nin", Value: slices.Sorted(maps.Keys(f.busy))}}}}
 		filter = bson.D{{Key: "$and", Value: bson.A{filter, free}}}
 	}
 	if s.isSharded() {
@@ -229,7 +229,7 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 			}
 		}
 		for _, l := range of {
-			if reads[l.read].Skip && f.isHeld(cursor.Current) {
+			if reads[l.read].Skip && f.isBusy(cursor.Current) {
 				continue
 			}
 			row, err := rowOf(reads[l.read], cursor.Current)

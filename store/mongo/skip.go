@@ -11,7 +11,7 @@ import (
 // MongoDB has no SKIP LOCKED. A write to a document that another transaction holds ends the
 // transaction, and the error does not name the document. So the first attempt skips nothing.
 // After a conflict, the next attempt begins by taking the locks of the last one. If that fails,
-// it finds the held rows by bisection, and later attempts leave them out.
+// it finds the busy rows by bisection, and later attempts leave them out.
 //
 // Locking first also lets the transaction get a row that changes all the time: there is no
 // earlier snapshot that a commit could outdate.
@@ -26,7 +26,7 @@ type lockSet struct {
 // A skipper carries what the attempts of one transaction learn about locks.
 type skipper struct {
 	sets []lockSet       // of the last attempt, in the order of its reads
-	held map[string]bool // the _ids of rows that reads with Skip leave out
+	busy map[string]bool // the _ids of rows that reads with Skip leave out
 }
 
 // relock takes the locks of the last attempt, if that could have skipped any of them or was eager. It keeps
@@ -42,7 +42,7 @@ func (t *transaction) relock(ctx context.Context) error {
 			err := lock(ctx, set.rows)
 			if set.canSkip && hasCode(err, codeWriteConflict) {
 				t.beginAgain(ctx)
-				return t.skipHeld(ctx, sets[:i+1], err)
+				return t.skipBusy(ctx, sets[:i+1], err)
 			}
 			if err != nil {
 				return err
@@ -53,16 +53,16 @@ func (t *transaction) relock(ctx context.Context) error {
 	return nil
 }
 
-// skipHeld prepares the next attempt after the last of the sets has met a conflict. It returns the
+// skipBusy prepares the next attempt after the last of the sets has met a conflict. It returns the
 // conflict, or the error of the search.
-func (t *transaction) skipHeld(ctx context.Context, sets []lockSet, conflict error) error {
+func (t *transaction) skipBusy(ctx context.Context, sets []lockSet, conflict error) error {
 	last := &sets[len(sets)-1]
 	var before []lockedRow
 	for _, set := range sets[:len(sets)-1] {
 		before = append(before, set.rows...)
 	}
-	err := t.findHeld(ctx, before, last.rows)
-	last.rows = slices.DeleteFunc(last.rows, func(row lockedRow) bool { return t.skipper.held[row.id] })
+	err := t.findBusy(ctx, before, last.rows)
+	last.rows = slices.DeleteFunc(last.rows, func(row lockedRow) bool { return t.skipper.busy[row.id] })
 	t.skipper.sets = sets
 	if err != nil {
 		return err
@@ -70,16 +70,16 @@ func (t *transaction) skipHeld(ctx context.Context, sets []lockSet, conflict err
 	return conflict
 }
 
-// findHeld notes which of the suspects other transactions hold. Locking all of them has just failed.
-func (t *transaction) findHeld(ctx context.Context, before, suspects []lockedRow) error {
+// findBusy notes which of the suspects other transactions hold. Locking all of them has just failed.
+func (t *transaction) findBusy(ctx context.Context, before, suspects []lockedRow) error {
 	if len(suspects) == 1 {
-		t.skipper.held[suspects[0].id] = true
+		t.skipper.busy[suspects[0].id] = true
 		return nil
 	}
 	for half := range slices.Chunk(suspects, (len(suspects)+1)/2) {
-		isHeld, err := t.store.isAnyHeld(ctx, before, half)
-		if err == nil && isHeld {
-			err = t.findHeld(ctx, before, half)
+		isBusy, err := t.store.isAnyBusy(ctx, before, half)
+		if err == nil && isBusy {
+			err = t.findBusy(ctx, before, half)
 		}
 		if err != nil {
 			return err
@@ -88,8 +88,8 @@ func (t *transaction) findHeld(ctx context.Context, before, suspects []lockedRow
 	return nil
 }
 
-// isAnyHeld tries to lock the suspects after the rows before them, and rolls back.
-func (s *Store) isAnyHeld(ctx context.Context, before, suspects []lockedRow) (bool, error) {
+// isAnyBusy tries to lock the suspects after the rows before them, and rolls back.
+func (s *Store) isAnyBusy(ctx context.Context, before, suspects []lockedRow) (bool, error) {
 	probe := &transaction{store: s}
 	// It never commits, so its end need not wait for other nodes.
 	if _, err := probe.begin(ctx, writingOptions().SetWriteConcern(writeconcern.W1())); err != nil {

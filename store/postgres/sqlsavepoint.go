@@ -32,7 +32,7 @@ func (r *sqlRun) Savepoint() (p handlertx.Savepoint) {
 }
 
 // hold adds a statement to the pending ones, unless it would fail if it was sent now. The caller holds both locks.
-func (r *sqlRun) hold(text string) (isHeld bool) {
+func (r *sqlRun) hold(text string) (isPending bool) {
 	wire := r.buffer.conn.PgConn()
 	if r.t.ready(context.Background()) != nil || wire.IsClosed() || wire.IsBusy() || wire.TxStatus() == 'E' {
 		return false

@@ -23,7 +23,7 @@ func (r *reader) readObservers(ctx context.Context) error {
 	for _, o := range observers {
 		detail, ok := details.Get(port.Backlog{Name: o.Key.Name, Namespace: o.Key.Sequence.Namespace, Sequence: o.Key.Sequence.Name})
 		if !ok {
-			detail.IsHeld = o.Holder != ""
+			detail.HasRunner = o.Holder != ""
 		}
 		r.add(observerPlace(o, detail))
 	}
@@ -46,7 +46,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		p.Kind = Projection
 		p.Name = strings.TrimPrefix(p.Name, ProjectionPrefix)
 	}
-	if !detail.IsHeld && (o.Lag > 0 || !detail.Since.IsZero()) {
+	if !detail.HasRunner && (o.Lag > 0 || !detail.Since.IsZero()) {
 		p.addNote("no runner holds it")
 	}
 	if o.Retrying > 0 {

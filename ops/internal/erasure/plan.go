@@ -65,25 +65,25 @@ type node struct {
 	stepTimes []time.Time // when the steps of a job were stored; not known for a completed one that is no flow
 
 	// The walk sets these.
-	isVisited  bool
-	isTaken    bool
-	isCertain  bool // see [planner.markCertain]
-	isCaller   bool // see [planner.spare]
-	why        string
-	obstacle   string
-	isHeldBack bool    // the obstacle is that of another record
-	taken      []*node // those below it that were visited
-	doubtful   []*node // those below it that were left alone, and may as well be the person's
-	isIncluded bool    // it belongs to the record above it
-	erasedWith *node   // the job whose erasure includes this one
-	leadsTo    *node   // a record below it that stays, and that only it leads to
+	isVisited        bool
+	isTaken          bool
+	isCertain        bool // see [planner.markCertain]
+	isCaller         bool // see [planner.spare]
+	why              string
+	obstacle         string
+	isBlockedByOther bool    // the obstacle is that of another record
+	taken            []*node // those below it that were visited
+	doubtful         []*node // those below it that were left alone, and may as well be the person's
+	isIncluded       bool    // it belongs to the record above it
+	erasedWith       *node   // the job whose erasure includes this one
+	leadsTo          *node   // a record below it that stays, and that only it leads to
 }
 
 func (n *node) needsErasure() bool { return n.isTaken && n.hasData }
 
 func (n *node) holdBack(format string, other *node) {
 	n.obstacle = fmt.Sprintf(format, other.subject)
-	n.isHeldBack = true
+	n.isBlockedByOther = true
 }
 
 // ownID returns the application's id of a job, a message or a delivery.
@@ -348,7 +348,7 @@ func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]Record, error
 	records := make([]Record, len(nodes))
 	for at, n := range nodes {
 		records[at] = Record{Item: n.item, Why: n.why}
-		if n.isHeldBack { // none of its own actions helps
+		if n.isBlockedByOther { // none of its own actions helps
 			records[at].Actions = nil
 		}
 		if n.isTaken {

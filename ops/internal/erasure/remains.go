@@ -107,7 +107,7 @@ func (p *planner) addBatch(n, above *node, why, obstacle string) {
 		return
 	}
 	p.addRemaining(n, above, why, obstacle)
-	n.isHeldBack = true
+	n.isBlockedByOther = true
 }
 
 // checkDoubtful keeps a record that has caused one of which nobody knows whose it is. The operator erases one of the two by itself.

@@ -161,7 +161,7 @@ func (r *run) lookAgain(ctx context.Context, preview Plan) error {
 		before := r.nodes[rec.Subject]
 		switch {
 		case rec.Obstacle != "":
-		case before != nil && (before.obstacle == obstacleUnscanned || before.obstacle == obstaclePart || before.isHeldBack):
+		case before != nil && (before.obstacle == obstacleUnscanned || before.obstacle == obstaclePart || before.isBlockedByOther):
 			rec.Obstacle = before.obstacle
 		case before != nil && r.first.nodes[rec.Subject] == nil:
 			rec.Obstacle = obstacleScanned

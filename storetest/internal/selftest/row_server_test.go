@@ -262,8 +262,8 @@ func (t *serverTx) enter() error {
 	return t.failed
 }
 
-// isHeld reports whether another transaction has a lock.
-func (t *serverTx) isHeld(name string) bool {
+// isLockedByOther reports whether another transaction has a lock.
+func (t *serverTx) isLockedByOther(name string) bool {
 	holder := t.holders[name]
 	if holder == nil || holder == t {
 		return false
@@ -275,7 +275,7 @@ func (t *serverTx) isHeld(name string) bool {
 // acquire waits for a lock.
 func (t *serverTx) acquire(ctx context.Context, name string) error {
 	defer func() { t.waitsFor = "" }()
-	for t.isHeld(name) {
+	for t.isLockedByOther(name) {
 		if t.givesUp || t.isBrief || !t.open[t.holders[name]] { // the last would be the end of the busy timeout
 			return t.fail(errors.New("lock wait timeout"))
 		}
@@ -365,8 +365,8 @@ func (t *serverTx) lock(ctx context.Context, r *driver.Read) error {
 		skips := r.Skip && t.fault != skipFailsAtLockedRows || t.fault == lockLeavesRowsOut || r.Brief && t.fault == briefLeavesRowsOut
 		switch {
 		case t.fault == locksNothing, t.fault == locksFirstRowOnly && n > 0:
-		case r.Skip && t.fault == skipFindsLockedRows && t.isHeld(name):
-		case skips && t.isHeld(name), r.Skip && t.fault == skipLeavesOwnRowsOut && t.holders[name] == t:
+		case r.Skip && t.fault == skipFindsLockedRows && t.isLockedByOther(name):
+		case skips && t.isLockedByOther(name), r.Skip && t.fault == skipLeavesOwnRowsOut && t.holders[name] == t:
 			continue
 		case r.Skip && t.fault == locksNothingWithSkip:
 		default:
@@ -391,7 +391,7 @@ func (t *serverTx) Write(ctx context.Context, writes ...driver.Write) error {
 		return err
 	}
 	for _, w := range writes {
-		if t.fault == putFailsAfterWait && w.Kind == driver.Put && t.isHeld(lockOfRow(w.Table, nil, w.Values)) {
+		if t.fault == putFailsAfterWait && w.Kind == driver.Put && t.isLockedByOther(lockOfRow(w.Table, nil, w.Values)) {
 			return t.fail(errors.New("duplicate entry"))
 		}
 		if t.fault == updatesWholeRows && w.Kind == driver.Update {

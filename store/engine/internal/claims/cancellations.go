@@ -15,10 +15,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// heldInEventStore is [jobqueue.HeldOfTrigger] for all queues of an event store.
-var heldInEventStore = table.NewQuery(schema.OccurrenceTable, "event_store", "wake_at", table.Show("queue_key number trigger_id phase at worker ended_at"))
+// stoppingInEventStore is [jobqueue.StoppingOfTrigger] for all queues of an event store.
+var stoppingInEventStore = table.NewQuery(schema.OccurrenceTable, "event_store", "wake_at", table.Show("queue_key number trigger_id phase at worker ended_at"))
 
-var heldWithLeases = table.With(heldInEventStore, table.Show("queue_key number trigger_id phase at idempotency_id epoch worker ended_at"))
+var stoppingWithLeases = table.With(stoppingInEventStore, table.Show("queue_key number trigger_id phase at idempotency_id epoch worker ended_at"))
 
 // cancellations implements [jobhost.Cancellations] for the worker of a claim.
 type cancellations struct {
@@ -33,7 +33,7 @@ func (c cancellations) Listen() (woken <-chan struct{}, leave func()) {
 
 // Find implements [jobhost.Cancellations].
 func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, error) {
-	own, pause, err := c.claimer.findCancelled(ctx, heldInEventStore, c.claim.Scope, func(row schema.OccurrenceRow) bool {
+	own, pause, err := c.claimer.findCancelled(ctx, stoppingInEventStore, c.claim.Scope, func(row schema.OccurrenceRow) bool {
 		return row.Worker == c.claim.Worker && wantsTrigger(c.claim, row.Trigger)
 	})
 	var found []jobhost.Job
@@ -66,9 +66,9 @@ type allCancellations struct {
 
 // Find implements [jobhost.Cancellations].
 func (c *allCancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, error) {
-	held, pause, err := c.claimer.findCancelled(ctx, heldWithLeases, c.claim.Scope, func(schema.OccurrenceRow) bool { return true })
+	stopping, pause, err := c.claimer.findCancelled(ctx, stoppingWithLeases, c.claim.Scope, func(schema.OccurrenceRow) bool { return true })
 	c.last = nil
-	for _, job := range held {
+	for _, job := range stopping {
 		c.last = append(c.last, port.CancelledJob{
 			Scope:  job.scope,
 			Worker: job.Worker,
@@ -80,15 +80,15 @@ func (c *allCancellations) Find(ctx context.Context) ([]jobhost.Job, time.Durati
 	return nil, pause, err
 }
 
-// A heldJob was cancelled while it ran, and was not given back.
-type heldJob struct {
+// A stoppingJob was cancelled while it ran, and was not given back.
+type stoppingJob struct {
 	schema.OccurrenceRow
 	scope countersign.Scope
 }
 
 // findCancelled returns the wanted jobs of a scope, and how long to wait before looking again. If it panics, it finds nothing, and
 // the next claim panics instead.
-func (cl *Claimer) findCancelled(ctx context.Context, q *table.Query[schema.OccurrenceRow], scope countersign.Scope, isWanted func(schema.OccurrenceRow) bool) ([]heldJob, time.Duration, error) {
+func (cl *Claimer) findCancelled(ctx context.Context, q *table.Query[schema.OccurrenceRow], scope countersign.Scope, isWanted func(schema.OccurrenceRow) bool) ([]stoppingJob, time.Duration, error) {
 	defer cl.panics.Catch()
 	ctx = runner.Urgent(ctx) // the handlers to be stopped may use all connections
 	pause, err := cl.handle.DB.Watch(ctx, cl.handle.Shared.Heard)
@@ -99,11 +99,11 @@ func (cl *Claimer) findCancelled(ctx context.Context, q *table.Query[schema.Occu
 	if err != nil {
 		return nil, 0, err
 	}
-	held := table.Find(q, schema.OccurrenceRow{Wake: schema.HeldWake(scope.EventStore, now.UnixMicro())})
-	if err := cl.handle.DB.Read(ctx, &held.Read); err != nil {
+	stopping := table.Find(q, schema.OccurrenceRow{Wake: schema.StoppingWake(scope.EventStore, now.UnixMicro())})
+	if err := cl.handle.DB.Read(ctx, &stopping.Read); err != nil {
 		return nil, 0, err
 	}
-	wanted := slices.DeleteFunc(held.Rows(), func(row schema.OccurrenceRow) bool { return !row.IsHeld() || !isWanted(row) })
+	wanted := slices.DeleteFunc(stopping.Rows(), func(row schema.OccurrenceRow) bool { return !row.IsStopping() || !isWanted(row) })
 	var queues []int64
 	for _, row := range wanted {
 		queues = append(queues, row.Queue)
@@ -112,10 +112,10 @@ func (cl *Claimer) findCancelled(ctx context.Context, q *table.Query[schema.Occu
 	if err != nil {
 		return nil, 0, err
 	}
-	var found []heldJob
+	var found []stoppingJob
 	for _, row := range wanted {
 		if queue, ok := scopes[row.Queue]; ok {
-			found = append(found, heldJob{row, queue})
+			found = append(found, stoppingJob{row, queue})
 		}
 	}
 	return found, pause, nil

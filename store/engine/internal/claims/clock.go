@@ -54,7 +54,7 @@ func broughtBack(row schema.OccurrenceRow, since, now time.Time) (schema.Occurre
 	case row.Phase == schema.Leased:
 		row.At = now.UnixMicro()
 		return row, true
-	case row.IsHeld():
+	case row.IsStopping():
 		row.At = row.EndedAt.UnixMicro()
 		return row, true
 	case row.Phase != schema.Delayed || len(row.Acts) == 0:

@@ -92,7 +92,7 @@ type compensationReads struct {
 }
 
 func findCompensations() compensationReads {
-	r := compensationReads{leases: table.Find(leasesAfter), firsts: table.Find(jobqueue.FirstOfOrder), cancelled: table.Find(jobqueue.HeldOfTrigger)}
+	r := compensationReads{leases: table.Find(leasesAfter), firsts: table.Find(jobqueue.FirstOfOrder), cancelled: table.Find(jobqueue.StoppingOfTrigger)}
 	r.firsts.Limit = 1
 	return r
 }
@@ -108,7 +108,7 @@ func (r compensationReads) add(t *claimTrigger, countsLeases bool, keys []string
 	if countsLeases {
 		r.leases.Add(lowerBounds(nil).lookUp(own, schema.Leased))
 	}
-	r.cancelled.Add(own.HeldAt(now))
+	r.cancelled.Add(own.StoppingAt(now))
 }
 
 func (r compensationReads) reads() []*driver.Read {

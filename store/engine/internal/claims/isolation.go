@@ -126,7 +126,7 @@ func (c *claim) keepCurrent(ctx context.Context, tx driver.Tx, stored schema.Iso
 			continue
 		}
 		job.Epoch = row.Epoch
-		if row.IsHeld() { // the cancellation has raised it
+		if row.IsStopping() { // the cancellation has raised it
 			job.Epoch--
 		}
 		switch job {
@@ -141,7 +141,7 @@ func (c *claim) keepCurrent(ctx context.Context, tx driver.Tx, stored schema.Iso
 
 // isRunning reports whether the claim's worker may be running a job.
 func (c *claim) isRunning(job schema.OccurrenceRow) bool {
-	isLeased := job.Phase == schema.Leased || job.IsHeld()
+	isLeased := job.Phase == schema.Leased || job.IsStopping()
 	return isLeased && job.Worker == c.request.Worker && job.At > c.now.UnixMicro()
 }
 
@@ -152,16 +152,16 @@ func (c *claim) workerHasJobs(ctx context.Context, tx driver.Tx) (bool, error) {
 		return false, err
 	}
 	leased := table.Find(holdersOfLease)
-	held := table.Find(jobqueue.HeldOfTrigger)
+	stopping := table.Find(jobqueue.StoppingOfTrigger)
 	live := lowerBounds{schema.Leased: {at: c.now.UnixMicro()}}
 	for _, t := range view.Triggers {
 		leased.Add(live.lookUp(t, schema.Leased))
-		held.Add(t.HeldAt(c.now))
+		stopping.Add(t.StoppingAt(c.now))
 	}
-	if err := tx.Read(ctx, &leased.Read, &held.Read); err != nil {
+	if err := tx.Read(ctx, &leased.Read, &stopping.Read); err != nil {
 		return false, err
 	}
-	return slices.ContainsFunc(leased.Rows(), c.isRunning) || slices.ContainsFunc(held.Rows(), c.isRunning), nil
+	return slices.ContainsFunc(leased.Rows(), c.isRunning) || slices.ContainsFunc(stopping.Rows(), c.isRunning), nil
 }
 
 // offersLastChance reports whether the rule can ask for a job of the trigger that must run alone.

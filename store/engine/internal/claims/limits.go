@@ -24,7 +24,7 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Reader) error {
 	leases := table.Find(leasesAfter)
 	firsts := table.Find(jobqueue.FirstOfOrder)
 	firsts.Limit = 1
-	cancelled := table.Find(jobqueue.HeldOfTrigger)
+	cancelled := table.Find(jobqueue.StoppingOfTrigger)
 	compensations := findCompensations()
 	counted := map[*claimTrigger]bool{}
 	for _, t := range c.triggers {
@@ -37,7 +37,7 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Reader) error {
 		keys := t.orderKeys()
 		jobqueue.AddOrderKeys(firsts, t.QueueTriggerRow, keys)
 		if counted[t] || len(keys) > 0 {
-			cancelled.Add(t.HeldAt(c.now))
+			cancelled.Add(t.StoppingAt(c.now))
 			compensations.add(t, counted[t], keys, c.now)
 		}
 	}
@@ -109,7 +109,7 @@ const renewalGrace = time.Second
 
 // countCancelled counts a cancelled job if its handler may still run. No notice tells when its lease ends.
 func (c *claim) countCancelled(t *claimTrigger, row schema.OccurrenceRow, counted bool) {
-	if row.IsHeld() {
+	if row.IsStopping() {
 		t.addCancelled(row, counted)
 		c.retryAfter = min(c.retryAfter, time.UnixMicro(row.At).Sub(c.now))
 	}

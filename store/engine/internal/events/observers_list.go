@@ -130,7 +130,7 @@ func findWaitingSince(ctx context.Context, db driver.Reader, backlogs []*observe
 	events := table.Find(eventTimes)
 	for _, b := range backlogs {
 		state := b.row.State
-		b.detail.IsHeld = state.Holder != "" && state.LeaseUntil.After(now)
+		b.detail.HasRunner = state.Holder != "" && state.LeaseUntil.After(now)
 		for _, p := range b.partitions {
 			if !p.Quarantined && !p.RetryAt.After(now) {
 				b.noteWaiting(p.RetryAt, partitionSubject(state.Key, p.Source))

@@ -54,16 +54,16 @@ func lockJobsOfWorkers(ctx context.Context, tx driver.Tx, known jobqueue.View, i
 		return nil, err
 	}
 	leased := table.Find(jobqueue.WorkersInPhase)
-	held := table.Find(jobqueue.HeldOfTrigger)
+	stopping := table.Find(jobqueue.StoppingOfTrigger)
 	for _, queueTrigger := range known.Triggers {
 		leased.Add(queueTrigger.In(schema.Leased))
-		held.Add(queueTrigger.HeldAt(now))
+		stopping.Add(queueTrigger.StoppingAt(now))
 	}
-	if err := tx.Read(ctx, &leased.Read, &held.Read); err != nil {
+	if err := tx.Read(ctx, &leased.Read, &stopping.Read); err != nil {
 		return nil, err
 	}
 	own := table.Find(lockNumber)
-	for _, row := range slices.Concat(leased.Rows(), held.Rows()) {
+	for _, row := range slices.Concat(leased.Rows(), stopping.Rows()) {
 		if isOwn(row) {
 			own.Add(row)
 		}

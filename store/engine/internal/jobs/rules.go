@@ -26,7 +26,7 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 		known.Failures = ""
 		row.Acts, _ = json.Marshal(known) // texts and times can always be encoded
 	}
-	running := row.IsHeld() && row.At > now.UnixMicro()
+	running := row.IsStopping() && row.At > now.UnixMicro()
 	if running && row.OrderKey != "" {
 		known := row.DecodeActs()
 		known.KeyErased = true

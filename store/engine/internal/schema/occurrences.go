@@ -47,7 +47,7 @@ const (
 	Leased      Phase = 3  // at is the time when the lease ends
 	Completed   Phase = 4  // at is the time when it ended, also for the next ones
 	Quarantined Phase = 5  //
-	Cancelled   Phase = 6  // but see [OccurrenceRow.IsHeld]
+	Cancelled   Phase = 6  // but see [OccurrenceRow.IsStopping]
 	Pruned      Phase = 10 // is added to completed and cancelled
 )
 
@@ -194,7 +194,7 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 	default:
 		i.State = occurrence.Cancelled
 	}
-	if r.IsHeld() {
+	if r.IsStopping() {
 		i.HeldUntil = time.UnixMicro(r.At).UTC()
 	}
 	if len(r.Acts) > 0 {
@@ -226,8 +226,8 @@ func (r *OccurrenceRow) CountedAttempts() int {
 	return r.Attempt - r.DecodeActs().Uncounted
 }
 
-// IsHeld reports whether the job was cancelled while it ran, and was not given back.
-func (r *OccurrenceRow) IsHeld() bool {
+// IsStopping reports whether the job was cancelled while it ran, and was not given back.
+func (r *OccurrenceRow) IsStopping() bool {
 	return r.Phase == Cancelled && !r.EndedAt.IsZero() && r.At > r.EndedAt.UnixMicro()
 }
 

@@ -88,8 +88,8 @@ func (r QueueTriggerRow) In(p Phase) OccurrenceRow {
 	return OccurrenceRow{Queue: r.Queue, Item: ItemOf(r.Trigger), Phase: p}
 }
 
-// HeldAt returns the look-up for the cancelled jobs of a trigger that may still run.
-func (r QueueTriggerRow) HeldAt(now time.Time) OccurrenceRow {
+// StoppingAt returns the look-up for the cancelled jobs of a trigger that may still run.
+func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	row := r.In(Cancelled)
 	row.At = now.UnixMicro()
 	return row

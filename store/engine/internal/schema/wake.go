@@ -11,7 +11,7 @@ import (
 // An entry can be too early, but never too late.
 type Wake struct {
 	EventStore string
-	At         int64 // the level of a due job, a Unix time in µs, or such a time plus wakeHeld
+	At         int64 // the level of a due job, a Unix time in µs, or such a time plus wakeStopping
 }
 
 const (
@@ -19,8 +19,8 @@ const (
 	WakeNow = 1
 	// FirstWakeTime is behind all levels.
 	FirstWakeTime = firstNegativeLevel + levelsPerSign
-	// wakeHeld is behind all times.
-	wakeHeld = 1 << 62
+	// wakeStopping is behind all times.
+	wakeStopping = 1 << 62
 )
 
 // The entry of a due job is the level of its priority. The jobs of a level are ordered by trigger and queue, so a scan can skip each
@@ -92,8 +92,8 @@ func ReadyWake(eventStore string, priority int) Wake { return Wake{eventStore, l
 // TimedWake returns the entry for a Unix time in µs.
 func TimedWake(eventStore string, at int64) Wake { return Wake{eventStore, max(at, WakeNow+1)} }
 
-// HeldWake returns the entry of a cancelled job that may run until a time: see [OccurrenceRow.IsHeld].
-func HeldWake(eventStore string, until int64) Wake { return Wake{eventStore, wakeHeld + until} }
+// StoppingWake returns the entry of a cancelled job that may run until a time: see [OccurrenceRow.IsStopping].
+func StoppingWake(eventStore string, until int64) Wake { return Wake{eventStore, wakeStopping + until} }
 
 // SetWake sets the entry that the columns phase, at and ended_at call for.
 func (r *OccurrenceRow) SetWake(eventStore string) {
@@ -102,8 +102,8 @@ func (r *OccurrenceRow) SetWake(eventStore string) {
 		r.Wake = ReadyWake(eventStore, int(-r.At))
 	case r.Phase == Delayed || r.Phase == Leased:
 		r.Wake = Wake{eventStore, max(r.At, WakeNow)}
-	case r.IsHeld():
-		r.Wake = HeldWake(eventStore, r.At)
+	case r.IsStopping():
+		r.Wake = StoppingWake(eventStore, r.At)
 	default:
 		r.Wake = Wake{}
 	}

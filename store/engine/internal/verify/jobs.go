@@ -251,5 +251,5 @@ func isInPlace(o *schema.OccurrenceRow) bool {
 	case schema.Leased:
 		return true
 	}
-	return o.At == o.EndedAt.UnixMicro() || o.IsHeld()
+	return o.At == o.EndedAt.UnixMicro() || o.IsStopping()
 }
