@@ -50,9 +50,9 @@ func (t *withoutHintsTx) Write(ctx context.Context, writes ...driver.Write) erro
 	return nil
 }
 
-// dropHints relies on the entry being the last two columns of a table, and of each update.
+// dropHints relies on the entry being the last two columns of a table, and of each update of several columns.
 func dropHints(w driver.Write) driver.Write {
-	if w.Kind == driver.Delete {
+	if w.Kind == driver.Delete || len(w.Set) == 1 {
 		return w
 	}
 	kept := driver.Write{Change: w.Change, Rows: driver.Rows{Width: w.Width}}

@@ -154,9 +154,11 @@ func blockCandidates(ctx context.Context, tx driver.Tx, t *claimTrigger) (int, e
 	// the block, and lifts it: see jobqueue/order.go.
 	rows := locked.Rows()
 	hasFirst := map[string]bool{}
+	var firsts []schema.OccurrenceRow
 	for _, row := range rows {
 		if isFirst[row.Number] && (row.Phase == schema.Ready || row.Phase == schema.Delayed) {
 			hasFirst[row.OrderKey] = true
+			firsts = append(firsts, row)
 		}
 	}
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveEntry)
@@ -166,5 +168,5 @@ func blockCandidates(ctx context.Context, tx driver.Tx, t *claimTrigger) (int, e
 			moved.Add(row)
 		}
 	}
-	return moved.Rows.Len(), tx.Write(ctx, moved.Write)
+	return moved.Rows.Len(), tx.Write(ctx, moved.Write, jobqueue.Touch(firsts))
 }

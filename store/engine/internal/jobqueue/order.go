@@ -15,11 +15,19 @@ import (
 //
 // Two rules ensure that every blocked job has an earlier unfinished job with its key:
 //
-//   - A transaction blocks a job only if it has locked or inserted an earlier waiting one. A running job does not count: its
-//     handler may complete it in a transaction whose snapshot is older.
+//   - A transaction blocks a job only if it has inserted an earlier waiting one, or has locked and written it: see [Touch]. A
+//     running job does not count, because its handler's transaction would fail.
 //   - A transaction that ends a job locks the next ready one, and unblocks it.
 
 var lockSuccessor = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "number", table.Locked, table.Show("queue_key number trigger_id phase at priority order_key"))
+
+var setPriority = table.Setting(&schema.OccurrenceTable.Table, "priority")
+
+// Touch returns a write that leaves locked jobs as they are. A user's transaction whose snapshot is older can't end them afterwards,
+// and so can't overlook the jobs that were blocked behind them. On Postgres, the lock alone would not stop it.
+func Touch(locked []schema.OccurrenceRow) driver.Write {
+	return table.Update(schema.OccurrenceTable, setPriority, locked...).Write
+}
 
 // AddOrderKeys adds the look-ups for the unfinished jobs of a trigger that have these keys.
 func AddOrderKeys(read *table.Read[schema.OccurrenceRow], t schema.QueueTriggerRow, keys []string) {

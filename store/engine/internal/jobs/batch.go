@@ -114,6 +114,7 @@ type queueBatch struct {
 	requests  []*queueRequest
 	queues    map[countersign.Scope]*openQueue
 	revisions map[jobqueue.TriggerKey]trigger.Definition // with the columns of revisionQuery
+	blockers  []schema.OccurrenceRow                     // the stored jobs behind which new ones are blocked
 
 	flowChanges []flows.Change
 	flowCauses  []*queueRequest // of each change
@@ -416,6 +417,9 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 		}
 	}
 	writes := []driver.Write{queues.Write, queueTriggers.Write, added.Write, ids.Write, moved.Write, done.Write}
+	if len(b.blockers) > 0 {
+		writes = append(writes, jobqueue.Touch(b.blockers))
+	}
 	writes = append(writes, b.uniqueKeyWrites()...)
 	for _, r := range b.requests {
 		if r.act.Operator != "" && r.HasWrites {

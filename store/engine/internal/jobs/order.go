@@ -83,7 +83,10 @@ func (b *queueBatch) blockRecords(ctx context.Context, tx driver.Tx, now time.Ti
 		return err
 	}
 	for row := range locked.Each {
-		firsts[jobqueue.KeyOf(row)].isBlocked = row.Phase == schema.Ready
+		if row.Phase == schema.Ready {
+			firsts[jobqueue.KeyOf(row)].isBlocked = true
+			b.blockers = append(b.blockers, row)
+		}
 	}
 	return nil
 }
