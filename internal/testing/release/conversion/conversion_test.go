@@ -119,11 +119,7 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 			assert.Equal(t, running.ask(t, "count commits"), fmt.Sprint(busy.Position))
 			assert.Equal(t, "[]", running.ask(t, "write"))
 		}
-		if at.Kind == "postgres" {
-			assert.Equal(t, "[]", askOld(t, at, "write"))
-		} else {
-			assert.NotEqual(t, "open", startOld(t, at).opened)
-		}
+		assert.NotEqual(t, "open", startOld(t, at).opened)
 		db := openWhole(t, at, written)
 		for kind, err := range scenario.TryWrites(t.Context(), db) {
 			assert.NoError(t, err, "the current release: %s", kind)
@@ -132,7 +128,7 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 	})
 }
 
-// Nothing in a SQLite file can stop this process. docs/run/upgrading.md says what it can do.
+// Nothing in a SQLite file can stop this process. docs/run/upgrading.md says to stop it.
 func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
 	t.Parallel()
 	at := newPlace(t, "sqlite")
