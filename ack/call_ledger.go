@@ -14,7 +14,7 @@ import (
 )
 
 // callCarrier lets package flow reach the ledger of calls, which has no exported name.
-type callCarrier = jobcall.Carrier[callLedgers]
+type callCarrier = jobcall.Carrier[callLedgers] //nolint:unused // package jobcall calls its method
 
 type callLedgers struct{}
 

@@ -84,7 +84,7 @@ func initHeld(handler Handler, d answers, m Message, limit int, holdFor time.Dur
 	return h
 }
 
-func (h *Held) held() *Held { return h }
+func (h *Held) held() *Held { return h } //nolint:unused // handlers of package ack embed it
 
 // Limit returns how often the source delivers a message at most, 0 if there is no limit, or ack.UnknownLimit.
 func (h *Held) Limit() int { return h.limit }

@@ -126,13 +126,6 @@ func (l *dueList) noteServed(queue int64, turn uint64) {
 	}
 }
 
-func (l *dueList) has(key schema.QueueTriggerKey) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	_, ok := l.triggers[key]
-	return ok
-}
-
 func (l *dueList) len() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
