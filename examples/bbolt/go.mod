@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229020127-9e5f0c1f3e5a
+	github.com/countersign/countersign v0.0.0-20261229040129-17699f934f00
 	go.etcd.io/bbolt v1.4.3
 )
 
