@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -103,6 +104,9 @@ func (g *Gate) keepReconciling(ctx context.Context) {
 // reconcileRound reconciles all indeterminate effects, and the open calls and handoffs in some pages after the cursor. It returns the
 // next cursor, also with an error. An empty cursor is the beginning.
 func (g *Gate) reconcileRound(ctx context.Context, cursor string, pages int, all *Reconciled) (string, error) {
+	if setup, ok := port.Of(g.ledger).(port.Setup); ok {
+		setup.AdvanceBackfill(ctx)
+	}
 	if _, err := g.reconcileList(ctx, EffectIndeterminate, "", math.MaxInt, all); err != nil {
 		return cursor, err
 	}

@@ -61,8 +61,10 @@ func migrate(ctx context.Context, m commandhook.Migration) error {
 	if err != nil {
 		return err
 	}
-	if c.Backfill {
-		err = port.Of(db).(port.Setup).RepeatBackfill(ctx)
+	setup := port.Of(db).(port.Setup)
+	err = setup.FinishBackfill(ctx) // a store opens without it, but whoever migrates must learn of a failure
+	if err == nil && c.Backfill {
+		err = setup.RepeatBackfill(ctx)
 	}
 	if err == nil {
 		err = c.Print(state.sentence(), result{Result: state.outcome()})

@@ -38,6 +38,12 @@ type Setup interface {
 	// EnsureID gives the store its id. Unlike engine.Initialise, it leaves the backfill to the first claim.
 	EnsureID(ctx context.Context) error
 
+	// AdvanceBackfill goes on with an unfinished backfill as a claim does, for a runner that makes no claims.
+	AdvanceBackfill(ctx context.Context)
+
+	// FinishBackfill runs what is left of the backfill. Unlike engine.Initialise, it fails unless it gets to the end.
+	FinishBackfill(ctx context.Context) error
+
 	// RepeatBackfill runs the whole backfill, also if the store has had it.
 	RepeatBackfill(ctx context.Context) error
 }

@@ -237,6 +237,7 @@ func testBackfill(t *testing.T, db engine.Store, reopen func(), empty func() eng
 	violations, err := engine.Verify(ctx, db, nil)
 	require.NoError(t, err)
 	assert.True(t, slices.ContainsFunc(violations, func(v engine.Violation) bool { return v.Rule == "occurrence_hidden" }))
+	assert.Equal(t, 1, strings.Count(fmt.Sprint(violations), "no earlier job has that key"), "only the first blocked job is stranded")
 
 	imported := empty()
 	require.NoError(t, engine.Import(ctx, imported, bytes.NewReader(exportOf(t, db))))

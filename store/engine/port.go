@@ -55,6 +55,14 @@ func (p *storePort) EnsureID(ctx context.Context) error {
 	return err
 }
 
+// AdvanceBackfill implements [port.Setup].
+func (p *storePort) AdvanceBackfill(ctx context.Context) { p.store.base.handle.AdvanceBackfill(ctx) }
+
+// FinishBackfill implements [port.Setup].
+func (p *storePort) FinishBackfill(ctx context.Context) error {
+	return p.store.base.process.backfill.Finish(ctx, p.db)
+}
+
 // RepeatBackfill implements [port.Setup].
 func (p *storePort) RepeatBackfill(ctx context.Context) error { return backfill.Run(ctx, p.db) }
 

@@ -150,7 +150,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		Partition:   opts.Partition,
 	}
 	h := &base.handle
-	h.Backfill = func(ctx context.Context) { process.backfill.FinishBeforeClaim(ctx, h.DB) }
+	h.Backfill = func(ctx context.Context) { process.backfill.Advance(ctx, h.DB) }
 	h.Snapshots, _ = db.(txn.SnapshotReporter)
 	p := &base.port
 	h.Port = p
@@ -195,7 +195,8 @@ func WakeAll(s Store) {
 //   - It gives the store its id, unless it has one. The keys that jobs and effects send to other systems depend on it, so every backup
 //     should have it.
 //   - It runs the backfill, which brings the rows of old releases up to date: see docs/run/upgrading.md. A store needs that once. It
-//     works in small transactions, only ctx limits its duration, and the next call goes on where this one has stopped.
+//     works in small transactions, only ctx limits its duration, and the next call goes on where this one has stopped. If it can't write, or
+//     meets a row that stays locked, it logs a warning and leaves the rest to claims.
 //
 // Otherwise the first claim does both. The errors are those of package [store].
 func Initialise(ctx context.Context, s Store) error {
@@ -205,5 +206,5 @@ func Initialise(ctx context.Context, s Store) error {
 	if err := s.base.port.EnsureID(ctx); err != nil {
 		return err
 	}
-	return s.base.process.backfill.Finish(ctx, DriverOf(s))
+	return s.base.process.backfill.FinishOrWarn(ctx, DriverOf(s))
 }

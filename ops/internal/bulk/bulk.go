@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/selection"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/decision"
@@ -31,6 +32,12 @@ const (
 func Run(ctx context.Context, s record.Store, d decision.Decision, items []record.Item, report func(Result, record.Item)) error {
 	if err := d.CheckForAll(len(items)); err != nil {
 		return err
+	}
+	// Before the backfill, an old job that sleeps looks like any delayed one, and may have been chosen as such. Afterwards it has changed.
+	if setup, ok := port.Of(s.DB).(port.Setup); ok && !d.DryRun {
+		if err := setup.FinishBackfill(ctx); err != nil {
+			return err
+		}
 	}
 	v, err := record.NewView(ctx, s)
 	if err != nil {

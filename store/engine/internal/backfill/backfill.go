@@ -23,6 +23,9 @@ type part func(ctx context.Context, db driver.Driver, at *position) (isLast bool
 // parts begin with what keeps work from running.
 var parts = []part{repairJobs, routeMarks, routeLeases, clearSyntaxErrors, deleteStates, deletePages, indexDeliveries}
 
+// workParts is how many parts that is.
+const workParts = 4
+
 // A position is a part, and the last row that it has read. Each part uses the fields that its index has.
 type position struct {
 	Part   int          `json:"part"`
@@ -37,6 +40,8 @@ type position struct {
 func startOf(part int) position { return position{Part: part, Key: math.MinInt64, At: math.MinInt64} }
 
 func (p position) isDone() bool { return p.Part >= len(parts) }
+
+func (p position) hidesWork() bool { return p.Part < workParts }
 
 func (p position) encode() string {
 	text, _ := json.Marshal(p) // texts and numbers can always be encoded
@@ -81,19 +86,13 @@ func readPosition(ctx context.Context, db driver.Reader) (position, error) {
 	return decodePosition(value), err
 }
 
-// resume goes on from the stored position to the end.
-func resume(ctx context.Context, db driver.Driver, at position) error {
-	for !at.isDone() {
-		next, err := advance(ctx, db, at)
-		if err != nil {
-			return err
-		}
-		at, err = savePosition(ctx, db, at, next)
-		if err != nil {
-			return err
-		}
+// step advances from the stored position, and returns the one that is stored afterwards.
+func step(ctx context.Context, db driver.Driver, at position) (position, error) {
+	next, err := advance(ctx, db, at)
+	if err != nil {
+		return at, err
 	}
-	return nil
+	return savePosition(ctx, db, at, next)
 }
 
 // savePosition moves the stored position, unless another process has moved it. It returns the one that is stored then.

@@ -17,6 +17,7 @@ import (
 var (
 	marksAfter  = table.NewQuery(schema.MarkTable, "", "kind at owner_key effect_id")
 	leasesAfter = table.NewQuery(schema.RelayLeaseTable, "", "owner_key", table.Show("owner_key kind at"))
+	leaseOf     = table.NewQuery(schema.RelayLeaseTable, "owner_key", "", table.Show("owner_key kind at"))
 	lockOwner   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked)
 )
 
@@ -46,20 +47,31 @@ func routeLeases(ctx context.Context, db driver.Driver, at *position) (isLast bo
 	for lease := range page.Each {
 		at.Key = lease.Owner
 		if !lease.At.IsZero() { // otherwise the owner is idle
-			kinds[lease.Owner] = []string{lease.Kind}
+			kinds[lease.Owner] = nil
 		}
 	}
 	return page.Found.Len() < pageRows, route(ctx, db, kinds)
 }
 
-// route takes the kinds by which relays find some owners, and routes those whose first queued effect has another one.
+// route takes the kinds of some owners' marks, and routes the owners whose first queued effect has neither one of these nor that of
+// their lease.
 func route(ctx context.Context, db driver.Driver, kinds map[int64][]string) error {
 	if len(kinds) == 0 {
 		return nil
 	}
-	first := outbox.FindFirstQueued(slices.Sorted(maps.Keys(kinds)))
-	if err := db.Read(ctx, &first.Read); err != nil {
+	keys := slices.Sorted(maps.Keys(kinds))
+	first := outbox.FindFirstQueued(keys)
+	leases := table.Find(leaseOf)
+	for _, key := range keys {
+		leases.Add(schema.RelayLeaseRow{Owner: key})
+	}
+	if err := db.Read(ctx, &first.Read, &leases.Read); err != nil {
 		return err
+	}
+	for lease := range leases.Each {
+		if !lease.At.IsZero() {
+			kinds[lease.Owner] = append(kinds[lease.Owner], lease.Kind)
+		}
 	}
 	var misrouted []schema.OwnerRow
 	for effect := range first.Each {

@@ -70,7 +70,7 @@ func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.Occurrence
 	if err != nil {
 		return nil, err
 	}
-	firsts, err := readFirstOfOrder(ctx, r, jobs)
+	firsts, err := jobqueue.ReadFirstOfOrder(ctx, r, jobs)
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.Occurrence
 		}
 		job, hasNewFacts := withWaitFacts(job, steps[jobqueue.KeyOf(job)], now)
 		switch {
-		case job.IsBlocked() && firsts[orderKeyOf(job)] == job.Number:
+		case job.IsBlocked() && firsts[jobqueue.OrderKeyOf(job)].Number == job.Number:
 			job.SetReady(scope.EventStore, false)
 		case job.LacksWake(scope.EventStore):
 			job.SetWake(scope.EventStore)
@@ -112,34 +112,4 @@ func readScopes(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRo
 	}
 	err := r.Read(ctx, &queues.Read)
 	return jobqueue.ScopesByKey(queues), err
-}
-
-// An orderKey names the jobs that run one after another.
-type orderKey struct {
-	trigger schema.QueueTriggerKey
-	key     string
-}
-
-func orderKeyOf(job schema.OccurrenceRow) orderKey { return orderKey{job.QueueTrigger(), job.OrderKey} }
-
-// readFirstOfOrder returns the number of the first unfinished job for the order key of each blocked job.
-func readFirstOfOrder(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow) (map[orderKey]uint64, error) {
-	firsts := map[orderKey]uint64{}
-	heads := table.Find(jobqueue.FirstOfOrder)
-	heads.Limit = 1
-	for _, job := range jobs {
-		if _, isAsked := firsts[orderKeyOf(job)]; job.IsBlocked() && job.OrderKey != "" && !isAsked {
-			firsts[orderKeyOf(job)] = math.MaxUint64
-			jobqueue.AddOrderKeys(heads, schema.QueueTriggerRow{Queue: job.Queue, Trigger: job.Trigger}, []string{job.OrderKey})
-		}
-	}
-	if len(firsts) == 0 {
-		return nil, nil
-	}
-	err := r.Read(ctx, &heads.Read)
-	for head := range heads.Each {
-		key := orderKeyOf(head)
-		firsts[key] = min(firsts[key], head.Number)
-	}
-	return firsts, err
 }

@@ -86,7 +86,7 @@ func New(h *txn.Handle, cache *Cache, views *jobqueue.Views) Claimer {
 // Claim is [occurrence.Queue.ClaimOccurrences] for a checked request.
 func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
 	cl.panics.Raise()
-	cl.handle.FinishBackfill(ctx)
+	cl.handle.AdvanceBackfill(ctx)
 	req.Max = max(req.Max, 1)
 	marks := port.MarksOf(ctx)
 	if req.Remote.IsSet() && marks.RemoteBytes == 0 { // a wrapper has replaced the context

@@ -40,11 +40,49 @@ func AddOrderKeys(read *table.Read[schema.OccurrenceRow], t schema.QueueTriggerR
 	}
 }
 
+// An OrderKey names the jobs that run one after another.
+type OrderKey struct {
+	trigger schema.QueueTriggerKey
+	key     string
+}
+
+// OrderKeyOf returns the order key of a job.
+func OrderKeyOf(job schema.OccurrenceRow) OrderKey { return OrderKey{job.QueueTrigger(), job.OrderKey} }
+
+// ComparePlaces orders jobs by their queues and numbers, which is the order of locking.
+func ComparePlaces(a, b schema.OccurrenceRow) int {
+	return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Number, b.Number))
+}
+
+// ReadFirstOfOrder returns the first unfinished job for the order key of each blocked job, with one read.
+func ReadFirstOfOrder(ctx context.Context, r driver.Reader, jobs []schema.OccurrenceRow) (map[OrderKey]schema.OccurrenceRow, error) {
+	heads := table.Find(FirstOfOrder)
+	heads.Limit = 1
+	isAsked := map[OrderKey]bool{}
+	for _, job := range jobs {
+		if job.IsBlocked() && job.OrderKey != "" && !isAsked[OrderKeyOf(job)] {
+			isAsked[OrderKeyOf(job)] = true
+			AddOrderKeys(heads, schema.QueueTriggerRow{Queue: job.Queue, Trigger: job.Trigger}, []string{job.OrderKey})
+		}
+	}
+	if len(isAsked) == 0 {
+		return nil, nil
+	}
+	if err := r.Read(ctx, &heads.Read); err != nil {
+		return nil, err
+	}
+	firsts := map[OrderKey]schema.OccurrenceRow{}
+	for head := range heads.Each {
+		if first, isKnown := firsts[OrderKeyOf(head)]; !isKnown || head.Number < first.Number {
+			firsts[OrderKeyOf(head)] = head
+		}
+	}
+	return firsts, nil
+}
+
 // UnblockSuccessors unblocks the next ready job behind each of those whose end the transaction has written.
 func UnblockSuccessors(ctx context.Context, tx driver.Tx, eventStore string, ended []schema.OccurrenceRow) error {
-	slices.SortFunc(ended, func(a, b schema.OccurrenceRow) int { // the order of locking
-		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Number, b.Number))
-	})
+	slices.SortFunc(ended, ComparePlaces)
 	successors := table.Find(lockSuccessor)
 	successors.Limit = 1
 	successors.Eager = true // records with its unique key can lock it all the time

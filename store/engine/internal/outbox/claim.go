@@ -18,7 +18,7 @@ func (r *Relays) ClaimEffects(ctx context.Context, req relay.ClaimEffects) ([]re
 	if err := r.check(ctx, req.Check()); err != nil {
 		return nil, err
 	}
-	r.finishBackfill(ctx)
+	r.advanceBackfill(ctx)
 	req.Owners = max(req.Owners, 1)
 	return txn.UntilFound(ctx, r.db, r.shared, ownerrows.EffectsNotice, req.Wait, func() ([]relay.Claimed, time.Duration, error) {
 		return txn.InTurn(ctx, r.shared, ownerrows.EffectsNotice, req.Wait, r.settlement != nil,

@@ -44,7 +44,7 @@ type Relays struct {
 	kinds      kindScanner
 	shortcut   shortcut
 
-	finishBackfill func(context.Context) // see [txn.Handle.FinishBackfill]
+	advanceBackfill func(context.Context) // see [txn.Handle.AdvanceBackfill]
 }
 
 // Shared is what a store and its transactions have in common. The zero value is ready to use.
@@ -55,17 +55,17 @@ type Shared struct {
 // NewRelays returns the outbox of a handle.
 func NewRelays(h *txn.Handle, shared *Shared) *Relays {
 	return &Relays{
-		db:             h.DB,
-		port:           h.Port,
-		finishBackfill: h.FinishBackfill,
-		batcher:        txn.NewBatcher(h, executeRelays(h.Rows)),
-		partition:      h.Partition,
-		settlement:     h.Settlement,
-		changed:        h.Changed,
-		telemetry:      h.Telemetry,
-		shared:         h.Shared,
-		isolation:      &shared.isolation,
-		shortcut:       shortcut{watch: txn.SnapshotWatch{Reporter: h.Snapshots}},
+		db:              h.DB,
+		port:            h.Port,
+		advanceBackfill: h.AdvanceBackfill,
+		batcher:         txn.NewBatcher(h, executeRelays(h.Rows)),
+		partition:       h.Partition,
+		settlement:      h.Settlement,
+		changed:         h.Changed,
+		telemetry:       h.Telemetry,
+		shared:          h.Shared,
+		isolation:       &shared.isolation,
+		shortcut:        shortcut{watch: txn.SnapshotWatch{Reporter: h.Snapshots}},
 	}
 }
 

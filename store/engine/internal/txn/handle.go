@@ -27,7 +27,7 @@ type Handle struct {
 	Settlement *countersign.Settlement
 	// Changed wakes those in this process who wait for the notice. In a joined transaction it does so after the commit.
 	Changed func(notice string)
-	// Backfill is nil in a joined transaction: see [Handle.FinishBackfill].
+	// Backfill is nil in a joined transaction: see [Handle.AdvanceBackfill].
 	Backfill func(context.Context)
 
 	// These are the options of package engine with the same names.
@@ -40,9 +40,9 @@ type Handle struct {
 	queues      []interface{ Waiting() int } // of its batchers
 }
 
-// FinishBackfill runs what is left of the store's backfill. Claims call it, so that the work of old releases is found even if no
+// AdvanceBackfill goes on with the store's backfill. Claims call it, so that the work of old releases is found even if no
 // migration has run. Once the process knows that nothing is left, it reads nothing.
-func (h *Handle) FinishBackfill(ctx context.Context) {
+func (h *Handle) AdvanceBackfill(ctx context.Context) {
 	if h.Backfill != nil {
 		h.Backfill(ctx)
 	}

@@ -169,8 +169,9 @@ func (c *queueCheck) job(o *schema.OccurrenceRow) {
 		return
 	}
 	if o.LacksWake(c.scope.EventStore) {
-		c.wrong(c.key, "occurrence_hidden", what, "workers can miss it, because the index of due jobs lacks it: stop the processes of old releases, and run countersign migrate -backfill")
+		c.wrong(c.key, "occurrence_hidden", what, "workers can miss it, because the index of due jobs lacks it: %s", hiddenRemedy)
 	}
+	c.noteBlocked(o)
 	revision := o.Revision
 	refer(c.verifier, triggerByRevision, c.triggerRow(o.Trigger, revision), func(found *schema.TriggerRow) {
 		if found == nil {

@@ -64,6 +64,9 @@ func (v *verifier) resolve(ctx context.Context) error {
 	if err := v.checkFlows(ctx); err != nil {
 		return err
 	}
+	if err := v.checkBlocked(ctx); err != nil {
+		return err
+	}
 	for len(v.references) > 0 {
 		waiting := v.references
 		v.references = nil

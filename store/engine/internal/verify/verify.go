@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/transfer"
@@ -69,6 +70,8 @@ type verifier struct {
 	references []reference      // checks that wait for a look-up
 	flows      []pendingFlow    // whose histories are read before the next look-up
 	unmarked   map[int64]string // the ids of owners whose marks must be searched for, by their keys
+
+	blocked map[jobqueue.OrderKey]schema.OccurrenceRow // the first blocked job of each key since the last look-up
 
 	projections    []schema.ObserverRow
 	catalogByStore map[string]*catalog // see catalogOf
