@@ -33,7 +33,7 @@ export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
 test test-all test-modes test-modules test-releases race: export GOGC ?= 300
-test-clusters test-postgres test-postgres-short test-brokers test-mysql test-mysql-short test-browser test-languages quick thorough fuzz lint: export GOGC ?= 300
+test-clusters test-postgres test-postgres-short test-brokers test-mysql test-mysql-short test-browser test-languages quick thorough fuzz lint linter: export GOGC ?= 300
 
 .DEFAULT_GOAL := help
 
@@ -249,7 +249,7 @@ tidy: ## tidy go.mod and go.sum
 # The linter analyses all that a package imports, and has a cache for each go.mod that it starts beside.
 # So it always starts here, and reaches each module through a workspace that has only that module.
 .PHONY: lint
-lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
+lint: linter compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
 	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; failed=; \
@@ -264,6 +264,9 @@ lint: $(BIN)/golangci-lint-$(GOLANGCI) compat ## check format, go.mod, generated
 .PHONY: compat
 compat: ## compare the API and the command with the releases, and check that the wire format has only grown
 	@$(GO) -C internal/testing/compat run .
+
+.PHONY: linter
+linter: $(BIN)/golangci-lint-$(GOLANGCI)
 
 $(BIN)/golangci-lint-$(GOLANGCI):
 	GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI)

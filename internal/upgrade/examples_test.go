@@ -34,12 +34,16 @@ var usedByExamples = map[release.Commit][]string{
 }
 
 // Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Those of a folder
-// that still has the same files run with the other tests, so only make thorough repeats them here.
+// that still has the same files run with the other tests, so only make thorough repeats them here. It also runs those of the
+// releases before the newest one, whose API make compat compares in every run.
 func TestExamplesOfTheRelease(t *testing.T) {
 	t.Parallel()
 	for commit, helpers := range usedByExamples {
 		t.Run(commit.Short(), func(t *testing.T) {
 			t.Parallel()
+			if commit != release.Fourth && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
+				t.Skip("only make thorough runs the examples of older releases")
+			}
 			released := release.Checkout(t, commit)
 			dir := t.TempDir()
 			copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })

@@ -177,6 +177,7 @@ func TestConformanceThroughTx(t *testing.T) {
 // TestConformanceOnCallersClient runs on a client that the store was given, whose own concerns are
 // weak, with another prefix: one that looks like the names of other collections.
 func TestConformanceOnCallersClient(t *testing.T) {
+	backendtest.SkipRareMode(t)
 	d := serverDatabases(t)
 	const prefix = "inbox_receipts_"
 	backendtest.RunMode(t, storetest.Harness{

@@ -22,6 +22,7 @@ func clusterRounds() int { return cmp.Or(backendtest.Limit(1), 10) }
 // These tests run a part of the suite, and under make thorough all of it.
 
 func TestConformanceInTheShardedLayout(t *testing.T) {
+	backendtest.SkipRareMode(t)
 	server := serverDatabases(t)
 	d := databasesOn(t, server.uri)
 	d.isSharded = true

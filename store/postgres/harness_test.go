@@ -359,6 +359,9 @@ func TestDriver(t *testing.T) {
 	server := serverDSN(t)
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
+			if !strings.HasPrefix(mode, "cache_") {
+				backendtest.SkipRareMode(t)
+			}
 			storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
 				// These cases are costly, and the others send every type of value in each mode.
 				isBulky := slices.Contains([]string{"large_values_are_kept", "longest_keys_are_kept", "calls_take_many_rows"}, path.Base(t.Name()))
@@ -404,6 +407,7 @@ func throughTx(server string, begin beginner) storetest.Harness {
 // TestConformanceOnCallersPool runs on a pool that the store was given, in another
 // schema: one that is named like tables are.
 func TestConformanceOnCallersPool(t *testing.T) {
+	backendtest.SkipRareMode(t)
 	server := serverDSN(t)
 	const schema = "inbox_receipts_id"
 	backendtest.RunMode(t, storetest.Harness{

@@ -35,6 +35,7 @@ func atLevel(dsn string, level pgx.TxIsoLevel) string {
 
 // TestConcurrentConformance runs the same groups at READ COMMITTED.
 func TestConformanceAtHigherLevels(t *testing.T) {
+	backendtest.SkipRareMode(t)
 	for _, level := range levels[1:] {
 		t.Run(string(level), func(t *testing.T) {
 			h := harness(serverDSN(t), 5, func(dsn string) string { return atLevel(dsn, level) })

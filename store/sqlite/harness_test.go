@@ -72,6 +72,7 @@ func TestConformanceThroughTx(t *testing.T) {
 // TestConformanceOnCallersHandle runs on a handle that the store was given, with
 // another prefix: one that looks like the names of other tables.
 func TestConformanceOnCallersHandle(t *testing.T) {
+	backendtest.SkipRareMode(t)
 	const prefix = "inbox_receipts_"
 	backendtest.RunMode(t, storetest.Harness{
 		Parallel: true,

@@ -60,6 +60,14 @@ func RunMode(t *testing.T, h storetest.Harness, changed ...string) {
 	RunCases(t, h, changed...)
 }
 
+// SkipRareMode skips the test of a mode that few users have, except under make thorough.
+func SkipRareMode(t *testing.T) {
+	t.Helper()
+	if !isThorough() {
+		t.Skip("only make thorough runs this rare mode")
+	}
+}
+
 // RunCases runs groups, and cases given as group/name. An unknown name fails the test.
 func RunCases(t *testing.T, h storetest.Harness, names ...string) {
 	t.Helper()

@@ -15,8 +15,10 @@ import (
 // raceFlags leave SQLite's translated C code without instrumentation. It works on memory outside
 // Go's heap, which the detector ignores, and would only get slower. The driver's Go code is checked.
 // The detector also turns on checks of unsafe pointers, which only our own packages get.
+// With -trimpath, nested modules would compile the library again, because its version is then a part of its paths.
 var raceFlags = []string{
 	"-race",
+	"-trimpath=false",
 	"-gcflags=all=-dwarf=false -d=checkptr=0",
 	"-gcflags=github.com/countersign/countersign/...=-dwarf=false",
 	"-gcflags=modernc.org/sqlite/lib=-dwarf=false -race=false",
