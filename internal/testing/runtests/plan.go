@@ -26,7 +26,15 @@ var withoutRace = map[string]string{
 	"durable/rules":           allTests,
 	"eventlog/rules":          allTests,
 	"receipt/rules":           allTests,
+	"internal/cron":           allTests,
 	"internal/testing/compat": allTests,
+	"internal/testing/repo":   allTests,
+
+	// These make one request after another on many rows. Smaller tests of the same code have the detector.
+	"cmd/countersign": "^Test(EraseByIDSaysWhatRemainsUntilNoTableHasTheData|WhatIsFoundAndErasedIsGone)$",
+	"flow":            "^Test(FlowAtItsLimit|TimeoutFiresIfTheLimit|FlowHasALimitOfEntries)",
+	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
+	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|CostOf|SnapshotBehind)",
 
 	// These spend their time in other processes, or have tests only for other make targets.
 	"bench":                               allTests,
