@@ -54,10 +54,12 @@ var withoutRace = map[string]string{
 	"internal/upgrade":                    allTests,
 	"observe/checks":                      allTests,
 	"observe/checks/traces":               allTests,
-	"occurrence":                          "^TestKilled",
 	"once":                                "^TestKilled",
 	"relay":                               "^TestKilled",
 	"remote/internal/chaos":               allTests,
+
+	// The first spends its time in other processes, and the others in many hours of idle polls.
+	"occurrence": "^Test(Killed|JobHasItsOwnTimeoutAndBackoff|FunctionThatCannotBeginCostsNoAttempt)",
 
 	// The detector finds a race in watermill-nats 2.1.3: its subscriber closes a channel without waiting
 	// for the goroutines that send on it. TestSource runs the same cases with the detector.
