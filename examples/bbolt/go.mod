@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229040129-17699f934f00
+	github.com/countersign/countersign v0.0.0-20261229045627-2e9039022e00
 	go.etcd.io/bbolt v1.4.3
 )
 
