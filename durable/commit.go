@@ -75,6 +75,10 @@ type Commit struct {
 	// Create creates the owner if it doesn't exist, with this fence, and in the mode that fits
 	// State.
 	Create bool
+
+	// Tenant is optional, and names the namespace that the effects belong to for operators. Without it, they belong to the tenant of
+	// the job or observer that commits, if any. It is no part of the commit's identity.
+	Tenant string `json:",omitzero"`
 }
 
 // Check returns the first error in the commit's form and size: a
@@ -94,6 +98,9 @@ func (c Commit) Check() error {
 		return err
 	}
 	if err := countersign.CheckTime("time of publication", c.Inbox.PublishedAt); err != nil {
+		return err
+	}
+	if err := countersign.CheckText("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
 	if items := len(c.State.AppendEvents) + len(c.Effects) + len(c.Receipts); items > MaxCommitItems {

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/internal/tenant"
 )
 
 // A task is one attempt at a claimed job. It lives from the claim until its outcome is stored.
@@ -124,6 +125,7 @@ func (t *task) work() {
 	runner.Call(t.starvation.Watch(t.ctx), t.timeout(), &err, func(ctx context.Context) error {
 		ctx = context.WithValue(ctx, taskKey{}, t)
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, t.ID))
+		ctx = tenant.With(ctx, t.Scope.Namespace)
 		op := countersign.Operation{Name: countersign.HandleJob, Kind: t.Trigger, ID: t.ID, Trace: t.Trace}
 		return telemetry.Call(ctx, telemetry.Of(t.queue), op, t.callHandler)
 	})

@@ -46,9 +46,12 @@ type Item struct {
 	// Name is what records are grouped by: the trigger of a job or a schedule, the kind of an effect, the observer of a partition, the
 	// handler of a message, or the OperationScope of a delivery.
 	Name   string `json:"name,omitzero"`
-	Tenant string `json:"tenant,omitzero"` // the namespace of a job, a trigger, a schedule or a partition
+	Tenant string `json:"tenant,omitzero"` // the namespace of a job, a trigger, a schedule, a partition or an outbox message
 
-	// Cause is what has recorded it, if that is known. An application can set any text: see [countersign.WithCause].
+	// IsOriginUnknown is true for an outbox message that was stored by a release which kept neither its tenant nor its cause.
+	IsOriginUnknown bool `json:"origin_unknown,omitzero"`
+
+	// Cause is what has recorded or sent it, if that is known. An application can set any text: see [countersign.WithCause].
 	Cause    countersign.Subject `json:"cause,omitzero"`
 	Attempts int                 `json:"attempts,omitzero"`
 	Due      time.Time           `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease

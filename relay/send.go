@@ -28,6 +28,11 @@ type Message struct {
 	// ID is optional. A message whose key and id are stored already is not stored again, until retention has deleted it.
 	// Without an ID, each call sends a new message. Receivers get [Publication].ID in both cases.
 	ID string
+
+	// Tenant is optional, and names a namespace. Operators see and erase the message as that tenant's. Without it, a message belongs
+	// to the tenant of the job or observer that sends it, if any. It does not reach the publisher, and has no say in order or
+	// identity: tenants that use the same Key and ID share one message.
+	Tenant string
 }
 
 // Send stores messages in a transaction. A [Relay] publishes them if and only if that commits. tx is a transaction of any
@@ -39,6 +44,8 @@ type Message struct {
 // A key is locked until the transaction ends, like a row that you update. One call locks its keys in a fixed order, so pass
 // all messages to one call if you can. A call takes at most [durable.MaxCommitItems] messages of [durable.MaxCommitBytes]
 // together, and keeps no reference to their payloads.
+//
+// Each message is stored with its [Origin], so pass the context that your handler has received.
 //
 // On Postgres, close the rows of your queries first: a key or an id can't be looked up beside open rows.
 //
@@ -95,6 +102,9 @@ func (m Message) check() error {
 		return err
 	}
 	if err := countersign.CheckText("id", m.ID, MaxKeyBytes); err != nil {
+		return err
+	}
+	if err := countersign.CheckText("tenant", m.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
 	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: m.Payload}.Check("payload")

@@ -293,6 +293,7 @@ type EffectStatus struct {
 	Effect      durable.Effect
 	RequestedAt time.Time // the store's time of the commit
 	Trace       string    // of the commit: see [countersign.Telemetry]
+	Origin      Origin    `json:",omitzero"`
 
 	// While it is pending: the attempts since the first one or since the last retry by an operator, why the last one has failed, and when
 	// the next one is due. All are zero if it was not tried. After a [Rejected], Error is its reason.
@@ -339,6 +340,7 @@ type Parked struct {
 	Effect   durable.Effect
 	ParkedAt time.Time
 	Error    string // of the last attempt
+	Origin   Origin `json:",omitzero"`
 
 	// Operator is who has retried the effect last, before it was parked again, and Reason is what they have
 	// said.

@@ -23,7 +23,7 @@ func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
 	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		page, err := v.DB.ListParked(ctx, relay.ListParked{Limit: limit, After: after})
 		for _, p := range page.Parked {
-			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt}))
+			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt, Origin: p.Origin}))
 		}
 		return f.keep(items), page.Next, err
 	}}}, nil

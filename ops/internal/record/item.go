@@ -55,6 +55,8 @@ type Item struct {
 	IsDeadlocked bool
 	OldStep      OpenStep
 	Unread       int
+
+	IsOriginUnknown bool
 }
 
 // An OpenStep is an ops.OpenStep.

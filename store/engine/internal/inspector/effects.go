@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -60,7 +59,7 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 		if names[row.Owner] == "" || row.Phase != schema.EffectQueued && row.Phase != schema.EffectDelayed {
 			continue
 		}
-		status := relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace}
+		status := row.Status()
 		if lease, ok := tried[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; ok && row.Phase == schema.EffectQueued {
 			lease.DescribeAttempts(&status, now)
 		}

@@ -19,7 +19,7 @@ func ListSent(ctx context.Context, db driver.Reader) ([]inspect.Effect, error) {
 	byOwner := map[int64][]relay.EffectStatus{}
 	err := table.EachPage(ctx, db, effectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
 		for row := range page.Each {
-			byOwner[row.Owner] = append(byOwner[row.Owner], relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt})
+			byOwner[row.Owner] = append(byOwner[row.Owner], row.Status())
 		}
 		return nil
 	})

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var effectsAfter = table.NewQuery(schema.OutboxTable, "owner_key", "effect_id", table.Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace"))
+var effectsAfter = table.NewQuery(schema.OutboxTable, "owner_key", "effect_id", table.Show("owner_key effect_id accepted_at kind not_before phase receipt_id committed_at trace "+schema.OriginColumns))
 
 // ListEffects implements [relay.Operations].
 func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]relay.EffectStatus, error) {
@@ -53,7 +53,7 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	indexByID := map[string]int{}
 	for i, row := range rows {
 		indexByID[row.ID] = i
-		all = append(all, relay.EffectStatus{Effect: row.Effect, RequestedAt: row.CommittedAt, Trace: row.Trace})
+		all = append(all, row.Status())
 	}
 	for l := range lease.Each {
 		if i, ok := indexByID[l.EffectID]; ok && rows[i].Phase == schema.EffectQueued {

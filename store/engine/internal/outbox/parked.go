@@ -127,7 +127,7 @@ func (r *Relays) ListParked(ctx context.Context, req relay.ListParked) (relay.Pa
 			}
 			after = row
 			if e.Phase == schema.EffectParked { // else somebody has recorded a receipt for it
-				page.Parked = append(page.Parked, relay.Parked{Owner: names[row.Owner], Effect: e.Effect, ParkedAt: row.ParkedAt, Error: row.Error, Operator: row.Operator, Reason: row.Reason})
+				page.Parked = append(page.Parked, relay.Parked{Owner: names[row.Owner], Effect: e.Effect, ParkedAt: row.ParkedAt, Error: row.Error, Origin: e.Origin, Operator: row.Operator, Reason: row.Reason})
 			}
 		}
 		if len(rows) < read.Limit {

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -31,7 +32,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 	if len(req.Messages) == 0 {
 		return nil
 	}
-	s := newSending(req.Messages, telemetry.Trace(ctx, r.telemetry))
+	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.Trace(ctx, r.telemetry))
 	s.partition = r.partition
 	_, err := repeat.WhileUnknown(ctx, sendRepeats, func() (struct{}, error) {
 		err := r.change(ctx, "send", s.execute)
@@ -60,17 +61,19 @@ type ownerMessages struct {
 
 type outgoing struct {
 	durable.Effect
+	origin relay.Origin
 	owner  string
 	hasKey bool
 	isNew  bool // its id was made for this call
 }
 
-func newSending(messages []relay.Message, trace string) *sending {
+func newSending(messages []relay.Message, origin relay.Origin, trace string) *sending {
 	all := make([]outgoing, len(messages))
 	stamp := time.Now().UnixMicro()
 	for i, m := range messages {
 		payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: m.Payload}.Clone()
-		e := outgoing{Effect: durable.Effect{ID: m.ID, Kind: m.Kind, Payload: payload}, hasKey: m.Key != ""}
+		e := outgoing{Effect: durable.Effect{ID: m.ID, Kind: m.Kind, Payload: payload}, origin: origin, hasKey: m.Key != ""}
+		e.origin.Tenant = cmp.Or(m.Tenant, origin.Tenant)
 		if m.ID == "" {
 			// The time only keeps lists in a useful order. The random part is what no restored database repeats.
 			e.ID = fmt.Sprintf("%014x%03x-%s", stamp, i, rand.Text()[:16])
@@ -215,7 +218,9 @@ func decideSend(owner schema.OwnerRow, messages []outgoing, stored map[schema.Ef
 		case !isKnown:
 			m.AcceptedAt = owner.Position + uint64(len(added)) + 1
 			stored[key] = m.Effect
-			added = append(added, schema.NewEffectRow(owner.Key, m.Effect, "", now))
+			row := schema.NewEffectRow(owner.Key, m.Effect, "", now)
+			row.Origin = m.origin
+			added = append(added, row)
 		case first.Kind != m.Kind || !first.Payload.Equal(m.Payload):
 			return nil, &durable.IdentityConflictError{Kind: durable.EffectIdentity, Owner: owner.ID, ID: m.ID}
 		}

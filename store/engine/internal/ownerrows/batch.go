@@ -235,6 +235,7 @@ func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 		for _, e := range r.Plan.Effects {
 			row := schema.NewEffectRow(key, e, newReceipts[schema.EffectKey{Owner: key, ID: e.ID}], now)
 			row.Trace = r.Trace
+			row.Origin = r.Origin
 			added = append(added, row)
 			outbox.Add(row)
 			delete(newReceipts, schema.EffectKey{Owner: key, ID: e.ID})

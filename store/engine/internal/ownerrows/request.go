@@ -3,6 +3,7 @@ package ownerrows
 import (
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/internal/group"
 )
 
@@ -14,6 +15,8 @@ type Request struct {
 	Size  int // in bytes, about
 	Trace string
 	Rule  func(ownerrules.Slice) (ownerrules.Plan, error)
+
+	Origin relay.Origin // of its effects
 
 	// The verdict: what the rule said, or what became of the transaction.
 	Plan  ownerrules.Plan

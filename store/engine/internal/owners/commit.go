@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/events"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -45,8 +46,9 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 	r := &ownerrows.Request{Op: durable.OpCommit, Touch: ownerrules.TouchCommit(c), Size: c.Size(), Rule: func(s ownerrules.Slice) (ownerrules.Plan, error) {
 		return ownerrules.DecideCommit(s, c)
 	}}
-	if len(c.Effects) > 0 && o != nil {
+	if len(c.Effects) > 0 && o != nil && ctx != nil {
 		r.Trace = telemetry.Trace(ctx, o.telemetry)
+		r.Origin = schema.OriginOf(ctx, c.Tenant)
 	}
 	if err := o.write(ctx, r); err != nil {
 		return durable.Committed{}, err

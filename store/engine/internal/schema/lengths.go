@@ -47,7 +47,9 @@ const (
 	reasonsBytes = receipt.MaxReasonsBytes*len(`\u0000`) + receipt.MaxReasons*len(`"",`) + len("[]") - len(",")
 
 	// The subject with the most names is a partition, which has five. Each of their bytes can need an escape.
-	actSubjectBytes = max(audit.MaxReasonBytes, len(countersign.PartitionSubject)+5*(len("/")+idBytes*len("%00")))
+	subjectBytes = len(countersign.PartitionSubject) + 5*(len("/")+idBytes*len("%00"))
+
+	actSubjectBytes = max(audit.MaxReasonBytes, subjectBytes)
 	actReasonBytes  = max(audit.MaxReasonBytes, ack.MaxReasonBytes, durable.MaxReasonBytes, eventlog.MaxErrorBytes, occurrence.MaxErrorBytes, relay.MaxErrorBytes)
 )
 

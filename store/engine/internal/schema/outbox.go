@@ -1,10 +1,15 @@
 package schema
 
 import (
+	"cmp"
+	"context"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/tenant"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -17,6 +22,7 @@ type (
 		ReceiptID   string // "" while the effect is pending
 		CommittedAt time.Time
 		Trace       string // of the commit: see [countersign.Telemetry]
+		Origin      relay.Origin
 	}
 
 	// A ReceiptRow says how an effect has ended.
@@ -43,6 +49,9 @@ const (
 	EffectParked  EffectPhase = 3 // an operator must decide
 )
 
+// OriginColumns are the columns of [EffectRow].Origin.
+const OriginColumns = "cause tenant has_origin"
+
 // The tables and common queries of the outbox.
 var (
 	OutboxTable = table.New("outbox", func(r *EffectRow) []table.Column {
@@ -59,6 +68,9 @@ var (
 			table.Optional("receipt_id", &r.ReceiptID).Max(idBytes),
 			table.Required("committed_at", &r.CommittedAt),
 			table.Optional("trace", &r.Trace).Max(countersign.MaxTraceBytes),
+			table.Optional("cause", (*string)(&r.Origin.Cause)).Max(subjectBytes),
+			table.Optional("tenant", &r.Origin.Tenant).Max(idBytes),
+			table.Optional("has_origin", &r.Origin.IsKnown),
 		}
 	},
 		table.Index{Name: "outbox_pending", Columns: "owner_key phase accepted_at effect_id"})
@@ -91,6 +103,22 @@ func NewEffectRow(owner int64, e durable.Effect, receipt string, now time.Time) 
 		row.Phase = EffectDelayed
 	}
 	return row
+}
+
+// Status returns what the row alone says about its effect.
+func (r EffectRow) Status() relay.EffectStatus {
+	return relay.EffectStatus{Effect: r.Effect, RequestedAt: r.CommittedAt, Trace: r.Trace, Origin: r.Origin}
+}
+
+// OriginOf returns the origin of the effects that are committed with a context. named is the tenant that the caller names, or "".
+func OriginOf(ctx context.Context, named string) relay.Origin {
+	return relay.Origin{Cause: StoredCause(countersign.CauseOf(ctx)), Tenant: cmp.Or(named, tenant.Of(ctx)), IsKnown: true}
+}
+
+// StoredCause returns a cause as the outbox stores it. That changes no subject. But an application can set any text, and that is no
+// reason to refuse its messages.
+func StoredCause(cause countersign.Subject) countersign.Subject {
+	return countersign.Subject(repeat.Beginning(string(cause), subjectBytes))
 }
 
 // ReceiptHeads finds receipts without their payloads.
