@@ -1,7 +1,7 @@
 # Commands for contributors. `make` lists them.
 
 GO        ?= go
-GOLANGCI  := v2.15.0
+GOLANGCI  := v2.12.2
 # The number of inputs for each fuzz target. Don't use a duration: Go before 1.27
 # sometimes reports its end as a failure (go.dev/issue/75804).
 FUZZTIME  ?= 1000000x
@@ -32,8 +32,12 @@ BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
-test test-all test-modes test-modules test-releases race: export GOGC ?= 300
-test-clusters test-postgres test-postgres-short test-brokers test-mysql test-mysql-short test-browser test-languages quick thorough fuzz lint linter: export GOGC ?= 300
+TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages \
+	$(foreach subject,clusters postgres brokers mysql,test-$(subject) test-$(subject)-short)
+$(TESTING): export GOGC ?= 1000
+$(TESTING): export GOMEMLIMIT ?= 2GiB
+# The linter needs more memory than that limit.
+lint linter: export GOGC ?= 300
 
 .DEFAULT_GOAL := help
 
@@ -61,6 +65,10 @@ race: test-tools ## run the tests of concurrent code under the race detector
 test-all: test-tools ## run the five stages above; a test that has the race detector runs only with it
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) $(MODULES)
 
+.PHONY: compile
+compile:
+	@$(GO) list -export ./... >/dev/null
+
 # With empty caches, go run would compile in silence. It reports any error that this step hides.
 .PHONY: test-tools
 test-tools:
@@ -81,13 +89,16 @@ test-mongo:
 test-others:
 	@$(RUNTESTS) -omit '^store/mongo$$' $(MODULES)
 
-.PHONY: test-clusters
+.PHONY: test-clusters test-clusters-short
 test-clusters: ## run the tests of failover on a Postgres standby, three MongoDB nodes and two routers
+test-clusters-short: ## do so without the tests of the sharded layout's costs and conversion
+test-clusters: export SHARDS := ./internal/testing/suites/shards
+test-clusters test-clusters-short:
 	@$(SERVERS) -tmpfs -clusters -- $(MAKE) --no-print-directory test-clusters-here
 
 .PHONY: test-clusters-here
 test-clusters-here:
-	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/testing/harness/clusters ./internal/testing/suites/shards ./store/postgres ./store/mongo
+	@$(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./internal/testing/harness/clusters $(SHARDS) ./store/postgres ./store/mongo
 	@$(GO) test -count 1 -timeout 20m -run '^TestCluster' ./internal/testing/suites/chaos
 	@$(GO) -C internal/testing/suites/endtoend test -count 1 -timeout 20m .
 
@@ -111,9 +122,11 @@ test-postgres-short: ## do so only for the tests of statements, plans and connec
 		$(SERVERS) -tmpfs -postgres $$version -- $(GO) test -count 1 -run '$(POSTGRES_SHORT)' ./store/postgres || status=1; \
 	done; exit $$status
 
-.PHONY: test-brokers
+.PHONY: test-brokers test-brokers-short
 test-brokers: ## run the tests of the modules for Kafka (4 and 3), RabbitMQ and SQS with their servers
-	@$(SERVERS) -tmpfs -brokers -- $(MAKE) --no-print-directory test-brokers-here
+test-brokers-short: ## do so without Kafka 3
+test-brokers test-brokers-short:
+	@$(SERVERS) -tmpfs -brokers $(if $(findstring short,$@),-kafka3=false) -- $(MAKE) --no-print-directory test-brokers-here
 
 .PHONY: test-brokers-here
 test-brokers-here:
@@ -164,6 +177,7 @@ thorough: ## run all tests at full size: every mode of every driver, 10000 rando
 	@$(SERVERS) -- $(MAKE) --no-print-directory thorough-here
 	@$(MAKE) --no-print-directory test-postgres
 	@$(MAKE) --no-print-directory test-mysql
+	@$(MAKE) --no-print-directory test-brokers
 	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/suites/shards
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=20000x
@@ -268,6 +282,14 @@ compat: ## compare the API and the command with the releases, and check that the
 .PHONY: linter
 linter: $(BIN)/golangci-lint-$(GOLANGCI)
 
+# Building the linter takes minutes, so conda-forge's build comes first. It can only read the version of Go that has built it.
 $(BIN)/golangci-lint-$(GOLANGCI):
-	GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI)
-	mv $(BIN)/golangci-lint $@
+	@mkdir -p $(BIN); folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
+	language=$$($(GO) env GOVERSION | cut -d. -f1,2); \
+	if micromamba create -y -q -p $$folder/linter -c conda-forge golangci-lint=$(GOLANGCI:v%=%) >/dev/null 2>&1 && \
+		$$folder/linter/bin/golangci-lint version | grep -qF "built with $$language."; then \
+		cp $$folder/linter/bin/golangci-lint $(BIN); \
+	else \
+		echo "building golangci-lint $(GOLANGCI)"; \
+		GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI); \
+	fi && mv $(BIN)/golangci-lint $@

@@ -10,7 +10,7 @@
 // With -clusters, it starts no server by itself. Tests start the nodes of their clusters
 // through package internal/testing/harness/clusters.
 //
-// With -brokers, it starts Kafka 4 and 3, RabbitMQ, ElasticMQ and Postgres.
+// With -brokers, it starts Kafka 4 and 3, RabbitMQ, ElasticMQ and Postgres. -kafka3=false leaves out Kafka 3.
 //
 // With -mysql, it starts only MySQL.
 //
@@ -27,6 +27,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -35,6 +36,7 @@ import (
 var (
 	forClusters = flag.Bool("clusters", false, "start the nodes that tests of clusters ask for, instead of shared servers")
 	forBrokers  = flag.Bool("brokers", false, "start Kafka, RabbitMQ and ElasticMQ instead of MongoDB and PgBouncer")
+	withKafka3  = flag.Bool("kafka3", true, "with -brokers, start Kafka 3 beside Kafka 4")
 	forMySQL    = flag.Bool("mysql", false, "start only MySQL")
 	pgVersion   = flag.Int("postgres", 0, "start this major `version` of Postgres, and no MongoDB")
 	inMemory    = flag.Bool("tmpfs", false, "keep temporary files and the servers' data in "+memoryFolder+", if it has room")
@@ -104,7 +106,9 @@ func serveKinds(ctx context.Context, postgres kind, databases []kind, body func(
 		return withServers(ctx, os.Stderr, []kind{mysqlKind}, ready)
 	}
 	if *forBrokers {
-		return withServers(ctx, os.Stderr, append([]kind{postgres}, brokerKinds...), ready)
+		servers := append([]kind{postgres}, brokerKinds...)
+		servers = slices.DeleteFunc(servers, func(k kind) bool { return k.name == "kafka3" && !*withKafka3 })
+		return withServers(ctx, os.Stderr, servers, ready)
 	}
 	return withServers(ctx, os.Stderr, databases, func(vars []string) error {
 		return withPgBouncer(ctx, os.Stderr, vars, ready)
