@@ -90,11 +90,18 @@ func (inv inventory) hasFunction(name string, isPrefix bool) bool {
 func hasMatch(paths []string, pattern string) bool {
 	depth := strings.Count(pattern, "/") + 1
 	return slices.ContainsFunc(paths, func(name string) bool {
-		parts := strings.Split(name, "/")
-		end := path.Join(parts[max(0, len(parts)-depth):]...)
-		matches, err := path.Match(pattern, end)
+		matches, err := path.Match(pattern, lastElements(name, depth))
 		return err == nil && matches
 	})
+}
+
+// lastElements returns the last n elements of a path, or all of a shorter one.
+func lastElements(name string, n int) string {
+	start := len(name)
+	for ; n > 0 && start >= 0; n-- {
+		start = strings.LastIndexByte(name[:start], '/')
+	}
+	return name[start+1:]
 }
 
 // isMissing reports whether a code span names a path or a case that does not exist.

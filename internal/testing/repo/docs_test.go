@@ -76,6 +76,10 @@ func anchors(page string) map[string]bool {
 func TestLinksLeadSomewhere(t *testing.T) {
 	t.Chdir(root)
 	all := pages(t)
+	headings := map[string]map[string]bool{}
+	for name, text := range all {
+		headings[name] = anchors(text)
+	}
 	for name, text := range all {
 		for _, l := range link.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
 			if strings.Contains(l[1], ":") { // another site
@@ -88,8 +92,8 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			}
 			_, err := os.Stat(file)
 			assert.NoError(t, err, "%s links to %s", name, l[1])
-			if page, ok := all[file]; ok && err == nil {
-				assert.True(t, anchors(page)[anchor], "%s links to %s, and there is no such heading", name, l[1])
+			if known, ok := headings[file]; ok && err == nil {
+				assert.True(t, known[anchor], "%s links to %s, and there is no such heading", name, l[1])
 			}
 		}
 	}

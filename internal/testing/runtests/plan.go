@@ -46,6 +46,8 @@ var withoutRace = map[string]string{
 	"examples/quickstart":                 allTests,
 	"examples/tenants":                    allTests,
 	"examples/worker":                     allTests,
+	"internal/testing/suites/browser":     allTests,
+	"internal/testing/suites/chaos":       allTests,
 	"internal/testing/suites/endtoend":    allTests,
 	"internal/testing/release/conversion": allTests,
 	"internal/testing/release/install":    allTests,
