@@ -32,7 +32,7 @@ var floors = [][]string{
 	{"ops/internal/list", "ops/internal/search", "ops/internal/story", "ops/internal/decision"},
 	{"ops/internal/count", "ops/internal/limits", "ops/internal/bulk", "ops/internal/erasure"},
 	{"ops", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
-	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate", "internal/testing/harness/lengths"},
+	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate", "internal/testing/harness/lengths", "internal/testing/harness/repeatable"},
 	{"store/engine/internal/table", "app"},
 	{"store/engine/internal/schema"},
 	{"store/engine/internal/txn"},

@@ -70,8 +70,8 @@ var withoutRace = map[string]string{
 	// These repeat, at length, code that other tests run with the detector.
 	"examples/bbolt":                                 allTests,
 	"internal/testing/suites/differential":           "^Test(StoresHoldTheSame|MongoErasesManyRecords|BadExportsAreCheap)$",
-	"internal/testing/suites/simulation":             "^Test(Simulation|PlantedFaultsAreFound|MissingGuardsAreFound)$",
-	"internal/testing/suites/simulation/flows":       "^Test(Simulation|MissingRulesAreFound)$",
+	"internal/testing/suites/simulation":             "^Test(Simulation|SeedIsReproduced|PlantedFaultsAreFound|MissingGuardsAreFound)$",
+	"internal/testing/suites/simulation/flows":       "^Test(Simulation|SeedIsReproduced|MissingRulesAreFound)$",
 	"internal/testing/suites/sqlitedrivers/beside":   allTests,
 	"internal/testing/suites/sqlitedrivers/glebarez": allTests,
 	"internal/testing/suites/sqlitedrivers/mattn":    allTests,

@@ -14,6 +14,5 @@
 //	make simulate SEEDS=100000
 //	make simulate SEED=4711
 //
-// Callers that one commit wakes go on in any order, and a relay without room for all due owners
-// chooses among them at random. So a history with gates or relays can need several runs to fail again.
+// It repeats exactly, with every step and every stored byte: package repeatable says how.
 package simulation

@@ -67,7 +67,6 @@ func (w *world) send(ctx context.Context, p *process, number int) {
 		text := fmt.Sprint(p.name, " attempt ", attempt)
 		err := p.InTx(ctx, func(ctx context.Context, tx *userTx) error {
 			tx.write(func() { o.change(func() { o.committed[key] = append(o.committed[key], text) }) })
-			// With an id of its own, a seed repeats.
 			return relay.Send(ctx, tx, relay.Message{Kind: messageKind, Key: key, ID: text, Payload: []byte(text)})
 		})
 		if err == nil {

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -110,30 +109,6 @@ func TestSimulation(t *testing.T) {
 		}
 	})
 	t.Logf("%d histories, from seed %d, with %d steps in %v", *seeds, *after+1, steps.Load(), time.Since(started).Round(time.Millisecond))
-}
-
-// A seed gives the same history again, so that a failure can be looked at. Seldom it does not:
-// what happens at the very same moment can happen in either order. So one repetition of a few is
-// enough.
-//
-// The histories with relay.Send are left out. They have more owners than a relay has places, so the
-// library chooses among them at random, and two runs are seldom the same.
-func TestSeedIsReproduced(t *testing.T) {
-	const most = 50
-	for _, n := range []uint64{1, 2, 3, 5, 6, 7, 8} {
-		seen := map[string]bool{}
-		for {
-			var history strings.Builder
-			simulate(t, n, none, func(step string) { fmt.Fprintln(&history, step) })
-			if seen[history.String()] {
-				break
-			}
-			if seen[history.String()] = true; len(seen) == most {
-				t.Errorf("seed %d gave %d histories", n, most)
-				break
-			}
-		}
-	}
 }
 
 // Each planted fault is found in a few histories.
@@ -243,6 +218,7 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 			w.runJumps(t.Context())
 			wrong, steps = w.wrong, w.steps.Load()
 		}
+		w.showExport(t.Context())
 	})
 	return wrong, steps
 }

@@ -13,7 +13,7 @@
 //   - Each signal that was accepted is taken, or is reported as unread. A closing wait refuses those that it would not take.
 //   - Each run sees the same outcomes, and does what flow.Check has said.
 //
-// Time is virtual, and one goroutine decides who goes on next. So a seed that fails can be run again:
+// Time is virtual, and one goroutine decides who goes on next. So a seed that fails repeats exactly:
 //
 //	make simulate-flows SEEDS=100000
 //	make simulate-flows SEED=4711

@@ -1,16 +1,17 @@
 package flows
 
 import (
+	"crypto/sha256"
 	"flag"
-	"fmt"
 	"log/slog"
+	"os"
 	"runtime"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/require"
+	"github.com/countersign/countersign/internal/testing/harness/repeatable"
+	"github.com/countersign/countersign/store/engine"
 )
 
 var (
@@ -22,7 +23,7 @@ var (
 // The store logs the unread signals of flows that end without a worker.
 func TestMain(m *testing.M) {
 	slog.SetDefault(silent)
-	m.Run()
+	os.Exit(repeatable.Main(m))
 }
 
 // No effect happens twice, and each flow ends whole or wholly undone, whatever happens.
@@ -53,19 +54,30 @@ func TestSimulation(t *testing.T) {
 	t.Logf("%d histories of flows, from seed %d, with %d turns in %v", *seeds, *after+1, turns.Load(), time.Since(started).Round(time.Millisecond))
 }
 
-// A seed gives the same history again, so that a failure can be looked at. The library's pauses are random, so seldom it does not.
+// A seed gives the same turns and the same export again, so that a failure can be looked at.
 func TestSeedIsReproduced(t *testing.T) {
-	const most = 10
+	var first []uint64
 	for n := range uint64(20) {
-		seen := map[string]bool{}
-		for {
-			var history strings.Builder
-			simulate(t, n+1, func(line string) { fmt.Fprintln(&history, line) })
-			if seen[history.String()] {
-				break
-			}
-			seen[history.String()] = true
-			require.Less(t, len(seen), most, "seed %d gives another history each time", n+1)
+		first = append(first, n+1)
+	}
+	repeatable.Check(t, first, func(seed uint64, show func(string)) { simulate(t, seed, show) })
+}
+
+// The other histories run without the race detector, and their goroutines take turns.
+func TestHistoriesUnderTheRaceDetector(t *testing.T) {
+	for n := range uint64(20) {
+		if wrong, _ := simulate(t, n+1, nil); wrong != "" {
+			t.Errorf("seed %d: %s", n+1, wrong)
 		}
 	}
+}
+
+// showExport ends the printed turns with a digest of all that is stored.
+func (w *world) showExport() {
+	if w.print == nil {
+		return
+	}
+	digest := sha256.New()
+	err := engine.Export(w.ctx, w.db.Store, digest)
+	w.show("the export has the digest %x (error: %v)", digest.Sum(nil), err)
 }

@@ -78,6 +78,7 @@ func simulate(t *testing.T, seed uint64, show func(string)) (wrong string, turns
 		if w.wrong == "" {
 			w.checkEnd()
 		}
+		w.showExport()
 		wrong = w.wrong
 		turns = w.turns
 	})

@@ -1,0 +1,47 @@
+package simulation
+
+import (
+	"context"
+	"crypto/sha256"
+	"os"
+	"testing"
+
+	"github.com/countersign/countersign/internal/testing/harness/repeatable"
+	"github.com/countersign/countersign/store/engine"
+)
+
+func TestMain(m *testing.M) { os.Exit(repeatable.Main(m)) }
+
+// variedSeeds have a history of each kind. The multiples of 4 have relays, and those of 11 have gates and relays.
+var variedSeeds = []uint64{1, 2, 3, 4, 5, 8, 12, 15, 11, 44}
+
+// A seed gives the same steps and the same export again, so that a failure can be looked at.
+func TestSeedIsReproduced(t *testing.T) {
+	chosen := variedSeeds
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+		chosen = nil
+		for n := range uint64(1000) {
+			chosen = append(chosen, n+1)
+		}
+	}
+	repeatable.Check(t, chosen, func(seed uint64, show func(string)) { simulate(t, seed, none, show) })
+}
+
+// The other histories run without the race detector, and their goroutines take turns.
+func TestHistoriesUnderTheRaceDetector(t *testing.T) {
+	for _, n := range variedSeeds[:len(variedSeeds)-1] {
+		if wrong, _ := simulate(t, n, none, nil); wrong != "" {
+			t.Errorf("seed %d: %s", n, wrong)
+		}
+	}
+}
+
+// showExport ends the printed steps with a digest of all that is stored.
+func (w *world) showExport(ctx context.Context) {
+	if w.print == nil {
+		return
+	}
+	digest := sha256.New()
+	err := engine.Export(ctx, w.db.Store, digest)
+	w.show("the export has the digest %x (error: %v)", digest.Sum(nil), err)
+}
